@@ -43,7 +43,7 @@ fn metadata(servers: usize) -> Metadata {
 }
 
 fn entry(salt: u64, command: Command) -> LogCommand {
-    LogCommand { stamp_ns: salt, wall_ns: 0, salt, command }
+    LogCommand { log_time_ns: salt, wall_ns: 0, salt, command }
 }
 
 fn create(seq: u64) -> Command {
@@ -76,7 +76,8 @@ fn master(c: &mut Criterion) {
     c.bench_function("place 3 of 200", |b| {
         b.iter(|| {
             salt += 1;
-            let request = PlacementRequest { replicas: 3, chunk_bytes: 1 << 26, label: "", near: "r1", salt };
+            let request =
+                PlacementRequest { replicas: 3, chunk_bytes: 1 << 26, label: "", client_rack: "r1", salt };
             black_box(place(&large, &request))
         })
     });
@@ -110,7 +111,7 @@ fn codec(c: &mut Criterion) {
                 log.push(&record, OnDurable::None);
             }
             let group = log.next_batch(common::Time(0));
-            let tickets = log.durable();
+            let tickets = log.on_batch_durable();
             log.truncate(log.head());
             black_box((group, tickets))
         })
@@ -177,7 +178,7 @@ impl SingleStore {
                         todo.push_back(Input::Disk(DiskDone { token: op.token, result: Ok(result) }));
                     }
                     // The masters know the chunk as its first write described it.
-                    Output::Master(ask) => todo.push_back(Input::Master {
+                    Output::Master(ask) => todo.push_back(Input::MasterAnswer {
                         handle: ask.handle,
                         number: ask.number,
                         answer: Ok(chunk()),

@@ -12,7 +12,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The figures of one kind of operation.
 #[derive(Clone, Debug, Deserialize)]
-struct Figures {
+struct ResultRow {
     load: String,
     kind: String,
     ops_per_s: f64,
@@ -20,11 +20,11 @@ struct Figures {
 }
 
 #[derive(Clone, Debug)]
-pub struct Results(Vec<Figures>);
+pub struct Results(Vec<ResultRow>);
 
 /// A kind of operation that both runs have measured.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct Change {
+pub(crate) struct RowComparison {
     pub load: String,
     pub kind: String,
     /// The earlier run's value, then this run's.
@@ -41,24 +41,24 @@ impl Results {
         read.with_context(|| format!("read {}", path.display()))?;
         let values = serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}')).into_iter();
         let remedy = || format!("{} is not the output of `cairn bench --json`", path.display());
-        let results = Results::of(values.collect::<Result<Vec<_>, _>>().with_context(remedy)?);
+        let results = Results::from_json(values.collect::<Result<Vec<_>, _>>().with_context(remedy)?);
         ensure!(!results.0.is_empty(), "{}: it has no result of a load", remedy());
         Ok(results)
     }
 
     /// Collects the rows of loads from JSON lines. Skips other objects, such as the limits of the machine.
-    pub(crate) fn of(lines: impl IntoIterator<Item = serde_json::Value>) -> Results {
+    pub(crate) fn from_json(lines: impl IntoIterator<Item = serde_json::Value>) -> Results {
         Results(lines.into_iter().filter_map(|line| serde_json::from_value(line).ok()).collect())
     }
 
     /// Compares with an earlier run. Each earlier row matches once, since loads can share a name.
-    pub(crate) fn since(&self, earlier: &Results) -> Vec<Change> {
-        let mut unused: Vec<&Figures> = earlier.0.iter().collect();
-        let change = |now: &Figures| {
+    pub(crate) fn compare_with(&self, earlier: &Results) -> Vec<RowComparison> {
+        let mut unused: Vec<&ResultRow> = earlier.0.iter().collect();
+        let change = |now: &ResultRow| {
             let earlier = unused
                 .remove(unused.iter().position(|row| (&row.load, &row.kind) == (&now.load, &now.kind))?);
             let (load, kind) = (now.load.clone(), now.kind.clone());
-            Some(Change {
+            Some(RowComparison {
                 load,
                 kind,
                 ops_per_s: [earlier.ops_per_s, now.ops_per_s],
@@ -69,7 +69,7 @@ impl Results {
     }
 }
 
-impl Change {
+impl RowComparison {
     /// `faster` or `slower` if the rate has changed by more than chance explains.
     pub fn verdict(&self) -> &'static str {
         match self.ops_per_s[1] / self.ops_per_s[0] - 1.0 {
@@ -79,7 +79,7 @@ impl Change {
         }
     }
 
-    /// The table cells, in the order of `Change::TITLES`.
+    /// The table cells, in the order of `RowComparison::TITLES`.
     pub fn cells(&self) -> [String; 6] {
         let texts = |[earlier, now]: [f64; 2]| {
             let change =
@@ -95,7 +95,7 @@ impl Change {
 }
 
 /// The footnote below the comparison table.
-pub(crate) fn footnote(changes: &[Change]) -> String {
+pub(crate) fn footnote(changes: &[RowComparison]) -> String {
     match changes {
         [] => "The earlier run has none of these loads with the same sizes and numbers of clients.".into(),
         _ => format!(
@@ -105,15 +105,15 @@ pub(crate) fn footnote(changes: &[Change]) -> String {
     }
 }
 
-pub(crate) fn print(changes: &[Change], json: bool) {
+pub(crate) fn print(changes: &[RowComparison], json: bool) {
     if json {
         return changes.iter().for_each(|change| println!("{}", serde_json::json!({ "compared": change })));
     }
     let columns = |cells: [&str; 6]| {
-        let widths = Change::TITLES.map(|title| title.len().max(7));
+        let widths = RowComparison::TITLES.map(|title| title.len().max(7));
         Vec::from_iter(cells.iter().zip(widths).map(|(cell, width)| format!("{cell:>width$}"))).join("  ")
     };
-    println!("\n{:<26}{}", "beside the earlier run", columns(Change::TITLES));
+    println!("\n{:<26}{}", "beside the earlier run", columns(RowComparison::TITLES));
     for load in changes.chunk_by(|a, b| a.load == b.load) {
         println!("  {}", load[0].load);
         for change in load {
@@ -133,9 +133,11 @@ mod tests {
     fn rows_with_the_same_names_are_compared() {
         let row =
             |load, ops| json!({"load": load, "kind": "read", "ops_per_s": ops, "p99_us": 10, "more": null});
-        let earlier = Results::of([row("a", 100), row("a", 200), row("gone", 1), json!({"limits": {}})]);
-        let changes = Results::of([row("new", 1), row("a", 109), row("a", 100)]).since(&earlier);
-        assert_eq!(Vec::from_iter(changes.iter().map(Change::verdict)), ["", "slower"]);
+        let earlier =
+            Results::from_json([row("a", 100), row("a", 200), row("gone", 1), json!({"limits": {}})]);
+        let changes =
+            Results::from_json([row("new", 1), row("a", 109), row("a", 100)]).compare_with(&earlier);
+        assert_eq!(Vec::from_iter(changes.iter().map(RowComparison::verdict)), ["", "slower"]);
         assert_eq!(changes[1].cells(), ["200", "100", "-50 %", "10", "10", "+0 %"]);
     }
 

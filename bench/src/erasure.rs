@@ -16,9 +16,9 @@ use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-const REPLICATED: &[u8] = b"/replicated";
-const ARCHIVE: &[u8] = b"/archive";
-const CODED: &[u8] = b"/archive/coded";
+const REPLICATED_FILE: &[u8] = b"/replicated";
+const ARCHIVE_DIR: &[u8] = b"/archive";
+const CODED_FILE: &[u8] = b"/archive/coded";
 /// Each time is the median of this many measurements.
 const ROUNDS: usize = 3;
 const DELETED_WITHIN: Duration = Duration::from_secs(120);
@@ -31,15 +31,15 @@ pub async fn erasure(chunks: u64, dir: &Path, binary: &Path, json: bool) -> anyh
     cluster.start_all()?;
     let direct = cluster.wait_until_healthy().await?;
     let client = Client::connect(Config { reads_here: false, ..cluster.client_config()? }).await?;
-    let mut bench = Bench { cluster, client, bytes: chunks * CHUNK_BYTES_MAX, json };
+    let mut bench = Bench { cluster, client, file_bytes: chunks * CHUNK_BYTES_MAX, json };
     let measured = async {
         bench.print_heading();
         bench.convert().await?;
-        bench.streams("stream, warm, MB/s", &bench.client, false).await?;
-        bench.streams("stream, cold, MB/s", &bench.client, true).await?;
-        bench.streams("stream with direct reads, warm, MB/s", &direct, false).await?;
+        bench.compare_reads("stream, warm, MB/s", &bench.client, false).await?;
+        bench.compare_reads("stream, cold, MB/s", &bench.client, true).await?;
+        bench.compare_reads("stream with direct reads, warm, MB/s", &direct, false).await?;
         bench.streams_with_a_store_down().await?;
-        bench.first_writes().await?;
+        bench.measure_first_writes().await?;
         bench.delete_replicas().await?;
         bench.move_strips().await?;
         bench.rebuild_strips().await?;
@@ -66,7 +66,7 @@ struct Bench {
     /// Reads over the network, like a client on another host.
     client: Client,
     /// The length of each file.
-    bytes: u64,
+    file_bytes: u64,
     json: bool,
 }
 
@@ -89,51 +89,51 @@ impl Bench {
     /// Writes both files, and measures the conversion of one to erasure coding.
     async fn convert(&self) -> anyhow::Result<()> {
         self.client.set_policy(b"/", Policy { trash: Some(false), ..Policy::default() }).await?;
-        self.client.mkdir(ARCHIVE, false, 0o755).await?;
-        for path in [REPLICATED, CODED] {
+        self.client.mkdir(ARCHIVE_DIR, false, 0o755).await?;
+        for path in [REPLICATED_FILE, CODED_FILE] {
             let (mut file, mut block) = (self.client.put(path), vec![0; WRITE_BYTES_MAX]);
-            for _ in 0..self.bytes / WRITE_BYTES_MAX as u64 {
+            for _ in 0..self.file_bytes / WRITE_BYTES_MAX as u64 {
                 rand::rng().fill(&mut block[..]);
                 file.write(&block).await?;
             }
             file.finish(0o644, 0, false).await?;
         }
         let (before, began) = (self.disk_io_when_settled().await?, Instant::now());
-        erasure::code_at_once(&self.client, ARCHIVE).await?;
-        erasure::wait_until_coded(&self.client, CODED).await?;
+        erasure::encode_now(&self.client, ARCHIVE_DIR).await?;
+        erasure::wait_until_coded(&self.client, CODED_FILE).await?;
         self.print("conversion, MB/s", None, self.megabytes_per_s(began));
         let written = self.disk_io_when_settled().await?.written - before.written;
-        self.print("bytes written per coded byte", None, written as f64 / self.bytes as f64);
+        self.print("bytes written per coded byte", None, written as f64 / self.file_bytes as f64);
         Ok(())
     }
 
     fn megabytes_per_s(&self, began: Instant) -> f64 {
-        self.bytes as f64 / 1e6 / began.elapsed().as_secs_f64()
+        self.file_bytes as f64 / 1e6 / began.elapsed().as_secs_f64()
     }
 
     /// Reads a file. Returns the speed in MB/s, and the longest wait for data in milliseconds.
-    async fn stream(&self, client: &Client, path: &[u8]) -> anyhow::Result<(f64, f64)> {
-        let mut parts = std::pin::pin!(client.open(path).await?.stream(0, self.bytes));
+    async fn measure_read(&self, client: &Client, path: &[u8]) -> anyhow::Result<(f64, f64)> {
+        let mut parts = std::pin::pin!(client.open(path).await?.stream(0, self.file_bytes));
         let began = Instant::now();
         let (mut last, mut longest, mut bytes) = (began, Duration::ZERO, 0);
         while let Some(part) = parts.try_next().await? {
             (longest, last) = (longest.max(last.elapsed()), Instant::now());
             bytes += part.len() as u64;
         }
-        ensure!(bytes == self.bytes, "a stream has ended after {bytes} bytes");
+        ensure!(bytes == self.file_bytes, "a stream has ended after {bytes} bytes");
         Ok((self.megabytes_per_s(began), longest.as_secs_f64() * 1e3))
     }
 
     /// Reads both files in turn. Returns the longest wait for each in milliseconds.
-    async fn streams(&self, name: &str, client: &Client, is_cold: bool) -> anyhow::Result<[f64; 2]> {
+    async fn compare_reads(&self, name: &str, client: &Client, is_cold: bool) -> anyhow::Result<[f64; 2]> {
         let (mut speeds, mut longest) = ([vec![], vec![]], [0f64; 2]);
         // The first round fills the cache.
         for round in usize::from(is_cold)..=ROUNDS {
-            for (n, path) in [REPLICATED, CODED].into_iter().enumerate() {
+            for (n, path) in [REPLICATED_FILE, CODED_FILE].into_iter().enumerate() {
                 if is_cold {
-                    self.evict()?;
+                    self.drop_page_cache()?;
                 }
-                let (speed, wait) = self.stream(client, path).await?;
+                let (speed, wait) = self.measure_read(client, path).await?;
                 speeds[n].extend((round > 0).then_some(speed));
                 longest[n] = longest[n].max(wait);
             }
@@ -147,22 +147,22 @@ impl Bench {
         let name = self.cluster.server_of(self.store_with_most_data().await?.0)?;
         self.cluster.kill(&name)?;
         let [replicas, coded] =
-            self.streams("stream with one store down, warm, MB/s", &self.client, false).await?;
+            self.compare_reads("stream with one store down, warm, MB/s", &self.client, false).await?;
         self.print("longest read with one store down, ms", Some(replicas), coded);
         self.cluster.start(&name)?;
         self.cluster.wait_until_healthy().await?;
         erasure::wait_until_settled(&self.client).await
     }
 
-    async fn first_writes(&self) -> anyhow::Result<()> {
+    async fn measure_first_writes(&self) -> anyhow::Result<()> {
         let mut times = [vec![], vec![]];
         for round in 0..ROUNDS as u64 {
-            for (n, path) in [REPLICATED, CODED].into_iter().enumerate() {
+            for (n, path) in [REPLICATED_FILE, CODED_FILE].into_iter().enumerate() {
                 let began = Instant::now();
-                self.client.write_at(path, round * CHUNK_BYTES_MAX % self.bytes, &[1; 4096]).await?;
+                self.client.write_at(path, round * CHUNK_BYTES_MAX % self.file_bytes, &[1; 4096]).await?;
                 times[n].push(began.elapsed().as_secs_f64() * 1e3);
             }
-            erasure::wait_until_coded(&self.client, CODED).await?;
+            erasure::wait_until_coded(&self.client, CODED_FILE).await?;
         }
         let [replicas, coded] = times.map(median);
         self.print("first write of 4 KiB to a chunk of 64 MiB, ms", Some(replicas), coded);
@@ -171,9 +171,9 @@ impl Bench {
 
     /// Empties the replicated file, so that its repair traffic is not counted with that of the strips.
     async fn delete_replicas(&self) -> anyhow::Result<()> {
-        self.client.truncate(REPLICATED, 0).await?;
+        self.client.truncate(REPLICATED_FILE, 0).await?;
         let began = Instant::now();
-        while self.client.status().await?.chunks > self.bytes / CHUNK_BYTES_MAX {
+        while self.client.status().await?.chunks > self.file_bytes / CHUNK_BYTES_MAX {
             ensure!(began.elapsed() < DELETED_WITHIN, "the masters keep the chunks of an empty file");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -184,7 +184,7 @@ impl Bench {
         let (store, bytes) = self.store_with_most_data().await?;
         let stores = self.client.stores().await?;
         let server = stores.iter().find(|info| info.store == store).context("the store is unknown")?.server;
-        self.evict()?;
+        self.drop_page_cache()?;
         let before = self.disk_io_when_settled().await?;
         self.client.drain(server, true).await?;
         self.print_reads("moved", before, store, bytes).await?;
@@ -195,7 +195,7 @@ impl Bench {
         let (store, bytes) = self.store_with_most_data().await?;
         erasure::wait_until_settled(&self.client).await?;
         self.cluster.kill(&self.cluster.server_of(store)?)?;
-        self.evict()?;
+        self.drop_page_cache()?;
         let before = self.disk_io()?;
         erasure::declare_lost(&self.client, store).await?;
         self.print_reads("rebuilt", before, store, bytes).await
@@ -204,7 +204,7 @@ impl Bench {
     /// Waits until all strips (`bytes` in total) have left the store `from`, and prints the read
     /// amplification. Each new strip is read back from disk once.
     async fn print_reads(&self, how: &str, before: DiskIo, from: StoreId, bytes: u64) -> anyhow::Result<()> {
-        erasure::wait_for_chunks(&self.client, CODED, |config| !config.members.contains(&from)).await?;
+        erasure::wait_for_chunks(&self.client, CODED_FILE, |config| !config.members.contains(&from)).await?;
         let after = self.disk_io_when_settled().await?;
         let per_byte = |total: u64| total as f64 / bytes as f64;
         // Scrub reads are not subtracted: they fill the page cache, which saves the jobs the same disk reads.
@@ -218,7 +218,7 @@ impl Bench {
 
     /// The store with most data strips, and the bytes of all its strips.
     async fn store_with_most_data(&self) -> anyhow::Result<(StoreId, u64)> {
-        let chunks = erasure::wait_until_coded(&self.client, CODED).await?;
+        let chunks = erasure::wait_until_coded(&self.client, CODED_FILE).await?;
         let code = chunks.first().and_then(ChunkConfig::code).context("the file is not coded")?;
         let among = |first: usize, store: &StoreId| {
             chunks.iter().filter(|config| config.members[..first].contains(store)).count() as u64
@@ -229,7 +229,7 @@ impl Bench {
     }
 
     /// Removes the data of all stores from the kernel's cache.
-    fn evict(&self) -> anyhow::Result<()> {
+    fn drop_page_cache(&self) -> anyhow::Result<()> {
         for name in self.cluster.chunkservers()? {
             for entry in std::fs::read_dir(self.cluster.dir().join(name).join("data/extents"))? {
                 fadvise(File::open(entry?.path())?, 0, None, Advice::DontNeed)?;

@@ -10,7 +10,7 @@ use client::{Client, Config};
 use common::limits::WRITE_BYTES_MAX;
 use futures::future::LocalBoxFuture;
 use ops::cluster::{Cluster, KilledOnDrop, Security, Spec};
-use ops::net::{Links, Net};
+use ops::net::{LinkRates, Net};
 use rand::RngExt;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
@@ -31,7 +31,7 @@ const MASTERS: u32 = 3;
 
 /// The operation that the clients measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum Phase {
     /// Write the files for `Read`. This is not measured.
     Prepare,
     /// Read random regions of the files.
@@ -42,23 +42,23 @@ pub enum Part {
     Append,
 }
 
-impl Part {
+impl Phase {
     /// The measured parts, with the paper's result for 16 clients in percent of its limit (figure 3).
-    const MEASURED: [(Part, f64); 3] = [(Part::Read, 75.0), (Part::Write, 52.0), (Part::Append, 38.0)];
+    const MEASURED: [(Phase, f64); 3] = [(Phase::Read, 75.0), (Phase::Write, 52.0), (Phase::Append, 38.0)];
 
     /// The name on the command line.
     pub fn name(self) -> &'static str {
         match self {
-            Part::Prepare => "prepare",
-            Part::Read => "read",
-            Part::Write => "write",
-            Part::Append => "append",
+            Phase::Prepare => "prepare",
+            Phase::Read => "read",
+            Phase::Write => "write",
+            Phase::Append => "append",
         }
     }
 
-    pub fn named(name: &str) -> Option<Part> {
-        let measured = Part::MEASURED.into_iter().map(|(part, _)| part);
-        measured.chain([Part::Prepare]).find(|part| part.name() == name)
+    pub fn named(name: &str) -> Option<Phase> {
+        let measured = Phase::MEASURED.into_iter().map(|(part, _)| part);
+        measured.chain([Phase::Prepare]).find(|part| part.name() == name)
     }
 }
 
@@ -68,7 +68,7 @@ pub struct Experiment {
     /// Numbers of clients, one measurement for each.
     pub clients: Vec<u32>,
     /// Capacity of the network.
-    pub links: Links,
+    pub links: LinkRates,
     pub seconds: u64,
     /// Whether the cluster is closed, so that connections are encrypted.
     pub is_encrypted: bool,
@@ -76,16 +76,16 @@ pub struct Experiment {
 
 impl Experiment {
     /// The limit of the network, in MB/s.
-    fn limit(&self, part: Part, clients: u32) -> f64 {
+    fn network_limit(&self, part: Phase, clients: u32) -> f64 {
         let mbs = |mbit: u32| f64::from(mbit) / 8.0;
         let (link, trunk) = (mbs(self.links.host_mbit), mbs(self.links.trunk_mbit));
         let all = (f64::from(clients) * link).min(trunk);
         match part {
-            Part::Read => all,
+            Phase::Read => all,
             // Each byte is sent to as many servers as there are replicas.
-            Part::Prepare | Part::Write => all.min(f64::from(self.servers) * link / REPLICAS),
+            Phase::Prepare | Phase::Write => all.min(f64::from(self.servers) * link / REPLICAS),
             // All records go to the few servers of one chunk.
-            Part::Append => all.min(link),
+            Phase::Append => all.min(link),
         }
     }
 
@@ -120,21 +120,21 @@ impl Experiment {
         cluster.start_all()?;
         let client = cluster.wait_until_healthy().await?;
         client.mkdir(b"/gfs", false, 0o755).await?;
-        self.run_on_all_clients(&cluster, binary, &hosts, Part::Prepare)?;
+        self.run_on_all_clients(&cluster, binary, &hosts, Phase::Prepare)?;
         if !json {
             println!(
                 "{:<8} {:>7} {:>9} {:>9} {:>8} {:>7}  {:>15}",
                 "", "clients", "MB/s", "limit", "percent", "paper", "MB/s a client"
             );
         }
-        for (part, paper) in Part::MEASURED {
+        for (part, paper) in Phase::MEASURED {
             for clients in &self.clients {
                 let cores = CpuTicks::now();
                 let rates = self.run_on_all_clients(&cluster, binary, &hosts[..*clients as usize], part)?;
                 let mbs: f64 = rates.iter().sum();
                 let slowest = rates.iter().copied().fold(f64::MAX, f64::min);
                 let fastest = rates.iter().copied().fold(0.0, f64::max);
-                let limit = self.limit(part, *clients);
+                let limit = self.network_limit(part, *clients);
                 let percent = 100.0 * mbs / limit;
                 let paper = (*clients == 16).then_some(paper);
                 let took = cores.steal_since();
@@ -169,7 +169,7 @@ impl Experiment {
         cluster: &Cluster,
         binary: &Path,
         hosts: &[String],
-        part: Part,
+        part: Phase,
     ) -> anyhow::Result<Vec<f64>> {
         let round = rand::random::<u32>();
         let start = |(n, host): (usize, &String)| {
@@ -181,10 +181,10 @@ impl Experiment {
         };
         let mut hosts = hosts.iter().enumerate().map(start).collect::<anyhow::Result<Vec<_>>>()?;
         // All clients are connected before any of them begins.
-        hosts.iter_mut().try_for_each(|host| host.line().map(drop))?;
-        hosts.iter_mut().try_for_each(ClientProcess::go)?;
+        hosts.iter_mut().try_for_each(|host| host.read_line().map(drop))?;
+        hosts.iter_mut().try_for_each(ClientProcess::signal_start)?;
         let rate = |host: &mut ClientProcess| {
-            let result: Value = serde_json::from_str(&host.line()?).context("what a client says")?;
+            let result: Value = serde_json::from_str(&host.read_line()?).context("what a client says")?;
             Ok(result["bytes"].as_f64().context("bytes")?
                 / result["seconds"].as_f64().context("seconds")?
                 / 1e6)
@@ -205,13 +205,13 @@ impl ClientProcess {
         ClientProcess { child: KilledOnDrop(child), output }
     }
 
-    fn line(&mut self) -> anyhow::Result<String> {
+    fn read_line(&mut self) -> anyhow::Result<String> {
         let mut line = String::new();
         ensure!(self.output.read_line(&mut line)? != 0, "a client ended without a word");
         Ok(line)
     }
 
-    fn go(&mut self) -> anyhow::Result<()> {
+    fn signal_start(&mut self) -> anyhow::Result<()> {
         Ok(self.child.0.stdin.as_mut().expect("it is piped").write_all(b"go\n")?)
     }
 }
@@ -222,26 +222,30 @@ fn read_path(n: u32) -> Vec<u8> {
 
 /// One client of a measurement.
 #[derive(Clone, Copy, Debug)]
-pub struct Run {
+pub struct ClientRun {
     /// Makes the file names unique to this measurement.
     pub round: u32,
     /// Number of the client.
-    pub client: u32,
+    pub client_index: u32,
     /// Number of clients.
-    pub of: u32,
+    pub client_count: u32,
     pub seconds: u64,
 }
 
 /// Runs a part as one client: waits for a line of input, works, and prints the number of bytes.
-pub fn part(config: Config, part: Part, run: Run) -> LocalBoxFuture<'static, anyhow::Result<()>> {
+pub fn run_client(
+    config: Config,
+    part: Phase,
+    run: ClientRun,
+) -> LocalBoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async move {
-        let Run { round, client: me, of, seconds } = run;
+        let ClientRun { round, client_index: me, client_count: of, seconds } = run;
         let client = Client::connect(config).await?;
         println!("ready");
         tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new())).await??;
         let (began, time) = (Instant::now(), Duration::from_secs(seconds));
         let bytes = match part {
-            Part::Prepare => {
+            Phase::Prepare => {
                 let block: bytes::Bytes = vec![7; WRITE_BYTES_MAX].into();
                 for n in (me..FILES).step_by(of as usize) {
                     let mut file = client.put(&read_path(n));
@@ -252,7 +256,7 @@ pub fn part(config: Config, part: Part, run: Run) -> LocalBoxFuture<'static, any
                 }
                 FILE_MIB << 20
             }
-            Part::Read => {
+            Phase::Read => {
                 // Like in the paper, a client remembers where the chunks of a file are.
                 let mut files = vec![];
                 for n in 0..FILES {
@@ -267,7 +271,7 @@ pub fn part(config: Config, part: Part, run: Run) -> LocalBoxFuture<'static, any
                 }
                 bytes
             }
-            Part::Write => {
+            Phase::Write => {
                 let mut file = client.put(format!("/gfs/write-{round}-{me}").as_bytes());
                 let block: bytes::Bytes = vec![me as u8; WRITE_BYTES_MAX].into();
                 while began.elapsed() < time {
@@ -275,7 +279,7 @@ pub fn part(config: Config, part: Part, run: Run) -> LocalBoxFuture<'static, any
                 }
                 file.finish(0o644, 0, false).await?.length
             }
-            Part::Append => {
+            Phase::Append => {
                 let mut appender = client.appender(format!("/gfs/append-{round}").as_bytes()).await?;
                 let record = vec![me as u8; RECORD_BYTES];
                 let mut bytes = 0;

@@ -67,13 +67,13 @@ pub struct OutputOptions {
     /// Write a page with tables and plots to this file.
     pub report: Option<PathBuf>,
     /// Results of an earlier run to compare with.
-    pub earlier: Option<Results>,
+    pub baseline: Option<Results>,
     /// Directory for measuring the limits of the disk.
-    pub scratch: PathBuf,
+    pub scratch_dir: PathBuf,
 }
 
 /// The jobs of `Job::All`.
-fn all() -> Vec<(Job, LoadPlan)> {
+fn all_jobs() -> Vec<(Job, LoadPlan)> {
     let closed = |clients| LoadPlan { clients, seconds: 3, rate: None };
     vec![
         (Job::Put { mib: 1024 }, closed(1)),
@@ -97,12 +97,12 @@ pub fn run(
     show: OutputOptions,
 ) -> LocalBoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async move {
-        let jobs = if let Job::All = job { all() } else { vec![(job, plan)] };
+        let jobs = if let Job::All = job { all_jobs() } else { vec![(job, plan)] };
         let mut cluster = String::new();
         if let Some(path) = &show.report {
             // Notice a wrong path now, and not after minutes of measuring.
             ops::files::check_writable(path)?;
-            cluster = describe(&config).await?;
+            cluster = describe_cluster(&config).await?;
         }
         let mut rows = vec![];
         for (n, (job, plan)) in jobs.iter().enumerate() {
@@ -111,11 +111,11 @@ pub fn run(
             }
             rows.extend(workloads::run(&config, job, plan).await?);
         }
-        let scratch = show.scratch;
+        let scratch = show.scratch_dir;
         let limits = tokio::task::spawn_blocking(move || limits::measure(&scratch)).await??;
         report::print(&rows, &limits, show.json);
-        let results = Results::of(rows.iter().map(|row| report::line(row, &limits)));
-        let changes = show.earlier.map(|earlier| results.since(&earlier));
+        let results = Results::from_json(rows.iter().map(|row| report::row_json(row, &limits)));
+        let changes = show.baseline.map(|earlier| results.compare_with(&earlier));
         changes.iter().for_each(|changes| compare::print(changes, show.json));
         if let Some(path) = &show.report {
             let page =
@@ -127,7 +127,7 @@ pub fn run(
 }
 
 /// Summarises the cluster in one line: its id and its numbers of servers, stores and hosts.
-async fn describe(config: &Config) -> anyhow::Result<String> {
+async fn describe_cluster(config: &Config) -> anyhow::Result<String> {
     let client = Client::connect(config.clone()).await?;
     let mut stores = client.stores().await?;
     stores.retain(|store| store.up);

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 /// Limits of this machine.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct MachineLimits {
     /// Direct sequential write of 1 MiB blocks into a new file, one at a time, MB/s.
     pub write_mbs: f64,
     /// Like `write_mbs`, but overwriting blocks that are already allocated.
@@ -30,19 +30,26 @@ const MIB: usize = 1024 * 1024;
 const FILE_MIB: usize = 1024;
 
 /// Measures the limits with a temporary file in `dir`.
-pub fn measure(dir: &Path) -> anyhow::Result<Limits> {
+pub fn measure(dir: &Path) -> anyhow::Result<MachineLimits> {
     let about = || format!("measure the disk at {}", dir.display());
     let scratch = tempfile::Builder::new().prefix("cairn-bench-").tempfile_in(dir).with_context(about)?;
-    let (write_mbs, rewrite_mbs, read_mbs, dsync_us) = disk(scratch.path()).with_context(about)?;
+    let (write_mbs, rewrite_mbs, read_mbs, dsync_us) = measure_disk(scratch.path()).with_context(about)?;
     drop(scratch);
-    Ok(Limits { write_mbs, rewrite_mbs, read_mbs, dsync_us, tcp_mbs: tcp()?, memcpy_mbs: memcpy() })
+    Ok(MachineLimits {
+        write_mbs,
+        rewrite_mbs,
+        read_mbs,
+        dsync_us,
+        tcp_mbs: measure_tcp()?,
+        memcpy_mbs: measure_memcpy(),
+    })
 }
 
-fn mbs(bytes: usize, began: Instant) -> f64 {
+fn mb_per_s(bytes: usize, began: Instant) -> f64 {
     bytes as f64 / began.elapsed().as_secs_f64() / 1e6
 }
 
-fn disk(path: &Path) -> anyhow::Result<(f64, f64, f64, f64)> {
+fn measure_disk(path: &Path) -> anyhow::Result<(f64, f64, f64, f64)> {
     let mut memory = vec![0x5au8; MIB + 4096];
     let from = memory.as_ptr().align_offset(4096);
     let block = &mut memory[from..from + MIB];
@@ -57,14 +64,14 @@ fn disk(path: &Path) -> anyhow::Result<(f64, f64, f64, f64)> {
             file.write_all_at(block, (i * MIB) as u64)?;
         }
         file.sync_data()?;
-        Ok(mbs(FILE_MIB * MIB, began))
+        Ok(mb_per_s(FILE_MIB * MIB, began))
     };
     let (write, rewrite) = (pass()?, pass()?);
     let began = Instant::now();
     for i in 0..FILE_MIB {
         file.read_exact_at(block, (i * MIB) as u64)?;
     }
-    let read = mbs(FILE_MIB * MIB, began);
+    let read = mb_per_s(FILE_MIB * MIB, began);
     let sync = direct(libc::O_DSYNC)?;
     let mut times: Vec<f64> = vec![];
     for i in 0..500u64 {
@@ -76,7 +83,7 @@ fn disk(path: &Path) -> anyhow::Result<(f64, f64, f64, f64)> {
     Ok((write, rewrite, read, times[times.len() / 2]))
 }
 
-fn tcp() -> anyhow::Result<f64> {
+fn measure_tcp() -> anyhow::Result<f64> {
     const TOTAL: usize = 1024 * MIB;
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let addr = listener.local_addr()?;
@@ -98,12 +105,12 @@ fn tcp() -> anyhow::Result<f64> {
             n => got += n,
         }
     }
-    let rate = mbs(got, began);
+    let rate = mb_per_s(got, began);
     sender.join().map_err(|_| anyhow::anyhow!("the sender panicked"))??;
     Ok(rate)
 }
 
-fn memcpy() -> f64 {
+fn measure_memcpy() -> f64 {
     let from = vec![3u8; MIB];
     let mut to = vec![0u8; MIB];
     let began = Instant::now();
@@ -111,5 +118,5 @@ fn memcpy() -> f64 {
         to.copy_from_slice(std::hint::black_box(&from));
         std::hint::black_box(&mut to);
     }
-    mbs(4096 * MIB, began)
+    mb_per_s(4096 * MIB, began)
 }

@@ -33,7 +33,7 @@ const UNTIL_DONE_SECONDS_MAX: u64 = 24 * 3600;
 /// Latencies are clamped to this value, which is far above any deadline.
 const LATENCY_US_MAX: u64 = 600_000_000;
 /// Length of the periods in which operations are counted for the plot over time.
-pub(crate) const SLOT: Duration = Duration::from_millis(100);
+pub(crate) const TIME_SLOT: Duration = Duration::from_millis(100);
 /// Maximum number of `SLOT` periods that are recorded: an hour.
 const SLOTS_MAX: usize = 36_000;
 
@@ -54,7 +54,7 @@ pub(crate) trait Worker: Send + 'static {
 #[derive(Clone, Debug)]
 pub struct Row {
     /// Name of the measurement.
-    pub group: String,
+    pub load_name: String,
     /// Name of the kind of operation.
     pub name: String,
     /// Size of the user data in bytes.
@@ -62,31 +62,31 @@ pub struct Row {
     /// Duration of the measurement.
     pub seconds: f64,
     /// Latencies in microseconds.
-    pub times: Histogram<u64>,
+    pub latencies_us: Histogram<u64>,
     /// Number of operations that ended in each period of `SLOT`.
-    pub slots: Vec<u32>,
+    pub ops_per_slot: Vec<u32>,
     /// CPU time of all Cairn processes including this one, for all kinds of operations together.
     pub cpu_s: f64,
     /// Number of operations of all kinds.
     pub total_ops: u64,
     /// Share of the CPU time that the host of this virtual machine took for itself or others.
-    pub steal: f64,
+    pub cpu_steal: f64,
     /// The rate relative to a baseline row, and a description of that baseline.
-    pub ratio: Option<(f64, &'static str)>,
+    pub baseline_ratio: Option<(f64, &'static str)>,
 }
 
 impl Row {
-    pub(crate) fn mbs(&self) -> f64 {
+    pub(crate) fn mb_per_s(&self) -> f64 {
         self.bytes as f64 / self.seconds / 1e6
     }
 
-    pub(crate) fn ops(&self) -> f64 {
-        self.times.len() as f64 / self.seconds
+    pub(crate) fn ops_per_s(&self) -> f64 {
+        self.latencies_us.len() as f64 / self.seconds
     }
 
     /// The latency at a quantile, in microseconds.
     pub(crate) fn latency_us(&self, quantile: f64) -> f64 {
-        self.times.value_at_quantile(quantile) as f64
+        self.latencies_us.value_at_quantile(quantile) as f64
     }
 
     pub(crate) fn cpu_per_gib(&self) -> f64 {
@@ -120,7 +120,7 @@ fn cpu_seconds() -> f64 {
 pub(crate) struct CpuTicks {
     /// Time that this machine wanted, but did not get ("steal", proc_stat(5)).
     steal: u64,
-    all: u64,
+    total: u64,
 }
 
 impl CpuTicks {
@@ -130,49 +130,49 @@ impl CpuTicks {
         // user nice system idle iowait irq softirq steal. The fields after these are already included in
         // `user` and `nice`.
         let ticks: Vec<u64> = first.split_whitespace().skip(1).take(8).flat_map(str::parse).collect();
-        CpuTicks { steal: ticks.get(7).copied().unwrap_or(0), all: ticks.iter().sum() }
+        CpuTicks { steal: ticks.get(7).copied().unwrap_or(0), total: ticks.iter().sum() }
     }
 
     /// The share of CPU time that the hypervisor has stolen since this sample.
     pub(crate) fn steal_since(self) -> f64 {
         let now = CpuTicks::now();
-        now.steal.saturating_sub(self.steal) as f64 / now.all.saturating_sub(self.all).max(1) as f64
+        now.steal.saturating_sub(self.steal) as f64 / now.total.saturating_sub(self.total).max(1) as f64
     }
 }
 
 /// Number of sets of statistics, over which the workers are spread. With one set, workers would wait for each
 /// other. With one for each of thousands of workers, the histograms of 200 KB would cost CPU time that counts
 /// as load.
-const TALLIES: usize = 16;
+const TALLY_SHARDS: usize = 16;
 
 /// Statistics of one kind of operation for some workers, or for all.
 struct Tally {
-    times: Histogram<u64>,
+    latencies_us: Histogram<u64>,
     bytes: u64,
-    slots: Vec<u32>,
+    ops_per_slot: Vec<u32>,
 }
 
 impl Tally {
     fn new() -> Tally {
         let times = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("three digits are allowed");
-        Tally { times, bytes: 0, slots: vec![] }
+        Tally { latencies_us: times, bytes: 0, ops_per_slot: vec![] }
     }
 
     fn record(&mut self, start: Instant, due: Instant, bytes: u64) {
-        self.times.saturating_record(due.elapsed().as_micros() as u64);
+        self.latencies_us.saturating_record(due.elapsed().as_micros() as u64);
         self.bytes += bytes;
-        let slot = (start.elapsed().as_nanos() / SLOT.as_nanos()) as usize;
+        let slot = (start.elapsed().as_nanos() / TIME_SLOT.as_nanos()) as usize;
         if slot < SLOTS_MAX {
-            self.slots.resize(self.slots.len().max(slot + 1), 0);
-            self.slots[slot] += 1;
+            self.ops_per_slot.resize(self.ops_per_slot.len().max(slot + 1), 0);
+            self.ops_per_slot[slot] += 1;
         }
     }
 
     fn add(&mut self, other: &Tally) {
-        self.times.add(&other.times).expect("the same bounds");
+        self.latencies_us.add(&other.latencies_us).expect("the same bounds");
         self.bytes += other.bytes;
-        self.slots.resize(self.slots.len().max(other.slots.len()), 0);
-        self.slots.iter_mut().zip(&other.slots).for_each(|(sum, n)| *sum += n);
+        self.ops_per_slot.resize(self.ops_per_slot.len().max(other.ops_per_slot.len()), 0);
+        self.ops_per_slot.iter_mut().zip(&other.ops_per_slot).for_each(|(sum, n)| *sum += n);
     }
 }
 
@@ -180,21 +180,21 @@ impl Tally {
 struct Arrivals {
     rng: StdRng,
     /// Average time between two operations, in seconds.
-    mean: f64,
+    mean_interval_s: f64,
     next: Instant,
 }
 
 impl Arrivals {
     fn next(&mut self) -> Instant {
         // `1 - x` is never 0, so its logarithm is finite.
-        let gap = -(1.0 - self.rng.random::<f64>()).ln() * self.mean;
+        let gap = -(1.0 - self.rng.random::<f64>()).ln() * self.mean_interval_s;
         self.next += Duration::from_secs_f64(gap);
         self.next
     }
 }
 
 /// Runs all workers until they finish or the time is over. Returns a row per kind of operation.
-pub(crate) async fn drive<W: Worker>(
+pub(crate) async fn run_workers<W: Worker>(
     group: &str,
     kinds: &[&str],
     plan: &LoadPlan,
@@ -202,7 +202,7 @@ pub(crate) async fn drive<W: Worker>(
 ) -> anyhow::Result<Vec<Row>> {
     let share = workers.len() as f64;
     let new = || kinds.iter().map(|_| Tally::new()).collect::<Vec<_>>();
-    let tallies: Vec<_> = (0..TALLIES).map(|_| Arc::new(Mutex::new(new()))).collect();
+    let tallies: Vec<_> = (0..TALLY_SHARDS).map(|_| Arc::new(Mutex::new(new()))).collect();
     let (cpu, cores) = (cpu_seconds(), CpuTicks::now());
     let start = Instant::now();
     let until = start + Duration::from_secs(plan.seconds);
@@ -210,10 +210,10 @@ pub(crate) async fn drive<W: Worker>(
     for (n, worker) in workers.into_iter().enumerate() {
         let arrivals = plan.rate.map(|rate| Arrivals {
             rng: StdRng::seed_from_u64(n as u64),
-            mean: share / rate,
+            mean_interval_s: share / rate,
             next: start,
         });
-        running.spawn(work(worker, tallies[n % TALLIES].clone(), arrivals, start, until));
+        running.spawn(run_worker(worker, tallies[n % TALLY_SHARDS].clone(), arrivals, start, until));
     }
     while let Some(ended) = running.join_next().await {
         ended??;
@@ -224,23 +224,23 @@ pub(crate) async fn drive<W: Worker>(
         let tallies = tallies.lock().expect("no worker panicked");
         all.iter_mut().zip(tallies.iter()).for_each(|(sum, tally)| sum.add(tally));
     }
-    let total_ops = all.iter().map(|tally| tally.times.len()).sum();
+    let total_ops = all.iter().map(|tally| tally.latencies_us.len()).sum();
     let row = |(name, tally): (&&str, Tally)| Row {
-        group: group.into(),
+        load_name: group.into(),
         name: (*name).into(),
         bytes: tally.bytes,
         seconds,
-        times: tally.times,
-        slots: tally.slots,
+        latencies_us: tally.latencies_us,
+        ops_per_slot: tally.ops_per_slot,
         cpu_s,
         total_ops,
-        steal: taken,
-        ratio: None,
+        cpu_steal: taken,
+        baseline_ratio: None,
     };
     Ok(kinds.iter().zip(all).map(row).collect())
 }
 
-async fn work<W: Worker>(
+async fn run_worker<W: Worker>(
     mut worker: W,
     tallies: Arc<Mutex<Vec<Tally>>>,
     mut arrivals: Option<Arrivals>,
@@ -293,14 +293,18 @@ mod tests {
     #[tokio::test]
     async fn a_stall_counts_for_all_that_became_due_meanwhile() {
         let plan = LoadPlan { clients: 1, seconds: 2, rate: Some(200.0) };
-        let rows = drive("stall", &["step"], &plan, vec![Stalls(0)]).await.expect("nothing fails");
+        let rows = run_workers("stall", &["step"], &plan, vec![Stalls(0)]).await.expect("nothing fails");
         let row = &rows[0];
-        assert!(row.times.len() > 250 && row.bytes == row.times.len(), "{} operations", row.times.len());
+        assert!(
+            row.latencies_us.len() > 250 && row.bytes == row.latencies_us.len(),
+            "{} operations",
+            row.latencies_us.len()
+        );
         // About 120 operations became due during the 600 ms, out of 2 s. So at least the slowest tenth had to
         // wait.
         assert!(row.latency_us(0.9) > 100_000.0, "p90 {} us", row.latency_us(0.9));
         assert!(row.latency_us(1.0) >= 600_000.0 * 0.95);
-        assert_eq!(row.slots.iter().map(|n| *n as u64).sum::<u64>(), row.times.len());
+        assert_eq!(row.ops_per_slot.iter().map(|n| *n as u64).sum::<u64>(), row.latencies_us.len());
     }
 
     #[tokio::test]
@@ -312,8 +316,9 @@ mod tests {
             }
         }
         let plan = LoadPlan::until_done(1);
-        let rows = drive("stall", &["step"], &plan, vec![Ends(Stalls(0))]).await.expect("nothing fails");
-        assert_eq!(rows[0].times.len(), 1000);
+        let rows =
+            run_workers("stall", &["step"], &plan, vec![Ends(Stalls(0))]).await.expect("nothing fails");
+        assert_eq!(rows[0].latencies_us.len(), 1000);
         assert!(rows[0].latency_us(0.9) < 100_000.0 && rows[0].latency_us(1.0) >= 600_000.0 * 0.95);
     }
 }

@@ -12,7 +12,7 @@ const FILES_PER_DIRECTORY: u64 = 1000;
 const STORES: u32 = 12;
 
 /// Resident memory of this process in bytes.
-fn resident() -> anyhow::Result<u64> {
+fn resident_bytes() -> anyhow::Result<u64> {
     let text = std::fs::read_to_string("/proc/self/statm").context("read /proc/self/statm")?;
     let pages: u64 = text.split_whitespace().nth(1).context("statm has two fields")?.parse()?;
     // 4 KiB is the page size of all supported machines.
@@ -54,7 +54,12 @@ impl Masters {
 
     pub fn apply(&mut self, command: Command) -> Reply {
         let stamp_ns = self.state.clock_ns() + 1_000_000;
-        self.state.apply(&LogCommand { stamp_ns, wall_ns: stamp_ns as i64, salt: stamp_ns, command })
+        self.state.apply(&LogCommand {
+            log_time_ns: stamp_ns,
+            wall_ns: stamp_ns as i64,
+            salt: stamp_ns,
+            command,
+        })
     }
 
     pub fn mutate(&mut self, mutation: Mutation) -> MasterReply {
@@ -67,8 +72,8 @@ impl Masters {
     }
 
     /// Creates files. Returns the memory for each of them in bytes, and how many were created per second.
-    fn fill(&mut self, top: &str, files: u64, chunk: bool) -> anyhow::Result<(f64, f64)> {
-        let (before, began) = (resident()?, Instant::now());
+    fn measure_creates(&mut self, top: &str, files: u64, chunk: bool) -> anyhow::Result<(f64, f64)> {
+        let (before, began) = (resident_bytes()?, Instant::now());
         for n in 0..files {
             let dir = format!("/{top}/{:06}", n / FILES_PER_DIRECTORY);
             if n % FILES_PER_DIRECTORY == 0 {
@@ -78,7 +83,7 @@ impl Masters {
             self.mutate(create(format!("{dir}/file-{n:09}"), false, chunk));
         }
         let took = began.elapsed().as_secs_f64();
-        Ok(((resident()? - before) as f64 / files as f64, files as f64 / took))
+        Ok(((resident_bytes()? - before) as f64 / files as f64, files as f64 / took))
     }
 }
 
@@ -86,9 +91,9 @@ impl Masters {
 /// It needs no cluster.
 pub fn memory(files: u64, json: bool) -> anyhow::Result<()> {
     let mut masters = Masters::new();
-    let (file, rate) = masters.fill("empty", files, false)?;
-    let (both, _) = masters.fill("full", files, true)?;
-    let (_, chunks, _) = masters.state.counts();
+    let (file, rate) = masters.measure_creates("empty", files, false)?;
+    let (both, _) = masters.measure_creates("full", files, true)?;
+    let (_, chunks, _) = masters.state.inode_and_chunk_counts();
     anyhow::ensure!(chunks == files, "{chunks} chunks were made");
     let chunk = both - file;
     let began = Instant::now();

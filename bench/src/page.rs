@@ -1,22 +1,23 @@
 //! The results as one HTML file: first what was measured and five figures, then a table and two charts for each load.
 
-use crate::compare::{Change, footnote};
-use crate::limits::Limits;
-use crate::load::{Row, SLOT};
+use crate::compare::{RowComparison, footnote};
+use crate::limits::MachineLimits;
+use crate::load::{Row, TIME_SLOT};
 use crate::report::{
-    QUANTILES, STEAL_WARNING_THRESHOLD, cpu_per_gib_text, machine, megabytes, share_text, steal_warning,
+    QUANTILES, STEAL_WARNING_THRESHOLD, cpu_per_gib_text, named_limits, share_text, steal_warning,
+    throughput_text,
 };
 use master::html::chart::{Chart, Line};
-use master::html::text::{number, time, whole};
-use master::html::{self, facts};
+use master::html::text::{number, time, with_commas};
+use master::html::{self, definition_list};
 use maud::{Markup, html};
 
 /// The highest percentile in the charts, as a number of nines: 99.99.
-const NINES: u32 = 4;
+const PERCENTILE_NINES: u32 = 4;
 /// Number of headline figures at the top of the page.
-const FIGURES: usize = 5;
+const HEADLINE_COUNT: usize = 5;
 /// The rows to show as headline figures: first word of the load's name, kind of operation, and title.
-const HEADLINE_ROWS: [(&str, &str, &str); FIGURES] = [
+const HEADLINE_ROWS: [(&str, &str, &str); HEADLINE_COUNT] = [
     ("put", "write, 1 MiB", "Writing large files"),
     ("get", "first read", "Reading them from disk"),
     ("get", "hot read", "Reading them again"),
@@ -27,8 +28,8 @@ const HEADLINE_ROWS: [(&str, &str, &str); FIGURES] = [
 pub(crate) struct Page<'a> {
     pub cluster: &'a str,
     pub rows: &'a [Row],
-    pub limits: &'a Limits,
-    pub changes: Option<&'a [Change]>,
+    pub limits: &'a MachineLimits,
+    pub changes: Option<&'a [RowComparison]>,
 }
 
 impl Page<'_> {
@@ -42,23 +43,23 @@ impl Page<'_> {
             ("Run on", format!("{}, {cores} cores", host.trim())),
         ];
         let content = html! {
-            section { h2 { "What was measured" } (facts(&about)) }
+            section { h2 { "What was measured" } (definition_list(&about)) }
             section {
                 h2 { "Results beside the limits of this machine" }
-                div.figures { @for (title, row) in self.headline_rows() { (self.figure(title, row)) } }
+                div.figures { @for (title, row) in self.headline_rows() { (self.headline(title, row)) } }
                 p.note { "The limits were measured in the same run, without Cairn, on the machine and the disk of the client." }
             }
             @if let Some(changes) = self.changes { (comparison(changes)) }
-            @for group in self.rows.chunk_by(|a, b| a.group == b.group) {
+            @for group in self.rows.chunk_by(|a, b| a.load_name == b.load_name) {
                 section {
-                    h2 { (group[0].group) }
+                    h2 { (group[0].load_name) }
                     (self.table(group))
-                    div.plots { (latencies(group)) (progress(group)) }
+                    div.plots { (latency_chart(group)) (throughput_chart(group)) }
                 }
             }
             section {
                 h2 { "Limits of this machine" }
-                (facts(&machine(self.limits).map(|(name, value)| (name, whole(value.round() as u64)))))
+                (definition_list(&named_limits(self.limits).map(|(name, value)| (name, with_commas(value.round() as u64)))))
             }
         };
         html::report("Cairn benchmark", &content)
@@ -70,29 +71,31 @@ impl Page<'_> {
         let find = |(load, kind, title): (&str, &str, &'static str)| {
             Some((
                 title,
-                self.rows.iter().find(|row| row.group.split(' ').next() == Some(load) && row.name == kind)?,
+                self.rows
+                    .iter()
+                    .find(|row| row.load_name.split(' ').next() == Some(load) && row.name == kind)?,
             ))
         };
         match Vec::from_iter(HEADLINE_ROWS.into_iter().filter_map(find)) {
             none if none.is_empty() => {
-                self.rows.iter().take(FIGURES).map(|row| (row.name.as_str(), row)).collect()
+                self.rows.iter().take(HEADLINE_COUNT).map(|row| (row.name.as_str(), row)).collect()
             }
             preferred => preferred,
         }
     }
 
-    fn figure(&self, title: &str, row: &Row) -> Markup {
-        let figure = match row.group.split(' ').next() {
-            Some("put" | "get") => format!("{} MB/s", number(row.mbs())),
+    fn headline(&self, title: &str, row: &Row) -> Markup {
+        let figure = match row.load_name.split(' ').next() {
+            Some("put" | "get") => format!("{} MB/s", number(row.mb_per_s())),
             Some("append" | "random") => format!("{:.2} ms", row.latency_us(0.5) / 1000.0),
-            _ => format!("{} op/s", number(row.ops())),
+            _ => format!("{} op/s", number(row.ops_per_s())),
         };
         html! {
             div {
                 p { (title) }
                 p.answer { (figure) }
                 @if let Some(share) = share_text(row, self.limits) { p { (share) } }
-                p.note { (row.group) }
+                p.note { (row.load_name) }
             }
         }
     }
@@ -101,9 +104,9 @@ impl Page<'_> {
         let titles =
             [&["MB/s", "op/s"][..], &QUANTILES.map(|(title, _)| title), &["CPU s/GiB", "CPU us/op"]].concat();
         let cells = |row: &Row| {
-            let times = QUANTILES.map(|(_, quantile)| whole(row.latency_us(quantile) as u64));
+            let times = QUANTILES.map(|(_, quantile)| with_commas(row.latency_us(quantile) as u64));
             [
-                &[megabytes(row), number(row.ops())][..],
+                &[throughput_text(row), number(row.ops_per_s())][..],
                 &times,
                 &[cpu_per_gib_text(row), number(row.cpu_per_op())],
             ]
@@ -121,25 +124,25 @@ impl Page<'_> {
             }
             @for row in rows {
                 @if let Some(share) = share_text(row, self.limits) { p.note { (row.name) ": " (share) } }
-                @if row.steal > STEAL_WARNING_THRESHOLD { p.note { (row.name) ": " (steal_warning(row.steal)) } }
+                @if row.cpu_steal > STEAL_WARNING_THRESHOLD { p.note { (row.name) ": " (steal_warning(row.cpu_steal)) } }
             }
         }
     }
 }
 
-fn comparison(changes: &[Change]) -> Markup {
+fn comparison(changes: &[RowComparison]) -> Markup {
     html! {
         section {
             h2 { "Beside the earlier run" }
             table.servers {
-                thead { tr { th {} @for title in Change::TITLES { th.number { (title) } } } }
+                thead { tr { th {} @for title in RowComparison::TITLES { th.number { (title) } } } }
                 @for change in changes {
                     tr {
                         td.state.whole {
                             (change.load) ": " (change.kind) " "
                             span class=(if change.verdict() == "slower" { "at-risk" } else { "safe" }) { (change.verdict()) }
                         }
-                        @for (title, cell) in Change::TITLES.iter().zip(change.cells()) { td.number data-label=(title) { (cell) } }
+                        @for (title, cell) in RowComparison::TITLES.iter().zip(change.cells()) { td.number data-label=(title) { (cell) } }
                     }
                 }
             }
@@ -149,10 +152,11 @@ fn comparison(changes: &[Change]) -> Markup {
 }
 
 /// Plots latency by percentile, with 90, 99, 99.9 and 99.99 evenly spaced.
-fn latencies(rows: &[Row]) -> Chart {
+fn latency_chart(rows: &[Row]) -> Chart {
     let line = |row: &Row| {
-        let values = (0..=20 * NINES).map(|n| Some(row.latency_us(1.0 - 10f64.powf(-f64::from(n) / 20.0))));
-        Line { name: row.name.clone(), figure: String::new(), values: values.collect() }
+        let values =
+            (0..=20 * PERCENTILE_NINES).map(|n| Some(row.latency_us(1.0 - 10f64.powf(-f64::from(n) / 20.0))));
+        Line { name: row.name.clone(), summary: String::new(), values: values.collect() }
     };
     Chart {
         title: "Latency in us, by percentile".into(),
@@ -164,18 +168,20 @@ fn latencies(rows: &[Row]) -> Chart {
 }
 
 /// Operations per second over time, where a stall shows as a dip. The last period of a row is incomplete, and left out.
-fn progress(rows: &[Row]) -> Chart {
-    let complete = |row: &Row| row.slots.len().saturating_sub(1);
+fn throughput_chart(rows: &[Row]) -> Chart {
+    let complete = |row: &Row| row.ops_per_slot.len().saturating_sub(1);
     let slots = rows.iter().map(complete).max().unwrap_or(0);
     let line = |row: &Row| {
-        let rate = |slot| (slot < complete(row)).then(|| f64::from(row.slots[slot]) / SLOT.as_secs_f64());
-        Line { name: row.name.clone(), figure: String::new(), values: (0..slots).map(rate).collect() }
+        let rate = |slot| {
+            (slot < complete(row)).then(|| f64::from(row.ops_per_slot[slot]) / TIME_SLOT.as_secs_f64())
+        };
+        Line { name: row.name.clone(), summary: String::new(), values: (0..slots).map(rate).collect() }
     };
     Chart {
         title: "Operations/s".into(),
         lines: rows.iter().map(line).collect(),
         ticks: [0.0, 0.5, 1.0]
-            .map(|share| format!("{:.1} s", share * slots as f64 * SLOT.as_secs_f64()))
+            .map(|share| format!("{:.1} s", share * slots as f64 * TIME_SLOT.as_secs_f64()))
             .into(),
         ..Chart::default()
     }

@@ -12,8 +12,8 @@ use std::time::Instant;
 /// Chunks of each file. Longer files would make the state smaller, but take longer to build.
 const CHUNKS_PER_FILE: u64 = 64;
 /// Maximum number of chunks that a search of the leader returns.
-const FOUND_MAX: usize = 4096;
-const DEAD: StoreId = StoreId(1);
+const SEARCH_RESULTS_MAX: usize = 4096;
+const DEAD_STORE: StoreId = StoreId(1);
 
 impl Masters {
     /// Creates a file with this many chunks.
@@ -40,24 +40,25 @@ pub fn repair(chunks: u64, json: bool) -> anyhow::Result<()> {
         masters.create_file(format!("/{}/{file}", file / 1000), rest.min(CHUNKS_PER_FILE))?;
     }
     let built_s = began.elapsed().as_secs_f64();
-    let session = masters.state.store(DEAD).and_then(|store| store.session());
-    let session = session.ok_or_else(|| anyhow::anyhow!("{DEAD} is not in service"))?;
-    masters.apply(Command::StoreDown { store: DEAD, session });
+    let session = masters.state.store(DEAD_STORE).and_then(|store| store.session());
+    let session = session.ok_or_else(|| anyhow::anyhow!("{DEAD_STORE} is not in service"))?;
+    masters.apply(Command::StoreDown { store: DEAD_STORE, session });
 
     let state = &masters.state;
     let began = Instant::now();
-    let counts = state.replica_counts(|id| id != DEAD);
+    let counts = state.replica_counts(|id| id != DEAD_STORE);
     let counted_us = began.elapsed().as_micros() as u64;
     let began = Instant::now();
-    let lost = state.chunks_on(DEAD).count() as u64;
+    let lost = state.chunks_on(DEAD_STORE).count() as u64;
     let known_us = began.elapsed().as_micros() as u64;
     let began = Instant::now();
-    let known = KnownStores { dead: [DEAD].into(), ..KnownStores::default() };
+    let known = KnownStores { dead: [DEAD_STORE].into(), ..KnownStores::default() };
     let stores = StoreView::new(state, &known, &Traffic::default());
-    let (found, _) = Planner::new(state, &stores).find(RepairCursor::default(), FOUND_MAX);
+    let (found, _) =
+        Planner::new(state, &stores).find_urgent_flaws(RepairCursor::default(), SEARCH_RESULTS_MAX);
     let found_us = began.elapsed().as_micros() as u64;
     let lacking: u64 = counts.iter().filter(|c| c.live < c.want).map(|c| c.chunks).sum();
-    anyhow::ensure!(lacking == lost, "{lacking} chunks lack a replica, and {lost} were on {DEAD}");
+    anyhow::ensure!(lacking == lost, "{lacking} chunks lack a replica, and {lost} were on {DEAD_STORE}");
     let first = found.len();
     if json {
         println!(

@@ -20,7 +20,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 const LARGE_FILE: &[u8] = b"/large";
 const OVERWRITTEN_FILE: &str = "/written";
 /// The lengths of the files whose deletion leaves holes, in bytes.
-const SMALL_LENGTHS: Range<usize> = 50_000..300_000;
+const SMALL_FILE_LENGTHS: Range<usize> = 50_000..300_000;
 /// Moves or compaction count as finished after this long without progress. Writes in the second half of this
 /// period give the baseline latency.
 const QUIET_PERIOD: Duration = Duration::from_secs(12);
@@ -34,8 +34,8 @@ pub async fn space(chunks: u64, dir: &Path, binary: &Path, json: bool) -> anyhow
         if !json {
             println!("{:<52} {:>9} {:>9} {:>7}", "", "first", "second", "ratio");
         }
-        Bench::start(bytes * 3 / 2, dir, binary, json).await?.moves(bytes).await?;
-        Bench::start(bytes * 5 / 4, dir, binary, json).await?.compaction(bytes).await
+        Bench::start(bytes * 3 / 2, dir, binary, json).await?.measure_moves(bytes).await?;
+        Bench::start(bytes * 5 / 4, dir, binary, json).await?.measure_compaction(bytes).await
     };
     let shutdown = ops::shutdown::shutdown_signal()?;
     tokio::select! {
@@ -54,14 +54,14 @@ struct Bench {
 }
 
 /// The history of a polled counter.
-struct Growth {
+struct CounterHistory {
     /// Time of the last poll before the counter first changed.
     began: Instant,
     /// Time and total growth at each poll that found a change.
     changes: Vec<(Instant, u64)>,
 }
 
-impl Growth {
+impl CounterHistory {
     fn end(&self) -> Instant {
         self.changes.last().map_or(self.began, |(at, _)| *at)
     }
@@ -107,7 +107,7 @@ impl Bench {
         }
     }
 
-    async fn moves(mut self, bytes: u64) -> anyhow::Result<()> {
+    async fn measure_moves(mut self, bytes: u64) -> anyhow::Result<()> {
         let (mut file, block) = (self.client.put(LARGE_FILE), random_bytes(WRITE_BYTES_MAX));
         for _ in 0..bytes / WRITE_BYTES_MAX as u64 {
             file.write(&block).await?;
@@ -128,7 +128,8 @@ impl Bench {
 
         let added = self.add_disk("cs3").await?;
         let began = Instant::now();
-        let (moved, latencies) = self.while_writing(watch(async || self.chunks_on(added).await)).await?;
+        let (moved, latencies) =
+            self.while_writing(watch_counter(async || self.chunks_on(added).await)).await?;
         self.print_latencies("moves", began..moved.end(), &latencies)?;
         self.cluster.stop_all()
     }
@@ -165,7 +166,7 @@ impl Bench {
     /// takes seconds.
     async fn megabytes_per_s(&self, store: StoreId) -> anyhow::Result<[f64; 2]> {
         let began = Instant::now();
-        let growth = watch(async || self.chunks_on(store).await).await?;
+        let growth = watch_counter(async || self.chunks_on(store).await).await?;
         Ok([growth.total().div_ceil(2), growth.total()].map(|least| {
             let (at, chunks) =
                 growth.changes.iter().find(|(_, by)| *by >= least).expect("the last one has all");
@@ -174,11 +175,11 @@ impl Bench {
     }
 
     /// Fills the stores with small files, and deletes a random half of them.
-    async fn compaction(mut self, bytes: u64) -> anyhow::Result<()> {
-        let files = bytes as usize / SMALL_LENGTHS.start.midpoint(SMALL_LENGTHS.end);
-        let data = random_bytes(SMALL_LENGTHS.end);
+    async fn measure_compaction(mut self, bytes: u64) -> anyhow::Result<()> {
+        let files = bytes as usize / SMALL_FILE_LENGTHS.start.midpoint(SMALL_FILE_LENGTHS.end);
+        let data = random_bytes(SMALL_FILE_LENGTHS.end);
         let write = async |number: usize| {
-            let length = rand::random_range(SMALL_LENGTHS);
+            let length = rand::random_range(SMALL_FILE_LENGTHS);
             self.client.write(&format!("/{number}"), &data[..length]).await.map(drop)
         };
         stream::iter(0..files).map(write).buffer_unordered(8).try_collect::<()>().await?;
@@ -190,7 +191,7 @@ impl Bench {
             stranded_most.set(stranded_most.get().max(sum_of_stores(&self.cluster, &STORE_STRANDED)?));
             sum_of_stores(&self.cluster, &STORE_MOVED)
         };
-        let (moved, latencies) = self.while_writing(watch(moved_bytes)).await?;
+        let (moved, latencies) = self.while_writing(watch_counter(moved_bytes)).await?;
         let gained = stranded_most.get().saturating_sub(sum_of_stores(&self.cluster, &STORE_STRANDED)?);
         self.print_latencies("compaction", moved.began..moved.end(), &latencies)?;
         self.print("MB of compaction: moved, made usable", moved.total() as f64 / 1e6, gained as f64 / 1e6);
@@ -200,8 +201,8 @@ impl Bench {
     /// One client overwrites 4 KiB and syncs them, again and again, until `work` has ended.
     async fn while_writing(
         &self,
-        work: impl Future<Output = anyhow::Result<Growth>>,
-    ) -> anyhow::Result<(Growth, Latencies)> {
+        work: impl Future<Output = anyhow::Result<CounterHistory>>,
+    ) -> anyhow::Result<(CounterHistory, Latencies)> {
         let (config, (end, mut has_ended)) = (self.cluster.client_config()?, oneshot::channel::<()>());
         let write = async move {
             let (client, mut latencies) = (Client::connect(config).await?, vec![]);
@@ -238,9 +239,9 @@ fn random_bytes(length: usize) -> Vec<u8> {
 }
 
 /// Waits until a count has grown, and has then stayed the same for `QUIET_PERIOD`.
-async fn watch(count: impl AsyncFn() -> anyhow::Result<u64>) -> anyhow::Result<Growth> {
+async fn watch_counter(count: impl AsyncFn() -> anyhow::Result<u64>) -> anyhow::Result<CounterHistory> {
     let (began, first) = (Instant::now(), count().await?);
-    let mut growth = Growth { began, changes: vec![] };
+    let mut growth = CounterHistory { began, changes: vec![] };
     while growth.total() == 0 || growth.end().elapsed() < QUIET_PERIOD {
         ensure!(began.elapsed() < TIMEOUT, "the cluster does not begin its work, or does not end it");
         if growth.changes.is_empty() {

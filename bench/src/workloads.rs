@@ -1,6 +1,6 @@
 //! The loads: what the clients of each job do.
 
-use crate::load::{FinishedOp, LoadPlan, Row, Worker, drive};
+use crate::load::{FinishedOp, LoadPlan, Row, Worker, run_workers};
 use crate::{Config, Job};
 use anyhow::Context;
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Number of lookups that one client has in flight.
-const LOOKUP_DEPTH: u32 = 16;
+const LOOKUPS_IN_FLIGHT: u32 = 16;
 const FILE_MODE: u32 = 0o644;
 
 /// Runs a job in a directory of its own, which is removed at the end, also after Ctrl-C.
@@ -36,7 +36,7 @@ pub(crate) async fn run(config: &Config, job: &Job, plan: &LoadPlan) -> anyhow::
     }
     let work = [&dir[..], b"/work"].concat();
     client.mkdir(&work, false, 0o755).await?;
-    let context = JobContext { config, top: &dir, dir: &work, plan };
+    let context = JobContext { config, bench_dir: &dir, dir: &work, plan };
     let shutdown = ops::shutdown::shutdown_signal()?;
     let rows = tokio::select! {
         rows = context.run(job) => rows,
@@ -53,7 +53,7 @@ pub(crate) async fn run(config: &Config, job: &Job, plan: &LoadPlan) -> anyhow::
 struct JobContext<'a> {
     config: &'a Config,
     /// The benchmark's directory. All files go into its subdirectory `dir`.
-    top: &'a [u8],
+    bench_dir: &'a [u8],
     dir: &'a [u8],
     plan: &'a LoadPlan,
 }
@@ -64,16 +64,16 @@ impl JobContext<'_> {
             Job::Put { mib } => self.put(mib).await,
             Job::Get { mib } => self.get(mib).await,
             Job::Append { bytes } => self.append(bytes).await,
-            Job::Random { mib, bytes } => self.random(mib, bytes).await,
-            Job::Mixed { mib, bytes } => self.mixed(mib, bytes).await,
-            Job::Small { bytes } => self.small(bytes).await,
-            Job::Meta => self.meta().await,
-            Job::S3(ref job) => crate::s3::run(self.config, self.top, job, self.plan).await,
+            Job::Random { mib, bytes } => self.random_io(mib, bytes).await,
+            Job::Mixed { mib, bytes } => self.mixed_io(mib, bytes).await,
+            Job::Small { bytes } => self.small_files(bytes).await,
+            Job::Meta => self.metadata_ops().await,
+            Job::S3(ref job) => crate::s3::run(self.config, self.bench_dir, job, self.plan).await,
             Job::All => unreachable!("taken apart before"),
         }
     }
 
-    async fn clients(&self) -> anyhow::Result<Vec<Client>> {
+    async fn connect_clients(&self) -> anyhow::Result<Vec<Client>> {
         let mut clients = vec![];
         for _ in 0..self.plan.clients {
             clients.push(Client::connect(self.config.clone()).await?);
@@ -87,7 +87,7 @@ impl JobContext<'_> {
 
     /// Each client writes one file. `mib` is their total size.
     async fn put(&self, mib: u64) -> anyhow::Result<Vec<Row>> {
-        let clients = self.clients().await?;
+        let clients = self.connect_clients().await?;
         let name = format!("put {mib} MiB, {} at a time", self.plan.clients);
         let plan = LoadPlan::until_done(self.plan.clients);
         let each = mib.div_ceil(self.plan.clients as u64);
@@ -95,9 +95,9 @@ impl JobContext<'_> {
         for (n, client) in clients.iter().enumerate() {
             let file = client.put(&self.path(n, 0));
             let block = random_bytes(WRITE_BYTES_MAX, n as u64);
-            workers.push(Put { file: Some(file), block, left: each });
+            workers.push(PutWorker { file: Some(file), block, blocks_left: each });
         }
-        let rows = drive(&name, &["write, 1 MiB"], &plan, workers).await?;
+        let rows = run_workers(&name, &["write, 1 MiB"], &plan, workers).await?;
         close(clients).await;
         Ok(rows)
     }
@@ -105,7 +105,7 @@ impl JobContext<'_> {
     /// Writes files, and reads them twice. At the second time they are cached.
     async fn get(&self, mib: u64) -> anyhow::Result<Vec<Row>> {
         self.put(mib).await?;
-        let clients = self.clients().await?;
+        let clients = self.connect_clients().await?;
         let name = format!("get {mib} MiB, {} at a time", self.plan.clients);
         let plan = LoadPlan::until_done(self.plan.clients);
         let mut rows = vec![];
@@ -113,9 +113,9 @@ impl JobContext<'_> {
             let mut workers = vec![];
             for (n, client) in clients.iter().enumerate() {
                 let file = client.open(&self.path(n, 0)).await?;
-                workers.push(Get { parts: file.stream(0, file.len()).boxed() });
+                workers.push(GetWorker { parts: file.stream(0, file.len()).boxed() });
             }
-            rows.extend(drive(&name, &[pass], &plan, workers).await?);
+            rows.extend(run_workers(&name, &[pass], &plan, workers).await?);
         }
         close(clients).await;
         Ok(rows)
@@ -123,20 +123,20 @@ impl JobContext<'_> {
 
     /// All clients append to the same file.
     async fn append(&self, bytes: u32) -> anyhow::Result<Vec<Row>> {
-        let clients = self.clients().await?;
+        let clients = self.connect_clients().await?;
         let mut workers = vec![];
         for (n, client) in clients.iter().enumerate() {
             let to = client.appender(&self.path(0, 0)).await?;
-            workers.push(Append { to, record: random_bytes(bytes as usize, n as u64) });
+            workers.push(AppendWorker { appender: to, record: random_bytes(bytes as usize, n as u64) });
         }
         let name = format!("append {bytes} B, {} clients", self.plan.clients);
-        let rows = drive(&name, &["append"], self.plan, workers).await?;
+        let rows = run_workers(&name, &["append"], self.plan, workers).await?;
         close(clients).await;
         Ok(rows)
     }
 
     /// Creates a file for each client, in which it will read and write. `mib` is their total size.
-    async fn files(&self, clients: &[Client], mib: u64) -> anyhow::Result<Vec<OpenFile>> {
+    async fn create_files(&self, clients: &[Client], mib: u64) -> anyhow::Result<Vec<OpenFile>> {
         self.put(mib).await?;
         let mut files = vec![];
         for (n, client) in clients.iter().enumerate() {
@@ -145,15 +145,15 @@ impl JobContext<'_> {
         Ok(files)
     }
 
-    async fn random(&self, mib: u64, bytes: u32) -> anyhow::Result<Vec<Row>> {
-        let clients = self.clients().await?;
+    async fn random_io(&self, mib: u64, bytes: u32) -> anyhow::Result<Vec<Row>> {
+        let clients = self.connect_clients().await?;
         let name = format!("random {bytes} B in {mib} MiB, {} clients", self.plan.clients);
         let mut rows = vec![];
         for (pass, write) in [("read", 0.0), ("durable write", 1.0)] {
-            let files = self.files(&clients, mib).await?;
-            let workers = self.blocks(files, bytes, mib, write);
+            let files = self.create_files(&clients, mib).await?;
+            let workers = self.random_io_workers(files, bytes, mib, write);
             // The workers report reads and writes, but each pass does only one kind.
-            let all = drive(&name, &["read", "durable write"], self.plan, workers).await?;
+            let all = run_workers(&name, &["read", "durable write"], self.plan, workers).await?;
             rows.extend(all.into_iter().filter(|row| row.name == pass));
         }
         close(clients).await;
@@ -161,36 +161,42 @@ impl JobContext<'_> {
     }
 
     /// Each client reads and durably writes in its file. One in five operations is a write.
-    async fn mixed(&self, mib: u64, bytes: u32) -> anyhow::Result<Vec<Row>> {
-        let clients = self.clients().await?;
-        let files = self.files(&clients, mib).await?;
+    async fn mixed_io(&self, mib: u64, bytes: u32) -> anyhow::Result<Vec<Row>> {
+        let clients = self.connect_clients().await?;
+        let files = self.create_files(&clients, mib).await?;
         let name = format!("mixed {bytes} B in {mib} MiB, {} clients", self.plan.clients);
-        let workers = self.blocks(files, bytes, mib, 0.2);
-        let rows = drive(&name, &["read, 4 of 5", "durable write, 1 of 5"], self.plan, workers).await?;
+        let workers = self.random_io_workers(files, bytes, mib, 0.2);
+        let rows = run_workers(&name, &["read, 4 of 5", "durable write, 1 of 5"], self.plan, workers).await?;
         close(clients).await;
         Ok(rows)
     }
 
-    fn blocks(&self, files: Vec<OpenFile>, bytes: u32, mib: u64, writes: f64) -> Vec<RandomIoWorker> {
+    fn random_io_workers(
+        &self,
+        files: Vec<OpenFile>,
+        bytes: u32,
+        mib: u64,
+        writes: f64,
+    ) -> Vec<RandomIoWorker> {
         let each = mib.div_ceil(self.plan.clients as u64) * WRITE_BYTES_MAX as u64;
         let worker = |(n, file)| RandomIoWorker {
             file,
             rng: StdRng::seed_from_u64(n as u64),
             data: random_bytes(bytes as usize, n as u64),
             blocks: (each / bytes as u64).max(1),
-            writes,
+            write_share: writes,
         };
         files.into_iter().enumerate().map(worker).collect()
     }
 
     /// Creates small files durably, reads them, and removes them.
-    async fn small(&self, bytes: u32) -> anyhow::Result<Vec<Row>> {
+    async fn small_files(&self, bytes: u32) -> anyhow::Result<Vec<Row>> {
         let name = format!("small files of {bytes} B, {} clients", self.plan.clients);
         let phases = [("make, durable", FileOp::Create), ("read", FileOp::Read), ("remove", FileOp::Remove)];
-        self.names(&name, &phases, bytes).await
+        self.run_file_phases(&name, &phases, bytes).await
     }
 
-    async fn meta(&self) -> anyhow::Result<Vec<Row>> {
+    async fn metadata_ops(&self) -> anyhow::Result<Vec<Row>> {
         let name = format!("names, {} clients", self.plan.clients);
         let phases = [
             ("make empty, durable", FileOp::Create),
@@ -198,19 +204,24 @@ impl JobContext<'_> {
             ("rename", FileOp::Rename),
             ("remove", FileOp::Remove),
         ];
-        self.names(&name, &phases, 0).await
+        self.run_file_phases(&name, &phases, 0).await
     }
 
     /// Creates files until the time is over, then runs each further operation on those files.
-    async fn names(&self, name: &str, phases: &[(&str, FileOp)], bytes: u32) -> anyhow::Result<Vec<Row>> {
-        let clients = self.clients().await?;
+    async fn run_file_phases(
+        &self,
+        name: &str,
+        phases: &[(&str, FileOp)],
+        bytes: u32,
+    ) -> anyhow::Result<Vec<Row>> {
+        let clients = self.connect_clients().await?;
         for (n, client) in clients.iter().enumerate() {
             client.mkdir(&self.path(n, 0), false, 0o755).await?;
         }
         let mut rows = vec![];
         let (mut made, mut renamed) = (vec![0; clients.len()], vec![0; clients.len()]);
         for (kind, op) in phases {
-            let at_once = if *op == FileOp::Lookup { LOOKUP_DEPTH } else { 1 };
+            let at_once = if *op == FileOp::Lookup { LOOKUPS_IN_FLIGHT } else { 1 };
             let done: Vec<_> = clients.iter().map(|_| Arc::new(AtomicU64::new(0))).collect();
             let mut workers = vec![];
             for (n, client) in clients.iter().enumerate() {
@@ -219,12 +230,12 @@ impl JobContext<'_> {
                     dir: self.path(n, 0),
                     content: random_bytes(bytes as usize, n as u64),
                     op: *op,
-                    done: done[n].clone(),
-                    files: made[n],
-                    renamed: renamed[n],
+                    ops_begun: done[n].clone(),
+                    file_count: made[n],
+                    renamed_count: renamed[n],
                 }));
             }
-            rows.extend(drive(name, &[kind], self.plan, workers).await?);
+            rows.extend(run_workers(name, &[kind], self.plan, workers).await?);
             let done = || done.iter().map(|done| done.load(Ordering::Relaxed)).collect();
             match op {
                 FileOp::Create => made = done(),
@@ -251,47 +262,47 @@ pub(crate) fn random_bytes(len: usize, seed: u64) -> Bytes {
 }
 
 /// Writes a file in blocks. Closing the file is an operation, too.
-struct Put {
+struct PutWorker {
     file: Option<FileWriter>,
     block: Bytes,
-    left: u64,
+    blocks_left: u64,
 }
 
-impl Worker for Put {
+impl Worker for PutWorker {
     async fn step(&mut self) -> anyhow::Result<Option<FinishedOp>> {
         let bytes = self.block.len() as u64;
-        if self.left == 0 {
+        if self.blocks_left == 0 {
             let Some(file) = self.file.take() else { return Ok(None) };
             file.finish(FILE_MODE, 0, false).await?;
             return Ok(Some(FinishedOp { kind: 0, bytes: 0 }));
         }
         let Some(file) = &mut self.file else { return Ok(None) };
-        self.left -= 1;
+        self.blocks_left -= 1;
         file.write_block(self.block.clone()).await?;
         Ok(Some(FinishedOp { kind: 0, bytes }))
     }
 }
 
 /// Reads a file from beginning to end.
-struct Get {
+struct GetWorker {
     parts: BoxStream<'static, client::Result<Bytes>>,
 }
 
-impl Worker for Get {
+impl Worker for GetWorker {
     async fn step(&mut self) -> anyhow::Result<Option<FinishedOp>> {
         let part = self.parts.next().await.transpose()?;
         Ok(part.map(|part| FinishedOp { kind: 0, bytes: part.len() as u64 }))
     }
 }
 
-struct Append {
-    to: client::Appender,
+struct AppendWorker {
+    appender: client::Appender,
     record: Bytes,
 }
 
-impl Worker for Append {
+impl Worker for AppendWorker {
     async fn step(&mut self) -> anyhow::Result<Option<FinishedOp>> {
-        self.to.append(&self.record).await?;
+        self.appender.append(&self.record).await?;
         Ok(Some(FinishedOp { kind: 0, bytes: self.record.len() as u64 }))
     }
 }
@@ -304,14 +315,14 @@ struct RandomIoWorker {
     /// Number of blocks in the file.
     blocks: u64,
     /// Share of writes among the operations.
-    writes: f64,
+    write_share: f64,
 }
 
 impl Worker for RandomIoWorker {
     async fn step(&mut self) -> anyhow::Result<Option<FinishedOp>> {
         let bytes = self.data.len() as u64;
         let at = self.rng.random_range(0..self.blocks) * bytes;
-        let write = self.rng.random_bool(self.writes);
+        let write = self.rng.random_bool(self.write_share);
         if write {
             self.file.write(at, &self.data).await?;
             self.file.sync().await?;
@@ -339,11 +350,11 @@ struct FileOpWorker {
     content: Bytes,
     op: FileOp,
     /// Number of files that this client has handled, including those in progress.
-    done: Arc<AtomicU64>,
+    ops_begun: Arc<AtomicU64>,
     /// Number of files.
-    files: u64,
+    file_count: u64,
     /// Number of files that were renamed; these are the first ones.
-    renamed: u64,
+    renamed_count: u64,
 }
 
 impl FileOpWorker {
@@ -354,10 +365,10 @@ impl FileOpWorker {
 
 impl Worker for FileOpWorker {
     async fn step(&mut self) -> anyhow::Result<Option<FinishedOp>> {
-        let n = self.done.fetch_add(1, Ordering::Relaxed);
+        let n = self.ops_begun.fetch_add(1, Ordering::Relaxed);
         let is_once_per_file = matches!(self.op, FileOp::Rename | FileOp::Remove);
-        if self.files == 0 && self.op != FileOp::Create || n >= self.files && is_once_per_file {
-            self.done.fetch_sub(1, Ordering::Relaxed);
+        if self.file_count == 0 && self.op != FileOp::Create || n >= self.file_count && is_once_per_file {
+            self.ops_begun.fetch_sub(1, Ordering::Relaxed);
             return Ok(None);
         }
         let mut bytes = 0;
@@ -370,14 +381,14 @@ impl Worker for FileOpWorker {
                 bytes = self.content.len() as u64;
             }
             FileOp::Read => {
-                let file = self.client.open(&self.path(n % self.files, false)).await?;
+                let file = self.client.open(&self.path(n % self.file_count, false)).await?;
                 bytes = file.read_at(0, file.len()).await?.len() as u64;
             }
             FileOp::Lookup => {
-                self.client.lookup(&self.path(n % self.files, false)).await?;
+                self.client.lookup(&self.path(n % self.file_count, false)).await?;
             }
             FileOp::Rename => self.client.rename(&self.path(n, false), &self.path(n, true), false).await?,
-            FileOp::Remove => self.client.unlink(&self.path(n, n < self.renamed), false).await?,
+            FileOp::Remove => self.client.unlink(&self.path(n, n < self.renamed_count), false).await?,
         }
         Ok(Some(FinishedOp { kind: 0, bytes }))
     }

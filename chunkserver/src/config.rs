@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 
 /// A scrub period below this many seconds causes a warning, since it was probably meant in another unit.
-const SCRUB_PERIOD_LIKELY_S: u64 = 3600;
+const SCRUB_PERIOD_WARN_S: u64 = 3600;
 
 /// How data is moved between disk, memory and network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,7 +102,7 @@ impl Config {
         let mut config = Config::parse(&text).map_err(|why| format!("{}: {why}", path.display()))?;
         let mut labels = std::mem::take(&mut config.labels);
         for dir in &mut config.data {
-            let resolved = common_net::paths::beside(path, dir, "meta.toml");
+            let resolved = common_net::paths::resolve_dir(path, dir, "meta.toml");
             config::check_path("data", dir, &resolved).map_err(|why| format!("{}: {why}", path.display()))?;
             config.labels.extend(labels.remove(dir).map(|label| (resolved.clone(), label)));
             *dir = resolved;
@@ -111,7 +111,7 @@ impl Config {
     }
 
     /// Refuses a loopback address if the name of a master leads to another machine. This may wait for a name server.
-    pub fn check_names(&self) -> Result<(), String> {
+    pub fn check_bind_address(&self) -> Result<(), String> {
         if !self.bind.is_loopback() {
             return Ok(());
         }
@@ -123,10 +123,10 @@ impl Config {
             let addrs: Vec<SocketAddr> = master.to_socket_addrs().into_iter().flatten().collect();
             !addrs.is_empty() && addrs.into_iter().all(is_elsewhere)
         };
-        if self.masters.iter().any(is_remote) { Err(self.unreachable()) } else { Ok(()) }
+        if self.masters.iter().any(is_remote) { Err(self.bind_error()) } else { Ok(()) }
     }
 
-    fn unreachable(&self) -> String {
+    fn bind_error(&self) -> String {
         format!(
             "bind: others cannot reach this machine at {}. Set `bind` to an address that other machines can reach, such as 10.0.0.1",
             self.bind
@@ -155,7 +155,7 @@ impl Config {
                 ));
             }
         }
-        if (1..SCRUB_PERIOD_LIKELY_S).contains(&self.scrub_period_s) {
+        if (1..SCRUB_PERIOD_WARN_S).contains(&self.scrub_period_s) {
             all.push(format!(
                 "scrub_period_s: all data would be read every {} seconds; 14 days are {SCRUB_PERIOD_S}",
                 self.scrub_period_s
@@ -172,7 +172,7 @@ impl Config {
         }
         let ips = || self.masters.iter().filter_map(|m| m.parse::<SocketAddr>().ok()).map(|addr| addr.ip());
         if self.bind.is_unspecified() || self.bind.is_loopback() && ips().any(|ip| !ip.is_loopback()) {
-            return Some(self.unreachable());
+            return Some(self.bind_error());
         }
         if self.data.is_empty() {
             return Some("data: give at least one data directory".into());
@@ -279,10 +279,10 @@ mod tests {
     #[test]
     fn a_loopback_address_needs_masters_on_this_machine() {
         let config = Config::parse("masters = ['localhost:7000']\ndata = ['a']\nrack = 'r'").unwrap();
-        assert_eq!(config.check_names(), Ok(()));
+        assert_eq!(config.check_bind_address(), Ok(()));
         // An address for documentation, which no host has. Nothing is sent to it.
         let remote = Config { masters: vec!["192.0.2.1:7000".into()], ..config };
-        assert!(remote.check_names().unwrap_err().contains("Set `bind`"));
+        assert!(remote.check_bind_address().unwrap_err().contains("Set `bind`"));
     }
 
     #[test]

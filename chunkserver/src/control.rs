@@ -16,7 +16,7 @@ mod store;
 pub use store::{repeat_failure, store};
 
 use crate::config::Config;
-use crate::directory::capacity::Devices;
+use crate::directory::capacity::StoreDevices;
 use crate::directory::credential::{self, CredentialCopy, OwnCredential};
 use crate::io::descriptors::FdLimits;
 use crate::now;
@@ -67,9 +67,9 @@ pub(crate) fn boot_id() -> u128 {
 pub struct Server {
     pub config: Arc<Config>,
     /// Limits on the open files of each store.
-    pub files: FdLimits,
+    pub fd_limits: FdLimits,
     /// Which stores share a file system.
-    pub devices: Devices,
+    pub devices: StoreDevices,
     /// The chunkserver's certificates; empty in an open cluster.
     pub credential: OwnCredential,
     /// Notified when the masters report a change of certificates or rights.
@@ -85,7 +85,7 @@ pub struct Server {
     /// The connection for all other requests.
     pub masters: Arc<Masters>,
     /// Limits how often it is logged that no master answers, for all stores together.
-    pub unanswered: Mutex<LogThrottle>,
+    pub no_answer_log: Mutex<LogThrottle>,
     /// The last reports of the stores, for the HTTP server.
     pub monitor: Arc<Monitor>,
 }
@@ -105,15 +105,15 @@ impl Server {
         let addrs = [&config.masters[..], &discovered_masters].concat();
         let masters = || Arc::new(credential::masters(cluster, credential.to_masters.clone(), addrs.clone()));
         Server {
-            devices: Devices::default(),
-            files: FdLimits::allowed(config.data.len()),
+            devices: StoreDevices::default(),
+            fd_limits: FdLimits::for_stores(config.data.len()),
             uuid: uuid.unwrap_or_else(rand::random),
             lease_conn: masters(),
             masters: masters(),
             access_changed: Notify::new(),
             callers: Mutex::default(),
             has_access_lists,
-            unanswered: Mutex::default(),
+            no_answer_log: Mutex::default(),
             monitor: Arc::new(Monitor::new(config.data.len())),
             credential,
             config,
@@ -123,7 +123,7 @@ impl Server {
     /// Logs from time to time that no master answers, and which ones were asked. Returns the response
     /// unchanged.
     pub(crate) fn log_if_unanswered<T>(&self, answer: Result<T, Unanswered>) -> Result<T, Unanswered> {
-        let mut reminder = self.unanswered.lock();
+        let mut reminder = self.no_answer_log.lock();
         match &answer {
             Err(Unanswered::Late { last, .. }) if reminder.is_due(now()) => {
                 let masters = self.config.masters.join(", ");

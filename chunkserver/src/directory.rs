@@ -7,7 +7,7 @@ pub(crate) mod last_scrub;
 
 use crate::config::Config;
 use crate::io::descriptors::FdLimits;
-use crate::io::disk::{SUBDIRECTORIES, allocate, path_of, private_file_options, space};
+use crate::io::disk::{SUBDIRECTORIES, allocate, path_of, private_file_options, total_and_free_bytes};
 use crate::io::known_files::KnownFiles;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
@@ -35,7 +35,7 @@ pub const FORMAT_WITH_STRIPS: u16 = 3;
 
 /// File with the uuid of the server to which the directory belongs. It is not in `meta.toml`, since earlier
 /// builds refuse unknown keys there.
-const SERVER: &str = "server";
+const SERVER_UUID_FILE: &str = "server";
 /// With this file in its directory, a store registers although it lacks writes. It then deletes the file.
 pub(crate) const ACCEPT_LOSS_FILE: &str = "accept-loss";
 /// With `ACCEPT_LOSS_FILE`, a start raises the incarnation by this much. So the masters accept a disk image
@@ -49,20 +49,20 @@ const NEW_STORE_ENTRIES: [&str; 14] = [
     "extents",
     "checkpoint",
     "meta.toml.tmp",
-    SERVER,
+    SERVER_UUID_FILE,
     "server.tmp",
     credential::FILE,
     "credential.toml.tmp",
     credential::EARLIER_FILE,
     "credential-earlier.toml.tmp",
-    credential::NEW_FILE,
+    credential::REJOIN_FILE,
     "credential-new.toml.tmp",
     "lost+found",
 ];
 /// Maximum time until the writes of a dead process have ended.
 const PENDING_WRITES_TIMEOUT: Duration = Duration::from_secs(30);
 /// The store logs a warning after waiting this long for the writes of a dead process.
-const WARN_AFTER: Duration = Duration::from_secs(1);
+const PENDING_WRITES_WARN_AFTER: Duration = Duration::from_secs(1);
 
 /// The content of `meta.toml`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -102,7 +102,7 @@ pub struct DataDir {
     pub meta: Meta,
     pub recovered: Recovered,
     /// Files that are open for I/O, with their locks.
-    pub locked: Vec<(FileRef, File)>,
+    pub locked_files: Vec<(FileRef, File)>,
     /// The store's files, watched for deletion, replacement and truncation.
     pub files: KnownFiles,
     /// The lock on the file `LOCK`, which names the process that holds the directory.
@@ -186,7 +186,7 @@ pub fn open(
     let accepts_loss = accepts_loss(path);
     meta.incarnation += if accepts_loss { ACCEPT_LOSS_INCARNATIONS } else { 1 };
     write_meta(path, &meta)?;
-    if let Err(error) = write_server(path, server) {
+    if let Err(error) = write_server_uuid(path, server) {
         // Not fatal: the server's other directories contain the uuid as well.
         tracing::warn!(%error, path = %path.display(), "cannot write the identity of the disk");
     }
@@ -195,7 +195,7 @@ pub fn open(
     {
         tracing::warn!(%error, path = %path.display(), "cannot write a copy of the server's credential");
     }
-    let (total, free) = space(path)?;
+    let (total, free) = total_and_free_bytes(path)?;
     let used = used_bytes(path)?;
     let room = (free + used).min(total) * 15 / 16;
     let capacity = match config.capacity_bytes {
@@ -228,7 +228,7 @@ pub fn open(
         files,
         meta,
         recovered,
-        locked: vec![(FileRef::Log(0), log)],
+        locked_files: vec![(FileRef::Log(0), log)],
         lock,
         dev_ino,
     })
@@ -254,7 +254,7 @@ fn wait_for_writes(path: &Path) -> anyhow::Result<()> {
                     began.elapsed() <= PENDING_WRITES_TIMEOUT,
                     "writes to {path} of the process that served it before are still under way"
                 );
-                if began.elapsed() > WARN_AFTER && !std::mem::replace(&mut has_warned, true) {
+                if began.elapsed() > PENDING_WRITES_WARN_AFTER && !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(%path, "waiting for writes of the previous process to end; if they do not, check the disk with dmesg");
                 }
                 std::thread::sleep(Duration::from_millis(5));
@@ -303,7 +303,7 @@ fn recover_store(path: &Path, store: StoreConfig) -> anyhow::Result<Recovered> {
     tracing::info!(
         path = %path.display(),
         chunks = recovered.chunks.len(),
-        replayed = recovered.replayed,
+        replayed = recovered.replayed_records,
         ms = started.elapsed().as_millis() as u64,
         "store recovered"
     );
@@ -351,7 +351,7 @@ fn format(path: &Path, config: &Config) -> anyhow::Result<Meta> {
     let store = StoreConfig { tag: uuid as u64, ..StoreConfig::default() };
     let checkpoint = first_checkpoint(&store);
     assert!(checkpoint.len().is_multiple_of(BLOCK_BYTES));
-    durable_file(&path_of(path, FileRef::Checkpoint(1)), &checkpoint)?;
+    write_durably(&path_of(path, FileRef::Checkpoint(1)), &checkpoint)?;
     Ok(meta)
 }
 
@@ -383,21 +383,21 @@ pub fn read_meta(path: &Path) -> anyhow::Result<Meta> {
 
 /// The server to which the directory belongs, as recorded there.
 pub fn read_owner(path: &Path, meta: &Meta) -> anyhow::Result<DirOwner> {
-    let server = std::fs::read_to_string(path.join(SERVER)).ok();
+    let server = std::fs::read_to_string(path.join(SERVER_UUID_FILE)).ok();
     Ok(DirOwner {
         uuid: u128::from_str_radix(&meta.uuid, 16).context("uuid in meta.toml")?,
-        is_known: meta.store != 0,
+        has_store_id: meta.store != 0,
         server: server.and_then(|text| u128::from_str_radix(text.trim(), 16).ok()),
     })
 }
 
 /// Records the server to which the directory belongs, unless that has been done.
-fn write_server(path: &Path, server: u128) -> anyhow::Result<()> {
+fn write_server_uuid(path: &Path, server: u128) -> anyhow::Result<()> {
     let text = format!("{server:032x}\n");
-    if std::fs::read_to_string(path.join(SERVER)).is_ok_and(|there| there == text) {
+    if std::fs::read_to_string(path.join(SERVER_UUID_FILE)).is_ok_and(|there| there == text) {
         return Ok(());
     }
-    write_atomically(path, SERVER, &text)
+    write_atomically(path, SERVER_UUID_FILE, &text)
 }
 
 /// Replaces a small file atomically. Only the store's user can read it.
@@ -405,7 +405,7 @@ pub(crate) fn write_atomically(path: &Path, name: &str, text: &str) -> anyhow::R
     Ok(common_net::write_private(&path.join(name), text.as_bytes())?)
 }
 
-fn durable_file(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
+fn write_durably(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     let mut file = private_file_options().write(true).create(true).truncate(true).open(path)?;
     file.write_all(bytes)?;
     file.sync_all()?;
@@ -433,7 +433,7 @@ mod tests {
         std::fs::create_dir_all(&path).unwrap();
         let text = format!("masters = []\nrack = \"r1\"\ndata = [{path:?}]\nlog_segment_bytes = {}", 4 << 20);
         let config: Config = toml::from_str(&text).unwrap();
-        let opened = || open(&path, &config, FdLimits::allowed(1), 7, None).map(|dir| dir.meta);
+        let opened = || open(&path, &config, FdLimits::for_stores(1), 7, None).map(|dir| dir.meta);
         let made = opened().unwrap();
         let with_format = |format| write_meta(&path, &Meta { format, ..made.clone() }).unwrap();
         with_format(1);
@@ -456,7 +456,7 @@ mod tests {
     }
 
     fn opened(path: &Path, config: &Config) -> anyhow::Result<DataDir> {
-        open(path, config, FdLimits::allowed(1), 7, None)
+        open(path, config, FdLimits::for_stores(1), 7, None)
     }
 
     #[test]
@@ -496,7 +496,7 @@ mod tests {
         std::fs::write(old.path().join(credential::FILE), text(1)).unwrap();
         let copy = credential::read(old.path()).unwrap().unwrap();
         let (new, _) = small();
-        let opened = || drop(open(new.path(), &config, FdLimits::allowed(1), 7, Some(&copy)).unwrap());
+        let opened = || drop(open(new.path(), &config, FdLimits::for_stores(1), 7, Some(&copy)).unwrap());
         opened();
         assert_eq!(std::fs::read_to_string(new.path().join(credential::FILE)).unwrap(), copy.latest.text);
         let other = text(2);

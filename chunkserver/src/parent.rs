@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 
 /// Limits the free memory that the worker's allocator keeps. By default, glibc keeps twice the size of the
 /// largest block that was ever freed, here 32 MiB, and requests more memory a page at a time.
-const ALLOCATOR: [(&str, &str); 3] = [
+const MALLOC_ENV: [(&str, &str); 3] = [
     ("MALLOC_MMAP_THRESHOLD_", "1048576"),
     ("MALLOC_TRIM_THRESHOLD_", "8388608"),
     ("MALLOC_TOP_PAD_", "1048576"),
@@ -68,7 +68,7 @@ pub fn set_standard_error(file: &std::fs::File) -> io::Result<()> {
 
 /// Sets close-on-exec on inherited descriptors, such as a script's lock, so that child programs do not
 /// inherit them.
-pub fn pass_no_files_on() -> io::Result<()> {
+pub fn set_cloexec_on_all() -> io::Result<()> {
     for entry in std::fs::read_dir("/proc/self/fd")? {
         let number = entry?.file_name().to_str().and_then(|name| name.parse().ok());
         if let Some(number) = number.filter(|number| *number > libc::STDERR_FILENO) {
@@ -85,11 +85,11 @@ pub fn pass_no_files_on() -> io::Result<()> {
 /// Runs `worker` and reports its end. Must be called on the main thread, since the kernel ends the worker
 /// together with the thread that started it.
 pub fn run(config: &Config, mut worker: Command) -> anyhow::Result<ExitStatus> {
-    for (name, bytes) in ALLOCATOR.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()) {
+    for (name, bytes) in MALLOC_ENV.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()) {
         worker.env(name, bytes);
     }
     let mut child = worker.spawn()?;
-    let handle = handle_of(&child)?;
+    let handle = pidfd_of(&child)?;
     // Forwards signals to the worker, which then stops in an orderly way.
     std::thread::Builder::new().name("signals".into()).spawn(move || forward_signals(&handle))?;
     let status = child.wait()?;
@@ -99,7 +99,7 @@ pub fn run(config: &Config, mut worker: Command) -> anyhow::Result<ExitStatus> {
 
 /// A pidfd for a child that has not been reaped yet. It never refers to another process, even if the pid is
 /// reused.
-fn handle_of(child: &Child) -> io::Result<OwnedFd> {
+fn pidfd_of(child: &Child) -> io::Result<OwnedFd> {
     let pid = rustix::process::Pid::from_child(child);
     Ok(rustix::process::pidfd_open(pid, PidfdFlags::empty())?)
 }
@@ -210,14 +210,14 @@ mod tests {
         use rustix::io::{FdFlags, fcntl_getfd, fcntl_setfd};
         let lock = tempfile::tempfile().unwrap();
         fcntl_setfd(&lock, FdFlags::empty()).unwrap();
-        pass_no_files_on().unwrap();
+        set_cloexec_on_all().unwrap();
         assert_eq!(fcntl_getfd(&lock).unwrap(), FdFlags::CLOEXEC);
     }
 
     #[test]
     fn a_signal_reaches_only_the_worker_even_after_its_end() {
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
-        let handle = handle_of(&child).unwrap();
+        let handle = pidfd_of(&child).unwrap();
         rustix::process::pidfd_send_signal(&handle, Signal::TERM).unwrap();
         assert_eq!(child.wait().unwrap().signal(), Some(libc::SIGTERM));
         // From now on, another process may get this pid.

@@ -11,7 +11,7 @@ use crate::directory::{self, Meta};
 use crate::now;
 use crate::shard::{self, ShardHandle};
 use anyhow::Context;
-use chunkserver_core::server::{AfterFailure, DirOwner, Stores, server_uuid, wait_for_directories};
+use chunkserver_core::server::{AfterFailure, DirOwner, StoreStatuses, server_uuid, wait_for_directories};
 use common::ClusterId;
 use common_net::http;
 use parking_lot::Mutex;
@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 
 /// If a starting server waits longer than this for its disks, it logs that.
-const WARN_AFTER: Duration = Duration::from_secs(3);
+const SLOW_DISK_WARN_AFTER: Duration = Duration::from_secs(3);
 /// Maximum time to wait for the thread of a store when the server stops. Only a disk that hangs needs longer.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -46,15 +46,15 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
         let addr = http::parse_address(addr).map_err(anyhow::Error::msg)?;
         http::start(addr, monitor::routes(monitor.clone()))?;
     }
-    let Identity { cluster, uuid, credential, has_pending_key, discovered_masters } =
+    let ServerIdentity { cluster, uuid, credential, has_pending_key, discovered_masters } =
         identity(&config.data, &config.masters).await?;
     let server =
         Server { monitor, ..Server::new(config.clone(), discovered_masters, cluster, uuid, credential) };
     let server = Arc::new(server);
     if has_pending_key {
-        enrolment::finish(&server).await;
+        enrolment::resume_pending(&server).await;
     }
-    let stores = Arc::new(Mutex::new(Stores::new(config.data.len())));
+    let stores = Arc::new(Mutex::new(StoreStatuses::new(config.data.len())));
     let mut tasks = JoinSet::new();
     for store in 0..config.data.len() {
         tasks.spawn(supervise_store(server.clone(), stores.clone(), store, stopped.clone()));
@@ -64,7 +64,7 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
         _ = term.recv() => Ok(()),
         _ = tokio::signal::ctrl_c() => Ok(()),
         Some(ended) = tasks.join_next() => ended?,
-        never = certificate::follow(&server) => match never {},
+        never = certificate::keep_current(&server) => match never {},
     };
     stop.send_replace(true);
     while tasks.join_next().await.is_some() {}
@@ -72,7 +72,7 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
 }
 
 /// To which cluster and server the directories belong, as far as they are recorded there.
-struct Identity {
+struct ServerIdentity {
     cluster: ClusterId,
     uuid: Option<u128>,
     credential: Option<CredentialCopy>,
@@ -82,7 +82,7 @@ struct Identity {
     discovered_masters: Vec<String>,
 }
 
-async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<Identity> {
+async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<ServerIdentity> {
     let mut reads = JoinSet::new();
     for (at, path) in dirs.iter().cloned().enumerate() {
         let masters = masters.to_vec();
@@ -96,7 +96,7 @@ async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<Identi
     let (mut clusters, mut owners, mut copies) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     let belongs =
         |owners: &BTreeMap<usize, DirOwner>| -> Vec<DirOwner> { owners.values().copied().collect() };
-    let (began, mut quiet_for, mut has_pending_key) = (now(), Some(WARN_AFTER), false);
+    let (began, mut quiet_for, mut has_pending_key) = (now(), Some(SLOW_DISK_WARN_AFTER), false);
     let mut discovered_masters: Vec<String> = vec![];
     while let Some(left) = wait_for_directories(&belongs(&owners), unanswered.len(), now().since(began)) {
         let left = Duration::from_nanos(left.0);
@@ -131,8 +131,8 @@ async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<Identi
     let is_ours = |at: &usize| owners.get(at).is_none_or(|dir| dir.server.is_none() || dir.server == uuid);
     let mut copies: Vec<_> = copies.into_iter().map(|(at, copy)| (is_ours(&at), copy)).collect();
     // Prefer the newest copy: a disk that was offline during a renewal has an old certificate.
-    copies.sort_by_key(|(_, copy)| Reverse(copy.as_ref().ok().and_then(|copy| copy.written)));
-    let credential = first_usable(copies)?;
+    copies.sort_by_key(|(_, copy)| Reverse(copy.as_ref().ok().and_then(|copy| copy.modified_at)));
+    let credential = choose_credential(copies)?;
     let cluster = clusters.into_values().next().map(ClusterId);
     let cluster = cluster.or_else(|| credential.as_ref().map(|copy| copy.latest.credential.cluster()));
     let cluster = cluster.unwrap_or(ClusterId(0));
@@ -140,12 +140,12 @@ async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<Identi
     discovered_masters.retain(|addr| !masters.contains(addr));
     discovered_masters.sort();
     discovered_masters.dedup();
-    Ok(Identity { cluster, uuid, credential, has_pending_key, discovered_masters })
+    Ok(ServerIdentity { cluster, uuid, credential, has_pending_key, discovered_masters })
 }
 
 /// Chooses the server's credential: the first intact copy, preferably from one of its own disks (`true`).
 /// Fails if all copies are damaged, since without a credential the server's ports would be open to everybody.
-fn first_usable<T>(mut copies: Vec<(bool, anyhow::Result<T>)>) -> anyhow::Result<Option<T>> {
+fn choose_credential<T>(mut copies: Vec<(bool, anyhow::Result<T>)>) -> anyhow::Result<Option<T>> {
     copies.sort_by_key(|(is_ours, copy)| (copy.is_err(), !is_ours));
     copies.into_iter().next().map(|(_, copy)| copy).transpose()
 }
@@ -159,7 +159,7 @@ fn read_identity(path: &Path) -> anyhow::Result<(Meta, DirOwner)> {
 /// Keeps a store in service until the server stops. Returns an error if none of the server's stores is left.
 async fn supervise_store(
     server: Arc<Server>,
-    stores: Arc<Mutex<Stores>>,
+    stores: Arc<Mutex<StoreStatuses>>,
     store: usize,
     mut stopped: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
@@ -173,7 +173,7 @@ async fn supervise_store(
             Err(why) => (why, None),
             Ok(mut shard) => {
                 stores.lock().on_opened(store, now());
-                let ended = std::mem::replace(&mut shard.ended, tokio::sync::oneshot::channel().1);
+                let ended = std::mem::replace(&mut shard.thread_ended, tokio::sync::oneshot::channel().1);
                 match control::store(&server, shard, stopped.clone()).await {
                     Err(why) => (why, Some(ended)),
                     Ok(()) => {
@@ -214,10 +214,11 @@ async fn open(server: Arc<Server>, store: usize) -> anyhow::Result<ShardHandle> 
     let open = move || {
         let config = &server.config;
         let path = &config.data[store];
-        let dir = directory::open(path, config, server.files, server.uuid, server.credential.copy().as_ref())
-            .with_context(|| format!("open data directory {}", path.display()))?;
-        let credentials = server.credential.to_others.clone();
-        shard::start(store, dir, config, server.files, credentials, server.devices.clone())
+        let dir =
+            directory::open(path, config, server.fd_limits, server.uuid, server.credential.copy().as_ref())
+                .with_context(|| format!("open data directory {}", path.display()))?;
+        let credentials = server.credential.to_peers.clone();
+        shard::start(store, dir, config, server.fd_limits, credentials, server.devices.clone())
     };
     spawn_blocking(open).await.context("a thread that opens a store has ended")?
 }
@@ -265,7 +266,7 @@ mod tests {
     #[test]
     fn a_server_uses_its_own_credential_and_does_not_start_with_a_damaged_one_alone() {
         let damaged = || Err(anyhow::anyhow!("damaged"));
-        let used = |copies| first_usable::<u32>(copies).map_err(|error| error.to_string());
+        let used = |copies| choose_credential::<u32>(copies).map_err(|error| error.to_string());
         assert_eq!(used(vec![]), Ok(None));
         assert_eq!(used(vec![(true, damaged()), (false, Ok(1)), (true, Ok(2)), (true, Ok(3))]), Ok(Some(2)));
         assert_eq!(used(vec![(true, damaged()), (false, Ok(1))]), Ok(Some(1)));

@@ -13,7 +13,7 @@ pub(crate) mod reader;
 pub(crate) mod slow;
 
 use crate::config::Config;
-use crate::directory::capacity::{Devices, DiskShare};
+use crate::directory::capacity::{DiskShare, StoreDevices};
 use crate::directory::{DataDir, Meta};
 use crate::io::descriptors::FdLimits;
 use crate::io::disk::{Disk, Engine};
@@ -38,11 +38,11 @@ use common::wire::{self, Late, Message, StoreInfo};
 use common::{
     ChunkHandle, ClusterId, Epoch, PeerIdentity, PublicKey, ServerId, SessionId, Span, StoreId, Time,
 };
-use common_net::{Credentials, Newcomers};
+use common_net::{Credentials, HandshakeSlots};
 use counters::Counters;
 use direct_read::ValidityTable;
 use outgoing::LinkClass;
-use queue::{Queue, UnsentReplies};
+use queue::{SendQueue, UnsentReplies};
 use slow::{PendingRequest, SlowEntry};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -62,15 +62,15 @@ const SLOW_THRESHOLD: Duration = Duration::from_millis(SLOW_MS);
 pub enum ToShard {
     /// The masters have registered the store: its id, the cluster, the lease, and the next chunk that they will
     /// create.
-    Begin(StoreId, ClusterId, SessionId, ChunkHandle),
+    Registered(StoreId, ClusterId, SessionId, ChunkHandle),
     Node(Input),
     /// All stores and their addresses.
-    Table(Vec<StoreInfo>),
+    StoreTable(Vec<StoreInfo>),
     /// The callers that the store serves from now on. A store with a certificate refuses all until it has this list.
-    Access(AccessList),
+    AccessList(AccessList),
     /// Trust in a certificate authority has ended: close the connections of callers with its certificates.
     TrustEnded,
-    Probe(oneshot::Sender<Report>),
+    Probe(oneshot::Sender<ShardReport>),
     /// Requests the next page of the store's chunks or strips, for masters that are being recovered.
     ListChunks {
         uuid: u128,
@@ -88,20 +88,20 @@ pub enum FromShard {
     /// The lease was extended, or is over.
     Lease(LeaseEvent),
     /// A store cannot be reached at the address in the table.
-    TableStale,
-    Failed(String),
+    StoreTableStale,
+    DiskFailed(String),
 }
 
 pub enum LeaseEvent {
     /// The answer to a heartbeat has taken effect.
     Renewed(Renewed),
     /// The store serves nothing under this lease any more.
-    Over(SessionId),
+    Ended(SessionId),
 }
 
 /// The state of a shard.
 #[derive(Clone, Copy, Debug)]
-pub struct Report {
+pub struct ShardReport {
     pub stats: Stats,
     /// Whether the store's disk and data port work.
     pub health: Health,
@@ -115,16 +115,16 @@ pub struct Report {
 /// The control thread's access to a shard.
 pub struct ShardHandle {
     /// Position of the store in the configuration.
-    pub index: usize,
-    pub to: mpsc::UnboundedSender<ToShard>,
-    pub from: mpsc::UnboundedReceiver<FromShard>,
+    pub store_index: usize,
+    pub sender: mpsc::UnboundedSender<ToShard>,
+    pub receiver: mpsc::UnboundedReceiver<FromShard>,
     /// Address of the store's data port.
     pub addr: SocketAddr,
     pub meta: Meta,
     pub path: PathBuf,
     /// The files in the data directory, watched for loss.
     pub files: KnownFiles,
-    pub scrubbed: SystemTime,
+    pub last_scrub: SystemTime,
     /// The validity table, for clients on this host.
     pub validity_table: Arc<ValidityTable>,
     /// Proves to the store that a client may read its files, and to the client that this is the store. Only used in a
@@ -135,7 +135,7 @@ pub struct ShardHandle {
     /// The position of the last truncation that the masters have reported to this store.
     pub truncation_cursor: TruncationCursor,
     /// Receives a value when the thread has ended and all its files are closed.
-    pub ended: oneshot::Receiver<()>,
+    pub thread_ended: oneshot::Receiver<()>,
 }
 
 pub struct Shard {
@@ -148,37 +148,37 @@ pub struct Shard {
     ticket: FileTicket,
     /// Connection slots: for authenticated callers, and for those that have not sent their `Hello` yet.
     pub conn_slots: Semaphore,
-    newcomers: Arc<Newcomers>,
+    handshake_slots: Arc<HandshakeSlots>,
     /// Since when no connection could be accepted for lack of file descriptors.
     not_accepting_since: Cell<Option<Time>>,
     node: RefCell<Node>,
     disk: Disk,
     validity_table: Arc<ValidityTable>,
     control: mpsc::UnboundedSender<FromShard>,
-    pub conns: RefCell<HashMap<ConnId, Rc<Queue>>>,
+    pub conns: RefCell<HashMap<ConnId, Rc<SendQueue>>>,
     /// Total size of the replies that are not sent to clients yet.
     pub unsent: Rc<UnsentReplies>,
-    next_conn: Cell<ConnId>,
-    pub links: RefCell<BTreeMap<(StoreId, LinkClass), Rc<Queue>>>,
+    next_conn_id: Cell<ConnId>,
+    pub peer_links: RefCell<BTreeMap<(StoreId, LinkClass), Rc<SendQueue>>>,
     /// Connections that could not be made at the last attempt. Messages that were queued for them are lost.
     pub failed_links: RefCell<BTreeSet<(StoreId, LinkClass)>>,
     /// Address and chunkserver of each store.
-    pub table: RefCell<HashMap<StoreId, (SocketAddr, ServerId)>>,
+    pub store_table: RefCell<HashMap<StoreId, (SocketAddr, ServerId)>>,
     /// The callers that the store serves, in a cluster with certificates.
-    pub served: RefCell<Option<ServedCallers>>,
+    pub served_callers: RefCell<Option<ServedCallers>>,
     access_list_ready: Notify,
-    pub renewals: Cell<u64>,
+    pub lease_renewals: Cell<u64>,
     /// Until when the store has had a lease.
     leased_until: Cell<Time>,
     /// Limits how often refused callers are logged.
-    pub refusals: RefCell<LogThrottle>,
+    pub refusal_log: RefCell<LogThrottle>,
     pub table_changed: Notify,
     /// Requests and disk operations since the store was opened.
     pub counters: RefCell<Counters>,
     /// When each disk operation in progress began.
     disk_ops: RefCell<BTreeMap<u64, Time>>,
     deadline: Cell<Option<Time>>,
-    deadline_moved: Notify,
+    deadline_changed: Notify,
 }
 
 /// Starts the shard of a store. When this returns, the shard has bound its port and waits for the store's id.
@@ -188,7 +188,7 @@ pub fn start(
     config: &Config,
     files: FdLimits,
     credentials: Credentials,
-    devices: Devices,
+    devices: StoreDevices,
 ) -> anyhow::Result<ShardHandle> {
     devices.set(store, dir.dev_ino.0);
     let port = if config.port == 0 { 0 } else { config.port + store as u16 };
@@ -202,20 +202,20 @@ pub fn start(
     // Create the ticket even in an open cluster, since the server may get its certificate later.
     let ticket = FileTicket::new(rand::random());
     let handle = ShardHandle {
-        index: store,
-        to,
-        from,
+        store_index: store,
+        sender: to,
+        receiver: from,
         addr,
         meta: dir.meta.clone(),
         path: dir.path.clone(),
         files: dir.files.clone(),
-        scrubbed: crate::directory::last_scrub::read(&dir.path),
+        last_scrub: crate::directory::last_scrub::read(&dir.path),
         validity_table: validity_table.clone(),
         ticket,
         dev_ino: dir.dev_ino,
         share: DiskShare::new(&dir, config.stores_on_disk, devices).context("ask the disk what is free")?,
         truncation_cursor: TruncationCursor::default(),
-        ended,
+        thread_ended: ended,
     };
     let (up, is_up) = std_mpsc::channel();
     let choice = config.engine;
@@ -258,15 +258,15 @@ struct ShardSetup {
 
 async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setup: ShardSetup) {
     let ShardSetup { files, credentials, ticket, validity_table, mut inbox, control } = setup;
-    let DataDir { files: known_files, recovered, locked, lock, .. } = dir;
+    let DataDir { files: known_files, recovered, locked_files: locked, lock, .. } = dir;
     let (id, cluster, session, next_chunk) = loop {
         match inbox.recv().await {
-            Some(ToShard::Begin(id, cluster, session, next_chunk)) => {
+            Some(ToShard::Registered(id, cluster, session, next_chunk)) => {
                 break (id, cluster, session, next_chunk);
             }
             Some(ToShard::Probe(answer)) => {
                 let stats = Stats::of(&recovered.store);
-                let _ = answer.send(Report {
+                let _ = answer.send(ShardReport {
                     stats,
                     health: Health::default(),
                     counters: Counters::default(),
@@ -281,8 +281,8 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
                 let _ = answer.send(report(
                     uuid,
                     cluster,
-                    chunks.map(|(_, state)| state.reported()),
-                    strips.filter_map(|(_, state)| state.reported_strip()),
+                    chunks.map(|(_, state)| state.to_report()),
+                    strips.filter_map(|(_, state)| state.to_strip_report()),
                     |strip| recovered.tombstones.get(&strip).copied().unwrap_or_default(),
                 ));
             }
@@ -293,7 +293,7 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
     let disk = match Disk::new(engine, known_files, locked) {
         Ok(disk) => disk,
         Err(e) => {
-            let _ = control.send(FromShard::Failed(format!("open the log: {e}")));
+            let _ = control.send(FromShard::DiskFailed(format!("open the log: {e}")));
             return;
         }
     };
@@ -304,7 +304,7 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
         credentials,
         ticket,
         conn_slots: Semaphore::new(files.conns),
-        newcomers: Newcomers::beside(files.conns),
+        handshake_slots: HandshakeSlots::sized_for(files.conns),
         not_accepting_since: Cell::new(None),
         node: RefCell::new(Node::new(id, recovered)),
         disk,
@@ -312,21 +312,21 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
         control,
         conns: RefCell::default(),
         unsent: Rc::default(),
-        next_conn: Cell::new(1),
-        links: RefCell::default(),
+        next_conn_id: Cell::new(1),
+        peer_links: RefCell::default(),
         failed_links: RefCell::default(),
-        table: RefCell::default(),
-        served: RefCell::default(),
+        store_table: RefCell::default(),
+        served_callers: RefCell::default(),
         access_list_ready: Notify::new(),
-        renewals: Cell::new(0),
+        lease_renewals: Cell::new(0),
         // The masters have just registered the store.
         leased_until: Cell::new(now()),
-        refusals: RefCell::default(),
+        refusal_log: RefCell::default(),
         table_changed: Notify::new(),
         counters: RefCell::default(),
         disk_ops: RefCell::default(),
         deadline: Cell::new(None),
-        deadline_moved: Notify::new(),
+        deadline_changed: Notify::new(),
     });
     tokio::task::spawn_local(timer(shard.clone()));
     tokio::task::spawn_local(incoming::accept(shard.clone(), listener));
@@ -334,19 +334,19 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
     shard.feed(Input::BeginInventories);
     while let Some(message) = inbox.recv().await {
         match message {
-            ToShard::Begin(_, _, session, next_chunk) => {
+            ToShard::Registered(_, _, session, next_chunk) => {
                 shard.feed(Input::Registered { session, next_chunk })
             }
             ToShard::Node(input) => shard.feed(input),
-            ToShard::Table(stores) => {
+            ToShard::StoreTable(stores) => {
                 shard
                     .feed(Input::StoresLost(stores.iter().filter(|s| s.given_up).map(|s| s.store).collect()));
                 let table = stores.into_iter().map(|s| (s.store, (s.addr, s.server))).collect();
-                outgoing::close_moved(&shard, &table);
-                *shard.table.borrow_mut() = table;
+                outgoing::close_stale_links(&shard, &table);
+                *shard.store_table.borrow_mut() = table;
                 shard.table_changed.notify_waiters();
             }
-            ToShard::Access(list) => shard.apply_access_list(list.into()),
+            ToShard::AccessList(list) => shard.apply_access_list(list.into()),
             ToShard::TrustEnded => {
                 let own = shard.credentials.get();
                 let is_trusted = |by: &PublicKey| own.as_ref().is_none_or(|own| own.trusts(by));
@@ -393,13 +393,13 @@ fn take_page<T>(mut held: impl Iterator<Item = T>) -> (Vec<T>, bool) {
 }
 
 impl Shard {
-    pub fn next_conn(&self) -> ConnId {
-        self.next_conn.replace(self.next_conn.get() + 1)
+    pub fn next_conn_id(&self) -> ConnId {
+        self.next_conn_id.replace(self.next_conn_id.get() + 1)
     }
 
     /// Applies a new access list, and closes the connections of callers that were removed.
     fn apply_access_list(&self, served: ServedCallers) {
-        let mut current = self.served.borrow_mut();
+        let mut current = self.served_callers.borrow_mut();
         if let Some(earlier) = &*current {
             self.end_conns(|conn| conn.identity.get().is_some_and(|who| served.revokes(earlier, &who)));
         }
@@ -407,16 +407,16 @@ impl Shard {
         self.access_list_ready.notify_one();
     }
 
-    fn end_conns(&self, is_ended: impl Fn(&Queue) -> bool) {
+    fn end_conns(&self, is_ended: impl Fn(&SendQueue) -> bool) {
         self.conns.borrow().values().filter(|conn| is_ended(conn)).for_each(|conn| conn.end());
     }
 
     fn on_renewed(&self, until: Time) {
-        self.renewals.set(self.renewals.get() + 1);
+        self.lease_renewals.set(self.lease_renewals.get() + 1);
         let was_cut_off = self.is_cut_off();
         self.leased_until.set(until);
         if was_cut_off {
-            // Wake the connections of other stores that wait in `wait_for_table` to be accepted.
+            // Wake the connections of other stores that wait in `wait_until_listed` to be accepted.
             self.table_changed.notify_waiters();
         }
     }
@@ -428,14 +428,14 @@ impl Shard {
     }
 
     /// Requests a new table of stores and the access list at once.
-    pub fn table_is_stale(&self) {
-        self.send_to_control(FromShard::TableStale);
+    pub fn request_store_table(&self) {
+        self.send_to_control(FromShard::StoreTableStale);
     }
 
-    fn report(&self) -> Report {
+    fn report(&self) -> ShardReport {
         let oldest = self.disk_ops.borrow().values().min().copied();
         let age_ms = |since: Option<Time>| since.map_or(0, |since| now().since(since).0 / 1_000_000);
-        Report {
+        ShardReport {
             stats: self.node.borrow().stats(),
             health: Health {
                 oldest_disk_op_ms: age_ms(oldest),
@@ -448,12 +448,16 @@ impl Shard {
     }
 
     /// Remembers a request that took long and is answered now.
-    fn remember_slow(&self, began: PendingRequest) {
+    fn record_slow_request(&self, began: PendingRequest) {
         let took = began.at.elapsed();
         let received = now() - Span(took.as_nanos() as u64);
-        let waited = began.request.and_then(|_| self.node.borrow().last_waited_for(began.handle));
+        let waited = began.write_id.and_then(|_| self.node.borrow().last_straggler(began.handle));
         let last_replica = waited.map(|(last, since)| (last, since.since(received).0 / 1000));
-        self.counters.borrow_mut().slow.add(SlowEntry { began, answered: began.at + took, last_replica });
+        self.counters.borrow_mut().slow.add(SlowEntry {
+            request: began,
+            answered_at: began.at + took,
+            slowest_replica: last_replica,
+        });
     }
 
     /// Passes an event to the node, and carries out what it requests.
@@ -473,7 +477,7 @@ impl Shard {
             self.perform(output);
         }
         if deadline != self.deadline.replace(deadline) {
-            self.deadline_moved.notify_one();
+            self.deadline_changed.notify_one();
         }
     }
 
@@ -490,16 +494,16 @@ impl Shard {
                         _ => data,
                     };
                     let len = data.iter().map(|d| d.len()).sum();
-                    let began = queue.answered(request);
+                    let began = queue.finish_request(request);
                     self.counters.borrow_mut().on_reply(&msg, len, began.map(|began| began.at));
                     if let Some(began) = began.filter(|began| began.at.elapsed() >= SLOW_THRESHOLD) {
-                        self.remember_slow(began);
+                        self.record_slow_request(began);
                     }
                     queue.push(self.frame(request, &msg, len), data);
                 }
             }
             Output::Peer { to, msg, data } => {
-                self.counters.borrow_mut().on_peer(&msg, data.iter().map(|d| d.len()).sum());
+                self.counters.borrow_mut().on_peer_message(&msg, data.iter().map(|d| d.len()).sum());
                 outgoing::send(self, to, &msg, data)
             }
             Output::Master(ask) => {
@@ -510,8 +514,10 @@ impl Shard {
                 self.on_renewed(renewed.until);
                 self.send_to_control(FromShard::Lease(LeaseEvent::Renewed(renewed)))
             }
-            Output::SessionOver(session) => self.send_to_control(FromShard::Lease(LeaseEvent::Over(session))),
-            Output::Failed(why) => self.send_to_control(FromShard::Failed(why)),
+            Output::SessionOver(session) => {
+                self.send_to_control(FromShard::Lease(LeaseEvent::Ended(session)))
+            }
+            Output::Failed(why) => self.send_to_control(FromShard::DiskFailed(why)),
             // `feed` has already applied these updates, before all other outputs.
             Output::Validity(_) => {}
             Output::Disk(op) => {
@@ -526,9 +532,9 @@ impl Shard {
                         DiskKind::Release => Some("an empty segment keeps its room"),
                         _ => None,
                     };
-                    let (measured, began) = (counters::disk_op(&op.kind), Instant::now());
+                    let (measured, began) = (counters::disk_op_index(&op.kind), Instant::now());
                     let result = shard.disk.perform(op.file, op.kind).await;
-                    shard.counters.borrow_mut().on_disk(measured, began, result.is_ok());
+                    shard.counters.borrow_mut().on_disk_op(measured, began, result.is_ok());
                     if let (Some(consequence), Err(why)) = (consequence, &result) {
                         tracing::warn!(%why, "{consequence}");
                     }
@@ -565,7 +571,7 @@ impl Shard {
 /// Wakes the node at its deadline.
 async fn timer(shard: Rc<Shard>) {
     loop {
-        let moved = shard.deadline_moved.notified();
+        let moved = shard.deadline_changed.notified();
         match shard.deadline.get() {
             None => moved.await,
             Some(at) => {

@@ -28,8 +28,8 @@ use crate::args::Admin;
 use crate::support::connect::{runtime, with_client};
 use crate::support::failures::with_remedy;
 use crate::support::find_cluster::find;
-use crate::support::paths::{follow, path};
-use client::{Client, Policy, Quota, StopCost, StopWish};
+use crate::support::paths::{follow_path, parse_path};
+use client::{Client, Policy, Quota, StopAction, StopCost};
 use common::{ChunkHandle, StoreId};
 use std::time::Duration;
 
@@ -68,15 +68,15 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         Admin::Servers => stores::run(&client, json).await,
         Admin::Top { once, clients } => top::run(&client, top::Options { once, clients, json }).await,
         Admin::Events { since, follow } => events::run(&client, since, follow, json).await,
-        Admin::Chunks { path: p } => chunks::list(&client, &follow(&client, &p).await?.0, json).await,
+        Admin::Chunks { path: p } => chunks::list(&client, &follow_path(&client, &p).await?.0, json).await,
         Admin::Explain { chunk } => explain::run(&client, ChunkHandle(chunk), json).await,
         Admin::Audit { path: p, from, rate, repair, save } => {
-            let from = from.map(|p| path(&p));
-            let options = audit::Options { from, rate, repair, save, json };
-            audit::run(&client, &path(&p), options).await
+            let from = from.map(|p| parse_path(&p));
+            let options = audit::Options { resume_from: from, mib_per_s: rate, repair, save_dir: save, json };
+            audit::run(&client, &parse_path(&p), options).await
         }
         Admin::Locate { path: p, offset } => {
-            chunks::locate(&client, &follow(&client, &p).await?.0, offset, json).await
+            chunks::locate(&client, &follow_path(&client, &p).await?.0, offset, json).await
         }
         Admin::Policy {
             path: p,
@@ -92,27 +92,34 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         } => {
             let chunk_bytes = chunk_mib.map(|m| m * 1024 * 1024);
             let new_files = Policy { replication, chunk_bytes, memory: None, label, trash };
-            let (dir, _) = follow(&client, &p).await?;
-            let change =
-                policy::Change { new_files, erasure, cold_label, after_ms: after, inherit, existing };
+            let (dir, _) = follow_path(&client, &p).await?;
+            let change = policy::PolicyChange {
+                new_files,
+                erasure,
+                cold_label,
+                cold_after_ms: after,
+                inherit,
+                apply_to_existing: existing,
+            };
             policy::show_or_set(&client, &dir, change, json).await
         }
         Admin::Quota { path: None, .. } => quotas::list(&client, json).await,
         Admin::Quota { path: Some(p), entries, bytes, remove } => {
-            let (dir, _) = follow(&client, &p).await?;
+            let (dir, _) = follow_path(&client, &p).await?;
             quotas::show_or_set(&client, &dir, Quota { entries, bytes }, remove, json).await
         }
-        Admin::Client { command } => certificates::clients(&client, command, json).await,
-        Admin::Token { master } => certificates::token(&client, master, json).await,
-        Admin::Certs { command } => certificates::certificates(&client, command, json).await,
-        Admin::Master { command } => masters::change(&client, command, json).await,
+        Admin::Client { command } => certificates::run_client_command(&client, command, json).await,
+        Admin::Token { master } => certificates::print_join_token(&client, master, json).await,
+        Admin::Certs { command } => certificates::run_certs_command(&client, command, json).await,
+        Admin::Master { command } => masters::change_membership(&client, command, json).await,
         Admin::Repair { wait, all } => repair::repair(&client, wait, all, json).await,
         Admin::Drain { server, undo, wait } => {
             repair::drain(&client, stores::resolve_server(&client, server).await?, undo, wait, json).await
         }
         Admin::Maintenance { server, minutes, end, force } => {
             let accepts = if force { StopCost::Avoidable } else { StopCost::Nothing };
-            let wish = if end { StopWish::End } else { StopWish::Begin { ms: minutes * 60_000, accepts } };
+            let wish =
+                if end { StopAction::End } else { StopAction::Begin { ms: minutes * 60_000, accepts } };
             maintenance::run(&client, server, wish, json).await
         }
         Admin::Backup { file, replace } => backup::run(&client, &file, replace, json).await,
@@ -120,7 +127,7 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         Admin::AcceptLoss { store, yes } => repair::accept_loss(&client, StoreId(store), yes, json).await,
         Admin::Forget { store } => {
             for store in stores::resolve_stores(&client, store).await? {
-                repair::forget(&client, store).await?;
+                repair::forget_store(&client, store).await?;
             }
             Ok(())
         }

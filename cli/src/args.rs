@@ -8,7 +8,7 @@ mod mount;
 mod servers;
 mod tools;
 
-pub use admin::erasure::Erasure;
+pub use admin::erasure::ErasureArg;
 pub use admin::security::{CertsCommand, ClientCommand, DAY_MS, NewClient, SecurityCommand};
 pub use admin::{Admin, MasterCommand, ServerName, StoreName};
 pub use files::{Fs, Snapshot};
@@ -133,11 +133,11 @@ pub fn parse() -> Cairn {
     // The custom help layout is slow to build, so try the plain parser first.
     Cairn::try_parse()
         .or_else(|_| Cairn::from_arg_matches(&help::command().try_get_matches()?))
-        .unwrap_or_else(|error| with_admin_command(error).exit())
+        .unwrap_or_else(|error| with_suggestion(error).exit())
 }
 
 /// Suggests `cairn admin status` to somebody who typed `cairn status`, and a mount to somebody who typed `cairn chown`.
-fn with_admin_command(mut error: clap::Error) -> clap::Error {
+fn with_suggestion(mut error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else { return error };
     if matches!(typed.as_str(), "chown" | "chgrp" | "chmod" | "setfacl") {
         let tip = format!("mount the cluster with `cairn mount`, and use {typed}(1) there");
@@ -223,10 +223,10 @@ mod tests {
     #[test]
     fn a_command_of_administrators_is_found_without_its_first_word() {
         for typed in ["status", "health", "quota"] {
-            let error = with_admin_command(Cairn::try_parse_from(["cairn", typed]).err().unwrap());
+            let error = with_suggestion(Cairn::try_parse_from(["cairn", typed]).err().unwrap());
             assert!(error.to_string().contains(&format!("admin {typed}")), "{error}");
         }
-        let error = with_admin_command(Cairn::try_parse_from(["cairn", "chown"]).err().unwrap()).to_string();
+        let error = with_suggestion(Cairn::try_parse_from(["cairn", "chown"]).err().unwrap()).to_string();
         assert!(error.contains("chown(1)") && !error.contains("down"), "{error}");
     }
 

@@ -9,22 +9,22 @@ pub(crate) mod tree;
 pub(crate) mod undelete;
 
 use crate::args::Fs;
-use crate::support::failures::{Failures, code_of};
+use crate::support::failures::{FileFailures, code_of};
 use crate::support::output::{
-    attr_json, format_bytes, format_mode, format_time, local_time, print, printable,
+    attr_json, format_bytes, format_mode, format_time, local_time, print_json, printable,
 };
 use crate::support::paths::{
-    FollowLinks, Target, existing_path, follow, join, name, parent, path, report_new_parents, resolve,
-    with_parent_hint,
+    FollowLinks, Target, basename, existing_path, follow_path, join, parent, parse_path, report_new_parents,
+    resolve, with_parent_hint,
 };
-use crate::transfer::copy::{self, Keep};
+use crate::transfer::copy::{self, Preserve};
 use crate::transfer::{CopyOptions, get, put};
 use anyhow::{Context, bail, ensure};
 use client::{Attr, Client, Entry, FileKind};
 use common::Code;
 use futures::StreamExt;
 use indicatif::ProgressBar;
-use owners::Owners;
+use owners::OwnerFormatter;
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
 use std::io::{BufRead, Write};
@@ -32,19 +32,19 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// How many records `append` reads while an earlier one is being stored.
-const RECORDS_AHEAD: usize = 64;
+const APPEND_QUEUE_RECORDS: usize = 64;
 
 pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> {
     match command {
         Fs::Put { recursive, update, paths } => {
-            put::put(client, CopyOptions { recursive, update }, &paths, json).await
+            put::put(client, CopyOptions { recursive, skip_unchanged: update }, &paths, json).await
         }
         Fs::Get { recursive, update, paths } => {
-            get::get(client, CopyOptions { recursive, update }, &paths, json).await
+            get::get(client, CopyOptions { recursive, skip_unchanged: update }, &paths, json).await
         }
-        Fs::Cat { paths } => for_each(&paths, async |p| cat(&client, p).await).await,
+        Fs::Cat { paths } => for_each_path(&paths, async |p| cat(&client, p).await).await,
         Fs::Ls { long, owners, numeric, human_readable, recursive, path: p, help: _, all: _ } => {
-            let owners = (owners || numeric).then(|| Owners::new(numeric));
+            let owners = (owners || numeric).then(|| OwnerFormatter::new(numeric));
             let form = match long || owners.is_some() {
                 _ if json => ListFormat::Json,
                 true => ListFormat::Long { human_readable, owners },
@@ -52,18 +52,26 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
             };
             ls(&client, &existing_path(&client, &or_default_dir(&client, p)).await?, recursive, form).await
         }
-        Fs::Stat { paths } => for_each(&paths, async |p| stat(&client, p, json).await).await,
-        Fs::Mkdir { parents, paths } => for_each(&paths, async |p| mkdir(&client, p, parents).await).await,
+        Fs::Stat { paths } => for_each_path(&paths, async |p| stat(&client, p, json).await).await,
+        Fs::Mkdir { parents, paths } => {
+            for_each_path(&paths, async |p| mkdir(&client, p, parents).await).await
+        }
         Fs::Cp { archive, preserve, recursive, update, paths } => {
-            let keep = if archive || preserve { Keep::Everything } else { Keep::ModeAndTime };
-            copy::cp(client, CopyOptions { recursive: recursive || archive, update }, keep, &paths, json)
-                .await
+            let keep = if archive || preserve { Preserve::Everything } else { Preserve::ModeAndTime };
+            copy::cp(
+                client,
+                CopyOptions { recursive: recursive || archive, skip_unchanged: update },
+                keep,
+                &paths,
+                json,
+            )
+            .await
         }
         Fs::Mv { no_clobber, from, to } => mv(&client, &from, &to, no_clobber).await,
         Fs::Ln { symbolic: true, force, target, name } => symlink(&client, &target, &name, force).await,
         Fs::Ln { symbolic: false, target, name, .. } => link(&client, &target, &name).await,
         Fs::Rm { recursive, force, paths } => {
-            for_each(&paths, async |p| rm(&client, recursive, force, p).await).await
+            for_each_path(&paths, async |p| rm(&client, recursive, force, p).await).await
         }
         Fs::Tree { path: p } => {
             tree::tree(&client, &existing_path(&client, &or_default_dir(&client, p)).await?, json).await
@@ -74,15 +82,15 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
         Fs::Du { paths, depth, .. } => sizes::run(&client, &paths, depth, json).await,
         Fs::Df { accounts: true, .. } => accounts::list(&client, json).await,
         Fs::Df { path: p, .. } => {
-            df(&client, &follow(&client, &or_default_dir(&client, p)).await?.0, json).await
+            df(&client, &follow_path(&client, &or_default_dir(&client, p)).await?.0, json).await
         }
         Fs::Append { lines, path: p, text } => {
             let file = Target::find(&client, &p, FollowLinks::ToAll).await?.path_for(b"", false)?;
             append(&client, &file, text, lines, json).await
         }
-        Fs::Touch { paths } => for_each(&paths, async |p| touch(&client, p).await).await,
+        Fs::Touch { paths } => for_each_path(&paths, async |p| touch(&client, p).await).await,
         Fs::Truncate { path: p, length } => {
-            let (full, attr) = follow(&client, &p).await?;
+            let (full, attr) = follow_path(&client, &p).await?;
             ensure_regular(&full, &attr)?;
             Ok(client.truncate(&full, length).await.map(drop)?)
         }
@@ -91,7 +99,7 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
             let to = match to {
                 Some(to) => Target::find(&client, &to, FollowLinks::ToDirectories)
                     .await?
-                    .path_for(name(&from), true)?,
+                    .path_for(basename(&from), true)?,
                 None => from.clone(),
             };
             report_new_parents(&client, &to, undelete::run(&client, &from, &to, json)).await
@@ -105,19 +113,19 @@ fn or_default_dir(client: &Client, path: Option<OsString>) -> OsString {
 }
 
 /// Calls a function for each path. An error for one path does not prevent the others.
-async fn for_each(
+async fn for_each_path(
     paths: &[OsString],
     work: impl AsyncFn(&OsStr) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let mut failures = Failures::new(ProgressBar::hidden());
+    let mut failures = FileFailures::new(ProgressBar::hidden());
     for path in paths {
         failures.ok_or_print(work(path).await)?;
     }
-    failures.end()
+    failures.into_result()
 }
 
 async fn cat(client: &Client, typed: &OsStr) -> anyhow::Result<()> {
-    let (full, _) = follow(client, typed).await?;
+    let (full, _) = follow_path(client, typed).await?;
     let file = client.open(&full).await?;
     let mut parts = Box::pin(file.stream(0, file.len()));
     let mut out = std::io::stdout().lock();
@@ -129,14 +137,14 @@ async fn cat(client: &Client, typed: &OsStr) -> anyhow::Result<()> {
 
 enum ListFormat {
     Names,
-    Long { human_readable: bool, owners: Option<Owners> },
+    Long { human_readable: bool, owners: Option<OwnerFormatter> },
     Json,
 }
 
 async fn ls(client: &Client, dir: &[u8], recursive: bool, mut form: ListFormat) -> anyhow::Result<()> {
     let attr = client.lookup(dir).await?;
     if attr.kind != FileKind::Directory {
-        print_entry(dir, &Entry { name: name(dir).into(), attr: client.stat(dir).await? }, &mut form);
+        print_entry(dir, &Entry { name: basename(dir).into(), attr: client.stat(dir).await? }, &mut form);
         return Ok(());
     }
     let mut dirs = vec![dir.to_vec()];
@@ -167,7 +175,7 @@ fn print_entry(full: &[u8], entry: &Entry, form: &mut ListFormat) {
     let attr = &entry.attr;
     let slash = if attr.kind == FileKind::Directory { "/" } else { "" };
     let (human_readable, owners) = match form {
-        ListFormat::Json => return print(&attr_json(full, attr)),
+        ListFormat::Json => return print_json(&attr_json(full, attr)),
         ListFormat::Names => return println!("{}{slash}", printable(&entry.name)),
         ListFormat::Long { human_readable, owners } => (*human_readable, owners),
     };
@@ -183,7 +191,7 @@ fn print_entry(full: &[u8], entry: &Entry, form: &mut ListFormat) {
 /// accepts an existing directory or a link to one.
 async fn mkdir(client: &Client, typed: &OsStr, parents: bool) -> anyhow::Result<()> {
     if parents
-        && let Ok((_, attr)) = follow(client, typed).await
+        && let Ok((_, attr)) = follow_path(client, typed).await
         && attr.kind == FileKind::Directory
     {
         return Ok(());
@@ -196,7 +204,7 @@ async fn stat(client: &Client, typed: &OsStr, json: bool) -> anyhow::Result<()> 
     let full = existing_path(client, typed).await?;
     let attr = client.stat(&full).await?;
     if json {
-        print(&attr_json(&full, &attr));
+        print_json(&attr_json(&full, &attr));
         return Ok(());
     }
     println!("path    {}", printable(&full));
@@ -231,7 +239,7 @@ async fn mv(client: &Client, from: &OsStr, to: &OsStr, no_clobber: bool) -> anyh
     let source = existing_path(client, from).await?;
     let to = Target::find(client, to, FollowLinks::ToDirectories).await?;
     let directory = client.lookup(&source).await?.kind == FileKind::Directory;
-    let to = to.path_for(name(&source), directory)?;
+    let to = to.path_for(basename(&source), directory)?;
     if directory && to.strip_prefix(&source[..]).is_some_and(|rest| rest.starts_with(b"/")) {
         bail!("{}: a directory cannot be moved into itself, to {}", printable(&source), printable(&to));
     }
@@ -245,13 +253,14 @@ async fn mv(client: &Client, from: &OsStr, to: &OsStr, no_clobber: bool) -> anyh
 
 async fn link(client: &Client, target: &OsStr, to: &OsStr) -> anyhow::Result<()> {
     let target = existing_path(client, target).await?;
-    let to = Target::find(client, to, FollowLinks::Never).await?.path_for(name(&target), false)?;
+    let to = Target::find(client, to, FollowLinks::Never).await?.path_for(basename(&target), false)?;
     with_parent_hint(client, &to, client.link(target, to.clone()).await).await.map(drop)
 }
 
 /// Creates a symbolic link and its missing parents. With `replace`, overwrites anything but a directory.
 async fn symlink(client: &Client, target: &OsStr, to: &OsStr, replace: bool) -> anyhow::Result<()> {
-    let to = Target::find(client, to, FollowLinks::Never).await?.path_for(name(&path(target)), false)?;
+    let to =
+        Target::find(client, to, FollowLinks::Never).await?.path_for(basename(&parse_path(target)), false)?;
     if replace {
         return Ok(report_new_parents(client, &to, client.symlink(&to, target.as_bytes())).await?);
     }
@@ -292,7 +301,7 @@ async fn df(client: &Client, dir: &[u8], json: bool) -> anyhow::Result<()> {
         space.context("the masters are of an earlier build; `cairn admin servers` shows their disks")?;
     let (total, used, free) = (space.total, space.total.saturating_sub(space.free), space.free);
     if json {
-        print(&json!({"path": printable(dir), "total": total, "used": used, "free": free}));
+        print_json(&json!({"path": printable(dir), "total": total, "used": used, "free": free}));
         return Ok(());
     }
     let percent = if total == 0 { 100.0 } else { used as f64 * 100.0 / total as f64 };
@@ -310,7 +319,7 @@ async fn append(
     json: bool,
 ) -> anyhow::Result<()> {
     // Append each line as it arrives, because the producer may never close its output.
-    let (tell, mut records) = tokio::sync::mpsc::channel(RECORDS_AHEAD);
+    let (tell, mut records) = tokio::sync::mpsc::channel(APPEND_QUEUE_RECORDS);
     let send = move |record| tell.blocking_send(record).map_err(std::io::Error::other);
     let read = tokio::task::spawn_blocking(move || match text {
         Some(text) => read_records(text.as_bytes(), lines, send),
@@ -320,7 +329,7 @@ async fn append(
     while let Some(record) = records.recv().await {
         let offset = appender.append(&record).await?;
         if json {
-            print(&json!({"offset": offset, "bytes": record.len()}));
+            print_json(&json!({"offset": offset, "bytes": record.len()}));
         }
     }
     appender.close().await?;

@@ -24,7 +24,7 @@ fn main() -> ExitCode {
     if tools::completions::complete_if_requested() {
         return ExitCode::SUCCESS;
     }
-    if let Err(error) = raise_open_files() {
+    if let Err(error) = raise_fd_limit() {
         eprintln!("cairn: cannot raise the limit on open files: {error}");
     }
     if let Err(error) = mount::helper::run_if_called() {
@@ -52,7 +52,7 @@ fn main() -> ExitCode {
 
 /// Raises the soft limit on open files to the hard limit. Servers need a descriptor for each connection and
 /// disk segment, so the usual 1,024 are too few.
-fn raise_open_files() -> std::io::Result<()> {
+fn raise_fd_limit() -> std::io::Result<()> {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
         return Ok(());
@@ -126,7 +126,7 @@ fn run(mut args: Cairn) -> anyhow::Result<()> {
     client::set_program_name(program_name(&command));
     match command {
         Command::Up(up) => servers::up::up(up, cluster.as_deref()),
-        Command::Down { dir } => servers::up::down(&servers::up::local_dir(dir, cluster)),
+        Command::Down { dir } => servers::up::down(&servers::up::dir_to_stop(dir, cluster)),
         Command::Master(master) => servers::foreground::master(master, json),
         Command::Chunkserver(server) => servers::foreground::chunkserver(server),
         Command::Completions { shell } => {

@@ -13,7 +13,7 @@ use crate::support::find_cluster;
 use crate::support::output::{eprint_line, print_line};
 use anyhow::{Context, bail, ensure};
 use client::Client;
-use mount::{KeeperConfig, Mounted};
+use mount::{KeeperConfig, MountHandle};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 /// How long `cairn mount` waits for the masters to reply.
 const MASTERS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before the user is told what the command is waiting for.
-const NOTICE_DELAY: Duration = Duration::from_secs(1);
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for the background process to mount, including its own wait for the masters.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -32,7 +32,7 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(40);
 const LOG_NAME_BYTES_MAX: usize = 200;
 
 /// Counting of the entries hidden by a mount stops here, since a directory can have millions.
-const HIDDEN_MAX: usize = 1000;
+const HIDDEN_ENTRIES_MAX: usize = 1000;
 
 /// Mounts the cluster, and serves until it is unmounted or the process is interrupted.
 pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
@@ -77,7 +77,7 @@ fn run_keeper(point: PathBuf, wait: Duration, in_background: bool) -> anyhow::Re
     let announce = |mounted| {
         // In the background, only errors are logged.
         if !in_background {
-            let (shown, word) = (point.display(), ops::shell::word(&point));
+            let (shown, word) = (point.display(), ops::shell::shell_quote(&point));
             print_line(format_args!("mounted on {shown}; `umount {word}` or Ctrl-C ends it"));
         }
         if in_background && let Err(error) = background::detach_from_session() {
@@ -89,7 +89,10 @@ fn run_keeper(point: PathBuf, wait: Duration, in_background: bool) -> anyhow::Re
         let _ = mounted_tx.send(mounted);
     };
     let program = std::env::current_exe()?;
-    let kept = mount::keep(KeeperConfig { point: point.clone(), program, arguments, wait }, announce);
+    let kept = mount::keep_standalone(
+        KeeperConfig { mount_point: point.clone(), program, arguments, worker_timeout: wait },
+        announce,
+    );
     kept.with_context(|| format!("mount on {}", point.display()))
 }
 
@@ -97,9 +100,9 @@ fn run_keeper(point: PathBuf, wait: Duration, in_background: bool) -> anyhow::Re
 async fn wait_for_masters(config: &client::Config) -> anyhow::Result<()> {
     let ask = async |within| Client::connect(client::Config { deadline: within, ..config.clone() }).await;
     let masters = config.masters.join(", ");
-    let Err(error) = ask(NOTICE_DELAY).await else { return Ok(()) };
+    let Err(error) = ask(WAIT_NOTICE_DELAY).await else { return Ok(()) };
     let client::Error::Unknown { last, .. } = error else { return Err(error.into()) };
-    let within = MASTERS_TIMEOUT - NOTICE_DELAY;
+    let within = MASTERS_TIMEOUT - WAIT_NOTICE_DELAY;
     eprint_line(format_args!(
         "cairn: no master answers at {masters} ({last}); trying for {} s more",
         within.as_secs()
@@ -117,7 +120,7 @@ async fn wait_for_masters(config: &client::Config) -> anyhow::Result<()> {
 /// data and stops the mount. The third exits at once.
 async fn handle_signals(
     mut signals: impl Future<Output = SignalKind> + Unpin,
-    mounted: oneshot::Receiver<Mounted>,
+    mounted: oneshot::Receiver<MountHandle>,
     point: PathBuf,
 ) {
     (&mut signals).await;
@@ -132,7 +135,7 @@ async fn handle_signals(
     let unmounted = tokio::task::spawn_blocking(move || unmounter.unmount()).await;
     let point = point.display();
     match unmounted.map_err(std::io::Error::other).flatten() {
-        Ok(()) if tokio::time::timeout(NOTICE_DELAY, again()).await.is_ok() => {}
+        Ok(()) if tokio::time::timeout(WAIT_NOTICE_DELAY, again()).await.is_ok() => {}
         Ok(()) => {
             eprint_line(format_args!(
                 "cairn: {point} is unmounted, but programs still have files open there; Ctrl-C again cuts them off"
@@ -153,7 +156,7 @@ async fn handle_signals(
 }
 
 /// The canonical path of the mount point, as the kernel lists it. `None` if it does not exist.
-fn resolve(point: &Path) -> anyhow::Result<Option<PathBuf>> {
+fn canonical_point(point: &Path) -> anyhow::Result<Option<PathBuf>> {
     // Strip a trailing slash: resolving it would access the file system, which fails on a dead mount.
     let without_slash: PathBuf = point.components().collect();
     match without_slash.canonicalize() {
@@ -164,7 +167,7 @@ fn resolve(point: &Path) -> anyhow::Result<Option<PathBuf>> {
 
 /// Resolves and validates a new mount point. Unmounts a dead Cairn mount that still occupies it.
 fn prepare_mount_point(point: &Path) -> anyhow::Result<PathBuf> {
-    let point = resolve(point)?
+    let point = canonical_point(point)?
         .with_context(|| format!("{} does not exist: create the directory first", point.display()))?;
     match std::fs::metadata(&point) {
         Ok(_) if mount::is_mounted(&point)? => bail!("{} is already mounted", point.display()),
@@ -187,12 +190,12 @@ fn prepare_mount_point(point: &Path) -> anyhow::Result<PathBuf> {
 /// A warning if the mount point is not empty, since the mount hides its entries.
 fn warning_of_hidden_entries(point: &Path) -> Option<String> {
     let entries = std::fs::read_dir(point).ok()?.flatten();
-    let names: Vec<_> = entries.take(HIDDEN_MAX + 1).map(|entry| entry.file_name()).collect();
+    let names: Vec<_> = entries.take(HIDDEN_ENTRIES_MAX + 1).map(|entry| entry.file_name()).collect();
     let (first, shown) = (names.iter().min()?, point.display());
     let what = match names.len() {
         1 => format!("{first:?}"),
-        count if count > HIDDEN_MAX => {
-            format!("more than {HIDDEN_MAX} entries, such as {first:?}")
+        count if count > HIDDEN_ENTRIES_MAX => {
+            format!("more than {HIDDEN_ENTRIES_MAX} entries, such as {first:?}")
         }
         count => format!("{count} entries, such as {first:?}"),
     };
@@ -209,7 +212,7 @@ fn detach(args: &Mount, point: &Path) -> anyhow::Result<()> {
         }
     };
     background::start(log, &log_path, MOUNT_TIMEOUT, || Ok(mount::is_mounted(point)?))?;
-    let (shown, word) = (point.display(), ops::shell::word(point));
+    let (shown, word) = (point.display(), ops::shell::shell_quote(point));
     println!("mounted on {shown}; `umount {word}` unmounts it; errors are logged to {}", log_path.display());
     Ok(())
 }

@@ -19,47 +19,47 @@ use crate::support::connect::with_client;
 use crate::support::find_cluster::{self, DEFAULT_DIR};
 use crate::support::output::printable;
 use anyhow::{Context, bail};
-use arguments::Argument;
+use arguments::PathArgument;
 use common::wire::path::Route;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use table::{Mount, Table};
-use translator::Translator;
+use table::{Mount, MountTable};
+use translator::PathTranslator;
 
 /// `FUSE_SUPER_MAGIC` of statfs(2).
 const FUSE_MAGIC: rustix::fs::FsWord = 0x6573_5546;
 
 /// Whether the working directory is inside a Cairn mount.
 enum WorkingDirectory {
-    Outside,
-    Inside(PathBuf),
+    OutsideMount,
+    InMount(PathBuf),
     /// In a mount, but the directory has no path any more: it was deleted, or unmounted with `umount -l`.
     Gone,
 }
 
 impl WorkingDirectory {
-    fn find(table: &Table) -> WorkingDirectory {
+    fn find(table: &MountTable) -> WorkingDirectory {
         match std::env::current_dir() {
-            Ok(dir) if table.cluster_at(&dir).is_some() => WorkingDirectory::Inside(dir),
-            Ok(_) => WorkingDirectory::Outside,
+            Ok(dir) if table.cluster_at(&dir).is_some() => WorkingDirectory::InMount(dir),
+            Ok(_) => WorkingDirectory::OutsideMount,
             Err(_) if rustix::fs::statfs(".").is_ok_and(|fs| fs.f_type != FUSE_MAGIC) => {
-                WorkingDirectory::Outside
+                WorkingDirectory::OutsideMount
             }
             Err(_) => WorkingDirectory::Gone,
         }
     }
 
-    fn mount<'a>(&self, table: &'a Table) -> Option<&'a Mount> {
-        let WorkingDirectory::Inside(dir) = self else { return None };
+    fn mount<'a>(&self, table: &'a MountTable) -> Option<&'a Mount> {
+        let WorkingDirectory::InMount(dir) = self else { return None };
         table.cluster_at(dir)
     }
 
     /// The local path at which relative paths begin.
     fn base_path(&self) -> anyhow::Result<&Path> {
         let inode = |path: &Path| path.metadata().map(|meta| (meta.dev(), meta.ino()));
-        let WorkingDirectory::Inside(dir) = self else {
+        let WorkingDirectory::InMount(dir) = self else {
             bail!("the working directory was deleted or unmounted; leave it, or use an absolute path")
         };
         let here = inode(Path::new(".")).context("look at the working directory")?;
@@ -77,7 +77,7 @@ impl WorkingDirectory {
         // `@f7` is an inode, unless a file here has that name.
         let is_inode =
             || Route::of(first).is_ok() && Path::new(OsStr::from_bytes(first)).symlink_metadata().is_err();
-        !matches!(self, WorkingDirectory::Outside) && !first.is_empty() && !is_inode()
+        !matches!(self, WorkingDirectory::OutsideMount) && !first.is_empty() && !is_inode()
     }
 }
 
@@ -87,48 +87,50 @@ pub fn translate(args: &mut Cairn) -> anyhow::Result<()> {
     if !is_client && arguments::cluster_paths(&mut args.command).is_empty() {
         return Ok(());
     }
-    let table = Table::read().context("read /proc/self/mountinfo")?;
+    let table = MountTable::read().context("read /proc/self/mountinfo")?;
     let here = WorkingDirectory::find(&table);
-    if !matches!(here, WorkingDirectory::Outside) {
+    if !matches!(here, WorkingDirectory::OutsideMount) {
         arguments::default_to_working_directory(&mut args.command);
     }
     if let (Command::Fs(Fs::Undelete { .. }), Some(mount)) = (&args.command, here.mount(&table)) {
         // Flush the mount's write-behind changes, so that recent deletions are in the trash. Unlike reading a
         // directory, reading the trash does not force that. If the flush fails, list the trash anyway.
-        let _ = mount.send_changes();
+        let _ = mount.flush_changes();
     }
     let mut paths = arguments::cluster_paths(&mut args.command);
-    paths.retain(|path| here.is_base_of(path.typed) || path.entered_mount(&table).is_some());
+    paths.retain(|path| here.is_base_of(path.text) || path.entered_mount(&table).is_some());
     if is_client && args.cluster.is_none() && !Path::new(DEFAULT_DIR).exists() {
         let mount = paths.first().and_then(|path| path.entered_mount(&table)).or(here.mount(&table));
-        args.cluster = mount.and_then(Mount::cluster_setting);
+        args.cluster = mount.and_then(Mount::cluster_option);
     }
     if paths.is_empty() {
         return Ok(());
     }
-    if let Some(path) = paths.iter().find(|path| here.is_base_of(path.typed))
+    if let Some(path) = paths.iter().find(|path| here.is_base_of(path.text))
         && matches!(here, WorkingDirectory::Gone)
     {
-        here.base_path().with_context(|| printable(path.typed.as_bytes()))?;
+        here.base_path().with_context(|| printable(path.text.as_bytes()))?;
     }
     let config = find_cluster::find_silently(&args.cluster)?;
-    with_client(config, async |client| replace(Translator::new(client, &table), &here, paths).await)
+    with_client(config, async |client| {
+        translate_paths(PathTranslator::new(client, &table), &here, paths).await
+    })
 }
 
-async fn replace(
-    mut translator: Translator<'_>,
+async fn translate_paths(
+    mut translator: PathTranslator<'_>,
     here: &WorkingDirectory,
-    paths: Vec<Argument<'_>>,
+    paths: Vec<PathArgument<'_>>,
 ) -> anyhow::Result<()> {
     for path in paths {
         let new = async {
-            if Path::new(path.typed).is_absolute() {
-                translator.absolute(path.typed, path.how).await
+            if Path::new(path.text).is_absolute() {
+                translator.translate_absolute(path.text, path.usage).await
             } else {
-                translator.relative(here.base_path()?, path.typed, path.how).await
+                translator.translate_relative(here.base_path()?, path.text, path.usage).await
             }
         };
-        *path.typed = new.await.with_context(|| printable(path.typed.as_bytes()))?;
+        *path.text = new.await.with_context(|| printable(path.text.as_bytes()))?;
     }
     Ok(())
 }
@@ -143,7 +145,7 @@ pub enum CompletionSource {
 
 /// Where to look for the names that complete what a user has typed.
 pub fn completion_source(typed: &OsStr) -> CompletionSource {
-    let Ok(table) = Table::read() else { return CompletionSource::Cluster };
+    let Ok(table) = MountTable::read() else { return CompletionSource::Cluster };
     match Path::new(typed).is_absolute() {
         true if walk::entered_mount(&table, typed, true).is_some() => CompletionSource::Both,
         false if WorkingDirectory::find(&table).mount(&table).is_some() => CompletionSource::Mount,

@@ -10,8 +10,8 @@ pub(crate) mod put;
 pub(crate) mod self_copy;
 pub(crate) mod sparse;
 
-use crate::support::failures::Failures;
-use crate::support::output::{format_bytes, plural, print};
+use crate::support::failures::FileFailures;
+use crate::support::output::{format_bytes, plural, print_json};
 use anyhow::bail;
 use client::{Attr, Client, DirEntry, FileKind};
 use common::Code;
@@ -28,13 +28,13 @@ use std::time::{Duration, Instant};
 pub const SET_ID_BITS: u32 = 0o6000;
 
 /// If a copy takes longer than this, its source is checked for concurrent growth.
-const LONG_COPY: Duration = Duration::from_millis(500);
+const LENGTH_RECHECK_AFTER: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy)]
 pub struct CopyOptions {
     pub recursive: bool,
     /// Skip files that the target has already.
-    pub update: bool,
+    pub skip_unchanged: bool,
 }
 
 /// The existing entries of a target directory in the cluster, for `--update`.
@@ -63,7 +63,7 @@ impl ExistingEntries {
 
 /// Lists a source directory. Only `--update` needs exact lengths, which cost more requests.
 pub async fn list_source(client: &Client, dir: &[u8], options: CopyOptions) -> client::Result<Vec<DirEntry>> {
-    if options.update {
+    if options.skip_unchanged {
         return client.list_exact(dir).await;
     }
     Ok(client.list(dir).await?.into_iter().map(DirEntry::from).collect())
@@ -73,7 +73,7 @@ pub async fn list_source(client: &Client, dir: &[u8], options: CopyOptions) -> c
 /// Short copies are not checked, since they reflect a very recent state.
 pub async fn check_length(client: &Client, attr: &Attr, copied: u64, began: Instant) -> anyhow::Result<()> {
     if attr.open.is_some()
-        && began.elapsed() > LONG_COPY
+        && began.elapsed() > LENGTH_RECHECK_AFTER
         && client.stat(&inode_path(attr.file)).await?.length != copied
     {
         bail!("it changed while it was copied, so the copy may lack its end; copy it again");
@@ -112,7 +112,7 @@ pub struct TransferProgress {
     pub files: u64,
     pub bytes: u64,
     skipped: u64,
-    pub failures: Failures,
+    pub failures: FileFailures,
 }
 
 impl TransferProgress {
@@ -121,7 +121,7 @@ impl TransferProgress {
         let bar = if is_shown { ProgressBar::no_length() } else { ProgressBar::hidden() };
         let style = ProgressStyle::with_template("{bytes} {bytes_per_sec}");
         bar.set_style(style.expect("a fixed template"));
-        let failures = Failures::new(bar.clone());
+        let failures = FileFailures::new(bar.clone());
         TransferProgress { bar, began: Instant::now(), files: 0, bytes: 0, skipped: 0, failures }
     }
 
@@ -131,12 +131,12 @@ impl TransferProgress {
         self.bar.set_style(style.expect("a fixed template"));
     }
 
-    pub fn skip(&mut self, bytes: u64) {
+    pub fn record_skipped(&mut self, bytes: u64) {
         self.bar.inc(bytes);
         self.skipped += 1;
     }
 
-    pub fn count(&mut self, file: anyhow::Result<u64>) -> anyhow::Result<()> {
+    pub fn record_result(&mut self, file: anyhow::Result<u64>) -> anyhow::Result<()> {
         if let Some(bytes) = self.failures.ok_or_print(file)? {
             self.bytes += bytes;
             self.files += 1;
@@ -149,14 +149,14 @@ impl TransferProgress {
         while in_flight.is_full()
             && let Some(file) = in_flight.join_next().await
         {
-            self.count(file)?;
+            self.record_result(file)?;
         }
         Ok(())
     }
 
     pub async fn wait_for_all(&mut self, in_flight: &mut ParallelFiles<u64>) -> anyhow::Result<()> {
         while let Some(file) = in_flight.join_next().await {
-            self.count(file)?;
+            self.record_result(file)?;
         }
         Ok(())
     }
@@ -168,13 +168,13 @@ impl TransferProgress {
         if json {
             let done = json!({"files": self.files, "bytes": self.bytes, "seconds": secs,
                 "skipped": self.skipped, "failed": self.failures.count});
-            if to_stderr { eprintln!("{done}") } else { print(&done) }
+            if to_stderr { eprintln!("{done}") } else { print_json(&done) }
         } else if std::io::stderr().is_terminal() {
             let rate = format_bytes((self.bytes as f64 / secs.max(1e-6)) as u64);
             let files = format_file_counts(self.files, self.skipped);
             eprintln!("{files}, {} in {secs:.1} s ({rate}/s)", format_bytes(self.bytes));
         }
-        self.failures.end()
+        self.failures.into_result()
     }
 }
 

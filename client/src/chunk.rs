@@ -14,13 +14,13 @@ pub(crate) mod writer;
 
 use crate::masters::{Masters, unpack};
 use crate::{Config, Error, Result};
-use client_core::{Hedge, RetryAction, Timeout, retry_action};
+use client_core::{HedgeDelay, RetryAction, Timeout, retry_action};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply, LimitedRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::{ChunkConfig, StoreInfo};
 use common::{ChunkHandle, Code, Refusal, StoreId};
 use common_net::{Conn, Frame, NetError, Patience, Payload, Progress};
-use connections::{Class, Conns, is_far};
+use connections::{ConnClass, StoreConns, is_far};
 use direct_read::LocalStores;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -29,35 +29,43 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use write::PUSH_STALL_MS;
-use writer::Writer;
+use writer::WriterIdentity;
 
 /// Time limit for asking the masters whether a store has another address.
 const ADDRESS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 /// Pause between retries while no server is available or has free space.
-pub(crate) const SPACE_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const NO_SPACE_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct FailedAttempt {
-    pub last: String,
+    pub reason: String,
     /// The refusal, if a server has answered.
     pub refusal: Option<Refusal>,
-    pub next: RetryAction,
+    pub retry: RetryAction,
     /// Whether the store could not be reached, or serves no requests.
-    pub silent: bool,
+    pub is_unreachable: bool,
 }
 
 pub(crate) type Attempt<T> = std::result::Result<T, FailedAttempt>;
 
 impl FailedAttempt {
     fn new(last: impl ToString, next: RetryAction) -> FailedAttempt {
-        FailedAttempt { last: last.to_string(), refusal: None, next, silent: false }
+        FailedAttempt { reason: last.to_string(), refusal: None, retry: next, is_unreachable: false }
     }
 
     fn refused(refusal: Refusal) -> FailedAttempt {
-        let next =
-            if refusal.code == Code::NoSuchStore { RetryAction::Refresh } else { retry_action(refusal.code) };
+        let next = if refusal.code == Code::NoSuchStore {
+            RetryAction::RefreshConfig
+        } else {
+            retry_action(refusal.code)
+        };
         // A store without a lease serves nothing. Reporting it makes the masters choose another primary.
         let silent = refusal.code == Code::NotInSession;
-        FailedAttempt { last: refusal.to_string(), refusal: Some(refusal), next, silent }
+        FailedAttempt {
+            reason: refusal.to_string(),
+            refusal: Some(refusal),
+            retry: next,
+            is_unreachable: silent,
+        }
     }
 }
 
@@ -65,7 +73,10 @@ impl From<NetError> for FailedAttempt {
     fn from(error: NetError) -> FailedAttempt {
         match error {
             NetError::Refused { refusal, .. } => FailedAttempt::refused(refusal),
-            other => FailedAttempt { silent: true, ..FailedAttempt::new(other, RetryAction::Refresh) },
+            other => FailedAttempt {
+                is_unreachable: true,
+                ..FailedAttempt::new(other, RetryAction::RefreshConfig)
+            },
         }
     }
 }
@@ -83,14 +94,14 @@ pub struct RepeatedRequests {
 pub(crate) struct ChunkIo {
     config: Arc<Config>,
     masters: Arc<Masters>,
-    conns: Conns,
-    writer: Writer,
-    hedge: Mutex<Hedge>,
+    conns: StoreConns,
+    writer: WriterIdentity,
+    hedge_delay: Mutex<HedgeDelay>,
     retries: AtomicU64,
     hedged_reads: AtomicU64,
     /// Timeout for sending data along a chain of stores.
     push_timeout: Mutex<Timeout>,
-    local: Arc<LocalStores>,
+    local_stores: Arc<LocalStores>,
     /// The callback of `Client::look_before_sending`.
     before_sending: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
@@ -99,15 +110,15 @@ impl ChunkIo {
     pub fn new(config: Arc<Config>, masters: Arc<Masters>) -> ChunkIo {
         let (introduction, certificate) = (masters.introduction().clone(), masters.certificate().clone());
         ChunkIo {
-            conns: Conns::new(introduction, certificate, masters.group().distances().clone()),
+            conns: StoreConns::new(introduction, certificate, masters.group().distances().clone()),
             config,
             masters,
-            writer: Writer::new(),
-            hedge: Mutex::default(),
+            writer: WriterIdentity::new(),
+            hedge_delay: Mutex::default(),
             retries: AtomicU64::new(0),
             hedged_reads: AtomicU64::new(0),
             push_timeout: Mutex::new(Timeout::new(PUSH_STALL_MS)),
-            local: Arc::default(),
+            local_stores: Arc::default(),
             before_sending: OnceLock::new(),
         }
     }
@@ -118,7 +129,7 @@ impl ChunkIo {
     }
 
     /// The ids under which this client writes.
-    pub fn writer(&self) -> &Writer {
+    pub fn writer(&self) -> &WriterIdentity {
         &self.writer
     }
 
@@ -131,7 +142,7 @@ impl ChunkIo {
         let MasterReply::Stores { stores, .. } = self.masters.ask(MasterRequest::Stores).await? else {
             return Err(Error::Unexpected("stores"));
         };
-        self.conns.set_table(&stores);
+        self.conns.set_stores(&stores);
         Ok(stores)
     }
 
@@ -139,7 +150,7 @@ impl ChunkIo {
         unpack!(self.masters.ask(MasterRequest::Config { handle, snapshot: 0 }).await?, Config, "config")
     }
 
-    pub async fn conn(&self, store: StoreId, class: Class) -> std::result::Result<Conn, NetError> {
+    pub async fn conn(&self, store: StoreId, class: ConnClass) -> std::result::Result<Conn, NetError> {
         if self.conns.may_have_moved(store, class) {
             // Without an answer of the masters, the known address is tried.
             self.masters.within(ADDRESS_LOOKUP_TIMEOUT, self.stores()).boxed().await;
@@ -166,7 +177,7 @@ impl ChunkIo {
 
     /// Asks the masters for the current configuration of a chunk. If `snapshot` is not 0, the result is the
     /// chunk with the data of that snapshot. `silent` reports that the primary could not be reached.
-    fn refresh<'a>(
+    fn refresh_config<'a>(
         &'a self,
         config: &'a mut ChunkConfig,
         snapshot: u64,
@@ -217,7 +228,7 @@ impl ChunkIo {
     ) -> std::result::Result<oneshot::Receiver<Frame>, NetError> {
         let epoch = config.epoch.0;
         self.masters.counts().add_to_store(&request);
-        match self.masters.capabilities().of(config.handle, store) {
+        match self.masters.capabilities().get(config.handle, store) {
             Some(capability) => {
                 let request = LimitedRequest { capability, request };
                 conn.send_with_progress(&request, epoch, payload, progress).await
@@ -235,22 +246,22 @@ impl ChunkIo {
         payload: Payload,
         limit: Duration,
     ) -> Attempt<ClientChunkReply> {
-        let conn = self.conn(store, Class::Control).await?;
+        let conn = self.conn(store, ConnClass::Control).await?;
         let answer = self.send_to_store(&conn, config, store, request, payload, None).await?;
         Ok(conn.answer(answer, limit).await?.0)
     }
 
     /// Whether the masters expect to free space on full disks by purging deleted files.
-    pub async fn frees_space(&self) -> bool {
+    pub async fn expects_free_space(&self) -> bool {
         self.masters.ask(MasterRequest::SpaceExpected).await.is_ok()
     }
 
     /// Pauses briefly and returns `true` if the masters expect space to become free.
     pub async fn pause_for_space(&self, deadline: Instant) -> bool {
         // Masters that do not support the request do not free space either.
-        let comes = Instant::now() + SPACE_PAUSE < deadline && self.frees_space().await;
+        let comes = Instant::now() + NO_SPACE_PAUSE < deadline && self.expects_free_space().await;
         if comes {
-            tokio::time::sleep(SPACE_PAUSE).await;
+            tokio::time::sleep(NO_SPACE_PAUSE).await;
         }
         comes
     }

@@ -40,7 +40,7 @@ pub use common::wire::client_master::{
 };
 pub use common::wire::erasure::{CodedTotals, ErasurePolicy, ErasureReport, WaitingChunks};
 pub use common::wire::figures::StoreScrub;
-pub use common::wire::health::stops::{StopCost, StopVerdict, StopWish};
+pub use common::wire::health::stops::{StopAction, StopCost, StopVerdict};
 pub use common::wire::health::{HealthReport, Problem, Severity};
 pub use common::wire::space::{Accounts, AccountsPage, ColdPolicy, QuotaAccounts, TierReport};
 pub use common::{Code, ErasureCode};
@@ -84,14 +84,14 @@ use chunk::ChunkIo;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::{ClusterId, Refusal};
 use file::abandoned::Uploads;
-use file::holds::Holds;
-use file::open::{Budget, Timer};
+use file::holds::OrphanHolds;
+use file::open::{FlushTimer, WriteMemoryBudget};
 use futures::future::BoxFuture;
 use layout::Layouts;
 use masters::Masters;
-use metadata::length_reports::Reports;
+use metadata::length_reports::WriteReports;
 use metadata::open_lengths::LastChunks;
-use metadata::seals::Seals;
+use metadata::seals::SealQueue;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -134,13 +134,13 @@ struct Inner {
     masters: Arc<Masters>,
     io: Arc<ChunkIo>,
     layouts: Layouts,
-    reports: Arc<Reports>,
+    reports: Arc<WriteReports>,
     last_chunks: LastChunks,
-    seals: Seals,
-    budget: Budget,
-    timer: Arc<Timer>,
+    seals: SealQueue,
+    write_budget: WriteMemoryBudget,
+    flush_timer: Arc<FlushTimer>,
     uploads: Uploads,
-    holds: Holds,
+    orphan_holds: OrphanHolds,
 }
 
 impl Client {
@@ -179,13 +179,13 @@ impl Client {
         let io = Arc::new(ChunkIo::new(config.clone(), masters.clone()));
         let inner = Inner {
             layouts: Layouts::new(masters.clone(), io.clone(), config.rack.clone()),
-            reports: Arc::new(Reports::new(masters.clone())),
+            reports: Arc::new(WriteReports::new(masters.clone())),
             last_chunks: LastChunks::default(),
-            seals: Seals::default(),
-            budget: Budget::default(),
-            timer: Arc::default(),
+            seals: SealQueue::default(),
+            write_budget: WriteMemoryBudget::default(),
+            flush_timer: Arc::default(),
             uploads: Uploads::default(),
-            holds: Holds::default(),
+            orphan_holds: OrphanHolds::default(),
             config,
             masters,
             io,
@@ -243,7 +243,7 @@ impl Client {
     pub async fn close(self) {
         self.inner.uploads.wait_for_deletions().await;
         self.inner.reports.send_with_timeout().await;
-        self.within(Duration::from_millis(500), self.inner.masters.end()).await;
+        self.within(Duration::from_millis(500), self.inner.masters.end_session()).await;
     }
 
     /// How many requests were sent, by kind of server and kind of request.

@@ -10,14 +10,14 @@ pub(crate) mod master_list;
 pub(crate) mod name_cache;
 
 use crate::support::boot_time::boot_time;
-use crate::support::in_flight::Requests;
+use crate::support::in_flight::RequestWindow;
 use crate::support::request_counts::RequestCounts;
 use crate::support::waits::WaitReporter;
 use crate::{Config, Error, Result};
 use capabilities::Capabilities;
 use certificate::Certificate;
 use client_core::names::PendingLookup;
-use client_core::{Attempts, Ticket};
+use client_core::{Attempts, RequestTicket};
 use common::limits::{CLIENT_RETURN_WINDOW, CLIENT_WINDOW};
 use common::wire::Caller;
 use common::wire::access::AccessRequest;
@@ -40,7 +40,7 @@ const TOO_OLD_TO_RETRY: &str =
     "the masters may not recognise it any more; look whether it was done, and repeat it if not";
 
 /// A request that takes longer than this logs a warning. A leader election takes less.
-const WARN_AFTER: Duration = Duration::from_secs(5);
+const SLOW_REQUEST_AFTER: Duration = Duration::from_secs(5);
 
 /// The content of a `MasterReply` of this variant. Any other variant is `Error::Unexpected` for the action.
 macro_rules! unpack {
@@ -58,24 +58,24 @@ pub(crate) struct Masters {
     config: Arc<Config>,
     group: common_net::Masters,
     introduction: Introduction,
-    requests: Requests,
+    requests: RequestWindow,
     certificate: Arc<Certificate>,
     capabilities: Capabilities,
     /// Converts the deadlines of mutations to the leader's time.
     leader_clock: LeaderClock,
     /// The id under which this client has delegations of directories, if it has any.
-    holder: Mutex<Option<ClientId>>,
+    delegation_holder: Mutex<Option<ClientId>>,
     names: OnceLock<Arc<NameCache>>,
     waits: WaitReporter,
     counts: RequestCounts,
-    reported: activity::Reported,
+    reported_counts: activity::ReportedCounts,
     /// Whether the warning about slow requests was logged, and no reply has arrived since.
     is_slow: AtomicBool,
     /// Whether a change was sent more than once.
-    has_repeated: AtomicBool,
+    has_resent_change: AtomicBool,
 }
 
-fn wait_for(request: &MasterRequest) -> Wait {
+fn wait_kind(request: &MasterRequest) -> Wait {
     use AccessRequest::{Admit, FinishRotation, FinishRotationAnyway, Remove, Rotate, SetSecurity};
     use MasterRequest::{Access, AddMaster, Cache, ChangeMasters, DelegationRecalls, LockConflict};
     use MasterRequest::{Recalls, RemoveMaster, TransferLeader};
@@ -92,7 +92,7 @@ fn wait_for(request: &MasterRequest) -> Wait {
 /// applies the same retry limit to all such requests.
 fn is_change(request: &MasterRequest) -> bool {
     matches!(request, MasterRequest::Mutate { .. } | MasterRequest::Condemn { .. })
-        || matches!(wait_for(request), Wait::Change | Wait::Agreement)
+        || matches!(wait_kind(request), Wait::Change | Wait::Agreement)
 }
 
 impl Masters {
@@ -108,16 +108,16 @@ impl Masters {
             certificate: Arc::new(Certificate::new(Config::clone(&config))),
             config,
             introduction,
-            requests: Requests::new(),
+            requests: RequestWindow::new(),
             capabilities: Capabilities::default(),
             leader_clock: LeaderClock::default(),
-            holder: Mutex::default(),
+            delegation_holder: Mutex::default(),
             names: OnceLock::new(),
             waits,
             counts: RequestCounts::default(),
-            reported: Default::default(),
+            reported_counts: Default::default(),
             is_slow: AtomicBool::default(),
-            has_repeated: AtomicBool::default(),
+            has_resent_change: AtomicBool::default(),
         }
     }
 
@@ -154,7 +154,7 @@ impl Masters {
     }
 
     pub fn set_delegation_holder(&self, holder: ClientId) {
-        *self.holder.lock().expect("never poisoned") = Some(holder);
+        *self.delegation_holder.lock().expect("never poisoned") = Some(holder);
     }
 
     pub fn name_cache(&self) -> Option<&Arc<NameCache>> {
@@ -167,7 +167,7 @@ impl Masters {
 
     /// See `Client::within`.
     pub async fn within<T>(&self, floor: Duration, work: impl Future<Output = T>) -> Option<T> {
-        common_net::within(|| self.group.round_trip().for_transfer(floor), work).await
+        common_net::growing_timeout(|| self.group.round_trip().for_transfer(floor), work).await
     }
 
     /// Wraps a request for which a caller waits, and reports a long wait to the user's callback. The first
@@ -175,7 +175,7 @@ impl Masters {
     pub fn in_foreground<T>(self: &Arc<Self>, answer: impl Future<Output = T>) -> impl Future<Output = T> {
         self.certificate.start_refresh(self);
         let addrs = std::fmt::from_fn(|f| write!(f, "the masters {}", self.config.masters.join(", ")));
-        self.waits.on(addrs, answer)
+        self.waits.report_if_slow(addrs, answer)
     }
 
     /// Sends a request in the foreground, with the usual deadline.
@@ -221,16 +221,19 @@ impl Masters {
         request: &MasterRequest,
         lease_ref: Option<CacheLeaseRef>,
     ) -> Option<Box<MasterRequest>> {
-        let holder = (*self.holder.lock().expect("never poisoned")).filter(|_| request.is_about_names());
+        let holder =
+            (*self.delegation_holder.lock().expect("never poisoned")).filter(|_| request.is_about_names());
         let request = || wire::encode(request);
         Some(Box::new(match (lease_ref, holder) {
-            (Some(CacheLeaseRef { lease, number }), holder) => MasterRequest::Cached(CachedRequest {
-                mount: lease.mount,
-                lease: Some(lease),
-                number,
-                holder,
-                request: request(),
-            }),
+            (Some(CacheLeaseRef { lease, change_number: number }), holder) => {
+                MasterRequest::Cached(CachedRequest {
+                    mount: lease.mount,
+                    lease: Some(lease),
+                    number,
+                    holder,
+                    request: request(),
+                })
+            }
             (None, Some(holder)) => MasterRequest::As { holder, request: request() },
             (None, None) => return None,
         }))
@@ -250,13 +253,14 @@ impl Masters {
         let may_send = || {
             let (mut attempts, now) = (attempts.lock().expect("never poisoned"), boot_time());
             if attempts.have_begun() && matches!(request, MasterRequest::Mutate { .. }) {
-                self.has_repeated.store(true, Ordering::Release);
+                self.has_resent_change.store(true, Ordering::Release);
             }
             attempts.begin(now)
         };
         let mut answer = std::pin::pin!(self.group.ask_while(&may_send, sent, wait, deadline));
         // The warning needs no timer: an unanswered request is polled again at each retry.
-        let mut slow_at = matches!(wait, Wait::Short | Wait::LongPoll).then(|| Instant::now() + WARN_AFTER);
+        let mut slow_at =
+            matches!(wait, Wait::Short | Wait::LongPoll).then(|| Instant::now() + SLOW_REQUEST_AFTER);
         let mut is_sent = false;
         let answer = std::future::poll_fn(|cx| {
             let polled = answer.as_mut().poll(cx);
@@ -267,7 +271,7 @@ impl Masters {
             {
                 tracing::warn!(
                     "the masters have not answered a request for {} s: programs wait",
-                    WARN_AFTER.as_secs()
+                    SLOW_REQUEST_AFTER.as_secs()
                 );
             }
             polled
@@ -294,7 +298,7 @@ impl Masters {
         request: MasterRequest,
         pending: &PendingLookup,
     ) -> Result<(MasterReply, Option<CacheGrant>)> {
-        let lease_ref = pending.lease.map(|lease| CacheLeaseRef { lease, number: 0 });
+        let lease_ref = pending.lease.map(|lease| CacheLeaseRef { lease, change_number: 0 });
         let attempts = Mutex::new(Attempts::of_query());
         self.in_foreground(self.ask_with_retries(&request, lease_ref, self.deadline(), &attempts)).await
     }
@@ -310,7 +314,7 @@ impl Masters {
         Box::pin(async move {
             let wrapped = self.wrap_request(request, lease_ref);
             let sent = wrapped.as_deref().unwrap_or(request);
-            let wait = wait_for(request);
+            let wait = wait_kind(request);
             let had_certificate = self.certificate.exists();
             let mut answer = self.ask_leader(request, sent, wait, deadline, attempts).await;
             // The cluster may have begun to require certificates since this client started. The refused
@@ -326,7 +330,7 @@ impl Masters {
             }
             let mut grant = None;
             if let Ok(MasterReply::Cached(CachedReply { reply, read_ns, may, seen })) = answer {
-                grant = Some(CacheGrant { read_ns, may, seen });
+                grant = Some(CacheGrant { read_ns, may_cache: may, effects: seen });
                 answer = Ok(wire::decode(&reply)?);
             }
             if let Ok(MasterReply::Limited { reply, capabilities }) = answer {
@@ -364,13 +368,13 @@ impl Masters {
     }
 
     /// The id under which this client currently changes metadata.
-    pub fn client(&self) -> ClientId {
+    pub fn client_id(&self) -> ClientId {
         self.requests.client()
     }
 
     /// See `Client::watch_id`.
-    pub fn watch_client(&self, watcher: Box<dyn Fn(ClientId) + Send + Sync>) {
-        self.requests.watch(watcher);
+    pub fn watch_client_id(&self, watcher: Box<dyn Fn(ClientId) + Send + Sync>) {
+        self.requests.watch_id(watcher);
     }
 
     /// Carries out a change exactly once, however often the request has to be repeated.
@@ -400,7 +404,7 @@ impl Masters {
         };
         loop {
             let open = self.requests.begin(window).await;
-            let Ticket { request, lowest } = open.ticket();
+            let RequestTicket { request, lowest_unanswered: lowest } = open.ticket();
             let mutation = mutation.clone();
             let change = MasterRequest::Mutate { request, lowest, mutation };
             match self.ask_with_retries(&change, lease_ref, deadline, &attempts).await {
@@ -417,14 +421,14 @@ impl Masters {
 
     /// Whether a delayed duplicate of a mutation can still reach the masters.
     pub fn may_have_duplicates(&self) -> bool {
-        self.has_repeated.load(Ordering::Acquire)
+        self.has_resent_change.load(Ordering::Acquire)
     }
 
     /// Ends this client's session. If any mutation was retried, the session is left to expire after an hour
     /// instead: without it, the masters would apply a delayed duplicate of one of the client's first
     /// requests.
-    pub async fn end(self: &Arc<Self>) {
-        self.report_last().await;
+    pub async fn end_session(self: &Arc<Self>) {
+        self.report_final_activity().await;
         if !self.may_have_duplicates() {
             // Errors do not matter, since the masters forget idle clients by themselves.
             let _ = self.mutate(Mutation::EndClient).await;

@@ -1,5 +1,5 @@
 //! Names, attributes, locks and lengths. This folder owns the lengths that are still to be reported (`Reports`),
-//! those learned from primaries (`LastChunks`), and the chunks that are still to be sealed (`Seals`). It may import
+//! those learned from primaries (`LastChunks`), and the chunks that are still to be sealed (`SealQueue`). It may import
 //! `layout` and all below it, and moves no data.
 
 pub(crate) mod delegations;

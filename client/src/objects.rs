@@ -35,8 +35,8 @@ pub const ATTRIBUTES_BYTES_MAX: usize = 16 * 1024;
 #[derive(Clone)]
 pub struct Bucket {
     client: Client,
-    at: BucketRef,
-    trash: bool,
+    location: BucketRef,
+    uses_trash: bool,
 }
 
 /// The data of an object.
@@ -74,7 +74,11 @@ impl Client {
 
     /// The directory at this path as a bucket. Nothing is sent, so it need not exist yet.
     pub fn bucket(&self, path: &[u8]) -> Bucket {
-        Bucket { client: self.clone(), at: BucketRef { path: path.into(), s3_key: None }, trash: false }
+        Bucket {
+            client: self.clone(),
+            location: BucketRef { path: path.into(), s3_key: None },
+            uses_trash: false,
+        }
     }
 }
 
@@ -82,17 +86,17 @@ impl Bucket {
     /// A view of this bucket that acts on behalf of an S3 key, whose directory and rights then apply, too.
     #[doc(hidden)]
     pub fn for_s3_key(&self, s3_key: ClientNumber) -> Bucket {
-        Bucket { at: BucketRef { s3_key: Some(s3_key), ..self.at.clone() }, ..self.clone() }
+        Bucket { location: BucketRef { s3_key: Some(s3_key), ..self.location.clone() }, ..self.clone() }
     }
 
     /// Whether deleted and replaced objects go into the trash. By default they do not.
     pub fn with_trash(self, trash: bool) -> Bucket {
-        Bucket { trash, ..self }
+        Bucket { uses_trash: trash, ..self }
     }
 
     /// The directory with this key, as a bucket of its own.
     pub fn below(&self, key: &[u8]) -> Bucket {
-        Bucket { at: BucketRef { path: self.path_of(key), ..self.at.clone() }, ..self.clone() }
+        Bucket { location: BucketRef { path: self.path_of(key), ..self.location.clone() }, ..self.clone() }
     }
 
     /// The client that sends the requests.
@@ -101,7 +105,7 @@ impl Bucket {
     }
 
     fn path_of(&self, key: &[u8]) -> Vec<u8> {
-        [&self.at.path[..], b"/", key].concat()
+        [&self.location.path[..], b"/", key].concat()
     }
 
     /// The object with this key, or the bucket's directory for an empty key. Its length includes all that a mount
@@ -126,7 +130,7 @@ impl Bucket {
         if !key.is_empty() {
             names_of_key(key)?;
         }
-        let request = StatObject { bucket: self.at.clone(), key: key.into(), to_write };
+        let request = StatObject { bucket: self.location.clone(), key: key.into(), to_write };
         match self.client.ask(MasterRequest::StatObject(request)).await? {
             MasterReply::Object(ObjectReply::Object(object)) => Ok(*object),
             _ => Err(Error::Unexpected("look up an object")),
@@ -144,7 +148,7 @@ impl Bucket {
     ) -> Result<ObjectPage> {
         // Overlong arguments might not fit into a request. No key is that long, so truncate them.
         let cut = |text: &[u8]| text[..text.len().min(2 * KEY_BYTES_MAX)].to_vec();
-        let (bucket, prefix, after) = (self.at.clone(), cut(prefix), cut(after));
+        let (bucket, prefix, after) = (self.location.clone(), cut(prefix), cut(after));
         let request = ListObjects { bucket, prefix, after, delimited, limit };
         let reply =
             match if_supported(self.client.ask(MasterRequest::ListObjectsPlus(request.clone())).await)? {
@@ -205,7 +209,7 @@ impl Bucket {
             return Err(Refusal::new(Code::AttributesTooBig, String::from_utf8_lossy(key)).into());
         }
         self.report_length(key, condition).await?;
-        let (bucket, key, trash) = (self.at.clone(), key.into(), self.trash);
+        let (bucket, key, trash) = (self.location.clone(), key.into(), self.uses_trash);
         let put = PutObject { bucket, key, source, condition, tag, attributes, trash };
         match self.mutate_or_fence(Mutation::PutObject(Box::new(put))).await? {
             MasterReply::Object(ObjectReply::Put(info)) => Ok(info),
@@ -225,7 +229,7 @@ impl Bucket {
 
     /// Performs a single deletion.
     pub async fn delete_one(&self, deletion: Deletion) -> Result<()> {
-        let about = String::from_utf8_lossy(name_in(&deletion)).into_owned();
+        let about = String::from_utf8_lossy(deleted_name(&deletion)).into_owned();
         match self.delete(vec![deletion]).await?.pop().flatten() {
             Some(code) => Err(Refusal::new(code, about).into()),
             None => Ok(()),
@@ -238,13 +242,13 @@ impl Bucket {
     /// # Errors
     /// A request has failed. The deletions of earlier requests remain in effect.
     pub async fn delete(&self, deletions: Vec<Deletion>) -> Result<Vec<Option<Code>>> {
-        if deletions.iter().any(|deletion| name_in(deletion).len() > KEY_BYTES_MAX) {
+        if deletions.iter().any(|deletion| deleted_name(deletion).len() > KEY_BYTES_MAX) {
             return Err(
                 Refusal::new(Code::TooLong, format!("a key has more than {KEY_BYTES_MAX} bytes")).into()
             );
         }
         let mut results = Vec::with_capacity(deletions.len());
-        for batch in batches(deletions) {
+        for batch in deletion_batches(deletions) {
             let count = batch.len();
             for deletion in &batch {
                 if let Deletion::Key { key, condition } = deletion {
@@ -262,7 +266,7 @@ impl Bucket {
     }
 
     fn delete_request(&self, deletions: Vec<Deletion>) -> DeleteObjects {
-        DeleteObjects { bucket: self.at.clone(), deletions, trash: self.trash }
+        DeleteObjects { bucket: self.location.clone(), deletions, trash: self.uses_trash }
     }
 
     /// Sends deletions in the background, with this client's rights instead of an S3 key's.
@@ -319,7 +323,7 @@ pub fn is_outside_xml(c: char) -> bool {
     matches!(c, '\u{fffe}' | '\u{ffff}')
 }
 
-fn name_in(deletion: &Deletion) -> &[u8] {
+fn deleted_name(deletion: &Deletion) -> &[u8] {
     match deletion {
         Deletion::Key { key: name, .. } | Deletion::Upload(name) | Deletion::EmptyDirectory(name) => name,
         Deletion::Unnamed(_) => b"",
@@ -327,7 +331,7 @@ fn name_in(deletion: &Deletion) -> &[u8] {
 }
 
 /// Splits deletions into lists that each fit into one request.
-fn batches(deletions: Vec<Deletion>) -> Vec<Vec<Deletion>> {
+fn deletion_batches(deletions: Vec<Deletion>) -> Vec<Vec<Deletion>> {
     let (mut batches, mut bytes): (Vec<Vec<Deletion>>, usize) = (vec![], 0);
     for deletion in deletions {
         let len = encoded_len(&deletion);
@@ -360,7 +364,7 @@ mod tests {
     fn deletions_are_split_by_number_and_by_size() {
         let sizes = |count: usize, len: usize| {
             let deletion = Deletion::Key { key: vec![b'k'; len], condition: Condition::Any };
-            batches(vec![deletion; count]).iter().map(Vec::len).collect::<Vec<_>>()
+            deletion_batches(vec![deletion; count]).iter().map(Vec::len).collect::<Vec<_>>()
         };
         assert_eq!(sizes(0, 1), [0; 0]);
         assert_eq!(sizes(501, 1), [250, 250, 1]);

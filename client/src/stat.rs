@@ -43,7 +43,7 @@ impl CachedStat {
     }
 
     /// Converts the lookup of a file that was just created or emptied, whose length is therefore exact.
-    pub(crate) fn into_new(self) -> ExactStat {
+    pub(crate) fn into_exact_empty(self) -> ExactStat {
         let layout = Some(Layout::new(self.chunk.into_iter().collect(), 0));
         ExactStat { layout, ..ExactStat::from(self.attr) }
     }
@@ -129,6 +129,6 @@ impl ExactStat {
     /// The state of a new file without data, and with this chunk.
     #[doc(hidden)]
     pub fn of_new(attr: Attr, chunk: Option<ChunkInfo>) -> ExactStat {
-        CachedStat::new(attr, chunk).into_new()
+        CachedStat::new(attr, chunk).into_exact_empty()
     }
 }

@@ -13,24 +13,24 @@ use std::collections::BTreeMap;
 /// The ids under which one worker of a mount writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriterIds {
-    family: u64,
+    mount_prefix: u64,
     worker: u32,
 }
 
 impl WriterIds {
     /// The ids of the first worker of the mount with this random prefix.
     pub fn first(family: u64) -> WriterIds {
-        WriterIds { family, worker: 0 }
+        WriterIds { mount_prefix: family, worker: 0 }
     }
 
     /// The id range of the worker that uses `id`.
     pub fn of(id: ClientId) -> WriterIds {
-        WriterIds { family: family(id), worker: (id.0 >> 32) as u32 }
+        WriterIds { mount_prefix: mount_prefix_of(id), worker: (id.0 >> 32) as u32 }
     }
 
     /// The ids of the first worker that writes under the locks of this holder.
-    pub fn under(holder: ClientId) -> WriterIds {
-        WriterIds::first(family(holder))
+    pub fn of_holder(holder: ClientId) -> WriterIds {
+        WriterIds::first(mount_prefix_of(holder))
     }
 
     /// The ids of the next worker.
@@ -40,7 +40,7 @@ impl WriterIds {
 
     /// The id with this number within the worker's range.
     pub fn id(self, number: u32) -> ClientId {
-        ClientId(u128::from(self.family) << 64 | u128::from(self.worker) << 32 | u128::from(number))
+        ClientId(u128::from(self.mount_prefix) << 64 | u128::from(self.worker) << 32 | u128::from(number))
     }
 
     /// The fence that stops this worker and those before it.
@@ -54,17 +54,17 @@ impl WriterIds {
     }
 
     /// Whether writes under these ids stop when this holder is fenced.
-    pub fn are_under(self, holder: ClientId) -> bool {
-        stops(holder, self.id(0))
+    pub fn belong_to(self, holder: ClientId) -> bool {
+        fence_covers(holder, self.id(0))
     }
 }
 
-fn family(id: ClientId) -> u64 {
+fn mount_prefix_of(id: ClientId) -> u64 {
     (id.0 >> 64) as u64
 }
 
-pub fn stops(fence: ClientId, id: ClientId) -> bool {
-    family(fence) == family(id) && id <= fence
+pub fn fence_covers(fence: ClientId, id: ClientId) -> bool {
+    mount_prefix_of(fence) == mount_prefix_of(id) && id <= fence
 }
 
 /// A fence in the masters' list.
@@ -73,21 +73,21 @@ pub struct Fence {
     /// Later fences have higher numbers. The first has 1.
     pub number: u64,
     /// The mount's highest client id that this fence covers.
-    pub last: ClientId,
+    pub last_id: ClientId,
 }
 
 /// The fencing state that a store reports in its heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct EnforcedFences {
     /// The store enforces the fences up to this number.
-    pub number: u64,
+    pub last_number: u64,
     /// Writes that the store admitted before their client was fenced and has not committed yet: client and
     /// chunk.
-    pub uncommitted: Vec<(ClientId, ChunkHandle)>,
+    pub uncommitted_writes: Vec<(ClientId, ChunkHandle)>,
 }
 
 /// Whether a fence covers all workers of its mount, and their locks.
-pub fn is_of_holder(fence: ClientId) -> bool {
+pub fn is_holder_fence(fence: ClientId) -> bool {
     WriterIds::of(fence).worker == u32::MAX
 }
 
@@ -95,49 +95,49 @@ pub fn is_of_holder(fence: ClientId) -> bool {
 /// separate limit of `FENCES_MAX`.
 #[derive(Clone, Debug, Default)]
 pub struct Fences {
-    of_holders: BTreeMap<u64, ClientId>,
-    of_workers: BTreeMap<u64, ClientId>,
-    by_family: BTreeMap<u64, Fence>,
-    latest: u64,
+    holder_fences: BTreeMap<u64, ClientId>,
+    worker_fences: BTreeMap<u64, ClientId>,
+    by_mount: BTreeMap<u64, Fence>,
+    last_number: u64,
 }
 
 impl Fences {
     /// Adds a fence under the next number, unless an existing fence already covers `last`.
     pub fn add(&mut self, last: ClientId) {
-        if self.stopping(last).is_none() {
-            self.restore(Fence { number: self.latest + 1, last });
+        if self.covering(last).is_none() {
+            self.restore(Fence { number: self.last_number + 1, last_id: last });
         }
     }
 
     /// Adds a fence that has its number already.
     pub fn restore(&mut self, fence: Fence) {
-        self.latest = self.latest.max(fence.number);
-        if let Some(replaced) = self.by_family.insert(family(fence.last), fence) {
+        self.last_number = self.last_number.max(fence.number);
+        if let Some(replaced) = self.by_mount.insert(mount_prefix_of(fence.last_id), fence) {
             self.list_for(replaced).remove(&replaced.number);
         }
         let list = self.list_for(fence);
-        list.insert(fence.number, fence.last);
+        list.insert(fence.number, fence.last_id);
         if list.len() > FENCES_MAX
             && let Some((_, oldest)) = list.pop_first()
         {
-            self.by_family.remove(&family(oldest));
+            self.by_mount.remove(&mount_prefix_of(oldest));
         }
     }
 
     fn list_for(&mut self, fence: Fence) -> &mut BTreeMap<u64, ClientId> {
-        if is_of_holder(fence.last) { &mut self.of_holders } else { &mut self.of_workers }
+        if is_holder_fence(fence.last_id) { &mut self.holder_fences } else { &mut self.worker_fences }
     }
 
     /// The fence that rejects writes from `id`, if any.
-    pub fn stopping(&self, id: ClientId) -> Option<Fence> {
-        self.by_family.get(&family(id)).copied().filter(|fence| stops(fence.last, id))
+    pub fn covering(&self, id: ClientId) -> Option<Fence> {
+        self.by_mount.get(&mount_prefix_of(id)).copied().filter(|fence| fence_covers(fence.last_id, id))
     }
 
     /// The fences with higher numbers than this one: those of holders in order, and then those of workers.
     pub fn after(&self, number: u64) -> impl Iterator<Item = Fence> + '_ {
-        let lists = [&self.of_holders, &self.of_workers].into_iter();
+        let lists = [&self.holder_fences, &self.worker_fences].into_iter();
         let later = lists.flat_map(move |list| list.range(number.saturating_add(1)..));
-        later.map(|(number, last)| Fence { number: *number, last: *last })
+        later.map(|(number, last)| Fence { number: *number, last_id: *last })
     }
 }
 
@@ -151,14 +151,14 @@ mod tests {
         let mut fences = Fences::default();
         let stopped = |fences: &Fences| {
             let ids = [first.id(3), first.next().id(0), first.holder(), other.id(3)];
-            ids.map(|id| fences.stopping(id).map(|fence| fence.number))
+            ids.map(|id| fences.covering(id).map(|fence| fence.number))
         };
         fences.add(first.fence());
         assert_eq!(stopped(&fences), [Some(1), None, None, None]);
         fences.add(first.holder());
         fences.add(first.fence());
         assert_eq!(stopped(&fences), [Some(2), Some(2), Some(2), None]);
-        assert_eq!(fences.after(0).collect::<Vec<_>>(), [Fence { number: 2, last: first.holder() }]);
+        assert_eq!(fences.after(0).collect::<Vec<_>>(), [Fence { number: 2, last_id: first.holder() }]);
         assert_eq!(fences.after(2).count(), 0);
     }
 
@@ -168,7 +168,7 @@ mod tests {
         let holder = |family| WriterIds::first(family).holder();
         (0..=FENCES_MAX as u64).for_each(|family| fences.add(holder(family)));
         (1..=2 * FENCES_MAX as u64).for_each(|n| fences.add(WriterIds::first(n << 32).fence()));
-        assert!(fences.stopping(holder(0)).is_none() && fences.stopping(holder(1)).is_some());
+        assert!(fences.covering(holder(0)).is_none() && fences.covering(holder(1)).is_some());
         assert_eq!(fences.after(0).count(), 2 * FENCES_MAX);
     }
 }

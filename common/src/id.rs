@@ -59,13 +59,13 @@ impl FileId {
     pub const ROOT: FileId = FileId(1);
     /// Width of the inode number. The higher bits hold the number of the snapshot in which the file is seen,
     /// or 0.
-    const BITS: u32 = 40;
+    const INODE_BITS: u32 = 40;
     /// The highest number that a snapshot can have.
-    pub const SNAPSHOT_MAX: u64 = u64::MAX >> Self::BITS;
+    pub const SNAPSHOT_MAX: u64 = u64::MAX >> Self::INODE_BITS;
 
     /// The id of the file as it was in this snapshot.
     pub fn in_snapshot(self, snapshot: u64) -> FileId {
-        FileId(snapshot << Self::BITS | self.0)
+        FileId(snapshot << Self::INODE_BITS | self.0)
     }
 
     /// Whether the file is seen in a snapshot, where it cannot be changed.
@@ -75,7 +75,7 @@ impl FileId {
 
     /// The number of the snapshot in which the file is seen (0 for none), and the file's own id.
     pub fn snapshot_and_file(self) -> (u64, FileId) {
-        (self.0 >> Self::BITS, FileId(self.0 & ((1 << Self::BITS) - 1)))
+        (self.0 >> Self::INODE_BITS, FileId(self.0 & ((1 << Self::INODE_BITS) - 1)))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Rates and durations from the counters that stores report. `cairn admin top` and the dashboard show them.
 
 use crate::metrics::{BUCKETS, TIME_BOUNDS_US};
-use crate::wire::figures::{Minute, StoreFigures, StoreHistory};
+use crate::wire::figures::{MinuteLoad, StoreFigures, StoreHistory};
 
 /// The load of one or more stores within a period.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -67,11 +67,11 @@ impl Load {
     }
 
     /// Converts the rates per second into totals for one minute.
-    pub fn in_a_minute(&self) -> Minute {
+    pub fn minute_totals(&self) -> MinuteLoad {
         let [reads, writes, read_bytes, written_bytes] =
             [self.reads, self.writes, self.read_bytes, self.written_bytes]
                 .map(|rate| (rate * 60.0).round() as u64);
-        Minute { reads, writes, read_bytes, written_bytes, p99_us: self.p99_us() }
+        MinuteLoad { reads, writes, read_bytes, written_bytes, p99_us: self.p99_us() }
     }
 
     /// Operations per second.
@@ -170,7 +170,7 @@ mod tests {
         assert_eq!((sum.mean(2).reads, sum.mean(2).durations[2]), (5.0, 10));
         let samples = vec![(0, figures(300, &[])), (5000, figures(200, &[])), (10_000, figures(0, &[]))];
         let stores = [1, 2].map(|id| StoreHistory { store: StoreId(id), samples: samples.clone() });
-        assert_eq!(Load::of_all(&stores).unwrap().in_a_minute().reads, 2 * 30 * 60);
+        assert_eq!(Load::of_all(&stores).unwrap().minute_totals().reads, 2 * 30 * 60);
         assert_eq!(Load::of_all(&[]), None);
     }
 }

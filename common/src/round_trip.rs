@@ -21,7 +21,7 @@ pub struct RoundTrip {
     handshake: Duration,
     /// The fastest reply from the server process. Unlike the handshake, it includes the path behind a proxy
     /// such as an ssh tunnel.
-    quickest: Option<Duration>,
+    fastest_reply: Option<Duration>,
 }
 
 impl RoundTrip {
@@ -34,24 +34,24 @@ impl RoundTrip {
 
     /// Records the time from a message to the server's answer.
     pub fn on_answer(&mut self, took: Duration) {
-        self.quickest = Some(self.quickest.unwrap_or(ROUND_TRIP_MAX).min(took));
+        self.fastest_reply = Some(self.fastest_reply.unwrap_or(ROUND_TRIP_MAX).min(took));
         self.handshake = self.handshake.min(took);
     }
 
     /// Whether the server has ever answered.
     pub fn is_measured(self) -> bool {
-        self.quickest.is_some()
+        self.fastest_reply.is_some()
     }
 
     /// Assumes that a server which has never answered is at least as far as `other`.
     #[must_use]
     pub fn or(self, other: RoundTrip) -> RoundTrip {
-        RoundTrip { quickest: self.quickest.or(Some(other.time())), ..self }
+        RoundTrip { fastest_reply: self.fastest_reply.or(Some(other.time())), ..self }
     }
 
     /// The time that the network needs for a message and its answer.
     pub fn time(self) -> Duration {
-        self.handshake.max(self.quickest.unwrap_or_default())
+        self.handshake.max(self.fastest_reply.unwrap_or_default())
     }
 
     /// The time limit for connecting, or for the first sign of an answer.

@@ -21,7 +21,7 @@ static CPU_BENEFITS: LazyLock<bool> = LazyLock::new(|| {
 });
 
 /// `x` to the power of `n` modulo the polynomial, with the bits in the order in which the checksum has them.
-const fn power(n: u32) -> i64 {
+const fn x_pow_mod(n: u32) -> i64 {
     let (mut power, mut left) = (1_u32 << 31, n);
     while left > 0 {
         power = (power >> 1) ^ if power & 1 == 1 { 0x82f6_3b78 } else { 0 };
@@ -31,14 +31,14 @@ const fn power(n: u32) -> i64 {
 }
 
 /// Multipliers for the two halves of a 128-bit lane.
-struct Factors {
+struct FoldFactors {
     low: i64,
     high: i64,
 }
 
 /// The multipliers that fold a lane forward by `bits`.
-const fn factors(bits: u32) -> Factors {
-    Factors { low: power(bits + 32), high: power(bits - 32) }
+const fn factors(bits: u32) -> FoldFactors {
+    FoldFactors { low: x_pow_mod(bits + 32), high: x_pow_mod(bits - 32) }
 }
 
 /// CRC-32C of `bytes`. `None` if `crc-fast` is at least as fast.
@@ -63,15 +63,15 @@ fn fold(value: __m256i, by: __m256i) -> __m256i {
 }
 
 #[target_feature(enable = "avx2,vpclmulqdq,pclmulqdq,sse4.2")]
-fn broadcast(by: Factors) -> __m256i {
+fn broadcast(by: FoldFactors) -> __m256i {
     _mm256_set_epi64x(by.high, by.low, by.high, by.low)
 }
 
 #[target_feature(enable = "avx2,vpclmulqdq,pclmulqdq,sse4.2")]
 fn crc_by_folding(bytes: &[u8]) -> u32 {
-    const FOLD_ROUND: Factors = factors(8 * ROUND_BYTES as u32);
-    const FOLD_32_BYTES: Factors = factors(256);
-    const FOLD_16_BYTES: Factors = factors(128);
+    const FOLD_ROUND: FoldFactors = factors(8 * ROUND_BYTES as u32);
+    const FOLD_32_BYTES: FoldFactors = factors(256);
+    const FOLD_16_BYTES: FoldFactors = factors(128);
     let (rounds, rest) = bytes.as_chunks::<ROUND_BYTES>();
     let loaded = |round: &[u8; ROUND_BYTES]| {
         let (parts, _) = round.as_chunks::<32>();

@@ -292,8 +292,8 @@ fn hostile_bodies_do_no_harm() {
             renewal: renewal.clone(),
             heard: TruncationCursor { term: 7, number: 1 },
             truncated: Some(vec![ChunkHandle(8)]),
-            late: Late(wire::chunk_master::LateRenewal {
-                fences: Late(vec![common::fence::Fence { number: 1, last: common::ClientId(9) }]),
+            late: Late(wire::chunk_master::RenewalExtras {
+                fences: Late(vec![common::fence::Fence { number: 1, last_id: common::ClientId(9) }]),
                 jobs: vec![JobPart {
                     handle: ChunkHandle(8),
                     epoch: common::Epoch(3),

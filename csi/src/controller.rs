@@ -34,13 +34,13 @@ use cluster::Cluster;
 use common::wire::path::Route;
 use condition::{Health, LoopStats};
 use kubernetes::Kubernetes;
-use objects::{Objects, WatchEvent};
-use rounds::Rounds;
+use objects::{ObjectCache, WatchEvent};
+use rounds::Reconciler;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tasks::Tasks;
+use tasks::TaskRunner;
 use tokio::sync::{mpsc, watch};
 
 /// Poll interval for the state that no watch covers: the controller's own Secret, and the cluster's
@@ -95,7 +95,7 @@ fn root(text: &str) -> Result<String, &'static str> {
 struct Context {
     kubernetes: Arc<Kubernetes>,
     cluster: Arc<Cluster>,
-    layout: Arc<volume::Layout>,
+    layout: Arc<volume::VolumeLayout>,
 }
 
 pub async fn run(args: Args) -> anyhow::Result<()> {
@@ -104,7 +104,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         condition.clone().serve(SocketAddr::new(address, HTTP_PORT)).context("serve HTTP")?;
     }
     let kubernetes = Arc::new(Kubernetes::connect(&args.driver, args.crash_after).await?);
-    let layout = Arc::new(volume::Layout::new(
+    let layout = Arc::new(volume::VolumeLayout::new(
         &args.driver,
         &args.root,
         &kubernetes.cluster_uid().await?,
@@ -114,7 +114,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     if let Some(path) = &args.socket {
         service::listen(path, &args.driver, current.subscribe())?;
     }
-    kubernetes.watch(&sender, args.guard_claims);
+    kubernetes.start_watches(&sender, args.guard_claims);
     tokio::spawn(follow_cluster(
         args.secret.clone(),
         kubernetes.clone(),
@@ -123,22 +123,23 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         condition.clone(),
     ));
     if let Some(servers) = args.servers {
-        tokio::spawn(join_tokens::supply(servers, kubernetes.clone(), current.subscribe()));
+        tokio::spawn(join_tokens::supply_tokens(servers, kubernetes.clone(), current.subscribe()));
     }
-    let (mut objects, mut tasks) = (Objects::new(&args.driver, kubernetes.namespace()), Tasks::new());
-    let (mut rounds, mut due) = (Rounds::new(args.secret), Instant::now());
+    let (mut objects, mut tasks) =
+        (ObjectCache::new(&args.driver, kubernetes.namespace()), TaskRunner::new());
+    let (mut rounds, mut due) = (Reconciler::new(args.secret), Instant::now());
     loop {
         tokio::select! {
             Some(first) = events.recv() => objects.on_event(first),
             () = tasks.wait_for_trigger() => due = Instant::now(),
-            () = tokio::time::sleep_until(due.into()), if objects.is_complete() => {}
+            () = tokio::time::sleep_until(due.into()), if objects.is_synced() => {}
         }
         std::iter::from_fn(|| events.try_recv().ok()).for_each(|more| objects.on_event(more));
-        let has_lists = objects.is_complete();
+        let has_lists = objects.is_synced();
         condition.on_iteration(LoopStats {
-            has_lists,
-            volumes: objects.volume_count(),
-            failing: tasks.failing(),
+            is_cache_synced: has_lists,
+            volume_count: objects.volume_count(),
+            failing_tasks: tasks.failing_count(),
         });
         if !has_lists || Instant::now() < due && !objects.has_changes() {
             continue;
@@ -147,7 +148,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         let cluster = next.borrow_and_update().clone();
         if let Some(cluster) = cluster {
             let context = Context { kubernetes: kubernetes.clone(), cluster, layout: layout.clone() };
-            let Err(error) = rounds.run(&context, &mut objects, &mut tasks).await else {
+            let Err(error) = rounds.run_round(&context, &mut objects, &mut tasks).await else {
                 due = Instant::now() + ROUND_PAUSE_MAX;
                 tokio::time::sleep(ROUND_PAUSE_MIN).await;
                 continue;
@@ -157,7 +158,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         due = Instant::now();
         // The first contact with the masters takes a moment, which is no reason for a warning.
         if tokio::time::timeout(POLL_INTERVAL, next.changed()).await.is_err()
-            && let Err(why) = condition.ready()
+            && let Err(why) = condition.readiness()
         {
             rounds.report_outage(&why, &kubernetes, &layout, &mut objects).await;
         }

@@ -5,13 +5,13 @@
 //!
 //! | Message | Meaning |
 //! |---|---|
-//! | `PUT` with a connection | Hold this. The caller keeps the socket open, and resends to the next `hold` when it closes |
-//! | `GET` | The answer is `PUT` with the connection. Without one, the socket is closed |
+//! | `PUT_CONNECTION` with a connection | Hold this. The caller keeps the socket open, and resends to the next `hold` when it closes |
+//! | `GET_CONNECTION` | The answer is `PUT_CONNECTION` with the connection. Without one, the socket is closed |
 
 use crate::pulse::Heartbeat;
-use crate::records::{Lock, Record, Records};
+use crate::records::{FileLock, MountRecord, MountRecords};
 use anyhow::Context;
-use mount::{Connection, Link, Message};
+use mount::{Link, Message, MountConnection};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
@@ -22,14 +22,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-const PUT: u8 = b'P';
-const GET: u8 = b'G';
-const SOCKET: &str = "hold.sock";
+const PUT_CONNECTION: u8 = b'P';
+const GET_CONNECTION: u8 = b'G';
+const SOCKET_NAME: &str = "hold.sock";
 /// Send and receive timeout on both ends of the socket.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 250_000_000 };
 /// After a mount has had no keeper for this long, its workers are dead, and their requests are requeued.
-const RESEND_AFTER: Duration = Duration::from_secs(1);
+const RESEND_REQUESTS_AFTER: Duration = Duration::from_secs(1);
 const LISTEN_BACKLOG: i32 = 1024;
 
 #[derive(clap::Args)]
@@ -52,23 +52,23 @@ pub async fn run(args: Args, terminated: impl Future<Output = ()> + Send + 'stat
 }
 
 struct HeldMount {
-    record: Record,
-    connection: Connection,
-    _held: Option<Lock>,
-    _depositor: Option<Link>,
-    vacant_since: Option<Instant>,
-    is_resent: bool,
+    record: MountRecord,
+    connection: MountConnection,
+    _held_lock: Option<FileLock>,
+    _sender_link: Option<Link>,
+    unowned_since: Option<Instant>,
+    has_resent_requests: bool,
 }
 
 impl HeldMount {
-    fn new(record: Record, connection: Connection, depositor: Option<Link>) -> HeldMount {
+    fn new(record: MountRecord, connection: MountConnection, depositor: Option<Link>) -> HeldMount {
         HeldMount {
-            _held: record.hold(),
+            _held_lock: record.lock_as_holder(),
             record,
             connection,
-            _depositor: depositor,
-            vacant_since: None,
-            is_resent: false,
+            _sender_link: depositor,
+            unowned_since: None,
+            has_resent_requests: false,
         }
     }
 
@@ -79,16 +79,16 @@ impl HeldMount {
             return false;
         }
         let Some(_vacant) = self.record.block_owners() else {
-            (self.vacant_since, self.is_resent) = (None, false);
+            (self.unowned_since, self.has_resent_requests) = (None, false);
             return true;
         };
-        let vacant_for = self.vacant_since.get_or_insert_with(Instant::now).elapsed();
-        if vacant_for >= RESEND_AFTER && !self.is_resent {
-            self.is_resent = self.connection.resend().is_ok();
+        let vacant_for = self.unowned_since.get_or_insert_with(Instant::now).elapsed();
+        if vacant_for >= RESEND_REQUESTS_AFTER && !self.has_resent_requests {
+            self.has_resent_requests = self.connection.resend_requests().is_ok();
         }
         if vacant_for >= give_up_after {
             tracing::error!(mount = self.record.key(), "no `node` has taken this mount over, so it ends");
-            return self.record.end().is_err();
+            return self.record.mark_ended().is_err();
         }
         true
     }
@@ -96,26 +96,29 @@ impl HeldMount {
 
 fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
     let mut pulse = Heartbeat::new(args.ready_file.clone());
-    let (records, hold, mut held) = (Records::open(&args.state)?, Hold::new(&args.state), BTreeMap::new());
+    let (records, hold, mut held) =
+        (MountRecords::open(&args.state)?, HoldClient::new(&args.state), BTreeMap::new());
     for record in records.all()? {
         held.extend(
-            hold.get(&record)
+            hold.get_connection(&record)
                 .map(|connection| (record.key().to_owned(), HeldMount::new(record, connection, None))),
         );
     }
-    let (mut listener, mut own) = (hold.listen()?, hold.inode());
+    let (mut listener, mut own) = (hold.listen()?, hold.socket_inode());
     pulse.start()?;
     // After SIGTERM, keep running while a mount has no keeper and no successor has taken over: that mount
     // would die with this process.
-    while !is_terminated() || hold.inode() == own && held.values().any(|held| !held.record.is_owned()) {
+    while !is_terminated() || hold.socket_inode() == own && held.values().any(|held| !held.record.is_owned())
+    {
         pulse.beat("");
         // Take the socket back if the successor has exited, as after a rollback.
-        if hold.inode() != own && hold.connect().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock)
+        if hold.socket_inode() != own
+            && hold.connect().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock)
         {
-            (listener, own) = (hold.listen()?, hold.inode());
+            (listener, own) = (hold.listen()?, hold.socket_inode());
         }
         if poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&POLL_INTERVAL)) == Ok(1)
-            && let Err(error) = answer(&listener, &records, &mut held)
+            && let Err(error) = answer_caller(&listener, &records, &mut held)
         {
             tracing::warn!(%error, "cannot answer a caller");
             std::thread::sleep(SOCKET_TIMEOUT);
@@ -124,7 +127,7 @@ fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
         for (_, HeldMount { record, connection, .. }) in useless {
             // If the mount has a keeper, that keeper fails the waiting requests.
             if !record.is_owned()
-                && let Err(error) = connection.abandon()
+                && let Err(error) = connection.fail_requests()
             {
                 tracing::warn!(mount = record.key(), %error, "cannot refuse the waiting requests of this mount");
             }
@@ -133,25 +136,31 @@ fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
     Ok(())
 }
 
-fn answer(listener: &OwnedFd, records: &Records, held: &mut BTreeMap<String, HeldMount>) -> io::Result<()> {
+fn answer_caller(
+    listener: &OwnedFd,
+    records: &MountRecords,
+    held: &mut BTreeMap<String, HeldMount>,
+) -> io::Result<()> {
     let caller = rustix::net::accept_with(listener, SocketFlags::CLOEXEC)?;
     set_socket_timeout(&caller, Timeout::Recv, Some(SOCKET_TIMEOUT))?;
     let link = Link::from(caller);
-    let Some(Message { code, text: key, files }) = link.receive() else { return Ok(()) };
+    let Some(Message { code, text: key, fds: files }) = link.receive() else { return Ok(()) };
     match (code, records.get(&key), connection_of(files), held.get(&key)) {
-        (PUT, Some(record), Some(connection), _) => {
+        (PUT_CONNECTION, Some(record), Some(connection), _) => {
             tracing::info!(mount = key, "holding");
             held.insert(key, HeldMount::new(record, connection, Some(link)));
         }
         // The caller may have given up.
-        (GET, _, _, Some(held)) => drop(link.send(PUT, &key, &held.connection.descriptors())),
+        (GET_CONNECTION, _, _, Some(held)) => {
+            drop(link.send(PUT_CONNECTION, &key, &held.connection.descriptors()))
+        }
         _ => {}
     }
     Ok(())
 }
 
-fn connection_of(files: Vec<OwnedFd>) -> Option<Connection> {
-    <[OwnedFd; 2]>::try_from(files).ok().map(Connection::from)
+fn connection_of(files: Vec<OwnedFd>) -> Option<MountConnection> {
+    <[OwnedFd; 2]>::try_from(files).ok().map(MountConnection::from)
 }
 
 fn socket() -> io::Result<OwnedFd> {
@@ -163,14 +172,14 @@ fn socket() -> io::Result<OwnedFd> {
 
 /// A client of this node's `hold` process.
 #[derive(Clone)]
-pub struct Hold(PathBuf);
+pub struct HoldClient(PathBuf);
 
-impl Hold {
-    pub fn new(state: &Path) -> Hold {
-        Hold(state.join(SOCKET))
+impl HoldClient {
+    pub fn new(state: &Path) -> HoldClient {
+        HoldClient(state.join(SOCKET_NAME))
     }
 
-    fn inode(&self) -> Option<u64> {
+    fn socket_inode(&self) -> Option<u64> {
         std::fs::metadata(&self.0).ok().map(|socket| socket.ino())
     }
 
@@ -190,31 +199,32 @@ impl Hold {
     }
 
     /// A copy of a mount's connection, if `hold` runs and has it.
-    pub fn get(&self, record: &Record) -> Option<Connection> {
+    pub fn get_connection(&self, record: &MountRecord) -> Option<MountConnection> {
         let link = self.connect().ok()?;
-        link.send(GET, record.key(), &[]).ok()?;
-        connection_of(link.receive()?.files)
+        link.send(GET_CONNECTION, record.key(), &[]).ok()?;
+        connection_of(link.receive()?.fds)
     }
 }
 
 /// A connection that is sent to this node's `hold` process, and again to each successor.
-pub struct HeldCopy {
-    connection: Connection,
+pub struct HeldConnection {
+    connection: MountConnection,
     link: Option<Link>,
 }
 
-impl HeldCopy {
-    pub fn new(connection: Connection) -> HeldCopy {
-        HeldCopy { connection, link: None }
+impl HeldConnection {
+    pub fn new(connection: MountConnection) -> HeldConnection {
+        HeldConnection { connection, link: None }
     }
 
     /// Sends the connection to the current `hold` process, unless that process already has it.
-    pub fn renew(&mut self, hold: &Hold, record: &Record) {
+    pub fn ensure_held(&mut self, hold: &HoldClient, record: &MountRecord) {
         let is_open = |link: &mut Link| {
             poll(&mut [PollFd::new(link, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)
         };
         if !self.link.as_mut().is_some_and(is_open) {
-            let is_sent = |link: &Link| link.send(PUT, record.key(), &self.connection.descriptors()).is_ok();
+            let is_sent =
+                |link: &Link| link.send(PUT_CONNECTION, record.key(), &self.connection.descriptors()).is_ok();
             self.link = hold.connect().ok().filter(is_sent);
         }
     }

@@ -28,7 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
 /// The log level, unless `CAIRN_LOG` sets another. kube would repeat each error that its caller reports.
-const LOG: &str = "info,kube_client=off";
+const LOG_FILTER_DEFAULT: &str = "info,kube_client=off";
 
 /// The Kubernetes driver of Cairn. The Helm chart starts it.
 #[derive(Parser)]
@@ -52,7 +52,7 @@ enum Role {
 
 fn main() -> ExitCode {
     let role = Role::parse();
-    let filter = EnvFilter::try_from_env("CAIRN_LOG").unwrap_or_else(|_| EnvFilter::new(LOG));
+    let filter = EnvFilter::try_from_env("CAIRN_LOG").unwrap_or_else(|_| EnvFilter::new(LOG_FILTER_DEFAULT));
     tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_writer(std::io::stderr).init();
     // Each mount takes several descriptors, and container runtimes may set a soft limit of 1,024.
     let limit = getrlimit(Resource::Nofile);
@@ -64,12 +64,12 @@ fn main() -> ExitCode {
         std::process::exit(101);
     }));
     let done = match role {
-        Role::Node(args) => run(node::run(args, terminated())),
-        Role::Hold(args) => run(hold::run(args, terminated())),
+        Role::Node(args) => run(node::run(args, wait_for_sigterm())),
+        Role::Hold(args) => run(hold::run(args, wait_for_sigterm())),
         Role::Controller(args) => run(until_terminated(controller::run(args))),
         Role::Server(step) => run(until_terminated(server::run(step))),
         Role::Probe(probe) => probe.check(),
-        Role::Call(call) => return call.make(),
+        Role::Call(call) => return call.execute(),
     };
     done.map_or_else(
         |error| {
@@ -94,7 +94,7 @@ fn run(role: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     done
 }
 
-async fn terminated() {
+async fn wait_for_sigterm() {
     signal(SignalKind::terminate()).expect("SIGTERM can be caught").recv().await;
 }
 
@@ -102,6 +102,6 @@ async fn terminated() {
 async fn until_terminated(role: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     tokio::select! {
         done = role => done,
-        () = terminated() => anyhow::bail!("ended by SIGTERM"),
+        () = wait_for_sigterm() => anyhow::bail!("ended by SIGTERM"),
     }
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{bail, ensure};
 
-const FLAGS: [&str; 14] = [
+const ALLOWED_FLAGS: [&str; 14] = [
     "ro",
     "rw",
     "exec",
@@ -20,9 +20,10 @@ const FLAGS: [&str; 14] = [
 ];
 /// Options with a number, and its lowest and highest value. With a shorter `wait`, new workers would give up so often while the
 /// masters are down that their keeper would end the mount.
-const NUMBERS: [(&str, u32, u32); 3] = [("wait", 20, 86_400), ("threads", 1, 64), ("read_ahead", 1, 65_536)];
+const NUMERIC_OPTIONS: [(&str, u32, u32); 3] =
+    [("wait", 20, 86_400), ("threads", 1, 64), ("read_ahead", 1, 65_536)];
 /// Seconds for which calls wait for servers, unless `wait` says otherwise.
-pub const WAIT_DEFAULT: u32 = 600;
+pub const WAIT_SECONDS_DEFAULT: u32 = 600;
 
 /// Mount options that were validated against the allowlist.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -31,11 +32,14 @@ pub struct MountOptions(Vec<String>);
 impl MountOptions {
     pub fn parse(lists: &[String]) -> anyhow::Result<MountOptions> {
         let words: Vec<String> = lists.iter().flat_map(|list| list.split(',')).map(String::from).collect();
-        for word in words.iter().filter(|word| !FLAGS.contains(&word.as_str())) {
+        for word in words.iter().filter(|word| !ALLOWED_FLAGS.contains(&word.as_str())) {
             let (name, value) = word.split_once('=').unwrap_or((word, ""));
-            let Some((_, least, most)) = NUMBERS.iter().find(|(known, ..)| *known == name) else {
-                let numbers = NUMBERS.map(|(name, ..)| format!("{name}=N")).join(", ");
-                bail!("mount option {word:?} is not allowed; allowed are {}, {numbers}", FLAGS.join(", "));
+            let Some((_, least, most)) = NUMERIC_OPTIONS.iter().find(|(known, ..)| *known == name) else {
+                let numbers = NUMERIC_OPTIONS.map(|(name, ..)| format!("{name}=N")).join(", ");
+                bail!(
+                    "mount option {word:?} is not allowed; allowed are {}, {numbers}",
+                    ALLOWED_FLAGS.join(", ")
+                );
             };
             let is_valid = value.parse().is_ok_and(|number| (*least..=*most).contains(&number));
             ensure!(is_valid, "mount option {word:?}: needs a number from {least} to {most}");
@@ -62,7 +66,11 @@ impl MountOptions {
     }
 
     pub fn wait_seconds(&self) -> u32 {
-        self.0.iter().rev().find_map(|word| word.strip_prefix("wait=")?.parse().ok()).unwrap_or(WAIT_DEFAULT)
+        self.0
+            .iter()
+            .rev()
+            .find_map(|word| word.strip_prefix("wait=")?.parse().ok())
+            .unwrap_or(WAIT_SECONDS_DEFAULT)
     }
 
     /// The list for `cairn mount -o`.

@@ -14,14 +14,14 @@ mod sockets;
 mod staging;
 mod statistics;
 
-use crate::hold::Hold;
+use crate::hold::HoldClient;
 use crate::pulse::Heartbeat;
-use crate::records::Records;
+use crate::records::MountRecords;
 use anyhow::Context;
 use keepers::Keepers;
-use presence::Presence;
+use presence::NodePresence;
 use service::NodeService;
-use sockets::Sockets;
+use sockets::KubeletSockets;
 use staging::Staging;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -54,22 +54,22 @@ pub struct Args {
 
 pub async fn run(args: Args, terminated: impl Future<Output = ()>) -> anyhow::Result<()> {
     let mut pulse = Heartbeat::new(args.ready_file);
-    let records = Records::open(&args.state).with_context(|| format!("use {}", args.state.display()))?;
-    let keepers = Keepers::new(records.clone(), Hold::new(&args.state))?;
+    let records = MountRecords::open(&args.state).with_context(|| format!("use {}", args.state.display()))?;
+    let keepers = Keepers::new(records.clone(), HoldClient::new(&args.state))?;
     let staging = Arc::new(Staging::new(records, keepers.clone()));
     let service = NodeService::new(args.driver.clone(), args.node, staging.clone());
-    let mut sockets = Sockets::new(&args.kubelet, &args.driver, Arc::new(service))?;
-    let presence = Presence::announce(&args.state)?;
+    let mut sockets = KubeletSockets::new(&args.kubelet, &args.driver, Arc::new(service))?;
+    let presence = NodePresence::announce(&args.state)?;
     let mut take_over = async |pulse: &mut Heartbeat| {
         let is_newest = presence.is_newest()?;
-        keepers.set_inheriting(is_newest);
+        keepers.set_taking_over(is_newest);
         if !is_newest {
             return Ok(());
         }
-        let is_complete = block_in_place(|| keepers.inherit_all())?;
+        let is_complete = block_in_place(|| keepers.take_over_mounts())?;
         staging.end_lost_mounts().await?;
         if is_complete {
-            sockets.claim()?;
+            sockets.take_over()?;
             pulse.start()?;
         }
         anyhow::Ok(())
@@ -85,7 +85,7 @@ pub async fn run(args: Args, terminated: impl Future<Output = ()>) -> anyhow::Re
     }
 
     drop(presence);
-    keepers.set_inheriting(false);
+    keepers.set_taking_over(false);
     let began = Instant::now();
     while !keepers.is_empty() {
         if began.elapsed() >= SUCCESSOR_TIMEOUT {

@@ -7,10 +7,10 @@ use k8s_openapi::api::core::v1::Secret;
 use serde::{Deserialize, Serialize};
 
 /// The Secret's key for the assignment. Volumes for many nodes have none.
-pub const ENTRY: &str = "one-node.json";
+pub const ASSIGNMENT_ENTRY: &str = "one-node.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Assignment {
+pub struct NodeAssignment {
     /// The node that has, or last had, the volume; empty if none had it.
     pub node: String,
     /// Whether pods may start on `node`. The controller clears this flag before listing pods, so that the
@@ -20,19 +20,19 @@ pub struct Assignment {
     pub admits_readers: bool,
 }
 
-impl Assignment {
+impl NodeAssignment {
     /// An entry that cannot be read admits no pod, until the controller has replaced it.
-    pub fn parse(entry: &[u8]) -> Assignment {
+    pub fn parse(entry: &[u8]) -> NodeAssignment {
         serde_json::from_slice(entry).unwrap_or_default()
     }
 
-    pub fn of(secret: &Secret) -> Option<Assignment> {
-        credential::entry(secret, ENTRY).map(Assignment::parse)
+    pub fn of(secret: &Secret) -> Option<NodeAssignment> {
+        credential::entry(secret, ASSIGNMENT_ENTRY).map(NodeAssignment::parse)
     }
 
     pub fn put_into(&self, secret: &mut Secret) {
         let text = serde_json::to_vec(self).expect("it has only text and flags");
-        secret.data.get_or_insert_default().insert(ENTRY.into(), ByteString(text));
+        secret.data.get_or_insert_default().insert(ASSIGNMENT_ENTRY.into(), ByteString(text));
     }
 
     /// The reason why a pod on this node may not use the volume yet, if any.
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn only_the_named_node_gets_a_volume_and_only_while_that_is_open() {
         let admits = |text: &str| {
-            let assignment = Assignment::parse(text.as_bytes());
+            let assignment = NodeAssignment::parse(text.as_bytes());
             [("a", false), ("b", false), ("b", true)]
                 .map(|(node, reads)| assignment.reason_to_wait(node, reads).is_none())
         };

@@ -12,24 +12,24 @@ const BEAT_EVERY: Duration = Duration::from_secs(5);
 pub struct Heartbeat {
     path: PathBuf,
     /// When the file was last written, and its text.
-    last: Option<(Instant, String)>,
+    last_write: Option<(Instant, String)>,
 }
 
 impl Heartbeat {
     pub fn new(path: PathBuf) -> Heartbeat {
         // An earlier container of this pod may have left the file.
         let _ = std::fs::remove_file(&path);
-        Heartbeat { path, last: None }
+        Heartbeat { path, last_write: None }
     }
 
     /// Creates the heartbeat file, which signals that the process has started.
     pub fn start(&mut self) -> io::Result<()> {
-        if self.last.is_some() { Ok(()) } else { self.write("") }
+        if self.last_write.is_some() { Ok(()) } else { self.write("") }
     }
 
     /// Records an iteration of the main loop, once the process has started. `error` is empty after a success.
     pub fn beat(&mut self, error: &str) {
-        if self.last.as_ref().is_some_and(|(at, text)| at.elapsed() >= BEAT_EVERY || text != error)
+        if self.last_write.as_ref().is_some_and(|(at, text)| at.elapsed() >= BEAT_EVERY || text != error)
             && let Err(error) = self.write(error)
         {
             tracing::warn!(%error, "cannot write {}, so probes will fail", self.path.display());
@@ -37,7 +37,7 @@ impl Heartbeat {
     }
 
     fn write(&mut self, text: &str) -> io::Result<()> {
-        self.last = Some((Instant::now(), text.into()));
+        self.last_write = Some((Instant::now(), text.into()));
         std::fs::write(&self.path, text)
     }
 }

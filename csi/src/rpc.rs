@@ -59,25 +59,25 @@ pub async fn serve(listener: UnixListener, service: Arc<impl Service>) {
 fn route(service: Arc<impl Service>, request: Request) -> Reply {
     let method = request.uri().path().strip_prefix("/csi.v1.").unwrap_or_default().to_owned();
     match method.as_str() {
-        "Identity/GetPluginInfo" => constant(
+        "Identity/GetPluginInfo" => reply_with(
             request,
             PluginInfo { name: service.driver().into(), version: env!("CARGO_PKG_VERSION").into() },
         ),
-        "Identity/GetPluginCapabilities" => constant(request, Capabilities::of(service.capabilities())),
+        "Identity/GetPluginCapabilities" => reply_with(request, Capabilities::of(service.capabilities())),
         // An answer without a value means "ready".
-        "Identity/Probe" => constant(request, Empty {}),
+        "Identity/Probe" => reply_with(request, Empty {}),
         _ => service.call(&method, request),
     }
 }
 
 /// Replies `Unimplemented`. Reads the request first, since some clients take an early reply for a broken
 /// stream.
-pub fn unknown(request: Request) -> Reply {
+pub fn reply_unimplemented(request: Request) -> Reply {
     let status = Status::unimplemented(format!("this role has no call {}", request.uri().path()));
     unary(request, async |_: Empty| Err::<Empty, _>(status))
 }
 
-pub fn constant(request: Request, answer: impl prost::Message + 'static) -> Reply {
+pub fn reply_with(request: Request, answer: impl prost::Message + 'static) -> Reply {
     unary(request, async |_: Empty| Ok(answer))
 }
 
@@ -105,7 +105,7 @@ where
 }
 
 /// Refuses a call in which a required field is empty.
-pub fn require(fields: &[(&str, &str)]) -> Result<(), Status> {
+pub fn require_fields(fields: &[(&str, &str)]) -> Result<(), Status> {
     match fields.iter().find(|(_, value)| value.is_empty()) {
         Some((name, _)) => Err(Status::invalid_argument(format!("{name} is missing"))),
         None => Ok(()),

@@ -4,7 +4,7 @@ mod capacity;
 mod replicas;
 mod stops;
 
-use crate::credential::{self, ENTRY, KIND, TOKEN};
+use crate::credential::{self, CREDENTIAL_ENTRY, SECRET_TYPE, TOKEN_ENTRY};
 use anyhow::{Context, bail, ensure};
 use client::ClientFile;
 use common::Principal;
@@ -81,9 +81,11 @@ pub struct Prepare {
 pub async fn run(step: Step) -> anyhow::Result<()> {
     let prepare = match step {
         Step::Prepare(prepare) => prepare,
-        Step::Leave { server, away_for } => return server.leave(Duration::from_secs(away_for.into())).await,
+        Step::Leave { server, away_for } => {
+            return server.prepare_stop(Duration::from_secs(away_for.into())).await;
+        }
         Step::Return(server) => return server.end_maintenance().await,
-        Step::WaitForReplicas(server) => return replicas::wait(&server).await,
+        Step::WaitForReplicas(server) => return replicas::wait_until_replicated(&server).await,
     };
     prepare.write_config()?;
     let secrets = Api::default_namespaced(crate::api::connect().await?);
@@ -94,7 +96,7 @@ pub async fn run(step: Step) -> anyhow::Result<()> {
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
     }
     let mut reported = String::new();
-    while let Err(error) = prepare.advance(&secrets).await {
+    while let Err(error) = prepare.try_initialize(&secrets).await {
         if std::mem::replace(&mut reported, format!("{error:#}")) != reported {
             tracing::info!("waiting: {reported}");
         }
@@ -134,7 +136,7 @@ impl Prepare {
         }
         if let Some(size) = size {
             let bytes = crate::quantity::bytes(&Quantity(size))?;
-            if capacity::applies(&self.dir, bytes).context("measure the chunkserver's directory")? {
+            if capacity::limit_applies(&self.dir, bytes).context("measure the chunkserver's directory")? {
                 set("capacity_bytes", i64::try_from(bytes)?.into());
             }
         }
@@ -147,13 +149,13 @@ impl Prepare {
     fn restored_identity(&self) -> Option<(String, u64)> {
         let identity = std::fs::read_to_string(self.dir.join("identity")).ok()?;
         let id = identity.lines().find_map(|line| line.strip_prefix("master "))?.parse().ok()?;
-        let file = client::read_client_file(&self.dir.join(ENTRY)).ok()?;
+        let file = client::read_client_file(&self.dir.join(CREDENTIAL_ENTRY)).ok()?;
         let named = common_net::Credential::of(&file).ok()??.principal()?;
         (named != Principal::Master(id)).then_some((file.cluster, id))
     }
 
     /// Returns `Ok` when the server can start. Each step can be interrupted and repeated.
-    async fn advance(&self, secrets: &Api<Secret>) -> anyhow::Result<()> {
+    async fn try_initialize(&self, secrets: &Api<Secret>) -> anyhow::Result<()> {
         let has_certificate = self.has_certificate();
         let Some((listen, admin_secret)) = self.master_address().zip(self.admin_secret.as_ref()) else {
             return if has_certificate { Ok(()) } else { self.join(secrets).await };
@@ -166,7 +168,7 @@ impl Prepare {
             false if self.may_create_cluster(secrets, admin_secret).await? => self.init(None).await?,
             false => self.join(secrets).await?,
         }
-        self.publish_administrator(secrets, admin_secret).await
+        self.store_admin_credential(secrets, admin_secret).await
     }
 
     /// Only the first master creates a cluster, and only if all other masters are uninitialized. Otherwise it
@@ -188,12 +190,14 @@ impl Prepare {
     }
 
     fn has_certificate(&self) -> bool {
-        client::read_client_file(&self.dir.join(ENTRY)).is_ok_and(|file| file.certificate.is_some())
+        client::read_client_file(&self.dir.join(CREDENTIAL_ENTRY))
+            .is_ok_and(|file| file.certificate.is_some())
     }
 
     async fn join(&self, secrets: &Api<Secret>) -> anyhow::Result<()> {
         let secret = secrets.get_opt(&self.token_secret).await?;
-        match (secret.as_ref().and_then(|secret| credential::entry(secret, TOKEN)), &self.admin_secret) {
+        match (secret.as_ref().and_then(|secret| credential::entry(secret, TOKEN_ENTRY)), &self.admin_secret)
+        {
             (Some(token), _) => self.init(Some(token)).await,
             (None, None) => bail!("the controller has made no join token yet"),
             (None, Some(admin)) => bail!(
@@ -224,7 +228,7 @@ impl Prepare {
     }
 
     /// Moves the administrator's credential file, created when the cluster was founded, into its Secret.
-    async fn publish_administrator(&self, secrets: &Api<Secret>, name: &str) -> anyhow::Result<()> {
+    async fn store_admin_credential(&self, secrets: &Api<Secret>, name: &str) -> anyhow::Result<()> {
         let path = self.dir.join("admin.toml");
         if !path.exists() {
             return Ok(());
@@ -236,7 +240,12 @@ impl Prepare {
         let stored = match secrets.get_opt(name).await? {
             Some(stored) => stored,
             None => {
-                let secret = credential::secret(name, KIND, ENTRY, toml::to_string(&file)?.into());
+                let secret = credential::new_secret(
+                    name,
+                    SECRET_TYPE,
+                    CREDENTIAL_ENTRY,
+                    toml::to_string(&file)?.into(),
+                );
                 secrets
                     .create(&PostParams::default(), &secret)
                     .await

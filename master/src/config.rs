@@ -8,9 +8,9 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
 /// The credential file in a master's directory.
-pub const CREDENTIAL: &str = "credential.toml";
+pub const CREDENTIAL_FILE: &str = "credential.toml";
 /// The file in a master's directory with the log entry that gives the cluster its authority.
-pub const FOUNDING: &str = "founding";
+pub const FOUNDING_FILE: &str = "founding";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -68,14 +68,14 @@ impl Config {
     /// Parses a configuration. An error names the line.
     pub fn parse(text: &str) -> Result<Config, String> {
         let config: Config = config::parse(text)?;
-        config.invalid().map_or(Ok(config), Err)
+        config.why_invalid().map_or(Ok(config), Err)
     }
 
     /// Reads and checks a configuration file. Relative paths in it start at its directory.
     pub fn read(path: &Path) -> Result<Config, String> {
         let text = std::fs::read_to_string(path).map_err(|e| format!("read {}: {e}", path.display()))?;
         let mut config = Config::parse(&text).map_err(|why| format!("{}: {why}", path.display()))?;
-        let dir = common_net::paths::beside(path, &config.dir, "identity");
+        let dir = common_net::paths::resolve_dir(path, &config.dir, "identity");
         config::check_path("dir", &config.dir, &dir).map_err(|why| format!("{}: {why}", path.display()))?;
         config.dir = dir;
         let beside = |file: PathBuf| path.parent().unwrap_or(Path::new("")).join(file);
@@ -93,7 +93,7 @@ impl Config {
 
     /// Takes the id and the cluster from the certificate, if there is one.
     fn take_identity(&mut self) -> Result<(), String> {
-        let path = self.dir.join(CREDENTIAL);
+        let path = self.dir.join(CREDENTIAL_FILE);
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -109,7 +109,7 @@ impl Config {
             return Err(named("it is no master's"));
         };
         (self.id, self.cluster) = (id, file.cluster);
-        if self.dir.join(FOUNDING).exists() {
+        if self.dir.join(FOUNDING_FILE).exists() {
             self.initial = vec![ConfiguredMaster { id, addr: self.listen.clone() }];
         }
         Ok(())
@@ -149,7 +149,7 @@ impl Config {
     }
 
     /// Why the configuration is invalid, if it is.
-    pub fn invalid(&self) -> Option<String> {
+    pub fn why_invalid(&self) -> Option<String> {
         if self.is_without_identity() {
             if !self.initial.is_empty() {
                 return Some("initial: needs id and cluster; leave it out to create or join a cluster with certificates".into());

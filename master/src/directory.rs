@@ -5,10 +5,10 @@ pub mod backup;
 pub mod credential;
 pub(crate) mod recover;
 
-use crate::config::{CREDENTIAL, Config, FOUNDING};
+use crate::config::{CREDENTIAL_FILE, Config, FOUNDING_FILE};
 use crate::raft::peers::{Peers, needs_credential};
 use anyhow::{Context, bail};
-use credential::CLOSED;
+use credential::CLOSED_FILE;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -27,17 +27,17 @@ const IGNORED_ENTRIES: [&str; 12] = [
     "identity.tmp",
     "uuid",
     "uuid.tmp",
-    CREDENTIAL,
+    CREDENTIAL_FILE,
     "credential.toml.tmp",
-    FOUNDING,
+    FOUNDING_FILE,
     "founding.tmp",
-    ADMINISTRATOR,
+    ADMIN_FILE,
     "admin.toml.tmp",
-    CLOSED,
+    CLOSED_FILE,
     "closed.tmp",
 ];
 /// The credential file of the first administrator, in the directory of the first master.
-pub const ADMINISTRATOR: &str = "admin.toml";
+pub const ADMIN_FILE: &str = "admin.toml";
 
 /// Creates the directory of a new master. No master starts without this step: one whose disk is lost or not
 /// mounted would vote as if it had never acknowledged anything, and changes that only it still had would be
@@ -97,11 +97,11 @@ async fn ensure_id_is_unused(config: &Config) -> anyhow::Result<()> {
 /// Makes a directory belong to this master.
 pub(crate) fn claim(config: &Config) -> anyhow::Result<()> {
     read_or_create_uuid(&config.dir)?;
-    write(&config.dir, "identity", &identity(config))
+    write_atomically(&config.dir, "identity", &identity(config))
 }
 
 /// Writes a file completely or not at all: an incomplete identity would look like that of another master.
-fn write(dir: &Path, name: &str, text: &str) -> anyhow::Result<()> {
+fn write_atomically(dir: &Path, name: &str, text: &str) -> anyhow::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
     let mut file = File::create(&temporary).with_context(|| format!("write {}", temporary.display()))?;
     file.write_all(text.as_bytes())?;
@@ -138,7 +138,7 @@ fn read_or_create_uuid(dir: &Path) -> anyhow::Result<u128> {
         return Ok(uuid);
     }
     let uuid: u128 = rand::random();
-    write(dir, "uuid", &format!("{uuid:032x}\n"))?;
+    write_atomically(dir, "uuid", &format!("{uuid:032x}\n"))?;
     Ok(uuid)
 }
 
@@ -155,7 +155,7 @@ impl DirectoryUuid {
     pub(crate) fn open(dir: &Path) -> anyhow::Result<DirectoryUuid> {
         let uuid = read_uuid(dir)?.map_or_else(OnceLock::new, OnceLock::from);
         let uuid = DirectoryUuid { dir: dir.into(), uuid };
-        if let Err(error) = uuid.make() {
+        if let Err(error) = uuid.ensure_saved() {
             let dir = dir.display();
             tracing::warn!(error = format!("{error:#}"), %dir, "this directory has no identity yet: free some space on its disk");
         }
@@ -167,7 +167,7 @@ impl DirectoryUuid {
         self.uuid.get().copied()
     }
 
-    fn make(&self) -> anyhow::Result<()> {
+    fn ensure_saved(&self) -> anyhow::Result<()> {
         if self.get().is_none() {
             let _ = self.uuid.set(read_or_create_uuid(&self.dir)?);
         }
@@ -180,7 +180,7 @@ impl DirectoryUuid {
             tokio::time::sleep(UUID_RETRY_DELAY).await;
             let uuid = self.clone();
             // `open` has logged the reason.
-            let _ = tokio::task::spawn_blocking(move || uuid.make()).await;
+            let _ = tokio::task::spawn_blocking(move || uuid.ensure_saved()).await;
         }
     }
 }
@@ -216,7 +216,7 @@ mod tests {
         let uuid = DirectoryUuid::open(dir.path()).expect("it is served");
         assert_eq!(uuid.get(), None, "others must not hear of a number that may be lost");
         std::fs::remove_dir(&in_the_way).expect("it is empty");
-        uuid.make().expect("there is space again");
+        uuid.ensure_saved().expect("there is space again");
         assert!(uuid.get().is_some());
         assert_eq!(DirectoryUuid::open(dir.path()).expect("it is there").get(), uuid.get());
     }

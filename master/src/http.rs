@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// A master that lacks more committed entries than this is not ready.
-const BEHIND_MAX: u64 = 10_000;
+const UNAPPLIED_ENTRIES_MAX: u64 = 10_000;
 /// After this long without a message from the leader (several heartbeats), a follower counts as leaderless.
 const LEADER_SILENT_MAX: Duration = Duration::from_millis(2 * ELECTION_MS_MAX);
 
@@ -28,10 +28,10 @@ const LEADER_SILENT_MAX: Duration = Duration::from_millis(2 * ELECTION_MS_MAX);
 pub fn routes(master: Arc<OnceLock<Arc<Master>>>, dashboard: Dashboard) -> Routes {
     Arc::new(move |request| {
         let master = master.get().map(|master| &**master);
-        let is_ready = || master.map_or_else(|| Err("the master reads its state".into()), ready);
+        let is_ready = || master.map_or_else(|| Err("the master reads its state".into()), check_ready);
         let answer = http::answer(request, is_ready, |page| {
             if let Some(master) = master {
-                export(master, page);
+                export_metrics(master, page);
             }
         });
         let answer = answer.or_else(|| dashboard.answer(request, master));
@@ -40,7 +40,7 @@ pub fn routes(master: Arc<OnceLock<Arc<Master>>>, dashboard: Dashboard) -> Route
 }
 
 /// Whether the master has a leader, applies its log, and its disk completes writes.
-fn ready(master: &Master) -> Result<(), String> {
+fn check_ready(master: &Master) -> Result<(), String> {
     if master.log.disk_watchdog().stalled_for() >= Duration::from_millis(DISK_HUNG_MS) {
         return Err("the disk of the Raft log completes no writes".into());
     }
@@ -59,12 +59,14 @@ fn ready(master: &Master) -> Result<(), String> {
     let committed = metrics.cluster_committed.map_or(0, |id| id.index);
     let applied = metrics.last_applied.map_or(0, |id| id.index);
     match committed.saturating_sub(applied) {
-        behind if behind > BEHIND_MAX => Err(format!("{behind} entries of the Raft log are not applied yet")),
+        behind if behind > UNAPPLIED_ENTRIES_MAX => {
+            Err(format!("{behind} entries of the Raft log are not applied yet"))
+        }
         _ => Ok(()),
     }
 }
 
-fn export(master: &Master, page: &mut Page) {
+fn export_metrics(master: &Master, page: &mut Page) {
     let metrics = master.leader.raft.metrics().borrow_watched().clone();
     let leads = master.leader.leads_majority();
     page.add(&MASTER_LEADER, &[], u8::from(leads));
@@ -80,25 +82,25 @@ fn export(master: &Master, page: &mut Page) {
     page.add(&MASTER_LOG, &[], master.log.bytes_after(0));
     if let Some(members) = master.leader.members() {
         for (id, member) in members.all.iter().filter(|(id, _)| **id != members.leader) {
-            page.add(&MASTER_LAG, &[&id.to_string()], member.behind);
+            page.add(&MASTER_LAG, &[&id.to_string()], member.lag_entries);
         }
     }
-    let written = master.images.written().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    let written = master.images.written_at().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     page.add(&MASTER_SNAPSHOT, &[], written.map_or(0, |at| at.as_secs()));
     page.add(&PLAIN_CONNECTIONS, &[], master.callers.plain_count());
     let disk = master.log.disk_watchdog();
     page.add_histogram(&MASTER_COMMIT, &[], &master.leader.commit_times.get());
-    page.add_histogram(&MASTER_DISK, &[], &disk.times.get());
-    page.add_histogram(&MASTER_BATCH, &[], &disk.entries.get());
-    for (caller, op, n) in master.counters.received() {
+    page.add_histogram(&MASTER_DISK, &[], &disk.write_times.get());
+    page.add_histogram(&MASTER_BATCH, &[], &disk.entries_per_write.get());
+    for (caller, op, n) in master.counters.request_counts() {
         page.add(&MASTER_REQUESTS, &[caller, op], n);
     }
-    for (code, n) in master.counters.refused() {
+    for (code, n) in master.counters.refusal_counts() {
         page.add(&MASTER_REFUSALS, &[code.name()], n);
     }
     if leads {
         let state = master.leader.state().clone();
-        export_cluster(page, &state, &master.leader.live_stores(&state), master.leader.stamp_ns());
+        export_cluster(page, &state, &master.leader.live_stores(&state), master.leader.log_time_ns());
         let waiting = master.leader.awaiting_conversion.lock().clone();
         export_erasure(page, &state, &waiting.unwrap_or_default());
         page.add(&OLD_CERTIFICATES, &[], master.outdated_members(&state, master.rotation_target()).len());
@@ -125,7 +127,7 @@ fn export_problems(page: &mut Page, report: &HealthReport) {
 
 /// `now_ns` is the log's time.
 fn export_cluster(page: &mut Page, state: &Metadata, live: &BTreeSet<StoreId>, now_ns: u64) {
-    let (files, ..) = state.counts();
+    let (files, ..) = state.inode_and_chunk_counts();
     page.add(&CLUSTER_FILES, &[], files);
     page.add(&CLUSTER_CLIENTS, &[], state.client_count());
     page.add(&CLUSTER_TRASH, &[], state.trash_count());
@@ -168,7 +170,7 @@ fn stores_by_state(state: &Metadata, now_ns: u64) -> [(&'static str, u64); 6] {
         let is_in = [
             state.is_declared_lost(id),
             store.state == StoreState::Down,
-            state.stores().is_maintained(id, now_ns),
+            state.stores().is_in_maintenance(id, now_ns),
             state.stores().is_drained(id),
             store.suspected,
             true,

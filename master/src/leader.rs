@@ -9,7 +9,7 @@ pub(crate) mod lock_waits;
 pub(crate) mod observations;
 
 use crate::raft::deferred_followers::Followers;
-use crate::raft::network::{Acknowledged, SinceBoot};
+use crate::raft::network::{FollowerAcks, SinceBoot};
 use crate::raft::state_machine::SharedState;
 use crate::raft::{Logged, Raft, RaftNode, TypeConfig};
 use batcher::Batcher;
@@ -20,7 +20,7 @@ use common::wire::client_master::RepairItem;
 use common::{ClientId, Code, Secret, SessionId, StoreId, Time};
 use futures::StreamExt;
 use lock_waits::LockQueues;
-use master_core::leader::{Heartbeat, HolderEnd, Leadership, PROPOSAL_LIMIT, Renewed};
+use master_core::leader::{EvictionStep, Heartbeat, Leadership, PROPOSAL_TIMEOUT, RenewedLease};
 use master_core::members::{Member, Members};
 use master_core::{AccessCommand, Command, LogCommand, Metadata, Reply};
 use observations::Observations;
@@ -44,7 +44,7 @@ pub struct NotServing {
 }
 
 #[derive(Debug)]
-pub enum NotOffered {
+pub enum HandoverError {
     /// The other master cannot take over, for this reason.
     Refused(String),
     /// Raft has stopped.
@@ -59,14 +59,14 @@ const NOT_LEADER: NotServing = NotServing { code: Code::NotLeader, leader: None 
 const READ_LEASE_MS: u64 = ELECTION_MS_MAX / 2;
 /// A master that has acknowledged no heartbeat for this long counts as down when the group of masters is to
 /// change. In milliseconds.
-const LIVE_MS: u64 = 2 * ELECTION_MS_MAX;
+const MASTER_LIVE_MS: u64 = 2 * ELECTION_MS_MAX;
 /// A store counts as live if it has a lease and sent a heartbeat within this time, so it has missed three
 /// heartbeats at most.
 pub const STORE_LIVE_WITHIN: Duration = Duration::from_millis(900);
 /// Maximum number of commands that wait for a batch. With more, `propose` waits for a place in the queue.
 const PROPOSALS_MAX: usize = 4096;
 /// If a proposal or a ReadIndex round takes longer, there is no majority.
-const QUORUM_LIMIT: Duration = Duration::from_nanos(PROPOSAL_LIMIT.0);
+const QUORUM_TIMEOUT: Duration = Duration::from_nanos(PROPOSAL_TIMEOUT.0);
 
 pub struct Leader {
     pub raft: Raft,
@@ -79,9 +79,9 @@ pub struct Leader {
     /// When deleted files last occupied space that can become free.
     pub reclaimable_space_seen: Mutex<Option<Instant>>,
     /// The log time up to which the trash has nothing that could free space on the crowded stores, or 0.
-    pub useless_trash_ns: AtomicU64,
+    pub trash_searched_ns: AtomicU64,
     /// When a client last asked whether full disks will soon have space.
-    pub space_requested: Mutex<Option<Instant>>,
+    pub space_requested_at: Mutex<Option<Instant>>,
     /// The clients that wait for locks, and those that have to return lock delegations.
     pub locks: Arc<LockQueues>,
     /// Wakes tasks that wait on the invalidation of mounts' caches.
@@ -93,18 +93,18 @@ pub struct Leader {
     read_requested: Notify,
     /// The commands that wait for a batch, each with its size in bytes.
     proposals: mpsc::Sender<(Proposal, usize)>,
-    acknowledged: Arc<Acknowledged>,
+    acknowledged: Arc<FollowerAcks>,
     /// How fast the followers answer.
     pub followers: Arc<Followers>,
     /// The time from the proposal of a command to its answer.
     pub commit_times: SharedHistogram,
     /// How long an acknowledgement by a majority replaces a ReadIndex round.
-    lease: Duration,
+    read_lease: Duration,
     /// A master that has acknowledged nothing for longer than this counts as down.
-    live_within: Duration,
+    liveness_timeout: Duration,
     /// The term in which leadership was last offered, and the master it was offered to. For the rest of that
     /// term this master does not act as the leader.
-    offered: watch::Sender<(u64, u64)>,
+    handover_offer: watch::Sender<(u64, u64)>,
 }
 
 /// A command that waits to be written to the log.
@@ -113,7 +113,7 @@ struct Proposal {
     /// If set, the command is valid only in this term.
     term: Option<u64>,
     /// Keeps mounts from caching the affected entries until the command is applied.
-    mark: Option<CacheMark>,
+    cache_mark: Option<CacheMark>,
     answer: oneshot::Sender<Result<Reply, NotServing>>,
 }
 
@@ -122,7 +122,7 @@ impl Leader {
     pub fn start(
         raft: Raft,
         state: SharedState,
-        acknowledged: Arc<Acknowledged>,
+        acknowledged: Arc<FollowerAcks>,
         followers: Arc<Followers>,
         time_scale: u64,
     ) -> io::Result<Arc<Leader>> {
@@ -134,8 +134,8 @@ impl Leader {
             awaiting_conversion: Mutex::default(),
             observations: Observations::default(),
             reclaimable_space_seen: Mutex::default(),
-            useless_trash_ns: AtomicU64::default(),
-            space_requested: Mutex::default(),
+            trash_searched_ns: AtomicU64::default(),
+            space_requested_at: Mutex::default(),
             locks: Arc::default(),
             cache_wakers: CacheWakers::default(),
             leadership: Mutex::default(),
@@ -146,9 +146,9 @@ impl Leader {
             acknowledged,
             followers,
             commit_times: SharedHistogram::default(),
-            lease: Duration::from_millis(READ_LEASE_MS * time_scale),
-            live_within: Duration::from_millis(LIVE_MS * time_scale),
-            offered: watch::Sender::default(),
+            read_lease: Duration::from_millis(READ_LEASE_MS * time_scale),
+            liveness_timeout: Duration::from_millis(MASTER_LIVE_MS * time_scale),
+            handover_offer: watch::Sender::default(),
         });
         tokio::spawn(leader.clone().run_read_index_rounds());
         tokio::spawn(leader.clone().run_batches(Batcher::new(queue)?));
@@ -176,8 +176,8 @@ impl Leader {
         let age = || self.acknowledged.quorum_age(metrics.id, term, SinceBoot::now(), groups);
         metrics.state == ServerState::Leader
             && metrics.last_applied.is_some_and(|id| id.leader_id.term == term)
-            && self.offered.borrow().0 != term
-            && age().is_some_and(|age| age < self.lease)
+            && self.handover_offer.borrow().0 != term
+            && age().is_some_and(|age| age < self.read_lease)
     }
 
     /// When this master sent the last message that a majority has acknowledged: nobody else can lead before
@@ -200,12 +200,12 @@ impl Leader {
         let groups = metrics.membership_config.membership().get_joint_config();
         let (id, term) = (metrics.id, metrics.current_term);
         let age = || self.acknowledged.quorum_age(id, term, SinceBoot::now(), groups);
-        self.leading_term() == Some(term) && age().is_some_and(|age| age < self.live_within)
+        self.leading_term() == Some(term) && age().is_some_and(|age| age < self.liveness_timeout)
     }
 
     /// The group of masters, if this one is the leader.
     pub fn members(&self) -> Option<Members> {
-        self.members_within(self.live_within)
+        self.members_within(self.liveness_timeout)
     }
 
     /// Like `members`, but a master counts as live only if it has acknowledged something within this time.
@@ -224,7 +224,7 @@ impl Leader {
                 addr: node.addr.clone(),
                 votes: voters.contains(id),
                 live: is_leader || self.acknowledged.is_recent(*id, term, now, within),
-                behind: if is_leader { 0 } else { last.saturating_sub(matched(id).unwrap_or(0)) },
+                lag_entries: if is_leader { 0 } else { last.saturating_sub(matched(id).unwrap_or(0)) },
             };
             (*id, member)
         };
@@ -237,22 +237,22 @@ impl Leader {
     ///
     /// # Errors
     /// `to` cannot take over, so this master remains the leader; or Raft has stopped.
-    pub async fn offer_leadership(&self, to: u64) -> Result<(), NotOffered> {
+    pub async fn offer_leadership(&self, to: u64) -> Result<(), HandoverError> {
         let term = loop {
             let (Some(term), Some(members)) = (self.leading_term(), self.members()) else {
-                return Err(NotOffered::Refused("this master is not the leader".into()));
+                return Err(HandoverError::Refused("this master is not the leader".into()));
             };
             if let Err(why) = members.can_take_over(to) {
-                self.decide(|leadership, _, _| leadership.caches.stay());
-                return Err(NotOffered::Refused(why));
+                self.decide(|leadership, _, _| leadership.caches.cancel_hand_over());
+                return Err(HandoverError::Refused(why));
             }
             match self.decide(|leadership, _, now| leadership.caches.hand_over(now)) {
                 None => break term,
                 Some(until) => tokio::time::sleep(Duration::from_nanos(until.since(self.now()).0)).await,
             }
         };
-        self.offered.send_replace((term, to));
-        self.raft.trigger().transfer_leader(to).await.map_err(NotOffered::Stopped)
+        self.handover_offer.send_replace((term, to));
+        self.raft.trigger().transfer_leader(to).await.map_err(HandoverError::Stopped)
     }
 
     /// The current leader, as far as this master knows, or the master to which this one has offered
@@ -260,7 +260,7 @@ impl Leader {
     pub fn current_leader(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        match (metrics.state, *self.offered.borrow()) {
+        match (metrics.state, *self.handover_offer.borrow()) {
             (ServerState::Leader, (term, to)) if term == metrics.current_term => Some(to),
             (ServerState::Leader, _) => Some(metrics.id),
             _ => metrics.current_leader.filter(|leader| *leader != metrics.id),
@@ -281,7 +281,7 @@ impl Leader {
     }
 
     /// Why this master does not answer as the leader.
-    pub fn elsewhere(&self) -> NotServing {
+    pub fn not_serving(&self) -> NotServing {
         self.redirect().unwrap_or(NOT_LEADER)
     }
 
@@ -290,13 +290,13 @@ impl Leader {
         &self,
         work: impl Future<Output = Result<T, NotServing>>,
     ) -> Result<T, NotServing> {
-        let mut offered = self.offered.subscribe();
+        let mut offered = self.handover_offer.subscribe();
         if let Some(elsewhere) = self.redirect() {
             return Err(elsewhere);
         }
         tokio::select! {
             done = work => done,
-            _ = offered.changed() => Err(self.elsewhere()),
+            _ = offered.changed() => Err(self.not_serving()),
         }
     }
 
@@ -310,7 +310,7 @@ impl Leader {
             }
             let round = async {
                 let round = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
-                match tokio::time::timeout(QUORUM_LIMIT, round).await {
+                match tokio::time::timeout(QUORUM_TIMEOUT, round).await {
                     Ok(Ok(_)) => Ok(()),
                     Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(f)))) => {
                         Err(not_leader(f))
@@ -356,11 +356,11 @@ impl Leader {
         let (answer, answered) = oneshot::channel();
         let proposed = async {
             let bytes = common::wire::encoded_len(&command);
-            self.proposals.send((Proposal { command, term, mark, answer }, bytes)).await.ok()?;
+            self.proposals.send((Proposal { command, term, cache_mark: mark, answer }, bytes)).await.ok()?;
             answered.await.ok()
         };
         let began = Instant::now();
-        let done = tokio::time::timeout(QUORUM_LIMIT, proposed).await;
+        let done = tokio::time::timeout(QUORUM_TIMEOUT, proposed).await;
         let done = done.ok().flatten().unwrap_or_else(|| Err(self.redirect().unwrap_or(UNAVAILABLE)));
         if done.is_ok() {
             self.commit_times.add_time(began.elapsed().as_micros() as u64);
@@ -377,7 +377,7 @@ impl Leader {
                 break;
             }
             self.commit(batch).await;
-            batcher.done(len);
+            batcher.on_written(len);
         }
     }
 
@@ -390,9 +390,14 @@ impl Leader {
                 let _ = proposal.answer.send(Err(NOT_LEADER));
                 continue;
             }
-            let (stamp_ns, wall_ns, salt) = (self.stamp_ns(), wall_ns(), rand::random());
-            entries.push(Logged(Arc::new(LogCommand { stamp_ns, wall_ns, salt, command: proposal.command })));
-            answers.push((proposal.answer, proposal.mark));
+            let (stamp_ns, wall_ns, salt) = (self.log_time_ns(), wall_ns(), rand::random());
+            entries.push(Logged(Arc::new(LogCommand {
+                log_time_ns: stamp_ns,
+                wall_ns,
+                salt,
+                command: proposal.command,
+            })));
+            answers.push((proposal.answer, proposal.cache_mark));
         }
         if entries.is_empty() {
             return;
@@ -426,11 +431,11 @@ impl Leader {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let term = metrics.vote.leader_id.term;
-        (metrics.state == ServerState::Leader && self.offered.borrow().0 != term).then_some(term)
+        (metrics.state == ServerState::Leader && self.handover_offer.borrow().0 != term).then_some(term)
     }
 
     /// The log's time. It continues from the last entry by the monotonic clock of this machine.
-    pub fn stamp_ns(&self) -> u64 {
+    pub fn log_time_ns(&self) -> u64 {
         let state_ns = self.state().clock_ns();
         self.leadership.lock().log_time_ns(self.now(), state_ns)
     }
@@ -447,12 +452,12 @@ impl Leader {
     }
 
     /// Resets the leader's volatile state if a new term has begun. Returns the term, if this master leads.
-    pub fn begin_if_new(&self) -> Option<u64> {
+    pub fn begin_term_if_new(&self) -> Option<u64> {
         let term = self.leading_term()?;
         if self.leadership.lock().term() < term {
             let state = self.state();
             let mut leadership = self.leadership.lock();
-            leadership.begin_if_new(term, self.now(), state.clock_ns());
+            leadership.enter_term(term, self.now(), state.clock_ns());
         }
         Some(term)
     }
@@ -460,7 +465,7 @@ impl Leader {
     /// Calls `decide` with both the replicated and the leader's volatile state locked. The caller must not
     /// hold the state's lock: a second read lock could deadlock behind a waiting writer.
     pub fn decide<T>(&self, decide: impl FnOnce(&mut Leadership, &Metadata, Time) -> T) -> T {
-        self.begin_if_new();
+        self.begin_term_if_new();
         let state = self.state();
         let mut leadership = self.leadership.lock();
         decide(&mut leadership, &state, self.now())
@@ -473,14 +478,14 @@ impl Leader {
 
     /// How long this process has been the leader in its current term.
     pub fn led_for(&self) -> Duration {
-        self.begin_if_new();
+        self.begin_term_if_new();
         let leadership = self.leadership.lock();
-        Duration::from_nanos(leadership.leases.led_for(self.now()).0)
+        Duration::from_nanos(leadership.leases.term_age(self.now()).0)
     }
 
     /// Time since the last heartbeat of the store with this lease.
     fn silent_for(&self, store: StoreId, session: SessionId) -> Duration {
-        self.begin_if_new();
+        self.begin_term_if_new();
         let leadership = self.leadership.lock();
         Duration::from_nanos(leadership.leases.silent_for(self.now(), store, session).0)
     }
@@ -502,9 +507,9 @@ impl Leader {
 
     /// Renews a store's lease, if it still has it. A majority must have confirmed this master after the heartbeat was
     /// received.
-    pub fn renew(&self, heartbeat: &Heartbeat, received: Instant) -> Option<Renewed> {
+    pub fn renew_lease(&self, heartbeat: &Heartbeat, received: Instant) -> Option<RenewedLease> {
         let received = self.time_of(received);
-        self.decide(|leadership, state, _| leadership.renew(state, received, heartbeat))
+        self.decide(|leadership, state, _| leadership.renew_lease(state, received, heartbeat))
     }
 
     /// Starts the lease of a store that has registered.
@@ -519,7 +524,7 @@ impl Leader {
 
     /// Removes the mark from stores that have been suspected for long enough.
     pub async fn end_suspicions(&self) {
-        for store in self.decide(|leadership, state, now| leadership.suspicions.ended(now, state)) {
+        for store in self.decide(|leadership, state, now| leadership.suspicions.stores_to_clear(now, state)) {
             self.propose_suspected(store, false).await;
             tracing::info!(%store, "a store is no longer suspected");
         }
@@ -533,16 +538,16 @@ impl Leader {
 
     /// Records the time of the last contact with a client that holds lock delegations.
     pub fn on_holder_contact(&self, holder: ClientId, at: Instant) {
-        self.begin_if_new();
+        self.begin_term_if_new();
         let at = self.time_of(at);
         self.leadership.lock().on_holder_contact(holder, at);
     }
 
     /// The clients with lock delegations that lose them, and the next step for each.
-    pub fn holders_to_end(&self) -> Vec<(ClientId, HolderEnd)> {
+    pub fn holders_to_end(&self) -> Vec<(ClientId, EvictionStep)> {
         self.decide(|leadership, state, now| {
             self.locks.retain_recalls(|holder| state.locks().is_holder(holder));
-            leadership.holders_to_end(now, state)
+            leadership.holders_to_evict(now, state)
         })
     }
 
@@ -550,7 +555,7 @@ impl Leader {
     pub async fn end_locks(&self, holder: ClientId, term: Option<u64>) -> Result<(), NotServing> {
         let claimed = self.state().locks().claimed_by(holder);
         self.propose(Command::EndLocks { holder }, term).await?;
-        self.locks.ended(holder, &claimed);
+        self.locks.on_holder_ended(holder, &claimed);
         Ok(())
     }
 

@@ -14,21 +14,21 @@ mod tasks;
 use anyhow::{Context, bail};
 pub use certificates::founding;
 use config::Config;
-pub use directory::recover::{AcceptedLoss, Awaited, Source, recover};
-pub use directory::{ADMINISTRATOR, backup, credential, init, prepare};
+pub use directory::recover::{AcceptedLoss, CertificateSource, RecoveryProgress, recover};
+pub use directory::{ADMIN_FILE, backup, credential, init, prepare};
 pub use http::html;
 use leader::delegation_waits::DelegationRecaller;
 use master_core::RULES;
-pub use master_core::recovery::{FOUND, FoundUpload, Recovered};
+pub use master_core::recovery::{LOST_FOUND, RecoveryReport, RescuedUpload};
 use raft::RaftNode;
 use raft::deferred_followers::Followers;
 use raft::disk_space::DiskSpace;
 use raft::log::LogStore;
-use raft::network::{Acknowledged, Network};
+use raft::network::{FollowerAcks, Network};
 use raft::peers::{Peers, needs_credential};
 use raft::state_machine::StateMachine;
 use server::Master;
-use server::contacts::Contacts;
+use server::contacts::RaftContacts;
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind};
@@ -51,7 +51,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
 
 async fn serve(config: Config) -> anyhow::Result<()> {
     let started = Instant::now();
-    if let Err(error) = directory::credential::protect(&config.dir) {
+    if let Err(error) = directory::credential::restrict_to_owner(&config.dir) {
         tracing::warn!(
             error = format!("{error:#}"),
             "other users of this machine can read this master's files"
@@ -104,11 +104,11 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let is_new = log.is_new();
     let (state, images, last_entry) =
         (state_machine.shared(), state_machine.images(), state_machine.last_entry());
-    if credentials.get().is_none() && state.read().access().is_founded() {
-        bail!(directory::credential::lost(&config));
+    if credentials.get().is_none() && state.read().access().has_authority() {
+        bail!(directory::credential::missing_message(&config));
     }
     let cluster = config.cluster_id();
-    let acknowledged = Arc::new(Acknowledged::default());
+    let acknowledged = Arc::new(FollowerAcks::default());
     let (watchdog, segments) = (log.disk_watchdog(), log.clone());
     let followers = Arc::new(Followers::new(watchdog.clone()));
     let configured = config.initial.iter().map(|member| (member.id, member.addr.clone())).collect();
@@ -122,14 +122,14 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         leader: leader.clone(),
         id: config.id,
         dir: config.dir.clone(),
-        directory: directory.clone(),
+        directory_uuid: directory.clone(),
         listen: config.listen.clone(),
         peers,
-        changes: Default::default(),
-        contacts: Contacts::new(started, is_new, config.time_scale),
+        membership_lock: Default::default(),
+        contacts: RaftContacts::new(started, is_new, config.time_scale),
         disk_space: disk_space.clone(),
         images,
-        rules: config.rules.map_or(RULES, |rules| rules.min(RULES)),
+        rules_max: config.rules.map_or(RULES, |rules| rules.min(RULES)),
         time_scale: config.time_scale,
         usage: Default::default(),
         cluster,
@@ -137,12 +137,12 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         callers: Arc::default(),
         last_uses: Default::default(),
         log: segments.clone(),
-        histories: Default::default(),
+        load_histories: Default::default(),
         counters: Default::default(),
         last_health: Default::default(),
         event_log: Default::default(),
     });
-    let rollout = Arc::new(certificates::enable::Rollout::new(config.dir.clone()));
+    let rollout = Arc::new(certificates::enable::TlsRollout::new(config.dir.clone()));
     let delegations = Arc::new(DelegationRecaller::new(leader.clone()));
     let rpc = Arc::new(rpc::Rpc::new(master.clone(), rollout.clone(), last_entry, delegations.clone()));
     // This is the only `set`, so it cannot fail.
@@ -154,7 +154,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         tokio::spawn(certificates::founding::run(master.clone(), entry));
     }
     tokio::spawn(directory.retry_until_saved());
-    tokio::spawn(tasks::handover::watch(leader.clone(), watchdog, config.time_scale));
+    tokio::spawn(tasks::handover::watch_disk_stalls(leader.clone(), watchdog, config.time_scale));
     tokio::spawn(raft::compaction::run(raft.clone(), segments.clone(), disk_space.clone()));
     tokio::spawn(tasks::handover::watch_disk_space(leader.clone(), disk_space, segments));
     tokio::spawn(tasks::version_upgrade::raise(master.clone()));
@@ -178,7 +178,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     }
     tracing::info!(id = config.id, listen = %config.listen, "master started");
     wait_for_shutdown(&raft).await?;
-    tasks::handover::leave(&leader).await;
+    tasks::handover::step_down(&leader).await;
     raft.shutdown().await.context("stop Raft")?;
     drop(lock);
     Ok(())

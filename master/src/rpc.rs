@@ -18,11 +18,11 @@ mod s3_keys;
 mod slow;
 mod stops;
 
-use crate::certificates::enable::Rollout;
+use crate::certificates::enable::TlsRollout;
 use crate::certificates::rotation::CertificateAcceptance;
 use crate::leader::Leader;
 use crate::leader::delegation_waits::DelegationRecaller;
-use crate::raft::network::{self, Inbound};
+use crate::raft::network::{self, InboundState};
 use crate::raft::state_machine::LastEntry;
 use crate::server::Master;
 use crate::server::callers::ConnectionGuard;
@@ -47,7 +47,7 @@ pub struct Rpc {
     /// Whether the masters accept new certificates.
     acceptance: CertificateAcceptance,
     /// State for enabling certificates in a running cluster.
-    rollout: Arc<Rollout>,
+    rollout: Arc<TlsRollout>,
     /// The ids under which clients change metadata.
     client_ids: ClientIds,
     backups: Backups,
@@ -56,15 +56,15 @@ pub struct Rpc {
     delegations: Arc<DelegationRecaller>,
     /// Rate limit for the audit events about refused callers.
     refusals: events::RecentRefusals,
-    announcer: stops::Announcer,
+    announcer: stops::StopAnnouncer,
     /// The next number for `Attr::shift_if_overwritten`. Starts at a random value, so that different masters use different numbers.
-    shifts: AtomicU32,
+    next_time_shift: AtomicU32,
 }
 
 impl Rpc {
     pub fn new(
         master: Arc<Master>,
-        rollout: Arc<Rollout>,
+        rollout: Arc<TlsRollout>,
         last_entry: LastEntry,
         delegations: Arc<DelegationRecaller>,
     ) -> Rpc {
@@ -83,7 +83,7 @@ impl Rpc {
             delegations,
             refusals,
             announcer,
-            shifts,
+            next_time_shift: shifts,
         }
     }
 }
@@ -92,8 +92,8 @@ impl Rpc {
 pub struct RequestHandler(pub Arc<Rpc>);
 
 pub struct Connection {
-    inbound: Inbound,
-    listed: ConnectionGuard,
+    inbound: InboundState,
+    guard: ConnectionGuard,
 }
 
 impl Handler for RequestHandler {
@@ -109,11 +109,11 @@ impl Handler for RequestHandler {
         if !self.0.leader.state().is_removed(&peer.identity) {
             self.0.master.last_uses.add(&listed.connected);
         }
-        Connection { inbound: Inbound::new(self.0.master.images.clone()), listed }
+        Connection { inbound: InboundState::new(self.0.master.images.clone()), guard: listed }
     }
 
     fn handle(&self, state: &mut Connection, frame: Frame) -> ReplyFuture {
-        let (rpc, connected) = (self.0.clone(), state.listed.connected.clone());
+        let (rpc, connected) = (self.0.clone(), state.guard.connected.clone());
         let (received, caller) = (Instant::now(), connected.peer.identity);
         connected.on_request(received);
         match frame.header.kind {
@@ -128,12 +128,12 @@ impl Handler for RequestHandler {
                     rpc.master.counters.on_client(&request);
                     let mut steps = RequestTimes::new(received);
                     let reply = rpc.on_client_request(&connected, request, &mut steps).await;
-                    rpc.slow.answered(steps, &frame.body, &rpc.leader.state);
+                    rpc.slow.on_answered(steps, &frame.body, &rpc.leader.state);
                     if let MasterReply::Refused { code, .. } = &reply {
                         rpc.master.counters.on_refusal(*code);
                     }
                     let snapshot = rpc.leader.state().last_snapshot();
-                    Reply::new(reply, vec![]).after(snapshot)
+                    Reply::new(reply, vec![]).with_snapshot(snapshot)
                 }),
                 Err(code) => refused(code),
             },

@@ -22,7 +22,7 @@ use common::wire::client_master::{KnownMaster, MasterIdentity, Status};
 use common::wire::health::HealthReport;
 use common::{ClusterId, Code, PublicKey, StoreId};
 use common_net::{Credentials, Introduction};
-use contacts::Contacts;
+use contacts::RaftContacts;
 use last_use::LastUses;
 use load_history::LoadHistories;
 use master_core::Metadata;
@@ -44,19 +44,19 @@ pub struct Master {
     pub id: u64,
     /// The data directory.
     pub dir: PathBuf,
-    pub directory: Arc<DirectoryUuid>,
+    pub directory_uuid: Arc<DirectoryUuid>,
     /// The configured listen address.
     pub listen: String,
     pub peers: Arc<Peers>,
     /// Held while the group of masters is changed.
-    pub changes: tokio::sync::Mutex<()>,
+    pub membership_lock: tokio::sync::Mutex<()>,
     /// When this master started, and when other masters called.
-    pub contacts: Contacts,
+    pub contacts: RaftContacts,
     pub disk_space: Arc<DiskSpace>,
     /// The Raft snapshots.
     pub images: Arc<Images>,
     /// The latest state machine version that this master may use.
-    pub rules: u16,
+    pub rules_max: u16,
     /// Multiplies the election timeout.
     pub time_scale: u64,
     /// Disk usage of stores that is not in the log yet.
@@ -68,7 +68,7 @@ pub struct Master {
     pub last_uses: LastUses,
     pub log: LogStore,
     /// The load of the stores within the last hour.
-    pub histories: LoadHistories,
+    pub load_histories: LoadHistories,
     /// Requests and refusals since the start.
     pub counters: Counters,
     /// The last report on the cluster's health, if this master leads.
@@ -95,7 +95,7 @@ impl Master {
         let masters = metrics.membership_config.membership().nodes();
         let masters = masters.map(|(id, node)| (*id, node.addr.clone(), voters.contains(id))).collect();
         let state = self.leader.state();
-        let (files, chunks, degraded) = state.counts();
+        let (files, chunks, degraded) = state.inode_and_chunk_counts();
         let stores = || state.all_stores().filter(|(id, _)| !state.is_declared_lost(*id));
         let up = stores().filter(|(_, s)| s.session().is_some()).count() as u64;
         Status {
@@ -110,8 +110,8 @@ impl Master {
             chunks,
             degraded,
             stores: (stores().count() as u64, up),
-            digest: state.fixed_digest(),
-            rules: (state.rules(), self.rules),
+            digest: state.checkpoint_digest(),
+            rules: (state.rules(), self.rules_max),
         }
     }
 
@@ -120,7 +120,7 @@ impl Master {
         let known = |(id, RaftNode { addr, directory })| KnownMaster { id, addr, directory };
         MasterIdentity {
             id: self.id,
-            directory: self.directory.get(),
+            directory: self.directory_uuid.get(),
             listen: self.listen.clone(),
             leader: self.leader.current_leader(),
             wall_ns: crate::leader::wall_ns(),
@@ -139,7 +139,7 @@ impl Master {
     pub fn latest_authority(&self) -> Option<PublicKey> {
         let state = self.leader.state();
         let access = state.access();
-        access.authority().filter(|_| access.knows_renewed()).map(|latest| latest.public)
+        access.authority().filter(|_| access.tracks_renewals()).map(|latest| latest.public)
     }
 
     /// The members that have or use an old certificate while a rotation to `latest` is in progress.
@@ -170,11 +170,11 @@ impl Master {
     /// This master is not the leader, or no majority follows it.
     pub async fn health_report(&self) -> Result<HealthReport, NotServing> {
         let (state, live) = self.live_stores().await?;
-        let scrubs = self.histories.scrubs(Instant::now(), |id| live.contains(&id));
+        let scrubs = self.load_histories.scrubs(Instant::now(), |id| live.contains(&id));
         let scrubs = scrubs.iter().map(|scrub| (scrub.store, (scrub.scrubbed_ms, scrub.period_ms))).collect();
         let mut view = self.leader.observations.view(&self.leader, &state, &live, scrubs);
         for (id, master) in view.masters.iter_mut().filter(|(_, master)| master.silent_ms.is_some()) {
-            master.refusal = self.peers.problem_of(*id);
+            master.refusal = self.peers.dial_error_of(*id);
         }
         let report = tokio::task::spawn_blocking(move || state.health().report(&view)).await;
         report.map_err(|_| NotServing { code: Code::Unavailable, leader: None })

@@ -14,10 +14,10 @@ pub(crate) mod watch;
 use crate::leader::Leader;
 use crate::server::{DiskUsage, Master, StoreSpace};
 use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, has_space};
-use common::wire::health::events::{EventKind, Note};
+use common::wire::health::events::{EventKind, EventNote};
 use common::{Principal, SessionId, StoreId};
-use master_core::leader::{Conversions, HolderEnd, Repairs};
-use master_core::{AccessCommand, Command, ExpiredBefore, Metadata, claimed_before, open_before};
+use master_core::leader::{Conversions, EvictionStep, Repairs};
+use master_core::{AccessCommand, Command, ExpiryCutoffs, Metadata, orphan_cutoff_ns, report_cutoff_ns};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,17 +25,17 @@ use std::time::{Duration, Instant};
 /// How often leases are checked.
 const TICK: Duration = Duration::from_millis(50);
 /// How often disk usage is written to the log, unless a store has become full.
-const USAGE_EVERY: Duration = Duration::from_secs(2);
-/// Replaces `USAGE_EVERY` while some disks are almost full, since writers may be waiting for space.
-const USAGE_EVERY_CROWDED: Duration = Duration::from_millis(500);
+const USAGE_INTERVAL: Duration = Duration::from_secs(2);
+/// Replaces `USAGE_INTERVAL` while some disks are almost full, since writers may be waiting for space.
+const CROWDED_USAGE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often expired trash, uploads, orphans and clients are deleted.
 const EXPIRE_EVERY: Duration = Duration::from_millis(500);
 /// Maximum number of inodes that one log entry deletes.
-const EXPIRE_BUDGET: u32 = 512;
+const EXPIRE_INODES_MAX: u32 = 512;
 /// A client that waits for space repeats its request several times within this period.
-const SPACE_NEEDED_FOR: Duration = Duration::from_secs(1);
+const SPACE_REQUEST_TTL: Duration = Duration::from_secs(1);
 /// A file that has no name yet, and that nobody writes to, is deleted after this time.
-const UPLOAD_MS: u64 = 3600 * 1000;
+const UPLOAD_EXPIRY_MS: u64 = 3600 * 1000;
 /// Maximum number of expired client certificates that are removed in one round.
 const EXPIRED_CLIENTS_MAX: usize = 64;
 
@@ -50,7 +50,7 @@ pub async fn run(master: Arc<Master>) {
     let mut are_holders_ending = false;
     loop {
         tokio::time::sleep(TICK).await;
-        let Some(term) = leader.begin_if_new() else {
+        let Some(term) = leader.begin_term_if_new() else {
             (repairs, conversions) = Default::default();
             reported.clear();
             if expired.elapsed() > EXPIRE_EVERY {
@@ -61,7 +61,7 @@ pub async fn run(master: Arc<Master>) {
             continue;
         };
         if leader.leads_majority() {
-            let now_ns = leader.stamp_ns();
+            let now_ns = leader.log_time_ns();
             leader.decide(|leadership, _, _| leadership.expiry.on_quorum(now_ns));
         }
         end_expired_leases(leader, term, &mut lapsed).await;
@@ -70,7 +70,7 @@ pub async fn run(master: Arc<Master>) {
         repair::run_round(&mut repairs, leader, term).await;
         conversion::run_round(&mut conversions, news, leader, term).await;
         reported.extend(master.usage.take());
-        let every = if crowded { USAGE_EVERY_CROWDED } else { USAGE_EVERY };
+        let every = if crowded { CROWDED_USAGE_INTERVAL } else { USAGE_INTERVAL };
         if used.elapsed() > every || has_filled_up(leader, &reported) {
             used = Instant::now();
             propose_usage(leader, std::mem::take(&mut reported)).await;
@@ -79,7 +79,7 @@ pub async fn run(master: Arc<Master>) {
         let is_due = expired.elapsed() > EXPIRE_EVERY;
         // Once a holder is being ended, continue at every tick: programs may be waiting for its locks.
         if is_due || are_holders_ending {
-            are_holders_ending = end_holders(leader, term).await;
+            are_holders_ending = end_lock_holders(leader, term).await;
         }
         if is_due {
             expired = Instant::now();
@@ -108,15 +108,15 @@ async fn end_expired_leases(leader: &Leader, term: u64, logged: &mut BTreeSet<(S
 /// Removes clients whose certificates have expired, which also takes them off the stores' access lists.
 async fn remove_expired_clients(master: &Arc<Master>, term: u64) {
     let leader = &master.leader;
-    let now = leader.stamp_ns();
-    let expired = leader.state().access().expired(now, EXPIRED_CLIENTS_MAX);
+    let now = leader.log_time_ns();
+    let expired = leader.state().access().expired_clients(now, EXPIRED_CLIENTS_MAX);
     for id in expired {
         let name = leader.state().access().name_of(Principal::Client(id));
         let command = Command::Access(AccessCommand::Remove { who: Principal::Client(id) });
         // Without a majority nothing is decided, and the next round tries again.
         if leader.propose(command, Some(term)).await.is_ok() {
             let text = format!("the time of the client {name} is over");
-            master.record_in_background(Note::new(EventKind::Access, "MEMBER_REMOVED", &name, &text));
+            master.record_in_background(EventNote::new(EventKind::Access, "MEMBER_REMOVED", &name, &text));
         }
     }
 }
@@ -126,7 +126,7 @@ async fn add_secrets(leader: &Leader, term: u64) {
     loop {
         // `stamp_ns` locks the state, so call it first: a nested read lock could deadlock behind a waiting
         // writer.
-        let now = leader.stamp_ns();
+        let now = leader.log_time_ns();
         if !leader.state().access().needs_secret(now) {
             return;
         }
@@ -138,15 +138,15 @@ async fn add_secrets(leader: &Leader, term: u64) {
 }
 
 /// Fences silent clients, and releases the locks of fenced ones. Returns whether there were any.
-async fn end_holders(leader: &Leader, term: u64) -> bool {
+async fn end_lock_holders(leader: &Leader, term: u64) -> bool {
     let ending = leader.holders_to_end();
     for &(holder, step) in &ending {
         // Without a majority nothing is decided, and the next round tries again.
         match step {
-            HolderEnd::Fence if leader.propose(Command::Fence { holder }, Some(term)).await.is_ok() => {
+            EvictionStep::Fence if leader.propose(Command::Fence { holder }, Some(term)).await.is_ok() => {
                 tracing::warn!(%holder, "a client was silent for too long: the stores will refuse its writes");
             }
-            HolderEnd::Release if leader.end_locks(holder, Some(term)).await.is_ok() => {
+            EvictionStep::Release if leader.end_locks(holder, Some(term)).await.is_ok() => {
                 tracing::warn!(%holder, "the locks of a silent or evicted client are released");
             }
             _ => {}
@@ -187,31 +187,31 @@ fn fills_up(known: StoreSpace, reported: StoreSpace) -> bool {
 
 /// The log time against which expiry is measured. Locks the state.
 fn expiry_ns(leader: &Leader) -> u64 {
-    let now_ns = leader.stamp_ns();
+    let now_ns = leader.log_time_ns();
     leader.decide(|leadership, _, _| leadership.expiry.time_ns(now_ns))
 }
 
 /// For files deleted before this log time, mounts have had time to report them as still open. Locks the
 /// state.
-fn claimed_ns(leader: &Leader) -> u64 {
-    claimed_before(expiry_ns(leader), leader.led_for().as_millis() as u64)
+fn orphans_known_ns(leader: &Leader) -> u64 {
+    report_cutoff_ns(expiry_ns(leader), leader.led_for().as_millis() as u64)
 }
 
 async fn expire(leader: &Leader) {
     // Clients could not report their files while there was no leader, or while the last one had no majority.
     let leads_long = leader.led_for() > Duration::from_millis(ORPHAN_UNEXTENDED_FULL_MS);
-    let wanted = *leader.space_requested.lock();
-    let is_space_needed = leads_long && wanted.is_some_and(|at| at.elapsed() < SPACE_NEEDED_FOR);
+    let wanted = *leader.space_requested_at.lock();
+    let is_space_needed = leads_long && wanted.is_some_and(|at| at.elapsed() < SPACE_REQUEST_TTL);
     let now_ns = expiry_ns(leader);
-    let claimed_ns = claimed_ns(leader);
+    let claimed_ns = orphans_known_ns(leader);
     loop {
         let before = {
             let state = leader.state();
             let ago = |ms: u64| now_ns.saturating_sub(ms * 1_000_000);
-            let before = ExpiredBefore {
-                trash_ns: state.trash_before(now_ns, claimed_ns),
-                uploads_ns: if leads_long { ago(UPLOAD_MS) } else { 0 },
-                open_ns: if leads_long { open_before(now_ns, is_space_needed) } else { 0 },
+            let before = ExpiryCutoffs {
+                trash_ns: state.trash_cutoff_ns(now_ns, claimed_ns),
+                uploads_ns: if leads_long { ago(UPLOAD_EXPIRY_MS) } else { 0 },
+                orphans_ns: if leads_long { orphan_cutoff_ns(now_ns, is_space_needed) } else { 0 },
                 clients_ns: ago(CLIENT_ANSWERS_MS),
             };
             if !state.has_expired(&before) {
@@ -219,7 +219,7 @@ async fn expire(leader: &Leader) {
             }
             before
         };
-        if leader.propose(Command::Expire { before, budget: EXPIRE_BUDGET }, None).await.is_err() {
+        if leader.propose(Command::Expire { before, budget: EXPIRE_INODES_MAX }, None).await.is_err() {
             return;
         }
     }

@@ -9,7 +9,7 @@ use common::wire::client_master::{Attr, MasterChange, MasterReply, MasterRequest
 use common::wire::delegation::{DELEGATION_RULES, DelegationRequest};
 use common::wire::{Caller, ChunkConfig};
 use common::*;
-use common_net::capability::{allows_writing, number_of};
+use common_net::capability::{allows_writing, secret_number};
 use common_net::{
     Conn, Credential, CredentialFile, Credentials, Expected, Introduction, Masters, NetError, StoreKey,
     Token, Wait, new_key,
@@ -285,7 +285,7 @@ async fn the_second_master_that_joins_votes_when_there_is_a_third() {
     };
     for id in [2, 3] {
         std::fs::create_dir(dir(id)).unwrap();
-        let file = dir(id).join(master::credential::CREDENTIAL);
+        let file = dir(id).join(master::credential::CREDENTIAL_FILE);
         let who = common_net::join(&token, Role::Master { id: None }, &file).await.unwrap();
         assert_eq!(who, Principal::Master(id as u64));
         start(&dir(id), id as u64, &addrs[id - 1], &[]).await;
@@ -513,8 +513,8 @@ async fn a_limited_client_is_served_within_its_directory_and_gets_capabilities()
             let store = stores.iter().find(|known| known.store == store).unwrap();
             wait_until("the store has no key for the capability", async || {
                 let list = store.list.lock().unwrap();
-                let keys = list.keys.iter().filter(|(number, _)| *number == number_of(&capability));
-                let mut keys = keys.map(|(_, key)| StoreKey::received(key.clone()));
+                let keys = list.keys.iter().filter(|(number, _)| *number == secret_number(&capability));
+                let mut keys = keys.map(|(_, key)| StoreKey::from_secret(key.clone()));
                 keys.any(|key| key.check(number, handle, config.epoch, &capability))
             })
             .await;
@@ -653,7 +653,7 @@ async fn a_closed_cluster_serves_its_members_by_their_rights() {
     wait_until("all masters know rotations", async || rules(&admin).await >= LIMITS_RULES).await;
     assert_eq!(admin.access(AccessRequest::Rotate).await, MasterReply::Done);
     let trusted = |id: u64| {
-        let text = std::fs::read_to_string(dir(id).join(master::credential::CREDENTIAL)).unwrap();
+        let text = std::fs::read_to_string(dir(id).join(master::credential::CREDENTIAL_FILE)).unwrap();
         CredentialFile::parse(&text).unwrap().authority.len()
     };
     wait_until("all masters trust both authorities", async || (1..=3).all(|id| trusted(id) == 2)).await;
@@ -709,7 +709,7 @@ async fn a_closed_cluster_serves_its_members_by_their_rights() {
         assert_eq!(code(&joined), expected, "{joined:?}");
     }
     for id in 1..=3 {
-        let text = std::fs::read_to_string(dir(id).join(master::credential::CREDENTIAL)).unwrap();
+        let text = std::fs::read_to_string(dir(id).join(master::credential::CREDENTIAL_FILE)).unwrap();
         let present = credentials(&CredentialFile::parse(&text).unwrap()).get().unwrap();
         assert_eq!((present.principal(), present.signer()), (Some(Principal::Master(id)), Some(latest)));
         assert_ne!(present.key(), credentials(&files[&Principal::Master(id)]).get().unwrap().key());

@@ -172,7 +172,7 @@ fn entry_of(term: u64, index: u64) -> RaftEntry {
             Mutation::SetXattr { path: b"/f".to_vec(), name: b"user.a".to_vec(), value, there: None };
         let request = RequestId { client: ClientId(1), seq: 1 };
         let command = Command::Mutate { request, lowest: 1, mutation };
-        Arc::new(LogCommand { stamp_ns: 1, wall_ns: 1, salt: SALT, command })
+        Arc::new(LogCommand { log_time_ns: 1, wall_ns: 1, salt: SALT, command })
     });
     RaftEntry { log_id: id_of(term, index), payload: openraft::EntryPayload::Normal(Logged(LONG.clone())) }
 }
@@ -237,8 +237,8 @@ impl Expected {
                 "entry {index}, salt {salt}"
             );
         }
-        self.in_memory_max = self.in_memory_max.max(log.in_memory());
-        self.on_disk += u32::from(from > self.purged && from + (log.in_memory() as u64) < self.end());
+        self.in_memory_max = self.in_memory_max.max(log.cached_entries());
+        self.on_disk += u32::from(from > self.purged && from + (log.cached_entries() as u64) < self.end());
     }
 }
 
@@ -303,10 +303,10 @@ async fn only_the_last_segments_of_a_committed_log_are_in_memory() {
         write(&mut log, vec![entry_of(1, index)]).await;
         log.save_committed(Some(id_of(1, index))).await.unwrap();
     }
-    assert!(log.in_memory() as u64 <= 4 * IN_SEGMENT, "{}", log.in_memory());
+    assert!(log.cached_entries() as u64 <= 4 * IN_SEGMENT, "{}", log.cached_entries());
     drop(log);
     let mut log = open_log(dir.path()).unwrap();
-    assert!(log.in_memory() as u64 <= 4 * IN_SEGMENT, "{} after a start", log.in_memory());
+    assert!(log.cached_entries() as u64 <= 4 * IN_SEGMENT, "{} after a start", log.cached_entries());
     let all = log.try_get_log_entries(1..=8 * IN_SEGMENT).await.unwrap();
     assert!(all.iter().map(|entry| entry.log_id.index).eq(1..=8 * IN_SEGMENT));
     // A recovery reads all entries.
@@ -442,7 +442,7 @@ async fn a_master_stops_at_a_state_machine_version_that_it_does_not_know() {
     let home = TempDir::new().unwrap();
     let mut machine = StateMachine::open(room_in(home.path())).unwrap();
     for (number, is_known) in [(RULES, true), (RULES + 1, false)] {
-        let entry = LogCommand { stamp_ns: 1, wall_ns: 0, salt: 0, command: Command::Rules { number } };
+        let entry = LogCommand { log_time_ns: 1, wall_ns: 0, salt: 0, command: Command::Rules { number } };
         let payload = openraft::EntryPayload::Normal(Logged(Arc::new(entry)));
         let entry = openraft::entry::RaftEntry::new(log_id(number as u64), payload);
         let applied = machine.apply(futures::stream::iter([Ok((entry, None))])).await;
@@ -508,7 +508,7 @@ async fn a_missing_or_shortened_file_is_refused() {
 /// with what they remember: Raft relies on what a master has written.
 #[tokio::test]
 async fn a_master_that_starts_from_an_old_copy_of_its_directory_votes_again_in_the_same_term() {
-    use master::raft::network::{Acknowledged, Network};
+    use master::raft::network::{FollowerAcks, Network};
     let dir = TempDir::new().unwrap();
     let (home, copy) = (dir.path().join("master"), dir.path().join("copy"));
     std::fs::create_dir(&home).unwrap();
@@ -520,7 +520,7 @@ async fn a_master_that_starts_from_an_old_copy_of_its_directory_votes_again_in_t
         let peers =
             master::raft::peers::Peers::new(1, common::ClusterId(7), Default::default(), BTreeMap::new());
         let network =
-            Network { peers: Arc::new(peers), acknowledged: Arc::<Acknowledged>::default(), followers };
+            Network { peers: Arc::new(peers), acknowledged: Arc::<FollowerAcks>::default(), followers };
         let raft = openraft::Raft::new(1, master::raft::config(1), network, log, machine).await.unwrap();
         let mut granted = vec![];
         for candidate in candidates {

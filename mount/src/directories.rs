@@ -10,9 +10,9 @@
 //!
 //! This module may import `pending`, `kernel` and `journal`.
 
-use crate::journal::{Inherited, Journal, Kind, Record};
+use crate::journal::{InheritedRecords, Journal, Record, RecordKind};
 use crate::kernel::{Errno, Outcome};
-use crate::pending::Pending;
+use crate::pending::PendingChanges;
 use client::{Attr, Client, DirEntry, Entry};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::path::inode_path;
@@ -27,29 +27,29 @@ const SEEK_POINT_EVERY: u64 = 1024;
 /// Number of entries that are expected to fit into the first `readdirplus` reply.
 const REPLY_ENTRIES_MIN: u32 = 128;
 /// At most this many entries fit into the 32 KiB that the C library reads at a time.
-const FIRST_ENTRIES: u32 = 32 * 1024 / 24;
+const FIRST_PAGE_ENTRIES: u32 = 32 * 1024 / 24;
 
 /// The open directories, by their handles.
 pub struct Directories {
     client: Client,
-    pending: Arc<Pending>,
+    pending: Arc<PendingChanges>,
     journal: Arc<Journal>,
     listings: parking_lot::Mutex<HashMap<FileHandle, Arc<Listing>>>,
 }
 
 impl Directories {
-    pub fn new(client: Client, pending: Arc<Pending>, journal: Arc<Journal>) -> Directories {
+    pub fn new(client: Client, pending: Arc<PendingChanges>, journal: Arc<Journal>) -> Directories {
         Directories { client, pending, journal, listings: Default::default() }
     }
 
-    fn listing(&self, handle: FileHandle, directory: FileId, state: State) -> Arc<Listing> {
+    fn new_listing(&self, handle: FileHandle, directory: FileId, state: ListingState) -> Arc<Listing> {
         let (client, pending, journal) = (self.client.clone(), self.pending.clone(), self.journal.clone());
         Arc::new(Listing { client, pending, journal, handle, directory, state: Mutex::new(state) })
     }
 
     pub fn open(&self, handle: FileHandle, directory: FileId) {
-        let state = State { seek_points: BTreeMap::from([(0, vec![])]), ..State::unread() };
-        self.listings.lock().insert(handle, self.listing(handle, directory, state));
+        let state = ListingState { seek_points: BTreeMap::from([(0, vec![])]), ..ListingState::unread() };
+        self.listings.lock().insert(handle, self.new_listing(handle, directory, state));
     }
 
     /// The listing of a handle. Creates it if the handle was opened by a crashed worker and never read.
@@ -57,7 +57,7 @@ impl Directories {
         self.listings
             .lock()
             .entry(handle)
-            .or_insert_with(|| self.listing(handle, directory, State::unread()))
+            .or_insert_with(|| self.new_listing(handle, directory, ListingState::unread()))
             .clone()
     }
 
@@ -74,7 +74,7 @@ impl Directories {
             let Ok(state) = listing.state.try_lock() else { continue };
             let (handle, directory, page) = (handle.0, listing.directory.0, &state.page);
             for (position, name) in &state.seek_points {
-                std::mem::forget(journal.add(Kind::Position, &[handle, *position], name));
+                std::mem::forget(journal.add(RecordKind::SeekPoint, &[handle, *position], name));
             }
             // Omit symlink targets: only the names, inodes and kinds of saved entries are used.
             let entry = |entry: &DirEntry| Entry {
@@ -83,30 +83,32 @@ impl Directories {
             };
             let entries = wire::to_vec(&page.entries.iter().map(entry).collect::<Vec<_>>());
             std::mem::forget(journal.add(
-                Kind::Page,
-                &[handle, directory, page.first, page.has_more.into()],
+                RecordKind::ListingPage,
+                &[handle, directory, page.first_position, page.has_more.into()],
                 &entries,
             ));
         }
     }
 
     /// Restores the directory positions that the previous worker has saved.
-    pub fn resume(&self, inherited: &mut Inherited) {
-        let mut states: HashMap<u64, (FileId, State)> = HashMap::new();
-        for (record, [handle, directory, first], names) in inherited.take(Kind::Listed) {
-            let (_, state) = states.entry(handle).or_insert_with(|| (FileId(directory), State::unread()));
+    pub fn resume(&self, inherited: &mut InheritedRecords) {
+        let mut states: HashMap<u64, (FileId, ListingState)> = HashMap::new();
+        for (record, [handle, directory, first], names) in inherited.take(RecordKind::ListedNames) {
+            let (_, state) =
+                states.entry(handle).or_insert_with(|| (FileId(directory), ListingState::unread()));
             state.seek_points.insert(0, vec![]);
             state.seek_points.extend((first..).zip(names.split(|byte| *byte == 0).map(Vec::from)));
             state.records.push(record);
         }
         // A page is written last, so a listing that has one is complete.
-        for (_, [handle, directory, first, has_more], entries) in inherited.take(Kind::Page) {
+        for (_, [handle, directory, first, has_more], entries) in inherited.take(RecordKind::ListingPage) {
             let entries: Vec<Entry> = wire::from_slice(&entries).expect("the journal has this version");
             let entries = entries.into_iter().map(DirEntry::from).collect();
-            let (_, state) = states.entry(handle).or_insert_with(|| (FileId(directory), State::unread()));
-            state.page = Arc::new(Page { first, entries, has_more: has_more != 0 });
+            let (_, state) =
+                states.entry(handle).or_insert_with(|| (FileId(directory), ListingState::unread()));
+            state.page = Arc::new(EntryPage { first_position: first, entries, has_more: has_more != 0 });
         }
-        for (_, [handle, position], name) in inherited.take(Kind::Position) {
+        for (_, [handle, position], name) in inherited.take(RecordKind::SeekPoint) {
             if let Some((_, state)) = states.get_mut(&handle) {
                 state.seek_points.insert(position, name);
             }
@@ -114,7 +116,7 @@ impl Directories {
         for (handle, (directory, state)) in states {
             self.listings
                 .lock()
-                .insert(FileHandle(handle), self.listing(FileHandle(handle), directory, state));
+                .insert(FileHandle(handle), self.new_listing(FileHandle(handle), directory, state));
         }
     }
 }
@@ -122,16 +124,16 @@ impl Directories {
 /// An open directory that is being read.
 pub struct Listing {
     client: Client,
-    pending: Arc<Pending>,
+    pending: Arc<PendingChanges>,
     journal: Arc<Journal>,
     handle: FileHandle,
     directory: FileId,
-    state: Mutex<State>,
+    state: Mutex<ListingState>,
 }
 
-struct State {
+struct ListingState {
     /// The most recently fetched entries.
-    page: Arc<Page>,
+    page: Arc<EntryPage>,
     /// Seek points: for some positions, the name of the preceding entry. A position is the number of entries
     /// before it.
     seek_points: BTreeMap<u64, Vec<u8>>,
@@ -146,33 +148,33 @@ struct State {
 enum ListingDetail {
     Names,
     /// Also the attributes, as in a lookup.
-    All,
+    WithAttrs,
 }
 
 /// Consecutive entries of a directory.
-struct Page {
-    first: u64,
+struct EntryPage {
+    first_position: u64,
     entries: Vec<DirEntry>,
     has_more: bool,
 }
 
-impl Page {
-    fn initial() -> Page {
-        Page { first: 0, entries: vec![], has_more: true }
+impl EntryPage {
+    fn initial() -> EntryPage {
+        EntryPage { first_position: 0, entries: vec![], has_more: true }
     }
 
-    fn end(&self) -> u64 {
-        self.first + self.entries.len() as u64
+    fn end_position(&self) -> u64 {
+        self.first_position + self.entries.len() as u64
     }
 
     /// Whether these are all entries of the directory.
     fn is_whole(&self) -> bool {
-        self.first == 0 && !self.has_more
+        self.first_position == 0 && !self.has_more
     }
 }
 
 pub struct PageTail {
-    page: Arc<Page>,
+    page: Arc<EntryPage>,
     skip: usize,
 }
 
@@ -180,7 +182,7 @@ impl PageTail {
     /// Each entry with the position after it.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &DirEntry)> {
         let all = self.page.entries.iter().enumerate().skip(self.skip);
-        all.map(|(n, found)| (self.page.first + n as u64 + 1, found))
+        all.map(|(n, found)| (self.page.first_position + n as u64 + 1, found))
     }
 }
 
@@ -189,9 +191,10 @@ impl Listing {
     pub async fn names(&self, position: u64) -> Outcome<PageTail> {
         let mut state = self.state.lock().await;
         let page = &state.page;
-        let is_known = position > 0 && (page.is_whole() || (page.first..page.end()).contains(&position));
+        let is_known = position > 0
+            && (page.is_whole() || (page.first_position..page.end_position()).contains(&position));
         if !is_known && !state.ends_at(position) {
-            self.fetch(&mut state, position, LIST_PAGE_MAX, ListingDetail::Names).await?;
+            self.fetch_page(&mut state, position, LIST_PAGE_MAX, ListingDetail::Names).await?;
         }
         Ok(state.tail(position))
     }
@@ -202,15 +205,15 @@ impl Listing {
         let mut state = self.state.lock().await;
         let (reply_entries, is_kept) = (state.reply_entries, position > 0 && state.page.is_whole());
         let mut current = vec![];
-        if is_kept && position < state.page.end() {
+        if is_kept && position < state.page.end_position() {
             let after = &state.page.entries[position as usize - 1].name;
-            current = self.list_page(after, reply_entries, ListingDetail::All).await?.0;
+            current = self.list_page(after, reply_entries, ListingDetail::WithAttrs).await?.0;
         } else if !is_kept && !state.ends_at(position) {
-            self.fetch(
+            self.fetch_page(
                 &mut state,
                 position,
-                if position == 0 { FIRST_ENTRIES } else { reply_entries },
-                ListingDetail::All,
+                if position == 0 { FIRST_PAGE_ENTRIES } else { reply_entries },
+                ListingDetail::WithAttrs,
             )
             .await?;
         }
@@ -226,11 +229,11 @@ impl Listing {
     }
 
     /// Like `entries`, but fetches no attributes, so all are marked as not current.
-    pub async fn entries_as_listed(&self, position: u64) -> Outcome<Vec<(u64, DirEntry, bool)>> {
+    pub async fn entries_without_attrs(&self, position: u64) -> Outcome<Vec<(u64, DirEntry, bool)>> {
         let rest = self.names(position).await?;
         Ok(rest
             .iter()
-            .take(FIRST_ENTRIES as usize)
+            .take(FIRST_PAGE_ENTRIES as usize)
             .map(|(next, listed)| (next, listed.clone(), false))
             .collect())
     }
@@ -248,7 +251,7 @@ impl Listing {
         limit: u32,
         detail: ListingDetail,
     ) -> Outcome<(Vec<DirEntry>, bool)> {
-        let has_attrs = detail == ListingDetail::All;
+        let has_attrs = detail == ListingDetail::WithAttrs;
         if let Some(listed) = self.pending.try_list_delegated(self.directory, after, limit, has_attrs) {
             return Ok(listed);
         }
@@ -265,9 +268,9 @@ impl Listing {
     }
 
     /// Requests up to `limit` entries from a position on.
-    async fn fetch(
+    async fn fetch_page(
         &self,
-        state: &mut State,
+        state: &mut ListingState,
         position: u64,
         limit: u32,
         detail: ListingDetail,
@@ -288,8 +291,8 @@ impl Listing {
                     names.extend_from_slice(&entry.name);
                 }
                 let words = [self.handle.0, self.directory.0, position];
-                state.records = vec![self.journal.add(Kind::Listed, &words, &names)];
-                state.page = Arc::new(Page { first: position, entries, has_more });
+                state.records = vec![self.journal.add(RecordKind::ListedNames, &words, &names)];
+                state.page = Arc::new(EntryPage { first_position: position, entries, has_more });
                 return Ok(());
             }
             from += got;
@@ -299,10 +302,10 @@ impl Listing {
     }
 }
 
-impl State {
-    fn unread() -> State {
-        State {
-            page: Arc::new(Page::initial()),
+impl ListingState {
+    fn unread() -> ListingState {
+        ListingState {
+            page: Arc::new(EntryPage::initial()),
             seek_points: BTreeMap::new(),
             records: vec![],
             reply_entries: REPLY_ENTRIES_MIN,
@@ -311,11 +314,11 @@ impl State {
 
     /// Whether the last fetched page ends the directory at this position.
     fn ends_at(&self, position: u64) -> bool {
-        position > 0 && position == self.page.end() && !self.page.has_more
+        position > 0 && position == self.page.end_position() && !self.page.has_more
     }
 
     fn tail(&self, position: u64) -> PageTail {
-        PageTail { page: self.page.clone(), skip: (position - self.page.first) as usize }
+        PageTail { page: self.page.clone(), skip: (position - self.page.first_position) as usize }
     }
 
     /// The closest known position up to `position`, and the name before it.
@@ -324,8 +327,8 @@ impl State {
             self.seek_points = BTreeMap::from([(0, vec![])]);
         }
         let page = self.page.clone();
-        if position > page.first && position <= page.end() {
-            let name = &page.entries[(position - page.first) as usize - 1].name;
+        if position > page.first_position && position <= page.end_position() {
+            let name = &page.entries[(position - page.first_position) as usize - 1].name;
             self.add_seek_point(position, name);
             return Ok((position, name.clone()));
         }

@@ -11,7 +11,7 @@ use crate::Options;
 use crate::handles::new_handle;
 use crate::kernel::attr::{KernelAttr, dot_attr, exact_nanos, file_type, kind_of};
 use crate::kernel::connection::request_id;
-use crate::kernel::identity::{IDENTITY_XATTR, Identity};
+use crate::kernel::identity::{IDENTITY_XATTR, MountIdentity};
 use crate::kernel::{CallingProcess, EntryName, Errno, Interrupts};
 use crate::locks::table::LockRequest;
 use crate::operations::Mount;
@@ -21,7 +21,7 @@ use crate::operations::xattrs::XattrCaller;
 use crate::view::KernelView;
 use crate::view::replies::EntryRequest;
 use admission::{Admission, ReplayPolicy};
-use call::{Call, Reply};
+use call::{FuseCall, Reply};
 use client::file_view::{Age, WritePath};
 use client::{Changes, FileKind, Owner, SetTime, boot_time};
 use common::wire::client_master::ACL_XATTRS;
@@ -32,9 +32,9 @@ use fuser::{
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite,
     ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
-use metrics::{Op, Requests, Timing};
+use metrics::{Op, RequestMetrics, RequestTimer};
 use read_dispatch::{ReadDispatcher, ReadRequest};
-use settings::Settings;
+use settings::FuseSettings;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -63,16 +63,16 @@ pub struct Dispatcher {
     view: Arc<KernelView>,
     runtime: Handle,
     reads: Arc<ReadDispatcher>,
-    requests: Option<Arc<Requests>>,
-    identity: Identity,
-    settings: Settings,
+    metrics: Option<Arc<RequestMetrics>>,
+    identity: MountIdentity,
+    settings: FuseSettings,
     interrupts: Arc<Interrupts>,
     admission: Arc<Admission>,
 }
 
 /// The caller's uid, or `None` for root, who may remove other users' files. A missing uid (only on idmapped
 /// mounts, which are not enabled) becomes one that owns nothing.
-fn user(req: &Request) -> Option<u32> {
+fn non_root_uid(req: &Request) -> Option<u32> {
     Some(req.uid().unwrap_or(u32::MAX)).filter(|uid| *uid != 0)
 }
 
@@ -83,7 +83,7 @@ fn keeps_set_ids(req: &Request) -> bool {
 }
 
 /// A time to be set; `None` if it cannot be stored.
-fn set_time(time: Option<TimeOrNow>) -> Option<SetTime> {
+fn to_set_time(time: Option<TimeOrNow>) -> Option<SetTime> {
     match time {
         None => Some(SetTime::Keep),
         Some(TimeOrNow::Now) => Some(SetTime::Now),
@@ -98,7 +98,7 @@ fn replay_policy(op: Op) -> ReplayPolicy {
     match op {
         Setattr | Mknod | Mkdir | Unlink | Rmdir | Symlink | Rename | Link | Create | Setxattr
         | Removexattr | Fallocate | CopyFileRange => ReplayPolicy::Never,
-        Getlk | Setlk => ReplayPolicy::Unawaited,
+        Getlk | Setlk => ReplayPolicy::SafeUndrained,
         Release | Releasedir => ReplayPolicy::Always,
         Lookup | Getattr | Readlink | Open | Read | Write | Flush | Fsync | Opendir | Readdir
         | Readdirplus | Statfs | Getxattr | Listxattr | Lseek => ReplayPolicy::Safe,
@@ -118,71 +118,86 @@ impl Dispatcher {
     pub fn new(
         mount: Arc<Mount>,
         admission: Arc<Admission>,
-        identity: Identity,
+        identity: MountIdentity,
         options: &Options,
     ) -> io::Result<Dispatcher> {
         let (view, reads) = (mount.view().clone(), ReadDispatcher::new(mount.clone())?);
-        let (requests, settings) = (options.requests.clone(), Settings::new(options));
+        let (requests, settings) = (options.metrics.clone(), FuseSettings::new(options));
         let (runtime, interrupts) = (Handle::current(), Arc::default());
-        Ok(Dispatcher { mount, view, runtime, reads, requests, identity, settings, interrupts, admission })
+        Ok(Dispatcher {
+            mount,
+            view,
+            runtime,
+            reads,
+            metrics: requests,
+            identity,
+            settings,
+            interrupts,
+            admission,
+        })
     }
 
     /// Admits a request and starts its timer. Returns `None` if it was refused with `EIO`.
-    fn call<R: Reply>(&self, req: &Request, op: Op, reply: R) -> Option<(Call<'_>, R)> {
-        self.call_as(req, op, replay_policy(op), reply)
+    fn admit<R: Reply>(&self, req: &Request, op: Op, reply: R) -> Option<(FuseCall<'_>, R)> {
+        self.admit_as(req, op, replay_policy(op), reply)
     }
 
-    fn call_as<R: Reply>(
+    fn admit_as<R: Reply>(
         &self,
         req: &Request,
         op: Op,
         repeat: ReplayPolicy,
         reply: R,
-    ) -> Option<(Call<'_>, R)> {
+    ) -> Option<(FuseCall<'_>, R)> {
         if Handle::try_current().is_err() {
             // Enter the runtime for the rest of this FUSE thread's life, since a reply may spawn tasks.
             std::mem::forget(self.runtime.enter());
         }
         if !matches!(op, Op::Getattr | Op::Releasedir) {
-            self.view.repeated_getattr().take(req.pid(), None);
+            self.view.getattr_cache().take(req.pid(), None);
         }
         let (id, is_resent) = request_id(req);
-        let admitted = self.admission.admit(id, is_resent, repeat, Timing::begin(&self.requests, op));
+        let admitted = self.admission.admit(id, is_resent, repeat, RequestTimer::begin(&self.metrics, op));
         if is_resent && matches!(op, Op::Open | Op::Create) {
-            (0..=libc::O_ACCMODE).for_each(|mode| self.mount.close_unanswered(new_handle(id, mode)));
+            (0..=libc::O_ACCMODE).for_each(|mode| self.mount.close_unsent_handle(new_handle(id, mode)));
         }
         let Ok(ticket) = admitted else {
             reply.fail(Errno::EIO);
             return None;
         };
         Some((
-            Call { mount: &self.mount, runtime: &self.runtime, ticket, caller: CallingProcess(req.pid()) },
+            FuseCall {
+                mount: &self.mount,
+                runtime: &self.runtime,
+                ticket,
+                caller: CallingProcess(req.pid()),
+            },
             reply,
         ))
     }
 
     fn entry_name(&self, parent: INodeNo, name: &OsStr) -> EntryName {
-        (self.view.id(parent), name.as_bytes().to_vec())
+        (self.view.file_id(parent), name.as_bytes().to_vec())
     }
 
     fn check_handle(&self, ino: INodeNo, handle: FileHandle) -> Result<(), fuser::Errno> {
-        Ok(self.mount.check_handle(self.view.id(ino), handle)?)
+        Ok(self.mount.check_handle(self.view.file_id(ino), handle)?)
     }
 
     /// Locks a range, or unlocks it if `typ` says so.
     fn change_lock(&self, req: &Request, wanted: LockRequest, typ: i32, reply: ReplyEmpty) {
-        let Some((call, reply)) = self.call(req, Op::Setlk, reply) else { return };
+        let Some((call, reply)) = self.admit(req, Op::Setlk, reply) else { return };
         let LockRequest { target, owner, range, .. } = wanted;
         let unlock = move |mount: Arc<Mount>| async move {
             mount.locks().unlock(target, owner, range.first, range.last).await
         };
         if typ == libc::F_UNLCK {
-            return call.run_empty(reply, unlock);
+            return call.run_and_reply(reply, unlock);
         }
         let (mount, unlocked) = (self.mount.clone(), unlock(self.mount.clone()));
         let locked = self.interrupts.watch(req.request_id().0, async move { mount.lock(wanted).await });
         // If the program is killed while it waits, release the lock as soon as it is granted.
-        let locked = call.caller.finish(locked, |()| drop(tokio::spawn(unlocked)));
+        let locked = call.caller.run_killable(locked, |()| drop(tokio::spawn(unlocked)));
         call.answer(reply, locked, |reply, _, ()| reply.ok());
     }
 
@@ -205,9 +220,9 @@ impl Filesystem for Dispatcher {
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let Some((call, reply)) = self.call(req, Op::Lookup, reply) else { return };
+        let Some((call, reply)) = self.admit(req, Op::Lookup, reply) else { return };
         let request = EntryRequest::new(self.entry_name(parent, name), call.caller);
-        if let Some(found) = self.mount.known_name(&request) {
+        if let Some(found) = self.mount.cached_lookup(&request) {
             return self.view.reply_lookup(reply, &request, found);
         }
         let wanted = request.clone();
@@ -216,16 +231,16 @@ impl Filesystem for Dispatcher {
     }
 
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
-        self.view.inodes().forget(self.view.id(ino), nlookup);
+        self.view.inodes().forget(self.view.file_id(ino), nlookup);
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        let Some((call, reply)) = self.call(req, Op::Getattr, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, reply)) = self.admit(req, Op::Getattr, reply) else { return };
+        let id = self.view.file_id(ino);
         if let Some(Err(e)) = fh.map(|fh| self.check_handle(ino, fh)) {
             return reply.error(e);
         }
-        if let Some(stat) = self.mount.known_attr(id, req.pid()) {
+        if let Some(stat) = self.mount.cached_attr(id, req.pid()) {
             return self.view.reply_attr(reply, &stat);
         }
         // The kernel passes a handle if it needs the end of the file to read, write or seek.
@@ -260,12 +275,12 @@ impl Filesystem for Dispatcher {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let Some((call, reply)) = self.call(req, Op::Setattr, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, reply)) = self.admit(req, Op::Setattr, reply) else { return };
+        let id = self.view.file_id(ino);
         if let Some(Err(e)) = fh.map(|fh| self.check_handle(ino, fh)) {
             return reply.error(e);
         }
-        let (Some(atime), Some(mtime)) = (set_time(atime), set_time(mtime)) else {
+        let (Some(atime), Some(mtime)) = (to_set_time(atime), to_set_time(mtime)) else {
             return reply.error(fuser::Errno::EINVAL);
         };
         let (changes, thread, began) = (Changes { mode, uid, gid, atime, mtime }, req.pid(), boot_time());
@@ -279,8 +294,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
-        let Some((call, reply)) = self.call(req, Op::Readlink, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, reply)) = self.admit(req, Op::Readlink, reply) else { return };
+        let id = self.view.file_id(ino);
         let target = call.run(async move |mount| mount.link_target(id).await);
         call.answer(reply, target, |reply, _, target| reply.data(&target));
     }
@@ -296,15 +311,15 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyEntry,
     ) {
-        let Some((call, reply)) = self.call(req, Op::Mknod, reply) else { return };
+        let Some((call, reply)) = self.admit(req, Op::Mknod, reply) else { return };
         let place = self.entry_name(parent, name);
         let new = match kind_of(mode) {
-            Some(FileKind::File) => NewInode::Empty,
+            Some(FileKind::File) => NewInode::EmptyFile,
             Some(kind) => NewInode::Special(kind, rdev),
             None => return reply.error(fuser::Errno::EINVAL),
         };
-        let mode = self.view.new_mode(place.0, mode, umask);
-        call.make(reply, place, new, mode, maker);
+        let mode = self.view.new_inode_mode(place.0, mode, umask);
+        call.make_inode(reply, place, new, mode, maker);
     }
 
     fn mkdir(
@@ -317,24 +332,24 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyEntry,
     ) {
-        let Some((call, reply)) = self.call(req, Op::Mkdir, reply) else { return };
+        let Some((call, reply)) = self.admit(req, Op::Mkdir, reply) else { return };
         let place = self.entry_name(parent, name);
-        let mode = self.view.new_mode(place.0, mode, umask);
-        call.make(reply, place, NewInode::Directory, mode, maker);
+        let mode = self.view.new_inode_mode(place.0, mode, umask);
+        call.make_inode(reply, place, NewInode::Directory, mode, maker);
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let Some((call, reply)) = self.call(req, Op::Unlink, reply) else { return };
-        let (place, user) = (self.entry_name(parent, name), user(req));
+        let Some((call, reply)) = self.admit(req, Op::Unlink, reply) else { return };
+        let (place, user) = (self.entry_name(parent, name), non_root_uid(req));
         let thread = call.caller.0;
-        call.run_empty(reply, async move |mount| mount.remove(&place, false, user, thread).await);
+        call.run_and_reply(reply, async move |mount| mount.remove(&place, false, user, thread).await);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let Some((call, reply)) = self.call(req, Op::Rmdir, reply) else { return };
-        let (place, user) = (self.entry_name(parent, name), user(req));
+        let Some((call, reply)) = self.admit(req, Op::Rmdir, reply) else { return };
+        let (place, user) = (self.entry_name(parent, name), non_root_uid(req));
         let thread = call.caller.0;
-        call.run_empty(reply, async move |mount| mount.remove(&place, true, user, thread).await);
+        call.run_and_reply(reply, async move |mount| mount.remove(&place, true, user, thread).await);
     }
 
     fn symlink(
@@ -346,9 +361,15 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyEntry,
     ) {
-        let Some((call, reply)) = self.call(req, Op::Symlink, reply) else { return };
+        let Some((call, reply)) = self.admit(req, Op::Symlink, reply) else { return };
         let place = self.entry_name(parent, name);
-        call.make(reply, place, NewInode::Symlink(target.as_os_str().as_bytes().to_vec()), 0o777, maker);
+        call.make_inode(
+            reply,
+            place,
+            NewInode::Symlink(target.as_os_str().as_bytes().to_vec()),
+            0o777,
+            maker,
+        );
     }
 
     fn rename(
@@ -362,8 +383,8 @@ impl Filesystem for Dispatcher {
         _maker: Option<fuser::Owner>,
         reply: ReplyEmpty,
     ) {
-        let Some((call, reply)) = self.call(req, Op::Rename, reply) else { return };
-        let user = user(req);
+        let Some((call, reply)) = self.admit(req, Op::Rename, reply) else { return };
+        let user = non_root_uid(req);
         let (old, new) = (self.entry_name(parent, name), self.entry_name(newparent, newname));
         let (from, to) = (old.clone(), new.clone());
         let exchanges = flags.contains(RenameFlags::RENAME_EXCHANGE);
@@ -375,8 +396,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
-        let Some((call, reply)) = self.call(req, Op::Link, reply) else { return };
-        let (id, place) = (self.view.id(ino), self.entry_name(newparent, newname));
+        let Some((call, reply)) = self.admit(req, Op::Link, reply) else { return };
+        let (id, place) = (self.view.file_id(ino), self.entry_name(newparent, newname));
         let (request, age) = (EntryRequest::new(place.clone(), call.caller), Age::Fresh(boot_time()));
         // Use a TTL of zero: the kernel would cache these attributes even if another client has changed them
         // since.
@@ -386,8 +407,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
-        let Some((call, reply)) = self.call(req, Op::Open, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, reply)) = self.admit(req, Op::Open, reply) else { return };
+        let id = self.view.file_id(ino);
         let (handle, open_flags) =
             (new_handle(request_id(req).0, flags.0), self.settings.open_flags(flags.0));
         let opened = self.mount.clone().open(id, handle, flags.0, call.caller);
@@ -406,13 +427,13 @@ impl Filesystem for Dispatcher {
         maker: fuser::Owner,
         reply: ReplyCreate,
     ) {
-        let Some((call, reply)) = self.call(req, Op::Create, reply) else { return };
+        let Some((call, reply)) = self.admit(req, Op::Create, reply) else { return };
         let place = self.entry_name(parent, name);
-        let mode = self.view.new_mode(place.0, mode, umask);
+        let mode = self.view.new_inode_mode(place.0, mode, umask);
         let owner = Owner { uid: maker.uid, gid: maker.gid };
         let (request, began) = (EntryRequest::new(place.clone(), call.caller), boot_time());
         let (handle, exclusive) = (new_handle(request_id(req).0, flags), flags & libc::O_EXCL != 0);
-        let open_flags = self.settings.page_flags(flags, true);
+        let open_flags = self.settings.page_cache_flags(flags, true);
         let made = self.mount.clone().create(place, mode, owner, handle, exclusive, call.caller);
         call.answer(reply, made, move |reply, view, attr| {
             view.reply_created(reply, &request, attr, began, handle, open_flags)
@@ -430,15 +451,15 @@ impl Filesystem for Dispatcher {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let Some((call, reply)) = self.call(req, Op::Read, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, reply)) = self.admit(req, Op::Read, reply) else { return };
+        let id = self.view.file_id(ino);
         if let Err(e) = self.check_handle(ino, fh) {
             return reply.error(e);
         }
         // The kernel passes a lock owner only for direct I/O, so a read without one fills the page cache.
         if lock_owner.is_none() {
             let range = offset..offset.saturating_add(size.into());
-            self.view.inodes().view(id, |view| view.begin_fill(boot_time(), range, req.pid()));
+            self.view.inodes().with_view(id, |view| view.begin_fill(boot_time(), range, req.pid()));
         }
         self.reads.answer(ReadRequest { id, offset, size, caller: call.caller }, (reply, call.ticket));
     }
@@ -456,8 +477,8 @@ impl Filesystem for Dispatcher {
         reply: ReplyWrite,
     ) {
         let repeat = if flags.0 & libc::O_APPEND == 0 { ReplayPolicy::Safe } else { ReplayPolicy::Never };
-        let Some((call, reply)) = self.call_as(req, Op::Write, repeat, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, reply)) = self.admit_as(req, Op::Write, repeat, reply) else { return };
+        let id = self.view.file_id(ino);
         if let Err(e) = self.check_handle(ino, fh) {
             return reply.error(e);
         }
@@ -479,11 +500,10 @@ impl Filesystem for Dispatcher {
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        let Some((call, reply)) = self.call(req, Op::Flush, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, reply)) = self.admit(req, Op::Flush, reply) else { return };
+        let id = self.view.file_id(ino);
         let Some(rest) = self.mount.close_descriptor(id, fh, owner.0) else { return reply.ok() };
-        let closed =
-            call.caller.finish_close(self.mount.clone().close_keeping_error(id, fh, call.caller, rest));
+        let closed = call.caller.run_close(self.mount.clone().close_keeping_error(id, fh, call.caller, rest));
         call.answer(reply, closed, |reply, _, ()| reply.ok());
     }
 
@@ -497,8 +517,8 @@ impl Filesystem for Dispatcher {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        let Some((call, reply)) = self.call(req, Op::Release, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, reply)) = self.admit(req, Op::Release, reply) else { return };
+        let id = self.view.file_id(ino);
         let Some(rest) = self.mount.release(id, fh) else { return reply.ok() };
         call.answer(reply, rest, |reply, _, ()| reply.ok());
     }
@@ -515,13 +535,14 @@ impl Filesystem for Dispatcher {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let Some((call, reply)) = self.call(req, Op::Getlk, reply) else { return };
-        let target = Lockable { file: self.view.id(ino), flock: false };
+        let Some((call, reply)) = self.admit(req, Op::Getlk, reply) else { return };
+        let target = Lockable { file: self.view.file_id(ino), flock: false };
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
-        let wanted = LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, waits: false };
+        let wanted =
+            LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, is_blocking: false };
         let (mount, request) = (self.mount.clone(), req.request_id().0);
         let conflict = self.interrupts.watch(request, async move { mount.find_conflict(wanted).await });
-        let conflict = call.caller.finish(conflict, drop);
+        let conflict = call.caller.run_killable(conflict, drop);
         call.answer(reply, conflict, move |reply, _, conflict| {
             let Some((range, pid)) = conflict else { return reply.locked(start, end, libc::F_UNLCK, 0) };
             let kind = if range.exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
@@ -543,9 +564,10 @@ impl Filesystem for Dispatcher {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let target = Lockable { file: self.view.id(ino), flock: false };
+        let target = Lockable { file: self.view.file_id(ino), flock: false };
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
-        let wanted = LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, waits: sleep };
+        let wanted =
+            LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, is_blocking: sleep };
         self.change_lock(req, wanted, typ, reply);
     }
 
@@ -560,15 +582,16 @@ impl Filesystem for Dispatcher {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let target = Lockable { file: self.view.id(ino), flock: true };
+        let target = Lockable { file: self.view.file_id(ino), flock: true };
         let range = LockRange { first: 0, last: i64::MAX as u64, exclusive: typ == libc::F_WRLCK };
-        let wanted = LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, waits: sleep };
+        let wanted =
+            LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, is_blocking: sleep };
         self.change_lock(req, wanted, typ, reply);
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        let Some((call, reply)) = self.call(req, Op::Fsync, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, reply)) = self.admit(req, Op::Fsync, reply) else { return };
+        let id = self.view.file_id(ino);
         if let Some(report) = self.mount.report_loss(id, fh) {
             reply.fail(report.errno());
             return drop(report);
@@ -576,22 +599,22 @@ impl Filesystem for Dispatcher {
         let synced = call.run(async move |mount| mount.fsync(id, fh).await);
         call.spawn(async move |mount| {
             let Err(errno) = synced.await else { return reply.ok() };
-            let report = mount.report_failure(id, fh, errno);
+            let report = mount.report_fsync_failure(id, fh, errno);
             reply.fail(errno);
             drop(report);
         });
     }
 
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        let Some((_call, reply)) = self.call(req, Op::Opendir, reply) else { return };
+        let Some((_call, reply)) = self.admit(req, Op::Opendir, reply) else { return };
         let handle = new_handle(request_id(req).0, libc::O_RDONLY);
-        self.mount.directories().open(handle, self.view.id(ino));
+        self.mount.directories().open(handle, self.view.file_id(ino));
         reply.opened(handle, FopenFlags::empty());
     }
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
-        let Some((call, mut reply)) = self.call(req, Op::Readdir, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, mut reply)) = self.admit(req, Op::Readdir, reply) else { return };
+        let id = self.view.file_id(ino);
         let listing = self.mount.directories().get(fh, id);
         for (next, ino, name) in self.view.dot_entries(id, offset) {
             if reply.add(ino, next, FileType::Directory, name) {
@@ -618,8 +641,8 @@ impl Filesystem for Dispatcher {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let Some((call, mut reply)) = self.call(req, Op::Readdirplus, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, mut reply)) = self.admit(req, Op::Readdirplus, reply) else { return };
+        let id = self.view.file_id(ino);
         let listing = self.mount.directories().get(fh, id);
         for (next, ino, name) in self.view.dot_entries(id, offset) {
             if reply.add(ino, next, name, &Duration::ZERO, &dot_attr(ino), Generation(0)) {
@@ -627,7 +650,7 @@ impl Filesystem for Dispatcher {
             }
         }
         let (listed, position) = (listing.clone(), offset.saturating_sub(2));
-        let entries = call.run(async move |mount| mount.entries(id, &listed, position).await);
+        let entries = call.run(async move |mount| mount.list_entries(id, &listed, position).await);
         call.spawn(async move |mount| {
             let entries = match entries.await {
                 Ok(entries) => entries,
@@ -642,26 +665,26 @@ impl Filesystem for Dispatcher {
     }
 
     fn releasedir(&self, req: &Request, _ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {
-        let Some((_call, reply)) = self.call(req, Op::Releasedir, reply) else { return };
+        let Some((_call, reply)) = self.admit(req, Op::Releasedir, reply) else { return };
         self.mount.directories().close(fh);
         reply.ok();
     }
 
     fn fsyncdir(&self, req: &Request, ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        let Some((call, reply)) = self.call(req, Op::Fsync, reply) else { return };
+        let Some((call, reply)) = self.admit(req, Op::Fsync, reply) else { return };
         if !self.mount.pending().has_write_behind() {
             // Metadata changes are durable at a majority of the masters before they are answered.
             return reply.ok();
         }
-        call.run_empty(reply, async move |mount| match ino {
+        call.run_and_reply(reply, async move |mount| match ino {
             INodeNo::ROOT => mount.sync_mount().await,
             _ => mount.pending().flush_all().await,
         });
     }
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        let Some((call, reply)) = self.call(req, Op::Statfs, reply) else { return };
-        let (id, root) = (self.view.id(ino), self.identity.root_id);
+        let Some((call, reply)) = self.admit(req, Op::Statfs, reply) else { return };
+        let (id, root) = (self.view.file_id(ino), self.identity.root_id);
         let space = call.run(async move |mount| mount.space(id, root).await);
         call.spawn(async move |mount| {
             let space = timeout(CACHED_REPLY_AFTER, space).await;
@@ -679,8 +702,8 @@ impl Filesystem for Dispatcher {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        let Some((call, reply)) = self.call(req, Op::Setxattr, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, reply)) = self.admit(req, Op::Setxattr, reply) else { return };
+        let id = self.view.file_id(ino);
         let (name, value) = (name.as_bytes().to_vec(), value.to_vec());
         if !self.supports_xattr(&name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
@@ -691,12 +714,14 @@ impl Filesystem for Dispatcher {
             _ => None,
         };
         let caller = XattrCaller { thread: req.pid(), gid: req.gid(), keeps_set_ids: keeps_set_ids(req) };
-        call.run_empty(reply, async move |mount| mount.set_xattr(id, &name, &value, exists, caller).await);
+        call.run_and_reply(reply, async move |mount| {
+            mount.set_xattr(id, &name, &value, exists, caller).await
+        });
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        let Some((call, reply)) = self.call(req, Op::Getxattr, reply) else { return };
-        let (id, name) = (self.view.id(ino), name.as_bytes().to_vec());
+        let Some((call, reply)) = self.admit(req, Op::Getxattr, reply) else { return };
+        let (id, name) = (self.view.file_id(ino), name.as_bytes().to_vec());
         if name == IDENTITY_XATTR.as_bytes() {
             return reply_xattr(reply, size, &self.identity.encode());
         }
@@ -720,8 +745,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let Some((call, reply)) = self.call(req, Op::Listxattr, reply) else { return };
-        let (id, is_root) = (self.view.id(ino), user(req).is_none());
+        let Some((call, reply)) = self.admit(req, Op::Listxattr, reply) else { return };
+        let (id, is_root) = (self.view.file_id(ino), non_root_uid(req).is_none());
         let names = call.run(async move |mount| {
             let names = mount.xattrs(id).await?.into_iter().map(|(name, _)| name);
             let visible = names.filter(|name| is_root || !name.starts_with(b"trusted."));
@@ -731,12 +756,12 @@ impl Filesystem for Dispatcher {
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let Some((call, reply)) = self.call(req, Op::Removexattr, reply) else { return };
-        let (id, name) = (self.view.id(ino), name.as_bytes().to_vec());
+        let Some((call, reply)) = self.admit(req, Op::Removexattr, reply) else { return };
+        let (id, name) = (self.view.file_id(ino), name.as_bytes().to_vec());
         if !self.supports_xattr(&name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
-        call.run_empty(reply, async move |mount| mount.remove_xattr(id, &name).await);
+        call.run_and_reply(reply, async move |mount| mount.remove_xattr(id, &name).await);
     }
 
     fn fallocate(
@@ -749,8 +774,8 @@ impl Filesystem for Dispatcher {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let Some((call, reply)) = self.call(req, Op::Fallocate, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, reply)) = self.admit(req, Op::Fallocate, reply) else { return };
+        let id = self.view.file_id(ino);
         if let Err(e) = self.check_handle(ino, fh) {
             return reply.error(e);
         }
@@ -772,13 +797,14 @@ impl Filesystem for Dispatcher {
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        let Some((call, reply)) = self.call(req, Op::CopyFileRange, reply) else { return };
+        let Some((call, reply)) = self.admit(req, Op::CopyFileRange, reply) else { return };
         if let Err(e) = self.check_handle(ino_in, fh_in).and(self.check_handle(ino_out, fh_out)) {
             return reply.error(e);
         }
-        let (from, to) = (self.view.id(ino_in), self.view.id(ino_out));
+        let (from, to) = (self.view.file_id(ino_in), self.view.file_id(ino_out));
         let range = offset_in..offset_in.saturating_add(len);
-        let copied = self.mount.clone().copy(from, range, to, offset_out, keeps_set_ids(req), call.caller);
+        let copied =
+            self.mount.clone().copy_range(from, range, to, offset_out, keeps_set_ids(req), call.caller);
         call.answer(reply, copied, |reply, _, len| reply.written(len as u32));
     }
 
@@ -791,8 +817,8 @@ impl Filesystem for Dispatcher {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let Some((call, reply)) = self.call(req, Op::Lseek, reply) else { return };
-        let id = self.view.id(ino);
+        let Some((call, reply)) = self.admit(req, Op::Lseek, reply) else { return };
+        let id = self.view.file_id(ino);
         let data = match whence {
             libc::SEEK_DATA => true,
             libc::SEEK_HOLE => false,

@@ -7,13 +7,13 @@ mod records;
 pub(crate) mod small_files;
 pub(crate) mod unsaved;
 
-use crate::journal::{Journal, Kind, Record};
+use crate::journal::{Journal, Record, RecordKind};
 use crate::kernel::{Errno, Outcome};
 use client::{Client, ExactStat, KnownErrors, OpenFile, Unsaved};
 use common::FileId;
 use early_reads::{EarlyReads, FirstRead};
 use fuser::FileHandle;
-use losses::Losses;
+use losses::WriteLosses;
 use parking_lot::{Mutex, MutexGuard};
 use small_files::SmallFiles;
 use std::collections::HashMap;
@@ -21,19 +21,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 use unsaved::DirtyMark;
 
-/// Bound of `Handles::data_votes`: the prediction flips after this many new files contradict it.
-const VOTES_MAX: i32 = 4;
+/// Bound of `Handles::data_predictor`: the prediction flips after this many new files contradict it.
+const DATA_PREDICTOR_MAX: i32 = 4;
 
 pub struct Handles {
     journal: Arc<Journal>,
     files: Mutex<HashMap<FileId, OpenInode>>,
     /// Number of handles that have lost data or a lock. Usually 0, which lets `check` skip the mutex.
-    lost: AtomicUsize,
-    losses: Losses,
+    lost_handles: AtomicUsize,
+    losses: WriteLosses,
     early_reads: EarlyReads,
     small_files: SmallFiles,
     /// Saturating counter: goes up for each new file that got data, and down for each that stayed empty.
-    data_votes: AtomicI32,
+    data_predictor: AtomicI32,
 }
 
 struct Handle {
@@ -42,7 +42,7 @@ struct Handle {
     known_errors: KnownErrors,
     /// Set if the handle has lost data or a lock. All further calls fail: a write would leave a hole, or run
     /// without the lock.
-    lost: Option<LossKind>,
+    loss: Option<LossKind>,
     /// Whether a descriptor of this handle was closed with an error. If it was the last descriptor, the
     /// kernel is about to release the handle.
     is_closing: bool,
@@ -62,20 +62,20 @@ pub enum LossKind {
 #[derive(Clone, Copy)]
 pub struct LostHandles {
     /// Whether one of these handles was open when the data was lost.
-    pub has_original: bool,
+    pub any_predates_loss: bool,
     /// Whether all these handles are being closed, and may be released in a moment.
     pub are_closing: bool,
 }
 
 impl Handle {
     /// Marks the handle as failed, and updates `count`, the number of failed handles.
-    fn lose(&mut self, what: LossKind, count: &AtomicUsize) {
-        if self.lost.is_none() {
+    fn mark_lost(&mut self, what: LossKind, count: &AtomicUsize) {
+        if self.loss.is_none() {
             count.fetch_add(1, Ordering::Release);
         }
-        if self.lost < Some(what) {
-            self.lost = Some(what);
-            self.record.set(2, what as u64);
+        if self.loss < Some(what) {
+            self.loss = Some(what);
+            self.record.set_word(2, what as u64);
         }
     }
 }
@@ -83,7 +83,7 @@ impl Handle {
 struct OpenInode {
     file: Arc<OpenFile>,
     handles: HashMap<u64, Handle>,
-    unsaved: Arc<DirtyMark>,
+    dirty_mark: Arc<DirtyMark>,
     /// Whether the mount itself needs the file.
     is_pinned: bool,
     /// Whether the file was created by opening its first handle.
@@ -98,7 +98,7 @@ struct OpenInode {
 impl OpenInode {
     fn new(journal: &Arc<Journal>, file: OpenFile, is_new: bool) -> OpenInode {
         OpenInode {
-            unsaved: DirtyMark::new(journal.clone(), file.file()),
+            dirty_mark: DirtyMark::new(journal.clone(), file.file()),
             file: Arc::new(file),
             handles: HashMap::new(),
             is_pinned: false,
@@ -108,13 +108,13 @@ impl OpenInode {
         }
     }
 
-    fn add(&mut self, handle: FileHandle, record: Record) -> &mut Handle {
+    fn add_handle(&mut self, handle: FileHandle, record: Record) -> &mut Handle {
         self.can_be_mapped |= access_mode(handle) == libc::O_RDWR;
-        let added = Handle { record, known_errors: KnownErrors::default(), lost: None, is_closing: false };
+        let added = Handle { record, known_errors: KnownErrors::default(), loss: None, is_closing: false };
         self.handles.entry(handle.0).insert_entry(added).into_mut()
     }
 
-    fn end(&self) {
+    fn seal_if_needed(&self) {
         if self.must_seal {
             self.file.seal_later();
         }
@@ -137,13 +137,13 @@ pub fn new_handle(request: u64, flags: i32) -> FileHandle {
 impl Handles {
     pub fn new(journal: Arc<Journal>) -> Arc<Handles> {
         Arc::new(Handles {
-            losses: Losses::new(journal.clone()),
+            losses: WriteLosses::new(journal.clone()),
             journal,
             files: Mutex::default(),
-            lost: AtomicUsize::new(0),
+            lost_handles: AtomicUsize::new(0),
             early_reads: EarlyReads::default(),
             small_files: SmallFiles::default(),
-            data_votes: AtomicI32::new(0),
+            data_predictor: AtomicI32::new(0),
         })
     }
 
@@ -151,7 +151,7 @@ impl Handles {
         self.files.lock()
     }
 
-    pub fn lose(&self, file: FileId, is_lost: impl Fn(u64) -> bool) {
+    pub fn mark_lock_lost(&self, file: FileId, is_lost: impl Fn(u64) -> bool) {
         self.mark_lost(file, LossKind::Lock, is_lost);
     }
 
@@ -159,45 +159,45 @@ impl Handles {
     pub fn mark_lost(&self, file: FileId, what: LossKind, is_lost: impl Fn(u64) -> bool) {
         for (number, handle) in self.table().get_mut(&file).into_iter().flat_map(|open| &mut open.handles) {
             if is_lost(*number) {
-                handle.lose(what, &self.lost);
+                handle.mark_lost(what, &self.lost_handles);
             }
         }
     }
 
     /// Whether a file has a handle that has lost data or a lock.
-    pub fn has_lost(&self, file: FileId) -> bool {
-        let has_any = |open: &OpenInode| open.handles.values().any(|handle| handle.lost.is_some());
-        self.lost.load(Ordering::Acquire) > 0 && self.table().get(&file).is_some_and(has_any)
+    pub fn has_lost_handle(&self, file: FileId) -> bool {
+        let has_any = |open: &OpenInode| open.handles.values().any(|handle| handle.loss.is_some());
+        self.lost_handles.load(Ordering::Acquire) > 0 && self.table().get(&file).is_some_and(has_any)
     }
 
     pub fn with_lost_data(&self, file: FileId) -> Option<LostHandles> {
-        if self.lost.load(Ordering::Acquire) == 0 {
+        if self.lost_handles.load(Ordering::Acquire) == 0 {
             return None;
         }
         let table = self.table();
         let handles = table.get(&file)?.handles.values();
-        let lost: Vec<&Handle> = handles.filter(|handle| handle.lost >= Some(LossKind::Data)).collect();
+        let lost: Vec<&Handle> = handles.filter(|handle| handle.loss >= Some(LossKind::Data)).collect();
         (!lost.is_empty()).then(|| LostHandles {
-            has_original: lost.iter().any(|handle| handle.lost == Some(LossKind::Data)),
+            any_predates_loss: lost.iter().any(|handle| handle.loss == Some(LossKind::Data)),
             are_closing: lost.iter().all(|handle| handle.is_closing),
         })
     }
 
     /// Records that `close` has returned an error for a descriptor of this handle.
-    pub fn on_closing(&self, file: FileId, handle: u64) {
+    pub fn on_close_failed(&self, file: FileId, handle: u64) {
         if let Some(handle) = self.table().get_mut(&file).and_then(|open| open.handles.get_mut(&handle)) {
             handle.is_closing = true;
         }
     }
 
-    pub fn losses(&self) -> &Losses {
+    pub fn losses(&self) -> &WriteLosses {
         &self.losses
     }
 
     /// Returns `EIO` if the handle has lost data or a lock.
-    pub fn check(&self, file: FileId, handle: u64) -> Outcome<()> {
-        let is_lost = || self.with_handle(file, handle, |handle| handle.lost.is_some()) == Some(true);
-        if self.lost.load(Ordering::Acquire) > 0 && is_lost() { Err(Errno::EIO) } else { Ok(()) }
+    pub fn check_not_lost(&self, file: FileId, handle: u64) -> Outcome<()> {
+        let is_lost = || self.with_handle(file, handle, |handle| handle.loss.is_some()) == Some(true);
+        if self.lost_handles.load(Ordering::Acquire) > 0 && is_lost() { Err(Errno::EIO) } else { Ok(()) }
     }
 
     fn with_handle<T>(&self, file: FileId, handle: u64, how: impl FnOnce(&Handle) -> T) -> Option<T> {
@@ -215,15 +215,16 @@ impl Handles {
     }
 
     /// An open file, and the journal's mark of its unflushed changes.
-    pub fn unsaved(&self, file: FileId) -> Option<(Arc<OpenFile>, Arc<DirtyMark>)> {
-        self.table().get(&file).map(|open| (open.file.clone(), open.unsaved.clone()))
+    pub fn file_and_mark(&self, file: FileId) -> Option<(Arc<OpenFile>, Arc<DirtyMark>)> {
+        self.table().get(&file).map(|open| (open.file.clone(), open.dirty_mark.clone()))
     }
 
     /// The files that the journal marks as having unflushed changes.
     pub fn unsaved_files(&self) -> Vec<FileId> {
         // Release the table before locking a mark: `DirtyMark::lower_mark` holds the mark's lock during a
         // callback that may need the table.
-        let marks: Vec<_> = self.table().iter().map(|(file, open)| (*file, open.unsaved.clone())).collect();
+        let marks: Vec<_> =
+            self.table().iter().map(|(file, open)| (*file, open.dirty_mark.clone())).collect();
         marks.into_iter().filter(|(_, mark)| mark.get() != Unsaved::Nothing).map(|(file, _)| file).collect()
     }
 
@@ -249,7 +250,7 @@ impl Handles {
         let fresh = || OpenInode::new(&self.journal, open(client, seen), is_new);
         let open = files.entry(seen.attr.file).or_insert_with(fresh);
         let words = [seen.attr.file.0, handle.0, 0, seen.attr.chunk_bytes, 0];
-        open.add(handle, self.journal.add(Kind::Handle, &words, &[]));
+        open.add_handle(handle, self.journal.add(RecordKind::Handle, &words, &[]));
         self.losses.on_opened(seen.attr.file, handle.0);
         if is_writer(handle) {
             client.cancel_seal(seen.attr.file);
@@ -294,12 +295,12 @@ impl Handles {
         if let Some(open) = files.get_mut(&file) {
             open.is_pinned = false;
             if open.handles.is_empty() {
-                files.remove(&file).inspect(OpenInode::end);
+                files.remove(&file).inspect(OpenInode::seal_if_needed);
             }
         }
     }
 
-    pub fn is_used(&self, file: FileId) -> bool {
+    pub fn has_handles(&self, file: FileId) -> bool {
         self.table().get(&file).is_some_and(|open| !open.handles.is_empty())
     }
 
@@ -321,7 +322,7 @@ impl Handles {
 
     /// Predicts whether a new file will soon get data, as most of the last ones did.
     pub fn expects_data(&self) -> bool {
-        self.data_votes.load(Ordering::Relaxed) > 0
+        self.data_predictor.load(Ordering::Relaxed) > 0
     }
 
     pub fn get(&self, file: FileId) -> Option<Arc<OpenFile>> {
@@ -329,7 +330,7 @@ impl Handles {
     }
 
     /// The file, if it has been open since a program here created it.
-    pub fn get_new(&self, file: FileId) -> Option<Arc<OpenFile>> {
+    pub fn get_if_new(&self, file: FileId) -> Option<Arc<OpenFile>> {
         let files = self.table();
         files.get(&file).filter(|open| open.is_new).map(|open| open.file.clone())
     }
@@ -344,8 +345,8 @@ impl Handles {
         {
             self.losses.add(file, error.into());
         }
-        if open.handles.remove(&handle).is_some_and(|handle| handle.lost.is_some()) {
-            self.lost.fetch_sub(1, Ordering::Release);
+        if open.handles.remove(&handle).is_some_and(|handle| handle.loss.is_some()) {
+            self.lost_handles.fetch_sub(1, Ordering::Release);
         }
         if !open.handles.is_empty() {
             return;
@@ -353,11 +354,12 @@ impl Handles {
         self.early_reads.forget(file);
         if open.is_new {
             let step = if open.file.has_bytes() { 1 } else { -1 };
-            let data_votes = self.data_votes.load(Ordering::Relaxed) + step;
-            self.data_votes.store(data_votes.clamp(-VOTES_MAX, VOTES_MAX), Ordering::Relaxed);
+            let data_votes = self.data_predictor.load(Ordering::Relaxed) + step;
+            self.data_predictor
+                .store(data_votes.clamp(-DATA_PREDICTOR_MAX, DATA_PREDICTOR_MAX), Ordering::Relaxed);
         }
         if !open.is_pinned {
-            files.remove(&file).inspect(OpenInode::end);
+            files.remove(&file).inspect(OpenInode::seal_if_needed);
         }
     }
 

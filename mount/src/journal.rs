@@ -25,14 +25,14 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 const VERSION: u64 = 1;
 /// A multiple of every page size.
 const HEADER_BYTES: u64 = 64 * 1024;
-const LAST_WORKER_AT: u64 = HEADER_BYTES - 16;
+const LAST_WORKER_OFFSET: u64 = HEADER_BYTES - 16;
 /// The journal grows by this many slots (1 MiB), and never shrinks.
 const SEGMENT_SLOTS: usize = 16 * 1024;
 const SEGMENT_BYTES: u64 = (SEGMENT_SLOTS * size_of::<Slot>()) as u64;
 /// Payload words per slot.
 const SLOT_WORDS: usize = 7;
 /// The kind of a continuation slot. Such a slot is free unless a record's chain includes it.
-const CONTINUED: u64 = 1;
+const CONTINUATION_KIND: u64 = 1;
 
 /// What a record is about.
 ///
@@ -42,38 +42,38 @@ const CONTINUED: u64 = 1;
 /// | `Inode` | File, lookup count, flags, length, mode without set-id bits, access control lists | |
 /// | `Name` | Directory, file | The name |
 /// | `Handle` | File, handle, why it fails (`LossKind`) or 0, size of a chunk, an error that it has not returned yet | |
-/// | `Unsaved` | File, whether data or only a time is unsaved | |
+/// | `DirtyMark` | File, whether data or only a time is unsaved | |
 /// | `StartedRequest` | Id of a request that must not be carried out twice | |
 /// | `Lease` | The two halves of the holder of locks, the end of its lease | |
-/// | `Claim` | File, whether it is for `flock` | |
+/// | `LockClaim` | File, whether it is for `flock` | |
 /// | `Lock` | File, whether it is of `flock`, owner, process | For each range: handle, first and last byte, whether it is exclusive |
-/// | `Delayed` | Whether write-behind has unsent or lost changes | |
-/// | `Position` | Handle of a directory, position | The name before it |
-/// | `Page` | Handle, directory, position of the first entry, whether more follow | Names and attributes, as on the wire |
+/// | `DelayedChanges` | Whether write-behind has unsent or lost changes | |
+/// | `SeekPoint` | Handle of a directory, position | The name before it |
+/// | `ListingPage` | Handle, directory, position of the first entry, whether more follow | Names and attributes, as on the wire |
 /// | `Loss` | File, error number, flags, id and time of start of a forking server that has missed the error | |
 /// | `UnreportedError` | Handle, error number of a loss that it has to return | |
-/// | `Listed` | Handle, directory, position | The name before it and the names from there on, with zero bytes between them |
+/// | `ListedNames` | Handle, directory, position | The name before it and the names from there on, with zero bytes between them |
 /// | `Attributes` | Inode, type and mode and device, owner and group, length, three times | |
-/// | `Writer` | The two halves of an id under which the worker writes to stores | |
+/// | `WriterId` | The two halves of an id under which the worker writes to stores | |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum RecordKind {
     Client = 2,
     Inode = 3,
     Name = 4,
     Handle = 5,
-    Unsaved = 6,
+    DirtyMark = 6,
     StartedRequest = 7,
     Lease = 8,
-    Claim = 9,
+    LockClaim = 9,
     Lock = 10,
-    Delayed = 11,
-    Position = 12,
-    Page = 13,
+    DelayedChanges = 11,
+    SeekPoint = 12,
+    ListingPage = 13,
     Loss = 14,
     UnreportedError = 15,
-    Listed = 16,
+    ListedNames = 16,
     Attributes = 17,
-    Writer = 20,
+    WriterId = 20,
 }
 
 pub struct Journal {
@@ -92,7 +92,7 @@ struct Slots {
 #[derive(Clone, Copy)]
 struct SlotHeader {
     kind: u64,
-    bytes: usize,
+    record_bytes: usize,
     /// The record's next slot, or 0 at its end. Slot 0 is never used.
     next: u32,
 }
@@ -100,11 +100,15 @@ struct SlotHeader {
 impl SlotHeader {
     fn of(slot: &Slot) -> SlotHeader {
         let word = slot[0].load(Acquire);
-        SlotHeader { kind: word & 0xff, bytes: (word >> 8 & 0xff_ffff) as usize, next: (word >> 32) as u32 }
+        SlotHeader {
+            kind: word & 0xff,
+            record_bytes: (word >> 8 & 0xff_ffff) as usize,
+            next: (word >> 32) as u32,
+        }
     }
 
     fn store(self, slot: &Slot) {
-        slot[0].store(self.kind | (self.bytes as u64) << 8 | u64::from(self.next) << 32, Release);
+        slot[0].store(self.kind | (self.record_bytes as u64) << 8 | u64::from(self.next) << 32, Release);
     }
 }
 
@@ -120,7 +124,7 @@ impl Slots {
         })
     }
 
-    fn map_next(&mut self, file: &File) -> io::Result<()> {
+    fn map_next_segment(&mut self, file: &File) -> io::Result<()> {
         let offset = HEADER_BYTES + self.segments.len() as u64 * SEGMENT_BYTES;
         if file.metadata()?.len() < offset + SEGMENT_BYTES {
             file.set_len(offset + SEGMENT_BYTES)?;
@@ -132,7 +136,7 @@ impl Slots {
     fn take_free(&mut self, file: &File) -> u32 {
         if self.free.is_empty() {
             let first = (self.segments.len() * SEGMENT_SLOTS) as u32;
-            self.map_next(file).expect("the journal of the mount needs more memory");
+            self.map_next_segment(file).expect("the journal of the mount needs more memory");
             self.free.extend((first.max(1)..first + SEGMENT_SLOTS as u32).rev());
         }
         self.free.pop().expect("it has just grown")
@@ -146,13 +150,13 @@ pub fn new_file() -> io::Result<File> {
 
 /// Stores the pid and start time of the worker that is about to take the journal over.
 pub fn set_last_worker(file: &File, identity: [u64; 2]) -> io::Result<()> {
-    file.write_all_at(identity.map(u64::to_le_bytes).as_flattened(), LAST_WORKER_AT)
+    file.write_all_at(identity.map(u64::to_le_bytes).as_flattened(), LAST_WORKER_OFFSET)
 }
 
 /// The last process that was allowed to take the journal over.
 pub fn last_worker(file: &File) -> Option<[u64; 2]> {
     let mut words = [[0; 8]; 2];
-    file.read_exact_at(words.as_flattened_mut(), LAST_WORKER_AT).ok()?;
+    file.read_exact_at(words.as_flattened_mut(), LAST_WORKER_OFFSET).ok()?;
     Some(words.map(u64::from_le_bytes))
 }
 
@@ -168,9 +172,9 @@ impl Journal {
 
     /// Writes the immutable header: the version and the encoded `Origin`. The first worker does this before
     /// the keeper gets the mount.
-    pub fn write_origin(&self, origin: &[u8]) -> io::Result<()> {
+    pub fn write_parameters(&self, origin: &[u8]) -> io::Result<()> {
         let header = [&VERSION.to_le_bytes(), &(origin.len() as u64).to_le_bytes(), origin].concat();
-        if header.len() as u64 > LAST_WORKER_AT {
+        if header.len() as u64 > LAST_WORKER_OFFSET {
             return Err(io::Error::other("the credential file and the mounted path are longer than 64 KiB"));
         }
         self.file.write_all_at(&header, 0)
@@ -178,7 +182,7 @@ impl Journal {
 
     /// # Errors
     /// The journal is of another version.
-    pub fn read_origin(&self) -> io::Result<Vec<u8>> {
+    pub fn read_parameters(&self) -> io::Result<Vec<u8>> {
         let word = |offset| {
             let mut word = [0; 8];
             self.file.read_exact_at(&mut word, offset).map(|()| u64::from_le_bytes(word))
@@ -194,25 +198,26 @@ impl Journal {
     }
 
     /// Loads the records of earlier workers, all of which must have exited.
-    pub fn take_over(self: &Arc<Self>) -> io::Result<Inherited> {
+    pub fn take_over(self: &Arc<Self>) -> io::Result<InheritedRecords> {
         let mut slots = Slots::default();
         for _ in 0..self.file.metadata()?.len().saturating_sub(HEADER_BYTES) / SEGMENT_BYTES {
-            slots.map_next(&self.file)?;
+            slots.map_next_segment(&self.file)?;
         }
         let count = (slots.segments.len() * SEGMENT_SLOTS) as u32;
-        let (mut is_used, mut inherited) = (vec![false; count as usize], Inherited::default());
+        let (mut is_used, mut inherited) = (vec![false; count as usize], InheritedRecords::default());
         for number in 1..count {
             let (first, head) = (slots.get(number), SlotHeader::of(slots.get(number)));
-            if head.kind <= CONTINUED {
+            if head.kind <= CONTINUATION_KIND {
                 continue;
             }
-            let mut bytes = Vec::with_capacity(head.bytes.next_multiple_of(8 * SLOT_WORDS));
+            let mut bytes = Vec::with_capacity(head.record_bytes.next_multiple_of(8 * SLOT_WORDS));
             for part in slots.chain(number) {
                 is_used[part as usize] = true;
                 slots.get(part)[1..].iter().for_each(|word| bytes.extend(word.load(Relaxed).to_le_bytes()));
             }
-            bytes.truncate(head.bytes);
-            let record = ManuallyDrop::new(Record { journal: self.clone(), first, number });
+            bytes.truncate(head.record_bytes);
+            let record =
+                ManuallyDrop::new(Record { journal: self.clone(), first_slot: first, slot_number: number });
             inherited.0.entry(head.kind).or_default().push((record, bytes));
         }
         slots.free = (1..count).rev().filter(|number| !is_used[*number as usize]).collect();
@@ -221,7 +226,7 @@ impl Journal {
     }
 
     /// Call `take_over` first.
-    pub fn add(self: &Arc<Self>, kind: Kind, words: &[u64], text: &[u8]) -> Record {
+    pub fn add(self: &Arc<Self>, kind: RecordKind, words: &[u64], text: &[u8]) -> Record {
         let bytes = 8 * words.len() + text.len();
         assert!((1..1 << 24).contains(&bytes), "a record of {bytes} bytes");
         let word_at = |at: usize| match at.checked_sub(words.len()) {
@@ -240,10 +245,15 @@ impl Journal {
             let number = slots.take_free(&self.file);
             let slot = slots.get(number);
             (0..SLOT_WORDS).for_each(|at| slot[1 + at].store(word_at(part * SLOT_WORDS + at), Relaxed));
-            SlotHeader { kind: if part == 0 { kind as u64 } else { CONTINUED }, bytes, next }.store(slot);
+            SlotHeader {
+                kind: if part == 0 { kind as u64 } else { CONTINUATION_KIND },
+                record_bytes: bytes,
+                next,
+            }
+            .store(slot);
             next = number;
         }
-        Record { journal: self.clone(), first: slots.get(next), number: next }
+        Record { journal: self.clone(), first_slot: slots.get(next), slot_number: next }
     }
 
     /// A journal that no other worker will read.
@@ -256,7 +266,7 @@ impl Journal {
 
     /// What the next worker would find if this one were killed now.
     #[cfg(test)]
-    pub fn after_crash(&self) -> (Arc<Journal>, Inherited) {
+    pub fn after_crash(&self) -> (Arc<Journal>, InheritedRecords) {
         let (file, mut bytes) = (new_file().unwrap(), vec![0; self.file.metadata().unwrap().len() as usize]);
         self.file.read_exact_at(&mut bytes, 0).and_then(|()| file.write_all_at(&bytes, 0)).unwrap();
         let journal = Journal::new(file);
@@ -268,14 +278,14 @@ impl Journal {
 /// An entry in the journal. Dropping this value deletes the entry.
 pub struct Record {
     journal: Arc<Journal>,
-    first: &'static Slot,
-    number: u32,
+    first_slot: &'static Slot,
+    slot_number: u32,
 }
 
 impl Record {
     /// Changes one of the first seven words.
-    pub fn set(&self, at: usize, word: u64) {
-        self.first[1 + at].store(word, Release);
+    pub fn set_word(&self, at: usize, word: u64) {
+        self.first_slot[1 + at].store(word, Release);
     }
 }
 
@@ -283,9 +293,9 @@ impl Drop for Record {
     fn drop(&mut self) {
         let mut slots = self.journal.slots.lock();
         let slots = slots.as_mut().expect("it has a record");
-        let mut next = SlotHeader::of(self.first).next;
-        self.first[0].store(0, Release);
-        slots.free.push(self.number);
+        let mut next = SlotHeader::of(self.first_slot).next;
+        self.first_slot[0].store(0, Release);
+        slots.free.push(self.slot_number);
         while next != 0 {
             slots.free.push(next);
             next = SlotHeader::of(slots.get(next)).next;
@@ -295,21 +305,21 @@ impl Drop for Record {
 
 /// The records of earlier workers, by their kinds. Those that nobody takes stay in the journal.
 #[derive(Default)]
-pub struct Inherited(HashMap<u64, Vec<InheritedRecord>>);
+pub struct InheritedRecords(HashMap<u64, Vec<InheritedRecord>>);
 
 /// A record and its bytes.
 type InheritedRecord = (ManuallyDrop<Record>, Vec<u8>);
 
-impl Inherited {
+impl InheritedRecords {
     /// The first `N` words of each record of a kind, without taking the records.
-    pub fn peek<const N: usize>(&self, kind: Kind) -> Vec<[u64; N]> {
+    pub fn peek<const N: usize>(&self, kind: RecordKind) -> Vec<[u64; N]> {
         self.0.get(&(kind as u64)).into_iter().flatten().map(|(_, bytes)| first_words(bytes)).collect()
     }
 
     /// The records of a kind, each with its words and its text.
     pub fn take<const N: usize>(
         &mut self,
-        kind: Kind,
+        kind: RecordKind,
     ) -> impl Iterator<Item = (Record, [u64; N], Vec<u8>)> + use<N> {
         let records = self.0.remove(&(kind as u64)).unwrap_or_default().into_iter();
         records.map(|(record, bytes)| {
@@ -329,7 +339,7 @@ mod tests {
 
     fn names(journal: &Journal) -> Vec<([u64; 2], Vec<u8>)> {
         let mut names: Vec<_> =
-            journal.after_crash().1.take(Kind::Name).map(|(_, words, text)| (words, text)).collect();
+            journal.after_crash().1.take(RecordKind::Name).map(|(_, words, text)| (words, text)).collect();
         names.sort();
         names
     }
@@ -339,11 +349,11 @@ mod tests {
         let journal = Journal::empty();
         let text = |n: u64| (0..n % 256).map(|byte| byte as u8).collect::<Vec<u8>>();
         let mut records: Vec<_> =
-            (0..20_000).map(|n| (n, journal.add(Kind::Name, &[n, 0], &text(n)))).collect();
+            (0..20_000).map(|n| (n, journal.add(RecordKind::Name, &[n, 0], &text(n)))).collect();
         let length = journal.file.metadata().unwrap().len();
         records.retain(|(n, _)| n % 3 == 0);
-        records.extend((30_000..40_000).map(|n| (n, journal.add(Kind::Name, &[n, 0], &text(n)))));
-        records.iter().for_each(|(n, record)| record.set(1, !n));
+        records.extend((30_000..40_000).map(|n| (n, journal.add(RecordKind::Name, &[n, 0], &text(n)))));
+        records.iter().for_each(|(n, record)| record.set_word(1, !n));
         let expected: Vec<_> = records.iter().map(|(n, _)| ([*n, !n], text(*n))).collect();
         assert!(names(&journal) == expected);
         assert_eq!(journal.file.metadata().unwrap().len(), length, "free slots are used again");
@@ -351,15 +361,15 @@ mod tests {
         // Records survive a worker that fails before taking them, and its new records overwrite none of them.
         let (next, inherited) = journal.after_crash();
         drop(inherited);
-        let _others: Vec<_> = (0..50_000).map(|n| next.add(Kind::StartedRequest, &[n], &[])).collect();
+        let _others: Vec<_> = (0..50_000).map(|n| next.add(RecordKind::StartedRequest, &[n], &[])).collect();
         assert!(names(&next) == expected);
     }
 
     #[test]
     fn the_journal_keeps_its_format() {
         let journal = Journal::empty();
-        journal.write_origin(b"origin").unwrap();
-        let _record = journal.add(Kind::Name, &[7, 9], &[b'a'; 41]);
+        journal.write_parameters(b"origin").unwrap();
+        let _record = journal.add(RecordKind::Name, &[7, 9], &[b'a'; 41]);
         let words_at = |offset| {
             let mut bytes = [0; 128];
             journal.file.read_exact_at(&mut bytes, offset).unwrap();
@@ -370,8 +380,8 @@ mod tests {
         let slots = [[0x3901, 0x61, 0, 0, 0, 0, 0, 0], [0x1_0000_3904, 7, 9, a, a, a, a, a]];
         assert_eq!(words_at(HEADER_BYTES + 64), slots.concat());
 
-        assert_eq!(journal.read_origin().unwrap(), b"origin");
+        assert_eq!(journal.read_parameters().unwrap(), b"origin");
         journal.file.write_all_at(&[2], 0).unwrap();
-        assert!(journal.read_origin().unwrap_err().to_string().contains("version 2"));
+        assert!(journal.read_parameters().unwrap_err().to_string().contains("version 2"));
     }
 }

@@ -25,7 +25,7 @@ pub(crate) type EntryName = (common::FileId, Vec<u8>);
 pub(crate) type EntryNameRef<'a> = (common::FileId, &'a [u8]);
 
 /// A character has up to 4 bytes, and the masters accept 255 bytes.
-const NAME_CHARS: usize = 60;
+const MOUNT_NAME_CHARS_MAX: usize = 60;
 
 /// Whether a FUSE file system is mounted on a directory.
 pub fn is_mounted(point: &Path) -> io::Result<bool> {
@@ -34,7 +34,7 @@ pub fn is_mounted(point: &Path) -> io::Result<bool> {
 
 /// Whether the kernel accepts the option `subtype`, which lists the mount as `fuse.cairn`. Earlier kernels
 /// refuse it.
-pub(crate) fn takes_subtype() -> bool {
+pub(crate) fn supports_subtype_option() -> bool {
     kernel_version() >= (5, 4)
 }
 
@@ -61,21 +61,21 @@ pub struct MountEntry {
     pub root: PathBuf,
     pub point: PathBuf,
     /// The type of the file system: `fuse.cairn` for a cluster.
-    pub kind: String,
+    pub fs_type: String,
     /// The mount source, as in the first column of fstab.
     pub source: String,
     pub is_read_only: bool,
     /// The user who has mounted a FUSE file system.
-    pub(crate) owner: Option<u32>,
+    pub(crate) owner_uid: Option<u32>,
 }
 
 /// Where clusters are mounted on this machine, and the source of each mount.
 pub fn mounts() -> io::Result<Vec<(PathBuf, String)>> {
-    Ok(clusters_among(mount_entries()?))
+    Ok(cluster_mounts(mount_entries()?))
 }
 
-fn clusters_among(entries: Vec<MountEntry>) -> Vec<(PathBuf, String)> {
-    let clusters = entries.into_iter().filter(|entry| entry.kind == "fuse.cairn");
+fn cluster_mounts(entries: Vec<MountEntry>) -> Vec<(PathBuf, String)> {
+    let clusters = entries.into_iter().filter(|entry| entry.fs_type == "fuse.cairn");
     clusters.map(|entry| (entry.point, entry.source)).collect()
 }
 
@@ -98,7 +98,17 @@ fn parse_mount_entry(line: &[u8]) -> Option<MountEntry> {
     let super_options = String::from_utf8_lossy(rest.first().copied().unwrap_or_default());
     let owner = super_options.split(',').find_map(|option| option.strip_prefix("user_id=")?.parse().ok());
     let is_read_only = options.starts_with(b"ro");
-    Some(MountEntry { id, parent_id, device, root, point, kind, source, is_read_only, owner })
+    Some(MountEntry {
+        id,
+        parent_id,
+        device,
+        root,
+        point,
+        fs_type: kind,
+        source,
+        is_read_only,
+        owner_uid: owner,
+    })
 }
 
 /// Decodes a field of `mountinfo`, which has blanks and backslashes as a backslash with three octal digits.
@@ -114,16 +124,16 @@ fn unescape(mut field: &[u8]) -> OsString {
 }
 
 /// The name of this mount in lists of locks: machine, keeper, directory.
-pub(crate) fn name(point: &Path) -> String {
+pub(crate) fn mount_name(point: &Path) -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = format!("{} {} {}", host.trim(), std::os::unix::process::parent_id(), point.display());
-    name.chars().take(NAME_CHARS).collect()
+    name.chars().take(MOUNT_NAME_CHARS_MAX).collect()
 }
 
 /// Sets how much the kernel reads ahead in sequential reads. With its default of 128 KiB, program and servers
 /// would mostly wait for each other.
-pub(crate) fn read_ahead(point: &Path, kib: u32) -> io::Result<()> {
-    let device = fuse_mount_at(point)?.ok_or_else(not_listed)?.device;
+pub(crate) fn set_read_ahead(point: &Path, kib: u32) -> io::Result<()> {
+    let device = fuse_mount_at(point)?.ok_or_else(not_mounted_error)?.device;
     std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), kib.to_string())
 }
 
@@ -132,10 +142,10 @@ pub(crate) fn read_ahead(point: &Path, kib: u32) -> io::Result<()> {
 pub fn fuse_mount_at(point: &Path) -> io::Result<Option<MountEntry>> {
     // Of several mounts on one directory, the last is on top.
     let seen = mount_entries()?.into_iter().rfind(|entry| entry.point.as_os_str() == point.as_os_str());
-    Ok(seen.filter(|entry| entry.kind.starts_with("fuse")))
+    Ok(seen.filter(|entry| entry.fs_type.starts_with("fuse")))
 }
 
-pub(crate) fn not_listed() -> io::Error {
+pub(crate) fn not_mounted_error() -> io::Error {
     io::Error::other("it is not in /proc/self/mountinfo")
 }
 
@@ -149,7 +159,7 @@ mod tests {
             30 22 0:40 / /mnt/a\\040b rw,nosuid - fuse.cairn /home/me/my\\040data rw,user_id=0\n\
             31 22 0:41 / /mnt/s rw,nosuid - fuse.sshfs host: rw\n";
         assert_eq!(
-            clusters_among(parse_mountinfo(mounts.as_bytes())),
+            cluster_mounts(parse_mountinfo(mounts.as_bytes())),
             [("/mnt/a b".into(), "/home/me/my data".into())]
         );
     }

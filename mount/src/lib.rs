@@ -4,7 +4,7 @@
 //! The inode number of a file is its id: the same on all mounts, and never reused. Requests to the masters
 //! contain paths that start at such an id (`common::wire::path`).
 //!
-//! By default (`Cache::CloseToOpen`), a program that opens a file sees everything written by programs that
+//! By default (`CacheMode::CloseToOpen`), a program that opens a file sees everything written by programs that
 //! had closed it before, on any machine. `fsync` returns when the data is durable on every replica. `fsync`
 //! and `close` report errors of earlier writes.
 //!
@@ -30,13 +30,13 @@ use std::sync::Arc;
 use tokio::runtime::Runtime;
 
 /// Limits the kernel's concurrent asynchronous requests, such as read-ahead.
-const BACKGROUND_MAX: u16 = 64;
+const BACKGROUND_REQUESTS_MAX: u16 = 64;
 /// Maximum of data in one read or write request of the kernel, in bytes.
 const REQUEST_BYTES_MAX: u32 = 1024 * 1024;
 
 /// Cores per thread that takes requests from the kernel, and the maximum number of these threads.
 const CORES_PER_FUSE_THREAD: usize = 4;
-const THREADS_MAX: usize = 8;
+const FUSE_THREADS_MAX: usize = 8;
 /// Cores per thread that communicates with servers.
 const CORES_PER_RUNTIME_THREAD: usize = 2;
 
@@ -47,8 +47,8 @@ fn cores() -> usize {
 /// Default number of threads that take requests from the kernel. There are few, so that a thread that has
 /// finished one request takes the next without sleeping, and the kernel need not wake another one. They never
 /// wait for disks or servers.
-pub fn threads() -> usize {
-    (cores() / CORES_PER_FUSE_THREAD).clamp(1, THREADS_MAX)
+pub fn default_fuse_threads() -> usize {
+    (cores() / CORES_PER_FUSE_THREAD).clamp(1, FUSE_THREADS_MAX)
 }
 
 /// A runtime for a mount. It has fewer threads than the machine has cores, since each answer from a server
@@ -60,7 +60,7 @@ pub fn runtime() -> io::Result<Runtime> {
 
 /// What the kernel may cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cache {
+pub enum CacheMode {
     /// Names and attributes until another client changes them; data until a file is opened again and has changed.
     CloseToOpen,
     /// Names, and attributes other than lengths: every read returns the current state, whichever machine changed it.
@@ -68,12 +68,12 @@ pub enum Cache {
 }
 
 pub use fuse::SYNC_XATTR;
-pub use fuse::metrics::Requests;
-pub use keeper::alone::{Mounted, keep};
+pub use fuse::metrics::RequestMetrics;
+pub use keeper::alone::{MountHandle, keep_standalone};
 pub use keeper::control::KeeperConnection;
-pub use keeper::custody::{Connection, ExitReason, KeeperCommand, MountLock};
+pub use keeper::custody::{ExitReason, KeeperCommand, MountConnection, MountLock};
 pub use keeper::{KeeperConfig, keep_with_lock};
-pub use kernel::identity::Identity;
+pub use kernel::identity::MountIdentity;
 pub use kernel::{MountEntry, fuse_mount_at, is_mounted, mounts, parse_mountinfo};
 pub use link::{Link, Message};
 pub use worker::Worker;
@@ -82,7 +82,7 @@ pub use worker::Worker;
 pub struct Options {
     /// The directory of the cluster that is mounted.
     pub root: Vec<u8>,
-    pub cache: Cache,
+    pub cache: CacheMode,
     /// Whether users other than the one who mounts have access.
     pub allow_other: bool,
     /// The source shown in lists of mounts.
@@ -94,9 +94,9 @@ pub struct Options {
     /// How much the kernel reads ahead in sequential reads, in KiB.
     pub read_ahead_kib: u32,
     /// Further options of mount(8).
-    pub mount: Vec<MountOption>,
+    pub mount_options: Vec<MountOption>,
     /// If set, the kernel's requests are measured.
-    pub requests: Option<Arc<Requests>>,
+    pub metrics: Option<Arc<RequestMetrics>>,
     /// Whether changes of names, and the data of small new files, are sent in the background. A crash of this
     /// machine can lose the last second of changes.
     pub write_behind: bool,

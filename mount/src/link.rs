@@ -29,7 +29,7 @@ pub const SERVING: u8 = b'V';
 /// From the keeper: the worker shall save everything and end, and leave the mount to the next one.
 pub const HAND_OVER: u8 = b'H';
 /// From the worker: it refuses `HAND_OVER` for the reason in the text, and keeps serving.
-pub const REFUSED: u8 = b'G';
+pub const HAND_OVER_REFUSED: u8 = b'G';
 /// From the worker: it is about to end, because of the error in the text.
 pub const FAILED: u8 = b'F';
 /// From the keeper: the process can be killed at any time, so the worker shall send written data soon from now on.
@@ -40,7 +40,7 @@ pub const STOP: u8 = b'E';
 pub struct Message {
     pub code: u8,
     pub text: String,
-    pub files: Vec<OwnedFd>,
+    pub fds: Vec<OwnedFd>,
 }
 
 /// One end of a connected Unix socket of packets.
@@ -106,6 +106,6 @@ impl Link {
                 files.extend(received);
             }
         }
-        Some(Message { code: *code, text: String::from_utf8_lossy(text).into_owned(), files })
+        Some(Message { code: *code, text: String::from_utf8_lossy(text).into_owned(), fds: files })
     }
 }

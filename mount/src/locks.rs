@@ -7,7 +7,7 @@ mod fencing;
 pub(crate) mod table;
 
 use crate::handles::Handles;
-use crate::journal::{Inherited, Journal};
+use crate::journal::{InheritedRecords, Journal};
 use crate::kernel::{Errno, Outcome, interruptible};
 use client::{Client, Error, boot_time};
 use common::{ClientId, Code, FileId, LockRange, LockRanges, Lockable};
@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 const RENEW_BACKOFF_MIN: Duration = Duration::from_millis(250);
 const RENEW_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Maximum of simultaneous requests that wait for locks of other mounts.
-const WAITS_MAX: usize = 64;
+const REMOTE_WAITS_MAX: usize = 64;
 /// A claim that no program has used for this long is returned.
 const IDLE_CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -32,9 +32,9 @@ pub struct Locks {
     client: Client,
     handles: Arc<Handles>,
     /// The name of this mount in the masters' lists of locks.
-    name: String,
+    mount_name: String,
     table: LockTable,
-    waits: Semaphore,
+    wait_permits: Semaphore,
     /// Held while a lease is requested.
     lease_request_lock: tokio::sync::Mutex<()>,
 }
@@ -42,10 +42,16 @@ pub struct Locks {
 impl Locks {
     /// Also installs a lease check in the client, so that no data written under a lost lock is sent.
     pub fn new(client: &Client, journal: Arc<Journal>, handles: Arc<Handles>, name: String) -> Arc<Locks> {
-        let (table, waits) = (LockTable::new(journal, handles.clone()), Semaphore::new(WAITS_MAX));
+        let (table, waits) = (LockTable::new(journal, handles.clone()), Semaphore::new(REMOTE_WAITS_MAX));
         let lease_request_lock = Default::default();
-        let locks =
-            Arc::new(Locks { client: client.clone(), handles, name, table, waits, lease_request_lock });
+        let locks = Arc::new(Locks {
+            client: client.clone(),
+            handles,
+            mount_name: name,
+            table,
+            wait_permits: waits,
+            lease_request_lock,
+        });
         let weak = Arc::downgrade(&locks);
         client.look_before_sending(move || weak.upgrade().iter().for_each(|locks| locks.table.check_lease()));
         locks
@@ -53,17 +59,17 @@ impl Locks {
 
     /// Restores the previous worker's locks, and returns the claimed ranges that they do not need to the
     /// masters.
-    pub fn resume(self: &Arc<Self>, inherited: &mut Inherited) {
+    pub fn resume(self: &Arc<Self>, inherited: &mut InheritedRecords) {
         let claims = self.table.resume(inherited);
         let Some(holder) = self.table.holder() else { return };
-        tokio::spawn(self.clone().renew(holder));
+        tokio::spawn(self.clone().keep_lease(holder));
         for (target, keep) in claims {
-            let changing = self.table.claim_lock(target).try_lock_owned().expect("no request has come yet");
+            let changing = self.table.claim_mutex(target).try_lock_owned().expect("no request has come yet");
             let locks = self.clone();
             tokio::spawn(async move {
                 locks.unclaim(holder, target, keep, false).await;
                 drop(changing);
-                locks.table.forget(target);
+                locks.table.forget_if_unused(target);
             });
         }
     }
@@ -94,7 +100,7 @@ impl Locks {
             changed.as_mut().enable();
             match table.try_lock(request)? {
                 LockAttempt::Locked => return Ok(()),
-                LockAttempt::Conflict(_) if !request.waits => return Err(Errno::EAGAIN),
+                LockAttempt::Conflict(_) if !request.is_blocking => return Err(Errno::EAGAIN),
                 LockAttempt::Conflict(others) => {
                     table.begin_wait(request, others)?;
                     let waited = interruptible(changed).await;
@@ -113,15 +119,15 @@ impl Locks {
     /// Requests the delegation of a range from the masters. Returns whether the program now has its lock; if
     /// not, the caller retries.
     async fn claim(self: &Arc<Self>, request: &LockRequest, revalidate: Revalidate<'_>) -> Outcome<bool> {
-        let LockRequest { target, waits, .. } = *request;
-        let claim_lock = self.table.claim_lock(target);
+        let LockRequest { target, is_blocking: waits, .. } = *request;
+        let claim_lock = self.table.claim_mutex(target);
         let changing = claim_lock.lock().await;
         match self.table.try_lock(request)? {
             LockAttempt::Locked => return Ok(true),
             LockAttempt::Unclaimed => {}
             LockAttempt::Conflict(_) => return Ok(false),
         }
-        let holder = self.holder().await?;
+        let holder = self.ensure_holder().await?;
         match self.client.claim(holder, target, request.range, waits).await {
             Ok((ranges, is_wide)) => {
                 let seen = revalidate().await;
@@ -139,12 +145,12 @@ impl Locks {
             }
             Err(e) if e.code() == Some(Code::TooManyLocks) => {
                 drop(changing);
-                return if self.return_unused().await? { Ok(false) } else { Err(e.into()) };
+                return if self.return_idle_claims().await? { Ok(false) } else { Err(e.into()) };
             }
             Err(e) => self.on_claim_refused(holder, e, waits)?,
         }
         drop(changing);
-        let permit = interruptible(self.waits.acquire()).await?.expect("it is never closed");
+        let permit = interruptible(self.wait_permits.acquire()).await?.expect("it is never closed");
         let other = interruptible(self.client.lock_conflict(holder, target, request.range, waits)).await?;
         drop(permit);
         match other {
@@ -155,10 +161,10 @@ impl Locks {
     }
 
     /// Gives some unused claims back, because the masters' limit is reached. Returns whether there were any.
-    async fn return_unused(&self) -> Outcome<bool> {
+    async fn return_idle_claims(&self) -> Outcome<bool> {
         let unused = self.table.idle_claims(Duration::ZERO);
         for target in &unused {
-            self.return_unneeded(*target, true, false).await?;
+            self.return_unlocked_ranges(*target, true, false).await?;
         }
         Ok(!unused.is_empty())
     }
@@ -169,7 +175,7 @@ impl Locks {
             Some(Code::Recalled) => Ok(()),
             Some(Code::Locked) if waits => Ok(()),
             Some(Code::ClientEnded) => {
-                self.table.lose(holder);
+                self.table.lose_lease(holder);
                 Ok(())
             }
             _ => Err(error.into()),
@@ -177,7 +183,7 @@ impl Locks {
     }
 
     /// The holder id for this mount's lock claims. Starts a lease if there is none.
-    async fn holder(self: &Arc<Self>) -> Outcome<ClientId> {
+    async fn ensure_holder(self: &Arc<Self>) -> Outcome<ClientId> {
         if let Some(holder) = self.table.holder() {
             return Ok(holder);
         }
@@ -186,22 +192,22 @@ impl Locks {
             return Ok(holder);
         }
         let requested_at = boot_time();
-        let holder = self.client.begin_locks(self.name.clone()).await?;
+        let holder = self.client.begin_locks(self.mount_name.clone()).await?;
         self.table.begin_lease(holder, requested_at);
-        tokio::spawn(self.clone().renew(holder));
+        tokio::spawn(self.clone().keep_lease(holder));
         Ok(holder)
     }
 
     /// Keeps renewing the lease, and gives recalled and unused claims back to the masters.
-    async fn renew(self: Arc<Self>, holder: ClientId) {
+    async fn keep_lease(self: Arc<Self>, holder: ClientId) {
         let mut pause = RENEW_BACKOFF_MIN;
-        while let Some(left) = self.table.time_left(holder) {
+        while let Some(left) = self.table.lease_time_left(holder) {
             let (requested_at, until) = (boot_time(), Instant::now() + left);
             let renewed = tokio::time::timeout_at(until.into(), self.client.recalls(holder, until)).await;
             match renewed {
                 Ok(Ok(recalls)) => {
                     pause = RENEW_BACKOFF_MIN;
-                    self.table.renew(holder, requested_at);
+                    self.table.renew_lease(holder, requested_at);
                     for target in recalls {
                         self.clone().return_claim(target, true);
                     }
@@ -209,7 +215,7 @@ impl Locks {
                         self.clone().return_claim(target, false);
                     }
                 }
-                Ok(Err(e)) if e.code() == Some(Code::ClientEnded) => self.table.lose(holder),
+                Ok(Err(e)) if e.code() == Some(Code::ClientEnded) => self.table.lose_lease(holder),
                 // If renewals keep failing, the lease expires, which ends this loop.
                 Ok(Err(error)) => {
                     if pause == RENEW_BACKOFF_MIN {
@@ -225,7 +231,7 @@ impl Locks {
 
     fn return_claim(self: Arc<Self>, target: Lockable, recalled: bool) {
         tokio::spawn(async move {
-            if let Err(error) = self.return_unneeded(target, true, recalled).await {
+            if let Err(error) = self.return_unlocked_ranges(target, true, recalled).await {
                 tracing::warn!(?error, file = %target.file, "data written under a lock is not durable");
             }
         });
@@ -233,17 +239,17 @@ impl Locks {
 
     /// Gives claimed ranges that no lock needs back to the masters, if other mounts may want them.
     async fn return_if_contended(&self, target: Lockable) -> Outcome<()> {
-        self.return_unneeded(target, false, false).await
+        self.return_unlocked_ranges(target, false, false).await
     }
 
     /// Gives claimed ranges that no lock needs back to the masters; with `all`, even if no other mount has
     /// requested them.
-    async fn return_unneeded(&self, target: Lockable, all: bool, recalled: bool) -> Outcome<()> {
+    async fn return_unlocked_ranges(&self, target: Lockable, all: bool, recalled: bool) -> Outcome<()> {
         if !self.table.has_excess_claim(target, all) {
-            self.table.forget(target);
+            self.table.forget_if_unused(target);
             return Ok(());
         }
-        let claim_lock = self.table.claim_lock(target);
+        let claim_lock = self.table.claim_mutex(target);
         let changing = claim_lock.lock().await;
         // First stop granting locks in the ranges to be returned. Then flush all data written under locks,
         // since the next owner must see it.
@@ -264,7 +270,7 @@ impl Locks {
         }
         drop(changing);
         drop(claim_lock);
-        self.table.forget(target);
+        self.table.forget_if_unused(target);
         written
     }
 
@@ -273,7 +279,7 @@ impl Locks {
             if e.code() != Some(Code::ClientEnded) {
                 tracing::warn!(error = %e, "cannot return file locks to the masters; giving up all of them");
             }
-            self.table.lose(holder);
+            self.table.lose_lease(holder);
         }
     }
 
@@ -297,7 +303,7 @@ impl Locks {
             if let Some(conflict) = self.table.conflict(&request) {
                 return Ok(conflict);
             }
-            let holder = self.holder().await?;
+            let holder = self.ensure_holder().await?;
             match interruptible(self.client.lock_conflict(holder, request.target, request.range, false))
                 .await?
             {
@@ -308,7 +314,7 @@ impl Locks {
     }
 
     /// Returns all claims, since the mount ends.
-    pub async fn end(&self) {
+    pub async fn end_lease(&self) {
         if let Some(holder) = self.table.end_lease()
             && let Err(error) = self.client.end_locks(holder).await
         {

@@ -25,9 +25,9 @@ use crate::handles::Handles;
 use crate::journal::Journal;
 use crate::kernel::{EntryName, Errno, Outcome};
 use crate::locks::Locks;
-use crate::pending::Pending;
+use crate::pending::PendingChanges;
 use crate::view::KernelView;
-use crate::{Cache, Options};
+use crate::{CacheMode, Options};
 use client::{Attr, Client, OpenFile};
 use common::FileId;
 use common::limits::NAME_BYTES_MAX;
@@ -44,11 +44,11 @@ const SEAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub struct Mount {
     client: Client,
-    cache: Cache,
+    cache: CacheMode,
     view: Arc<KernelView>,
     locks: Arc<Locks>,
     directories: Directories,
-    pending: Arc<Pending>,
+    pending: Arc<PendingChanges>,
     handles: Arc<Handles>,
     create_retries: CreateRetries,
 }
@@ -66,7 +66,7 @@ impl Mount {
     ) -> io::Result<Mount> {
         let (cache, handles) = (options.cache, Handles::new(journal.clone()));
         let write_behind = options.write_behind.then(|| name.clone());
-        let pending = Arc::new(Pending::start(client.clone(), handles.clone(), write_behind).await?);
+        let pending = Arc::new(PendingChanges::start(client.clone(), handles.clone(), write_behind).await?);
         Ok(Mount {
             view: KernelView::new(
                 &client,
@@ -88,8 +88,8 @@ impl Mount {
     }
 
     /// Flushes all data and metadata, and returns delegations and locks to the masters.
-    pub async fn end(&self) -> io::Result<()> {
-        let sent = self.pending.end().await.map_err(|error| io::Error::from_raw_os_error(error.0));
+    pub async fn shut_down(&self) -> io::Result<()> {
+        let sent = self.pending.shut_down().await.map_err(|error| io::Error::from_raw_os_error(error.0));
         // Data may be unwritten, since an unmount does not wait for replies to `release`. Flush all files
         // concurrently, so that timeouts of unreachable servers do not add up.
         let flush =
@@ -101,7 +101,7 @@ impl Mount {
         let flushed: client::Result<()> = join_all(flush).await.into_iter().collect();
         let flushed = flushed.and(self.client.send_reports().await);
         self.send_seals().await;
-        self.locks.end().await;
+        self.locks.end_lease().await;
         sent.and(flushed.map_err(io::Error::other))
     }
 
@@ -117,14 +117,14 @@ impl Mount {
         &self.directories
     }
 
-    pub fn pending(&self) -> &Pending {
+    pub fn pending(&self) -> &PendingChanges {
         &self.pending
     }
 
     /// Fails if a handle has lost data or a lock.
     pub fn check_handle(&self, file: FileId, handle: FileHandle) -> Outcome<()> {
         self.locks.table().check_lease();
-        self.handles.check(file, handle.0)
+        self.handles.check_not_lost(file, handle.0)
     }
 
     fn open_file(&self, id: FileId) -> Outcome<Arc<OpenFile>> {

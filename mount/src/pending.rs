@@ -1,4 +1,4 @@
-//! `Pending` owns the changes that programs have made and the masters do not have yet: the attributes of new
+//! `PendingChanges` owns the changes that programs have made and the masters do not have yet: the attributes of new
 //! files, and with write-behind everything in delegated directories. It sends them, and never answers the
 //! kernel. It may import `handles`, `kernel` and `journal`.
 
@@ -10,7 +10,7 @@ mod tree_removal;
 mod write_behind;
 
 use crate::handles::Handles;
-use crate::journal::{Inherited, Journal};
+use crate::journal::{InheritedRecords, Journal};
 use crate::kernel::{EntryName, Outcome};
 use client::{Client, Error};
 use common::FileId;
@@ -21,7 +21,7 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::RwLockReadGuard;
 
-pub struct Pending {
+pub struct PendingChanges {
     client: Client,
     handles: Arc<Handles>,
     new_files: DeferredAttrs,
@@ -31,10 +31,10 @@ pub struct Pending {
 
 /// A name that a change touches.
 #[derive(Clone, Copy)]
-pub enum Name<'a> {
+pub enum AffectedName<'a> {
     /// A name that the change may remove from a file.
     Unlinked(&'a EntryName),
-    Other(&'a EntryName),
+    NewOrDirectory(&'a EntryName),
 }
 
 /// Held during a change that goes directly to the masters. Dropping it invalidates the affected names and
@@ -54,22 +54,22 @@ impl Drop for ChangeGuard<'_> {
     }
 }
 
-impl Pending {
+impl PendingChanges {
     /// `write_behind` enables write-behind, and is the mount's name in the masters' lists.
     pub async fn start(
         client: Client,
         handles: Arc<Handles>,
         write_behind: Option<String>,
-    ) -> io::Result<Pending> {
+    ) -> io::Result<PendingChanges> {
         let sender = match write_behind {
             Some(name) => Some(WriteBehindSender::start(client.clone(), handles.clone(), name).await?),
             None => None,
         };
-        Ok(Pending { client, handles, new_files: DeferredAttrs::default(), sender })
+        Ok(PendingChanges { client, handles, new_files: DeferredAttrs::default(), sender })
     }
 
     /// Restores whether the previous worker has lost delayed changes.
-    pub fn resume(&self, journal: &Arc<Journal>, inherited: &mut Inherited) {
+    pub fn resume(&self, journal: &Arc<Journal>, inherited: &mut InheritedRecords) {
         self.sender.iter().for_each(|sender| sender.resume(journal, inherited));
     }
 
@@ -91,32 +91,38 @@ impl Pending {
     /// Prepares a direct change of these names and inodes at the masters. Flushes all delayed changes, and
     /// then the deferred attributes of the affected files, so that a crash cannot keep this change but lose
     /// earlier ones. Hold the guard until the change is done.
-    pub async fn flush_for(&self, names: &[Name<'_>], inodes: &[FileId]) -> Outcome<Option<ChangeGuard<'_>>> {
+    pub async fn flush_for_change(
+        &self,
+        names: &[AffectedName<'_>],
+        inodes: &[FileId],
+    ) -> Outcome<Option<ChangeGuard<'_>>> {
         let guard = self.flush_delayed_for(names, inodes).await?;
         self.send_deferred_for(names, inodes).await;
         Ok(guard)
     }
 
-    /// The second half of `flush_for`. Includes files that lose a name, whose deferred attributes would have
+    /// The second half of `flush_for_change`. Includes files that lose a name, whose deferred attributes would have
     /// a stale link count.
-    async fn send_deferred_for(&self, names: &[Name<'_>], inodes: &[FileId]) {
+    async fn send_deferred_for(&self, names: &[AffectedName<'_>], inodes: &[FileId]) {
         let mut files = inodes.to_vec();
         files.extend(names.iter().filter_map(|name| match name {
-            Name::Unlinked(place) => self.new_files.at(place),
-            Name::Other(_) => None,
+            AffectedName::Unlinked(place) => self.new_files.file_named(place),
+            AffectedName::NewOrDirectory(_) => None,
         }));
         join_all(files.into_iter().map(|file| self.send_deferred(file))).await;
     }
 
-    /// The first half of `flush_for`, for callers that decide later whether deferred attributes are sent.
+    /// The first half of `flush_for_change`, for callers that decide later whether deferred attributes are sent.
     pub async fn flush_delayed_for(
         &self,
-        names: &[Name<'_>],
+        names: &[AffectedName<'_>],
         inodes: &[FileId],
     ) -> Outcome<Option<ChangeGuard<'_>>> {
         let Some(sender) = &self.sender else { return Ok(None) };
-        let names: Vec<EntryName> =
-            names.iter().map(|&(Name::Unlinked(place) | Name::Other(place))| place.clone()).collect();
+        let names: Vec<EntryName> = names
+            .iter()
+            .map(|&(AffectedName::Unlinked(place) | AffectedName::NewOrDirectory(place))| place.clone())
+            .collect();
         let inodes = inodes.to_vec();
         sender.send_all().await?;
         let direct_changes = sender.direct_changes.read().await;
@@ -154,17 +160,17 @@ impl Pending {
     }
 
     /// The inode itself, or else its nearest ancestor, that the masters already know.
-    pub fn known_above(&self, id: FileId) -> FileId {
+    pub fn nearest_sent_inode(&self, id: FileId) -> FileId {
         self.sender.as_ref().map_or(id, |sender| sender.core().known_above(id))
     }
 
-    pub fn check_lost(&self) -> Outcome<()> {
-        self.sender.as_ref().map_or(Ok(()), |sender| sender.check())
+    pub fn check_not_lost(&self) -> Outcome<()> {
+        self.sender.as_ref().map_or(Ok(()), |sender| sender.check_not_lost())
     }
 
     /// Sends all delayed changes, and ends the delegations.
-    pub async fn end(&self) -> Outcome<()> {
+    pub async fn shut_down(&self) -> Outcome<()> {
         let Some(sender) = &self.sender else { return Ok(()) };
-        sender.end().await
+        sender.shut_down().await
     }
 }

@@ -9,10 +9,10 @@ mod rename_race;
 mod repeated_getattr;
 pub(crate) mod replies;
 
-use crate::Cache;
+use crate::CacheMode;
 use crate::handles::{Handles, is_writer};
-use crate::journal::{Inherited, Journal};
-use crate::pending::Pending;
+use crate::journal::{InheritedRecords, Journal};
+use crate::pending::PendingChanges;
 use client::{Attr, Client};
 use common::FileId;
 use common::wire::client_master::ACL_XATTRS;
@@ -22,7 +22,7 @@ use inodes::KernelInodes;
 use invalidation::KernelNotifier;
 use parking_lot::Mutex;
 use rename_race::RecentNames;
-use repeated_getattr::RepeatedGetattr;
+use repeated_getattr::GetattrCache;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
@@ -30,19 +30,19 @@ pub struct KernelView {
     /// Used only for the client's name cache, which decides what the kernel may cache.
     client: Client,
     handles: Arc<Handles>,
-    pending: Arc<Pending>,
-    cache: Cache,
+    pending: Arc<PendingChanges>,
+    cache: CacheMode,
     /// The mounted directory, which the kernel calls inode 1.
     root: FileId,
     root_attr: Mutex<Attr>,
-    last_space: Mutex<Option<replies::Space>>,
+    last_statfs: Mutex<Option<replies::StatfsSpace>>,
     inodes: KernelInodes,
     /// Whether the masters support access control lists. Earlier builds do not.
     has_acls: bool,
     recent_names: RecentNames,
-    repeated_getattr: RepeatedGetattr,
+    getattr_cache: GetattrCache,
     /// Whether replies get a TTL of zero, because this worker is about to exit.
-    is_paused: AtomicBool,
+    is_caching_paused: AtomicBool,
     /// Set once the file system is mounted.
     kernel: OnceLock<KernelNotifier>,
 }
@@ -53,9 +53,9 @@ impl KernelView {
         client: &Client,
         journal: Arc<Journal>,
         handles: Arc<Handles>,
-        pending: Arc<Pending>,
+        pending: Arc<PendingChanges>,
         root_attr: Attr,
-        cache: Cache,
+        cache: CacheMode,
         has_acls: bool,
     ) -> Arc<KernelView> {
         let view = Arc::new(KernelView {
@@ -65,12 +65,12 @@ impl KernelView {
             cache,
             root: root_attr.file,
             root_attr: Mutex::new(root_attr),
-            last_space: Mutex::default(),
+            last_statfs: Mutex::default(),
             inodes: KernelInodes::new(journal),
             has_acls,
             recent_names: RecentNames::default(),
-            repeated_getattr: RepeatedGetattr::default(),
-            is_paused: AtomicBool::new(false),
+            getattr_cache: GetattrCache::default(),
+            is_caching_paused: AtomicBool::new(false),
             kernel: OnceLock::new(),
         });
         let weak = Arc::downgrade(&view);
@@ -82,13 +82,13 @@ impl KernelView {
     }
 
     /// Restores the previous worker's record of the kernel's caches and open handles.
-    pub fn resume(&self, inherited: &mut Inherited, handles: &[(FileId, FileHandle)]) {
+    pub fn resume(&self, inherited: &mut InheritedRecords, handles: &[(FileId, FileHandle)]) {
         self.inodes.resume(inherited, handles.iter().map(|(file, handle)| (*file, is_writer(*handle))));
         // The kernel knows the mounted directory without a lookup.
         self.inodes.count_lookup(self.root);
     }
 
-    pub fn id(&self, ino: INodeNo) -> FileId {
+    pub fn file_id(&self, ino: INodeNo) -> FileId {
         if ino == INodeNo::ROOT { self.root } else { FileId(ino.0) }
     }
 
@@ -104,8 +104,8 @@ impl KernelView {
         &self.recent_names
     }
 
-    pub fn repeated_getattr(&self) -> &RepeatedGetattr {
-        &self.repeated_getattr
+    pub fn getattr_cache(&self) -> &GetattrCache {
+        &self.getattr_cache
     }
 
     pub fn has_acls(&self) -> bool {
@@ -113,7 +113,7 @@ impl KernelView {
     }
 
     /// The permission bits of a new inode. An inherited access control list replaces the umask.
-    pub fn new_mode(&self, parent: FileId, mode: u32, umask: u32) -> u32 {
+    pub fn new_inode_mode(&self, parent: FileId, mode: u32, umask: u32) -> u32 {
         let inherits = self.has_acls && !self.inodes.lacks_acl(parent, ACL_XATTRS[1]);
         if inherits { mode & 0o7777 } else { mode & !umask & 0o7777 }
     }

@@ -8,15 +8,15 @@ use crate::fuse::Dispatcher;
 use crate::fuse::admission::Admission;
 use crate::journal::Journal;
 use crate::kernel::connection;
-use crate::kernel::identity::Identity;
+use crate::kernel::identity::MountIdentity;
 use crate::link::{self, Link};
 use crate::operations::Mount;
-use crate::{Cache, Options};
+use crate::{CacheMode, Options};
 use client::{Client, FileKind};
 use common::wire::path::inode_path;
 use fuser::Session;
 use futures::future::LocalBoxFuture;
-use origin::{Origin, session_config};
+use origin::{MountParameters, session_config};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
@@ -52,7 +52,7 @@ impl Worker {
             .receive()
             .filter(|message| message.code == link::BEGIN)
             .ok_or_else(no_keeper)?
-            .files
+            .fds
             .into_iter();
         let journal = Journal::new(files.next().ok_or_else(no_keeper)?.into());
         Ok(Worker { link: Arc::new(link), journal, device: files.next() })
@@ -62,26 +62,27 @@ impl Worker {
     ///
     /// # Errors
     /// This build cannot read the journal.
-    pub fn mounted(&self) -> io::Result<Option<client::Config>> {
-        self.origin()?.map(|origin| origin.config()).transpose()
+    pub fn current_config(&self) -> io::Result<Option<client::Config>> {
+        self.mount_parameters()?.map(|origin| origin.config()).transpose()
     }
 
-    /// Like `mounted`, but ignores the current credential file, which may have been replaced by one that does not work.
+    /// Like `current_config`, but ignores the current credential file, which may have been replaced by one that does not work.
     ///
     /// # Errors
     /// This build cannot read the journal.
     pub fn saved_config(&self) -> io::Result<Option<client::Config>> {
-        self.origin()?.map(|origin| origin.saved_config()).transpose()
+        self.mount_parameters()?.map(|origin| origin.saved_config()).transpose()
     }
 
-    fn origin(&self) -> io::Result<Option<Origin>> {
-        let decode =
-            |bytes: Vec<u8>| Origin::decode(&bytes).ok_or_else(|| io::Error::other("the journal is damaged"));
-        self.device.as_ref().map(|_| decode(self.journal.read_origin()?)).transpose()
+    fn mount_parameters(&self) -> io::Result<Option<MountParameters>> {
+        let decode = |bytes: Vec<u8>| {
+            MountParameters::decode(&bytes).ok_or_else(|| io::Error::other("the journal is damaged"))
+        };
+        self.device.as_ref().map(|_| decode(self.journal.read_parameters()?)).transpose()
     }
 
     /// Reports to the keeper the error with which this process exits.
-    pub fn report(&self, error: &str) {
+    pub fn report_error(&self, error: &str) {
         // The keeper may have ended.
         let _ = self.link.send(link::FAILED, error, &[]);
     }
@@ -98,11 +99,11 @@ impl Worker {
     ) -> LocalBoxFuture<'a, io::Result<()>> {
         // Without generics, so that the mount is compiled in this crate and not in its caller.
         Box::pin(async move {
-            let mut commands = self.commands()?;
+            let mut commands = self.spawn_command_reader()?;
             let ready = self.prepare(client, point, &options).await?;
             let refuses_resent = loop {
                 match commands.recv().await.unwrap_or(link::STOP) {
-                    link::STOP => return ready.mount.end().await,
+                    link::STOP => return ready.mount.shut_down().await,
                     command @ (link::SERVE | link::SERVE_ONLY_NEW) => break command == link::SERVE_ONLY_NEW,
                     _ => {}
                 }
@@ -116,7 +117,7 @@ impl Worker {
     }
 
     /// Starts a thread that forwards the codes of the keeper's messages to a channel.
-    fn commands(&self) -> io::Result<UnboundedReceiver<u8>> {
+    fn spawn_command_reader(&self) -> io::Result<UnboundedReceiver<u8>> {
         let ((sender, commands), link) = (unbounded_channel(), self.link.clone());
         let forward =
             move || while link.receive().is_some_and(|message| sender.send(message.code).is_ok()) {};
@@ -126,7 +127,7 @@ impl Worker {
 
     /// Performs the fallible setup while the old worker still serves, then sends `READY` to the keeper.
     async fn prepare(&self, client: Client, point: &Path, options: &Options) -> io::Result<PreparedWorker> {
-        let known = self.origin()?;
+        let known = self.mount_parameters()?;
         let path =
             known.as_ref().map_or_else(|| options.root.clone(), |origin| inode_path(origin.identity.root_id));
         let root = client.lookup(&path).await.map_err(io::Error::other)?;
@@ -139,17 +140,26 @@ impl Worker {
         let mut origin = match known {
             Some(origin) => origin,
             // By now the client has found its credential file.
-            None => Origin::new(&client, Identity::new(&client, root.file, &options.root), point).await?,
+            None => {
+                MountParameters::new(&client, MountIdentity::new(&client, root.file, &options.root), point)
+                    .await?
+            }
         };
-        let mount =
-            Mount::start(client.clone(), &self.journal, root, origin.has_acls, options, origin.name.clone());
+        let mount = Mount::start(
+            client.clone(),
+            &self.journal,
+            root,
+            origin.has_acls,
+            options,
+            origin.mount_name.clone(),
+        );
         let (mount, admission) = (Arc::new(mount.await?), Admission::new(self.journal.clone()));
         let dispatcher = Dispatcher::new(mount.clone(), admission.clone(), origin.identity.clone(), options)?;
         let (session, new_mount) = match &self.device {
             Some(device) => {
                 let offer = origin.offer.limited_to(origin.terms);
                 let (session, terms) =
-                    connection::join(dispatcher, device.as_fd(), offer, session_config(options))?;
+                    connection::attach_session(dispatcher, device.as_fd(), offer, session_config(options))?;
                 if terms != origin.terms {
                     return Err(io::Error::other(
                         "this build uses other features of FUSE: unmount and mount again",
@@ -159,14 +169,18 @@ impl Worker {
             }
             None => {
                 let new_mount = origin.mount(point, options)?;
-                let (session, terms) =
-                    connection::join(dispatcher, new_mount.as_fd(), origin.offer, session_config(options))?;
+                let (session, terms) = connection::attach_session(
+                    dispatcher,
+                    new_mount.as_fd(),
+                    origin.offer,
+                    session_config(options),
+                )?;
                 origin.terms = terms;
-                self.journal.write_origin(&origin.encode())?;
+                self.journal.write_parameters(&origin.encode())?;
                 (session, Some(new_mount))
             }
         };
-        mount.view().connect(session.notifier(), &session, origin.offer)?;
+        mount.view().connect_notifier(session.notifier(), &session, origin.offer)?;
         let device = new_mount.as_ref().filter(|_| origin.offer.can_resend()).map(AsFd::as_fd);
         self.link.send(link::READY, "", device.as_slice())?;
         // From now on only the keeper unmounts.
@@ -177,14 +191,14 @@ impl Worker {
     async fn run(
         &self,
         ready: PreparedWorker,
-        cache: Cache,
+        cache: CacheMode,
         mut commands: UnboundedReceiver<u8>,
     ) -> io::Result<()> {
         let PreparedWorker { client, mount, admission, session } = ready;
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(mount.clone().keep_orphans());
         tasks.spawn(mount.clone().lower_marks_periodically());
-        if cache == Cache::Strict {
+        if cache == CacheMode::Strict {
             tasks.spawn(mount.clone().revalidate_cached_files());
         }
         let mut served = tokio::task::spawn_blocking(move || session.run());
@@ -205,22 +219,23 @@ impl Worker {
                         mount.hand_over().await;
                         self.exit(Ok(()));
                     }
-                    Err(why) => {
-                        self.link.send(link::REFUSED, &why, &[]).unwrap_or_else(|error| self.exit(Err(error)))
-                    }
+                    Err(why) => self
+                        .link
+                        .send(link::HAND_OVER_REFUSED, &why, &[])
+                        .unwrap_or_else(|error| self.exit(Err(error))),
                 },
                 _ => {}
             }
         }
         drop(tasks);
-        mount.end().await
+        mount.shut_down().await
     }
 
     /// Ends the process, and leaves the mount to the next worker. Nothing may be dropped: records would leave the journal, and
     /// waiting requests would be answered with errors.
     fn exit(&self, outcome: io::Result<()>) -> ! {
         if let Err(error) = &outcome {
-            self.report(&error.to_string());
+            self.report_error(&error.to_string());
         }
         std::process::exit(outcome.is_err().into())
     }

@@ -8,7 +8,7 @@ mod ports;
 mod unfinished;
 
 pub use client::ClientFile;
-pub use join::{Admitted, Joining, add_master};
+pub use join::{AdmittedServers, JoiningHost, add_master};
 pub use layout::{CLIENT_FILE, init_master, is_new, names};
 pub use ports::Ports;
 pub use unfinished::check_directory;
@@ -16,7 +16,7 @@ pub use unfinished::check_directory;
 use crate::files;
 use crate::net::Net;
 use crate::process::ProcessStatus;
-use crate::shell::word;
+use crate::shell::shell_quote;
 use crate::timeline::{self, MarkKind};
 use anyhow::{Context, anyhow, bail, ensure};
 use client::{Client, Config};
@@ -45,7 +45,7 @@ const KILLED_WITHIN: Duration = Duration::from_secs(1);
 /// Status checks hold the cluster's lock for less than this, so a longer holder is running the cluster.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(300);
 /// The lock file of the process that runs the cluster. It contains the pid.
-const LOCK: &str = "up.lock";
+const LOCK_FILE: &str = "up.lock";
 const STOP_WITHIN: Duration = Duration::from_secs(15);
 
 /// Description of a new cluster.
@@ -111,7 +111,7 @@ pub enum Role {
 }
 
 /// A running server.
-pub struct Process {
+pub struct ServerProcess {
     /// For example `m1` or `cs2`.
     pub name: String,
     pub role: Role,
@@ -122,7 +122,7 @@ pub struct Process {
 pub struct Cluster {
     dir: PathBuf,
     binary: PathBuf,
-    pub processes: Vec<Process>,
+    pub processes: Vec<ServerProcess>,
     /// The network, if each server has a host of its own.
     pub net: Option<Net>,
     /// Messages for the user about changes that were made when the cluster was opened, one line each.
@@ -169,7 +169,7 @@ impl Cluster {
     /// Whether the cluster's directory was deleted. A rename does not count, nor does a `/tmp` cleaner's
     /// removal of the old lock file.
     pub fn is_deleted(&self) -> bool {
-        let is_there = self.dir.join(layout::CLIENT_FILE).exists() && !self.dir.join(LOCK).exists();
+        let is_there = self.dir.join(layout::CLIENT_FILE).exists() && !self.dir.join(LOCK_FILE).exists();
         self.lock.metadata().is_ok_and(|lock| lock.nlink() == 0) && !is_there
     }
 
@@ -179,7 +179,7 @@ impl Cluster {
     }
 
     /// The address at which a master shows the dashboard, and whether another program uses it now.
-    pub fn dashboard(&self) -> Option<(String, bool)> {
+    pub fn dashboard_address(&self) -> Option<(String, bool)> {
         let master = self.names().ok()?.into_iter().find(|name| name.starts_with('m'))?;
         let addr = self.master_config(&master).ok()?.http?;
         let is_taken = ports::is_taken(&addr);
@@ -213,9 +213,9 @@ impl Cluster {
             .stderr(log)
             .spawn()
             .with_context(|| format!("start {name}"))?;
-        timeline::after_failure(MarkKind::Step, format!("{name} is started"));
+        timeline::mark_recovery(MarkKind::Step, format!("{name} is started"));
         self.processes.retain(|p| p.name != name);
-        self.processes.push(Process { name: name.into(), role, child });
+        self.processes.push(ServerProcess { name: name.into(), role, child });
         Ok(())
     }
 
@@ -254,7 +254,7 @@ impl Cluster {
         if !name.starts_with("cs") || self.store(name)?.is_some() {
             return Ok(true);
         }
-        self.ended().map_or(Ok(()), |(_, error)| Err(error))?;
+        self.take_exit_error().map_or(Ok(()), |(_, error)| Err(error))?;
         if Instant::now() > end {
             bail!(
                 "the masters have not registered {name}; see {}",
@@ -265,8 +265,8 @@ impl Cluster {
     }
 
     /// If a server has exited: its name, and an error with the last lines of its log.
-    pub fn ended(&mut self) -> Option<(String, anyhow::Error)> {
-        let dead = self.exited()?;
+    pub fn take_exit_error(&mut self) -> Option<(String, anyhow::Error)> {
+        let dead = self.take_exited()?;
         let log = std::fs::read_to_string(self.dir.join(&dead).join("log.txt")).unwrap_or_default();
         let tail: Vec<&str> = log.lines().rev().take(5).collect();
         let tail: Vec<&str> = tail.into_iter().rev().collect();
@@ -278,7 +278,7 @@ impl Cluster {
     ///
     /// A killed server keeps both its address and the lock of its directory until its memory is freed. So if
     /// the lock is free and the address is not, another program uses the address.
-    pub async fn addresses_are_free(&self) -> anyhow::Result<()> {
+    pub async fn check_addresses_free(&self) -> anyhow::Result<()> {
         if self.net.is_some() {
             return Ok(());
         }
@@ -309,11 +309,11 @@ impl Cluster {
     }
 
     pub fn master_config(&self, name: &str) -> anyhow::Result<master::config::Config> {
-        master::config::Config::read(&self.config_of(name)).map_err(anyhow::Error::msg)
+        master::config::Config::read(&self.config_path(name)).map_err(anyhow::Error::msg)
     }
 
     pub fn chunkserver_config(&self, name: &str) -> anyhow::Result<chunkserver::config::Config> {
-        chunkserver::config::Config::read(&self.config_of(name)).map_err(anyhow::Error::msg)
+        chunkserver::config::Config::read(&self.config_path(name)).map_err(anyhow::Error::msg)
     }
 
     /// The store of a chunkserver, if the masters have registered it.
@@ -351,7 +351,7 @@ impl Cluster {
             return Ok(());
         }
         for name in self.chunkservers()? {
-            layout::set_masters(&self.config_of(&name), &masters)?;
+            layout::set_masters(&self.config_path(&name), &masters)?;
         }
         if masters == file.masters {
             return Ok(());
@@ -381,7 +381,7 @@ impl Cluster {
         let config = self.client_config()?;
         let (began, mut unknown) = (Instant::now(), BTreeSet::new());
         loop {
-            while let Some((name, error)) = self.ended() {
+            while let Some((name, error)) = self.take_exit_error() {
                 on_end(&name, error)?;
             }
             ensure!(!self.processes.is_empty(), "no server runs");
@@ -422,18 +422,18 @@ impl Cluster {
     }
 
     /// A server whose process has exited, if any. It is removed from the list.
-    pub fn exited(&mut self) -> Option<String> {
+    pub fn take_exited(&mut self) -> Option<String> {
         let at = self.processes.iter_mut().position(|p| matches!(p.child.try_wait(), Ok(Some(_))))?;
         Some(self.processes.remove(at).name)
     }
 
-    pub fn config_of(&self, name: &str) -> PathBuf {
+    pub fn config_path(&self, name: &str) -> PathBuf {
         self.dir.join(name).join("config.toml")
     }
 
     /// Changes a key in the configuration of a chunkserver, for its next start. The value is TOML.
     pub fn configure(&self, name: &str, key: &str, value: &str) -> anyhow::Result<()> {
-        let path = self.config_of(name);
+        let path = self.config_path(name);
         let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
         let others = text.lines().filter(|line| line.split(' ').next() != Some(key));
         crate::files::replace(&path, &format!("{}\n{key} = {value}\n", others.collect::<Vec<_>>().join("\n")))
@@ -454,7 +454,7 @@ impl Cluster {
         let at = self.processes.iter().position(|p| p.name == name);
         let mut process = self.processes.remove(at.with_context(|| format!("{name} does not run"))?);
         let worker = child_of(process.child.id());
-        timeline::failure(format!("{name} is killed"));
+        timeline::mark_failure(format!("{name} is killed"));
         process.child.kill()?;
         process.child.wait()?;
         // The kernel kills the worker with its parent, but a hung disk can delay the worker's exit.
@@ -481,7 +481,7 @@ impl Cluster {
         let name = format!("cs{n}");
         if let Some(credential) = credential {
             // Without a configuration the directory is ignored, so this can be interrupted.
-            let data = credentials::data(&self.dir, &name);
+            let data = credentials::data_dir(&self.dir, &name);
             std::fs::create_dir_all(&data).with_context(|| format!("make {}", data.display()))?;
             master::credential::save(&data, &credential)?;
         }
@@ -495,7 +495,7 @@ impl Cluster {
         let (now, then) =
             (layout::stores_on_disk_line(names.len() as u32), layout::stores_on_disk_line(chunkservers));
         for name in names {
-            let path = self.config_of(&name);
+            let path = self.config_path(&name);
             let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
             files::replace(&path, &text.replace(&now, &then))?;
         }
@@ -504,7 +504,7 @@ impl Cluster {
 
     /// Stops a server, and kills it if it does not stop in time.
     pub fn stop_server(&mut self, name: &str) -> anyhow::Result<()> {
-        timeline::failure(format!("{name} is stopped"));
+        timeline::mark_failure(format!("{name} is stopped"));
         self.stop_matching(|p| p.name == name)
     }
 
@@ -514,8 +514,8 @@ impl Cluster {
         self.stop_matching(|p| p.role == Role::Master)
     }
 
-    fn stop_matching(&mut self, which: impl Fn(&Process) -> bool) -> anyhow::Result<()> {
-        let mut ending: Vec<Process> = self.processes.extract_if(.., |p| which(p)).collect();
+    fn stop_matching(&mut self, which: impl Fn(&ServerProcess) -> bool) -> anyhow::Result<()> {
+        let mut ending: Vec<ServerProcess> = self.processes.extract_if(.., |p| which(p)).collect();
         for p in &ending {
             signal(p.child.id(), "TERM")?;
         }
@@ -582,7 +582,7 @@ pub fn signal(pid: u32, name: &str) -> anyhow::Result<()> {
 
 /// Locks a cluster for the process that will run it.
 fn lock(dir: &Path) -> anyhow::Result<File> {
-    let path = dir.join(LOCK);
+    let path = dir.join(LOCK_FILE);
     let open = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
     let mut lock = open.with_context(|| format!("open {}", path.display()))?;
     let began = Instant::now();
@@ -591,7 +591,7 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
             bail!(
                 "a cluster is already running in {}; `cairn down --dir {}` stops it, and another one needs another --dir",
                 dir.display(),
-                word(dir)
+                shell_quote(dir)
             );
         }
         std::thread::sleep(Duration::from_millis(5));
@@ -603,7 +603,7 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
 
 /// The process that runs a cluster, if any.
 pub fn running_pid(dir: &Path) -> anyhow::Result<Option<u32>> {
-    let path = dir.join(LOCK);
+    let path = dir.join(LOCK_FILE);
     let Ok(lock) = File::open(&path) else { bail!("there is no cluster in {}", dir.display()) };
     // The lock is shared, so that several checks at the same time do not look like a running cluster.
     if lock.try_lock_shared().is_ok() {
@@ -619,8 +619,8 @@ mod tests {
     #[test]
     fn checking_whether_a_cluster_runs_does_not_prevent_its_start() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join(LOCK), "1\n").unwrap();
-        let looks = File::open(dir.path().join(LOCK)).unwrap();
+        std::fs::write(dir.path().join(LOCK_FILE), "1\n").unwrap();
+        let looks = File::open(dir.path().join(LOCK_FILE)).unwrap();
         let mut stalls = 0..20;
         let held = loop {
             looks.lock_shared().unwrap();

@@ -25,7 +25,7 @@ mod table;
 mod watch;
 
 use crate::cluster::{Cluster, Spec};
-use crate::net::{Links, Net};
+use crate::net::{LinkRates, Net};
 use crate::timeline::{self, MarkKind};
 use anyhow::{Context, bail};
 use client::Client;
@@ -35,7 +35,7 @@ use common::wire::health::events::{EventKind, EventQuery};
 pub use disk::{FileSystem, LoopDisk};
 use faults::{DrillKind, FaultContext, wait_until_repaired};
 use futures::future::LocalBoxFuture;
-use load::{Load, LoadPlan, Puts, Report};
+use load::{Load, LoadPlan, PutPattern, Report};
 pub use outcome::Outcome;
 use rand::RngExt;
 pub use report::report;
@@ -43,7 +43,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 pub use table::{check_table, write_table};
 use tokio::signal::unix::SignalKind;
-pub use watch::Watch;
+pub use watch::WatchDrill;
 
 pub struct Drill {
     /// The name on the command line.
@@ -70,16 +70,20 @@ pub const DRILLS: &[Drill] = &[
         "every server is stopped and started, one after another",
     ),
     drill("drain", DrillKind::Drain, "a chunkserver is drained, and then used again"),
-    drill("grow", DrillKind::Grow, "an empty chunkserver joins full ones"),
+    drill("grow", DrillKind::AddServer, "an empty chunkserver joins full ones"),
     drill(
         "aged",
-        DrillKind::Aged,
+        DrillKind::AgedCluster,
         "uneven disks are filled, emptied, added, replaced and drained, with kills during moves and compaction",
     ),
     drill("worker-kill", DrillKind::WorkerKill, "kill -9 of a chunkserver's worker; its parent sees it"),
     drill("server-kill", DrillKind::ServerKill, "kill -9 of a chunkserver's parent; the worker dies with it"),
-    drill("server-pause", DrillKind::Pause, "SIGSTOP of a chunkserver's worker for 6 s"),
-    drill("server-slow", DrillKind::Slow, "a chunkserver's worker runs for 20 ms of every 200, for 10 s"),
+    drill("server-pause", DrillKind::ServerPause, "SIGSTOP of a chunkserver's worker for 6 s"),
+    drill(
+        "server-slow",
+        DrillKind::SlowServer,
+        "a chunkserver's worker runs for 20 ms of every 200, for 10 s",
+    ),
     drill(
         "server-away",
         DrillKind::ServerAway,
@@ -87,29 +91,29 @@ pub const DRILLS: &[Drill] = &[
     ),
     drill(
         "client-kill",
-        DrillKind::Clients,
+        DrillKind::ClientKill,
         "kill -9 of 48 clients a repeat in the middle of appends and puts; another one appends",
     ),
-    drill("cut-server", DrillKind::Cut, "a chunkserver's cable is pulled for 6 s"),
-    drill("cut-leader", DrillKind::CutLeader, "the leading master's cable is pulled for 6 s"),
+    drill("cut-server", DrillKind::PartitionServer, "a chunkserver's cable is pulled for 6 s"),
+    drill("cut-leader", DrillKind::PartitionLeader, "the leading master's cable is pulled for 6 s"),
     drill(
         "cut-rack",
-        DrillKind::CutRack,
+        DrillKind::PartitionRack,
         "the cables of a rack and of the leading master are pulled for 6 s",
     ),
     drill(
         "cut-one-way",
-        DrillKind::CutOneWay,
+        DrillKind::PartitionOneWay,
         "what a primary sends to a secondary, or it to the primary, is lost for 6 s",
     ),
     drill(
         "cut-primary",
-        DrillKind::CutPrimary,
+        DrillKind::PartitionPrimary,
         "what a primary sends to all other chunkservers is lost for 6 s; masters and clients hear it",
     ),
     drill(
         "cut-masters",
-        DrillKind::CutMasters,
+        DrillKind::PartitionMasters,
         "what a primary sends to the masters is lost for 6 s; clients and other chunkservers hear it",
     ),
     drill(
@@ -170,22 +174,22 @@ pub const DRILLS: &[Drill] = &[
     ),
     drill(
         "crowd",
-        DrillKind::Crowd,
+        DrillKind::ManyClients,
         "1,000 clients append, 10,000 files are open on a mount, with 100,000 chunks: memory is bounded (not of `all`)",
     ),
     drill(
         "mount",
-        DrillKind::Mounted,
+        DrillKind::MountWrites,
         "programs write through a mount; a primary is killed, then the leading master",
     ),
     drill(
         "files",
-        DrillKind::Files,
+        DrillKind::RandomFileOps,
         "programs change files through two mounts as chance has it, with clones and snapshots, while servers die",
     ),
     drill(
         "close",
-        DrillKind::Close,
+        DrillKind::EnableSecurity,
         "an open cluster gets certificates, is closed, and replaces its authority; the leading master is killed after each step",
     ),
     drill("full-disk", DrillKind::FullDisk, "everything on one small disk, until it is full"),
@@ -205,19 +209,27 @@ impl Drill {
 
     fn is_partition(&self) -> bool {
         use DrillKind::*;
-        matches!(self.kind, Cut | CutLeader | CutRack | CutOneWay | CutPrimary | CutMasters)
+        matches!(
+            self.kind,
+            PartitionServer
+                | PartitionLeader
+                | PartitionRack
+                | PartitionOneWay
+                | PartitionPrimary
+                | PartitionMasters
+        )
     }
 
     /// Whether `cairn drill all` includes this drill.
-    pub fn in_all(&self) -> bool {
-        !matches!(self.kind, DrillKind::ManyChunks | DrillKind::Crowd)
+    pub fn is_in_default_set(&self) -> bool {
+        !matches!(self.kind, DrillKind::ManyChunks | DrillKind::ManyClients)
     }
 
-    fn puts(&self) -> Puts {
+    fn puts(&self) -> PutPattern {
         match self.kind {
-            DrillKind::Grow => Puts::SLOW,
-            DrillKind::WorkerKill | DrillKind::ServerKill => Puts::LONG,
-            _ => Puts::USUAL,
+            DrillKind::AddServer => PutPattern::SLOW,
+            DrillKind::WorkerKill | DrillKind::ServerKill => PutPattern::LONG,
+            _ => PutPattern::USUAL,
         }
     }
 
@@ -230,7 +242,7 @@ impl Drill {
     /// rest keeps working.
     fn stalls_a_server(&self) -> bool {
         use DrillKind::*;
-        self.is_partition() || matches!(self.kind, LeaderPause | Pause | DiskHang | LeaderHang)
+        self.is_partition() || matches!(self.kind, LeaderPause | ServerPause | DiskHang | LeaderHang)
     }
 
     /// How long the load continues after the fault.
@@ -246,33 +258,33 @@ impl Drill {
             chunkserver_extra: format!(
                 "segment_bytes = 67108864\nlog_segment_bytes = 16777216\ncapacity_bytes = {}\n",
                 match self.kind {
-                    DrillKind::Grow => grow::CAPACITY,
-                    DrillKind::PowerLoss => POWER_DISK_BYTES / 8,
+                    DrillKind::AddServer => grow::CAPACITY,
+                    DrillKind::PowerLoss => POWER_LOSS_DISK_BYTES / 8,
                     // 0: as much as the disk has.
                     _ => 0,
                 }
             ),
             // Each of three racks would hold every chunk, so one new server could not even out usage.
-            racks: if self.kind == DrillKind::Grow { 6 } else { 3 },
+            racks: if self.kind == DrillKind::AddServer { 6 } else { 3 },
             ..Spec::small(3, 6)
         }
     }
 }
 
 /// How long the load runs before the fault.
-const SETTLE: Duration = Duration::from_millis(1000);
+const WARM_UP: Duration = Duration::from_millis(1000);
 
 /// Time limit after a fault until every chunk has all its replicas again.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Time limit for removing the directory of a drill that was ended by a signal.
-const REMOVED_WITHIN: Duration = Duration::from_secs(10);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Links that a single stream of writes can fill.
-const BUSY_LINKS: Links = Links { host_mbit: 40, trunk_mbit: 40 };
+const BUSY_LINKS: LinkRates = LinkRates { host_mbit: 40, trunk_mbit: 40 };
 
 /// Size of the disk of a cluster that loses its power, in bytes.
-const POWER_DISK_BYTES: u64 = 24 << 30;
+const POWER_LOSS_DISK_BYTES: u64 = 24 << 30;
 
 /// Runs a drill `repeats` times on a new cluster below `dir`, whose directory is removed after a success. A
 /// signal ends the drill and all its processes; after Ctrl-C, the directory stays. `disks` is the file system
@@ -293,17 +305,17 @@ pub fn run<'a>(
             let done = match drill.kind {
                 DrillKind::FullDisk => full_disk::run(setup, &mut outcome).await,
                 DrillKind::Coded(fault) => coded::run(fault, setup, &mut outcome).await,
-                DrillKind::Aged => aged::run(setup, &mut outcome).await,
+                DrillKind::AgedCluster => aged::run(setup, &mut outcome).await,
                 DrillKind::ServerAway => away::run(setup, &mut outcome).await,
                 DrillKind::Snapshots => snapshots::run(setup, &mut outcome).await,
-                DrillKind::Files => files::run(setup, &mut outcome).await,
-                DrillKind::Close => close::run(setup, &mut outcome).await,
-                DrillKind::Mounted => mounted::run(setup, &mut outcome).await,
+                DrillKind::RandomFileOps => files::run(setup, &mut outcome).await,
+                DrillKind::EnableSecurity => close::run(setup, &mut outcome).await,
+                DrillKind::MountWrites => mounted::run(setup, &mut outcome).await,
                 DrillKind::ManyChunks => many::run(setup, &mut outcome).await,
-                DrillKind::Crowd => crowd::run(setup, &mut outcome).await,
-                DrillKind::Clients => clients::run(setup, &mut outcome).await,
+                DrillKind::ManyClients => crowd::run(setup, &mut outcome).await,
+                DrillKind::ClientKill => clients::run(setup, &mut outcome).await,
                 DrillKind::AppendStorm => storm::run(setup, &mut outcome).await,
-                _ => under_load(drill, setup, &mut outcome).await,
+                _ => run_under_load(drill, setup, &mut outcome).await,
             };
             if done.is_ok() {
                 std::fs::remove_dir_all(&home).with_context(|| format!("remove {}", home.display()))?;
@@ -326,7 +338,7 @@ pub fn run<'a>(
             bail!("interrupted; the drill's directory is left in {}", home.display());
         }
         // The workers of chunkservers end slightly later than their parents, and may create files until then.
-        let end = Instant::now() + REMOVED_WITHIN;
+        let end = Instant::now() + CLEANUP_TIMEOUT;
         while home.exists() {
             match std::fs::remove_dir_all(&home) {
                 Err(e) if Instant::now() > end => {
@@ -359,7 +371,7 @@ impl Setup<'_> {
 }
 
 /// Runs a drill with the common load.
-async fn under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+async fn run_under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let Setup { home, binary, repeats, disks: file_system } = setup;
     let spec = drill.spec();
     let net = match drill.kind {
@@ -369,7 +381,7 @@ async fn under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) -> a
     };
     std::fs::create_dir_all(home)?;
     let (bytes, on_disks) = match drill.kind {
-        DrillKind::PowerLoss => (POWER_DISK_BYTES, vec![spec.names()]),
+        DrillKind::PowerLoss => (POWER_LOSS_DISK_BYTES, vec![spec.names()]),
         DrillKind::DiskPulled | DrillKind::DiskHang | DrillKind::SlowDisk => {
             (disk_faults::DISK_BYTES, vec![vec![disk_faults::VICTIM.to_owned()]])
         }
@@ -409,56 +421,57 @@ async fn run_round(
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
     let client = cluster.wait_until_healthy().await?;
-    let plan = LoadPlan { is_strict: !drill.errors_allowed(), ..LoadPlan::of_round(round, drill.puts()) };
+    let plan =
+        LoadPlan { fails_on_error: !drill.errors_allowed(), ..LoadPlan::of_round(round, drill.puts()) };
     let load = Load::start(cluster.client_config()?, plan.clone()).await?;
     let settle = match drill.errors_allowed() {
         true => Duration::from_millis(rand::rng().random_range(50..800)),
         // Run longer, to get a baseline for the throughput during the fault.
-        false if drill.stalls_a_server() => 3 * SETTLE,
-        false => SETTLE,
+        false if drill.stalls_a_server() => 3 * WARM_UP,
+        false => WARM_UP,
     };
     tokio::time::sleep(settle).await;
-    if !matches!(drill.kind, DrillKind::Slow | DrillKind::SlowDisk | DrillKind::BadCable) {
+    if !matches!(drill.kind, DrillKind::SlowServer | DrillKind::SlowDisk | DrillKind::BadCable) {
         load.mark_fault();
     }
     let struck = Instant::now();
-    timeline::failure(drill.description);
+    timeline::mark_failure(drill.description);
     let mut down = vec![];
     match (drill.kind, disks.first()) {
-        (DrillKind::Grow, _) => outcome.notes.push(grow::run(cluster, spec, &client, round).await?),
-        (DrillKind::DiskHang, Some(disk)) => disk_faults::hang(cluster, disk, &client).await?,
+        (DrillKind::AddServer, _) => outcome.notes.push(grow::run(cluster, spec, &client, round).await?),
+        (DrillKind::DiskHang, Some(disk)) => disk_faults::hang_disk(cluster, disk, &client).await?,
         (DrillKind::LeaderHang, _) => {
             let leader = leader(&client).await?;
             let its = disks.iter().find(|disk| disk.has_data_of(&leader));
             let its = its.context("the leader has a disk of its own")?;
             outcome.notes.push(disk_faults::hang_leader(its, &client).await?);
         }
-        (DrillKind::SlowDisk, Some(disk)) => disk_faults::slow(cluster, disk, &client, &load).await?,
+        (DrillKind::SlowDisk, Some(disk)) => disk_faults::slow_disk(cluster, disk, &client, &load).await?,
         (DrillKind::DiskPulled, Some(disk)) => {
-            outcome.notes.push(disk_faults::run(cluster, disk, &client).await?)
+            outcome.notes.push(disk_faults::unplug_disk(cluster, disk, &client).await?)
         }
         (fault, _) => down = FaultContext { cluster, client: &client, load: &load }.inject(fault).await?,
     }
     if drill.stalls_a_server() {
         load.mark_end_of_fault();
-        timeline::after_failure(MarkKind::Step, "the failure is over");
+        timeline::mark_recovery(MarkKind::Step, "the failure is over");
     }
     if drill.errors_allowed() {
         for disk in disks {
-            disk.pull()?;
-            disk.plug()?;
+            disk.unplug()?;
+            disk.remount()?;
         }
         let began = Instant::now();
         cluster.start_all()?;
         cluster.wait_until_healthy().await?;
-        outcome.recovery.push(began.elapsed());
+        outcome.recovery_times.push(began.elapsed());
     }
     tokio::time::sleep(drill.load_time_after_fault()).await;
     for name in down.iter().filter(|_| drill.kind != DrillKind::StoreLost) {
         cluster.start(name)?;
     }
-    let Report { during_fault, op_stats, acked, registers, .. } = load.stop().await?;
-    outcome.count(load::LINEARIZABLE, registers.check(cluster.dir())?);
+    let Report { percent_during_fault: during_fault, op_stats, acked, registers, .. } = load.stop().await?;
+    outcome.count(load::LINEARIZABLE_LABEL, registers.check(cluster.dir())?);
     let client = match drill.kind {
         DrillKind::StoreLost => client,
         _ => cluster.wait_until_healthy().await?,

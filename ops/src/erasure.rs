@@ -20,7 +20,7 @@ pub fn spec(masters: u32) -> Spec {
 }
 
 /// Sets a policy that converts the files below a directory to `4+2`, however recently they have changed.
-pub async fn code_at_once(client: &Client, directory: &[u8]) -> anyhow::Result<()> {
+pub async fn encode_now(client: &Client, directory: &[u8]) -> anyhow::Result<()> {
     let began = Instant::now();
     // The masters switch to their latest state machine version a second after their first start.
     while !client.status().await?.has(Feature::Erasure) {

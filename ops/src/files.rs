@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 /// Mode of new files before the umask is applied.
-const NEW: u32 = 0o666;
+const DEFAULT_MODE: u32 = 0o666;
 /// Mode of files with a secret.
-const PRIVATE: u32 = 0o600;
+const PRIVATE_MODE: u32 = 0o600;
 
 /// Replaces or creates a file, keeping its mode. Follows symbolic links.
 pub fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
     let write = || {
         let place = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let new = write_temporary(NEW, &place, text)?;
+        let new = write_temporary(DEFAULT_MODE, &place, text)?;
         if let Ok(old) = place.metadata() {
             new.as_file().set_permissions(old.permissions())?;
         }
@@ -31,14 +31,14 @@ pub fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
 /// # Errors
 /// A file with this name exists. It is not changed.
 pub fn create_new(path: &Path, text: &str) -> anyhow::Result<()> {
-    let make = || std::io::Result::Ok(write_temporary(NEW, path, text)?.persist_noclobber(path)?);
+    let make = || std::io::Result::Ok(write_temporary(DEFAULT_MODE, path, text)?.persist_noclobber(path)?);
     make().map(drop).with_context(|| format!("make {}", path.display()))
 }
 
 /// Replaces or creates a file with a secret. At no time can other users read it.
 pub fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
     let write = || {
-        let new = write_temporary(PRIVATE, path, text)?;
+        let new = write_temporary(PRIVATE_MODE, path, text)?;
         new.as_file().sync_all()?;
         new.persist(path)?;
         sync_directory_of(path)
@@ -66,7 +66,7 @@ impl NewPrivateFile {
     pub fn begin(path: &Path) -> anyhow::Result<NewPrivateFile> {
         let make = || match path.symlink_metadata() {
             Ok(_) => Err(std::io::ErrorKind::AlreadyExists.into()),
-            Err(_) => write_temporary(PRIVATE, path, ""),
+            Err(_) => write_temporary(PRIVATE_MODE, path, ""),
         };
         let file = make().with_context(|| format!("make {}", path.display()))?;
         Ok(NewPrivateFile { path: path.into(), file })

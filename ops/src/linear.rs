@@ -25,18 +25,18 @@ pub struct RegisterOp {
 
 /// The calls and returns that have no place in the order yet. This is a doubly linked list, so that an
 /// operation can be removed and put back.
-struct Events {
+struct EventList {
     /// The operation of each event, and whether the event is its call. Event 0 is the head of the list.
-    of: Vec<(usize, bool)>,
+    op_of_event: Vec<(usize, bool)>,
     next: Vec<usize>,
-    back: Vec<usize>,
+    prev: Vec<usize>,
     /// The events of each operation. If an operation has no return, its return is at the end of the list.
-    call: Vec<usize>,
-    end: Vec<usize>,
+    call_event: Vec<usize>,
+    return_event: Vec<usize>,
 }
 
-impl Events {
-    fn new(ops: &[RegisterOp]) -> Events {
+impl EventList {
+    fn new(ops: &[RegisterOp]) -> EventList {
         let mut times: Vec<(u64, bool, usize)> = vec![];
         for (n, op) in ops.iter().enumerate() {
             times.push((op.call, true, n));
@@ -57,34 +57,34 @@ impl Events {
         let len = of.len();
         let next = (0..len).map(|n| (n + 1) % len).collect();
         let back = (0..len).map(|n| (n + len - 1) % len).collect();
-        Events { of, next, back, call, end }
+        EventList { op_of_event: of, next, prev: back, call_event: call, return_event: end }
     }
 
     fn unlink(&mut self, event: usize) {
-        let (before, after) = (self.back[event], self.next[event]);
+        let (before, after) = (self.prev[event], self.next[event]);
         self.next[before] = after;
-        self.back[after] = before;
+        self.prev[after] = before;
     }
 
     fn link(&mut self, event: usize) {
-        let (before, after) = (self.back[event], self.next[event]);
+        let (before, after) = (self.prev[event], self.next[event]);
         self.next[before] = event;
-        self.back[after] = event;
+        self.prev[after] = event;
     }
 
     fn take_out(&mut self, op: usize) {
-        self.unlink(self.call[op]);
-        self.unlink(self.end[op]);
+        self.unlink(self.call_event[op]);
+        self.unlink(self.return_event[op]);
     }
 
     fn put_back(&mut self, op: usize) {
-        self.link(self.end[op]);
-        self.link(self.call[op]);
+        self.link(self.return_event[op]);
+        self.link(self.call_event[op]);
     }
 }
 
 pub fn is_linearizable(ops: &[RegisterOp]) -> bool {
-    let mut events = Events::new(ops);
+    let mut events = EventList::new(ops);
     let mut left = ops.iter().filter(|op| op.end.is_some()).count();
     let mut value = 0;
     let mut done = vec![0u64; ops.len().div_ceil(64)];
@@ -93,7 +93,7 @@ pub fn is_linearizable(ops: &[RegisterOp]) -> bool {
     let mut at = events.next[0];
     // Operations with unknown outcome need no place in the order.
     while left > 0 {
-        let (op, is_call) = events.of[at];
+        let (op, is_call) = events.op_of_event[at];
         if !is_call {
             // This operation returned before all remaining calls, so one of the earlier choices was wrong.
             // Take the last one back.
@@ -102,7 +102,7 @@ pub fn is_linearizable(ops: &[RegisterOp]) -> bool {
             done[last / 64] &= !(1 << (last % 64));
             left += ops[last].end.is_some() as usize;
             events.put_back(last);
-            at = events.next[events.call[last]];
+            at = events.next[events.call_event[last]];
             continue;
         }
         let after = match ops[op].did {

@@ -12,7 +12,7 @@ use std::process::Command;
 const IN_NAMESPACE_VARIABLE: &str = "CAIRN_OWN_NETWORK";
 /// Directory where `ip netns` keeps the names of namespaces. The process has a mount namespace, and mounts
 /// its own directory there.
-const NAMES: &str = "/run/netns";
+const NETNS_DIR: &str = "/run/netns";
 const BRIDGE: &str = "cairn0";
 /// A hardware address that no host has. Packets to it are lost without an error.
 const BLACKHOLE_MAC: &str = "02:00:00:00:00:fe";
@@ -21,10 +21,10 @@ const BLACKHOLE_MAC: &str = "02:00:00:00:00:fe";
 /// once if it already runs there, and otherwise only after an error.
 pub fn enter_namespace() -> anyhow::Result<()> {
     if std::env::var_os(IN_NAMESPACE_VARIABLE).is_some() {
-        std::fs::create_dir_all(NAMES)
-            .with_context(|| format!("this drill needs root, or the directory {NAMES}"))?;
-        tool("mount", &["-t", "tmpfs", "tmpfs", NAMES])?;
-        return tool("ip", &["link", "set", "lo", "up"]);
+        std::fs::create_dir_all(NETNS_DIR)
+            .with_context(|| format!("this drill needs root, or the directory {NETNS_DIR}"))?;
+        run_tool("mount", &["-t", "tmpfs", "tmpfs", NETNS_DIR])?;
+        return run_tool("ip", &["link", "set", "lo", "up"]);
     }
     let mut command = Command::new("unshare");
     command.args(["--net", "--mount"]);
@@ -41,7 +41,7 @@ fn is_root() -> bool {
 }
 
 /// Runs a tool and waits for its end.
-pub fn tool(name: &str, args: &[&str]) -> anyhow::Result<()> {
+pub fn run_tool(name: &str, args: &[&str]) -> anyhow::Result<()> {
     let out = Command::new(name).args(args).output().with_context(|| format!("start {name}"))?;
     if !out.status.success() {
         let why = String::from_utf8_lossy(&out.stderr);
@@ -58,14 +58,14 @@ const TRUNK: [&str; 2] = ["trunk0", "trunk1"];
 /// Amount of data that a shaped link sends at once. It is larger than any packet.
 const BURST: &str = "64kb";
 /// Packets that wait longer than this for a shaped link are dropped, as by a switch with a full buffer.
-const QUEUE: &str = "25ms";
+const QUEUE_LATENCY: &str = "25ms";
 
 /// Packet loss of a bad cable in each direction, in percent.
-const LOST_PERCENT: u32 = 5;
+const PACKET_LOSS_PERCENT: u32 = 5;
 
 /// Capacity of a network's links in each direction.
 #[derive(Clone, Copy, Debug)]
-pub struct Links {
+pub struct LinkRates {
     /// Link of each host, in Mbit/s.
     pub host_mbit: u32,
     /// Link between the two bridges, in Mbit/s.
@@ -81,45 +81,45 @@ pub struct Net {
 impl Net {
     pub fn new(hosts: Vec<String>) -> anyhow::Result<Net> {
         let mut net = Net { hosts: vec![], bridges: vec![] };
-        net.bridge(BRIDGE)?;
-        tool("ip", &["addr", "add", &format!("{}/24", address(0)), "dev", BRIDGE])?;
-        hosts.into_iter().try_for_each(|host| net.host(host, BRIDGE))?;
+        net.add_bridge(BRIDGE)?;
+        run_tool("ip", &["addr", "add", &format!("{}/24", address(0)), "dev", BRIDGE])?;
+        hosts.into_iter().try_for_each(|host| net.add_host(host, BRIDGE))?;
         Ok(net)
     }
 
     /// Like `new`, with more hosts on a second bridge, behind a trunk. Token buckets at both ends limit the
     /// rate of each link.
-    pub fn shaped(near: Vec<String>, far: Vec<String>, links: Links) -> anyhow::Result<Net> {
+    pub fn shaped(near: Vec<String>, far: Vec<String>, links: LinkRates) -> anyhow::Result<Net> {
         let mut net = Net::new(near)?;
-        net.bridge(FAR_BRIDGE)?;
-        tool("ip", &["link", "add", TRUNK[0], "type", "veth", "peer", "name", TRUNK[1]])?;
+        net.add_bridge(FAR_BRIDGE)?;
+        run_tool("ip", &["link", "add", TRUNK[0], "type", "veth", "peer", "name", TRUNK[1]])?;
         for (end, bridge) in TRUNK.into_iter().zip([BRIDGE, FAR_BRIDGE]) {
-            tool("ip", &["link", "set", end, "master", bridge, "up"])?;
-            shape(&[], end, links.trunk_mbit)?;
+            run_tool("ip", &["link", "set", end, "master", bridge, "up"])?;
+            limit_rate(&[], end, links.trunk_mbit)?;
         }
-        far.into_iter().try_for_each(|host| net.host(host, FAR_BRIDGE))?;
+        far.into_iter().try_for_each(|host| net.add_host(host, FAR_BRIDGE))?;
         for host in &net.hosts {
-            shape(&["-n", host], "eth0", links.host_mbit)?;
-            shape(&[], &cable(host), links.host_mbit)?;
+            limit_rate(&["-n", host], "eth0", links.host_mbit)?;
+            limit_rate(&[], &veth_name(host), links.host_mbit)?;
         }
         Ok(net)
     }
 
-    fn bridge(&mut self, name: &'static str) -> anyhow::Result<()> {
-        tool("ip", &["link", "add", name, "type", "bridge"])?;
+    fn add_bridge(&mut self, name: &'static str) -> anyhow::Result<()> {
+        run_tool("ip", &["link", "add", name, "type", "bridge"])?;
         self.bridges.push(name);
-        tool("ip", &["link", "set", name, "up"])
+        run_tool("ip", &["link", "set", name, "up"])
     }
 
-    fn host(&mut self, host: String, bridge: &str) -> anyhow::Result<()> {
+    fn add_host(&mut self, host: String, bridge: &str) -> anyhow::Result<()> {
         self.hosts.push(host.clone());
-        let (addr, cable) = (format!("{}/24", self.addr(&host)), cable(&host));
-        tool("ip", &["netns", "add", &host])?;
-        tool("ip", &["link", "add", &cable, "type", "veth", "peer", "name", "eth0", "netns", &host])?;
-        tool("ip", &["link", "set", &cable, "master", bridge, "up"])?;
-        tool("ip", &["-n", &host, "addr", "add", &addr, "dev", "eth0"])?;
-        tool("ip", &["-n", &host, "link", "set", "eth0", "up"])?;
-        tool("ip", &["-n", &host, "link", "set", "lo", "up"])
+        let (addr, cable) = (format!("{}/24", self.addr(&host)), veth_name(&host));
+        run_tool("ip", &["netns", "add", &host])?;
+        run_tool("ip", &["link", "add", &cable, "type", "veth", "peer", "name", "eth0", "netns", &host])?;
+        run_tool("ip", &["link", "set", &cable, "master", bridge, "up"])?;
+        run_tool("ip", &["-n", &host, "addr", "add", &addr, "dev", "eth0"])?;
+        run_tool("ip", &["-n", &host, "link", "set", "eth0", "up"])?;
+        run_tool("ip", &["-n", &host, "link", "set", "lo", "up"])
     }
 
     pub fn addr(&self, host: &str) -> IpAddr {
@@ -130,50 +130,50 @@ impl Net {
     /// A command that runs a program on a host.
     pub fn command(host: &str, binary: &Path) -> Command {
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net={NAMES}/{host}")).arg(binary);
+        command.arg(format!("--net={NETNS_DIR}/{host}")).arg(binary);
         command
     }
 
     /// Disconnects a host.
-    pub fn pull(&self, host: &str) -> anyhow::Result<()> {
-        tool("ip", &["link", "set", &cable(host), "down"])
+    pub fn disconnect(&self, host: &str) -> anyhow::Result<()> {
+        run_tool("ip", &["link", "set", &veth_name(host), "down"])
     }
 
     /// Connects a host again.
-    pub fn plug(&self, host: &str) -> anyhow::Result<()> {
-        tool("ip", &["link", "set", &cable(host), "up"])
+    pub fn reconnect(&self, host: &str) -> anyhow::Result<()> {
+        run_tool("ip", &["link", "set", &veth_name(host), "up"])
     }
 
     /// Drops all packets from one host to another. The other direction still works.
     pub fn block(&self, from: &str, to: &str) -> anyhow::Result<()> {
         let to = self.addr(to).to_string();
         let entry = [&to, "lladdr", BLACKHOLE_MAC, "dev", "eth0", "nud", "permanent"];
-        tool("ip", &[&["-n", from, "neigh", "replace"], &entry[..]].concat())
+        run_tool("ip", &[&["-n", from, "neigh", "replace"], &entry[..]].concat())
     }
 
     /// Drops a random share of the packets that a host sends and receives, like a bad cable.
     pub fn add_packet_loss(&self, host: &str) -> anyhow::Result<()> {
         let chain = |hook: &str| {
             let hooked = format!("{{ type filter hook {hook} priority 0; }}");
-            let lost = format!("numgen random mod 100 < {LOST_PERCENT} drop");
+            let lost = format!("numgen random mod 100 < {PACKET_LOSS_PERCENT} drop");
             format!("add chain inet spoilt {hook} {hooked}; add rule inet spoilt {hook} {lost};")
         };
-        filter(host, &format!("add table inet spoilt; {} {}", chain("input"), chain("output")))
+        apply_nft_rules(host, &format!("add table inet spoilt; {} {}", chain("input"), chain("output")))
     }
 
     pub fn remove_packet_loss(&self, host: &str) -> anyhow::Result<()> {
-        filter(host, "delete table inet spoilt")
+        apply_nft_rules(host, "delete table inet spoilt")
     }
 
     /// Undoes `block`.
     pub fn unblock(&self, from: &str, to: &str) -> anyhow::Result<()> {
-        tool("ip", &["-n", from, "neigh", "del", &self.addr(to).to_string(), "dev", "eth0"])
+        run_tool("ip", &["-n", from, "neigh", "del", &self.addr(to).to_string(), "dev", "eth0"])
     }
 }
 
 impl Drop for Net {
     fn drop(&mut self) {
-        let delete = |args: &[&str]| tool("ip", args).err();
+        let delete = |args: &[&str]| run_tool("ip", args).err();
         let hosts = self.hosts.iter().filter_map(|host| delete(&["netns", "del", host]));
         let bridges = self.bridges.iter().filter_map(|bridge| delete(&["link", "del", bridge]));
         for error in hosts.chain(bridges) {
@@ -183,22 +183,34 @@ impl Drop for Net {
 }
 
 /// Changes the packet filter of a host.
-fn filter(host: &str, rules: &str) -> anyhow::Result<()> {
-    tool("nsenter", &[&format!("--net={NAMES}/{host}"), "nft", rules])
+fn apply_nft_rules(host: &str, rules: &str) -> anyhow::Result<()> {
+    run_tool("nsenter", &[&format!("--net={NETNS_DIR}/{host}"), "nft", rules])
 }
 
 /// Limits the rate at which a device sends.
-fn shape(at: &[&str], device: &str, mbit: u32) -> anyhow::Result<()> {
+fn limit_rate(at: &[&str], device: &str, mbit: u32) -> anyhow::Result<()> {
     let rate = format!("{mbit}mbit");
-    let bucket =
-        ["qdisc", "add", "dev", device, "root", "tbf", "rate", &rate, "burst", BURST, "latency", QUEUE];
-    tool("tc", &[at, &bucket[..]].concat())
+    let bucket = [
+        "qdisc",
+        "add",
+        "dev",
+        device,
+        "root",
+        "tbf",
+        "rate",
+        &rate,
+        "burst",
+        BURST,
+        "latency",
+        QUEUE_LATENCY,
+    ];
+    run_tool("tc", &[at, &bucket[..]].concat())
 }
 
 fn address(n: usize) -> IpAddr {
     Ipv4Addr::new(10, 77, 0, n as u8 + 1).into()
 }
 
-fn cable(host: &str) -> String {
+fn veth_name(host: &str) -> String {
     format!("v-{host}")
 }

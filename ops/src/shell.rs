@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 /// A path or other argument as it is typed in a shell: in quotes if it needs them.
-pub fn word(argument: impl AsRef<OsStr>) -> String {
+pub fn shell_quote(argument: impl AsRef<OsStr>) -> String {
     let bytes = argument.as_ref().as_bytes();
     match str::from_utf8(bytes) {
         Ok(text) if !text.is_empty() && text.chars().all(is_plain) => text.into(),
@@ -37,10 +37,10 @@ mod tests {
             b"*;&|<>()",
         ];
         for bytes in words {
-            let word = word(OsStr::from_bytes(bytes));
+            let word = shell_quote(OsStr::from_bytes(bytes));
             let out = Command::new("bash").args(["-c", &format!("printf %s {word}")]).output().unwrap();
             assert_eq!(out.stdout, bytes, "{word}");
         }
-        assert_eq!(word("/mnt/cairn-1.x"), "/mnt/cairn-1.x");
+        assert_eq!(shell_quote("/mnt/cairn-1.x"), "/mnt/cairn-1.x");
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 /// An operation that takes this long is a pause.
 pub const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// Operations are counted in periods of this length.
-pub const SLOT: Duration = Duration::from_millis(100);
+pub const TIME_SLOT: Duration = Duration::from_millis(100);
 /// Marks of one kind within this time count as one.
 const MARK_MERGE_WINDOW: Duration = Duration::from_millis(300);
 
@@ -51,8 +51,8 @@ pub struct Timeline {
     marks: Vec<Mark>,
     pauses: Vec<Pause>,
     /// The operations under way by their numbers, which is the order in which they began.
-    running: BTreeMap<u64, (&'static str, Duration)>,
-    begun: u64,
+    running_ops: BTreeMap<u64, (&'static str, Duration)>,
+    ops_begun: u64,
 }
 
 fn with_current<T>(work: impl FnOnce(&mut Timeline) -> T) -> Option<T> {
@@ -70,12 +70,12 @@ pub fn end() -> Timeline {
 }
 
 /// Records an injected fault.
-pub fn failure(text: impl Into<String>) {
+pub fn mark_failure(text: impl Into<String>) {
     with_current(|timeline| timeline.mark_now(MarkKind::Failure, text.into()));
 }
 
 /// Records a step or a repair, but only after a failure, so that a cluster's first start is omitted.
-pub fn after_failure(kind: MarkKind, text: impl Into<String>) {
+pub fn mark_recovery(kind: MarkKind, text: impl Into<String>) {
     with_current(|timeline| {
         if timeline.marks.last().is_some_and(|last| last.kind != MarkKind::Repair) {
             timeline.mark_now(kind, text.into());
@@ -87,7 +87,7 @@ pub fn after_failure(kind: MarkKind, text: impl Into<String>) {
 pub fn stalls_and_pauses(after: Duration) -> (BTreeSet<&'static str>, Vec<Pause>) {
     let stalls_and_pauses = |timeline: &mut Timeline| {
         let now = timeline.now();
-        let waiting = timeline.running.values().take_while(|(_, began)| now - *began >= PAUSE_MIN);
+        let waiting = timeline.running_ops.values().take_while(|(_, began)| now - *began >= PAUSE_MIN);
         let first = timeline.pauses.partition_point(|pause| pause.to <= after);
         (waiting.map(|(kind, _)| *kind).collect(), timeline.pauses[first..].to_vec())
     };
@@ -106,9 +106,9 @@ impl Operation {
     pub fn begin(kind: &'static str) -> Operation {
         let number = with_current(|timeline| {
             let now = timeline.now();
-            timeline.begun += 1;
-            timeline.running.insert(timeline.begun, (kind, now));
-            timeline.begun
+            timeline.ops_begun += 1;
+            timeline.running_ops.insert(timeline.ops_begun, (kind, now));
+            timeline.ops_begun
         });
         Operation { kind, began: Instant::now(), number }
     }
@@ -120,7 +120,7 @@ impl Operation {
     /// Records the operation's success, and returns its duration.
     pub fn done(self) -> Duration {
         with_current(|timeline| {
-            let slot = (timeline.now().as_millis() / SLOT.as_millis()) as usize;
+            let slot = (timeline.now().as_millis() / TIME_SLOT.as_millis()) as usize;
             let counts = timeline.counts.entry(self.kind).or_default();
             counts.resize(counts.len().max(slot + 1), 0);
             counts[slot] += 1;
@@ -132,7 +132,7 @@ impl Operation {
 impl Drop for Operation {
     fn drop(&mut self) {
         with_current(|timeline| {
-            if let Some((kind, from)) = self.number.and_then(|number| timeline.running.remove(&number)) {
+            if let Some((kind, from)) = self.number.and_then(|number| timeline.running_ops.remove(&number)) {
                 let to = timeline.now();
                 timeline.add_wait(kind, from, to);
             }

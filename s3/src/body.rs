@@ -6,28 +6,28 @@ pub(crate) mod checksum;
 pub(crate) mod chunked;
 pub(crate) mod hashing;
 
-use crate::auth::signature::Payload;
+use crate::auth::signature::PayloadAuth;
 use crate::http::error::{Kind, Result};
 use crate::http::request::Head;
 use blocks::{BLOCK_BYTES, Block};
 use bytes::Bytes;
-use checksum::{Algorithm, Declared, Hasher};
+use checksum::{Algorithm, DeclaredDigests, Hasher};
 use chunked::Decoder;
 use futures::stream::{self, BoxStream, StreamExt};
-use hashing::{DigestWorker, Digests, Hashing};
+use hashing::{BodyHasher, DigestWorker, Digests};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 
 /// A body as HTTP delivers it. A client that waits for `100 Continue` gets that at the first read.
 pub struct RawBody {
     incoming: Incoming,
-    pub received: u64,
+    pub received_bytes: u64,
     has_ended: bool,
 }
 
 impl RawBody {
     pub fn new(incoming: Incoming) -> RawBody {
-        RawBody { has_ended: false, incoming, received: 0 }
+        RawBody { has_ended: false, incoming, received_bytes: 0 }
     }
 
     pub fn has_ended(&self) -> bool {
@@ -38,7 +38,7 @@ impl RawBody {
         while let Some(frame) = self.incoming.frame().await {
             let broken = |error| Kind::IncompleteBody.because(format!("the body is not complete: {error}"));
             if let Ok(data) = frame.map_err(broken)?.into_data() {
-                self.received += data.len() as u64;
+                self.received_bytes += data.len() as u64;
                 return Ok(Some(data));
             }
         }
@@ -53,16 +53,16 @@ impl RawBody {
     }
 
     /// The number of bytes that are still to come, if HTTP has announced it.
-    pub fn announced(&self) -> Option<u64> {
+    pub fn remaining_length(&self) -> Option<u64> {
         self.incoming.size_hint().exact()
     }
 
     /// The length of the body without chunk framing. Must be called before the body is read.
-    pub fn length(&self, head: &Head, payload: &Payload) -> Result<u64> {
-        let (sent, decoded) = (self.announced(), head.header_number("x-amz-decoded-content-length")?);
+    pub fn decoded_length(&self, head: &Head, payload: &PayloadAuth) -> Result<u64> {
+        let (sent, decoded) = (self.remaining_length(), head.header_number("x-amz-decoded-content-length")?);
         let lacks = |name| Kind::MissingContentLength.because(format!("the request lacks the header {name}"));
         match payload {
-            Payload::Chunks { .. } => decoded.ok_or_else(|| lacks("x-amz-decoded-content-length")),
+            PayloadAuth::Chunks { .. } => decoded.ok_or_else(|| lacks("x-amz-decoded-content-length")),
             // The body is chunked but not declared so. Refuse it, or its chunk headers would be stored as
             // data.
             _ if decoded.is_some() && decoded != sent => Err(Kind::InvalidRequest.because(
@@ -78,58 +78,67 @@ pub struct BodyReader<'a> {
     raw: &'a mut RawBody,
     decoder: Option<Decoder>,
     /// Bytes received but not yet decoded.
-    input: Bytes,
+    undecoded: Bytes,
     /// Bytes decoded but not yet returned.
-    data: Bytes,
+    decoded: Bytes,
     /// Bytes that have not been returned.
-    left: u64,
-    expected: Declared,
-    hashing: Hashing,
+    bytes_left: u64,
+    expected: DeclaredDigests,
+    hashing: BodyHasher,
     signed_digest: Option<([u8; 32], DigestWorker)>,
 }
 
 impl<'a> BodyReader<'a> {
-    /// `length` comes from `RawBody::length`. `wanted` is the checksum algorithm of the multipart upload, if
+    /// `length` comes from `RawBody::decoded_length`. `wanted` is the checksum algorithm of the multipart upload, if
     /// the body is a part.
     pub fn new(
         raw: &'a mut RawBody,
-        payload: &Payload,
+        payload: &PayloadAuth,
         length: u64,
-        expected: Declared,
+        expected: DeclaredDigests,
         wanted: Option<Algorithm>,
     ) -> BodyReader<'a> {
         let (decoder, signed_digest) = match payload.clone() {
-            Payload::Unsigned => (None, None),
-            Payload::Digest(digest) => {
+            PayloadAuth::Unsigned => (None, None),
+            PayloadAuth::Digest(digest) => {
                 (None, Some((digest, DigestWorker::new(Hasher::new(Algorithm::Sha256), length))))
             }
-            Payload::Chunks { signer, has_trailer } => {
+            PayloadAuth::Chunks { signer, has_trailer } => {
                 (Some(Decoder::new(length, signer, has_trailer)), None)
             }
         };
         let crc = Algorithm::stored_crc(wanted.or(expected.algorithm));
-        let hashing = Hashing::new(crc, expected.algorithm.or(wanted), length);
+        let hashing = BodyHasher::new(crc, expected.algorithm.or(wanted), length);
         let (input, data) = (Bytes::new(), Bytes::new());
-        BodyReader { raw, decoder, input, data, left: length, expected, hashing, signed_digest }
+        BodyReader {
+            raw,
+            decoder,
+            undecoded: input,
+            decoded: data,
+            bytes_left: length,
+            expected,
+            hashing,
+            signed_digest,
+        }
     }
 
     /// Returns the next full block. The tail that is shorter than a block is returned as it arrives.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
-        if self.left == 0 {
+        if self.bytes_left == 0 {
             return Ok(None);
         }
-        self.need_data().await?;
-        let data = if self.left < BLOCK_BYTES as u64 {
-            std::mem::take(&mut self.data)
+        self.fill_or_fail().await?;
+        let data = if self.bytes_left < BLOCK_BYTES as u64 {
+            std::mem::take(&mut self.decoded)
         } else {
             let mut block = Block::empty();
-            while !block.fill(&mut self.data) {
-                self.need_data().await?;
+            while !block.fill(&mut self.decoded) {
+                self.fill_or_fail().await?;
             }
             Bytes::from_owner(block)
         };
         // Cannot underflow: HTTP and the decoder both refuse more data than was announced.
-        self.left -= data.len() as u64;
+        self.bytes_left -= data.len() as u64;
         if let Some((_, worker)) = &mut self.signed_digest {
             worker.update(&data).await;
         }
@@ -137,8 +146,8 @@ impl<'a> BodyReader<'a> {
         Ok(Some(data))
     }
 
-    async fn need_data(&mut self) -> Result<()> {
-        if self.has_data().await? {
+    async fn fill_or_fail(&mut self) -> Result<()> {
+        if self.fill_buffer().await? {
             Ok(())
         } else {
             Err(Kind::IncompleteBody.because("the body is shorter than the request says"))
@@ -146,15 +155,15 @@ impl<'a> BodyReader<'a> {
     }
 
     /// Receives until there is data, or the body ends.
-    async fn has_data(&mut self) -> Result<bool> {
-        while self.data.is_empty() {
-            if self.input.is_empty() {
+    async fn fill_buffer(&mut self) -> Result<bool> {
+        while self.decoded.is_empty() {
+            if self.undecoded.is_empty() {
                 let Some(input) = self.raw.next().await? else { return Ok(false) };
-                self.input = input;
+                self.undecoded = input;
             }
-            self.data = match &mut self.decoder {
-                Some(decoder) => decoder.next(&mut self.input)?.unwrap_or_default(),
-                None => std::mem::take(&mut self.input),
+            self.decoded = match &mut self.decoder {
+                Some(decoder) => decoder.next(&mut self.undecoded)?.unwrap_or_default(),
+                None => std::mem::take(&mut self.undecoded),
             };
         }
         Ok(true)
@@ -162,7 +171,7 @@ impl<'a> BodyReader<'a> {
 
     /// Reads the end of the body, after all its data, and compares signatures and checksums.
     pub async fn finish(mut self) -> Result<Digests> {
-        if self.left > 0 || self.has_data().await? {
+        if self.bytes_left > 0 || self.fill_buffer().await? {
             return Err(Kind::IncompleteBody.because("the body is not as long as the request says"));
         }
         let trailer = self.decoder.map(Decoder::finish).transpose()?.flatten();

@@ -1,10 +1,10 @@
 //! Runs the checks common to all requests, and then calls the operation.
 
-use crate::Shared;
-use crate::auth::signature::{Payload, Signature, needs_v4};
+use crate::GatewayState;
+use crate::auth::signature::{PayloadAuth, Signature, v4_required_error};
 use crate::body::RawBody;
 use crate::http::answer::{Answer, AnswerBody, Content};
-use crate::http::connections::Activity;
+use crate::http::connections::IdleTracker;
 use crate::http::error::{Error, Kind, Result};
 use crate::http::limits::{Caller, MemoryBudget};
 use crate::http::record::RequestRecord;
@@ -12,7 +12,7 @@ use crate::http::request::{Head, Target, check_version};
 use crate::http::time;
 use crate::ops::route::Op;
 use crate::ops::route::features::{self, ObjectProperties};
-use crate::ops::{self, Call};
+use crate::ops::{self, OpContext};
 use crate::web::form::policy::Policy;
 use crate::web::form::{self, Form, FormSignature};
 use crate::web::public;
@@ -26,21 +26,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// What the requests of one connection share.
 pub struct Connection {
-    pub shared: Arc<Shared>,
+    pub shared: Arc<GatewayState>,
     pub peer: SocketAddr,
-    pub activity: Activity,
+    pub activity: IdleTracker,
     /// Whether the client may still be sending the body of the last request.
     pub has_unread_body: AtomicBool,
 }
 
 /// Handles one request. Returning an error closes the connection without a response.
-pub async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> Result<Response<AnswerBody>> {
-    let mut record = RequestRecord::new(&connection.shared.counts, connection.peer);
+pub async fn handle_request(
+    connection: Arc<Connection>,
+    request: Request<Incoming>,
+) -> Result<Response<AnswerBody>> {
+    let mut record = RequestRecord::new(&connection.shared.metrics, connection.peer);
     let (parts, body) = request.into_parts();
     let (is_head, expects) = (parts.method == Method::HEAD, parts.headers.contains_key("expect"));
     let (origin, mut body) = (parts.headers.get("origin").cloned(), RawBody::new(body));
-    let result = Exchange { connection: &connection, record: &mut record }.run(parts, &mut body).await;
-    record.received = body.received;
+    let result = RequestHandler { connection: &connection, record: &mut record }.run(parts, &mut body).await;
+    record.received_bytes = body.received_bytes;
     let mut answer = match result {
         Ok(answer) => answer,
         Err(mut error) => {
@@ -56,24 +59,24 @@ pub async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> 
         }
     };
     if is_head {
-        answer.content = Content::Whole(Default::default());
+        answer.content = Content::Buffered(Default::default());
     }
     connection.has_unread_body.store(!body.has_ended(), Ordering::Relaxed);
     // Close the connection if the body is unread, or if an expected `100 Continue` was never sent: `botocore`
     // would then misread the next response.
-    if !body.has_ended() || (expects && body.received == 0) {
-        answer = answer.with("connection", "close");
+    if !body.has_ended() || (expects && body.received_bytes == 0) {
+        answer = answer.with_header("connection", "close");
     }
     Ok(connection.shared.cors.add_headers(answer, origin.as_ref()).into_response(record))
 }
 
 /// A request on its way to its operation.
-struct Exchange<'a> {
+struct RequestHandler<'a> {
     connection: &'a Connection,
     record: &'a mut RequestRecord,
 }
 
-impl Exchange<'_> {
+impl RequestHandler<'_> {
     async fn run(self, parts: Parts, body: &mut RawBody) -> Result<Answer> {
         let shared = &self.connection.shared;
         let head = Head::parse(parts.method, &parts.uri, parts.headers)?;
@@ -84,16 +87,18 @@ impl Exchange<'_> {
             return shared.cors.preflight(&head);
         }
         match Signature::is_present(&head) {
-            false if form::is_form(&head, &target) => Box::pin(self.with_form(head, target, body)).await,
-            false if !shared.public.is_off() => {
-                self.unsigned(head, target, body).await.map_err(public::redact_error)
+            false if form::is_form(&head, &target) => {
+                Box::pin(self.run_form_upload(head, target, body)).await
             }
-            _ => self.signed(head, target, body).await,
+            false if !shared.public.is_off() => {
+                self.run_anonymous(head, target, body).await.map_err(public::redact_error)
+            }
+            _ => self.run_signed(head, target, body).await,
         }
     }
 
     /// Handles a signed request. The body is not read until the signature is verified.
-    async fn signed(mut self, mut head: Head, target: Target, body: &mut RawBody) -> Result<Answer> {
+    async fn run_signed(mut self, mut head: Head, target: Target, body: &mut RawBody) -> Result<Answer> {
         let shared = &self.connection.shared;
         let claim = Signature::take(&mut head, time::now().as_secs())?;
         let s3_key = shared.keys.get(claim.key_id()).await?;
@@ -102,38 +107,43 @@ impl Exchange<'_> {
         head.params_to_headers()?;
         let op = Op::of(&head, &target)?;
         self.record.op = op.name();
-        if matches!(claim, Signature::V2(_)) && !op.moves_one_object() {
-            return Err(needs_v4(op.name()));
+        if matches!(claim, Signature::V2(_)) && !op.is_get_or_put() {
+            return Err(v4_required_error(op.name()));
         }
         if !head.is_read() {
-            check_writer(&s3_key)?;
+            check_write_access(&s3_key)?;
         }
         check_target(op, &head, &target)?;
         let has_secret = head.header("authorization").is_some();
         let memory = self.admit(if has_secret {
-            Caller::Signer(s3_key.client)
+            Caller::KeyOwner(s3_key.client)
         } else {
             Caller::Presigned(s3_key.client)
         })?;
         check_features(shared, &head, &target).await?;
         let answer =
-            ops::run(op, Call::new(shared.clone(), head, target, s3_key, payload, memory), body).await?;
-        Ok(if op.reports_encryption() { with_encryption(shared, answer) } else { answer })
+            ops::run(op, OpContext::new(shared.clone(), head, target, s3_key, payload, memory), body).await?;
+        Ok(if op.reports_encryption() { with_sse_header(shared, answer) } else { answer })
     }
 
-    async fn unsigned(mut self, head: Head, target: Target, body: &mut RawBody) -> Result<Answer> {
+    async fn run_anonymous(mut self, head: Head, target: Target, body: &mut RawBody) -> Result<Answer> {
         let shared = &self.connection.shared;
         let op = public_operation(&head, &target)?;
         self.record.op = op.name();
         check_target(op, &head, &target)?;
         let memory = self.admit(Caller::Anonymous(self.connection.peer.ip()))?;
-        let s3_key = public::reader(shared, &target).await?;
-        let call = Call::new(shared.clone(), head, target, s3_key, Payload::Unsigned, memory);
-        Ok(with_encryption(shared, ops::run(op, call, body).await?))
+        let s3_key = public::key_for_read(shared, &target).await?;
+        let call = OpContext::new(shared.clone(), head, target, s3_key, PayloadAuth::Unsigned, memory);
+        Ok(with_sse_header(shared, ops::run(op, call, body).await?))
     }
 
-    async fn with_form(mut self, request: Head, mut target: Target, body: &mut RawBody) -> Result<Answer> {
-        let (shared, sent) = (&self.connection.shared, body.announced());
+    async fn run_form_upload(
+        mut self,
+        request: Head,
+        mut target: Target,
+        body: &mut RawBody,
+    ) -> Result<Answer> {
+        let (shared, sent) = (&self.connection.shared, body.remaining_length());
         self.record.op = "PostObject";
         let body = body.stream();
         let verify = async {
@@ -143,25 +153,25 @@ impl Exchange<'_> {
             claim.verify(&s3_key.secret.0)?;
             Ok((fields, form, s3_key))
         };
-        let (fields, form, s3_key) = shared.unverified.run(verify).await?;
+        let (fields, form, s3_key) = shared.unverified_forms.run(verify).await?;
         self.record.s3_key = Some(s3_key.clone());
         let key = fields.get("key").filter(|key| !key.is_empty());
         target.key = key.ok_or_else(|| Kind::InvalidArgument.because("the form lacks the field key"))?.into();
         self.record.target = target.clone();
         let policy = Policy::parse(fields.get("policy").unwrap_or(""))?;
         policy.check(&fields, &target.bucket, time::now().as_secs())?;
-        check_writer(&s3_key)?;
+        check_write_access(&s3_key)?;
         target.check()?;
-        let (head, memory) = (fields.head(&request)?, self.admit(Caller::Presigned(s3_key.client))?);
+        let (head, memory) = (fields.to_put_head(&request)?, self.admit(Caller::Presigned(s3_key.client))?);
         check_features(shared, &head, &target).await?;
-        let call = Call::new(shared.clone(), head, target, s3_key, Payload::Unsigned, memory);
-        Ok(with_encryption(shared, ops::post::object(call, fields, form, policy.lengths, sent).await?))
+        let call = OpContext::new(shared.clone(), head, target, s3_key, PayloadAuth::Unsigned, memory);
+        Ok(with_sse_header(shared, ops::post::object(call, fields, form, policy.length_range, sent).await?))
     }
 
     /// Applies admission control. `caller` may name an S3 key only after the signature is verified.
     fn admit(&mut self, caller: Caller) -> Result<MemoryBudget> {
         let (permit, memory) = self.connection.shared.limits.admit(caller)?;
-        self.record.permit = Some((permit, self.connection.activity.busy()));
+        self.record.permit = Some((permit, self.connection.activity.mark_busy()));
         Ok(memory)
     }
 }
@@ -169,7 +179,7 @@ impl Exchange<'_> {
 /// The operation of an unsigned request, if anonymous callers may use it.
 fn public_operation(head: &Head, target: &Target) -> Result<Op> {
     let op = Op::of(head, target).ok().filter(|op| matches!(op, Op::GetObject | Op::HeadObject));
-    let op = op.filter(|_| !public::is_in_snapshot(target)).ok_or_else(public::not_public)?;
+    let op = op.filter(|_| !public::is_in_snapshot(target)).ok_or_else(public::not_public_error)?;
     // `response-*` overrides headers, so a link could serve any public file as HTML, or under any file name.
     if head.query.keys().any(|name| name.starts_with("response-")) {
         return Err(Kind::InvalidRequest.because("the parameters response-* need a signed request"));
@@ -177,7 +187,7 @@ fn public_operation(head: &Head, target: &Target) -> Result<Op> {
     Ok(op)
 }
 
-fn check_writer(s3_key: &S3Key) -> Result<()> {
+fn check_write_access(s3_key: &S3Key) -> Result<()> {
     if s3_key.write {
         Ok(())
     } else {
@@ -196,14 +206,14 @@ fn check_target(op: Op, head: &Head, target: &Target) -> Result<()> {
 }
 
 /// Refuses headers that ask for a feature which the target would not get.
-async fn check_features(shared: &Shared, head: &Head, target: &Target) -> Result<()> {
+async fn check_features(shared: &GatewayState, head: &Head, target: &Target) -> Result<()> {
     let wants_public = head.header("x-amz-acl").is_some_and(|acl| acl.eq_ignore_ascii_case("public-read"));
     let is_public = wants_public && !target.key.is_empty() && public::is_public(shared, target).await?;
     features::check_headers(head, ObjectProperties { is_public, is_encrypted: shared.encrypted_disks })
 }
 
-fn with_encryption(shared: &Shared, answer: Answer) -> Answer {
-    if shared.encrypted_disks { answer.with("x-amz-server-side-encryption", "AES256") } else { answer }
+fn with_sse_header(shared: &GatewayState, answer: Answer) -> Answer {
+    if shared.encrypted_disks { answer.with_header("x-amz-server-side-encryption", "AES256") } else { answer }
 }
 
 #[cfg(test)]

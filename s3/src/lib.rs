@@ -26,7 +26,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 /// Time limit of the gateway's client (`client::Config::deadline`). S3 clients wait for 30 s or longer.
-pub const MASTERS_LIMIT: Duration = Duration::from_secs(20);
+pub const CLIENT_DEADLINE: Duration = Duration::from_secs(20);
 
 /// The configuration of a gateway.
 #[derive(Clone, Debug, Default)]
@@ -40,9 +40,9 @@ pub struct Options {
     /// Whether deleted and replaced objects go into the trash.
     pub trash: bool,
     /// The origins whose pages may use the gateway, such as `https://app.example.org`. `*` stands for all.
-    pub cors: Vec<String>,
+    pub cors_origins: Vec<String>,
     /// Names or access key IDs of the S3 keys whose objects everybody may read.
-    pub public: Vec<String>,
+    pub public_s3_keys: Vec<String>,
     /// Whether the operator declares that the disks of all servers are encrypted.
     pub encrypted_disks: bool,
 }
@@ -70,13 +70,13 @@ pub enum StartError {
 /// A gateway. Clones are the same gateway.
 #[derive(Clone)]
 pub struct Gateway {
-    shared: Arc<Shared>,
+    shared: Arc<GatewayState>,
     /// The background tasks, which are aborted when the last clone is dropped.
     _tasks: Arc<JoinSet<()>>,
 }
 
 /// State shared by all requests of a gateway.
-struct Shared {
+struct GatewayState {
     client: Client,
     /// The directory of the buckets, without `/` at its end.
     root: Vec<u8>,
@@ -85,15 +85,15 @@ struct Shared {
     trash: bool,
     encrypted_disks: bool,
     cors: web::cors::Cors,
-    public: web::public::Public,
-    keys: auth::keys::Keys,
+    public: web::public::PublicAccess,
+    keys: auth::keys::KeyCache,
     certificate: Option<http::tls::Certificate>,
-    limits: http::limits::Limits,
-    unverified: web::form::UnverifiedForms,
-    counts: Arc<http::record::Metrics>,
+    limits: http::limits::RequestLimits,
+    unverified_forms: web::form::UnverifiedForms,
+    metrics: Arc<http::record::Metrics>,
 }
 
-impl Shared {
+impl GatewayState {
     /// The directory whose keys are the buckets, with the gateway's own rights.
     fn root(&self) -> Bucket {
         self.client.bucket(if self.root.is_empty() { b"/" } else { &self.root })
@@ -118,20 +118,21 @@ impl Gateway {
             client.wait_for_objects().await?;
             let mut root = if options.root.is_empty() { client.directory().to_vec() } else { options.root };
             while root.pop_if(|byte| *byte == b'/').is_some() {}
-            let keys = auth::keys::Keys::fetch(&client).await?;
-            let shared = Arc::new(Shared {
-                public: web::public::Public::bind(&keys, &options.public).map_err(StartError::NoPublicKey)?,
+            let keys = auth::keys::KeyCache::fetch(&client).await?;
+            let shared = Arc::new(GatewayState {
+                public: web::public::PublicAccess::resolve_keys(&keys, &options.public_s3_keys)
+                    .map_err(StartError::NoPublicKey)?,
                 keys,
                 client,
                 root,
                 domain: options.domain.map(|domain| domain.trim_matches('.').to_ascii_lowercase()),
                 trash: options.trash,
                 encrypted_disks: options.encrypted_disks,
-                cors: web::cors::Cors::new(options.cors),
+                cors: web::cors::Cors::new(options.cors_origins),
                 certificate,
-                unverified: web::form::UnverifiedForms::default(),
-                limits: http::limits::Limits::default(),
-                counts: Arc::default(),
+                unverified_forms: web::form::UnverifiedForms::default(),
+                limits: http::limits::RequestLimits::default(),
+                metrics: Arc::default(),
             });
             shared.root().stat(b"").await.map_err(|error| match error.code() {
                 Some(Code::NoBucket) => {
@@ -147,7 +148,7 @@ impl Gateway {
                     certificate.refresh_forever().await;
                 }
             });
-            tasks.spawn(sweep::end_old_uploads(shared.clone()));
+            tasks.spawn(sweep::abort_old_uploads(shared.clone()));
             Ok(Gateway { shared, _tasks: Arc::new(tasks) })
         })
     }
@@ -171,7 +172,7 @@ impl Gateway {
     pub fn metrics(&self) -> String {
         let mut page = Page::default();
         page.add(&S3_READY, &[], u8::from(self.why_not_ready().is_none()));
-        self.shared.counts.export(&mut page);
+        self.shared.metrics.export(&mut page);
         let RepeatedRequests { retries, hedged_reads } = self.shared.client.repeated_requests();
         page.add(&CLIENT_RETRIES, &[], retries);
         page.add(&CLIENT_HEDGED_READS, &[], hedged_reads);

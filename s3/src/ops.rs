@@ -1,4 +1,4 @@
-//! The operations of S3. Each gets a `Call` that `dispatch` has checked, and may import all other folders. No
+//! The operations of S3. Each gets a `OpContext` that `dispatch` has checked, and may import all other folders. No
 //! other folder changes the cluster.
 
 mod attributes;
@@ -18,13 +18,13 @@ mod source;
 mod tagging;
 pub mod uploads;
 
-use crate::Shared;
-use crate::auth::signature::Payload;
-use crate::body::checksum::Declared;
+use crate::GatewayState;
+use crate::auth::signature::PayloadAuth;
+use crate::body::checksum::DeclaredDigests;
 use crate::body::{BodyReader, RawBody};
 use crate::http::answer::Answer;
 use crate::http::error::{Error, Kind, Result, is_missing};
-use crate::http::limits::{MemoryBudget, Reserved};
+use crate::http::limits::{MemoryBudget, MemoryPermit};
 use crate::http::request::{Head, Target};
 use client::objects::{Bucket, Object, S3Key};
 use futures::FutureExt;
@@ -37,15 +37,15 @@ const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
 /// Maximum size of an XML body with tags or a setting.
 const SHORT_DOCUMENT_BYTES_MAX: u64 = 64 << 10;
 /// Maximum number of attempts when concurrent writers keep changing the object.
-const TRIES_MAX: usize = 8;
+const CONFLICT_ATTEMPTS_MAX: usize = 8;
 
 /// A request whose signature is right, or that reads a public object.
-pub struct Call {
-    shared: Arc<Shared>,
+pub struct OpContext {
+    shared: Arc<GatewayState>,
     head: Head,
     target: Target,
     s3_key: Arc<S3Key>,
-    payload: Payload,
+    payload: PayloadAuth,
     memory: MemoryBudget,
     /// The target's bucket, with the rights of the S3 key.
     bucket: Bucket,
@@ -53,7 +53,7 @@ pub struct Call {
 
 /// Runs an operation. Each future is boxed separately, so that a request does not allocate the size of the
 /// largest one.
-pub fn run(op: Op, call: Call, body: &mut RawBody) -> BoxFuture<'_, Result<Answer>> {
+pub fn run(op: Op, call: OpContext, body: &mut RawBody) -> BoxFuture<'_, Result<Answer>> {
     match op {
         Op::ListBuckets => buckets::list(call).boxed(),
         Op::CreateBucket => buckets::create(call, body).boxed(),
@@ -69,11 +69,11 @@ pub fn run(op: Op, call: Call, body: &mut RawBody) -> BoxFuture<'_, Result<Answe
         Op::ListObjects => list::objects_v1(call).boxed(),
         Op::ListObjectsV2 => list::objects_v2(call).boxed(),
         Op::ListObjectVersions => list::versions(call).boxed(),
-        Op::DeleteObjects => delete::many(call, body).boxed(),
+        Op::DeleteObjects => delete::delete_objects(call, body).boxed(),
         Op::GetObject | Op::HeadObject => get::object(call).boxed(),
         Op::PutObject => put::object(call, body).boxed(),
         Op::CopyObject => Answer::with_keepalive(copy::object(call)).boxed(),
-        Op::DeleteObject => delete::one(call).boxed(),
+        Op::DeleteObject => delete::delete_object(call).boxed(),
         Op::CreateMultipartUpload => uploads::create(call).boxed(),
         Op::UploadPart => put::part(call, body).boxed(),
         Op::UploadPartCopy => Answer::with_keepalive(copy::part(call)).boxed(),
@@ -84,17 +84,17 @@ pub fn run(op: Op, call: Call, body: &mut RawBody) -> BoxFuture<'_, Result<Answe
     }
 }
 
-impl Call {
+impl OpContext {
     pub fn new(
-        shared: Arc<Shared>,
+        shared: Arc<GatewayState>,
         head: Head,
         target: Target,
         s3_key: Arc<S3Key>,
-        payload: Payload,
+        payload: PayloadAuth,
         memory: MemoryBudget,
-    ) -> Call {
+    ) -> OpContext {
         let bucket = shared.bucket(&target.bucket).for_s3_key(s3_key.client).with_trash(shared.trash);
-        Call { shared, head, target, s3_key, payload, memory, bucket }
+        OpContext { shared, head, target, s3_key, payload, memory, bucket }
     }
 
     fn key(&self) -> &str {
@@ -120,16 +120,20 @@ impl Call {
     }
 
     /// Reads a body with tags or a setting.
-    async fn short_document(&self, body: &mut RawBody) -> Result<Vec<u8>> {
-        if body.length(&self.head, &self.payload)? > SHORT_DOCUMENT_BYTES_MAX {
+    async fn read_short_xml(&self, body: &mut RawBody) -> Result<Vec<u8>> {
+        if body.decoded_length(&self.head, &self.payload)? > SHORT_DOCUMENT_BYTES_MAX {
             return Err(Kind::EntityTooLarge.because("the XML of tags or a setting can have 64 KiB at most"));
         }
-        Ok(self.document(body, Declared::of(&self.head)?).await?.0)
+        Ok(self.read_xml(body, DeclaredDigests::of(&self.head)?).await?.0)
     }
 
     /// Reads an XML body. Also returns the permit for the memory that the body takes.
-    async fn document(&self, body: &mut RawBody, expected: Declared) -> Result<(Vec<u8>, Option<Reserved>)> {
-        let length = body.length(&self.head, &self.payload)?;
+    async fn read_xml(
+        &self,
+        body: &mut RawBody,
+        expected: DeclaredDigests,
+    ) -> Result<(Vec<u8>, Option<MemoryPermit>)> {
+        let length = body.decoded_length(&self.head, &self.payload)?;
         if length > DOCUMENT_BYTES_MAX {
             return Err(Kind::EntityTooLarge.because("the XML of a request can have 8 MiB at most"));
         }
@@ -151,6 +155,6 @@ async fn stat(bucket: &Bucket, key: &str) -> Result<Object> {
     bucket.stat(key.as_bytes()).await.map_err(|error| lookup_error(error, key))
 }
 
-fn contended() -> Error {
+fn contention_error() -> Error {
     Kind::ConditionalRequestConflict.because("others change the object all the time; try again")
 }

@@ -1,9 +1,9 @@
 //! Accepts connections, speaks HTTP on them, and ends them.
 
-use crate::Shared;
+use crate::GatewayState;
 use crate::dispatch::{self, Connection};
-use crate::http::connections::{Activity, Connections};
-use crate::http::socket::Socket;
+use crate::http::connections::{Connections, IdleTracker};
+use crate::http::socket::TimeoutSocket;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -21,15 +21,15 @@ const CONNECTIONS_MAX: usize = 4096;
 const HEADERS_MAX: usize = 256;
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// A connection ends after this time without a byte, or without a complete head.
-const IDLE_MAX: Duration = Duration::from_secs(60);
-const HANDSHAKE_MAX: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a shutdown waits for running requests.
-const STOP_MAX: Duration = Duration::from_secs(30);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Total and idle timeouts for discarding the body of a refused request.
 const LINGER_MAX: Duration = Duration::from_secs(20);
 const LINGER_IDLE_MAX: Duration = Duration::from_secs(2);
 
-pub async fn serve(shared: &Arc<Shared>, listener: TcpListener, stop: impl Future<Output = ()>) {
+pub async fn serve(shared: &Arc<GatewayState>, listener: TcpListener, stop: impl Future<Output = ()>) {
     let (mut stop, stopping, mut connections) = (pin!(stop), watch::Sender::new(()), JoinSet::new());
     let mut places = Connections::new(CONNECTIONS_MAX);
     loop {
@@ -38,7 +38,7 @@ pub async fn serve(shared: &Arc<Shared>, listener: TcpListener, stop: impl Futur
             Some(_) = connections.join_next() => {}
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    let (shared, activity) = (shared.clone(), Activity::begin());
+                    let (shared, activity) = (shared.clone(), IdleTracker::begin());
                     let connection =
                         Connection { shared, peer, activity: activity.clone(), has_unread_body: false.into() };
                     // `places` keeps finished tasks allocated. Boxing the future frees its memory as soon as
@@ -54,7 +54,7 @@ pub async fn serve(shared: &Arc<Shared>, listener: TcpListener, stop: impl Futur
         }
     }
     drop((listener, stopping));
-    if timeout(STOP_MAX, async { while connections.join_next().await.is_some() {} }).await.is_err() {
+    if timeout(SHUTDOWN_TIMEOUT, async { while connections.join_next().await.is_some() {} }).await.is_err() {
         tracing::warn!(connections = connections.len(), "stopping without waiting longer for requests");
     }
     connections.shutdown().await;
@@ -64,29 +64,29 @@ pub async fn serve(shared: &Arc<Shared>, listener: TcpListener, stop: impl Futur
 async fn run(connection: Connection, stream: TcpStream, mut stopping: watch::Receiver<()>) {
     // `set_nodelay` fails only if the connection has ended, which the first read notices.
     let _ = stream.set_nodelay(true);
-    let socket = Socket::new(stream, IDLE_MAX);
+    let socket = TimeoutSocket::new(stream, IDLE_TIMEOUT);
     let Some(certificate) = &connection.shared.certificate else {
-        return speak_http(connection, socket, stopping).await;
+        return serve_http(connection, socket, stopping).await;
     };
     let secured = tokio::select! {
-        secured = timeout(HANDSHAKE_MAX, certificate.acceptor().accept(socket)) => secured,
+        secured = timeout(HANDSHAKE_TIMEOUT, certificate.acceptor().accept(socket)) => secured,
         _ = stopping.changed() => return,
     };
     match secured.unwrap_or_else(|late| Err(late.into())) {
-        Ok(stream) => speak_http(connection, stream, stopping).await,
+        Ok(stream) => serve_http(connection, stream, stopping).await,
         Err(error) => tracing::debug!(peer = %connection.peer, %error, "no TLS connection"),
     }
 }
 
-async fn speak_http<S>(connection: Connection, mut stream: S, mut stopping: watch::Receiver<()>)
+async fn serve_http<S>(connection: Connection, mut stream: S, mut stopping: watch::Receiver<()>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let connection = Arc::new(connection);
     let ended = {
-        let service = service_fn(|request| Box::pin(dispatch::answer(connection.clone(), request)));
+        let service = service_fn(|request| Box::pin(dispatch::handle_request(connection.clone(), request)));
         let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
+        builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
         builder.max_headers(HEADERS_MAX).max_header_size(HEAD_BYTES_MAX);
         let mut http = pin!(builder.serve_connection(TokioIo::new(&mut stream), service));
         tokio::select! {

@@ -11,7 +11,7 @@ mod mount;
 mod programs;
 
 use crate::run::{Failure, Trace, catch_panic};
-use crate::write_behind::scheduler::{Process, Scheduler};
+use crate::write_behind::scheduler::{ProcessId, Scheduler};
 use common::wire::client_master::Attr;
 use common::wire::path::{entry_path, inode_path};
 use common::{FileId, RequestId, Span, Time};
@@ -26,13 +26,13 @@ use std::rc::Rc;
 
 /// The parameters of a run, drawn from its seed.
 struct Plan {
-    mounts: u64,
+    mount_count: u64,
     /// Whether the run has no faults, so that no change has to wait for a lease to expire.
     is_fault_free: bool,
-    length: Time,
+    ends_at: Time,
     bounds: CacheBounds,
     /// Longest pause of a program between two calls, in milliseconds.
-    pause_ms: u64,
+    pause_ms_max: u64,
 }
 
 impl Plan {
@@ -41,19 +41,19 @@ impl Plan {
         // In half of all runs, directories never become hot.
         let hot_ms = if tasks.chance(0.5) { tasks.random(1000..3000) } else { 0 };
         Plan {
-            mounts: tasks.random(2..6),
+            mount_count: tasks.random(2..6),
             is_fault_free: tasks.chance(0.3),
-            length: Time(0) + Span::from_ms(tasks.random(3000..8000)),
+            ends_at: Time(0) + Span::from_ms(tasks.random(3000..8000)),
             bounds: CacheBounds {
-                pairs: if is_small { 8 } else { 1000 },
-                directories: if is_small { 3 } else { 100 },
+                registrations_max: if is_small { 8 } else { 1000 },
+                directories_max: if is_small { 3 } else { 100 },
                 hot_invalidations: 16,
-                hot: Span::from_ms(hot_ms),
-                hot_max: Span::from_ms(4 * hot_ms),
-                slow_waits: if tasks.chance(0.2) { 3 } else { usize::MAX },
-                slow_within: Span::from_ms(2000),
+                hot_time_min: Span::from_ms(hot_ms),
+                hot_time_max: Span::from_ms(4 * hot_ms),
+                expiry_waits_max: if tasks.chance(0.2) { 3 } else { usize::MAX },
+                expiry_wait_window: Span::from_ms(2000),
             },
-            pause_ms: [3, 30, 300][tasks.random(0..3) as usize],
+            pause_ms_max: [3, 30, 300][tasks.random(0..3) as usize],
         }
     }
 }
@@ -65,23 +65,23 @@ struct World {
     /// The state after each change of the log, and when it was applied.
     states: RefCell<Vec<(Time, Metadata)>>,
     /// The position in `states` at which each change was carried out.
-    positions: RefCell<BTreeMap<RequestId, usize>>,
+    log_positions: RefCell<BTreeMap<RequestId, usize>>,
     /// The latest position that a finished call has seen.
-    seen: Cell<usize>,
+    seen_position: Cell<usize>,
     /// When a kernel last had to wait for the lock of a directory before it could invalidate a name.
     last_blocked_at: Cell<Time>,
     /// Partitioned processes, and when each partition ends.
-    partitioned_until: RefCell<BTreeMap<Process, Time>>,
-    done: Cell<Stats>,
+    partitioned_until: RefCell<BTreeMap<ProcessId, Time>>,
+    stats: Cell<Stats>,
     trace: Trace<200>,
 }
 
 /// A read-only system call of a program.
 #[derive(Clone, Copy, Debug)]
-struct Call {
+struct ReadCall {
     began: Time,
     /// The latest log position that any finished call had seen when this call began. An older state is stale.
-    seen: usize,
+    seen_position: usize,
 }
 
 impl World {
@@ -89,10 +89,10 @@ impl World {
         self.trace.add(self.tasks.now(), what());
     }
 
-    fn count(&self, how: impl FnOnce(&mut Stats)) {
-        let mut done = self.done.get();
+    fn update_stats(&self, how: impl FnOnce(&mut Stats)) {
+        let mut done = self.stats.get();
         how(&mut done);
-        self.done.set(done);
+        self.stats.set(done);
     }
 
     // --- messages --------------------------------------------------------------------------------
@@ -113,12 +113,12 @@ impl World {
             let (world, reply, served) = (self.clone(), reply.clone(), serve(self.clone()));
             self.tasks.spawn(0, async move {
                 world.transmit().await;
-                if world.is_lost(by) {
+                if world.is_message_lost(by) {
                     return;
                 }
                 let Some(answer) = served.await else { return };
                 world.transmit().await;
-                if !world.is_lost(by) {
+                if !world.is_message_lost(by) {
                     reply.borrow_mut().get_or_insert(answer);
                     world.tasks.wake(requester);
                 }
@@ -131,7 +131,7 @@ impl World {
         reply.take()
     }
 
-    fn is_lost(&self, by: Process) -> bool {
+    fn is_message_lost(&self, by: ProcessId) -> bool {
         let is_partitioned =
             self.partitioned_until.borrow().get(&by).is_some_and(|until| self.tasks.now() < *until);
         is_partitioned || !self.plan.is_fault_free && self.tasks.chance(0.002)
@@ -145,13 +145,13 @@ impl World {
 
     // --- checks ----------------------------------------------------------------------------------
 
-    fn call(&self) -> Call {
-        Call { began: self.tasks.now(), seen: self.seen.get() }
+    fn begin_call(&self) -> ReadCall {
+        ReadCall { began: self.tasks.now(), seen_position: self.seen_position.get() }
     }
 
     /// Checks that a call has read a state of the log from position `first` on. The call may miss only the
     /// changes in `own`, which ran concurrently on the same machine.
-    fn check<T: PartialEq + Debug>(
+    fn check_read<T: PartialEq + Debug>(
         &self,
         first: usize,
         own: &BTreeSet<usize>,
@@ -162,7 +162,7 @@ impl World {
         let states = self.states.borrow();
         let at = |position: usize| at(&states[position].1);
         if let Some(position) = (first..states.len()).find(|position| at(*position) == *read) {
-            self.seen.set(self.seen.get().max(position));
+            self.seen_position.set(self.seen_position.get().max(position));
             return;
         }
         let mut position = first;
@@ -180,7 +180,7 @@ impl World {
 
     fn check_name(
         &self,
-        call: Call,
+        call: ReadCall,
         own: &BTreeSet<usize>,
         directory: FileId,
         name: &[u8],
@@ -190,13 +190,20 @@ impl World {
         let path = entry_path(directory, name);
         let at = |state: &Metadata| state.stat(&path).ok().map(|attr| attr.file);
         let what = || format!("{by} looks up {}", String::from_utf8_lossy(&path));
-        self.check(call.seen, own, &inode, at, what);
+        self.check_read(call.seen_position, own, &inode, at, what);
     }
 
-    fn check_attr(&self, call: Call, own: &BTreeSet<usize>, inode: FileId, attr: Option<&Attr>, by: &str) {
+    fn check_attr(
+        &self,
+        call: ReadCall,
+        own: &BTreeSet<usize>,
+        inode: FileId,
+        attr: Option<&Attr>,
+        by: &str,
+    ) {
         let path = inode_path(inode);
         let what = || format!("{by} reads attributes of {inode}");
-        self.check(call.seen, own, &attr.cloned(), |state| state.stat(&path).ok(), what);
+        self.check_read(call.seen_position, own, &attr.cloned(), |state| state.stat(&path).ok(), what);
     }
 }
 
@@ -206,13 +213,13 @@ pub struct Stats {
     /// Names and attributes that programs have read.
     pub reads: u64,
     /// Reads served from the kernel's cache.
-    pub by_kernel: u64,
+    pub kernel_hits: u64,
     /// Reads served from the mount's cache.
-    pub by_mount: u64,
+    pub mount_hits: u64,
     /// Changes that were carried out.
     pub changes: u64,
     /// Invalidations that mounts have carried out.
-    pub drops: u64,
+    pub invalidations: u64,
 }
 
 impl std::ops::Add for Stats {
@@ -220,10 +227,10 @@ impl std::ops::Add for Stats {
     fn add(self, more: Stats) -> Stats {
         Stats {
             reads: self.reads + more.reads,
-            by_kernel: self.by_kernel + more.by_kernel,
-            by_mount: self.by_mount + more.by_mount,
+            kernel_hits: self.kernel_hits + more.kernel_hits,
+            mount_hits: self.mount_hits + more.mount_hits,
             changes: self.changes + more.changes,
-            drops: self.drops + more.drops,
+            invalidations: self.invalidations + more.invalidations,
         }
     }
 }
@@ -240,17 +247,17 @@ pub fn run(seed: u64) -> Result<Stats, Failure> {
         plan,
         tasks,
         states: RefCell::default(),
-        positions: RefCell::default(),
-        seen: Cell::new(0),
+        log_positions: RefCell::default(),
+        seen_position: Cell::new(0),
         last_blocked_at: Cell::new(Time(0)),
         partitioned_until: RefCell::default(),
-        done: Cell::default(),
+        stats: Cell::default(),
         trace: Trace::default(),
     });
     let outcome = catch_panic(|| {
         programs::run(&world);
         world.masters.borrow().state.check();
-        world.done.get()
+        world.stats.get()
     });
-    outcome.map_err(|what| Failure { what, trace: world.trace.take() })
+    outcome.map_err(|what| Failure { message: what, trace: world.trace.take() })
 }

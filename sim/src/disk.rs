@@ -71,14 +71,14 @@ pub struct MemDisk {
     files: BTreeMap<FileRef, FileBytes>,
     /// Writes that were submitted, but are not durable yet: file, offset, data.
     unflushed: Vec<(FileRef, u64, Bytes)>,
-    /// Writes in progress (`begin`).
-    begun: BTreeMap<Token, DiskOp>,
+    /// Writes in progress (`begin_write`).
+    writes_in_flight: BTreeMap<Token, DiskOp>,
     /// Pages that have had a transient read error. A page fails at most once.
-    failed_once: BTreeSet<(FileRef, u64)>,
+    pages_failed_once: BTreeSet<(FileRef, u64)>,
     /// Pages that cannot be read until they are written again.
-    unreadable: BTreeSet<(FileRef, u64)>,
+    bad_pages: BTreeSet<(FileRef, u64)>,
     /// Files that were truncated to zero since they were last made durable.
-    released: BTreeSet<FileRef>,
+    emptied_files: BTreeSet<FileRef>,
     /// Maximum number of extent segments. The disk refuses further ones like a full disk.
     pub segments_max: Option<u32>,
     /// Number of flushes and durable writes so far.
@@ -88,7 +88,7 @@ pub struct MemDisk {
 /// Two disks are equal if they have the same content, and the same part of it is durable.
 impl Hash for MemDisk {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.files, &self.unflushed, &self.released).hash(state);
+        (&self.files, &self.unflushed, &self.emptied_files).hash(state);
     }
 }
 
@@ -102,9 +102,9 @@ impl MemDisk {
     }
 
     /// Notes that a write is in progress. A crash before `perform` can leave a part of it.
-    pub fn begin(&mut self, op: &DiskOp) {
+    pub fn begin_write(&mut self, op: &DiskOp) {
         if let DiskKind::Write { .. } = op.kind {
-            self.begun.insert(op.token, op.clone());
+            self.writes_in_flight.insert(op.token, op.clone());
         }
     }
 
@@ -113,8 +113,10 @@ impl MemDisk {
         if let DiskKind::Read { offset, len } = op.kind {
             let file = op.file;
             let pages = || pages(offset, len as usize).map(move |page| (file, page));
-            if rng.random_bool(READ_ERROR_CHANCE) && !pages().any(|page| self.failed_once.contains(&page)) {
-                self.failed_once.extend(pages());
+            if rng.random_bool(READ_ERROR_CHANCE)
+                && !pages().any(|page| self.pages_failed_once.contains(&page))
+            {
+                self.pages_failed_once.extend(pages());
                 return DiskDone { token: op.token, result: Err("input/output error, once".into()) };
             }
         }
@@ -123,7 +125,7 @@ impl MemDisk {
 
     pub fn perform(&mut self, op: DiskOp) -> DiskDone {
         let DiskOp { token, file, kind } = op;
-        self.begun.remove(&token);
+        self.writes_in_flight.remove(&token);
         let result = match kind {
             DiskKind::Read { offset, len } => self.try_read(file, offset, len),
             DiskKind::Write { offset, data, durable } => {
@@ -140,14 +142,14 @@ impl MemDisk {
                     let zeros = SparseFile { len, ..SparseFile::default() };
                     self.files.insert(file, FileBytes { visible: zeros.clone(), durable: zeros });
                     self.unflushed.retain(|(of, ..)| *of != file);
-                    self.released.remove(&file);
+                    self.emptied_files.remove(&file);
                     Ok(Bytes::new())
                 }
             },
             DiskKind::Release => {
                 self.files.entry(file).or_default().visible = SparseFile::default();
                 self.unflushed.retain(|(of, ..)| *of != file);
-                self.released.insert(file);
+                self.emptied_files.insert(file);
                 Ok(Bytes::new())
             }
         };
@@ -156,7 +158,7 @@ impl MemDisk {
 
     /// Data of a file, or an error if a part of it is unreadable.
     pub fn try_read(&self, file: FileRef, offset: u64, len: u32) -> Result<Bytes, String> {
-        if pages(offset, len as usize).any(|page| self.unreadable.contains(&(file, page))) {
+        if pages(offset, len as usize).any(|page| self.bad_pages.contains(&(file, page))) {
             Err("input/output error".into())
         } else {
             Ok(self.read(file, offset, len))
@@ -164,8 +166,8 @@ impl MemDisk {
     }
 
     /// Makes the page with this byte unreadable.
-    pub fn wear_out(&mut self, file: FileRef, byte: u64) {
-        self.unreadable.insert((file, byte / PAGE as u64));
+    pub fn make_unreadable(&mut self, file: FileRef, byte: u64) {
+        self.bad_pages.insert((file, byte / PAGE as u64));
     }
 
     /// Data of a file, with zeros beyond its end.
@@ -185,7 +187,7 @@ impl MemDisk {
         bytes.visible.put(offset, &data);
         // Disks replace a bad sector when it is written.
         for page in pages(offset, data.len()) {
-            self.unreadable.remove(&(file, page));
+            self.bad_pages.remove(&(file, page));
         }
         if durable {
             // This makes only this write durable, and not earlier ones elsewhere in the file.
@@ -199,7 +201,7 @@ impl MemDisk {
     /// Makes the writes to one file durable, and not those to others.
     fn sync(&mut self, file: FileRef) {
         let FileBytes { durable, .. } = self.files.entry(file).or_default();
-        if self.released.remove(&file) {
+        if self.emptied_files.remove(&file) {
             *durable = SparseFile::default();
         }
         for (_, offset, data) in self.unflushed.extract_if(.., |(of, ..)| *of == file) {
@@ -210,7 +212,7 @@ impl MemDisk {
 
     /// Makes all files durable.
     pub fn sync_all(&mut self) {
-        for file in std::mem::take(&mut self.released) {
+        for file in std::mem::take(&mut self.emptied_files) {
             self.files.entry(file).or_default().durable = SparseFile::default();
         }
         for (file, offset, data) in std::mem::take(&mut self.unflushed) {
@@ -221,7 +223,7 @@ impl MemDisk {
 
     /// Simulates a power failure that loses everything that was not flushed.
     pub fn lose_unflushed(&mut self) {
-        for file in std::mem::take(&mut self.released) {
+        for file in std::mem::take(&mut self.emptied_files) {
             let bytes = self.files.entry(file).or_default();
             bytes.visible = bytes.durable.clone();
         }
@@ -233,7 +235,7 @@ impl MemDisk {
 
     /// Simulates the death of a process. The kernel carries out some of the writes in progress.
     pub fn process_lost(&mut self, rng: &mut StdRng) {
-        for op in std::mem::take(&mut self.begun).into_values() {
+        for op in std::mem::take(&mut self.writes_in_flight).into_values() {
             if rng.random() {
                 self.perform(op);
             }
@@ -243,9 +245,11 @@ impl MemDisk {
     /// Simulates a power failure. Of each write that was not flushed, all, nothing or some sectors survive.
     pub fn power_lost(&mut self, rng: &mut StdRng) {
         let mut unflushed = std::mem::take(&mut self.unflushed);
-        unflushed.extend(std::mem::take(&mut self.begun).into_values().filter_map(|op| match op.kind {
-            DiskKind::Write { offset, data, .. } => Some((op.file, offset, data)),
-            _ => None,
+        unflushed.extend(std::mem::take(&mut self.writes_in_flight).into_values().filter_map(|op| {
+            match op.kind {
+                DiskKind::Write { offset, data, .. } => Some((op.file, offset, data)),
+                _ => None,
+            }
         }));
         for (file, offset, data) in &unflushed {
             let bytes = &mut self.files.entry(*file).or_default().durable;
@@ -266,7 +270,7 @@ impl MemDisk {
     }
 
     /// Flips a bit of a file permanently.
-    pub fn flip(&mut self, file: FileRef, byte: u64, bit: u8) {
+    pub fn flip_bit(&mut self, file: FileRef, byte: u64, bit: u8) {
         let bytes = self.files.get_mut(&file).expect("the file is there");
         for image in [&mut bytes.visible, &mut bytes.durable] {
             let flipped = image.get(byte, 1)[0] ^ (1 << bit);

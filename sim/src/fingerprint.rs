@@ -20,24 +20,26 @@ impl Fingerprint {
     pub fn add(&mut self, store: usize, output: &Output) {
         self.0.write_usize(store);
         match output {
-            Output::Peer { to, msg, data } => self.message(to.0.into(), 0, &encode(msg), data),
-            Output::Reply { conn, request, msg, data } => self.message(*conn, *request, &encode(msg), data),
+            Output::Peer { to, msg, data } => self.add_message(to.0.into(), 0, &encode(msg), data),
+            Output::Reply { conn, request, msg, data } => {
+                self.add_message(*conn, *request, &encode(msg), data)
+            }
             Output::Disk(DiskOp { token, file, kind: DiskKind::Write { offset, data, durable } }) => {
-                self.numbers(&(token, file, offset, durable));
+                self.add_without_names(&(token, file, offset, durable));
                 self.0.write(data);
             }
-            _ => self.numbers(output),
+            _ => self.add_without_names(output),
         }
     }
 
-    fn message(&mut self, to: u64, request: u64, encoded: &[u8], data: &[bytes::Bytes]) {
-        self.numbers(&(to, request));
+    fn add_message(&mut self, to: u64, request: u64, encoded: &[u8], data: &[bytes::Bytes]) {
+        self.add_without_names(&(to, request));
         self.0.write(encoded);
         data.iter().for_each(|part| self.0.write(part));
     }
 
     /// Hashes a value's `Debug` output without its letters, so that renames do not change the hash.
-    fn numbers(&mut self, value: &dyn std::fmt::Debug) {
+    fn add_without_names(&mut self, value: &dyn std::fmt::Debug) {
         let mut text = format!("{value:?}");
         text.retain(|c| !c.is_ascii_alphabetic() && c != '_');
         self.0.write(text.as_bytes());

@@ -44,7 +44,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// A line to another node is repeated if it is not acknowledged within this time.
-const RESEND: Duration = Duration::from_millis(100);
+const RESEND_AFTER: Duration = Duration::from_millis(100);
 /// A node that has acknowledged nothing for this time counts as lost.
 const PEER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Maximum time until a client gets an answer or an error.
@@ -52,7 +52,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(4000);
 const LINE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Error codes of Maelstrom's protocol.
-const TIMEOUT: u16 = 0;
+const CODE_TIMEOUT: u16 = 0;
 const NOT_SUPPORTED: u16 = 10;
 const UNAVAILABLE: u16 = 11;
 const MALFORMED: u16 = 12;
@@ -60,15 +60,15 @@ const MALFORMED: u16 = 12;
 /// A connection to another node.
 #[derive(Default)]
 struct Link {
-    next: u64,
+    sent_count: u64,
     /// Lines without an acknowledgement, with their numbers.
     unacked: VecDeque<(u64, Value)>,
-    sent: Option<Instant>,
+    sent_at: Option<Instant>,
     last_ack: Option<Instant>,
-    lost: bool,
-    /// All lines up to this number have arrived. Later ones wait in `early`.
-    received: u64,
-    early: BTreeMap<u64, Value>,
+    is_broken: bool,
+    /// All lines up to this number have arrived. Later ones wait in `out_of_order`.
+    received_up_to: u64,
+    out_of_order: BTreeMap<u64, Value>,
 }
 
 /// A client's write in progress.
@@ -78,14 +78,14 @@ struct ClientWrite {
     primary: StoreId,
     msg: ClientChunk,
     pieces_left: usize,
-    members: u8,
-    until: Instant,
+    replica_count: u8,
+    deadline: Instant,
 }
 
 struct JsonNode<W> {
     out: W,
     name: String,
-    names: Vec<String>,
+    node_names: Vec<String>,
     next_msg: u64,
     node: Option<Node>,
     disk: MemDisk,
@@ -112,7 +112,7 @@ pub fn run(mut input: impl BufRead + Send, output: impl Write) -> anyhow::Result
         let mut node = JsonNode::new(output);
         loop {
             match lines.recv_timeout(Duration::from_millis(5)) {
-                Ok(line) => node.line(&line)?,
+                Ok(line) => node.on_line(&line)?,
                 Err(mpsc::RecvTimeoutError::Timeout) => {}
                 Err(mpsc::RecvTimeoutError::Disconnected) => return Ok(()),
             }
@@ -126,7 +126,7 @@ impl<W: Write> JsonNode<W> {
         JsonNode {
             out,
             name: String::new(),
-            names: vec![],
+            node_names: vec![],
             next_msg: 0,
             node: None,
             disk: MemDisk::default(),
@@ -150,11 +150,11 @@ impl<W: Write> JsonNode<W> {
         Ok(())
     }
 
-    fn error(&mut self, dest: &str, msg_id: &Value, code: u16, text: &str) -> anyhow::Result<()> {
+    fn send_error(&mut self, dest: &str, msg_id: &Value, code: u16, text: &str) -> anyhow::Result<()> {
         self.send_line(dest, json!({"type": "error", "in_reply_to": msg_id, "code": code, "text": text}))
     }
 
-    fn line(&mut self, line: &str) -> anyhow::Result<()> {
+    fn on_line(&mut self, line: &str) -> anyhow::Result<()> {
         if line.trim().is_empty() {
             return Ok(());
         }
@@ -167,12 +167,12 @@ impl<W: Write> JsonNode<W> {
         let msg_id = body["msg_id"].clone();
         match body["type"].as_str() {
             Some("init") => self.init(&src, &body, &msg_id),
-            _ if self.node.is_none() => self.error(&src, &msg_id, UNAVAILABLE, "not initialised"),
+            _ if self.node.is_none() => self.send_error(&src, &msg_id, UNAVAILABLE, "not initialised"),
             Some("allocate_chunk") => self.on_allocate_chunk(&src, body, &msg_id),
             Some("chunk_write") => self.chunk_write(&src, &body, &msg_id),
-            Some("cairn") => self.link_line(&src, &body),
-            Some("cairn_ack") => self.link_ack(&src, &body),
-            _ => self.error(&src, &msg_id, NOT_SUPPORTED, "unknown type"),
+            Some("cairn") => self.on_link_line(&src, &body),
+            Some("cairn_ack") => self.on_link_ack(&src, &body),
+            _ => self.send_error(&src, &msg_id, NOT_SUPPORTED, "unknown type"),
         }
     }
 
@@ -182,18 +182,18 @@ impl<W: Write> JsonNode<W> {
         let names: Option<Vec<String>> =
             ids.map(|ids| ids.iter().filter_map(|i| i.as_str().map(str::to_owned)).collect());
         let (Some(name), Some(names)) = (name, names) else {
-            return self.error(src, msg_id, MALFORMED, "init needs node_id and node_ids");
+            return self.send_error(src, msg_id, MALFORMED, "init needs node_id and node_ids");
         };
         let Some(me) = names.iter().position(|n| *n == name) else {
-            return self.error(src, msg_id, MALFORMED, "node_ids must contain node_id");
+            return self.send_error(src, msg_id, MALFORMED, "node_ids must contain node_id");
         };
         let config = small_store(me as u64 + 1, 1);
         self.disk = empty_disk(&config);
         let id = StoreId(me as u32 + 1);
         self.node = Some(Node::new(id, open(config, &mut self.disk)?));
-        (self.name, self.names) = (name, names);
-        for n in 0..self.names.len() {
-            let (uuid, rack, addr) = (n as u128 + 1, self.names[n].clone(), ([127, 0, 0, 1], 1).into());
+        (self.name, self.node_names) = (name, names);
+        for n in 0..self.node_names.len() {
+            let (uuid, rack, addr) = (n as u128 + 1, self.node_names[n].clone(), ([127, 0, 0, 1], 1).into());
             let register = Register { uuid, server_uuid: uuid, rack, addr, ..register(n, None, 1) };
             let registered = self.apply(Command::Register(register));
             assert!(
@@ -209,19 +209,19 @@ impl<W: Write> JsonNode<W> {
 
     fn apply(&mut self, command: Command) -> Reply {
         let stamp_ns = self.began.elapsed().as_nanos() as u64;
-        self.master.apply(&LogCommand { stamp_ns, wall_ns: 0, salt: stamp_ns, command })
+        self.master.apply(&LogCommand { log_time_ns: stamp_ns, wall_ns: 0, salt: stamp_ns, command })
     }
 
     // --- allocate_chunk: the first node is the master -----------------------------------------
 
     fn on_allocate_chunk(&mut self, src: &str, body: Value, msg_id: &Value) -> anyhow::Result<()> {
         let (Some(_), Some(_)) = (body["file"].as_str(), body["chunk_index"].as_u64()) else {
-            return self.error(src, msg_id, MALFORMED, "allocate_chunk needs file and chunk_index");
+            return self.send_error(src, msg_id, MALFORMED, "allocate_chunk needs file and chunk_index");
         };
-        let master = self.names[0].clone();
+        let master = self.node_names[0].clone();
         if self.name == master {
             let answer = self.allocate(&body);
-            return self.allocate_answer(src, msg_id, answer);
+            return self.send_allocation(src, msg_id, answer);
         }
         let ask = json!({"allocate": body, "for": src, "msg_id": msg_id});
         self.link_send(&master, ask)
@@ -247,7 +247,7 @@ impl<W: Write> JsonNode<W> {
             return json!({"error": format!("{reply:?}")});
         };
         let config = chunk.config;
-        let name = |id: &StoreId| self.names[id.0 as usize - 1].clone();
+        let name = |id: &StoreId| self.node_names[id.0 as usize - 1].clone();
         let secondaries: Vec<String> =
             config.members.iter().filter(|m| **m != config.primary).map(name).collect();
         let answer = json!({"chunk_handle": config.handle.to_string(), "primary": name(&config.primary),
@@ -256,9 +256,9 @@ impl<W: Write> JsonNode<W> {
         answer
     }
 
-    fn allocate_answer(&mut self, src: &str, msg_id: &Value, answer: Value) -> anyhow::Result<()> {
+    fn send_allocation(&mut self, src: &str, msg_id: &Value, answer: Value) -> anyhow::Result<()> {
         if answer.get("error").is_some() {
-            return self.error(src, msg_id, UNAVAILABLE, "the chunk could not be placed");
+            return self.send_error(src, msg_id, UNAVAILABLE, "the chunk could not be placed");
         }
         self.send_line(src, json!({"type": "allocate_chunk_ok", "in_reply_to": msg_id, "chunk_handle": answer["chunk_handle"],
             "primary": answer["primary"], "secondaries": answer["secondaries"], "lease_expires_ms": answer["lease_expires_ms"]}))
@@ -283,7 +283,7 @@ impl<W: Write> JsonNode<W> {
         })();
         let Some((config, offset, data)) = parsed else {
             let text = "chunk_write needs chunk_handle, offset, data (1 byte to 1 MiB), primary and secondaries, all of them known nodes";
-            return self.error(src, msg_id, MALFORMED, text);
+            return self.send_error(src, msg_id, MALFORMED, text);
         };
         // The sender is the client id and `msg_id` the request number, so retries are recognised.
         let seq = msg_id.as_u64().unwrap_or(self.next_write) + 1;
@@ -314,8 +314,8 @@ impl<W: Write> JsonNode<W> {
             primary,
             msg,
             pieces_left,
-            members,
-            until,
+            replica_count: members,
+            deadline: until,
         };
         self.writes.insert(conn, write);
         for index in 0..pieces_left {
@@ -329,7 +329,7 @@ impl<W: Write> JsonNode<W> {
     }
 
     fn send_to_store(&mut self, to: StoreId, conn: u64, msg: ClientChunk, data: Bytes) -> anyhow::Result<()> {
-        let name = self.names[to.0 as usize - 1].clone();
+        let name = self.node_names[to.0 as usize - 1].clone();
         if name == self.name {
             return self.on_request(conn, msg, data);
         }
@@ -342,10 +342,10 @@ impl<W: Write> JsonNode<W> {
     }
 
     fn store_named(&self, name: &str) -> Option<StoreId> {
-        self.names.iter().position(|n| n == name).map(|at| StoreId(at as u32 + 1))
+        self.node_names.iter().position(|n| n == name).map(|at| StoreId(at as u32 + 1))
     }
 
-    fn write_progress(&mut self, conn: u64, reply: ClientChunkReply) -> anyhow::Result<()> {
+    fn on_write_reply(&mut self, conn: u64, reply: ClientChunkReply) -> anyhow::Result<()> {
         let Some(write) = self.writes.get_mut(&conn) else { return Ok(()) };
         match reply {
             ClientChunkReply::Staged => {
@@ -361,12 +361,12 @@ impl<W: Write> JsonNode<W> {
                 self.send_line(
                     &write.src,
                     json!({"type": "chunk_write_ok", "in_reply_to": write.msg_id, "bytes_written": len,
-                    "replicas_acked": write.members, "serial_number": serial.0}),
+                    "replicas_acked": write.replica_count, "serial_number": serial.0}),
                 )
             }
             ClientChunkReply::Refused(refusal) => {
                 let write = self.writes.remove(&conn).expect("found above");
-                self.error(&write.src, &write.msg_id, UNAVAILABLE, &refusal.to_string())
+                self.send_error(&write.src, &write.msg_id, UNAVAILABLE, &refusal.to_string())
             }
             _ => Ok(()),
         }
@@ -384,22 +384,22 @@ impl<W: Write> JsonNode<W> {
                 match output {
                     Output::Disk(op) => inputs.push_back(Input::Disk(self.disk.perform(op))),
                     Output::Peer { to, msg, data } => {
-                        let name = self.names[to.0 as usize - 1].clone();
+                        let name = self.node_names[to.0 as usize - 1].clone();
                         let line = json!({"peer": HEXLOWER.encode(&encode(&msg)), "data": HEXLOWER.encode(&data.concat())});
                         self.link_send(&name, line)?;
                     }
                     // The upper 32 bits of a connection number identify the requesting node; 0 is this node.
                     Output::Reply { conn, msg, .. } => match conn >> 32 {
-                        0 => self.write_progress(conn, msg)?,
+                        0 => self.on_write_reply(conn, msg)?,
                         asker => {
-                            let name = self.names[asker as usize - 1].clone();
+                            let name = self.node_names[asker as usize - 1].clone();
                             let line =
                                 json!({"reply": conn & 0xffff_ffff, "msg": HEXLOWER.encode(&encode(&msg))});
                             self.link_send(&name, line)?;
                         }
                     },
                     // The client's request names the replicas, and no master can replace them.
-                    Output::Master(ask) => inputs.push_back(Input::Master {
+                    Output::Master(ask) => inputs.push_back(Input::MasterAnswer {
                         handle: ask.handle,
                         number: ask.number,
                         answer: Err(Refusal::new(Code::Unavailable, "a replica does not answer")),
@@ -414,21 +414,21 @@ impl<W: Write> JsonNode<W> {
 
     fn tick(&mut self) -> anyhow::Result<()> {
         let now = Instant::now();
-        for (_, write) in self.writes.extract_if(.., |_, write| write.until <= now).collect::<Vec<_>>() {
+        for (_, write) in self.writes.extract_if(.., |_, write| write.deadline <= now).collect::<Vec<_>>() {
             let text = "a replica does not answer; whether it was written is not known";
-            self.error(&write.src, &write.msg_id, TIMEOUT, text)?;
+            self.send_error(&write.src, &write.msg_id, CODE_TIMEOUT, text)?;
         }
         let mut again = vec![];
         let mut lost = vec![];
         for (name, link) in &mut self.links {
             let Some((number, line)) = link.unacked.front() else { continue };
             let last_ack = *link.last_ack.get_or_insert(now);
-            if now.duration_since(last_ack) > PEER_TIMEOUT && !link.lost {
-                link.lost = true;
+            if now.duration_since(last_ack) > PEER_TIMEOUT && !link.is_broken {
+                link.is_broken = true;
                 lost.push(name.clone());
             }
-            if link.sent.is_none_or(|at| now.duration_since(at) >= RESEND) {
-                link.sent = Some(now);
+            if link.sent_at.is_none_or(|at| now.duration_since(at) >= RESEND_AFTER) {
+                link.sent_at = Some(now);
                 again.push((name.clone(), json!({"type": "cairn", "number": number, "line": line})));
             }
         }
@@ -451,46 +451,46 @@ impl<W: Write> JsonNode<W> {
 
     fn link_send(&mut self, to: &str, line: Value) -> anyhow::Result<()> {
         let link = self.links.entry(to.into()).or_default();
-        link.next += 1;
-        let number = link.next;
+        link.sent_count += 1;
+        let number = link.sent_count;
         if link.unacked.is_empty() {
-            (link.sent, link.last_ack) = (Some(Instant::now()), Some(Instant::now()));
+            (link.sent_at, link.last_ack) = (Some(Instant::now()), Some(Instant::now()));
         }
         link.unacked.push_back((number, line.clone()));
         self.send_line(to, json!({"type": "cairn", "number": number, "line": line}))
     }
 
-    fn link_ack(&mut self, src: &str, body: &Value) -> anyhow::Result<()> {
+    fn on_link_ack(&mut self, src: &str, body: &Value) -> anyhow::Result<()> {
         let upto = body["upto"].as_u64().unwrap_or(0);
         let link = self.links.entry(src.into()).or_default();
         link.unacked.retain(|(number, _)| *number > upto);
-        (link.last_ack, link.sent, link.lost) = (Some(Instant::now()), None, false);
+        (link.last_ack, link.sent_at, link.is_broken) = (Some(Instant::now()), None, false);
         Ok(())
     }
 
-    fn link_line(&mut self, src: &str, body: &Value) -> anyhow::Result<()> {
+    fn on_link_line(&mut self, src: &str, body: &Value) -> anyhow::Result<()> {
         let Some(from) = self.store_named(src) else { return Ok(()) };
         let link = self.links.entry(src.into()).or_default();
         let number = body["number"].as_u64().unwrap_or(0);
         /// Size of the reordering window, in lines.
         const EARLY_MAX: u64 = 4096;
-        if number > link.received && number < link.received + EARLY_MAX {
-            link.early.insert(number, body["line"].clone());
+        if number > link.received_up_to && number < link.received_up_to + EARLY_MAX {
+            link.out_of_order.insert(number, body["line"].clone());
         }
         let mut ready = vec![];
-        while let Some(line) = link.early.remove(&(link.received + 1)) {
-            link.received += 1;
+        while let Some(line) = link.out_of_order.remove(&(link.received_up_to + 1)) {
+            link.received_up_to += 1;
             ready.push(line);
         }
-        let upto = link.received;
+        let upto = link.received_up_to;
         self.send_line(src, json!({"type": "cairn_ack", "upto": upto}))?;
         for line in ready {
-            self.peer_line(src, from, &line)?;
+            self.on_peer_line(src, from, &line)?;
         }
         Ok(())
     }
 
-    fn peer_line(&mut self, src: &str, from: StoreId, line: &Value) -> anyhow::Result<()> {
+    fn on_peer_line(&mut self, src: &str, from: StoreId, line: &Value) -> anyhow::Result<()> {
         let bytes = |key: &str| line[key].as_str().and_then(unhex).unwrap_or_default();
         let data = Bytes::from(bytes("data"));
         if line.get("peer").is_some() {
@@ -503,7 +503,7 @@ impl<W: Write> JsonNode<W> {
         }
         if let Some(conn) = line["reply"].as_u64() {
             let Ok(msg) = decode::<ClientChunkReply>(&bytes("msg")) else { return Ok(()) };
-            return self.write_progress(conn, msg);
+            return self.on_write_reply(conn, msg);
         }
         if line.get("allocate").is_some() {
             let answer = self.allocate(&line["allocate"]);
@@ -512,7 +512,7 @@ impl<W: Write> JsonNode<W> {
         }
         if line.get("allocated").is_some() {
             let to = line["for"].as_str().unwrap_or_default().to_owned();
-            return self.allocate_answer(&to, &line["msg_id"], line["allocated"].clone());
+            return self.send_allocation(&to, &line["msg_id"], line["allocated"].clone());
         }
         Ok(())
     }

@@ -18,21 +18,21 @@ use std::rc::Rc;
 
 const RUN_DURATION: Span = Span::from_ms(1500);
 /// The byte values that writers append, and that a program writes through its mapping.
-const APPENDED: u8 = 1;
-const MAPPED: u8 = 2;
+const APPENDED_BYTE: u8 = 1;
+const MAPPED_BYTE: u8 = 2;
 /// Initial length of the file. The first byte counts overwrites, and appends never touch its page.
-const FIRST_BYTES: usize = kernel::PAGE + 1;
+const INITIAL_LENGTH: usize = kernel::PAGE + 1;
 
 struct World {
     tasks: Scheduler,
     /// The file, as the servers have it.
     data: RefCell<Vec<u8>>,
     /// The number of writes to the file.
-    serial: Cell<u64>,
+    write_count: Cell<u64>,
     kernel: Kernel,
     mount: Mount,
     /// How many bytes programs have checked.
-    checked: Cell<u64>,
+    checked_bytes: Cell<u64>,
 }
 
 impl World {
@@ -57,15 +57,15 @@ impl World {
         self.data.borrow().len() as u64
     }
 
-    fn change(&self, how: impl FnOnce(&mut Vec<u8>)) {
+    fn change_file(&self, how: impl FnOnce(&mut Vec<u8>)) {
         how(&mut self.data.borrow_mut());
-        self.serial.set(self.serial.get() + 1);
+        self.write_count.set(self.write_count.get() + 1);
     }
 
     /// Checks a byte that a program has read.
-    fn check(&self, offset: u64, byte: Option<u8>) {
+    fn check_byte(&self, offset: u64, byte: Option<u8>) {
         assert_ne!(byte, Some(0), "a program reads a zero at {offset}");
-        self.checked.set(self.checked.get() + u64::from(byte.is_some()));
+        self.checked_bytes.set(self.checked_bytes.get() + u64::from(byte.is_some()));
     }
 }
 
@@ -74,14 +74,14 @@ async fn write_elsewhere(world: Rc<World>, pause_ms: u64) {
     loop {
         world.sleep_up_to(pause_ms).await;
         match world.tasks.random(0..4) as usize {
-            0 => world.change(|data| data[0] = data[0].saturating_add(1)),
-            count => world.change(|data| data.extend(vec![APPENDED; count])),
+            0 => world.change_file(|data| data[0] = data[0].saturating_add(1)),
+            count => world.change_file(|data| data.extend(vec![APPENDED_BYTE; count])),
         }
     }
 }
 
 /// Like `tail -f`, or a server that uses `sendfile`.
-async fn follow(world: Rc<World>, pause_ms: u64) {
+async fn tail_file(world: Rc<World>, pause_ms: u64) {
     world.open(false).await;
     let (asks, mut offset) = (world.tasks.chance(0.5), 0);
     loop {
@@ -89,7 +89,7 @@ async fn follow(world: Rc<World>, pause_ms: u64) {
             world.stat().await;
         }
         let byte = world.read(offset).await;
-        world.check(offset, byte);
+        world.check_byte(offset, byte);
         match byte {
             Some(_) => offset += 1,
             None => world.sleep_up_to(pause_ms.div_ceil(10)).await,
@@ -111,7 +111,7 @@ async fn reopen(world: Rc<World>, pause_ms: u64) {
         assert!(found >= length || is_excused, "`open` finds the end at {found} instead of {length}");
         let read = world.read(0).await;
         assert!(read >= Some(first), "`open` finds {read:?} in the first byte instead of {first}");
-        world.check(found - 1, world.read(found - 1).await);
+        world.check_byte(found - 1, world.read(found - 1).await);
         world.mount.close(writes);
     }
 }
@@ -131,13 +131,17 @@ async fn access_attributes(world: Rc<World>, pause_ms: u64) {
 }
 
 /// Changes the last byte through a mapping.
-async fn map(world: Rc<World>, pause_ms: u64) {
+async fn write_through_mapping(world: Rc<World>, pause_ms: u64) {
     world.open(true).await;
     loop {
         let last = world.stat().await - 1;
-        world.write_mapped(last, MAPPED).await;
+        world.write_mapped(last, MAPPED_BYTE).await;
         world.sleep_up_to(pause_ms).await;
-        assert_eq!(world.read(last).await, Some(MAPPED), "a write through a mapping at {last} is undone");
+        assert_eq!(
+            world.read(last).await,
+            Some(MAPPED_BYTE),
+            "a write through a mapping at {last} is undone"
+        );
     }
 }
 
@@ -174,29 +178,29 @@ async fn write_buffered(world: Rc<World>, pause_ms: u64, offset: Option<u64>) {
 pub fn run(seed: u64) -> Result<u64, Failure> {
     let world = Rc::new(World {
         tasks: Scheduler::new(seed),
-        data: RefCell::new(vec![APPENDED; FIRST_BYTES]),
-        serial: Cell::new(0),
-        kernel: Kernel::new(FIRST_BYTES as u64),
-        mount: Mount::new(FIRST_BYTES as u64),
-        checked: Cell::new(0),
+        data: RefCell::new(vec![APPENDED_BYTE; INITIAL_LENGTH]),
+        write_count: Cell::new(0),
+        kernel: Kernel::new(INITIAL_LENGTH as u64),
+        mount: Mount::new(INITIAL_LENGTH as u64),
+        checked_bytes: Cell::new(0),
     });
     let outcome = catch_panic(|| {
         let tasks = &world.tasks;
         let pause_ms = || [3, 30, 300][tasks.random(0..3) as usize];
         tasks.spawn(0, write_elsewhere(world.clone(), pause_ms()));
-        (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, follow(world.clone(), pause_ms())));
+        (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, tail_file(world.clone(), pause_ms())));
         (0..tasks.random(1..4)).for_each(|_| tasks.spawn(0, reopen(world.clone(), pause_ms())));
         (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, access_attributes(world.clone(), pause_ms())));
         // With several local writers, one could write a byte that another machine has also written.
         match tasks.random(0..5) {
-            0 => tasks.spawn(0, map(world.clone(), pause_ms())),
+            0 => tasks.spawn(0, write_through_mapping(world.clone(), pause_ms())),
             1 => tasks.spawn(0, append(world.clone(), pause_ms())),
             2 => tasks.spawn(0, write_buffered(world.clone(), pause_ms(), None)),
             3 => tasks.spawn(0, write_buffered(world.clone(), pause_ms(), Some(1))),
             _ => {}
         }
         tasks.run(Time(0) + RUN_DURATION);
-        world.checked.get()
+        world.checked_bytes.get()
     });
-    outcome.map_err(|what| Failure { what, trace: vec![] })
+    outcome.map_err(|what| Failure { message: what, trace: vec![] })
 }

@@ -43,7 +43,7 @@ pub struct Bounds {
     pub answers_lost: u8,
     /// Whether disk operations are steps of their own. Then a crash can happen between them, and loses what
     /// was not flushed.
-    pub disk: bool,
+    pub disk_steps: bool,
     /// Whether a removed store that has restarted becomes a replica again.
     pub repair: bool,
     /// The check fails if there are more states than this.
@@ -58,7 +58,7 @@ pub struct SearchStats {
     /// Number of steps between them.
     pub steps: u64,
     /// Number of final states, in which nothing more can happen.
-    pub ends: u64,
+    pub final_states: u64,
     /// Number of steps on the longest path.
     pub depth: u64,
 }
@@ -67,14 +67,14 @@ pub struct SearchStats {
 #[derive(Clone, Debug)]
 pub struct Violation {
     /// The guarantee that is broken.
-    pub what: String,
+    pub message: String,
     pub path: Vec<String>,
 }
 
 /// Number of stores, which are also the replicas of the chunk.
 const STORES: u32 = 3;
 /// The initial virtual time.
-const BEGINNING: Time = Time(1_000_000_000);
+const START_TIME: Time = Time(1_000_000_000);
 /// The length of a lease in milliseconds: it never ends by itself.
 const ENDLESS_LEASE_MS: u64 = u64::MAX;
 /// Number of successive timers after which the system must be at rest.
@@ -83,7 +83,7 @@ const TIMERS_MAX: u32 = 400;
 /// without the store.
 const TIMERS_WHILE_DOWN_MAX: u32 = 3;
 /// The checker's connection id. Each client uses its own number.
-const CHECKER: u64 = u64::MAX;
+const CHECKER_CONN: u64 = u64::MAX;
 /// Number of results that each of the two caches keeps before it forgets the older half.
 const CACHE_ENTRIES_MAX: usize = 50_000;
 const MASTER_CLIENT: ClientId = ClientId(0xface);
@@ -140,45 +140,45 @@ type CacheKey = (u64, u64, Time);
 
 /// A cache with two generations, which evicts the older one when the newer is full.
 struct GenerationalCache<T> {
-    latest: HashMap<CacheKey, T>,
-    before: HashMap<CacheKey, T>,
+    newer: HashMap<CacheKey, T>,
+    older: HashMap<CacheKey, T>,
 }
 
 impl<T> Default for GenerationalCache<T> {
     fn default() -> GenerationalCache<T> {
-        GenerationalCache { latest: HashMap::new(), before: HashMap::new() }
+        GenerationalCache { newer: HashMap::new(), older: HashMap::new() }
     }
 }
 
 impl<T: Clone> GenerationalCache<T> {
     fn get(&mut self, key: &CacheKey) -> Option<T> {
-        if let Some(known) = self.latest.get(key) {
+        if let Some(known) = self.newer.get(key) {
             return Some(known.clone());
         }
-        let known = self.before.remove(key)?;
+        let known = self.older.remove(key)?;
         self.put(*key, known.clone());
         Some(known)
     }
 
     fn put(&mut self, key: CacheKey, what: T) {
-        if self.latest.len() >= CACHE_ENTRIES_MAX {
-            self.before = std::mem::take(&mut self.latest);
+        if self.newer.len() >= CACHE_ENTRIES_MAX {
+            self.older = std::mem::take(&mut self.newer);
         }
-        self.latest.insert(key, what);
+        self.newer.insert(key, what);
     }
 }
 
 /// An unchangeable value with its hash, by which it is compared.
 #[derive(Clone)]
 struct Hashed<T> {
-    what: T,
+    value: T,
     hash: u64,
 }
 
 impl<T: Debug> From<T> for Hashed<T> {
     fn from(what: T) -> Hashed<T> {
         let hash = hash_of(&what);
-        Hashed { what, hash }
+        Hashed { value: what, hash }
     }
 }
 
@@ -191,9 +191,9 @@ impl<T> Debug for Hashed<T> {
 #[derive(Clone, Debug, Default)]
 struct Writer {
     seq: u64,
-    waits: bool,
+    awaits_reply: bool,
     /// The store that got the request, and its incarnation. If that process ends, no reply comes.
-    asked: (usize, u64),
+    sent_to: (usize, u64),
     /// Whether no answer will come any more; else the time at which the request was refused, if it was.
     gets_no_reply: bool,
     refused_at: Option<u64>,
@@ -213,7 +213,7 @@ struct State {
     masters: Arc<Metadata>,
     /// Hash of the part of the metadata that can differ between states.
     masters_hash: u64,
-    requests: u64,
+    request_count: u64,
     /// Messages in flight between stores: sender, receiver, and whether they carry data.
     peer_messages: BTreeMap<(usize, usize, bool), VecDeque<Hashed<Input>>>,
     /// Messages in flight from clients to stores.
@@ -221,13 +221,13 @@ struct State {
     /// Messages in flight from stores to clients.
     replies: BTreeMap<u8, VecDeque<(u64, ClientChunkReply)>>,
     /// Messages in flight from the masters to stores.
-    answers: BTreeMap<usize, VecDeque<Hashed<Input>>>,
+    master_answers: BTreeMap<usize, VecDeque<Hashed<Input>>>,
     writers: Vec<Writer>,
     acked: Vec<AckedAppend>,
-    crashes: u8,
-    answers_lost: u8,
+    crashes_left: u8,
+    reply_losses_left: u8,
     timers_fired: u32,
-    known: Rc<RefCell<ResultCache>>,
+    cache: Rc<RefCell<ResultCache>>,
 }
 
 /// A step that is possible in a state.
@@ -261,7 +261,7 @@ fn hash_of(what: &impl Debug) -> u64 {
 pub fn check(bounds: &Bounds) -> Result<SearchStats, Box<Violation>> {
     let mut path = vec![];
     let done = catch_panic(|| explore(bounds, &mut path));
-    done.map_err(|what| Box::new(Violation { what, path }))
+    done.map_err(|what| Box::new(Violation { message: what, path }))
 }
 
 /// Depth-first search. The stack holds the states on the current path, each with its untried steps.
@@ -270,7 +270,7 @@ fn explore(bounds: &Bounds, path: &mut Vec<String>) -> SearchStats {
     let mut found = SearchStats::default();
     let first = State::new(bounds);
     seen.insert(first.hash());
-    let mut stack = vec![(first.clone(), first.actions(bounds))];
+    let mut stack = vec![(first.clone(), first.enabled_actions(bounds))];
     while let Some((state, todo)) = stack.last_mut() {
         let Some(action) = todo.pop() else {
             stack.pop();
@@ -289,10 +289,10 @@ fn explore(bounds: &Bounds, path: &mut Vec<String>) -> SearchStats {
         found.depth = found.depth.max(path.len() as u64);
         assert!(found.states <= bounds.states_max, "more than {} states", bounds.states_max);
         next.check_reads();
-        let todo = next.actions(bounds);
+        let todo = next.enabled_actions(bounds);
         if todo.is_empty() {
             next.check_end(bounds);
-            found.ends += 1;
+            found.final_states += 1;
         }
         stack.push((next, todo));
     }
@@ -306,10 +306,10 @@ fn record(writer: u8, seq: u64) -> Bytes {
 impl State {
     fn new(bounds: &Bounds) -> State {
         let mut state = State {
-            now: BEGINNING,
+            now: START_TIME,
             masters: Arc::new(Metadata::new()),
-            crashes: bounds.crashes,
-            answers_lost: bounds.answers_lost,
+            crashes_left: bounds.crashes,
+            reply_losses_left: bounds.answers_lost,
             ..State::default()
         };
         for n in 0..STORES {
@@ -340,43 +340,43 @@ impl State {
         let client_requests: Vec<_> =
             self.client_requests.iter().filter(|(_, queue)| !queue.is_empty()).collect();
         let replies: Vec<_> = self.replies.iter().filter(|(_, queue)| !queue.is_empty()).collect();
-        let answers: Vec<_> = self.answers.iter().filter(|(_, queue)| !queue.is_empty()).collect();
+        let answers: Vec<_> = self.master_answers.iter().filter(|(_, queue)| !queue.is_empty()).collect();
         hash_of(&(
             (self.now, servers, peer_messages, client_requests, replies, answers, self.masters_hash),
-            (&self.writers, &self.acked, self.crashes, self.answers_lost, self.timers_fired),
+            (&self.writers, &self.acked, self.crashes_left, self.reply_losses_left, self.timers_fired),
         ))
     }
 
     // --- masters ---------------------------------------------------------------------------
 
     fn apply(&mut self, command: Command) -> Reply {
-        let entry = LogCommand { stamp_ns: self.now.0, wall_ns: 0, salt: 0, command };
+        let entry = LogCommand { log_time_ns: self.now.0, wall_ns: 0, salt: 0, command };
         let reply = Arc::make_mut(&mut self.masters).apply(&entry);
         self.masters.check();
-        let handle = self.handle();
+        let handle = self.chunk_handle();
         self.masters_hash =
             hash_of(&(self.masters.chunk(handle), self.masters.repair(handle), self.masters.store_table()));
         reply
     }
 
     fn mutate(&mut self, mutation: Mutation) -> MasterReply {
-        self.requests += 1;
-        let request = RequestId { client: MASTER_CLIENT, seq: self.requests };
-        match self.apply(Command::Mutate { request, lowest: self.requests, mutation }) {
+        self.request_count += 1;
+        let request = RequestId { client: MASTER_CLIENT, seq: self.request_count };
+        match self.apply(Command::Mutate { request, lowest: self.request_count, mutation }) {
             Reply::Client(reply) => reply,
             Reply::Store(_) => panic!("the masters answer a client's change like a store's request"),
         }
     }
 
-    fn handle(&self) -> ChunkHandle {
+    fn chunk_handle(&self) -> ChunkHandle {
         ChunkHandle::new(0, 1)
     }
 
     fn config(&self) -> ChunkConfig {
-        self.masters.config(self.handle()).expect("the chunk is there")
+        self.masters.config(self.chunk_handle()).expect("the chunk is there")
     }
 
-    fn config_of(&mut self, command: Command) -> Result<ChunkConfig, Refusal> {
+    fn apply_for_config(&mut self, command: Command) -> Result<ChunkConfig, Refusal> {
         match self.apply(command) {
             Reply::Store(StoreReply::Config(config)) => Ok(config),
             Reply::Store(StoreReply::Refused { refusal, .. }) => Err(refusal),
@@ -388,7 +388,7 @@ impl State {
         self.servers[id.0 as usize - 1].node.is_some()
     }
 
-    fn answer(&mut self, n: usize, ask: MasterQuery) -> Result<ChunkConfig, Refusal> {
+    fn answer_query(&mut self, n: usize, ask: MasterQuery) -> Result<ChunkConfig, Refusal> {
         let handle = ask.handle;
         let store = StoreId(n as u32 + 1);
         let config = self.masters.config(handle)?;
@@ -396,15 +396,21 @@ impl State {
         match ask.kind {
             QueryKind::Confirm => Ok(config),
             QueryKind::Takeover { epoch } | QueryKind::Silent { epoch, .. } if theirs(epoch) => Ok(config),
-            QueryKind::Takeover { epoch } => {
-                self.config_of(Command::Reconfigure { handle, epoch, remove: vec![], primary: Some(store) })
-            }
+            QueryKind::Takeover { epoch } => self.apply_for_config(Command::Reconfigure {
+                handle,
+                epoch,
+                remove: vec![],
+                primary: Some(store),
+            }),
             QueryKind::Silent { suspect: accused, .. } if self.is_up(accused) => {
                 Err(Refusal::new(Code::Busy, "it is alive"))
             }
-            QueryKind::Silent { epoch, suspect: accused } => {
-                self.config_of(Command::Reconfigure { handle, epoch, remove: vec![accused], primary: None })
-            }
+            QueryKind::Silent { epoch, suspect: accused } => self.apply_for_config(Command::Reconfigure {
+                handle,
+                epoch,
+                remove: vec![accused],
+                primary: None,
+            }),
             QueryKind::Slow { .. } => panic!("{store} reports a slow replica, although no time passes"),
             QueryKind::Fork { .. } | QueryKind::Forked { .. } => {
                 panic!("{store} asks for a fork, and there is no snapshot")
@@ -420,21 +426,23 @@ impl State {
             QueryKind::Overwritten => panic!("{store} reports an overwrite, although clients only append"),
             QueryKind::Corrupt { .. } => panic!("{store} reports corrupt data, although there is none"),
             QueryKind::Join { epoch, replica: learner, attempt } => {
-                self.config_of(Command::Join { handle, epoch, replica: learner, attempt })
+                self.apply_for_config(Command::Join { handle, epoch, replica: learner, attempt })
             }
-            QueryKind::Seal { epoch, length, .. } => self.config_of(Command::Seal { handle, epoch, length }),
+            QueryKind::Seal { epoch, length, .. } => {
+                self.apply_for_config(Command::Seal { handle, epoch, length })
+            }
         }
     }
 
     /// Sends a store the instructions, repairs and lease that the answer to a heartbeat contains.
-    fn renew(&mut self, n: usize) {
+    fn renew_lease(&mut self, n: usize) {
         let store = StoreId(n as u32 + 1);
         let (removals, _) = self.masters.removals_for(store, REMOVALS_MAX);
         let repairs = self.masters.repairs_for(store);
         let session = self.servers[n].session;
-        let mut answer = HeartbeatAnswer::extending(session, BEGINNING, ENDLESS_LEASE_MS, ChunkHandle(0));
+        let mut answer = HeartbeatAnswer::extending(session, START_TIME, ENDLESS_LEASE_MS, ChunkHandle(0));
         (answer.renewal.removals, answer.renewal.repairs) = (removals, repairs);
-        self.answers.entry(n).or_default().push_back(Input::HeartbeatAnswered(answer).into());
+        self.master_answers.entry(n).or_default().push_back(Input::HeartbeatAnswered(answer).into());
     }
 
     // --- processes -------------------------------------------------------------------------
@@ -454,8 +462,8 @@ impl State {
             panic!("refused");
         };
         Arc::make_mut(&mut self.servers[n]).session = session;
-        self.answers.remove(&n);
-        self.renew(n);
+        self.master_answers.remove(&n);
+        self.renew_lease(n);
         for other in (0..STORES as usize).filter(|other| *other != n) {
             if self.servers[other].node.is_some() && incarnation > 1 {
                 self.send(n, other, false, Input::PeerReset { peer: store });
@@ -476,9 +484,9 @@ impl State {
         self.apply(Command::StoreDown { store, session });
         self.peer_messages.retain(|(_, to, _), _| *to != n);
         self.client_requests.retain(|(_, to), _| *to != n);
-        self.answers.remove(&n);
+        self.master_answers.remove(&n);
         let incarnation = self.servers[n].incarnation;
-        for writer in self.writers.iter_mut().filter(|w| w.waits && w.asked == (n, incarnation)) {
+        for writer in self.writers.iter_mut().filter(|w| w.awaits_reply && w.sent_to == (n, incarnation)) {
             writer.gets_no_reply = true;
         }
         for other in (0..STORES as usize).filter(|other| *other != n) {
@@ -495,20 +503,20 @@ impl State {
     /// Lets a server handle an input, or without one its next disk operation.
     fn step(&mut self, n: usize, input: Option<Hashed<Input>>, bounds: &Bounds) {
         let key = (self.servers[n].hash, input.as_ref().map_or(0, |input| input.hash), self.now);
-        let known = self.known.borrow_mut().steps.get(&key);
+        let known = self.cache.borrow_mut().steps.get(&key);
         let (server, outputs) = known.unwrap_or_else(|| {
             let mut server = self.servers[n].clone();
             let outputs =
-                Arc::make_mut(&mut server).step(self.now, input.map(|input| input.what), bounds.disk);
+                Arc::make_mut(&mut server).step(self.now, input.map(|input| input.value), bounds.disk_steps);
             let outputs: Arc<[Output]> = outputs.into();
-            self.known.borrow_mut().steps.put(key, (server.clone(), outputs.clone()));
+            self.cache.borrow_mut().steps.put(key, (server.clone(), outputs.clone()));
             (server, outputs)
         });
         self.servers[n] = server;
-        outputs.iter().for_each(|output| self.output(n, output.clone()));
+        outputs.iter().for_each(|output| self.on_output(n, output.clone()));
     }
 
-    fn output(&mut self, n: usize, output: Output) {
+    fn on_output(&mut self, n: usize, output: Output) {
         let from = StoreId(n as u32 + 1);
         match output {
             Output::Peer { to, msg, data } => {
@@ -525,9 +533,9 @@ impl State {
                 self.replies.entry(conn as u8).or_default().push_back((request, msg));
             }
             Output::Master(ask) => {
-                let answer = self.answer(n, ask);
-                let input = Input::Master { handle: ask.handle, number: ask.number, answer };
-                self.answers.entry(n).or_default().push_back(input.into());
+                let answer = self.answer_query(n, ask);
+                let input = Input::MasterAnswer { handle: ask.handle, number: ask.number, answer };
+                self.master_answers.entry(n).or_default().push_back(input.into());
             }
             Output::Renewed(renewed) if renewed.removals.is_empty() => {}
             Output::Renewed(Renewed { session, removals, .. }) => {
@@ -548,7 +556,7 @@ impl State {
     fn begin_write(&mut self, w: u8) {
         let writer = &mut self.writers[w as usize];
         writer.seq += 1;
-        writer.waits = true;
+        writer.awaits_reply = true;
         self.send_write(w);
     }
 
@@ -571,7 +579,7 @@ impl State {
             Input::Client { conn: w as u64, request: seq, epoch: config.epoch, snapshot: 0, msg, data };
         let incarnation = self.servers[n].incarnation;
         let writer = &mut self.writers[w as usize];
-        (writer.asked, writer.gets_no_reply, writer.refused_at) = ((n, incarnation), false, None);
+        (writer.sent_to, writer.gets_no_reply, writer.refused_at) = ((n, incarnation), false, None);
         if self.is_up(store) {
             self.client_requests.entry((w, n)).or_default().push_back(input.into())
         } else {
@@ -584,8 +592,12 @@ impl State {
         let ChunkConfig { handle, epoch, primary, .. } = self.config();
         if !self.is_up(primary) {
             // If too few replicas are left, the masters refuse, and the client waits until one has restarted.
-            let _ =
-                self.config_of(Command::Reconfigure { handle, epoch, remove: vec![primary], primary: None });
+            let _ = self.apply_for_config(Command::Reconfigure {
+                handle,
+                epoch,
+                remove: vec![primary],
+                primary: None,
+            });
         }
         self.send_write(w);
         if !self.is_up(self.config().primary) {
@@ -595,16 +607,16 @@ impl State {
         }
     }
 
-    fn reply(&mut self, w: u8, request: u64, msg: ClientChunkReply, bounds: &Bounds) {
+    fn on_reply(&mut self, w: u8, request: u64, msg: ClientChunkReply, bounds: &Bounds) {
         let now = self.now;
         let writer = &mut self.writers[w as usize];
-        if !writer.waits || writer.seq != request {
+        if !writer.awaits_reply || writer.seq != request {
             return;
         }
         match msg {
             ClientChunkReply::Written { offset, .. } => {
                 let seq = writer.seq;
-                writer.waits = false;
+                writer.awaits_reply = false;
                 (writer.gets_no_reply, writer.refused_at) = (false, None);
                 self.acked.push(AckedAppend { offset, writer: w, seq });
                 self.acked.sort();
@@ -619,7 +631,7 @@ impl State {
 
     // --- steps -----------------------------------------------------------------------------
 
-    fn actions(&self, bounds: &Bounds) -> Vec<Action> {
+    fn enabled_actions(&self, bounds: &Bounds) -> Vec<Action> {
         let mut actions = vec![];
         let waiting = |queue: &VecDeque<Hashed<Input>>| !queue.is_empty();
         let peer_messages = self.peer_messages.iter().filter(|(_, queue)| waiting(queue));
@@ -629,15 +641,17 @@ impl State {
         );
         for (w, _) in self.replies.iter().filter(|(_, queue)| !queue.is_empty()) {
             actions.push(Action::Reply(*w));
-            if self.answers_lost > 0 {
+            if self.reply_losses_left > 0 {
                 actions.push(Action::LoseReply(*w));
             }
         }
-        actions.extend(self.answers.iter().filter(|(_, q)| !q.is_empty()).map(|(n, _)| Action::Answer(*n)));
+        actions.extend(
+            self.master_answers.iter().filter(|(_, q)| !q.is_empty()).map(|(n, _)| Action::Answer(*n)),
+        );
         for (n, server) in self.servers.iter().enumerate() {
             actions.extend((!server.ops.is_empty()).then_some(Action::Disk(n)));
         }
-        for (w, writer) in self.writers.iter().enumerate().filter(|(_, writer)| writer.waits) {
+        for (w, writer) in self.writers.iter().enumerate().filter(|(_, writer)| writer.awaits_reply) {
             let refused = writer.refused_at.is_some_and(|at| at < self.now.0);
             actions.extend((writer.gets_no_reply || refused).then_some(Action::Retry(w as u8)));
         }
@@ -647,7 +661,7 @@ impl State {
             if server.node.is_none() {
                 down = true;
                 actions.push(Action::Restart(n));
-            } else if self.crashes > 0 && !self.is_over(bounds) {
+            } else if self.crashes_left > 0 && !self.is_settled(bounds) {
                 actions.push(Action::Crash(n));
             }
         }
@@ -655,14 +669,14 @@ impl State {
             actions.push(Action::Repair);
         }
         let timers_fired = if down { TIMERS_WHILE_DOWN_MAX } else { TIMERS_MAX };
-        if at_rest && !self.is_over(bounds) && self.timers_fired < timers_fired {
+        if at_rest && !self.is_settled(bounds) && self.timers_fired < timers_fired {
             actions.push(Action::Fire);
         }
         actions
     }
 
     /// Whether all writes are acknowledged, all stores are up, and all replicas serve the chunk.
-    fn is_over(&self, bounds: &Bounds) -> bool {
+    fn is_settled(&self, bounds: &Bounds) -> bool {
         let all = bounds.writers as usize * bounds.writes as usize;
         let whole = !bounds.repair || self.config().members.len() == STORES as usize;
         self.acked.len() == all
@@ -672,7 +686,7 @@ impl State {
     }
 
     fn wants_repair(&self) -> bool {
-        let handle = self.handle();
+        let handle = self.chunk_handle();
         self.config().members.len() < STORES as usize
             && self.masters.repair(handle).is_none()
             && self.servers.iter().all(|s| s.node.is_some())
@@ -693,29 +707,29 @@ impl State {
             }
             Action::Reply(w) => {
                 let (request, msg) = pop(self.replies.get_mut(&w));
-                self.reply(w, request, msg, bounds);
+                self.on_reply(w, request, msg, bounds);
             }
             Action::LoseReply(w) => {
                 let _ = pop(self.replies.get_mut(&w));
-                self.answers_lost -= 1;
+                self.reply_losses_left -= 1;
                 self.writers[w as usize].gets_no_reply = true;
             }
             Action::Answer(n) => {
-                let input = pop(self.answers.get_mut(&n));
+                let input = pop(self.master_answers.get_mut(&n));
                 self.step(n, Some(input), bounds);
             }
             Action::Disk(n) => self.step(n, None, bounds),
             Action::Crash(n) => {
-                self.crashes -= 1;
+                self.crashes_left -= 1;
                 self.crash(n);
             }
             Action::Restart(n) => self.restart(n),
             Action::Retry(w) => self.retry(w),
             Action::Repair => {
-                let (handle, epoch) = (self.handle(), self.config().epoch);
+                let (handle, epoch) = (self.chunk_handle(), self.config().epoch);
                 // This is refused if an old copy must be deleted first.
                 let _ = self.apply(Command::BeginRepair { handle, epoch });
-                (0..STORES as usize).for_each(|n| self.renew(n));
+                (0..STORES as usize).for_each(|n| self.renew_lease(n));
             }
             Action::Fire => {
                 self.timers_fired += 1;
@@ -729,7 +743,7 @@ impl State {
                         let is_instructed = !self.masters.removals_for(store, 1).0.is_empty()
                             || !self.masters.repairs_for(store).is_empty();
                         if is_instructed {
-                            self.renew(n);
+                            self.renew_lease(n);
                         }
                     }
                 }
@@ -743,19 +757,20 @@ impl State {
     fn read(&self, store: StoreId) -> Option<Vec<u8>> {
         let server = &self.servers[store.0 as usize - 1];
         let key = (server.hash, self.masters_hash, self.now);
-        let known = self.known.borrow_mut().reads.get(&key);
+        let known = self.cache.borrow_mut().reads.get(&key);
         known.unwrap_or_else(|| {
             let read = self.read_from(server);
-            self.known.borrow_mut().reads.put(key, read.clone());
+            self.cache.borrow_mut().reads.put(key, read.clone());
             read
         })
     }
 
     fn read_from(&self, server: &Server) -> Option<Vec<u8>> {
         let (mut node, mut disk) = (server.node.clone()?, server.disk.clone());
-        let epoch = node.chunk_view(self.handle())?.config.epoch;
-        let msg = ClientChunk::Read { handle: self.handle(), offset: 0, len: 4096, stale: false };
-        let read = Input::Client { conn: CHECKER, request: 0, epoch, snapshot: 0, msg, data: Bytes::new() };
+        let epoch = node.chunk_view(self.chunk_handle())?.config.epoch;
+        let msg = ClientChunk::Read { handle: self.chunk_handle(), offset: 0, len: 4096, stale: false };
+        let read =
+            Input::Client { conn: CHECKER_CONN, request: 0, epoch, snapshot: 0, msg, data: Bytes::new() };
         let mut inputs = VecDeque::from([read]);
         while let Some(input) = inputs.pop_front() {
             let mut out = vec![];
@@ -763,11 +778,13 @@ impl State {
             for output in out {
                 match output {
                     Output::Disk(op) => inputs.push_back(Input::Disk(disk.perform(op))),
-                    Output::Reply { conn: CHECKER, msg: ClientChunkReply::Data { .. }, data, .. } => {
+                    Output::Reply {
+                        conn: CHECKER_CONN, msg: ClientChunkReply::Data { .. }, data, ..
+                    } => {
                         return Some(data.concat());
                     }
                     Output::Master(MasterQuery { handle, number, kind: QueryKind::Confirm }) => {
-                        inputs.push_back(Input::Master { handle, number, answer: Ok(self.config()) });
+                        inputs.push_back(Input::MasterAnswer { handle, number, answer: Ok(self.config()) });
                     }
                     _ => {}
                 }
@@ -792,7 +809,7 @@ impl State {
     /// replicas are equal.
     fn check_end(&self, bounds: &Bounds) {
         assert!(
-            self.is_over(bounds),
+            self.is_settled(bounds),
             "stuck: {:?} acknowledged, {:?}, writers {:?}, served {:?}",
             self.acked,
             self.config(),

@@ -14,7 +14,7 @@ use std::sync::Once;
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// The message of the failed check.
-    pub what: String,
+    pub message: String,
     /// The events that led to the failure.
     pub trace: Vec<String>,
 }
@@ -82,9 +82,9 @@ pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
         world.check_guarantees();
         world.check_snapshots();
         world.check_clones();
-        let lost = world.stats.lost;
-        let gathered = world.total(|stats| stats.defragmented_bytes);
-        let compacted_bytes = world.total(|stats| stats.compacted_bytes);
+        let lost = world.stats.lost_chunks;
+        let gathered = world.sum_of_stores(|stats| stats.defragmented_bytes);
+        let compacted_bytes = world.sum_of_stores(|stats| stats.compacted_bytes);
         world.kill_all();
         world.check_guarantees();
         world.check_snapshots();
@@ -93,16 +93,16 @@ pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
         world.write_to_clones();
         world.check_nothing_is_left_over();
         RunStats {
-            acked: world.acked.len() as u64,
-            lost,
+            acked_writes: world.acked.len() as u64,
+            lost_chunks: lost,
             defragmented_bytes: gathered,
             compacted_bytes,
-            ms: world.ms(),
+            duration_ms: world.elapsed_ms(),
             fingerprint: world.fingerprint.as_ref().map_or(0, Fingerprint::value),
             ..world.stats
         }
     });
-    outcome.map_err(|what| Failure { what, trace: world.map(|w| w.trace).unwrap_or_default() })
+    outcome.map_err(|what| Failure { message: what, trace: world.map(|w| w.trace).unwrap_or_default() })
 }
 
 /// Removes everything from a failing plan that is not needed for the failure: faults one by one, and writes.

@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RunStats {
     /// Acknowledged writes, all of which were found at the end.
-    pub acked: u64,
+    pub acked_writes: u64,
     /// Reads during the run that returned the right data.
     pub reads: u64,
     /// The subset of `reads` that read a store's disk directly.
@@ -12,9 +12,9 @@ pub struct RunStats {
     /// Attempts to add a replica.
     pub repairs: u64,
     /// Replicas that have moved to another disk of their server.
-    pub within_servers: u64,
+    pub intra_server_moves: u64,
     /// Chunks that were lost because more stores were lost than the fault model allows.
-    pub lost: u64,
+    pub lost_chunks: u64,
     /// Data that was defragmented, in bytes. Only the last process of each store counts.
     pub defragmented_bytes: u64,
     /// Bytes that compaction has moved. Only the last process of each store counts.
@@ -24,15 +24,15 @@ pub struct RunStats {
     /// Uploads whose chunks were moved to another file.
     pub uploads: u64,
     /// Stores that were refused because they were set back to an earlier image.
-    pub refused: u64,
+    pub refused_stores: u64,
     /// Conversions of a chunk to strips.
-    pub coded: u64,
+    pub coded_chunks: u64,
     /// Conversions back to replicas.
-    pub decoded: u64,
+    pub decoded_chunks: u64,
     /// Strips that were built again.
-    pub rebuilt: u64,
+    pub rebuilt_strips: u64,
     /// Duration of the run in virtual milliseconds.
-    pub ms: u64,
+    pub duration_ms: u64,
     /// Hash of the outputs of all stores, if requested.
     pub fingerprint: u64,
 }
@@ -41,21 +41,21 @@ impl std::ops::Add for RunStats {
     type Output = RunStats;
     fn add(self, more: RunStats) -> RunStats {
         RunStats {
-            acked: self.acked + more.acked,
+            acked_writes: self.acked_writes + more.acked_writes,
             reads: self.reads + more.reads,
             direct_reads: self.direct_reads + more.direct_reads,
             repairs: self.repairs + more.repairs,
-            within_servers: self.within_servers + more.within_servers,
-            lost: self.lost + more.lost,
+            intra_server_moves: self.intra_server_moves + more.intra_server_moves,
+            lost_chunks: self.lost_chunks + more.lost_chunks,
             defragmented_bytes: self.defragmented_bytes + more.defragmented_bytes,
             compacted_bytes: self.compacted_bytes + more.compacted_bytes,
             clones: self.clones + more.clones,
             uploads: self.uploads + more.uploads,
-            refused: self.refused + more.refused,
-            coded: self.coded + more.coded,
-            decoded: self.decoded + more.decoded,
-            rebuilt: self.rebuilt + more.rebuilt,
-            ms: self.ms + more.ms,
+            refused_stores: self.refused_stores + more.refused_stores,
+            coded_chunks: self.coded_chunks + more.coded_chunks,
+            decoded_chunks: self.decoded_chunks + more.decoded_chunks,
+            rebuilt_strips: self.rebuilt_strips + more.rebuilt_strips,
+            duration_ms: self.duration_ms + more.duration_ms,
             fingerprint: self.fingerprint.wrapping_add(more.fingerprint),
         }
     }

@@ -55,7 +55,7 @@ use rand::{RngExt, SeedableRng};
 use snapshots::SnapshotRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use truncations::{FIRST_TRUNCATE_CONN, Purpose};
+use truncations::{FIRST_TRUNCATE_CONN, TruncationKind};
 
 /// Configuration of a store that is small enough for tests. Its log is soon full.
 pub fn small_store(tag: u64, incarnation: u64) -> StoreConfig {
@@ -68,9 +68,9 @@ pub fn small_store(tag: u64, incarnation: u64) -> StoreConfig {
         extent_segment_bytes: 16 * 1024 * 1024,
         segments_max: 8,
         scrub_period_s: 1,
-        horizon_ms: 300,
-        release_ms: 20,
-        answers_ms: 5000,
+        tombstone_horizon_ms: 300,
+        segment_release_ms: 20,
+        reply_cache_ms: 5000,
     }
 }
 
@@ -127,7 +127,7 @@ enum Event {
     Fault {
         number: usize,
     },
-    Step {
+    StoreInput {
         store: usize,
         incarnation: u64,
         input: Box<Input>,
@@ -148,7 +148,7 @@ enum Event {
         store: usize,
     },
     /// A writer begins its next write, or repeats the last one.
-    Client {
+    WriterStep {
         client: usize,
     },
     /// A reader asks for acknowledged data.
@@ -239,19 +239,19 @@ enum Event {
         store: usize,
     },
     /// The image replaces the store's disk.
-    SetBack {
+    RollBackDisk {
         store: usize,
         image: Box<images::DiskImage>,
     },
     /// A new master recovers the cluster after the loss of all masters.
-    Recover,
+    RecoverMasters,
 }
 
 impl Event {
     /// The store and incarnation that must still be running for the event to take effect.
-    fn process(&self) -> Option<(usize, u64)> {
+    fn target_process(&self) -> Option<(usize, u64)> {
         match self {
-            Event::Step { store, incarnation, .. }
+            Event::StoreInput { store, incarnation, .. }
             | Event::Disk { store, incarnation, .. }
             | Event::Wake { store, incarnation }
             | Event::Register { store, incarnation }
@@ -277,16 +277,16 @@ struct Server {
     /// Drift of this store's clock against the masters' clock, in parts per million.
     drift_ppm: i64,
     /// The process is paused until then.
-    paused: Option<Time>,
+    paused_until: Option<Time>,
     /// The disk completes no operation before this time.
     hung_until: Time,
     /// Whether the store has failed permanently.
     lost: bool,
     /// The store cannot reach the masters before this time.
     masters_unreachable_until: Time,
-    woken_at: Option<Time>,
+    wake_at: Option<Time>,
     /// Replica removals that are durable, for the next heartbeat to confirm.
-    done: Vec<ReplicaRemoval>,
+    done_removals: Vec<ReplicaRemoval>,
     /// Lost when the process ends.
     validity_table: direct_reads::ValidityTable,
     /// How far the store has received the masters' list of truncations.
@@ -298,7 +298,7 @@ struct Server {
     /// The store's log position as recorded by the masters.
     recorded: RecordedPosition,
     /// Whether the store is starting from an earlier image of its disk.
-    is_set_back: bool,
+    is_rolled_back: bool,
 }
 
 /// A connection that does not deliver.
@@ -306,7 +306,7 @@ struct ConnectionFault {
     from: usize,
     to: usize,
     until: Time,
-    breaks: bool,
+    disconnects: bool,
 }
 
 /// A write that a client wants to make.
@@ -315,7 +315,7 @@ struct PendingWrite {
     request: RequestId,
     offset: Option<u64>,
     data: Bytes,
-    push_left: Vec<u16>,
+    unstaged_pieces: Vec<u16>,
     pushed: bool,
     primary_only: bool,
     sent_at: Time,
@@ -326,7 +326,7 @@ struct PendingWrite {
 
 #[derive(Clone, Debug)]
 pub struct AckedWrite {
-    pub client: usize,
+    pub writer_index: usize,
     /// The client id under which the write was sent.
     pub id: ClientId,
     pub handle: ChunkHandle,
@@ -362,7 +362,7 @@ struct Writer {
     id: ClientId,
     seq: u64,
     pending: Option<PendingWrite>,
-    left: u32,
+    writes_left: u32,
     /// After a lost reply, the client does not retry before this time.
     retry_not_before: Time,
     /// The client begins no write before this time.
@@ -375,16 +375,16 @@ pub struct World {
     plan: Plan,
     rng: StdRng,
     now: Time,
-    order: u64,
+    next_event_seq: u64,
     /// Events by their time, and then by the order in which they were added.
     queue: BTreeMap<(Time, u64), Event>,
     servers: Vec<Server>,
     masters: Masters,
     handles: Vec<ChunkHandle>,
     writers: Vec<Writer>,
-    cuts: Vec<ConnectionFault>,
+    link_faults: Vec<ConnectionFault>,
     faults_left: usize,
-    taken: Vec<SnapshotRecord>,
+    snapshots: Vec<SnapshotRecord>,
     clones: Vec<clones::ChunkClone>,
     truncations: Vec<truncations::Truncation>,
     damages: Vec<damage::DamagedBlock>,
@@ -394,7 +394,7 @@ pub struct World {
     range_reads: BTreeMap<u64, range_reads::RangeRead>,
     next_read: u64,
     /// Requests for the place of data on disk: chunk and first byte.
-    locating: BTreeMap<u64, (ChunkHandle, u64)>,
+    pending_locates: BTreeMap<u64, (ChunkHandle, u64)>,
     /// Chunk configurations as cached by readers, which rarely refresh them.
     cached_configs: Vec<ChunkConfig>,
     /// The reply to the checker's current read.
@@ -403,7 +403,7 @@ pub struct World {
     /// Latest arrival time on each connection (sender, receiver, class), to keep messages in order.
     last_arrival: BTreeMap<(usize, usize, bool), Time>,
     /// Writes with unknown outcome to chunks that were truncated away.
-    unknown: Vec<(ChunkHandle, Range<usize>)>,
+    uncertain_writes: Vec<(ChunkHandle, Range<usize>)>,
     pub acked: Vec<AckedWrite>,
     /// One line for each event, to compare two runs.
     pub trace: Vec<String>,
@@ -412,13 +412,13 @@ pub struct World {
 }
 
 /// The virtual time at the beginning. The masters have had a leader for long enough to know which stores are dead.
-const BEGINNING: Time = Time(10_000_000_000);
+const START_TIME: Time = Time(10_000_000_000);
 /// Connections from this number on belong to readers.
 const FIRST_READ_CONN: u64 = 1_000_000;
 /// Connections from this number on belong to readers that ask for places on disk.
 const FIRST_LOCATE_CONN: u64 = 1 << 40;
 /// Maximum difference between the rates of a store's clock and the masters' clock, in millionths.
-const DRIFT_PPM: i64 = 20_000;
+const DRIFT_PPM_MAX: i64 = 20_000;
 /// Probabilities that a disk operation, a disk read or a request to the masters is slow, and the durations of
 /// slow ones in nanoseconds. They are longer than a primary waits for a joining replica.
 const SLOW_CHANCE: f64 = 0.003;
@@ -443,16 +443,16 @@ impl World {
         let options = plan.options.clone();
         let mut world = World {
             rng: StdRng::seed_from_u64(plan.seed),
-            now: BEGINNING,
-            order: 0,
+            now: START_TIME,
+            next_event_seq: 0,
             queue: BTreeMap::new(),
             servers: vec![],
             masters: Masters::new(),
             handles: vec![],
             writers: vec![],
-            cuts: vec![],
+            link_faults: vec![],
             faults_left: plan.faults.len(),
-            taken: vec![],
+            snapshots: vec![],
             clones: vec![],
             truncations: vec![],
             damages: vec![],
@@ -460,12 +460,12 @@ impl World {
             reads: BTreeMap::new(),
             range_reads: BTreeMap::new(),
             next_read: FIRST_READ_CONN,
-            locating: BTreeMap::new(),
+            pending_locates: BTreeMap::new(),
             cached_configs: vec![],
             checker_reply: None,
             stats: RunStats::default(),
             last_arrival: BTreeMap::new(),
-            unknown: vec![],
+            uncertain_writes: vec![],
             acked: vec![],
             trace: vec![],
             fingerprint: None,
@@ -480,7 +480,7 @@ impl World {
                 config.log_segments = ring / SHORT_SEGMENT_BYTES;
             }
             let disk = empty_disk(&config);
-            let drift_ppm = world.rng.random_range(-DRIFT_PPM..=DRIFT_PPM);
+            let drift_ppm = world.rng.random_range(-DRIFT_PPM_MAX..=DRIFT_PPM_MAX);
             world.servers.push(Server { id: StoreId(n + 1), config, disk, drift_ppm, ..Server::default() });
             world.restart(n as usize);
         }
@@ -488,7 +488,7 @@ impl World {
         let is_drawn = options.losses_unsaid || options.damages > 0 || options.uploads > 0;
         let salt = if is_drawn { world.rng.random() } else { 0 };
         let command = Command::Rules { number: world.plan.rules.unwrap_or(master_core::RULES) };
-        world.masters.state.apply(&LogCommand { stamp_ns: world.now.0, wall_ns: 0, salt, command });
+        world.masters.state.apply(&LogCommand { log_time_ns: world.now.0, wall_ns: 0, salt, command });
         let policy = Policy { replication: Some(options.replicas), ..Default::default() };
         world.mutate(Mutation::SetPolicy { path: b"/".to_vec(), policy });
         let mut configs = vec![];
@@ -517,7 +517,7 @@ impl World {
                 id,
                 seq: 0,
                 pending: None,
-                left: options.writes,
+                writes_left: options.writes,
                 retry_not_before: Time(0),
                 idle_until: Time(0),
                 known_snapshot: 0,
@@ -527,24 +527,24 @@ impl World {
             }
             // Most clients begin at once. The others begin later, so that chunks are also created later.
             let first = Span::from_ms(world.rng.random_range(0..=options.span_ms / 2) * (n % 3) as u64 / 2);
-            world.schedule(BEGINNING + first, Event::Client { client: n as usize });
+            world.schedule(START_TIME + first, Event::WriterStep { client: n as usize });
         }
         for number in 0..world.plan.faults.len() {
-            let at = BEGINNING + Span(world.plan.faults[number].at_us * 1000);
+            let at = START_TIME + Span(world.plan.faults[number].at_us * 1000);
             world.schedule(at, Event::Fault { number });
         }
         world
     }
 
     /// The sum of a counter over the processes that are running now.
-    pub fn total(&self, counter: fn(chunkserver_core::Stats) -> u64) -> u64 {
+    pub fn sum_of_stores(&self, counter: fn(chunkserver_core::Stats) -> u64) -> u64 {
         let nodes = self.servers.iter().filter_map(|s| s.node.as_ref());
         nodes.map(|node| counter(node.stats())).sum()
     }
 
     /// Virtual milliseconds since the beginning.
-    pub fn ms(&self) -> u64 {
-        self.now.since(BEGINNING).ms_up()
+    pub fn elapsed_ms(&self) -> u64 {
+        self.now.since(START_TIME).ms_up()
     }
 
     fn schedule_soon(&mut self, event: Event) {
@@ -558,12 +558,12 @@ impl World {
     }
 
     fn schedule(&mut self, at: Time, event: Event) {
-        self.order += 1;
-        self.queue.insert((at, self.order), event);
+        self.next_event_seq += 1;
+        self.queue.insert((at, self.next_event_seq), event);
     }
 
     fn server_of(&self, id: StoreId) -> usize {
-        self.plan.options.server_of(self.index(id))
+        self.plan.options.server_of(self.store_index(id))
     }
 
     /// The registration request of a store, with the id and rack of its server.
@@ -572,14 +572,14 @@ impl World {
         Register { server_uuid, rack, ..register(n, store, self.servers[n].incarnation) }
     }
 
-    fn index(&self, id: StoreId) -> usize {
+    fn store_index(&self, id: StoreId) -> usize {
         id.0 as usize - 1
     }
 
     /// Whether a store has failed permanently. Also true for the nonexistent store that a recovery assigns to
     /// chunks without any replica.
     fn is_store_lost(&self, id: StoreId) -> bool {
-        self.servers.get(self.index(id)).is_none_or(|server| server.lost)
+        self.servers.get(self.store_index(id)).is_none_or(|server| server.lost)
     }
 
     /// The current incarnation of a store, or 0 for a nonexistent store, whose events are ignored.
@@ -619,8 +619,8 @@ impl World {
         let last = self.last_arrival.get(&(from, to, bulk)).copied().unwrap_or(Time(0));
         at = at.max(last + Span(1));
         let now = self.now;
-        if let Some(cut) = self.cuts.iter().find(|c| (c.from, c.to) == (from, to) && now < c.until) {
-            if cut.breaks { return } else { at = at.max(cut.until) }
+        if let Some(cut) = self.link_faults.iter().find(|c| (c.from, c.to) == (from, to) && now < c.until) {
+            if cut.disconnects { return } else { at = at.max(cut.until) }
         }
         self.last_arrival.insert((from, to, bulk), at);
         self.schedule(at, self.input_event(to, input));
@@ -633,7 +633,7 @@ impl World {
 
     /// The event that delivers an input to the current process of a store.
     fn input_event(&self, store: usize, input: Input) -> Event {
-        Event::Step { store, incarnation: self.incarnation(store), input: Box::new(input) }
+        Event::StoreInput { store, incarnation: self.incarnation(store), input: Box::new(input) }
     }
 
     // --- processes -------------------------------------------------------------------------
@@ -648,7 +648,7 @@ impl World {
         if !self.plan.options.young_chunks || self.plan.seed.is_multiple_of(4) {
             node.confirm_young_chunks();
         }
-        (server.done, server.woken_at) = (vec![], None);
+        (server.done_removals, server.wake_at) = (vec![], None);
         server.validity_table = direct_reads::ValidityTable::default();
         server.truncation_cursor = TruncationCursor::default();
         self.trace.push(format!("{} restart {n}", self.now.0));
@@ -661,7 +661,7 @@ impl World {
         if server.node.take().is_none() {
             return;
         }
-        server.paused = None;
+        server.paused_until = None;
         server.incarnation += 1;
         if power {
             server.disk.power_lost(&mut self.rng)
@@ -681,7 +681,7 @@ impl World {
     }
 
     /// Kills a store permanently, and declares it lost `after` this long, unless `losses_unsaid`.
-    fn lose(&mut self, store: usize, told: bool, after: Span) {
+    fn lose_store(&mut self, store: usize, told: bool, after: Span) {
         self.kill(store, false, told);
         self.servers[store].lost = true;
         if !self.plan.options.losses_unsaid {
@@ -701,7 +701,7 @@ impl World {
                 let until = self.now + Span::from_ms(ms);
                 let server = &mut self.servers[store];
                 if server.node.is_some() {
-                    server.paused = Some(until.max(server.paused.unwrap_or(until)));
+                    server.paused_until = Some(until.max(server.paused_until.unwrap_or(until)));
                 }
             }
             FaultKind::Hang { store, ms } => {
@@ -712,7 +712,7 @@ impl World {
             }
             FaultKind::Cut { from, to, ms, breaks } => {
                 let until = self.now + Span::from_ms(ms);
-                self.cuts.push(ConnectionFault { from, to, until, breaks });
+                self.link_faults.push(ConnectionFault { from, to, until, disconnects: breaks });
                 if breaks {
                     // The sender notices the broken connection, and cannot reconnect until the fault ends.
                     let peer = self.servers[to].id;
@@ -733,7 +733,9 @@ impl World {
                 self.drain(store, true);
                 self.schedule(self.now + Span::from_ms(ms), Event::Undrain { store });
             }
-            FaultKind::Lose { store, told, after_ms } => self.lose(store, told, Span::from_ms(after_ms)),
+            FaultKind::Lose { store, told, after_ms } => {
+                self.lose_store(store, told, Span::from_ms(after_ms))
+            }
             FaultKind::SetBack { store, after_ms } => self.take_image(store, Span::from_ms(after_ms)),
             FaultKind::Election { ms } => self.election(ms),
             FaultKind::LoseMasters { behind_ms, stores } => self.lose_masters(behind_ms, &stores),
@@ -741,9 +743,9 @@ impl World {
             FaultKind::Snapshot => self.take_snapshot(),
             FaultKind::DeleteSnapshot => self.delete_snapshot(),
             FaultKind::Clone { chunk } => self.begin_clone(chunk),
-            FaultKind::Truncate { chunk } => self.begin_truncation(chunk, Purpose::Truncate),
-            FaultKind::Empty { chunk } => self.begin_truncation(chunk, Purpose::Empty),
-            FaultKind::Complete { chunk } => self.begin_truncation(chunk, Purpose::Complete),
+            FaultKind::Truncate { chunk } => self.begin_truncation(chunk, TruncationKind::Truncate),
+            FaultKind::Empty { chunk } => self.begin_truncation(chunk, TruncationKind::Empty),
+            FaultKind::Complete { chunk } => self.begin_truncation(chunk, TruncationKind::CompleteUpload),
             FaultKind::Damage { chunk } => self.damage(chunk),
             FaultKind::Checkpoint { store } if self.plan.options.compactions && self.plan.seed % 4 == 1 => {
                 self.send_input(store, Input::Compact)
@@ -756,22 +758,22 @@ impl World {
 
     fn end_expired_faults(&mut self) {
         let now = self.now;
-        let expired: Vec<ConnectionFault> = self.cuts.extract_if(.., |c| c.until <= now).collect();
-        for cut in expired.into_iter().filter(|c| c.breaks) {
+        let expired: Vec<ConnectionFault> = self.link_faults.extract_if(.., |c| c.until <= now).collect();
+        for cut in expired.into_iter().filter(|c| c.disconnects) {
             self.send_input(cut.from, Input::PeerReset { peer: self.servers[cut.to].id });
         }
         for n in 0..self.servers.len() {
-            self.servers[n].paused.take_if(|until| *until <= now);
+            self.servers[n].paused_until.take_if(|until| *until <= now);
         }
     }
 
     fn step(&mut self, n: usize, input: Input) {
         let now = self.local_time(n);
-        if let Input::Master { handle, answer, .. } = &input {
+        if let Input::MasterAnswer { handle, answer, .. } = &input {
             let summary = answer.as_ref().map(|c| (c.epoch, c.primary, &c.members, c.sealed));
             self.trace.push(format!("{} masters->s{} {handle} {summary:?}", self.now.0, n + 1));
         }
-        if let Input::Coded { .. } | Input::StillCoded { .. } | Input::WithoutFile { .. } = &input {
+        if let Input::ChunkCoded { .. } | Input::StillCoded { .. } | Input::ChunkWithoutFile { .. } = &input {
             self.trace.push(format!("{} masters->s{} {input:?}", self.now.0, n + 1));
         }
         let Some(node) = &mut self.servers[n].node else { return };
@@ -785,25 +787,25 @@ impl World {
         }
         for output in out.extract_if(.., |output| matches!(output, Output::Validity(_))) {
             if let Output::Validity(post) = output {
-                self.servers[n].validity_table.post(post);
+                self.servers[n].validity_table.apply(post);
             }
         }
         for output in out {
-            self.output(n, incarnation, output);
+            self.on_output(n, incarnation, output);
         }
-        let due = deadline.filter(|at| self.servers[n].woken_at != Some(*at));
+        let due = deadline.filter(|at| self.servers[n].wake_at != Some(*at));
         if let Some(at) = due {
-            self.servers[n].woken_at = Some(at);
+            self.servers[n].wake_at = Some(at);
             let at = self.global_time(n, at).max(self.now + Span(1));
             self.schedule(at, Event::Wake { store: n, incarnation });
         }
     }
 
-    fn output(&mut self, n: usize, incarnation: u64, output: Output) {
+    fn on_output(&mut self, n: usize, incarnation: u64, output: Output) {
         match output {
             Output::Disk(op) => {
                 if self.plan.options.rough_disks {
-                    self.servers[n].disk.begin(&op);
+                    self.servers[n].disk.begin_write(&op);
                 }
                 let read = matches!(op.kind, DiskKind::Read { .. });
                 let slow = self.rng.random_bool(if read { SLOW_READ_CHANCE } else { SLOW_CHANCE });
@@ -813,7 +815,7 @@ impl World {
                 self.schedule(self.now + delay, Event::Disk { store: n, incarnation, op });
             }
             Output::Peer { to, msg, data } => {
-                let (from, to_n) = (self.servers[n].id, self.index(to));
+                let (from, to_n) = (self.servers[n].id, self.store_index(to));
                 if to_n >= self.servers.len() {
                     return self.send_input(n, Input::PeerUnreachable { peer: to });
                 }
@@ -826,7 +828,7 @@ impl World {
                 let data = data.concat().into();
                 let snapshot =
                     self.servers[n].node.as_ref().expect("the message comes from this store").snapshot();
-                self.trace.push(format!("{} {from}->{to} {}", self.now.0, name(&msg)));
+                self.trace.push(format!("{} {from}->{to} {}", self.now.0, message_name(&msg)));
                 self.deliver(n, to_n, msg.is_bulk(), Input::Peer { from, snapshot, msg, data });
             }
             Output::Reply { ref msg, .. }
@@ -834,7 +836,7 @@ impl World {
             {
                 panic!("an answer does not fit its frame: {msg:?}");
             }
-            Output::Reply { conn: check::CHECKER, request, msg, data } => {
+            Output::Reply { conn: check::CHECKER_CONN, request, msg, data } => {
                 self.on_checker_reply(request, msg, data)
             }
             Output::Reply { conn, msg, data, .. } if conn >= range_reads::FIRST_RANGE_READ_CONN => {
@@ -886,11 +888,13 @@ impl World {
         /// If the cluster is not at rest after this many events, it is stuck.
         const EVENTS_MAX: u64 = 3_000_000;
         for _ in 0..EVENTS_MAX {
-            if self.faults_left == 0 && self.is_healthy() && self.writers.iter().all(|w| self.has_written(w))
+            if self.faults_left == 0
+                && self.is_healthy()
+                && self.writers.iter().all(|w| self.is_writer_done(w))
             {
                 return;
             }
-            self.next();
+            self.run_next_event();
         }
         for handle in &self.handles {
             self.trace.push(format!("masters: {:?}", self.masters.state.config(*handle)));
@@ -903,7 +907,8 @@ impl World {
             self.trace.push(format!("{} {:?}", server.id, server.node.as_ref().map(Node::stats)));
         }
         let state = &self.masters.state;
-        let (drained, moving): (Vec<_>, Vec<_>) = (state.draining().collect(), state.moving().collect());
+        let (drained, moving): (Vec<_>, Vec<_>) =
+            (state.draining().collect(), state.moving_chunks().collect());
         self.trace.push(format!("drained {drained:?} moving {moving:?}"));
         self.trace.push(format!("jobs {:?}", state.jobs()));
         let total = self.plan.options.writers * self.plan.options.writes;
@@ -911,8 +916,8 @@ impl World {
     }
 
     /// Whether a client has written everything, or cannot because its chunk is lost.
-    fn has_written(&self, writer: &Writer) -> bool {
-        writer.left == 0 && writer.pending.is_none() || self.is_lost(writer.config.handle)
+    fn is_writer_done(&self, writer: &Writer) -> bool {
+        writer.writes_left == 0 && writer.pending.is_none() || self.is_lost(writer.config.handle)
     }
 
     /// Whether the masters report the chunk as lost.
@@ -927,7 +932,7 @@ impl World {
 
     /// Whether no file contains the chunk any more, because it is lost or was truncated away.
     fn is_without_file(&self, handle: ChunkHandle) -> bool {
-        self.is_lost(handle) || self.is_dropped(handle)
+        self.is_lost(handle) || self.is_truncated_away(handle)
     }
 
     /// Runs until `done` is true. Panics with `or_else` if that takes too long.
@@ -937,7 +942,7 @@ impl World {
             if done(self) {
                 return;
             }
-            self.next();
+            self.run_next_event();
         }
         panic!("stuck: {or_else}");
     }
@@ -945,20 +950,21 @@ impl World {
     /// Whether all stores are up with a lease, and all chunks have all replicas.
     fn is_healthy(&self) -> bool {
         let now = self.now;
-        let well = |s: &Server| s.node.is_some() && s.paused.is_none() && s.masters_unreachable_until <= now;
+        let well =
+            |s: &Server| s.node.is_some() && s.paused_until.is_none() && s.masters_unreachable_until <= now;
         let unsaid = self.plan.options.losses_unsaid;
         let gone = |s: &Server| s.lost && (unsaid || self.masters.state.is_declared_lost(s.id));
         self.has_leader()
-            && self.cuts.is_empty()
+            && self.link_faults.is_empty()
             && self.masters.state.draining().next().is_none()
-            && self.masters.state.moving().next().is_none()
+            && self.masters.state.moving_chunks().next().is_none()
             && self.masters.state.jobs().keys().all(|h| self.is_lost(*h))
             && self.servers.iter().all(|s| gone(s) || well(s) && self.is_up(s.id))
             && self.handles.iter().all(|h| self.is_fully_replicated(*h))
             && self.masters.state.forks().all(|h| self.is_fully_replicated(h))
             && self.clones_are_over()
             && self.truncations_are_over()
-            && self.cloned().into_iter().all(|h| self.is_fully_replicated(h))
+            && self.cloned_chunks().into_iter().all(|h| self.is_fully_replicated(h))
     }
 
     /// Whether the chunk has all its replicas on different servers, none of them on a lost store, and no repair in progress.
@@ -979,16 +985,16 @@ impl World {
             && self.masters.state.repair(handle).is_none()
     }
 
-    fn next(&mut self) {
+    fn run_next_event(&mut self) {
         let ((at, _), event) =
             self.queue.pop_first().expect("the masters' background tasks always add events");
         self.now = self.now.max(at);
         self.end_expired_faults();
-        if let Some((n, incarnation)) = event.process() {
+        if let Some((n, incarnation)) = event.target_process() {
             if n >= self.servers.len() {
                 return;
             }
-            if let Some(end) = self.servers[n].paused {
+            if let Some(end) = self.servers[n].paused_until {
                 // Defer the event until the pause ends. Deferred events keep their order.
                 return self.schedule(end + Span(1), event);
             }
@@ -1001,7 +1007,7 @@ impl World {
                 self.faults_left -= 1;
                 self.inject(self.plan.faults[number].what.clone());
             }
-            Event::Step { store, input, .. } => self.step(store, *input),
+            Event::StoreInput { store, input, .. } => self.step(store, *input),
             Event::Disk { store, incarnation, op } if self.now < self.servers[store].hung_until => {
                 // Disk operations keep their order.
                 let at = self.servers[store].hung_until + Span(1);
@@ -1017,7 +1023,7 @@ impl World {
                 self.step(store, Input::Disk(done));
             }
             Event::Wake { store, .. } => {
-                self.servers[store].woken_at = None;
+                self.servers[store].wake_at = None;
                 self.step(store, Input::Wake);
             }
             Event::Restart { store } => {
@@ -1025,7 +1031,7 @@ impl World {
                     self.restart(store);
                 }
             }
-            Event::Client { client } => self.client(client),
+            Event::WriterStep { client } => self.step_writer(client),
             Event::Read => self.begin_read(),
             Event::RangeRead => self.begin_range_read(),
             Event::Locate => self.begin_locate(),
@@ -1059,8 +1065,8 @@ impl World {
             Event::SelfFence { store, .. } => self.self_fence(store),
             Event::Undrain { store } => self.drain(store, false),
             Event::DeclareLost { store } => self.declare_lost(store),
-            Event::SetBack { store, image } => self.set_back(store, image),
-            Event::Recover => self.recover_masters(),
+            Event::RollBackDisk { store, image } => self.roll_back_disk(store, image),
+            Event::RecoverMasters => self.recover_masters(),
         }
     }
 
@@ -1077,7 +1083,7 @@ impl World {
     }
 }
 
-fn name(msg: &Peer) -> &'static str {
+fn message_name(msg: &Peer) -> &'static str {
     match msg {
         Peer::Forward { .. } => "Forward",
         Peer::PieceStaged { .. } => "Held",

@@ -20,7 +20,7 @@ use master_core::{Metadata, Requester};
 use masters::Masters;
 use model::Model;
 use plan::Plan;
-use scheduler::{Process, Scheduler, TaskId};
+use scheduler::{ProcessId, Scheduler, TaskId};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -42,37 +42,37 @@ enum StoreError {
 
 /// The lengths of a file. Its content is not simulated.
 #[derive(Clone, Copy, Debug, Default)]
-struct Data {
+struct FileLengths {
     /// Length for the programs that write.
     written: u64,
     /// Length on all replicas.
     durable: u64,
     /// The greatest length that the file had when a program closed it.
-    closed: u64,
+    at_close: u64,
     is_refused: bool,
 }
 
-struct Request {
+struct PendingRequest {
     reply: RefCell<Option<MasterReply>>,
     requester: TaskId,
-    process: Process,
+    process: ProcessId,
 }
 
 struct World {
     tasks: Scheduler,
     plan: Plan,
     /// Which change each request is for. Several requests can be for the same one.
-    changes: RefCell<BTreeMap<RequestId, u64>>,
+    change_of_request: RefCell<BTreeMap<RequestId, u64>>,
     /// The changes that the masters have carried out.
-    applied: RefCell<BTreeSet<u64>>,
+    applied_changes: RefCell<BTreeSet<u64>>,
     masters: RefCell<Masters>,
     model: RefCell<Model>,
-    files: RefCell<BTreeMap<FileId, Data>>,
+    files: RefCell<BTreeMap<FileId, FileLengths>>,
     trace: Trace<80>,
     /// Partitioned processes, and when each partition ends.
-    partitioned_until: RefCell<BTreeMap<Process, Time>>,
+    partitioned_until: RefCell<BTreeMap<ProcessId, Time>>,
     /// How likely a message is lost at present.
-    losses: Cell<f64>,
+    loss_chance: Cell<f64>,
 }
 
 impl World {
@@ -102,7 +102,7 @@ impl World {
     ) -> Option<MasterReply> {
         while self.tasks.monotonic_now() < deadline && attempts.begin(self.tasks.now()) {
             let (requester, process) = (self.tasks.current(), self.tasks.process());
-            let sent = Rc::new(Request { reply: RefCell::default(), requester, process });
+            let sent = Rc::new(PendingRequest { reply: RefCell::default(), requester, process });
             let copies = if self.tasks.chance(0.02) { 2 } else { 1 };
             for _ in 0..copies {
                 self.tasks.spawn(0, self.clone().deliver(by, request.clone(), sent.clone()));
@@ -121,23 +121,23 @@ impl World {
         None
     }
 
-    async fn deliver(self: Rc<Self>, by: Requester, request: MasterRequest, sent: Rc<Request>) {
+    async fn deliver(self: Rc<Self>, by: Requester, request: MasterRequest, sent: Rc<PendingRequest>) {
         self.transmit().await;
-        if self.is_lost(&sent) {
+        if self.is_message_lost(&sent) {
             return;
         }
         let reply = self.serve(by, request).await;
         self.transmit().await;
-        if !self.is_lost(&sent) {
+        if !self.is_message_lost(&sent) {
             sent.reply.borrow_mut().get_or_insert(reply);
             self.tasks.wake(sent.requester);
         }
     }
 
-    fn is_lost(&self, sent: &Request) -> bool {
+    fn is_message_lost(&self, sent: &PendingRequest) -> bool {
         let is_partitioned =
             self.partitioned_until.borrow().get(&sent.process).is_some_and(|until| self.tasks.now() < *until);
-        is_partitioned || self.tasks.chance(self.losses.get())
+        is_partitioned || self.tasks.chance(self.loss_chance.get())
     }
 
     async fn transmit(&self) {
@@ -147,31 +147,31 @@ impl World {
 
     /// Sleeps between two polls of a condition, for longer during a long hang of the stores.
     async fn poll_delay(&self, ms: u64) {
-        let hangs_long = self.plan.hangs(self.tasks.now())
-            && self.tasks.now().since(self.plan.hang.start) > SHORT_HANG
-            && self.plan.hang.end.since(self.tasks.now()) > SHORT_HANG;
+        let hangs_long = self.plan.stores_hang_at(self.tasks.now())
+            && self.tasks.now().since(self.plan.store_hang.start) > SHORT_HANG
+            && self.plan.store_hang.end.since(self.tasks.now()) > SHORT_HANG;
         self.tasks.sleep_ms(if hangs_long { 20 * ms.max(1) } else { ms }).await;
     }
 
     // --- the bytes of files ------------------------------------------------------------------------
 
-    fn written(&self, file: FileId) -> u64 {
+    fn written_length(&self, file: FileId) -> u64 {
         self.files.borrow().get(&file).map_or(0, |data| data.written)
     }
 
     /// Writes the present bytes of a file to all replicas.
-    async fn store(&self, file: FileId) -> Result<(), StoreError> {
-        let (length, began) = (self.written(file), self.tasks.now());
-        let is_slow = self.tasks.chance(self.plan.slow_stores);
+    async fn flush_file(&self, file: FileId) -> Result<(), StoreError> {
+        let (length, began) = (self.written_length(file), self.tasks.now());
+        let is_slow = self.tasks.chance(self.plan.slow_store_chance);
         let ms = if is_slow { self.tasks.random(100..4000) } else { self.tasks.random(1..20) };
         self.tasks.sleep_ms(ms).await;
-        while self.plan.hangs(self.tasks.now()) {
+        while self.plan.stores_hang_at(self.tasks.now()) {
             if self.tasks.now().since(began) >= Span::from_ms(CLIENT_RETRY_MS) {
                 return Err(StoreError::Unknown);
             }
             self.poll_delay(20).await;
         }
-        let is_refused = self.tasks.chance(self.plan.refusals);
+        let is_refused = self.tasks.chance(self.plan.refusal_chance);
         let mut files = self.files.borrow_mut();
         let data = files.entry(file).or_default();
         data.is_refused |= is_refused;
@@ -183,22 +183,24 @@ impl World {
     }
 
     /// Records the length that a file has when `close` returns.
-    fn closed(&self, file: FileId, length: u64) {
+    fn record_close(&self, file: FileId, length: u64) {
         let mut files = self.files.borrow_mut();
         let data = files.entry(file).or_default();
-        data.closed = data.closed.max(length);
+        data.at_close = data.at_close.max(length);
     }
 
     /// The length that the primary of an open chunk knows. Here, an empty file gets no chunk when a program writes to it.
-    fn durable(&self, attr: &Attr) -> u64 {
+    fn durable_length(&self, attr: &Attr) -> u64 {
         let has_primary = attr.open.is_some() || attr.count == 0;
         self.files.borrow().get(&attr.file).filter(|_| has_primary).map_or(0, |data| data.durable)
     }
 
     /// Checks that a file found by name is at least as long as when it was closed.
-    fn check_bytes(&self, attr: &Attr) {
-        let (file, length) = (attr.file, attr.length.max(self.durable(attr)));
-        let Some(Data { closed, .. }) = self.files.borrow().get(&file).copied() else { return };
+    fn check_length(&self, attr: &Attr) {
+        let (file, length) = (attr.file, attr.length.max(self.durable_length(attr)));
+        let Some(FileLengths { at_close: closed, .. }) = self.files.borrow().get(&file).copied() else {
+            return;
+        };
         assert!(length >= closed, "{file} has {length} bytes, but {closed} when it was closed");
     }
 
@@ -228,9 +230,9 @@ pub struct Stats {
     /// Changes of names.
     pub changes: u64,
     /// The subset of `changes` that mounts made locally and sent later.
-    pub delayed: u64,
+    pub delayed_changes: u64,
     /// Mounts that have lost their delegations, or were unmounted.
-    pub ended: u64,
+    pub ended_mounts: u64,
 }
 
 /// Runs one seed to its end.
@@ -242,14 +244,14 @@ pub fn run(seed: u64) -> Result<Stats, Failure> {
     let world = Rc::new(World {
         plan: Plan::new(&tasks),
         tasks,
-        changes: RefCell::default(),
-        applied: RefCell::default(),
+        change_of_request: RefCell::default(),
+        applied_changes: RefCell::default(),
         masters: RefCell::default(),
         model: RefCell::default(),
         files: RefCell::default(),
         trace: Trace::default(),
         partitioned_until: RefCell::default(),
-        losses: Cell::new(0.002),
+        loss_chance: Cell::new(0.002),
     });
     let outcome = catch_panic(|| {
         programs::run(&world);
@@ -257,9 +259,13 @@ pub fn run(seed: u64) -> Result<Stats, Failure> {
         world.check_state();
         let masters = world.masters.borrow();
         let (delayed, ended) = masters.holders.values().fold((0, 0), |(changes, ended), known| {
-            (changes + known.changes, ended + u64::from(known.is_over))
+            (changes + known.applied_changes, ended + u64::from(known.is_over))
         });
-        Stats { changes: world.model.borrow().len() as u64, delayed, ended }
+        Stats {
+            changes: world.model.borrow().change_count() as u64,
+            delayed_changes: delayed,
+            ended_mounts: ended,
+        }
     });
-    outcome.map_err(|what| Failure { what, trace: world.trace.take() })
+    outcome.map_err(|what| Failure { message: what, trace: world.trace.take() })
 }

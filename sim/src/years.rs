@@ -7,7 +7,7 @@ mod cluster;
 mod tenants;
 
 use crate::run::{Failure, catch_panic};
-use cluster::{Cluster, Condition};
+use cluster::{Cluster, DiskCondition};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::{Mutation, Policy};
 use common::wire::erasure::ErasurePolicy;
@@ -17,7 +17,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-const EVENTS: usize = 14;
+const EVENTS_PER_RUN: usize = 14;
 /// A run has no more chunks than this at a time, so only small clusters become full.
 const CHUNKS_MAX: usize = 250;
 const TIERS: [&str; 2] = ["ssd", "hdd"];
@@ -32,11 +32,11 @@ pub struct Stats {
     /// Replicas that were copied.
     pub copies: u64,
     /// The subset of `copies` that moved to another disk of the same server.
-    pub within_servers: u64,
+    pub intra_server_moves: u64,
     /// Conversions and rebuilds.
-    pub jobs: u64,
+    pub erasure_jobs: u64,
     /// How often a directory was full.
-    pub refusals: u64,
+    pub refused_creates: u64,
 }
 
 impl std::ops::Add for Stats {
@@ -45,9 +45,9 @@ impl std::ops::Add for Stats {
     fn add(self, other: Stats) -> Stats {
         Stats {
             copies: self.copies + other.copies,
-            within_servers: self.within_servers + other.within_servers,
-            jobs: self.jobs + other.jobs,
-            refusals: self.refusals + other.refusals,
+            intra_server_moves: self.intra_server_moves + other.intra_server_moves,
+            erasure_jobs: self.erasure_jobs + other.erasure_jobs,
+            refused_creates: self.refused_creates + other.refused_creates,
         }
     }
 }
@@ -57,7 +57,7 @@ impl std::ops::Add for Stats {
 /// # Errors
 /// A check has failed.
 pub fn run(seed: u64) -> Result<Stats, Failure> {
-    let mut life = Lifetime {
+    let mut life = ClusterLifetime {
         cluster: Cluster::new(seed),
         rng: StdRng::seed_from_u64(seed),
         racks: vec![],
@@ -67,33 +67,33 @@ pub fn run(seed: u64) -> Result<Stats, Failure> {
         catch_panic(
             || if seed % 5 == 4 { tenants::run(&mut life.cluster, &mut life.rng) } else { life.run() },
         );
-    outcome.map(|()| life.cluster.done).map_err(|what| Failure { what, trace: life.cluster.trace })
+    outcome.map(|()| life.cluster.stats).map_err(|what| Failure { message: what, trace: life.cluster.trace })
 }
 
 /// A cluster and the generator of its random events.
-struct Lifetime {
+struct ClusterLifetime {
     cluster: Cluster,
     rng: StdRng,
     racks: Vec<String>,
     directories: Vec<String>,
 }
 
-impl Lifetime {
+impl ClusterLifetime {
     fn run(&mut self) {
         // Some clusters start at the last version without the planner, and are upgraded halfway.
-        let upgrade_at = if self.rng.random_bool(0.2) { EVENTS / 2 } else { 0 };
+        let upgrade_at = if self.rng.random_bool(0.2) { EVENTS_PER_RUN / 2 } else { 0 };
         self.cluster.apply(Command::Rules { number: Feature::Planner.version() - 1 });
         self.bootstrap();
-        for event in 0..EVENTS {
+        for event in 0..EVENTS_PER_RUN {
             if event == upgrade_at {
                 self.cluster.apply(Command::Rules { number: RULES });
             }
             if event < 2 {
-                self.fill()
+                self.fill_directory()
             } else {
                 self.random_event()
             }
-            if self.rng.random_bool(0.6) || event == EVENTS - 1 {
+            if self.rng.random_bool(0.6) || event == EVENTS_PER_RUN - 1 {
                 self.settle_and_check()
             } else {
                 self.cluster.run_for(Span::from_ms(self.rng.random_range(0..30_000)))
@@ -104,7 +104,7 @@ impl Lifetime {
 
     fn settle_and_check(&mut self) {
         self.cluster.settle();
-        checks::at_rest(&mut self.cluster, &self.directories);
+        checks::check_settled(&mut self.cluster, &self.directories);
     }
 
     fn bootstrap(&mut self) {
@@ -128,7 +128,7 @@ impl Lifetime {
         }
     }
 
-    fn capacity(&mut self) -> u64 {
+    fn random_capacity(&mut self) -> u64 {
         let most = if self.rng.random_bool(0.1) { 100 } else { 5 };
         CAPACITY_MIN * self.rng.random_range(1..=most)
     }
@@ -137,14 +137,14 @@ impl Lifetime {
         let (server, rack) =
             (self.cluster.disks().count() as u128, self.racks.choose(&mut self.rng).cloned());
         for _ in 0..self.rng.random_range(1..=2) {
-            let capacity = self.capacity();
+            let capacity = self.random_capacity();
             self.cluster.add_disk(server, rack.clone().expect("there are racks"), capacity);
         }
     }
 
     /// Adds a disk to the server that has the store `beside`.
     fn add_disk(&mut self, beside: StoreId) -> StoreId {
-        let (capacity, other) = (self.capacity(), self.cluster.disk(beside).register.clone());
+        let (capacity, other) = (self.random_capacity(), self.cluster.disk(beside).register.clone());
         self.cluster.add_disk(other.server_uuid, other.rack, capacity)
     }
 
@@ -156,12 +156,13 @@ impl Lifetime {
         self.cluster.set_policy(path, policy);
     }
 
-    fn directory(&mut self) -> String {
+    fn random_directory(&mut self) -> String {
         self.directories.choose(&mut self.rng).expect("there are directories").clone()
     }
 
-    fn fill(&mut self) {
-        let (directory, length_max) = (self.directory(), CHUNK_BYTES_MAX >> self.rng.random_range(0..2));
+    fn fill_directory(&mut self) {
+        let (directory, length_max) =
+            (self.random_directory(), CHUNK_BYTES_MAX >> self.rng.random_range(0..2));
         self.cluster.add_trace(format!("{directory} is filled"));
         let room = CHUNKS_MAX.saturating_sub(self.cluster.files().count());
         for _ in 0..self.rng.random_range(0..=room) {
@@ -175,12 +176,12 @@ impl Lifetime {
         let working: Vec<StoreId> = self
             .cluster
             .disks()
-            .filter(|(_, d)| d.condition != Condition::Failed)
+            .filter(|(_, d)| d.condition != DiskCondition::Failed)
             .map(|(id, _)| id)
             .collect();
         let Some(&disk) = working.choose(&mut self.rng) else { return self.add_server() };
         match self.rng.random_range(0..15) {
-            0 | 1 => self.fill(),
+            0 | 1 => self.fill_directory(),
             2 => {
                 let (files, share): (Vec<_>, f64) = (self.cluster.files().collect(), self.rng.random());
                 self.cluster.add_trace(format!("{share:.2} of the files are deleted"));
@@ -196,11 +197,11 @@ impl Lifetime {
                 let added = self.add_disk(disk);
                 self.settle_and_check();
                 if was_well {
-                    checks::few_bytes_have_moved(&self.cluster, added, self.cluster.moved_bytes - moved);
+                    checks::check_moved_bytes(&self.cluster, added, self.cluster.moved_bytes - moved);
                 }
             }
             5 | 6 => {
-                self.cluster.set_condition(disk, Condition::Failed);
+                self.cluster.set_condition(disk, DiskCondition::Failed);
                 if self.rng.random_bool(0.7) {
                     self.add_disk(disk);
                 }
@@ -219,24 +220,24 @@ impl Lifetime {
                 let rack = self.cluster.disk(disk).register.rack.clone();
                 let off: Vec<StoreId> =
                     working.into_iter().filter(|id| self.cluster.disk(*id).register.rack == rack).collect();
-                off.iter().for_each(|id| self.cluster.set_condition(*id, Condition::Off));
+                off.iter().for_each(|id| self.cluster.set_condition(*id, DiskCondition::Off));
                 self.cluster.run_for(Span::from_ms(self.rng.random_range(5000..90_000)));
                 if self.rng.random_bool(0.5) {
-                    self.fill();
+                    self.fill_directory();
                 }
-                off.iter().for_each(|id| self.cluster.set_condition(*id, Condition::Up));
+                off.iter().for_each(|id| self.cluster.set_condition(*id, DiskCondition::Up));
             }
             9 => {
-                let directory = self.directory();
+                let directory = self.random_directory();
                 self.change_policy(directory);
             }
             10 => {
-                let directory = self.directory();
+                let directory = self.random_directory();
                 self.change_policy(directory.clone());
                 self.cluster.apply_policy_to_existing(&directory);
             }
             11 => {
-                let directory = self.directory();
+                let directory = self.random_directory();
                 self.cluster.set_cold_label(directory, LABELS.choose(&mut self.rng).expect("there are some"));
             }
             12 => {
@@ -249,7 +250,7 @@ impl Lifetime {
     }
 
     fn change_code(&mut self) {
-        let path = self.directory();
+        let path = self.random_directory();
         let policy = if self.rng.random_bool(0.35) {
             ErasurePolicy::Off
         } else {

@@ -23,8 +23,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a listing or an error.
 const XML_BYTES_MAX: usize = 8 << 20;
 /// Characters that are percent-encoded in query values.
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
+const ESCAPED_CHARS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 const SIGNED_HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
 
 type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
@@ -64,8 +64,9 @@ impl Endpoint {
 
     /// The header `Authorization`. Path and query are in their canonical form already.
     fn authorization(&self, method: &Method, path: &str, query: &str, time: &str) -> String {
-        let headers = format!("host:{}\nx-amz-content-sha256:{UNSIGNED}\nx-amz-date:{time}\n", self.address);
-        let request = format!("{method}\n{path}\n{query}\n{headers}\n{SIGNED_HEADERS}\n{UNSIGNED}");
+        let headers =
+            format!("host:{}\nx-amz-content-sha256:{UNSIGNED_PAYLOAD}\nx-amz-date:{time}\n", self.address);
+        let request = format!("{method}\n{path}\n{query}\n{headers}\n{SIGNED_HEADERS}\n{UNSIGNED_PAYLOAD}");
         let hash = HEXLOWER.encode(digest::digest(&digest::SHA256, request.as_bytes()).as_ref());
         let scope = format!("{}/{}/s3/aws4_request", &time[..8], self.region);
         let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{hash}");
@@ -122,11 +123,11 @@ impl Connection {
         token: Option<&str>,
     ) -> anyhow::Result<(Vec<String>, Option<String>)> {
         let token =
-            token.map(|token| format!("continuation-token={}&", utf8_percent_encode(token, RESERVED)));
+            token.map(|token| format!("continuation-token={}&", utf8_percent_encode(token, ESCAPED_CHARS)));
         let query = format!(
             "{}list-type=2&prefix={}",
             token.unwrap_or_default(),
-            utf8_percent_encode(prefix, RESERVED)
+            utf8_percent_encode(prefix, ESCAPED_CHARS)
         );
         let page = text_of(self.send(Method::GET, "", &query, Bytes::new(), 0).await?).await?;
         Ok((elements(&page, "Key")?, elements(&page, "NextContinuationToken")?.pop()))
@@ -150,7 +151,7 @@ impl Connection {
             .uri(if query.is_empty() { path.clone() } else { format!("{path}?{query}") })
             .header("host", &self.endpoint.address)
             .header("content-length", length)
-            .header("x-amz-content-sha256", UNSIGNED)
+            .header("x-amz-content-sha256", UNSIGNED_PAYLOAD)
             .header("authorization", self.endpoint.authorization(&method, &path, query, &time))
             .header("x-amz-date", time)
             .body(StreamBody::new(blocks.boxed()))?;

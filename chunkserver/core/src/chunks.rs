@@ -1,8 +1,8 @@
 //! The map of a store's replicas. Only this file adds replicas, removes them, or opens them for handlers, so
-//! `Changes` sees every change.
+//! `ChangeTracker` sees every change.
 
 use crate::context::Context;
-use crate::replica::{Changes, Chunk, ForkTarget, Replica, ReplicaMut, Replicas};
+use crate::replica::{ChangeTracker, Chunk, ForkTarget, Replica, ReplicaMut, Replicas};
 use crate::store::OnDurable;
 use crate::store::format::Record;
 use crate::store::state::ChunkState;
@@ -17,14 +17,14 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub(crate) struct Chunks {
     map: Replicas,
-    changes: Changes,
+    changes: ChangeTracker,
 }
 
 impl Chunks {
     pub fn recovered(states: BTreeMap<ChunkHandle, Arc<ChunkState>>) -> Chunks {
         let mut map =
             states.into_iter().map(|(handle, state)| (handle, Replica::new(Chunk::new(state)))).collect();
-        Chunks { changes: Changes::recovered(&mut map), map }
+        Chunks { changes: ChangeTracker::recovered(&mut map), map }
     }
 
     pub fn get(&self, handle: ChunkHandle) -> Option<&Replica> {
@@ -82,7 +82,7 @@ impl Chunks {
     /// Adds a chunk. It takes the place of a placeholder or of an old copy.
     pub fn replace(&mut self, mut chunk: Chunk, cx: &mut Context) -> ReplicaMut<'_> {
         if let Some(old) = self.remove(chunk.handle(), cx) {
-            chunk.inherit(old);
+            chunk.inherit_requests(old);
         }
         self.open_or_add(chunk.handle(), || chunk)
     }
@@ -107,7 +107,7 @@ impl Chunks {
         let chunk = self.map.remove(&handle)?.into_chunk();
         self.changes.on_removed(&chunk);
         if chunk.has_open_query() {
-            cx.query_numbers.on_abandoned();
+            cx.query_numbers.on_query_abandoned();
         }
         Some(chunk)
     }
@@ -128,7 +128,7 @@ impl Chunks {
         };
         cx.store.record(&record, ticket);
         let Some(mut replica) = replica.filter(|_| !stays) else { return false };
-        replica.leave(epoch, cx);
+        replica.on_removed(epoch, cx);
         if !discard && !replica.chunk.is_placeholder() {
             replica.chunk.state_mut().removed = true;
             replica.chunk.set_confirmed(None);
@@ -147,21 +147,21 @@ impl Chunks {
         true
     }
 
-    pub fn take_invalidated(&mut self) -> impl Iterator<Item = ChunkHandle> {
-        self.changes.take_invalidated()
+    pub fn take_stale_tokens(&mut self) -> impl Iterator<Item = ChunkHandle> {
+        self.changes.take_stale_tokens()
     }
 
-    /// The chunks that the next checkpoints must examine (`Changes::dirty`).
+    /// The chunks that the next checkpoints must examine (`ChangeTracker::dirty`).
     pub fn dirty(&self) -> impl Iterator<Item = &Replica> {
         self.changes.dirty().filter_map(|handle| self.get(handle))
     }
 
-    /// Freezes the state of the chunks for a checkpoint (`Changes::freeze`).
+    /// Freezes the state of the chunks for a checkpoint (`ChangeTracker::freeze`).
     pub fn freeze(&mut self, file: usize, is_whole: bool) {
         self.changes.freeze(&mut self.map, file, is_whole);
     }
 
-    /// The next chunk that the current checkpoint must write (`Changes::next_frozen`).
+    /// The next chunk that the current checkpoint must write (`ChangeTracker::next_frozen`).
     pub fn next_frozen(&mut self) -> Option<(ChunkHandle, Option<Arc<ChunkState>>)> {
         self.changes.next_frozen(&self.map)
     }

@@ -21,7 +21,7 @@ mod validity;
 mod young_chunks;
 
 pub(crate) use comparison::Completeness;
-pub(crate) use overwrites::Writer;
+pub(crate) use overwrites::WriteWaiter;
 pub(crate) use reads::{CopyRequestId, ReadFor};
 pub(crate) use request::{ClientRequest, ReplyTo, refused};
 pub(crate) use staging::{PushedFragment, Upstream, piece_len};
@@ -59,10 +59,10 @@ pub(crate) struct Context {
     pub lease: Lease,
     /// Chunks with lower handles may have been here before, even if the store knows nothing of them (`on_registered`).
     /// `None` means that there are no such chunks.
-    pub first_chunk: Option<ChunkHandle>,
+    pub first_new_chunk: Option<ChunkHandle>,
     pub young_chunks: YoungChunks,
     /// Number of the latest snapshot that the store knows of.
-    pub snapshot: u64,
+    pub last_snapshot: u64,
     pub timers: Timers,
     pub tombstones: Tombstones,
     pub staged: StagedPieces,
@@ -90,7 +90,7 @@ pub(crate) struct PeerHealth {
     pub lost: BTreeSet<StoreId>,
     /// When each store last made progress with any chunk of which this store is the primary: it acknowledged another
     /// write, or refused one because it had no space at the moment. Such a store is busy, not dead.
-    pub progress: BTreeMap<StoreId, Time>,
+    pub progress_at: BTreeMap<StoreId, Time>,
     pub stragglers: Stragglers,
 }
 
@@ -102,7 +102,7 @@ pub(crate) struct WorkLists {
     /// Chunks for which a record is being fetched from another replica.
     pub fetching: BTreeSet<ChunkHandle>,
     /// Chunks whose durable writes this store must acknowledge to their primary.
-    pub acks: BTreeSet<ChunkHandle>,
+    pub acks_due: BTreeSet<ChunkHandle>,
     /// Chunks that may have lost data in a truncation. The store must ask the masters for their length.
     pub unconfirmed_lengths: BTreeSet<ChunkHandle>,
     /// Outdated replicas that serve as the base of an incoming copy. The copy refers to their blocks, so
@@ -141,9 +141,9 @@ impl Context {
             now: Time(0),
             store,
             lease: Lease::default(),
-            first_chunk: None,
+            first_new_chunk: None,
             young_chunks: YoungChunks::default(),
-            snapshot: 0,
+            last_snapshot: 0,
             timers: Timers::default(),
             tombstones,
             staged: StagedPieces::default(),
@@ -169,22 +169,22 @@ impl Context {
 
     /// Records the number of a snapshot that the masters or another store have reported.
     pub fn observe_snapshot(&mut self, number: u64) {
-        self.snapshot = self.snapshot.max(number);
+        self.last_snapshot = self.last_snapshot.max(number);
     }
 
     /// Whether the chunk was created before this process registered.
     pub fn predates_process(&self, handle: ChunkHandle) -> bool {
-        self.first_chunk.is_some_and(|first| handle < first)
+        self.first_new_chunk.is_some_and(|first| handle < first)
     }
 
     /// Whether a chunk of which this store has neither data nor a tombstone was never here before.
-    pub fn is_new(&self, handle: ChunkHandle) -> bool {
+    pub fn is_new_chunk(&self, handle: ChunkHandle) -> bool {
         !self.predates_process(handle) && !self.tombstones.is_below_horizon(handle) || Mutant::LedAsNew.on()
     }
 
     /// Whether a write may still create this chunk, of which the store has nothing yet.
     pub fn may_be_created(&self, handle: ChunkHandle) -> bool {
-        self.is_new(handle) && !self.tombstones.contains(handle)
+        self.is_new_chunk(handle) && !self.tombstones.contains(handle)
     }
 
     /// Sets a timer that fires after this many milliseconds.

@@ -47,14 +47,14 @@ pub enum Input {
     /// The complete set of stores that are declared lost. They never return.
     StoresLost(BTreeSet<StoreId>),
     /// The masters' response to a `MasterQuery`.
-    Master {
+    MasterAnswer {
         handle: ChunkHandle,
         number: NonZeroU32,
         /// The chunk's configuration, or a refusal.
         answer: Result<ChunkConfig, Refusal>,
     },
     /// The masters' response to a `MasterQuery`: the chunk is coded.
-    Coded {
+    ChunkCoded {
         /// The chunk, or the strip that the request named.
         handle: ChunkHandle,
         number: NonZeroU32,
@@ -89,7 +89,7 @@ pub enum Input {
     /// for it, so that others continue without it, until it gets a new lease.
     SelfFenced,
     /// The masters' response to `QueryKind::Fork`.
-    Fork {
+    ForkAnswer {
         handle: ChunkHandle,
         number: NonZeroU32,
         /// The epoch that the request named.
@@ -100,12 +100,12 @@ pub enum Input {
         snapshot: u64,
     },
     /// The masters have refused a fork, because no file has the chunk any more. Snapshots can still have it.
-    WithoutFile { handle: ChunkHandle, number: NonZeroU32 },
+    ChunkWithoutFile { handle: ChunkHandle, number: NonZeroU32 },
     /// The store compares its replicas and strips with the masters' list: as soon as it has a lease, and then once in each
     /// period of the scrub.
     BeginInventories,
     /// The masters' response to `QueryKind::ListCopies`.
-    Listed {
+    CopiesListed {
         /// The chunk that the request named.
         after: ChunkHandle,
         /// The page, or why there is none. `BadBody` means that the masters are of an earlier build.
@@ -220,7 +220,7 @@ impl MasterQuery {
                     StoreReply::Refused { refusal, .. } => Err(refusal.code),
                     _ => Err(Code::Unexpected),
                 };
-                return Input::Listed { after: handle, list };
+                return Input::CopiesListed { after: handle, list };
             }
             (reply, QueryKind::Overwritten) => {
                 return Input::OverwritesReported { handle, is_done: reply == StoreReply::Done };
@@ -233,14 +233,14 @@ impl MasterQuery {
                 };
                 return Input::StillCoded { handle, number, answer };
             }
-            (StoreReply::Coded(config), _) => return Input::Coded { handle, number, config },
+            (StoreReply::Coded(config), _) => return Input::ChunkCoded { handle, number, config },
             (StoreReply::Fork { to, snapshot }, QueryKind::Fork { epoch }) => {
-                return Input::Fork { handle, number, epoch, to, snapshot };
+                return Input::ForkAnswer { handle, number, epoch, to, snapshot };
             }
             (StoreReply::Refused { refusal, .. }, QueryKind::Fork { .. } | QueryKind::Forked { .. })
                 if refusal.code == Code::NoSuchChunk =>
             {
-                return Input::WithoutFile { handle, number };
+                return Input::ChunkWithoutFile { handle, number };
             }
             (StoreReply::Config(mut config), _) => {
                 // `wait_ms` is the time for which removed replicas may still serve the chunk. Counting it
@@ -251,14 +251,14 @@ impl MasterQuery {
             (StoreReply::Refused { refusal, .. }, _) => Err(refusal),
             (other, _) => Err(Refusal::new(Code::Unexpected, format!("{other:?}"))),
         };
-        Input::Master { handle, number, answer }
+        Input::MasterAnswer { handle, number, answer }
     }
 
     /// The input for the node if the masters run an older build that does not know the request.
-    pub fn unknown(self) -> Input {
+    pub fn unsupported(self) -> Input {
         match self.kind {
             QueryKind::Overwritten => self.answer(StoreReply::Done, Span(0)),
-            QueryKind::ListCopies => Input::Listed { after: self.handle, list: Err(Code::BadBody) },
+            QueryKind::ListCopies => Input::CopiesListed { after: self.handle, list: Err(Code::BadBody) },
             _ => self.unanswered(),
         }
     }

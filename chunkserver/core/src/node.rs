@@ -58,7 +58,7 @@ impl Node {
         let corrupt: BTreeSet<_> =
             recovered.tombstones.extract_if(.., is_note).map(|(handle, _)| handle).collect();
         let upkeep = Upkeep {
-            checkpoint: Checkpoint::new(recovered.checkpoint),
+            checkpoint: Checkpoint::new(recovered.checkpoint_sequence),
             mover: Mover::recovered(recovered.pinned_blocks, &chunks),
             scrub: Scrub::recovered(&corrupt),
             inventory: Inventory::default(),
@@ -101,8 +101,8 @@ impl Node {
             Input::PeerReset { peer } => self.on_peer_reset(peer),
             Input::PeerUnreachable { peer } => self.on_peer_unreachable(peer),
             Input::StoresLost(stores) => self.cx.peers.lost = stores,
-            Input::Master { handle, number, answer } => self.on_master_answer(handle, number, answer),
-            Input::Coded { handle, number, config } => self.on_coded(handle, number, config),
+            Input::MasterAnswer { handle, number, answer } => self.on_master_answer(handle, number, answer),
+            Input::ChunkCoded { handle, number, config } => self.on_coded(handle, number, config),
             Input::StillCoded { handle, number, answer } => {
                 self.strips.on_answer(handle, number, answer, &mut self.cx)
             }
@@ -112,19 +112,19 @@ impl Node {
             Input::EndSession => self.leave_session(),
             Input::SelfFenced => self.self_fence(),
             Input::BeginInventories => self.upkeep.inventory.begin(self.cx.now),
-            Input::Listed { after, list } => {
+            Input::CopiesListed { after, list } => {
                 if let Ok(list) = &list {
                     self.upkeep.mover.trims.on_list(list, &self.chunks, self.cx.now);
                 }
                 self.upkeep.inventory.on_list(after, list, &self.chunks, &mut self.cx)
             }
             Input::FileLost(why) => self.cx.store.fail(why),
-            Input::Fork { handle, number, epoch, to, snapshot } => {
+            Input::ForkAnswer { handle, number, epoch, to, snapshot } => {
                 self.on_fork_answer(handle, number, epoch, to, snapshot)
             }
-            Input::WithoutFile { handle, number } => self.on_without_file(handle, number),
+            Input::ChunkWithoutFile { handle, number } => self.on_chunk_without_file(handle, number),
             Input::Disk(done) => {
-                for event in self.cx.store.done(self.cx.now, done, &mut self.cx.out) {
+                for event in self.cx.store.on_disk_done(self.cx.now, done, &mut self.cx.out) {
                     self.on_store_event(event);
                     self.run_tasks();
                 }
@@ -134,10 +134,10 @@ impl Node {
                 self.upkeep.mover.trims.force();
                 self.upkeep.mover.compaction.force(&self.cx)
             }
-            Input::DiskHasSpace { segments } => self.cx.store.set_segments_on_disk(segments),
+            Input::DiskHasSpace { segments } => self.cx.store.set_allocatable_segments(segments),
             Input::Wake => {}
         }
-        self.settle();
+        self.finish_step();
         *out = std::mem::take(&mut self.cx.out);
     }
 
@@ -146,7 +146,7 @@ impl Node {
         let held = (self.cx.staged.bytes() > 0).then_some(self.next_staging_check);
         let log = self.cx.store.log.next_due(self.cx.now);
         let upkeep = self.upkeep.scrub.due().into_iter().chain(self.upkeep.inventory.due());
-        self.cx.timers.first().into_iter().chain(held).chain(upkeep).chain(log).min()
+        self.cx.timers.next_deadline().into_iter().chain(held).chain(upkeep).chain(log).min()
     }
 
     /// Runs a handler of a replica, if the store has it.
@@ -171,10 +171,10 @@ impl Node {
         }
     }
 
-    fn settle(&mut self) {
+    fn finish_step(&mut self) {
         self.run_tasks();
-        while let Some(timer) = self.cx.timers.due(self.cx.now) {
-            self.fire(timer);
+        while let Some(timer) = self.cx.timers.pop_due(self.cx.now) {
+            self.on_timer(timer);
             self.run_tasks();
         }
         let Node { chunks, cx, upkeep, .. } = self;
@@ -183,7 +183,9 @@ impl Node {
             cx.store.free(cx.staged.expire(cx.now));
         }
         // A chunk needs only one acknowledgement for each step, however many writes have become durable.
-        for chunk in std::mem::take(&mut cx.lists.acks).into_iter().filter_map(|handle| chunks.get(handle)) {
+        for chunk in
+            std::mem::take(&mut cx.lists.acks_due).into_iter().filter_map(|handle| chunks.get(handle))
+        {
             chunk.acknowledge(cx);
         }
         upkeep.checkpoint.drive(&mut upkeep.mover, chunks, cx);
@@ -191,13 +193,13 @@ impl Node {
         upkeep.inventory.drive(cx);
         upkeep.mover.trims.ask_masters(chunks, cx);
         self.run_tasks();
-        self.cx.store.settle(self.cx.now, &mut self.cx.out);
-        if let Some(why) = self.cx.store.failed().filter(|_| !self.reported_failure).map(str::to_owned) {
+        self.cx.store.start_due_ops(self.cx.now, &mut self.cx.out);
+        if let Some(why) = self.cx.store.failure().filter(|_| !self.reported_failure).map(str::to_owned) {
             self.reported_failure = true;
             self.end_session();
             self.cx.out.push(Output::Failed(why));
         }
-        for handle in self.chunks.take_invalidated() {
+        for handle in self.chunks.take_stale_tokens() {
             self.cx.validity_tokens.clear(handle, &mut self.cx.out);
         }
     }
@@ -206,23 +208,23 @@ impl Node {
         loop {
             let Node { chunks, cx, strips, .. } = self;
             let Some(task) = cx.tasks.pop_front() else {
-                if strips.deliver(chunks, cx) { continue } else { return }
+                if strips.dispatch_next(chunks, cx) { continue } else { return }
             };
             match task {
-                Task::Resume(handle) => {
+                Task::ResumeRequests(handle) => {
                     let waiting = chunks.open(handle).map(|mut replica| replica.chunk.take_waiting());
                     waiting.into_iter().flatten().for_each(|request| self.on_client_request(request));
                 }
                 Task::AddFork { state, has_unsaved_checksums } => {
                     chunks.replace(Chunk::new(state), cx).chunk.has_unsaved_checksums = has_unsaved_checksums
                 }
-                Task::Remove(order) => self.remove(order, OnDurable::None),
-                Task::Configured(handle, epoch) => {
-                    self.incoming.end_before(handle, epoch, chunks, cx);
+                Task::RemoveReplica(order) => self.remove_replica(order, OnDurable::None),
+                Task::ConfigChanged(handle, epoch) => {
+                    self.incoming.end_if_older(handle, epoch, chunks, cx);
                     self.upkeep.mover.trims.on_config(handle, chunks, cx.now);
                 }
-                Task::Corrupt(handle) => self.on_corrupt(handle),
-                Task::Scrubbed(read) => self.upkeep.scrub.on_read(read, chunks, cx),
+                Task::ReportCorrupt(handle) => self.on_corrupt(handle),
+                Task::ScrubRead(read) => self.upkeep.scrub.on_read(read, chunks, cx),
                 Task::RangeRead { number, position, result } => {
                     strips.on_read(number, position, result, chunks, cx)
                 }
@@ -238,27 +240,27 @@ impl Node {
         }
     }
 
-    fn fire(&mut self, timer: Timer) {
+    fn on_timer(&mut self, timer: Timer) {
         let Node { chunks, cx, .. } = self;
         match timer {
             Timer::AckTimeout(handle) => self.with_primary(handle, Primary::check_ack_timeouts),
             Timer::IdleCommit(handle) => self.with_primary(handle, Primary::send_commit_point),
             Timer::FenceWait(handle) => self.with_primary(handle, Primary::on_fence_timer),
             Timer::RetryQuery(handle) => self.with_primary(handle, Primary::retry_after_refusal),
-            Timer::Retransmit(handle) => self.with_primary(handle, Primary::retransmit_to_full),
+            Timer::Retransmit(handle) => self.with_primary(handle, Primary::retransmit_refused),
             Timer::PauseTimeout(handle) => self.with_primary(handle, Primary::on_pause_timeout),
-            Timer::Corrupt(handle) => self.with_replica(handle, ReplicaMut::report_corrupt_again),
+            Timer::ReportCorrupt(handle) => self.with_replica(handle, ReplicaMut::report_corrupt_again),
             // Refuse all waiting reads, so that the clients try other replicas. That includes reads that have
             // not timed out yet, which is harmless.
-            Timer::Read(handle) => {
+            Timer::ReadTimeout(handle) => {
                 self.with_replica(handle, |r, cx| r.chunk.fail_reads(Code::Reconfiguring, cx))
             }
-            Timer::Compare(handle) => {
+            Timer::RetryComparison(handle) => {
                 if let Some(result) = cx.on_comparison_timer(handle) {
                     self.with_replica(handle, |r, cx| r.chunk.on_compared(result, cx));
                 }
             }
-            Timer::Fork(handle) => {
+            Timer::ForkStep(handle) => {
                 let to = chunks.get(handle).and_then(|replica| replica.primary()?.fork_handle());
                 let target = to.map(|to| chunks.fork_target(to, cx)).unwrap_or_default();
                 self.with_primary(handle, |primary, chunk, cx| primary.continue_fork(chunk, target, cx));
@@ -267,13 +269,13 @@ impl Node {
                 let until = cx.take_idle_clients(handle);
                 self.with_replica(handle, |r, cx| r.chunk.expire_clients(until, cx));
             }
-            Timer::Switch(handle) => self.with_primary(handle, Primary::on_switch_timer),
-            Timer::Job(handle) => self.strips.on_job_timer(handle, chunks, cx),
-            Timer::Gather(number) => self.strips.on_gather_timer(number, chunks, cx),
-            Timer::Copy(handle) => self.incoming.on_timer(handle, chunks, cx),
+            Timer::RetrySwitch(handle) => self.with_primary(handle, Primary::on_switch_timer),
+            Timer::JobStep(handle) => self.strips.on_job_timer(handle, chunks, cx),
+            Timer::GatherTimeout(number) => self.strips.on_gather_timer(number, chunks, cx),
+            Timer::RetryCopy(handle) => self.incoming.on_timer(handle, chunks, cx),
             Timer::SendCopy(handle) => self.outgoing.on_timer(handle, chunks, cx),
             // `settle` continues the checkpoint after every step.
-            Timer::Move => {}
+            Timer::MoverStep => {}
         }
     }
 

@@ -17,7 +17,7 @@ pub(crate) mod primary;
 mod reads;
 pub(crate) mod secondary;
 
-pub(crate) use changes::{Changes, Replicas};
+pub(crate) use changes::{ChangeTracker, Replicas};
 pub(crate) use chunk::{Chunk, ChunkMut};
 pub(crate) use fetch::FetchedFragment;
 pub(crate) use fork::ForkTarget;
@@ -45,8 +45,8 @@ impl Replica {
         self.primary.as_deref()
     }
 
-    /// Only `Chunks` can call this, since it alone has the replicas and their `Changes`.
-    pub fn open<'a>(&'a mut self, changes: &'a mut Changes) -> ReplicaMut<'a> {
+    /// Only `Chunks` can call this, since it alone has the replicas and their `ChangeTracker`.
+    pub fn open<'a>(&'a mut self, changes: &'a mut ChangeTracker) -> ReplicaMut<'a> {
         ReplicaMut { chunk: ChunkMut::new(&mut self.chunk, changes), primary: &mut self.primary }
     }
 
@@ -86,7 +86,7 @@ impl<'a> ReplicaMut<'a> {
         let (epoch, chunk) = (self.chunk.epoch(), &mut self.chunk);
         match self.primary {
             _ if chunk.is_placeholder() => chunk.park(request, cx),
-            _ if chunk.is_stale(request.epoch) => cx.refuse(&request, Code::StaleEpoch),
+            _ if chunk.is_stale_epoch(request.epoch) => cx.refuse(&request, Code::StaleEpoch),
             _ if request.epoch > epoch => chunk.park_for(QueryKind::Confirm, request, cx),
             _ if chunk.config().primary != cx.id => cx.refuse(&request, Code::NotPrimary),
             Some(primary) if primary.is_serving() => handler(primary, chunk, request, cx),

@@ -10,10 +10,10 @@ pub mod renewal;
 use common::{Span, Time};
 
 /// Delay before a failed store is opened again, in milliseconds. It doubles with each further failure.
-const RETRY_MS: u64 = 2_000;
+const REOPEN_MS: u64 = 2_000;
 /// Maximum delay before a failed store is reopened, in milliseconds.
-const RETRY_MS_MAX: u64 = 60_000;
-/// After a store has served for this long, in milliseconds, its next failure starts with `RETRY_MS` again.
+const REOPEN_MS_MAX: u64 = 60_000;
+/// After a store has served for this long, in milliseconds, its next failure starts with `REOPEN_MS` again.
 const BACKOFF_RESET_MS: u64 = 600_000;
 
 /// How long a starting server waits for unresponsive directories if another directory has recorded the
@@ -28,7 +28,7 @@ const DIR_TIMEOUT_MS: u64 = 120_000;
 pub struct DirOwner {
     pub uuid: u128,
     /// Whether the masters have assigned the directory a store id.
-    pub is_known: bool,
+    pub has_store_id: bool,
     /// The server's uuid, if the directory has recorded it.
     pub server: Option<u128>,
 }
@@ -41,7 +41,7 @@ pub fn server_uuid(dirs: &[DirOwner]) -> Option<u128> {
     let votes = |uuid: &u128| named.iter().filter(|other| *other == uuid).count();
     let most = named.iter().map(votes).max();
     let chosen = named.iter().copied().find(|uuid| Some(votes(uuid)) == most);
-    chosen.or_else(|| dirs.iter().filter(|dir| dir.is_known).map(|dir| dir.uuid).min())
+    chosen.or_else(|| dirs.iter().filter(|dir| dir.has_store_id).map(|dir| dir.uuid).min())
 }
 
 /// How much longer a starting server waits for `unanswered` directories. The limit is long if no other
@@ -73,12 +73,12 @@ pub enum AfterFailure {
 
 /// The stores of a chunkserver. Each can fail without the others.
 #[derive(Clone, Debug)]
-pub struct Stores(Vec<(StoreStatus, Span)>);
+pub struct StoreStatuses(Vec<(StoreStatus, Span)>);
 
-impl Stores {
+impl StoreStatuses {
     /// The state of this many stores, none of which is open yet.
-    pub fn new(stores: usize) -> Stores {
-        Stores(vec![(StoreStatus::Opening, Span(0)); stores])
+    pub fn new(stores: usize) -> StoreStatuses {
+        StoreStatuses(vec![(StoreStatus::Opening, Span(0)); stores])
     }
 
     pub fn on_opened(&mut self, store: usize, now: Time) {
@@ -90,7 +90,7 @@ impl Stores {
         let (status, pause) = &mut self.0[store];
         let was_sound = matches!(status, StoreStatus::Serving(since) if now.since(*since) >= Span::from_ms(BACKOFF_RESET_MS));
         let longer = if was_sound { Span(0) } else { Span(pause.0 * 2) };
-        *pause = longer.clamp(Span::from_ms(RETRY_MS), Span::from_ms(RETRY_MS_MAX));
+        *pause = longer.clamp(Span::from_ms(REOPEN_MS), Span::from_ms(REOPEN_MS_MAX));
         *status = StoreStatus::Failed(why);
         let again = AfterFailure::Reopen(*pause);
         let out = |(status, _): &(StoreStatus, Span)| match status {
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     fn dir(uuid: u128, is_known: bool, server: Option<u128>) -> DirOwner {
-        DirOwner { uuid, is_known, server }
+        DirOwner { uuid, has_store_id: is_known, server }
     }
 
     #[test]
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_failed_store_is_opened_again_at_growing_intervals() {
-        let mut stores = Stores::new(3);
+        let mut stores = StoreStatuses::new(3);
         let at = |s: u64| Time(s * 1_000_000_000);
         (0..3).for_each(|n| stores.on_opened(n, at(0)));
         let mut fails = |s, store: usize| stores.on_failed(store, format!("disk {store}"), at(s));
@@ -198,12 +198,12 @@ mod tests {
 
     #[test]
     fn a_server_whose_only_store_cannot_be_opened_ends_at_once() {
-        let mut stores = Stores::new(1);
+        let mut stores = StoreStatuses::new(1);
         assert_eq!(
             stores.on_failed(0, "no such directory".into(), Time(0)),
             AfterFailure::Exit(vec!["no such directory".into()])
         );
-        let mut stores = Stores::new(2);
+        let mut stores = StoreStatuses::new(2);
         assert!(
             matches!(stores.on_failed(0, "not mounted".into(), Time(0)), AfterFailure::Reopen(_)),
             "the other one may open"

@@ -33,7 +33,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU32;
 
 /// Polling interval of a job that is waiting, in milliseconds.
-const POLL_MS: u64 = 20;
+const JOB_POLL_MS: u64 = 20;
 
 /// A store's state for erasure-coded chunks.
 #[derive(Clone, Debug, Default)]
@@ -95,7 +95,7 @@ impl Strips {
 
     /// Dispatches one loopback message or completed gather. Returns false if there was none. The node calls
     /// this in a loop.
-    pub fn deliver(&mut self, chunks: &mut Chunks, cx: &mut Context) -> bool {
+    pub fn dispatch_next(&mut self, chunks: &mut Chunks, cx: &mut Context) -> bool {
         if let Some((message, data)) = self.loopback.pop_front() {
             self.on_message(cx.id, message, data, chunks, cx);
             return true;
@@ -106,7 +106,7 @@ impl Strips {
             GatherFor::Client(number) => {
                 if ended.result.is_err() {
                     // Invalidate the cached configuration: strips may have moved to other stores.
-                    self.memberships.end_before(handle, Epoch::DELETED);
+                    self.memberships.invalidate_if_older(handle, Epoch::DELETED);
                 }
                 self.reads.on_gathered(number, ended, &mut self.gathers, chunks, cx)
             }
@@ -142,7 +142,7 @@ impl Strips {
         };
         if assigned_strip(config, chunks, cx).is_none() {
             let position = config.stores.iter().position(|store| *store == cx.id).expect("it is a member");
-            self.reports.missing(config.handle.strip(position), cx);
+            self.reports.report_missing(config.handle.strip(position), cx);
         }
         match request.msg {
             _ if request.epoch.0 != 0 && request.epoch < config.epoch => {
@@ -161,7 +161,7 @@ impl Strips {
         None
     }
 
-    pub fn confirm(&mut self, config: CodedConfig, cx: &Context) -> bool {
+    pub fn confirm_config(&mut self, config: CodedConfig, cx: &Context) -> bool {
         self.memberships.confirm(config, cx)
     }
 
@@ -177,7 +177,7 @@ impl Strips {
 
     /// The masters remove a strip or replica from this store.
     pub fn on_removal(&mut self, ReplicaRemoval { handle, epoch, .. }: ReplicaRemoval, cx: &mut Context) {
-        self.memberships.end_before(handle.chunk(), epoch);
+        self.memberships.invalidate_if_older(handle.chunk(), epoch);
         let is_over = |build: &Build| build.id().0 == handle && build.id().1 < epoch;
         if self.builds.get(&handle.chunk()).is_some_and(is_over) {
             self.builds.remove(&handle.chunk()).expect("it was just found").free_blocks(cx);
@@ -200,7 +200,7 @@ impl Strips {
         for JobPart { handle, epoch, role } in parts {
             let (code, primary_job) = match role {
                 JobRole::Convert { code, witness, are_built } => {
-                    (code, Some(PrimaryJob { witness, are_built }))
+                    (code, Some(PrimaryJob { witness, are_strips_built: are_built }))
                 }
                 JobRole::Witness { code } => (code, None),
                 JobRole::Build { position, stores, source, is_urgent } => {
@@ -215,7 +215,7 @@ impl Strips {
                 JobRole::TakeOver => {
                     self.with_job(handle, chunks, cx, |_, _, env| {
                         if take_over(handle, epoch, env) {
-                            env.reports.job(handle, epoch, JobReport::TakenOver, env.cx);
+                            env.reports.report_job(handle, epoch, JobReport::TakenOver, env.cx);
                         }
                     });
                     continue;
@@ -228,7 +228,7 @@ impl Strips {
         }
         builds.into_values().for_each(|mut build| build.free_blocks(cx));
         for handle in self.conversions.keys().chain(self.builds.keys()) {
-            cx.timers.set(cx.now, Timer::Job(*handle));
+            cx.timers.set(cx.now, Timer::JobStep(*handle));
         }
     }
 
@@ -285,7 +285,7 @@ impl Strips {
                 // Strips never change, so this needs no lease. The store that asks has the right to serve the chunk.
                 let converting = self.conversions.get(&strip.chunk()).and_then(Conversion::label);
                 let found = match local_strip(chunks, strip, label).and_then(|own| own.label.as_deref()) {
-                    Some(own) => Some((own, Sources::Only(cx.id))),
+                    Some(own) => Some((own, Sources::OneStore(cx.id))),
                     None => converting
                         .filter(|own| own.epoch == label && strip.position() < Some(own.code.strips()))
                         .map(|own| (own, Sources::own_replica(own))),
@@ -294,7 +294,7 @@ impl Strips {
                 if found.is_none() && own.is_none_or(|own| own.epoch < label) {
                     // Report the missing strip here, since no client read would reveal missing parity. The
                     // masters know whether this store should have it.
-                    self.reports.missing(strip, cx);
+                    self.reports.report_missing(strip, cx);
                 }
                 match found.filter(|(own, _)| offset + len <= own.strip_bytes()) {
                     Some((own, sources)) => {

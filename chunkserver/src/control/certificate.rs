@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// Interval between checks of the certificate while the masters report no change.
-pub const PERIOD: Duration = Duration::from_secs(3600);
+pub const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Data directories that take longer than this are left out.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,7 +26,7 @@ const PROPAGATION_DELAY: Duration = Duration::from_millis(if cfg!(test) { 50 } e
 
 /// When the masters report a change, saves the list of callers, and renews the server's certificate or gets its first
 /// one. Runs until the server ends.
-pub async fn follow(server: &Server) -> Infallible {
+pub async fn keep_current(server: &Server) -> Infallible {
     let (mut problem, mut saved) = (LogThrottle::default(), None);
     if server.credential.copy().is_some() {
         // Wait for the first access list, which comes with the first lease.
@@ -41,7 +41,7 @@ pub async fn follow(server: &Server) -> Infallible {
             }
         }
         let done = match server.credential.copy() {
-            Some(copy) => renew(server, &copy).await.map(|()| PERIOD),
+            Some(copy) => renew(server, &copy).await.map(|()| CERT_CHECK_INTERVAL),
             None => enrolment::poll(server).await,
         };
         let pause = match done {
@@ -67,7 +67,7 @@ pub async fn follow(server: &Server) -> Infallible {
 
 /// Gets a new certificate if the masters trust other authorities than before.
 pub async fn renew(server: &Server, copy: &CredentialCopy) -> anyhow::Result<()> {
-    let (der, trusted) = certify(server).await?;
+    let (der, trusted) = request_certificate(server).await?;
     let file = CredentialFile::parse(&copy.latest.text).map_err(anyhow::Error::msg)?;
     if file.authority == trusted {
         // A disk that was offline may have an old copy. A new one may have no store yet, and gets its copy later.
@@ -84,7 +84,7 @@ pub async fn renew(server: &Server, copy: &CredentialCopy) -> anyhow::Result<()>
     } else {
         // The masters may not accept certificates of the new authority yet, but clients may already have some.
         let shown = copy.earlier.as_ref().unwrap_or(&copy.latest);
-        server.credential.to_others.set(with_authorities(shown, &both, None)?.credential);
+        server.credential.to_peers.set(with_authorities(shown, &both, None)?.credential);
     }
     tokio::time::sleep(PROPAGATION_DELAY).await;
     replace(server, renewed(copy, &trusted, &der, is_over)?).await?;
@@ -96,7 +96,7 @@ pub async fn renew(server: &Server, copy: &CredentialCopy) -> anyhow::Result<()>
 }
 
 /// A certificate for the server's key, and the authorities that the masters trust.
-async fn certify(server: &Server) -> anyhow::Result<(Vec<u8>, Vec<String>)> {
+async fn request_certificate(server: &Server) -> anyhow::Result<(Vec<u8>, Vec<String>)> {
     let request = MasterRequest::Access(AccessRequest::Certify);
     let reply: MasterReply =
         server.masters.ask(&request, Wait::Short, Instant::now() + REQUEST_TIMEOUT).await?;
@@ -119,7 +119,11 @@ fn renewed(
 ) -> anyhow::Result<CredentialCopy> {
     let earlier = copy.earlier.as_ref().unwrap_or(&copy.latest);
     let earlier = if is_over { None } else { Some(with_authorities(earlier, trusted, None)?) };
-    Ok(CredentialCopy { latest: with_authorities(&copy.latest, trusted, Some(der))?, earlier, written: None })
+    Ok(CredentialCopy {
+        latest: with_authorities(&copy.latest, trusted, Some(der))?,
+        earlier,
+        modified_at: None,
+    })
 }
 
 /// A copy of the credential file with these trusted authorities, and with the certificate `der` if given.
@@ -189,7 +193,7 @@ mod tests {
         let (cluster, who) = (ClusterId(0xaa), Principal::Server(ServerId(1)));
         let (file, key) = old.credential(cluster, &[], who);
         let text = CredentialText::parse(toml::to_string(&file).unwrap()).unwrap();
-        let before = CredentialCopy { latest: text, earlier: None, written: None };
+        let before = CredentialCopy { latest: text, earlier: None, modified_at: None };
         let names = |all: &[&Authority]| all.iter().map(|one| one.public().to_string()).collect::<Vec<_>>();
         let der = new.sign(cluster, who, &key);
 

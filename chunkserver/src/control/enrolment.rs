@@ -1,7 +1,7 @@
 //! Gets the first certificate of a chunkserver that was started in an open cluster. The masters give it one when the
 //! cluster becomes permissive. Chunkservers that come later need a join token.
 
-use crate::control::certificate::{PERIOD, in_data_directories, replace};
+use crate::control::certificate::{CERT_CHECK_INTERVAL, in_data_directories, replace};
 use crate::control::{REQUEST_TIMEOUT, Server, fetch_rules};
 use crate::directory::credential::{self, CredentialCopy, CredentialText, PENDING_KEY_FILE};
 use crate::directory::write_atomically;
@@ -36,12 +36,12 @@ pub async fn poll(server: &Server) -> anyhow::Result<Duration> {
         }
         server.has_access_lists.store(true, Ordering::Relaxed);
     }
-    Ok(PERIOD)
+    Ok(CERT_CHECK_INTERVAL)
 }
 
 /// Repeats a certificate request that an earlier process did not complete. The masters may have issued the
 /// certificate already, and then refuse stores that do not present it.
-pub async fn finish(server: &Server) {
+pub async fn resume_pending(server: &Server) {
     if let Err(error) = enroll(server).await {
         let error = format!("{error:#}");
         tracing::warn!(%error, "cannot get the certificate that this chunkserver has requested before");
@@ -81,7 +81,7 @@ async fn enroll(server: &Server) -> anyhow::Result<()> {
     let latest =
         CredentialText::parse(text).map_err(|why| anyhow!("the masters' certificate is unusable: {why}"))?;
     let who = latest.credential.principal();
-    replace(server, CredentialCopy { latest, earlier: None, written: None }).await?;
+    replace(server, CredentialCopy { latest, earlier: None, modified_at: None }).await?;
     tracing::info!(?who, "this chunkserver has a certificate");
     // A file that cannot be deleted does no harm: the server uses the credential file from now on.
     let _ = in_data_directories(server, |dir| Ok(std::fs::remove_file(dir.join(PENDING_KEY_FILE))?)).await;

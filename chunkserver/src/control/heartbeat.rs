@@ -6,7 +6,7 @@ use crate::control::master_state_file::MasterStateFile;
 use crate::control::{HEARTBEAT_TIMEOUT, REJOIN_HINT, REQUEST_TIMEOUT, Server, ask};
 use crate::directory::{FORMAT_WITH_STRIPS, Meta, write_meta};
 use crate::now;
-use crate::shard::{LeaseEvent, Report, ShardHandle, ToShard};
+use crate::shard::{LeaseEvent, ShardHandle, ShardReport, ToShard};
 use chunkserver_core::Stats;
 use chunkserver_core::health::{Health, Unhealthy};
 use chunkserver_core::io::Input;
@@ -16,7 +16,7 @@ use common::limits::{DISK_HUNG_MS, HEARTBEAT_MS};
 use common::wire::Late;
 use common::wire::access::{ACCESS_LIST_FORM, AccessList};
 use common::wire::chunk_master::{
-    LateBeat, LateRenewal, ReplicaRemoval, StoreHeartbeat, StoreReply, StoreRequest,
+    HeartbeatExtras, RenewalExtras, ReplicaRemoval, StoreHeartbeat, StoreReply, StoreRequest,
 };
 use common::{Code, SessionId, StoreId, Time};
 use common_net::Unanswered;
@@ -37,14 +37,14 @@ pub struct Lease<'a> {
     pub shard: &'a mut ShardHandle,
     pub store: StoreId,
     pub session: SessionId,
-    pub newest: &'a mut MasterStateFile,
+    pub master_state: &'a mut MasterStateFile,
     /// Receives the shard's reports about the lease.
     pub events: &'a mut mpsc::UnboundedReceiver<LeaseEvent>,
-    pub failed: &'a Mutex<Option<String>>,
+    pub disk_error: &'a Mutex<Option<String>>,
     pub heartbeat_now: &'a Notify,
     /// Whether heartbeats include the trailing fields of newer versions (`Late`). True until the masters fail
     /// to decode them, since without these fields the store gets no fences.
-    pub takes_late_fields: &'a AtomicBool,
+    pub sends_late_fields: &'a AtomicBool,
 }
 
 /// The parts of a heartbeat that earlier answers determine.
@@ -52,8 +52,8 @@ pub struct Lease<'a> {
 struct AckState {
     /// The stores in the store table that are not declared lost.
     stores: Vec<u32>,
-    table: u64,
-    access: u64,
+    table_version: u64,
+    access_version: u64,
     /// Durable replica removals that the next heartbeat confirms.
     removals: Vec<ReplicaRemoval>,
     fences: EnforcedFences,
@@ -65,7 +65,7 @@ impl Lease<'_> {
     /// # Errors
     /// The disk has failed, or the chunkserver was removed from the cluster.
     pub async fn renew(mut self) -> anyhow::Result<()> {
-        let (mut known, mut progress) = (AckState::default(), Progress::default());
+        let (mut known, mut progress) = (AckState::default(), LoggedProgress::default());
         let mut fitness = LoggedHealth(Ok(()));
         let mut sent_segments = None;
         let mut ticks = interval(Duration::from_millis(HEARTBEAT_MS));
@@ -80,11 +80,11 @@ impl Lease<'_> {
             // notice that it hangs.
             let Some(report) = probe(self.shard).await else { continue };
             let capacity = self.shard.share.capacity(&report.stats);
-            self.server.monitor.on_report(self.shard.index, report, capacity);
-            let segments = self.shard.share.segments();
+            self.server.monitor.on_report(self.shard.store_index, report, capacity);
+            let segments = self.shard.share.free_segments();
             if sent_segments.replace(segments) != Some(segments) {
                 // If the shard has ended, the next probe notices that.
-                let _ = self.shard.to.send(ToShard::Node(Input::DiskHasSpace { segments }));
+                let _ = self.shard.sender.send(ToShard::Node(Input::DiskHasSpace { segments }));
             }
             if report.health.oldest_disk_op_ms >= STALL_POLL.as_millis() as u64 {
                 ticks.reset_after(STALL_POLL);
@@ -98,17 +98,17 @@ impl Lease<'_> {
             if report.health.may_renew().is_err() {
                 continue;
             }
-            progress.follow(self.store, &report.stats);
+            progress.update(self.store, &report.stats);
             let sent = now();
             let heartbeat = self.heartbeat(&report, &known);
             let (answer, has_all) = tokio::join!(
                 ask(&self.server.lease_conn, &heartbeat, HEARTBEAT_TIMEOUT),
-                self.newest.check_log(&self.server.lease_conn, self.store)
+                self.master_state.check_log(&self.server.lease_conn, self.store)
             );
             if !has_all {
                 return Ok(());
             }
-            if is_undecodable(&answer) && self.takes_late_fields.swap(false, Ordering::Relaxed) {
+            if is_undecodable(&answer) && self.sends_late_fields.swap(false, Ordering::Relaxed) {
                 self.heartbeat_now.notify_one();
                 continue;
             }
@@ -117,13 +117,13 @@ impl Lease<'_> {
                 answer => self.read_answer(answer, sent, &mut known)?,
             };
             let Some(answer) = answer else { continue };
-            if !self.newest.accept_renewal(self.session, answer.renewal.next_chunk) {
+            if !self.master_state.accept_renewal(self.session, answer.renewal.next_chunk) {
                 return Ok(());
             }
             self.prepare_for_strips(!answer.jobs.is_empty(), &known.stores)?;
             self.send(Input::HeartbeatAnswered(answer));
-            let Some(renewed) = self.renewed().await? else { return Ok(()) };
-            self.server.monitor.on_renewed(self.shard.index, renewed.until);
+            let Some(renewed) = self.wait_for_renewal().await? else { return Ok(()) };
+            self.server.monitor.on_renewed(self.shard.store_index, renewed.until);
             self.shard.truncation_cursor = renewed.truncation_cursor;
             known.removals = renewed.removals;
             known.fences = renewed.fences;
@@ -133,21 +133,27 @@ impl Lease<'_> {
         }
     }
 
-    fn heartbeat(&self, report: &Report, known: &AckState) -> StoreRequest {
+    fn heartbeat(&self, report: &ShardReport, known: &AckState) -> StoreRequest {
         let beat = StoreHeartbeat {
             store: self.store,
             session: self.session,
             capacity: self.shard.share.capacity(&report.stats),
             used: report.stats.used_bytes,
             confirmed: known.removals.clone(),
-            table: known.table,
-            snapshot: report.stats.snapshot,
+            table: known.table_version,
+            snapshot: report.stats.last_snapshot,
         };
         let heard = self.shard.truncation_cursor;
-        let late = LateBeat { knows_strips: true, fences: Late(Some(known.fences.clone())) };
-        let late = if self.takes_late_fields.load(Ordering::Relaxed) { Late(late) } else { Late::default() };
+        let late = HeartbeatExtras { knows_strips: true, fences: Late(Some(known.fences.clone())) };
+        let late = if self.sends_late_fields.load(Ordering::Relaxed) { Late(late) } else { Late::default() };
         if self.server.has_access_lists.load(Ordering::Relaxed) {
-            StoreRequest::HeartbeatAccess { beat, heard, access: known.access, knows: ACCESS_LIST_FORM, late }
+            StoreRequest::HeartbeatAccess {
+                beat,
+                heard,
+                access: known.access_version,
+                knows: ACCESS_LIST_FORM,
+                late,
+            }
         } else {
             StoreRequest::HeartbeatSince { beat, heard, late }
         }
@@ -161,10 +167,11 @@ impl Lease<'_> {
         sent: Time,
         known: &mut AckState,
     ) -> anyhow::Result<Option<HeartbeatAnswer>> {
-        let (mut renewal, heard, truncated, Late(LateRenewal { jobs, fences: Late(fences) })) = match answer {
+        let (mut renewal, heard, truncated, Late(RenewalExtras { jobs, fences: Late(fences) })) = match answer
+        {
             Ok(StoreReply::RenewedAccess { renewal, heard, truncated, access, late }) => {
                 if let Some(list) = access {
-                    known.access = list.version;
+                    known.access_version = list.version;
                     self.on_access_list(list);
                 }
                 (renewal, heard, truncated, late)
@@ -182,9 +189,9 @@ impl Lease<'_> {
             _ => return Ok(None),
         };
         if let Some(stores) = renewal.stores.take() {
-            known.table = renewal.table;
+            known.table_version = renewal.table;
             known.stores = stores.iter().filter(|info| !info.given_up).map(|info| info.store.0).collect();
-            let _ = self.shard.to.send(ToShard::Table(stores));
+            let _ = self.shard.sender.send(ToShard::StoreTable(stores));
         }
         let (session, truncation_cursor) = (self.session, heard);
         Ok(Some(HeartbeatAnswer { session, sent, renewal, truncated, truncation_cursor, jobs, fences }))
@@ -208,13 +215,13 @@ impl Lease<'_> {
         *self.server.callers.lock() = Some(KnownCallers::from(&list));
         // The shard needs the new list before its lease is extended: `cairn admin client remove` waits until every
         // store with a lease has it.
-        let _ = self.shard.to.send(ToShard::Access(list));
+        let _ = self.shard.sender.send(ToShard::AccessList(list));
         self.server.access_changed.notify_one();
         self.heartbeat_now.notify_one();
     }
 
     /// Waits until the answer to a heartbeat has taken effect. Returns `None` if the lease ends before that.
-    async fn renewed(&mut self) -> anyhow::Result<Option<Renewed>> {
+    async fn wait_for_renewal(&mut self) -> anyhow::Result<Option<Renewed>> {
         loop {
             match timeout(STALL_POLL, self.events.recv()).await {
                 Ok(Some(LeaseEvent::Renewed(renewed))) if renewed.session == self.session => {
@@ -237,12 +244,12 @@ impl Lease<'_> {
 
     /// If the disk has failed, ends the lease at the masters. The core has ended it here.
     async fn end_if_failed(&self) -> anyhow::Result<()> {
-        let why = self.failed.lock().clone();
+        let why = self.disk_error.lock().clone();
         let Some(why) = why else { return Ok(()) };
         // Fetch a last report, so that the metrics include the disk error.
         if let Some(report) = probe(self.shard).await {
             let capacity = self.shard.share.capacity(&report.stats);
-            self.server.monitor.on_report(self.shard.index, report, capacity);
+            self.server.monitor.on_report(self.shard.store_index, report, capacity);
         }
         // If this request is lost, the masters notice the failure when the lease ends.
         self.end_at_masters(REQUEST_TIMEOUT).await;
@@ -252,7 +259,7 @@ impl Lease<'_> {
     /// Reports a late disk to the masters. If they agree, the store takes itself out of service: its lease ends
     /// first here and then at the masters, and after that the store refuses everything that waits for it. Returns
     /// whether this happened.
-    async fn self_fence_if_late(&mut self, report: &Report) -> bool {
+    async fn self_fence_if_late(&mut self, report: &ShardReport) -> bool {
         let (store, session, ms) = (self.store, self.session, report.health.oldest_disk_op_ms);
         if !report.health.is_disk_late() {
             return false;
@@ -264,7 +271,7 @@ impl Lease<'_> {
         self.send(Input::EndSession);
         loop {
             match self.events.recv().await {
-                Some(LeaseEvent::Over(over)) if over == session => break,
+                Some(LeaseEvent::Ended(over)) if over == session => break,
                 Some(_) => {}
                 // The shard has ended.
                 None => return true,
@@ -286,7 +293,7 @@ impl Lease<'_> {
 
     fn send(&self, input: Input) {
         // If the shard has ended, the store ends, too.
-        let _ = self.shard.to.send(ToShard::Node(input));
+        let _ = self.shard.sender.send(ToShard::Node(input));
     }
 
     fn log_health(&self, fitness: Result<(), Unhealthy>, health: Health) {
@@ -322,12 +329,12 @@ impl LoggedHealth {
 }
 
 /// Requests a report of the shard. `None` if it does not answer in time.
-pub async fn probe(shard: &ShardHandle) -> Option<Report> {
-    probe_channel(&shard.to).await
+pub async fn probe(shard: &ShardHandle) -> Option<ShardReport> {
+    probe_channel(&shard.sender).await
 }
 
 /// Like `probe`, for a task that has only the shard's channel.
-pub async fn probe_channel(to: &mpsc::UnboundedSender<ToShard>) -> Option<Report> {
+pub async fn probe_channel(to: &mpsc::UnboundedSender<ToShard>) -> Option<ShardReport> {
     let (answer, report) = oneshot::channel();
     to.send(ToShard::Probe(answer)).ok()?;
     timeout(Duration::from_millis(DISK_HUNG_MS), report).await.ok()?.ok()
@@ -335,28 +342,28 @@ pub async fn probe_channel(to: &mpsc::UnboundedSender<ToShard>) -> Option<Report
 
 /// The background work of a store since the last heartbeat.
 #[derive(Default)]
-struct Progress {
+struct LoggedProgress {
     /// The totals at the last log message.
-    copied: u64,
-    defragmented: u64,
+    copied_bytes: u64,
+    defragmented_bytes: u64,
     /// Bytes that had been defragmented at the last heartbeat.
     defragmented_before: u64,
     /// Size of the store's log at the last heartbeat, in bytes.
     log_bytes: u64,
 }
 
-impl Progress {
+impl LoggedProgress {
     /// Logs what was completed, and gives memory back after a checkpoint.
-    fn follow(&mut self, store: StoreId, stats: &Stats) {
-        if stats.copies == 0 && stats.copied_bytes > self.copied {
-            let (bytes, limit) = (stats.copied_bytes - self.copied, stats.copy_rate);
+    fn update(&mut self, store: StoreId, stats: &Stats) {
+        if stats.incoming_copies == 0 && stats.copied_bytes > self.copied_bytes {
+            let (bytes, limit) = (stats.copied_bytes - self.copied_bytes, stats.copy_rate);
             tracing::info!(%store, bytes, limit, "copied data for new replicas");
-            self.copied = stats.copied_bytes;
+            self.copied_bytes = stats.copied_bytes;
         }
         let before = std::mem::replace(&mut self.defragmented_before, stats.defragmented_bytes);
-        if stats.defragmented_bytes > self.defragmented && stats.defragmented_bytes == before {
-            tracing::info!(%store, bytes = before - self.defragmented, "defragmented");
-            self.defragmented = before;
+        if stats.defragmented_bytes > self.defragmented_bytes && stats.defragmented_bytes == before {
+            tracing::info!(%store, bytes = before - self.defragmented_bytes, "defragmented");
+            self.defragmented_bytes = before;
         }
         let before = std::mem::replace(&mut self.log_bytes, stats.log_bytes);
         if stats.log_bytes < before / 2 && before > HEAP_TRIM_LOG_BYTES {

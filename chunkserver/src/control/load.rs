@@ -47,7 +47,9 @@ pub async fn report(
             tokio::task::spawn_blocking(move || last_scrub::record(&dir, at));
         }
         let may_send_late = takes_late_fields.load(Ordering::Relaxed);
-        let Some(figures) = server.monitor.figures(index, server.config.scrub_period_s) else { continue };
+        let Some(figures) = server.monitor.load_figures(index, server.config.scrub_period_s) else {
+            continue;
+        };
         let scrub_per_mille = Late(server.monitor.scrub_per_mille(index).filter(|_| may_send_late));
         let request = StoreRequest::Figures { store, session, figures, scrub_per_mille };
         let answer = ask(&server.masters, &request, REPORT_TIMEOUT).await;

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 /// The file is written at most this often, except when a lease begins and when the store stops.
 const WRITE_EVERY: Duration = Duration::from_secs(60);
 /// How often the masters' log is checked, and the time limit for a response.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check whether masters of an earlier build support `CheckLog` by now.
 const VERSION_POLL: Duration = Duration::from_secs(5);
 
@@ -50,7 +50,7 @@ impl MasterAddrs {
 
 impl StateFileContent {
     fn new(newest: MasterState, addrs: MasterAddrs) -> StateFileContent {
-        let entry = newest.entry.map(|entry| (entry.index, format!("{:016x}", entry.salt)));
+        let entry = newest.last_entry.map(|entry| (entry.index, format!("{:016x}", entry.salt)));
         StateFileContent { session: newest.session.0, next_chunk: newest.next_chunk.0, entry, addrs }
     }
 }
@@ -61,7 +61,7 @@ impl From<StateFileContent> for MasterState {
             Some(LogEntry { index, salt: u64::from_str_radix(&salt, 16).ok()? })
         };
         let (session, next_chunk) = (SessionId(written.session), ChunkHandle(written.next_chunk));
-        MasterState { session, next_chunk, entry: written.entry.and_then(parse) }
+        MasterState { session, next_chunk, last_entry: written.entry.and_then(parse) }
     }
 }
 
@@ -70,15 +70,15 @@ pub struct MasterStateFile {
     dir: PathBuf,
     newest: MasterState,
     addrs: MasterAddrs,
-    written: (MasterState, MasterAddrs),
+    on_disk: (MasterState, MasterAddrs),
     written_at: Instant,
     /// The file is written on a thread of its own, since a slow disk must not end the leases of other stores.
-    writing: Option<JoinHandle<()>>,
-    can_check: bool,
-    check_at: Instant,
+    write_task: Option<JoinHandle<()>>,
+    masters_support_log_check: bool,
+    next_log_check: Instant,
     /// The masters' last log entry at the latest check. Only the next accepted renewal moves it into
     /// `newest`: an entry from outdated masters would make the store refuse the current ones.
-    unconfirmed: Option<LogEntry>,
+    unconfirmed_entry: Option<LogEntry>,
 }
 
 impl MasterStateFile {
@@ -94,12 +94,12 @@ impl MasterStateFile {
             dir: dir.into(),
             newest,
             addrs: MasterAddrs { configured: configured.to_vec(), masters },
-            written: (newest, before),
+            on_disk: (newest, before),
             written_at,
-            writing: None,
-            can_check: false,
-            check_at: written_at,
-            unconfirmed: None,
+            write_task: None,
+            masters_support_log_check: false,
+            next_log_check: written_at,
+            unconfirmed_entry: None,
         }
     }
 
@@ -114,11 +114,11 @@ impl MasterStateFile {
         next_chunk: ChunkHandle,
     ) -> bool {
         let known = self.newest;
-        if self.accept_numbers(session, next_chunk) {
-            self.check_at = Instant::now();
+        if self.advance_state(session, next_chunk) {
+            self.next_log_check = Instant::now();
             if self.compare_log(masters, store).await == Some(true) {
                 self.confirm_entry();
-                self.write_if_due(session != self.written.0.session);
+                self.write_if_due(session != self.on_disk.0.session);
                 return true;
             }
             self.newest = known;
@@ -129,7 +129,7 @@ impl MasterStateFile {
 
     /// Compares a renewal of the lease with the newest known state. Returns false if the masters' state is older.
     pub fn accept_renewal(&mut self, session: SessionId, next_chunk: ChunkHandle) -> bool {
-        let is_newer = self.accept_numbers(session, next_chunk);
+        let is_newer = self.advance_state(session, next_chunk);
         if is_newer {
             self.confirm_entry();
         }
@@ -138,18 +138,18 @@ impl MasterStateFile {
     }
 
     fn confirm_entry(&mut self) {
-        self.newest.entry = self.unconfirmed.take().or(self.newest.entry);
+        self.newest.last_entry = self.unconfirmed_entry.take().or(self.newest.last_entry);
     }
 
-    fn accept_numbers(&mut self, session: SessionId, next_chunk: ChunkHandle) -> bool {
-        let is_newer = self.newest.accept(session, next_chunk);
+    fn advance_state(&mut self, session: SessionId, next_chunk: ChunkHandle) -> bool {
+        let is_newer = self.newest.try_advance(session, next_chunk);
         if !is_newer {
             let known = self.newest;
             self.log_stale_masters(format_args!(
                 "the lease is {session} and the next chunk {next_chunk}; they were {} and {}",
                 known.session, known.next_chunk
             ));
-            self.unconfirmed = None;
+            self.unconfirmed_entry = None;
         }
         is_newer
     }
@@ -164,27 +164,28 @@ impl MasterStateFile {
     /// asked a moment ago, or cannot be asked, count as having it.
     async fn compare_log(&mut self, masters: &Masters, store: StoreId) -> Option<bool> {
         let now = Instant::now();
-        if now < self.check_at {
+        if now < self.next_log_check {
             return Some(true);
         }
         let members = masters.members().borrow().clone();
         if !members.is_empty() {
             self.addrs.masters = members;
         }
-        if !self.can_check {
-            self.can_check = fetch_rules(masters, now + CHECK_EVERY).await?.has(Feature::StoreDetails);
-            if !self.can_check {
-                self.check_at = now + VERSION_POLL;
+        if !self.masters_support_log_check {
+            self.masters_support_log_check =
+                fetch_rules(masters, now + LOG_CHECK_INTERVAL).await?.has(Feature::StoreDetails);
+            if !self.masters_support_log_check {
+                self.next_log_check = now + VERSION_POLL;
                 return Some(true);
             }
         }
-        let last_known = self.newest.entry;
-        let answer = ask(masters, &StoreRequest::CheckLog { store, last_known }, CHECK_EVERY).await;
+        let last_known = self.newest.last_entry;
+        let answer = ask(masters, &StoreRequest::CheckLog { store, last_known }, LOG_CHECK_INTERVAL).await;
         let Ok(StoreReply::LogChecked { is_entry_missing: lacks, last }) = answer else { return None };
         if !lacks {
-            (self.unconfirmed, self.check_at) = (last, now + CHECK_EVERY);
+            (self.unconfirmed_entry, self.next_log_check) = (last, now + LOG_CHECK_INTERVAL);
         } else {
-            self.unconfirmed = None;
+            self.unconfirmed_entry = None;
             let index = last_known.map_or(0, |entry| entry.index);
             self.log_stale_masters(format_args!("their log lacks entry {index}, which it had"));
         }
@@ -199,19 +200,19 @@ impl MasterStateFile {
     /// Writes the file if `now` is set or `WRITE_EVERY` has passed, unless a write is in progress.
     fn write_if_due(&mut self, now: bool) {
         let is_due = now || self.written_at.elapsed() >= WRITE_EVERY;
-        if is_due && self.writing.as_ref().is_none_or(JoinHandle::is_finished) {
+        if is_due && self.write_task.as_ref().is_none_or(JoinHandle::is_finished) {
             self.write();
         }
     }
 
     fn write(&mut self) {
         let now = (self.newest, self.addrs.clone());
-        if now == self.written {
+        if now == self.on_disk {
             return;
         }
-        (self.written, self.written_at) = (now.clone(), Instant::now());
+        (self.on_disk, self.written_at) = (now.clone(), Instant::now());
         let (dir, (newest, addrs)) = (self.dir.clone(), now);
-        self.writing = Some(tokio::task::spawn_blocking(move || {
+        self.write_task = Some(tokio::task::spawn_blocking(move || {
             if let Err(error) = write(&dir, &StateFileContent::new(newest, addrs)) {
                 tracing::warn!(%error, path = %dir.display(), "cannot write masters.toml");
             }
@@ -221,7 +222,7 @@ impl MasterStateFile {
     /// Flushes the latest state to the file when the store stops.
     pub async fn close(mut self) {
         for _ in 0..2 {
-            if let Some(writing) = self.writing.take() {
+            if let Some(writing) = self.write_task.take() {
                 // This thread does not panic and is not cancelled.
                 let _ = writing.await;
             }
@@ -252,12 +253,12 @@ mod tests {
         remembered.addrs.masters = vec!["b:1".into()];
         assert!(remembered.accept_renewal(SessionId(4), ChunkHandle(100)));
         remembered.write();
-        remembered.writing.take().expect("the state is new").await.unwrap();
+        remembered.write_task.take().expect("the state is new").await.unwrap();
         let entry = Some(LogEntry { index: 7, salt: u64::MAX });
-        remembered.unconfirmed = entry;
+        remembered.unconfirmed_entry = entry;
         assert!(remembered.accept_renewal(SessionId(4), ChunkHandle(100)));
         // An older master was asked for its log, too. The newest one does not have this entry.
-        remembered.unconfirmed = Some(LogEntry { index: 8, salt: 5 });
+        remembered.unconfirmed_entry = Some(LogEntry { index: 8, salt: 5 });
         assert!(!remembered.accept_renewal(SessionId(4), ChunkHandle(99)));
         assert!(remembered.accept_renewal(SessionId(4), ChunkHandle(100)));
         remembered.close().await;
@@ -267,7 +268,7 @@ mod tests {
             "somebody has changed the configuration"
         );
         let mut again = MasterStateFile::open(&dir, &configured);
-        assert_eq!(again.newest.entry, entry);
+        assert_eq!(again.newest.last_entry, entry);
         std::fs::remove_dir_all(&dir).unwrap();
         assert!(!again.accept_renewal(SessionId(5), ChunkHandle(99)));
         assert!(again.accept_renewal(SessionId(5), ChunkHandle(100)));

@@ -4,7 +4,7 @@
 use crate::directory::last_scrub::RECORD_EVERY;
 use crate::io::disk::Engine;
 use crate::now;
-use crate::shard::Report;
+use crate::shard::ShardReport;
 use crate::shard::counters::DISK_OPS;
 use common::metrics::*;
 use common::wire::figures::StoreFigures;
@@ -29,11 +29,11 @@ struct StoreView {
     has_failed: bool,
     /// Bytes that the store may use.
     capacity: u64,
-    report: Option<Report>,
-    scrubbed: Option<SystemTime>,
+    report: Option<ShardReport>,
+    last_scrub: Option<SystemTime>,
     /// The time of a scrub that is recorded in the store's directory.
-    scrub_recorded: Option<SystemTime>,
-    slow_reported: u64,
+    saved_last_scrub: Option<SystemTime>,
+    slow_requests_sent: u64,
 }
 
 /// The stores of a chunkserver, in the order of its configuration.
@@ -45,14 +45,14 @@ impl Monitor {
         Monitor(Mutex::new(vec![StoreView::default(); stores]))
     }
 
-    fn change(&self, store: usize, change: impl FnOnce(&mut StoreView)) {
+    fn update_store(&self, store: usize, change: impl FnOnce(&mut StoreView)) {
         change(&mut self.0.lock()[store]);
     }
 
     /// Records that a store was opened, and when its last complete scrub ended.
     pub fn on_opened(&self, store: usize, scrubbed: SystemTime) {
-        self.change(store, |view| {
-            (view.scrubbed, view.scrub_recorded) = (Some(scrubbed), Some(scrubbed));
+        self.update_store(store, |view| {
+            (view.last_scrub, view.saved_last_scrub) = (Some(scrubbed), Some(scrubbed));
             // Discard the old report, since the counters restart from 0.
             view.report = None;
         });
@@ -61,14 +61,16 @@ impl Monitor {
     /// The time of the last complete scrub, if it is due to be saved in the store's directory.
     pub fn scrub_to_record(&self, store: usize) -> Option<SystemTime> {
         let view = &mut self.0.lock()[store];
-        let (recorded, scrubbed) = (view.scrub_recorded?, view.scrubbed?);
+        let (recorded, scrubbed) = (view.saved_last_scrub?, view.last_scrub?);
         let is_due = scrubbed.duration_since(recorded).is_ok_and(|later| later >= RECORD_EVERY);
-        is_due.then(|| *view.scrub_recorded.insert(scrubbed))
+        is_due.then(|| *view.saved_last_scrub.insert(scrubbed))
     }
 
     /// The masters have registered a store under this id, and given it this lease.
     pub fn on_registered(&self, store: usize, id: StoreId, session: SessionId) {
-        self.change(store, |view| (view.id, view.session, view.has_failed) = (Some(id), session, false));
+        self.update_store(store, |view| {
+            (view.id, view.session, view.has_failed) = (Some(id), session, false)
+        });
     }
 
     /// The id and the last lease of a store that has registered.
@@ -80,12 +82,12 @@ impl Monitor {
     /// The masters have renewed the lease of a store until this time.
     pub fn on_renewed(&self, store: usize, until: Time) {
         // A renewal that only brings instructions does not extend the lease.
-        self.change(store, |view| view.leased_until = view.leased_until.max(until));
+        self.update_store(store, |view| view.leased_until = view.leased_until.max(until));
     }
 
     /// The lease of a store has ended, and the store registers again.
-    pub fn on_lapsed(&self, store: usize) {
-        self.change(store, |view| {
+    pub fn on_lease_lost(&self, store: usize) {
+        self.update_store(store, |view| {
             view.leased_until = Time(0);
             view.leases_lost += 1;
         });
@@ -93,27 +95,27 @@ impl Monitor {
 
     /// A store has failed. It is opened again later.
     pub fn on_failed(&self, store: usize) {
-        self.change(store, |view| {
+        self.update_store(store, |view| {
             view.leased_until = Time(0);
             view.has_failed = true;
         });
     }
 
     /// Saves a store's latest report, and the time if it shows another completed scrub.
-    pub fn on_report(&self, store: usize, report: Report, capacity: u64) {
-        self.change(store, |view| {
+    pub fn on_report(&self, store: usize, report: ShardReport, capacity: u64) {
+        self.update_store(store, |view| {
             let scrubs = view.report.map_or(0, |last| last.stats.scrubs);
             if report.stats.scrubs > scrubs {
-                view.scrubbed = Some(SystemTime::now());
+                view.last_scrub = Some(SystemTime::now());
             }
             (view.report, view.capacity) = (Some(report), capacity);
         });
     }
 
     /// The load of a store, once it has reported. Its scrub should read all data in this many seconds.
-    pub fn figures(&self, store: usize, scrub_period_s: u64) -> Option<StoreFigures> {
+    pub fn load_figures(&self, store: usize, scrub_period_s: u64) -> Option<StoreFigures> {
         let view = self.0.lock()[store];
-        let since = view.scrubbed.and_then(|at| at.elapsed().ok()).unwrap_or_default();
+        let since = view.last_scrub.and_then(|at| at.elapsed().ok()).unwrap_or_default();
         let (scrubbed_ms, scrub_period_ms) = (since.as_millis() as u64, scrub_period_s.saturating_mul(1000));
         view.report.map(|report| StoreFigures { scrubbed_ms, scrub_period_ms, ..figures(&report) })
     }
@@ -128,7 +130,7 @@ impl Monitor {
         let mut stores = self.0.lock();
         let view = &mut stores[store];
         let slow = view.report.map(|report| report.counters.slow);
-        slow.map_or(vec![], |slow| slow.added_since(&mut view.slow_reported, view.id))
+        slow.map_or(vec![], |slow| slow.added_since(&mut view.slow_requests_sent, view.id))
     }
 
     fn stores(&self) -> Vec<StoreView> {
@@ -139,7 +141,7 @@ impl Monitor {
     ///
     /// # Errors
     /// The text names those that do not.
-    fn ready(&self) -> Result<(), String> {
+    fn check_ready(&self) -> Result<(), String> {
         let (stores, now) = (self.stores(), now());
         if stores.iter().all(|store| store.has_failed) {
             return Err("no store has a working disk".into());
@@ -162,7 +164,7 @@ impl Monitor {
             page.add(&STORE_IN_SESSION, &[&id], u8::from(store.leased_until > now));
             page.add(&STORE_SESSIONS_LOST, &[&id], store.leases_lost);
             page.add(&STORE_CAPACITY, &[&id], store.capacity);
-            if let Some(at) = store.scrubbed.and_then(|at| at.duration_since(UNIX_EPOCH).ok()) {
+            if let Some(at) = store.last_scrub.and_then(|at| at.duration_since(UNIX_EPOCH).ok()) {
                 page.add(&STORE_SCRUB_TIME, &[&id], at.as_secs());
             }
             export(page, &id, &report);
@@ -170,8 +172,8 @@ impl Monitor {
     }
 }
 
-fn export(page: &mut Page, id: &str, report: &Report) {
-    let Report { stats, counters, .. } = report;
+fn export(page: &mut Page, id: &str, report: &ShardReport) {
+    let ShardReport { stats, counters, .. } = report;
     let engine = match report.engine {
         Engine::Uring => "uring",
         Engine::Threads => "threads",
@@ -181,25 +183,25 @@ fn export(page: &mut Page, id: &str, report: &Report) {
     page.add(&STORE_CHUNKS, &[id], stats.chunks);
     page.add(&STORE_CONNECTIONS, &[id], report.connections);
     page.add(&STORE_STAGED, &[id], stats.staged_bytes);
-    page.add(&STORE_READS, &[id], counters.reads.count());
+    page.add(&STORE_READS, &[id], counters.read_times.count());
     page.add(&STORE_READ_BYTES, &[id], counters.read_bytes);
-    for (role, writes) in ["primary", "secondary"].into_iter().zip(stats.writes) {
+    for (role, writes) in ["primary", "secondary"].into_iter().zip(stats.writes_by_role) {
         page.add(&STORE_WRITES, &[id, role], writes);
     }
     page.add(&STORE_WRITTEN, &[id], stats.written_bytes);
-    page.add_histogram(&STORE_READ_TIME, &[id], &counters.reads);
-    page.add_histogram(&STORE_WRITE_TIME, &[id], &counters.writes);
-    for (op, times) in DISK_OPS.into_iter().zip(&counters.disk) {
+    page.add_histogram(&STORE_READ_TIME, &[id], &counters.read_times);
+    page.add_histogram(&STORE_WRITE_TIME, &[id], &counters.write_times);
+    for (op, times) in DISK_OPS.into_iter().zip(&counters.disk_times) {
         page.add_histogram(&STORE_DISK_TIME, &[id, op], times);
     }
-    page.add_histogram(&STORE_BATCH, &[id], &stats.batches);
+    page.add_histogram(&STORE_BATCH, &[id], &stats.batch_sizes);
     page.add(&STORE_DISK_OLDEST, &[id], report.health.oldest_disk_op_ms as f64 / 1e3);
     page.add(&STORE_DISK_ERRORS, &[id], counters.disk_errors);
-    page.add(&STORE_SLOW_REPLICAS, &[id], counters.slow_replicas);
+    page.add(&STORE_SLOW_REPLICAS, &[id], counters.slow_replica_reports);
     page.add(&STORE_LOG, &[id], stats.log_bytes);
-    page.add(&STORE_CORRUPT, &[id], stats.corrupt);
+    page.add(&STORE_CORRUPT, &[id], stats.corrupt_reads);
     page.add(&STORE_SCRUBBED, &[id], stats.scrubbed_bytes);
-    for (direction, bytes) in [("in", stats.copied_bytes), ("out", counters.copied_out)] {
+    for (direction, bytes) in [("in", stats.copied_bytes), ("out", counters.copied_out_bytes)] {
         page.add(&STORE_COPIED, &[id, direction], bytes);
     }
     for (reason, bytes) in
@@ -208,32 +210,32 @@ fn export(page: &mut Page, id: &str, report: &Report) {
         page.add(&STORE_MOVED, &[id, reason], bytes);
     }
     page.add(&STORE_STRANDED, &[id], stats.stranded_bytes);
-    page.add(&STORE_COPIES, &[id], stats.copies);
+    page.add(&STORE_COPIES, &[id], stats.incoming_copies);
     for (code, n) in counters.refusals.iter() {
         page.add(&STORE_REFUSALS, &[id, code.name()], n);
     }
 }
 
 /// Extracts the load figures from a shard's report.
-fn figures(report: &Report) -> StoreFigures {
-    let Report { stats, counters, .. } = report;
+fn figures(report: &ShardReport) -> StoreFigures {
+    let ShardReport { stats, counters, .. } = report;
     StoreFigures {
-        reads: counters.reads.count(),
+        reads: counters.read_times.count(),
         read_bytes: counters.read_bytes,
-        writes: stats.writes.iter().sum(),
+        writes: stats.writes_by_role.iter().sum(),
         written_bytes: stats.written_bytes,
-        read_us: counters.reads.counts,
-        write_us: counters.writes.counts,
+        read_us: counters.read_times.counts,
+        write_us: counters.write_times.counts,
         disk_oldest_ms: report.health.oldest_disk_op_ms,
         copied_bytes: stats.copied_bytes,
-        corrupt: stats.corrupt,
+        corrupt: stats.corrupt_reads,
         ..StoreFigures::default()
     }
 }
 
 pub fn routes(monitor: Arc<Monitor>) -> Routes {
     Arc::new(move |request| {
-        let answer = http::answer(request, || monitor.ready(), |page| monitor.export(page));
+        let answer = http::answer(request, || monitor.check_ready(), |page| monitor.export(page));
         answer.unwrap_or_else(http::not_found)
     })
 }
@@ -249,7 +251,7 @@ mod tests {
         assert_eq!(monitor.scrub_to_record(0), None);
         monitor.on_opened(0, opened);
         assert_eq!(monitor.scrub_to_record(0), None);
-        let scrubbed = |after| monitor.change(0, |view| view.scrubbed = Some(opened + after));
+        let scrubbed = |after| monitor.update_store(0, |view| view.last_scrub = Some(opened + after));
         scrubbed(RECORD_EVERY / 2);
         assert_eq!(monitor.scrub_to_record(0), None);
         scrubbed(RECORD_EVERY);
@@ -261,16 +263,16 @@ mod tests {
     fn it_is_ready_when_each_store_serves_whose_disk_works() {
         let monitor = Monitor::new(2);
         let later = now() + Span::from_ms(60_000);
-        assert_eq!(monitor.ready().unwrap_err(), "without a lease: data directory 1, data directory 2");
+        assert_eq!(monitor.check_ready().unwrap_err(), "without a lease: data directory 1, data directory 2");
         monitor.on_registered(0, StoreId(7), SessionId(1));
         monitor.on_renewed(0, later);
         monitor.on_registered(1, StoreId(8), SessionId(1));
-        assert_eq!(monitor.ready().unwrap_err(), "without a lease: s8");
+        assert_eq!(monitor.check_ready().unwrap_err(), "without a lease: s8");
         monitor.on_failed(1);
-        assert_eq!(monitor.ready(), Ok(()), "its disk has failed");
-        monitor.on_lapsed(0);
-        assert_eq!(monitor.ready().unwrap_err(), "without a lease: s7");
+        assert_eq!(monitor.check_ready(), Ok(()), "its disk has failed");
+        monitor.on_lease_lost(0);
+        assert_eq!(monitor.check_ready().unwrap_err(), "without a lease: s7");
         monitor.on_failed(0);
-        assert_eq!(monitor.ready().unwrap_err(), "no store has a working disk");
+        assert_eq!(monitor.check_ready().unwrap_err(), "no store has a working disk");
     }
 }

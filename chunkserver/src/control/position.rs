@@ -5,7 +5,7 @@ use crate::control::heartbeat::probe_channel;
 use crate::control::{HEARTBEAT_TIMEOUT, REQUEST_TIMEOUT, Server, ask, fetch_rules};
 use crate::directory::{ACCEPT_LOSS_FILE, accepts_loss};
 use crate::shard::{ShardHandle, ToShard};
-use chunkserver_core::position::{Comparison, POSITION_EVERY_MS, RecordedPosition};
+use chunkserver_core::position::{POSITION_REPORT_MS, PositionCheck, RecordedPosition};
 use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
 use common::{Refusal, SessionId, StoreId};
 use common_net::{Masters, Unanswered};
@@ -19,7 +19,7 @@ const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub struct PositionReports {
     dir: PathBuf,
-    to: mpsc::UnboundedSender<ToShard>,
+    to_shard: mpsc::UnboundedSender<ToShard>,
     recorded: RecordedPosition,
     /// The store's last lease.
     lease: Option<(StoreId, SessionId)>,
@@ -31,7 +31,7 @@ impl PositionReports {
     pub fn new(shard: &ShardHandle) -> PositionReports {
         PositionReports {
             dir: shard.path.clone(),
-            to: shard.to.clone(),
+            to_shard: shard.sender.clone(),
             recorded: RecordedPosition::default(),
             lease: None,
             accepts_loss: accepts_loss(&shard.path),
@@ -52,18 +52,18 @@ impl PositionReports {
         let answer = ask_for_lease(server, StoreRequest::AskPosition { uuid: register.uuid }).await;
         let path = self.dir.display();
         match self.recorded.compare(position, &answer) {
-            Comparison::Complete => {}
-            Comparison::Behind(recorded) if self.accepts_loss => {
+            PositionCheck::Complete => {}
+            PositionCheck::Behind(recorded) if self.accepts_loss => {
                 tracing::warn!(%path, position, recorded, "this store lacks writes that it has acknowledged, and serves because \
                     of the file `{ACCEPT_LOSS_FILE}`; check the files that were changed since its image was made")
             }
-            Comparison::Behind(recorded) => anyhow::bail!(
+            PositionCheck::Behind(recorded) => anyhow::bail!(
                 "the store in {path} lacks writes that it has acknowledged: its log ends at {position}, but had reached \
                  {recorded}. Was its disk set back to an older image, or is this directory a copy? Start with the latest \
                  directory. If that is lost, move this one away and start with an empty one, into which you copy \
                  credential.toml: the data is copied from other replicas. If there are none, see \"Restore a data directory\" in docs/replace.md"
             ),
-            Comparison::Unanswered => {
+            PositionCheck::Unanswered => {
                 if answer == Err(None) {
                     // Find the leader with a request that all builds know. Masters of earlier builds refuse
                     // `AskPosition` whether they lead or not, so a search with that request would keep
@@ -77,10 +77,15 @@ impl PositionReports {
     }
 
     /// Reports the position whenever it has changed, as long as the store has this lease.
-    pub async fn follow(&mut self, masters: &Masters, store: StoreId, session: SessionId) -> Infallible {
+    pub async fn keep_reporting(
+        &mut self,
+        masters: &Masters,
+        store: StoreId,
+        session: SessionId,
+    ) -> Infallible {
         self.lease = Some((store, session));
         loop {
-            let next = tokio::time::sleep(Duration::from_millis(POSITION_EVERY_MS));
+            let next = tokio::time::sleep(Duration::from_millis(POSITION_REPORT_MS));
             if self.report(masters).await && std::mem::take(&mut self.accepts_loss) {
                 // Delete the marker file, so that it does not also accept a future loss.
                 let file = self.dir.join(ACCEPT_LOSS_FILE);
@@ -102,7 +107,7 @@ impl PositionReports {
     /// Reports the log position if it has changed. Returns whether the masters have recorded it.
     async fn report(&mut self, masters: &Masters) -> bool {
         let Some((store, session)) = self.lease else { return false };
-        let Some(report) = probe_channel(&self.to).await else { return false };
+        let Some(report) = probe_channel(&self.to_shard).await else { return false };
         let position = report.stats.log_position;
         let Some(request) = self.recorded.report(store, session, position) else { return true };
         ask(masters, &request, REQUEST_TIMEOUT)

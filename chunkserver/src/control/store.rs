@@ -28,20 +28,20 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 /// Interval at which a chunkserver repeats to the masters that a store has failed.
 const FAILURE_REPORT_INTERVAL: Duration = Duration::from_secs(20);
 /// Logged while the masters refuse a chunkserver without a certificate. Their refusal names the remedy for clients.
-const NO_CERTIFICATE: &str = "the masters refuse this chunkserver, because it has no certificate. `cairn admin token` \
+const NO_CERTIFICATE_HINT: &str = "the masters refuse this chunkserver, because it has no certificate. `cairn admin token` \
                               makes a token: stop the chunkserver, give the command `cairn chunkserver --config FILE \
                               --init --join TOKEN`, and start the chunkserver again";
 /// Pause before masters that are older than the store are asked again.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Pause before masters that are being recovered are asked for a lease again.
-const RECOVERED_PAUSE: Duration = Duration::from_millis(500);
+const MASTER_RECOVERY_PAUSE: Duration = Duration::from_millis(500);
 
 /// What `relay_shard_messages` and `keep_session` share.
 #[derive(Default)]
-struct Shared {
+struct SharedState {
     /// The store's id and its last lease.
-    current: Mutex<(StoreId, SessionId)>,
-    failed: Mutex<Option<String>>,
+    last_lease: Mutex<(StoreId, SessionId)>,
+    disk_error: Mutex<Option<String>>,
     heartbeat_now: Notify,
 }
 
@@ -52,21 +52,21 @@ pub async fn store(
     mut stopped: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     let (to_renew, events) = mpsc::unbounded_channel();
-    let shared = Shared::default();
+    let shared = SharedState::default();
     let share = shard.share.clone();
-    let trust = follow_trust(&server.credential, shard.to.clone());
-    let to = shard.to.clone();
+    let trust = relay_trust_changes(&server.credential, shard.sender.clone());
+    let to = shard.sender.clone();
     let fail = move |why| drop(to.send(ToShard::Node(Input::FileLost(why))));
     let files = shard.files.clone().watch(fail);
     let mut newest = MasterStateFile::open(&shard.path, &server.config.masters);
     let mut positions = PositionReports::new(&shard);
     let session = async {
-        let from = std::mem::replace(&mut shard.from, mpsc::unbounded_channel().1);
-        let answering = relay_shard_messages(&server.masters, shard.to.clone(), from, to_renew, &shared);
+        let from = std::mem::replace(&mut shard.receiver, mpsc::unbounded_channel().1);
+        let answering = relay_shard_messages(&server.masters, shard.sender.clone(), from, to_renew, &shared);
         let keeping = keep_session(server, &mut shard, &mut newest, &mut positions, events, &shared);
         tokio::select! {
             done = keeping => done,
-            _ = answering => match shared.failed.lock().take() {
+            _ = answering => match shared.disk_error.lock().take() {
                 Some(why) => Err(anyhow::anyhow!("the disk has failed: {why}")),
                 None => Err(anyhow::anyhow!("the store's thread has ended; see the log")),
             },
@@ -83,7 +83,7 @@ pub async fn store(
         positions.close(&server.masters).await;
     }
     // The send fails only if the shard has already ended.
-    let _ = shard.to.send(ToShard::Stop);
+    let _ = shard.sender.send(ToShard::Stop);
     // A write to a disk that has failed may take for ever.
     if outcome.is_ok() {
         newest.close().await;
@@ -103,7 +103,7 @@ pub async fn repeat_failure(server: &Server, store: usize) -> Infallible {
 }
 
 /// Tells the shard when the server no longer trusts an authority.
-async fn follow_trust(own: &OwnCredential, to: mpsc::UnboundedSender<ToShard>) -> Infallible {
+async fn relay_trust_changes(own: &OwnCredential, to: mpsc::UnboundedSender<ToShard>) -> Infallible {
     let mut ended = own.trust_ended();
     while ended.changed().await.is_ok() {
         let _ = to.send(ToShard::TrustEnded);
@@ -117,7 +117,7 @@ async fn relay_shard_messages(
     to: mpsc::UnboundedSender<ToShard>,
     mut from: mpsc::UnboundedReceiver<FromShard>,
     events: mpsc::UnboundedSender<LeaseEvent>,
-    Shared { current, failed, heartbeat_now }: &Shared,
+    SharedState { last_lease: current, disk_error: failed, heartbeat_now }: &SharedState,
 ) {
     while let Some(message) = from.recv().await {
         match message {
@@ -129,17 +129,19 @@ async fn relay_shard_messages(
                     let began = Instant::now();
                     let answer = match ask(&masters, &request, REQUEST_TIMEOUT).await {
                         Ok(reply) => query.answer(reply, Span(began.elapsed().as_nanos() as u64)),
-                        Err(Unanswered::Refused(refusal)) if refusal.code == Code::BadBody => query.unknown(),
+                        Err(Unanswered::Refused(refusal)) if refusal.code == Code::BadBody => {
+                            query.unsupported()
+                        }
                         Err(_) => query.unanswered(),
                     };
                     let _ = to.send(ToShard::Node(answer));
                 });
             }
-            FromShard::TableStale => heartbeat_now.notify_one(),
+            FromShard::StoreTableStale => heartbeat_now.notify_one(),
             FromShard::Lease(of_lease) => {
                 let _ = events.send(of_lease);
             }
-            FromShard::Failed(why) => {
+            FromShard::DiskFailed(why) => {
                 tracing::error!(%why, "the disk has failed: the store is out of service; see dmesg. If the disk is broken, replace it (docs/replace.md)");
                 *failed.lock() = Some(why);
                 heartbeat_now.notify_one();
@@ -155,13 +157,13 @@ async fn keep_session(
     newest: &mut MasterStateFile,
     positions: &mut PositionReports,
     mut events: mpsc::UnboundedReceiver<LeaseEvent>,
-    Shared { current, failed, heartbeat_now }: &Shared,
+    SharedState { last_lease: current, disk_error: failed, heartbeat_now }: &SharedState,
 ) -> anyhow::Result<()> {
     let boot_id = boot_id();
     let (config, masters) = (&server.config, &server.lease_conn);
     let mut local = tokio::task::JoinSet::new();
     let mut registration = Registration::default();
-    server.monitor.on_opened(shard.index, shard.scrubbed);
+    server.monitor.on_opened(shard.store_index, shard.last_scrub);
     loop {
         // A store that took itself out of service registers again only when its disk works.
         let stats = loop {
@@ -186,15 +188,15 @@ async fn keep_session(
         registration.has_certificate = server.credential.copy().is_some();
         registration.generation = shard.meta.generation;
         let (store, session, next_chunk) = match registration.on_answer(now(), answer) {
-            NextStep::Begin(store, session, next_chunk) => (store, session, next_chunk),
+            NextStep::BeginLease(store, session, next_chunk) => (store, session, next_chunk),
             NextStep::ReportChunks(after) => {
                 report_chunks(server, shard, after).await?;
-                tokio::time::sleep(RECOVERED_PAUSE).await;
+                tokio::time::sleep(MASTER_RECOVERY_PAUSE).await;
                 continue;
             }
             NextStep::Retry(reason, pause) => {
                 log_retry_reason(&reason, shard, registration.has_certificate);
-                if matches!(reason, RetryReason::OldConnection(_)) {
+                if matches!(reason, RetryReason::PlainConnection(_)) {
                     masters.reconnect();
                 }
                 tokio::time::sleep(Duration::from_nanos(pause.0)).await;
@@ -226,15 +228,15 @@ async fn keep_session(
             crate::directory::write_meta(&shard.path, &shard.meta)?;
         }
         tracing::info!(%store, %session, addr = %shard.addr, "in session");
-        server.monitor.on_registered(shard.index, store, session);
+        server.monitor.on_registered(shard.store_index, store, session);
         *current.lock() = (store, session);
-        let _ = shard.to.send(ToShard::Begin(store, masters.cluster(), session, next_chunk));
+        let _ = shard.sender.send(ToShard::Registered(store, masters.cluster(), session, next_chunk));
         if local.is_empty() {
             let (dir, validity_table) = (shard.path.clone(), shard.validity_table.clone());
             let (conn, meta, path) = (server.masters.clone(), shard.meta.clone(), shard.path.clone());
             local.spawn(async move { details::report(&conn, &meta, &path).await });
-            let credentials = server.credential.to_others.clone();
-            let conns_max = server.files.local_conns;
+            let credentials = server.credential.to_peers.clone();
+            let conns_max = server.fd_limits.local_conns;
             local.spawn(direct_read::serve(
                 masters.cluster(),
                 store,
@@ -247,26 +249,26 @@ async fn keep_session(
         }
         // Other masters may answer in the next lease, for example after a restore.
         let takes_late_fields = &AtomicBool::new(true);
-        let reports = load::report(server, shard.index, store, session, takes_late_fields);
-        let label = config.labels.get(&config.data[shard.index]).cloned().unwrap_or_default();
+        let reports = load::report(server, shard.store_index, store, session, takes_late_fields);
+        let label = config.labels.get(&config.data[shard.store_index]).cloned().unwrap_or_default();
         let lease = Lease {
             server,
             shard,
             store,
             session,
-            newest,
+            master_state: newest,
             events: &mut events,
-            failed,
+            disk_error: failed,
             heartbeat_now,
-            takes_late_fields,
+            sends_late_fields: takes_late_fields,
         };
         tokio::select! {
             ended = lease.renew() => ended?,
             never = reports => match never {},
             never = details::report_label(&server.masters, store, label) => match never {},
-            never = positions.follow(&server.masters, store, session) => match never {},
+            never = positions.keep_reporting(&server.masters, store, session) => match never {},
         }
-        server.monitor.on_lapsed(shard.index);
+        server.monitor.on_lease_lost(shard.store_index);
         tracing::warn!(%store, %session, "the lease has expired; registering again");
     }
 }
@@ -274,12 +276,12 @@ async fn keep_session(
 fn log_retry_reason(reason: &RetryReason, shard: &ShardHandle, has_certificate: bool) {
     match reason {
         // Logged for all stores together.
-        RetryReason::NoAnswer | RetryReason::InUse { is_new: false, .. } => {}
-        RetryReason::InUse { refusal, .. } => {
+        RetryReason::NoAnswer | RetryReason::StoreInUse { is_new: false, .. } => {}
+        RetryReason::StoreInUse { refusal, .. } => {
             tracing::warn!(%refusal, "the masters refuse this store for now: waiting for the end of its last lease")
         }
-        RetryReason::NoCertificate => tracing::warn!("{NO_CERTIFICATE}"),
-        RetryReason::OldConnection(refusal) => tracing::warn!(%refusal, "connecting to the masters again"),
+        RetryReason::NoCertificate => tracing::warn!("{NO_CERTIFICATE_HINT}"),
+        RetryReason::PlainConnection(refusal) => tracing::warn!(%refusal, "connecting to the masters again"),
         RetryReason::WrongMasters(refusal) => {
             let remedy = remedy(refusal, has_certificate);
             tracing::warn!(%refusal, "the masters refuse this server; {remedy}")
@@ -316,7 +318,7 @@ async fn report_chunks(
         let (answer, page) = oneshot::channel();
         let stores = shard.meta.stores.iter().copied().map(StoreId).collect();
         let cluster = RememberedCluster { generation: shard.meta.generation, stores };
-        let _ = shard.to.send(ToShard::ListChunks { uuid, cluster, after: from, answer });
+        let _ = shard.sender.send(ToShard::ListChunks { uuid, cluster, after: from, answer });
         let request = page.await.context("the shard has ended")?;
         after = match ask(&server.lease_conn, &request, HEARTBEAT_TIMEOUT).await {
             Ok(StoreReply::RequestChunks { after }) => after,

@@ -17,9 +17,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The device of the file system of each store that this server has opened, by the store's position in the configuration.
 #[derive(Clone, Default)]
-pub struct Devices(Arc<Mutex<BTreeMap<usize, u64>>>);
+pub struct StoreDevices(Arc<Mutex<BTreeMap<usize, u64>>>);
 
-impl Devices {
+impl StoreDevices {
     pub fn set(&self, store: usize, device: u64) {
         self.0.lock().insert(store, device);
     }
@@ -38,33 +38,33 @@ pub struct DiskShare {
     /// number counts.
     stores_on_disk: u64,
     device: u64,
-    devices: Devices,
+    devices: StoreDevices,
     /// Free bytes at the last check. Callers use this value, so that a disk that hangs does not hold them up.
-    free: Arc<AtomicU64>,
+    free_bytes: Arc<AtomicU64>,
 }
 
 impl DiskShare {
-    pub fn new(dir: &DataDir, stores_on_disk: u32, devices: Devices) -> io::Result<DiskShare> {
+    pub fn new(dir: &DataDir, stores_on_disk: u32, devices: StoreDevices) -> io::Result<DiskShare> {
         Ok(DiskShare {
             dir: dir.path.clone(),
             segment_bytes: dir.meta.segment_bytes,
             stores_on_disk: stores_on_disk.into(),
             device: dir.dev_ino.0,
             devices,
-            free: Arc::new(AtomicU64::new(usable_space(&dir.path)?)),
+            free_bytes: Arc::new(AtomicU64::new(usable_space(&dir.path)?)),
         })
     }
 
     /// Number of further segments that fit into the store's share of the free space.
-    pub fn segments(&self) -> u32 {
+    pub fn free_segments(&self) -> u32 {
         let stores = self.stores_on_disk.max(self.devices.stores_on(self.device));
-        let free = self.free.load(Ordering::Relaxed) / stores;
+        let free = self.free_bytes.load(Ordering::Relaxed) / stores;
         u32::try_from(free / self.segment_bytes).unwrap_or(u32::MAX)
     }
 
     /// Maximum number of bytes that the store can hold, if nobody else takes more of the disk.
     pub fn capacity(&self, stats: &Stats) -> u64 {
-        let segments = u64::from(self.segments().min(stats.segments_left));
+        let segments = u64::from(self.free_segments().min(stats.segments_left));
         stats.used_bytes + stats.usable_bytes + segments * self.segment_bytes
     }
 
@@ -75,7 +75,7 @@ impl DiskShare {
             let dir = self.dir.clone();
             // Ignore errors here: if the disk has failed, its next operation reports that.
             if let Ok(Ok(free)) = tokio::task::spawn_blocking(move || usable_space(&dir)).await {
-                self.free.store(free, Ordering::Relaxed);
+                self.free_bytes.store(free, Ordering::Relaxed);
             }
         }
     }
@@ -88,14 +88,14 @@ mod tests {
     #[test]
     fn a_store_counts_its_share_of_the_free_space_in_whole_segments() {
         let free = Arc::new(AtomicU64::new(1000));
-        let devices = Devices::default();
+        let devices = StoreDevices::default();
         let share = DiskShare {
             dir: PathBuf::new(),
             segment_bytes: 100,
             stores_on_disk: 3,
             device: 7,
             devices: devices.clone(),
-            free: free.clone(),
+            free_bytes: free.clone(),
         };
         let mut stats = Stats { used_bytes: 40, usable_bytes: 50, segments_left: 9, ..Stats::default() };
         assert_eq!(share.capacity(&stats), 40 + 50 + 300);

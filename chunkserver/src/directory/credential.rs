@@ -21,7 +21,7 @@ pub const PENDING_KEY_FILE: &str = "credential-begun.toml";
 
 /// While a server whose certificate was refused joins again, this file has the key and the certificate that will replace
 /// the refused one.
-pub const NEW_FILE: &str = "credential-new.toml";
+pub const REJOIN_FILE: &str = "credential-new.toml";
 
 /// The text of a credential file, and what it says.
 #[derive(Clone)]
@@ -38,7 +38,7 @@ pub struct CredentialCopy {
     /// rotation has ended, because those that were offline do not know the latest authority yet.
     pub earlier: Option<CredentialText>,
     /// Modification time of the credential file.
-    pub written: Option<SystemTime>,
+    pub modified_at: Option<SystemTime>,
 }
 
 impl CredentialText {
@@ -77,7 +77,7 @@ pub fn read(dir: &Path) -> anyhow::Result<Option<CredentialCopy>> {
     let owner = |text: &CredentialText| (text.credential.principal(), text.credential.key());
     let earlier = earlier.filter(|earlier| owner(earlier) == owner(&latest));
     let written = std::fs::metadata(&path).and_then(|file| file.modified()).ok();
-    Ok(Some(CredentialCopy { latest, earlier, written }))
+    Ok(Some(CredentialCopy { latest, earlier, modified_at: written }))
 }
 
 /// Writes the server's credential to one of its data directories. A disk from another server keeps its old
@@ -116,7 +116,7 @@ pub fn replace(dir: &Path, copy: &CredentialCopy) -> anyhow::Result<()> {
 pub struct OwnCredential {
     pub to_masters: Credentials,
     /// For connections with clients and other stores.
-    pub to_others: Credentials,
+    pub to_peers: Credentials,
     copy: Mutex<Option<CredentialCopy>>,
     /// Changes when trust in an authority has ended.
     trust_ended: watch::Sender<()>,
@@ -140,7 +140,7 @@ impl OwnCredential {
     /// Replaces the credential for all connections from now on.
     pub fn set(&self, copy: CredentialCopy) {
         self.to_masters.set(copy.latest.credential.clone());
-        self.to_others.set(copy.presented_to_peers().clone());
+        self.to_peers.set(copy.presented_to_peers().clone());
         *self.copy.lock() = Some(copy);
     }
 
@@ -152,7 +152,7 @@ impl OwnCredential {
     pub fn set_permissive(&self, is_permissive: bool) {
         let plain = if is_permissive { Plain::Used } else { Plain::Refused };
         self.to_masters.set_plain(plain);
-        self.to_others.set_plain(plain);
+        self.to_peers.set_plain(plain);
     }
 
     /// Makes the stores close connections with certificates of authorities that are no longer trusted.

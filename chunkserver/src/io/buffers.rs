@@ -13,15 +13,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum number of buffers for whole fragments that a thread keeps for reuse.
-const POOLED_MAX: usize = 128;
+const POOLED_PIECES_MAX: usize = 128;
 /// Pooled buffers that were unused for this long are freed, since each can pin a whole huge page.
-const UNUSED_MAX: Duration = Duration::from_secs(5);
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A request for more bytes than this gets the buffer of a whole fragment.
-const POOLED_FROM: usize = PIECE_BYTES_MAX / 4 * 3;
+const PIECE_BUFFER_THRESHOLD: usize = PIECE_BYTES_MAX / 4 * 3;
 /// Maximum size of a pooled small buffer, in blocks.
-const SMALL_BLOCKS: usize = 16;
+const SMALL_BUFFER_BLOCKS: usize = 16;
 /// Maximum number of pooled buffers of each small size. Most log batches use them.
-const SMALL_MAX: usize = 4;
+const SMALL_BUFFERS_MAX: usize = 4;
 
 /// Buffers for whole fragments lie together in huge pages of this size: the kernel looks up each page of a buffer for every
 /// access to a disk or socket.
@@ -74,26 +74,29 @@ impl Drop for HugePage {
 
 struct Pool {
     pieces: Vec<AlignedBuf>,
-    /// How many buffers at the start of `pieces` have been unused since `counted_at`.
-    unused: usize,
-    counted_at: Option<Instant>,
+    /// How many buffers at the start of `pieces` have been unused since `idle_since`.
+    idle_pieces: usize,
+    idle_since: Option<Instant>,
     /// The list at index `n` contains buffers of `n + 1` blocks.
-    small: [Vec<AlignedBuf>; SMALL_BLOCKS],
+    small_buffers: [Vec<AlignedBuf>; SMALL_BUFFER_BLOCKS],
 }
 
 impl Pool {
     /// The list for buffers of this size, and its maximum length. `None` if this size is not kept.
     fn free_list(&mut self, capacity: usize) -> Option<(&mut Vec<AlignedBuf>, usize)> {
         match capacity {
-            PIECE_BYTES_MAX => Some((&mut self.pieces, POOLED_MAX)),
-            _ => Some((self.small.get_mut((capacity / BLOCK_BYTES).checked_sub(1)?)?, SMALL_MAX)),
+            PIECE_BYTES_MAX => Some((&mut self.pieces, POOLED_PIECES_MAX)),
+            _ => Some((
+                self.small_buffers.get_mut((capacity / BLOCK_BYTES).checked_sub(1)?)?,
+                SMALL_BUFFERS_MAX,
+            )),
         }
     }
 }
 
 thread_local! {
     static POOL: RefCell<Pool> =
-        const { RefCell::new(Pool { pieces: vec![], unused: 0, counted_at: None, small: [const { vec![] }; SMALL_BLOCKS] }) };
+        const { RefCell::new(Pool { pieces: vec![], idle_pieces: 0, idle_since: None, small_buffers: [const { vec![] }; SMALL_BUFFER_BLOCKS] }) };
 }
 
 /// Initialised memory that is aligned to a block.
@@ -114,25 +117,25 @@ impl AlignedBuf {
     /// arbitrary.
     pub fn new(len: usize) -> AlignedBuf {
         let capacity = len.max(1).next_multiple_of(BLOCK_BYTES);
-        let is_piece = capacity <= PIECE_BYTES_MAX && capacity > POOLED_FROM;
+        let is_piece = capacity <= PIECE_BYTES_MAX && capacity > PIECE_BUFFER_THRESHOLD;
         let capacity = if is_piece { PIECE_BYTES_MAX } else { capacity };
         let kept = POOL.with_borrow_mut(|pool| {
-            pool.unused = pool.unused.min(pool.pieces.len().saturating_sub(is_piece.into()));
+            pool.idle_pieces = pool.idle_pieces.min(pool.pieces.len().saturating_sub(is_piece.into()));
             let (list, _) = pool.free_list(capacity)?;
             if is_piece && list.is_empty() {
                 list.extend(HugePage::buffers());
             }
             list.pop()
         });
-        kept.unwrap_or_else(|| AlignedBuf::fresh(capacity))
+        kept.unwrap_or_else(|| AlignedBuf::allocate(capacity))
     }
 
     /// An empty buffer without memory.
-    pub fn none() -> AlignedBuf {
+    pub fn empty() -> AlignedBuf {
         AlignedBuf { ptr: NonNull::dangling(), capacity: 0, huge_page: None }
     }
 
-    fn fresh(capacity: usize) -> AlignedBuf {
+    fn allocate(capacity: usize) -> AlignedBuf {
         let layout = Self::layout(capacity);
         // SAFETY: the layout's size is not zero.
         let ptr = unsafe { alloc_zeroed(layout) };
@@ -156,7 +159,7 @@ impl AlignedBuf {
     /// Makes the first `len` bytes shared. When the last reference is gone, the buffer returns to the pool.
     pub fn freeze(self, len: usize) -> Bytes {
         assert!(len <= self.capacity);
-        Bytes::from_owner(Pooled(Some(self))).slice(..len)
+        Bytes::from_owner(PooledBuf(Some(self))).slice(..len)
     }
 
     /// Keeps the buffer for reuse by this thread, or frees it.
@@ -201,15 +204,15 @@ impl Drop for AlignedBuf {
     }
 }
 
-struct Pooled(Option<AlignedBuf>);
+struct PooledBuf(Option<AlignedBuf>);
 
-impl AsRef<[u8]> for Pooled {
+impl AsRef<[u8]> for PooledBuf {
     fn as_ref(&self) -> &[u8] {
         self.0.as_ref().expect("present until this is dropped")
     }
 }
 
-impl Drop for Pooled {
+impl Drop for PooledBuf {
     fn drop(&mut self) {
         self.0.take().expect("dropped once").recycle();
     }
@@ -218,9 +221,9 @@ impl Drop for Pooled {
 /// Frees this thread's buffers for whole fragments if they are not needed any more. Call it regularly.
 pub fn free_unused(now: Instant) {
     POOL.with_borrow_mut(|pool| {
-        if pool.counted_at.is_none_or(|then| now.duration_since(then) >= UNUSED_MAX) {
-            pool.pieces.drain(..pool.unused);
-            (pool.unused, pool.counted_at) = (pool.pieces.len(), Some(now));
+        if pool.idle_since.is_none_or(|then| now.duration_since(then) >= POOL_IDLE_TIMEOUT) {
+            pool.pieces.drain(..pool.idle_pieces);
+            (pool.idle_pieces, pool.idle_since) = (pool.pieces.len(), Some(now));
         }
     });
 }
@@ -248,7 +251,7 @@ mod tests {
         };
         let areas = use_at_once(3 * per_area);
         let left_after = |periods| {
-            free_unused(start + UNUSED_MAX * periods);
+            free_unused(start + POOL_IDLE_TIMEOUT * periods);
             areas.iter().filter(|huge_page| huge_page.strong_count() > 0).count() / per_area
         };
         assert_eq!([left_after(0), left_after(0)], [3, 3]);

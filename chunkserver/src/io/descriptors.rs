@@ -5,7 +5,7 @@ use common::limits::{CONNS_MAX, LOCAL_CONNS_MAX};
 use common_net::files;
 
 /// A segment is open twice: for direct writes, and for reads through the page cache.
-const PER_SEGMENT: u64 = 2;
+const FDS_PER_SEGMENT: u64 = 2;
 
 /// Whether an error means that no more files can be open.
 pub fn is_fd_exhaustion(error: &std::io::Error) -> bool {
@@ -25,7 +25,7 @@ pub struct FdLimits {
 
 impl FdLimits {
     /// The limits that the system allows for this many stores.
-    pub fn allowed(stores: usize) -> FdLimits {
+    pub fn for_stores(stores: usize) -> FdLimits {
         FdLimits::divide(files::open_max(), stores.max(1) as u64)
     }
 
@@ -35,7 +35,7 @@ impl FdLimits {
         FdLimits {
             conns: files::conns_max(CONNS_MAX, limit, stores),
             local_conns: files::conns_max(LOCAL_CONNS_MAX, limit, 2 * stores),
-            segments: (limit / 2 / PER_SEGMENT / stores).clamp(1, u32::MAX.into()) as u32,
+            segments: (limit / 2 / FDS_PER_SEGMENT / stores).clamp(1, u32::MAX.into()) as u32,
         }
     }
 }
@@ -49,7 +49,7 @@ mod tests {
         for (limit, stores) in [(1024, 1), (1024, 6), (20_000, 2), (1 << 20, 36), (u64::MAX, 1)] {
             let files = FdLimits::divide(limit, stores);
             let each =
-                files.conns as u64 + files.local_conns as u64 + PER_SEGMENT * u64::from(files.segments);
+                files.conns as u64 + files.local_conns as u64 + FDS_PER_SEGMENT * u64::from(files.segments);
             assert!(each * stores <= limit / 8 * 7 + 7, "{files:?} of {limit} for {stores}");
         }
         assert_eq!(

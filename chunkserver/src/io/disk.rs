@@ -24,7 +24,7 @@ use std::time::Duration;
 pub const SUBDIRECTORIES: [&str; 3] = ["log", "extents", "checkpoint"];
 
 /// Pause before another attempt to open a file when no file descriptor was free.
-const NO_FILES_PAUSE: Duration = Duration::from_millis(200);
+const OUT_OF_FDS_PAUSE: Duration = Duration::from_millis(200);
 /// Pause before another attempt to write a checkpoint when the disk was full.
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(1);
 
@@ -49,7 +49,7 @@ type SharedFile = Arc<File>;
 pub struct Disk {
     engine: Engine,
     dir: PathBuf,
-    known: KnownFiles,
+    known_files: KnownFiles,
     files: RefCell<BTreeMap<FileRef, Rc<OpenFile>>>,
 }
 
@@ -119,21 +119,26 @@ fn write_zeros(file: &File, len: u64) -> io::Result<()> {
 }
 
 /// Total and free bytes of the file system.
-pub fn space(dir: &Path) -> io::Result<(u64, u64)> {
+pub fn total_and_free_bytes(dir: &Path) -> io::Result<(u64, u64)> {
     let stat = rustix::fs::statvfs(dir)?;
     Ok((stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize))
 }
 
 /// Free bytes that segments may take. The rest is left to other programs.
 pub fn usable_space(dir: &Path) -> io::Result<u64> {
-    let (all, free) = space(dir)?;
+    let (all, free) = total_and_free_bytes(dir)?;
     Ok(free.saturating_sub(DISK_RESERVE_BYTES.min(all / 8)))
 }
 
 impl Disk {
     /// Access to the files of a store. `locked` are files that are already open and locked.
     pub fn new(engine: Engine, known: KnownFiles, locked: Vec<(FileRef, File)>) -> io::Result<Disk> {
-        let disk = Disk { engine, dir: known.dir().into(), known, files: RefCell::new(BTreeMap::new()) };
+        let disk = Disk {
+            engine,
+            dir: known.dir().into(),
+            known_files: known,
+            files: RefCell::new(BTreeMap::new()),
+        };
         for (file, direct) in locked {
             let cached = open_cached(&path_of(&disk.dir, file))?;
             disk.files.borrow_mut().insert(file, open_pair(direct, cached));
@@ -149,7 +154,7 @@ impl Disk {
                 Err(error) if is_fd_exhaustion(&error) => {
                     let path = path_of(&self.dir, file);
                     tracing::warn!(%error, path = %path.display(), "too many open files: waiting; raise LimitNOFILE");
-                    tokio::time::sleep(NO_FILES_PAUSE).await;
+                    tokio::time::sleep(OUT_OF_FDS_PAUSE).await;
                 }
                 done => return done,
             }
@@ -177,12 +182,12 @@ impl Disk {
     async fn try_perform(&self, file: FileRef, kind: DiskKind) -> io::Result<Bytes> {
         match kind {
             DiskKind::Allocate { len } => {
-                let (known, path) = (self.known.clone(), path_of(&self.dir, file));
+                let (known, path) = (self.known_files.clone(), path_of(&self.dir, file));
                 blocking(move || known.resize(&path, len, || allocate(known.dir(), file, len))).await?;
             }
             // Truncate the file through its open descriptor, since it will be used again.
             DiskKind::Release => {
-                let (known, path) = (self.known.clone(), path_of(&self.dir, file));
+                let (known, path) = (self.known_files.clone(), path_of(&self.dir, file));
                 let file = Arc::clone(&self.open(file).await?.direct);
                 blocking(move || known.resize(&path, 0, || file.set_len(0))).await?;
             }
@@ -356,7 +361,7 @@ mod tests {
             assert!(others.len() > 8);
             let kind = DiskKind::Read { offset: 0, len: BLOCK_BYTES as u32 };
             let mut read = std::pin::pin!(disk.perform(file, kind));
-            let waited = tokio::time::timeout(NO_FILES_PAUSE * 3, &mut read).await;
+            let waited = tokio::time::timeout(OUT_OF_FDS_PAUSE * 3, &mut read).await;
             assert!(waited.is_err(), "{waited:?}");
             drop(others);
             read.await.unwrap()

@@ -37,13 +37,13 @@ impl ExpectedFile {
     fn mismatch(&self, found: Option<&FoundFile>) -> Option<&'static str> {
         let inode = self.inode?;
         match found.filter(|found| found.inode == inode) {
-            None => Some(GONE),
+            None => Some(GONE_REASON),
             Some(found) => (found.bytes < self.bytes_min).then_some("truncated"),
         }
     }
 }
 
-const GONE: &str = "deleted, moved or replaced";
+const GONE_REASON: &str = "deleted, moved or replaced";
 
 /// The files that a store needs at its next start. It never deletes or replaces any of them, except `meta.toml`, and
 /// shortens them only within `resize`. Clones share their state.
@@ -70,11 +70,11 @@ impl KnownFiles {
         bytes: u64,
         operation: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
-        self.change(path, |known| {
+        self.update_expected(path, |known| {
             *known = ExpectedFile { bytes_min: 0, resizes: known.resizes + 1, is_resizing: true, ..*known }
         });
         let inode = operation().and_then(|()| Ok(std::fs::metadata(path)?.ino()));
-        self.change(path, |known| {
+        self.update_expected(path, |known| {
             known.is_resizing = false;
             if let Ok(inode) = inode {
                 (known.inode, known.bytes_min) = (known.inode.or(Some(inode)), bytes);
@@ -83,7 +83,7 @@ impl KnownFiles {
         inode.map(drop)
     }
 
-    fn change(&self, path: &Path, how: impl FnOnce(&mut ExpectedFile)) {
+    fn update_expected(&self, path: &Path, how: impl FnOnce(&mut ExpectedFile)) {
         how(self.files.lock().entry(path.into()).or_default());
     }
 
@@ -94,14 +94,14 @@ impl KnownFiles {
         let before = self.files.lock().clone();
         let mut found = BTreeMap::new();
         for sub in SUBDIRECTORIES.map(|sub| self.dir.join(sub)) {
-            match list(&sub, &mut found) {
-                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(loss(&sub, GONE)),
+            match list_files(&sub, &mut found) {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(loss(&sub, GONE_REASON)),
                 listed => listed?,
             }
         }
         let meta = self.dir.join("meta.toml");
         if !meta.try_exists()? {
-            return Ok(loss(&meta, GONE));
+            return Ok(loss(&meta, GONE_REASON));
         }
         let mut files = self.files.lock();
         for path in found.keys() {
@@ -146,7 +146,7 @@ impl KnownFiles {
     }
 }
 
-fn list(dir: &Path, found: &mut BTreeMap<PathBuf, FoundFile>) -> io::Result<()> {
+fn list_files(dir: &Path, found: &mut BTreeMap<PathBuf, FoundFile>) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         // The store's own files have numbers as names. Other programs may leave files here for a while.
@@ -204,12 +204,12 @@ mod tests {
     #[test]
     fn a_file_is_missed_if_it_is_deleted_moved_replaced_or_truncated() {
         let harms: [(&str, Harm, &str); 9] = [
-            ("extents/000001", delete, GONE),
-            ("meta.toml", delete, GONE),
-            ("log", |path| fs::remove_dir_all(path).unwrap(), GONE),
-            ("log/0000", |path| fs::rename(path, path.with_extension("old")).unwrap(), GONE),
-            ("checkpoint/1", replace, GONE),
-            ("extents/000001", replace, GONE),
+            ("extents/000001", delete, GONE_REASON),
+            ("meta.toml", delete, GONE_REASON),
+            ("log", |path| fs::remove_dir_all(path).unwrap(), GONE_REASON),
+            ("log/0000", |path| fs::rename(path, path.with_extension("old")).unwrap(), GONE_REASON),
+            ("checkpoint/1", replace, GONE_REASON),
+            ("extents/000001", replace, GONE_REASON),
             ("extents/000001", shorten, "truncated"),
             ("log/0000", shorten, "truncated"),
             ("checkpoint/1", shorten, "truncated"),
@@ -228,7 +228,8 @@ mod tests {
 
     #[test]
     fn a_new_segment_is_known_before_the_next_look() {
-        let harms: [(Harm, &str); 3] = [(delete, GONE), (replace, GONE), (shorten, "truncated")];
+        let harms: [(Harm, &str); 3] =
+            [(delete, GONE_REASON), (replace, GONE_REASON), (shorten, "truncated")];
         for (harm, said) in harms {
             let (dir, known) = store();
             let path = dir.path().join("extents/000002");

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 #[derive(Clone)]
-enum Io {
+enum RawSocket {
     Ring(Rc<TcpStream>),
     Tokio(Rc<tokio::net::TcpStream>),
 }
@@ -29,41 +29,41 @@ enum Io {
 /// A connection, with or without TLS. Clones share it. At any time, one task may receive and one may send.
 #[derive(Clone)]
 pub struct Sock {
-    io: Io,
+    io: RawSocket,
     /// The TLS state. Never hold a borrow across an await, since the sender and the receiver share it.
     tls: Rc<RefCell<Option<TlsSession>>>,
 }
 
 /// Maximum number of parts that are sent at once.
-const PARTS_MAX: usize = 64;
+const IOVECS_MAX: usize = 64;
 /// If the TLS handshake on a unix socket takes longer, TCP is tried in parallel.
 const LOCAL_HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum bytes of incomplete handshake messages that are buffered.
 const HANDSHAKE_BYTES_MAX: usize = 64 * 1024;
 /// Number of bytes to receive at once during a handshake.
-const HANDSHAKE_READ: usize = 4096;
+const HANDSHAKE_READ_BYTES: usize = 4096;
 
 /// Closes a connection, see `Sock::close_after`.
-pub struct CloseLater(JoinHandle<()>);
+pub struct CloseTimer(JoinHandle<()>);
 
-impl Drop for CloseLater {
+impl Drop for CloseTimer {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-impl Io {
-    fn new(stream: TcpStream, engine: Engine) -> io::Result<Io> {
+impl RawSocket {
+    fn new(stream: TcpStream, engine: Engine) -> io::Result<RawSocket> {
         Ok(match engine {
             Engine::Uring => {
                 // io_uring waits for a blocking socket, but an operation on a non-blocking one would fail at
                 // once.
                 stream.set_nonblocking(false)?;
-                Io::Ring(Rc::new(stream))
+                RawSocket::Ring(Rc::new(stream))
             }
             Engine::Threads => {
                 stream.set_nonblocking(true)?;
-                Io::Tokio(Rc::new(tokio::net::TcpStream::from_std(stream)?))
+                RawSocket::Tokio(Rc::new(tokio::net::TcpStream::from_std(stream)?))
             }
         })
     }
@@ -76,10 +76,10 @@ impl Io {
         all: bool,
     ) -> (io::Result<usize>, AlignedBuf) {
         match self {
-            Io::Ring(stream) => {
+            RawSocket::Ring(stream) => {
                 ring::recv(stream.clone(), buf, from, to, if all { libc::MSG_WAITALL } else { 0 }).await
             }
-            Io::Tokio(stream) => recv_tokio(stream, buf, from, to, all).await,
+            RawSocket::Tokio(stream) => recv_tokio(stream, buf, from, to, all).await,
         }
     }
 
@@ -87,12 +87,12 @@ impl Io {
     async fn peek(&self) -> io::Result<Option<u8>> {
         let mut buf = AlignedBuf::new(1);
         let got = match self {
-            Io::Ring(stream) => {
+            RawSocket::Ring(stream) => {
                 let got;
                 (got, buf) = ring::recv(stream.clone(), buf, 0, 1, libc::MSG_PEEK).await;
                 got?
             }
-            Io::Tokio(stream) => stream.peek(&mut buf[..1]).await?,
+            RawSocket::Tokio(stream) => stream.peek(&mut buf[..1]).await?,
         };
         Ok((got > 0).then(|| buf[0]))
     }
@@ -100,11 +100,11 @@ impl Io {
     async fn send_all(&self, mut data: Vec<Bytes>) -> io::Result<()> {
         data.retain(|part| !part.is_empty());
         while !data.is_empty() {
-            let rest = data.split_off(data.len().min(PARTS_MAX));
+            let rest = data.split_off(data.len().min(IOVECS_MAX));
             let sent;
             (sent, data) = match self {
-                Io::Ring(stream) => ring::send(stream.clone(), data).await,
-                Io::Tokio(stream) => send_tokio(stream, data).await,
+                RawSocket::Ring(stream) => ring::send(stream.clone(), data).await,
+                RawSocket::Tokio(stream) => send_tokio(stream, data).await,
             };
             let mut sent = sent?;
             if sent == 0 {
@@ -125,15 +125,15 @@ impl Io {
 
     fn socket(&self) -> SockRef<'_> {
         match self {
-            Io::Ring(stream) => SockRef::from(&**stream),
-            Io::Tokio(stream) => SockRef::from(&**stream),
+            RawSocket::Ring(stream) => SockRef::from(&**stream),
+            RawSocket::Tokio(stream) => SockRef::from(&**stream),
         }
     }
 }
 
 impl Sock {
     pub fn new(stream: TcpStream, engine: Engine) -> io::Result<Sock> {
-        Ok(Sock { io: Io::new(stream, engine)?, tls: Rc::default() })
+        Ok(Sock { io: RawSocket::new(stream, engine)?, tls: Rc::default() })
     }
 
     /// Connects within this time. Uses a unix socket if the address is on this host.
@@ -155,7 +155,7 @@ impl Sock {
     }
 
     /// Like `connect`, by TLS. Fails if the other side is not the expected server.
-    pub async fn connect_as(
+    pub async fn connect_tls(
         addr: SocketAddr,
         with: &Credential,
         expected: Expected,
@@ -187,11 +187,11 @@ impl Sock {
 
     /// The client side of the TLS handshake. The error is `Unsupported` if the server replies without TLS.
     async fn client_handshake(&self, with: &Credential, expected: Expected) -> io::Result<()> {
-        let mut tls = Tls::calling(with, expected).map_err(io::Error::other)?;
+        let mut tls = Tls::client(with, expected).map_err(io::Error::other)?;
         let mut received = vec![];
         loop {
             let mut answer = vec![];
-            let shaken = tls.shake(&mut received, &mut answer);
+            let shaken = tls.step_handshake(&mut received, &mut answer);
             self.io.send_all(vec![answer.into()]).await?;
             let (taken, is_complete) = shaken.map_err(io::Error::other)?;
             received.drain(..taken);
@@ -208,11 +208,11 @@ impl Sock {
     }
 
     /// The server side of the TLS handshake. Returns false, and has received nothing, if the caller does not use TLS.
-    pub async fn accept(&self, with: &Credential) -> io::Result<bool> {
+    pub async fn accept_tls(&self, with: &Credential) -> io::Result<bool> {
         if self.io.peek().await? != Some(TLS_FIRST_BYTE) {
             return Ok(false);
         }
-        let mut tls = Tls::serving(with).map_err(io::Error::other)?;
+        let mut tls = Tls::server(with).map_err(io::Error::other)?;
         let mut received = vec![];
         loop {
             self.receive_handshake(&mut received).await?;
@@ -224,8 +224,8 @@ impl Sock {
                     return Err(io::Error::other(error));
                 }
             };
-            self.io.send_all(vec![shaken.send.into()]).await?;
-            (tls, received) = (shaken.tls, shaken.rest);
+            self.io.send_all(vec![shaken.to_send.into()]).await?;
+            (tls, received) = (shaken.tls, shaken.unconsumed);
             if shaken.is_complete {
                 *self.tls.borrow_mut() = Some(TlsSession::new(tls, &received));
                 return Ok(true);
@@ -234,7 +234,8 @@ impl Sock {
     }
 
     async fn receive_handshake(&self, received: &mut Vec<u8>) -> io::Result<()> {
-        let (got, buf) = self.io.recv(AlignedBuf::new(HANDSHAKE_READ), 0, HANDSHAKE_READ, false).await;
+        let (got, buf) =
+            self.io.recv(AlignedBuf::new(HANDSHAKE_READ_BYTES), 0, HANDSHAKE_READ_BYTES, false).await;
         match got? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ if received.len() > HANDSHAKE_BYTES_MAX => Err(io::ErrorKind::InvalidData.into()),
@@ -256,19 +257,19 @@ impl Sock {
     }
 
     /// The process at the other end, as `Header.request` of a `Hello` names it; 0 if it is on another host.
-    pub fn other_process(&self) -> u64 {
-        if self.is_tls() { local_socket::other_process(&*self.io.socket()) } else { 0 }
+    pub fn peer_process(&self) -> u64 {
+        if self.is_tls() { local_socket::peer_fingerprint(&*self.io.socket()) } else { 0 }
     }
 
     /// Whether the caller's `Hello` names this process, which shows that no proxy relays the local
     /// connection.
-    pub fn is_direct(&self, named: u64) -> bool {
+    pub fn is_unproxied(&self, named: u64) -> bool {
         self.is_tls() && local_socket::is_this_process(&*self.io.socket(), named)
     }
 
     /// Continues without TLS. Returns false if encrypted data is still buffered, which means that the peer
     /// did not wait for the end of the greeting.
-    pub fn make_plain(&self) -> bool {
+    pub fn drop_tls(&self) -> bool {
         let mut tls = self.tls.borrow_mut();
         let is_empty = tls.as_ref().is_some_and(|sealed| !sealed.has_data());
         if is_empty {
@@ -279,14 +280,14 @@ impl Sock {
 
     /// Closes the connection after `limit`, unless the returned guard is dropped first. Use this to time out
     /// a read, since dropping the read's future could lose data.
-    pub fn close_after(&self, limit: Duration) -> CloseLater {
+    pub fn close_after(&self, limit: Duration) -> CloseTimer {
         self.close_when(tokio::time::sleep(limit))
     }
 
     /// Like `close_after`, but closes the connection when this future completes.
-    pub fn close_when(&self, end: impl Future<Output = ()> + 'static) -> CloseLater {
+    pub fn close_when(&self, end: impl Future<Output = ()> + 'static) -> CloseTimer {
         let sock = self.clone();
-        CloseLater(tokio::task::spawn_local(async move {
+        CloseTimer(tokio::task::spawn_local(async move {
             end.await;
             sock.close();
         }))
@@ -303,7 +304,7 @@ impl Sock {
     ) -> (io::Result<usize>, AlignedBuf) {
         let mut at = from;
         loop {
-            match self.with_tls(|sealed| sealed.open(&mut buf[at..to])) {
+            match self.with_tls(|sealed| sealed.decrypt(&mut buf[at..to])) {
                 None => return self.io.recv(buf, from, to, all).await,
                 Some(Ok(bytes)) => at += bytes,
                 Some(Err(error)) => return (Err(io::Error::other(error)), buf),
@@ -311,7 +312,7 @@ impl Sock {
             if at == to || (at > from && !all) {
                 return (Ok(at - from), buf);
             }
-            match self.receive(to - at, all).await {
+            match self.recv_ciphertext(to - at, all).await {
                 Ok(0) => return (Ok(at - from), buf),
                 Ok(_) => {}
                 Err(error) => return (Err(error), buf),
@@ -320,22 +321,23 @@ impl Sock {
     }
 
     /// Receives ciphertext. `missing` is the number of plaintext bytes that the caller still needs.
-    async fn receive(&self, missing: usize, all: bool) -> io::Result<usize> {
-        let Some(RecvBuffer { buf, from, to, all }) = self.with_tls(|sealed| sealed.space(missing, all))
+    async fn recv_ciphertext(&self, missing: usize, all: bool) -> io::Result<usize> {
+        let Some(RecvBuffer { buf, from, to, wait_all: all }) =
+            self.with_tls(|sealed| sealed.take_recv_buffer(missing, all))
         else {
             return Ok(0);
         };
         let (got, buf) = self.io.recv(buf, from, to, all).await;
-        self.with_tls(|sealed| sealed.received(buf, *got.as_ref().unwrap_or(&0)));
+        self.with_tls(|sealed| sealed.on_received(buf, *got.as_ref().unwrap_or(&0)));
         got
     }
 
     /// With TLS, waits until data has arrived, or the connection has ended. Meanwhile the caller needs no
     /// buffer. Returns at once without TLS, or if there is data.
-    pub async fn wait(&self) {
+    pub async fn wait_readable(&self) {
         if self.with_tls(|sealed| sealed.has_data()) == Some(false) {
             // Ignore the result: the next `recv` reports the same end of stream or error.
-            let _ = self.receive(0, false).await;
+            let _ = self.recv_ciphertext(0, false).await;
         }
     }
 
@@ -354,7 +356,7 @@ impl Sock {
         let mut data: VecDeque<Bytes> = data.into();
         data.retain(|part| !part.is_empty());
         while !data.is_empty() {
-            let Some(records) = self.with_tls(|sealed| sealed.seal(&mut data)) else {
+            let Some(records) = self.with_tls(|sealed| sealed.encrypt(&mut data)) else {
                 return Err(io::ErrorKind::NotConnected.into());
             };
             self.io.send_all(vec![records.map_err(io::Error::other)?]).await?;

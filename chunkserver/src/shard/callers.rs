@@ -33,7 +33,7 @@ struct RequiredAccess {
     handle: ChunkHandle,
     write: bool,
     /// Whether a client that is limited to a directory may send the request at all.
-    allows_limited: bool,
+    allows_capability: bool,
 }
 
 impl RequiredAccess {
@@ -52,7 +52,7 @@ impl RequiredAccess {
             // Clients that are limited to a directory may not fork, and copy the data instead.
             ClientChunk::Fork { handle, .. } => (handle, true, false),
         };
-        RequiredAccess { handle: *handle, write, allows_limited }
+        RequiredAccess { handle: *handle, write, allows_capability: allows_limited }
     }
 }
 
@@ -60,22 +60,26 @@ impl RequiredAccess {
 #[derive(Default)]
 pub struct ServedCallers {
     clients: HashMap<ClientNumber, StoreRight>,
-    removed: HashSet<ServerId>,
+    removed_servers: HashSet<ServerId>,
     removed_masters: HashSet<u64>,
     /// Whether callers without a certificate are served, too.
     is_permissive: bool,
     /// The keys that verify capabilities, each with the number of the masters' secret that it derives from.
-    keys: Vec<(u8, StoreKey)>,
+    capability_keys: Vec<(u8, StoreKey)>,
 }
 
 impl From<AccessList> for ServedCallers {
     fn from(list: AccessList) -> ServedCallers {
         ServedCallers {
             clients: list.clients.into_iter().collect(),
-            removed: list.removed.into_iter().collect(),
+            removed_servers: list.removed.into_iter().collect(),
             removed_masters: list.removed_masters.into_iter().collect(),
             is_permissive: list.is_permissive,
-            keys: list.keys.into_iter().map(|(number, key)| (number, StoreKey::received(key))).collect(),
+            capability_keys: list
+                .keys
+                .into_iter()
+                .map(|(number, key)| (number, StoreKey::from_secret(key)))
+                .collect(),
         }
     }
 }
@@ -97,7 +101,7 @@ impl ServedCallers {
             Some(StoreRight::Write) => Ok(()),
             Some(StoreRight::Read) if needed.write => Err(Code::NoRight),
             Some(StoreRight::Read) => Ok(()),
-            Some(StoreRight::Capability) if !needed.allows_limited => Err(Code::NoRight),
+            Some(StoreRight::Capability) if !needed.allows_capability => Err(Code::NoRight),
             Some(StoreRight::Capability) => match capability {
                 Some(capability) if self.allows(capability, *client, epoch, &needed) => Ok(()),
                 // The client gets a fresh capability when it requests the chunk's `Config` from the masters.
@@ -113,8 +117,8 @@ impl ServedCallers {
         epoch: Epoch,
         needed: &RequiredAccess,
     ) -> bool {
-        let number = capability::number_of(capability);
-        let key = self.keys.iter().find(|(known, _)| *known == number);
+        let number = capability::secret_number(capability);
+        let key = self.capability_keys.iter().find(|(known, _)| *known == number);
         (capability::allows_writing(capability) || !needed.write)
             && key.is_some_and(|(_, key)| key.check(client, needed.handle, epoch, capability))
     }
@@ -123,7 +127,7 @@ impl ServedCallers {
     pub fn has_removed(&self, identity: &PeerIdentity) -> bool {
         match identity {
             PeerIdentity::Member { who: Principal::Master(id), .. } => self.removed_masters.contains(id),
-            PeerIdentity::Member { who: Principal::Server(id), .. } => self.removed.contains(id),
+            PeerIdentity::Member { who: Principal::Server(id), .. } => self.removed_servers.contains(id),
             PeerIdentity::Member { who: Principal::Client(_), .. }
             | PeerIdentity::Open
             | PeerIdentity::Stranger => false,
@@ -274,7 +278,7 @@ mod tests {
     #[test]
     fn limited_clients_need_a_capability_for_each_request() {
         let (secret, old) = (Secret(vec![7; 32]), Secret(vec![8; 32]));
-        let key = StoreKey::of(&secret, StoreId(1));
+        let key = StoreKey::derive(&secret, StoreId(1));
         let rights = [(1, StoreRight::Read), (2, StoreRight::Write), (3, StoreRight::Capability)];
         let served = ServedCallers::from(AccessList {
             clients: rights.map(|(id, right)| (ClientNumber(id), right)).to_vec(),
@@ -294,16 +298,18 @@ mod tests {
             };
             let (epoch, capability) = match shown {
                 "none" => (epoch, None),
-                "read" => (epoch, Some(key.make(5, client, handle, epoch, false))),
-                "write" => (epoch, Some(key.make(5, client, handle, epoch, true))),
-                "other" => (epoch, Some(key.make(5, ClientNumber(4), handle, epoch, true))),
-                "chunk" => (epoch, Some(key.make(5, client, ChunkHandle(8), epoch, true))),
+                "read" => (epoch, Some(key.sign(5, client, handle, epoch, false))),
+                "write" => (epoch, Some(key.sign(5, client, handle, epoch, true))),
+                "other" => (epoch, Some(key.sign(5, ClientNumber(4), handle, epoch, true))),
+                "chunk" => (epoch, Some(key.sign(5, client, ChunkHandle(8), epoch, true))),
                 "store" => {
-                    (epoch, Some(StoreKey::of(&secret, StoreId(2)).make(5, client, handle, epoch, true)))
+                    (epoch, Some(StoreKey::derive(&secret, StoreId(2)).sign(5, client, handle, epoch, true)))
                 }
-                "old" => (epoch, Some(StoreKey::of(&old, StoreId(1)).make(4, client, handle, epoch, true))),
+                "old" => {
+                    (epoch, Some(StoreKey::derive(&old, StoreId(1)).sign(4, client, handle, epoch, true)))
+                }
                 // To the core of a store, epoch 0 means any.
-                "any" => (Epoch(0), Some(key.make(5, client, handle, Epoch(0), true))),
+                "any" => (Epoch(0), Some(key.sign(5, client, handle, Epoch(0), true))),
                 other => panic!("{other}"),
             };
             let identity = PeerIdentity::Member { who: Principal::Client(client), key: PublicKey::default() };

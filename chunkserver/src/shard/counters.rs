@@ -13,7 +13,7 @@ use std::time::Instant;
 pub const DISK_OPS: [&str; 3] = ["read", "write", "sync"];
 
 /// The position of a kind in `DISK_OPS`. Allocations and releases are not measured: they wait for free space, not for the disk.
-pub fn disk_op(kind: &DiskKind) -> Option<usize> {
+pub fn disk_op_index(kind: &DiskKind) -> Option<usize> {
     match kind {
         DiskKind::Read { .. } => Some(0),
         DiskKind::Write { .. } => Some(1),
@@ -27,16 +27,16 @@ pub struct Counters {
     /// Bytes in the answers to reads.
     pub read_bytes: u64,
     /// Latencies of reads that were answered with data.
-    pub reads: Histogram,
+    pub read_times: Histogram,
     /// Latencies of writes of which the store was the primary.
-    pub writes: Histogram,
+    pub write_times: Histogram,
     /// Latencies of disk operations, as in `DISK_OPS`.
-    pub disk: [Histogram; DISK_OPS.len()],
+    pub disk_times: [Histogram; DISK_OPS.len()],
     pub disk_errors: u64,
     /// Reports to the masters that a replica is slow.
-    pub slow_replicas: u64,
+    pub slow_replica_reports: u64,
     /// Bytes sent to joining replicas.
-    pub copied_out: u64,
+    pub copied_out_bytes: u64,
     /// Refused requests of clients.
     pub refusals: Refusals,
     pub slow: SlowRequests,
@@ -50,28 +50,28 @@ impl Counters {
         match reply {
             ClientChunkReply::Data { .. } => {
                 self.read_bytes += bytes as u64;
-                self.reads.add_time(took_us);
+                self.read_times.add_time(took_us);
             }
-            ClientChunkReply::Written { .. } => self.writes.add_time(took_us),
+            ClientChunkReply::Written { .. } => self.write_times.add_time(took_us),
             ClientChunkReply::Refused(refusal) => self.refusals.add(refusal.code),
             _ => {}
         }
     }
 
     /// Counts a message to another store that contains this many bytes of data.
-    pub fn on_peer(&mut self, message: &Peer, bytes: usize) {
+    pub fn on_peer_message(&mut self, message: &Peer, bytes: usize) {
         if matches!(message, Peer::CopyData { .. }) {
-            self.copied_out += bytes as u64;
+            self.copied_out_bytes += bytes as u64;
         }
     }
 
     pub fn on_query(&mut self, kind: &QueryKind) {
-        self.slow_replicas += u64::from(matches!(kind, QueryKind::Slow { .. }));
+        self.slow_replica_reports += u64::from(matches!(kind, QueryKind::Slow { .. }));
     }
 
-    pub fn on_disk(&mut self, op: Option<usize>, began: Instant, is_done: bool) {
+    pub fn on_disk_op(&mut self, op: Option<usize>, began: Instant, is_done: bool) {
         if let Some(op) = op {
-            self.disk[op].add_time(began.elapsed().as_micros() as u64);
+            self.disk_times[op].add_time(began.elapsed().as_micros() as u64);
             self.disk_errors += u64::from(!is_done);
         }
     }
@@ -89,12 +89,15 @@ mod tests {
         let written = ClientChunkReply::Written { offset: 0, len: 9, serial: Serial(1), replicas: 3 };
         counters.on_reply(&written, 0, began);
         counters.on_reply(&ClientChunkReply::Refused(Code::Busy.into()), 0, began);
-        assert_eq!((counters.reads.count(), counters.read_bytes, counters.writes.count()), (1, 7, 1));
+        assert_eq!(
+            (counters.read_times.count(), counters.read_bytes, counters.write_times.count()),
+            (1, 7, 1)
+        );
         assert_eq!(counters.refusals.iter().collect::<Vec<_>>(), [(Code::Busy, 1)]);
         // A read that the connection has forgotten was slow.
-        let quick = counters.reads.counts[0];
+        let quick = counters.read_times.counts[0];
         counters.on_reply(&ClientChunkReply::Data { pieces: vec![] }, 1, None);
-        assert_eq!((counters.reads.count(), counters.reads.counts[0]), (2, quick));
-        assert_eq!(disk_op(&DiskKind::Sync).map(|op| DISK_OPS[op]), Some("sync"));
+        assert_eq!((counters.read_times.count(), counters.read_times.counts[0]), (2, quick));
+        assert_eq!(disk_op_index(&DiskKind::Sync).map(|op| DISK_OPS[op]), Some("sync"));
     }
 }

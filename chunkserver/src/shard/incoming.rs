@@ -5,8 +5,8 @@ use crate::io::socket::{Listener, Sock};
 use crate::now;
 use crate::shard::Shard;
 use crate::shard::callers::{ServedCallers, may_send};
-use crate::shard::queue::Queue;
-use crate::shard::reader::Reader;
+use crate::shard::queue::SendQueue;
+use crate::shard::reader::FrameReader;
 use crate::shard::slow::PendingRequest;
 use bytes::Bytes;
 use chunkserver_core::io::Input;
@@ -15,7 +15,7 @@ use common::wire::client_chunk::{Capability, ClientChunk, ClientChunkReply, Limi
 use common::wire::frame::{Header, Kind};
 use common::wire::{self, Caller, Hello, HelloOk};
 use common::{Code, Epoch, PeerIdentity, Principal, Refusal, StoreId};
-use common_net::{Place, local_socket};
+use common_net::{HandshakeSlot, local_socket};
 use std::cell::Cell;
 use std::net::TcpStream;
 use std::rc::Rc;
@@ -57,7 +57,7 @@ async fn admit(shard: &Rc<Shard>, accepted: std::io::Result<TcpStream>) {
     shard.not_accepting_since.set(is_out_of_fds.then(|| shard.not_accepting_since.get().unwrap_or_else(now)));
     match accepted {
         Ok(sock) => {
-            let place = shard.newcomers.place().await;
+            let place = shard.handshake_slots.acquire().await;
             tokio::task::spawn_local(serve(shard.clone(), sock, place));
         }
         Err(error) => {
@@ -69,9 +69,9 @@ async fn admit(shard: &Rc<Shard>, accepted: std::io::Result<TcpStream>) {
 
 /// Serves a connection until it ends. `place` is its slot among the unauthenticated connections, held until
 /// the caller is accepted.
-async fn serve(shard: Rc<Shard>, sock: Sock, place: Place) {
-    let conn = shard.next_conn();
-    let queue = Rc::new(Queue::of(&shard.unsent));
+async fn serve(shard: Rc<Shard>, sock: Sock, place: HandshakeSlot) {
+    let conn = shard.next_conn_id();
+    let queue = Rc::new(SendQueue::for_client(&shard.unsent));
     let writer = tokio::task::spawn_local({
         let (queue, sock) = (queue.clone(), sock.clone());
         async move { queue.write_to(&sock).await }
@@ -89,15 +89,15 @@ async fn serve(shard: Rc<Shard>, sock: Sock, place: Place) {
 async fn connection(
     shard: &Rc<Shard>,
     conn: u64,
-    queue: &Queue,
+    queue: &SendQueue,
     sock: Sock,
-    place: Place,
+    place: HandshakeSlot,
 ) -> Result<(), Refusal> {
     let limit =
-        sock.close_when(async move { drop(tokio::time::timeout(HELLO_TIMEOUT, place.ended()).await) });
+        sock.close_when(async move { drop(tokio::time::timeout(HELLO_TIMEOUT, place.evicted()).await) });
     let identity = match shard.credentials.get() {
         None => PeerIdentity::Open,
-        Some(with) => match sock.accept(&with).await {
+        Some(with) => match sock.accept_tls(&with).await {
             Ok(true) => {
                 queue.authority.set(sock.signer(&with));
                 sock.identity(shard.cluster).unwrap_or(PeerIdentity::Stranger)
@@ -111,9 +111,9 @@ async fn connection(
         },
     };
     queue.identity.set(Some(identity));
-    let mut reader = Reader::new(sock.clone());
+    let mut reader = FrameReader::new(sock.clone());
     let is_hello = |header: &Header| if header.kind == Kind::Hello { Ok(()) } else { Err(Code::Unexpected) };
-    let Some(first) = reader.allowed_frame(is_hello).await? else { return Ok(()) };
+    let Some(first) = reader.checked_frame(is_hello).await? else { return Ok(()) };
     if identity != PeerIdentity::Open && !sock.is_tls() {
         // Use `UnknownVersion`, because older clients print that refusal and do not retry.
         return Err(Refusal::new(Code::UnknownVersion, NEEDS_CREDENTIAL));
@@ -123,12 +123,12 @@ async fn connection(
     }
     let hello: Hello = wire::decode(&first.body)?;
     let version = hello.agree()?;
-    let caller = AuthorizedCaller { identity, caller: hello.caller, unknown_since: Cell::new(None) };
-    caller.wait_for_table(shard).await?;
+    let caller = AuthorizedCaller { identity, caller: hello.caller, unlisted_since_renewal: Cell::new(None) };
+    caller.wait_until_listed(shard).await?;
     let Ok(_place) = shard.conn_slots.try_acquire() else { return Ok(()) };
     drop(limit);
     let named = first.header.request;
-    let is_direct = sock.is_direct(named);
+    let is_direct = sock.is_unproxied(named);
     let number = if is_direct { named } else { 0 };
     let greeting = wire::frame(shard.cluster, number, 0, &HelloOk { cluster: shard.cluster, version }, 0);
     if is_direct {
@@ -136,13 +136,13 @@ async fn connection(
         if sock.send_all(vec![greeting.into()]).await.is_err() {
             return Ok(());
         }
-        if !reader.is_empty() || !sock.make_plain() {
+        if !reader.is_empty() || !sock.drop_tls() {
             return Err(Code::Unexpected.into());
         }
     } else {
         queue.push(greeting, vec![]);
     }
-    Ok(frames(shard, conn, queue, &caller, &mut reader).await?)
+    Ok(relay_frames(shard, conn, queue, &caller, &mut reader).await?)
 }
 
 /// A caller after its greeting.
@@ -150,7 +150,7 @@ struct AuthorizedCaller {
     identity: PeerIdentity,
     caller: Caller,
     /// How often the lease had been renewed when the client was first missing in the access list.
-    unknown_since: Cell<Option<u64>>,
+    unlisted_since_renewal: Cell<Option<u64>>,
 }
 
 impl AuthorizedCaller {
@@ -158,11 +158,11 @@ impl AuthorizedCaller {
         let is_removed = |served: &ServedCallers| served.has_removed(&self.identity);
         // The cluster may have begun to require certificates since this connection was made.
         let is_too_late = self.identity == PeerIdentity::Open && !shard.credentials.accept_plain();
-        if is_too_late || shard.served.borrow().as_ref().is_some_and(is_removed) {
+        if is_too_late || shard.served_callers.borrow().as_ref().is_some_and(is_removed) {
             return false;
         }
         let server_of = |store: StoreId| {
-            let server = shard.table.borrow().get(&store).map(|(_, server)| *server);
+            let server = shard.store_table.borrow().get(&store).map(|(_, server)| *server);
             server.filter(|_| !shard.is_cut_off())
         };
         may_send(&self.identity, &self.caller, kind, server_of)
@@ -177,35 +177,35 @@ impl AuthorizedCaller {
         msg: &ClientChunk,
         capability: Option<&Capability>,
     ) -> Result<(), Code> {
-        let checked = match &*shard.served.borrow() {
+        let checked = match &*shard.served_callers.borrow() {
             Some(served) => served.check(&self.identity, epoch, msg, capability),
             None => Ok(()),
         };
         if checked != Err(Code::Busy) {
-            self.unknown_since.set(None);
+            self.unlisted_since_renewal.set(None);
             return checked;
         }
-        let renewals = shard.renewals.get();
-        let since = self.unknown_since.get().unwrap_or(renewals);
-        self.unknown_since.set(Some(since));
+        let renewals = shard.lease_renewals.get();
+        let since = self.unlisted_since_renewal.get().unwrap_or(renewals);
+        self.unlisted_since_renewal.set(Some(since));
         // Refuse for good only after two renewals, since the access list of the first may be older than the
         // request.
         if renewals >= since + 2 {
             return Err(Code::CredentialRemoved);
         }
-        shard.table_is_stale();
+        shard.request_store_table();
         checked
     }
 
     /// Refuses callers that may send nothing. A store that has just registered may be missing in the table of
     /// stores: then this waits for the next table.
-    async fn wait_for_table(&self, shard: &Shard) -> Result<(), Refusal> {
+    async fn wait_until_listed(&self, shard: &Shard) -> Result<(), Refusal> {
         let may = || self.may_send(shard, Kind::Peer) || self.may_send(shard, Kind::ClientChunk);
         if may() {
             return Ok(());
         }
         if matches!(self.identity, PeerIdentity::Member { who: Principal::Server(_), .. }) {
-            shard.table_is_stale();
+            shard.request_store_table();
             let changed = async {
                 while !may() {
                     shard.table_changed.notified().await;
@@ -219,7 +219,7 @@ impl AuthorizedCaller {
             PeerIdentity::Member { who, .. } => format!("{who} as {:?}", self.caller),
             _ => "a caller without a certificate".into(),
         };
-        if shard.refusals.borrow_mut().is_due(now()) {
+        if shard.refusal_log.borrow_mut().is_due(now()) {
             tracing::warn!(who, store = %shard.id.get(), "refused: this caller may send nothing to the store");
         }
         Err(Refusal::new(Code::NoRight, who))
@@ -227,12 +227,12 @@ impl AuthorizedCaller {
 }
 
 /// Passes the frames of a connection on to the shard.
-async fn frames(
+async fn relay_frames(
     shard: &Rc<Shard>,
     conn: u64,
-    queue: &Queue,
+    queue: &SendQueue,
     caller: &AuthorizedCaller,
-    reader: &mut Reader,
+    reader: &mut FrameReader,
 ) -> Result<(), Code> {
     let check_header = |header: &Header| match header.kind {
         _ if header.cluster != shard.cluster => Err(Code::WrongCluster),
@@ -240,7 +240,7 @@ async fn frames(
         Kind::ClientChunk | Kind::LimitedRequest | Kind::Peer => Ok(()),
         _ => Err(Code::Unexpected),
     };
-    while let Some(frame) = reader.allowed_frame(check_header).await? {
+    while let Some(frame) = reader.checked_frame(check_header).await? {
         match (&caller.caller, frame.header.kind) {
             (Caller::Store(from), Kind::Peer) => {
                 let msg: Peer = wire::decode(&frame.body)?;
@@ -276,7 +276,7 @@ async fn frames(
                             }
                             queue.begin_read(request, len as usize, handle);
                         } else if let ClientChunk::Write { request: number, handle, .. } = msg {
-                            let began = PendingRequest { at: Instant::now(), handle, request: Some(number) };
+                            let began = PendingRequest { at: Instant::now(), handle, write_id: Some(number) };
                             queue.writes.borrow_mut().insert(request, began);
                         }
                         shard.feed(Input::Client { conn, request, epoch, snapshot, msg, data: frame.payload })

@@ -5,8 +5,8 @@
 use crate::io::disk::Engine;
 use crate::io::socket::Sock;
 use crate::shard::Shard;
-use crate::shard::queue::Queue;
-use crate::shard::reader::Reader;
+use crate::shard::queue::SendQueue;
+use crate::shard::reader::FrameReader;
 use bytes::Bytes;
 use chunkserver_core::io::Input;
 use common::wire::chunk_chunk::Peer;
@@ -37,12 +37,12 @@ pub fn send(shard: &Rc<Shard>, to: StoreId, msg: &Peer, data: Vec<Bytes>) {
     let class = if msg.is_bulk() { LinkClass::Bulk } else { LinkClass::Control };
     let len = data.iter().map(|d| d.len()).sum();
     let frame = shard.frame(0, msg, len);
-    let queue = shard.links.borrow().get(&(to, class)).cloned();
+    let queue = shard.peer_links.borrow().get(&(to, class)).cloned();
     let queue = match queue.filter(|q| !q.is_closed()) {
         Some(queue) => queue,
         None => {
-            let queue = Rc::new(Queue::default());
-            shard.links.borrow_mut().insert((to, class), queue.clone());
+            let queue = Rc::new(SendQueue::default());
+            shard.peer_links.borrow_mut().insert((to, class), queue.clone());
             tokio::task::spawn_local(run(shard.clone(), to, class, queue.clone()));
             queue
         }
@@ -52,19 +52,24 @@ pub fn send(shard: &Rc<Shard>, to: StoreId, msg: &Peer, data: Vec<Bytes>) {
 
 /// Ends the connections to stores that have other addresses in a new table. If such a store's host is gone, TCP would
 /// notice it late. A connection to the new address is made at once.
-pub fn close_moved(shard: &Shard, table: &HashMap<StoreId, (SocketAddr, ServerId)>) {
-    let before = shard.table.borrow();
+pub fn close_stale_links(shard: &Shard, table: &HashMap<StoreId, (SocketAddr, ServerId)>) {
+    let before = shard.store_table.borrow();
     let has_moved = |store: &StoreId| match (before.get(store), table.get(store)) {
         (Some((before, _)), Some((now, _))) => before != now,
         _ => false,
     };
-    shard.links.borrow().iter().filter(|((store, _), _)| has_moved(store)).for_each(|(_, link)| link.end());
+    shard
+        .peer_links
+        .borrow()
+        .iter()
+        .filter(|((store, _), _)| has_moved(store))
+        .for_each(|(_, link)| link.end());
 }
 
 /// Maintains a connection. If it breaks, it is made again once, and the node is notified. If a store cannot
 /// be reached at its known address, the node is notified at once. The queue is still sent if the masters name
 /// another address soon.
-async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, mut queue: Rc<Queue>) {
+async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, mut queue: Rc<SendQueue>) {
     let mut has_reconnected = false;
     loop {
         let sock = match dial(&shard, to).await {
@@ -72,7 +77,7 @@ async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, mut queue: Rc<Queu
             None => {
                 // A store that registered after the last table of stores had arrived is not lost, only
                 // unknown.
-                let known = shard.table.borrow().contains_key(&to);
+                let known = shard.store_table.borrow().contains_key(&to);
                 if known {
                     shard.feed(Input::PeerUnreachable { peer: to });
                 }
@@ -99,29 +104,29 @@ async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, mut queue: Rc<Queu
             return shard.feed(Input::PeerReset { peer: to });
         }
         has_reconnected = true;
-        queue = Rc::new(Queue::default());
-        shard.links.borrow_mut().insert((to, class), queue.clone());
+        queue = Rc::new(SendQueue::default());
+        shard.peer_links.borrow_mut().insert((to, class), queue.clone());
     }
 }
 
 /// A restarted store has another address. Connects to it if the masters name one.
 async fn dial_new_address(shard: &Rc<Shard>, to: StoreId) -> Option<Sock> {
-    let before = shard.table.borrow().get(&to).copied();
-    shard.table_is_stale();
+    let before = shard.store_table.borrow().get(&to).copied();
+    shard.request_store_table();
     // This also limits the number of attempts: the next message leads to another one, but only after this
     // time.
     let _ = tokio::time::timeout(NEW_ADDRESS_WAIT, async {
-        while shard.table.borrow().get(&to).copied() == before {
+        while shard.store_table.borrow().get(&to).copied() == before {
             shard.table_changed.notified().await;
         }
     })
     .await;
-    let now = shard.table.borrow().get(&to).copied();
+    let now = shard.store_table.borrow().get(&to).copied();
     if now == before { None } else { dial(shard, to).await }
 }
 
-fn remove_link(shard: &Shard, to: StoreId, class: LinkClass, queue: &Rc<Queue>) {
-    let mut links = shard.links.borrow_mut();
+fn remove_link(shard: &Shard, to: StoreId, class: LinkClass, queue: &Rc<SendQueue>) {
+    let mut links = shard.peer_links.borrow_mut();
     if links.get(&(to, class)).is_some_and(|q| Rc::ptr_eq(q, queue)) {
         links.remove(&(to, class));
     }
@@ -137,7 +142,7 @@ pub async fn connect(
     let Some(with) = credentials.get() else {
         return Sock::connect(addr, DIAL_TIMEOUT, engine).await;
     };
-    match Sock::connect_as(addr, &with, Expected::Server(server), DIAL_TIMEOUT, engine).await {
+    match Sock::connect_tls(addr, &with, Expected::Server(server), DIAL_TIMEOUT, engine).await {
         // Fall back to plaintext only if the server replied without TLS. After any other error, that would
         // expose the data needlessly.
         Err(error) if error.kind() == io::ErrorKind::Unsupported && credentials.may_call_plain() => {
@@ -148,15 +153,15 @@ pub async fn connect(
 }
 
 async fn dial(shard: &Rc<Shard>, to: StoreId) -> Option<Sock> {
-    let (addr, server) = shard.table.borrow().get(&to).copied()?;
+    let (addr, server) = shard.store_table.borrow().get(&to).copied()?;
     let connected = connect(addr, server, &shard.credentials, shard.engine).await;
     let sock = connected.inspect_err(|error| tracing::debug!(%error, %to, %addr, "cannot connect")).ok()?;
     // For a process that hangs, the kernel still accepts connections, but no greeting arrives.
     let _limit = sock.close_after(DIAL_TIMEOUT);
-    let process = sock.other_process();
+    let process = sock.peer_process();
     let hello = wire::frame(shard.cluster, process, 0, &Hello::new(Caller::Store(shard.id.get())), 0);
     sock.send_all(vec![hello.into()]).await.ok()?;
-    let mut reader = Reader::new(sock.clone());
+    let mut reader = FrameReader::new(sock.clone());
     let first = reader.frame().await.ok()??;
     if first.header.kind != Kind::HelloOk {
         let refusal = wire::decode::<Refusal>(&first.body);
@@ -164,16 +169,16 @@ async fn dial(shard: &Rc<Shard>, to: StoreId) -> Option<Sock> {
         return None;
     }
     let is_direct = process != 0 && first.header.request == process;
-    (!is_direct || (reader.is_empty() && sock.make_plain())).then_some(sock)
+    (!is_direct || (reader.is_empty() && sock.drop_tls())).then_some(sock)
 }
 
 /// Sends the queue until the connection ends. The other store sends nothing on it, so a read ends only with
 /// the connection.
-async fn send_until_closed(sock: &Sock, queue: &Rc<Queue>) {
+async fn send_until_closed(sock: &Sock, queue: &Rc<SendQueue>) {
     let reader = tokio::task::spawn_local({
         let (sock, queue) = (sock.clone(), queue.clone());
         async move {
-            let mut reader = Reader::new(sock.clone());
+            let mut reader = FrameReader::new(sock.clone());
             while let Ok(Some(_)) = reader.frame().await {}
             queue.close();
         }

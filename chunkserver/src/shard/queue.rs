@@ -16,15 +16,15 @@ use tokio::sync::Notify;
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// If a client has received nothing for this long, its queued replies no longer count against the shard's
 /// limit.
-const IDLE_MAX: Duration = Duration::from_secs(2);
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of bytes that are given to a socket at once, except for a single larger part.
-const SEND_BYTES: usize = 1024 * 1024;
+const SEND_BYTES_MAX: usize = 1024 * 1024;
 
 /// Total size of a shard's replies that are not sent yet, including those still being read from disk.
 #[derive(Default)]
 pub struct UnsentReplies {
     bytes: Cell<usize>,
-    shrunk: Notify,
+    space_freed: Notify,
 }
 
 impl UnsentReplies {
@@ -33,12 +33,12 @@ impl UnsentReplies {
     pub async fn wait_for_space(&self, len: usize) -> bool {
         let until = tokio::time::Instant::now() + Duration::from_millis(ANSWERS_WAIT_MS);
         while self.bytes.get() > 0 && self.bytes.get() + len > ANSWERS_BYTES_MAX {
-            if tokio::time::timeout_at(until, self.shrunk.notified()).await.is_err() {
+            if tokio::time::timeout_at(until, self.space_freed.notified()).await.is_err() {
                 return false;
             }
         }
         // Wake the next waiter, for which there may be space, too.
-        self.shrunk.notify_one();
+        self.space_freed.notify_one();
         true
     }
 }
@@ -46,16 +46,16 @@ impl UnsentReplies {
 /// One connection's share of the shard's unsent reply bytes.
 #[derive(Default)]
 struct UnsentShare {
-    all: Rc<UnsentReplies>,
+    shard_total: Rc<UnsentReplies>,
     bytes: Cell<usize>,
 }
 
 impl UnsentShare {
     fn set(&self, bytes: usize) {
         let before = self.bytes.replace(bytes);
-        self.all.bytes.set(self.all.bytes.get() + bytes - before);
+        self.shard_total.bytes.set(self.shard_total.bytes.get() + bytes - before);
         if bytes < before {
-            self.all.shrunk.notify_one();
+            self.shard_total.space_freed.notify_one();
         }
     }
 }
@@ -68,7 +68,7 @@ impl Drop for UnsentShare {
 
 /// Frames that wait to be sent on a connection.
 #[derive(Default)]
-pub struct Queue {
+pub struct SendQueue {
     /// The caller of an incoming connection, by its certificate.
     pub identity: Cell<Option<PeerIdentity>>,
     /// The authority that has signed the caller's certificate.
@@ -81,28 +81,31 @@ pub struct Queue {
     /// Reads in progress: the size of their responses, and when they began.
     reads: RefCell<BTreeMap<u64, (usize, PendingRequest)>>,
     /// Total size of the replies to the reads in progress.
-    reading: Cell<usize>,
+    reading_bytes: Cell<usize>,
     /// Writes in progress, and when they began.
     pub writes: RefCell<BTreeMap<u64, PendingRequest>>,
-    wake: Notify,
-    shrunk: Notify,
+    wake_writer: Notify,
+    space_freed: Notify,
     closed: Cell<bool>,
     /// Notified when the connection must end without sending the rest of the queue.
     abort: Notify,
 }
 
-impl Queue {
+impl SendQueue {
     /// The queue of a client's connection.
-    pub fn of(unsent: &Rc<UnsentReplies>) -> Queue {
-        Queue { share: UnsentShare { all: unsent.clone(), bytes: Cell::new(0) }, ..Queue::default() }
+    pub fn for_client(unsent: &Rc<UnsentReplies>) -> SendQueue {
+        SendQueue {
+            share: UnsentShare { shard_total: unsent.clone(), bytes: Cell::new(0) },
+            ..SendQueue::default()
+        }
     }
 
-    /// Sets one of the two counters, `bytes` or `reading`, and with it this connection's part of the total.
-    fn count(&self, kind: &Cell<usize>, bytes: usize) {
+    /// Sets one of the two counters, `bytes` or `reading_bytes`, and with it this connection's part of the total.
+    fn set_counter(&self, kind: &Cell<usize>, bytes: usize) {
         let before = kind.replace(bytes);
-        self.share.set(self.bytes.get() + self.reading.get());
+        self.share.set(self.bytes.get() + self.reading_bytes.get());
         if bytes < before {
-            self.shrunk.notify_one();
+            self.space_freed.notify_one();
         }
     }
 
@@ -117,21 +120,21 @@ impl Queue {
             self.last_progress.set(Some(Instant::now()));
         }
         let len = head.len() + payload.iter().map(|p| p.len()).sum::<usize>();
-        self.count(&self.bytes, self.bytes.get() + len);
+        self.set_counter(&self.bytes, self.bytes.get() + len);
         parts.push(head.into());
         parts.extend(payload);
         drop(parts);
         if self.bytes.get() > CONN_QUEUE_BYTES_MAX {
             self.end();
         }
-        self.wake.notify_one();
+        self.wake_writer.notify_one();
     }
 
     /// Accepts no further frames.
     pub fn close(&self) {
         self.closed.set(true);
-        self.wake.notify_one();
-        self.shrunk.notify_one();
+        self.wake_writer.notify_one();
+        self.space_freed.notify_one();
     }
 
     /// Ends the connection at once, without sending the rest of the queue.
@@ -142,16 +145,19 @@ impl Queue {
 
     /// Accounts for the reply of a read that begins.
     pub fn begin_read(&self, request: u64, bytes: usize, handle: ChunkHandle) {
-        let began = PendingRequest { at: Instant::now(), handle, request: None };
+        let began = PendingRequest { at: Instant::now(), handle, write_id: None };
         let before = self.reads.borrow_mut().insert(request, (bytes, began));
-        self.count(&self.reading, self.reading.get() + bytes - before.map_or(0, |(bytes, _)| bytes));
+        self.set_counter(
+            &self.reading_bytes,
+            self.reading_bytes.get() + bytes - before.map_or(0, |(bytes, _)| bytes),
+        );
     }
 
     /// Stops tracking a request that was answered. Returns its entry if it was a read or a write.
-    pub fn answered(&self, request: u64) -> Option<PendingRequest> {
+    pub fn finish_request(&self, request: u64) -> Option<PendingRequest> {
         let read = self.reads.borrow_mut().remove(&request);
         if let Some((bytes, began)) = read {
-            self.count(&self.reading, self.reading.get() - bytes);
+            self.set_counter(&self.reading_bytes, self.reading_bytes.get() - bytes);
             return Some(began);
         }
         self.writes.borrow_mut().remove(&request)
@@ -160,7 +166,7 @@ impl Queue {
     /// Stops counting reads that have taken so long that no client waits for them.
     fn forget_late_reads(&self) {
         self.reads.borrow_mut().retain(|_, (_, began)| began.at.elapsed() < READ_TIMEOUT);
-        self.count(&self.reading, self.reads.borrow().values().map(|(bytes, _)| bytes).sum());
+        self.set_counter(&self.reading_bytes, self.reads.borrow().values().map(|(bytes, _)| bytes).sum());
     }
 
     /// Called when other clients wait for buffer space. If this client has stopped receiving, its replies are
@@ -168,7 +174,7 @@ impl Queue {
     pub fn exclude_if_stalled(&self) {
         self.forget_late_reads();
         if self.bytes.get() > 0
-            && self.last_progress.get().is_some_and(|last_progress| last_progress.elapsed() > IDLE_MAX)
+            && self.last_progress.get().is_some_and(|last_progress| last_progress.elapsed() > STALL_TIMEOUT)
         {
             self.share.set(0);
         }
@@ -177,8 +183,8 @@ impl Queue {
     /// Backpressure: waits until this connection's unsent replies, including reads in progress, are within
     /// its limit.
     pub async fn wait_until_drained(&self) {
-        while self.bytes.get() + self.reading.get() > CONN_ANSWERS_BYTES_MAX && !self.closed.get() {
-            if tokio::time::timeout(READ_TIMEOUT, self.shrunk.notified()).await.is_err() {
+        while self.bytes.get() + self.reading_bytes.get() > CONN_ANSWERS_BYTES_MAX && !self.closed.get() {
+            if tokio::time::timeout(READ_TIMEOUT, self.space_freed.notified()).await.is_err() {
                 self.forget_late_reads();
             }
         }
@@ -192,7 +198,7 @@ impl Queue {
     fn next_parts(&self) -> Vec<Bytes> {
         let mut parts = self.parts.borrow_mut();
         let (mut bytes, mut n) = (0, 0);
-        while n < parts.len() && (n == 0 || bytes + parts[n].len() <= SEND_BYTES) {
+        while n < parts.len() && (n == 0 || bytes + parts[n].len() <= SEND_BYTES_MAX) {
             bytes += parts[n].len();
             n += 1;
         }
@@ -207,7 +213,7 @@ impl Queue {
                 if self.closed.get() {
                     break;
                 }
-                self.wake.notified().await;
+                self.wake_writer.notified().await;
                 continue;
             }
             let bytes: usize = parts.iter().map(|p| p.len()).sum();
@@ -222,7 +228,7 @@ impl Queue {
                 }
             };
             self.last_progress.set(Some(Instant::now()));
-            self.count(&self.bytes, self.bytes.get() - bytes);
+            self.set_counter(&self.bytes, self.bytes.get() - bytes);
             if done.is_err() {
                 break;
             }
@@ -261,12 +267,12 @@ mod tests {
     async fn reads_wait_until_others_have_taken_their_responses_but_not_for_long() {
         let unsent = Rc::new(UnsentReplies::default());
         assert!(unsent.wait_for_space(2 * ANSWERS_BYTES_MAX).await, "there are no responses to take");
-        let slow = Queue::of(&unsent);
+        let slow = SendQueue::for_client(&unsent);
         slow.push(vec![0; ANSWERS_BYTES_MAX / 2], vec![]);
         slow.begin_read(7, ANSWERS_BYTES_MAX / 2, ChunkHandle(1));
         let began = Instant::now();
         assert!(!unsent.wait_for_space(1).await && began.elapsed() >= Duration::from_millis(ANSWERS_WAIT_MS));
-        let (waited, ()) = tokio::join!(unsent.wait_for_space(1), async { _ = slow.answered(7) });
+        let (waited, ()) = tokio::join!(unsent.wait_for_space(1), async { _ = slow.finish_request(7) });
         assert!(waited, "one read less");
         slow.begin_read(8, ANSWERS_BYTES_MAX / 2, ChunkHandle(1));
         let (waited, ()) = tokio::join!(unsent.wait_for_space(1), async { drop(slow) });

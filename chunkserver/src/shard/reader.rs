@@ -7,17 +7,17 @@ use common::Code;
 use common::wire::frame::{HEADER_BYTES, Header};
 
 /// Number of bytes to receive at once where small messages are expected.
-const SMALL_READ: usize = 28 * 1024;
+const RECV_BYTES: usize = 28 * 1024;
 /// Number of bytes to receive at once where a large payload probably follows the header. It is small, since payload that arrives with
 /// the header must be copied.
-const LARGE_READ: usize = 4096;
+const HEADER_RECV_BYTES: usize = 4096;
 /// Initial and maximum size of a connection's receive buffer, in bytes. The buffer starts small, since there
 /// can be thousands of idle connections.
-const BUFFER_BYTES_MIN: usize = 2 * LARGE_READ;
-const BUFFER_BYTES_MAX: usize = SMALL_READ + LARGE_READ;
+const BUFFER_BYTES_MIN: usize = 2 * HEADER_RECV_BYTES;
+const BUFFER_BYTES_MAX: usize = RECV_BYTES + HEADER_RECV_BYTES;
 /// Payloads with more bytes than this are received into a buffer of their own.
-const LARGE_PAYLOAD: usize = 16 * 1024;
-const _: () = assert!(LARGE_PAYLOAD <= SMALL_READ);
+const LARGE_PAYLOAD_BYTES: usize = 16 * 1024;
+const _: () = assert!(LARGE_PAYLOAD_BYTES <= RECV_BYTES);
 
 /// A received frame. Its header and body are verified, its payload is not.
 pub struct IncomingFrame {
@@ -26,7 +26,7 @@ pub struct IncomingFrame {
     pub payload: Bytes,
 }
 
-pub struct Reader {
+pub struct FrameReader {
     sock: Sock,
     /// `buf[from..to]` was received and not yet consumed.
     buf: AlignedBuf,
@@ -34,29 +34,29 @@ pub struct Reader {
     to: usize,
     read_size: usize,
     /// Whether the last data filled the buffer.
-    filled: bool,
+    was_buffer_full: bool,
 }
 
-impl Reader {
-    pub fn new(sock: Sock) -> Reader {
-        Reader {
+impl FrameReader {
+    pub fn new(sock: Sock) -> FrameReader {
+        FrameReader {
             sock,
             buf: AlignedBuf::new(BUFFER_BYTES_MIN),
             from: 0,
             to: 0,
-            read_size: LARGE_READ,
-            filled: false,
+            read_size: HEADER_RECV_BYTES,
+            was_buffer_full: false,
         }
     }
 
     /// The next frame, or `Ok(None)` if the connection has ended.
     pub async fn frame(&mut self) -> Result<Option<IncomingFrame>, Code> {
-        self.allowed_frame(|_| Ok(())).await
+        self.checked_frame(|_| Ok(())).await
     }
 
     /// Like `frame`, but `check` can refuse the frame by its header, before memory is allocated for its
     /// content.
-    pub async fn allowed_frame(
+    pub async fn checked_frame(
         &mut self,
         check: impl FnOnce(&Header) -> Result<(), Code>,
     ) -> Result<Option<IncomingFrame>, Code> {
@@ -76,7 +76,7 @@ impl Reader {
         let Some(payload) = self.payload(len).await else {
             return Ok(None);
         };
-        self.read_size = if len > LARGE_PAYLOAD { LARGE_READ } else { SMALL_READ };
+        self.read_size = if len > LARGE_PAYLOAD_BYTES { HEADER_RECV_BYTES } else { RECV_BYTES };
         Ok(Some(IncomingFrame { header, body, payload }))
     }
 
@@ -91,11 +91,15 @@ impl Reader {
         while self.to - self.from < n {
             if self.is_empty() && self.sock.is_tls() {
                 // Release this buffer while the connection is idle: TLS receives into a buffer of its own.
-                std::mem::replace(&mut self.buf, AlignedBuf::none()).recycle();
+                std::mem::replace(&mut self.buf, AlignedBuf::empty()).recycle();
                 (self.from, self.to) = (0, 0);
-                self.sock.wait().await;
+                self.sock.wait_readable().await;
             }
-            let more = if self.filled || n > BUFFER_BYTES_MIN { BUFFER_BYTES_MAX } else { BUFFER_BYTES_MIN };
+            let more = if self.was_buffer_full || n > BUFFER_BYTES_MIN {
+                BUFFER_BYTES_MAX
+            } else {
+                BUFFER_BYTES_MIN
+            };
             if more > self.buf.len() {
                 let old = std::mem::replace(&mut self.buf, AlignedBuf::new(more));
                 self.buf[..self.to - self.from].copy_from_slice(&old[self.from..self.to]);
@@ -104,13 +108,13 @@ impl Reader {
             }
             (self.from, self.to) = (0, self.to - self.from);
             let end = (self.to + self.read_size.max(n)).min(self.buf.len());
-            let buf = std::mem::replace(&mut self.buf, AlignedBuf::none());
+            let buf = std::mem::replace(&mut self.buf, AlignedBuf::empty());
             let (got, buf) = self.sock.recv(buf, self.to, end, false).await;
             self.buf = buf;
             match got {
                 Ok(n) if n > 0 => {
                     self.to += n;
-                    self.filled |= self.to == self.buf.len();
+                    self.was_buffer_full |= self.to == self.buf.len();
                 }
                 _ => return false,
             }
@@ -119,7 +123,7 @@ impl Reader {
     }
 
     async fn take(&mut self, n: usize) -> Option<Vec<u8>> {
-        if n > SMALL_READ {
+        if n > RECV_BYTES {
             return Some(self.payload(n).await?.to_vec());
         }
         self.take_buffered(n).await
@@ -141,7 +145,7 @@ impl Reader {
         if len == 0 {
             return Some(Bytes::new());
         }
-        if len <= LARGE_PAYLOAD {
+        if len <= LARGE_PAYLOAD_BYTES {
             return self.take_buffered(len).await.map(Bytes::from);
         }
         let mut payload = AlignedBuf::new(len);

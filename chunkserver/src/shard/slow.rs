@@ -15,32 +15,32 @@ pub struct PendingRequest {
     pub at: Instant,
     pub handle: ChunkHandle,
     /// The request id of a write. `None` for a read.
-    pub request: Option<RequestId>,
+    pub write_id: Option<RequestId>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct SlowEntry {
-    pub began: PendingRequest,
+    pub request: PendingRequest,
     /// When the reply was queued.
-    pub answered: Instant,
+    pub answered_at: Instant,
     /// For a write: the replica that acknowledged last, and the microseconds from the write's receipt until
     /// all other replicas had acknowledged.
-    pub last_replica: Option<(StoreId, u64)>,
+    pub slowest_replica: Option<(StoreId, u64)>,
 }
 
 impl SlowEntry {
     /// Converts the entry to the form that is sent to the masters.
     fn to_wire(&self, store: Option<StoreId>) -> SlowRequest {
-        let PendingRequest { at, handle, request } = self.began;
-        let others = self.last_replica.map(|(last, us)| (format!("durable on all but {last}"), us));
-        let answered = self.answered.saturating_duration_since(at).as_micros() as u64;
+        let PendingRequest { at, handle, write_id: request } = self.request;
+        let others = self.slowest_replica.map(|(last, us)| (format!("durable on all but {last}"), us));
+        let answered = self.answered_at.saturating_duration_since(at).as_micros() as u64;
         SlowRequest {
             store,
             kind: if request.is_some() { "Write" } else { "Read" }.into(),
             request,
             file: None,
             chunk: Some(handle),
-            ago_ms: self.answered.elapsed().as_millis() as u64,
+            ago_ms: self.answered_at.elapsed().as_millis() as u64,
             steps: others.into_iter().chain([("answered".into(), answered)]).collect(),
         }
     }
@@ -50,12 +50,12 @@ impl SlowEntry {
 pub struct SlowRequests {
     /// Number of slow requests since the shard was started.
     count: u64,
-    last: [Option<SlowEntry>; ENTRIES_MAX],
+    recent: [Option<SlowEntry>; ENTRIES_MAX],
 }
 
 impl SlowRequests {
     pub fn add(&mut self, slow: SlowEntry) {
-        self.last[(self.count % ENTRIES_MAX as u64) as usize] = Some(slow);
+        self.recent[(self.count % ENTRIES_MAX as u64) as usize] = Some(slow);
         self.count += 1;
     }
 
@@ -65,7 +65,7 @@ impl SlowRequests {
         let before = if *known > self.count { 0 } else { *known };
         *known = self.count;
         let first = before.max(self.count.saturating_sub(ENTRIES_MAX as u64));
-        let new = (first..self.count).filter_map(|n| self.last[(n % ENTRIES_MAX as u64) as usize]);
+        let new = (first..self.count).filter_map(|n| self.recent[(n % ENTRIES_MAX as u64) as usize]);
         new.map(|slow| slow.to_wire(store)).collect()
     }
 }
@@ -77,8 +77,12 @@ mod tests {
 
     fn slow(handle: u64) -> SlowEntry {
         let at = Instant::now();
-        let began = PendingRequest { at, handle: ChunkHandle(handle), request: None };
-        SlowEntry { began, answered: at + Duration::from_millis(200), last_replica: Some((StoreId(3), 1500)) }
+        let began = PendingRequest { at, handle: ChunkHandle(handle), write_id: None };
+        SlowEntry {
+            request: began,
+            answered_at: at + Duration::from_millis(200),
+            slowest_replica: Some((StoreId(3), 1500)),
+        }
     }
 
     #[test]

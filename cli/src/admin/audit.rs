@@ -4,14 +4,14 @@ mod coded;
 mod files;
 
 use crate::admin::replicas;
-use crate::support::output::{format_bytes, plural, print, print_as, printable};
+use crate::support::output::{format_bytes, plural, print_as, print_json, printable};
 use anyhow::{Context, bail};
 use client::{Client, Error};
 use common::checksum::crc32c;
 use common::limits::PIECE_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::{ChunkHandle, Code, StoreId};
-use files::{AuditedFile, Files};
+use files::{AuditedFile, FileWalk};
 use futures::future::try_join_all;
 use futures::stream::StreamExt;
 use indicatif::ProgressBar;
@@ -32,12 +32,12 @@ const ATTEMPTS_MAX: u32 = 6;
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub struct Options {
-    pub from: Option<Vec<u8>>,
-    pub rate: u64,
+    pub resume_from: Option<Vec<u8>>,
+    pub mib_per_s: u64,
     /// Whether a replica that differs from the majority is replaced, and a wrong strip rebuilt.
     pub repair: bool,
     /// Directory for the versions of chunks that differ.
-    pub save: Option<PathBuf>,
+    pub save_dir: Option<PathBuf>,
     pub json: bool,
 }
 
@@ -45,18 +45,18 @@ pub struct Options {
 struct AuditCounts {
     files: u64,
     chunks: u64,
-    coded: u64,
+    coded_chunks: u64,
     bytes: u64,
-    differ: u64,
-    damaged: u64,
-    unread: u64,
+    mismatched_chunks: u64,
+    damaged_chunks: u64,
+    unread_chunks: u64,
 }
 
-enum Comparison {
-    Done(ComparedChunk),
+enum ChunkVerdict {
+    Compared(ComparedChunk),
     /// The strips of a coded chunk match their checksums, but not each other.
     WrongParity(coded::WrongParity),
-    Gone,
+    Deleted,
     /// The chunk could not be compared, for this reason.
     Unreadable(String),
 }
@@ -69,24 +69,24 @@ struct ComparedChunk {
     damaged: Vec<StoreId>,
     intact_count: usize,
     /// Set if the undamaged replicas differ from each other.
-    difference: Option<Difference>,
+    difference: Option<ReplicaMismatch>,
 }
 
-struct Difference {
+struct ReplicaMismatch {
     config: ChunkConfig,
     length: u64,
     /// Offset of the first fragment that differs, in bytes.
-    at: u64,
+    first_offset: u64,
     /// The stores, grouped by equal data.
-    groups: Vec<Vec<StoreId>>,
+    agreeing_groups: Vec<Vec<StoreId>>,
 }
 
-impl Difference {
+impl ReplicaMismatch {
     /// The stores that differ from a majority of replicas with equal data; none if there is no such majority.
     fn minority_stores(&self) -> Vec<StoreId> {
-        let most = self.groups.iter().max_by_key(|group| group.len()).expect("they differ");
+        let most = self.agreeing_groups.iter().max_by_key(|group| group.len()).expect("they differ");
         if 2 * most.len() > self.config.members.len() {
-            self.groups.iter().flatten().copied().filter(|m| !most.contains(m)).collect()
+            self.agreeing_groups.iter().flatten().copied().filter(|m| !most.contains(m)).collect()
         } else {
             vec![]
         }
@@ -94,15 +94,15 @@ impl Difference {
 }
 
 /// Host and data directory of each store, formatted as ` (host:/data)`.
-struct Locations(BTreeMap<StoreId, String>);
+struct StoreLocations(BTreeMap<StoreId, String>);
 
-impl Locations {
-    async fn of(client: &Client) -> Result<Locations, Error> {
+impl StoreLocations {
+    async fn of(client: &Client) -> Result<StoreLocations, Error> {
         let details = client.store_details().await?.into_iter();
-        Ok(Locations(details.map(|(id, at)| (id, format!(" ({}:{})", at.host, at.dir))).collect()))
+        Ok(StoreLocations(details.map(|(id, at)| (id, format!(" ({}:{})", at.host, at.dir))).collect()))
     }
 
-    fn list(&self, stores: &[StoreId]) -> String {
+    fn format_stores(&self, stores: &[StoreId]) -> String {
         let name = |id: &StoreId| format!("{id}{}", self.0.get(id).map_or("", String::as_str));
         printable(stores.iter().map(name).collect::<Vec<_>>().join(", ").as_bytes())
     }
@@ -110,16 +110,16 @@ impl Locations {
 
 /// Limits the rate at which the audit reads data.
 struct ReadThrottle {
-    rate: u64,
-    next: Mutex<Instant>,
+    bytes_per_s: u64,
+    next_read_at: Mutex<Instant>,
 }
 
 impl ReadThrottle {
     async fn acquire(&self, bytes: u64) {
         let at = {
-            let mut next = self.next.lock().await;
+            let mut next = self.next_read_at.lock().await;
             let at = (*next).max(Instant::now());
-            *next = at + Duration::from_nanos(bytes * 1_000_000_000 / self.rate);
+            *next = at + Duration::from_nanos(bytes * 1_000_000_000 / self.bytes_per_s);
             at
         };
         tokio::time::sleep_until(at).await;
@@ -135,10 +135,18 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
     };
     bar.finish_and_clear();
-    let AuditCounts { files, chunks, coded, bytes, differ, damaged, unread } = found;
+    let AuditCounts {
+        files,
+        chunks,
+        coded_chunks: coded,
+        bytes,
+        mismatched_chunks: differ,
+        damaged_chunks: damaged,
+        unread_chunks: unread,
+    } = found;
     if options.json {
         let at = done.is_err().then(|| printable(&at));
-        print(
+        print_json(
             &json!({"files": files, "chunks": chunks, "bytes": bytes, "differ": differ, "damaged": damaged,
             "unread": unread, "coded": coded, "stopped_at": at}),
         );
@@ -146,7 +154,7 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
         println!(
             "{}, {}, {} compared at every replica: {differ} differ, {damaged} damaged, {unread} could not be compared",
             plural(files, "file", "files"),
-            replicas::chunk_count(chunks),
+            replicas::format_chunks(chunks),
             format_bytes(bytes)
         );
         if coded > 0 {
@@ -162,10 +170,13 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
     match (differ, damaged, unread) {
         (0, 0, 0) => Ok(()),
         (0, 0, _) => {
-            bail!("{} could not be compared; `cairn admin repair` may say why", replicas::chunk_count(unread))
+            bail!(
+                "{} could not be compared; `cairn admin repair` may say why",
+                replicas::format_chunks(unread)
+            )
         }
         (0, ..) => {
-            let chunks = replicas::chunk_count(damaged);
+            let chunks = replicas::format_chunks(damaged);
             bail!("{chunks} had damaged replicas or strips: audit again after `cairn admin repair --wait`")
         }
         _ => bail!(
@@ -183,32 +194,33 @@ async fn audit_files(
     found: &mut AuditCounts,
     at: &mut Vec<u8>,
 ) -> anyhow::Result<()> {
-    let throttle = ReadThrottle { rate: options.rate << 20, next: Mutex::new(Instant::now()) };
-    let places = Locations::of(client).await?;
-    let mut files = Files::below(client, root, options.from.as_deref()).await?;
+    let throttle =
+        ReadThrottle { bytes_per_s: options.mib_per_s << 20, next_read_at: Mutex::new(Instant::now()) };
+    let places = StoreLocations::of(client).await?;
+    let mut files = FileWalk::below(client, root, options.resume_from.as_deref()).await?;
     while let Some(AuditedFile { path, chunks }) = files.next().await? {
         at.clone_from(&path);
         bar.set_message(printable(&path));
         let compared = futures::stream::iter(chunks).map(async |handle| {
-            let verdict = compare(client, handle, &throttle).await;
+            let verdict = compare_replicas(client, handle, &throttle).await;
             bar.inc(1);
             (handle, verdict)
         });
         let mut compared = compared.buffer_unordered(CONCURRENT_CHUNKS);
         while let Some((handle, verdict)) = compared.next().await {
             match verdict {
-                Comparison::Gone => continue,
-                Comparison::Done(compared) => {
-                    found.coded += u64::from(compared.is_coded && compared.damaged.is_empty());
+                ChunkVerdict::Deleted => continue,
+                ChunkVerdict::Compared(compared) => {
+                    found.coded_chunks += u64::from(compared.is_coded && compared.damaged.is_empty());
                     if !compared.damaged.is_empty() {
-                        found.damaged += 1;
+                        found.damaged_chunks += 1;
                         print_damage(&path, &compared, &places, options.json);
                     }
                     match &compared.difference {
                         None => found.bytes += compared.bytes,
                         Some(difference) => {
-                            found.differ += 1;
-                            if let Some(dir) = &options.save {
+                            found.mismatched_chunks += 1;
+                            if let Some(dir) = &options.save_dir {
                                 save_versions(client, dir, difference).await?;
                             }
                             let repaired =
@@ -217,8 +229,8 @@ async fn audit_files(
                         }
                     }
                 }
-                Comparison::WrongParity(wrong) => {
-                    found.differ += 1;
+                ChunkVerdict::WrongParity(wrong) => {
+                    found.mismatched_chunks += 1;
                     let rebuild = if options.repair {
                         wrong.request_rebuild(client).await?
                     } else {
@@ -226,8 +238,8 @@ async fn audit_files(
                     };
                     wrong.print(&path, &places, rebuild, options.json);
                 }
-                Comparison::Unreadable(why) => {
-                    found.unread += 1;
+                ChunkVerdict::Unreadable(why) => {
+                    found.unread_chunks += 1;
                     print_unreadable(&path, handle, &why, options.json);
                 }
             }
@@ -243,20 +255,20 @@ fn is_gone(e: &Error) -> bool {
 }
 
 /// Compares the replicas of a chunk. Tries again if the chunk is written to meanwhile.
-async fn compare(client: &Client, handle: ChunkHandle, throttle: &ReadThrottle) -> Comparison {
+async fn compare_replicas(client: &Client, handle: ChunkHandle, throttle: &ReadThrottle) -> ChunkVerdict {
     let mut pause = FIRST_RETRY_DELAY;
     let mut why = String::new();
     for _ in 0..ATTEMPTS_MAX {
         match compare_once(client, handle, throttle).await {
             Ok(Some(verdict)) => return verdict,
             Ok(None) => why = "it is written to all the time".into(),
-            Err(e) if is_gone(&e) => return Comparison::Gone,
+            Err(e) if is_gone(&e) => return ChunkVerdict::Deleted,
             Err(e) => why = e.to_string(),
         }
         tokio::time::sleep(pause).await;
         pause *= 2;
     }
-    Comparison::Unreadable(why)
+    ChunkVerdict::Unreadable(why)
 }
 
 /// Returns `None` if a concurrent write or reconfiguration invalidates the comparison.
@@ -264,10 +276,10 @@ async fn compare_once(
     client: &Client,
     handle: ChunkHandle,
     throttle: &ReadThrottle,
-) -> Result<Option<Comparison>, Error> {
+) -> Result<Option<ChunkVerdict>, Error> {
     let config = client.config(handle).await?;
     if let Some(code) = config.code() {
-        return coded::check_once(client, code, &config, throttle).await.map(Some);
+        return coded::check_strips(client, code, &config, throttle).await.map(Some);
     }
     let before = client.replica(&config, config.primary).await?;
     // Replicas discard truncated data asynchronously, so compare only up to the sealed length.
@@ -314,15 +326,16 @@ async fn compare_once(
         }
     }
     let groups = groups.into_values().collect();
-    let difference = differ_at.map(|at| Difference { config, length, at, groups });
+    let difference =
+        differ_at.map(|at| ReplicaMismatch { config, length, first_offset: at, agreeing_groups: groups });
     let chunk = ComparedChunk { handle, bytes, is_coded: false, damaged, intact_count, difference };
-    Ok(Some(Comparison::Done(chunk)))
+    Ok(Some(ChunkVerdict::Compared(chunk)))
 }
 
 /// Writes each version of a chunk to a file that is named after the chunk and the stores with this version.
-async fn save_versions(client: &Client, dir: &Path, difference: &Difference) -> anyhow::Result<()> {
+async fn save_versions(client: &Client, dir: &Path, difference: &ReplicaMismatch) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
-    let Difference { config, length, groups, .. } = difference;
+    let ReplicaMismatch { config, length, agreeing_groups: groups, .. } = difference;
     for group in groups {
         let stores = group.iter().map(|s| s.to_string()).collect::<Vec<_>>().join("-");
         let path = dir.join(format!("{}-{stores}", config.handle));
@@ -339,7 +352,7 @@ async fn save_versions(client: &Client, dir: &Path, difference: &Difference) -> 
 
 /// Replaces one replica that differs from the majority. This changes the chunk's epoch, so a second wrong replica has
 /// to wait for the next audit.
-async fn repair(client: &Client, difference: &Difference) -> Result<Option<StoreId>, Error> {
+async fn repair(client: &Client, difference: &ReplicaMismatch) -> Result<Option<StoreId>, Error> {
     let ChunkConfig { handle, epoch, .. } = difference.config;
     let wrong = difference.minority_stores().first().copied();
     if let Some(store) = wrong {
@@ -353,14 +366,14 @@ fn print_unreadable(path: &[u8], handle: ChunkHandle, why: &str, json: bool) {
     print_as(json, &json!({"path": printable(path), "handle": handle.to_string(), "unread": why}), text);
 }
 
-fn print_damage(path: &[u8], found: &ComparedChunk, places: &Locations, json: bool) {
+fn print_damage(path: &[u8], found: &ComparedChunk, places: &StoreLocations, json: bool) {
     let ComparedChunk { handle, is_coded, damaged, intact_count, .. } = found;
     let path = printable(path);
     if json {
         let damaged: Vec<_> = damaged.iter().map(|s| s.0).collect();
-        return print(&json!({"path": path, "handle": handle.to_string(), "damaged": damaged}));
+        return print_json(&json!({"path": path, "handle": handle.to_string(), "damaged": damaged}));
     }
-    println!("{path}: {handle} does not match its checksums on {}", places.list(damaged));
+    println!("{path}: {handle} does not match its checksums on {}", places.format_stores(damaged));
     match intact_count {
         _ if *is_coded => {
             println!("  Cairn rebuilds this strip from the others: `cairn admin explain {handle}` shows that")
@@ -372,8 +385,8 @@ fn print_damage(path: &[u8], found: &ComparedChunk, places: &Locations, json: bo
 
 fn print_difference(
     path: &[u8],
-    found: &Difference,
-    places: &Locations,
+    found: &ReplicaMismatch,
+    places: &StoreLocations,
     repaired: Option<StoreId>,
     json: bool,
 ) {
@@ -381,22 +394,28 @@ fn print_difference(
     let wrong = found.minority_stores();
     let ids = |stores: &[StoreId]| stores.iter().map(|s| s.0).collect::<Vec<_>>();
     if json {
-        let groups: Vec<_> = found.groups.iter().map(|group| ids(group)).collect();
-        return print(
-            &json!({"path": printable(path), "handle": handle.to_string(), "at": found.at, "camps": groups,
+        let groups: Vec<_> = found.agreeing_groups.iter().map(|group| ids(group)).collect();
+        return print_json(
+            &json!({"path": printable(path), "handle": handle.to_string(), "at": found.first_offset, "camps": groups,
             "wrong": ids(&wrong), "made_anew": repaired.map(|s| s.0)}),
         );
     }
-    let groups =
-        found.groups.iter().map(|group| replicas::format_stores(group)).collect::<Vec<_>>().join(" | ");
-    let (path, at) = (printable(path), found.at);
+    let groups = found
+        .agreeing_groups
+        .iter()
+        .map(|group| replicas::format_stores(group))
+        .collect::<Vec<_>>()
+        .join(" | ");
+    let (path, at) = (printable(path), found.first_offset);
     println!("{path}: the replicas of {handle} differ, first at byte {at} of the chunk: {groups}");
     match repaired {
         Some(store) => println!("  {store} gets a new copy"),
         None if wrong.is_empty() => println!(
             "  no majority agrees: see docs/replace.md, \"Replicas that differ\". They are {}",
-            places.list(&found.config.members)
+            places.format_stores(&found.config.members)
         ),
-        None => println!("  the majority disagrees with {}: --repair replaces it", places.list(&wrong)),
+        None => {
+            println!("  the majority disagrees with {}: --repair replaces it", places.format_stores(&wrong))
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! `cairn admin backup`: writes a copy of the masters' state to a file, completely or not at all.
 
-use crate::support::output::{format_bytes, format_time, print_as, with_seconds};
+use crate::support::output::{format_bytes, format_time, print_as, with_split_times};
 use crate::transfer::destination::{PartialFile, dir_of};
 use crate::transfer::until_interrupted;
 use anyhow::{Context, bail, ensure};
@@ -18,15 +18,15 @@ pub async fn run(client: &Client, path: &Path, replace: bool, json: bool) -> any
     ensure!(!path.is_dir(), "{} is a directory: give the name of a file", path.display());
     ensure!(replace || path.symlink_metadata().is_err(), exists_message(path));
     // The backup is readable only by this user, since it contains the names of all files.
-    let (part, file) = PartialFile::file(path)?;
+    let (part, file) = PartialFile::create(path)?;
     // If interrupted, an incomplete file is removed.
     let (bytes, made) = until_interrupted(write_verified(client, file, part, path, replace)).await?;
     let object = json!({"file": path.to_string_lossy(), "bytes": bytes, "cluster": made.cluster.to_string(),
-        "taken_ns": made.wall_ns, "term": made.term, "applied": made.index});
-    let (file, taken) = (path.display(), format_time(made.wall_ns));
+        "taken_ns": made.taken_ns, "term": made.term, "applied": made.log_index});
+    let (file, taken) = (path.display(), format_time(made.taken_ns));
     let text =
         format!("{file}: {}, the state of cluster {} at {taken} UTC", format_bytes(bytes), made.cluster);
-    print_as(json, &with_seconds(object), text);
+    print_as(json, &with_split_times(object), text);
     Ok(())
 }
 
@@ -41,7 +41,7 @@ async fn write_verified(
     part: PartialFile,
     path: &Path,
     replace: bool,
-) -> anyhow::Result<(u64, master::backup::Description)> {
+) -> anyhow::Result<(u64, master::backup::BackupHeader)> {
     let bytes = fetch(client, &mut file).await?;
     file.sync_all().with_context(|| format!("write {}", part.path().display()))?;
     let made = master::backup::verify(part.path())?;

@@ -3,8 +3,8 @@
 use crate::admin::{s3_keys, top};
 use crate::args::{CertsCommand, ClientCommand, DAY_MS, NewClient};
 use crate::support::failures::code_of;
-use crate::support::output::{eprint_line, print, print_as, printable};
-use crate::support::paths::follow;
+use crate::support::output::{eprint_line, print_as, print_json, printable};
+use crate::support::paths::follow_path;
 use anyhow::{Context, anyhow, bail, ensure};
 use client::{Client, ClientFile, FileKind, Security};
 use common::wire::access::{MemberItem, Rights, Role};
@@ -17,14 +17,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::path::PathBuf;
 
-pub async fn clients(client: &Client, command: ClientCommand, json: bool) -> anyhow::Result<()> {
+pub async fn run_client_command(client: &Client, command: ClientCommand, json: bool) -> anyhow::Result<()> {
     match command {
-        ClientCommand::Add { new, keep_history } => add(client, &new, keep_history, json).await,
+        ClientCommand::Add { new, keep_history } => add_client(client, &new, keep_history, json).await,
         ClientCommand::Evict { mount } => super::locks::evict(client, &mount, json).await,
         ClientCommand::List => {
             let members = client.members().await?;
             let clients = members.iter().filter(|member| matches!(member.who, Principal::Client(_)));
-            show(client, clients, json).await?;
+            print_members(client, clients, json).await?;
             let keys = client.list_s3_keys(None).await?;
             let roots = RootPaths::find(client, keys.iter().map(|key| key.root)).await?;
             keys.iter().for_each(|key| s3_keys::show(key, &roots, json));
@@ -47,16 +47,20 @@ pub async fn clients(client: &Client, command: ClientCommand, json: bool) -> any
                     "{name} is the client whose credential file you use: --yes removes it, and ends your own access"
                 );
             }
-            remove(client, who, &name, json).await
+            remove_member(client, who, &name, json).await
         }
     }
 }
 
-pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: bool) -> anyhow::Result<()> {
+pub async fn run_certs_command(
+    client: &Client,
+    command: Option<CertsCommand>,
+    json: bool,
+) -> anyhow::Result<()> {
     match command {
-        None => show(client, client.members().await?.iter(), json).await,
+        None => print_members(client, client.members().await?.iter(), json).await,
         Some(CertsCommand::Revoke { member }) => {
-            let removed = remove(client, member, &member.to_string(), json).await;
+            let removed = remove_member(client, member, &member.to_string(), json).await;
             removed.map_err(|error| match code_of(&error) {
                 Some(Code::NotFound) => {
                     anyhow!("{member}: no such member; `cairn admin certs` lists them")
@@ -84,21 +88,21 @@ pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: 
 
 /// The directory to which a client shall be limited: its id, and its path for the credential file.
 async fn resolve_root(client: &Client, typed: &OsStr) -> anyhow::Result<(FileId, String)> {
-    let (path, attr) = follow(client, typed).await?;
+    let (path, attr) = follow_path(client, typed).await?;
     ensure!(attr.kind == FileKind::Directory, "--path {}: not a directory", printable(&path));
     // A credential file must be UTF-8, so a directory with a non-UTF-8 path is named by its id.
     let id = || String::from_utf8_lossy(&inode_path(attr.file)).into_owned();
     Ok((attr.file, String::from_utf8(path).unwrap_or_else(|_| id())))
 }
 
-pub async fn token(client: &Client, masters: bool, json: bool) -> anyhow::Result<()> {
+pub async fn print_join_token(client: &Client, masters: bool, json: bool) -> anyhow::Result<()> {
     let token = client.make_join_token(masters).await?;
     print_as(json, &json!({"token": token}), &token);
     Ok(())
 }
 
 /// Adds a client, a gateway or an S3 key, and writes its file.
-async fn add(client: &Client, new: &NewClient, keeps_history: bool, json: bool) -> anyhow::Result<()> {
+async fn add_client(client: &Client, new: &NewClient, keeps_history: bool, json: bool) -> anyhow::Result<()> {
     let name = &new.name;
     if name.is_empty() || name.contains('/') {
         bail!("{name:?}: the name of a client is not empty, and contains no slash");
@@ -130,7 +134,7 @@ async fn add(client: &Client, new: &NewClient, keeps_history: bool, json: bool) 
     let credential = ClientFile { path: directory.map(|(_, path)| path), ..credential };
     write_credential_file(client, who, name, file, &toml::to_string(&credential)?).await?;
     if json {
-        print(&json!({"member": who.to_string(), "name": name, "file": path}))
+        print_json(&json!({"member": who.to_string(), "name": name, "file": path}))
     } else {
         println!(
             "wrote {}, with which {name} can {}. It contains a private key: keep it secret",
@@ -177,7 +181,7 @@ pub async fn write_credential_file(
     })
 }
 
-async fn remove(client: &Client, who: Principal, name: &str, json: bool) -> anyhow::Result<()> {
+async fn remove_member(client: &Client, who: Principal, name: &str, json: bool) -> anyhow::Result<()> {
     let known: Vec<String> = match who {
         Principal::Client(id) => {
             client.list_s3_keys(Some(id)).await?.into_iter().map(|key| key.name).collect()
@@ -186,9 +190,9 @@ async fn remove(client: &Client, who: Principal, name: &str, json: bool) -> anyh
     };
     client.remove_member(who).await?;
     match (json, known.is_empty()) {
-        (true, true) => print(&json!({"member": who.to_string(), "name": name, "removed": true})),
+        (true, true) => print_json(&json!({"member": who.to_string(), "name": name, "removed": true})),
         (true, false) => {
-            print(&json!({"member": who.to_string(), "name": name, "removed": true, "s3_keys": known}));
+            print_json(&json!({"member": who.to_string(), "name": name, "removed": true, "s3_keys": known}));
         }
         (false, true) => println!("{name} was removed"),
         (false, false) => println!(
@@ -220,12 +224,12 @@ impl RootPaths {
     }
 
     /// The path of `root`, or its id if the path is unknown.
-    pub fn name(&self, root: FileId) -> String {
+    pub fn path_or_id(&self, root: FileId) -> String {
         self.path(root).unwrap_or_else(|| root.to_string())
     }
 }
 
-async fn show<'a>(
+async fn print_members<'a>(
     client: &Client,
     members: impl Iterator<Item = &'a MemberItem> + Clone,
     json: bool,
@@ -240,7 +244,7 @@ async fn show<'a>(
         let keeps_history = matches!(who, Principal::Client(id) if keepers.contains(id));
         let connected = loads.iter().filter(|load| load.who == Some(*who) && load.connections > 0);
         if json {
-            print(&json!({
+            print_json(&json!({
                 "root_path": root.and_then(|root| roots.path(root)),
                 "connected": Vec::from_iter(connected.map(top::clients::as_json)),
                 "member": who.to_string(), "name": name, "key": key.to_string(),
@@ -264,7 +268,7 @@ async fn show<'a>(
             None => "not used since this master leads".into(),
         };
         let end = format_expiry(*ms);
-        let within = root.map_or(String::new(), |root| format!(", only in {}", roots.name(root)));
+        let within = root.map_or(String::new(), |root| format!(", only in {}", roots.path_or_id(root)));
         let keeps = if keeps_history { ", keeps history" } else { "" };
         let old = if *is_outdated { ", has an old certificate" } else { "" };
         let connected = format_connections(&Vec::from_iter(connected));
@@ -277,8 +281,10 @@ async fn show<'a>(
 fn format_connections(loads: &[&ClientLoad]) -> String {
     const NAMED_MAX: usize = 3;
     let named = loads.iter().take(NAMED_MAX).map(|load| match load.process {
-        Some(_) => format!("; connected from {}: {}, version {}", load.place(), load.program(), load.build()),
-        None => format!("; connected from {}", load.place()),
+        Some(_) => {
+            format!("; connected from {}: {}, version {}", load.addr_and_host(), load.program(), load.build())
+        }
+        None => format!("; connected from {}", load.addr_and_host()),
     });
     named
         .chain((loads.len() > NAMED_MAX).then(|| format!("; and {} more", loads.len() - NAMED_MAX)))

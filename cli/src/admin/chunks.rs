@@ -3,7 +3,7 @@
 use crate::admin::replicas::view_json;
 use crate::admin::strips;
 use crate::files::ensure_regular;
-use crate::support::output::{eprint_line, print, print_as};
+use crate::support::output::{eprint_line, print_as, print_json};
 use client::{Client, ErasureCode};
 use common::wire::client_master::ChunkInfo;
 use common::wire::{ChunkConfig, StoreInfo};
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// Timeout for getting a chunk's length from its primary.
 const LENGTH_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn rack(stores: &[StoreInfo], id: StoreId) -> &str {
+fn rack_of(stores: &[StoreInfo], id: StoreId) -> &str {
     stores.iter().find(|s| s.store == id).map_or("?", |s| s.rack.as_str())
 }
 
@@ -47,10 +47,10 @@ pub async fn list(client: &Client, file: &[u8], json: bool) -> anyhow::Result<()
                 None => replicas.iter().map(|(store, view)| view_json(*store, view)).collect(),
             };
             for (object, store) in list.iter_mut().zip(&config.members) {
-                object["rack"] = rack(&stores, *store).into();
+                object["rack"] = rack_of(&stores, *store).into();
             }
             let (list, strips) = if config.code().is_some() { (vec![], list) } else { (list, vec![]) };
-            print(&json!({"index": index, "handle": config.handle.to_string(), "epoch": config.epoch.0,
+            print_json(&json!({"index": index, "handle": config.handle.to_string(), "epoch": config.epoch.0,
                 "start": start, "length": length, "sealed": config.sealed.is_some(),
                 "primary": config.primary.0, "replicas": list,
                 "code": config.code().map(|code| code.to_string()), "strips": strips}));
@@ -64,7 +64,7 @@ pub async fn list(client: &Client, file: &[u8], json: bool) -> anyhow::Result<()
         let ChunkConfig { handle, epoch, primary, .. } = config;
         println!("{index:>5} {handle} {epoch} start {start} length {length} {state} primary {primary}");
         for (position, (store, view)) in replicas.into_iter().enumerate() {
-            let place = format!("{store} on rack {}", rack(&stores, store));
+            let place = format!("{store} on rack {}", rack_of(&stores, store));
             if let Some(code) = config.code() {
                 println!(
                     "      {place}: {}, {}",
@@ -96,14 +96,14 @@ pub async fn locate(client: &Client, file: &[u8], offset: u64, json: bool) -> an
     let config = &layout.chunks()[span.chunk].config;
     let role = |store: &StoreId| if *store == config.primary { "primary" } else { "secondary" };
     let holders = match config.code() {
-        Some(code) => strips_for(client, code, config, span.offset).await?,
+        Some(code) => strips_at_offset(client, code, config, span.offset).await?,
         None => config.members.iter().map(|store| (*store, role(store))).collect(),
     };
     for (store, role) in &holders {
         let info = stores.iter().find(|s| s.store == *store);
         let (rack, addr) = info.map_or(("?".into(), "?".into()), |s| (s.rack.clone(), s.addr.to_string()));
         if json {
-            print(
+            print_json(
                 &json!({"handle": config.handle.to_string(), "offset_in_chunk": span.offset, "store": store.0,
                 "rack": rack, "addr": addr, "role": role}),
             );
@@ -116,7 +116,7 @@ pub async fn locate(client: &Client, file: &[u8], offset: u64, json: bool) -> an
 
 /// For the byte at `offset` of a coded chunk, returns the store with its data strip and the stores with
 /// parity, each with its role.
-async fn strips_for(
+async fn strips_at_offset(
     client: &Client,
     code: ErasureCode,
     config: &ChunkConfig,

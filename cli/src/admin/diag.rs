@@ -4,9 +4,9 @@ mod clean;
 
 use crate::admin::doctor;
 use crate::support::find_cluster;
-use crate::support::output::{eprint_line, format_time, now_ns, print};
+use crate::support::output::{eprint_line, format_time, now_ns, print_json};
 use anyhow::{Context, ensure};
-use clean::{NameCleaner, quoted_paths, without_secrets};
+use clean::{PathRedactor, quoted_paths, without_secrets};
 use client::{Client, Config};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +48,7 @@ const JOURNALCTL_ARGS: [&str; 7] = [
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a server's metrics in bytes.
 const METRICS_BYTES_MAX: u64 = 16 * 1024 * 1024;
-const IDS_MAX: usize = 100;
+const RESOLVED_PATHS_MAX: usize = 100;
 
 struct ArchiveFile {
     name: String,
@@ -68,25 +68,25 @@ pub async fn run(
     ensure!(!file.exists(), "{} exists: remove it, or name another file", file.display());
 
     eprint_line(format_args!("cairn: collecting; this takes half a minute if the masters do not answer"));
-    let configs = configs(cluster);
-    let mut parts = collect(cluster, &configs).await;
+    let configs = config_paths(cluster);
+    let mut parts = collect_files(cluster, &configs).await;
     let mut cleaner = None;
     if !names {
         let local = local_directories(cluster, &configs);
-        cleaner = Some(NameCleaner { local, ids: resolve_file_ids(cluster, &parts).await });
+        cleaner = Some(PathRedactor { local_dirs: local, file_ids: resolve_file_ids(cluster, &parts).await });
     }
     for part in &mut parts {
         part.text = without_secrets(&part.text);
         if let Some(cleaner) = cleaner.as_ref().filter(|_| part.has_paths) {
-            part.text = cleaner.clean(&part.text);
+            part.text = cleaner.redact(&part.text);
         }
     }
-    write(&file, &top, &parts)?;
+    write_archive(&file, &top, &parts)?;
     let shown = file.display();
     match json {
-        true => {
-            print(&json!({"file": file, "parts": parts.iter().map(|part| &part.name).collect::<Vec<_>>()}))
-        }
+        true => print_json(
+            &json!({"file": file, "parts": parts.iter().map(|part| &part.name).collect::<Vec<_>>()}),
+        ),
         false if names => println!("{shown} contains no keys, but names of files and machines"),
         false => {
             println!("{shown} contains no keys and no names of files, but those of machines and clients")
@@ -105,7 +105,7 @@ fn local_server_dirs(cluster: &Option<String>) -> Vec<PathBuf> {
 }
 
 /// Paths of the servers' configuration files on this machine.
-fn configs(cluster: &Option<String>) -> Vec<PathBuf> {
+fn config_paths(cluster: &Option<String>) -> Vec<PathBuf> {
     let of_up = local_server_dirs(cluster).into_iter().map(|dir| dir.join("config.toml"));
     doctor::configs_or_default(&[]).into_iter().chain(of_up.filter(|path| path.is_file())).collect()
 }
@@ -128,7 +128,7 @@ fn local_directories(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<Strin
     found
 }
 
-async fn collect(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<ArchiveFile> {
+async fn collect_files(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<ArchiveFile> {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let version = format!("cairn {}\nLinux {release}", common::version());
     let mut parts = vec![ArchiveFile { name: "version.txt".into(), text: version, has_paths: false }];
@@ -142,7 +142,7 @@ async fn collect(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<ArchiveFi
         let text = format!("# {}\n{text}", config.display());
         parts.push(ArchiveFile { name: format!("config/{number}.toml"), text, has_paths: false });
         if let Some(addr) = read_toml(config).get("http").and_then(|addr| addr.as_str()) {
-            let text = metrics(addr).await.unwrap_or_else(|error| format!("{addr}: {error:#}\n"));
+            let text = fetch_metrics(addr).await.unwrap_or_else(|error| format!("{addr}: {error:#}\n"));
             parts.push(ArchiveFile { name: format!("metrics/{number}.txt"), text, has_paths: false });
         }
     }
@@ -155,7 +155,7 @@ async fn collect(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<ArchiveFi
         }
     }
     if doctor::DEFAULT_CONFIGS.iter().any(|config| Path::new(config).exists()) {
-        let text = output("journalctl".as_ref(), Vec::from(JOURNALCTL_ARGS.map(String::from))).await;
+        let text = program_output("journalctl".as_ref(), Vec::from(JOURNALCTL_ARGS.map(String::from))).await;
         parts.push(ArchiveFile { name: "log/services.txt".into(), text, has_paths: true });
     }
     parts
@@ -168,10 +168,10 @@ async fn cairn_output(cluster: &Option<String>, args: &[&str]) -> String {
         Err(error) => return format!("cannot find this program: {error}\n"),
     };
     let cluster = cluster.iter().flat_map(|cluster| ["--cluster".to_owned(), cluster.clone()]);
-    output(&program, cluster.chain(args.iter().map(|arg| (*arg).to_owned())).collect()).await
+    program_output(&program, cluster.chain(args.iter().map(|arg| (*arg).to_owned())).collect()).await
 }
 
-async fn output(program: &Path, args: Vec<String>) -> String {
+async fn program_output(program: &Path, args: Vec<String>) -> String {
     let mut command = tokio::process::Command::new(program);
     command.args(&args).stdin(Stdio::null()).kill_on_drop(true);
     match tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await {
@@ -181,7 +181,7 @@ async fn output(program: &Path, args: Vec<String>) -> String {
     }
 }
 
-async fn metrics(addr: &str) -> anyhow::Result<String> {
+async fn fetch_metrics(addr: &str) -> anyhow::Result<String> {
     let fetch = async {
         let mut stream = tokio::net::TcpStream::connect(addr).await?;
         stream.write_all(format!("GET /metrics HTTP/1.1\r\nHost: {addr}\r\n\r\n").as_bytes()).await?;
@@ -216,7 +216,7 @@ async fn resolve_file_ids(cluster: &Option<String>, parts: &[ArchiveFile]) -> BT
     let client = config.and_then(|config| Client::new(Config { deadline: REPLY_TIMEOUT, ..config }).ok());
     let Some(client) = client else { return found };
     let look = async {
-        for path in paths.into_iter().take(IDS_MAX) {
+        for path in paths.into_iter().take(RESOLVED_PATHS_MAX) {
             if let Ok(attr) = client.lookup(path.as_bytes()).await {
                 found.insert(path, attr.file.to_string());
             }
@@ -229,7 +229,7 @@ async fn resolve_file_ids(cluster: &Option<String>, parts: &[ArchiveFile]) -> BT
 
 /// Packs the parts into a new archive that only its owner can read. Runs `tar`, which all supported systems
 /// have.
-fn write(file: &Path, top: &str, parts: &[ArchiveFile]) -> anyhow::Result<()> {
+fn write_archive(file: &Path, top: &str, parts: &[ArchiveFile]) -> anyhow::Result<()> {
     let dir = tempfile::tempdir().context("make a temporary directory")?;
     for part in parts {
         let path = dir.path().join(top).join(&part.name);
@@ -263,13 +263,13 @@ mod tests {
         let part =
             |name: &str| ArchiveFile { name: name.into(), text: format!("this is {name}"), has_paths: false };
         let parts = [part("one.txt"), part("log/two.txt")];
-        write(&file, "top", &parts).unwrap();
+        write_archive(&file, "top", &parts).unwrap();
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         let mut tar = std::process::Command::new("tar");
         let out = tar.arg("-xzOf").arg(&file).arg("top/log/two.txt").output().unwrap();
         assert_eq!(String::from_utf8_lossy(&out.stdout), "this is log/two.txt");
         let before = std::fs::read(&file).unwrap();
-        assert!(write(&file, "top", &[]).is_err());
+        assert!(write_archive(&file, "top", &[]).is_err());
         assert_eq!(std::fs::read(&file).unwrap(), before);
     }
 }

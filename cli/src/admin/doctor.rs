@@ -3,10 +3,10 @@
 mod judge;
 
 use crate::support::find_cluster::{self, DEFAULT_DIR};
-use crate::support::output::{now_ns, print};
+use crate::support::output::{now_ns, print_json};
 use anyhow::ensure;
 use client::{Client, Config};
-use judge::{Finding, Level, Role, WriteTimes};
+use judge::{Finding, ServerRole, Severity, WriteTimes};
 use rustix::process::{Resource, getrlimit};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 pub const DEFAULT_CONFIGS: [&str; 2] = ["/etc/cairn/master.toml", "/etc/cairn/chunkserver.toml"];
 /// Number and size of the test writes.
 const TEST_WRITES: u64 = 200;
-const WRITE_BYTES: u64 = 4096;
+const TEST_WRITE_BYTES: u64 = 4096;
 /// After this time, no further test write begins.
 const WRITE_TEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for each check of a disk.
@@ -29,38 +29,38 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for a connection, and for the list of stores.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of stores to which the network is tested.
-const STORES_MAX: usize = 64;
+const PROBED_STORES_MAX: usize = 64;
 
-enum Server {
+enum ServerConfig {
     Master(master::config::Config),
     Chunkserver(chunkserver::config::Config),
 }
 
-impl Server {
+impl ServerConfig {
     fn mistakes(&self) -> Vec<String> {
         match self {
-            Server::Master(config) => config.mistakes(),
-            Server::Chunkserver(config) => config.mistakes(),
+            ServerConfig::Master(config) => config.mistakes(),
+            ServerConfig::Chunkserver(config) => config.mistakes(),
         }
     }
 }
 
 #[derive(Default)]
 struct CheckTargets {
-    directories: Vec<(Role, PathBuf)>,
+    directories: Vec<(ServerRole, PathBuf)>,
     /// Addresses at which servers of this machine listen.
     listen_addrs: Vec<String>,
     masters: BTreeSet<String>,
     /// The number of stores of the largest chunkserver.
-    stores: u64,
+    stores_per_server: u64,
 }
 
 /// Prints the findings. Fails if there is an error.
 pub async fn run(cluster: &Option<String>, configs: &[PathBuf], json: bool) -> anyhow::Result<()> {
     let mut errors = 0;
-    examine(cluster, configs, &mut |finding| {
-        errors += usize::from(finding.level == Level::Error);
-        if json { print(&as_json(&finding)) } else { println!("{}", line(&finding)) }
+    run_checks(cluster, configs, &mut |finding| {
+        errors += usize::from(finding.level == Severity::Error);
+        if json { print_json(&as_json(&finding)) } else { println!("{}", format_finding(&finding)) }
     })
     .await;
     ensure!(errors == 0, "{errors} of these checks found an error");
@@ -76,21 +76,21 @@ pub fn configs_or_default(configs: &[PathBuf]) -> Vec<PathBuf> {
 }
 
 fn as_json(finding: &Finding) -> serde_json::Value {
-    let Finding { level, check, about, found, remedy } = finding;
+    let Finding { level, check, about, observed: found, remedy } = finding;
     json!({"level": level.text(), "check": check, "about": about, "found": found, "remedy": remedy})
 }
 
-fn line(finding: &Finding) -> String {
-    let Finding { level, check, about, found, remedy } = finding;
+fn format_finding(finding: &Finding) -> String {
+    let Finding { level, check, about, observed: found, remedy } = finding;
     let about = if about.is_empty() { String::new() } else { format!(" {about}") };
     let remedy = if remedy.is_empty() { String::new() } else { format!(". Remedy: {remedy}") };
     format!("{:<8} {check}{about}: {found}{remedy}", level.text())
 }
 
-async fn examine(cluster: &Option<String>, configs: &[PathBuf], report: &mut dyn FnMut(Finding)) {
+async fn run_checks(cluster: &Option<String>, configs: &[PathBuf], report: &mut dyn FnMut(Finding)) {
     let mut targets = CheckTargets::default();
     for path in configs_or_default(configs) {
-        match read(&path) {
+        match read_config(&path) {
             Ok(server) => {
                 for mistake in server.mistakes() {
                     let remedy = "correct the file, and restart the server";
@@ -105,7 +105,7 @@ async fn examine(cluster: &Option<String>, configs: &[PathBuf], report: &mut dyn
         }
     }
     if let Some(dir) = find_cluster::cluster_dir(cluster) {
-        targets.directories.push((Role::Chunkserver, dir));
+        targets.directories.push((ServerRole::Chunkserver, dir));
     }
     examine_machine(&targets, report);
     if targets.directories.is_empty() {
@@ -116,7 +116,7 @@ async fn examine(cluster: &Option<String>, configs: &[PathBuf], report: &mut dyn
         examine_with_timeout(*role, dir, report);
     }
     for addr in &targets.listen_addrs {
-        report(judge::listen_port(listen(addr).err().as_ref()).about(addr));
+        report(judge::listen_port(try_bind(addr).err().as_ref()).about(addr));
     }
 
     let mut config = None;
@@ -135,32 +135,32 @@ async fn examine(cluster: &Option<String>, configs: &[PathBuf], report: &mut dyn
     examine_network(&targets, config, report).await;
 }
 
-fn read(path: &Path) -> Result<Server, String> {
+fn read_config(path: &Path) -> Result<ServerConfig, String> {
     let text = std::fs::read_to_string(path).map_err(|error| format!("read {}: {error}", path.display()))?;
     // Ignore syntax errors here: `Config::read` below reports them with their position.
     let keys: toml::Table = toml::from_str(&text).unwrap_or_default();
     if keys.contains_key("listen") {
-        master::config::Config::read(path).map(Server::Master)
+        master::config::Config::read(path).map(ServerConfig::Master)
     } else {
-        chunkserver::config::Config::read(path).map(Server::Chunkserver)
+        chunkserver::config::Config::read(path).map(ServerConfig::Chunkserver)
     }
 }
 
 impl CheckTargets {
-    fn add(&mut self, server: Server) {
+    fn add(&mut self, server: ServerConfig) {
         match server {
-            Server::Master(config) => {
-                self.directories.push((Role::Master, config.dir));
+            ServerConfig::Master(config) => {
+                self.directories.push((ServerRole::Master, config.dir));
                 self.listen_addrs.push(config.listen);
                 self.masters.extend(config.initial.into_iter().map(|master| master.addr));
             }
-            Server::Chunkserver(config) => {
+            ServerConfig::Chunkserver(config) => {
                 // With port 0, each store takes any free port.
                 let ports = (config.port..=u16::MAX).take(config.data.len()).filter(|_| config.port != 0);
                 self.listen_addrs
                     .extend(ports.map(|port| std::net::SocketAddr::new(config.bind, port).to_string()));
-                self.stores = self.stores.max(config.data.len() as u64);
-                self.directories.extend(config.data.into_iter().map(|dir| (Role::Chunkserver, dir)));
+                self.stores_per_server = self.stores_per_server.max(config.data.len() as u64);
+                self.directories.extend(config.data.into_iter().map(|dir| (ServerRole::Chunkserver, dir)));
                 self.masters.extend(config.masters);
             }
         }
@@ -171,12 +171,12 @@ fn examine_machine(targets: &CheckTargets, report: &mut dyn FnMut(Finding)) {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     report(judge::kernel(release.trim()));
     report(judge::io_uring(chunkserver::check_ring().err().as_ref()));
-    report(judge::open_files(common_net::files::open_max(), targets.stores));
-    report(judge::locked_memory(getrlimit(Resource::Memlock).current, targets.stores));
+    report(judge::open_files(common_net::files::open_max(), targets.stores_per_server));
+    report(judge::locked_memory(getrlimit(Resource::Memlock).current, targets.stores_per_server));
 }
 
 /// Examines a directory on a thread of its own, because a disk that hangs never answers.
-fn examine_with_timeout(role: Role, dir: &Path, report: &mut dyn FnMut(Finding)) {
+fn examine_with_timeout(role: ServerRole, dir: &Path, report: &mut dyn FnMut(Finding)) {
     let (findings, received) = mpsc::channel();
     let examined = dir.to_owned();
     std::thread::spawn(move || {
@@ -196,7 +196,7 @@ fn examine_with_timeout(role: Role, dir: &Path, report: &mut dyn FnMut(Finding))
 }
 
 /// Checks a data directory, or its nearest existing ancestor if it does not exist yet.
-fn examine_directory(role: Role, dir: &Path, report: &mut dyn FnMut(Finding)) {
+fn examine_directory(role: ServerRole, dir: &Path, report: &mut dyn FnMut(Finding)) {
     let whole = std::path::absolute(dir).unwrap_or_else(|_| dir.into());
     let existing = whole.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/"));
     if existing != whole {
@@ -216,7 +216,7 @@ fn examine_directory(role: Role, dir: &Path, report: &mut dyn FnMut(Finding)) {
     match rustix::fs::statvfs(existing) {
         Ok(disk) => {
             let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-            report(judge::space(role, free, total).about(&shown));
+            report(judge::free_space(role, free, total).about(&shown));
         }
         Err(error) => report(unreadable("space", error.into())),
     }
@@ -229,27 +229,27 @@ fn examine_directory(role: Role, dir: &Path, report: &mut dyn FnMut(Finding)) {
 /// Times overwrites of a temporary file, with a flush after each write, as servers write their logs.
 fn measure_writes(dir: &Path) -> io::Result<WriteTimes> {
     let file = tempfile::tempfile_in(dir)?;
-    file.write_all_at(&vec![0; (TEST_WRITES * WRITE_BYTES) as usize], 0)?;
+    file.write_all_at(&vec![0; (TEST_WRITES * TEST_WRITE_BYTES) as usize], 0)?;
     file.sync_all()?;
-    let (data, began, mut times) = (vec![1; WRITE_BYTES as usize], Instant::now(), vec![]);
+    let (data, began, mut times) = (vec![1; TEST_WRITE_BYTES as usize], Instant::now(), vec![]);
     for write in 0..TEST_WRITES {
         if began.elapsed() > WRITE_TEST_TIMEOUT {
             break;
         }
         let began = Instant::now();
-        file.write_all_at(&data, write * WRITE_BYTES)?;
+        file.write_all_at(&data, write * TEST_WRITE_BYTES)?;
         file.sync_data()?;
         times.push(began.elapsed());
     }
     Ok(WriteTimes::new(times))
 }
 
-fn listen(addr: &str) -> io::Result<()> {
+fn try_bind(addr: &str) -> io::Result<()> {
     let addrs: Vec<_> = addr.to_socket_addrs()?.collect();
     TcpListener::bind(&addrs[..]).map(drop)
 }
 
-async fn connect(addr: &str) -> io::Result<()> {
+async fn try_connect(addr: &str) -> io::Result<()> {
     match tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(addr)).await {
         Ok(connected) => connected.map(drop),
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer")),
@@ -259,9 +259,9 @@ async fn connect(addr: &str) -> io::Result<()> {
 async fn examine_network(targets: &CheckTargets, config: Config, report: &mut dyn FnMut(Finding)) {
     let mut is_any_reachable = false;
     for addr in targets.masters.iter().filter(|addr| !targets.listen_addrs.contains(addr)) {
-        let connected = connect(addr).await;
+        let connected = try_connect(addr).await;
         is_any_reachable |= connected.is_ok();
-        report(judge::port(connected.err().as_ref()).about(addr));
+        report(judge::remote_port(connected.err().as_ref()).about(addr));
     }
     let mut local_masters = targets.masters.iter().filter(|addr| targets.listen_addrs.contains(addr));
     is_any_reachable |= local_masters.any(|addr| find_cluster::is_listening(addr));
@@ -275,7 +275,7 @@ async fn examine_network(targets: &CheckTargets, config: Config, report: &mut dy
         let before = now_ns();
         if let Some(master) = client.identity_of(addr).await {
             is_compared = true;
-            let finding = judge::clock(before, now_ns(), master.wall_ns);
+            let finding = judge::clock_skew(before, now_ns(), master.wall_ns);
             report(finding.about(format!("of master {} at {addr}", master.id)));
         }
     }
@@ -285,7 +285,7 @@ async fn examine_network(targets: &CheckTargets, config: Config, report: &mut dy
     }
     // A cluster that is only being set up has no stores yet.
     let stores = client.stores().await.unwrap_or_default();
-    for store in stores.iter().filter(|store| store.up).take(STORES_MAX) {
+    for store in stores.iter().filter(|store| store.up).take(PROBED_STORES_MAX) {
         let about = format!("to {} at {}", store.store, store.addr);
         report(judge::large_frames(&client.probe(store.store).await).about(about));
     }
@@ -298,9 +298,9 @@ mod tests {
     #[test]
     fn each_line_says_what_to_do() {
         let fine = Finding::ok("kernel", "Linux 6.18");
-        assert_eq!(line(&fine), "ok       kernel: Linux 6.18");
+        assert_eq!(format_finding(&fine), "ok       kernel: Linux 6.18");
         let full = Finding::error("space", "1 GiB free", "make room").about("/srv");
-        assert_eq!(line(&full), "error    space /srv: 1 GiB free. Remedy: make room");
+        assert_eq!(format_finding(&full), "error    space /srv: 1 GiB free. Remedy: make room");
         assert_eq!(as_json(&full)["level"], "error");
     }
 
@@ -311,7 +311,7 @@ mod tests {
         let mut targets = CheckTargets::default();
         let mut add = |text: &str| {
             std::fs::write(&path, text).unwrap();
-            read(&path).map(|server| targets.add(server))
+            read_config(&path).map(|server| targets.add(server))
         };
         add("listen = \"10.0.0.1:7000\"\ndir = \"/m\"\n").unwrap();
         let chunkserver =
@@ -321,9 +321,10 @@ mod tests {
         assert!(add("masters = [\n").is_err());
         assert_eq!(targets.listen_addrs, ["10.0.0.1:7000", "10.0.0.1:7100", "10.0.0.1:7101"]);
         assert_eq!(targets.masters, BTreeSet::from(["10.0.0.1:7000".to_owned()]));
-        let directories = [(Role::Master, "/m"), (Role::Chunkserver, "/a"), (Role::Chunkserver, "/b")];
+        let directories =
+            [(ServerRole::Master, "/m"), (ServerRole::Chunkserver, "/a"), (ServerRole::Chunkserver, "/b")];
         assert_eq!(targets.directories, directories.map(|(role, dir)| (role, PathBuf::from(dir))));
-        assert_eq!(targets.stores, 2);
+        assert_eq!(targets.stores_per_server, 2);
     }
 
     #[test]

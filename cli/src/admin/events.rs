@@ -1,7 +1,7 @@
 //! `cairn admin events`: what has happened to the cluster.
 
 use crate::support::failures::with_remedy;
-use crate::support::output::{eprint_line, format_age, local_time, print, with_seconds};
+use crate::support::output::{eprint_line, format_age, local_time, print_json, with_split_times};
 use client::Client;
 use common::Feature;
 use common::wire::health::events::{Event, EventKind, EventQuery};
@@ -17,12 +17,12 @@ const FEATURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn run(client: &Client, since_ns: Option<i64>, follow: bool, json: bool) -> anyhow::Result<()> {
     let last = since_ns.is_none().then_some(TAIL_COUNT);
-    let mut query = EventQuery { after: 0, since_ns: since_ns.unwrap_or(0), last };
+    let mut query = EventQuery { after: 0, since_ns: since_ns.unwrap_or(0), newest_max: last };
     let show = |events: Vec<Event>| {
         if json {
-            events.iter().for_each(|event| print(&as_json(event)))
+            events.iter().for_each(|event| print_json(&as_json(event)))
         } else {
-            lines(&events).iter().for_each(|line| println!("{line}"))
+            format_events(&events).iter().for_each(|line| println!("{line}"))
         }
     };
     // Ignore a timeout: the masters then refuse the next request and give the reason.
@@ -54,7 +54,7 @@ async fn fetch_all(client: &Client, query: &mut EventQuery) -> client::Result<Ve
     loop {
         let page = client.events(next).await?;
         events.extend(page.events);
-        next = EventQuery { after: page.until, last: None, ..next };
+        next = EventQuery { after: page.next_after, newest_max: None, ..next };
         if !page.has_more {
             *query = next;
             return Ok(events);
@@ -63,15 +63,15 @@ async fn fetch_all(client: &Client, query: &mut EventQuery) -> client::Result<Ve
 }
 
 /// Formats one line per event. A problem's end is merged into the line of its start, if both are present.
-fn lines(events: &[Event]) -> Vec<String> {
+fn format_events(events: &[Event]) -> Vec<String> {
     let mut lines: Vec<String> = vec![];
     let mut open = BTreeMap::<_, Vec<(usize, i64)>>::new();
     for Event { wall_ns, note, .. } in events {
         let key = (&note.code, &note.object);
-        if let EventKind::Began(_) = note.kind {
+        if let EventKind::ProblemBegan(_) = note.kind {
             open.entry(key).or_default().push((lines.len(), *wall_ns));
         }
-        match (note.kind == EventKind::Ended).then(|| open.remove(&key)).flatten() {
+        match (note.kind == EventKind::ProblemEnded).then(|| open.remove(&key)).flatten() {
             Some(beginnings) => {
                 for (line, began_ns) in beginnings {
                     let ms = wall_ns.saturating_sub(began_ns).max(0) as u64 / 1_000_000;
@@ -86,27 +86,34 @@ fn lines(events: &[Event]) -> Vec<String> {
 
 fn as_json(Event { number, wall_ns, note }: &Event) -> serde_json::Value {
     let known = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-    with_seconds(json!({"number": number, "time_ns": wall_ns, "kind": note.kind.text(), "code": note.code,
-        "object": known(&note.object), "actor": known(&note.actor), "from": known(&note.from), "text": note.text}))
+    with_split_times(
+        json!({"number": number, "time_ns": wall_ns, "kind": note.kind.text(), "code": note.code,
+        "object": known(&note.object), "actor": known(&note.actor), "from": known(&note.actor_addr), "text": note.text}),
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use client::Severity;
-    use common::wire::health::events::Note;
+    use common::wire::health::events::EventNote;
 
     #[test]
     fn the_end_of_a_problem_stands_in_the_line_of_its_beginning() {
-        let began = EventKind::Began(Severity::Warning);
-        let story =
-            [(EventKind::Ended, "s9"), (began, "s1"), (began, "s2"), (EventKind::Ended, "s1"), (began, "s1")];
+        let began = EventKind::ProblemBegan(Severity::Warning);
+        let story = [
+            (EventKind::ProblemEnded, "s9"),
+            (began, "s1"),
+            (began, "s2"),
+            (EventKind::ProblemEnded, "s1"),
+            (began, "s1"),
+        ];
         let event = |(n, (kind, object)): (i64, _)| Event {
             number: n as u64,
             wall_ns: n * 1_000_000_000,
-            note: Note::new(kind, "DOWN", object, object),
+            note: EventNote::new(kind, "DOWN", object, object),
         };
-        let lines = lines(&Vec::from_iter((0..).zip(story).map(event)));
+        let lines = format_events(&Vec::from_iter((0..).zip(story).map(event)));
         let ends: Vec<&str> = lines.iter().map(|line| &line[31..]).collect();
         assert_eq!(ends, ["s9", "s1 (DOWN); ended after 2 s", "s2 (DOWN)", "s1 (DOWN)"]);
     }

@@ -3,7 +3,7 @@
 use crate::admin::replicas::{format_stores, view_json};
 use crate::admin::strips;
 use crate::support::failures::refusal;
-use crate::support::output::{format_bytes, print, printable};
+use crate::support::output::{format_bytes, print_json, printable};
 use client::{ChunkReport, Client, ErasureCode, ReplicaView};
 use common::wire::StoreInfo;
 use common::{ChunkHandle, Code, StoreId};
@@ -36,7 +36,8 @@ pub async fn run(client: &Client, handle: ChunkHandle, json: bool) -> anyhow::Re
         let wait_ms = if code.is_some() { 0 } else { config.wait_ms };
         let forks: Vec<_> =
             report.forks.iter().map(|(h, n)| json!({"handle": h.to_string(), "upto": n})).collect();
-        print(&json!({"handle": handle.to_string(), "epoch": config.epoch.0, "primary": config.primary.0,
+        print_json(
+            &json!({"handle": handle.to_string(), "epoch": config.epoch.0, "primary": config.primary.0,
             "want": report.want, "live": live, "length": report.length, "sealed": config.sealed.is_some(), "file": report.file.0,
             "path": report.path.as_ref().map(|p| printable(p)), "kept_for": report.kept,
             "fork_of": report.fork_of.map(|(h, n)| json!({"handle": h.to_string(), "upto": n})), "forks": forks,
@@ -44,7 +45,8 @@ pub async fn run(client: &Client, handle: ChunkHandle, json: bool) -> anyhow::Re
             "unconfirmed": ids(&report.unconfirmed), "wait_ms": wait_ms,
             "code": code.map(|code| code.to_string()), "strips": strips,
             "lacking_ms": report.lacking.as_ref().map(|(ms, _)| *ms),
-            "why": report.lacking.as_ref().map(|(_, why)| why.clone()), "replicas": replicas}));
+            "why": report.lacking.as_ref().map(|(_, why)| why.clone()), "replicas": replicas}),
+        );
         return Ok(());
     }
     println!("{}", describe_owner(handle, &report));

@@ -2,7 +2,7 @@
 
 use crate::admin::strips;
 use crate::support::failures::AlreadyPrinted;
-use crate::support::output::{format_age, format_bytes, print, print_as, printable};
+use crate::support::output::{format_age, format_bytes, print_as, print_json, printable};
 use client::{Client, Config, HealthReport, Problem};
 use common::limits::REPLICATION_DEFAULT;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ const NEW_PROBLEM_MS: u64 = 60_000;
 /// The warnings that `cairn admin accept-size` silences.
 const SIZE_WARNINGS: [&str; 2] = ["MASTERS_FEW", "REPLICAS_FEW"];
 
-fn line(problem: &Problem) -> String {
+fn format_problem(problem: &Problem) -> String {
     let Problem { code, severity, items, count, ms, remedy } = problem;
     let named: Vec<String> = items.iter().map(|item| printable(item.as_bytes())).collect();
     let items = match (count.saturating_sub(named.len() as u64), named.is_empty()) {
@@ -66,7 +66,7 @@ pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()>
         |problem: &Problem| problem.ms / 60_000 >= lasting || problem.code == common::no_leader::CODE;
     let before = report.problems.len();
     report.problems.retain(has_lasted);
-    report.problems.iter().for_each(|problem| print_as(json, &as_json(problem), line(problem)));
+    report.problems.iter().for_each(|problem| print_as(json, &as_json(problem), format_problem(problem)));
     if !report.problems.is_empty() {
         return Err(AlreadyPrinted.into());
     }
@@ -81,7 +81,7 @@ pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()>
         println!("{line}");
     }
     if let Ok(report) = client.erasure(b"/").await {
-        strips::lines(&report).iter().for_each(|line| println!("{line}"));
+        strips::report_lines(&report).iter().for_each(|line| println!("{line}"));
     }
     Ok(())
 }
@@ -93,7 +93,7 @@ pub async fn accept_size(client: &Client, undo: bool, json: bool) -> anyhow::Res
     let accepted = before.iter().filter(|problem| !undo && SIZE_WARNINGS.contains(&problem.code.as_str()));
     let accepted: Vec<&str> = accepted.map(|problem| problem.code.as_str()).collect();
     if json {
-        print(&json!({"accepted": !undo, "warnings": accepted}));
+        print_json(&json!({"accepted": !undo, "warnings": accepted}));
     } else if undo {
         println!("`cairn admin health` warns again if the cluster has too few masters or servers");
     } else {
@@ -120,14 +120,14 @@ mod tests {
             ms: 200_000,
             remedy: "Start cs2.".into(),
         };
-        assert_eq!(line(&problem), "critical ONE_REPLICA for 3 min: /a\\nb, /c. Start cs2.");
+        assert_eq!(format_problem(&problem), "critical ONE_REPLICA for 3 min: /a\\nb, /c. Start cs2.");
         problem.ms = 5000;
-        assert!(line(&problem).starts_with("critical ONE_REPLICA for 5 s (new): /a"));
+        assert!(format_problem(&problem).starts_with("critical ONE_REPLICA for 5 s (new): /a"));
         problem.ms = 200_000;
         problem.count = 30;
-        assert!(line(&problem).contains("3 min: 30, such as /a\\nb, /c. "));
+        assert!(format_problem(&problem).contains("3 min: 30, such as /a\\nb, /c. "));
         problem.items.clear();
-        assert!(line(&problem).contains("3 min: 30. Start"));
+        assert!(format_problem(&problem).contains("3 min: 30. Start"));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! `cairn admin locks` and `cairn admin client evict`.
 
-use crate::support::output::{plural, print, print_as, printable};
+use crate::support::output::{plural, print_as, print_json, printable};
 use anyhow::ensure;
 use client::{Client, LockItem};
 use common::LockRange;
@@ -15,7 +15,7 @@ pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
         if json {
             let range = |r: &LockRange| json!({"first": r.first, "last": r.last, "exclusive": r.exclusive});
             let ranges: Vec<_> = item.ranges.iter().map(range).collect();
-            print(
+            print_json(
                 &json!({"file": item.of.file.0, "path": path, "kind": kind, "holder": item.holder.to_string(),
                 "mount": item.name, "ranges": ranges, "may_not_be_needed": item.wide}),
             );

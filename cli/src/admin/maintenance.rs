@@ -2,8 +2,8 @@
 
 use super::{replicas, stores};
 use crate::args::ServerName;
-use crate::support::output::print;
-use client::{Client, StopCost, StopVerdict, StopWish};
+use crate::support::output::print_json;
+use client::{Client, StopAction, StopCost, StopVerdict};
 use common::Principal;
 use serde_json::json;
 
@@ -11,18 +11,18 @@ use serde_json::json;
 pub async fn run(
     client: &Client,
     name: Option<ServerName>,
-    request: StopWish,
+    request: StopAction,
     json: bool,
 ) -> anyhow::Result<()> {
     let Some(who) = resolve_server(client, name).await? else {
         let all = client.planned_stops().await?;
-        all.iter().for_each(|verdict| show(verdict, false, json));
+        all.iter().for_each(|verdict| print_verdict(verdict, false, json));
         if all.is_empty() && !json {
             println!("no server is in maintenance");
         }
         return Ok(());
     };
-    let StopWish::Begin { accepts, .. } = request else {
+    let StopAction::Begin { accepts, .. } = request else {
         let was_away = client.planned_stops().await?.iter().any(|verdict| verdict.who == who);
         client.plan_stop(who, request).await?;
         if !json {
@@ -31,8 +31,8 @@ pub async fn run(
         return Ok(());
     };
     let verdict = client.plan_stop(who, request).await?;
-    show(&verdict, accepts > StopCost::Nothing, json);
-    match (verdict.allows(accepts), verdict.left_ms) {
+    print_verdict(&verdict, accepts > StopCost::Nothing, json);
+    match (verdict.allows(accepts), verdict.maintenance_ms) {
         (true, _) => Ok(()),
         (false, 0) => anyhow::bail!(
             "it is not safe to stop {who}, so no maintenance was announced; --force announces it anyway"
@@ -53,8 +53,9 @@ async fn resolve_server(client: &Client, name: Option<ServerName>) -> anyhow::Re
     }
 }
 
-fn show(verdict: &StopVerdict, is_forced: bool, json: bool) {
-    let StopVerdict { who, is_up, left_ms, chunks, at_risk, cost, why } = verdict;
+fn print_verdict(verdict: &StopVerdict, is_forced: bool, json: bool) {
+    let StopVerdict { who, is_up, maintenance_ms: left_ms, chunks, chunks_at_risk: at_risk, cost, why } =
+        verdict;
     let is_safe = *cost == StopCost::Nothing && *at_risk == 0;
     if json {
         let mut object = json!({"left_ms": left_ms, "chunks": chunks, "at_risk": at_risk, "safe": is_safe,
@@ -64,7 +65,7 @@ fn show(verdict: &StopVerdict, is_forced: bool, json: bool) {
             Principal::Server(id) => object["server"] = id.0.into(),
             Principal::Client(_) => {}
         }
-        return print(&object);
+        return print_json(&object);
     }
     let left = match left_ms.div_ceil(60_000) {
         0 => "nothing is announced until all masters are upgraded".into(),

@@ -1,7 +1,7 @@
 //! Changes the group of masters, and finds problems in it.
 
 use crate::args::MasterCommand;
-use crate::support::output::{eprint_line, print};
+use crate::support::output::{eprint_line, print_json};
 use client::{Client, MasterChange, MasterIdentity, Status};
 use common::Principal;
 use common::wire::access::MemberItem;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// A progress message is printed if a membership change takes longer than this.
 const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
-pub async fn change(client: &Client, command: MasterCommand, json: bool) -> anyhow::Result<()> {
+pub async fn change_membership(client: &Client, command: MasterCommand, json: bool) -> anyhow::Result<()> {
     let (change, force, done) = match command {
         MasterCommand::Add { id, addr, force } => {
             (MasterChange::Add { id, addr: addr.clone() }, force, format!("master {id} at {addr} votes"))
@@ -47,7 +47,7 @@ pub async fn change(client: &Client, command: MasterCommand, json: bool) -> anyh
         None => None,
     };
     if json {
-        print(&json!({"done": done, "voters": voters, "client": left}))
+        print_json(&json!({"done": done, "voters": voters, "client": left}))
     } else {
         let voters = voters.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
         println!("{done}. Voting masters: {voters}");
@@ -74,7 +74,7 @@ async fn administrator_of(client: &Client, master: u64) -> anyhow::Result<Option
 
 /// Inconsistencies among the masters, each with its remedy.
 #[derive(Default)]
-pub struct Findings {
+pub struct MembershipFindings {
     /// Masters that do not take part in Raft, so that the cluster tolerates fewer failures than it seems to.
     pub problems: Vec<String>,
     /// Findings that do not make the cluster unhealthy.
@@ -87,14 +87,14 @@ pub async fn check_membership(
     client: &Client,
     masters: &[(u64, String, bool)],
     statuses: &BTreeMap<u64, Status>,
-) -> Findings {
+) -> MembershipFindings {
     let asked = masters.iter().map(|(_, addr, _)| client.identity_of(addr));
     let found: Vec<Option<MasterIdentity>> = futures::future::join_all(asked).await;
     // Use the leader's member list, which is current. Without a leader, use the longest list.
     let identities = found.iter().flatten();
     let leader = identities.clone().find(|m| m.leader == Some(m.id));
     let group = leader.or(identities.max_by_key(|m| m.members.len()));
-    let Findings { mut problems, mut notes } = Findings::default();
+    let MembershipFindings { mut problems, mut notes } = MembershipFindings::default();
     for ((id, addr, _), found) in masters.iter().zip(&found) {
         let Some(found) = found else { continue };
         let known = group.and_then(|group| group.members.iter().find(|known| known.id == *id));
@@ -143,7 +143,7 @@ pub async fn check_membership(
             _ => {}
         }
     }
-    Findings { problems, notes }
+    MembershipFindings { problems, notes }
 }
 
 /// The name of the administrator that the host of a master gets when it joins.

@@ -1,8 +1,8 @@
 //! `cairn admin policy`.
 
 use crate::admin::strips;
-use crate::args::{DAY_MS, Erasure};
-use crate::support::output::{format_age, format_bytes, notice, plural, print, printable};
+use crate::args::{DAY_MS, ErasureArg};
+use crate::support::output::{format_age, format_bytes, notice, plural, print_json, printable};
 use anyhow::Context;
 use client::{Client, Code, ColdPolicy, ErasurePolicy, ErasureReport, Policy};
 use serde_json::json;
@@ -11,33 +11,45 @@ use serde_json::json;
 const COLD_AFTER_DEFAULT_MS: u64 = 7 * DAY_MS;
 
 /// The settings that the command line names.
-pub struct Change {
+pub struct PolicyChange {
     /// The settings for new files.
     pub new_files: Policy,
-    pub erasure: Option<Erasure>,
+    pub erasure: Option<ErasureArg>,
     pub cold_label: Option<String>,
     /// Time without a change after which a file is cold.
-    pub after_ms: Option<u64>,
+    pub cold_after_ms: Option<u64>,
     /// Whether all settings of the directory are removed.
     pub inherit: bool,
     /// Whether the replication and the label also apply to existing files.
-    pub existing: bool,
+    pub apply_to_existing: bool,
 }
 
 /// The effective settings of a directory.
-struct Settings {
-    files: Policy,
+struct EffectivePolicy {
+    new_files: Policy,
     /// `None` if the masters are too old, or this client is no administrator.
     erasure: Option<ErasureReport>,
     cold: Option<ColdPolicy>,
     /// The number of existing files to which `--existing` has just applied the policy.
-    existing_files: Option<u64>,
+    updated_files: Option<u64>,
 }
 
-pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool) -> anyhow::Result<()> {
-    let Change { new_files, erasure, cold_label, after_ms, inherit, existing } = change;
+pub async fn show_or_set(
+    client: &Client,
+    dir: &[u8],
+    change: PolicyChange,
+    json: bool,
+) -> anyhow::Result<()> {
+    let PolicyChange {
+        new_files,
+        erasure,
+        cold_label,
+        cold_after_ms: after_ms,
+        inherit,
+        apply_to_existing: existing,
+    } = change;
     anyhow::ensure!(
-        erasure != Some(Erasure::Off) || after_ms.is_none() || cold_label.is_some(),
+        erasure != Some(ErasureArg::Off) || after_ms.is_none() || cold_label.is_some(),
         "`--erasure off` takes effect at once: leave out --after"
     );
     let changes_files = new_files != Policy::default() || inherit;
@@ -50,29 +62,31 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
     let changed_for_code =
         if cold_label.is_some() { "; only the label for cold files was changed" } else { "" };
     if cold_label.is_some() || (inherit && cold.is_some()) {
-        let after_ms = after_ms.or(cold.map(|before| before.after_ms)).unwrap_or(COLD_AFTER_DEFAULT_MS);
-        let set = client.set_cold_policy(dir, cold_label.map(|label| ColdPolicy { label, after_ms })).await;
+        let after_ms = after_ms.or(cold.map(|before| before.unchanged_ms)).unwrap_or(COLD_AFTER_DEFAULT_MS);
+        let set = client
+            .set_cold_policy(dir, cold_label.map(|label| ColdPolicy { label, unchanged_ms: after_ms }))
+            .await;
         set.with_context(|| format!("set the label for cold files in {}{changed}", printable(dir)))?;
         cold = cold_policy(client, dir).await?;
     }
-    let mut report = strips::report(client, dir).await?;
+    let mut report = strips::fetch_report(client, dir).await?;
     let before = report.as_ref().and_then(|report| report.policy);
     if erasure.is_some() || (inherit && before.is_some()) {
         let wanted = erasure.map(|erasure| erasure_policy(erasure, after_ms, before));
         let set = client.set_erasure(dir, wanted).await;
         set.with_context(|| format!("set erasure coding for {}{changed_for_code}", printable(dir)))?;
-        report = strips::report(client, dir).await?;
+        report = strips::fetch_report(client, dir).await?;
     }
     if is_changed && !json {
         println!("changed the policy of {}", printable(dir));
     }
     let cold = cold.filter(|cold| !cold.label.is_empty());
-    let mut settings = Settings { files, erasure: report, cold, existing_files: None };
+    let mut settings = EffectivePolicy { new_files: files, erasure: report, cold, updated_files: None };
     if existing {
         let applied = client.apply_policy_to_existing(dir).await;
         let what = || format!("give the files below {} their policy", printable(dir));
-        settings.existing_files = Some(applied.with_context(what)?);
-        if settings.files.replication == Some(1) {
+        settings.updated_files = Some(applied.with_context(what)?);
+        if settings.new_files.replication == Some(1) {
             notice(format_args!(
                 "existing data that has several replicas keeps two of them; a copy of a file gets one"
             ));
@@ -84,7 +98,7 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
     else {
         return Ok(());
     };
-    let replicas = settings.files.replication.unwrap_or(0);
+    let replicas = settings.new_files.replication.unwrap_or(0);
     if usize::from(replicas) > code.parity() + 1 {
         notice(format_args!(
             "new files here are not coded, since {replicas} replicas survive more losses than {code}"
@@ -103,24 +117,28 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
 async fn cold_policy(client: &Client, dir: &[u8]) -> client::Result<Option<ColdPolicy>> {
     match client.tiers(dir).await {
         Err(error) if error.code() == Some(Code::NoRight) => Ok(None),
-        report => Ok(report?.cold),
+        report => Ok(report?.cold_policy),
     }
 }
 
 /// Builds the new erasure policy. Without `after_ms`, the delay of the previous policy is kept.
-fn erasure_policy(erasure: Erasure, after_ms: Option<u64>, before: Option<ErasurePolicy>) -> ErasurePolicy {
+fn erasure_policy(
+    erasure: ErasureArg,
+    after_ms: Option<u64>,
+    before: Option<ErasurePolicy>,
+) -> ErasurePolicy {
     let before_ms = match before {
         Some(ErasurePolicy::On { after_ms, .. }) => after_ms,
         Some(ErasurePolicy::Off) | None => COLD_AFTER_DEFAULT_MS,
     };
     match erasure {
-        Erasure::Off => ErasurePolicy::Off,
-        Erasure::Code(code) => ErasurePolicy::On { code, after_ms: after_ms.unwrap_or(before_ms) },
+        ErasureArg::Off => ErasurePolicy::Off,
+        ErasureArg::Code(code) => ErasurePolicy::On { code, after_ms: after_ms.unwrap_or(before_ms) },
     }
 }
 
-fn show(dir: &[u8], settings: &Settings, json: bool) {
-    let (policy, erasure, cold) = (&settings.files, settings.erasure.as_ref(), settings.cold.as_ref());
+fn show(dir: &[u8], settings: &EffectivePolicy, json: bool) {
+    let (policy, erasure, cold) = (&settings.new_files, settings.erasure.as_ref(), settings.cold.as_ref());
     let (replication, chunk) = (policy.replication.unwrap_or(0), policy.chunk_bytes.unwrap_or(0));
     let label = policy.label.clone().unwrap_or_default();
     let trash = policy.trash != Some(false);
@@ -136,12 +154,12 @@ fn show(dir: &[u8], settings: &Settings, json: bool) {
                 None => (json!(null), json!(null), json!(null)),
             };
             all["cold_label"] = json!(cold.map(|cold| &cold.label));
-            all["cold_after_ms"] = json!(cold.map(|cold| cold.after_ms));
+            all["cold_after_ms"] = json!(cold.map(|cold| cold.unchanged_ms));
         }
-        if let Some(count) = settings.existing_files {
+        if let Some(count) = settings.updated_files {
             all["existing_files"] = count.into();
         }
-        return print(&all);
+        return print_json(&all);
     }
     println!(
         "replication {replication}, chunks of {}, label {}, {}",
@@ -157,14 +175,14 @@ fn show(dir: &[u8], settings: &Settings, json: bool) {
         Some(ErasurePolicy::Off) => println!("erasure coding is off: coded files get replicas again"),
         None => {}
     }
-    match cold.map(|cold| (printable(cold.label.as_bytes()), cold.after_ms)) {
+    match cold.map(|cold| (printable(cold.label.as_bytes()), cold.unchanged_ms)) {
         Some((label, 0)) => println!("files move to the label {label} without a wait"),
         Some((label, ms)) => {
             println!("files move to the label {label} when they have not changed for {}", format_age(ms))
         }
         None => {}
     }
-    if let Some(count) = settings.existing_files {
+    if let Some(count) = settings.updated_files {
         let files = plural(count, "existing file", "existing files");
         println!("applied to {files}; the data moves in the background, as `cairn admin repair` shows");
     }

@@ -1,6 +1,6 @@
 //! `cairn admin quota`: shows or sets the quota of a directory, or lists all quotas.
 
-use crate::support::output::{format_bytes, notice, plural, print, printable};
+use crate::support::output::{format_bytes, notice, plural, print_json, printable};
 use client::{Client, Quota, QuotaItem, Usage};
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ pub async fn show_or_set(
         }
     }
     if json {
-        print(&as_json(dir, &usage));
+        print_json(&as_json(dir, &usage));
         return Ok(());
     }
     let Quota { entries, bytes } = usage.quota;
@@ -38,12 +38,12 @@ pub async fn show_or_set(
 pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
     let items = client.quotas().await?;
     if json {
-        items.iter().for_each(|item| print(&as_json(&item.path, &item.usage)));
+        items.iter().for_each(|item| print_json(&as_json(&item.path, &item.usage)));
     } else if items.is_empty() {
         println!("no directory has a quota");
     } else {
         println!("{:>10} {:>10}  {:>10} {:>10}  directory", "bytes", "limit", "entries", "limit");
-        items.iter().for_each(|item| println!("{}", line(item)));
+        items.iter().for_each(|item| println!("{}", format_row(item)));
     }
     Ok(())
 }
@@ -53,7 +53,7 @@ fn as_json(dir: &[u8], usage: &Usage) -> Value {
         "max_entries": usage.quota.entries, "max_bytes": usage.quota.bytes})
 }
 
-fn line(QuotaItem { path, usage, .. }: &QuotaItem) -> String {
+fn format_row(QuotaItem { path, usage, .. }: &QuotaItem) -> String {
     let (bytes, entries) = (format_bytes(usage.bytes), usage.entries);
     let bytes_max = usage.quota.bytes.map_or("none".into(), format_bytes);
     let entries_max = usage.quota.entries.map_or("none".into(), |max| max.to_string());

@@ -3,7 +3,7 @@
 use crate::admin::replicas;
 use crate::admin::strips::{self, CodedRepairs};
 use crate::support::failures::refusal;
-use crate::support::output::{eprint_line, format_bytes, plural, print, printable};
+use crate::support::output::{eprint_line, format_bytes, plural, print_json, printable};
 use client::{Client, DrainItem, Health, Remaining, RepairItem};
 use common::limits::{DEAD_MS, REPAIR_ATTEMPT_MS};
 use common::wire::StoreInfo;
@@ -22,23 +22,23 @@ const LISTED_CHUNKS_MAX: usize = 10;
 
 /// Prints periodic progress messages while a command polls.
 struct WaitProgress {
-    next: Instant,
-    printed: String,
+    next_report_at: Instant,
+    last_message: String,
 }
 
 impl WaitProgress {
     fn new() -> WaitProgress {
-        WaitProgress { next: Instant::now() + PROGRESS_DELAY, printed: String::new() }
+        WaitProgress { next_report_at: Instant::now() + PROGRESS_DELAY, last_message: String::new() }
     }
 
     /// Prints a progress message if one is due and has changed, then sleeps until the next poll.
     async fn report_and_sleep(&mut self, what: impl FnOnce() -> String) {
-        if Instant::now() >= self.next {
-            self.next = Instant::now() + PROGRESS_INTERVAL;
+        if Instant::now() >= self.next_report_at {
+            self.next_report_at = Instant::now() + PROGRESS_INTERVAL;
             let what = what();
-            if what != self.printed {
+            if what != self.last_message {
                 eprint_line(format_args!("waiting: {what}"));
-                self.printed = what;
+                self.last_message = what;
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -46,7 +46,7 @@ impl WaitProgress {
 }
 
 /// Fetches the replica counts. `None` if the masters are too old to report them.
-async fn health(client: &Client) -> anyhow::Result<Option<Health>> {
+async fn fetch_health(client: &Client) -> anyhow::Result<Option<Health>> {
     if client.status().await?.knows(Feature::Health) { Ok(Some(client.health().await?)) } else { Ok(None) }
 }
 
@@ -57,7 +57,7 @@ fn usable_servers(stores: &[StoreInfo], drained: &BTreeSet<ServerId>) -> usize {
 }
 
 /// Explains why none of the under-replicated chunks can be repaired. `None` if waiting may help.
-fn cannot_be_repaired(health: &Health, servers: usize) -> Option<String> {
+fn repair_blocker(health: &Health, servers: usize) -> Option<String> {
     let lacking = || health.replicas.iter().filter(|c| c.live < c.want);
     if health.lacking() == 0 {
         return None;
@@ -75,7 +75,7 @@ fn cannot_be_repaired(health: &Health, servers: usize) -> Option<String> {
 }
 
 /// Explains why no rebuild is possible, if every degraded chunk is coded and needs more servers than exist.
-fn cannot_be_rebuilt(items: &[RepairItem], coded: &CodedRepairs, servers: usize) -> Option<String> {
+fn rebuild_blocker(items: &[RepairItem], coded: &CodedRepairs, servers: usize) -> Option<String> {
     let lacking = items.iter().filter(|item| item.live < item.want);
     let codes = lacking.map(|item| coded.code(item.handle).filter(|code| code.strips() > servers));
     let code = codes.collect::<Option<Vec<_>>>()?.into_iter().max_by_key(|code| code.strips())?;
@@ -97,7 +97,7 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
     // The lowest count so far of chunks with too many replicas in one rack, and when it was reached.
     let mut spread = (u64::MAX, Instant::now());
     loop {
-        let health = health(client).await?;
+        let health = fetch_health(client).await?;
         let lacking = match &health {
             Some(health) => health.lacking(),
             None => client.status().await?.degraded,
@@ -108,7 +108,7 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
             Some(health) if wait && lacking > 0 => {
                 let drained = client.drains().await?.iter().map(|d| d.server).collect();
                 let servers = usable_servers(&client.stores().await?, &drained);
-                cannot_be_repaired(health, servers).or_else(|| cannot_be_rebuilt(&items, &coded, servers))
+                repair_blocker(health, servers).or_else(|| rebuild_blocker(&items, &coded, servers))
             }
             _ => None,
         };
@@ -127,7 +127,7 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
             if let Some(why) = in_vain {
                 anyhow::bail!("waiting does not help: {why}");
             }
-            let problem = health.as_ref().and_then(replicas::problem);
+            let problem = health.as_ref().and_then(replicas::problem_summary);
             anyhow::ensure!(
                 lacking == 0,
                 problem.unwrap_or(format!("{} too few replicas", replicas::chunks_have(lacking)))
@@ -138,7 +138,7 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
             client.stores().await?.iter().filter(|s| s.up).map(|s| s.server).collect();
         let what = || match &health {
             Some(health) if lacking > 0 => {
-                let mut lines = replicas::lines(health);
+                let mut lines = replicas::health_lines(health);
                 let want = health.replicas.iter().filter(|c| c.live < c.want).map(|c| c.want).max();
                 if want.is_some_and(|want| usize::from(want) > up.len()) {
                     lines.push(format!("only {} servers are up: start the others, or add one", up.len()));
@@ -148,7 +148,7 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
                 }
                 lines.join("; ")
             }
-            _ => format!("being copied or moved: {}", replicas::chunk_count(count)),
+            _ => format!("being copied or moved: {}", replicas::format_chunks(count)),
         };
         waiting.report_and_sleep(what).await;
     }
@@ -231,12 +231,12 @@ fn most_common_reason(items: &[RepairItem]) -> Option<&str> {
 
 /// The lowest and the highest number of replicas that any chunk should have.
 async fn replication_range(client: &Client) -> anyhow::Result<(usize, usize)> {
-    let health = health(client).await?.unwrap_or_default();
+    let health = fetch_health(client).await?.unwrap_or_default();
     let wanted = health.replicas.iter().map(|c| usize::from(c.want));
     Ok((wanted.clone().min().unwrap_or(0), wanted.max().unwrap_or(0)))
 }
 
-pub async fn forget(client: &Client, store: StoreId) -> anyhow::Result<()> {
+pub async fn forget_store(client: &Client, store: StoreId) -> anyhow::Result<()> {
     let done = client.forget_store(store).await;
     with_drain_advice(client, store, done).await
 }
@@ -284,14 +284,14 @@ pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool)
             let path = i.path.as_ref().map(|p| printable(p));
             items.push(json!({"handle": i.handle.to_string(), "path": path, "length": i.length}));
         }
-        print(&json!({"store": store.0, "up": loss.up, "chunks": loss.chunks, "single": loss.single,
+        print_json(&json!({"store": store.0, "up": loss.up, "chunks": loss.chunks, "single": loss.single,
             "lost": loss.lost, "given_up": yes, "lost_chunks": items, "unreadable": unreadable,
             "down": down.iter().map(|s| s.0).collect::<Vec<_>>()}));
         return Ok(());
     }
     println!(
         "{store} has replicas of {}. Without it, and without the stores that were declared lost before:",
-        replicas::chunk_count(loss.chunks)
+        replicas::format_chunks(loss.chunks)
     );
     println!("  {} have at least two live replicas", loss.chunks - loss.single - loss.lost - unreadable);
     println!("  {} have one live replica, which is complete", loss.single);
@@ -327,7 +327,7 @@ pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool)
 /// Describes the data that remains on a server that is being drained.
 fn format_remaining(drain: &DrainItem) -> String {
     let copies = plural(drain.copies, "outdated copy", "outdated copies");
-    format!("{} to move, {copies} to delete", replicas::chunk_count(drain.chunks))
+    format!("{} to move, {copies} to delete", replicas::format_chunks(drain.chunks))
 }
 
 fn show_drains(items: &[client::DrainItem], stores: &[StoreInfo], json: bool) {
@@ -337,7 +337,7 @@ fn show_drains(items: &[client::DrainItem], stores: &[StoreInfo], json: bool) {
         let addrs = addrs.collect::<Vec<_>>().join(", ");
         let safe = i.chunks + i.copies == 0;
         match (json, safe) {
-            (true, _) => print(
+            (true, _) => print_json(
                 &json!({"server": i.server.0, "chunks": i.chunks, "copies": i.copies, "safe": safe, "addrs": addrs}),
             ),
             (false, true) => println!("{} at {addrs}: empty, can be removed", i.server),
@@ -359,7 +359,7 @@ fn show_repairs(
 ) {
     if json {
         for i in items {
-            print(&json!({"handle": i.handle.to_string(), "live": i.live, "want": i.want,
+            print_json(&json!({"handle": i.handle.to_string(), "live": i.live, "want": i.want,
                 "target": i.target.map(|t| t.0), "ms": i.ms, "why": i.why,
                 "code": coded.code(i.handle).map(|code| code.to_string())}));
         }
@@ -368,14 +368,14 @@ fn show_repairs(
             replicas::add_to_json(&mut last, health);
         }
         last["lacking"] = count.max(health.map_or(0, Health::lacking)).into();
-        return print(&last);
+        return print_json(&last);
     }
     let lacking = health.map_or(count, Health::lacking);
     if lacking == 0 {
         println!("every chunk has all its live replicas");
     }
     if let Some(health) = health {
-        replicas::lines(health).iter().for_each(|line| println!("{line}"));
+        replicas::health_lines(health).iter().for_each(|line| println!("{line}"));
         if lacking > 0 && !health.down.is_empty() {
             let s = DEAD_MS / 1000;
             println!("a store that is down for {s} s is replaced, unless its server is in maintenance");
@@ -393,7 +393,7 @@ fn show_repairs(
     let copied = items.iter().filter(|i| i.target.is_some()).count();
     println!(
         "{} being repaired or moved, {copied} of them now:",
-        replicas::chunk_count(count.max(items.len() as u64))
+        replicas::format_chunks(count.max(items.len() as u64))
     );
     let shown = if all { items.len() } else { LISTED_CHUNKS_MAX };
     for i in items.iter().take(shown) {
@@ -403,7 +403,7 @@ fn show_repairs(
             (None, why) => format!("waits: {why}"),
         };
         let live = match coded.code(i.handle) {
-            Some(code) => strips::live_strips(code, i.live),
+            Some(code) => strips::format_live_strips(code, i.live),
             None => format!("{} of {} replicas", i.live, i.want),
         };
         println!("{}  {live}  {:>6.1} s  {state}", i.handle, i.ms as f64 / 1e3);

@@ -5,7 +5,7 @@ use client::{Health, ReplicaView};
 use common::StoreId;
 use serde_json::{Value, json};
 
-pub fn chunk_count(count: u64) -> String {
+pub fn format_chunks(count: u64) -> String {
     plural(count, "chunk", "chunks")
 }
 
@@ -32,7 +32,7 @@ pub fn total_chunks(health: &Health) -> u64 {
 }
 
 /// Describes the under-replicated chunks, one line per count of live replicas, followed by the known causes.
-pub fn lines(health: &Health) -> Vec<String> {
+pub fn health_lines(health: &Health) -> Vec<String> {
     let mut lines = vec![];
     for c in health.replicas.iter().filter(|c| c.live < c.want) {
         let have = chunks_have(c.chunks);
@@ -58,7 +58,7 @@ pub fn lines(health: &Health) -> Vec<String> {
 }
 
 /// The problem in one sentence; none if all chunks have enough live replicas.
-pub fn problem(health: &Health) -> Option<String> {
+pub fn problem_summary(health: &Health) -> Option<String> {
     let lacking = health.lacking();
     (lacking > 0).then(|| format!("{lacking} of {} chunks have too few live replicas", total_chunks(health)))
 }

@@ -4,13 +4,13 @@ pub mod env_file;
 
 use crate::admin::certificates::{self, RootPaths, format_expiry};
 use crate::args::NewClient;
-use crate::support::output::print;
+use crate::support::output::print_json;
 use anyhow::ensure;
 use client::Client;
 use common::wire::s3_keys::{NewS3Key, S3KeyItem};
 use common::{FileId, Principal, Secret};
 use env_file::KeyPair;
-use ops::shell::word;
+use ops::shell::shell_quote;
 use serde_json::json;
 
 /// Fails without a client certificate, since in an open cluster the masters cannot authenticate a gateway.
@@ -45,20 +45,22 @@ pub async fn add(client: &Client, new: &NewClient, root: FileId, json: bool) -> 
     let who = Principal::Client(client.add_s3_key(key).await?);
     let path = match file {
         Some((path, file)) => {
-            certificates::write_credential_file(client, who, name, file, &pair.text()).await?;
+            certificates::write_credential_file(client, who, name, file, &pair.to_exports()).await?;
             Some(path)
         }
         None => None,
     };
     match (json, path) {
         (true, path) => {
-            print(&json!({"member": who.to_string(), "name": name, "file": path, "access_key_id": pair.id}));
+            print_json(
+                &json!({"member": who.to_string(), "name": name, "file": path, "access_key_id": pair.id}),
+            );
         }
         (false, Some(path)) => println!(
             "wrote {}, which `. ./{}` reads into a shell. Gateways accept it within 10 s. Keep it secret, and keep a \
              copy: backups have no S3 keys",
             path.display(),
-            word(&path)
+            shell_quote(&path)
         ),
         (false, None) => println!("added the S3 key {} as {name}. Gateways accept it within 10 s", pair.id),
     }
@@ -71,7 +73,7 @@ pub fn show(key: &S3KeyItem, roots: &RootPaths, json: bool) {
     let who = Principal::Client(*client).to_string();
     let root = Some(root).filter(|root| **root != FileId::ROOT);
     if json {
-        print(&json!({
+        print_json(&json!({
             "member": who, "name": name, "key": null, "write": write, "admin": false,
             "root": root.map(FileId::to_string), "left_ms": ms, "last_addr": null, "last_use_ms": null,
             "root_path": root.and_then(|root| roots.path(*root)), "connected": [],
@@ -80,6 +82,6 @@ pub fn show(key: &S3KeyItem, roots: &RootPaths, json: bool) {
         return;
     }
     let may = if *write { "read and write" } else { "read-only" };
-    let within = root.map_or(String::new(), |root| format!(", only in {}", roots.name(*root)));
+    let within = root.map_or(String::new(), |root| format!(", only in {}", roots.path_or_id(*root)));
     println!("{who:<9} {name:<20} {may:<15} S3 key {id}{within}{}", format_expiry(*ms));
 }

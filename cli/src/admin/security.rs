@@ -1,15 +1,15 @@
 //! `cairn admin security`: introduces certificates in a running open cluster, and then enforces them.
 
 use crate::args::SecurityCommand;
-use crate::support::find_cluster::{self, DEFAULT_DIR, cluster_dir, is_listening, read_file};
-use crate::support::output::{eprint_line, print, print_as, wait_notifier};
+use crate::support::find_cluster::{self, DEFAULT_DIR, cluster_dir, is_listening, read_client_file};
+use crate::support::output::{eprint_line, print_as, print_json, wait_notifier};
 use crate::support::own_clusters::{self, ADMINISTRATOR_FILE};
 use anyhow::{Context, bail, ensure};
 use client::{Client, ClientFile, Config, Security};
 use common::wire::access::PlainCaller;
 use common::{ClientNumber, Code, Feature, Principal, ServerId};
-use master::credential::CREDENTIAL;
-use master::founding::{FOUNDING, Founding};
+use master::credential::CREDENTIAL_FILE;
+use master::founding::{FOUNDING_FILE, Founding};
 use ops::cluster::CLIENT_FILE;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The name of the first administrator.
-const ADMINISTRATOR: &str = "admin";
+const ADMIN_NAME: &str = "admin";
 /// How often to check whether all servers have certificates.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for a request over TLS. Masters that have no certificates yet refuse TLS at once.
@@ -31,7 +31,7 @@ pub async fn run(command: SecurityCommand, cluster: &Option<String>, json: bool)
     }
 }
 
-pub fn name(security: Security) -> &'static str {
+pub fn mode_name(security: Security) -> &'static str {
     match security {
         Security::Open => "open",
         Security::Permissive => "permissive",
@@ -39,7 +39,7 @@ pub fn name(security: Security) -> &'static str {
     }
 }
 
-pub fn advice(security: Security) -> Option<&'static str> {
+pub fn mode_advice(security: Security) -> Option<&'static str> {
     match security {
         Security::Open => Some(
             "this cluster is open to everybody who reaches its ports; `cairn admin security permissive` begins to close it",
@@ -54,7 +54,7 @@ pub fn advice(security: Security) -> Option<&'static str> {
 /// A master on this machine, and where the administrator's file goes.
 struct LocalMaster {
     master: master::config::Config,
-    administrator: PathBuf,
+    admin_file: PathBuf,
 }
 
 impl LocalMaster {
@@ -63,7 +63,7 @@ impl LocalMaster {
         let read = |path: &Path| master::config::Config::read(path).map_err(anyhow::Error::msg);
         if let Some(config) = config {
             let administrator = std::path::absolute(ADMINISTRATOR_FILE)?;
-            return Ok(LocalMaster { master: read(config)?, administrator });
+            return Ok(LocalMaster { master: read(config)?, admin_file: administrator });
         }
         let dir = cluster_dir(cluster).with_context(|| {
             format!(
@@ -79,33 +79,33 @@ impl LocalMaster {
         let masters = masters.collect::<anyhow::Result<Vec<_>>>()?;
         let master = masters.into_iter().find(|master| is_listening(&master.listen));
         let master = master.with_context(|| format!("no master in {} is running", dir.display()))?;
-        Ok(LocalMaster { master, administrator: dir.join(ADMINISTRATOR_FILE) })
+        Ok(LocalMaster { master, admin_file: dir.join(ADMINISTRATOR_FILE) })
     }
 
     /// Whether a new certificate authority is in the master's directory, and the master has yet to adopt it.
     fn has_pending_authority(&self) -> bool {
-        self.master.dir.join(FOUNDING).exists()
+        self.master.dir.join(FOUNDING_FILE).exists()
     }
 
     /// The error message for a cluster that has a certificate authority, but whose administrator's file is
     /// not here.
     fn missing_admin_message(&self) -> String {
-        let administrator = self.administrator.display();
+        let administrator = self.admin_file.display();
         format!(
             "this cluster has an authority already, but {administrator} is not the file of its administrator. Repeat this in \
              the directory where it was first given: it has written {ADMINISTRATOR_FILE} there. If that file is lost, make \
              another administrator: cairn --cluster {} admin client add NAME --admin",
-            ops::shell::word(self.master.dir.join(CREDENTIAL))
+            ops::shell::shell_quote(self.master.dir.join(CREDENTIAL_FILE))
         )
     }
 
     /// Creates the certificate authority and the first administrator. The master adopts the authority when it
-    /// finds the `FOUNDING` file in its directory.
+    /// finds `FOUNDING_FILE` in its directory.
     fn create_authority(&self, masters: Vec<String>) -> anyhow::Result<ClientFile> {
         let mut founding = Founding::new(self.master.cluster_id(), masters);
-        let file = founding.admit(Principal::Client(ClientNumber(1)), ADMINISTRATOR);
+        let file = founding.admit(Principal::Client(ClientNumber(1)), ADMIN_NAME);
         // The administrator's file comes first: without it, a closed cluster could not be administered.
-        ops::files::write_private(&self.administrator, &toml::to_string(&file)?)?;
+        ops::files::write_private(&self.admin_file, &toml::to_string(&file)?)?;
         founding.write(&self.master.dir)?;
         Ok(file)
     }
@@ -131,13 +131,17 @@ async fn make_permissive(cluster: &Option<String>, config: Option<&Path>, json: 
     let client = Client::connect_telling(reached, on_wait).await?;
     let Some(local) = local.filter(|_| !client.has_certificate()) else {
         client.require_certificates(false).await?;
-        print_as(json, &json!({"security": "permissive"}), advice(Security::Permissive).unwrap_or_default());
+        print_as(
+            json,
+            &json!({"security": "permissive"}),
+            mode_advice(Security::Permissive).unwrap_or_default(),
+        );
         return Ok(());
     };
 
     let waits = |wanting: &str| eprint_line(format_args!("cairn: waiting for {wanting}"));
     let masters = client.wait_for_feature(Feature::Certificates, waits).await?;
-    let file = match earlier_attempt(&local).await? {
+    let file = match resumable_admin_file(&local).await? {
         Some(file) => file,
         None => {
             // The master would discard a second certificate authority.
@@ -145,12 +149,12 @@ async fn make_permissive(cluster: &Option<String>, config: Option<&Path>, json: 
             local.create_authority(masters.clone())?
         }
     };
-    let administrator = administrator(&file)?;
+    let administrator = admin_client(&file)?;
     wait_for_certificates(&client, &administrator, &masters).await?;
-    own_clusters::link(&local.administrator, &file)?;
-    let shown = local.administrator.display();
+    own_clusters::link(&local.admin_file, &file)?;
+    let shown = local.admin_file.display();
     if json {
-        print(&json!({"security": "permissive", "file": local.administrator}))
+        print_json(&json!({"security": "permissive", "file": local.admin_file}))
     } else {
         println!(
             "all servers have certificates, and callers without one are still served. {shown} is the file of the \
@@ -171,41 +175,41 @@ async fn has_authority(client: &Client) -> anyhow::Result<bool> {
     }
 }
 
-fn administrator(file: &ClientFile) -> anyhow::Result<Client> {
+fn admin_client(file: &ClientFile) -> anyhow::Result<Client> {
     let config = Config::of_file(file).map_err(anyhow::Error::msg)?;
     Ok(Client::new(Config { deadline: TLS_REPLY_TIMEOUT, ..config })?)
 }
 
 /// The administrator's file from an interrupted run, if the masters have adopted its CA or are about to.
-async fn earlier_attempt(local: &LocalMaster) -> anyhow::Result<Option<ClientFile>> {
-    if !local.administrator.exists() {
+async fn resumable_admin_file(local: &LocalMaster) -> anyhow::Result<Option<ClientFile>> {
+    if !local.admin_file.exists() {
         ensure!(
             !local.has_pending_authority(),
             "{} is missing. If you cannot find it, delete {}, and repeat this",
-            local.administrator.display(),
-            local.master.dir.join(FOUNDING).display()
+            local.admin_file.display(),
+            local.master.dir.join(FOUNDING_FILE).display()
         );
         return Ok(None);
     }
-    let file = read_file(&local.administrator)?;
+    let file = read_client_file(&local.admin_file)?;
     ensure!(
         file.cluster == local.master.cluster_id().to_string(),
         "{} belongs to cluster {}: give this command in another directory",
-        local.administrator.display(),
+        local.admin_file.display(),
         file.cluster
     );
     if local.has_pending_authority() {
         return Ok(Some(file));
     }
-    match administrator(&file)?.members().await {
+    match admin_client(&file)?.members().await {
         Ok(_) => Ok(Some(file)),
         // The earlier run ended before it passed the certificate authority to the master.
         Err(client::Error::Refused(_)) => Ok(None),
         Err(error) => Err(error).with_context(|| {
             format!(
-                "the masters do not answer; repeat this when they do. If you have deleted `{FOUNDING}` to begin again, \
+                "the masters do not answer; repeat this when they do. If you have deleted `{FOUNDING_FILE}` to begin again, \
                  delete {}, too",
-                local.administrator.display()
+                local.admin_file.display()
             )
         }),
     }
@@ -323,13 +327,13 @@ fn install_admin_file(dir: &Path) -> anyhow::Result<Option<ClientFile>> {
         return Ok(None);
     }
     let file = if administrator.exists() {
-        let file = read_file(&administrator)?;
+        let file = read_client_file(&administrator)?;
         std::fs::rename(&administrator, &cluster)
             .with_context(|| format!("replace {}", cluster.display()))?;
         file
     } else {
         // An earlier run may have been interrupted after the rename.
-        read_file(&cluster)?
+        read_client_file(&cluster)?
     };
     if file.certificate.is_none() {
         return Ok(None);
@@ -354,12 +358,12 @@ mod tests {
         assert_eq!(std::fs::read_to_string(&cluster).unwrap(), open, "there is no administrator");
         assert!(!administrator.exists());
         let mut founding = Founding::new(ClusterId(0xaa), vec!["127.0.0.1:7000".into()]);
-        let file = founding.admit(Principal::Client(ClientNumber(1)), ADMINISTRATOR);
+        let file = founding.admit(Principal::Client(ClientNumber(1)), ADMIN_NAME);
         std::fs::write(&administrator, toml::to_string(&file).unwrap()).unwrap();
         for is_new in [true, false, true, false] {
             let completed = install_admin_file(dir.path()).unwrap();
             assert_eq!(completed.map(|completed| completed.key), is_new.then(|| file.key.clone()));
-            assert_eq!(read_file(&cluster).unwrap().key, file.key);
+            assert_eq!(read_client_file(&cluster).unwrap().key, file.key);
             assert_eq!(std::fs::read_link(&administrator).unwrap(), Path::new(CLIENT_FILE));
             if !is_new {
                 // As after a crash before the link was made.

@@ -14,8 +14,10 @@ pub type ServerRequest = (String, SlowRequest);
 pub async fn run(config: Config, number: Option<&str>, json: bool) -> anyhow::Result<()> {
     // `Client::new` does not wait for a leader, so the command also works without one.
     let (found, silent) = collect(&Client::new(config)?).await?;
-    let shown = select(&found, number);
-    shown.iter().for_each(|(server, slow)| print_as(json, &as_json(server, slow), line(server, slow)));
+    let shown = filter_by_id(&found, number);
+    shown
+        .iter()
+        .for_each(|(server, slow)| print_as(json, &as_json(server, slow), format_request(server, slow)));
     ensure!(silent.is_empty(), "no answer from {}: is it running, and of this build?", silent.join(", "));
     match number {
         Some(number) => {
@@ -51,14 +53,14 @@ async fn collect(client: &Client) -> anyhow::Result<(Vec<ServerRequest>, Vec<Str
     Ok((found, silent))
 }
 
-fn select<'a>(found: &'a [ServerRequest], number: Option<&str>) -> Vec<&'a ServerRequest> {
+fn filter_by_id<'a>(found: &'a [ServerRequest], number: Option<&str>) -> Vec<&'a ServerRequest> {
     let is_wanted = |(_, request): &&ServerRequest| {
         number.is_none_or(|number| request.request.is_some_and(|request| request.to_string() == number))
     };
     found.iter().filter(is_wanted).collect()
 }
 
-fn line(server: &str, request: &SlowRequest) -> String {
+fn format_request(server: &str, request: &SlowRequest) -> String {
     let SlowRequest { store: _, kind, request: number, file, chunk, ago_ms, steps } = request;
     let about = [number.map(|n| n.to_string()), file.map(|f| f.to_string()), chunk.map(|c| c.to_string())];
     let about: String = about.into_iter().flatten().map(|about| format!(" {about}")).collect();
@@ -99,11 +101,11 @@ mod tests {
         };
         let other = SlowRequest { request: None, ..slow.clone() };
         let found = [("master 1".to_owned(), slow), ("master 2".to_owned(), other)];
-        assert_eq!(select(&found, None).len(), 2);
-        let one = select(&found, Some("c12345678/9"));
+        assert_eq!(filter_by_id(&found, None).len(), 2);
+        let one = filter_by_id(&found, Some("c12345678/9"));
         assert_eq!(one.len(), 1);
         let (server, slow) = one[0];
-        let text = line(server, slow);
+        let text = format_request(server, slow);
         let expected = "master 1: Create c12345678/9 f7: permitted after 2.0 ms, answered after 250.5 ms";
         assert!(text.contains("1.5 s ago") && text.ends_with(expected), "{text}");
         assert_eq!(as_json(server, slow)["steps"][1]["us"], 252_500);

@@ -1,11 +1,11 @@
 //! `cairn admin status`: shows what each master answers, and how safe the chunks are. It works without a
 //! leader. It exits with 0 only if there is a leader and every chunk has enough live replicas.
 
-use crate::admin::masters::Findings;
+use crate::admin::masters::MembershipFindings;
 use crate::admin::replicas;
-use crate::admin::security::{advice, name};
+use crate::admin::security::{mode_advice, mode_name};
 use crate::admin::strips;
-use crate::support::output::{plural, print, printable};
+use crate::support::output::{plural, print_json, printable};
 use client::{Client, Config, ErasureReport, Health, Security, Status};
 use common::Feature;
 use common::limits::ELECTION_MS_MAX;
@@ -23,10 +23,10 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A master in the status table.
-struct Row<'a> {
+struct MasterRow<'a> {
     id: Option<u64>,
     addr: String,
-    votes: bool,
+    is_voter: bool,
     status: Option<&'a Status>,
 }
 
@@ -34,7 +34,7 @@ struct MasterAnswers {
     answers: BTreeMap<u64, Status>,
     /// The software version of each master that has reported one.
     versions: BTreeMap<u64, String>,
-    findings: Findings,
+    findings: MembershipFindings,
     /// The leader's replica counts. `None` without a leader that has a quorum.
     health: Option<Health>,
     /// The security mode, as reported by the leader.
@@ -46,13 +46,13 @@ struct MasterAnswers {
 }
 
 /// The answer of the master with the latest state.
-fn latest(answers: &BTreeMap<u64, Status>) -> Option<&Status> {
+fn latest_status(answers: &BTreeMap<u64, Status>) -> Option<&Status> {
     answers.values().max_by_key(|s| (s.term, s.leader == Some(s.id), s.applied))
 }
 
 /// Whether waiting for an election is worthwhile: a quorum replies, and supports health reports.
 fn can_elect_leader(answers: &BTreeMap<u64, Status>) -> bool {
-    has_majority(answers) && latest(answers).is_some_and(|latest| latest.knows(Feature::Health))
+    has_majority(answers) && latest_status(answers).is_some_and(|latest| latest.knows(Feature::Health))
 }
 
 /// Describes under-replication from the status of an older leader, which does not count live replicas.
@@ -84,7 +84,7 @@ impl MasterAnswers {
                 versions.extend(version.map(|version| (status.id, version)));
                 answers.insert(status.id, status);
             }
-            let members = latest(&answers).map_or(vec![], |s| s.masters.clone());
+            let members = latest_status(&answers).map_or(vec![], |s| s.masters.clone());
             let findings = crate::admin::masters::check_membership(&client, &members, &answers).await;
             (answers, versions, findings)
         };
@@ -112,12 +112,17 @@ impl MasterAnswers {
         Ok(MasterAnswers { answers, versions, findings, health, security, erasure, refusal })
     }
 
-    fn rows(&self, config: &Config) -> Vec<Row<'_>> {
-        let Some(latest) = latest(&self.answers) else {
-            let row = |addr| Row { id: None, addr, votes: true, status: None };
+    fn rows(&self, config: &Config) -> Vec<MasterRow<'_>> {
+        let Some(latest) = latest_status(&self.answers) else {
+            let row = |addr| MasterRow { id: None, addr, is_voter: true, status: None };
             return config.masters.iter().cloned().map(row).collect();
         };
-        let row = |(id, addr, votes)| Row { id: Some(id), addr, votes, status: self.answers.get(&id) };
+        let row = |(id, addr, votes)| MasterRow {
+            id: Some(id),
+            addr,
+            is_voter: votes,
+            status: self.answers.get(&id),
+        };
         latest.masters.iter().cloned().map(row).collect()
     }
 
@@ -128,12 +133,12 @@ impl MasterAnswers {
     }
 
     /// Why there is no reliable leader; none if there is one.
-    fn no_leader_reason(&self, rows: &[Row]) -> Option<String> {
+    fn no_leader_reason(&self, rows: &[MasterRow]) -> Option<String> {
         if self.health.is_some() || self.has_legacy_leader() {
             return None;
         }
-        let voters = rows.iter().filter(|row| row.votes).count();
-        let answer = rows.iter().filter(|row| row.votes && row.status.is_some()).count();
+        let voters = rows.iter().filter(|row| row.is_voter).count();
+        let answer = rows.iter().filter(|row| row.is_voter && row.status.is_some()).count();
         Some(match (answer, answer > voters / 2) {
             (0, _) => match &self.refusal {
                 Some(refusal) => format!("the masters refuse this caller: {refusal}"),
@@ -155,7 +160,7 @@ impl MasterAnswers {
             problems.push("a master has another state than the others".into());
         }
         if has_leader {
-            let masters = latest(&self.answers).map_or(&[][..], |s| &s.masters);
+            let masters = latest_status(&self.answers).map_or(&[][..], |s| &s.masters);
             let silent = masters.iter().filter(|(id, _, votes)| *votes && !self.answers.contains_key(id));
             problems.extend(silent.map(|(id, addr, _)| {
                 format!(
@@ -165,8 +170,8 @@ impl MasterAnswers {
                 )
             }));
         }
-        match (&self.health, latest(&self.answers)) {
-            (Some(health), _) => problems.extend(replicas::problem(health)),
+        match (&self.health, latest_status(&self.answers)) {
+            (Some(health), _) => problems.extend(replicas::problem_summary(health)),
             (None, Some(status)) if has_leader => {
                 problems.extend(legacy_replica_problem(status));
                 let note =
@@ -189,11 +194,11 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
     let rows = seen.rows(&config);
     let no_leader = seen.no_leader_reason(&rows);
     let differ = seen.digests_differ();
-    let latest = latest(&seen.answers);
+    let latest = latest_status(&seen.answers);
     let leader = latest.and_then(|s| s.leader).filter(|_| no_leader.is_none());
     let (problems, notes) = seen.find_problems(no_leader.clone());
     if json {
-        let master = |Row { id, addr, votes, status: s }: &Row| {
+        let master = |MasterRow { id, addr, is_voter: votes, status: s }: &MasterRow| {
             json!({"id": id, "addr": addr, "votes": votes, "answers": s.is_some(),
                        "applied": s.map(|s| s.applied), "last_log": s.map(|s| s.last_log),
                        "snapshot": s.map(|s| s.snapshot), "rules": s.map(|s| s.rules.1),
@@ -206,22 +211,22 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
             "degraded": latest.map(|s| s.degraded), "stores": latest.map(|s| s.stores.0),
             "stores_up": latest.map(|s| s.stores.1), "digests_agree": !differ,
             "rules": latest.map(|s| s.rules.0), "majority": no_leader.is_none(), "healthy": problems.is_empty(),
-            "problems": all_problems, "security": seen.security.map(name),
+            "problems": all_problems, "security": seen.security.map(mode_name),
             "erasure": seen.erasure.as_ref().map(strips::report_json)});
         if let Some(health) = &seen.health {
             all["degraded"] = health.lacking().into();
             replicas::add_to_json(&mut all, health);
         }
-        print(&all);
+        print_json(&all);
     } else {
-        show(&rows, &seen.versions, leader, seen.refusal.is_some());
+        print_masters(&rows, &seen.versions, leader, seen.refusal.is_some());
         notes.iter().for_each(|problem| println!("{problem}"));
         if let Some(s) = latest {
             println!(
                 "term {}, {}, {}, {} of {} stores up, rules {}, digests {}",
                 s.term,
                 plural(s.files, "file", "files"),
-                replicas::chunk_count(s.chunks),
+                replicas::format_chunks(s.chunks),
                 s.stores.1,
                 s.stores.0,
                 s.rules.0,
@@ -229,15 +234,15 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
             );
         }
         if let Some(health) = &seen.health {
-            replicas::lines(health).iter().for_each(|line| println!("{line}"));
-            if replicas::problem(health).is_none() {
+            replicas::health_lines(health).iter().for_each(|line| println!("{line}"));
+            if replicas::problem_summary(health).is_none() {
                 println!("every chunk has all its live replicas");
             } else if seen.erasure.as_ref().is_some_and(|report| report.coded.chunks > 0) {
                 println!("{}", strips::REPLICA_COUNT_NOTE);
             }
         }
-        seen.erasure.iter().flat_map(strips::lines).for_each(|line| println!("{line}"));
-        if let Some(line) = seen.security.and_then(advice) {
+        seen.erasure.iter().flat_map(strips::report_lines).for_each(|line| println!("{line}"));
+        if let Some(line) = seen.security.and_then(mode_advice) {
             println!("{line}");
         }
     }
@@ -245,13 +250,18 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn show(rows: &[Row], versions: &BTreeMap<u64, String>, leader: Option<u64>, is_refused: bool) {
+fn print_masters(
+    rows: &[MasterRow],
+    versions: &BTreeMap<u64, String>,
+    leader: Option<u64>,
+    is_refused: bool,
+) {
     let silent = if is_refused { "gives no answer to this caller" } else { "does not answer" };
     println!(
         "{:>6}  {:<22} {:<9} {:>10} {:>10} {:>10}  version",
         "master", "address", "role", "applied", "log", "snapshot"
     );
-    for Row { id, addr, votes, status: s } in rows {
+    for MasterRow { id, addr, is_voter: votes, status: s } in rows {
         let role = match (id.is_some() && leader == *id, votes) {
             (true, _) => "leader",
             (_, true) if s.is_none() || leader.is_none() => "voter",
@@ -296,7 +306,7 @@ mod tests {
         let seen = |leader: &Status| MasterAnswers {
             answers: [(1, leader.clone())].into(),
             versions: BTreeMap::new(),
-            findings: Findings { problems: vec![], notes: vec!["something to know".into()] },
+            findings: MembershipFindings { problems: vec![], notes: vec!["something to know".into()] },
             health: None,
             security: None,
             erasure: None,

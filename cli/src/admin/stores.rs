@@ -1,7 +1,7 @@
 //! `cairn admin servers`: the stores, their states and scrubs, and where they are.
 
 use crate::args::{ServerName, StoreName};
-use crate::support::output::{format_age, format_bytes, print, printable, terminal_size};
+use crate::support::output::{format_age, format_bytes, print_json, printable, terminal_size};
 use anyhow::ensure;
 use client::{Client, StoreDetails, StoreScrub};
 use common::wire::StoreInfo;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A store in the table of `cairn admin servers`.
-struct Row<'a> {
+struct StoreRow<'a> {
     info: &'a StoreInfo,
     details: Option<&'a StoreDetails>,
     is_drained: bool,
@@ -30,17 +30,17 @@ pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
     let details: BTreeMap<_, _> = client.store_details().await?.into_iter().collect();
     let scrubs: BTreeMap<_, _> =
         client.scrubs().await?.into_iter().map(|scrub| (scrub.store, scrub)).collect();
-    let mut rows: Vec<Row> = vec![];
+    let mut rows: Vec<StoreRow> = vec![];
     for info in &stores {
         let is_drained = drained.contains(&info.server);
         let scrub = scrubs.get(&info.store);
-        rows.push(Row { info, details: details.get(&info.store), is_drained, scrub });
+        rows.push(StoreRow { info, details: details.get(&info.store), is_drained, scrub });
     }
     if json {
         for row in &rows {
             let mut all = as_json(row);
             all["label"] = json!(labels.get(&row.info.store));
-            print(&all);
+            print_json(&all);
         }
         return Ok(());
     }
@@ -88,7 +88,7 @@ pub async fn resolve_stores(client: &Client, name: StoreName) -> anyhow::Result<
     Ok(stores.iter().map(|store| store.store).collect())
 }
 
-fn as_json(Row { info: s, details: place, is_drained, scrub }: &Row) -> Value {
+fn as_json(StoreRow { info: s, details: place, is_drained, scrub }: &StoreRow) -> Value {
     json!({"store": s.store.0, "server": s.server.0, "rack": s.rack, "addr": s.addr.to_string(),
         "up": s.up, "doubted": s.doubted, "drained": is_drained, "given_up": s.given_up, "used": s.used, "capacity": s.capacity,
         "host": place.map(|p| &p.host), "dir": place.map(|p| &p.dir),
@@ -97,7 +97,7 @@ fn as_json(Row { info: s, details: place, is_drained, scrub }: &Row) -> Value {
         "scrub_period_ms": scrub.map(|scrub| scrub.period_ms)})
 }
 
-fn state(Row { info: s, is_drained, .. }: &Row) -> &'static str {
+fn state_label(StoreRow { info: s, is_drained, .. }: &StoreRow) -> &'static str {
     match (s.up, s.doubted) {
         (true, _) if *is_drained => "drain",
         (true, true) => "sick?",
@@ -107,7 +107,7 @@ fn state(Row { info: s, is_drained, .. }: &Row) -> &'static str {
     }
 }
 
-fn location(details: Option<&StoreDetails>) -> String {
+fn format_location(details: Option<&StoreDetails>) -> String {
     let text = match details {
         Some(p) if p.disk.is_empty() => format!("{}:{}", p.host, p.dir),
         Some(p) => format!("{}:{} ({})", p.host, p.dir, p.disk),
@@ -116,13 +116,13 @@ fn location(details: Option<&StoreDetails>) -> String {
     printable(text.as_bytes())
 }
 
-fn version(details: Option<&StoreDetails>) -> String {
+fn format_version(details: Option<&StoreDetails>) -> String {
     details.map_or("?".into(), |details| printable(details.version.as_bytes()))
 }
 
 /// The width of the version column. Packaged builds have longer version strings.
-fn version_width(rows: &[Row]) -> usize {
-    rows.iter().map(|row| version(row.details).chars().count()).max().unwrap_or(0).max(8)
+fn version_width(rows: &[StoreRow]) -> usize {
+    rows.iter().map(|row| format_version(row.details).chars().count()).max().unwrap_or(0).max(8)
 }
 
 fn used_percent(s: &StoreInfo) -> f64 {
@@ -143,7 +143,7 @@ fn last_scrub_age(scrub: Option<&StoreScrub>) -> String {
     scrub.map_or("?".into(), |scrub| format!("{} ago", format_age(scrub.scrubbed_ms)))
 }
 
-fn wide_table(rows: &[Row]) -> Vec<String> {
+fn wide_table(rows: &[StoreRow]) -> Vec<String> {
     let width = version_width(rows);
     let head = format!(
         "{:>6} {:>6} {:<10} {:<22} {:<5} {:>12} {:>12} {:>6}  {:<width$} {:>5} {:>11}  host:directory (disk)",
@@ -159,47 +159,47 @@ fn wide_table(rows: &[Row]) -> Vec<String> {
         "scrub",
         "scrubbed"
     );
-    let line = |row: &Row| {
-        let Row { info: s, details, scrub, .. } = row;
+    let line = |row: &StoreRow| {
+        let StoreRow { info: s, details, scrub, .. } = row;
         format!(
             "{:>6} {:>6} {:<10} {:<22} {:<5} {:>12} {:>12} {:>5.1}%  {:<width$} {:>5} {:>11}  {}",
             s.store.to_string(),
             s.server.to_string(),
             printable(s.rack.as_bytes()),
             s.addr.to_string(),
-            state(row),
+            state_label(row),
             format_bytes(s.used),
             format_bytes(s.capacity),
             used_percent(s),
-            version(*details),
+            format_version(*details),
             scrub_progress(*scrub),
             last_scrub_age(*scrub),
-            location(*details)
+            format_location(*details)
         )
     };
     std::iter::once(head).chain(rows.iter().map(line)).collect()
 }
 
-fn narrow_table(rows: &[Row]) -> Vec<String> {
+fn narrow_table(rows: &[StoreRow]) -> Vec<String> {
     let width = version_width(rows);
     let head = format!(
         "{:>6} {:>6} {:<5} {:>10} {:>10} {:>6}  {:<width$} rack",
         "store", "server", "state", "used", "capacity", "full", "version"
     );
-    let lines = |row: &Row| {
-        let Row { info: s, details, scrub, .. } = row;
+    let lines = |row: &StoreRow| {
+        let StoreRow { info: s, details, scrub, .. } = row;
         let first = format!(
             "{:>6} {:>6} {:<5} {:>10} {:>10} {:>5.1}%  {:<width$} {}",
             s.store.to_string(),
             s.server.to_string(),
-            state(row),
+            state_label(row),
             format_bytes(s.used),
             format_bytes(s.capacity),
             used_percent(s),
-            version(*details),
+            format_version(*details),
             printable(s.rack.as_bytes())
         );
-        let second = format!("{:14}{} at {}", "", location(*details), s.addr);
+        let second = format!("{:14}{} at {}", "", format_location(*details), s.addr);
         let third = format!("{:14}scrub {}, scrubbed {}", "", scrub_progress(*scrub), last_scrub_age(*scrub));
         [first, second, third]
     };
@@ -230,7 +230,7 @@ mod tests {
         let [host, dir, disk, version] =
             ["host", "dir", "disk", "version"].map(|name| format!("\x1b[2J{name}\n"));
         let details = StoreDetails { host, dir, disk, version };
-        let rows = [Row { info: &info, details: Some(&details), is_drained: false, scrub: None }];
+        let rows = [StoreRow { info: &info, details: Some(&details), is_drained: false, scrub: None }];
         for lines in [wide_table(&rows), narrow_table(&rows)] {
             let text = lines.concat();
             assert!(!text.contains(char::is_control), "{text:?}");
@@ -251,7 +251,8 @@ mod tests {
         };
         let scrub =
             StoreScrub { store: info.store, scrubbed_ms: 3 * 86_400_000, period_ms: 1, per_mille: Some(214) };
-        let rows = [Row { info: &info, details: Some(&details), is_drained: false, scrub: Some(&scrub) }];
+        let rows =
+            [StoreRow { info: &info, details: Some(&details), is_drained: false, scrub: Some(&scrub) }];
         let (wide, narrow) = (wide_table(&rows), narrow_table(&rows));
         assert_eq!((wide.len(), narrow.len()), (2, 4));
         assert!(narrow.iter().all(|line| line.len() <= 80), "{narrow:#?}");

@@ -1,6 +1,6 @@
 //! Describes erasure-coded chunks, which have strips instead of replicas, as text or JSON.
 
-use crate::admin::replicas::chunk_count;
+use crate::admin::replicas::format_chunks;
 use crate::support::output::{format_bytes, plural};
 use client::{Client, Code, ErasureCode, ErasureReport, RepairItem, ReplicaView};
 use common::wire::ChunkConfig;
@@ -17,7 +17,7 @@ pub const REPLICA_COUNT_NOTE: &str =
 const CONCURRENT_REQUESTS: usize = 16;
 
 /// The state of erasure coding. `None` if the masters are of an earlier build, or this client is no administrator.
-pub async fn report(client: &Client, path: &[u8]) -> client::Result<Option<ErasureReport>> {
+pub async fn fetch_report(client: &Client, path: &[u8]) -> client::Result<Option<ErasureReport>> {
     match client.erasure(path).await {
         Err(error) if matches!(error.code(), Some(Code::UnknownVersion | Code::NoRight)) => Ok(None),
         report => report.map(Some),
@@ -25,11 +25,11 @@ pub async fn report(client: &Client, path: &[u8]) -> client::Result<Option<Erasu
 }
 
 pub async fn has_coded_chunks(client: &Client) -> client::Result<bool> {
-    Ok(report(client, b"/").await?.is_some_and(|report| report.coded.chunks > 0))
+    Ok(fetch_report(client, b"/").await?.is_some_and(|report| report.coded.chunks > 0))
 }
 
 /// Describes how much data is coded, and why other data still waits. Empty if erasure coding is not used.
-pub fn lines(report: &ErasureReport) -> Vec<String> {
+pub fn report_lines(report: &ErasureReport) -> Vec<String> {
     let ErasureReport { coded, jobs, policies, waiting, .. } = report;
     if (coded.chunks, *jobs, *policies) == (0, 0, 0) {
         return vec![];
@@ -39,7 +39,7 @@ pub fn lines(report: &ErasureReport) -> Vec<String> {
         count => format!(
             "erasure coding: {} in {}, stored in {}, which saves {}",
             format_bytes(coded.bytes),
-            chunk_count(count),
+            format_chunks(count),
             format_bytes(coded.stored_bytes),
             format_bytes(coded.saved_bytes())
         ),
@@ -51,7 +51,7 @@ pub fn lines(report: &ErasureReport) -> Vec<String> {
     match waiting {
         None => lines.push("  the leading master has not yet looked at all chunks".into()),
         Some(waiting) => lines.extend(waiting.iter().map(|item| {
-            format!("  {} in {} waiting: {}", format_bytes(item.bytes), chunk_count(item.chunks), item.why)
+            format!("  {} in {} waiting: {}", format_bytes(item.bytes), format_chunks(item.chunks), item.why)
         })),
     }
     lines
@@ -143,7 +143,7 @@ impl CodedRepairs {
 }
 
 /// Formats the number of live strips, given the equivalent replica count `live` (see `REPLICA_COUNT_NOTE`).
-pub fn live_strips(code: ErasureCode, live: u8) -> String {
+pub fn format_live_strips(code: ErasureCode, live: u8) -> String {
     match usize::from(live) {
         0 => format!("fewer than {} of {} strips", code.data(), code.strips()),
         live => format!("{} of {} strips", live + code.data() - 1, code.strips()),

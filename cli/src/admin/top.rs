@@ -3,12 +3,12 @@
 pub(super) mod clients;
 
 use crate::support::failures::with_remedy;
-use crate::support::output::{eprint_line, print, printable, terminal_size};
+use crate::support::output::{eprint_line, print_json, printable, terminal_size};
 use anyhow::Context;
 use client::{Client, StoreDetails};
 use common::load::Load;
 use common::wire::StoreInfo;
-use common::wire::figures::clients::ACTIVITY_MS;
+use common::wire::figures::clients::ACTIVITY_REPORT_MS;
 use common::wire::figures::{FIGURES_MS, StoreHistory};
 use common::{ServerId, StoreId};
 use serde_json::{Value, json};
@@ -19,10 +19,10 @@ use std::time::Duration;
 /// Moves the cursor to the first line, and deletes everything below.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
-const HOST_LENGTH: usize = 15;
+const HOST_COLUMN_WIDTH: usize = 15;
 
 #[derive(Clone, Debug, PartialEq)]
-struct Row {
+struct StoreRow {
     store: StoreId,
     server: ServerId,
     host: String,
@@ -45,7 +45,7 @@ pub async fn run(client: &Client, Options { once, clients, json }: Options) -> a
         let size = terminal_size().filter(|_| !once && !json);
         let clear = if size.is_some() { CLEAR_SCREEN } else { "" };
         match found {
-            Ok((_, objects)) if json => objects.iter().for_each(print),
+            Ok((_, objects)) if json => objects.iter().for_each(print_json),
             // Leave the terminal's last line empty, so that the table does not scroll.
             Ok((lines, _)) => {
                 print!("{clear}{}", fit_to_height(lines, size.map_or(usize::MAX, |(_, lines)| lines - 1)))
@@ -58,7 +58,8 @@ pub async fn run(client: &Client, Options { once, clients, json }: Options) -> a
             return Ok(());
         }
         std::io::stdout().flush()?;
-        tokio::time::sleep(Duration::from_millis(if clients { ACTIVITY_MS } else { FIGURES_MS })).await;
+        tokio::time::sleep(Duration::from_millis(if clients { ACTIVITY_REPORT_MS } else { FIGURES_MS }))
+            .await;
     }
 }
 
@@ -67,17 +68,21 @@ async fn fetch_client_load(client: &Client) -> anyhow::Result<(Vec<String>, Vec<
     let loads = client.client_loads().await?;
     let loads = loads
         .context("the leading master is of an earlier build, which does not count by client; upgrade it")?;
-    Ok((clients::lines(&loads), loads.iter().map(clients::as_json).collect()))
+    Ok((clients::format_table(&loads), loads.iter().map(clients::as_json).collect()))
 }
 
 async fn fetch_store_load(client: &Client) -> anyhow::Result<(Vec<String>, Vec<Value>)> {
     let (stores, figures, details) =
         tokio::try_join!(client.stores(), client.figures(2), client.store_details())?;
-    let rows = rows(&stores, &figures, &details);
-    Ok((lines(&rows), rows.iter().map(as_json).collect()))
+    let rows = store_rows(&stores, &figures, &details);
+    Ok((format_table(&rows), rows.iter().map(as_json).collect()))
 }
 
-fn rows(stores: &[StoreInfo], histories: &[StoreHistory], details: &[(StoreId, StoreDetails)]) -> Vec<Row> {
+fn store_rows(
+    stores: &[StoreInfo],
+    histories: &[StoreHistory],
+    details: &[(StoreId, StoreDetails)],
+) -> Vec<StoreRow> {
     let loads: BTreeMap<StoreId, Load> = histories
         .iter()
         .filter_map(|history| Some((history.store, Load::latest(history)?)))
@@ -86,15 +91,15 @@ fn rows(stores: &[StoreInfo], histories: &[StoreHistory], details: &[(StoreId, S
         .collect();
     let hosts: BTreeMap<StoreId, &str> =
         details.iter().map(|(store, details)| (*store, details.host.as_str())).collect();
-    let row = |info: &StoreInfo| Row {
+    let row = |info: &StoreInfo| StoreRow {
         store: info.store,
         server: info.server,
         host: hosts.get(&info.store).copied().unwrap_or("?").to_owned(),
         up: info.up,
         load: loads.get(&info.store).copied(),
     };
-    let mut rows: Vec<Row> = stores.iter().filter(|info| !info.given_up).map(row).collect();
-    let operations = |row: &Row| row.load.map_or(-1.0, |load| load.operations());
+    let mut rows: Vec<StoreRow> = stores.iter().filter(|info| !info.given_up).map(row).collect();
+    let operations = |row: &StoreRow| row.load.map_or(-1.0, |load| load.operations());
     rows.sort_by(|a, b| operations(b).total_cmp(&operations(a)).then(a.store.cmp(&b.store)));
     rows
 }
@@ -117,14 +122,17 @@ fn truncate(text: &str, length: usize) -> String {
     }
 }
 
-fn lines(rows: &[Row]) -> Vec<String> {
+fn format_table(rows: &[StoreRow]) -> Vec<String> {
     let head = format!(
         "{:>5} {:<15} {:>7} {:>8} {:>7} {:>7} {:>7} {:>8} {:>7}",
         "store", "host", "reads/s", "writes/s", "rd MB/s", "wr MB/s", "cp MB/s", "p99", "disk"
     );
-    let line = |Row { store, host, up, load, .. }: &Row| {
-        let start =
-            format!("{:>5} {:<15}", store.to_string(), truncate(&printable(host.as_bytes()), HOST_LENGTH));
+    let line = |StoreRow { store, host, up, load, .. }: &StoreRow| {
+        let start = format!(
+            "{:>5} {:<15}",
+            store.to_string(),
+            truncate(&printable(host.as_bytes()), HOST_COLUMN_WIDTH)
+        );
         match load {
             None if *up => format!("{start} no figures yet"),
             None => format!("{start} down"),
@@ -153,7 +161,7 @@ fn fit_to_height(mut lines: Vec<String>, lines_max: usize) -> String {
     lines.iter().map(|line| format!("{line}\n")).collect()
 }
 
-fn as_json(row: &Row) -> Value {
+fn as_json(row: &StoreRow) -> Value {
     let load = row.load.as_ref();
     // The histogram's overflow bucket has no upper bound, so the latency is unknown.
     let p99_us = load.and_then(Load::p99_us).filter(|us| *us < u64::MAX);
@@ -195,9 +203,9 @@ mod tests {
         let stores = [info(1, true), info(2, false), info(3, true), info(4, true)];
         let histories = [history(1, 100, 50), history(2, 60_000, 900), history(3, 4000, 500)];
         let details = [(StoreId(3), StoreDetails { host: "host3".into(), ..StoreDetails::default() })];
-        let rows = rows(&stores, &histories, &details);
+        let rows = store_rows(&stores, &histories, &details);
         assert_eq!(rows.iter().map(|row| row.store.0).collect::<Vec<_>>(), [3, 1, 2, 4]);
-        let text = fit_to_height(lines(&rows), 5);
+        let text = fit_to_height(format_table(&rows), 5);
         let lines: Vec<&str> = text.lines().collect();
         assert!(
             lines[1].contains("host3") && lines[1].contains(" 100 ") && lines[1].contains(" 100.0 "),
@@ -205,7 +213,7 @@ mod tests {
         );
         assert!(lines[3].ends_with("down") && lines[4].ends_with("no figures yet"), "{text}");
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
-        let few = fit_to_height(super::lines(&rows), 3);
+        let few = fit_to_height(super::format_table(&rows), 3);
         assert!(few.lines().count() == 3 && few.ends_with("3 more; --once shows all\n"), "{few}");
         assert_eq!(truncate("a-long-name.example", 10), "a-long-na…");
         assert_eq!(as_json(&rows[0])["reads_per_s"], 100.0);

@@ -8,7 +8,7 @@ pub use names::{ServerName, StoreName};
 
 use super::{CertsCommand, ClientCommand, SecurityCommand, bytes, store_id};
 use clap::Subcommand;
-use erasure::{Erasure, erasure, time_ms};
+use erasure::{ErasureArg, erasure, time_ms};
 use names::{count, server_name, since_ns, store_name};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -248,7 +248,7 @@ pub enum Admin {
         /// of their own, since the code is checked against them.
         #[arg(long, value_name = "CODE|off", value_parser = erasure)]
         #[arg(conflicts_with_all = ["replication", "chunk_mib", "label", "trash"])]
-        erasure: Option<Erasure>,
+        erasure: Option<ErasureArg>,
         /// Move cold files to the stores with this label; "" switches that off
         #[arg(long, value_name = "LABEL")]
         cold_label: Option<String>,

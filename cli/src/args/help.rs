@@ -9,9 +9,9 @@ use std::fmt::Write;
 pub const GLOBAL_OPTIONS: &str = "Global options";
 
 /// Help headings with their commands. The group with an empty list gets all unlisted commands.
-type Groups = [(&'static str, &'static [&'static str])];
+type CommandGroups = [(&'static str, &'static [&'static str])];
 
-const COMMANDS: &Groups = &[
+const COMMANDS: &CommandGroups = &[
     ("Clusters", &["up", "down", "mount", "s3", "admin", "master", "chunkserver"]),
     ("Show files", &["ls", "tree", "stat", "cat", "du", "df"]),
     ("Copy files", &["put", "get", "cp"]),
@@ -22,7 +22,7 @@ const COMMANDS: &Groups = &[
     ("For developers", &["sim", "node"]),
 ];
 
-const ADMIN_COMMANDS: &Groups = &[
+const ADMIN_COMMANDS: &CommandGroups = &[
     ("Watch the cluster", &["health", "status", "events", "servers", "top", "repair", "locks"]),
     ("Directories and metadata", &["policy", "quota", "empty-trash", "backup"]),
     ("Servers", &["token", "maintenance", "drain", "master", "accept-size", "accept-loss", "forget"]),
@@ -47,11 +47,11 @@ pub fn command() -> Command {
         Arg::new("TARGET").help("Path of the copy, or an existing directory"),
     ];
     let root = Cairn::command()
-        .mut_subcommand("admin", |admin| grouped(admin, ADMIN_COMMANDS))
+        .mut_subcommand("admin", |admin| with_groups(admin, ADMIN_COMMANDS))
         .mut_subcommand("put", |command| with_arguments(command, put))
         .mut_subcommand("get", |command| with_arguments(command, get))
         .mut_subcommand("cp", |command| with_arguments(command, cp));
-    grouped(root, COMMANDS)
+    with_groups(root, COMMANDS)
 }
 
 fn heading(command: &Command, text: &str) -> String {
@@ -66,7 +66,7 @@ fn with_section(command: Command, section: &str, rest: &str) -> Command {
     command.before_help(section.trim_end().to_owned()).help_template(template)
 }
 
-fn grouped(command: Command, groups: &Groups) -> Command {
+fn with_groups(command: Command, groups: &CommandGroups) -> Command {
     let visible = || command.get_subcommands().filter(|sub| !sub.is_hide_set());
     let is_named = |name: &str| groups.iter().any(|(_, names)| names.contains(&name));
     let (mut list, mut firsts) = (Command::new("list").disable_help_subcommand(true), vec![]);

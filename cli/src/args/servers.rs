@@ -60,7 +60,7 @@ pub struct Up {
 #[derive(Args)]
 pub struct Master {
     #[command(flatten)]
-    pub server: Server,
+    pub server: ServerOptions,
     /// Create the data directory of a new master, and exit
     ///
     /// If the configuration has neither `id` nor `cluster`, this creates a new cluster, which only its members can
@@ -102,14 +102,14 @@ pub struct Master {
 #[derive(Args)]
 pub struct Chunkserver {
     #[command(flatten)]
-    pub server: Server,
+    pub server: ServerOptions,
     /// With --join: join, and exit
     #[arg(long, requires = "join")]
     pub init: bool,
 }
 
 #[derive(Args)]
-pub struct Server {
+pub struct ServerOptions {
     /// Configuration file (TOML)
     #[arg(long)]
     pub config: PathBuf,

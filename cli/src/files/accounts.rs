@@ -1,6 +1,6 @@
 //! `cairn df --accounts`: shows what takes the space of the cluster, and of each directory with a quota.
 
-use crate::support::output::{format_bytes, print, printable};
+use crate::support::output::{format_bytes, print_json, printable};
 use client::{Accounts, Client};
 use serde_json::json;
 
@@ -12,9 +12,9 @@ pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
         print_line(heads.map(String::from), "directory");
     }
     for (path, max, accounts) in all.cluster.map(|cluster| (None, None, cluster)).into_iter().chain(quotas) {
-        let Accounts { unfinished, files, open, trash, snapshots } = accounts;
+        let Accounts { unfinished_puts: unfinished, files, open_deleted: open, trash, snapshots } = accounts;
         if json {
-            print(
+            print_json(
                 &json!({"path": path, "max_bytes": max, "files": files, "open": open, "unfinished": unfinished,
                 "trash": trash, "snapshots": snapshots}),
             );

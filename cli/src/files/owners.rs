@@ -5,14 +5,14 @@ use nix::unistd::{Gid, Group, Uid, User};
 use std::collections::HashMap;
 
 /// Formats owners. Caches user and group names, since a lookup can query a directory service.
-pub struct Owners {
+pub struct OwnerFormatter {
     is_numeric: bool,
     cache: HashMap<(u32, u32), String>,
 }
 
-impl Owners {
-    pub fn new(is_numeric: bool) -> Owners {
-        Owners { is_numeric, cache: HashMap::new() }
+impl OwnerFormatter {
+    pub fn new(is_numeric: bool) -> OwnerFormatter {
+        OwnerFormatter { is_numeric, cache: HashMap::new() }
     }
 
     /// The columns of user and group. They are numbers if this machine has no names for them.

@@ -1,6 +1,6 @@
 //! `cairn du`: the sizes of directories, the largest first.
 
-use crate::support::failures::Failures;
+use crate::support::failures::FileFailures;
 use crate::support::output::{format_bytes, plural, print_as, printable};
 use crate::support::paths::{existing_path, join};
 use client::{Client, Code, FileKind, Usage};
@@ -13,7 +13,7 @@ use std::ffi::{OsStr, OsString};
 const CONCURRENT_REQUESTS: usize = 16;
 
 pub async fn run(client: &Client, paths: &[OsString], depth: u32, json: bool) -> anyhow::Result<()> {
-    let (mut all, mut failures) = (vec![], Failures::new(ProgressBar::hidden()));
+    let (mut all, mut failures) = (vec![], FileFailures::new(ProgressBar::hidden()));
     for path in paths {
         all.extend(failures.ok_or_print(sizes(client, path, depth).await)?.into_iter().flatten());
     }
@@ -30,7 +30,7 @@ pub async fn run(client: &Client, paths: &[OsString], depth: u32, json: bool) ->
         let object = json!({"path": path, "bytes": usage.bytes, "entries": usage.entries, "quota": quota});
         print_as(json, &object, format!("{bytes:>bytes_width$} in {entries:<entries_width$}  {path}"));
     }
-    failures.end()
+    failures.into_result()
 }
 
 /// The size of a path, and those of the directories below it.

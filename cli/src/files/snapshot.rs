@@ -3,13 +3,13 @@
 use crate::args::Snapshot;
 use crate::support::failures::refusal;
 use crate::support::output::{
-    format_bytes, format_time, local_time, now_ns, print, print_as, printable, with_seconds,
+    format_bytes, format_time, local_time, now_ns, print_as, print_json, printable, with_split_times,
 };
-use crate::support::paths::follow;
+use crate::support::paths::follow_path;
 use anyhow::bail;
 use client::{Client, FileKind, SnapshotInfo};
 use common::Code;
-use ops::shell::word;
+use ops::shell::shell_quote;
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -21,7 +21,7 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
         Snapshot::Create { dir, name } => {
             let name = name.map_or_else(|| default_name().into_bytes(), |n| n.as_bytes().to_vec());
             let began = Instant::now();
-            let (dir, attr) = follow(&client, &dir).await?;
+            let (dir, attr) = follow_path(&client, &dir).await?;
             if attr.kind != FileKind::Directory {
                 bail!("{}: not a directory, and only directories have snapshots", printable(&dir));
             }
@@ -38,11 +38,11 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
         Snapshot::List { dir } => {
             let mut all = client.snapshots().await?;
             if let Some(dir) = dir {
-                let (dir, _) = follow(&client, &dir).await?;
+                let (dir, _) = follow_path(&client, &dir).await?;
                 all.retain(|s| s.path == dir);
             }
             if json {
-                all.iter().for_each(|s| print(&info_json(s, None)));
+                all.iter().for_each(|s| print_json(&info_json(s, None)));
                 return Ok(());
             }
             println!("{:<20} {:>10} {:>8}  seen as", "taken", "kept", "chunks");
@@ -59,7 +59,7 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             if let Some((above, name)) = split_snapshot(Path::new(&dir)).filter(|_| names.is_empty()) {
                 (dir, names) = (above, vec![name]);
             }
-            let (dir, _) = follow(&client, &dir).await?;
+            let (dir, _) = follow_path(&client, &dir).await?;
             if names.is_empty() {
                 let dir = printable(&dir);
                 bail!("name the snapshots of {dir} to delete; `cairn snapshot list` lists them");
@@ -85,7 +85,7 @@ fn explain_error(error: client::Error, dir: &[u8], name: &[u8]) -> anyhow::Error
         client::Error::Refused(refused) if refused.about == String::from_utf8_lossy(name) => refused.code,
         _ => return error.into(),
     };
-    let (shown, word, name) = (printable(dir), word(OsStr::from_bytes(dir)), printable(name));
+    let (shown, word, name) = (printable(dir), shell_quote(OsStr::from_bytes(dir)), printable(name));
     let why = match code {
         Code::Exists => format!("{shown} has a snapshot {name} already; choose another name"),
         Code::NotFound => {
@@ -109,7 +109,7 @@ fn snapshot_path(s: &SnapshotInfo) -> Vec<u8> {
 }
 
 fn info_json(s: &SnapshotInfo, ms: Option<u64>) -> serde_json::Value {
-    with_seconds(
+    with_split_times(
         json!({"number": s.number, "dir": printable(&s.path), "name": printable(&s.name), "seen_as": printable(&snapshot_path(s)),
            "taken_ns": s.taken_ns, "kept_chunks": s.chunks, "kept_bytes": s.bytes, "ms": ms}),
     )

@@ -1,6 +1,8 @@
 //! The list of the trash, for `cairn undelete`.
 
-use crate::support::output::{bytes_unless_utf8, format_bytes, local_time, print, printable, with_seconds};
+use crate::support::output::{
+    bytes_unless_utf8, format_bytes, local_time, print_json, printable, with_split_times,
+};
 use crate::support::paths::resolve;
 use client::{Client, TrashEntry};
 use common::wire::path::inode_path;
@@ -43,7 +45,7 @@ pub async fn list(
             if with_sizes {
                 all["bytes"] = json!(bytes);
             }
-            print(&with_seconds(all));
+            print_json(&with_split_times(all));
         } else {
             let size = if with_sizes {
                 format!("{:>10}  ", bytes.map_or("-".into(), format_bytes))

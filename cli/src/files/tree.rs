@@ -1,6 +1,6 @@
 //! `tree`: lists a directory with everything below it.
 
-use crate::support::output::{attr_json, plural, print, printable};
+use crate::support::output::{attr_json, plural, print_json, printable};
 use crate::support::paths::join;
 use client::{Client, Entry, FileKind};
 
@@ -15,7 +15,7 @@ pub async fn tree(client: &Client, root: &[u8], json: bool) -> anyhow::Result<()
         }
     };
     if json {
-        print(&attr_json(root, &client.lookup(root).await?))
+        print_json(&attr_json(root, &client.lookup(root).await?))
     } else {
         println!("{}", printable(root))
     }
@@ -29,7 +29,7 @@ pub async fn tree(client: &Client, root: &[u8], json: bool) -> anyhow::Result<()
         };
         let (last, full) = (entries.len() == 0, join(dir, &entry.name));
         if json {
-            print(&attr_json(&full, &entry.attr))
+            print_json(&attr_json(&full, &entry.attr))
         } else {
             println!("{indent}{}{}", if last { "└── " } else { "├── " }, printable(&entry.name))
         }

@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 use std::io::ErrorKind;
 
 /// Advice on getting access to `/dev/fuse`. `None` if the device can be opened.
-pub fn remedy() -> Option<&'static str> {
+pub fn access_advice() -> Option<&'static str> {
     let error = OpenOptions::new().read(true).write(true).open("/dev/fuse").err()?;
     Some(match error.kind() {
         ErrorKind::NotFound => {

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// The names under which mount(8) and umount(8) run this binary.
-const NAME: &str = "mount.cairn";
+const MOUNT_NAME: &str = "mount.cairn";
 const UMOUNT_NAME: &str = "umount.fuse.cairn";
 /// The exit status of mount(8) if the call was correct, but the file system could not be mounted.
 const EXIT_MOUNT_FAILED: i32 = 32;
@@ -22,13 +22,13 @@ pub fn run_if_called() -> anyhow::Result<()> {
     let called = words.next().unwrap_or_default();
     let words: Vec<OsString> = words.collect();
     match Path::new(&called).file_name().and_then(OsStr::to_str) {
-        Some(NAME) => {}
+        Some(MOUNT_NAME) => {}
         Some(UMOUNT_NAME) => match umount(words)? {},
         _ if is_from_mount_fuse(&words) => {}
         _ => return Ok(()),
     }
     let output = if words.iter().any(|word| word == "-v") { Stdio::inherit() } else { Stdio::null() };
-    let is_mounted = match translate(words)? {
+    let is_mounted = match to_cairn_args(words)? {
         Some(words) => {
             let binary = std::env::current_exe().context("find the binary")?;
             Command::new(binary).args(words).stdout(output).status().context("run `cairn mount`")?.success()
@@ -66,7 +66,7 @@ fn umount(words: Vec<OsString>) -> anyhow::Result<Infallible> {
 /// Translates the helper's arguments `SPEC DIR [-sfnv] [-N namespace] [-o options] [-t type]` into arguments
 /// of `cairn`. SPEC is `CLUSTER[:/DIRECTORY]`; the default directory comes from the credential file. Returns
 /// `None` for a fake mount (`-f`).
-fn translate(words: Vec<OsString>) -> anyhow::Result<Option<Vec<OsString>>> {
+fn to_cairn_args(words: Vec<OsString>) -> anyhow::Result<Option<Vec<OsString>>> {
     let mut words = words.into_iter();
     let (mut places, mut options) = (vec![], vec![]);
     while let Some(word) = words.next() {
@@ -79,12 +79,12 @@ fn translate(words: Vec<OsString>) -> anyhow::Result<Option<Vec<OsString>>> {
             Some("-f") => return Ok(None),
             Some("-s") => options.push("sloppy".into()),
             Some("-n" | "-v") => {}
-            Some(other) if other.starts_with('-') => bail!("{NAME}: {other} is not known"),
+            Some(other) if other.starts_with('-') => bail!("{MOUNT_NAME}: {other} is not known"),
             _ => places.push(word),
         }
     }
     let [spec, point] = places.try_into().ok().with_context(|| {
-        format!("usage: {NAME} CLUSTER[:/DIRECTORY] MOUNT-POINT [-o OPTIONS], as mount(8) calls it")
+        format!("usage: {MOUNT_NAME} CLUSTER[:/DIRECTORY] MOUNT-POINT [-o OPTIONS], as mount(8) calls it")
     })?;
     let spec = spec.into_string().ok().context("the name of the cluster is not UTF-8")?;
     let (cluster, root) = match spec.split_once(":/") {
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     fn translated(words: &[&str]) -> Option<Vec<String>> {
-        let words = translate(words.iter().map(Into::into).collect()).unwrap()?;
+        let words = to_cairn_args(words.iter().map(Into::into).collect()).unwrap()?;
         Some(words.into_iter().map(|word| word.into_string().unwrap()).collect())
     }
 
@@ -125,7 +125,7 @@ mod tests {
         );
         assert_eq!(translated(&["a:1", "/mnt", "-f"]), None);
         for bad in [&["a:1"][..], &["a", "b", "c"], &["a", "b", "-q"], &["a", "b", "-o"]] {
-            assert!(translate(bad.iter().map(Into::into).collect()).is_err(), "{bad:?}");
+            assert!(to_cairn_args(bad.iter().map(Into::into).collect()).is_err(), "{bad:?}");
         }
     }
 }

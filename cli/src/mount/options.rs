@@ -3,7 +3,7 @@
 use crate::args::Mount;
 use anyhow::{Context, bail, ensure};
 use clap::Parser;
-use mount::{Cache, Options};
+use mount::{CacheMode, Options};
 use std::time::Duration;
 
 /// Options without effect. They are for mount(8) and systemd, control access times, which Cairn does not record, or ask
@@ -48,7 +48,7 @@ pub fn apply(args: &mut Mount) -> anyhow::Result<(Options, Duration)> {
             ensure!(is_sloppy, "-o {word}: not supported; {why}");
         } else if mount::mount_option(word).is_some() || is_in(SELINUX_OPTIONS) {
             // As with mount(8), the last of two opposite options (`ro`, `rw`) wins.
-            flags.retain(|earlier| base_name(earlier) != base_name(word));
+            flags.retain(|earlier| canonical_flag(earlier) != canonical_flag(word));
             flags.push(word);
         } else if !(word.is_empty() || is_in(IGNORED_OPTIONS) || name.to_lowercase().starts_with("x-")) {
             let is_known = set_argument(args, name, word)?;
@@ -68,15 +68,15 @@ pub fn apply(args: &mut Mount) -> anyhow::Result<(Options, Duration)> {
     );
     let for_kernel = |flag| mount::mount_option(flag).unwrap_or_else(|| mount::kernel_option(flag));
     let options = Options {
-        root: args.root.as_deref().map(crate::support::paths::path).unwrap_or_default(),
-        cache: if args.strict { Cache::Strict } else { Cache::CloseToOpen },
+        root: args.root.as_deref().map(crate::support::paths::parse_path).unwrap_or_default(),
+        cache: if args.strict { CacheMode::Strict } else { CacheMode::CloseToOpen },
         allow_other: args.allow_other,
         local_locks: args.local_locks,
         source: args.source.clone().unwrap_or_else(|| "cairn".into()),
-        threads: args.threads.map_or_else(mount::threads, usize::from),
+        threads: args.threads.map_or_else(mount::default_fuse_threads, usize::from),
         read_ahead_kib: args.read_ahead,
-        mount: flags.into_iter().map(for_kernel).collect(),
-        requests: None,
+        mount_options: flags.into_iter().map(for_kernel).collect(),
+        metrics: None,
         write_behind: args.write_behind,
     };
     Ok((options, Duration::from_secs(args.wait.max(1).into())))
@@ -92,7 +92,7 @@ pub fn split(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Maps a mount flag and its opposite to the same name: `nosuid` to `suid`, `rw` to `ro`.
-pub fn base_name(flag: &str) -> &str {
+pub fn canonical_flag(flag: &str) -> &str {
     match flag {
         "rw" => "ro",
         "async" => "sync",
@@ -145,11 +145,11 @@ mod tests {
     #[test]
     fn options_of_mount_and_systemd_are_accepted() {
         let (_, options, wait) = parsed(&IGNORED_OPTIONS.replace(' ', ",")).unwrap();
-        assert_eq!((options.mount.len(), wait), (0, Duration::from_secs(600)));
+        assert_eq!((options.mount_options.len(), wait), (0, Duration::from_secs(600)));
         let list =
             "ro,x-systemd.automount,X-a=\"b,c\",comment=disk,user=ann,wait=7,allow_other,acl,user_xattr";
         let (_, options, wait) = parsed(list).unwrap();
-        assert!(options.mount.len() == 1 && options.allow_other && wait == Duration::from_secs(7));
+        assert!(options.mount_options.len() == 1 && options.allow_other && wait == Duration::from_secs(7));
         for bad in ["nonsense", "wait=long", "wait", "relatimes", "threads=0", "strict=no", "noacl"] {
             let Err(error) = parsed(bad) else { panic!("{bad} is accepted") };
             assert!(error.to_string().contains(&format!("-o {bad}: ")), "{error}");
@@ -174,13 +174,16 @@ mod tests {
         }
         let (args, options, _) = parsed("rw,read_ahead=128,log=/a_b,threads=2,read_only").unwrap();
         assert_eq!((options.read_ahead_kib, options.threads, args.log), (128, 2, Some("/a_b".into())));
-        assert_eq!(options.mount, [mount::mount_option("ro").unwrap()]);
+        assert_eq!(options.mount_options, [mount::mount_option("ro").unwrap()]);
     }
 
     #[test]
     fn the_last_of_two_opposites_counts() {
         let (_, options, _) = parsed("rw,nosuid,sync,write_behind,ro,suid,async").unwrap();
-        assert_eq!(options.mount, ["ro", "suid", "async"].map(|flag| mount::mount_option(flag).unwrap()));
+        assert_eq!(
+            options.mount_options,
+            ["ro", "suid", "async"].map(|flag| mount::mount_option(flag).unwrap())
+        );
         assert!(parsed("async,write_behind,sync").is_err());
     }
 

@@ -2,7 +2,7 @@
 //! `systemctl reload` of a mount unit do the same.
 
 use crate::args::{Cairn, Command, Mount};
-use crate::mount::{options, resolve};
+use crate::mount::{canonical_point, options};
 use crate::support::output::{eprint_line, print_line};
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::parser::ValueSource;
@@ -11,8 +11,8 @@ use mount::KeeperConnection;
 use std::collections::BTreeSet;
 
 const REMOUNT: &str = "remount";
-/// Options that `settings` leaves out. As flags, they conflict with `--restart`.
-const NOT_COMPARED: [&str; 2] = ["log", "root"];
+/// Options that `effective_options` leaves out. As flags, they conflict with `--restart`.
+const UNCOMPARED_OPTIONS: [&str; 2] = ["log", "root"];
 
 pub fn is_requested(args: &Mount) -> bool {
     args.restart || args.options.iter().any(|list| options::split(list).any(|word| word == REMOUNT))
@@ -21,20 +21,20 @@ pub fn is_requested(args: &Mount) -> bool {
 pub fn run(mut args: Mount) -> anyhow::Result<()> {
     let missing =
         || anyhow!("cannot restart the mount on {}: there is no such directory", args.point.display());
-    let point = resolve(&args.point)?.ok_or_else(missing)?;
+    let point = canonical_point(&args.point)?.ok_or_else(missing)?;
     let about = || format!("cannot restart the mount on {}", point.display());
     let keeper = KeeperConnection::open(&point).with_context(about)?;
     let is_remount = !args.restart;
     for list in &mut args.options {
         *list = options::split(list).filter(|word| *word != REMOUNT).collect::<Vec<_>>().join(",");
     }
-    let (named, wanted) = (explicit_options(&args), settings(args)?);
+    let (named, wanted) = (explicit_options(&args), effective_options(args)?);
     if is_remount || !named.is_empty() {
-        let present = settings(parse(keeper.command_line().with_context(about)?)?)?;
+        let present = effective_options(parse_mount_args(keeper.command_line().with_context(about)?)?)?;
         // A remount lists all options. With `--restart`, compare only the options that the user gave.
-        let changed = wanted.symmetric_difference(&present).map(|setting| name_of(setting));
-        let changed = changed.filter(|name| is_remount || named.contains(options::base_name(name)));
-        let unknown = NOT_COMPARED.into_iter().filter(|name| !is_remount && named.contains(*name));
+        let changed = wanted.symmetric_difference(&present).map(|setting| option_name(setting));
+        let changed = changed.filter(|name| is_remount || named.contains(options::canonical_flag(name)));
+        let unknown = UNCOMPARED_OPTIONS.into_iter().filter(|name| !is_remount && named.contains(*name));
         let changed: Vec<&str> = changed.chain(unknown).collect::<BTreeSet<_>>().into_iter().collect();
         ensure!(
             changed.is_empty(),
@@ -57,14 +57,18 @@ pub fn run(mut args: Mount) -> anyhow::Result<()> {
 }
 
 /// The name of an option or a setting, without its value.
-fn name_of(word: &str) -> &str {
+fn option_name(word: &str) -> &str {
     word.split(['=', '(']).next().unwrap_or(word)
 }
 
 /// The base names of the options that the user gave explicitly, even if set to their defaults.
 fn explicit_options(args: &Mount) -> BTreeSet<String> {
-    let mut names: Vec<String> =
-        args.options.iter().flat_map(|list| options::split(list)).map(|word| name_of(word).into()).collect();
+    let mut names: Vec<String> = args
+        .options
+        .iter()
+        .flat_map(|list| options::split(list))
+        .map(|word| option_name(word).into())
+        .collect();
     // Parsing may fail under mount(8), which uses another syntax and passes all options with `-o`.
     if let Ok(line) = Cairn::command().try_get_matches()
         && let Some(given) = line.subcommand_matches("mount")
@@ -76,12 +80,14 @@ fn explicit_options(args: &Mount) -> BTreeSet<String> {
     let subject = |name: String| match &*name.replace('-', "_") {
         "read_only" => "ro".into(),
         label if label.ends_with("context") => "custom".into(),
-        name => options::base_name(name).into(),
+        name => options::canonical_flag(name).into(),
     };
     names.into_iter().filter(|name| !name.is_empty()).map(subject).collect()
 }
 
-fn parse(words: impl IntoIterator<Item: Into<std::ffi::OsString> + Clone>) -> anyhow::Result<Mount> {
+fn parse_mount_args(
+    words: impl IntoIterator<Item: Into<std::ffi::OsString> + Clone>,
+) -> anyhow::Result<Mount> {
     match Cairn::try_parse_from(words).map(|line| line.command) {
         Ok(Command::Mount(args)) => Ok(args),
         _ => bail!("the options of the mount are unknown, so use `cairn mount --restart` without any"),
@@ -89,10 +95,10 @@ fn parse(words: impl IntoIterator<Item: Into<std::ffi::OsString> + Clone>) -> an
 }
 
 /// The options that have an effect on programs, in a form that can be compared.
-fn settings(mut args: Mount) -> anyhow::Result<BTreeSet<String>> {
+fn effective_options(mut args: Mount) -> anyhow::Result<BTreeSet<String>> {
     let (options, wait) = options::apply(&mut args)?;
     let defaults = ["rw", "nosuid", "nodev", "exec", "atime", "async"].map(mount::mount_option);
-    let flags = options.mount.into_iter().filter(|flag| !defaults.contains(&Some(flag.clone())));
+    let flags = options.mount_options.into_iter().filter(|flag| !defaults.contains(&Some(flag.clone())));
     let others = [
         format!("allow_other={}", args.allow_other),
         format!("http={:?}", args.http),

@@ -1,14 +1,14 @@
 //! A mount's worker process, which serves FUSE requests. It gets the arguments of its parent, the keeper.
 
 use crate::args::Mount;
-use crate::mount::{dev_fuse, options, resolve};
+use crate::mount::{canonical_point, dev_fuse, options};
 use crate::support::failures::AlreadyPrinted;
 use crate::support::{background, find_cluster};
 use anyhow::Context;
 use client::{Client, Config, RepeatedRequests};
 use common::metrics::{CLIENT_HEDGED_READS, CLIENT_REQUESTS, CLIENT_RETRIES, Page};
 use common_net::http::{self, Routes};
-use mount::{Requests, Worker};
+use mount::{RequestMetrics, Worker};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub fn run(args: Mount, cluster: &Option<String>, keeper: u32) -> anyhow::Result
     // This does not wait for threads: after a second signal, one is still blocked on `/dev/fuse`.
     runtime.shutdown_background();
     served.map_err(|error| {
-        worker.report(&format!("{error:#}"));
+        worker.report_error(&format!("{error:#}"));
         AlreadyPrinted.into()
     })
 }
@@ -44,19 +44,19 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
     // Terminals and systemd signal both keeper and worker. Only the keeper acts on signals.
     let _ignored = ops::shutdown::service_signal()?;
     let (mut options, wait) = options::apply(&mut args)?;
-    let mounted = worker.mounted()?;
+    let mounted = worker.current_config()?;
     let (config, point) = match &mounted {
         // A replacement worker cannot resolve cluster and mount point again: the paths may be relative.
         Some(config) => (Config { owner: find_cluster::process_owner()?, ..config.clone() }, PathBuf::new()),
         None => {
-            if let Some(dir) = find_cluster::running_dir(cluster).filter(|_| args.source.is_none()) {
+            if let Some(dir) = find_cluster::running_cluster_dir(cluster).filter(|_| args.source.is_none()) {
                 // `cairn down` recognizes the cluster's mounts by their source.
                 options.source = dir.display().to_string();
             }
             let mut config = find_cluster::find_silently(cluster)?;
             // Make the path absolute, because a background process changes its working directory.
             config.credential_file = config.credential_file.map(std::path::absolute).transpose()?;
-            (config, resolve(&args.point)?.context("the directory was removed")?)
+            (config, canonical_point(&args.point)?.context("the directory was removed")?)
         }
     };
     let (owner, reads_here, file) = (config.owner, !args.no_local_reads, config.credential_file.clone());
@@ -77,7 +77,7 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
         options.root = client.directory().to_vec();
     }
     let mut metrics = args.http.map(|addr| {
-        let requests = options.requests.insert(Arc::default()).clone();
+        let requests = options.metrics.insert(Arc::default()).clone();
         (addr, routes(client.clone(), requests, Handle::current()))
     });
     if let Some((addr, routes)) = metrics.take_if(|_| mounted.is_none()) {
@@ -93,7 +93,7 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
     };
     let served = worker.serve(client.clone(), &point, options, Box::new(serving)).await;
     client.close().await;
-    match dev_fuse::remedy().filter(|_| served.is_err() && mounted.is_none()) {
+    match dev_fuse::access_advice().filter(|_| served.is_err() && mounted.is_none()) {
         Some(remedy) => Err(anyhow::anyhow!(remedy)),
         None => Ok(served?),
     }
@@ -110,7 +110,7 @@ async fn listen_with_retries(addr: SocketAddr, routes: Routes) {
 }
 
 /// The routes of the mount's HTTP server. The mount is ready if the masters answer.
-fn routes(client: Client, requests: Arc<Requests>, runtime: Handle) -> Routes {
+fn routes(client: Client, requests: Arc<RequestMetrics>, runtime: Handle) -> Routes {
     Arc::new(move |request| {
         let is_ready = || {
             // Probe with `stores`, which unlike `status` needs a leader with a majority.

@@ -3,13 +3,13 @@
 use crate::args::{Chunkserver, Master};
 use crate::servers::join;
 use crate::support::log::{Log, Rotation};
-use crate::support::output::{eprint_line, print, printable};
+use crate::support::output::{eprint_line, print_json, printable};
 use anyhow::{Context, bail, ensure};
 use chunkserver::parent;
 use common::{ClientNumber, Principal, StoreId};
 use master::config::Config;
 use master::founding::Founding;
-use master::{AcceptedLoss, Awaited, FOUND, FoundUpload, Recovered, Source};
+use master::{AcceptedLoss, CertificateSource, LOST_FOUND, RecoveryProgress, RecoveryReport, RescuedUpload};
 use serde_json::{Value, json};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
     // The files of a master contain names and attributes of all files, so only its own user may read them.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     if let Some(token) = &server.join {
-        join::master(&config, token)?;
+        join::join_master(&config, token)?;
         if !init {
             match join::continue_without_token()? {}
         }
@@ -56,8 +56,8 @@ pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
     if config.is_without_identity() && recover.is_some() {
         bail!("--recover: write into the configuration the `cluster`, and an `id` that no master had");
     }
-    if config.is_without_identity() && config.dir.join(master::credential::CLOSED).exists() {
-        bail!(master::credential::lost(&config));
+    if config.is_without_identity() && config.dir.join(master::credential::CLOSED_FILE).exists() {
+        bail!(master::credential::missing_message(&config));
     }
     if config.is_without_identity() {
         bail!(
@@ -67,12 +67,12 @@ pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
     }
     if let Some(from) = recover {
         let source = match (credential, rejoin) {
-            (Some(file), _) => Source::File(file),
-            (None, true) => Source::NewAuthority,
-            (None, false) => Source::Nothing,
+            (Some(file), _) => CertificateSource::File(file),
+            (None, true) => CertificateSource::NewAuthority,
+            (None, false) => CertificateSource::Nothing,
         };
         let stores = accept_loss.into_iter().map(StoreId).collect();
-        let accepted = AcceptedLoss { stores, changes: accept_outdated };
+        let accepted = AcceptedLoss { stores, recent_changes: accept_outdated };
         return recover_master(&config, &from, &source, &accepted, json);
     }
     let _log = start_log()?;
@@ -84,12 +84,12 @@ pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
 fn print_joined(role: &str, config: &Path, dirs: &[PathBuf]) {
     println!(
         "this {role} has joined the cluster; start it now: cairn {role} --config {}",
-        ops::shell::word(config)
+        ops::shell::shell_quote(config)
     );
     for dir in dirs.iter().filter(|_| rustix::process::geteuid().is_root()) {
         let owner = |dir: &Path| Some(std::fs::metadata(dir).ok()?.uid()).filter(|owner| *owner != 0);
         if let Some(owner) = owner(dir).or_else(|| owner(dir.parent()?)) {
-            let (shown, word) = (dir.display(), ops::shell::word(dir));
+            let (shown, word) = (dir.display(), ops::shell::shell_quote(dir));
             eprint_line(format_args!(
                 "warning: the new files in {shown} belong to root. If the {role} runs as the user {owner}: chown -R {owner}: {word}"
             ));
@@ -116,7 +116,7 @@ fn create_cluster(mut config: Config) -> anyhow::Result<()> {
     let credential = founding.admit(Principal::Master(config.id), "");
     let administrator = founding.admit(Principal::Client(ClientNumber(1)), "admin");
     master::prepare(&config)?;
-    let file = config.dir.join(master::ADMINISTRATOR);
+    let file = config.dir.join(master::ADMIN_FILE);
     common_net::write_private(&file, toml::to_string(&administrator)?.as_bytes())
         .with_context(|| format!("write {}", file.display()))?;
     founding.write(&config.dir)?;
@@ -130,7 +130,7 @@ fn create_cluster(mut config: Config) -> anyhow::Result<()> {
     );
     println!(
         "start the master, and use the cluster as its administrator: cairn --cluster {} admin status",
-        ops::shell::word(file)
+        ops::shell::shell_quote(file)
     );
     Ok(())
 }
@@ -138,32 +138,32 @@ fn create_cluster(mut config: Config) -> anyhow::Result<()> {
 fn recover_master(
     config: &Config,
     from: &Path,
-    source: &Source,
+    source: &CertificateSource,
     accepted: &AcceptedLoss,
     json: bool,
 ) -> anyhow::Result<()> {
     let done = master::recover(config, from, source, accepted, |awaited| match awaited {
-        Awaited::Stores(missing) => {
+        RecoveryProgress::AwaitingStores(missing) => {
             let missing = crate::admin::replicas::format_stores(missing);
             eprintln!("waiting for the chunk lists of {missing}; --accept-loss continues without a store");
         }
-        Awaited::Nothing(store, refusal) => eprintln!(
+        RecoveryProgress::StoreRefused(store, refusal) => eprintln!(
             "{refusal}: {store} was started from an old copy of its directory. Start it from the latest, or continue with \
              --accept-loss {store}"
         ),
-        Awaited::Joins(token) => eprintln!(
+        RecoveryProgress::AwaitingJoins(token) => eprintln!(
             "Now let each chunkserver join again: stop it, delete `credential.toml` in all of its data directories, give this \
              command, and start it again:\n  cairn chunkserver --config FILE --init --join {token}"
         ),
     })?;
     if json {
-        print(&recovered_json(config, &done, accepted));
+        print_json(&recovered_json(config, &done, accepted));
         return Ok(());
     }
     println!("master {} has the state of {}. Start it, then add other masters.", config.id, from.display());
-    let file = config.dir.join(master::credential::CREDENTIAL);
-    if matches!(source, Source::NewAuthority) {
-        let file = ops::shell::word(file);
+    let file = config.dir.join(master::credential::CREDENTIAL_FILE);
+    if matches!(source, CertificateSource::NewAuthority) {
+        let file = ops::shell::shell_quote(file);
         println!("Make new files for all clients: cairn --cluster {file} admin client add NAME");
     } else if file.exists() {
         println!(
@@ -171,51 +171,56 @@ fn recover_master(
              `cairn admin certs rotate --finish`, which names the members that it waits for (docs/backup.md)"
         );
     }
-    println!("chunks whose replicas have changed since: {}", done.moved);
-    println!("chunks of unknown files, each now a file in {FOUND}: {}", done.found);
-    if !done.purged.is_empty() {
+    println!("chunks whose replicas have changed since: {}", done.moved_chunks);
+    println!("chunks of unknown files, each now a file in {LOST_FOUND}: {}", done.adopted_chunks);
+    if !done.purged_files.is_empty() {
         let what = "entries of the trash whose data was freed since, wholly or in part";
-        println!("{}", format_files(what, &done.purged));
+        println!("{}", format_files(what, &done.purged_files));
     }
-    if done.unnamed > 0 {
-        println!("files that had no name yet, now in {FOUND}: {}", done.unnamed);
+    if done.unnamed_files > 0 {
+        println!("files that had no name yet, now in {LOST_FOUND}: {}", done.unnamed_files);
     }
     if !done.uploads.is_empty() {
-        let both = |upload: &FoundUpload| [&upload.object[..], b" has its parts in ", &upload.parts].concat();
+        let both = |upload: &RescuedUpload| {
+            [&upload.object_path[..], b" has its parts in ", &upload.parts_dir].concat()
+        };
         let uploads: Vec<_> = done.uploads.iter().map(both).collect();
         println!("{}", format_files("multipart uploads, which may have been completed since", &uploads));
     }
-    if done.left > 0 {
-        println!("chunks of unknown files that could not be put there: {}", done.left);
+    if done.unadopted_chunks > 0 {
+        println!("chunks of unknown files that could not be put there: {}", done.unadopted_chunks);
     }
-    println!("{}", format_files("files with a missing chunk (deleted since, or lost)", &done.missing));
+    println!(
+        "{}",
+        format_files("files with a missing chunk (deleted since, or lost)", &done.unreadable_files)
+    );
     if done.lost_in_history > 0 {
         println!("missing chunks of snapshots and of the trash: {}", done.lost_in_history);
         println!("  They count as lost until you delete those snapshots, and run `cairn admin empty-trash`.");
     }
-    if !done.truncated.is_empty() {
+    if !done.truncated_files.is_empty() {
         let what = "files that were truncated since (what is gone is left out, or reads as zeros)";
-        println!("{}", format_files(what, &done.truncated));
+        println!("{}", format_files(what, &done.truncated_files));
     }
-    if !done.outdated.is_empty() {
-        println!("{}", format_files(outdated_heading(accepted), &done.outdated));
+    if !done.outdated_files.is_empty() {
+        println!("{}", format_files(outdated_heading(accepted), &done.outdated_files));
         println!("{}", outdated_advice(config, accepted));
     }
-    if done.uncertain > 0 {
+    if done.uncertain_chunks > 0 {
         println!(
             "chunks whose only copy or whose strips may lack later changes, if their stores were away before the loss: {}",
-            done.uncertain
+            done.uncertain_chunks
         );
     }
-    if !done.maybe_longer.is_empty() && done.found > 0 {
-        let what = format!("files that may have grown (the rest is in {FOUND})");
-        println!("{}", format_files(&what, &done.maybe_longer));
+    if !done.maybe_longer_files.is_empty() && done.adopted_chunks > 0 {
+        let what = format!("files that may have grown (the rest is in {LOST_FOUND})");
+        println!("{}", format_files(&what, &done.maybe_longer_files));
     }
     Ok(())
 }
 
 fn outdated_heading(accepted: &AcceptedLoss) -> &'static str {
-    if accepted.changes {
+    if accepted.recent_changes {
         "files with old contents, because only outdated copies of a chunk are left"
     } else {
         "files that cannot be read, because only outdated copies of a chunk are left"
@@ -223,7 +228,7 @@ fn outdated_heading(accepted: &AcceptedLoss) -> &'static str {
 }
 
 fn outdated_advice(config: &Config, accepted: &AcceptedLoss) -> String {
-    if accepted.changes {
+    if accepted.recent_changes {
         "Compare them with a backup of the files, and delete those that are of no use.".into()
     } else {
         format!(
@@ -233,27 +238,27 @@ fn outdated_advice(config: &Config, accepted: &AcceptedLoss) -> String {
     }
 }
 
-fn recovered_json(config: &Config, done: &Recovered, accepted: &AcceptedLoss) -> Value {
+fn recovered_json(config: &Config, done: &RecoveryReport, accepted: &AcceptedLoss) -> Value {
     let paths = |files: &[Vec<u8>]| files.iter().map(|path| printable(path)).collect::<Vec<_>>();
     json!({
         "id": config.id,
-        "moved": done.moved,
-        "found": done.found,
-        "unnamed": done.unnamed,
-        "purged": paths(&done.purged),
+        "moved": done.moved_chunks,
+        "found": done.adopted_chunks,
+        "unnamed": done.unnamed_files,
+        "purged": paths(&done.purged_files),
         "lost_in_history": done.lost_in_history,
         "uploads": Vec::from_iter(done.uploads.iter().map(|upload| json!({
-            "object": String::from_utf8_lossy(&upload.object),
-            "parts": String::from_utf8_lossy(&upload.parts),
+            "object": String::from_utf8_lossy(&upload.object_path),
+            "parts": String::from_utf8_lossy(&upload.parts_dir),
         }))),
-        "left": done.left,
-        "missing": paths(&done.missing),
-        "truncated": paths(&done.truncated),
-        "outdated": paths(&done.outdated),
-        "outdated_used": accepted.changes,
-        "to_do": (!done.outdated.is_empty()).then(|| outdated_advice(config, accepted)),
-        "uncertain": done.uncertain,
-        "maybe_longer": paths(&done.maybe_longer),
+        "left": done.unadopted_chunks,
+        "missing": paths(&done.unreadable_files),
+        "truncated": paths(&done.truncated_files),
+        "outdated": paths(&done.outdated_files),
+        "outdated_used": accepted.recent_changes,
+        "to_do": (!done.outdated_files.is_empty()).then(|| outdated_advice(config, accepted)),
+        "uncertain": done.uncertain_chunks,
+        "maybe_longer": paths(&done.maybe_longer_files),
     })
 }
 
@@ -269,7 +274,7 @@ pub fn chunkserver(Chunkserver { server, init }: Chunkserver) -> anyhow::Result<
     }
     let config = chunkserver::config::Config::read(&server.config).map_err(anyhow::Error::msg)?;
     if !server.worker {
-        config.check_names().map_err(|why| anyhow::anyhow!("{}: {why}", server.config.display()))?;
+        config.check_bind_address().map_err(|why| anyhow::anyhow!("{}: {why}", server.config.display()))?;
     }
     if server.print_config {
         print!("{}", toml::to_string(&config)?);
@@ -277,7 +282,7 @@ pub fn chunkserver(Chunkserver { server, init }: Chunkserver) -> anyhow::Result<
         return Ok(());
     }
     if let Some(token) = &server.join {
-        join::chunkserver(&config, token)?;
+        join::ensure_chunkserver_joined(&config, token)?;
         if !init {
             match join::continue_without_token()? {}
         }

@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-pub fn masters(dir: &Path) -> Vec<master::config::Config> {
+pub fn master_configs(dir: &Path) -> Vec<master::config::Config> {
     let names = names(dir).unwrap_or_default().into_iter().filter(|name| name.starts_with('m'));
     names.filter_map(|name| master::config::Config::read(&dir.join(name).join("config.toml")).ok()).collect()
 }
 
 /// The stores of a chunkserver that the masters have registered.
-pub fn stores(dir: &Path, name: &str) -> BTreeSet<StoreId> {
+pub fn store_ids(dir: &Path, name: &str) -> BTreeSet<StoreId> {
     let config = chunkserver::config::Config::read(&dir.join(name).join("config.toml"));
     let data = config.map(|config| config.data).unwrap_or_default();
     let metas = data.iter().filter_map(|data| chunkserver::dir::read_meta(data).ok());
@@ -22,7 +22,7 @@ pub fn stores(dir: &Path, name: &str) -> BTreeSet<StoreId> {
 }
 
 /// A client with the certificate of this host's administrator. A host that has joined without a master has none.
-pub fn client(dir: &Path) -> Option<Client> {
+pub fn admin_client(dir: &Path) -> Option<Client> {
     let file = client::read_client_file(&dir.join(CLIENT_FILE)).ok()?;
     if file.certificate.is_none() && !file.authority.is_empty() {
         return None;
@@ -66,6 +66,6 @@ pub fn chunkserver_config(dir: &Path) -> Option<chunkserver::config::Config> {
 }
 
 /// Whether other hosts reach the servers in this directory.
-pub fn is_reachable(dir: &Path) -> bool {
+pub fn has_external_address(dir: &Path) -> bool {
     chunkserver_config(dir).is_some_and(|config| !config.bind.is_loopback())
 }

@@ -3,16 +3,16 @@
 use crate::admin::masters::administrator_name;
 use crate::args::Up;
 use crate::servers::{host, spec};
-use crate::support::find_cluster::read_file;
+use crate::support::find_cluster::read_client_file;
 use crate::support::output::{eprint_line, print_line};
 use anyhow::{Context, anyhow, bail};
-use chunkserver::credential::NEW_FILE;
+use chunkserver::credential::REJOIN_FILE;
 use client::{Client, ClientFile, Config};
 use common::wire::access::{Rights, Role};
 use common::{Code, FileId, Principal, Secret};
-use common_net::{Credential, JoinError, Standing, Token, join, standing};
-use master::credential::CREDENTIAL;
-use ops::cluster::{Admitted, CLIENT_FILE, Joining};
+use common_net::{CertificateStatus, Credential, JoinError, Token, certificate_status, join};
+use master::credential::CREDENTIAL_FILE;
+use ops::cluster::{AdmittedServers, CLIENT_FILE, JoiningHost};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -24,10 +24,10 @@ use std::process::Command;
 
 /// Joins with one chunkserver, and with a master if the cluster has fewer than three. Then starts the same
 /// command without the token. Returns only after an error.
-pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
+pub fn join_host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
     let file = args.dir.join(CLIENT_FILE);
     if file.exists() {
-        let own = read_file(&file)?;
+        let own = read_client_file(&file)?;
         check_cluster(&args.dir, &own.cluster, given)?;
         if !own.authority.is_empty() {
             let mut token = None;
@@ -53,7 +53,7 @@ pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
     )?;
     spec.check()?;
     spec.ports.check(spec.bind)?;
-    let joining = Joining::begin(&args.dir, token.cluster)?;
+    let joining = JoiningHost::begin(&args.dir, token.cluster)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match runtime.block_on(request_certificates(&token, &joining)) {
         Ok(admitted) => {
@@ -86,7 +86,7 @@ fn rejoin_chunkservers(dir: &Path, given: &str, token: &mut Option<Token>) -> an
         let path = dir.join(name).join("config.toml");
         let config = chunkserver::config::Config::read(&path).map_err(anyhow::Error::msg)?;
         let former = current_membership(&config, given)?;
-        if let Some((_, Standing::Accepted | Standing::Unknown)) = former {
+        if let Some((_, CertificateStatus::Accepted | CertificateStatus::Unknown)) = former {
             continue;
         }
         // Cache the token, because standard input can be read only once.
@@ -103,13 +103,13 @@ fn rejoin_chunkservers(dir: &Path, given: &str, token: &mut Option<Token>) -> an
         }
         // The failed join left a credential file with a key but no certificate, which would keep the
         // chunkserver, and so this host, from starting.
-        let _ = std::fs::remove_file(config.data[0].join(CREDENTIAL));
+        let _ = std::fs::remove_file(config.data[0].join(CREDENTIAL_FILE));
         return Err(error).with_context(|| {
             format!(
-                "{name} has no {CREDENTIAL}, and cannot join again. If the masters are on this host, start them by \
+                "{name} has no {CREDENTIAL_FILE}, and cannot join again. If the masters are on this host, start them by \
                  `cairn up` without --join, repeat `cairn chunkserver --config {} --init --join TOKEN`, and start \
                  the host again",
-                ops::shell::word(path)
+                ops::shell::shell_quote(path)
             )
         });
     }
@@ -127,7 +127,7 @@ fn rejoin_master(args: &Up, given: &str, token: Option<Token>) -> anyhow::Result
     }
     ops::cluster::add_master(&args.dir, &spec, &std::env::current_exe()?, |file| {
         match join_as(&token, Role::Master { id: None }, file)? {
-            Principal::Master(id) => Ok((id, read_file(file)?)),
+            Principal::Master(id) => Ok((id, read_client_file(file)?)),
             other => bail!("the masters have admitted {other} in place of a master"),
         }
     })
@@ -170,11 +170,11 @@ fn own_address(master: &str) -> Option<IpAddr> {
 }
 
 /// Creates the directory of a master that joins.
-pub fn master(config: &master::config::Config, given: &str) -> anyhow::Result<()> {
-    let file = config.dir.join(CREDENTIAL);
-    if let Some(own) = read_file(&file).ok().filter(|own| own.certificate.is_some()) {
+pub fn join_master(config: &master::config::Config, given: &str) -> anyhow::Result<()> {
+    let file = config.dir.join(CREDENTIAL_FILE);
+    if let Some(own) = read_client_file(&file).ok().filter(|own| own.certificate.is_some()) {
         check_cluster(&config.dir, &own.cluster, given)?;
-        check_master(config, &own)?;
+        refuse_removed_master(config, &own)?;
         // An earlier attempt may have been interrupted after the masters had admitted this master.
         return master::init(&with_identity(config, &own)?);
     }
@@ -187,15 +187,15 @@ pub fn master(config: &master::config::Config, given: &str) -> anyhow::Result<()
     }
     master::prepare(config)?;
     join_as(&token, Role::Master { id: Some(config.id).filter(|id| *id > 0) }, &file)?;
-    master::init(&with_identity(config, &read_file(&file)?)?)
+    master::init(&with_identity(config, &read_client_file(&file)?)?)
 }
 
 /// Refuses the directory of a master that was removed: it cannot return under its id.
-fn check_master(config: &master::config::Config, own: &ClientFile) -> anyhow::Result<()> {
+fn refuse_removed_master(config: &master::config::Config, own: &ClientFile) -> anyhow::Result<()> {
     let Some(credential) = Credential::of(own).map_err(anyhow::Error::msg)? else { return Ok(()) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    match (runtime.block_on(standing(&credential, &own.masters)), credential.principal()) {
-        (Standing::Refused(refusal), Some(who)) if refusal.code == Code::CredentialRemoved => bail!(
+    match (runtime.block_on(certificate_status(&credential, &own.masters)), credential.principal()) {
+        (CertificateStatus::Refused(refusal), Some(who)) if refusal.code == Code::CredentialRemoved => bail!(
             "{} is the directory of {who}, which was removed from the cluster. Delete the content of this directory, or \
              name another one in the configuration, and repeat the command",
             config.dir.display()
@@ -215,19 +215,19 @@ fn with_identity(
         Some(Principal::Master(id)) => {
             Ok(master::config::Config { id, cluster: own.cluster.clone(), ..config.clone() })
         }
-        _ => bail!("{} is no master's", config.dir.join(CREDENTIAL).display()),
+        _ => bail!("{} is no master's", config.dir.join(CREDENTIAL_FILE).display()),
     }
 }
 
 /// Gives a chunkserver its credential, unless the masters accept the one that it has.
-pub fn chunkserver(config: &chunkserver::config::Config, given: &str) -> anyhow::Result<()> {
+pub fn ensure_chunkserver_joined(config: &chunkserver::config::Config, given: &str) -> anyhow::Result<()> {
     let former = current_membership(config, given)?;
     match &former {
-        Some((who, Standing::Accepted)) => {
+        Some((who, CertificateStatus::Accepted)) => {
             print_line(format_args!("this chunkserver is a member of the cluster already: {who}"));
             Ok(())
         }
-        Some((who, Standing::Unknown)) => {
+        Some((who, CertificateStatus::Unknown)) => {
             eprint_line(format_args!(
                 "cairn: this chunkserver has the certificate of {who}. No master answers, so it is unknown whether it is \
                  still valid"
@@ -242,10 +242,10 @@ pub fn chunkserver(config: &chunkserver::config::Config, given: &str) -> anyhow:
 fn current_membership(
     config: &chunkserver::config::Config,
     given: &str,
-) -> anyhow::Result<Option<(Principal, Standing)>> {
+) -> anyhow::Result<Option<(Principal, CertificateStatus)>> {
     let mut files: Vec<ClientFile> = vec![];
     for dir in &config.data {
-        let Ok(own) = read_file(&dir.join(CREDENTIAL)) else { continue };
+        let Ok(own) = read_client_file(&dir.join(CREDENTIAL_FILE)) else { continue };
         // Skip duplicates: usually all data directories have the same certificate.
         if own.certificate.is_some() && files.iter().all(|file| file.certificate != own.certificate) {
             check_cluster(dir, &own.cluster, given)?;
@@ -259,9 +259,9 @@ fn current_membership(
         let Some(who) = own.principal() else { continue };
         let masters: BTreeSet<_> = config.masters.iter().chain(&file.masters).cloned().collect();
         let masters: Vec<_> = masters.into_iter().collect();
-        match (runtime.block_on(standing(&own, &masters)), &found) {
-            (Standing::Accepted, _) => return Ok(Some((who, Standing::Accepted))),
-            (Standing::Refused(_), Some(_)) => {}
+        match (runtime.block_on(certificate_status(&own, &masters)), &found) {
+            (CertificateStatus::Accepted, _) => return Ok(Some((who, CertificateStatus::Accepted))),
+            (CertificateStatus::Refused(_), Some(_)) => {}
             (standing, _) => found = Some((who, standing)),
         }
     }
@@ -282,7 +282,7 @@ fn join_chunkserver(
                 dir.display()
             );
         }
-        if let Ok(own) = read_file(&dir.join(CREDENTIAL))
+        if let Ok(own) = read_client_file(&dir.join(CREDENTIAL_FILE))
             && own.certificate.is_some()
         {
             check_cluster(dir, &own.cluster, &given)?;
@@ -295,17 +295,17 @@ fn join_chunkserver(
         }
     }
     let (first, role) = (&config.data[0], Role::Server { stores });
-    let file = first.join(CREDENTIAL);
+    let file = first.join(CREDENTIAL_FILE);
     let Some(former) = former else { return join_as(token, role, &file).map(|_| ()) };
-    let new = first.join(NEW_FILE);
+    let new = first.join(REJOIN_FILE);
     let who = join_as(token, role, &new).with_context(|| {
         format!("the masters refuse the certificate of {former}, and it cannot join again")
     })?;
     // Remove the old credential from the other directories. The chunkserver copies the new one there.
     for dir in &config.data[1..] {
-        match std::fs::remove_file(dir.join(CREDENTIAL)) {
+        match std::fs::remove_file(dir.join(CREDENTIAL_FILE)) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(error).with_context(|| format!("remove {}", dir.join(CREDENTIAL).display()));
+                return Err(error).with_context(|| format!("remove {}", dir.join(CREDENTIAL_FILE).display()));
             }
             _ => {}
         }
@@ -327,10 +327,10 @@ fn join_as(token: &Token, role: Role, file: &Path) -> anyhow::Result<Principal> 
     Ok(joined?)
 }
 
-async fn request_certificates(token: &Token, joining: &Joining) -> anyhow::Result<Admitted> {
-    let (master, chunkserver) = (joining.file("master"), joining.file("chunkserver"));
+async fn request_certificates(token: &Token, joining: &JoiningHost) -> anyhow::Result<AdmittedServers> {
+    let (master, chunkserver) = (joining.temp_path("master"), joining.temp_path("chunkserver"));
     let master = match join(token, Role::Master { id: None }, &master).await {
-        Ok(Principal::Master(id)) => Some((id, read_file(&master)?)),
+        Ok(Principal::Master(id)) => Some((id, read_client_file(&master)?)),
         // The cluster has enough masters, or the token admits only chunkservers. An invalid token fails the
         // next request, too.
         Err(JoinError::Refused(refusal)) if refusal.code == Code::NoRight => None,
@@ -338,7 +338,7 @@ async fn request_certificates(token: &Token, joining: &Joining) -> anyhow::Resul
         Err(error) => return Err(error.into()),
     };
     let chunkserver = match join(token, Role::Server { stores: vec![] }, &chunkserver).await? {
-        Principal::Server(id) => (id, read_file(&chunkserver)?),
+        Principal::Server(id) => (id, read_client_file(&chunkserver)?),
         other => bail!("the masters have admitted {other} in place of a chunkserver"),
     };
     let client = match &master {
@@ -346,12 +346,16 @@ async fn request_certificates(token: &Token, joining: &Joining) -> anyhow::Resul
         // A chunkserver's certificate grants no file access, so leave it out of the client file.
         None => ClientFile { certificate: None, key: None, ..chunkserver.1.clone() },
     };
-    Ok(Admitted { master, chunkserver, client })
+    Ok(AdmittedServers { master, chunkserver, client })
 }
 
 /// Creates an administrator's credential for this host, authorized by its master's certificate.
-async fn create_administrator(id: u64, master: &ClientFile, joining: &Joining) -> anyhow::Result<ClientFile> {
-    let path = joining.file("administrator.key");
+async fn create_administrator(
+    id: u64,
+    master: &ClientFile,
+    joining: &JoiningHost,
+) -> anyhow::Result<ClientFile> {
+    let path = joining.temp_path("administrator.key");
     let key = match std::fs::read(&path) {
         Ok(key) => Secret(key),
         Err(_) => {

@@ -9,7 +9,7 @@ use crate::support::output::print_line;
 use anyhow::{anyhow, ensure};
 use client::{Client, Config};
 use common_net::http::{self, Routes};
-use s3::{Gateway, MASTERS_LIMIT, Options};
+use s3::{CLIENT_DEADLINE, Gateway, Options};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,22 +30,23 @@ pub fn run(args: S3, cluster: &Option<String>) -> anyhow::Result<()> {
         "--listen {}: other machines reach this address. Encrypt with --cert and --key, or say --plain",
         args.listen
     );
-    let config = Config { deadline: MASTERS_LIMIT, ..find_cluster::find(cluster)? };
+    let config = Config { deadline: CLIENT_DEADLINE, ..find_cluster::find(cluster)? };
     with_client(config, |client| serve(client, args))
 }
 
 async fn serve(client: Client, args: S3) -> anyhow::Result<()> {
     s3_keys::ensure_certificate(&client)?;
-    let listener = listen(args.listen).map_err(|error| cannot_listen(args.listen, &error, "--listen"))?;
-    let root = args.root.as_deref().map_or_else(|| client.directory().to_vec(), crate::support::paths::path);
+    let listener = listen(args.listen).map_err(|error| listen_error(args.listen, &error, "--listen"))?;
+    let root =
+        args.root.as_deref().map_or_else(|| client.directory().to_vec(), crate::support::paths::parse_path);
     let scheme = if args.cert.is_some() { "https" } else { "http" };
     let options = Options {
         root,
         tls: args.cert.zip(args.key),
         domain: args.domain,
         trash: args.trash,
-        cors: args.cors,
-        public: args.public,
+        cors_origins: args.cors,
+        public_s3_keys: args.public,
         encrypted_disks: args.encrypted_disks,
     };
     let gateway = Gateway::start(client, options).await?;
@@ -78,7 +79,7 @@ fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Explains why an address cannot be bound. `option` is the flag that sets the address.
-pub fn cannot_listen(addr: SocketAddr, error: &io::Error, option: &str) -> anyhow::Error {
+pub fn listen_error(addr: SocketAddr, error: &io::Error, option: &str) -> anyhow::Error {
     match error.kind() {
         io::ErrorKind::AddrInUse => anyhow!(
             "{addr} is in use by another process, which `ss -ltnp` shows: stop that, or name another address with {option}"

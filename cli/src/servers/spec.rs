@@ -24,23 +24,23 @@ pub fn spec(args: &Up) -> anyhow::Result<Spec> {
     let bind = args.bind.or(existing.as_ref().map(|config| config.bind));
     let bind = bind.unwrap_or(Ipv4Addr::LOCALHOST.into());
     if existing.is_none() && is_for_several_hosts(args) {
-        return spec_with(args, bind, Ports::Fixed, 1, 1, 0);
+        return build_spec(args, bind, Ports::Fixed, 1, 1, 0);
     }
     let chunkservers = args.chunkservers.unwrap_or(DEFAULT_CHUNKSERVERS);
     // In a multi-host cluster, each host is a rack, named after its address.
     let is_rack = existing.is_some_and(|config| config.rack == bind.to_string());
     let racks = if is_rack { 0 } else { DEFAULT_RACKS.min(chunkservers) };
-    let ports = if bind.is_loopback() { Ports::Any } else { Ports::Next };
-    spec_with(args, bind, ports, args.masters.unwrap_or(DEFAULT_MASTERS), chunkservers, racks)
+    let ports = if bind.is_loopback() { Ports::Any } else { Ports::NextFree };
+    build_spec(args, bind, ports, args.masters.unwrap_or(DEFAULT_MASTERS), chunkservers, racks)
 }
 
 /// The properties of the servers of a host that joins a cluster.
 pub fn of_joining_host(args: &Up, bind: IpAddr) -> anyhow::Result<Spec> {
     let ports = if bind.is_loopback() { Ports::Any } else { Ports::Fixed };
-    spec_with(args, bind, ports, 1, 1, 0)
+    build_spec(args, bind, ports, 1, 1, 0)
 }
 
-fn spec_with(
+fn build_spec(
     args: &Up,
     bind: IpAddr,
     ports: Ports,
@@ -65,12 +65,12 @@ fn spec_with(
         ports,
         chunkserver_extra: extra,
         time_scale: args.time_scale.unwrap_or(1),
-        security: security()?,
+        security: security_from_env()?,
     })
 }
 
 /// Whether the members of a new cluster need certificates. For tests, `CAIRN_SECURITY` can be `open` or `closed`.
-fn security() -> anyhow::Result<Security> {
+fn security_from_env() -> anyhow::Result<Security> {
     match std::env::var_os("CAIRN_SECURITY") {
         None => Ok(Security::Closed),
         Some(value) if value == "open" => Ok(Security::Open),

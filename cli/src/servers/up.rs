@@ -8,10 +8,10 @@ mod start;
 mod started;
 
 pub use down::down;
-pub use named::local_dir;
+pub use named::dir_to_stop;
 
 use crate::args::Up;
-use crate::servers::host::is_reachable;
+use crate::servers::host::has_external_address;
 use crate::servers::join;
 use crate::servers::spec::{check_master_count, is_for_several_hosts, spec};
 use crate::support::output::{eprint_line, format_age, print_line};
@@ -20,7 +20,7 @@ use anyhow::{Context, bail};
 use client::{Client, Config};
 use notices::{print_dashboard_url, print_join_hint, status_line, warn_of_few_replicas, warn_of_mounts};
 use ops::cluster::{self, Cluster, Spec};
-use ops::shell::word;
+use ops::shell::shell_quote;
 use s3_gateway::{Gateway, NO_GATEWAY_MESSAGE};
 use start::{accept_size, reduced_replication, set_up_new_cluster, start};
 use started::{JOIN_ERROR, WAITING_MESSAGE};
@@ -45,7 +45,7 @@ const BACKGROUND_LOG: &str = "up.log";
 pub fn up(mut args: Up, cluster: Option<&str>) -> anyhow::Result<()> {
     args.dir = named::dir_to_start(&args, cluster)?;
     if let Some(token) = &args.join {
-        match join::host(&args, token)? {}
+        match join::join_host(&args, token)? {}
     }
     let spec = spec(&args)?;
     spec.check()?;
@@ -54,7 +54,7 @@ pub fn up(mut args: Up, cluster: Option<&str>) -> anyhow::Result<()> {
         if !args.dir.join(cluster::CLIENT_FILE).exists() {
             spec.ports.check(spec.bind)?;
         }
-        s3_gateway::check(&args.dir, args.s3)?;
+        s3_gateway::check_address(&args.dir, args.s3)?;
     }
     if args.detach {
         return detach(&args);
@@ -84,8 +84,8 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
     let (began, is_new) = (Instant::now(), cluster::is_new(cluster.dir()));
     let mut has_dashboard = true;
     let started = async {
-        cluster.addresses_are_free().await?;
-        if let Some((addr, true)) = cluster.dashboard() {
+        cluster.check_addresses_free().await?;
+        if let Some((addr, true)) = cluster.dashboard_address() {
             has_dashboard = false;
             eprint_line(format_args!("cairn: {NO_DASHBOARD_MESSAGE}: {addr} is in use by another program"));
         }
@@ -122,11 +122,11 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
     warn_of_few_replicas(few, is_new && is_for_several_hosts(args));
     match &client {
         Some(client) => {
-            print_line(format_args!("  use it: cairn --cluster {} ls /", word(cluster.dir())));
+            print_line(format_args!("  use it: cairn --cluster {} ls /", shell_quote(cluster.dir())));
             print_join_hint(cluster.dir(), client).await;
             let security = tokio::time::timeout(STATUS_TIMEOUT, client.security()).await;
             if let Ok(Ok(security)) = security
-                && let Some(line) = crate::admin::security::advice(security)
+                && let Some(line) = crate::admin::security::mode_advice(security)
             {
                 print_line(format_args!("  {line}"));
             }
@@ -139,7 +139,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
     if has_dashboard {
         print_dashboard_url(cluster.dir());
     }
-    print_line(format_args!("  stop it: Ctrl-C, or cairn down --dir {}", word(cluster.dir())));
+    print_line(format_args!("  stop it: Ctrl-C, or cairn down --dir {}", shell_quote(cluster.dir())));
     let live = std::io::stdout().is_terminal();
     let mut masters = tokio::time::interval(RECORD_MASTERS_INTERVAL);
     let mut ticks = tokio::time::interval(Duration::from_millis(20));
@@ -149,7 +149,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
         tokio::select! {
             _ = ticks.tick() => {}
             _ = masters.tick() => {
-                if let Some(client) = client.as_ref().filter(|_| is_reachable(cluster.dir())) {
+                if let Some(client) = client.as_ref().filter(|_| has_external_address(cluster.dir())) {
                     record_masters(&cluster, client).await;
                 }
             }
@@ -162,7 +162,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
             }
             _ = &mut signals => break,
         }
-        while let Some(name) = cluster.exited() {
+        while let Some(name) = cluster.take_exited() {
             print_line(format_args!("{name} has ended; see {}/{name}/log.txt", cluster.dir().display()));
             report_exit(&cluster, &name);
         }
@@ -190,7 +190,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
 fn limit_logs(dir: &Path) {
     let of_servers =
         cluster::names(dir).unwrap_or_default().into_iter().map(|name| format!("{name}/log.txt"));
-    for name in of_servers.chain([BACKGROUND_LOG.into(), s3_gateway::LOG.into()]) {
+    for name in of_servers.chain([BACKGROUND_LOG.into(), s3_gateway::LOG_FILE.into()]) {
         let _ = log::rotate_if_large(&dir.join(name));
     }
 }
@@ -221,7 +221,7 @@ fn report_exit(cluster: &Cluster, name: &str) {
     if !name.starts_with("cs") {
         return;
     }
-    let path = cluster.config_of(name);
+    let path = cluster.config_path(name);
     let name = name.to_owned();
     std::thread::spawn(move || {
         let reported = chunkserver::config::Config::read(&path).map_err(anyhow::Error::msg);
@@ -238,7 +238,7 @@ fn detach(args: &Up) -> anyhow::Result<()> {
         bail!(
             "a cluster is already running in {}; `cairn down --dir {}` stops it, and another one needs another --dir",
             args.dir.display(),
-            word(&args.dir)
+            shell_quote(&args.dir)
         );
     }
     let is_new = cluster::is_new(&args.dir);
@@ -255,7 +255,7 @@ fn detach(args: &Up) -> anyhow::Result<()> {
         eprint_line(format_args!("{line}"));
     }
     if output.contains(JOIN_ERROR) {
-        bail!("its servers keep trying; `cairn down --dir {}` stops them", word(&args.dir));
+        bail!("its servers keep trying; `cairn down --dir {}` stops them", shell_quote(&args.dir));
     }
     if !output.contains(WAITING_MESSAGE) {
         println!("cluster is up after {:.1} s in {}", began.elapsed().as_secs_f64(), args.dir.display());
@@ -272,7 +272,7 @@ fn detach(args: &Up) -> anyhow::Result<()> {
     // Print the join token from this process, so that it stays out of the background process's log.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let file = find_cluster::read_file(&args.dir.join(cluster::CLIENT_FILE))?;
+        let file = find_cluster::read_client_file(&args.dir.join(cluster::CLIENT_FILE))?;
         if file.certificate.is_some() {
             print_join_hint(&args.dir, &Client::new(Config::of_file(&file).map_err(anyhow::Error::msg)?)?)
                 .await;

@@ -86,7 +86,7 @@ pub fn start(
         let output = std::fs::read(log_path).unwrap_or_default();
         String::from_utf8_lossy(output.get(before as usize..).unwrap_or_default()).into_owned()
     };
-    chunkserver::parent::pass_no_files_on().context("keep the files of this process")?;
+    chunkserver::parent::set_cloexec_on_all().context("keep the files of this process")?;
     let role = |word: OsString| if word == "--detach" { "--in-background".into() } else { word };
     let mut child = Command::new(std::env::current_exe()?)
         .args(std::env::args_os().skip(1).map(role))

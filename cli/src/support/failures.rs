@@ -7,14 +7,14 @@ use std::fmt;
 use std::io::ErrorKind;
 
 /// Counts files that failed, and names each on standard error at once.
-pub struct Failures {
+pub struct FileFailures {
     bar: ProgressBar,
     pub count: u64,
 }
 
-impl Failures {
-    pub fn new(bar: ProgressBar) -> Failures {
-        Failures { bar, count: 0 }
+impl FileFailures {
+    pub fn new(bar: ProgressBar) -> FileFailures {
+        FileFailures { bar, count: 0 }
     }
 
     pub fn add(&mut self, what: impl fmt::Display) {
@@ -38,7 +38,7 @@ impl Failures {
     }
 
     /// Fails if any file has failed.
-    pub fn end(self) -> anyhow::Result<()> {
+    pub fn into_result(self) -> anyhow::Result<()> {
         if self.count == 0 { Ok(()) } else { Err(AlreadyPrinted.into()) }
     }
 }
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn an_error_that_all_files_would_meet_ends_the_command() {
-        let mut failures = Failures::new(ProgressBar::hidden());
+        let mut failures = FileFailures::new(ProgressBar::hidden());
         let mut keep =
             |error: anyhow::Error| failures.ok_or_print::<()>(Err(error).context("store a")).is_ok();
         assert!(keep(io::Error::from(ErrorKind::PermissionDenied).into()));
@@ -121,6 +121,6 @@ mod tests {
         assert!(!keep(late.into()));
         assert!(keep(anyhow::anyhow!("a socket")));
         assert_eq!(failures.count, 3);
-        assert!(failures.end().unwrap_err().is::<AlreadyPrinted>());
+        assert!(failures.into_result().unwrap_err().is::<AlreadyPrinted>());
     }
 }

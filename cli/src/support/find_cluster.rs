@@ -4,7 +4,7 @@ use crate::support::output::eprint_line;
 use anyhow::{Context, bail};
 use client::{Config, Owner};
 use ops::cluster;
-use ops::shell::word;
+use ops::shell::shell_quote;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ pub fn find_silently(cluster: &Option<String>) -> anyhow::Result<Config> {
 }
 
 /// Reads the file that names a cluster, and may contain a credential.
-pub fn read_file(path: &Path) -> anyhow::Result<client::ClientFile> {
+pub fn read_client_file(path: &Path) -> anyhow::Result<client::ClientFile> {
     client::read_client_file(path).map_err(anyhow::Error::msg)
 }
 
@@ -62,7 +62,7 @@ fn locate(cluster: &Option<String>) -> anyhow::Result<(Config, Option<String>)> 
         {
             bail!(
                 "{}{named}: there is no such file or directory, and {addr:?} is not the address of a master, HOST:PORT",
-                name_of_setting()
+                cluster_option_name()
             );
         }
     }
@@ -70,7 +70,7 @@ fn locate(cluster: &Option<String>) -> anyhow::Result<(Config, Option<String>)> 
 }
 
 /// The option or environment variable that named the cluster, as a prefix for error messages.
-fn name_of_setting() -> &'static str {
+fn cluster_option_name() -> &'static str {
     let is_option = |arg: std::ffi::OsString| arg.as_encoded_bytes().starts_with(b"--cluster");
     if std::env::args_os().any(is_option) { "--cluster " } else { "CAIRN_CLUSTER=" }
 }
@@ -82,17 +82,17 @@ fn load_config(dir: &Path, file: &Path) -> anyhow::Result<(Config, Option<String
         bail!(
             "the cluster in {} is not complete; `cairn up --dir {}` completes it",
             dir.display(),
-            word(dir)
+            shell_quote(dir)
         );
     }
     let path = file;
-    let file = read_file(path)?;
+    let file = read_client_file(path)?;
     // The servers may also have been started one by one, without `cairn up`.
     if matches!(cluster::running_pid(dir), Ok(None)) && !file.masters.iter().any(|addr| is_listening(addr)) {
         bail!(
             "the cluster in {} is not running; `cairn up --detach --dir {}` starts it",
             dir.display(),
-            word(dir)
+            shell_quote(dir)
         );
     }
     let config = Config::of_file(&file).map_err(anyhow::Error::msg)?;
@@ -103,7 +103,7 @@ fn load_config(dir: &Path, file: &Path) -> anyhow::Result<(Config, Option<String
 fn warning_of_readable_key(path: &Path, file: &client::ClientFile) -> Option<String> {
     let mode = std::fs::metadata(path).ok()?.mode();
     (file.key.is_some() && mode & 0o004 != 0).then(|| {
-        let (shown, word) = (path.display(), word(path));
+        let (shown, word) = (path.display(), shell_quote(path));
         format!("warning: all users of this machine can read the private key in {shown}: `chmod o= {word}`")
     })
 }
@@ -123,7 +123,7 @@ pub fn refuses_connections(addr: &str) -> bool {
 }
 
 /// The absolute directory of a running `cairn up`, if `cluster` names that directory or a file in it.
-pub fn running_dir(cluster: &Option<String>) -> Option<PathBuf> {
+pub fn running_cluster_dir(cluster: &Option<String>) -> Option<PathBuf> {
     let named = Path::new(cluster.as_deref().unwrap_or(DEFAULT_DIR)).canonicalize().ok()?;
     let dir = if named.is_dir() { named } else { named.parent()?.to_owned() };
     matches!(cluster::running_pid(&dir), Ok(Some(_))).then_some(dir)

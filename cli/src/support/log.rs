@@ -32,46 +32,46 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 struct LineQueue {
     queue: SyncSender<Vec<u8>>,
-    counts: Arc<Counts>,
+    counts: Arc<LineCounts>,
     /// Prepended to each line: the journal priority, or nothing.
     prefix: &'static str,
 }
 
 #[derive(Default)]
-struct Counts {
-    waiting: AtomicUsize,
-    lost: AtomicU64,
+struct LineCounts {
+    queued: AtomicUsize,
+    dropped: AtomicU64,
 }
 
 impl LineQueue {
     fn start(to: impl Write + Send + 'static) -> io::Result<LineQueue> {
         let (queue, lines) = sync_channel(QUEUED_LINES_MAX);
-        let counts = Arc::new(Counts::default());
+        let counts = Arc::new(LineCounts::default());
         let counted = counts.clone();
-        std::thread::Builder::new().name("log".into()).spawn(move || write(&lines, &counted, to))?;
+        std::thread::Builder::new().name("log".into()).spawn(move || run_writer(&lines, &counted, to))?;
         Ok(LineQueue { queue, counts, prefix: "" })
     }
 
     /// Waits until all lines are written, but at most `DRAIN_TIMEOUT`.
     fn drain(&self) {
         let began = Instant::now();
-        while self.counts.waiting.load(Ordering::Acquire) > 0 && began.elapsed() < DRAIN_TIMEOUT {
+        while self.counts.queued.load(Ordering::Acquire) > 0 && began.elapsed() < DRAIN_TIMEOUT {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
 }
 
 /// The writer thread's loop. Ignores errors, such as a full disk, since there is nowhere to report them.
-fn write(lines: &Receiver<Vec<u8>>, counts: &Counts, mut to: impl Write) {
+fn run_writer(lines: &Receiver<Vec<u8>>, counts: &LineCounts, mut to: impl Write) {
     for line in lines {
         let _ = to.write_all(&line);
-        let lost = counts.lost.swap(0, Ordering::AcqRel);
+        let lost = counts.dropped.swap(0, Ordering::AcqRel);
         if lost > 0 {
             let line =
                 format!("{lost} log lines were dropped, because they could not be written fast enough\n");
             let _ = to.write_all(line.as_bytes());
         }
-        if counts.waiting.fetch_sub(1, Ordering::AcqRel) == 1 {
+        if counts.queued.fetch_sub(1, Ordering::AcqRel) == 1 {
             std::thread::sleep(IDLE_SLEEP);
         }
     }
@@ -79,10 +79,10 @@ fn write(lines: &Receiver<Vec<u8>>, counts: &Counts, mut to: impl Write) {
 
 impl Write for LineQueue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.counts.waiting.fetch_add(1, Ordering::AcqRel);
+        self.counts.queued.fetch_add(1, Ordering::AcqRel);
         if self.queue.try_send([self.prefix.as_bytes(), line].concat()).is_err() {
-            self.counts.waiting.fetch_sub(1, Ordering::AcqRel);
-            self.counts.lost.fetch_add(1, Ordering::AcqRel);
+            self.counts.queued.fetch_sub(1, Ordering::AcqRel);
+            self.counts.dropped.fetch_add(1, Ordering::AcqRel);
             common_net::process::LOST_LOG_LINES.fetch_add(1, Ordering::Relaxed);
         }
         Ok(line.len())
@@ -94,12 +94,12 @@ impl Write for LineQueue {
 }
 
 /// Sends log lines to standard error, with a priority prefix if it is the systemd journal.
-struct Output {
+struct LogOutput {
     lines: LineQueue,
     is_journal: bool,
 }
 
-impl MakeWriter<'_> for Output {
+impl MakeWriter<'_> for LogOutput {
     type Writer = LineQueue;
 
     fn make_writer(&self) -> LineQueue {
@@ -107,13 +107,13 @@ impl MakeWriter<'_> for Output {
     }
 
     fn make_writer_for(&self, meta: &Metadata<'_>) -> LineQueue {
-        let prefix = if self.is_journal { priority(*meta.level()) } else { "" };
+        let prefix = if self.is_journal { journal_priority(*meta.level()) } else { "" };
         LineQueue { prefix, ..self.lines.clone() }
     }
 }
 
 /// The prefix of a line by which the journal knows its priority (sd-daemon(3)).
-fn priority(level: Level) -> &'static str {
+fn journal_priority(level: Level) -> &'static str {
     match level {
         Level::ERROR => "<3>",
         Level::WARN => "<4>",
@@ -140,7 +140,7 @@ impl Log {
         let lines = LineQueue::start(file::StandardError::new(rotation))?;
         let stream = std::env::var_os("JOURNAL_STREAM");
         let is_journal = std::fs::metadata("/proc/self/fd/2").is_ok_and(|file| is_journal(&file, stream));
-        let output = Output { lines: lines.clone(), is_journal };
+        let output = LogOutput { lines: lines.clone(), is_journal };
         let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(output).with_ansi(false);
         log.log_internal_errors(false).init();
         Ok(Log(lines))
@@ -197,7 +197,7 @@ mod tests {
         drop(go);
         lines.drain();
         assert_eq!(
-            lines.counts.waiting.load(Ordering::Acquire),
+            lines.counts.queued.load(Ordering::Acquire),
             0,
             "nothing waits for a log that cannot be written"
         );
@@ -214,7 +214,7 @@ mod tests {
 
         let ((go, waits), (wrote, written)) = (mpsc::channel(), mpsc::channel());
         let lines = LineQueue::start(Slow(waits, wrote)).expect("a thread");
-        let output = Output { lines: lines.clone(), is_journal: true };
+        let output = LogOutput { lines: lines.clone(), is_journal: true };
         let log = tracing_subscriber::fmt().with_writer(output).with_ansi(false).finish();
         tracing::subscriber::with_default(log, || tracing::error!("it is full"));
         go.send(()).expect("it waits");
@@ -232,7 +232,7 @@ mod tests {
         };
         (0..QUEUED_LINES_MAX + 10).for_each(|_| say(&mut lines, "line\n"));
         // The writer may have taken the first line out of the queue already.
-        let lost = lines.counts.lost.load(Ordering::Acquire);
+        let lost = lines.counts.dropped.load(Ordering::Acquire);
         assert!((9..=10).contains(&lost), "{lost} lost");
         (0..QUEUED_LINES_MAX + 20).for_each(|_| go.send(()).expect("it waits"));
         lines.drain();

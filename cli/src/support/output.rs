@@ -69,7 +69,7 @@ pub fn printable_path(path: &Path) -> String {
     printable(path.as_os_str().as_bytes())
 }
 
-fn letter_and_name(kind: FileKind) -> (char, &'static str) {
+fn kind_labels(kind: FileKind) -> (char, &'static str) {
     match kind {
         FileKind::File => ('-', "file"),
         FileKind::Directory => ('d', "directory"),
@@ -83,7 +83,7 @@ fn letter_and_name(kind: FileKind) -> (char, &'static str) {
 
 /// The type and permissions, like `drwxr-xr-x`.
 pub fn format_mode(attr: &Attr) -> String {
-    let (kind, _) = letter_and_name(attr.kind);
+    let (kind, _) = kind_labels(attr.kind);
     let bit = |i: u32, c: char| if attr.mode & (1 << i) != 0 { c } else { '-' };
     let bits: String = (0..9).rev().map(|i| bit(i, ['x', 'w', 'r'][(i % 3) as usize])).collect();
     format!("{kind}{bits}")
@@ -105,11 +105,11 @@ pub fn local_time(ns: i64) -> String {
 }
 
 pub fn attr_json(path: &[u8], attr: &Attr) -> Value {
-    with_seconds(json!({
+    with_split_times(json!({
         "path": String::from_utf8_lossy(path),
         "path_bytes": bytes_unless_utf8(path),
         "id": attr.file.0,
-        "kind": letter_and_name(attr.kind).1,
+        "kind": kind_labels(attr.kind).1,
         "mode": attr.mode,
         "uid": attr.uid,
         "gid": attr.gid,
@@ -130,7 +130,7 @@ pub fn bytes_unless_utf8(path: &[u8]) -> Option<&[u8]> {
 
 /// Adds `X_seconds` and `X_nanoseconds` for each field `X_ns`, because JSON parsers that use doubles round
 /// numbers as large as `X_ns` (RFC 8259, section 6).
-pub fn with_seconds(mut value: Value) -> Value {
+pub fn with_split_times(mut value: Value) -> Value {
     let time = |(key, ns): (&String, &Value)| Some((key.strip_suffix("_ns")?.to_owned(), ns.as_i64()?));
     let times: Vec<_> = value.as_object().into_iter().flatten().filter_map(time).collect();
     for (name, ns) in times {
@@ -142,10 +142,10 @@ pub fn with_seconds(mut value: Value) -> Value {
 
 /// Prints a result in the form that the user has chosen: as a line of JSON, or as text.
 pub fn print_as(json: bool, value: &Value, text: impl std::fmt::Display) {
-    if json { print(value) } else { println!("{text}") }
+    if json { print_json(value) } else { println!("{text}") }
 }
 
-pub fn print(value: &Value) {
+pub fn print_json(value: &Value) {
     println!("{value}");
 }
 
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn times_are_exact_for_programs_that_count_in_doubles() {
         let value =
-            super::with_seconds(serde_json::json!({"a_ns": 1_700_000_000_123_456_789i64, "b_ns": -1}));
+            super::with_split_times(serde_json::json!({"a_ns": 1_700_000_000_123_456_789i64, "b_ns": -1}));
         assert_eq!(value["a_seconds"], 1_700_000_000);
         assert_eq!(value["a_nanoseconds"], 123_456_789);
         assert_eq!((&value["b_seconds"], &value["b_nanoseconds"]), (&(-1).into(), &999_999_999.into()));

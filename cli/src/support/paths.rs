@@ -14,7 +14,7 @@ pub const SYMLINKS_MAX: usize = 40;
 
 /// Normalizes a cluster path typed by a user, resolving `.` and `..`. The path starts at an inode (`@f7/b`),
 /// or else at the root, even without a leading slash.
-pub fn path(typed: &OsStr) -> Vec<u8> {
+pub fn parse_path(typed: &OsStr) -> Vec<u8> {
     let mut names: Vec<&[u8]> = vec![];
     for name in typed.as_bytes().split(|b| *b == b'/') {
         match name {
@@ -33,7 +33,7 @@ pub fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
 }
 
 /// The last name of a path; empty for the root.
-pub fn name(path: &[u8]) -> &[u8] {
+pub fn basename(path: &[u8]) -> &[u8] {
     path.rsplit(|b| *b == b'/').next().unwrap_or_default()
 }
 
@@ -42,7 +42,7 @@ pub fn name(path: &[u8]) -> &[u8] {
 pub fn name_in_target<'a>(typed: &OsStr, path: &'a [u8]) -> &'a [u8] {
     match typed.as_bytes().rsplit(|b| *b == b'/').next() {
         Some(b"." | b"..") => b"",
-        _ => name(path),
+        _ => basename(path),
     }
 }
 
@@ -80,7 +80,7 @@ pub async fn with_parent_hint<T>(client: &Client, path: &[u8], done: client::Res
     match done {
         Err(error) if error.code() == Some(Code::NotFound) && is_missing(client, dir).await => {
             let (path, shown, word) =
-                (printable(path), printable(dir), ops::shell::word(OsStr::from_bytes(dir)));
+                (printable(path), printable(dir), ops::shell::shell_quote(OsStr::from_bytes(dir)));
             let why = format!("{path}: there is no directory {shown}; `cairn mkdir -p {word}` makes it");
             Err(refusal(Code::NotFound, why))
         }
@@ -93,13 +93,13 @@ pub async fn is_missing(client: &Client, path: &[u8]) -> bool {
 }
 
 /// Whether a path can only refer to a directory: it ends with a slash, `.` or `..`.
-pub fn names_directory(typed: &OsStr) -> bool {
+pub fn has_dir_suffix(typed: &OsStr) -> bool {
     matches!(typed.as_bytes().rsplit(|b| *b == b'/').next(), Some(b"" | b"." | b".."))
 }
 
 /// Resolves symbolic links among the directories of a path, which the masters do not follow. Missing components stay as typed.
 pub async fn resolve(client: &Client, typed: &OsStr) -> anyhow::Result<Vec<u8>> {
-    let path = path(typed);
+    let path = parse_path(typed);
     match client.lookup(&path).await {
         Err(e) if e.code() == Some(Code::NotADirectory) && path.starts_with(b"/") => {}
         _ => return Ok(path),
@@ -123,20 +123,20 @@ pub async fn resolve(client: &Client, typed: &OsStr) -> anyhow::Result<Vec<u8>> 
 /// The path ends with a slash, and does not refer to a directory.
 pub async fn existing_path(client: &Client, typed: &OsStr) -> anyhow::Result<Vec<u8>> {
     let path = resolve(client, typed).await?;
-    if names_directory(typed) && client.lookup(&path).await?.kind != FileKind::Directory {
+    if has_dir_suffix(typed) && client.lookup(&path).await?.kind != FileKind::Directory {
         bail!("{}: not a directory", printable(typed.as_bytes()));
     }
     Ok(path)
 }
 
 /// Follows symbolic links within the cluster, and returns the final path and its attributes.
-pub async fn follow(client: &Client, typed: &OsStr) -> anyhow::Result<(Vec<u8>, Attr)> {
+pub async fn follow_path(client: &Client, typed: &OsStr) -> anyhow::Result<(Vec<u8>, Attr)> {
     let at = existing_path(client, typed).await?;
     let attr = client.lookup(&at).await?;
     follow_link(client, at, attr).await
 }
 
-/// Like `follow`, for a path whose attributes were already looked up.
+/// Like `follow_path`, for a path whose attributes were already looked up.
 pub async fn follow_link(
     client: &Client,
     mut at: Vec<u8>,
@@ -148,7 +148,7 @@ pub async fn follow_link(
             return Ok((at, attr));
         }
         let dir: &[u8] = if attr.target.starts_with(b"/") { b"/" } else { parent(&at) };
-        at = path(OsStr::from_bytes(&join(dir, &attr.target)));
+        at = parse_path(OsStr::from_bytes(&join(dir, &attr.target)));
         attr = client.lookup(&at).await.with_context(|| {
             format!("{} is a symbolic link to {}", printable(&first), printable(&attr.target))
         })?;
@@ -163,7 +163,7 @@ pub struct Target {
     /// Whether `path` is an existing directory, which will contain the results.
     pub is_directory: bool,
     /// Whether the typed path ends with `/`, `.` or `..`, and so must be a directory.
-    wants_directory: bool,
+    has_dir_suffix: bool,
 }
 
 /// Which symbolic links are followed at the end of a target's path.
@@ -183,11 +183,11 @@ impl Target {
     /// # Errors
     /// The path must refer to a directory, but something else exists there.
     pub async fn find(client: &Client, typed: &OsStr, links: FollowLinks) -> anyhow::Result<Target> {
-        let (mut path, wants_directory) = (resolve(client, typed).await?, names_directory(typed));
+        let (mut path, wants_directory) = (resolve(client, typed).await?, has_dir_suffix(typed));
         let attr = match client.lookup(&path).await {
             Ok(attr) => attr,
             Err(e) if e.code() == Some(Code::NotFound) => {
-                return Ok(Target { path, is_directory: false, wants_directory });
+                return Ok(Target { path, is_directory: false, has_dir_suffix: wants_directory });
             }
             Err(e) => return Err(e.into()),
         };
@@ -203,7 +203,7 @@ impl Target {
         if wants_directory && !is_directory {
             bail!("{}: not a directory", printable(typed.as_bytes()));
         }
-        Ok(Target { path, is_directory, wants_directory })
+        Ok(Target { path, is_directory, has_dir_suffix: wants_directory })
     }
 
     /// The path for a result that comes from a source with this name.
@@ -214,7 +214,7 @@ impl Target {
         match self {
             // For a source without a name, such as `DIR/.`, the contents go directly into the target.
             Target { is_directory: true, path, .. } if !name.is_empty() => Ok(join(path, name)),
-            Target { wants_directory: true, is_directory: false, path } if !directory => {
+            Target { has_dir_suffix: true, is_directory: false, path } if !directory => {
                 Err(no_such_directory(path))
             }
             Target { path, .. } => Ok(path.clone()),
@@ -223,7 +223,7 @@ impl Target {
 }
 
 fn no_such_directory(path: &[u8]) -> anyhow::Error {
-    let word = ops::shell::word(OsStr::from_bytes(path));
+    let word = ops::shell::shell_quote(OsStr::from_bytes(path));
     anyhow::anyhow!("{}/: no such directory; `cairn mkdir -p {word}` makes it", printable(path))
 }
 
@@ -255,20 +255,24 @@ mod tests {
     #[test]
     fn a_slash_or_a_dot_at_the_end_names_a_directory() {
         for typed in ["/", "a/", "/a//", "/a/.", "a/..", ".", ".."] {
-            assert!(names_directory(typed.as_ref()), "{typed}");
+            assert!(has_dir_suffix(typed.as_ref()), "{typed}");
         }
         for typed in ["a", "/a", "/a/..b", "/a/b."] {
-            assert!(!names_directory(typed.as_ref()), "{typed}");
+            assert!(!has_dir_suffix(typed.as_ref()), "{typed}");
         }
     }
 
     #[test]
     fn only_a_directory_gets_a_path_with_a_slash() {
-        let new = |wants_directory| Target { path: b"/new".into(), is_directory: false, wants_directory };
+        let new = |wants_directory| Target {
+            path: b"/new".into(),
+            is_directory: false,
+            has_dir_suffix: wants_directory,
+        };
         assert_eq!(new(false).path_for(b"f", false).unwrap(), b"/new");
         assert_eq!(new(true).path_for(b"d", true).unwrap(), b"/new");
         assert!(new(true).path_for(b"f", false).unwrap_err().to_string().contains("no such directory"));
-        let old = Target { path: b"/old".into(), is_directory: true, wants_directory: true };
+        let old = Target { path: b"/old".into(), is_directory: true, has_dir_suffix: true };
         assert_eq!(old.path_for(b"f", false).unwrap(), b"/old/f");
     }
 
@@ -282,7 +286,10 @@ mod tests {
     #[test]
     fn parents_and_names_are_those_of_the_path() {
         for (path, dir, last) in [("/a/b", "/a", "b"), ("/a", "/", "a"), ("/", "/", "")] {
-            assert_eq!((parent(path.as_bytes()), name(path.as_bytes())), (dir.as_bytes(), last.as_bytes()));
+            assert_eq!(
+                (parent(path.as_bytes()), basename(path.as_bytes())),
+                (dir.as_bytes(), last.as_bytes())
+            );
         }
     }
 }

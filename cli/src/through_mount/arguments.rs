@@ -1,9 +1,9 @@
 //! Which arguments of each command are paths in the cluster, and what the command does with them.
 
-use super::table::{Mount, Table};
+use super::table::{Mount, MountTable};
 use super::walk;
 use crate::args::{Admin, ClientCommand, Command, Fs, Snapshot};
-use crate::support::paths::{is_stdout, names_directory};
+use crate::support::paths::{has_dir_suffix, is_stdout};
 use std::ffi::OsString;
 
 /// What a command does with a symbolic link at the end of a path.
@@ -24,16 +24,16 @@ pub enum FinalSymlink {
 pub struct PathUse {
     pub link: FinalSymlink,
     /// Whether the command modifies the path, or grants access to it.
-    pub changes: bool,
+    pub modifies: bool,
     /// Whether the command looks the path up in the trash.
     pub in_trash: bool,
 }
 
-const INSPECTS: PathUse = PathUse { link: FinalSymlink::NotFollowed, changes: false, in_trash: false };
-const READS: PathUse = PathUse { link: FinalSymlink::Followed, ..INSPECTS };
-const FETCHES: PathUse = PathUse { link: FinalSymlink::ReadThrough, ..INSPECTS };
-const CHANGES_NAME: PathUse = PathUse { changes: true, ..INSPECTS };
-const CHANGES: PathUse = PathUse { link: FinalSymlink::Followed, ..CHANGES_NAME };
+const READS_ENTRY: PathUse = PathUse { link: FinalSymlink::NotFollowed, modifies: false, in_trash: false };
+const READS_TARGET: PathUse = PathUse { link: FinalSymlink::Followed, ..READS_ENTRY };
+const READS_THROUGH: PathUse = PathUse { link: FinalSymlink::ReadThrough, ..READS_ENTRY };
+const CHANGES_NAME: PathUse = PathUse { modifies: true, ..READS_ENTRY };
+const CHANGES_TARGET: PathUse = PathUse { link: FinalSymlink::Followed, ..CHANGES_NAME };
 const CREATES_INSIDE: PathUse = PathUse { link: FinalSymlink::FollowedToDirectory, ..CHANGES_NAME };
 const UNDELETES: PathUse = PathUse { in_trash: true, ..CHANGES_NAME };
 
@@ -41,27 +41,27 @@ impl PathUse {
     /// Whether to follow a final symbolic link that lies outside any mount, as `$PWD` can. A command that
     /// deletes or renames a link must never act on its target.
     pub fn follows_local_link(self) -> bool {
-        !self.changes || self.link != FinalSymlink::NotFollowed
+        !self.modifies || self.link != FinalSymlink::NotFollowed
     }
 }
 
-pub struct Argument<'a> {
-    pub typed: &'a mut OsString,
-    pub how: PathUse,
+pub struct PathArgument<'a> {
+    pub text: &'a mut OsString,
+    pub usage: PathUse,
 }
 
-impl Argument<'_> {
+impl PathArgument<'_> {
     /// The Cairn mount into which the path leads, if the path is absolute.
-    pub fn entered_mount<'t>(&self, table: &'t Table) -> Option<&'t Mount> {
-        walk::entered_mount(table, self.typed, self.how.follows_local_link())
+    pub fn entered_mount<'t>(&self, table: &'t MountTable) -> Option<&'t Mount> {
+        walk::entered_mount(table, self.text, self.usage.follows_local_link())
     }
 }
 
-fn used_as<'a>(paths: impl IntoIterator<Item = &'a mut OsString>, how: PathUse) -> Vec<Argument<'a>> {
-    paths.into_iter().map(|typed| Argument { typed, how }).collect()
+fn used_as<'a>(paths: impl IntoIterator<Item = &'a mut OsString>, how: PathUse) -> Vec<PathArgument<'a>> {
+    paths.into_iter().map(|typed| PathArgument { text: typed, usage: how }).collect()
 }
 
-fn concat<'a>(mut first: Vec<Argument<'a>>, second: Vec<Argument<'a>>) -> Vec<Argument<'a>> {
+fn concat<'a>(mut first: Vec<PathArgument<'a>>, second: Vec<PathArgument<'a>>) -> Vec<PathArgument<'a>> {
     first.extend(second);
     first
 }
@@ -78,67 +78,69 @@ pub fn default_to_working_directory(command: &mut Command) {
 }
 
 /// The arguments of a command that are paths in the cluster.
-pub fn cluster_paths(command: &mut Command) -> Vec<Argument<'_>> {
+pub fn cluster_paths(command: &mut Command) -> Vec<PathArgument<'_>> {
     match command {
         Command::Fs(command) => fs_paths(command),
         Command::Snapshot { command } => snapshot_paths(command),
         Command::Admin { command } => admin_paths(command),
-        Command::Mount(mount) => used_as(&mut mount.root, CHANGES),
-        Command::Drill(drill) => used_as(&mut drill.path, CHANGES),
-        Command::S3(gateway) => used_as(&mut gateway.root, CHANGES),
+        Command::Mount(mount) => used_as(&mut mount.root, CHANGES_TARGET),
+        Command::Drill(drill) => used_as(&mut drill.path, CHANGES_TARGET),
+        Command::S3(gateway) => used_as(&mut gateway.root, CHANGES_TARGET),
         _ => vec![],
     }
 }
 
-fn fs_paths(command: &mut Fs) -> Vec<Argument<'_>> {
+fn fs_paths(command: &mut Fs) -> Vec<PathArgument<'_>> {
     match command {
-        Fs::Put { paths, .. } => used_as(paths.last_mut(), CHANGES),
+        Fs::Put { paths, .. } => used_as(paths.last_mut(), CHANGES_TARGET),
         Fs::Get { paths, recursive, .. } => {
             let sources = paths.len().saturating_sub(1).max(1);
             let how = match paths.get(sources) {
-                Some(to) if is_stdout(to) => READS,
-                _ if *recursive => INSPECTS,
-                _ => FETCHES,
+                Some(to) if is_stdout(to) => READS_TARGET,
+                _ if *recursive => READS_ENTRY,
+                _ => READS_THROUGH,
             };
             used_as(paths.iter_mut().take(sources), how)
         }
-        Fs::Cat { paths } => used_as(paths, READS),
-        Fs::Ls { path, .. } | Fs::Tree { path } => used_as(path, INSPECTS),
-        Fs::Df { path, .. } => used_as(path, READS),
-        Fs::Stat { paths } | Fs::Du { paths, .. } => used_as(paths, INSPECTS),
+        Fs::Cat { paths } => used_as(paths, READS_TARGET),
+        Fs::Ls { path, .. } | Fs::Tree { path } => used_as(path, READS_ENTRY),
+        Fs::Df { path, .. } => used_as(path, READS_TARGET),
+        Fs::Stat { paths } | Fs::Du { paths, .. } => used_as(paths, READS_ENTRY),
         Fs::Mkdir { paths, parents } => used_as(paths, if *parents { CREATES_INSIDE } else { CHANGES_NAME }),
         Fs::Cp { paths, .. } => match paths.split_last_mut() {
-            Some((to, sources)) => concat(used_as(sources, INSPECTS), used_as([to], CHANGES)),
+            Some((to, sources)) => concat(used_as(sources, READS_ENTRY), used_as([to], CHANGES_TARGET)),
             None => vec![],
         },
         Fs::Mv { from, to, .. } => concat(used_as([from], CHANGES_NAME), used_as([to], CREATES_INSIDE)),
         Fs::Ln { symbolic, target, name, .. } => {
-            let how = if names_directory(name) { CREATES_INSIDE } else { CHANGES_NAME };
+            let how = if has_dir_suffix(name) { CREATES_INSIDE } else { CHANGES_NAME };
             // The target of a symbolic link is only text.
             concat(used_as((!*symbolic).then_some(target), CHANGES_NAME), used_as([name], how))
         }
         Fs::Rm { paths, .. } | Fs::Touch { paths } => used_as(paths, CHANGES_NAME),
-        Fs::Append { path, .. } | Fs::Truncate { path, .. } => used_as([path], CHANGES),
-        Fs::Undelete { path, list: true, .. } => used_as(path, PathUse { changes: false, ..UNDELETES }),
+        Fs::Append { path, .. } | Fs::Truncate { path, .. } => used_as([path], CHANGES_TARGET),
+        Fs::Undelete { path, list: true, .. } => used_as(path, PathUse { modifies: false, ..UNDELETES }),
         Fs::Undelete { path, to, .. } => concat(used_as(path, UNDELETES), used_as(to, CREATES_INSIDE)),
     }
 }
 
-fn snapshot_paths(command: &mut Snapshot) -> Vec<Argument<'_>> {
+fn snapshot_paths(command: &mut Snapshot) -> Vec<PathArgument<'_>> {
     match command {
-        Snapshot::Create { dir, .. } | Snapshot::Delete { dir, .. } => used_as([dir], CHANGES),
-        Snapshot::List { dir } => used_as(dir, READS),
-        Snapshot::Restore { dir, paths, .. } => concat(used_as([dir], CHANGES), used_as(paths, CHANGES_NAME)),
+        Snapshot::Create { dir, .. } | Snapshot::Delete { dir, .. } => used_as([dir], CHANGES_TARGET),
+        Snapshot::List { dir } => used_as(dir, READS_TARGET),
+        Snapshot::Restore { dir, paths, .. } => {
+            concat(used_as([dir], CHANGES_TARGET), used_as(paths, CHANGES_NAME))
+        }
     }
 }
 
-fn admin_paths(command: &mut Admin) -> Vec<Argument<'_>> {
+fn admin_paths(command: &mut Admin) -> Vec<PathArgument<'_>> {
     match command {
-        Admin::Chunks { path } | Admin::Locate { path, .. } => used_as([path], READS),
-        Admin::Audit { path, from, .. } => concat(used_as([path], INSPECTS), used_as(from, INSPECTS)),
-        Admin::Policy { path, .. } => used_as([path], CHANGES),
-        Admin::Quota { path, .. } => used_as(path, CHANGES),
-        Admin::Client { command: ClientCommand::Add { new, .. } } => used_as(&mut new.path, CHANGES),
+        Admin::Chunks { path } | Admin::Locate { path, .. } => used_as([path], READS_TARGET),
+        Admin::Audit { path, from, .. } => concat(used_as([path], READS_ENTRY), used_as(from, READS_ENTRY)),
+        Admin::Policy { path, .. } => used_as([path], CHANGES_TARGET),
+        Admin::Quota { path, .. } => used_as(path, CHANGES_TARGET),
+        Admin::Client { command: ClientCommand::Add { new, .. } } => used_as(&mut new.path, CHANGES_TARGET),
         _ => vec![],
     }
 }
@@ -176,7 +178,7 @@ mod tests {
         ] {
             let mut args = Cairn::try_parse_from(["cairn"].into_iter().chain(line.split(' '))).unwrap();
             let paths: Vec<OsString> =
-                cluster_paths(&mut args.command).iter().map(|path| path.typed.clone()).collect();
+                cluster_paths(&mut args.command).iter().map(|path| path.text.clone()).collect();
             assert_eq!(paths, vec!["P"; line.matches('P').count()], "{line}");
         }
     }

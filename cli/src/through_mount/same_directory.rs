@@ -19,7 +19,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(400);
 
 /// Whether `local` is the cluster's directory `path`, seen through a mount. Also compares the ctime, since a
 /// directory of another cluster can have the same inode number.
-pub async fn is_same(client: &Client, local: &Path, path: &[u8]) -> anyhow::Result<bool> {
+pub async fn is_same_dir(client: &Client, local: &Path, path: &[u8]) -> anyhow::Result<bool> {
     let about = || format!("read {}", printable_path(local));
     if statfs(local).with_context(about)?.f_type != FUSE_MAGIC {
         return Ok(false);
@@ -28,7 +28,7 @@ pub async fn is_same(client: &Client, local: &Path, path: &[u8]) -> anyhow::Resu
         let Ok(attr) = client.lookup(path).await else { return Ok(false) };
         let meta = std::fs::metadata(local).with_context(about)?;
         let has_same_id = match meta.ino() {
-            MOUNT_ROOT_INODE => has_same_entry(client, local, path).await,
+            MOUNT_ROOT_INODE => shares_first_entry(client, local, path).await,
             ino => ino == attr.file.0,
         };
         if !has_same_id || attr.kind != FileKind::Directory {
@@ -43,7 +43,7 @@ pub async fn is_same(client: &Client, local: &Path, path: &[u8]) -> anyhow::Resu
 }
 
 /// Whether `local` contains the first entry of the cluster directory `path`, or both directories are empty.
-async fn has_same_entry(client: &Client, local: &Path, path: &[u8]) -> bool {
+async fn shares_first_entry(client: &Client, local: &Path, path: &[u8]) -> bool {
     let Ok((entries, _)) = client.list_page(path, b"", 1).await else { return false };
     match entries.first() {
         Some(first) => {

@@ -1,15 +1,15 @@
 //! The mounts that this process sees, and which of them show a cluster.
 
-use mount::{Identity, MountEntry};
+use mount::{MountEntry, MountIdentity};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// Prefixes of the file system types whose access can block on a server, or trigger an automount.
-const REMOTE: [&str; 6] = ["autofs", "nfs", "cifs", "smb", "ceph", "fuse"];
+const REMOTE_FS_TYPES: [&str; 6] = ["autofs", "nfs", "cifs", "smb", "ceph", "fuse"];
 /// The source that mountinfo shows for a mount that does not name its cluster.
-const NO_SOURCE: &str = "cairn";
+const DEFAULT_SOURCE: &str = "cairn";
 
 /// A line of `/proc/self/mountinfo`.
 #[derive(Debug)]
@@ -17,16 +17,16 @@ pub struct Mount {
     id: String,
     parent: String,
     /// The directory of the file system that appears at `point`: `/`, except for a bind mount.
-    pub bound: PathBuf,
+    pub bind_root: PathBuf,
     pub point: PathBuf,
-    kind: String,
+    fs_type: String,
     source: String,
 }
 
 impl Mount {
     fn new(entry: MountEntry) -> Mount {
-        let MountEntry { id, parent_id, root, point, kind, source, .. } = entry;
-        Mount { id, parent: parent_id, bound: root, point, kind, source }
+        let MountEntry { id, parent_id, root, point, fs_type: kind, source, .. } = entry;
+        Mount { id, parent: parent_id, bind_root: root, point, fs_type: kind, source }
     }
 
     fn is_cluster(&self) -> bool {
@@ -35,12 +35,12 @@ impl Mount {
             let cluster = self.named_cluster();
             let is_address =
                 |addr: &str| addr.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-            cluster == NO_SOURCE
+            cluster == DEFAULT_SOURCE
                 || cluster.ends_with(".toml")
                 || cluster.split(',').all(is_address)
                 || cluster.starts_with('/') && Path::new(cluster).join(ops::cluster::CLIENT_FILE).exists()
         };
-        self.kind == "fuse.cairn" || self.kind == "fuse" && names_cluster()
+        self.fs_type == "fuse.cairn" || self.fs_type == "fuse" && names_cluster()
     }
 
     /// The source without the mounted directory, which can follow after a colon.
@@ -50,16 +50,17 @@ impl Mount {
 
     /// A `--cluster` value for this mount: its credential file if readable, or else the masters' addresses.
     /// Given addresses, the client looks for a matching credential among the user's own files.
-    pub fn cluster_setting(&self) -> Option<String> {
-        let Ok(Some(Identity { masters, credential_file, .. })) = Identity::of_mount(&self.point) else {
-            return Some(self.named_cluster().to_owned()).filter(|cluster| cluster != NO_SOURCE);
+    pub fn cluster_option(&self) -> Option<String> {
+        let Ok(Some(MountIdentity { masters, credential_file, .. })) = MountIdentity::of_mount(&self.point)
+        else {
+            return Some(self.named_cluster().to_owned()).filter(|cluster| cluster != DEFAULT_SOURCE);
         };
         let readable = credential_file.filter(|file| File::open(file).is_ok());
         Some(readable.and_then(|file| file.into_os_string().into_string().ok()).unwrap_or(masters))
     }
 
     /// Waits until the masters have the changes that a mount with write-behind has delayed.
-    pub fn send_changes(&self) -> io::Result<()> {
+    pub fn flush_changes(&self) -> io::Result<()> {
         match rustix::fs::getxattr(&self.point, mount::SYNC_XATTR, &mut [0; 0]) {
             Ok(_) | Err(Errno::NODATA | Errno::OPNOTSUPP) => Ok(()),
             Err(error) => Err(error.into()),
@@ -68,15 +69,15 @@ impl Mount {
 }
 
 /// The mount table. Methods expect paths without symbolic links, and never access the mounted file systems.
-pub struct Table(Vec<Mount>);
+pub struct MountTable(Vec<Mount>);
 
-impl Table {
-    pub fn read() -> io::Result<Table> {
-        Ok(Table::parse(&std::fs::read("/proc/self/mountinfo")?))
+impl MountTable {
+    pub fn read() -> io::Result<MountTable> {
+        Ok(MountTable::parse(&std::fs::read("/proc/self/mountinfo")?))
     }
 
-    pub fn parse(text: &[u8]) -> Table {
-        Table(mount::parse_mountinfo(text).into_iter().map(Mount::new).collect())
+    pub fn parse(text: &[u8]) -> MountTable {
+        MountTable(mount::parse_mountinfo(text).into_iter().map(Mount::new).collect())
     }
 
     pub fn has_clusters(&self) -> bool {
@@ -85,17 +86,18 @@ impl Table {
 
     /// The mount of a cluster in which a path lies.
     pub fn cluster_at(&self, path: &Path) -> Option<&Mount> {
-        self.at(path).filter(|mount| mount.is_cluster())
+        self.mount_at(path).filter(|mount| mount.is_cluster())
     }
 
     /// Whether `path` lies in a remote file system, and is not an ancestor of a Cairn mount.
     pub fn is_remote(&self, path: &Path) -> bool {
-        self.at(path).is_some_and(|mount| REMOTE.iter().any(|kind| mount.kind.starts_with(kind)))
+        self.mount_at(path)
+            .is_some_and(|mount| REMOTE_FS_TYPES.iter().any(|kind| mount.fs_type.starts_with(kind)))
             && !self.0.iter().any(|mount| mount.point.starts_with(path) && mount.is_cluster())
     }
 
     /// The mount that contains `path`. Walks down from the root like the kernel, and so skips hidden mounts.
-    fn at(&self, path: &Path) -> Option<&Mount> {
+    fn mount_at(&self, path: &Path) -> Option<&Mount> {
         let mut found: Option<&Mount> = None;
         for dir in path.ancestors().collect::<Vec<_>>().into_iter().rev() {
             let on = |below: Option<&Mount>| {
@@ -129,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_path_lies_in_the_mount_that_the_kernel_shows() {
-        let table = Table::parse(MOUNTS.as_bytes());
+        let table = MountTable::parse(MOUNTS.as_bytes());
         let id = |path: &str| table.cluster_at(Path::new(path)).map(|mount| &mount.id[..]);
         for (path, mount) in [("/mnt/a b", "30"), ("/mnt/a b/x", "30"), ("/old/x", "35"), ("/fstab", "36")] {
             assert_eq!(id(path), Some(mount), "{path}");
@@ -138,13 +140,13 @@ mod tests {
             assert_eq!(id(path), None, "{path}");
         }
         let mount = |path: &str| table.cluster_at(Path::new(path)).unwrap();
-        assert_eq!(mount("/srv/ann/x").bound, Path::new("/home/ann"));
+        assert_eq!(mount("/srv/ann/x").bind_root, Path::new("/home/ann"));
         assert_eq!(mount("/fstab").named_cluster(), "a:1,b:2");
     }
 
     #[test]
     fn file_systems_of_other_servers_are_entered_only_on_the_way_to_a_cluster() {
-        let table = Table::parse(MOUNTS.as_bytes());
+        let table = MountTable::parse(MOUNTS.as_bytes());
         let remote = ["/net/y", "/other", "/net/x", "/mnt"].map(|path| table.is_remote(Path::new(path)));
         assert_eq!(remote, [true, true, false, false]);
     }

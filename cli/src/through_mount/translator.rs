@@ -2,82 +2,89 @@
 
 use super::arguments::{FinalSymlink, PathUse};
 use super::same_directory::{self, MOUNT_ROOT_INODE};
-use super::table::{Mount, Table};
+use super::table::{Mount, MountTable};
 use super::walk::{ResolvedPath, entered_mount, walk};
 use crate::support::output::{notice, printable, printable_path};
-use crate::support::paths::{self, join, names_directory, parent};
+use crate::support::paths::{self, has_dir_suffix, join, parent};
 use anyhow::{Context, bail};
 use client::{Attr, Client, FileKind};
 use common::wire::path::inode_path;
 use common::{Code, FileId};
-use mount::Identity;
-use ops::shell::word;
+use mount::MountIdentity;
+use ops::shell::shell_quote;
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
-pub struct Translator<'a> {
+pub struct PathTranslator<'a> {
     client: Client,
-    table: &'a Table,
+    table: &'a MountTable,
     /// The local directories that the masters have confirmed, and their paths in the cluster.
-    confirmed: HashMap<PathBuf, Vec<u8>>,
+    verified_dirs: HashMap<PathBuf, Vec<u8>>,
 }
 
-struct Translated {
+struct TranslatedPath {
     path: Vec<u8>,
-    missing: usize,
+    missing_components: usize,
 }
 
-impl Translated {
+impl TranslatedPath {
     /// Restores the trailing `/` or `/.` of the typed path, which is significant to commands.
     fn with_suffix_of(self, typed: &OsStr) -> OsString {
         OsString::from_vec(match typed.as_bytes().last() {
             Some(b'/') => join(&self.path, b""),
-            _ if names_directory(typed) => join(&self.path, b"."),
+            _ if has_dir_suffix(typed) => join(&self.path, b"."),
             _ => self.path,
         })
     }
 }
 
-impl<'a> Translator<'a> {
-    pub fn new(client: Client, table: &'a Table) -> Translator<'a> {
-        Translator { client, table, confirmed: HashMap::new() }
+impl<'a> PathTranslator<'a> {
+    pub fn new(client: Client, table: &'a MountTable) -> PathTranslator<'a> {
+        PathTranslator { client, table, verified_dirs: HashMap::new() }
     }
 
     /// Translates a path that begins at a directory in a mount.
-    pub async fn relative(&mut self, start: &Path, typed: &OsStr, how: PathUse) -> anyhow::Result<OsString> {
+    pub async fn translate_relative(
+        &mut self,
+        start: &Path,
+        typed: &OsStr,
+        how: PathUse,
+    ) -> anyhow::Result<OsString> {
         Ok(self.translate(start, typed, how).await?.with_suffix_of(typed))
     }
 
     /// Translates an absolute path that leads into a mount, unless the same path exists in the cluster. If
     /// the cluster has the mount point's path but not the whole path, the interpretation with fewer missing
     /// components wins.
-    pub async fn absolute(&mut self, typed: &OsStr, how: PathUse) -> anyhow::Result<OsString> {
-        let own = paths::path(typed);
-        let (existing, missing) = self.existing_part(&own).await?;
+    pub async fn translate_absolute(&mut self, typed: &OsStr, how: PathUse) -> anyhow::Result<OsString> {
+        let own = paths::parse_path(typed);
+        let (existing, missing) = self.existing_prefix(&own).await?;
         if missing == 0 || how.in_trash && self.client.trash().await?.iter().any(|entry| entry.path == own) {
             return Ok(typed.into());
         }
         let translated = self.translate(Path::new("/"), typed, how).await;
         // For error messages: a path from the root's inode, which is never taken for a path through a mount.
-        let from_root = word(OsStr::from_bytes(&[&inode_path(FileId::ROOT)[..], &own].concat())).to_string();
+        let from_root =
+            shell_quote(OsStr::from_bytes(&[&inode_path(FileId::ROOT)[..], &own].concat())).to_string();
         if entered_mount(self.table, OsStr::from_bytes(existing), true).is_none() {
             return match translated {
                 Ok(translated) => Ok(translated.with_suffix_of(typed)),
                 Err(error) => bail!("{error:#}. To name this path in the cluster itself, write {from_root}"),
             };
         }
-        let Some(translated) = translated.ok().filter(|t| t.missing < missing && t.path != own) else {
+        let Some(translated) = translated.ok().filter(|t| t.missing_components < missing && t.path != own)
+        else {
             return Ok(typed.into());
         };
         let shown = printable(&translated.path);
-        if missing == 1 && how.changes {
+        if missing == 1 && how.modifies {
             bail!(
                 "through the mount this is {shown}, but the cluster has a directory {}, too; write {} or {from_root}",
                 printable(existing),
-                word(OsStr::from_bytes(&translated.path))
+                shell_quote(OsStr::from_bytes(&translated.path))
             );
         }
         notice(format_args!("{} leads through a mount to {shown}", printable(&own)));
@@ -85,12 +92,12 @@ impl<'a> Translator<'a> {
     }
 
     /// The longest prefix of `path` that exists in the cluster, and the number of remaining components.
-    async fn existing_part<'p>(&self, path: &'p [u8]) -> anyhow::Result<(&'p [u8], usize)> {
+    async fn existing_prefix<'p>(&self, path: &'p [u8]) -> anyhow::Result<(&'p [u8], usize)> {
         let (mut at, mut missing) = (path, 0);
         while at != b"/" {
             // `resolve` fails on a dangling symbolic link. The lookup of the unresolved path then fails, too.
             let resolved = paths::resolve(&self.client, OsStr::from_bytes(at)).await;
-            if self.find(resolved.as_deref().unwrap_or(at)).await?.is_ok() {
+            if self.lookup(resolved.as_deref().unwrap_or(at)).await?.is_ok() {
                 break;
             }
             (at, missing) = (parent(at), missing + 1);
@@ -99,7 +106,7 @@ impl<'a> Translator<'a> {
     }
 
     /// Looks up a path. The inner error means that the path does not exist or is inaccessible to this client.
-    async fn find(&self, path: &[u8]) -> client::Result<Result<Attr, Code>> {
+    async fn lookup(&self, path: &[u8]) -> client::Result<Result<Attr, Code>> {
         use Code::{BadName, NoRight, NoSuchFileId, NotADirectory, NotFound};
         match self.client.lookup(path).await {
             Ok(attr) => Ok(Ok(attr)),
@@ -110,21 +117,27 @@ impl<'a> Translator<'a> {
         }
     }
 
-    async fn translate(&mut self, start: &Path, typed: &OsStr, how: PathUse) -> anyhow::Result<Translated> {
+    async fn translate(
+        &mut self,
+        start: &Path,
+        typed: &OsStr,
+        how: PathUse,
+    ) -> anyhow::Result<TranslatedPath> {
         let table = self.table;
         let follows = |link: &Path| match how.link {
             _ if table.cluster_at(link).is_none() => how.follows_local_link(),
             FinalSymlink::Followed => true,
             FinalSymlink::FollowedToDirectory => link.is_dir(),
-            FinalSymlink::NotFollowed | FinalSymlink::ReadThrough => !how.changes && names_directory(typed),
+            FinalSymlink::NotFollowed | FinalSymlink::ReadThrough => !how.modifies && has_dir_suffix(typed),
         };
         let place = walk(start, typed, follows)?;
         let translated = self.cluster_path(&place).await?;
         // Refuse a link that has different targets in the mount and in the cluster, where `/` is the
         // cluster's root.
         if how.link != FinalSymlink::NotFollowed
-            && place.found.is_symlink()
-            && let Ok((there, attr)) = paths::follow(&self.client, OsStr::from_bytes(&translated.path)).await
+            && place.existing.is_symlink()
+            && let Ok((there, attr)) =
+                paths::follow_path(&self.client, OsStr::from_bytes(&translated.path)).await
             && (how.link == FinalSymlink::ReadThrough || attr.kind == FileKind::Directory)
             && !self.cluster_path(&walk(start, typed, |_| true)?).await.is_ok_and(|here| here.path == there)
         {
@@ -138,27 +151,27 @@ impl<'a> Translator<'a> {
 
     async fn cluster_path(
         &mut self,
-        ResolvedPath { found, missing }: &ResolvedPath,
-    ) -> anyhow::Result<Translated> {
+        ResolvedPath { existing: found, missing }: &ResolvedPath,
+    ) -> anyhow::Result<TranslatedPath> {
         let Some(mount) = self.table.cluster_at(found) else {
             bail!("this path leaves the mount for {}, which is in no cluster", printable_path(found));
         };
         let is_anchor = *found == mount.point || found.symlink_metadata()?.is_dir();
         let dir = found.parent().filter(|_| !is_anchor).unwrap_or(found);
-        if !self.confirmed.contains_key(dir) {
-            let path = self.confirm(mount, dir).await?;
-            self.confirmed.insert(dir.into(), path);
+        if !self.verified_dirs.contains_key(dir) {
+            let path = self.verify_dir(mount, dir).await?;
+            self.verified_dirs.insert(dir.into(), path);
         }
-        let path = join_components(&self.confirmed[dir], found.strip_prefix(dir)?);
+        let path = join_components(&self.verified_dirs[dir], found.strip_prefix(dir)?);
         let path = missing.iter().fold(path, |path, name| join(&path, name.as_bytes()));
-        Ok(Translated { path, missing: missing.len() })
+        Ok(TranslatedPath { path, missing_components: missing.len() })
     }
 
     /// Finds the cluster path of the mounted directory `dir`, and verifies it with the masters.
-    async fn confirm(&self, mount: &Mount, dir: &Path) -> anyhow::Result<Vec<u8>> {
+    async fn verify_dir(&self, mount: &Mount, dir: &Path) -> anyhow::Result<Vec<u8>> {
         let point = printable_path(&mount.point);
         let identity =
-            Identity::of_mount(&mount.point).with_context(|| format!("ask the mount at {point}"))?;
+            MountIdentity::of_mount(&mount.point).with_context(|| format!("ask the mount at {point}"))?;
         let own = self.client.cluster_id();
         if let Some(other) = identity.as_ref().map(|identity| identity.cluster).filter(|id| *id != own) {
             bail!(
@@ -166,7 +179,7 @@ impl<'a> Translator<'a> {
                  name the mount's cluster with --cluster"
             );
         }
-        mount.send_changes().with_context(|| format!("send the delayed changes of the mount at {point}"))?;
+        mount.flush_changes().with_context(|| format!("send the delayed changes of the mount at {point}"))?;
         let id_of = |dir: &Path| {
             dir.metadata().map(|meta| match meta.ino() {
                 MOUNT_ROOT_INODE => identity.as_ref().map(|identity| identity.root_id),
@@ -174,20 +187,20 @@ impl<'a> Translator<'a> {
             })
         };
         let roots = match &identity {
-            Some(identity) => vec![identity.root.clone()],
+            Some(identity) => vec![identity.root_path.clone()],
             None => [vec![self.client.directory().into(), b"/".into()], roots_of_running_mounts()].concat(),
         };
         // If the mounted directory was renamed, its id still leads to it.
         let by_id = id_of(&mount.point)?.map(inode_path);
         let (id, mut is_forbidden) = (id_of(dir)?, false);
-        for top in roots.iter().map(|root| join_components(root, &mount.bound)).chain(by_id) {
+        for top in roots.iter().map(|root| join_components(root, &mount.bind_root)).chain(by_id) {
             let path = join_components(&top, dir.strip_prefix(&mount.point)?);
-            let found = self.find(&path).await?;
+            let found = self.lookup(&path).await?;
             is_forbidden |= matches!(found, Err(Code::NoRight));
             let is_same = match identity {
                 Some(_) => found.is_ok_and(|attr| Some(attr.file) == id),
                 // An older mount may belong to another cluster with the same file ids, so compare times, too.
-                None => same_directory::is_same(&self.client, dir, &path).await?,
+                None => same_directory::is_same_dir(&self.client, dir, &path).await?,
             };
             if is_same {
                 return Ok(path);
@@ -220,7 +233,7 @@ fn root_option(line: &[u8]) -> Option<Vec<u8>> {
     let words = line.split(|b| *b == 0).skip_while(|word| *word != b"mount");
     let mut words = words.skip_while(|word| !word.starts_with(b"--root"));
     let root = words.next()?.strip_prefix(b"--root=").or_else(|| words.next())?;
-    Some(paths::path(OsStr::from_bytes(root)))
+    Some(paths::parse_path(OsStr::from_bytes(root)))
 }
 
 /// Appends the names of a local path to a path in the cluster.

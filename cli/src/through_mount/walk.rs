@@ -1,6 +1,6 @@
 //! Follows a local path as the kernel does, but also if its last names do not exist.
 
-use super::table::{Mount, Table};
+use super::table::{Mount, MountTable};
 use crate::support::paths::SYMLINKS_MAX;
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, PartialEq, Eq)]
 pub struct ResolvedPath {
     /// The part that exists, without `.`, `..` and symbolic links. Only its last name can be a link.
-    pub found: PathBuf,
+    pub existing: PathBuf,
     /// The components after `found`, which do not exist.
     pub missing: Vec<OsString>,
 }
@@ -24,12 +24,12 @@ pub fn walk(start: &Path, typed: &OsStr, follows: impl Fn(&Path) -> bool) -> io:
 
 /// The first Cairn mount that an absolute path enters. Accesses neither that mount nor any remote file
 /// system: most absolute paths are cluster paths, and must not block on a hung mount.
-pub fn entered_mount<'a>(table: &'a Table, typed: &OsStr, follows: bool) -> Option<&'a Mount> {
+pub fn entered_mount<'a>(table: &'a MountTable, typed: &OsStr, follows: bool) -> Option<&'a Mount> {
     if !Path::new(typed).is_absolute() || !table.has_clusters() {
         return None;
     }
     let stops = |next: &Path| table.cluster_at(next).is_some() || table.is_remote(next);
-    table.cluster_at(&walk_until(Path::new("/"), typed, |_| follows, stops).ok()?.found)
+    table.cluster_at(&walk_until(Path::new("/"), typed, |_| follows, stops).ok()?.existing)
 }
 
 fn walk_until(
@@ -48,7 +48,7 @@ fn walk_until(
         }
         let next = at.join(&name);
         if stops(&next) {
-            return Ok(ResolvedPath { found: next, missing: vec![] });
+            return Ok(ResolvedPath { existing: next, missing: vec![] });
         }
         match next.symlink_metadata() {
             Ok(meta) if meta.is_symlink() && (!left.is_empty() || follows(&next)) => {
@@ -67,12 +67,15 @@ fn walk_until(
             // `..` cannot be resolved after a missing directory.
             Err(error) if error.kind() == ErrorKind::NotFound && !left.iter().any(|name| name == "..") => {
                 let rest = left.into_iter().rev().filter(|name| name != ".");
-                return Ok(ResolvedPath { found: at, missing: std::iter::once(name).chain(rest).collect() });
+                return Ok(ResolvedPath {
+                    existing: at,
+                    missing: std::iter::once(name).chain(rest).collect(),
+                });
             }
             Err(error) => return Err(error),
         }
     }
-    Ok(ResolvedPath { found: at, missing: vec![] })
+    Ok(ResolvedPath { existing: at, missing: vec![] })
 }
 
 fn reversed_components(path: &OsStr) -> Vec<OsString> {
@@ -103,7 +106,7 @@ mod tests {
             ("far//b/new/./x/", false, "a/b", &["new", "x"]),
         ] {
             let place =
-                ResolvedPath { found: top.join(found), missing: missing.iter().map(Into::into).collect() };
+                ResolvedPath { existing: top.join(found), missing: missing.iter().map(Into::into).collect() };
             assert_eq!(leads(typed, follows).unwrap(), place, "{typed}");
         }
         for typed in ["new/../file", "file/..", "loop/x"] {
@@ -113,7 +116,7 @@ mod tests {
         // The mount point does not exist, so accessing it would fail.
         symlink("mnt/x", top.join("into")).unwrap();
         let table =
-            Table::parse(format!("2 1 0:4 / {}/mnt rw - fuse.cairn cairn rw", top.display()).as_bytes());
+            MountTable::parse(format!("2 1 0:4 / {}/mnt rw - fuse.cairn cairn rw", top.display()).as_bytes());
         let enters =
             |typed: &str, follows| entered_mount(&table, top.join(typed).as_os_str(), follows).is_some();
         assert!(enters("mnt/x", false) && enters("into/y", false) && enters("into", true));

@@ -27,20 +27,20 @@ pub fn run(cluster: &Option<String>, args: Bench, json: bool) -> anyhow::Result<
         }
         BenchCommand::Gfs { servers, clients, seconds, link, trunk, unencrypted, dir } => {
             ops::net::enter_namespace()?;
-            let links = ops::net::Links { host_mbit: link, trunk_mbit: trunk };
+            let links = ops::net::LinkRates { host_mbit: link, trunk_mbit: trunk };
             let experiment =
                 bench::gfs::Experiment { servers, clients, links, seconds, is_encrypted: !unencrypted };
             let dir = dir.unwrap_or_else(std::env::temp_dir);
             return runtime()?.block_on(experiment.run(&dir, &std::env::current_exe()?, json));
         }
         BenchCommand::GfsPart { part, round, client, of, seconds } => {
-            let part = bench::gfs::Part::named(&part).with_context(|| format!("{part}: no part of it"))?;
-            let run = bench::gfs::Run { round, client, of, seconds };
-            return runtime()?.block_on(bench::gfs::part(find_cluster::find(cluster)?, part, run));
+            let part = bench::gfs::Phase::named(&part).with_context(|| format!("{part}: no part of it"))?;
+            let run = bench::gfs::ClientRun { round, client_index: client, client_count: of, seconds };
+            return runtime()?.block_on(bench::gfs::run_client(find_cluster::find(cluster)?, part, run));
         }
         what => what.job().expect("all others are loads"),
     };
     let scratch = find_cluster::cluster_dir(cluster).unwrap_or_else(std::env::temp_dir);
-    let show = bench::OutputOptions { json, report: args.report, earlier, scratch };
+    let show = bench::OutputOptions { json, report: args.report, baseline: earlier, scratch_dir: scratch };
     runtime()?.block_on(bench::run(find_cluster::find(cluster)?, job, plan, show))
 }

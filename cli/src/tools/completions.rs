@@ -19,12 +19,12 @@ use std::time::Duration;
 const SHELL_ENV_VAR: &str = "CAIRN_COMPLETE";
 /// Timeout for completing cluster paths. It is short because the user is typing.
 const COMPLETION_TIMEOUT: Duration = Duration::from_millis(300);
-const NAMES_MAX: u32 = 1000;
+const CANDIDATES_MAX: u32 = 1000;
 /// Arguments of type `OsString` that are not paths.
 const NON_PATH_ARGS: [&str; 3] = ["text", "name", "names"];
 
 /// Makes bash put paths into quotes where they need them.
-const BASH_QUOTES: &[u8] = br#"_cairn() {
+const BASH_QUOTING_SCRIPT: &[u8] = br#"_cairn() {
     _clap_complete_cairn "$@" 2>/dev/null
     if [[ "${COMPREPLY-}" == */* ]]; then compopt -o filenames 2>/dev/null; fi
 }
@@ -41,7 +41,7 @@ pub fn print_script(shell: clap_complete::Shell) -> io::Result<()> {
     let shell = shells.completer(&shell.to_string()).expect("both lists have the same shells");
     shell.write_registration(SHELL_ENV_VAR, "cairn", "cairn", "cairn", &mut script)?;
     script.extend_from_slice(match shell.name() {
-        "bash" => BASH_QUOTES,
+        "bash" => BASH_QUOTING_SCRIPT,
         "zsh" => ZSH_FIRST_COMPLETION,
         _ => b"",
     });
@@ -54,29 +54,29 @@ pub fn complete_if_requested() -> bool {
     if std::env::var_os(SHELL_ENV_VAR).is_none_or(|shell| shell.is_empty() || shell == "0") {
         return false;
     }
-    let command = || with_paths(crate::args::Cairn::command());
+    let command = || with_path_completion(crate::args::Cairn::command());
     let answer = CompleteEnv::with_factory(command).var(SHELL_ENV_VAR);
     let _ = answer.try_complete(std::env::args_os(), std::env::current_dir().ok().as_deref());
     true
 }
 
 /// Adds the completion of paths in the cluster.
-fn with_paths(command: Command) -> Command {
+fn with_path_completion(command: Command) -> Command {
     // `put` and `get` take both local and cluster paths.
     let is_transfer = matches!(command.get_name(), "put" | "get");
     let complete = |arg: Arg| {
         let can_be_path = arg.get_value_parser().type_id() == ValueParser::os_string().type_id();
         if can_be_path && !NON_PATH_ARGS.contains(&arg.get_id().as_str()) {
-            arg.add(ArgValueCompleter::new(move |typed: &OsStr| paths(typed, is_transfer)))
+            arg.add(ArgValueCompleter::new(move |typed: &OsStr| complete_path(typed, is_transfer)))
         } else {
             arg
         }
     };
-    command.mut_args(complete).mut_subcommands(with_paths)
+    command.mut_args(complete).mut_subcommands(with_path_completion)
 }
 
 /// Completes `typed` with cluster paths, if a master replies in time, and optionally with local paths.
-fn paths(typed: &OsStr, also_local: bool) -> Vec<CompletionCandidate> {
+fn complete_path(typed: &OsStr, also_local: bool) -> Vec<CompletionCandidate> {
     let (cluster, plain) = (named_cluster(std::env::args_os()), without_backslashes(typed.as_bytes()));
     let names = completion_source(OsStr::from_bytes(&plain));
     if names == CompletionSource::Mount {
@@ -84,7 +84,7 @@ fn paths(typed: &OsStr, also_local: bool) -> Vec<CompletionCandidate> {
     }
     let also_local = also_local || names == CompletionSource::Both;
     let (found, answer) = mpsc::channel();
-    std::thread::spawn(move || found.send(find(&cluster, &plain)));
+    std::thread::spawn(move || found.send(cluster_matches(&cluster, &plain)));
     let found = answer.recv_timeout(COMPLETION_TIMEOUT).ok().flatten().unwrap_or_default();
     let there = found.into_iter().map(|path| CompletionCandidate::new(OsString::from_vec(path)));
     let here = if also_local { PathCompleter::any().complete(typed) } else { vec![] };
@@ -92,16 +92,17 @@ fn paths(typed: &OsStr, also_local: bool) -> Vec<CompletionCandidate> {
     all.into_iter().collect()
 }
 
-fn find(cluster: &Option<String>, typed: &[u8]) -> Option<Vec<Vec<u8>>> {
+fn cluster_matches(cluster: &Option<String>, typed: &[u8]) -> Option<Vec<Vec<u8>>> {
     let config = Config { deadline: COMPLETION_TIMEOUT, ..find_cluster::find_silently(cluster).ok()? };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     runtime.block_on(async {
         let client = Client::connect(config).await.ok()?;
         let (above, begin) = typed.split_at(typed.iter().rposition(|b| *b == b'/').map_or(0, |at| at + 1));
-        let dir = crate::support::paths::path(OsStr::from_bytes(above));
-        let mut entries = client.list_page(&dir, begin, NAMES_MAX).await.ok()?.0;
+        let dir = crate::support::paths::parse_path(OsStr::from_bytes(above));
+        let mut entries = client.list_page(&dir, begin, CANDIDATES_MAX).await.ok()?.0;
         if !begin.is_empty()
-            && let Ok(attr) = client.lookup(&crate::support::paths::path(OsStr::from_bytes(typed))).await
+            && let Ok(attr) =
+                client.lookup(&crate::support::paths::parse_path(OsStr::from_bytes(typed))).await
         {
             // The listing starts after the typed name, so add the exact match separately.
             entries.insert(0, client::Entry { name: begin.into(), attr });

@@ -4,9 +4,9 @@ use crate::args;
 use crate::support::connect::runtime;
 use crate::support::find_cluster::find;
 use crate::support::output::{eprint_line, local_time, now_ns, print_line};
-use crate::support::paths::path;
+use crate::support::paths::parse_path;
 use anyhow::{Context, bail, ensure};
-use ops::drill::{DRILLS, Drill, Outcome, Watch};
+use ops::drill::{DRILLS, Drill, Outcome, WatchDrill};
 use std::time::Duration;
 
 /// Maximum duration of `cairn drill watch`, which records every write in memory and reads it back at the end.
@@ -37,7 +37,7 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
             return Ok(());
         }
         "watch" => vec![],
-        "all" => DRILLS.iter().filter(|drill| drill.in_all()).collect(),
+        "all" => DRILLS.iter().filter(|drill| drill.is_in_default_set()).collect(),
         one => vec![Drill::named(one)?],
     };
     // Check the output paths before the drill, which takes minutes.
@@ -79,11 +79,11 @@ fn print_outcome(outcome: Outcome, json: bool) -> Outcome {
 
 async fn watch(args: &args::Drill, cluster: &Option<String>, json: bool) -> anyhow::Result<Outcome> {
     let config = find(cluster)?;
-    let below = args.path.as_ref().map_or_else(|| config.directory.clone(), |typed| path(typed));
+    let below = args.path.as_ref().map_or_else(|| config.directory.clone(), |typed| parse_path(typed));
     let tell = |kind: &str, text: &str| {
         let line = format!("{}  {kind:<8}  {text}", local_time(now_ns()));
         if json { eprint_line(format_args!("{line}")) } else { print_line(format_args!("{line}")) }
     };
     let time = Duration::from_secs(args.seconds.unwrap_or(WATCH_SECONDS_MAX));
-    Watch { config, below: &below, time, on_progress: &tell }.run().await
+    WatchDrill { config, parent_dir: &below, duration: time, on_progress: &tell }.run().await
 }

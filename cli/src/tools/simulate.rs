@@ -1,7 +1,7 @@
 //! `cairn sim`: runs seeds on several threads, prints a table, and saves a short plan of each failure.
 
 use crate::args::Sim;
-use crate::support::output::{print, print_as};
+use crate::support::output::{print_as, print_json};
 use anyhow::{Context, bail, ensure};
 use serde_json::json;
 use sim::run::{Failure, RunStats, run as run_plan, run_with, shrink};
@@ -62,7 +62,7 @@ fn describe(o: &Options) -> String {
 #[derive(Default)]
 struct ScenarioTotals {
     seeds: u64,
-    done: RunStats,
+    stats: RunStats,
     failures: Vec<(u64, Failure)>,
 }
 
@@ -98,7 +98,7 @@ fn run_scenario(
                     let mut sum = sum.lock().expect("never poisoned");
                     sum.seeds += 1;
                     match outcome {
-                        Ok(done) => sum.done = sum.done + done,
+                        Ok(done) => sum.stats = sum.stats + done,
                         Err(failure) => sum.failures.push((seed, failure)),
                     }
                 }
@@ -106,24 +106,24 @@ fn run_scenario(
         }
     });
     bar.finish_and_clear();
-    let ScenarioTotals { seeds, done, mut failures } = sum.into_inner().expect("never poisoned");
+    let ScenarioTotals { seeds, stats: done, mut failures } = sum.into_inner().expect("never poisoned");
     failures.sort_by_key(|(seed, _)| *seed);
     let wall = began.elapsed().as_secs_f64();
     if json {
-        print(
-            &json!({"scenario": name, "first_seed": options.seed, "seeds": seeds, "failed": failures.len(), "acknowledged": done.acked, "reads": done.reads, "repairs": done.repairs, "within_servers": done.within_servers, "compacted_bytes": done.compacted_bytes, "lost": done.lost, "clones": done.clones, "coded": done.coded, "decoded": done.decoded, "rebuilt": done.rebuilt, "virtual_ms": done.ms, "wall_s": wall, "fingerprint": options.fingerprint.then(|| format!("{:016x}", done.fingerprint))}),
+        print_json(
+            &json!({"scenario": name, "first_seed": options.seed, "seeds": seeds, "failed": failures.len(), "acknowledged": done.acked_writes, "reads": done.reads, "repairs": done.repairs, "within_servers": done.intra_server_moves, "compacted_bytes": done.compacted_bytes, "lost": done.lost_chunks, "clones": done.clones, "coded": done.coded_chunks, "decoded": done.decoded_chunks, "rebuilt": done.rebuilt_strips, "virtual_ms": done.duration_ms, "wall_s": wall, "fingerprint": options.fingerprint.then(|| format!("{:016x}", done.fingerprint))}),
         )
     } else {
         println!(
             "{name:<18} {seeds:>7} seeds {:>3} failed {:>9} acknowledged {:>9} reads {:>7} repairs {:>5} lost {:>6} clones {:>6} coded {:>7.0} s virtual {wall:>6.1} s {:>7.0} seeds/min",
             failures.len(),
-            done.acked,
+            done.acked_writes,
             done.reads,
             done.repairs,
-            done.lost,
+            done.lost_chunks,
             done.clones,
-            done.coded,
-            done.ms as f64 / 1e3,
+            done.coded_chunks,
+            done.duration_ms as f64 / 1e3,
             seeds as f64 / wall * 60.0
         )
     }
@@ -131,20 +131,20 @@ fn run_scenario(
         println!("{name:<18} fingerprint {:016x}", done.fingerprint);
     }
     for (seed, failure) in &failures {
-        eprintln!("seed {seed} of {name}: {}", failure.what);
+        eprintln!("seed {seed} of {name}: {}", failure.message);
         let plan = Plan::new(name, scenario.clone(), *seed);
         let whole = plan.faults.len();
-        eprintln!("  made smaller ({whole} faults before): {}", save(&shrink(&plan), &options.save)?);
+        eprintln!("  made smaller ({whole} faults before): {}", save_failure(&shrink(&plan), &options.save)?);
     }
     Ok(failures.len())
 }
 
-fn save(plan: &Plan, dir: &Path) -> anyhow::Result<String> {
+fn save_failure(plan: &Plan, dir: &Path) -> anyhow::Result<String> {
     std::fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
     let name = format!("cairn-sim-{}-{}", plan.scenario, plan.seed);
     let path = write_unique(dir, &name, "json", &serde_json::to_string_pretty(plan)?)?;
     let Err(failure) = run_plan(plan) else { bail!("a plan fails only sometimes: the simulator is broken") };
-    write_unique(dir, &name, "trace", &format!("{}\n{}\n", failure.trace.join("\n"), failure.what))?;
+    write_unique(dir, &name, "trace", &format!("{}\n{}\n", failure.trace.join("\n"), failure.message))?;
     Ok(format!("{} faults, {} writes each: {}", plan.faults.len(), plan.options.writes, path.display()))
 }
 
@@ -170,17 +170,17 @@ fn replay(path: &Path, json: bool) -> anyhow::Result<()> {
     plan.check().map_err(anyhow::Error::msg).with_context(|| format!("read {}", path.display()))?;
     match run_plan(&plan) {
         Ok(done) => {
-            let text = format!("no guarantee was broken; {} writes acknowledged", done.acked);
-            print_as(json, &json!({"failed": false, "acknowledged": done.acked}), text);
+            let text = format!("no guarantee was broken; {} writes acknowledged", done.acked_writes);
+            print_as(json, &json!({"failed": false, "acknowledged": done.acked_writes}), text);
             Ok(())
         }
         Err(failure) => {
             if json {
-                print(&json!({"failed": true, "what": failure.what, "trace": failure.trace}))
+                print_json(&json!({"failed": true, "what": failure.message, "trace": failure.trace}))
             } else {
                 failure.trace.iter().for_each(|line| println!("{line}"))
             }
-            bail!("{}", failure.what)
+            bail!("{}", failure.message)
         }
     }
 }

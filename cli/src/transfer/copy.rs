@@ -6,12 +6,12 @@ mod restore;
 
 pub use restore::restore;
 
-use crate::support::failures::Failures;
-use crate::support::output::{format_bytes, print, printable};
+use crate::support::failures::FileFailures;
+use crate::support::output::{format_bytes, print_json, printable};
 use crate::support::paths::{
     Target, existing_path, join, name_in_target, report_new_parents, sources_and_target, with_parent_hint,
 };
-use crate::transfer::free_space::{self, Size};
+use crate::transfer::free_space::{self, CopySize};
 use crate::transfer::parallel_files::ParallelFiles;
 use crate::transfer::{
     CopyOptions, ExistingEntries, check_length, copied_mode, format_file_counts, list_source, make_directory,
@@ -29,20 +29,20 @@ use std::time::Instant;
 
 /// What a copy keeps of its original, beside the contents.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Keep {
+pub enum Preserve {
     /// New files get the original's mode and modification time, and belong to the user who copies.
     ModeAndTime,
     /// Owner, mode, times, hard links and extended attributes.
     Everything,
     /// Like `Everything`, for restoring a snapshot. Files unchanged since the snapshot are skipped.
-    Snapshot,
+    ForRestore,
 }
 
 /// Copies files, or with `recursive` trees, to a path or into a directory.
 pub async fn cp(
     client: Client,
     options: CopyOptions,
-    keep: Keep,
+    keep: Preserve,
     paths: &[OsString],
     json: bool,
 ) -> anyhow::Result<()> {
@@ -63,7 +63,7 @@ pub async fn cp(
 struct Copier {
     client: Client,
     options: CopyOptions,
-    keep: Keep,
+    preserve: Preserve,
     /// Each running copy yields its source's id and the amount copied (`None` if already up to date).
     in_flight: ParallelFiles<(FileId, Option<Copied>)>,
     hard_links: HardLinks,
@@ -73,15 +73,15 @@ struct Copier {
     files: u64,
     skipped: u64,
     copied: Copied,
-    failures: Failures,
+    failures: FileFailures,
 }
 
 impl Copier {
-    fn new(client: Client, options: CopyOptions, keep: Keep) -> Copier {
+    fn new(client: Client, options: CopyOptions, keep: Preserve) -> Copier {
         Copier {
             client,
             options,
-            keep,
+            preserve: keep,
             in_flight: ParallelFiles::new(),
             hard_links: HardLinks::default(),
             directories: vec![],
@@ -89,7 +89,7 @@ impl Copier {
             files: 0,
             skipped: 0,
             copied: Copied::default(),
-            failures: Failures::new(ProgressBar::hidden()),
+            failures: FileFailures::new(ProgressBar::hidden()),
         }
     }
 
@@ -125,13 +125,13 @@ impl Copier {
             self.copy_tree(from, to).await?;
         } else {
             let state = async |path| self.client.stat(path).await.ok().map(|at| (at.length, at.mtime_ns));
-            let is_present = self.options.update
+            let is_present = self.options.skip_unchanged
                 && attr.kind == FileKind::File
                 && matches!((state(&from).await, state(&to).await), (Some(a), Some(b)) if a == b);
             self.begin_file(from, attr, to, is_present).await?;
         }
         while let Some(file) = self.in_flight.join_next().await {
-            self.count(file)?;
+            self.record_result(file)?;
         }
         Ok(())
     }
@@ -141,7 +141,7 @@ impl Copier {
         while let Some((from, to)) = left.pop() {
             let begun = self.failures.ok_or_print(begin_directory(&client, &from, &to, options).await)?;
             let Some((attr, entries, is_new)) = begun else { continue };
-            let present = ExistingEntries::list(&client, &to, options.update && !is_new).await;
+            let present = ExistingEntries::list(&client, &to, options.skip_unchanged && !is_new).await;
             for DirEntry { name, known, .. } in entries {
                 let (from, to) = (join(&from, &name), join(&to, &name));
                 let Attr { kind, length, mtime_ns, target, .. } = &known.attr;
@@ -156,7 +156,7 @@ impl Copier {
                 };
                 self.begin_file(from, known.attr, to, is_present).await?;
             }
-            if is_new || self.keep != Keep::ModeAndTime {
+            if is_new || self.preserve != Preserve::ModeAndTime {
                 self.directories.push((to, attr));
             }
         }
@@ -171,24 +171,24 @@ impl Copier {
         to: Vec<u8>,
         is_present: bool,
     ) -> anyhow::Result<()> {
-        if self.keep != Keep::ModeAndTime && self.hard_links.defer_if_seen(&attr, &to) {
+        if self.preserve != Preserve::ModeAndTime && self.hard_links.defer_if_seen(&attr, &to) {
             return Ok(());
         }
         if is_present {
-            return self.count(Ok((attr.file, None)));
+            return self.record_result(Ok((attr.file, None)));
         }
         while self.in_flight.is_full()
             && let Some(file) = self.in_flight.join_next().await
         {
-            self.count(file)?;
+            self.record_result(file)?;
         }
-        let (client, keep) = (self.client.clone(), self.keep);
+        let (client, keep) = (self.client.clone(), self.preserve);
         self.in_flight.spawn(attr.length, async move {
-            if keep == Keep::Snapshot && !restore::prepare(&client, &attr, &to).await? {
+            if keep == Preserve::ForRestore && !restore::prepare_target(&client, &attr, &to).await? {
                 return Ok((attr.file, None));
             }
             let copied = copy_file(&client, &from, &attr, &to).await?;
-            if keep != Keep::ModeAndTime {
+            if keep != Preserve::ModeAndTime {
                 attributes::preserve(&client, &attr, &to).await?;
             }
             Ok((attr.file, Some(copied)))
@@ -196,7 +196,7 @@ impl Copier {
         Ok(())
     }
 
-    fn count(&mut self, file: anyhow::Result<(FileId, Option<Copied>)>) -> anyhow::Result<()> {
+    fn record_result(&mut self, file: anyhow::Result<(FileId, Option<Copied>)>) -> anyhow::Result<()> {
         let Some((original, copied)) = self.failures.ok_or_print(file)? else { return Ok(()) };
         self.hard_links.on_copied(original);
         match copied {
@@ -212,7 +212,7 @@ impl Copier {
 
     /// Creates the deferred hard links, then sets directory attributes, since new entries change mtimes.
     async fn finish(&mut self) -> anyhow::Result<()> {
-        for (copy, to) in self.hard_links.take_waiting() {
+        for (copy, to) in self.hard_links.take_deferred() {
             let Some(copy) = copy else {
                 self.failures
                     .add(format_args!("{}: skipped, because its file was not copied", printable(&to)));
@@ -225,10 +225,12 @@ impl Copier {
             }
         }
         while let Some((dir, attr)) = self.directories.pop() {
-            let done = match self.keep {
-                Keep::ModeAndTime => (self.client.set_attr(&dir, None, Some(attr.mtime_ns)).await)
+            let done = match self.preserve {
+                Preserve::ModeAndTime => (self.client.set_attr(&dir, None, Some(attr.mtime_ns)).await)
                     .with_context(|| format!("set the time of {}", printable(&dir))),
-                Keep::Everything | Keep::Snapshot => attributes::preserve(&self.client, &attr, &dir).await,
+                Preserve::Everything | Preserve::ForRestore => {
+                    attributes::preserve(&self.client, &attr, &dir).await
+                }
             };
             self.failures.ok_or_print(done)?;
         }
@@ -238,7 +240,7 @@ impl Copier {
     fn report(self, json: bool) -> anyhow::Result<()> {
         let (secs, Copied { bytes, by_reference }) = (self.began.elapsed().as_secs_f64(), self.copied);
         if json {
-            print(
+            print_json(
                 &json!({"files": self.files, "bytes": bytes, "by_reference": by_reference, "seconds": secs,
                 "skipped": self.skipped, "failed": self.failures.count}),
             );
@@ -247,7 +249,7 @@ impl Copier {
             let files = format_file_counts(self.files, self.skipped);
             eprintln!("{files}, {bytes}, of which {by_reference} by reference, in {secs:.1} s");
         }
-        self.failures.end()
+        self.failures.into_result()
     }
 }
 
@@ -255,7 +257,8 @@ impl Copier {
 /// its data.
 async fn check_quota(client: &Client, from: &[u8], to: &[u8]) -> anyhow::Result<()> {
     let length = client.usage(from).await.map_or(0, |usage| usage.bytes);
-    free_space::check(client, to, &printable(from), Size { length, data: 0 }).await
+    free_space::check(client, to, &printable(from), CopySize { apparent_bytes: length, allocated_bytes: 0 })
+        .await
 }
 
 async fn copy_file(client: &Client, from: &[u8], attr: &Attr, to: &[u8]) -> anyhow::Result<Copied> {

@@ -18,13 +18,13 @@ use std::sync::RwLock;
 use tempfile::TempPath;
 
 /// Read-locked during each in-place overwrite, so that the process does not exit with a half-written file.
-static OVERWRITING: RwLock<()> = RwLock::new(());
+static OVERWRITE_LOCK: RwLock<()> = RwLock::new(());
 
 /// Waits for running overwrites, and blocks new ones for good. Called before the process exits.
 pub fn finish_overwriting() {
-    let finished = OVERWRITING.try_write().or_else(|_| {
+    let finished = OVERWRITE_LOCK.try_write().or_else(|_| {
         eprint_line(format_args!("cairn: waiting until a file has all of its new contents"));
-        OVERWRITING.write()
+        OVERWRITE_LOCK.write()
     });
     std::mem::forget(finished);
 }
@@ -72,7 +72,7 @@ pub fn dir_of(path: &Path) -> &Path {
 /// A temporary file or link next to its destination. Removed on drop unless it was renamed.
 pub struct PartialFile {
     path: TempPath,
-    to: PathBuf,
+    destination: PathBuf,
 }
 
 impl PartialFile {
@@ -81,15 +81,15 @@ impl PartialFile {
         let dir = dir_of(to);
         let made = tempfile::Builder::new().prefix(".cairn-get-").make_in(dir, make);
         let (made, path) = made.with_context(|| format!("make a file in {}", dir.display()))?.into_parts();
-        Ok((PartialFile { path, to: to.into() }, made))
+        Ok((PartialFile { path, destination: to.into() }, made))
     }
 
     /// Creates an empty temporary file that only this user can read.
-    pub fn file(to: &Path) -> anyhow::Result<(PartialFile, File)> {
+    pub fn create(to: &Path) -> anyhow::Result<(PartialFile, File)> {
         PartialFile::new(to, |path| OpenOptions::new().write(true).create_new(true).mode(0o600).open(path))
     }
 
-    pub fn link(target: &OsStr, to: &Path) -> anyhow::Result<PartialFile> {
+    pub fn create_symlink(target: &OsStr, to: &Path) -> anyhow::Result<PartialFile> {
         Ok(PartialFile::new(to, |path| std::os::unix::fs::symlink(target, path))?.0)
     }
 
@@ -100,12 +100,12 @@ impl PartialFile {
     /// Replaces the destination's contents, but keeps its owner, mode, attributes and hard links. Acts like
     /// `rename` if the destination is no regular file. `file` is the open temporary file.
     pub fn replace(self, file: File) -> anyhow::Result<()> {
-        let old = match self.to.symlink_metadata() {
+        let old = match self.destination.symlink_metadata() {
             Ok(old) if old.is_file() => old,
             _ => return Ok(self.rename()?),
         };
         // Prefer an atomic rename, unless it would lose hard links, extended attributes or the owner.
-        if old.nlink() == 1 && flistxattr_query(&file).ok() == listxattr_query(&self.to).ok() {
+        if old.nlink() == 1 && flistxattr_query(&file).ok() == listxattr_query(&self.destination).ok() {
             let owner = (Uid::from_raw(old.uid()), Gid::from_raw(old.gid()));
             let set_id = if geteuid().is_root() { 0 } else { SET_ID_BITS };
             let mode = Permissions::from_mode(old.mode() & 0o7777 & !set_id);
@@ -113,17 +113,17 @@ impl PartialFile {
                 return Ok(self.rename()?);
             }
         }
-        let Ok(_overwriting) = OVERWRITING.try_read() else { bail!("interrupted") };
+        let Ok(_overwriting) = OVERWRITE_LOCK.try_read() else { bail!("interrupted") };
         let (from, len) = (File::open(&self.path)?, file.metadata()?.len());
-        let to = OpenOptions::new().write(true).open(&self.to)?;
+        let to = OpenOptions::new().write(true).open(&self.destination)?;
         let parts = data_ranges(&from, len);
-        if let Err(error) = reserve(&to, &parts) {
+        if let Err(error) = preallocate(&to, &parts) {
             // Release the space that was preallocated beyond the end of the file.
             to.set_len(to.metadata()?.len())?;
             return Err(error.into());
         }
         if let Err(error) = overwrite(&from, &to, parts, len) {
-            let (to, whole) = (printable_path(&self.to), self.path.keep()?);
+            let (to, whole) = (printable_path(&self.destination), self.path.keep()?);
             let whole = printable_path(&whole);
             return Err(error).context(format!("{to} has only a part of its new contents; {whole} has all"));
         }
@@ -134,22 +134,24 @@ impl PartialFile {
 
     /// Renames the temporary file to its destination, replacing any existing file.
     pub fn rename(self) -> io::Result<()> {
-        self.path.persist(self.to).map_err(|failed| failed.error)
+        self.path.persist(self.destination).map_err(|failed| failed.error)
     }
 
     /// Renames the temporary file to its destination. Returns `false` if the destination exists.
     pub fn rename_if_free(self) -> io::Result<bool> {
-        match self.path.persist_noclobber(&self.to) {
+        match self.path.persist_noclobber(&self.destination) {
             Ok(()) => Ok(true),
-            Err(_) if self.to.symlink_metadata().is_ok() => Ok(false),
+            Err(_) if self.destination.symlink_metadata().is_ok() => Ok(false),
             // The file system has neither hard links nor a rename that fails if the name exists.
-            Err(failed) => failed.path.persist(self.to).map(|()| true).map_err(|failed| failed.error),
+            Err(failed) => {
+                failed.path.persist(self.destination).map(|()| true).map_err(|failed| failed.error)
+            }
         }
     }
 }
 
 /// Preallocates these ranges without changing the file's contents, if the file system supports that.
-fn reserve(file: &File, parts: &[Range<u64>]) -> rustix::io::Result<()> {
+fn preallocate(file: &File, parts: &[Range<u64>]) -> rustix::io::Result<()> {
     for part in parts.iter().filter(|part| !part.is_empty()) {
         match fallocate(file, FallocateFlags::KEEP_SIZE, part.start, part.end - part.start) {
             Err(Errno::OPNOTSUPP) => return Ok(()),
@@ -212,7 +214,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         let replace = |text: &str| {
-            let (partial, mut file) = PartialFile::file(&at("a")).unwrap();
+            let (partial, mut file) = PartialFile::create(&at("a")).unwrap();
             io::Write::write_all(&mut file, text.as_bytes()).unwrap();
             file.set_permissions(Permissions::from_mode(0o644)).unwrap();
             partial.replace(file).unwrap();
@@ -229,7 +231,7 @@ mod tests {
 
         // Where the new contents have holes, nothing of the old ones stays.
         std::fs::write(at("a"), vec![1; 5 << 20]).unwrap();
-        let (partial, file) = PartialFile::file(&at("a")).unwrap();
+        let (partial, file) = PartialFile::create(&at("a")).unwrap();
         file.set_len(4 << 20).unwrap();
         file.write_all_at(b"data", 2 << 20).unwrap();
         partial.replace(file).unwrap();
@@ -241,14 +243,14 @@ mod tests {
     fn an_abandoned_file_leaves_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let to = dir.path().join("file");
-        drop(PartialFile::file(&to).unwrap());
-        drop(PartialFile::link("x".as_ref(), &to).unwrap());
+        drop(PartialFile::create(&to).unwrap());
+        drop(PartialFile::create_symlink("x".as_ref(), &to).unwrap());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
-        assert!(PartialFile::file(&to).unwrap().0.rename_if_free().unwrap());
+        assert!(PartialFile::create(&to).unwrap().0.rename_if_free().unwrap());
         std::fs::write(&to, "kept").unwrap();
-        assert!(!PartialFile::file(&to).unwrap().0.rename_if_free().unwrap());
+        assert!(!PartialFile::create(&to).unwrap().0.rename_if_free().unwrap());
         assert_eq!(std::fs::read_to_string(&to).unwrap(), "kept");
-        PartialFile::file(&to).unwrap().0.rename().unwrap();
+        PartialFile::create(&to).unwrap().0.rename().unwrap();
         assert_eq!(std::fs::read_to_string(&to).unwrap(), "");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     }

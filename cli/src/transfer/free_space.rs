@@ -15,26 +15,26 @@ const CHECKED_BYTES_MIN: u64 = 1024 * 1024;
 const BLOCK_BYTES: u64 = 512;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Size {
+pub struct CopySize {
     /// Total length of the files, as counted by quotas.
-    pub length: u64,
+    pub apparent_bytes: u64,
     /// Total bytes without holes, which need disk space.
-    pub data: u64,
+    pub allocated_bytes: u64,
 }
 
-impl Size {
+impl CopySize {
     fn add(&mut self, meta: &Metadata) {
         if meta.is_file() {
-            self.length += meta.len();
-            self.data += meta.len().min(meta.blocks() * BLOCK_BYTES);
+            self.apparent_bytes += meta.len();
+            self.allocated_bytes += meta.len().min(meta.blocks() * BLOCK_BYTES);
         }
     }
 }
 
 /// The size of a local file or tree. Omits unreadable entries, which the copy reports, and directories of
 /// running clusters, which `put` skips.
-pub fn size_of(path: &Path) -> Size {
-    let mut size = Size::default();
+pub fn size_of(path: &Path) -> CopySize {
+    let mut size = CopySize::default();
     let Ok(meta) = std::fs::metadata(path) else { return size };
     size.add(&meta);
     let mut dirs = if meta.is_dir() { vec![path.to_path_buf()] } else { vec![] };
@@ -52,8 +52,8 @@ pub fn size_of(path: &Path) -> Size {
 }
 
 /// Refuses to copy `what` to a path if a quota or the disks have no space for it.
-pub async fn check(client: &Client, to: &[u8], what: &str, size: Size) -> anyhow::Result<()> {
-    if size.length < CHECKED_BYTES_MIN {
+pub async fn check(client: &Client, to: &[u8], what: &str, size: CopySize) -> anyhow::Result<()> {
+    if size.apparent_bytes < CHECKED_BYTES_MIN {
         return Ok(());
     }
     let above = std::iter::successors(Some(to), |at| (*at != b"/").then(|| parent(at)));
@@ -66,8 +66,8 @@ pub async fn check(client: &Client, to: &[u8], what: &str, size: Size) -> anyhow
         let Some(max) = usage.quota.bytes else { continue };
         let rest = max.saturating_sub(usage.bytes);
         least = least.min(rest);
-        if size.length > rest.saturating_add(replaced) {
-            refuse(dir, rest, what, size.length)?;
+        if size.apparent_bytes > rest.saturating_add(replaced) {
+            fail_no_space(dir, rest, what, size.apparent_bytes)?;
         }
     }
     let Some((dir, _)) = usages.first() else { return Ok(()) };
@@ -78,10 +78,10 @@ pub async fn check(client: &Client, to: &[u8], what: &str, size: Size) -> anyhow
     let is_of_quota = usages.iter().any(|(_, usage)| usage.quota.bytes == Some(space.total));
     let is_of_disks = space.total > 0 && space.free < least && !is_of_quota;
     if is_of_disks
-        && lacks_space(space, replaced, size.data)
-        && (size.data > space.total || !client.frees_space().await)
+        && lacks_space(space, replaced, size.allocated_bytes)
+        && (size.allocated_bytes > space.total || !client.frees_space().await)
     {
-        refuse(b"the cluster", space.free, what, size.data)?;
+        fail_no_space(b"the cluster", space.free, what, size.allocated_bytes)?;
     }
     Ok(())
 }
@@ -92,7 +92,7 @@ fn lacks_space(space: Space, replaced: u64, data: u64) -> bool {
     data > space.free.saturating_add(replaced)
 }
 
-fn refuse(place: &[u8], rest: u64, what: &str, needed: u64) -> anyhow::Result<()> {
+fn fail_no_space(place: &[u8], rest: u64, what: &str, needed: u64) -> anyhow::Result<()> {
     let [rest, needed] = [rest, needed].map(format_bytes);
     bail!("{} has room for {rest}, and {what} needs {needed}", printable(place))
 }
@@ -116,9 +116,13 @@ mod tests {
         std::fs::File::create(dir.path().join("hole")).unwrap().set_len(1 << 30).unwrap();
         std::os::unix::fs::symlink("sub/data", dir.path().join("link")).unwrap();
         let size = size_of(dir.path());
-        assert_eq!(size.length, (1 << 30) + 5000);
-        assert!(size.data < 1 << 20, "{size:?}");
-        assert_eq!(size_of(&dir.path().join("link")).length, 5000, "a link that the user names is followed");
-        assert_eq!(size_of(&dir.path().join("missing")), Size::default());
+        assert_eq!(size.apparent_bytes, (1 << 30) + 5000);
+        assert!(size.allocated_bytes < 1 << 20, "{size:?}");
+        assert_eq!(
+            size_of(&dir.path().join("link")).apparent_bytes,
+            5000,
+            "a link that the user names is followed"
+        );
+        assert_eq!(size_of(&dir.path().join("missing")), CopySize::default());
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::support::output::{print_created_dirs, printable, printable_path};
 use crate::support::paths::{
-    existing_path, follow, follow_link, is_stdout, join, name_in_target, names_directory,
+    existing_path, follow_link, follow_path, has_dir_suffix, is_stdout, join, name_in_target,
 };
 use crate::transfer::destination::{Destination, PartialFile, dir_of, find_destination};
 use crate::transfer::parallel_files::ParallelFiles;
@@ -27,9 +27,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::mpsc;
 
 /// Maximum of parts fetched ahead of the local disk.
-const PARTS_AHEAD: usize = 16;
+const PREFETCH_PARTS: usize = 16;
 /// Size of writes to the local disk, in bytes.
-const WRITE_BYTES: usize = 256 * 1024;
+const WRITE_BUFFER_BYTES: usize = 256 * 1024;
 
 enum Target {
     Stdout,
@@ -80,7 +80,7 @@ pub async fn get(client: Client, options: CopyOptions, paths: &[OsString], json:
 async fn total_bytes(client: &Client, sources: &[OsString]) -> Option<u64> {
     let mut bytes = 0u64;
     for source in sources {
-        let (path, attr) = follow(client, source).await.ok()?;
+        let (path, attr) = follow_path(client, source).await.ok()?;
         bytes += match attr.kind {
             FileKind::Directory => client.usage(&path).await.ok()?.bytes,
             _ => attr.length,
@@ -119,7 +119,7 @@ async fn get_source(
         bail!("{}: is a directory; -r fetches directories", printable(&from));
     }
     // The name of the link itself, not of its target.
-    let typed = crate::support::paths::path(source);
+    let typed = crate::support::paths::parse_path(source);
     let name = name_in_target(source, &typed);
     let to = match target {
         Target::Stdout if directory => {
@@ -127,11 +127,11 @@ async fn get_source(
         }
         Target::Stdout => {
             let bytes = write_stdout(client, attr, &total.bar).await;
-            return total.count(bytes.with_context(|| format!("fetch {}", printable(&from))));
+            return total.record_result(bytes.with_context(|| format!("fetch {}", printable(&from))));
         }
         Target::Directory(dir) if !name.is_empty() => dir.join(OsStr::from_bytes(name)),
         Target::Directory(dir) => dir.clone(),
-        Target::Path(path) if !directory && names_directory(path.as_os_str()) => {
+        Target::Path(path) if !directory && has_dir_suffix(path.as_os_str()) => {
             bail!("{}: no such directory", printable_path(path))
         }
         Target::Path(path) => path.clone(),
@@ -142,14 +142,15 @@ async fn get_source(
     }
     let about = || format!("fetch {} to {}", printable(&from), printable_path(&to));
     if attr.kind == FileKind::Symlink {
-        return total.count(get_entry(client, attr, &to, total.bar.clone()).await.with_context(about));
+        return total
+            .record_result(get_entry(client, attr, &to, total.bar.clone()).await.with_context(about));
     }
     let place = find_destination(&to, true).with_context(about)?;
-    if options.update && client.stat(&from).await.is_ok_and(|exact| is_up_to_date(&place, &exact)) {
-        total.skip(attr.length);
+    if options.skip_unchanged && client.stat(&from).await.is_ok_and(|exact| is_up_to_date(&place, &exact)) {
+        total.record_skipped(attr.length);
         return Ok(());
     }
-    total.count(get_file(client, attr, place, total.bar.clone()).await.with_context(about))
+    total.record_result(get_file(client, attr, place, total.bar.clone()).await.with_context(about))
 }
 
 async fn write_stdout(client: &Client, attr: Attr, bar: &ProgressBar) -> anyhow::Result<u64> {
@@ -181,11 +182,11 @@ async fn get_tree(
                 continue;
             }
             let has_length = !entry.known.lacks_length();
-            if options.update
+            if options.skip_unchanged
                 && has_length
                 && is_up_to_date(&Destination::File(local.clone()), &entry.known.attr)
             {
-                total.skip(entry.known.attr.length);
+                total.record_skipped(entry.known.attr.length);
                 continue;
             }
             total.wait_for_slot(&mut in_flight).await?;
@@ -202,7 +203,7 @@ async fn get_tree(
     total.wait_for_all(&mut in_flight).await?;
     // Set directory attributes last, since each file fetched into a directory changes the directory's times.
     for (dir, attr) in made.into_iter().rev() {
-        let done = File::open(&dir).and_then(|open| keep_attributes(&open, &attr));
+        let done = File::open(&dir).and_then(|open| apply_attributes(&open, &attr));
         let about = || format!("set the mode and time of {}", printable_path(&dir));
         total.failures.ok_or_print(done.with_context(about))?;
     }
@@ -244,7 +245,7 @@ async fn get_entry(client: &Client, attr: Attr, to: &Path, bar: ProgressBar) -> 
     let place = find_destination(to, false)?;
     match (attr.kind, place) {
         (FileKind::Symlink, Destination::File(to)) => {
-            PartialFile::link(OsStr::from_bytes(&attr.target), &to)?.rename()?;
+            PartialFile::create_symlink(OsStr::from_bytes(&attr.target), &to)?.rename()?;
             Ok(0)
         }
         (FileKind::Symlink, Destination::Stream(_)) => {
@@ -265,7 +266,7 @@ async fn get_file(client: &Client, attr: Attr, place: Destination, bar: Progress
             return copy_range(&file, 0..file.len(), open, &bar).await;
         }
     };
-    let (partial, local) = PartialFile::file(&to)?;
+    let (partial, local) = PartialFile::create(&to)?;
     local.set_len(file.len())?;
     let mut at = 0;
     for range in file.data_ranges() {
@@ -276,7 +277,7 @@ async fn get_file(client: &Client, attr: Attr, place: Destination, bar: Progress
         copy_range(&file, range, move || Ok(out), &bar).await?;
     }
     bar.inc(file.len() - at);
-    keep_attributes(&local, &attr)?;
+    apply_attributes(&local, &attr)?;
     tokio::task::spawn_blocking(move || partial.replace(local)).await??;
     check_length(client, &attr, file.len(), began).await?;
     Ok(file.len())
@@ -288,7 +289,7 @@ async fn open(client: &Client, attr: Attr) -> anyhow::Result<FileReader> {
 }
 
 /// Gives a local file the mode and time that it has in Cairn.
-fn keep_attributes(local: &File, attr: &Attr) -> std::io::Result<()> {
+fn apply_attributes(local: &File, attr: &Attr) -> std::io::Result<()> {
     let meta = local.metadata()?;
     let mode = copied_mode(attr.mode, (meta.uid(), meta.gid()) == (attr.uid, attr.gid));
     local.set_times(FileTimes::new().set_modified(system_time(attr.mtime_ns)))?;
@@ -302,9 +303,9 @@ async fn copy_range<W: Write + 'static>(
     open: impl FnOnce() -> std::io::Result<W> + Send + 'static,
     bar: &ProgressBar,
 ) -> anyhow::Result<u64> {
-    let (send, mut parts) = mpsc::channel::<Bytes>(PARTS_AHEAD);
+    let (send, mut parts) = mpsc::channel::<Bytes>(PREFETCH_PARTS);
     let writing = tokio::task::spawn_blocking(move || -> std::io::Result<()> {
-        let mut out = std::io::BufWriter::with_capacity(WRITE_BYTES, open()?);
+        let mut out = std::io::BufWriter::with_capacity(WRITE_BUFFER_BYTES, open()?);
         while let Some(part) = parts.blocking_recv() {
             out.write_all(&part)?;
         }

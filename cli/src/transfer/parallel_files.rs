@@ -6,31 +6,31 @@ use tokio::task::JoinSet;
 /// Maximum number of files in progress.
 const FILES_MAX: usize = 16;
 /// A higher limit for small files, which gain from overlapping their disk waits. Applies while the files in
-/// progress total at most `SMALL_BYTES`.
+/// progress total at most `SMALL_TOTAL_BYTES_MAX`.
 const SMALL_FILES_MAX: usize = 64;
-const SMALL_BYTES: u64 = 16 * 1024 * 1024;
+const SMALL_TOTAL_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Files of a tree that are in progress, and their results.
 pub struct ParallelFiles<T> {
     /// Each task returns its file's size in bytes, and its result.
     tasks: JoinSet<(u64, anyhow::Result<T>)>,
-    bytes: u64,
+    bytes_in_flight: u64,
 }
 
 impl<T: Send + 'static> ParallelFiles<T> {
     pub fn new() -> ParallelFiles<T> {
-        ParallelFiles { tasks: JoinSet::new(), bytes: 0 }
+        ParallelFiles { tasks: JoinSet::new(), bytes_in_flight: 0 }
     }
 
     /// Whether a file must be finished before the next one can start.
     pub fn is_full(&self) -> bool {
         let files = self.tasks.len();
-        files >= SMALL_FILES_MAX || files >= FILES_MAX && self.bytes > SMALL_BYTES
+        files >= SMALL_FILES_MAX || files >= FILES_MAX && self.bytes_in_flight > SMALL_TOTAL_BYTES_MAX
     }
 
     /// Spawns the transfer of a file of `bytes` bytes.
     pub fn spawn(&mut self, bytes: u64, file: impl Future<Output = anyhow::Result<T>> + Send + 'static) {
-        self.bytes += bytes;
+        self.bytes_in_flight += bytes;
         self.tasks.spawn(async move { (bytes, file.await) });
     }
 
@@ -40,7 +40,7 @@ impl<T: Send + 'static> ParallelFiles<T> {
             Ok(done) => done,
             Err(panic) => return Some(Err(panic.into())),
         };
-        self.bytes -= bytes;
+        self.bytes_in_flight -= bytes;
         Some(done)
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::support::output::{notice, now_ns, printable, printable_path};
 use crate::support::paths::{Target, join, name_in_target, report_new_parents, sources_and_target};
-use crate::transfer::free_space::{self, Size, size_of};
+use crate::transfer::free_space::{self, CopySize, size_of};
 use crate::transfer::parallel_files::ParallelFiles;
 use crate::transfer::self_copy;
 use crate::transfer::sparse::data_ranges;
@@ -23,18 +23,18 @@ use std::path::Path;
 use tokio::sync::mpsc;
 
 /// Maximum of blocks read from the local disk ahead of the network.
-const BLOCKS_AHEAD: usize = 4;
+const READ_AHEAD_BLOCKS: usize = 4;
 /// The mode of a file whose data comes from a pipe or a device.
-const STREAM_MODE: u32 = 0o644;
+const PIPED_FILE_MODE: u32 = 0o644;
 /// Another name of standard input. It is not opened by this name, since it may be a socket.
 const STDIN: &str = "/dev/stdin";
 
 pub async fn put(client: Client, options: CopyOptions, paths: &[OsString], json: bool) -> anyhow::Result<()> {
     let (sources, to) = sources_and_target(&client, paths).await?;
-    let sizes: Vec<Option<Size>> = sources.iter().map(|source| local_size(source, options)).collect();
+    let sizes: Vec<Option<CopySize>> = sources.iter().map(|source| local_size(source, options)).collect();
     let mut total = TransferProgress::new();
-    if let Some(sizes) = sizes.iter().copied().collect::<Option<Vec<Size>>>() {
-        total.set_total_bytes(sizes.iter().map(|size| size.length).sum());
+    if let Some(sizes) = sizes.iter().copied().collect::<Option<Vec<CopySize>>>() {
+        total.set_total_bytes(sizes.iter().map(|size| size.apparent_bytes).sum());
     }
     let all = async {
         for (source, size) in sources.iter().zip(sizes) {
@@ -48,10 +48,10 @@ pub async fn put(client: Client, options: CopyOptions, paths: &[OsString], json:
 }
 
 /// The size of a source. `None` for a stream, whose size is unknown in advance.
-fn local_size(source: &OsStr, options: CopyOptions) -> Option<Size> {
+fn local_size(source: &OsStr, options: CopyOptions) -> Option<CopySize> {
     match std::fs::metadata(source) {
         _ if is_stdin(source) => None,
-        Ok(meta) if meta.is_dir() && !options.recursive => Some(Size::default()),
+        Ok(meta) if meta.is_dir() && !options.recursive => Some(CopySize::default()),
         Ok(meta) if !meta.is_dir() && !meta.is_file() => None,
         _ => Some(size_of(Path::new(source))),
     }
@@ -65,7 +65,7 @@ fn is_stdin(source: &OsStr) -> bool {
 async fn put_source(
     client: &Client,
     source: &OsStr,
-    size: Option<Size>,
+    size: Option<CopySize>,
     to: &Target,
     options: CopyOptions,
     total: &mut TransferProgress,
@@ -76,12 +76,12 @@ async fn put_source(
         }
         let (target, bar) = (to.path_for(b"stdin", false)?, total.bar.clone());
         let read = |send: BlockSender| _ = read_blocks(&mut std::io::stdin(), u64::MAX, &send);
-        let bytes = put_blocks(client, read, &target, STREAM_MODE, now_ns(), bar).await;
-        return total.count(bytes.context("store standard input"));
+        let bytes = put_blocks(client, read, &target, PIPED_FILE_MODE, now_ns(), bar).await;
+        return total.record_result(bytes.context("store standard input"));
     }
     let local = Path::new(source);
     let meta = std::fs::metadata(local).with_context(|| format!("read {}", printable_path(local)))?;
-    let target = to.path_for(&name_of(source), meta.is_dir())?;
+    let target = to.path_for(&target_name(source), meta.is_dir())?;
     if meta.is_dir() {
         ensure!(options.recursive, "{}: is a directory; -r stores directories", printable_path(local));
         self_copy::refuse_put(client, local, &target).await?;
@@ -90,18 +90,18 @@ async fn put_source(
     if meta.is_dir() {
         return put_tree(client, local, &target, options, total).await;
     }
-    if options.update && meta.is_file() {
+    if options.skip_unchanged && meta.is_file() {
         let there = client.stat(&target).await;
         if there.is_ok_and(|there| (there.length, there.mtime_ns) == (meta.len(), mtime_ns(&meta))) {
-            total.skip(meta.len());
+            total.record_skipped(meta.len());
             return Ok(());
         }
     }
-    total.count(put_file(client, local, &target, total.bar.clone()).await)
+    total.record_result(put_file(client, local, &target, total.bar.clone()).await)
 }
 
 /// The name that a source gets in a target directory. Empty for `DIR/.`, which means the contents.
-fn name_of(source: &OsStr) -> Vec<u8> {
+fn target_name(source: &OsStr) -> Vec<u8> {
     let name = Path::new(source).file_name().unwrap_or_default();
     name_in_target(source, name.as_bytes()).to_vec()
 }
@@ -119,7 +119,7 @@ async fn put_tree(
     while let Some((dir, to)) = dirs.pop() {
         let begun = total.failures.ok_or_print(begin_directory(client, &dir, &to).await)?;
         let Some((listing, is_new)) = begun else { continue };
-        let present = ExistingEntries::list(client, &to, options.update && !is_new).await;
+        let present = ExistingEntries::list(client, &to, options.skip_unchanged && !is_new).await;
         for entry in listing {
             let entry = entry.with_context(|| format!("read {}", printable_path(&dir)));
             let Some(entry) = total.failures.ok_or_print(entry)? else { break };
@@ -142,12 +142,12 @@ async fn put_tree(
                 continue;
             }
             if meta.is_file() && present.has_file(name.as_bytes(), meta.len(), mtime_ns(&meta)) {
-                total.skip(meta.len());
+                total.record_skipped(meta.len());
                 continue;
             }
             let text = if meta.is_symlink() { std::fs::read_link(&local).ok() } else { None };
             if text.is_some_and(|text| present.has_link(name.as_bytes(), text.as_os_str().as_bytes())) {
-                total.skip(0);
+                total.record_skipped(0);
                 continue;
             }
             total.wait_for_slot(&mut in_flight).await?;
@@ -167,7 +167,7 @@ async fn put_tree(
     total.wait_for_all(&mut in_flight).await?;
     // Set directory times last, since each file stored in a directory changes the directory's times.
     for (dir, to) in made.into_iter().rev() {
-        total.failures.ok_or_print(end_directory(client, &dir, &to).await)?;
+        total.failures.ok_or_print(copy_dir_mtime(client, &dir, &to).await)?;
     }
     Ok(())
 }
@@ -182,7 +182,7 @@ async fn begin_directory(client: &Client, dir: &Path, to: &[u8]) -> anyhow::Resu
     Ok((listing, is_new.with_context(|| format!("store {}", printable_path(dir)))?))
 }
 
-async fn end_directory(client: &Client, dir: &Path, to: &[u8]) -> anyhow::Result<()> {
+async fn copy_dir_mtime(client: &Client, dir: &Path, to: &[u8]) -> anyhow::Result<()> {
     let about = || format!("store the time of {}", printable_path(dir));
     let meta = std::fs::metadata(dir).with_context(about)?;
     client.set_attr(to, None, Some(mtime_ns(&meta))).await.with_context(about)
@@ -206,7 +206,7 @@ async fn put_file(client: &Client, local: &Path, to: &[u8], bar: ProgressBar) ->
     let meta = file.metadata().with_context(about)?;
     if !meta.is_file() {
         let read = move |send: BlockSender| _ = read_blocks(&mut &file, u64::MAX, &send);
-        return put_blocks(client, read, to, STREAM_MODE, now_ns(), bar).await.with_context(about);
+        return put_blocks(client, read, to, PIPED_FILE_MODE, now_ns(), bar).await.with_context(about);
     }
     let again = file.try_clone().with_context(about)?;
     let len = meta.len();
@@ -238,7 +238,7 @@ async fn put_blocks(
     mtime_ns: i64,
     bar: ProgressBar,
 ) -> anyhow::Result<u64> {
-    let (send, mut blocks) = mpsc::channel(BLOCKS_AHEAD);
+    let (send, mut blocks) = mpsc::channel(READ_AHEAD_BLOCKS);
     let reading = tokio::task::spawn_blocking(move || read(send));
     let mut file = client.put(to);
     while let Some(block) = blocks.recv().await {

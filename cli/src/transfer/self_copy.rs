@@ -2,7 +2,7 @@
 
 use crate::support::output::{printable, printable_path};
 use crate::support::paths::parent;
-use crate::through_mount::same_directory::is_same;
+use crate::through_mount::same_directory::is_same_dir;
 use anyhow::{Context, bail};
 use client::Client;
 use std::path::Path;
@@ -20,7 +20,7 @@ pub async fn refuse_put(client: &Client, from: &Path, to: &[u8]) -> anyhow::Resu
         bail!("{from}: contains the data of a running cluster, which changes while it is copied");
     }
     for at in std::iter::successors(Some(to), |at| (*at != b"/").then(|| parent(at))) {
-        if is_same(client, from, at).await? {
+        if is_same_dir(client, from, at).await? {
             let (to, from, at) = (printable(to), printable_path(from), printable(at));
             bail!("{to}: is inside {from}, which is a mount of {at}");
         }
@@ -33,7 +33,7 @@ pub async fn refuse_get(client: &Client, from: &[u8], to: &Path) -> anyhow::Resu
     let full = std::path::absolute(to).with_context(|| format!("read {}", printable_path(to)))?;
     let there = full.ancestors().find_map(|at| at.canonicalize().ok()).unwrap_or(full);
     for at in there.ancestors() {
-        if is_same(client, at, from).await? {
+        if is_same_dir(client, at, from).await? {
             bail!("{}: is inside {}, seen through a mount", printable_path(to), printable(from));
         }
     }

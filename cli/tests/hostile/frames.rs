@@ -610,7 +610,7 @@ impl Hostile {
                     StoreRequest::HeartbeatSince {
                         beat,
                         heard,
-                        late: common::wire::Late(common::wire::chunk_master::LateBeat {
+                        late: common::wire::Late(common::wire::chunk_master::HeartbeatExtras {
                             knows_strips: self.flag(),
                             fences: Default::default(),
                         }),

@@ -88,7 +88,7 @@ fn hostile_frames_do_no_harm_to_any_port() {
         garbage += many;
         let neighbour = stores.choose(&mut hostile.rng).unwrap().store;
         hostile.pry(neighbour);
-        if let Some(dead) = servers.exited() {
+        if let Some(dead) = servers.take_exited() {
             let logs = logs(&servers);
             panic!("{dead} has died after {understood} frames\n{}", logs);
         }

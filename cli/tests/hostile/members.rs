@@ -61,7 +61,7 @@ async fn capabilities(with: &Arc<Credential>, file: &ClientFile, path: &str) -> 
 /// Bytes that begin like a TLS connection, and orders that come too early.
 fn insult(hostile: &mut Hostile, port: &Port, with: &Credential) {
     let mut bytes = vec![];
-    Tls::calling(with, port.expected).unwrap().shake(&mut [], &mut bytes).unwrap();
+    Tls::client(with, port.expected).unwrap().step_handshake(&mut [], &mut bytes).unwrap();
     for _ in 0..hostile.rng.random_range(0..4) {
         let at = hostile.rng.random_range(0..bytes.len());
         bytes[at] ^= 1 << hostile.rng.random_range(0..8);
@@ -165,7 +165,7 @@ fn members_do_no_harm_to_what_they_may_not_change() {
         sent += many;
         judged += if is_served { many } else { 0 };
         insult(&mut hostile, port, &stolen);
-        if let Some(dead) = servers.exited() {
+        if let Some(dead) = servers.take_exited() {
             panic!("{dead} has died after {sent} frames\n{}", logs(&servers));
         }
     }

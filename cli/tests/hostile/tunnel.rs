@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 /// Completes a handshake with a server. What is written to the result reaches the server encrypted, and the result
 /// returns what the server sends.
 pub fn secure(server: TcpStream, with: &Credential, expected: Expected) -> Result<TcpStream, TlsError> {
-    let mut tls = Tls::calling(with, expected)?;
+    let mut tls = Tls::client(with, expected)?;
     let (mut received, mut out, mut part) = (vec![], vec![], [0; 4096]);
     loop {
-        let (taken, is_complete) = tls.shake(&mut received, &mut out)?;
+        let (taken, is_complete) = tls.step_handshake(&mut received, &mut out)?;
         received.drain(..taken);
         (&server).write_all(&out).unwrap();
         out.clear();
@@ -64,9 +64,9 @@ fn open_all(
     loop {
         loop {
             let Ok(opened) = tls.lock().unwrap().open(&mut received, &mut plain) else { return Ok(()) };
-            received.drain(..opened.taken);
-            to.write_all(&plain[..opened.given])?;
-            if opened.taken == 0 && opened.given == 0 {
+            received.drain(..opened.consumed);
+            to.write_all(&plain[..opened.produced])?;
+            if opened.consumed == 0 && opened.produced == 0 {
                 break;
             }
         }

@@ -21,7 +21,7 @@ pub async fn make_archive(client: &Client) {
 
 /// Has the files of `/archive` coded, and waits for this one. Returns its chunks.
 pub async fn code(client: &Client, path: &str) -> Vec<ChunkConfig> {
-    erasure::code_at_once(client, b"/archive").await.unwrap();
+    erasure::encode_now(client, b"/archive").await.unwrap();
     erasure::wait_until_coded(client, path.as_bytes()).await.unwrap()
 }
 

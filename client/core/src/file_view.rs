@@ -31,7 +31,7 @@ mod rights;
 use common::{Mutant, Span, Time};
 use overwrites::Overwrites;
 pub use overwrites::{Overtaken, Overwrite};
-use pages::Pages;
+use pages::KernelPages;
 pub use pages::Version;
 pub use refresh::{Action, Invalidation, KernelRefresh};
 #[expect(deprecated, reason = "programs may still use them")]
@@ -86,16 +86,16 @@ pub enum WritePath {
 pub struct StalePages {
     /// The stale bytes, from the old end of the file to the end of the write.
     pub range: Range<u64>,
-    mark: u64,
+    fill_count: u64,
 }
 
 /// How a measured length compares with the known one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LengthOrder {
     /// The measured length has become the known length.
-    Current,
+    Adopted,
     /// The measured length is shorter, and a local program has extended the file since the kernel's request.
-    Overtaken,
+    ExtendedSince,
     /// The lengths differ, and the measured length may be the older of the two.
     Unknown,
 }
@@ -104,7 +104,7 @@ enum LengthOrder {
 enum CachedAttrs {
     Nothing,
     /// The length, with the modification and change time.
-    One(u64, (i64, i64)),
+    LengthAndTimes(u64, (i64, i64)),
     /// The kernel got differing replies, and may have ignored the later reply.
     Ambiguous,
 }
@@ -112,9 +112,9 @@ enum CachedAttrs {
 /// Tracks the length and version of one file on a mount, for as long as the kernel knows the file.
 #[derive(Debug)]
 pub struct FileView {
-    /// The latest known length, true at some time within `measured`. Reads must find that many bytes.
+    /// The latest known length, true at some time within `measured_during`. Reads must find that many bytes.
     length: u64,
-    measured: Range<Time>,
+    measured_during: Range<Time>,
     /// The length in replies to the kernel, at most `length`. While the file is open, only a `KernelRefresh`
     /// or a write raises this length: otherwise the zero padding of the cached last page would pass for data.
     visible_length: u64,
@@ -124,15 +124,15 @@ pub struct FileView {
     truncations: u64,
     /// Whether a notification that stores the last byte in the page cache is in flight.
     is_storing_byte: bool,
-    cached: CachedAttrs,
-    pages: Pages,
+    cached_attrs: CachedAttrs,
+    pages: KernelPages,
     overwrites: Overwrites,
-    rights: KernelPermissions,
+    permissions: KernelPermissions,
     /// The number of open handles. `writers` counts the writable handles among them.
     handles: u32,
     writers: u32,
     /// The number of writes in progress, and their highest end offset since that number was last 0.
-    writes: u32,
+    running_writes: u32,
     writes_end: u64,
     extended_at: Time,
 }
@@ -142,18 +142,18 @@ impl FileView {
     pub fn new(length: u64) -> FileView {
         FileView {
             length,
-            measured: Time(0)..Time(0),
+            measured_during: Time(0)..Time(0),
             visible_length: length,
             kernel_length_min: length,
             truncations: 0,
             is_storing_byte: false,
-            cached: CachedAttrs::Nothing,
-            pages: Pages::default(),
+            cached_attrs: CachedAttrs::Nothing,
+            pages: KernelPages::default(),
             overwrites: Overwrites::default(),
-            rights: KernelPermissions::default(),
+            permissions: KernelPermissions::default(),
             handles: 0,
             writers: 0,
-            writes: 0,
+            running_writes: 0,
             writes_end: 0,
             extended_at: Time(0),
         }
@@ -164,13 +164,13 @@ impl FileView {
     /// version.
     pub fn resumed(now: Time, length: u64, has_pages: bool) -> FileView {
         let mut view = FileView {
-            measured: now..now,
+            measured_during: now..now,
             kernel_length_min: 0,
-            cached: CachedAttrs::Ambiguous,
+            cached_attrs: CachedAttrs::Ambiguous,
             ..FileView::new(length)
         };
         if has_pages {
-            view.pages.fill();
+            view.pages.record_fill();
         }
         view
     }
@@ -190,32 +190,32 @@ impl FileView {
 
     /// Whether the kernel has ever cached a page of the file.
     pub fn has_had_pages(&self) -> bool {
-        self.pages.mark() > 0
+        self.pages.fill_count() > 0
     }
 
     // --- lengths -----------------------------------------------------------------------------------
 
     /// Records the length measured for a call that started at `began`. On `false`, measure again.
     pub fn learn(&mut self, now: Time, began: Time, found: &Measured) -> bool {
-        self.rights.on_request();
+        self.permissions.on_request();
         self.update_length(now, found.length, found.age) != LengthOrder::Unknown
-            || self.measured.start >= began
+            || self.measured_during.start >= began
     }
 
     /// Chooses the length for a reply to the kernel. Call `learn` and run a `KernelRefresh` first, unless the
     /// kernel can repeat its request.
     pub fn answer(&mut self, now: Time, found: &Measured) -> Answer {
         let asked = if let Age::Recent(at) | Age::Fresh(at) = found.age { at } else { now };
-        self.rights.on_answer(found.rights, asked);
+        self.permissions.on_answer(found.rights, asked);
         let order = self.update_length(now, found.length, found.age);
-        let uses_measured =
-            order == LengthOrder::Overtaken || order == LengthOrder::Unknown && Mutant::OlderLengthTold.on();
+        let uses_measured = order == LengthOrder::ExtendedSince
+            || order == LengthOrder::Unknown && Mutant::OlderLengthTold.on();
         let length = if uses_measured { found.length } else { self.visible_length };
-        let may_keep = order == LengthOrder::Current && found.age != Age::Unknown && !self.is_behind();
+        let may_keep = order == LengthOrder::Adopted && found.age != Age::Unknown && !self.is_behind();
         if may_keep {
-            let replied = CachedAttrs::One(length, found.times);
-            let agrees = [CachedAttrs::Nothing, replied].contains(&self.cached);
-            self.cached = if agrees { replied } else { CachedAttrs::Ambiguous };
+            let replied = CachedAttrs::LengthAndTimes(length, found.times);
+            let agrees = [CachedAttrs::Nothing, replied].contains(&self.cached_attrs);
+            self.cached_attrs = if agrees { replied } else { CachedAttrs::Ambiguous };
         }
         Answer { length, may_keep }
     }
@@ -227,7 +227,7 @@ impl FileView {
 
     /// Whether a `KernelRefresh` must precede the reply with these attributes.
     pub fn needs_refresh(&self, found: &Measured) -> Invalidation {
-        match (self.is_behind(), self.rights.are_known(found.rights)) {
+        match (self.is_behind(), self.permissions.are_known(found.rights)) {
             (false, _) => Invalidation::NotNeeded,
             (true, true) => Invalidation::Needed,
             (true, false) => Invalidation::IfLengthIsWanted,
@@ -236,9 +236,9 @@ impl FileView {
 
     fn update_length(&mut self, now: Time, length: u64, age: Age) -> LengthOrder {
         let (asked, known) = match age {
-            Age::Unknown => (Time(0), self.measured.end.max(self.extended_at)),
-            Age::Recent(at) => (at - RECENT, self.measured.end.max(self.extended_at)),
-            Age::Fresh(at) => (at, self.measured.end),
+            Age::Unknown => (Time(0), self.measured_during.end.max(self.extended_at)),
+            Age::Recent(at) => (at - RECENT, self.measured_during.end.max(self.extended_at)),
+            Age::Fresh(at) => (at, self.measured_during.end),
         };
         if length != self.length && asked < known {
             return LengthOrder::Unknown;
@@ -246,13 +246,13 @@ impl FileView {
         if length < self.length && asked > Time(0) && asked <= self.extended_at {
             // The kernel ignores this length, or raises it again when the write returns.
             self.kernel_length_min = self.kernel_length_min.min(length);
-            return LengthOrder::Overtaken;
+            return LengthOrder::ExtendedSince;
         }
-        if asked > self.measured.start {
-            self.measured = asked..now;
+        if asked > self.measured_during.start {
+            self.measured_during = asked..now;
         }
         self.set_length(length);
-        LengthOrder::Current
+        LengthOrder::Adopted
     }
 
     fn set_length(&mut self, length: u64) {
@@ -269,12 +269,12 @@ impl FileView {
     /// Records a local truncation that started at `began`. The kernel never ignores its reply.
     pub fn truncated(&mut self, now: Time, began: Time, length: u64) {
         if length == 0 && self.kernel_length_min > 0 {
-            self.pages.invalidated(self.pages.mark());
+            self.pages.invalidated(self.pages.fill_count());
         }
         self.overwrites.forget_reads();
         self.truncations += 1;
         (self.length, self.visible_length, self.kernel_length_min) = (length, length, length);
-        (self.measured, self.cached) = (began..now, CachedAttrs::Nothing);
+        (self.measured_during, self.cached_attrs) = (began..now, CachedAttrs::Nothing);
     }
 
     // --- handles -----------------------------------------------------------------------------------
@@ -305,9 +305,9 @@ impl FileView {
 
     /// Records that the kernel reads `range` into its page cache on behalf of `thread`.
     pub fn begin_fill(&mut self, now: Time, range: Range<u64>, thread: u32) {
-        self.pages.fill();
+        self.pages.record_fill();
         if self.writers > 0 && !Mutant::ReadOvertakesWrite.on() {
-            self.overwrites.add_read(now, range, thread, self.pages.mark());
+            self.overwrites.add_read(now, range, thread, self.pages.fill_count());
         }
     }
 
@@ -319,9 +319,9 @@ impl FileView {
     }
 
     pub fn begin_write(&mut self, end: u64, path: WritePath) {
-        (self.writes, self.writes_end) = (self.writes + 1, self.writes_end.max(end));
+        (self.running_writes, self.writes_end) = (self.running_writes + 1, self.writes_end.max(end));
         if path == WritePath::Buffered {
-            self.pages.fill();
+            self.pages.record_fill();
         }
     }
 
@@ -331,25 +331,25 @@ impl FileView {
             (self.length, self.extended_at) = (end, now);
         }
         let is_padded = path == WritePath::Direct && self.pages.may_have_last_page();
-        let stale = StalePages { range: self.visible_length..end, mark: self.pages.mark() };
+        let stale = StalePages { range: self.visible_length..end, fill_count: self.pages.fill_count() };
         (is_padded && end > self.visible_length && !Mutant::WriteBeforeDrop.on()).then_some(stale)
     }
 
     /// Records that the kernel has invalidated the pages at the old end of the file.
     pub fn dropped(&mut self, stale: &StalePages) {
-        self.pages.last_page_invalidated(stale.mark);
+        self.pages.last_page_invalidated(stale.fill_count);
     }
 
     /// Records the reply to a write that has reached offset `end`, or has failed (`None`).
     pub fn end_write(&mut self, end: Option<u64>) {
-        self.writes -= 1;
-        if self.writes == 0 {
+        self.running_writes -= 1;
+        if self.running_writes == 0 {
             self.writes_end = 0;
         }
         if let Some(end) = end.map(|end| end.min(self.length)) {
             self.visible_length = self.visible_length.max(end);
             self.kernel_length_min = self.kernel_length_min.max(end);
-            self.cached = CachedAttrs::Nothing;
+            self.cached_attrs = CachedAttrs::Nothing;
         }
     }
 }

@@ -2,8 +2,8 @@
 //! answered. (Dean and Barroso, "The Tail at Scale", CACM 2013: hedged requests.)
 
 /// Number of recent reads whose times are remembered.
-const SAMPLES: usize = 128;
-const RECOMPUTE_EVERY: usize = 16;
+const LATENCY_SAMPLES: usize = 128;
+const SAMPLES_PER_UPDATE: usize = 16;
 /// Bounds of the hedge delay. A shorter delay would cost more than it gains; with a longer delay, programs
 /// would notice a server that hangs.
 const DELAY_US_MIN: u64 = 5_000;
@@ -12,28 +12,32 @@ const INITIAL_DELAY_US: u64 = 50_000;
 
 /// The times of recent reads, and the delay that follows from them.
 #[derive(Clone, Debug)]
-pub struct Hedge {
-    samples: Vec<u64>,
-    next: usize,
+pub struct HedgeDelay {
+    latencies_us: Vec<u64>,
+    next_slot: usize,
     after_us: u64,
 }
 
-impl Default for Hedge {
+impl Default for HedgeDelay {
     fn default() -> Self {
-        Hedge { samples: Vec::with_capacity(SAMPLES), next: 0, after_us: INITIAL_DELAY_US }
+        HedgeDelay {
+            latencies_us: Vec::with_capacity(LATENCY_SAMPLES),
+            next_slot: 0,
+            after_us: INITIAL_DELAY_US,
+        }
     }
 }
 
-impl Hedge {
+impl HedgeDelay {
     pub fn record_latency(&mut self, us: u64) {
-        if self.samples.len() < SAMPLES {
-            self.samples.push(us);
+        if self.latencies_us.len() < LATENCY_SAMPLES {
+            self.latencies_us.push(us);
         } else {
-            self.samples[self.next] = us;
+            self.latencies_us[self.next_slot] = us;
         }
-        self.next = (self.next + 1) % SAMPLES;
-        if self.next.is_multiple_of(RECOMPUTE_EVERY) {
-            let mut sorted = self.samples.clone();
+        self.next_slot = (self.next_slot + 1) % LATENCY_SAMPLES;
+        if self.next_slot.is_multiple_of(SAMPLES_PER_UPDATE) {
+            let mut sorted = self.latencies_us.clone();
             let at = (sorted.len() * 95 / 100).min(sorted.len() - 1);
             let (_, p95, _) = sorted.select_nth_unstable(at);
             self.after_us = (2 * *p95).clamp(DELAY_US_MIN, DELAY_US_MAX);
@@ -52,18 +56,18 @@ mod tests {
 
     #[test]
     fn it_follows_what_reads_take_within_bounds() {
-        let mut hedge = Hedge::default();
+        let mut hedge = HedgeDelay::default();
         assert_eq!(hedge.after_us(), INITIAL_DELAY_US);
-        for _ in 0..SAMPLES {
+        for _ in 0..LATENCY_SAMPLES {
             hedge.record_latency(10);
         }
         assert_eq!(hedge.after_us(), DELAY_US_MIN);
         // Fewer than one read in twenty is slow. These are the ones that hedging replaces.
-        for n in 0..SAMPLES {
+        for n in 0..LATENCY_SAMPLES {
             hedge.record_latency(if n % 25 == 0 { 900_000 } else { 10_000 });
         }
         assert_eq!(hedge.after_us(), 20_000);
-        for _ in 0..SAMPLES {
+        for _ in 0..LATENCY_SAMPLES {
             hedge.record_latency(900_000);
         }
         assert_eq!(hedge.after_us(), DELAY_US_MAX);

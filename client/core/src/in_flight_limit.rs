@@ -11,10 +11,10 @@ pub struct InFlightLimit {
     max_if_slow: usize,
     /// A request faster than this is bound by disks, which serve many requests in parallel, and not by a
     /// shared link. The limit may then grow to `max_if_fast`.
-    fast_ms: u64,
+    fast_latency_ms: u64,
     max_if_fast: usize,
     /// Latency of the fastest request so far, taken as the latency without queueing.
-    quickest_ms: u64,
+    latency_min_ms: u64,
 }
 
 impl InFlightLimit {
@@ -24,15 +24,22 @@ impl InFlightLimit {
             limit: 2,
             min: 2,
             max_if_slow: 6,
-            fast_ms: 50,
+            fast_latency_ms: 50,
             max_if_fast: 12,
-            quickest_ms: u64::MAX,
+            latency_min_ms: u64::MAX,
         }
     }
 
     /// For reads of at most 256 KiB (`PIECE_BYTES_MAX`).
     pub fn of_reads() -> InFlightLimit {
-        InFlightLimit { limit: 4, min: 4, max_if_slow: 4, fast_ms: 12, max_if_fast: 8, quickest_ms: u64::MAX }
+        InFlightLimit {
+            limit: 4,
+            min: 4,
+            max_if_slow: 4,
+            fast_latency_ms: 12,
+            max_if_fast: 8,
+            latency_min_ms: u64::MAX,
+        }
     }
 
     pub fn is_full(&self, in_flight: usize) -> bool {
@@ -40,13 +47,13 @@ impl InFlightLimit {
     }
 
     pub fn record_latency(&mut self, ms: u64) {
-        self.quickest_ms = self.quickest_ms.min(ms);
-        if ms < self.fast_ms {
+        self.latency_min_ms = self.latency_min_ms.min(ms);
+        if ms < self.fast_latency_ms {
             self.limit = (self.limit + 1).min(self.max_if_fast);
             return;
         }
         // Estimate how many of the requests in flight were merely queued.
-        let waited = self.limit as f64 * (1.0 - self.quickest_ms as f64 / ms as f64);
+        let waited = self.limit as f64 * (1.0 - self.latency_min_ms as f64 / ms as f64);
         self.limit = match waited {
             ..0.5 => self.limit + 1,
             1.5.. => self.limit - 1,

@@ -15,10 +15,10 @@ pub mod strip_choice;
 mod timeout;
 pub mod write_behind;
 
-pub use hedge::Hedge;
+pub use hedge::HedgeDelay;
 pub use in_flight_limit::InFlightLimit;
 pub use layout::{ChunkRange, Layout};
 pub use read_ahead::ReadAhead;
-pub use request_counter::{RequestCounter, Ticket};
+pub use request_counter::{RequestCounter, RequestTicket};
 pub use retry::{Attempts, RetryAction, retry_action};
 pub use timeout::Timeout;

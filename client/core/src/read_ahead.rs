@@ -8,7 +8,7 @@ use common::FileId;
 use std::collections::VecDeque;
 
 /// Maximum number of prefetched, unopened files per directory. The window is refilled when half empty.
-const WINDOW: usize = 32;
+const PREFETCHED_FILES_MAX: usize = 32;
 const DIRECTORIES_MAX: usize = 64;
 /// The credit that prefetching one file costs. Opening a file that was not prefetched earns 1.
 const PREFETCH_COST: u32 = 8;
@@ -18,27 +18,27 @@ const CREDIT_MAX: u32 = 256 * PREFETCH_COST;
 const CREDIT_MIN: u32 = 4 * PREFETCH_COST;
 
 #[derive(Debug)]
-struct Directory {
+struct DirectoryScan {
     id: FileId,
-    last: FileId,
-    next: VecDeque<FileId>,
+    last_opened: FileId,
+    predicted: VecDeque<FileId>,
     /// How many files were prefetched, and are not opened yet.
-    ahead: usize,
+    prefetched: usize,
 }
 
 /// The small files that programs have opened lately.
 #[derive(Debug)]
 pub struct ReadAhead {
     /// Ordered from least to most recently used.
-    directories: VecDeque<Directory>,
-    credit: u32,
+    directories: VecDeque<DirectoryScan>,
+    prefetch_credit: u32,
     /// Whether the last opened file was prefetched. If so, a new directory is prefetched at its first open.
-    was_useful: bool,
+    was_prefetch_hit: bool,
 }
 
 impl Default for ReadAhead {
     fn default() -> ReadAhead {
-        ReadAhead { directories: VecDeque::new(), credit: INITIAL_CREDIT, was_useful: false }
+        ReadAhead { directories: VecDeque::new(), prefetch_credit: INITIAL_CREDIT, was_prefetch_hit: false }
     }
 }
 
@@ -55,27 +55,34 @@ impl ReadAhead {
         let (id, file) = directory_and_file;
         let at = self.directories.iter().position(|known| known.id == id);
         let known = at.and_then(|at| self.directories.remove(at));
-        let is_scan = std::mem::replace(&mut self.was_useful, was_ahead) || known.is_some();
-        let mut directory = known.unwrap_or(Directory { id, last: file, next: VecDeque::new(), ahead: 0 });
-        self.credit = (self.credit + if was_ahead { 2 * PREFETCH_COST } else { 1 }).min(CREDIT_MAX);
+        let is_scan = std::mem::replace(&mut self.was_prefetch_hit, was_ahead) || known.is_some();
+        let mut directory = known.unwrap_or(DirectoryScan {
+            id,
+            last_opened: file,
+            predicted: VecDeque::new(),
+            prefetched: 0,
+        });
+        self.prefetch_credit =
+            (self.prefetch_credit + if was_ahead { 2 * PREFETCH_COST } else { 1 }).min(CREDIT_MAX);
         if was_ahead {
-            directory.ahead = directory.ahead.saturating_sub(1);
-        } else if is_scan && self.credit >= CREDIT_MIN {
-            self.credit -= PREFETCH_COST;
-            (directory.next, directory.ahead) = (predict_next_files(inodes(), directory.last, file), 0);
+            directory.prefetched = directory.prefetched.saturating_sub(1);
+        } else if is_scan && self.prefetch_credit >= CREDIT_MIN {
+            self.prefetch_credit -= PREFETCH_COST;
+            (directory.predicted, directory.prefetched) =
+                (predict_next_files(inodes(), directory.last_opened, file), 0);
         }
-        if directory.ahead <= WINDOW / 2 {
-            while directory.ahead < WINDOW
-                && self.credit >= PREFETCH_COST
-                && let Some(next) = directory.next.pop_front()
+        if directory.prefetched <= PREFETCHED_FILES_MAX / 2 {
+            while directory.prefetched < PREFETCHED_FILES_MAX
+                && self.prefetch_credit >= PREFETCH_COST
+                && let Some(next) = directory.predicted.pop_front()
             {
                 if read(next) {
-                    directory.ahead += 1;
-                    self.credit -= PREFETCH_COST;
+                    directory.prefetched += 1;
+                    self.prefetch_credit -= PREFETCH_COST;
                 }
             }
         }
-        directory.last = file;
+        directory.last_opened = file;
         if self.directories.len() == DIRECTORIES_MAX {
             self.directories.pop_front();
         }

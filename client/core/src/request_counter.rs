@@ -6,22 +6,22 @@ use std::collections::BTreeSet;
 #[derive(Clone, Debug)]
 pub struct RequestCounter {
     client: ClientId,
-    next: u64,
+    next_seq: u64,
     unanswered: BTreeSet<u64>,
 }
 
 /// The ids that are sent with each attempt of a request, so that the server can detect duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ticket {
+pub struct RequestTicket {
     /// Number of the request, the same in all attempts.
     pub request: RequestId,
     /// The server may forget its answers to all requests with lower numbers.
-    pub lowest: u64,
+    pub lowest_unanswered: u64,
 }
 
 impl RequestCounter {
     pub fn new(client: ClientId) -> RequestCounter {
-        RequestCounter { client, next: 1, unanswered: BTreeSet::new() }
+        RequestCounter { client, next_seq: 1, unanswered: BTreeSet::new() }
     }
 
     pub fn client(&self) -> ClientId {
@@ -29,15 +29,15 @@ impl RequestCounter {
     }
 
     pub fn begin(&mut self) -> RequestId {
-        let seq = self.next;
-        self.next += 1;
+        let seq = self.next_seq;
+        self.next_seq += 1;
         self.unanswered.insert(seq);
         RequestId { client: self.client, seq }
     }
 
-    pub fn ticket(&self, request: RequestId) -> Ticket {
+    pub fn ticket(&self, request: RequestId) -> RequestTicket {
         let lowest = self.unanswered.first().copied().unwrap_or(request.seq);
-        Ticket { request, lowest: lowest.min(request.seq) }
+        RequestTicket { request, lowest_unanswered: lowest.min(request.seq) }
     }
 
     /// Ends a request that was answered or given up.
@@ -58,7 +58,7 @@ impl RequestCounter {
 
     /// Whether the next request would lie outside a `window` that starts at the lowest unanswered request.
     pub fn is_full(&self, window: u64) -> bool {
-        self.unanswered.first().is_some_and(|lowest| self.next - lowest >= window)
+        self.unanswered.first().is_some_and(|lowest| self.next_seq - lowest >= window)
     }
 }
 
@@ -72,18 +72,21 @@ mod tests {
         let first = session.begin();
         let second = session.begin();
         session.end(second);
-        assert_eq!(session.ticket(first).lowest, 1);
+        assert_eq!(session.ticket(first).lowest_unanswered, 1);
         assert!(!session.is_full(3));
         assert!(session.is_full(2));
         session.end(first);
         assert!(!session.is_full(1));
         let third = session.begin();
-        assert_eq!(session.ticket(third), Ticket { request: third, lowest: 3 });
+        assert_eq!(session.ticket(third), RequestTicket { request: third, lowest_unanswered: 3 });
         // A request of the old client id does not affect the new one.
         session.change_client_id(ClientId(7), ClientId(8));
         let new = session.begin();
         session.change_client_id(ClientId(7), ClientId(9));
         session.end(first);
-        assert_eq!((new.client, session.ticket(new).lowest, session.is_full(1)), (ClientId(8), 1, true));
+        assert_eq!(
+            (new.client, session.ticket(new).lowest_unanswered, session.is_full(1)),
+            (ClientId(8), 1, true)
+        );
     }
 }

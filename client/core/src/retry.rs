@@ -6,12 +6,12 @@ use common::{Code, Mutant, Span, Time};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryAction {
     /// Ask the masters for the chunk's configuration, then try again.
-    Refresh,
+    RefreshConfig,
     /// Wait a moment, then try again at the same store.
     Wait,
     /// Send the data again, to the primary alone.
     PushAgain,
-    Elsewhere,
+    TryOtherReplica,
     /// Return the refusal to the caller: the request was not carried out, and a retry would not help.
     GiveUp,
 }
@@ -22,54 +22,58 @@ pub enum RetryAction {
 #[derive(Clone, Copy, Debug)]
 pub struct Attempts {
     dedup_window: Span,
-    since: Option<Time>,
+    first_sent: Option<Time>,
 }
 
 impl Attempts {
     pub fn of_write() -> Attempts {
-        Attempts::within(Span::from_ms(CLIENT_RETRY_MS))
+        Attempts::with_dedup_window(Span::from_ms(CLIENT_RETRY_MS))
     }
 
     pub fn of_change() -> Attempts {
-        Attempts::within(Span::from_ms(CHANGE_RETRY_MS))
+        Attempts::with_dedup_window(Span::from_ms(CHANGE_RETRY_MS))
     }
 
     /// No limit, for a read-only request.
     pub fn of_query() -> Attempts {
-        Attempts::within(Span(u64::MAX))
+        Attempts::with_dedup_window(Span(u64::MAX))
     }
 
     /// The retry limit for a request whose duplicates servers detect for this long.
-    pub fn within(dedup_window: Span) -> Attempts {
-        Attempts { dedup_window, since: None }
+    pub fn with_dedup_window(dedup_window: Span) -> Attempts {
+        Attempts { dedup_window, first_sent: None }
     }
 
     /// Begins an attempt now. Returns whether it may be sent.
     pub fn begin(&mut self, now: Time) -> bool {
-        self.since.get_or_insert(now);
+        self.first_sent.get_or_insert(now);
         !self.have_expired(now)
     }
 
     pub fn have_begun(&self) -> bool {
-        self.since.is_some()
+        self.first_sent.is_some()
     }
 
     /// Whether a retry is unsafe, because the servers may no longer detect it as a duplicate.
     pub fn have_expired(&self, now: Time) -> bool {
-        let is_old = self.since.is_some_and(|since| now.since(since) >= self.dedup_window);
+        let is_old = self.first_sent.is_some_and(|since| now.since(since) >= self.dedup_window);
         is_old && !Mutant::ChangeRepeated.on()
     }
 }
 
 pub fn retry_action(code: Code) -> RetryAction {
     match code {
-        Code::StaleEpoch | Code::UnknownEpoch | Code::NotPrimary | Code::NotInSession => RetryAction::Refresh,
-        Code::Reconfiguring | Code::Shutdown | Code::DiskFailed | Code::NoServers => RetryAction::Refresh,
+        Code::StaleEpoch | Code::UnknownEpoch | Code::NotPrimary | Code::NotInSession => {
+            RetryAction::RefreshConfig
+        }
+        Code::Reconfiguring | Code::Shutdown | Code::DiskFailed | Code::NoServers => {
+            RetryAction::RefreshConfig
+        }
         // The masters add a new capability to each configuration.
-        Code::Frozen | Code::Unavailable | Code::NotLeader | Code::NoCapability => RetryAction::Refresh,
+        Code::Frozen | Code::Unavailable | Code::NotLeader | Code::NoCapability => RetryAction::RefreshConfig,
         Code::Busy | Code::Gap => RetryAction::Wait,
         Code::PieceMissing | Code::ChainBroken => RetryAction::PushAgain,
-        Code::Corrupt | Code::BadChecksum => RetryAction::Elsewhere,
+        Code::Corrupt | Code::BadChecksum => RetryAction::TryOtherReplica,
         _ => RetryAction::GiveUp,
     }
 }

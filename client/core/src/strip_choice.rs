@@ -10,13 +10,13 @@ use common::wire::ChunkConfig;
 use std::time::Duration;
 
 /// Minimum delay of a hedged read: the first store may be decoding, and a second would repeat that work.
-pub const HEDGE_MIN: Duration = Duration::from_millis(50);
+pub const HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
 
 /// The stores of a coded chunk in the order in which they are asked; `None` if the chunk has replicas.
 ///
 /// The store that holds the middle of the range comes first, whatever its rack and load. The other stores,
 /// which must fetch or decode the data, follow in round-robin order. Unresponsive stores come last.
-pub fn order(
+pub fn store_order(
     config: &ChunkConfig,
     offset: u64,
     len: u32,
@@ -51,7 +51,7 @@ mod tests {
     }
 
     fn first(config: &ChunkConfig, offset: u64, len: u32) -> StoreId {
-        order(config, offset, len, 0, |_| false).unwrap()[0]
+        store_order(config, offset, len, 0, |_| false).unwrap()[0]
     }
 
     #[test]
@@ -72,7 +72,7 @@ mod tests {
         let mut firsts = BTreeSet::new();
         for fragment in 0..5 {
             let offset = fragment * PIECE_BYTES_MAX as u64;
-            let order = order(&coded(64 * MIB), offset, 4096, 0, |store| store == StoreId(10)).unwrap();
+            let order = store_order(&coded(64 * MIB), offset, 4096, 0, |store| store == StoreId(10)).unwrap();
             assert_eq!((order.iter().collect::<BTreeSet<_>>().len(), order[5]), (6, StoreId(10)));
             firsts.insert(order[0]);
         }
@@ -81,6 +81,6 @@ mod tests {
 
     #[test]
     fn replicas_have_no_such_order() {
-        assert_eq!(order(&ChunkConfig { wait_ms: 0, ..coded(MIB) }, 0, 1, 0, |_| false), None);
+        assert_eq!(store_order(&ChunkConfig { wait_ms: 0, ..coded(MIB) }, 0, 1, 0, |_| false), None);
     }
 }

@@ -9,26 +9,26 @@ const DOUBLINGS_MAX: u32 = 3;
 pub struct Timeout {
     min_ms: u64,
     /// Moving averages of the latency and of its deviation. Both are 0 before the first answer.
-    smoothed: u64,
-    deviation: u64,
+    smoothed_ms: u64,
+    deviation_ms: u64,
     /// How often the timeout is doubled, because requests got no answer in time.
     doublings: u32,
 }
 
 impl Timeout {
     pub fn new(min_ms: u64) -> Timeout {
-        Timeout { min_ms, smoothed: 0, deviation: 0, doublings: 0 }
+        Timeout { min_ms, smoothed_ms: 0, deviation_ms: 0, doublings: 0 }
     }
 
-    pub fn ms(&self) -> u64 {
-        let usual = self.smoothed + 4 * self.deviation;
+    pub fn current_ms(&self) -> u64 {
+        let usual = self.smoothed_ms + 4 * self.deviation_ms;
         (usual.max(self.min_ms) << self.doublings).min(self.min_ms << DOUBLINGS_MAX)
     }
 
     pub fn record_latency(&mut self, ms: u64) {
         self.doublings = 0;
-        self.deviation = (3 * self.deviation + self.smoothed.abs_diff(ms)) / 4;
-        self.smoothed = (7 * self.smoothed + ms) / 8;
+        self.deviation_ms = (3 * self.deviation_ms + self.smoothed_ms.abs_diff(ms)) / 4;
+        self.smoothed_ms = (7 * self.smoothed_ms + ms) / 8;
     }
 
     /// Doubles the timeout after an unanswered request. `then` is the timeout with which that request was
@@ -46,11 +46,11 @@ mod tests {
     fn it_follows_what_answers_take_and_is_never_short() {
         let mut timeout = Timeout::new(700);
         (0..20).for_each(|_| timeout.record_latency(30));
-        assert_eq!(timeout.ms(), 700);
+        assert_eq!(timeout.current_ms(), 700);
         (0..50).for_each(|n| timeout.record_latency(if n % 2 == 0 { 1000 } else { 2000 }));
-        assert!((2000..5600).contains(&timeout.ms()), "{}", timeout.ms());
+        assert!((2000..5600).contains(&timeout.current_ms()), "{}", timeout.current_ms());
         (0..50).for_each(|_| timeout.record_latency(30));
-        assert_eq!(timeout.ms(), 700);
+        assert_eq!(timeout.current_ms(), 700);
     }
 
     #[test]
@@ -58,10 +58,10 @@ mod tests {
         let mut timeout = Timeout::new(700);
         let then = timeout;
         (0..6).for_each(|_| timeout.record_timeout(then));
-        assert_eq!(timeout.ms(), 1400);
+        assert_eq!(timeout.current_ms(), 1400);
         (0..6).for_each(|_| timeout.record_timeout(timeout));
-        assert_eq!(timeout.ms(), 5600);
+        assert_eq!(timeout.current_ms(), 5600);
         timeout.record_latency(100);
-        assert_eq!(timeout.ms(), 700, "an answer ends it");
+        assert_eq!(timeout.current_ms(), 700, "an answer ends it");
     }
 }

@@ -24,13 +24,13 @@ use common::limits::{DELEGATION_RETURN_MS, DRIFT_PERCENT, LOCK_WAIT_MS};
 use common::wire::client_master::{Attr, FileKind, Policy, SetTime};
 use common::wire::delegation::DELEGATION_MS;
 use common::{Code, FileId, Mutant, Span, Time};
-use queue::{DataState, Queue};
+use queue::{ChangeQueue, DataState};
 use std::collections::VecDeque;
 use std::ops::Range;
-use tables::{Node, Tables};
+use tables::{DelegatedTables, LocalInode};
 
 /// A recalled directory must be returned within this time. The masters' timer starts a little earlier.
-const RETURNED_WITHIN: Span = Span::from_ms(DELEGATION_RETURN_MS * (100 - DRIFT_PERCENT) / 100);
+const RECALL_TIMEOUT: Span = Span::from_ms(DELEGATION_RETURN_MS * (100 - DRIFT_PERCENT) / 100);
 
 /// The result of an operation in directories that are delegated to this mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,10 +96,10 @@ pub struct ReservedFile {
 /// The delegations of a mount, and its changes that the masters do not know yet.
 #[derive(Debug, Default)]
 pub struct WriteBehind {
-    tables: Tables,
-    queue: Queue,
+    tables: DelegatedTables,
+    queue: ChangeQueue,
     /// The reserved inode numbers that are still unused.
-    numbers: VecDeque<Range<u64>>,
+    reserved_inodes: VecDeque<Range<u64>>,
     /// No other client can change the delegated directories before this time.
     valid_until: Time,
     losses: u64,
@@ -111,7 +111,7 @@ impl WriteBehind {
     /// Renews the delegations, after the masters have answered a request sent at `sent`. Has no effect while
     /// a recalled directory is overdue: the masters may then revoke all delegations at any moment.
     pub fn renewed(&mut self, sent: Time) {
-        let is_late = self.tables.oldest_recall().is_some_and(|since| sent.since(since) >= RETURNED_WITHIN);
+        let is_late = self.tables.oldest_recall().is_some_and(|since| sent.since(since) >= RECALL_TIMEOUT);
         if is_late {
             return;
         }
@@ -163,7 +163,7 @@ impl WriteBehind {
 
     /// Whether this mount holds a usable delegation of the directory. Also marks the directory as used.
     pub fn holds(&mut self, directory: FileId, now: Time) -> bool {
-        self.is_valid(now) && self.tables.usable(directory, now).is_some()
+        self.is_valid(now) && self.tables.use_directory(directory, now).is_some()
     }
 
     /// The policy of a delegated directory, for which files are reserved.
@@ -173,23 +173,23 @@ impl WriteBehind {
 
     /// Marks the recalled directories for return, along with all that no program has used for a while.
     pub fn recalled(&mut self, recalls: &DirectoryRecalls, now: Time) {
-        self.tables.recalled(recalls, now);
+        self.tables.on_recalls(recalls, now);
     }
 
     /// Directories to return: those that were recalled, and have no pending changes.
     pub fn to_return(&self) -> Vec<FileId> {
         let is_sent = |directory: &FileId| !self.is_pending(*directory) || Mutant::ReturnBeforeBatch.on();
-        self.tables.returning().filter(is_sent).collect()
+        self.tables.recalled_dirs().filter(is_sent).collect()
     }
 
     /// Whether another client needs a directory that is to be returned.
     pub fn is_wanted(&self, directory: FileId) -> bool {
-        self.tables.is_wanted(directory)
+        self.tables.is_wanted_back(directory)
     }
 
     /// Whether a directory was recalled, and is not returned yet.
     pub fn has_to_return(&self) -> bool {
-        self.tables.returning().next().is_some()
+        self.tables.recalled_dirs().next().is_some()
     }
 
     /// Bounds memory use: marks idle directories for return, and if need be the largest directory in use.
@@ -217,19 +217,19 @@ impl WriteBehind {
     // --- reserved inodes -----------------------------------------------------------------------
 
     pub fn add_numbers(&mut self, first: FileId, count: u32) {
-        self.numbers.push_back(first.0..first.0 + u64::from(count));
+        self.reserved_inodes.push_back(first.0..first.0 + u64::from(count));
     }
 
     pub fn numbers_left(&self) -> u64 {
-        self.numbers.iter().map(|range| range.end - range.start).sum()
+        self.reserved_inodes.iter().map(|range| range.end - range.start).sum()
     }
 
-    fn take_number(&mut self) -> Option<FileId> {
-        let Range { start: next, end } = self.numbers.front_mut()?;
+    fn take_inode_number(&mut self) -> Option<FileId> {
+        let Range { start: next, end } = self.reserved_inodes.front_mut()?;
         let number = FileId(*next);
         *next += 1;
         if next == end {
-            self.numbers.pop_front();
+            self.reserved_inodes.pop_front();
         }
         Some(number)
     }
@@ -286,19 +286,19 @@ impl WriteBehind {
         let node = self.tables.node(inode)?;
         let directory = if node.attr.kind == FileKind::Directory { inode } else { node.directory };
         let attr = node.is_current.then(|| node.attr.clone())?;
-        self.tables.usable(directory, now).map(|_| attr)
+        self.tables.use_directory(directory, now).map(|_| attr)
     }
 
     /// The attributes of a file that this mount has not changed since the delegation. Other clients may have written to
     /// it, so length and times can be old.
     pub fn listed_attr(&self, inode: FileId) -> Option<Attr> {
-        self.tables.node(inode).filter(|node| node.is_as_listed).map(|node| node.attr.clone())
+        self.tables.node(inode).filter(|node| node.matches_listing).map(|node| node.attr.clone())
     }
 
     /// Whether the inode's directory (see `home`) has been delegated to this mount at least since `since`.
     pub fn holds_since(&mut self, inode: FileId, since: Time, now: Time) -> bool {
         let home = self.home(inode, now).and_then(|home| self.tables.directory(home));
-        home.is_some_and(|known| known.since <= since)
+        home.is_some_and(|known| known.delegated_at <= since)
     }
 
     /// The delegated directory to which the attributes of an inode belong.
@@ -350,7 +350,7 @@ impl WriteBehind {
 
     /// Records a hard link made at the masters, which handle all further changes of the inode's names.
     pub fn linked(&mut self, inode: FileId) {
-        self.tables.linked(inode);
+        self.tables.on_linked(inode);
     }
 
     // --- the bytes of new files ------------------------------------------------------------------------
@@ -442,20 +442,20 @@ impl WriteBehind {
         // Report at least one chunk, or copy programs would take the file for sparse and search for holes.
         node.attr.count = node.attr.count.max(1);
         (node.attr.mtime_ns, node.attr.ctime_ns) = (time_ns, time_ns);
-        self.queue.written(file, end, time_ns);
+        self.queue.on_written(file, end, time_ns);
     }
 
     /// Records that the flush after a `closes_later` is complete. Call this once for each such flush, with
     /// the file's current length.
     pub fn durable(&mut self, file: FileId, length: u64) {
-        self.queue.close_is_durable(file, length);
+        self.queue.on_close_durable(file, length);
     }
 
     // --- batches ---------------------------------------------------------------------------------------
 
     /// The sequence number of this mount's latest change.
     pub fn last_change(&self) -> u64 {
-        self.queue.last()
+        self.queue.last_change()
     }
 
     /// Whether the masters have all changes up to this number.
@@ -465,7 +465,7 @@ impl WriteBehind {
 
     /// The number of unacknowledged changes, and the age of the oldest.
     pub fn unsent(&self, now: Time) -> (usize, Span) {
-        self.queue.unsent(now)
+        self.queue.backlog(now)
     }
 
     /// Whether programs have to wait before they change anything more.
@@ -481,7 +481,7 @@ impl WriteBehind {
 
     /// Records that the masters have applied the batch. Returns the new files that the batch has named.
     pub fn answered(&mut self) -> Vec<Named> {
-        let named = self.queue.answered();
+        let named = self.queue.on_batch_answered();
         for file in named.iter().filter(|file| file.is_open) {
             // From now on the file's length and time are reported like those of any other file.
             self.tables.forget_attr(file.file);
@@ -490,9 +490,9 @@ impl WriteBehind {
     }
 }
 
-impl Node {
-    fn current(directory: FileId, attr: Attr) -> Node {
-        Node { directory, attr, is_current: true, is_as_listed: false }
+impl LocalInode {
+    fn current(directory: FileId, attr: Attr) -> LocalInode {
+        LocalInode { directory, attr, is_current: true, matches_listing: false }
     }
 }
 

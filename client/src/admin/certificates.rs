@@ -1,6 +1,6 @@
 //! Requests of administrators about the members of a cluster with certificates.
 
-use crate::admin::s3_keys::NO_S3_KEYS;
+use crate::admin::s3_keys::S3_KEYS_UNSUPPORTED;
 use crate::masters::unpack;
 use crate::support::error::{if_supported, needs_upgrade};
 use crate::{Client, ClientFile, Error, Result};
@@ -16,7 +16,7 @@ use std::time::Duration;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many paths of typical length fit into one reply.
-const PATHS_AT_A_TIME: usize = 256;
+const PATHS_PER_REQUEST: usize = 256;
 
 /// Who can use a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Client {
             Role::HistoryKeeper { .. } => {
                 "the masters do not know clients that keep history yet: upgrade them"
             }
-            _ => NO_S3_KEYS,
+            _ => S3_KEYS_UNSUPPORTED,
         };
         // The request is idempotent: for a known key, the masters return the same certificate.
         let request = AccessRequest::Admit { applicant: Applicant { key, role, name: name.into() } };
@@ -92,7 +92,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn paths_of_directories(&self, directories: &[FileId]) -> Result<BTreeMap<FileId, Vec<u8>>> {
         let mut paths = BTreeMap::new();
-        for directories in directories.chunks(PATHS_AT_A_TIME) {
+        for directories in directories.chunks(PATHS_PER_REQUEST) {
             if let Some(reply) =
                 if_supported(self.ask(MasterRequest::Paths { directories: directories.into() }).await)?
             {
@@ -202,7 +202,7 @@ impl Client {
                 "not all masters know certificates yet; `cairn admin status` names those that are waited for";
             return Err(needs_upgrade(about));
         }
-        Ok(addresses(status))
+        Ok(master_addresses(status))
     }
 
     /// Switches to a certificate of the latest authority at once, without the usual wait for all stores to
@@ -218,12 +218,12 @@ impl Client {
     /// The authorities that the masters trust: two during a rotation, and otherwise one.
     #[doc(hidden)]
     pub async fn trusted_authorities(&self) -> Result<Vec<PublicKey>> {
-        Ok(self.inner.masters.certify().await?.1)
+        Ok(self.inner.masters.request_certificate().await?.1)
     }
 }
 
 /// The addresses of all masters, the leader's first: a join token holds one address, which must be live.
-fn addresses(mut status: Status) -> Vec<String> {
+fn master_addresses(mut status: Status) -> Vec<String> {
     status.masters.sort_by_key(|(id, ..)| Some(*id) != status.leader);
     status.masters.into_iter().map(|(_, addr, _)| addr).collect()
 }
@@ -249,6 +249,6 @@ mod tests {
             digest: (0, 0),
             rules: (4, 4),
         };
-        assert_eq!(addresses(status), ["10.0.0.2:7000", "10.0.0.1:7000", "10.0.0.3:7000"]);
+        assert_eq!(master_addresses(status), ["10.0.0.2:7000", "10.0.0.1:7000", "10.0.0.3:7000"]);
     }
 }

@@ -2,7 +2,7 @@
 //! their MTU, small messages pass and data does not.
 
 use crate::Client;
-use crate::chunk::connections::Class;
+use crate::chunk::connections::ConnClass;
 use bytes::Bytes;
 use common::limits::{PIECE_BYTES_MAX, WRITE_BYTES_MAX};
 use common::wire::Piece;
@@ -30,7 +30,7 @@ impl Client {
     /// Sends a store a frame of the maximum size. The store refuses it without writing anything, because it belongs
     /// to a write that would be too long.
     pub async fn probe(&self, store: StoreId) -> Probe {
-        let conn = match self.inner.io.conn(store, Class::Bulk).await {
+        let conn = match self.inner.io.conn(store, ConnClass::Bulk).await {
             Ok(conn) => conn,
             Err(error) => return Probe::Unreachable(error.to_string()),
         };

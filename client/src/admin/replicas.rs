@@ -39,7 +39,7 @@ impl Client {
     pub async fn replica(&self, config: &ChunkConfig, store: StoreId) -> Result<ReplicaView> {
         let view = self.inner.io.stat_replica(config, store).await;
         let what = || format!("{} on {store}", config.handle);
-        view.map_err(|failure| Error::Unreadable { what: what(), last: failure.last })
+        view.map_err(|failure| Error::Unreadable { what: what(), last: failure.reason })
     }
 
     /// Reads a range of a chunk from one of its replicas: at most `PIECE_BYTES_MAX`, or less if the chunk

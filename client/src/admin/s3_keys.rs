@@ -9,7 +9,7 @@ use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::s3_keys::{NewS3Key, S3KeyItem};
 
-pub(super) const NO_S3_KEYS: &str = "the masters do not know S3 keys and gateways yet: upgrade them";
+pub(super) const S3_KEYS_UNSUPPORTED: &str = "the masters do not know S3 keys and gateways yet: upgrade them";
 
 impl Client {
     /// The valid S3 keys whose directories lie within that of this client, which must be a gateway.
@@ -23,7 +23,7 @@ impl Client {
             _ => Err(Error::Unexpected("fetch S3 keys")),
         };
         if_supported(self.inner.masters.all_pages(request, page).await)?
-            .ok_or_else(|| needs_upgrade(NO_S3_KEYS))
+            .ok_or_else(|| needs_upgrade(S3_KEYS_UNSUPPORTED))
     }
 
     /// Adds an S3 key, as an administrator. `remove_member` revokes it.
@@ -32,7 +32,7 @@ impl Client {
         match self.ask_about_s3(AccessRequest::AddS3Key(key)).await? {
             Some(AccessReply::S3KeyAdded(client)) => Ok(client),
             Some(_) => Err(Error::Unexpected("add an S3 key")),
-            None => Err(needs_upgrade(NO_S3_KEYS)),
+            None => Err(needs_upgrade(S3_KEYS_UNSUPPORTED)),
         }
     }
 

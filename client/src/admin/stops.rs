@@ -4,14 +4,14 @@ use crate::masters::unpack;
 use crate::support::error::{if_supported, needs_upgrade};
 use crate::{Client, Result};
 use common::wire::client_master::{MaintenanceItem, MasterRequest};
-use common::wire::health::stops::{StopCost, StopVerdict, StopWish};
+use common::wire::health::stops::{StopAction, StopCost, StopVerdict};
 use common::{Code, Principal, Refusal, ServerId};
 use std::time::Duration;
 
 impl Client {
     /// Checks whether the cluster can spare a master or chunkserver, and begins or ends its maintenance as
     /// `wish` says, if the verdict allows that.
-    pub async fn plan_stop(&self, who: Principal, wish: StopWish) -> Result<StopVerdict> {
+    pub async fn plan_stop(&self, who: Principal, wish: StopAction) -> Result<StopVerdict> {
         let verdicts =
             match (if_supported(self.ask(MasterRequest::Stop { who: Some(who), wish }).await)?, who) {
                 (Some(reply), _) => unpack!(reply, Stops, "a verdict")?,
@@ -38,26 +38,38 @@ impl Client {
             } else {
                 (StopCost::Nothing, String::new())
             };
-            StopVerdict { who: Principal::Server(server), is_up, left_ms, chunks, at_risk, cost, why }
+            StopVerdict {
+                who: Principal::Server(server),
+                is_up,
+                maintenance_ms: left_ms,
+                chunks,
+                chunks_at_risk: at_risk,
+                cost,
+                why,
+            }
         };
         Ok(self.maintained().await?.into_iter().map(verdict).collect())
     }
 
     /// Emulates `plan_stop` for old masters, which assess only servers in maintenance: announces a
     /// maintenance, reads the verdict, and then sets the maintenance time that was really wanted.
-    async fn plan_stop_with_old_masters(&self, server: ServerId, wish: StopWish) -> Result<Vec<StopVerdict>> {
+    async fn plan_stop_with_old_masters(
+        &self,
+        server: ServerId,
+        wish: StopAction,
+    ) -> Result<Vec<StopVerdict>> {
         let before =
             self.maintained().await?.iter().find(|item| item.server == server).map_or(0, |item| item.left_ms);
         self.maintain(server, Duration::from_millis(before.max(60_000))).await?;
         let mut verdicts = self.planned_stops().await?;
         verdicts.retain(|verdict| verdict.who == Principal::Server(server));
         for verdict in &mut verdicts {
-            verdict.left_ms = match wish {
-                StopWish::Begin { ms, accepts } if verdict.allows(accepts) => ms,
-                StopWish::Begin { .. } | StopWish::Ask => before,
-                StopWish::End => 0,
+            verdict.maintenance_ms = match wish {
+                StopAction::Begin { ms, accepts } if verdict.allows(accepts) => ms,
+                StopAction::Begin { .. } | StopAction::Check => before,
+                StopAction::End => 0,
             };
-            self.maintain(server, Duration::from_millis(verdict.left_ms)).await?;
+            self.maintain(server, Duration::from_millis(verdict.maintenance_ms)).await?;
         }
         Ok(verdicts)
     }

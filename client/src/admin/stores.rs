@@ -94,6 +94,6 @@ impl Client {
     /// Whether the masters expect to free space on full disks by purging deleted files.
     #[doc(hidden)]
     pub async fn frees_space(&self) -> bool {
-        self.inner.io.frees_space().await
+        self.inner.io.expects_free_space().await
     }
 }

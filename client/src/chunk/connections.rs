@@ -14,16 +14,16 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The purpose of a connection. Small messages do not wait behind data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Class {
+pub(crate) enum ConnClass {
     Control,
     Bulk,
 }
 
 /// How long writes bypass a store after a forwarding chain with that store has timed out.
-const SUSPECTED_FOR: Duration = Duration::from_secs(3);
+const SUSPICION_TTL: Duration = Duration::from_secs(3);
 /// A connection with outstanding requests that receives nothing for this long is replaced at the next
 /// request. So a busy store costs only a reconnect, and an unreachable store is detected.
-const SILENT_AFTER: Duration = Duration::from_millis(500);
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Bounds of the exponential backoff between attempts to reconnect to an unresponsive store.
 const RECONNECT_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -31,12 +31,12 @@ const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(30);
 const URGENT_RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// If a store cannot be reached, the masters are asked for its address this often.
-const LOOK_UP_EVERY: Duration = Duration::from_secs(1);
+const ADDRESS_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// With this many tracked chains, the chains without a pending request are evicted.
-const CHAINS_KEPT: usize = 256;
+const TRACKED_CHAINS_MAX: usize = 256;
 
-type Slot = Arc<tokio::sync::Mutex<Option<Conn>>>;
+type ConnSlot = Arc<tokio::sync::Mutex<Option<Conn>>>;
 
 #[derive(Clone)]
 struct KnownStore {
@@ -48,7 +48,7 @@ struct KnownStore {
 
 /// The reconnect state of an unresponsive store. Requests to the store fail fast, so that callers use other
 /// replicas or get another primary from the masters. Reconnects run in the background.
-struct Unresponsive {
+struct UnresponsiveStore {
     addr: String,
     since: Instant,
     /// When the last reconnect began.
@@ -58,13 +58,13 @@ struct Unresponsive {
     pause: Duration,
 }
 
-pub(crate) struct Conns {
-    table: Mutex<HashMap<StoreId, KnownStore>>,
-    slots: Mutex<HashMap<(StoreId, Class), Slot>>,
-    silent: Arc<Mutex<HashMap<StoreId, Unresponsive>>>,
+pub(crate) struct StoreConns {
+    stores: Mutex<HashMap<StoreId, KnownStore>>,
+    slots: Mutex<HashMap<(StoreId, ConnClass), ConnSlot>>,
+    unresponsive: Arc<Mutex<HashMap<StoreId, UnresponsiveStore>>>,
     suspects: Mutex<HashMap<StoreId, Instant>>,
     /// When the masters were last asked for the address of a store whose connection had broken.
-    looked_up: Mutex<HashMap<StoreId, Instant>>,
+    address_lookups: Mutex<HashMap<StoreId, Instant>>,
     chains: Mutex<HashMap<Vec<StoreId>, Progress>>,
     introduction: Introduction,
     certificate: Arc<Certificate>,
@@ -80,17 +80,21 @@ pub(crate) fn is_far(round_trip: RoundTrip) -> bool {
 /// Whether requests have waited on a connection for too long without the arrival of any data.
 fn is_silent(conn: &Conn) -> bool {
     let silent_for = conn.silent_for();
-    silent_for >= SILENT_AFTER && silent_for >= conn.round_trip().for_transfer(SILENT_AFTER)
+    silent_for >= SILENCE_TIMEOUT && silent_for >= conn.round_trip().for_transfer(SILENCE_TIMEOUT)
 }
 
-impl Conns {
-    pub fn new(introduction: Introduction, certificate: Arc<Certificate>, distances: Distances) -> Conns {
-        Conns {
-            table: Mutex::default(),
+impl StoreConns {
+    pub fn new(
+        introduction: Introduction,
+        certificate: Arc<Certificate>,
+        distances: Distances,
+    ) -> StoreConns {
+        StoreConns {
+            stores: Mutex::default(),
             slots: Mutex::default(),
-            silent: Arc::default(),
+            unresponsive: Arc::default(),
             suspects: Mutex::default(),
-            looked_up: Mutex::default(),
+            address_lookups: Mutex::default(),
             chains: Mutex::default(),
             introduction,
             certificate,
@@ -106,20 +110,20 @@ impl Conns {
             && !conn.is_outdated(&self.introduction.credentials)
     }
 
-    pub fn set_table(&self, stores: &[StoreInfo]) {
+    pub fn set_stores(&self, stores: &[StoreInfo]) {
         let known =
             |s: &StoreInfo| KnownStore { addr: s.addr.to_string(), rack: s.rack.clone(), server: s.server };
         let table = stores.iter().map(|s| (s.store, known(s))).collect();
-        *self.table.lock().expect("never poisoned") = table;
+        *self.stores.lock().expect("never poisoned") = table;
     }
 
     pub fn rack(&self, store: StoreId) -> Option<String> {
-        self.table.lock().expect("never poisoned").get(&store).map(|known| known.rack.clone())
+        self.stores.lock().expect("never poisoned").get(&store).map(|known| known.rack.clone())
     }
 
     /// The round trip to the nearest of these stores.
     pub fn round_trip(&self, stores: &[StoreId]) -> RoundTrip {
-        let table = self.table.lock().expect("never poisoned");
+        let table = self.stores.lock().expect("never poisoned");
         let all = stores.iter().filter_map(|store| Some(self.distances.to(&table.get(store)?.addr)));
         all.min_by_key(|round_trip| round_trip.time()).unwrap_or_default()
     }
@@ -132,21 +136,21 @@ impl Conns {
     /// Whether a store is unresponsive, or was recently part of a broken chain. Also starts a reconnect when
     /// one is due, since no request is sent to an unresponsive store.
     pub fn is_suspect(&self, cluster: ClusterId, store: StoreId) -> bool {
-        if self.silent.lock().expect("never poisoned").contains_key(&store) {
+        if self.unresponsive.lock().expect("never poisoned").contains_key(&store) {
             self.reconnect_in_background(cluster, store, None);
             return true;
         }
         let suspects = self.suspects.lock().expect("never poisoned");
-        suspects.get(&store).is_some_and(|since| since.elapsed() < SUSPECTED_FOR)
+        suspects.get(&store).is_some_and(|since| since.elapsed() < SUSPICION_TTL)
     }
 
     /// The progress of fragments along a chain of stores, which tells a slow chain from a broken chain.
-    pub fn chain(&self, chain: &[StoreId]) -> Progress {
+    pub fn chain_progress(&self, chain: &[StoreId]) -> Progress {
         let mut chains = self.chains.lock().expect("never poisoned");
         if let Some(progress) = chains.get(chain) {
             return progress.clone();
         }
-        if chains.len() >= CHAINS_KEPT {
+        if chains.len() >= TRACKED_CHAINS_MAX {
             chains.retain(|_, progress| progress.is_shared());
         }
         chains.entry(chain.to_vec()).or_default().clone()
@@ -154,33 +158,33 @@ impl Conns {
 
     /// Calls `look` with the connection to a store. `None` if the connection is missing, or its slot is
     /// locked.
-    fn peek<T>(&self, store: StoreId, class: Class, look: impl FnOnce(&Conn) -> T) -> Option<T> {
+    fn peek<T>(&self, store: StoreId, class: ConnClass, look: impl FnOnce(&Conn) -> T) -> Option<T> {
         let slot = self.slots.lock().expect("never poisoned").get(&(store, class)).cloned()?;
         slot.try_lock().ok()?.as_ref().map(look)
     }
 
     /// Number of unanswered requests on the connection to a store.
-    pub fn waiting(&self, store: StoreId, class: Class) -> usize {
+    pub fn pending_requests(&self, store: StoreId, class: ConnClass) -> usize {
         self.peek(store, class, Conn::waiting).unwrap_or(0)
     }
 
     /// Whether requests have waited for a store for this time without the arrival of any data.
-    pub fn is_late(&self, store: StoreId, class: Class, after: Duration) -> bool {
+    pub fn is_stalled(&self, store: StoreId, class: ConnClass, after: Duration) -> bool {
         let is_late = |conn: &Conn| conn.silent_for() > conn.round_trip().for_transfer(after);
         self.peek(store, class, is_late) == Some(true)
     }
 
-    pub fn has_received(&self, store: StoreId, class: Class, within: Duration) -> bool {
+    pub fn has_received(&self, store: StoreId, class: ConnClass, within: Duration) -> bool {
         self.peek(store, class, |conn| conn.receive_progress().quiet() < within) == Some(true)
     }
 
     /// Whether to refresh a store's address: its connection broke, and there was no recent refresh.
-    pub fn may_have_moved(&self, store: StoreId, class: Class) -> bool {
+    pub fn may_have_moved(&self, store: StoreId, class: ConnClass) -> bool {
         if self.peek(store, class, Conn::is_closed) != Some(true) {
             return false;
         }
-        let mut looked_up = self.looked_up.lock().expect("never poisoned");
-        let is_due = looked_up.get(&store).is_none_or(|at| at.elapsed() >= LOOK_UP_EVERY);
+        let mut looked_up = self.address_lookups.lock().expect("never poisoned");
+        let is_due = looked_up.get(&store).is_none_or(|at| at.elapsed() >= ADDRESS_LOOKUP_INTERVAL);
         if is_due {
             looked_up.insert(store, Instant::now());
         }
@@ -188,10 +192,10 @@ impl Conns {
     }
 
     /// Returns the connection to a store, and connects if necessary.
-    pub async fn get(&self, cluster: ClusterId, store: StoreId, class: Class) -> Result<Conn, NetError> {
+    pub async fn get(&self, cluster: ClusterId, store: StoreId, class: ConnClass) -> Result<Conn, NetError> {
         let slot = self.slots.lock().expect("never poisoned").entry((store, class)).or_default().clone();
         let mut conn = slot.lock().await;
-        let known = self.table.lock().expect("never poisoned").get(&store).cloned();
+        let known = self.stores.lock().expect("never poisoned").get(&store).cloned();
         let Some(KnownStore { addr, server, .. }) = known else {
             return Err(NetError::Refused { addr: store.to_string(), refusal: Code::NoSuchStore.into() });
         };
@@ -200,7 +204,7 @@ impl Conns {
             |conn: &&Conn| silent_since.is_none_or(|since| conn.receive_progress().quiet() < since.elapsed());
         if let Some(conn) = conn.as_ref().filter(|conn| self.is_usable(conn, &addr)).filter(has_received) {
             if silent_since.is_some() {
-                self.silent.lock().expect("never poisoned").remove(&store);
+                self.unresponsive.lock().expect("never poisoned").remove(&store);
             }
             return Ok(conn.clone());
         }
@@ -218,7 +222,7 @@ impl Conns {
             // The old connection works again, so the link was only congested.
             return Ok(conn.clone());
         }
-        let lately = self.distances.to(&addr).for_transfer(SILENT_AFTER);
+        let lately = self.distances.to(&addr).for_transfer(SILENCE_TIMEOUT);
         match &dialled {
             // The certificate of the server may be of a new authority.
             Err(NetError::Refused { refusal, .. }) if refusal.code == Code::NoSuchStore => {
@@ -226,13 +230,15 @@ impl Conns {
             }
             // The store is unresponsive only if both connections are quiet: one may be saturating the link.
             Err(NetError::Timeout { .. })
-                if ![Class::Control, Class::Bulk].iter().any(|c| self.has_received(store, *c, lately)) =>
+                if ![ConnClass::Control, ConnClass::Bulk]
+                    .iter()
+                    .any(|c| self.has_received(store, *c, lately)) =>
             {
                 let now = Instant::now();
                 let pause = RECONNECT_PAUSE_MIN;
                 let silence =
-                    Unresponsive { addr, since: now, last_attempt: now, is_reconnecting: false, pause };
-                self.silent.lock().expect("never poisoned").insert(store, silence);
+                    UnresponsiveStore { addr, since: now, last_attempt: now, is_reconnecting: false, pause };
+                self.unresponsive.lock().expect("never poisoned").insert(store, silence);
             }
             _ => {}
         }
@@ -242,7 +248,7 @@ impl Conns {
     }
 
     fn silent_since(&self, store: StoreId, addr: &str) -> Option<Instant> {
-        let mut silent = self.silent.lock().expect("never poisoned");
+        let mut silent = self.unresponsive.lock().expect("never poisoned");
         if silent.get(&store)?.addr != addr {
             silent.remove(&store);
         }
@@ -257,9 +263,9 @@ impl Conns {
     /// Reconnects to an unresponsive store in the background, if `pause` has passed since the last attempt.
     /// `None` selects exponential backoff.
     fn reconnect_in_background(&self, cluster: ClusterId, store: StoreId, pause: Option<Duration>) {
-        let known = self.table.lock().expect("never poisoned").get(&store).cloned();
+        let known = self.stores.lock().expect("never poisoned").get(&store).cloned();
         let Some(KnownStore { addr, server, .. }) = known else { return };
-        match self.silent.lock().expect("never poisoned").get_mut(&store) {
+        match self.unresponsive.lock().expect("never poisoned").get_mut(&store) {
             Some(silence)
                 if !silence.is_reconnecting
                     && silence.last_attempt.elapsed() >= pause.unwrap_or(silence.pause) =>
@@ -269,9 +275,14 @@ impl Conns {
             _ => return,
         }
         let who = Introduction { cluster, ..self.introduction.clone() };
-        let (silent, distances) = (self.silent.clone(), self.distances.clone());
-        let slot =
-            self.slots.lock().expect("never poisoned").entry((store, Class::Control)).or_default().clone();
+        let (silent, distances) = (self.unresponsive.clone(), self.distances.clone());
+        let slot = self
+            .slots
+            .lock()
+            .expect("never poisoned")
+            .entry((store, ConnClass::Control))
+            .or_default()
+            .clone();
         tokio::spawn(async move {
             let dialled =
                 Conn::dial_measuring(&addr, &who, Expected::Server(server), CONNECT_TIMEOUT, &distances)
@@ -321,10 +332,10 @@ mod tests {
         }
     }
 
-    fn conns() -> Conns {
+    fn conns() -> StoreConns {
         let (credentials, snapshot) = Default::default();
         let who = Introduction { caller: Caller::Client, cluster: CLUSTER, credentials, snapshot };
-        Conns::new(who, Arc::new(Certificate::new(Config::new(vec![]))), Distances::default())
+        StoreConns::new(who, Arc::new(Certificate::new(Config::new(vec![]))), Distances::default())
     }
 
     fn store_at(addr: SocketAddr) -> [StoreInfo; 1] {
@@ -343,8 +354,8 @@ mod tests {
         let conns = conns();
         // The kernel accepts connections for a process that hangs.
         let (hangs, addr) = listen().await;
-        conns.set_table(&store_at(addr));
-        let all = (0..50).map(|n| conns.get(CLUSTER, STORE, [Class::Control, Class::Bulk][n % 2]));
+        conns.set_stores(&store_at(addr));
+        let all = (0..50).map(|n| conns.get(CLUSTER, STORE, [ConnClass::Control, ConnClass::Bulk][n % 2]));
         let all = futures::future::join_all(all).await;
         assert!(all.iter().all(|conn| matches!(conn, Err(NetError::Timeout { .. }))));
         // Each attempt to connect has waited for the time limit, and is still in the listener's queue.
@@ -356,7 +367,7 @@ mod tests {
 
         // The store resumes at the same address.
         tokio::spawn(serve(hangs, CLUSTER, Arc::new(Hangs)));
-        while conns.get(CLUSTER, STORE, Class::Control).await.is_err() {
+        while conns.get(CLUSTER, STORE, ConnClass::Control).await.is_err() {
             conns.reconnect_soon(CLUSTER, STORE);
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -364,12 +375,12 @@ mod tests {
 
         // The store returns with another address.
         let (gone, addr) = listen().await;
-        conns.set_table(&store_at(addr));
-        conns.get(CLUSTER, STORE, Class::Control).await.map(drop).unwrap_err();
+        conns.set_stores(&store_at(addr));
+        conns.get(CLUSTER, STORE, ConnClass::Control).await.map(drop).unwrap_err();
         let (new, addr) = listen().await;
         tokio::spawn(serve(new, CLUSTER, Arc::new(Hangs)));
-        conns.set_table(&store_at(addr));
-        let conn = conns.get(CLUSTER, STORE, Class::Control).await.unwrap();
+        conns.set_stores(&store_at(addr));
+        let conn = conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap();
         assert_eq!(conn.addr(), addr.to_string());
         drop(gone);
     }
@@ -378,9 +389,9 @@ mod tests {
     #[ignore = "second tier: it asserts a duration"]
     async fn a_store_that_was_needed_often_is_used_soon_after_its_return() {
         let (conns, (hangs, addr)) = (conns(), listen().await);
-        conns.set_table(&store_at(addr));
-        conns.get(CLUSTER, STORE, Class::Control).await.map(drop).unwrap_err();
-        let is_reconnecting = || conns.silent.lock().unwrap()[&STORE].is_reconnecting;
+        conns.set_stores(&store_at(addr));
+        conns.get(CLUSTER, STORE, ConnClass::Control).await.map(drop).unwrap_err();
+        let is_reconnecting = || conns.unresponsive.lock().unwrap()[&STORE].is_reconnecting;
         for _ in 0..4 {
             tokio::time::sleep(URGENT_RECONNECT_PAUSE).await;
             conns.reconnect_soon(CLUSTER, STORE);
@@ -402,17 +413,17 @@ mod tests {
         let (listener, server) = (listener.into_std().unwrap(), tokio::runtime::Runtime::new().unwrap());
         server
             .spawn(async { serve(TcpListener::from_std(listener).unwrap(), CLUSTER, Arc::new(Hangs)).await });
-        conns.set_table(&store_at(addr));
-        let conn = conns.get(CLUSTER, STORE, Class::Control).await.unwrap();
-        assert!(!conns.may_have_moved(STORE, Class::Control));
+        conns.set_stores(&store_at(addr));
+        let conn = conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap();
+        assert!(!conns.may_have_moved(STORE, ConnClass::Control));
         server.shutdown_background();
         while !conn.is_closed() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        let asks = (0..10).filter(|_| conns.may_have_moved(STORE, Class::Control)).count();
+        let asks = (0..10).filter(|_| conns.may_have_moved(STORE, ConnClass::Control)).count();
         assert_eq!(asks, 1);
-        tokio::time::sleep(LOOK_UP_EVERY).await;
-        assert!(conns.may_have_moved(STORE, Class::Control));
+        tokio::time::sleep(ADDRESS_LOOKUP_INTERVAL).await;
+        assert!(conns.may_have_moved(STORE, ConnClass::Control));
     }
 
     /// A store that answers only when it is told to.
@@ -439,8 +450,8 @@ mod tests {
         let accepts = TcpListener::from_std(listener.try_clone().unwrap()).unwrap();
         let answers = Arc::new(Notify::new());
         let server = tokio::spawn(serve(accepts, CLUSTER, Arc::new(Busy(answers.clone()))));
-        conns.set_table(&store_at(addr));
-        let first = conns.get(CLUSTER, STORE, Class::Control).await.unwrap();
+        conns.set_stores(&store_at(addr));
+        let first = conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap();
         // From now on, new connections get no answer.
         server.abort();
         server.await.unwrap_err();
@@ -451,7 +462,7 @@ mod tests {
         }
         // The store's task runs only when the client has begun to connect again.
         answers.notify_one();
-        assert!(conns.get(CLUSTER, STORE, Class::Control).await.unwrap().is(&first));
+        assert!(conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap().is(&first));
         assert!(!conns.is_suspect(CLUSTER, STORE));
     }
 
@@ -459,15 +470,15 @@ mod tests {
     async fn a_connection_without_answers_is_replaced() {
         let (conns, (listener, addr)) = (conns(), listen().await);
         tokio::spawn(serve(listener, CLUSTER, Arc::new(Hangs)));
-        conns.set_table(&store_at(addr));
-        let first = conns.get(CLUSTER, STORE, Class::Control).await.unwrap();
-        tokio::time::sleep(SILENT_AFTER).await;
-        assert!(conns.get(CLUSTER, STORE, Class::Control).await.unwrap().is(&first), "nothing was asked");
+        conns.set_stores(&store_at(addr));
+        let first = conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap();
+        tokio::time::sleep(SILENCE_TIMEOUT).await;
+        assert!(conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap().is(&first), "nothing was asked");
         let _answer =
             first.send(&ClientChunk::Stat { handle: common::ChunkHandle(7) }, 0, vec![]).await.unwrap();
         while !is_silent(&first) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        assert!(!conns.get(CLUSTER, STORE, Class::Control).await.unwrap().is(&first));
+        assert!(!conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap().is(&first));
     }
 }

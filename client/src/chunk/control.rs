@@ -1,7 +1,7 @@
 //! Control requests for a chunk, which carry no data: stat, seal, notice of a truncation, and fork.
 
 use super::{Attempt, ChunkIo, FailedAttempt};
-use crate::chunk::connections::Class;
+use crate::chunk::connections::ConnClass;
 use crate::chunk::write::WRITE_TIMEOUT;
 use crate::support::backoff::Backoff;
 use crate::{Error, Result};
@@ -61,19 +61,20 @@ impl ChunkIo {
                 if let Some(sealed) = config.sealed {
                     return Ok((sealed, Serial(0)));
                 }
-                let FailedAttempt { last, silent, .. } = match self.stat_primary(config).await {
-                    Ok((_, Some(sealed))) => {
-                        config.sealed = Some(sealed);
-                        continue;
-                    }
-                    Ok((view, None)) => return Ok((view.length, view.committed)),
-                    Err(failure) => failure,
-                };
+                let FailedAttempt { reason: last, is_unreachable: silent, .. } =
+                    match self.stat_primary(config).await {
+                        Ok((_, Some(sealed))) => {
+                            config.sealed = Some(sealed);
+                            continue;
+                        }
+                        Ok((view, None)) => return Ok((view.length, view.committed)),
+                        Err(failure) => failure,
+                    };
                 if backoff.is_over() {
                     let subject = format!("for the length of {}", config.handle);
                     return Err(Error::unanswered_query(subject, backoff.elapsed_ms(), last));
                 }
-                self.refresh(config, snapshot, silent, deadline).await?;
+                self.refresh_config(config, snapshot, silent, deadline).await?;
                 backoff.pause().await;
             }
         })
@@ -106,7 +107,7 @@ impl ChunkIo {
                 if let Some(sealed) = config.sealed {
                     return Ok(sealed);
                 }
-                let failure = match self.seal_or_confirm(&config, ClientChunk::Seal { handle }).await {
+                let failure = match self.request_sealed_length(&config, ClientChunk::Seal { handle }).await {
                     Ok(length) => return Ok(length),
                     Err(FailedAttempt { refusal: Some(refusal), .. }) if refusal.code == Code::NoRight => {
                         return Err(refusal.into());
@@ -114,9 +115,9 @@ impl ChunkIo {
                     Err(failure) => failure,
                 };
                 if backoff.is_over() {
-                    return Err(backoff.unknown(format!("seal {handle}"), failure.last));
+                    return Err(backoff.timeout_error(format!("seal {handle}"), failure.reason));
                 }
-                self.refresh(&mut config, 0, failure.silent, deadline).await?;
+                self.refresh_config(&mut config, 0, failure.is_unreachable, deadline).await?;
                 backoff.pause().await;
             }
         })
@@ -124,11 +125,11 @@ impl ChunkIo {
 
     /// Like `seal`, without retries.
     pub async fn try_seal(&self, config: &ChunkConfig) -> Option<u64> {
-        self.seal_or_confirm(config, ClientChunk::Seal { handle: config.handle }).await.ok()
+        self.request_sealed_length(config, ClientChunk::Seal { handle: config.handle }).await.ok()
     }
 
     /// Sends `Seal` or `Truncated` to the primary of a chunk, and returns the chunk's length.
-    async fn seal_or_confirm(&self, config: &ChunkConfig, msg: ClientChunk) -> Attempt<u64> {
+    async fn request_sealed_length(&self, config: &ChunkConfig, msg: ClientChunk) -> Attempt<u64> {
         match self.call_store(config, config.primary, msg, vec![], WRITE_TIMEOUT).await? {
             ClientChunkReply::Sealed { length } => Ok(length),
             ClientChunkReply::Refused(refusal) => Err(FailedAttempt::refused(refusal)),
@@ -158,15 +159,15 @@ impl ChunkIo {
     ) -> Result<()> {
         let (handle, mut backoff) = (config.handle, Backoff::until(deadline));
         loop {
-            let answer = self.seal_or_confirm(&config, ClientChunk::Truncated { handle, within }).await;
+            let answer = self.request_sealed_length(&config, ClientChunk::Truncated { handle, within }).await;
             let Err(failure) = answer else { return Ok(()) };
             if failure.refusal.as_ref().is_some_and(|r| r.code == Code::NoSuchChunk) {
                 return Ok(());
             }
             if backoff.is_over() {
-                return Err(backoff.unknown(format!("tell of a cut of {handle}"), failure.last));
+                return Err(backoff.timeout_error(format!("tell of a cut of {handle}"), failure.reason));
             }
-            match self.refresh(&mut config, 0, failure.silent, deadline).await {
+            match self.refresh_config(&mut config, 0, failure.is_unreachable, deadline).await {
                 Err(Error::Refused(r)) if r.code == Code::NoSuchChunk => {}
                 refreshed => refreshed?,
             }
@@ -177,7 +178,7 @@ impl ChunkIo {
     /// Forks a chunk on its replicas, and returns the length of the fork.
     pub async fn fork(&self, of: &ChunkConfig, to: ChunkConfig) -> std::result::Result<u64, ForkFailure> {
         let net = |e: common_net::NetError| ForkFailure::Impossible(e.to_string());
-        let conn = self.conn(of.primary, Class::Control).await.map_err(net)?;
+        let conn = self.conn(of.primary, ConnClass::Control).await.map_err(net)?;
         let msg = ClientChunk::Fork { handle: of.handle, to };
         match conn.call(&msg, of.epoch.0, vec![], FORK_TIMEOUT).await.map_err(net)?.0 {
             ClientChunkReply::Forked { length } => Ok(length),

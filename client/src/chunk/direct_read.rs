@@ -54,7 +54,7 @@ const BLOCK: u32 = BLOCK_BYTES as u32;
 
 pub(crate) struct LocalStores {
     stores: Mutex<HashMap<StoreId, Locality>>,
-    located: RwLock<LocatedRanges>,
+    located_ranges: RwLock<LocatedRanges>,
     locate_states: Mutex<HashMap<(ChunkHandle, u32), LocateState>>,
     locate_locks: [tokio::sync::Mutex<()>; LOCATE_LOCKS],
     bytes: AtomicU64,
@@ -64,7 +64,7 @@ impl Default for LocalStores {
     fn default() -> LocalStores {
         LocalStores {
             stores: Mutex::default(),
-            located: RwLock::default(),
+            located_ranges: RwLock::default(),
             locate_states: Mutex::default(),
             locate_locks: std::array::from_fn(|_| tokio::sync::Mutex::default()),
             bytes: AtomicU64::new(0),
@@ -94,7 +94,7 @@ pub(crate) struct LocalStore {
 #[derive(Default)]
 struct LocatedRanges {
     by_start: BTreeMap<(ChunkHandle, u32), Arc<LocatedRange>>,
-    oldest: VecDeque<(ChunkHandle, u32)>,
+    eviction_order: VecDeque<(ChunkHandle, u32)>,
 }
 
 /// The disk location of a range of a chunk, valid while the store's validity table shows the same token.
@@ -102,10 +102,10 @@ pub(crate) struct LocatedRange {
     pub store: Arc<LocalStore>,
     pub handle: ChunkHandle,
     pub session: SessionId,
-    pub token: u64,
+    pub validity_token: u64,
     pub from: u32,
     pub len: u32,
-    pub places: Vec<SegmentRange>,
+    pub segment_ranges: Vec<SegmentRange>,
 }
 
 enum LocateState {
@@ -241,7 +241,7 @@ impl LocalStore {
         let holds = |head: Head| head.session == window.session && boot_time() < head.until;
         Head::decode(&head).is_some_and(holds)
             && self.validity_table.read_exact_at(&mut slot, slot_at(slot_of(window.handle))).is_ok()
-            && u64::from_le_bytes(slot) == window.token
+            && u64::from_le_bytes(slot) == window.validity_token
     }
 }
 
@@ -251,8 +251,8 @@ impl LocatedRange {
     }
 
     /// Validates the offsets and lengths, which come from another process.
-    pub fn is_sound(&self) -> bool {
-        let end = self.places.iter().try_fold(self.from, |at, place| {
+    pub fn is_well_formed(&self) -> bool {
+        let end = self.segment_ranges.iter().try_fold(self.from, |at, place| {
             (place.is_sound() && place.offset >= at).then(|| place.offset + place.len)
         });
         end.is_some_and(|end| u64::from(end) <= u64::from(self.from) + u64::from(self.len))
@@ -260,8 +260,8 @@ impl LocatedRange {
 
     fn read(&self, from: u32, out: &mut [u8], uncached: Uncached) -> Result<(), DirectReadError> {
         let (mut at, end) = (from, from + out.len() as u32);
-        let first = self.places.partition_point(|p| p.offset + p.len <= from);
-        for place in self.places[first..].iter().take_while(|p| p.offset < end) {
+        let first = self.segment_ranges.partition_point(|p| p.offset + p.len <= from);
+        for place in self.segment_ranges[first..].iter().take_while(|p| p.offset < end) {
             let (start, stop) = (place.offset.max(from), (place.offset + place.len).min(end));
             out[(at - from) as usize..(start - from) as usize].fill(0);
             let part = &mut out[(start - from) as usize..(stop - from) as usize];
@@ -316,7 +316,7 @@ impl LocalStores {
                 return LocalRead::Waits;
             }
             if !window.store.is_valid(&window) {
-                self.forget(&window);
+                self.evict_ranges(&window);
                 return LocalRead::Not;
             }
             if !window.store.is_alive() {
@@ -326,7 +326,7 @@ impl LocalStores {
             if read.is_err() {
                 // The data is corrupt, or the segment cannot be opened. A read over the network lets the
                 // store notice and repair it.
-                self.forget(&window);
+                self.evict_ranges(&window);
                 self.back_off(handle, from);
                 return LocalRead::Not;
             }
@@ -356,7 +356,7 @@ impl LocalStores {
     }
 
     fn located_range(&self, handle: ChunkHandle, from: u32, len: usize) -> Option<Arc<LocatedRange>> {
-        let windows = self.located.read().expect("never poisoned");
+        let windows = self.located_ranges.read().expect("never poisoned");
         let (_, window) = windows.by_start.range((handle, 0)..=(handle, from)).next_back()?;
         window.covers(from, len).then(|| window.clone())
     }
@@ -379,7 +379,8 @@ impl LocalStores {
         }
         drop(locate_states);
         // If a cached range begins at `begin`, that range ends too early, so start nearer to the read.
-        let known = self.located.read().expect("never poisoned").by_start.contains_key(&(handle, begin));
+        let known =
+            self.located_ranges.read().expect("never poisoned").by_start.contains_key(&(handle, begin));
         Some(if known { from - from % LARGE_BYTES as u32 } else { begin })
     }
 
@@ -393,16 +394,16 @@ impl LocalStores {
         locate_states.insert(range, LocateState::BackingOff(Instant::now() + pause, pause));
     }
 
-    pub fn add(&self, window: LocatedRange) {
+    pub fn add_range(&self, window: LocatedRange) {
         let key = (window.handle, window.from);
         let store = window.store.clone();
-        let mut windows = self.located.write().expect("never poisoned");
+        let mut windows = self.located_ranges.write().expect("never poisoned");
         if windows.by_start.insert(key, Arc::new(window)).is_none() {
-            windows.oldest.push_back(key);
+            windows.eviction_order.push_back(key);
         }
         // Some of the oldest ranges may already be forgotten.
-        while windows.oldest.len() > LOCATED_RANGES_MAX {
-            let oldest = windows.oldest.pop_front().expect("there are many");
+        while windows.eviction_order.len() > LOCATED_RANGES_MAX {
+            let oldest = windows.eviction_order.pop_front().expect("there are many");
             windows.by_start.remove(&oldest);
         }
         drop(windows);
@@ -413,10 +414,11 @@ impl LocalStores {
     }
 
     /// Evicts the cached disk locations of a chunk that has changed.
-    fn forget(&self, window: &LocatedRange) {
-        let mut windows = self.located.write().expect("never poisoned");
+    fn evict_ranges(&self, window: &LocatedRange) {
+        let mut windows = self.located_ranges.write().expect("never poisoned");
         let of_chunk = windows.by_start.range((window.handle, 0)..=(window.handle, u32::MAX));
-        let stale = of_chunk.filter(|(_, known)| known.token == window.token).map(|(key, _)| *key);
+        let stale =
+            of_chunk.filter(|(_, known)| known.validity_token == window.validity_token).map(|(key, _)| *key);
         for key in stale.collect::<Vec<_>>() {
             windows.by_start.remove(&key);
         }
@@ -432,7 +434,7 @@ impl LocalStores {
             stores.insert(store.id, Locality::RemoteUntil(Instant::now() + RECONNECT_PAUSE));
         }
         drop(stores);
-        let mut windows = self.located.write().expect("never poisoned");
+        let mut windows = self.located_ranges.write().expect("never poisoned");
         windows.by_start.retain(|_, window| !Arc::ptr_eq(&window.store, store));
     }
 
@@ -496,7 +498,7 @@ impl LocalStores {
             Ok((store, dropped)) => {
                 let store = Arc::new(store);
                 stores().insert(id, Locality::Local(store.clone()));
-                self.watch(&store, dropped);
+                self.watch_process(&store, dropped);
                 Some(store)
             }
             Err(error) => {
@@ -507,7 +509,7 @@ impl LocalStores {
     }
 
     /// Closes a store's files when its process ends, even if they are idle, so its disk can be unmounted.
-    fn watch(self: &Arc<LocalStores>, store: &Arc<LocalStore>, dropped: oneshot::Receiver<()>) {
+    fn watch_process(self: &Arc<LocalStores>, store: &Arc<LocalStore>, dropped: oneshot::Receiver<()>) {
         let liveness_socket = store.liveness_socket.try_clone().and_then(tokio::net::UnixStream::from_std);
         let (local, store) = (Arc::downgrade(self), Arc::downgrade(store));
         tokio::spawn(async move {
@@ -564,7 +566,15 @@ mod tests {
         });
         let (handle, session, places) = (ChunkHandle(1), SessionId(1), vec![place]);
         (
-            LocatedRange { store, handle, session, token: 0, from: 0, len: blocks * BLOCK, places },
+            LocatedRange {
+                store,
+                handle,
+                session,
+                validity_token: 0,
+                from: 0,
+                len: blocks * BLOCK,
+                segment_ranges: places,
+            },
             segment,
             server,
         )

@@ -2,9 +2,9 @@
 //! need not wait for a server twice.
 
 use super::ChunkIo;
-use crate::chunk::connections::{Class, is_far};
+use crate::chunk::connections::{ConnClass, is_far};
 use crate::chunk::control::{ReplicaView, parse_stat_reply};
-use crate::chunk::read::verified;
+use crate::chunk::read::verified_data;
 use bytes::Bytes;
 use common::wire::ChunkConfig;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -27,7 +27,7 @@ pub struct EarlyRead {
     conn: Conn,
     answer: oneshot::Receiver<Frame>,
     len: u32,
-    asked: Instant,
+    sent_at: Instant,
 }
 
 impl ChunkIo {
@@ -42,17 +42,18 @@ impl ChunkIo {
     ) -> BoxFuture<'a, Option<(ReplicaView, EarlyRead)>> {
         Box::pin(async move {
             let (store, handle, began) = (config.primary, config.handle, Instant::now());
-            if self.conns.waiting(store, Class::Bulk) > QUEUE_DEPTH_MAX {
+            if self.conns.pending_requests(store, ConnClass::Bulk) > QUEUE_DEPTH_MAX {
                 return None;
             }
             // Skip distant stores: the data would be stale on arrival, and be requested again.
-            let conn = self.conn(store, Class::Bulk).await.ok().filter(|conn| !is_far(conn.round_trip()))?;
+            let conn =
+                self.conn(store, ConnClass::Bulk).await.ok().filter(|conn| !is_far(conn.round_trip()))?;
             let send = async |msg| self.send_to_store(&conn, config, store, msg, vec![], None).await.ok();
             let asked = send(ClientChunk::Stat { handle }).await?;
             let read = send(ClientChunk::Read { handle, offset: 0, len, stale: false }).await?;
             let seen = parse_stat_reply(conn.answer(asked, STAT_TIMEOUT).await.ok()?.0, store).ok()?;
             self.masters.counts().add_read(seen.length.min(len.into()));
-            Some((seen, EarlyRead { conn, answer: read, len, asked: began }))
+            Some((seen, EarlyRead { conn, answer: read, len, sent_at: began }))
         })
     }
 }
@@ -60,12 +61,12 @@ impl ChunkIo {
 impl EarlyRead {
     /// The first `len` bytes, or less if the file is shorter. `None` if they have to be requested again.
     pub async fn bytes(self, len: u32) -> Option<Vec<Bytes>> {
-        if self.asked.elapsed() > DATA_AGE_MAX {
+        if self.sent_at.elapsed() > DATA_AGE_MAX {
             return None;
         }
         let (reply, frame) = self.conn.answer(self.answer, DATA_TIMEOUT).await.ok()?;
         let ClientChunkReply::Data { pieces } = reply else { return None };
-        let parts = verified(&pieces, frame.payload, self.len)?;
+        let parts = verified_data(&pieces, frame.payload, self.len)?;
         let found: usize = parts.iter().map(Bytes::len).sum();
         // Returning fewer bytes than the caller wants would look like the end of the file.
         let is_enough = found >= len as usize || found < self.len as usize;

@@ -2,7 +2,7 @@
 //! `direct_read` remembers the answers and reads the files.
 
 use super::ChunkIo;
-use crate::chunk::connections::Class;
+use crate::chunk::connections::ConnClass;
 use crate::chunk::control::STAT_TIMEOUT;
 use crate::chunk::direct_read::{LocalRead, LocatedRange, Uncached};
 use bytes::Bytes;
@@ -34,7 +34,7 @@ impl ChunkIo {
             rest = later;
             match layout.chunks()[span.chunk].config.handle {
                 ChunkHandle::HOLE => part.fill(0),
-                handle => match self.local.read(handle, span.offset, part, uncached) {
+                handle => match self.local_stores.read(handle, span.offset, part, uncached) {
                     LocalRead::Read(_) => self.masters.counts().add_read(span.len),
                     missed => return missed,
                 },
@@ -53,7 +53,7 @@ impl ChunkIo {
             if config.handle == ChunkHandle::HOLE {
                 continue;
             }
-            let order = self.local_order(config, span.offset, 0);
+            let order = self.direct_read_order(config, span.offset, 0);
             if !self.locate_chunk_range(config, &order, span.offset, span.len as u32).await {
                 return false;
             }
@@ -68,7 +68,7 @@ impl ChunkIo {
     }
 
     /// The order of stores for direct reads, which is constant within each `LOCATED_BYTES_MAX` of a chunk.
-    pub(super) fn local_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
+    pub(super) fn direct_read_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
         let order = round_robin(config.handle, &config.members, offset, LOCATED_BYTES_MAX.into(), tries);
         self.own_rack_first(order)
     }
@@ -81,7 +81,7 @@ impl ChunkIo {
         offset: u64,
         len: u32,
     ) -> bool {
-        let (handle, local, len) = (config.handle, &self.local, len as usize);
+        let (handle, local, len) = (config.handle, &self.local_stores, len as usize);
         if local.is_located(handle, offset, len) {
             return true;
         }
@@ -94,7 +94,7 @@ impl ChunkIo {
         // reader pauses would otherwise keep the lock.
         let (io, config, order) = (self.clone(), config.clone(), order.to_vec());
         let asked = tokio::spawn(async move {
-            let local = &io.local;
+            let local = &io.local_stores;
             let _turn = local.locate_lock(handle, from).lock().await;
             if !local.is_located(handle, offset, len)
                 && let Some(from) = local.offset_to_locate(handle, offset, len)
@@ -116,7 +116,7 @@ impl ChunkIo {
         if !self.locate_chunk_range(config, order, offset, len).await {
             return None;
         }
-        let (handle, local) = (config.handle, self.local.clone());
+        let (handle, local) = (config.handle, self.local_stores.clone());
         // The read may have to wait for the disk.
         let read = move || {
             let mut out = Buffer::new(len as usize);
@@ -130,7 +130,7 @@ impl ChunkIo {
     async fn locate(&self, config: &ChunkConfig, order: &[StoreId], from: u32) {
         let located = async {
             let (handle, cluster, order) = (config.handle, self.masters.cluster(), order.to_vec());
-            let local = self.local.clone();
+            let local = self.local_stores.clone();
             let is_secured = self.config.credentials.get().is_some();
             // Connecting to the store's local socket may block.
             let search = move || {
@@ -141,10 +141,10 @@ impl ChunkIo {
                 }
             };
             let (id, store) = tokio::task::spawn_blocking(search).await.ok()??;
-            let conn = self.conn(id, Class::Control).await.ok()?;
+            let conn = self.conn(id, ConnClass::Control).await.ok()?;
             if is_secured && !conn.is_near() {
                 // The store is remote, so some other process listens under its local socket name.
-                self.local.mark_remote(id);
+                self.local_stores.mark_remote(id);
                 return None;
             }
             let len = LOCATED_BYTES_MAX - from % LOCATED_BYTES_MAX;
@@ -155,21 +155,29 @@ impl ChunkIo {
                 Some(store) => store,
                 None => {
                     let ticket = FileTicket::new(frame.payload[..].try_into().ok()?);
-                    let local = self.local.clone();
+                    let local = self.local_stores.clone();
                     let connect = move || local.store(cluster, id, Some(ticket));
                     tokio::task::spawn_blocking(connect).await.ok()??
                 }
             };
-            let window = LocatedRange { store, handle, session, token, from, len, places };
-            window.is_sound().then_some(window)
+            let window = LocatedRange {
+                store,
+                handle,
+                session,
+                validity_token: token,
+                from,
+                len,
+                segment_ranges: places,
+            };
+            window.is_well_formed().then_some(window)
         };
         match located.await {
-            Some(window) => self.local.add(window),
-            None => self.local.back_off(config.handle, from),
+            Some(window) => self.local_stores.add_range(window),
+            None => self.local_stores.back_off(config.handle, from),
         }
     }
 
-    pub fn bytes_read_here(&self) -> u64 {
-        self.local.bytes()
+    pub fn bytes_read_directly(&self) -> u64 {
+        self.local_stores.bytes()
     }
 }

@@ -2,7 +2,7 @@
 //! answers first. All data is verified.
 
 use super::ChunkIo;
-use crate::chunk::connections::{Class, is_far};
+use crate::chunk::connections::{ConnClass, is_far};
 use crate::support::backoff::Backoff;
 use crate::{Error, Result};
 use bytes::Bytes;
@@ -24,10 +24,10 @@ use std::time::{Duration, Instant};
 const READ_TIMEOUTS: Patience =
     Patience { quiet: Duration::from_millis(1000), most: Duration::from_secs(10) };
 /// A larger read can be slow on a shared link, where hedging would only add load. So while its data keeps
-/// arriving, such a read is hedged only after `SLOW_READ`.
+/// arriving, such a read is hedged only after `LARGE_READ_HEDGE_DELAY`.
 const LARGE_READ_BYTES: u32 = INLINE_BYTES_MAX as u32;
 /// How long a large read that makes progress goes without a hedged request.
-const SLOW_READ: Duration = Duration::from_millis(1000);
+const LARGE_READ_HEDGE_DELAY: Duration = Duration::from_millis(1000);
 
 pub(crate) struct ReadFailure {
     /// The refusal's code, if a store has refused the read.
@@ -41,7 +41,7 @@ impl ReadFailure {
     }
 
     /// Keeps the latest failure, unless an earlier failure was `Frozen` (too few strips), the root cause.
-    fn add(&mut self, later: ReadFailure) {
+    fn merge(&mut self, later: ReadFailure) {
         if self.code != Some(Code::Frozen) {
             *self = later;
         }
@@ -97,7 +97,7 @@ impl ChunkIo {
             handle => {
                 let read = self.read_chunk(config, layout.snapshot(), span.offset, span.len as u32);
                 let what = std::fmt::from_fn(|f| write!(f, "a store to read {handle}"));
-                self.masters.waits().on(what, read).await?
+                self.masters.waits().report_if_slow(what, read).await?
             }
         };
         let got: u64 = parts.iter().map(|p| p.len() as u64).sum();
@@ -124,12 +124,12 @@ impl ChunkIo {
             let mut tries = 0;
             loop {
                 if self.may_read_directly() && snapshot == 0 {
-                    let order = self.local_order(&config, offset, tries);
+                    let order = self.direct_read_order(&config, offset, tries);
                     if let Some(data) = self.read_directly(&config, &order, offset, len).await {
                         return Ok(vec![data]);
                     }
                 }
-                let order = self.remote_order(&config, offset, len, tries);
+                let order = self.remote_read_order(&config, offset, len, tries);
                 let last = match self.read_hedged(&config, &order, offset, len).await {
                     Ok(data) => return Ok(data),
                     Err(failure) => failure,
@@ -141,7 +141,7 @@ impl ChunkIo {
                 // Replicas may be waiting for the primary's commit point, so report the primary as
                 // unresponsive on every second attempt. The masters replace it only if it is really down.
                 let known = config.sealed.take();
-                self.refresh(&mut config, snapshot, tries % 2 == 1, deadline).await?;
+                self.refresh_config(&mut config, snapshot, tries % 2 == 1, deadline).await?;
                 let left = config.sealed.map(|sealed| sealed.saturating_sub(offset));
                 match left.filter(|left| *left < len.into()) {
                     None => {}
@@ -165,13 +165,13 @@ impl ChunkIo {
     }
 
     fn hedge_after(&self, config: &ChunkConfig) -> Duration {
-        let usual = Duration::from_micros(self.hedge.lock().expect("never poisoned").after_us());
-        if config.code().is_some() { usual.max(strip_choice::HEDGE_MIN) } else { usual }
+        let usual = Duration::from_micros(self.hedge_delay.lock().expect("never poisoned").after_us());
+        if config.code().is_some() { usual.max(strip_choice::HEDGE_DELAY_MIN) } else { usual }
     }
 
-    fn remote_order(&self, config: &ChunkConfig, offset: u64, len: u32, tries: usize) -> Vec<StoreId> {
-        let is_late = |store| self.conns.is_late(store, Class::Bulk, self.hedge_after(config));
-        if let Some(order) = strip_choice::order(config, offset, len, tries, is_late) {
+    fn remote_read_order(&self, config: &ChunkConfig, offset: u64, len: u32, tries: usize) -> Vec<StoreId> {
+        let is_late = |store| self.conns.is_stalled(store, ConnClass::Bulk, self.hedge_after(config));
+        if let Some(order) = strip_choice::store_order(config, offset, len, tries, is_late) {
             return order;
         }
         let order = round_robin(config.handle, &config.members, offset, PIECE_BYTES_MAX as u64, tries);
@@ -179,7 +179,8 @@ impl ChunkIo {
         let (conns, rack) = (&self.conns, &self.config.rack);
         let near = |store: &StoreId| conns.rack(*store).as_ref() == Some(rack);
         let as_near = order.iter().take_while(|store| rack.is_empty() || near(store) == near(&order[0]));
-        let waiting: Vec<usize> = as_near.map(|store| conns.waiting(*store, Class::Bulk)).collect();
+        let waiting: Vec<usize> =
+            as_near.map(|store| conns.pending_requests(*store, ConnClass::Bulk)).collect();
         if let Some(passed) = order.get_mut(..=preferred_index(&waiting)) {
             passed.rotate_right(1);
         }
@@ -213,19 +214,19 @@ impl ChunkIo {
             match tokio::time::timeout(wait, in_flight.next()).await {
                 Ok(Some(Ok(data))) => {
                     let us = began.elapsed().as_micros() as u64;
-                    self.hedge.lock().expect("never poisoned").record_latency(us);
+                    self.hedge_delay.lock().expect("never poisoned").record_latency(us);
                     return Ok(data);
                 }
-                Ok(Some(Err(failure))) => last.add(failure),
+                Ok(Some(Err(failure))) => last.merge(failure),
                 Ok(None) => {}
                 Err(_) => {
                     let round_trip = self.conns.round_trip(order);
                     let quiet = round_trip.for_transfer(hedge_after);
                     let early = quiet.saturating_sub(asked_at.elapsed());
                     wait = if early.is_zero() { hedge_after } else { early };
-                    let comes = |store: &StoreId| self.conns.has_received(*store, Class::Bulk, quiet);
-                    let may_be_slow =
-                        is_far(round_trip) || len > LARGE_READ_BYTES && began.elapsed() < SLOW_READ;
+                    let comes = |store: &StoreId| self.conns.has_received(*store, ConnClass::Bulk, quiet);
+                    let may_be_slow = is_far(round_trip)
+                        || len > LARGE_READ_BYTES && began.elapsed() < LARGE_READ_HEDGE_DELAY;
                     if !early.is_zero() || may_be_slow && asked.is_some_and(comes) {
                         continue;
                     }
@@ -236,7 +237,7 @@ impl ChunkIo {
                     } else if let Some(answer) = in_flight.next().await {
                         match answer {
                             Ok(data) => return Ok(data),
-                            Err(failure) => last.add(failure),
+                            Err(failure) => last.merge(failure),
                         }
                     }
                 }
@@ -265,7 +266,7 @@ impl ChunkIo {
         len: u32,
     ) -> std::result::Result<Vec<Bytes>, ReadFailure> {
         let failed = |error: NetError| ReadFailure::new(error);
-        let conn = self.conn(store, Class::Bulk).await.map_err(failed)?;
+        let conn = self.conn(store, ConnClass::Bulk).await.map_err(failed)?;
         let answer = self.send_to_store(&conn, config, store, msg, vec![], None).await.map_err(failed)?;
         let answer = conn.answer_with_idle_timeout(
             answer,
@@ -274,7 +275,7 @@ impl ChunkIo {
         );
         let (reply, frame) = answer.await.map_err(failed)?;
         match reply {
-            ClientChunkReply::Data { pieces } => verified(&pieces, frame.payload, len)
+            ClientChunkReply::Data { pieces } => verified_data(&pieces, frame.payload, len)
                 .ok_or_else(|| ReadFailure::new(format!("{store}: the bytes do not match their checksums"))),
             ClientChunkReply::Refused(refusal) => {
                 Err(ReadFailure { code: Some(refusal.code), why: format!("{store}: {refusal}") })
@@ -285,7 +286,7 @@ impl ChunkIo {
 }
 
 /// The data of a read, if it matches its checksums and is not longer than requested.
-pub(crate) fn verified(pieces: &[Piece], payload: Bytes, len: u32) -> Option<Vec<Bytes>> {
+pub(crate) fn verified_data(pieces: &[Piece], payload: Bytes, len: u32) -> Option<Vec<Bytes>> {
     let mut out = vec![];
     let mut rest = payload;
     let mut total = 0;

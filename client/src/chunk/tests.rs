@@ -197,7 +197,7 @@ async fn a_write_is_not_repeated_after_its_lock_was_lost() {
 #[tokio::test]
 async fn an_abandoned_upload_that_has_a_name_keeps_its_data() {
     let (client, fake) = start(&[], &[false]).await;
-    client.abandon(attr().file);
+    client.abandon_upload(attr().file);
     client.inner.uploads.wait_for_deletions().await;
     assert_eq!(fake.is_known.lock().unwrap().len(), 1, "only its attributes are requested");
 }

@@ -1,13 +1,13 @@
 //! Writes to a chunk exactly once: sends the data along a chain of stores, and has the primary commit it.
 
 use super::{Attempt, ChunkIo, FailedAttempt};
-use crate::chunk::connections::Class;
+use crate::chunk::connections::ConnClass;
 use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
 use crate::support::in_flight::OpenRequest;
 use crate::{Error, Result};
 use bytes::Bytes;
-use client_core::{Attempts, RetryAction, Ticket};
+use client_core::{Attempts, RequestTicket, RetryAction};
 use common::limits::{CHUNK_CLIENT_WINDOW, INLINE_BYTES_MAX, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
@@ -29,19 +29,19 @@ const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
 
 /// The parts of a write that stay the same across retries.
 struct Write<'a> {
-    open: OpenRequest<'a>,
+    request: OpenRequest<'a>,
     /// Set when nothing more may be sent.
     cancel: &'a AtomicBool,
     /// `None` appends.
     offset: Option<u64>,
     data: Bytes,
     /// The checksums of data that is small enough to go with the request itself.
-    inline: Option<Piece>,
+    inline_checksums: Option<Piece>,
 }
 
 /// Whether a write uses the client id that all writes share, or a client id of its own.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Numbering {
+enum ClientIdUse {
     Shared,
     Separate,
 }
@@ -53,7 +53,7 @@ pub(crate) fn locks_lost_refusal() -> Refusal {
 
 /// Whether the chunk was deleted, or has forgotten the client's requests. In both cases an earlier attempt
 /// may have appended the record, and others may have read it.
-fn is_gone(refusal: &Refusal) -> bool {
+fn is_dedup_state_lost(refusal: &Refusal) -> bool {
     matches!(refusal.code, Code::NoSuchChunk | Code::OutsideWindow)
 }
 
@@ -91,7 +91,7 @@ impl ChunkIo {
         offset: Option<u64>,
         data: Bytes,
     ) -> Result<u64> {
-        self.write_as(Numbering::Shared, cancel, config, offset, data).await
+        self.write_with_id(ClientIdUse::Shared, cancel, config, offset, data).await
     }
 
     /// Repeats a write whose outcome is unknown. Uses a fresh client id, so that other writes need not wait.
@@ -102,12 +102,12 @@ impl ChunkIo {
         offset: u64,
         data: Bytes,
     ) -> Result<u64> {
-        self.write_as(Numbering::Separate, cancel, config, Some(offset), data).await
+        self.write_with_id(ClientIdUse::Separate, cancel, config, Some(offset), data).await
     }
 
-    fn write_as<'a>(
+    fn write_with_id<'a>(
         &'a self,
-        numbering: Numbering,
+        numbering: ClientIdUse,
         cancel: &'a AtomicBool,
         config: &'a mut ChunkConfig,
         offset: Option<u64>,
@@ -118,12 +118,22 @@ impl ChunkIo {
             self.masters.counts().add_written(data.len() as u64);
             loop {
                 let session = self.writer.session();
-                let separate = (numbering == Numbering::Separate).then(|| session.separate_requests());
+                let separate = (numbering == ClientIdUse::Separate).then(|| session.separate_requests());
                 let open = separate.as_ref().unwrap_or(session.requests()).begin(CHUNK_CLIENT_WINDOW).await;
-                let write = Write { open, cancel, offset, data: data.clone(), inline: inline.clone() };
+                let write = Write {
+                    request: open,
+                    cancel,
+                    offset,
+                    data: data.clone(),
+                    inline_checksums: inline.clone(),
+                };
                 let (primary, handle) = (config.primary, config.handle);
                 let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
-                let written = self.masters.waits().on(what, self.write_until_answered(&write, config)).await;
+                let written = self
+                    .masters
+                    .waits()
+                    .report_if_slow(what, self.write_until_answered(&write, config))
+                    .await;
                 let is_refused = written.as_ref().is_err_and(|error| error.code() == Some(Code::ClientEnded));
                 if !is_refused || cancel.load(Ordering::Acquire) {
                     return written;
@@ -136,11 +146,11 @@ impl ChunkIo {
     }
 
     async fn write_until_answered(&self, write: &Write<'_>, config: &mut ChunkConfig) -> Result<u64> {
-        let Write { open, cancel, offset, data, inline } = write;
+        let Write { request: open, cancel, offset, data, inline_checksums: inline } = write;
         let request = open.id();
         let (began, deadline) = (Instant::now(), self.masters.deadline());
         let mut backoff = Backoff::until(deadline);
-        let mut chain = self.chain(config);
+        let mut chain = self.push_chain(config);
         let mut pushed = inline.is_some();
         let mut attempts = Attempts::of_write();
         // An attempt was sent, and it is unknown whether the store has taken it.
@@ -167,7 +177,7 @@ impl ChunkIo {
                     return Ok(if may_be_done { unknown(refusal.to_string()) } else { Err(refusal.into()) });
                 }
                 // Nothing is sent until the primary is reached, however long that takes.
-                self.conn(config.primary, Class::Control).await?;
+                self.conn(config.primary, ConnClass::Control).await?;
                 if !attempts.begin(boot_time()) {
                     return Ok(unknown("the chunk may not remember it any more".into()));
                 }
@@ -185,7 +195,7 @@ impl ChunkIo {
                 continue;
             }
             let failure = match tried {
-                Ok(Err(Error::Refused(r))) if may_be_done && offset.is_none() && is_gone(&r) => {
+                Ok(Err(Error::Refused(r))) if may_be_done && offset.is_none() && is_dedup_state_lost(&r) => {
                     return unknown(r.to_string());
                 }
                 Ok(done) => return done,
@@ -195,10 +205,10 @@ impl ChunkIo {
             may_be_done |= sent && failure.refusal.as_ref().is_none_or(|r| !was_refused_at_once(r.code));
             tracing::debug!(
                 chunk = %config.handle, epoch = config.epoch.0, primary = %config.primary, %request, pushed,
-                ms = began.elapsed().as_millis() as u64, next = ?failure.next, last = failure.last, "retrying a write"
+                ms = began.elapsed().as_millis() as u64, next = ?failure.retry, last = failure.reason, "retrying a write"
             );
             silent += u32::from(sent && failure.refusal.is_none());
-            if let (RetryAction::GiveUp, Some(refusal)) = (failure.next, &failure.refusal) {
+            if let (RetryAction::GiveUp, Some(refusal)) = (failure.retry, &failure.refusal) {
                 // A final refusal before any `Write` was sent: nothing was written.
                 if !attempts.have_begun() {
                     return Err(refusal.clone().into());
@@ -208,11 +218,11 @@ impl ChunkIo {
                 refused = Some(refusal.clone());
                 continue;
             }
-            let lost = refused.is_some() && failure.next == RetryAction::PushAgain;
+            let lost = refused.is_some() && failure.retry == RetryAction::PushAgain;
             if lost || backoff.is_over() {
-                return unknown(refused.map_or(failure.last, |r| r.to_string()));
+                return unknown(refused.map_or(failure.reason, |r| r.to_string()));
             }
-            match failure.next {
+            match failure.retry {
                 RetryAction::PushAgain => {
                     // Any server of the chain may be the unresponsive one, so suspect all secondaries.
                     chain.iter().filter(|m| **m != config.primary).for_each(|m| self.conns.suspect(*m));
@@ -220,10 +230,12 @@ impl ChunkIo {
                     pushed = inline.is_some();
                     chain = vec![config.primary];
                 }
-                RetryAction::Refresh => {
+                RetryAction::RefreshConfig => {
                     let before = (config.epoch, config.primary);
-                    match self.refresh(config, 0, failure.silent, deadline).await {
-                        Err(Error::Refused(r)) if may_be_done && offset.is_none() && is_gone(&r) => {
+                    match self.refresh_config(config, 0, failure.is_unreachable, deadline).await {
+                        Err(Error::Refused(r))
+                            if may_be_done && offset.is_none() && is_dedup_state_lost(&r) =>
+                        {
                             return unknown(r.to_string());
                         }
                         refreshed => refreshed?,
@@ -237,7 +249,7 @@ impl ChunkIo {
                         continue;
                     }
                 }
-                RetryAction::Wait | RetryAction::Elsewhere | RetryAction::GiveUp => {}
+                RetryAction::Wait | RetryAction::TryOtherReplica | RetryAction::GiveUp => {}
             }
             backoff.pause().await;
         }
@@ -245,7 +257,7 @@ impl ChunkIo {
 
     /// The stores that forward the data, in order, beginning in the client's rack. The chain is the primary
     /// alone if a replica is suspected, or if the chunk is coded, since its replicas will be on other stores.
-    fn chain(&self, config: &ChunkConfig) -> Vec<StoreId> {
+    fn push_chain(&self, config: &ChunkConfig) -> Vec<StoreId> {
         let is_suspect = |store: &StoreId| self.conns.is_suspect(self.masters.cluster(), *store);
         if config.code().is_some() || config.members.iter().any(is_suspect) {
             return vec![config.primary];
@@ -257,7 +269,7 @@ impl ChunkIo {
     async fn push_timed(&self, write: &Write<'_>, config: &ChunkConfig, chain: &[StoreId]) -> Attempt<()> {
         let timeout = || self.push_timeout.lock().expect("never poisoned");
         let (began, then) = (Instant::now(), *timeout());
-        let patience = Patience { quiet: Duration::from_millis(then.ms()), most: PUSH_TIMEOUT };
+        let patience = Patience { quiet: Duration::from_millis(then.current_ms()), most: PUSH_TIMEOUT };
         let pushed = self.push(write, config, chain, patience).await;
         match &pushed {
             Ok(()) => timeout().record_latency(began.elapsed().as_millis() as u64),
@@ -275,14 +287,14 @@ impl ChunkIo {
         chain: &[StoreId],
         patience: Patience,
     ) -> Attempt<()> {
-        let (request, data) = (write.open.id(), &write.data);
+        let (request, data) = (write.request.id(), &write.data);
         let again = |last: String| FailedAttempt::new(last, RetryAction::PushAgain);
         let first_is_away = |e: NetError| {
             // If the unreachable store is the primary, report it to the masters. Otherwise bypass it.
             if chain[0] == config.primary { e.into() } else { again(e.to_string()) }
         };
-        let conn = self.conn(chain[0], Class::Bulk).await.map_err(first_is_away)?;
-        let (passed, patience) = (self.conns.chain(chain), self.timeouts_for(&conn, patience));
+        let conn = self.conn(chain[0], ConnClass::Bulk).await.map_err(first_is_away)?;
+        let (passed, patience) = (self.conns.chain_progress(chain), self.timeouts_for(&conn, patience));
         let mut answers = vec![];
         for (index, at) in (0..data.len()).step_by(PIECE_BYTES_MAX).enumerate() {
             let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));
@@ -317,7 +329,8 @@ impl ChunkIo {
     }
 
     async fn commit(&self, write: &Write<'_>, config: &ChunkConfig, limit: Duration) -> Attempt<Result<u64>> {
-        let (Ticket { request, lowest }, inline) = (write.open.ticket(), write.inline.clone());
+        let (RequestTicket { request, lowest_unanswered: lowest }, inline) =
+            (write.request.ticket(), write.inline_checksums.clone());
         let payload = if inline.is_some() { vec![write.data.clone()] } else { vec![] };
         // Without `create`, the primary assumes unreported overwrites by an old client, and asks the masters.
         let create = Some(config.clone());
@@ -327,7 +340,7 @@ impl ChunkIo {
             ClientChunkReply::Written { offset, .. } => Ok(Ok(offset)),
             ClientChunkReply::Refused(refusal) => {
                 let failure = FailedAttempt::refused(refusal.clone());
-                if failure.next == RetryAction::GiveUp { Ok(Err(refusal.into())) } else { Err(failure) }
+                if failure.retry == RetryAction::GiveUp { Ok(Err(refusal.into())) } else { Err(failure) }
             }
             _ => Ok(Err(Error::Unexpected("write"))),
         }

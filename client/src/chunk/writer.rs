@@ -1,47 +1,47 @@
 //! The ids under which a client writes to stores. The ids change when the client begins to hold locks, and
 //! when a store reports them as fenced (`common::fence`).
 
-use crate::support::in_flight::Requests;
+use crate::support::in_flight::RequestWindow;
 use common::fence::WriterIds;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 /// A callback that gets new writer ids before their first use, and returns a guard that outlives their
 /// writes.
-pub(crate) type Watcher = Box<dyn Fn(WriterIds) -> Box<dyn Send + Sync> + Send + Sync>;
+pub(crate) type WriterIdsWatcher = Box<dyn Fn(WriterIds) -> Box<dyn Send + Sync> + Send + Sync>;
 
-pub(crate) struct Writer {
+pub(crate) struct WriterIdentity {
     current: Mutex<Arc<WriteSession>>,
-    watcher: OnceLock<Watcher>,
+    watcher: OnceLock<WriterIdsWatcher>,
 }
 
 /// The writes under one set of ids.
 pub(crate) struct WriteSession {
     ids: WriterIds,
-    requests: Requests,
-    last_number: AtomicU32,
-    _watched: Option<Box<dyn Send + Sync>>,
+    requests: RequestWindow,
+    last_id_index: AtomicU32,
+    _watcher_guard: Option<Box<dyn Send + Sync>>,
 }
 
 impl WriteSession {
-    fn new(ids: WriterIds, watcher: Option<&Watcher>) -> Arc<WriteSession> {
+    fn new(ids: WriterIds, watcher: Option<&WriterIdsWatcher>) -> Arc<WriteSession> {
         let _watched = watcher.map(|watcher| watcher(ids));
         Arc::new(WriteSession {
             ids,
-            requests: Requests::of(ids.id(0)),
-            last_number: AtomicU32::new(0),
-            _watched,
+            requests: RequestWindow::of(ids.id(0)),
+            last_id_index: AtomicU32::new(0),
+            _watcher_guard: _watched,
         })
     }
 
     /// Numbers the writes, so that each takes effect once.
-    pub fn requests(&self) -> &Requests {
+    pub fn requests(&self) -> &RequestWindow {
         &self.requests
     }
 
     /// A request counter under a fresh client id, for a write that must not hold up the shared window.
-    pub fn separate_requests(&self) -> Requests {
-        Requests::of(self.ids.id(self.last_number.fetch_add(1, Ordering::Relaxed).wrapping_add(1)))
+    pub fn separate_requests(&self) -> RequestWindow {
+        RequestWindow::of(self.ids.id(self.last_id_index.fetch_add(1, Ordering::Relaxed).wrapping_add(1)))
     }
 }
 
@@ -49,9 +49,12 @@ pub(crate) fn random_writer_ids() -> WriterIds {
     WriterIds::first(rand::random())
 }
 
-impl Writer {
-    pub fn new() -> Writer {
-        Writer { current: Mutex::new(WriteSession::new(random_writer_ids(), None)), watcher: OnceLock::new() }
+impl WriterIdentity {
+    pub fn new() -> WriterIdentity {
+        WriterIdentity {
+            current: Mutex::new(WriteSession::new(random_writer_ids(), None)),
+            watcher: OnceLock::new(),
+        }
     }
 
     pub fn session(&self) -> Arc<WriteSession> {
@@ -59,7 +62,7 @@ impl Writer {
     }
 
     /// Sets the watcher, unless there is one.
-    pub fn watch(&self, watcher: Watcher) {
+    pub fn watch(&self, watcher: WriterIdsWatcher) {
         self.watcher.get_or_init(|| watcher);
     }
 

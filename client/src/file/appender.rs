@@ -1,6 +1,6 @@
 //! Appends records to a file, to which other clients may append at the same time.
 
-use crate::metadata::length_reports::{APPEND_BATCH_DELAY, Receipt, has_object_metadata, nanos};
+use crate::metadata::length_reports::{APPEND_BATCH_DELAY, ReportReceipt, has_object_metadata, unix_nanos};
 use crate::{CachedStat, Client, Error, Result};
 use bytes::Bytes;
 use common::wire::ChunkConfig;
@@ -22,9 +22,9 @@ pub struct Appender {
     chunk_bytes: u64,
     used_bytes: u64,
     /// Whether each record is reported to the masters soon. A mount makes its own reports.
-    reports: bool,
+    sends_reports: bool,
     /// The receipt of the last length report.
-    receipt: Receipt,
+    receipt: ReportReceipt,
     /// Whether the file has object metadata, which the masters must clear before the first record.
     has_object_metadata: bool,
 }
@@ -35,7 +35,7 @@ impl Client {
         let CachedStat { attr, chunk, .. } =
             self.inner.layouts.create(path, self.owner(), false, true).await?;
         let appender = Appender::at_end(self.clone(), attr.file, chunk, attr.chunk_bytes);
-        Ok(Appender { reports: true, has_object_metadata: has_object_metadata(&attr), ..appender })
+        Ok(Appender { sends_reports: true, has_object_metadata: has_object_metadata(&attr), ..appender })
     }
 }
 
@@ -53,8 +53,8 @@ impl Appender {
             last,
             chunk_bytes,
             used_bytes: 0,
-            reports: false,
-            receipt: Receipt::default(),
+            sends_reports: false,
+            receipt: ReportReceipt::default(),
             has_object_metadata: false,
             cancel: Arc::default(),
         }
@@ -65,7 +65,7 @@ impl Appender {
         self.last.as_ref().map(|chunk| chunk.config.handle)
     }
 
-    pub(crate) fn is_at(&self, config: &ChunkConfig) -> bool {
+    pub(crate) fn has_chunk_config(&self, config: &ChunkConfig) -> bool {
         self.last.as_ref().is_some_and(|chunk| chunk.config == *config)
     }
 
@@ -109,9 +109,9 @@ impl Appender {
                 Ok(within) => {
                     let offset = chunk.start + within;
                     self.used_bytes = within + data.len() as u64;
-                    if self.reports {
+                    if self.sends_reports {
                         let (open, now) = (Some((chunk.config.handle, self.used_bytes)), SystemTime::now());
-                        let report = WriteReport { file: self.file, open, mtime_ns: Some(nanos(now)) };
+                        let report = WriteReport { file: self.file, open, mtime_ns: Some(unix_nanos(now)) };
                         self.receipt =
                             self.client.inner.reports.queue_within(APPEND_BATCH_DELAY, report).await;
                     }

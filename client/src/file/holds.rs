@@ -11,34 +11,34 @@ const RENEW_EVERY: Duration = Duration::from_secs(5);
 
 /// The files that this client keeps alive even if they have no name.
 #[derive(Default)]
-pub(crate) struct Holds(Mutex<Held>);
+pub(crate) struct OrphanHolds(Mutex<HeldFiles>);
 
 #[derive(Default)]
-struct Held {
-    files: BTreeMap<FileId, usize>,
-    has_task: bool,
+struct HeldFiles {
+    hold_counts: BTreeMap<FileId, usize>,
+    has_renewal_task: bool,
 }
 
 /// A guard that keeps the masters from deleting a file without a name.
-pub(crate) struct Hold {
+pub(crate) struct OrphanHold {
     client: Client,
     file: FileId,
 }
 
-impl Hold {
-    pub fn new(client: &Client, file: FileId) -> Hold {
-        let mut held = client.inner.holds.0.lock().expect("never poisoned");
-        *held.files.entry(file).or_default() += 1;
-        if !std::mem::replace(&mut held.has_task, true) {
+impl OrphanHold {
+    pub fn new(client: &Client, file: FileId) -> OrphanHold {
+        let mut held = client.inner.orphan_holds.0.lock().expect("never poisoned");
+        *held.hold_counts.entry(file).or_default() += 1;
+        if !std::mem::replace(&mut held.has_renewal_task, true) {
             tokio::spawn(renew_holds(Arc::downgrade(&client.inner)));
         }
-        Hold { client: client.clone(), file }
+        OrphanHold { client: client.clone(), file }
     }
 }
 
-impl Drop for Hold {
+impl Drop for OrphanHold {
     fn drop(&mut self) {
-        let files = &mut self.client.inner.holds.0.lock().expect("never poisoned").files;
+        let files = &mut self.client.inner.orphan_holds.0.lock().expect("never poisoned").hold_counts;
         match files.get_mut(&self.file) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(files.remove(&self.file)),
@@ -51,7 +51,7 @@ async fn renew_holds(client: Weak<Inner>) {
         tokio::time::sleep(RENEW_EVERY).await;
         let Some(inner) = client.upgrade() else { return };
         let files: Vec<FileId> =
-            inner.holds.0.lock().expect("never poisoned").files.keys().copied().collect();
+            inner.orphan_holds.0.lock().expect("never poisoned").hold_counts.keys().copied().collect();
         if let Err(error) = (Client { inner }).hold(&files).await {
             tracing::debug!(%error, "cannot tell the masters which files are in use");
         }

@@ -1,7 +1,7 @@
 //! Overwrites, extends and truncates a file by its path. The masters know the result when a call returns.
 
 use crate::layout::has_chunk_changed;
-use crate::metadata::length_reports::{has_object_metadata, nanos};
+use crate::metadata::length_reports::{has_object_metadata, unix_nanos};
 use crate::support::backoff::Backoff;
 use crate::support::error::check_writable;
 use crate::{Client, Error, ExactStat, Result};
@@ -50,7 +50,8 @@ impl Client {
             return Ok(());
         }
         // Report the new mtime, so that other clients invalidate their cached data.
-        let report = WriteReport { file: attr.file, open: None, mtime_ns: Some(nanos(SystemTime::now())) };
+        let report =
+            WriteReport { file: attr.file, open: None, mtime_ns: Some(unix_nanos(SystemTime::now())) };
         let receipt = self.inner.reports.queue(report).await;
         self.send_reports().await?;
         receipt.check()
@@ -103,7 +104,7 @@ async fn overwrite(client: &Client, file: FileId, layout: &Layout, at: u64, rest
     for span in layout.spans(at, rest.len() as u64, WRITE_BYTES_MAX as u64) {
         let mut config = layout.chunks()[span.chunk].config.clone();
         // Announce first, so that the file's times change even if this process dies before its report.
-        client.inner.reports.announce_overwrites(file, nanos(SystemTime::now())).await?;
+        client.inner.reports.announce_overwrites(file, unix_nanos(SystemTime::now())).await?;
         let (now, later) = rest.split_at(span.len as usize);
         match client.inner.io.write_chunk(&mut config, Some(span.offset), Bytes::copy_from_slice(now)).await {
             // Another client has sealed the chunk since the masters answered.

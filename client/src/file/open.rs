@@ -12,7 +12,7 @@ mod write;
 use crate::chunk::direct_read::{LocalRead, Uncached};
 use crate::file::appender::Appender;
 use crate::layout::has_chunk_changed;
-use crate::metadata::length_reports::{has_object_metadata, nanos};
+use crate::metadata::length_reports::{has_object_metadata, unix_nanos};
 use crate::{CachedStat, Client, ExactStat, Result};
 use bytes::{Bytes, BytesMut};
 use client_core::{InFlightLimit, Layout};
@@ -28,23 +28,23 @@ use std::ops::{Deref, Range};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime};
-pub(crate) use timer::Timer;
+pub(crate) use timer::FlushTimer;
 use tokio::sync::{Mutex, Notify, Semaphore, oneshot};
 
 /// Maximum size of data in flight of all open files of a client, in bytes. Above it, writers wait.
 const IN_FLIGHT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// How much data in flight one permit of the semaphore stands for.
-const UNIT_BYTES: usize = 4096;
+const BYTES_PER_PERMIT: usize = 4096;
 
-pub(crate) struct Budget {
+pub(crate) struct WriteMemoryBudget {
     buffered_bytes: AtomicUsize,
-    in_flight: Arc<Semaphore>,
+    in_flight_permits: Arc<Semaphore>,
 }
 
-impl Default for Budget {
-    fn default() -> Budget {
-        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX / UNIT_BYTES));
-        Budget { buffered_bytes: AtomicUsize::new(0), in_flight }
+impl Default for WriteMemoryBudget {
+    fn default() -> WriteMemoryBudget {
+        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX / BYTES_PER_PERMIT));
+        WriteMemoryBudget { buffered_bytes: AtomicUsize::new(0), in_flight_permits: in_flight }
     }
 }
 
@@ -56,17 +56,17 @@ pub struct OpenFile(Arc<Shared>);
 pub struct Shared {
     client: Client,
     file: FileId,
-    has_bytes: AtomicBool,
+    was_written: AtomicBool,
     /// The number of live `PersistentWrites` guards.
-    persistent: Arc<AtomicUsize>,
+    persist_guards: Arc<AtomicUsize>,
     /// Set when earlier writes must not be sent (again). Later writes get a new flag.
     cancel: std::sync::Mutex<Arc<AtomicBool>>,
     /// A callback that returns `true` while no other client can know the file.
     is_private: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    failures: WriteErrors,
+    write_errors: WriteErrors,
     /// Notified when a write ends, for tasks that wait without holding the lock on `state`.
     write_ended: Arc<Notify>,
-    state: Mutex<State>,
+    state: Mutex<FileState>,
 }
 
 impl Deref for OpenFile {
@@ -77,15 +77,15 @@ impl Deref for OpenFile {
     }
 }
 
-struct State {
+struct FileState {
     /// Changes whenever the attributes of the file may have changed.
     version: StateVersion,
     layout: Option<Arc<Layout>>,
     /// `layout` includes all changes that other clients made before this time.
-    as_of: Instant,
-    /// The file's mtime and ctime at the masters, at or before `as_of`. `None` if the times do not identify a
+    layout_as_of: Instant,
+    /// The file's mtime and ctime at the masters, at or before `layout_as_of`. `None` if the times do not identify a
     /// version of the data.
-    times: Option<(i64, i64)>,
+    reported_times: Option<(i64, i64)>,
     /// Size at which the last chunk is full, in bytes.
     chunk_bytes: u64,
     /// Written data that has not been sent yet. `buffer_offset` is its position in the file.
@@ -95,24 +95,24 @@ struct State {
     buffer_cancel: Arc<AtomicBool>,
     /// Writes in flight, and their ranges.
     in_flight: FuturesUnordered<oneshot::Receiver<WriteOutcome>>,
-    ranges: Vec<Range<u64>>,
+    in_flight_ranges: Vec<Range<u64>>,
     window: InFlightLimit,
     /// Time of the last write that was not reported to the masters yet.
-    written: Option<SystemTime>,
+    written_at: Option<SystemTime>,
     /// Whether the unreported write leaves the mtime unchanged: the mtime was set explicitly since, or the
     /// masters had just created or truncated the file.
     keeps_mtime: bool,
     /// When the masters created or truncated the file, unless its time was set since.
-    made: Option<Instant>,
+    emptied_at: Option<Instant>,
     /// Whether the file had a content tag or object metadata at the last lookup, and is unwritten since.
     had_object_metadata: bool,
     /// Whether data was replaced. The length does not show that, so other clients depend on a report.
-    overwrote: bool,
+    has_overwrites: bool,
     /// When `sync` last found overwritten data.
     overwrites_synced: Option<Instant>,
     appender: Option<Appender>,
     /// When the timer will send what was written.
-    due: Option<timer::FlushKey>,
+    flush_due: Option<timer::FlushKey>,
 }
 
 /// A guard that makes writes to a file retry until a store accepts or refuses them, however long that takes.
@@ -153,43 +153,43 @@ pub enum Unsaved {
 impl OpenFile {
     /// Opens a file that was just looked up with [`Client::stat_with_layout`].
     pub fn new(client: &Client, seen: &ExactStat) -> OpenFile {
-        OpenFile::opened(client, seen, None)
+        OpenFile::from_stat(client, seen, None)
     }
 
     /// Opens a file that the masters have just created.
     #[doc(hidden)]
     pub fn made(client: &Client, seen: &ExactStat) -> OpenFile {
-        OpenFile::opened(client, seen, Some(Instant::now()))
+        OpenFile::from_stat(client, seen, Some(Instant::now()))
     }
 
     /// Opens a file that an earlier process had open, without a lookup. `may_be_described` tells whether the masters know
     /// `BeginWrite`.
     #[doc(hidden)]
     pub fn resumed(client: &Client, file: FileId, chunk_bytes: u64, may_be_described: bool) -> OpenFile {
-        let state = State { had_object_metadata: may_be_described, ..State::new(chunk_bytes) };
-        OpenFile::with(client, file, state)
+        let state = FileState { had_object_metadata: may_be_described, ..FileState::new(chunk_bytes) };
+        OpenFile::with_state(client, file, state)
     }
 
-    fn opened(client: &Client, seen: &ExactStat, made: Option<Instant>) -> OpenFile {
-        let state = State {
+    fn from_stat(client: &Client, seen: &ExactStat, made: Option<Instant>) -> OpenFile {
+        let state = FileState {
             layout: seen.layout.clone().map(Arc::new),
-            times: seen.version(),
-            made,
+            reported_times: seen.version(),
+            emptied_at: made,
             had_object_metadata: has_object_metadata(&seen.attr),
-            ..State::new(seen.attr.chunk_bytes)
+            ..FileState::new(seen.attr.chunk_bytes)
         };
-        OpenFile::with(client, seen.attr.file, state)
+        OpenFile::with_state(client, seen.attr.file, state)
     }
 
-    fn with(client: &Client, file: FileId, state: State) -> OpenFile {
+    fn with_state(client: &Client, file: FileId, state: FileState) -> OpenFile {
         OpenFile(Arc::new(Shared {
             client: client.clone(),
             file,
-            has_bytes: AtomicBool::new(false),
-            persistent: Arc::default(),
+            was_written: AtomicBool::new(false),
+            persist_guards: Arc::default(),
             cancel: Default::default(),
             is_private: OnceLock::new(),
-            failures: WriteErrors::default(),
+            write_errors: WriteErrors::default(),
             write_ended: Arc::default(),
             state: Mutex::new(state),
         }))
@@ -199,8 +199,8 @@ impl OpenFile {
     /// for a file that no other client knows: a retry could overwrite another client's data.
     #[doc(hidden)]
     pub fn persist(&self) -> PersistentWrites {
-        self.persistent.fetch_add(1, Ordering::AcqRel);
-        PersistentWrites(self.persistent.clone())
+        self.persist_guards.fetch_add(1, Ordering::AcqRel);
+        PersistentWrites(self.persist_guards.clone())
     }
 
     /// Registers a callback that tells whether no other client can know this new file yet. While that holds, overwrites need no
@@ -213,19 +213,19 @@ impl OpenFile {
     /// Whether data was written through this object.
     #[doc(hidden)]
     pub fn has_bytes(&self) -> bool {
-        self.has_bytes.load(Ordering::Relaxed)
+        self.was_written.load(Ordering::Relaxed)
     }
 
     /// Whether all written data is certainly durable, and reported to the masters or queued for a report.
     pub fn is_clean(&self) -> bool {
-        self.is_clean_for(self.failures.taken())
+        self.is_clean_for(self.write_errors.taken_cursor())
     }
 
     /// Like `is_clean`, for a handle that has already seen the errors up to `known`.
     #[doc(hidden)]
     pub fn is_clean_for(&self, known: KnownErrors) -> bool {
         let Ok(state) = self.state.try_lock() else { return false };
-        state.is_flushed() && state.written.is_none() && !self.failures.has_new(known)
+        state.is_flushed() && state.written_at.is_none() && !self.write_errors.has_new(known)
     }
 
     /// What a crash would lose now, for a handle that has seen the errors up to `known`. An undelivered error
@@ -241,12 +241,12 @@ impl OpenFile {
         tell(self.unsaved_of(&*self.state.lock().await, known));
     }
 
-    fn unsaved_of(&self, state: &State, known: KnownErrors) -> Unsaved {
+    fn unsaved_of(&self, state: &FileState, known: KnownErrors) -> Unsaved {
         match state.time_written() {
-            _ if !state.is_flushed() || self.failures.has_new(known) => Unsaved::Data,
+            _ if !state.is_flushed() || self.write_errors.has_new(known) => Unsaved::Data,
             Some(_) => Unsaved::Time,
             // Other clients keep stale data until the overwrite is reported, without a new mtime.
-            None if state.overwrote => Unsaved::Data,
+            None if state.has_overwrites => Unsaved::Data,
             None => Unsaved::Nothing,
         }
     }
@@ -261,7 +261,7 @@ impl OpenFile {
     #[doc(hidden)]
     pub async fn known(&self) -> Result<Option<(u64, Option<SystemTime>)>> {
         let mut state = self.state.lock().await;
-        if state.written.is_none() {
+        if state.written_at.is_none() {
             return Ok(None);
         }
         let length = self.layout(&mut state).await?.len();
@@ -314,15 +314,15 @@ impl OpenFile {
             asked = Instant::now();
             known = self.client.lookup_with_length(&inode_path(self.file), self.file).await?;
         }
-        let written = state.time_written().map(nanos);
+        let written = state.time_written().map(unix_nanos);
         let written = written.or_else(|| self.client.unconfirmed_mtime(self.file, asked));
         let mut seen = self.client.exact_stat(known).await?;
-        if asked >= state.as_of {
+        if asked >= state.layout_as_of {
             state.adopt_layout(&seen);
-            if has_object_metadata(&seen.attr) && state.written.is_none() {
-                (state.had_object_metadata, state.made) = (true, None);
+            if has_object_metadata(&seen.attr) && state.written_at.is_none() {
+                (state.had_object_metadata, state.emptied_at) = (true, None);
             }
-            (state.as_of, state.times) = (asked, seen.version());
+            (state.layout_as_of, state.reported_times) = (asked, seen.version());
         }
         seen.attr.length = seen.attr.length.max(state.uncommitted_end());
         if let Some(at_ns) = written {
@@ -387,12 +387,12 @@ impl OpenFile {
         }
     }
 
-    async fn layout(&self, state: &mut State) -> Result<Arc<Layout>> {
+    async fn layout(&self, state: &mut FileState) -> Result<Arc<Layout>> {
         if let Some(layout) = &state.layout {
             return Ok(layout.clone());
         }
-        state.as_of = Instant::now();
-        let layout = Arc::new(state.with_writes(self.client.layout(self.file).await?));
+        state.layout_as_of = Instant::now();
+        let layout = Arc::new(state.with_in_flight(self.client.layout(self.file).await?));
         state.layout = Some(layout.clone());
         Ok(layout)
     }
@@ -401,45 +401,45 @@ impl OpenFile {
 impl Drop for Shared {
     fn drop(&mut self) {
         let state = self.state.get_mut();
-        self.client.inner.budget.buffered_bytes.fetch_sub(state.buffer.len(), Ordering::Relaxed);
-        if let Some(due) = state.due {
-            self.client.inner.timer.remove(due);
+        self.client.inner.write_budget.buffered_bytes.fetch_sub(state.buffer.len(), Ordering::Relaxed);
+        if let Some(due) = state.flush_due {
+            self.client.inner.flush_timer.remove(due);
         }
     }
 }
 
-impl State {
-    fn new(chunk_bytes: u64) -> State {
-        State {
+impl FileState {
+    fn new(chunk_bytes: u64) -> FileState {
+        FileState {
             version: StateVersion::default(),
             layout: None,
-            as_of: Instant::now(),
-            times: None,
+            layout_as_of: Instant::now(),
+            reported_times: None,
             chunk_bytes,
             buffer: BytesMut::new(),
             buffer_offset: 0,
             buffer_cancel: Arc::default(),
             in_flight: FuturesUnordered::new(),
-            ranges: vec![],
+            in_flight_ranges: vec![],
             window: InFlightLimit::of_writes(),
-            written: None,
+            written_at: None,
             keeps_mtime: false,
-            made: None,
+            emptied_at: None,
             had_object_metadata: false,
-            overwrote: false,
+            has_overwrites: false,
             overwrites_synced: None,
             appender: None,
-            due: None,
+            flush_due: None,
         }
     }
 
     /// Whether the masters still have a content tag or object metadata. A truncation clears both.
     fn has_object_metadata(&self) -> bool {
-        self.had_object_metadata && self.made.is_none()
+        self.had_object_metadata && self.emptied_at.is_none()
     }
 
     fn is_flushed(&self) -> bool {
-        self.buffer.is_empty() && self.ranges.is_empty()
+        self.buffer.is_empty() && self.in_flight_ranges.is_empty()
     }
 
     fn bump_version(&mut self) {
@@ -455,8 +455,8 @@ impl State {
         self.appender.take_if(|appender| appender.last_chunk() != attr.open);
         // Other clients may have written to the open last chunk. If it is longer now, the known end must move: a write there
         // replaces their data, and needs an announcement.
-        let is_unchanged =
-            self.times.is_some() && self.times == seen.version() || attr.count == 1 && attr.open.is_some();
+        let is_unchanged = self.reported_times.is_some() && self.reported_times == seen.version()
+            || attr.count == 1 && attr.open.is_some();
         let has_same = |layout: &Arc<Layout>| {
             let open = layout.chunks().last().filter(|c| c.config.sealed.is_none());
             layout.chunks().len() as u64 == attr.count
@@ -464,13 +464,13 @@ impl State {
                 && layout.len() >= attr.length
         };
         if !is_unchanged || !self.layout.as_ref().is_some_and(has_same) {
-            self.layout = seen.layout.clone().map(|layout| Arc::new(self.with_writes(layout)));
+            self.layout = seen.layout.clone().map(|layout| Arc::new(self.with_in_flight(layout)));
         }
     }
 
     /// Appends a chunk or hole from the masters' reply to the cached layout. Discards the layout if the part
     /// does not follow its end.
-    fn add_part(&mut self, part: ChunkInfo) {
+    fn push_chunk(&mut self, part: ChunkInfo) {
         let end = |layout: &Layout| (layout.chunks().len() as u32, layout.len());
         self.layout = self.layout.take().filter(|layout| end(layout) == (part.index, part.start));
         if let Some(layout) = &mut self.layout {
@@ -479,7 +479,7 @@ impl State {
     }
 
     /// Adds writes in flight to a layout: they are part of the file, although they are not committed yet.
-    fn with_writes(&self, mut layout: Layout) -> Layout {
+    fn with_in_flight(&self, mut layout: Layout) -> Layout {
         let end = self.in_flight_end();
         // After a truncation by another client, the last chunk is sealed, and refuses writes past its end.
         let open = layout.chunks().last().filter(|c| c.config.sealed.is_none() && end > layout.len());
@@ -491,7 +491,7 @@ impl State {
 
     /// Time of the last write, if it is the file's modification time.
     fn time_written(&self) -> Option<SystemTime> {
-        self.written.filter(|_| !self.keeps_mtime)
+        self.written_at.filter(|_| !self.keeps_mtime)
     }
 
     /// The end offset of the buffered data; 0 if there is none.
@@ -502,12 +502,13 @@ impl State {
     /// Whether data for this range can be sent only after other writes.
     fn must_wait(&self, range: &Range<u64>) -> bool {
         !range.is_empty()
-            && (self.window.is_full(self.ranges.len()) || self.ranges.iter().any(|r| overlap(r, range)))
+            && (self.window.is_full(self.in_flight_ranges.len())
+                || self.in_flight_ranges.iter().any(|r| overlap(r, range)))
     }
 
     /// End of the writes in flight; 0 if there are none.
     fn in_flight_end(&self) -> u64 {
-        self.ranges.iter().map(|r| r.end).max().unwrap_or(0)
+        self.in_flight_ranges.iter().map(|r| r.end).max().unwrap_or(0)
     }
 
     /// End of everything that is not committed yet; 0 if there is nothing.
@@ -517,7 +518,7 @@ impl State {
 
     fn overlaps(&self, range: &Range<u64>) -> bool {
         let buffer = self.buffer_offset..self.buffer_offset + self.buffer.len() as u64;
-        overlap(&buffer, range) || self.ranges.iter().any(|r| overlap(r, range))
+        overlap(&buffer, range) || self.in_flight_ranges.iter().any(|r| overlap(r, range))
     }
 }
 

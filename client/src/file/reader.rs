@@ -106,6 +106,6 @@ impl Client {
     /// Number of bytes that this client has read directly from stores on its host.
     #[doc(hidden)]
     pub fn bytes_read_here(&self) -> u64 {
-        self.inner.io.bytes_read_here()
+        self.inner.io.bytes_read_directly()
     }
 }

@@ -37,15 +37,15 @@ const READ_BYTES_MAX: u64 = 4 * 1024 * 1024;
 pub struct File {
     file: Arc<OpenFile>,
     /// The write errors from before this handle was opened, which it does not report.
-    known: KnownErrors,
+    known_errors: KnownErrors,
     position: u64,
-    /// Prefetched data that begins at `position`. `read_bytes` is the size of the next fetch.
-    fetched: VecDeque<Bytes>,
-    read_bytes: u64,
+    /// Prefetched data that begins at `position`. `next_fetch_bytes` is the size of the next fetch.
+    prefetched: VecDeque<Bytes>,
+    next_fetch_bytes: u64,
     /// The fetch in flight, and whether it is a read-ahead that no caller had requested yet.
-    reading: Option<(JoinHandle<Result<Vec<Bytes>>>, bool)>,
+    running_fetch: Option<(JoinHandle<Result<Vec<Bytes>>>, bool)>,
     /// Whether the next read can skip revalidating the file against changes by other clients.
-    is_current: bool,
+    is_layout_current: bool,
     /// The write, flush or seek to the end that is in progress. All other operations wait for it.
     operation: Option<JoinHandle<Result<Option<u64>>>>,
     /// The runtime on which `drop` flushes unsent data.
@@ -70,7 +70,7 @@ impl File {
         let made = client.create_file(path.into(), FILE_MODE, client.owner(), false, false).await?;
         check_kind(path, made.attr.kind)?;
         match made.attr.count {
-            0 => Ok(File::new(OpenFile::new(client, &made.into_new()))),
+            0 => Ok(File::new(OpenFile::new(client, &made.into_exact_empty()))),
             _ => {
                 Ok(File::new(OpenFile::new(client, &client.truncate(&inode_path(made.attr.file), 0).await?)))
             }
@@ -79,13 +79,13 @@ impl File {
 
     fn new(file: OpenFile) -> File {
         File {
-            known: file.known_errors(),
+            known_errors: file.known_errors(),
             file: Arc::new(file),
             position: 0,
-            fetched: VecDeque::new(),
-            read_bytes: READ_BYTES_MIN,
-            reading: None,
-            is_current: true,
+            prefetched: VecDeque::new(),
+            next_fetch_bytes: READ_BYTES_MIN,
+            running_fetch: None,
+            is_layout_current: true,
             operation: None,
             runtime: Handle::current(),
             is_synced: true,
@@ -93,25 +93,25 @@ impl File {
     }
 
     fn forget_fetched(&mut self) {
-        self.fetched.clear();
-        self.read_bytes = READ_BYTES_MIN;
+        self.prefetched.clear();
+        self.next_fetch_bytes = READ_BYTES_MIN;
         // Detach the task instead of aborting it, since it may be flushing written data.
-        self.reading = None;
+        self.running_fetch = None;
     }
 
     /// Begins to read what follows the fetched data.
     fn start_fetch(&mut self, is_read_ahead: bool) {
-        let (file, len) = (self.file.clone(), self.read_bytes);
-        let at = self.position + self.fetched.iter().map(|part| part.len() as u64).sum::<u64>();
-        self.read_bytes = (len * 2).min(READ_BYTES_MAX);
-        let is_current = std::mem::replace(&mut self.is_current, true);
+        let (file, len) = (self.file.clone(), self.next_fetch_bytes);
+        let at = self.position + self.prefetched.iter().map(|part| part.len() as u64).sum::<u64>();
+        self.next_fetch_bytes = (len * 2).min(READ_BYTES_MAX);
+        let is_current = std::mem::replace(&mut self.is_layout_current, true);
         let read = async move {
             if !is_current {
                 file.revalidate(None).await;
             }
             file.read(at, len).await
         };
-        self.reading = Some((tokio::spawn(read), is_read_ahead));
+        self.running_fetch = Some((tokio::spawn(read), is_read_ahead));
     }
 
     fn start_operation(&mut self, work: impl Future<Output = Result<Option<u64>>> + Send + 'static) {
@@ -146,10 +146,10 @@ impl File {
         loop {
             ready!(self.poll_operation(cx))?;
             if self.is_synced {
-                return Poll::Ready(self.file.errors_since(self.known).map_err(io::Error::from));
+                return Poll::Ready(self.file.errors_since(self.known_errors).map_err(io::Error::from));
             }
             self.is_synced = true;
-            let (file, known) = (self.file.clone(), self.known);
+            let (file, known) = (self.file.clone(), self.known_errors);
             self.start_operation(async move {
                 file.sync_for(known).await?;
                 file.report().await.map(|()| None)
@@ -172,28 +172,28 @@ impl AsyncRead for File {
         let this = self.get_mut();
         ready!(this.poll_operation(cx))?;
         while out.remaining() > 0 {
-            if let Some(part) = this.fetched.front_mut() {
+            if let Some(part) = this.prefetched.front_mut() {
                 let len = part.len().min(out.remaining());
                 out.put_slice(&part[..len]);
                 part.advance(len);
                 this.position += len as u64;
-                this.fetched.pop_front_if(|part| part.is_empty());
+                this.prefetched.pop_front_if(|part| part.is_empty());
                 // The access is sequential, so read ahead.
-                if this.reading.is_none() && this.read_bytes > 2 * READ_BYTES_MIN {
+                if this.running_fetch.is_none() && this.next_fetch_bytes > 2 * READ_BYTES_MIN {
                     this.start_fetch(true);
                 }
                 break;
             }
-            let Some((reading, is_read_ahead)) = &mut this.reading else {
+            let Some((reading, is_read_ahead)) = &mut this.running_fetch else {
                 this.start_fetch(false);
                 continue;
             };
             let (done, is_read_ahead) = (ready!(Pin::new(reading).poll(cx)), *is_read_ahead);
-            this.reading = None;
-            this.fetched = done.map_err(io::Error::other)??.into();
-            this.fetched.retain(|part| !part.is_empty());
+            this.running_fetch = None;
+            this.prefetched = done.map_err(io::Error::other)??.into();
+            this.prefetched.retain(|part| !part.is_empty());
             // An empty read-ahead does not prove the end of the file, which may have grown since.
-            if this.fetched.is_empty() && !is_read_ahead {
+            if this.prefetched.is_empty() && !is_read_ahead {
                 break;
             }
         }
@@ -205,7 +205,7 @@ impl AsyncWrite for File {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         ready!(this.poll_operation(cx))?;
-        this.file.errors_since(this.known)?;
+        this.file.errors_since(this.known_errors)?;
         if data.is_empty() {
             return Poll::Ready(Ok(0));
         }
@@ -237,7 +237,7 @@ impl AsyncWrite for File {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         ready!(this.poll_operation(cx))?;
-        Poll::Ready(this.file.errors_since(this.known).map_err(io::Error::from))
+        Poll::Ready(this.file.errors_since(this.known_errors).map_err(io::Error::from))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -258,7 +258,7 @@ impl AsyncSeek for File {
             SeekFrom::Current(by) => this.position.checked_add_signed(by).ok_or_else(before)?,
             SeekFrom::End(by) => {
                 this.forget_fetched();
-                this.is_current = true;
+                this.is_layout_current = true;
                 let file = this.file.clone();
                 this.start_operation(async move {
                     file.revalidate(None).await;
@@ -270,7 +270,7 @@ impl AsyncSeek for File {
         };
         if position != this.position {
             this.forget_fetched();
-            this.is_current = false;
+            this.is_layout_current = false;
             this.position = position;
         }
         Ok(())
@@ -287,7 +287,7 @@ impl Drop for File {
     fn drop(&mut self) {
         let (file, operation) = (self.file.clone(), self.operation.take());
         if !self.is_synced {
-            let known = self.known;
+            let known = self.known_errors;
             self.runtime.spawn(async move {
                 if let Some(operation) = operation {
                     let _ = operation.await;

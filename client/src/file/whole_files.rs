@@ -3,7 +3,7 @@
 use crate::layout::allocation::FILE_MODE;
 use crate::layout::clones::may_clone;
 use crate::masters::credentials::read_client_file;
-use crate::metadata::length_reports::nanos;
+use crate::metadata::length_reports::unix_nanos;
 use crate::{CachedStat, Client, Config, FileWriter, Owner, Result};
 use bytes::Bytes;
 use client_core::Layout;
@@ -59,7 +59,7 @@ impl Client {
     pub async fn write(&self, path: impl AsRef<[u8]>, data: impl AsRef<[u8]>) -> Result<()> {
         let mut file = self.put(path.as_ref());
         file.write(data.as_ref()).await?;
-        file.finish(FILE_MODE, nanos(SystemTime::now()), true).await.map(drop)
+        file.finish(FILE_MODE, unix_nanos(SystemTime::now()), true).await.map(drop)
     }
 
     /// Creates a small file with this content. It is visible at once, and durable when this returns.
@@ -77,7 +77,7 @@ impl Client {
                 self.inner.io.write_chunk(&mut config, Some(at), Bytes::copy_from_slice(part)).await
             {
                 // The caller gets this error, whether the file can be deleted or not.
-                let _ = remove_failed(self, path, attr.file).await;
+                let _ = unlink_incomplete(self, path, attr.file).await;
                 return Err(error);
             }
         }
@@ -126,7 +126,7 @@ impl Client {
 
 /// Moves a new file that did not get all of its data into the trash, unless another one has its name by now. Others may
 /// have written to it, so its data stays.
-async fn remove_failed(client: &Client, path: &[u8], file: FileId) -> Result<()> {
+async fn unlink_incomplete(client: &Client, path: &[u8], file: FileId) -> Result<()> {
     if client.lookup(path).await?.file == file {
         client.unlink(path, false).await?;
     }

@@ -1,6 +1,6 @@
 //! Writes a new file as a stream, and gives it its name when all data is durable.
 
-use super::holds::Hold;
+use super::holds::OrphanHold;
 use crate::masters::unpack;
 use crate::{CachedStat, Client, Error, Result};
 use bytes::{Bytes, BytesMut};
@@ -25,7 +25,7 @@ pub struct FileWriter {
     path: Vec<u8>,
     file: Option<FileId>,
     /// Keeps the unnamed file alive, even while the program waits for its input.
-    hold: Option<Hold>,
+    hold: Option<OrphanHold>,
     /// The expected length, sent to the masters when the file is created. `None` if all data is buffered by
     /// then: such a file is named within moments, so the request for the masters' version can be skipped.
     expected_length: Option<u64>,
@@ -45,7 +45,7 @@ impl Drop for FileWriter {
     fn drop(&mut self) {
         if let Some(file) = self.file {
             self.in_flight.abort_all();
-            self.client.abandon(file);
+            self.client.abandon_upload(file);
         }
     }
 }
@@ -94,7 +94,7 @@ impl FileWriter {
             return Err(Error::Unexpected("create a file with a chunk"));
         }
         (self.file, self.chunk_bytes, self.chunk) = (Some(attr.file), attr.chunk_bytes, chunk);
-        self.hold = Some(Hold::new(&self.client, attr.file));
+        self.hold = Some(OrphanHold::new(&self.client, attr.file));
         Ok(attr.file)
     }
 
@@ -138,7 +138,7 @@ impl FileWriter {
             self.buffer.extend_from_slice(&data[..n]);
             data = &data[n..];
             if self.buffer.len() == WRITE_BYTES_MAX {
-                self.send().await?;
+                self.send_buffer().await?;
             }
         }
         Ok(())
@@ -152,7 +152,7 @@ impl FileWriter {
         self.send_bytes(block).await
     }
 
-    async fn send(&mut self) -> Result<()> {
+    async fn send_buffer(&mut self) -> Result<()> {
         let data = self.buffer.split().freeze();
         self.send_bytes(data).await
     }
@@ -163,7 +163,7 @@ impl FileWriter {
             self.next_chunk().await?;
         }
         while self.window.is_full(self.in_flight.len()) {
-            self.wait_for_one().await?;
+            self.wait_for_write().await?;
         }
         let mut config = self.chunk.as_ref().expect("just made").config.clone();
         let (io, offset) = (self.client.inner.io.clone(), self.chunk_length);
@@ -176,7 +176,7 @@ impl FileWriter {
         Ok(())
     }
 
-    async fn wait_for_one(&mut self) -> Result<()> {
+    async fn wait_for_write(&mut self) -> Result<()> {
         match self.in_flight.join_next().await {
             Some(Ok((took, done))) => {
                 self.window.record_latency(took.as_millis() as u64);
@@ -247,10 +247,10 @@ impl FileWriter {
 
     async fn drain(&mut self) -> Result<()> {
         if !self.buffer.is_empty() {
-            self.send().await?;
+            self.send_buffer().await?;
         }
         while !self.in_flight.is_empty() {
-            self.wait_for_one().await?;
+            self.wait_for_write().await?;
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! gets an error at once.
 
 use super::Layouts;
-use crate::chunk::SPACE_PAUSE;
+use crate::chunk::NO_SPACE_PAUSE;
 use crate::masters::unpack;
 use crate::{CachedStat, Error, Result};
 use client_core::Layout;
@@ -105,8 +105,8 @@ impl Layouts {
             if !self.io.pause_for_space(deadline).await {
                 return Err(Refusal::new(Code::DiskFull, "delete something, or add servers").into());
             }
-        } else if waits && Instant::now() + SPACE_PAUSE < deadline {
-            tokio::time::sleep(SPACE_PAUSE).await;
+        } else if waits && Instant::now() + NO_SPACE_PAUSE < deadline {
+            tokio::time::sleep(NO_SPACE_PAUSE).await;
         } else {
             return Err(refusal.into());
         }

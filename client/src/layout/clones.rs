@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Chunks smaller than this are copied instead of cloned, which is just as fast and avoids shared blocks.
 pub(crate) const CLONE_BYTES_MIN: u64 = 256 * 1024;
 /// Number of attempts if the configuration of a chunk changes in the meantime, and the pause between them.
-const TRIES: u32 = 4;
+const CLONE_ATTEMPTS: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 impl Layouts {
@@ -24,7 +24,7 @@ impl Layouts {
         file: FileId,
         at: u64,
     ) -> Result<Option<ChunkInfo>> {
-        for _ in 0..TRIES {
+        for _ in 0..CLONE_ATTEMPTS {
             let begin = Mutation::BeginClone { of: of.config.handle, snapshot, file, at };
             let (source, to) = match self.masters.mutate(begin).await {
                 Ok(MasterReply::Clone { of, to }) => (of, to),

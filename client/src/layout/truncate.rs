@@ -19,7 +19,7 @@ impl Layouts {
     pub async fn truncate(&self, known: CachedStat, length: u64) -> Result<ExactStat> {
         if length == 0
             && known.attr.count <= 1
-            && let Some(emptied) = self.empty(known.attr.file, known.chunk.as_slice(), false).await?
+            && let Some(emptied) = self.empty_file(known.attr.file, known.chunk.as_slice(), false).await?
         {
             return Ok(emptied);
         }
@@ -39,19 +39,24 @@ impl Layouts {
     /// Removes all data of a file with a single request. With `again`, the file also gets a new chunk for further
     /// writes, and the request is refused if there is no space for it. The result is `None`, and nothing has changed,
     /// if the file has other chunks, or if the masters need a `Truncate` for it.
-    pub async fn empty(&self, file: FileId, has: &[ChunkInfo], again: bool) -> Result<Option<ExactStat>> {
+    pub async fn empty_file(
+        &self,
+        file: FileId,
+        has: &[ChunkInfo],
+        again: bool,
+    ) -> Result<Option<ExactStat>> {
         let only = has.last().map(|chunk| chunk.config.handle);
         let near = self.rack.clone();
         match self.remove_data(file, Mutation::Empty { file, only, chunk: again, near }, has.to_vec()).await {
             Err(Error::Refused(r)) if r.code == Code::WrongChunkIndex => Ok(None),
-            reply => Ok(Some(CachedStat::of_reply(reply?, "empty a file")?.into_new())),
+            reply => Ok(Some(CachedStat::of_reply(reply?, "empty a file")?.into_exact_empty())),
         }
     }
 
     /// Like `empty`, but adds a new chunk only if there is space, since a truncation must work on full disks.
     pub async fn empty_for_rewrite(&self, file: FileId, has: &[ChunkInfo]) -> Result<Option<ExactStat>> {
-        match self.empty(file, has, true).await {
-            Err(refusal) if is_out_of_space(&refusal) => self.empty(file, has, false).await,
+        match self.empty_file(file, has, true).await {
+            Err(refusal) if is_out_of_space(&refusal) => self.empty_file(file, has, false).await,
             done => done,
         }
     }
@@ -75,7 +80,7 @@ impl Layouts {
     }
 
     /// Turns chunks of a file into holes. Does nothing unless all masters support that.
-    pub async fn punch(&self, file: FileId, chunks: &[ChunkInfo]) -> Result<()> {
+    pub async fn punch_holes(&self, file: FileId, chunks: &[ChunkInfo]) -> Result<()> {
         if chunks.is_empty() || !self.masters.status().await?.has(Feature::Punch) {
             return Ok(());
         }

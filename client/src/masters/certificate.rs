@@ -25,25 +25,25 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an administrator who ends a rotation waits until a master accepts the new certificate, and the pause between
 /// two attempts. Each master looks for a new authority every second.
-const ACCEPTED_WITHIN: Duration = Duration::from_secs(10);
+const ACCEPTANCE_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKE_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Certificate {
     /// The client's configuration, whose `credentials` all connections share.
     config: Config,
     file: Mutex<Option<PathBuf>>,
-    has_begun: AtomicBool,
+    has_refresh_task: AtomicBool,
     /// Locked until the credential file has been checked against the masters for the first time.
     first_check: Arc<tokio::sync::Mutex<()>>,
     /// Locked while a thread looks for a file with a certificate.
     search_lock: Arc<tokio::sync::Mutex<()>>,
-    wake: Arc<Notify>,
+    wake_renewal: Arc<Notify>,
 }
 
 impl Drop for Certificate {
     fn drop(&mut self) {
         // The background task ends when it finds that the client is gone.
-        self.wake.notify_one();
+        self.wake_renewal.notify_one();
     }
 }
 
@@ -52,10 +52,10 @@ impl Certificate {
         Certificate {
             file: Mutex::new(config.credential_file.clone()),
             config,
-            has_begun: AtomicBool::new(false),
+            has_refresh_task: AtomicBool::new(false),
             first_check: Arc::default(),
             search_lock: Arc::default(),
-            wake: Arc::default(),
+            wake_renewal: Arc::default(),
         }
     }
 
@@ -92,7 +92,7 @@ impl Certificate {
     fn find_file(&self, cluster: ClusterId) -> bool {
         let known = Some(cluster).filter(|cluster| cluster.0 != 0);
         let wanted = Config { cluster: known.or(self.config.cluster), ..self.config.clone() };
-        match wanted.own_file() {
+        match wanted.user_credential() {
             Ok(Some(found)) if wanted.cluster.is_none_or(|id| id == found.credential.cluster()) => {
                 tracing::info!(file = %found.path.display(), "using the certificate in this file from now on");
                 *self.file.lock().expect("never poisoned") = Some(found.path);
@@ -110,19 +110,21 @@ impl Certificate {
     /// Makes the background task request a new certificate soon. A server that joined during a rotation shows a
     /// certificate that the client cannot verify without the new authority.
     pub fn renew_soon(&self) {
-        self.wake.notify_one();
+        self.wake_renewal.notify_one();
     }
 
     /// Starts the background tasks that keep the credential file up to date and report the load, unless that was done. Must be called within
     /// the runtime.
     pub(super) fn start_refresh(&self, masters: &Arc<Masters>) {
-        if self.has_begun.load(Ordering::Relaxed) || self.has_begun.swap(true, Ordering::Relaxed) {
+        if self.has_refresh_task.load(Ordering::Relaxed)
+            || self.has_refresh_task.swap(true, Ordering::Relaxed)
+        {
             return;
         }
         let first = self.first_check.clone().try_lock_owned().ok().map(Arc::new);
         tokio::spawn(master_list::refresh_addresses(Arc::downgrade(masters), first.clone()));
         tokio::spawn(super::activity::report_periodically(Arc::downgrade(masters)));
-        tokio::spawn(refresh_certificate(Arc::downgrade(masters), self.wake.clone(), first));
+        tokio::spawn(refresh_certificate(Arc::downgrade(masters), self.wake_renewal.clone(), first));
     }
 
     /// Waits for the first check of the credential file, the only check that a short-lived program gets.
@@ -132,7 +134,7 @@ impl Certificate {
 
     /// See `Client::renew_now`.
     pub async fn renew_now(&self, masters: &Masters) -> Result<(), String> {
-        let mut loaded = LoadedFile::default();
+        let mut loaded = LoadedCredential::default();
         // A rotation has two steps: trust the new authority, and then present a certificate signed by it.
         for _ in 0..2 {
             self.renew_certificate(masters, &mut loaded, true).await?;
@@ -145,18 +147,18 @@ impl Certificate {
     async fn renew_certificate(
         &self,
         masters: &Masters,
-        loaded: &mut LoadedFile,
+        loaded: &mut LoadedCredential,
         at_once: bool,
     ) -> Result<Duration, String> {
         let Some(path) = self.file() else { return Ok(RENEW_EVERY) };
-        let FileOnDisk { path, text, changed } = FileOnDisk::read(path).await?;
+        let CredentialOnDisk { path, text, mtime: changed } = CredentialOnDisk::read(path).await?;
         let shown = path.display();
-        self.adopt(text, loaded).map_err(|error| format!("read {shown}: {error}"))?;
+        self.adopt_file(text, loaded).map_err(|error| format!("read {shown}: {error}"))?;
         // Masters and chunkservers renew their own files.
         let is_client = matches!(self.principal(), Some(Principal::Client(_)));
         let Some(file) = loaded.file.as_ref().filter(|_| is_client) else { return Ok(RENEW_EVERY) };
 
-        let (der, trusted) = masters.certify().await.map_err(|error| error.to_string())?;
+        let (der, trusted) = masters.request_certificate().await.map_err(|error| error.to_string())?;
         let trusted = trusted.iter().map(PublicKey::to_string).collect();
         let age = match loaded.is_saved {
             true if at_once => RETRY_PAUSE,
@@ -166,9 +168,9 @@ impl Certificate {
             // notice this client in `admin certs`.
             false => Duration::ZERO,
         };
-        let RenewalStep { file: renewed, next } = RenewalStep::of(file, age, trusted, &der);
+        let RenewalStep { file: renewed, next_check: next } = RenewalStep::of(file, age, trusted, &der);
         if let Some(renewed) = renewed {
-            let patience = if at_once { ACCEPTED_WITHIN } else { Duration::ZERO };
+            let patience = if at_once { ACCEPTANCE_TIMEOUT } else { Duration::ZERO };
             self.use_if_accepted(masters, &renewed, patience).await?;
             (loaded.file, loaded.is_saved) = (Some(renewed), false);
         }
@@ -188,7 +190,7 @@ impl Certificate {
     }
 
     /// Uses the certificate in the file, if another process has renewed it or the user has replaced it.
-    fn adopt(&self, text: String, loaded: &mut LoadedFile) -> Result<(), String> {
+    fn adopt_file(&self, text: String, loaded: &mut LoadedCredential) -> Result<(), String> {
         let credentials = &self.config.credentials;
         if text == loaded.text {
             return Ok(());
@@ -199,7 +201,7 @@ impl Certificate {
             return Err("it is of another cluster by now".into());
         }
         credentials.set(credential);
-        *loaded = LoadedFile { text, file: Some(file), is_saved: true };
+        *loaded = LoadedCredential { text, file: Some(file), is_saved: true };
         Ok(())
     }
 
@@ -244,7 +246,7 @@ impl Certificate {
 }
 
 #[derive(Default)]
-struct LoadedFile {
+struct LoadedCredential {
     /// The text that was last read or written.
     text: String,
     file: Option<CredentialFile>,
@@ -252,7 +254,7 @@ struct LoadedFile {
     is_saved: bool,
 }
 
-impl LoadedFile {
+impl LoadedCredential {
     /// Writes the certificate into the file on a blocking thread, which delays the program's exit. Returns
     /// `false` if another process has replaced the certificate since the file was read.
     async fn save(&mut self, path: PathBuf) -> std::io::Result<bool> {
@@ -277,22 +279,22 @@ fn with_certificate(text: &str, read: &str, new: CredentialFile) -> Result<Optio
     toml::to_string(&new).map(Some).map_err(|error| error.to_string())
 }
 
-pub(crate) struct FileOnDisk {
+pub(crate) struct CredentialOnDisk {
     /// The canonical path, so that a rewrite does not replace the symlink that `cairn up` creates.
     pub path: PathBuf,
     pub text: String,
-    changed: SystemTime,
+    mtime: SystemTime,
 }
 
-impl FileOnDisk {
+impl CredentialOnDisk {
     /// Reads the file on a blocking thread.
-    pub async fn read(path: PathBuf) -> Result<FileOnDisk, String> {
+    pub async fn read(path: PathBuf) -> Result<CredentialOnDisk, String> {
         let read = spawn_blocking(move || {
             let path = path.canonicalize().map_err(|error| format!("find {}: {error}", path.display()))?;
             let read =
                 || std::io::Result::Ok((std::fs::read_to_string(&path)?, path.metadata()?.modified()?));
             let (text, changed) = read().map_err(|error| format!("read {}: {error}", path.display()))?;
-            Ok(FileOnDisk { path, text, changed })
+            Ok(CredentialOnDisk { path, text, mtime: changed })
         });
         read.await.map_err(|error| error.to_string()).flatten()
     }
@@ -302,7 +304,7 @@ impl FileOnDisk {
 struct RenewalStep {
     /// The new content, if it must be changed.
     file: Option<CredentialFile>,
-    next: Duration,
+    next_check: Duration,
 }
 
 impl RenewalStep {
@@ -315,19 +317,19 @@ impl RenewalStep {
         };
         let complete = file.renewed(trusted.clone(), Some(der));
         if is_same(&complete) {
-            return RenewalStep { file: None, next: RENEW_EVERY };
+            return RenewalStep { file: None, next_check: RENEW_EVERY };
         }
         if is_over || file.authority == trusted && age >= RETRY_PAUSE {
-            return RenewalStep { file: Some(complete), next: RENEW_EVERY };
+            return RenewalStep { file: Some(complete), next_check: RENEW_EVERY };
         }
         let first = file.renewed(trusted, None);
-        RenewalStep { file: Some(first).filter(|first| !is_same(first)), next: RETRY_PAUSE }
+        RenewalStep { file: Some(first).filter(|first| !is_same(first)), next_check: RETRY_PAUSE }
     }
 }
 
 impl Masters {
     /// Gets the certificate for this client's key, and the authorities to trust.
-    pub async fn certify(&self) -> crate::Result<(Vec<u8>, Vec<PublicKey>)> {
+    pub async fn request_certificate(&self) -> crate::Result<(Vec<u8>, Vec<PublicKey>)> {
         let request = MasterRequest::Access(AccessRequest::Certify);
         match self.ask_until(&request, Instant::now() + REQUEST_TIMEOUT).await? {
             MasterReply::Access(AccessReply::Certificate { der, authorities, .. }) => Ok((der, authorities)),
@@ -342,7 +344,7 @@ async fn refresh_certificate(
     wake: Arc<Notify>,
     mut first: Option<Arc<OwnedMutexGuard<()>>>,
 ) {
-    let (mut loaded, mut reported) = (LoadedFile::default(), String::new());
+    let (mut loaded, mut reported) = (LoadedCredential::default(), String::new());
     while let Some(masters) = masters.upgrade() {
         let (certificate, began) = (&masters.certificate, Instant::now());
         let pause = if certificate.find_if_missing(masters.cluster()).await {
@@ -418,7 +420,7 @@ mod tests {
         let (read, _) = Authority::new().credential(ClusterId(0xaa), &["a:1".into()], who);
         let renewed = read.renewed(read.authority.clone(), Some(b"new"));
         let text = |file: &CredentialFile| toml::to_string(file).unwrap();
-        let loaded = || LoadedFile { text: text(&read), file: Some(renewed.clone()), is_saved: false };
+        let loaded = || LoadedCredential { text: text(&read), file: Some(renewed.clone()), is_saved: false };
 
         let moved = CredentialFile { masters: vec!["b:1".into()], ..read.clone() };
         std::fs::write(&path, text(&moved)).unwrap();
@@ -441,19 +443,20 @@ mod tests {
         let (both, der) = (vec![name(&new), name(&old)], new.sign(cluster, who, &key));
 
         let same = RenewalStep::of(&file, Duration::ZERO, vec![name(&old)], &old.sign(cluster, who, &key));
-        assert!(same.file.is_none() && same.next == RENEW_EVERY, "there is no rotation");
+        assert!(same.file.is_none() && same.next_check == RENEW_EVERY, "there is no rotation");
 
-        let RenewalStep { file: Some(first), next } = RenewalStep::of(&file, RENEW_EVERY, both.clone(), &der)
+        let RenewalStep { file: Some(first), next_check: next } =
+            RenewalStep::of(&file, RENEW_EVERY, both.clone(), &der)
         else {
             panic!()
         };
         assert_eq!((&first.authority, &first.certificate, next), (&both, &file.certificate, RETRY_PAUSE));
         let early = RenewalStep::of(&first, RETRY_PAUSE / 2, both.clone(), &der);
         assert!(
-            early.file.is_none() && early.next == RETRY_PAUSE,
+            early.file.is_none() && early.next_check == RETRY_PAUSE,
             "some servers may not trust the new authority yet"
         );
-        let RenewalStep { file: Some(second), next } =
+        let RenewalStep { file: Some(second), next_check: next } =
             RenewalStep::of(&first, RETRY_PAUSE, both.clone(), &der)
         else {
             panic!()

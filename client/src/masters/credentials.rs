@@ -20,7 +20,7 @@ pub fn read_client_file(path: &Path) -> Result<CredentialFile, String> {
 }
 
 /// A credential file of the user that contains a certificate.
-pub(crate) struct OwnFile {
+pub(crate) struct UserCredential {
     pub path: PathBuf,
     /// The default directory in the cluster, according to the file.
     pub directory: Vec<u8>,
@@ -30,7 +30,7 @@ pub(crate) struct OwnFile {
 }
 
 /// The directory in which a mount and `cairn ls` begin: the credential file's `path`, or the root.
-fn directory(file: &CredentialFile) -> Vec<u8> {
+fn default_directory(file: &CredentialFile) -> Vec<u8> {
     file.path.as_deref().unwrap_or("/").into()
 }
 
@@ -46,7 +46,7 @@ impl Config {
         Ok(Config {
             cluster: Some(ClusterId(cluster)),
             credentials,
-            directory: directory(file),
+            directory: default_directory(file),
             ..Config::new(file.masters.clone())
         })
     }
@@ -57,7 +57,7 @@ impl Config {
         if self.credentials.get().is_none() {
             // The caller's other configurations share the old `Credentials`, and may be for other clusters.
             self.credentials = Credentials::default();
-            if let Some(found) = self.own_file()? {
+            if let Some(found) = self.user_credential()? {
                 self.credentials.set(found.credential);
                 self.credential_file = Some(found.path);
                 self.directory = found.directory;
@@ -77,14 +77,14 @@ impl Config {
 
     /// Finds the user's credential file for this cluster: the configured file if it has a certificate, or
     /// else a file in `~/.config/cairn`.
-    pub(crate) fn own_file(&self) -> Result<Option<OwnFile>, Refusal> {
+    pub(crate) fn user_credential(&self) -> Result<Option<UserCredential>, Refusal> {
         if let Some(path) = &self.credential_file
             && let Ok(file) = read_client_file(path)
             && file.certificate.is_some()
         {
             return load_credential(path.clone(), &file);
         }
-        credentials_dir().map_or(Ok(None), |dir| find(&dir, self))
+        credentials_dir().map_or(Ok(None), |dir| find_credential(&dir, self))
     }
 }
 
@@ -99,7 +99,7 @@ pub fn credentials_dir() -> Option<PathBuf> {
 
 /// Finds a credential file with a certificate for one of the configured addresses. The newest file wins,
 /// since an earlier cluster may have had the same address.
-fn find(dir: &Path, config: &Config) -> Result<Option<OwnFile>, Refusal> {
+fn find_credential(dir: &Path, config: &Config) -> Result<Option<UserCredential>, Refusal> {
     let mut found: Option<(SystemTime, PathBuf, CredentialFile)> = None;
     // A missing directory just means that the user has no credential files.
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -135,11 +135,11 @@ pub(crate) fn warn_once(problem: String) {
     tracing::warn!("{problem}");
 }
 
-fn load_credential(path: PathBuf, file: &CredentialFile) -> Result<Option<OwnFile>, Refusal> {
+fn load_credential(path: PathBuf, file: &CredentialFile) -> Result<Option<UserCredential>, Refusal> {
     let credential = Credential::of(file)
         .map_err(|error| Refusal::new(Code::NoRight, format!("{}: {error}", path.display())))?;
-    let (directory, masters) = (directory(file), file.masters.clone());
-    Ok(credential.map(|credential| OwnFile { path, directory, masters, credential }))
+    let (directory, masters) = (default_directory(file), file.masters.clone());
+    Ok(credential.map(|credential| UserCredential { path, directory, masters, credential }))
 }
 
 #[cfg(test)]
@@ -168,7 +168,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let found = |cluster: Option<u64>| {
             let wanted = Config { cluster: cluster.map(ClusterId), ..Config::new(vec![ADDR.into()]) };
-            let found = find(dir.path(), &wanted).unwrap();
+            let found = find_credential(dir.path(), &wanted).unwrap();
             found.map(|file| file.credential.principal().unwrap().to_string())
         };
         assert_eq!(found(None), None);

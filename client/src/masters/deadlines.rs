@@ -16,39 +16,39 @@ use std::time::{Duration, Instant};
 /// The masters refuse a change this long before its client gives up, since their clocks differ.
 const CLOCK_SKEW_MARGIN: Duration = Duration::from_secs(1);
 /// How long a reading of the leader's clock is used. Drift stays far below `CLOCK_SKEW_MARGIN`.
-const READING_TTL: Duration = Duration::from_secs(60);
+const CLOCK_READING_TTL: Duration = Duration::from_secs(60);
 /// If the masters do not support deadlines, the client checks again after this time.
 const UNSUPPORTED_TTL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub(super) struct LeaderClock(Mutex<Option<Reading>>);
+pub(super) struct LeaderClock(Mutex<Option<ClockReading>>);
 
 #[derive(Clone, Copy)]
-struct Reading {
+struct ClockReading {
     /// Nanoseconds since 1970; `None` if the masters know no deadlines.
     time_ns: Option<i64>,
     /// When the answer arrived. The leader has read its clock before, so estimates are early, never late.
-    at: Instant,
+    received_at: Instant,
 }
 
-impl Reading {
+impl ClockReading {
     fn is_fresh(&self) -> bool {
-        self.at.elapsed() < if self.time_ns.is_some() { READING_TTL } else { UNSUPPORTED_TTL }
+        self.received_at.elapsed() < if self.time_ns.is_some() { CLOCK_READING_TTL } else { UNSUPPORTED_TTL }
     }
 
     /// A lower bound of the leader's clock at a later `moment`.
     fn time_ns_at(&self, moment: Instant) -> Option<i64> {
-        let ahead_ns = i64::try_from(moment.saturating_duration_since(self.at).as_nanos());
+        let ahead_ns = i64::try_from(moment.saturating_duration_since(self.received_at).as_nanos());
         Some(self.time_ns?.saturating_add(ahead_ns.unwrap_or(i64::MAX)))
     }
 }
 
 impl LeaderClock {
-    fn get(&self) -> Option<Reading> {
-        self.0.lock().expect("never poisoned").filter(Reading::is_fresh)
+    fn get(&self) -> Option<ClockReading> {
+        self.0.lock().expect("never poisoned").filter(ClockReading::is_fresh)
     }
 
-    fn set(&self, reading: Option<Reading>) {
+    fn set(&self, reading: Option<ClockReading>) {
         *self.0.lock().expect("never poisoned") = reading;
     }
 }
@@ -79,7 +79,7 @@ impl Masters {
         }
     }
 
-    async fn read_leader_clock(self: &Arc<Self>, deadline: Instant) -> Result<Reading> {
+    async fn read_leader_clock(self: &Arc<Self>, deadline: Instant) -> Result<ClockReading> {
         if let Some(reading) = self.leader_clock.get() {
             return Ok(reading);
         }
@@ -89,7 +89,7 @@ impl Masters {
             Err(error) if error.is_unsupported() => None,
             Err(error) => return Err(error),
         };
-        let reading = Reading { time_ns, at: Instant::now() };
+        let reading = ClockReading { time_ns, received_at: Instant::now() };
         self.leader_clock.set(Some(reading));
         Ok(reading)
     }

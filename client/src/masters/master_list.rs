@@ -1,7 +1,7 @@
 //! Keeps the masters' addresses in the credential file up to date, so it survives changes of the group.
 
 use super::Masters;
-use crate::masters::certificate::FileOnDisk;
+use crate::masters::certificate::CredentialOnDisk;
 use common::ClusterId;
 use common::wire::client_master::MasterRequest;
 use common_net::{CredentialFile, change_private};
@@ -42,7 +42,7 @@ impl Masters {
     /// Writes the addresses of all masters to the credential file, if they have changed.
     async fn record_masters(&self, masters: Vec<String>) -> Result<(), String> {
         let Some(path) = self.certificate.file() else { return Ok(()) };
-        let FileOnDisk { path, text, .. } = FileOnDisk::read(path).await?;
+        let CredentialOnDisk { path, text, .. } = CredentialOnDisk::read(path).await?;
         let cluster = self.cluster();
         if with_masters(&text, cluster, &masters)?.is_none() {
             return Ok(());

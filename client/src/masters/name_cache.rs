@@ -4,7 +4,7 @@
 use super::Masters;
 use crate::support::boot_time::boot_time;
 use crate::{Error, Result};
-use client_core::names::{ChangeOutcome, KernelInvalidation, Names, OwnChange, PendingLookup};
+use client_core::names::{CachedNames, ChangeOutcome, KernelInvalidation, OwnChange, PendingLookup};
 use common::ClientId;
 use common::wire::cache::{CacheLease, CacheReply, ChangeSeen, MayCache};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
@@ -30,53 +30,54 @@ pub type InvalidateInKernel =
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CacheLeaseRef {
     pub lease: CacheLease,
-    pub number: u64,
+    pub change_number: u64,
 }
 
 /// Which parts of a reply a mount may cache, and the log time at which the masters read them.
 #[derive(Debug)]
 pub(crate) struct CacheGrant {
     pub read_ns: u64,
-    pub may: MayCache,
-    pub seen: Option<ChangeSeen>,
+    pub may_cache: MayCache,
+    pub effects: Option<ChangeSeen>,
 }
 
 pub(crate) struct NameCache {
-    names: Mutex<Names>,
+    names: Mutex<CachedNames>,
     invalidate_in_kernel: InvalidateInKernel,
     /// Wakes the task that requests leases.
-    used: Notify,
+    lease_wanted: Notify,
 }
 
 /// A guard for a mutation by this mount. Dropping it without `end` counts as an unknown outcome.
 pub(crate) struct ChangeInFlight {
     cache: Arc<NameCache>,
-    own: Option<OwnChange>,
-    has_names: bool,
+    change: Option<OwnChange>,
+    affects_names: bool,
 }
 
 impl ChangeInFlight {
     pub fn lease_ref(&self) -> Option<CacheLeaseRef> {
-        let OwnChange { number, pending } = self.own?;
-        pending.lease.map(|lease| CacheLeaseRef { lease, number })
+        let OwnChange { number, pending } = self.change?;
+        pending.lease.map(|lease| CacheLeaseRef { lease, change_number: number })
     }
 
     /// Applies the outcome to the cache, and invalidates the entries that the kernel does not update itself.
     pub async fn end(mut self, done: &Result<(MasterReply, Option<CacheGrant>)>) {
         let outcome = match done {
-            Ok((_, Some(CacheGrant { read_ns, seen, .. }))) => {
-                Some(ChangeOutcome { seen: seen.clone().unwrap_or_default(), read_ns: *read_ns })
+            Ok((_, Some(CacheGrant { read_ns, effects: seen, .. }))) => {
+                Some(ChangeOutcome { effects: seen.clone().unwrap_or_default(), read_ns: *read_ns })
             }
             // Nothing to apply: without a lease, this mount gets invalidations like any other, and a refused
             // mutation changes nothing.
-            Ok((_, None)) | Err(Error::Refused(_)) => {
-                Some(ChangeOutcome { seen: ChangeSeen { changed: Some(vec![]), after: vec![] }, read_ns: 0 })
-            }
+            Ok((_, None)) | Err(Error::Refused(_)) => Some(ChangeOutcome {
+                effects: ChangeSeen { changed: Some(vec![]), after: vec![] },
+                read_ns: 0,
+            }),
             Err(_) => None,
         };
-        let own = self.own.take().expect("it has not ended");
+        let own = self.change.take().expect("it has not ended");
         let drop = self.cache.names().end_change(boot_time(), own, outcome);
-        if !drop.names.is_empty() || !self.has_names {
+        if !drop.names.is_empty() || !self.affects_names {
             // Invalidate in the background: either the kernel holds the directory's lock until it gets the
             // reply, or no program depends on the invalidation.
             if !drop.names.is_empty() || !drop.inodes.is_empty() {
@@ -90,7 +91,7 @@ impl ChangeInFlight {
 
 impl Drop for ChangeInFlight {
     fn drop(&mut self) {
-        if let Some(own) = self.own.take() {
+        if let Some(own) = self.change.take() {
             let drop = self.cache.names().end_change(boot_time(), own, None);
             tokio::spawn(self.cache.clone().invalidate_local(drop));
         }
@@ -100,8 +101,8 @@ impl Drop for ChangeInFlight {
 impl Masters {
     /// See `Client::cache_names`.
     pub fn cache_names(self: &Arc<Self>, invalidate_in_kernel: InvalidateInKernel) {
-        let names = Mutex::new(Names::new(ClientId(rand::random())));
-        let cache = Arc::new(NameCache { names, invalidate_in_kernel, used: Notify::new() });
+        let names = Mutex::new(CachedNames::new(ClientId(rand::random())));
+        let cache = Arc::new(NameCache { names, invalidate_in_kernel, lease_wanted: Notify::new() });
         if self.names.set(cache.clone()).is_ok() {
             tokio::spawn(cache.keep_lease(self.clone()));
         }
@@ -109,14 +110,14 @@ impl Masters {
 }
 
 impl NameCache {
-    pub fn names(&self) -> MutexGuard<'_, Names> {
+    pub fn names(&self) -> MutexGuard<'_, CachedNames> {
         self.names.lock().expect("never poisoned")
     }
 
     pub fn begin_lookup(&self) -> PendingLookup {
         let pending = self.names().begin_lookup(boot_time());
         if pending.lease.is_none() {
-            self.used.notify_one();
+            self.lease_wanted.notify_one();
         }
         pending
     }
@@ -126,7 +127,7 @@ impl NameCache {
         let (names, inodes) = client_core::names::affected_entries(mutation);
         let has_names = !names.is_empty();
         let own = self.names().begin_change(boot_time(), names, inodes);
-        ChangeInFlight { cache: self.clone(), own: Some(own), has_names }
+        ChangeInFlight { cache: self.clone(), change: Some(own), affects_names: has_names }
     }
 
     /// Performs a kernel invalidation that this mount has caused, by a change or by returning a delegation.
@@ -137,7 +138,7 @@ impl NameCache {
 
     async fn keep_lease(self: Arc<Self>, masters: Arc<Masters>) {
         loop {
-            let used = self.used.notified();
+            let used = self.lease_wanted.notified();
             tokio::pin!(used);
             used.as_mut().enable();
             if !self.clone().poll(masters.clone()).await {
@@ -158,7 +159,7 @@ impl NameCache {
                 Err(Error::Refused(_)) => CacheReply::NoLease { pause_ms: UNSUPPORTED_PAUSE_MS },
                 Ok(_) | Err(_) => return true,
             };
-            let drops = self.names().on_reply(boot_time(), sent, &request, &reply);
+            let drops = self.names().on_lease_reply(boot_time(), sent, &request, &reply);
             let drops = drops
                 .into_iter()
                 .map(|drop| tokio::spawn(self.clone().invalidate_and_acknowledge(drop, masters.clone())));

@@ -53,7 +53,7 @@ async fn change(
     tokio::spawn(serve(listener, ClusterId(5), fake.clone()));
     let client = Client::connect(config).await.unwrap();
     let change = Mutation::EmptyTrash { before_ns: 0 };
-    let attempts = Attempts::within(recognised);
+    let attempts = Attempts::with_dedup_window(recognised);
     let done = client.inner.masters.mutate_with_retries(change, None, Instant::now() + 2 * LIMIT, attempts);
     let done = tokio::time::timeout(LIMIT, done).await.expect("long before its deadline");
     let done = done.map(|(reply, _)| reply);

@@ -25,24 +25,24 @@ const SENT_TIMES_TTL: Duration = Duration::from_secs(2);
 /// Longest wait of a program that closes a file while the masters do not answer. An election takes less.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of files with an outstanding report. Above it, writers wait.
-const FILES_MAX: usize = 8 * REPORT_FILES_MAX;
+const QUEUED_REPORTS_MAX: usize = 8 * REPORT_FILES_MAX;
 
 /// Nanoseconds since 1970, as in reports; 0 for earlier times.
-pub(crate) fn nanos(time: SystemTime) -> i64 {
+pub(crate) fn unix_nanos(time: SystemTime) -> i64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i64)
 }
 
-/// Whether a file has a content tag or object metadata, which `Reports::begin_write` must clear.
+/// Whether a file has a content tag or object metadata, which `WriteReports::begin_write` must clear.
 pub(crate) fn has_object_metadata(attr: &Attr) -> bool {
     attr.kind == FileKind::File && attr.device & DESCRIBED != 0
 }
 
 /// Lets the caller that queued a report check whether the masters have refused it permanently.
 #[derive(Clone, Default)]
-pub(crate) struct Receipt(Arc<OnceLock<Refusal>>);
+pub(crate) struct ReportReceipt(Arc<OnceLock<Refusal>>);
 
-impl Receipt {
-    /// Returns the refusal, if there is one so far. After `Reports::send` has succeeded, the result is final.
+impl ReportReceipt {
+    /// Returns the refusal, if there is one so far. After `WriteReports::send` has succeeded, the result is final.
     pub fn check(&self) -> Result<()> {
         self.0.get().map_or(Ok(()), |refusal| Err(refusal.clone().into()))
     }
@@ -53,10 +53,10 @@ impl Receipt {
 }
 
 /// An unacknowledged report, possibly merged from several reports for the same file.
-struct Queued {
+struct QueuedReport {
     report: WriteReport,
     /// The receipts of the callers that queued the report; at least one.
-    receipts: Vec<Receipt>,
+    receipts: Vec<ReportReceipt>,
 }
 
 /// Merges two reports for one file. The values of the later report take precedence.
@@ -65,101 +65,101 @@ fn merge(earlier: &WriteReport, later: &WriteReport) -> WriteReport {
     WriteReport { file: later.file, open, mtime_ns }
 }
 
-pub(crate) struct Reports {
+pub(crate) struct WriteReports {
     masters: Arc<Masters>,
-    state: Mutex<State>,
-    sending: tokio::sync::Mutex<()>,
+    state: Mutex<ReportQueue>,
+    send_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
-struct State {
-    waiting: HashMap<FileId, Queued>,
+struct ReportQueue {
+    waiting: HashMap<FileId, QueuedReport>,
     /// Reported times, and when the masters confirmed them; `None` while the report is being sent.
-    sent_times: HashMap<FileId, (i64, Option<Instant>)>,
+    sent_mtimes: HashMap<FileId, (i64, Option<Instant>)>,
     /// Files that may be overwritten without a report until this time, by `boot_time`. A file's next report ends that period at the masters.
-    overwriting: HashMap<FileId, Time>,
+    overwriting_until: HashMap<FileId, Time>,
     /// Whether the masters have refused `Overwriting` as unsupported since they last acknowledged a report.
     lacks_announcements: bool,
     queued_at: HashMap<FileId, Instant>,
     /// When a task will send the waiting reports.
-    due: Option<Instant>,
+    send_due: Option<Instant>,
     unanswered_since: Option<Instant>,
 }
 
-impl State {
-    fn add(&mut self, report: WriteReport) -> Receipt {
-        let new = || Queued { report: report.clone(), receipts: vec![Receipt::default()] };
+impl ReportQueue {
+    fn add(&mut self, report: WriteReport) -> ReportReceipt {
+        let new = || QueuedReport { report: report.clone(), receipts: vec![ReportReceipt::default()] };
         let queued = self.waiting.entry(report.file).or_insert_with(new);
         queued.report = merge(&queued.report, &report);
         queued.receipts[0].clone()
     }
 
-    fn take(&mut self) -> Vec<Queued> {
+    fn take_batch(&mut self) -> Vec<QueuedReport> {
         let now = Instant::now();
-        self.sent_times.retain(|_, (_, at)| at.is_none_or(|at| now.duration_since(at) < SENT_TIMES_TTL));
-        self.overwriting.retain(|_, until| *until > boot_time());
+        self.sent_mtimes.retain(|_, (_, at)| at.is_none_or(|at| now.duration_since(at) < SENT_TIMES_TTL));
+        self.overwriting_until.retain(|_, until| *until > boot_time());
         self.queued_at.retain(|_, at| now.duration_since(*at) < SENT_TIMES_TTL);
         let files: Vec<FileId> = self.waiting.keys().copied().take(REPORT_FILES_MAX).collect();
-        let taken: Vec<Queued> = files.iter().filter_map(|file| self.waiting.remove(file)).collect();
-        for Queued { report, .. } in &taken {
+        let taken: Vec<QueuedReport> = files.iter().filter_map(|file| self.waiting.remove(file)).collect();
+        for QueuedReport { report, .. } in &taken {
             if let Some(mtime_ns) = report.mtime_ns {
-                self.overwriting.remove(&report.file);
+                self.overwriting_until.remove(&report.file);
                 // Record the mtime now, so that lookups find it while the report is in flight.
-                self.sent_times.insert(report.file, (mtime_ns, None));
+                self.sent_mtimes.insert(report.file, (mtime_ns, None));
             }
         }
         taken
     }
 
     /// Records the masters' answer to a batch. `refusal_of` returns the refusal of a file's report, if any.
-    fn on_answered(&mut self, sent: Vec<Queued>, refusal_of: impl Fn(FileId) -> Option<Refusal>) {
+    fn on_answered(&mut self, sent: Vec<QueuedReport>, refusal_of: impl Fn(FileId) -> Option<Refusal>) {
         let now = Instant::now();
         (self.unanswered_since, self.lacks_announcements) = (None, false);
-        for Queued { report: WriteReport { file, mtime_ns, .. }, receipts } in sent {
+        for QueuedReport { report: WriteReport { file, mtime_ns, .. }, receipts } in sent {
             if let Some(refusal) = refusal_of(file) {
                 receipts.iter().for_each(|receipt| receipt.refuse(&refusal));
                 // A report without an mtime is only a hint, also sent by readers, and needs no warning.
                 if mtime_ns.is_some() {
-                    self.sent_times.remove(&file);
+                    self.sent_mtimes.remove(&file);
                     tracing::warn!(%file, %refusal, "a file was written to, but the masters refuse to change its time");
                 }
-            } else if let Some((_, at)) = self.sent_times.get_mut(&file) {
+            } else if let Some((_, at)) = self.sent_mtimes.get_mut(&file) {
                 *at = Some(now);
             }
         }
     }
 
-    fn put_back(&mut self, sent: Vec<Queued>) {
+    fn requeue(&mut self, sent: Vec<QueuedReport>) {
         for mut queued in sent {
             if let Some(later) = self.waiting.remove(&queued.report.file) {
                 queued.report = merge(&queued.report, &later.report);
                 queued.receipts.extend(later.receipts);
                 // Receipts that nobody holds would pile up while the masters are unreachable.
                 queued.receipts.retain(|receipt| Arc::strong_count(&receipt.0) > 1);
-                queued.receipts.push(Receipt::default());
+                queued.receipts.push(ReportReceipt::default());
             }
             self.waiting.insert(queued.report.file, queued);
         }
     }
 }
 
-impl Reports {
-    pub fn new(masters: Arc<Masters>) -> Reports {
-        Reports { masters, state: Mutex::default(), sending: Default::default() }
+impl WriteReports {
+    pub fn new(masters: Arc<Masters>) -> WriteReports {
+        WriteReports { masters, state: Mutex::default(), send_lock: Default::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ReportQueue> {
         self.state.lock().expect("never poisoned")
     }
 
-    pub async fn queue(self: &Arc<Self>, report: WriteReport) -> Receipt {
+    pub async fn queue(self: &Arc<Self>, report: WriteReport) -> ReportReceipt {
         self.queue_within(BATCH_DELAY, report).await
     }
 
-    pub async fn queue_within(self: &Arc<Self>, wait: Duration, report: WriteReport) -> Receipt {
+    pub async fn queue_within(self: &Arc<Self>, wait: Duration, report: WriteReport) -> ReportReceipt {
         if report.file.is_in_snapshot() {
             // Refuse locally: this report would make the masters refuse the whole batch.
-            let receipt = Receipt::default();
+            let receipt = ReportReceipt::default();
             receipt.refuse(&Refusal::new(Code::ReadOnly, report.file));
             return receipt;
         }
@@ -168,14 +168,14 @@ impl Reports {
             reports.queued_at.insert(report.file, now);
             if report.mtime_ns.is_some() {
                 // Writes from now on are not part of this report, and need one of their own.
-                reports.overwriting.remove(&report.file);
+                reports.overwriting_until.remove(&report.file);
             }
             let receipt = reports.add(report);
-            let is_due = reports.due.is_some_and(|due| due <= now + wait);
+            let is_due = reports.send_due.is_some_and(|due| due <= now + wait);
             if !is_due {
-                reports.due = Some(now + wait);
+                reports.send_due = Some(now + wait);
             }
-            (receipt, now, is_due, reports.waiting.len() >= FILES_MAX)
+            (receipt, now, is_due, reports.waiting.len() >= QUEUED_REPORTS_MAX)
         };
         if !is_due {
             let reports = self.clone();
@@ -192,19 +192,19 @@ impl Reports {
     async fn send_at(self: &Arc<Self>, mut due: Instant) {
         loop {
             tokio::time::sleep_until(due.into()).await;
-            if self.state().due != Some(due) {
+            if self.state().send_due != Some(due) {
                 return;
             }
             // Reports that are queued from now on schedule a new task.
-            self.state().due = None;
+            self.state().send_due = None;
             let Err(error) = self.send().await else { return };
             tracing::warn!(%error, "cannot report file lengths and times to the masters; trying again");
             due = Instant::now() + RETRY_PAUSE;
             let mut reports = self.state();
-            if reports.due.is_some_and(|earlier| earlier <= due) {
+            if reports.send_due.is_some_and(|earlier| earlier <= due) {
                 return;
             }
-            reports.due = Some(due);
+            reports.send_due = Some(due);
         }
     }
 
@@ -227,9 +227,9 @@ impl Reports {
     }
 
     async fn send_all(&self) -> Result<()> {
-        let _alone = self.sending.lock().await;
+        let _alone = self.send_lock.lock().await;
         loop {
-            let sent = self.state().take();
+            let sent = self.state().take_batch();
             if sent.is_empty() {
                 return Ok(());
             }
@@ -246,7 +246,7 @@ impl Reports {
                     self.state().on_answered(sent, |_| Some(refusal.clone()))
                 }
                 Err(error) => {
-                    self.state().put_back(sent);
+                    self.state().requeue(sent);
                     return Err(error);
                 }
             }
@@ -256,7 +256,10 @@ impl Reports {
     /// Clears the content tag and object metadata at the masters, before the file's data changes. Leaving
     /// that to the report would keep a wrong tag for a while, or for ever if this client died.
     pub async fn begin_write(&self, file: FileId) -> Result<()> {
-        self.masters.mutate(Mutation::BeginWrite { file, mtime_ns: nanos(SystemTime::now()) }).await.map(drop)
+        self.masters
+            .mutate(Mutation::BeginWrite { file, mtime_ns: unix_nanos(SystemTime::now()) })
+            .await
+            .map(drop)
     }
 
     /// Tells the masters that a file will be overwritten, unless they know that. Its writes then need no report for a
@@ -269,7 +272,7 @@ impl Reports {
             return Ok(());
         }
         let now = boot_time();
-        let sent = || self.state().sent_times.get(&file).copied();
+        let sent = || self.state().sent_mtimes.get(&file).copied();
         let before = sent();
         match self.masters.mutate(Mutation::Overwriting { file, mtime_ns: Some(mtime_ns) }).await {
             Err(error) if error.is_unsupported() => {
@@ -280,22 +283,24 @@ impl Reports {
         };
         // Rely on the announcement only if no report was in flight meanwhile, since a report ends it.
         if before == sent() && before.is_none_or(|(_, confirmed)| confirmed.is_some()) {
-            self.state().overwriting.insert(file, now + ANNOUNCEMENT_TTL);
+            self.state().overwriting_until.insert(file, now + ANNOUNCEMENT_TTL);
         }
         Ok(())
     }
 
     /// Whether a file may be overwritten without a report.
     pub fn is_overwriting(&self, file: FileId) -> bool {
-        self.state().overwriting.get(&file).is_some_and(|until| *until > boot_time())
+        self.state().overwriting_until.get(&file).is_some_and(|until| *until > boot_time())
     }
 
     /// See `Client::reported_mtime`.
     pub fn reported_mtime(&self, file: FileId) -> Option<i64> {
         let reports = self.state();
         let waits = reports.waiting.get(&file).and_then(|queued| queued.report.mtime_ns);
-        let sent =
-            reports.sent_times.get(&file).filter(|(_, at)| at.is_none_or(|at| at.elapsed() < SENT_TIMES_TTL));
+        let sent = reports
+            .sent_mtimes
+            .get(&file)
+            .filter(|(_, at)| at.is_none_or(|at| at.elapsed() < SENT_TIMES_TTL));
         waits.or(sent.map(|(mtime_ns, _)| *mtime_ns))
     }
 
@@ -303,7 +308,7 @@ impl Reports {
     pub fn unconfirmed_mtime(&self, file: FileId, asked: Instant) -> Option<i64> {
         let reports = self.state();
         let waits = reports.waiting.get(&file).and_then(|queued| queued.report.mtime_ns);
-        let sent = reports.sent_times.get(&file).filter(|(_, at)| at.is_none_or(|at| at >= asked));
+        let sent = reports.sent_mtimes.get(&file).filter(|(_, at)| at.is_none_or(|at| at >= asked));
         waits.or(sent.map(|(mtime_ns, _)| *mtime_ns))
     }
 
@@ -314,9 +319,9 @@ impl Reports {
 
     /// See `Client::forget_mtime`.
     pub async fn forget_mtime(&self, file: FileId) {
-        let _alone = self.sending.lock().await;
+        let _alone = self.send_lock.lock().await;
         let mut reports = self.state();
-        reports.sent_times.remove(&file);
+        reports.sent_mtimes.remove(&file);
         if let Some(queued) = reports.waiting.get_mut(&file) {
             queued.report.mtime_ns = None;
         }

@@ -14,7 +14,7 @@ use futures::{StreamExt, stream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-pub(crate) const LENGTHS_AT_ONCE: usize = 64;
+pub(crate) const CONCURRENT_LENGTH_QUERIES: usize = 64;
 
 impl Client {
     /// Attributes of a path. The length of an open file comes from its primary.
@@ -148,7 +148,7 @@ impl Client {
             let after = all.last().map(|e| e.name.clone()).unwrap_or_default();
             let (page, more) = self.list_page_plus(path, &after, LIST_PAGE_MAX).await?;
             let exact = page.into_iter().map(|entry| self.with_exact_length(entry, &is_silent));
-            all.extend(stream::iter(exact).buffered(LENGTHS_AT_ONCE).collect::<Vec<_>>().await);
+            all.extend(stream::iter(exact).buffered(CONCURRENT_LENGTH_QUERIES).collect::<Vec<_>>().await);
             if !more {
                 return Ok(all);
             }

@@ -104,8 +104,8 @@ impl Client {
             (MasterReply::Refused { .. }, grant) => (None, grant),
             _ => return Err(Error::Unexpected("look")),
         };
-        if let Some(CacheGrant { read_ns, may, .. }) = grant {
-            let reply = LookupReply { inode: known.clone(), read_ns, may };
+        if let Some(CacheGrant { read_ns, may_cache: may, .. }) = grant {
+            let reply = LookupReply { inode: known.clone(), read_ns, may_cache: may };
             cache.names().on_lookup_reply(boot_time(), &pending, directory, name, reply);
         }
         Ok(known.map(CachedStat::from))
@@ -155,12 +155,12 @@ impl Client {
         let read_ns = grant.as_ref().map_or(0, |cache| cache.read_ns);
         let known = |mut entry: EntryPlus| {
             self.inner.last_chunks.remember(entry.attr.file, entry.chunk.as_ref());
-            (std::mem::take(&mut entry.name), CachedInode::listed(entry, read_ns))
+            (std::mem::take(&mut entry.name), CachedInode::from_listing(entry, read_ns))
         };
         let entries: Vec<(Vec<u8>, CachedInode)> = entries.into_iter().map(known).collect();
-        if let Some(CacheGrant { may, .. }) = grant {
-            let page = ListingPage { after, entries: &entries, has_more: more, read_ns, may };
-            cache.names().on_page(boot_time(), &pending, directory, page);
+        if let Some(CacheGrant { may_cache: may, .. }) = grant {
+            let page = ListingPage { after, entries: &entries, has_more: more, read_ns, may_cache: may };
+            cache.names().on_listing_page(boot_time(), &pending, directory, page);
         }
         Ok((entries.into_iter().map(|(name, known)| dir_entry(name, known)).collect(), more))
     }
@@ -210,7 +210,7 @@ impl Client {
 
     pub(crate) fn evict_cached_inode(&self, inode: FileId) {
         if let Some(cache) = self.name_cache() {
-            cache.names().forget(inode);
+            cache.names().evict_inode(inode);
         }
     }
 

@@ -13,9 +13,9 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// Capacity of `LastChunks`, which is cleared on overflow. A directory listing can add this many files.
-const FILES_MAX: usize = 4096;
+const CACHED_FILES_MAX: usize = 4096;
 /// How long `stat` may use a cached length. The kernel caches it for up to 0.4 s more.
-const RECENT: Duration = Duration::from_nanos(client_core::file_view::RECENT.0);
+const CACHED_LENGTH_TTL: Duration = Duration::from_nanos(client_core::file_view::RECENT.0);
 
 /// The open last chunks of recently looked up files.
 #[derive(Default)]
@@ -35,7 +35,7 @@ impl LastChunks {
     pub fn remember(&self, file: FileId, chunk: Option<&ChunkInfo>) {
         let Some(chunk) = chunk.filter(|chunk| chunk.config.sealed.is_none()) else { return };
         let mut chunks = self.chunks.lock().expect("never poisoned");
-        if chunks.len() >= FILES_MAX {
+        if chunks.len() >= CACHED_FILES_MAX {
             chunks.clear();
         }
         let config = chunk.config.clone();
@@ -60,10 +60,10 @@ impl LastChunks {
     }
 
     /// The length of a chunk, and when its primary was asked, if that was not long ago.
-    fn recent(&self, file: FileId, chunk: &ChunkInfo) -> Option<(ReportedLength, Instant)> {
+    fn recent_length(&self, file: FileId, chunk: &ChunkInfo) -> Option<(ReportedLength, Instant)> {
         let chunks = self.chunks.lock().expect("never poisoned");
         let known = chunks.get(&file).filter(|known| known.config.handle == chunk.config.handle)?;
-        known.length.filter(|(_, asked)| asked.elapsed() < RECENT)
+        known.length.filter(|(_, asked)| asked.elapsed() < CACHED_LENGTH_TTL)
     }
 }
 
@@ -99,7 +99,7 @@ impl Client {
     /// Fills in a length cached less than a second ago, unless this client has reported a write since.
     pub fn add_recent_length(&self, known: &mut CachedStat) {
         if let Some(chunk) = known.chunk.as_ref().filter(|_| known.lacks_length()) {
-            let recent = self.inner.last_chunks.recent(known.attr.file, chunk);
+            let recent = self.inner.last_chunks.recent_length(known.attr.file, chunk);
             let recent = recent.filter(|(_, asked)| !self.reported_since(known.attr.file, *asked));
             known.reported_length = recent.map(|(length, _)| length);
         }

@@ -50,7 +50,7 @@ impl Client {
         if let Some(chunk) = &made.chunk {
             self.inner.last_chunks.set_length(made.attr.file, chunk, ReportedLength::default(), asked);
         }
-        Ok(made.into_new())
+        Ok(made.into_exact_empty())
     }
 
     /// Creates a file. Without `exclusive`, an existing file is returned instead.

@@ -11,7 +11,7 @@ impl Client {
     /// (`ChangedFiles::until_ns`), or in the last seconds. `None` if the masters are of an earlier version
     /// that does not report them.
     pub async fn changed_by_others(&self, since_ns: u64) -> Result<Option<ChangedFiles>> {
-        let client = self.inner.masters.client();
+        let client = self.inner.masters.client_id();
         let reply = if_supported(self.ask(MasterRequest::ChangedByOthers { client, since_ns }).await)?;
         reply.map(|reply| unpack!(reply, ChangedByOthers, "tell what others have changed")).transpose()
     }

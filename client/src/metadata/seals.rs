@@ -14,22 +14,22 @@ use std::time::{Duration, SystemTime};
 const BATCH_DELAY: Duration = Duration::from_millis(100);
 const CONCURRENT_SEALS: usize = 128;
 /// Maximum number of queued seals. Further files stay unsealed.
-const WAITING_MAX: usize = 4096;
+const QUEUED_SEALS_MAX: usize = 4096;
 /// A file that another client has left unsealed counts as complete when it has not changed for this long.
-const IDLE_AFTER: Duration = Duration::from_secs(3600);
+const FILE_IDLE_AFTER: Duration = Duration::from_secs(3600);
 /// An idle file is queued only while the queue is shorter than this, which limits the rate of such seals.
-const IDLE_WAITING_MAX: usize = 64;
+const IDLE_FILE_SEALS_MAX: usize = 64;
 
 /// The chunks that wait to be sealed, by their files.
 #[derive(Default)]
-pub(crate) struct Seals {
+pub(crate) struct SealQueue {
     waiting: Mutex<BTreeMap<FileId, ChunkConfig>>,
     /// Whether a task is running that sends the queued seals. Changes only while `waiting` is locked.
-    has_task: AtomicBool,
-    sending: tokio::sync::Mutex<()>,
+    has_send_task: AtomicBool,
+    send_lock: tokio::sync::Mutex<()>,
 }
 
-impl Seals {
+impl SealQueue {
     fn waiting(&self) -> MutexGuard<'_, BTreeMap<FileId, ChunkConfig>> {
         self.waiting.lock().expect("never poisoned")
     }
@@ -38,7 +38,7 @@ impl Seals {
 #[doc(hidden)]
 impl Client {
     pub(crate) fn seal_later(&self, file: FileId, config: &ChunkConfig) {
-        self.queue_seal(file, config, WAITING_MAX);
+        self.queue_seal(file, config, QUEUED_SEALS_MAX);
     }
 
     /// Schedules the seal of a file that has not changed for a long time. Only for files with a single chunk:
@@ -48,9 +48,9 @@ impl Client {
         let Some(chunk) = known.chunk.as_ref().filter(|_| attr.open.is_some() && attr.count == 1) else {
             return;
         };
-        let is_idle = attr.ctime_ns < super::length_reports::nanos(SystemTime::now() - IDLE_AFTER);
+        let is_idle = attr.ctime_ns < super::length_reports::unix_nanos(SystemTime::now() - FILE_IDLE_AFTER);
         if is_idle && attr.file.snapshot_and_file().0 == 0 {
-            self.queue_seal(attr.file, &chunk.config, IDLE_WAITING_MAX);
+            self.queue_seal(attr.file, &chunk.config, IDLE_FILE_SEALS_MAX);
         }
     }
 
@@ -63,7 +63,7 @@ impl Client {
             return;
         }
         waiting.insert(file, config.clone());
-        if !self.inner.seals.has_task.swap(true, Ordering::AcqRel) {
+        if !self.inner.seals.has_send_task.swap(true, Ordering::AcqRel) {
             tokio::spawn(self.clone().send_seals_in_rounds());
         }
     }
@@ -74,7 +74,7 @@ impl Client {
             self.send_seals().await;
             let waiting = self.inner.seals.waiting();
             if waiting.is_empty() {
-                return self.inner.seals.has_task.store(false, Ordering::Release);
+                return self.inner.seals.has_send_task.store(false, Ordering::Release);
             }
         }
     }
@@ -87,7 +87,7 @@ impl Client {
     /// Sends the seals that wait, and returns when they have been answered.
     pub async fn send_seals(&self) {
         let seals = &self.inner.seals;
-        let _alone = seals.sending.lock().await;
+        let _alone = seals.send_lock.lock().await;
         let count = seals.waiting().len();
         // Dequeue each seal only when it is sent, so that it can be cancelled until then.
         let next = stream::iter(std::iter::from_fn(|| seals.waiting().pop_first()).take(count));
@@ -102,7 +102,7 @@ impl Client {
     /// Updates the name cache after a primary has reported a chunk as sealed.
     pub(crate) fn on_sealed(&self, file: FileId, handle: ChunkHandle, length: u64) {
         if let Some(cache) = self.inner.masters.name_cache() {
-            cache.names().sealed(file, handle, length);
+            cache.names().on_sealed(file, handle, length);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Lets a client take over from a client whose process has ended.
 
 use crate::chunk::writer::random_writer_ids;
-use crate::metadata::length_reports::nanos;
+use crate::metadata::length_reports::unix_nanos;
 use crate::{Client, Result};
 use common::fence::WriterIds;
 use common::wire::client_master::{MasterRequest, Mutation, WriteReport};
@@ -15,7 +15,7 @@ const FENCE_REQUEST_NUMBER: u64 = 1 << 62;
 impl Client {
     /// Calls `watcher` with the client id for metadata changes: now, and before each new id is used.
     pub fn watch_id(&self, watcher: impl Fn(ClientId) + Send + Sync + 'static) {
-        self.inner.masters.watch_client(Box::new(watcher));
+        self.inner.masters.watch_client_id(Box::new(watcher));
     }
 
     /// Writes to stores under `ids` from now on, or under fresh ids. `watcher` is called with each set of ids
@@ -60,7 +60,7 @@ impl Client {
 
     /// Sets the mtime of files to now, on behalf of a dead client that never reported its writes to them.
     pub async fn report_written(&self, files: &[FileId]) -> Result<()> {
-        let mtime_ns = Some(nanos(SystemTime::now()));
+        let mtime_ns = Some(unix_nanos(SystemTime::now()));
         for &file in files {
             self.inner.reports.queue(WriteReport { file, open: None, mtime_ns }).await;
         }

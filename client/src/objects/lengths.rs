@@ -3,7 +3,7 @@
 //! all get it from the chunk's primary.
 
 use super::{Bucket, Condition, Object, ObjectInfo, ObjectPage};
-use crate::metadata::lookups::LENGTHS_AT_ONCE;
+use crate::metadata::lookups::CONCURRENT_LENGTH_QUERIES;
 use crate::{CachedStat, Error, Result};
 use common::Code;
 use common::wire::client_master::{Mutation, WriteReport};
@@ -36,7 +36,7 @@ impl Bucket {
             let bucket = self.clone();
             async move { (index as usize, bucket.length_of(CachedStat::new(attr, chunk)).await) }
         };
-        let mut lengths = stream::iter(open).map(measure).buffer_unordered(LENGTHS_AT_ONCE).boxed();
+        let mut lengths = stream::iter(open).map(measure).buffer_unordered(CONCURRENT_LENGTH_QUERIES).boxed();
         while let Some((index, length)) = lengths.next().await {
             let item = page.items.get_mut(index).ok_or(Error::Unexpected("list objects"))?;
             set_length(&mut item.info, length?);

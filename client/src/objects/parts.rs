@@ -14,7 +14,7 @@ impl Bucket {
     /// rights of this client alone apply: check with `stat_to_write` that the S3 key may write the upload's key.
     pub fn upload(&self, upload: &str) -> Bucket {
         let mut parts = self.below(format!("{UPLOADS}/{upload}").as_bytes()).with_trash(false);
-        parts.at.s3_key = None;
+        parts.location.s3_key = None;
         parts
     }
 
@@ -39,7 +39,7 @@ impl Bucket {
     /// an earlier version that cannot tell.
     pub async fn buckets_with_uploads(&self) -> Result<Option<Vec<(FileId, Bucket)>>> {
         let request = |last: Option<&FileId>| MasterRequest::BucketsWithUploads {
-            below: self.at.clone(),
+            below: self.location.clone(),
             after: last.copied().unwrap_or(FileId(0)),
         };
         let page = |reply| match reply {
@@ -47,8 +47,9 @@ impl Bucket {
             _ => Err(Error::Unexpected("look for uploads")),
         };
         let all = if_supported(self.client.inner.masters.all_pages(request, page).await)?;
-        let at = |id| BucketRef { path: inode_path(id), s3_key: self.at.s3_key };
-        Ok(all.map(|all| all.into_iter().map(|id| (id, Bucket { at: at(id), ..self.clone() })).collect()))
+        let at = |id| BucketRef { path: inode_path(id), s3_key: self.location.s3_key };
+        Ok(all
+            .map(|all| all.into_iter().map(|id| (id, Bucket { location: at(id), ..self.clone() })).collect()))
     }
 
     /// Atomically puts an object that consists of parts of an upload, and removes the upload.

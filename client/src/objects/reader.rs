@@ -2,7 +2,7 @@
 
 use super::lengths::set_length;
 use super::{Bucket, Object, ObjectInfo, Put};
-use crate::file::holds::Hold;
+use crate::file::holds::OrphanHold;
 use crate::{CachedStat, Error, FileKind, FileReader, Result};
 use bytes::Bytes;
 use client_core::Layout;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct ObjectReader {
     pub(super) file: FileReader,
-    hold: Arc<Hold>,
+    hold: Arc<OrphanHold>,
 }
 
 /// What has become of the data of an object since it was looked up.
@@ -83,7 +83,7 @@ impl Bucket {
     /// Opens an object that was just looked up, without a further request if it has one sealed chunk.
     pub async fn open(&self, object: &Object) -> Result<ObjectReader> {
         let (client, attr) = (&self.client, object.attr.clone());
-        let hold = Arc::new(Hold::new(client, attr.file));
+        let hold = Arc::new(OrphanHold::new(client, attr.file));
         let layout = match attr.kind {
             FileKind::File if attr.count == 1 => {
                 client.exact_stat(CachedStat::new(attr.clone(), object.chunk.clone())).await?.layout

@@ -1,10 +1,10 @@
 //! Stores the data of an object, before it gets its key.
 
 use super::{Bucket, Deletion, ObjectReader};
-use crate::file::holds::Hold;
+use crate::file::holds::OrphanHold;
 use crate::layout::clones::may_clone;
 use crate::masters::unpack;
-use crate::metadata::length_reports::nanos;
+use crate::metadata::length_reports::unix_nanos;
 use crate::{Attr, FileWriter, Result};
 use bytes::Bytes;
 use common::wire::client_master::{KEEP_ATTRIBUTES, Mutation};
@@ -30,7 +30,7 @@ pub struct Staged {
     pub(super) file: FileId,
     length: u64,
     has_key: AtomicBool,
-    _hold: Hold,
+    _hold: OrphanHold,
 }
 
 impl Bucket {
@@ -54,13 +54,13 @@ impl ObjectWriter {
 
     /// Appends data, without waiting for it to become durable.
     pub async fn write(&mut self, data: Bytes) -> Result<()> {
-        self.begin()?;
+        self.begin_step()?;
         self.file.write_block(data).await?;
         self.lacks_data = false;
         Ok(())
     }
 
-    fn begin(&mut self) -> Result<()> {
+    fn begin_step(&mut self) -> Result<()> {
         if std::mem::replace(&mut self.lacks_data, true) {
             let why = "an earlier write to this object has failed or was cancelled; write all of it again";
             return Err(Refusal::new(Code::BadArgument, why).into());
@@ -70,7 +70,7 @@ impl ObjectWriter {
 
     /// Adds a range of another object. Large chunks that lie wholly in it are copied by reference.
     pub async fn copy(&mut self, from: &ObjectReader, range: Range<u64>) -> Result<()> {
-        self.begin()?;
+        self.begin_step()?;
         if range.end > from.len() {
             return Err(Refusal::new(Code::BeyondEnd, "the object to copy").into());
         }
@@ -94,9 +94,9 @@ impl ObjectWriter {
 
     /// Waits until all data is durable.
     pub async fn finish(mut self) -> Result<Staged> {
-        self.begin()?;
+        self.begin_step()?;
         let (file, length) = self.file.into_unnamed().await?;
-        let _hold = Hold::new(&self.bucket.client, file);
+        let _hold = OrphanHold::new(&self.bucket.client, file);
         Ok(Staged { bucket: self.bucket, file, length, has_key: AtomicBool::new(false), _hold })
     }
 }
@@ -117,7 +117,7 @@ impl Staged {
             length: self.length,
             mode: mode | KEEP_ATTRIBUTES,
             owner: self.bucket.client.owner(),
-            mtime_ns: nanos(SystemTime::now()),
+            mtime_ns: unix_nanos(SystemTime::now()),
             parents: true,
         };
         let attr =

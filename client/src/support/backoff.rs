@@ -28,7 +28,7 @@ impl Backoff {
     }
 
     /// The error for a request that is given up without an answer. `last` is the result of its last attempt.
-    pub fn unknown(&self, action: String, last: String) -> Error {
+    pub fn timeout_error(&self, action: String, last: String) -> Error {
         Error::Unknown { action, ms: self.elapsed_ms(), last }
     }
 

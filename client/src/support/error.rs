@@ -9,7 +9,7 @@ pub enum Error {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// No reply came before the deadline. A requested change may or may not have been made.
-    #[error("{action}: no answer within {ms} ms{} (last: {last})", outcome(.action))]
+    #[error("{action}: no answer within {ms} ms{} (last: {last})", outcome_suffix(.action))]
     Unknown {
         /// A description of the request.
         action: String,
@@ -36,7 +36,7 @@ pub enum Error {
 const QUERY_PREFIX: &str = "ask ";
 
 /// What an error message says about the outcome of an action without an answer.
-fn outcome(action: &str) -> &'static str {
+fn outcome_suffix(action: &str) -> &'static str {
     if action.starts_with(QUERY_PREFIX) { "" } else { "; whether it was done is not known" }
 }
 

@@ -1,6 +1,6 @@
 //! Numbers the requests in flight, and limits their number.
 
-use client_core::{RequestCounter, Ticket};
+use client_core::{RequestCounter, RequestTicket};
 use common::{ClientId, RequestId};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
@@ -10,28 +10,28 @@ use tokio::sync::Notify;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The unanswered requests of one client, in a window of bounded size.
-pub(crate) struct Requests {
+pub(crate) struct RequestWindow {
     counter: Mutex<RequestCounter>,
-    ended: Notify,
+    request_ended: Notify,
     /// A callback that gets each new client id before a request uses it.
-    watcher: OnceLock<Box<dyn Fn(ClientId) + Send + Sync>>,
+    id_watcher: OnceLock<Box<dyn Fn(ClientId) + Send + Sync>>,
 }
 
 /// A guard for an unanswered request. Dropping the guard frees the request's place in the window.
 pub(crate) struct OpenRequest<'a> {
-    requests: &'a Requests,
+    requests: &'a RequestWindow,
     request: RequestId,
 }
 
-impl Requests {
+impl RequestWindow {
     /// Starts numbering under a random client id.
-    pub fn new() -> Requests {
-        Requests::of(ClientId(rand::random()))
+    pub fn new() -> RequestWindow {
+        RequestWindow::of(ClientId(rand::random()))
     }
 
-    pub fn of(client: ClientId) -> Requests {
+    pub fn of(client: ClientId) -> RequestWindow {
         let counter = Mutex::new(RequestCounter::new(client));
-        Requests { counter, ended: Notify::new(), watcher: OnceLock::new() }
+        RequestWindow { counter, request_ended: Notify::new(), id_watcher: OnceLock::new() }
     }
 
     /// The client id under which requests are currently numbered.
@@ -43,20 +43,20 @@ impl Requests {
     pub fn on_client_forgotten(&self, request: RequestId) {
         let mut session = self.counter.lock().expect("never poisoned");
         session.change_client_id(request.client, ClientId(rand::random()));
-        self.watcher.get().inspect(|watcher| watcher(session.client()));
+        self.id_watcher.get().inspect(|watcher| watcher(session.client()));
     }
 
     /// Registers a callback for the current client id and each later id. Only the first callback is kept.
-    pub fn watch(&self, watcher: Box<dyn Fn(ClientId) + Send + Sync>) {
+    pub fn watch_id(&self, watcher: Box<dyn Fn(ClientId) + Send + Sync>) {
         let session = self.counter.lock().expect("never poisoned");
-        self.watcher.get_or_init(|| watcher)(session.client());
+        self.id_watcher.get_or_init(|| watcher)(session.client());
     }
 
     /// Begins the next request as soon as there is space for it. `window` limits the range from the lowest
     /// unanswered request to the highest one.
     pub async fn begin(&self, window: u64) -> OpenRequest<'_> {
         loop {
-            let room = self.ended.notified();
+            let room = self.request_ended.notified();
             {
                 let mut session = self.counter.lock().expect("never poisoned");
                 if !session.is_full(window) {
@@ -73,7 +73,7 @@ impl OpenRequest<'_> {
         self.request
     }
 
-    pub fn ticket(&self) -> Ticket {
+    pub fn ticket(&self) -> RequestTicket {
         self.requests.counter.lock().expect("never poisoned").ticket(self.request)
     }
 }
@@ -81,6 +81,6 @@ impl OpenRequest<'_> {
 impl Drop for OpenRequest<'_> {
     fn drop(&mut self) {
         self.requests.counter.lock().expect("never poisoned").end(self.request);
-        self.requests.ended.notify_one();
+        self.requests.request_ended.notify_one();
     }
 }

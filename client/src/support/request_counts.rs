@@ -2,11 +2,11 @@
 
 use common::wire::client_chunk::ClientChunk;
 use common::wire::client_master::{MasterRequest, Mutation};
-use common::wire::figures::clients::Counts;
+use common::wire::figures::clients::IoCounts;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The receivers and the kinds, in the order of `Kind`.
-const NAMES: [(&str, &str); 9] = [
+const KIND_LABELS: [(&str, &str); 9] = [
     ("master", "lookup"),
     ("master", "list"),
     ("master", "change"),
@@ -33,7 +33,7 @@ enum Kind {
 
 #[derive(Default)]
 pub(crate) struct RequestCounts {
-    requests: [AtomicU64; NAMES.len()],
+    requests: [AtomicU64; KIND_LABELS.len()],
     read_bytes: AtomicU64,
     written_bytes: AtomicU64,
 }
@@ -70,9 +70,9 @@ impl RequestCounts {
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub fn totals(&self) -> Counts {
+    pub fn totals(&self) -> IoCounts {
         let to = |receiver| self.all().filter(|((to, _), _)| *to == receiver).map(|(_, count)| count).sum();
-        Counts {
+        IoCounts {
             master_requests: to("master"),
             store_requests: to("store"),
             read_bytes: self.read_bytes.load(Ordering::Relaxed),
@@ -81,6 +81,9 @@ impl RequestCounts {
     }
 
     pub fn all(&self) -> impl Iterator<Item = ((&'static str, &'static str), u64)> {
-        NAMES.into_iter().zip(&self.requests).map(|(names, count)| (names, count.load(Ordering::Relaxed)))
+        KIND_LABELS
+            .into_iter()
+            .zip(&self.requests)
+            .map(|(names, count)| (names, count.load(Ordering::Relaxed)))
     }
 }

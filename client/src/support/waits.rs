@@ -17,7 +17,11 @@ impl WaitReporter {
     }
 
     /// Does `work`, and reports `what` if it takes long.
-    pub fn on<T>(&self, what: impl fmt::Display, work: impl Future<Output = T>) -> impl Future<Output = T> {
+    pub fn report_if_slow<T>(
+        &self,
+        what: impl fmt::Display,
+        work: impl Future<Output = T>,
+    ) -> impl Future<Output = T> {
         // Box the future: every request's future contains it, and would copy it on each move.
         let mut work = Box::pin(work);
         async move {
@@ -42,10 +46,10 @@ mod tests {
     async fn a_long_wait_is_reported_while_it_lasts() {
         let (send, mut told) = watch::channel(String::new());
         let waits = WaitReporter::with_callback(move |what| drop(send.send_replace(what.to_string())));
-        waits.on("what is there", async {}).await;
+        waits.report_if_slow("what is there", async {}).await;
         assert!(told.borrow().is_empty());
         // The second wait ends only after it was reported.
-        waits.on("a store", async { drop(told.changed().await) }).await;
+        waits.report_if_slow("a store", async { drop(told.changed().await) }).await;
         assert_eq!(*told.borrow(), "a store");
     }
 }

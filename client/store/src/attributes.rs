@@ -1,7 +1,7 @@
 //! Attributes as gateways store them: each header of S3 is an extended attribute. Programs on mounts can set
 //! these, too, so malformed attributes are skipped.
 
-use crate::errors::generic;
+use crate::errors::generic_error;
 use client::objects::{Attributes as Stored, implied_content_type};
 use object_store::path::Path;
 use object_store::{Attribute, AttributeValue, Attributes, Error, Result};
@@ -10,7 +10,7 @@ const XATTR_PREFIX: &str = "user.s3.";
 /// After `XATTR_PREFIX`, this stands for `x-amz-meta-`.
 const METADATA_PREFIX: &str = "meta.";
 /// Maximum total size of an object's attribute names (without `XATTR_PREFIX`) and values.
-const BYTES_MAX: usize = 8 * 1024;
+const TOTAL_BYTES_MAX: usize = 8 * 1024;
 /// Linux's limit for the name of an extended attribute.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -23,7 +23,7 @@ const HEADERS: [(Attribute, &str); 5] = [
 ];
 
 /// The extended attributes of the object at `path`. Names of metadata become lower case, as in S3.
-pub(crate) fn to_stored(path: &Path, attributes: &Attributes) -> Result<Stored> {
+pub(crate) fn to_xattrs(path: &Path, attributes: &Attributes) -> Result<Stored> {
     let (mut stored, mut bytes) = (vec![], 0);
     for (attribute, value) in attributes {
         let value: &str = value;
@@ -40,8 +40,8 @@ pub(crate) fn to_stored(path: &Path, attributes: &Attributes) -> Result<Stored> 
             }
         };
         bytes += name.len() - XATTR_PREFIX.len() + value.len();
-        if bytes > BYTES_MAX || name.len() > NAME_BYTES_MAX {
-            return Err(generic(format!(
+        if bytes > TOTAL_BYTES_MAX || name.len() > NAME_BYTES_MAX {
+            return Err(generic_error(format!(
                 "{path}: attributes can have 8 KiB in all, and 242 bytes in a name"
             )));
         }
@@ -53,7 +53,7 @@ pub(crate) fn to_stored(path: &Path, attributes: &Attributes) -> Result<Stored> 
 }
 
 /// The attributes of the object at `path`.
-pub(crate) fn of_stored(path: &Path, stored: &Stored) -> Attributes {
+pub(crate) fn from_xattrs(path: &Path, stored: &Stored) -> Attributes {
     let attribute = |(name, value): &(Vec<u8>, Vec<u8>)| {
         let name = str::from_utf8(name).ok()?.strip_prefix(XATTR_PREFIX)?;
         let attribute = match name.strip_prefix(METADATA_PREFIX) {
@@ -77,10 +77,10 @@ mod tests {
         let pair = |name: &str, value: &str| (name.into(), value.into());
         let all: Stored = vec![pair("user.s3.content-type", "text/plain"), pair("user.s3.meta.a", "b")];
         for (path, stored) in [("a.png", &all[..]), ("a.txt", &all[1..])] {
-            assert_eq!(to_stored(&path.into(), &given).unwrap(), stored);
+            assert_eq!(to_xattrs(&path.into(), &given).unwrap(), stored);
             let with_note = [stored, &[pair("user.s3.invocation", "1")]].concat();
-            assert_eq!(of_stored(&path.into(), &with_note), given);
+            assert_eq!(from_xattrs(&path.into(), &with_note), given);
         }
-        to_stored(&"a".into(), &Attributes::from_iter([(meta, "x".repeat(BYTES_MAX))])).unwrap_err();
+        to_xattrs(&"a".into(), &Attributes::from_iter([(meta, "x".repeat(TOTAL_BYTES_MAX))])).unwrap_err();
     }
 }

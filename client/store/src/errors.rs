@@ -11,7 +11,7 @@ pub fn is_outcome_unknown(error: &Error) -> bool {
 }
 
 /// An error for which `object_store` has no kind.
-pub(crate) fn generic(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+pub(crate) fn generic_error(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
     Error::Generic { store: "Cairn", source: source.into() }
 }
 
@@ -22,7 +22,7 @@ pub(crate) fn path_error(path: impl ToString, error: client::Error) -> Error {
         Some(Code::NotFound | Code::NoBucket | Code::NoSuchFileId) => Error::NotFound { path, source },
         Some(Code::NoRight | Code::NotYours | Code::ReadOnly) => Error::PermissionDenied { path, source },
         Some(Code::CredentialRemoved) => Error::Unauthenticated { path, source },
-        _ => generic(*source),
+        _ => generic_error(*source),
     }
 }
 

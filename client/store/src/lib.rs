@@ -27,7 +27,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::objects::{Bucket, Condition, Content, Deletion, Object, ObjectReader, Put, names_of_key};
 use client::{Code, FileKind};
-use errors::{conditional_error, generic, path_error};
+use errors::{conditional_error, generic_error, path_error};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
@@ -40,7 +40,7 @@ use std::ops::Range;
 
 /// Ranges with a smaller gap between them are read as one, in bytes.
 const COALESCE_GAP_BYTES: u64 = 64 * 1024;
-const DELETED_AT_ONCE: usize = 1000;
+const DELETE_BATCH_PATHS: usize = 1000;
 
 /// The files below a directory of a cluster. Clones share one client.
 #[derive(Clone)]
@@ -54,7 +54,7 @@ impl CairnStore {
     pub async fn open(client: &Client, directory: &str) -> Result<CairnStore> {
         let directory = format!("/{}", directory.trim_matches('/'));
         let bucket = client.bucket(directory.as_bytes());
-        client.wait_for_objects().await.map_err(generic)?;
+        client.wait_for_objects().await.map_err(generic_error)?;
         bucket.stat(b"").await.map_err(|error| path_error(&directory, error))?;
         Ok(CairnStore { bucket, directory })
     }
@@ -130,7 +130,7 @@ fn directory_key(prefix: Option<&Path>) -> String {
     prefix.filter(|path| !key(path).is_empty()).map(|path| format!("{path}/")).unwrap_or_default()
 }
 
-fn stream_of(path: &Path, reader: &ObjectReader, range: &Range<u64>) -> BoxStream<'static, Result<Bytes>> {
+fn range_stream(path: &Path, reader: &ObjectReader, range: &Range<u64>) -> BoxStream<'static, Result<Bytes>> {
     let path = path.clone();
     // `collect_bytes` polls an empty stream again after its end.
     let parts = reader.stream(range.start, range.end - range.start).fuse();
@@ -145,7 +145,7 @@ impl ObjectStore for CairnStore {
             PutMode::Create => Condition::Absent,
             PutMode::Update(expected) => Condition::Is(meta::expected_version(path, expected)?),
         };
-        let put = Put { condition, tag: None, attributes: attributes::to_stored(path, &options.attributes)? };
+        let put = Put { condition, tag: None, attributes: attributes::to_xattrs(path, &options.attributes)? };
         self.put_payload(path, payload, put).await.map_err(|error| conditional_error(path, condition, error))
     }
 
@@ -154,7 +154,7 @@ impl ObjectStore for CairnStore {
         path: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        let put = Put { attributes: attributes::to_stored(path, &options.attributes)?, ..Put::default() };
+        let put = Put { attributes: attributes::to_xattrs(path, &options.attributes)?, ..Put::default() };
         self.bucket.stat_to_write(key(path)).await.map_err(|error| path_error(path, error))?;
         Ok(Box::new(upload::Upload::begin(self.bucket.clone(), path.clone(), put)))
     }
@@ -172,13 +172,13 @@ impl ObjectStore for CairnStore {
         let meta = meta::of_object(path.clone(), &object.info);
         options.check_preconditions(&meta)?;
         let range = options.range.map_or(Ok(0..meta.size), |range| range.as_range(meta.size));
-        let range = range.map_err(generic)?;
+        let range = range.map_err(generic_error)?;
         let data = match reader {
-            Some(reader) => stream_of(path, &reader, &range),
+            Some(reader) => range_stream(path, &reader, &range),
             None => stream::empty().boxed(),
         };
         let (payload, attributes) =
-            (GetResultPayload::Stream(data), attributes::of_stored(path, &object.attributes));
+            (GetResultPayload::Stream(data), attributes::from_xattrs(path, &object.attributes));
         Ok(GetResult { payload, meta, range, attributes, extensions: Default::default() })
     }
 
@@ -186,16 +186,17 @@ impl ObjectStore for CairnStore {
     async fn get_ranges(&self, path: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
         let (_, reader) = self.read(path).await?;
         let within = |range: &Range<u64>| GetRange::Bounded(range.clone()).as_range(reader.len());
-        let ranges: Vec<_> = ranges.iter().map(within).collect::<Result<_, _>>().map_err(generic)?;
+        let ranges: Vec<_> = ranges.iter().map(within).collect::<Result<_, _>>().map_err(generic_error)?;
         let read = |range: Range<u64>| {
-            collect_bytes(stream_of(path, &reader, &range), Some(range.end - range.start))
+            collect_bytes(range_stream(path, &reader, &range), Some(range.end - range.start))
         };
         coalesce_ranges(&ranges, read, COALESCE_GAP_BYTES).await
     }
 
     fn delete_stream(&self, paths: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
         let store = self.clone();
-        let results = paths.ready_chunks(DELETED_AT_ONCE).then(move |paths| store.clone().delete_all(paths));
+        let results =
+            paths.ready_chunks(DELETE_BATCH_PATHS).then(move |paths| store.clone().delete_all(paths));
         results.flat_map(stream::iter).boxed()
     }
 

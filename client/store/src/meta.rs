@@ -1,7 +1,7 @@
 //! Builds the metadata that `object_store` returns. The ETag encodes the object's version, so that a
 //! conditional put needs no lookup.
 
-use crate::errors::generic;
+use crate::errors::generic_error;
 use chrono::DateTime;
 use client::objects::{Listed, ObjectInfo, Version};
 use common::FileId;
@@ -21,7 +21,8 @@ fn version_of(e_tag: &str) -> Option<Version> {
 
 /// The version that an update replaces.
 pub(crate) fn expected_version(path: &Path, expected: &UpdateVersion) -> Result<Version> {
-    let e_tag = expected.e_tag.as_ref().ok_or_else(|| generic(format!("{path}: an update needs an ETag")))?;
+    let e_tag =
+        expected.e_tag.as_ref().ok_or_else(|| generic_error(format!("{path}: an update needs an ETag")))?;
     version_of(e_tag).ok_or_else(|| Error::Precondition {
         path: path.to_string(),
         source: format!("{e_tag:?} is no ETag of this store; read the object to get one").into(),

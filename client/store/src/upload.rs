@@ -1,7 +1,7 @@
 //! Uploads in parts. The parts are written one after another into one file without a name, so they can have any
 //! size, and the object has whole chunks.
 
-use crate::errors::{generic, path_error};
+use crate::errors::{generic_error, path_error};
 use crate::{key, meta};
 use async_trait::async_trait;
 use client::objects::{Bucket, Content, ObjectWriter, Put, Staged};
@@ -30,10 +30,10 @@ pub(crate) struct Upload {
     bucket: Bucket,
     path: Path,
     /// `None` after `complete` or `abort`.
-    running: Option<Running>,
+    running: Option<RunningUpload>,
 }
 
-struct Running {
+struct RunningUpload {
     put: Put,
     /// Unbounded, because `put_part` cannot wait. A part's future completes only after the part has left the
     /// queue, so the queue holds no more parts than the caller has in progress.
@@ -46,7 +46,7 @@ impl Upload {
     pub fn begin(bucket: Bucket, path: Path, put: Put) -> Upload {
         let ((parts, queue), mut task) = (mpsc::unbounded_channel(), JoinSet::new());
         task.spawn(write_parts(bucket.writer(key(&path)), queue));
-        Upload { bucket, path, running: Some(Running { put, parts, task }) }
+        Upload { bucket, path, running: Some(RunningUpload { put, parts, task }) }
     }
 }
 
@@ -68,8 +68,8 @@ async fn write_parts(
     writer?.finish().await
 }
 
-fn ended(path: &Path) -> Error {
-    generic(format!("{path}: the upload was completed or aborted"))
+fn ended_error(path: &Path) -> Error {
+    generic_error(format!("{path}: the upload was completed or aborted"))
 }
 
 #[async_trait]
@@ -80,16 +80,16 @@ impl MultipartUpload for Upload {
             // If the task has ended, `written` fails.
             let _ = running.parts.send((data, waiting));
         }
-        Box::pin(
-            async move { written.await.map_err(|_| ended(&path))?.map_err(|error| path_error(&path, error)) },
-        )
+        Box::pin(async move {
+            written.await.map_err(|_| ended_error(&path))?.map_err(|error| path_error(&path, error))
+        })
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
         let (bucket, path) = (&self.bucket, &self.path);
-        let Running { put, parts, mut task } = self.running.take().ok_or_else(|| ended(path))?;
+        let RunningUpload { put, parts, mut task } = self.running.take().ok_or_else(|| ended_error(path))?;
         drop(parts);
-        let staged = task.join_next().await.expect("one task was spawned").map_err(generic)?;
+        let staged = task.join_next().await.expect("one task was spawned").map_err(generic_error)?;
         let staged = staged.map_err(|error| path_error(path, error))?;
         let info = bucket.put(key(path), Content::Staged(&staged), put).await;
         Ok(meta::put_result(&info.map_err(|error| path_error(path, error))?))

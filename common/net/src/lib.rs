@@ -17,13 +17,13 @@ mod tls;
 
 pub use connection::conn::{Conn, Payload};
 pub use connection::dial::Introduction;
-pub use connection::distances::{Distances, within};
+pub use connection::distances::{Distances, growing_timeout};
 pub use connection::error::NetError;
 pub use connection::frame::Frame;
 pub(crate) use connection::frame::{ReadFrame, read_frame, read_frame_if};
 pub use connection::greeting::Peer;
 pub use connection::local_socket;
-pub use connection::newcomers::{Newcomers, Place};
+pub use connection::newcomers::{HandshakeSlot, HandshakeSlots};
 pub use connection::progress::{Patience, Progress};
 pub use connection::serve::{Handler, Reply, ReplyFuture, serve, serve_as};
 pub use credentials::authority::{Authority, new_key, public_key};
@@ -37,7 +37,7 @@ pub use host::tune::{listen, socket, time_namespace, tune};
 pub use host::{address, config, disk, files, host_name, paths};
 #[cfg(feature = "http")]
 pub use http::process;
-pub use masters::join::{JoinError, Standing, join, standing};
+pub use masters::join::{CertificateStatus, JoinError, certificate_status, join};
 pub use masters::{Masters, Unanswered, Wait};
 pub use tls::handshake::{HandshakeStep, serve_handshake};
-pub use tls::{Expected, Opened, RECORD_BYTES, TLS_FIRST_BYTE, Tls, TlsError, sealed_len};
+pub use tls::{Decrypted, Expected, RECORD_BYTES, TLS_FIRST_BYTE, Tls, TlsError, sealed_len};

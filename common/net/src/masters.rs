@@ -133,7 +133,7 @@ enum Attempt {
 /// A client of the masters, which tracks the leader and retries requests.
 pub struct Masters {
     /// The `cluster` field of `Masters` overrides `who.cluster`.
-    who: Introduction,
+    introduction: Introduction,
     addrs: Arc<Addresses>,
     /// When the leader was last asked for the addresses of all masters.
     members_refreshed_at: Mutex<Option<Instant>>,
@@ -161,7 +161,7 @@ impl Masters {
             addrs: Arc::new(Addresses::new(addrs)),
             members_refreshed_at: Mutex::default(),
             cluster: Mutex::new(who.cluster),
-            who,
+            introduction: who,
             leader: watch::Sender::new(None),
             search: tokio::sync::Mutex::new(()),
             distances: Distances::default(),
@@ -196,13 +196,13 @@ impl Masters {
 
     /// The latest snapshot number that the caller has seen. Connections to stores share this counter.
     pub fn snapshot(&self) -> Arc<AtomicU64> {
-        self.who.snapshot.clone()
+        self.introduction.snapshot.clone()
     }
 
     /// Connects to one master.
     pub fn dial<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, Result<Conn, NetError>> {
         Box::pin(async move {
-            let who = Introduction { cluster: self.cluster(), ..self.who.clone() };
+            let who = Introduction { cluster: self.cluster(), ..self.introduction.clone() };
             if who.caller == Caller::Client {
                 Conn::dial_measuring(addr, &who, Expected::Master, DIAL_TIMEOUT, &self.distances).await
             } else {
@@ -290,7 +290,7 @@ impl Masters {
 
     /// Whether further requests can use a connection.
     fn is_usable(&self, conn: &Conn) -> bool {
-        !conn.is_closed() && !conn.is_outdated(&self.who.credentials)
+        !conn.is_closed() && !conn.is_outdated(&self.introduction.credentials)
     }
 
     fn leader(&self) -> Option<Conn> {
@@ -317,8 +317,11 @@ impl Masters {
     /// Fetches the masters' addresses from the leader, if the refresh interval has passed or the leader
     /// `is_new`. After a membership change, all previously known masters may be gone.
     fn refresh_members(&self, leader: &Conn, is_new: bool) -> Option<JoinHandle<()>> {
-        let pause =
-            if self.who.caller == Caller::Client { CLIENT_REFRESH_INTERVAL } else { SERVER_REFRESH_INTERVAL };
+        let pause = if self.introduction.caller == Caller::Client {
+            CLIENT_REFRESH_INTERVAL
+        } else {
+            SERVER_REFRESH_INTERVAL
+        };
         {
             let mut asked = self.members_refreshed_at.lock().expect("never poisoned");
             if !is_new && asked.is_some_and(|asked| asked.elapsed() < pause) {
@@ -352,7 +355,7 @@ impl Masters {
         let rest = || patience.most.saturating_sub(began.elapsed());
         let mut call = std::pin::pin!(async {
             let answer = leader.enqueue(leader.reserve().await?, &request.message, 0, vec![], None)?;
-            request.parse_reply(leader, &answer.await.map_err(|_| leader.closed())?)
+            request.parse_reply(leader, &answer.await.map_err(|_| leader.closed_error())?)
         });
         let mut answer = leader.receive_progress().wait(patience, &mut call).await;
         if answer.is_none() && !rest().is_zero() {

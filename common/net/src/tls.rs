@@ -38,11 +38,11 @@ pub enum Expected {
 
 /// Result of `Tls::open`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Opened {
+pub struct Decrypted {
     /// Bytes of ciphertext used. The caller removes them from the front of its buffer.
-    pub taken: usize,
+    pub consumed: usize,
     /// Bytes of plain data written.
-    pub given: usize,
+    pub produced: usize,
 }
 
 /// Why a TLS operation failed.
@@ -61,8 +61,8 @@ pub enum TlsError {
 
 /// The state of rustls during the handshake.
 enum Handshake {
-    Calling(Box<UnbufferedClientConnection>),
-    Serving(Box<UnbufferedServerConnection>),
+    Client(Box<UnbufferedClientConnection>),
+    Server(Box<UnbufferedServerConnection>),
 }
 
 /// One endpoint of a TLS session, without I/O.
@@ -84,26 +84,26 @@ pub struct Tls {
 
 impl Tls {
     /// Begins a connection to a server.
-    pub fn calling(with: &Credential, expected: Expected) -> Result<Tls, TlsError> {
+    pub fn client(with: &Credential, expected: Expected) -> Result<Tls, TlsError> {
         let name = match expected {
             Expected::Master => Principal::any_master(with.cluster()),
             Expected::ThisMaster(id) => Principal::Master(id).name(with.cluster()),
             Expected::Server(id) => Principal::Server(id).name(with.cluster()),
         };
         let name = ServerName::try_from(name).map_err(|error| TlsError::Broken(error.to_string()))?;
-        let conn = UnbufferedClientConnection::new(with.calling.clone(), name).map_err(map_error)?;
-        Ok(Tls::new(Handshake::Calling(Box::new(conn))))
+        let conn = UnbufferedClientConnection::new(with.client_config.clone(), name).map_err(map_error)?;
+        Ok(Tls::new(Handshake::Client(Box::new(conn))))
     }
 
     /// Accepts a connection.
     ///
     /// # Errors
     /// The credential has no certificate, so it can only be used to call.
-    pub fn serving(with: &Credential) -> Result<Tls, TlsError> {
+    pub fn server(with: &Credential) -> Result<Tls, TlsError> {
         let missing = "a server needs a certificate: it has to join the cluster first";
-        let config = with.serving.as_ref().ok_or_else(|| TlsError::Refused(missing.into()))?;
+        let config = with.server_config.as_ref().ok_or_else(|| TlsError::Refused(missing.into()))?;
         let conn = UnbufferedServerConnection::new(config.clone()).map_err(map_error)?;
-        Ok(Tls::new(Handshake::Serving(Box::new(conn))))
+        Ok(Tls::new(Handshake::Server(Box::new(conn))))
     }
 
     fn new(handshake: Handshake) -> Tls {
@@ -124,7 +124,11 @@ impl Tls {
     ///
     /// A client's handshake is complete before the server has checked its certificate: a refusal comes from
     /// the first `open`.
-    pub fn shake(&mut self, received: &mut [u8], out: &mut Vec<u8>) -> Result<(usize, bool), TlsError> {
+    pub fn step_handshake(
+        &mut self,
+        received: &mut [u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(usize, bool), TlsError> {
         self.check_usable()?;
         let result = self.advance(received);
         out.append(&mut self.handshake_output);
@@ -146,19 +150,19 @@ impl Tls {
     ///
     /// # Errors
     /// The connection is unusable.
-    pub fn open(&mut self, received: &mut [u8], into: &mut [u8]) -> Result<Opened, TlsError> {
+    pub fn open(&mut self, received: &mut [u8], into: &mut [u8]) -> Result<Decrypted, TlsError> {
         self.check_usable()?;
-        let mut opened = Opened { taken: 0, given: self.take_plaintext(into) };
+        let mut opened = Decrypted { consumed: 0, produced: self.take_plaintext(into) };
         let records = self.records.as_mut().ok_or_else(handshake_incomplete)?;
-        while opened.given < into.len() {
-            match records.open(&mut received[opened.taken..]) {
+        while opened.produced < into.len() {
+            match records.open(&mut received[opened.consumed..]) {
                 Ok(None) => break,
                 Ok(Some((len, data))) => {
-                    let (fits, rest) = data.split_at(data.len().min(into.len() - opened.given));
-                    into[opened.given..opened.given + fits.len()].copy_from_slice(fits);
+                    let (fits, rest) = data.split_at(data.len().min(into.len() - opened.produced));
+                    into[opened.produced..opened.produced + fits.len()].copy_from_slice(fits);
                     self.plaintext.extend_from_slice(rest);
-                    opened.taken += len;
-                    opened.given += fits.len();
+                    opened.consumed += len;
+                    opened.produced += fits.len();
                 }
                 Err(error) => return Err(self.fail(map_error(error))),
             }
@@ -167,7 +171,7 @@ impl Tls {
     }
 
     /// Whether decrypted data waits for the next call of `open`.
-    pub fn has_data(&self) -> bool {
+    pub fn has_plaintext(&self) -> bool {
         self.plaintext_offset < self.plaintext.len()
     }
 
@@ -215,7 +219,7 @@ impl Tls {
             match next {
                 Ok(NextStep::Again) => {}
                 Ok(NextStep::Wait) if !handshake.common().is_handshaking() => {
-                    self.complete().map_err(|error| self.fail(map_error(error)))?;
+                    self.finish_handshake().map_err(|error| self.fail(map_error(error)))?;
                 }
                 // For a split message, rustls keeps offsets into `received`, and would panic with another
                 // buffer. Our peers use rustls, which never splits our messages.
@@ -238,17 +242,17 @@ impl Tls {
     }
 
     /// Extracts the traffic keys from rustls after the handshake.
-    fn complete(&mut self) -> Result<(), Error> {
+    fn finish_handshake(&mut self) -> Result<(), Error> {
         let Some(handshake) = self.handshake.take() else { return Ok(()) };
         let certificates = handshake.common().peer_certificates();
         self.certificate =
             certificates.and_then(<[_]>::first).map(|certificate| certificate.clone().into_owned());
         self.records = Some(Box::new(match handshake {
-            Handshake::Calling(conn) => {
+            Handshake::Client(conn) => {
                 let (keys, rustls) = conn.dangerous_into_kernel_connection()?;
                 Records::new(keys, rustls)?
             }
-            Handshake::Serving(conn) => {
+            Handshake::Server(conn) => {
                 let (keys, rustls) = conn.dangerous_into_kernel_connection()?;
                 Records::new(keys, rustls)?
             }
@@ -268,8 +272,8 @@ enum NextStep {
 impl Handshake {
     fn common(&self) -> &CommonState {
         match self {
-            Handshake::Calling(conn) => conn,
-            Handshake::Serving(conn) => conn,
+            Handshake::Client(conn) => conn,
+            Handshake::Server(conn) => conn,
         }
     }
 
@@ -282,8 +286,8 @@ impl Handshake {
         data: &mut Vec<u8>,
     ) -> (usize, Result<NextStep, Error>) {
         match self {
-            Handshake::Calling(conn) => step(conn.process_tls_records(received), handshake_output, data),
-            Handshake::Serving(conn) => step(conn.process_tls_records(received), handshake_output, data),
+            Handshake::Client(conn) => step(conn.process_tls_records(received), handshake_output, data),
+            Handshake::Server(conn) => step(conn.process_tls_records(received), handshake_output, data),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Messages about certificates, join tokens and the rights of clients. `MasterRequest::Access` and
-//! `MasterReply::Access` carry them.
+//! Messages about certificates, join tokens and the rights of clients. `MasterRequest::AccessList` and
+//! `MasterReply::AccessList` carry them.
 
 use super::Caller;
 use super::objects::S3Key;

@@ -274,7 +274,7 @@ pub const COPY_ANSWERS_MAX: usize = 4;
 pub const COPY_ANSWERS_MANY: ClientId = ClientId(0);
 /// Maximum number of clients and cached replies in one message, counted together. Each takes at most 29 bytes of the
 /// frame.
-const COPY_ANSWERS_ALL_MAX: usize = 2048;
+const COPIED_ITEMS_MAX: usize = 2048;
 
 /// How many leading entries of `clients` fit into one `CopiedAnswers` message.
 pub fn copied_at_once(clients: &[Answers]) -> usize {
@@ -282,7 +282,7 @@ pub fn copied_at_once(clients: &[Answers]) -> usize {
         *sum += 1 + of_client.answers.len();
         Some(*sum)
     });
-    sums.take_while(|sum| *sum <= COPY_ANSWERS_ALL_MAX).count()
+    sums.take_while(|sum| *sum <= COPIED_ITEMS_MAX).count()
 }
 
 impl Peer {

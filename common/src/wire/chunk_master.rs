@@ -79,7 +79,7 @@ pub struct StoreHeartbeat {
 
 /// Optional trailing fields of a heartbeat, which earlier builds do not send.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct LateBeat {
+pub struct HeartbeatExtras {
     /// Whether the store's build supports erasure coding. Only such stores get coding jobs.
     pub knows_strips: bool,
     /// The fences that the store enforces. `None` if its build does not support fences.
@@ -88,7 +88,7 @@ pub struct LateBeat {
 
 /// Optional trailing fields of a heartbeat reply, which earlier builds do not receive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct LateRenewal {
+pub struct RenewalExtras {
     /// The store's tasks in all erasure coding jobs, if it supports them.
     pub jobs: Vec<JobPart>,
     /// The fences that the store does not enforce yet, if it supports fences.
@@ -276,7 +276,7 @@ pub enum StoreRequest {
         length: u64,
     },
     /// Renews a lease, and asks which chunks were truncated since the last heartbeat.
-    HeartbeatSince { beat: StoreHeartbeat, heard: TruncationCursor, late: Late<LateBeat> },
+    HeartbeatSince { beat: StoreHeartbeat, heard: TruncationCursor, late: Late<HeartbeatExtras> },
     /// The disk of a store is slow. With the answer `Done` the store goes out of service until its disk works
     /// again. It is refused if the disks of too many other stores are slow, too.
     Late {
@@ -319,7 +319,7 @@ pub enum StoreRequest {
         access: u64,
         /// The latest format of the access list that the store enforces (`ACCESS_LIST_FORM`).
         knows: u16,
-        late: Late<LateBeat>,
+        late: Late<HeartbeatExtras>,
     },
     /// A part of the latest list of callers that a chunkserver has received. It sends all parts of the list before
     /// its first `ReportChunks`: members that were removed before a recovery shall stay removed.
@@ -459,7 +459,7 @@ pub enum StoreReply {
         heard: TruncationCursor,
         /// Truncated chunks of which the store has a replica, or was the primary. `None` means that any chunk may have been truncated.
         truncated: Option<Vec<ChunkHandle>>,
-        late: Late<LateRenewal>,
+        late: Late<RenewalExtras>,
     },
     /// The masters are being recovered and grant no leases yet. They ask which chunks the store has after
     /// this one. `None` means that the store has reported all.
@@ -484,7 +484,7 @@ pub enum StoreReply {
         truncated: Option<Vec<ChunkHandle>>,
         /// Which callers the store serves from now on, if the store's version of the list differs.
         access: Option<AccessList>,
-        late: Late<LateRenewal>,
+        late: Late<RenewalExtras>,
     },
     /// Answer to `AskPosition`: the recorded position, or 0 if there is none.
     Position(u64),

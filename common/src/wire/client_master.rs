@@ -6,11 +6,11 @@ use super::chunk_master::StoreDetails;
 use super::client_chunk::Capability;
 use super::delegation::DelegationReply;
 use super::figures::clients::{Activity, ClientLoad};
-use super::figures::{Minute, StoreHistory, StoreScrub};
+use super::figures::{MinuteLoad, StoreHistory, StoreScrub};
 use super::frame::Kind;
 use super::health::HealthReport;
 use super::health::events::{EventPage, EventQuery};
-use super::health::stops::{StopVerdict, StopWish};
+use super::health::stops::{StopAction, StopVerdict};
 use super::objects::{BucketRef, ListObjects, ObjectReply, StatObject};
 use super::path::PathBytes;
 use super::slow::SlowRequest;
@@ -345,7 +345,7 @@ pub enum MasterRequest {
         /// The server, which only an administrator may name. `None` stands for the caller.
         who: Option<Principal>,
         /// Whether only to check, or to begin or end maintenance.
-        wish: StopWish,
+        wish: StopAction,
     },
     /// The verdicts on all masters and chunkservers that are in maintenance.
     Stops,
@@ -508,7 +508,7 @@ pub enum MasterReply {
     Unfinished(Vec<FileId>),
     Events(EventPage),
     /// The minutes of which the load is known, each with its age in minutes.
-    Minutes(Vec<(u32, Minute)>),
+    Minutes(Vec<(u32, MinuteLoad)>),
     /// At most `LISTED_CLIENTS_MAX` clients.
     Clients(Vec<ClientLoad>),
     /// Entries of a directory, the largest first.

@@ -62,11 +62,11 @@ pub struct StoreHistory {
 }
 
 /// The masters keep the load of this many minutes.
-pub const DAY_MINUTES: u32 = 24 * 60;
+pub const MINUTES_PER_DAY: u32 = 24 * 60;
 
 /// The load of all stores within a minute. A write counts at each replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Minute {
+pub struct MinuteLoad {
     pub reads: u64,
     pub writes: u64,
     pub read_bytes: u64,

@@ -67,26 +67,26 @@ impl Attr {
     /// Mounts of builds 7d5ff7c and fc406fe do not know `OVERWRITING`, and keep their pages while that time stays the same.
     pub fn shift_if_overwritten(&mut self, number: impl FnOnce() -> u32) {
         if self.kind == FileKind::File && self.device & OVERWRITING != 0 {
-            let shift_ns = SHIFT_NS_MIN + number() % SHIFT_NS_MIN;
+            let shift_ns = MTIME_SHIFT_NS_MIN + number() % MTIME_SHIFT_NS_MIN;
             self.mtime_ns = self.mtime_ns.wrapping_add(shift_ns.into());
-            self.device |= shift_ns << SHIFT_FIRST_BIT;
+            self.device |= shift_ns << MTIME_SHIFT_BIT;
         }
     }
 
     /// Undoes `shift_if_overwritten`. Other attributes stay as they are.
     pub fn unshift(&mut self) {
         if self.kind == FileKind::File {
-            self.mtime_ns = self.mtime_ns.wrapping_sub((self.device >> SHIFT_FIRST_BIT).into());
-            self.device &= (1 << SHIFT_FIRST_BIT) - 1;
+            self.mtime_ns = self.mtime_ns.wrapping_sub((self.device >> MTIME_SHIFT_BIT).into());
+            self.device &= (1 << MTIME_SHIFT_BIT) - 1;
         }
     }
 }
 
 /// The minimum shift of a modification time, and also the number of distinct shifts. The masters advance the
 /// real time in steps of 1 ns, so it could catch up with a smaller shift.
-const SHIFT_NS_MIN: u32 = 1 << 20;
+const MTIME_SHIFT_NS_MIN: u32 = 1 << 20;
 /// From this bit on, `Attr::device` of a file contains the shift of its modification time, in nanoseconds.
-const SHIFT_FIRST_BIT: u32 = 11;
+const MTIME_SHIFT_BIT: u32 = 11;
 
 /// One entry of a listing.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -10,11 +10,11 @@ use bincode::{Decode, Encode};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Accounts {
     /// Puts in progress, and the parts of uploads.
-    pub unfinished: u64,
+    pub unfinished_puts: u64,
     /// Files with a name.
     pub files: u64,
     /// Deleted files that a client has reported as open.
-    pub open: u64,
+    pub open_deleted: u64,
     /// The trash, and other deleted files whose data is still there.
     pub trash: u64,
     /// Data that only snapshots keep.
@@ -64,14 +64,14 @@ pub struct ColdPolicy {
     /// where they are.
     pub label: String,
     /// How long a file's data must be unchanged, in milliseconds.
-    pub after_ms: u64,
+    pub unchanged_ms: u64,
 }
 
 /// The cold policy of a path, and the labels of stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct TierReport {
     /// The policy of the path, which it may inherit. Its label can be empty.
-    pub cold: Option<ColdPolicy>,
+    pub cold_policy: Option<ColdPolicy>,
     /// The stores that have a label of their own.
     pub labels: Vec<(StoreId, String)>,
 }

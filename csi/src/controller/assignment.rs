@@ -2,9 +2,9 @@
 //! assignment moves only after those pods have ended or are deleted.
 
 use super::Context;
-use super::lists::{Key, Selection};
+use super::lists::{ObjectKey, ObjectQuery};
 use super::volume::{self, Volume};
-use crate::one_node::{self, Assignment};
+use crate::one_node::{self, NodeAssignment};
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -19,68 +19,68 @@ const SCHEDULED_PODS: &str = "spec.nodeName!%3D,status.phase!%3DSucceeded,status
 pub struct ClaimUser {
     node: String,
     is_running: bool,
-    created: Option<Time>,
+    created_at: Option<Time>,
     /// The pod's claims, each with whether it is mounted read-only.
-    uses: Vec<(Key, bool)>,
+    claim_mounts: Vec<(ObjectKey, bool)>,
 }
 
 impl ClaimUser {
     pub fn of(pod: Pod) -> Option<ClaimUser> {
-        let (Key { namespace, name }, spec) = (Key::of(&pod), pod.spec?);
+        let (ObjectKey { namespace, name }, spec) = (ObjectKey::of(&pod), pod.spec?);
         let uses = spec.volumes?.into_iter().filter_map(|volume| {
             let (name, only_reads) = match (volume.persistent_volume_claim, volume.ephemeral) {
                 (Some(claim), _) => (claim.claim_name, claim.read_only == Some(true)),
                 (None, Some(_)) => (format!("{name}-{}", volume.name), false),
                 (None, None) => return None,
             };
-            Some((Key { namespace: namespace.clone(), name }, only_reads))
+            Some((ObjectKey { namespace: namespace.clone(), name }, only_reads))
         });
         let is_running = pod.status.and_then(|status| status.phase).as_deref() == Some("Running");
         let user = ClaimUser {
-            uses: uses.collect(),
+            claim_mounts: uses.collect(),
             node: spec.node_name?,
             is_running,
-            created: pod.metadata.creation_timestamp,
+            created_at: pod.metadata.creation_timestamp,
         };
-        (!user.uses.is_empty()).then_some(user)
+        (!user.claim_mounts.is_empty()).then_some(user)
     }
 
-    pub fn selection(namespace: Option<&str>) -> Selection<Pod, ClaimUser> {
-        Selection::new(namespace, SCHEDULED_PODS, ClaimUser::of)
+    pub fn selection(namespace: Option<&str>) -> ObjectQuery<Pod, ClaimUser> {
+        ObjectQuery::new(namespace, SCHEDULED_PODS, ClaimUser::of)
     }
 
-    pub fn claims(&self) -> Vec<Key> {
-        self.uses.iter().map(|(claim, _)| claim.clone()).collect()
+    pub fn claims(&self) -> Vec<ObjectKey> {
+        self.claim_mounts.iter().map(|(claim, _)| claim.clone()).collect()
     }
 }
 
 /// The assignment that the volume's Secret should contain. A node keeps the volume as long as one of its pods
 /// uses it.
-pub fn desired(volume: &Volume, present: &Assignment, users: &[ClaimUser]) -> Assignment {
-    let (claim, admits_readers) = (volume::claim_key(&volume.object), volume.has_mode("ReadOnlyMany"));
+pub fn desired_assignment(volume: &Volume, present: &NodeAssignment, users: &[ClaimUser]) -> NodeAssignment {
+    let (claim, admits_readers) = (volume::claim_key(&volume.object), volume.has_access_mode("ReadOnlyMany"));
     let needs_it = |user: &&ClaimUser| {
-        user.uses
+        user.claim_mounts
             .iter()
             .any(|(key, only_reads)| Some(key) == claim.as_ref() && !(*only_reads && admits_readers))
     };
     let first = users
         .iter()
         .filter(needs_it)
-        .min_by_key(|user| (user.node != present.node, !user.is_running, &user.created));
+        .min_by_key(|user| (user.node != present.node, !user.is_running, &user.created_at));
     match first {
-        Some(user) => Assignment { node: user.node.clone(), is_open: true, admits_readers },
-        None => Assignment { admits_readers, ..present.clone() },
+        Some(user) => NodeAssignment { node: user.node.clone(), is_open: true, admits_readers },
+        None => NodeAssignment { admits_readers, ..present.clone() },
     }
 }
 
 /// Assigns the volume to a node. Both updates fail if the Secret has changed, so two controllers cannot both
 /// succeed.
-pub async fn assign(context: &Context, volume: &Volume, secret: &Secret) -> anyhow::Result<()> {
+pub async fn assign_to_node(context: &Context, volume: &Volume, secret: &Secret) -> anyhow::Result<()> {
     let kubernetes = &context.kubernetes;
-    let write = async |assignment: Option<&Assignment>, mut secret: Secret| {
+    let write = async |assignment: Option<&NodeAssignment>, mut secret: Secret| {
         match assignment {
             Some(assignment) => assignment.put_into(&mut secret),
-            None => _ = secret.data.get_or_insert_default().remove(one_node::ENTRY),
+            None => _ = secret.data.get_or_insert_default().remove(one_node::ASSIGNMENT_ENTRY),
         }
         let replaced =
             kubernetes.secrets().replace(&secret.name_any(), &PostParams::default(), &secret).await;
@@ -90,8 +90,8 @@ pub async fn assign(context: &Context, volume: &Volume, secret: &Secret) -> anyh
     if !volume.is_for_one_node() {
         return write(None, secret.clone()).await.map(drop);
     }
-    let present = Assignment::of(secret).unwrap_or_default();
-    let closed = Assignment { is_open: false, ..present };
+    let present = NodeAssignment::of(secret).unwrap_or_default();
+    let closed = NodeAssignment { is_open: false, ..present };
     let secret = if present.is_open { write(Some(&closed), secret.clone()).await? } else { secret.clone() };
     // Every admitted pod was scheduled before the assignment was closed, so this list includes it.
     let namespace = volume::claim_key(&volume.object).map(|claim| claim.namespace);
@@ -99,7 +99,7 @@ pub async fn assign(context: &Context, volume: &Volume, secret: &Secret) -> anyh
         .list(&kubernetes.client())
         .await
         .context("list the pods")?;
-    let wanted = desired(volume, &closed, &Vec::from_iter(users.into_values()));
+    let wanted = desired_assignment(volume, &closed, &Vec::from_iter(users.into_values()));
     write(Some(&wanted), secret).await?;
     tracing::info!(node = wanted.node, is_open = wanted.is_open, "{}: named its node", volume.name);
     Ok(())

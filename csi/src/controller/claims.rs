@@ -1,8 +1,8 @@
 //! Validates a PersistentVolumeClaim and its StorageClass. Their untrusted text leaves this file only as
 //! numbers and validated words.
 
-use super::lists::Key;
-use super::volume::{self, Handle, Volume};
+use super::lists::ObjectKey;
+use super::volume::{self, Volume, VolumeHandle};
 use crate::mount_options::MountOptions;
 use crate::quantity;
 use anyhow::{Context, bail, ensure};
@@ -14,19 +14,19 @@ use kube::ResourceExt;
 
 pub const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
 /// Kubernetes sets this when no existing volume fits a claim.
-pub const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+pub const PROVISIONER_ANNOTATION: &str = "volume.kubernetes.io/storage-provisioner";
 /// Kubernetes and its quotas prefer this annotation to `storageClassName`.
 pub const LEGACY_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 /// Prefix of the finalizer that protects a clone's source until the copy is complete. The new volume's name
 /// follows.
 pub const CLONE_FINALIZER_PREFIX: &str = "cairn/clone-";
 /// Default mode of a volume's directory. Pods run as any user; the credential controls access, not the mode.
-const MODE_DEFAULT: u32 = 0o777;
+const DIRECTORY_MODE_DEFAULT: u32 = 0o777;
 
 /// Where the first files of a volume come from.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Source {
-    Volume(Handle),
+pub enum DataSource {
+    Volume(VolumeHandle),
     /// A VolumeSnapshot in the claim's namespace, by its name.
     Snapshot(String),
 }
@@ -41,7 +41,7 @@ pub struct VolumeRequest {
     pub quota: Quota,
     pub policy: Policy,
     pub mode: u32,
-    pub source: Option<Source>,
+    pub source: Option<DataSource>,
 }
 
 impl VolumeRequest {
@@ -63,7 +63,7 @@ impl VolumeRequest {
         );
         let attributes = spec.volume_attributes_class_name.as_deref().unwrap_or_default();
         ensure!(attributes.is_empty(), "volumeAttributesClassName is not supported: leave it out");
-        let size = requested(claim).context("the claim requests no storage")?.clone();
+        let size = requested_size(claim).context("the claim requests no storage")?.clone();
         let bytes = quantity::bytes(&size)?;
         let mut request = VolumeRequest {
             name,
@@ -72,14 +72,14 @@ impl VolumeRequest {
             size,
             quota: Quota { bytes: Some(bytes), entries: None },
             policy: Policy::default(),
-            mode: MODE_DEFAULT,
-            source: source(claim, spec, bytes, bound)?,
+            mode: DIRECTORY_MODE_DEFAULT,
+            source: parse_source(claim, spec, bytes, bound)?,
         };
-        request.apply(class).with_context(|| format!("StorageClass {}", class.name_any()))?;
+        request.apply_class(class).with_context(|| format!("StorageClass {}", class.name_any()))?;
         Ok(request)
     }
 
-    fn apply(&mut self, class: &StorageClass) -> anyhow::Result<()> {
+    fn apply_class(&mut self, class: &StorageClass) -> anyhow::Result<()> {
         MountOptions::parse(class.mount_options.as_deref().unwrap_or_default())?;
         for (name, value) in class.parameters.iter().flatten() {
             let number = |radix, range: std::ops::RangeInclusive<u64>, needs: &str| {
@@ -112,18 +112,18 @@ impl VolumeRequest {
     }
 }
 
-pub fn bound_to(claim: &PersistentVolumeClaim) -> Option<&str> {
+pub fn bound_volume(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
 }
 
 /// Whether a claim has no volume, and still wants one.
-pub fn is_waiting(claim: &PersistentVolumeClaim) -> bool {
-    bound_to(claim).is_none() && claim.metadata.deletion_timestamp.is_none()
+pub fn needs_volume(claim: &PersistentVolumeClaim) -> bool {
+    bound_volume(claim).is_none() && claim.metadata.deletion_timestamp.is_none()
 }
 
 /// Whether this driver is, or was, asked to make the volume of a claim.
 pub fn names_provisioner(claim: &PersistentVolumeClaim, driver: &str) -> bool {
-    claim.annotations().get(PROVISIONER).is_some_and(|asked| asked == driver)
+    claim.annotations().get(PROVISIONER_ANNOTATION).is_some_and(|asked| asked == driver)
 }
 
 pub fn class_name(claim: &PersistentVolumeClaim) -> Option<&str> {
@@ -140,35 +140,35 @@ pub fn is_for_populator(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// The claim from which `claim` is to be cloned. The name is not validated.
-pub fn source_key(claim: &PersistentVolumeClaim) -> Option<Key> {
+pub fn source_key(claim: &PersistentVolumeClaim) -> Option<ObjectKey> {
     let source = claim
         .spec
         .as_ref()?
         .data_source_ref
         .as_ref()
         .filter(|source| source.kind == "PersistentVolumeClaim")?;
-    Some(Key { namespace: claim.namespace()?, name: source.name.clone() })
+    Some(ObjectKey { namespace: claim.namespace()?, name: source.name.clone() })
 }
 
 /// The names of the volumes being cloned from this claim, according to its finalizers.
 pub fn clones_of(claim: &PersistentVolumeClaim) -> impl Iterator<Item = String> {
     let names =
         claim.finalizers().iter().filter_map(|finalizer| finalizer.strip_prefix(CLONE_FINALIZER_PREFIX));
-    names.filter(|name| volume::is_name(name)).map(String::from)
+    names.filter(|name| volume::is_valid_name(name)).map(String::from)
 }
 
-pub fn requested(claim: &PersistentVolumeClaim) -> Option<&Quantity> {
+pub fn requested_size(claim: &PersistentVolumeClaim) -> Option<&Quantity> {
     quantity::storage(&claim.spec.as_ref()?.resources.as_ref()?.requests)
 }
 
 /// Validates the claim's data source. Reads only `dataSourceRef`, to which the API server copies
 /// `dataSource`.
-fn source<'a>(
+fn parse_source<'a>(
     claim: &PersistentVolumeClaim,
     spec: &PersistentVolumeClaimSpec,
     bytes: u64,
     bound: impl Fn(&str) -> Option<&'a Volume>,
-) -> anyhow::Result<Option<Source>> {
+) -> anyhow::Result<Option<DataSource>> {
     let Some(source) = &spec.data_source_ref else {
         ensure!(spec.data_source.is_none(), "dataSource needs dataSourceRef, too");
         return Ok(None);
@@ -192,13 +192,13 @@ fn source<'a>(
                 "the source {name:?} has {}: request at least that",
                 capacity.0
             );
-            Ok(Some(Source::Volume(volume.handle)))
+            Ok(Some(DataSource::Volume(volume.handle)))
         }
         (SNAPSHOT_GROUP, "VolumeSnapshot") => {
             // The name becomes part of a URL, and the API server does not check it.
             let is_name = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
             ensure!(is_name && !name.starts_with('.'), "the source {name:?} is no name of a VolumeSnapshot");
-            Ok(Some(Source::Snapshot(name.clone())))
+            Ok(Some(DataSource::Snapshot(name.clone())))
         }
         (_, kind) => bail!(
             "a source of kind {kind:?} is not supported: use a PersistentVolumeClaim or a VolumeSnapshot"

@@ -1,7 +1,7 @@
 //! The controller's connection to the Cairn cluster.
 
 use super::kubernetes::Kubernetes;
-use super::volume::Handle;
+use super::volume::VolumeHandle;
 use crate::credential;
 use anyhow::{Context, ensure};
 use client::{Client, ClientFile, Config};
@@ -13,13 +13,13 @@ pub struct Cluster {
     client: Client,
     /// The contents of the administrator's credential file. The client gets no path, so it cannot renew the
     /// credential before `renew_all` does.
-    text: String,
+    credential_text: String,
     authorities: Vec<String>,
     masters: Vec<String>,
 }
 
 /// `None` if the file, snapshot or member does not exist.
-pub fn if_exists<T>(result: client::Result<T>) -> client::Result<Option<T>> {
+pub fn none_if_missing<T>(result: client::Result<T>) -> client::Result<Option<T>> {
     match result {
         Err(error) if matches!(error.code(), Some(Code::NotFound | Code::NoSuchFileId)) => Ok(None),
         result => result.map(Some),
@@ -43,7 +43,7 @@ impl Cluster {
         let file =
             credential::of_secret(&stored.with_context(|| format!("Secret {secret} does not exist"))?)?;
         let text = toml::to_string(&file)?;
-        let known = known.filter(|known| known.text == text);
+        let known = known.filter(|known| known.credential_text == text);
         let client = match known {
             Some(known) => known.client.clone(),
             None => Client::new(Config::of_file(&file).map_err(anyhow::Error::msg)?)?,
@@ -52,7 +52,7 @@ impl Cluster {
         let masters = client.status().await?.masters.into_iter().map(|(_, address, _)| address).collect();
         let is_same =
             known.is_some_and(|known| (&known.authorities, &known.masters) == (&authorities, &masters));
-        Ok((!is_same).then_some(Cluster { client, text, authorities, masters }))
+        Ok((!is_same).then_some(Cluster { client, credential_text: text, authorities, masters }))
     }
 
     pub fn client(&self) -> &Client {
@@ -61,7 +61,7 @@ impl Cluster {
 
     /// The administrator's credential, for `cairn` commands.
     pub fn credential_file(&self) -> anyhow::Result<NamedTempFile> {
-        temporary_file(&self.text)
+        temporary_file(&self.credential_text)
     }
 
     pub fn masters(&self) -> &[String] {
@@ -70,7 +70,7 @@ impl Cluster {
 
     /// Whether a credential file trusts the same certificate authorities as the masters, and was signed by
     /// the newest.
-    pub fn is_current(&self, file: &ClientFile) -> bool {
+    pub fn is_credential_current(&self, file: &ClientFile) -> bool {
         let signer =
             common_net::Credential::of(file).ok().flatten().and_then(|credential| credential.signer());
         file.authority == self.authorities
@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     /// Fails for a volume of another cluster, whose file id would denote an unrelated file in this one.
-    pub fn check(&self, handle: Handle) -> anyhow::Result<()> {
+    pub fn check_same_cluster(&self, handle: VolumeHandle) -> anyhow::Result<()> {
         let own = self.client.cluster_id();
         ensure!(
             handle.cluster == own,
@@ -89,8 +89,8 @@ impl Cluster {
     }
 
     /// The names and ids in a directory, which need not exist.
-    pub async fn entries(&self, path: &str) -> client::Result<Vec<(String, FileId)>> {
-        let entries = if_exists(self.client.list(path.as_bytes()).await)?.unwrap_or_default();
+    pub async fn list_directory(&self, path: &str) -> client::Result<Vec<(String, FileId)>> {
+        let entries = none_if_missing(self.client.list(path.as_bytes()).await)?.unwrap_or_default();
         Ok(entries
             .into_iter()
             .filter_map(|entry| Some((String::from_utf8(entry.name).ok()?, entry.attr.file)))

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 /// The main loop counts as stuck after this time without an iteration. It runs at least once a minute, and
 /// all its requests have timeouts.
-const STUCK_AFTER: Duration = Duration::from_secs(300);
+const LOOP_STUCK_AFTER: Duration = Duration::from_secs(300);
 
 /// The figures that the main loop reports after each iteration.
 #[derive(Clone, Copy, Default)]
 pub struct LoopStats {
-    pub has_lists: bool,
-    pub volumes: usize,
-    pub failing: usize,
+    pub is_cache_synced: bool,
+    pub volume_count: usize,
+    pub failing_tasks: usize,
 }
 
 struct HealthState {
@@ -52,27 +52,27 @@ impl Health {
         std::mem::replace(&mut self.state().connection_error, connection_error.clone()) != connection_error
     }
 
-    pub fn ready(&self) -> Result<(), String> {
+    pub fn readiness(&self) -> Result<(), String> {
         let state = self.state();
         let lacks_lists =
-            (!state.stats.has_lists).then(|| "the API server has not sent all lists yet".into());
+            (!state.stats.is_cache_synced).then(|| "the API server has not sent all lists yet".into());
         state.connection_error.clone().or(lacks_lists).map_or(Ok(()), Err)
     }
 
     /// Serves `/healthz`, `/readyz` and `/metrics`.
     pub fn serve(self, address: SocketAddr) -> std::io::Result<()> {
         let routes = move |request: &http::Request| {
-            if request.path == "/healthz" && self.state().last_iteration.elapsed() > STUCK_AFTER {
+            if request.path == "/healthz" && self.state().last_iteration.elapsed() > LOOP_STUCK_AFTER {
                 return Response::text(503, "the main loop is stuck");
             }
             let export = |page: &mut common::metrics::Page| {
                 let stats = self.state().stats;
-                page.add(&CSI_READY, &[], u8::from(self.ready().is_ok()));
-                page.add(&CSI_VOLUMES, &[], stats.volumes);
-                page.add(&CSI_FAILING, &[], stats.failing);
+                page.add(&CSI_READY, &[], u8::from(self.readiness().is_ok()));
+                page.add(&CSI_VOLUMES, &[], stats.volume_count);
+                page.add(&CSI_FAILING, &[], stats.failing_tasks);
             };
             // Hide the reason: it can name Secrets and addresses, and any pod can reach this endpoint.
-            let ready = || self.ready().map_err(|_| "not ready: the log of this pod says why".into());
+            let ready = || self.readiness().map_err(|_| "not ready: the log of this pod says why".into());
             http::answer(request, ready, export).unwrap_or_else(http::not_found)
         };
         http::start(address, Arc::new(routes))

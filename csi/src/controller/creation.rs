@@ -1,10 +1,10 @@
 //! Makes the directory of a volume and its PersistentVolume.
 
-use super::claims::{self, CLONE_FINALIZER_PREFIX, Source, VolumeRequest};
-use super::cluster::if_exists;
-use super::kubernetes::is_unchanged;
-use super::lists::{self, Key, Selection};
-use super::volume::{self, Handle, OWNER, SnapshotHandle, Volume};
+use super::claims::{self, CLONE_FINALIZER_PREFIX, DataSource, VolumeRequest};
+use super::cluster::none_if_missing;
+use super::kubernetes::was_applied;
+use super::lists::{self, ObjectKey, ObjectQuery};
+use super::volume::{self, OWNER_ANNOTATION, SnapshotHandle, Volume, VolumeHandle};
 use super::{Context, snapshots};
 use anyhow::{Context as _, ensure};
 use client::{Changes, Policy};
@@ -16,9 +16,9 @@ use std::collections::BTreeSet;
 use std::process::Stdio;
 use std::time::Duration;
 
-const PROGRESS_EVERY: Duration = Duration::from_secs(30);
+const REPORT_PROGRESS_EVERY: Duration = Duration::from_secs(30);
 /// Concurrent clones of one source conflict when they add their finalizers.
-const CONFLICTS_MAX: usize = 5;
+const FINALIZER_ATTEMPTS_MAX: usize = 5;
 const ERROR_BYTES_MAX: usize = 400;
 
 /// The name of the temporary snapshot from which a clone is copied, since its source may change.
@@ -26,29 +26,29 @@ fn snapshot_name(attempt: &str) -> String {
     format!("clone-{attempt}")
 }
 
-pub async fn create(context: &Context, request: &VolumeRequest) -> anyhow::Result<()> {
+pub async fn create_volume(context: &Context, request: &VolumeRequest) -> anyhow::Result<()> {
     let Context { kubernetes, cluster, layout } = context;
     let attempt = format!("{}.{:08x}", request.name, rand::random::<u32>());
     let source = match &request.source {
-        Some(Source::Volume(volume)) => {
+        Some(DataSource::Volume(volume)) => {
             if layout.guards_claims() {
-                protect(context, request).await?;
+                protect_source(context, request).await?;
             }
             Some(SnapshotHandle { volume: *volume, name: snapshot_name(&attempt) })
         }
-        Some(Source::Snapshot(name)) => Some(snapshots::find(context, request, name).await?),
+        Some(DataSource::Snapshot(name)) => Some(snapshots::find_source(context, request, name).await?),
         None => None,
     };
-    source.iter().try_for_each(|source| cluster.check(source.volume))?;
-    cluster.make_directories(&layout.attempts()).await?;
-    let path = format!("{}/{attempt}", layout.attempts());
+    source.iter().try_for_each(|source| cluster.check_same_cluster(source.volume))?;
+    cluster.make_directories(&layout.attempts_dir()).await?;
+    let path = format!("{}/{attempt}", layout.attempts_dir());
     let made = cluster.client().make_directory(path.into(), 0o700, cluster.client().owner()).await;
-    let handle = Handle {
+    let handle = VolumeHandle {
         cluster: cluster.client().cluster_id(),
         directory: made.context("make the directory")?.file,
     };
     kubernetes.log_step(&attempt, "made the directory");
-    if let Err(error) = fill(context, request, handle, source).await {
+    if let Err(error) = populate_volume(context, request, handle, source).await {
         if let Err(error) = remove_attempt(context, &attempt).await {
             tracing::warn!(
                 attempt,
@@ -76,11 +76,11 @@ pub async fn create(context: &Context, request: &VolumeRequest) -> anyhow::Resul
     Ok(())
 }
 
-/// Keeps the source of a clone from being deleted, until `unprotect`.
-async fn protect(context: &Context, request: &VolumeRequest) -> anyhow::Result<()> {
+/// Keeps the source of a clone from being deleted, until `unprotect_source`.
+async fn protect_source(context: &Context, request: &VolumeRequest) -> anyhow::Result<()> {
     let key = claims::source_key(&request.claim).context("the claim has no source")?;
     let finalizer = format!("{CLONE_FINALIZER_PREFIX}{}", request.name);
-    for _ in 0..CONFLICTS_MAX {
+    for _ in 0..FINALIZER_ATTEMPTS_MAX {
         let source: PersistentVolumeClaim =
             lists::get(&context.kubernetes.client(), &key).await?.context("the source has been deleted")?;
         if source.finalizers().contains(&finalizer) {
@@ -99,14 +99,14 @@ async fn protect(context: &Context, request: &VolumeRequest) -> anyhow::Result<(
 
 /// Removes the finalizers of all clones that are no longer pending. A finalizer is added after its clone's
 /// claim exists, so the listing cannot miss that claim.
-pub async fn unprotect(context: &Context, source: &PersistentVolumeClaim) -> anyhow::Result<()> {
+pub async fn unprotect_source(context: &Context, source: &PersistentVolumeClaim) -> anyhow::Result<()> {
     let finalizer = |claim| {
         Some(format!(
             "{CLONE_FINALIZER_PREFIX}{}",
-            volume::name_for(&claim).filter(|_| claims::is_waiting(&claim))?
+            volume::name_for(&claim).filter(|_| claims::needs_volume(&claim))?
         ))
     };
-    let waiting = Selection::new(source.namespace().as_deref(), "", finalizer);
+    let waiting = ObjectQuery::new(source.namespace().as_deref(), "", finalizer);
     let needed = BTreeSet::from_iter(
         waiting.list(&context.kubernetes.client()).await.context("list the claims")?.into_values(),
     );
@@ -124,18 +124,18 @@ async fn set_finalizers(
     claim: &PersistentVolumeClaim,
     finalizers: Vec<String>,
 ) -> anyhow::Result<bool> {
-    let Key { namespace, name } = Key::of(claim);
+    let ObjectKey { namespace, name } = ObjectKey::of(claim);
     let patch = Patch::Merge(
         json!({"metadata": {"resourceVersion": claim.resource_version(), "finalizers": finalizers}}),
     );
     let patched = context.kubernetes.claims(&namespace).patch(&name, &PatchParams::default(), &patch).await;
-    is_unchanged(patched).context("change the finalizers of the source")
+    was_applied(patched).context("change the finalizers of the source")
 }
 
-async fn fill(
+async fn populate_volume(
     context: &Context,
     request: &VolumeRequest,
-    handle: Handle,
+    handle: VolumeHandle,
     source: Option<SnapshotHandle>,
 ) -> anyhow::Result<()> {
     let (client, path) = (context.cluster.client(), handle.inode_path());
@@ -148,7 +148,7 @@ async fn fill(
         .context("set the mode")?;
     if let Some(source) = source {
         let (volume, is_clone) =
-            (source.volume.inode_path(), matches!(request.source, Some(Source::Volume(_))));
+            (source.volume.inode_path(), matches!(request.source, Some(DataSource::Volume(_))));
         if is_clone {
             client
                 .take_snapshot(&volume, source.name.as_bytes())
@@ -156,7 +156,7 @@ async fn fill(
                 .context("take a snapshot of the source")?;
             context.kubernetes.log_step(&request.name, "took a snapshot of the source");
         }
-        copy(context, request, &source, handle).await?;
+        copy_snapshot(context, request, &source, handle).await?;
         context.kubernetes.log_step(&request.name, "copied the source");
         if is_clone {
             client
@@ -172,11 +172,11 @@ async fn fill(
 }
 
 /// Copies a snapshot, with the attributes of its top directory.
-async fn copy(
+async fn copy_snapshot(
     context: &Context,
     request: &VolumeRequest,
     source: &SnapshotHandle,
-    to: Handle,
+    to: VolumeHandle,
 ) -> anyhow::Result<()> {
     let (client, credential) = (context.cluster.client(), context.cluster.credential_file()?);
     let all = client.usage(source.path().as_bytes()).await.context("look at the source")?.entries;
@@ -185,7 +185,7 @@ async fn copy(
     command.args([format!("{}/.", source.path()), format!("@{}", to.directory)]);
     let mut copied = std::pin::pin!(command.stdin(Stdio::null()).kill_on_drop(true).output());
     let output = loop {
-        if let Ok(output) = tokio::time::timeout(PROGRESS_EVERY, &mut copied).await {
+        if let Ok(output) = tokio::time::timeout(REPORT_PROGRESS_EVERY, &mut copied).await {
             break output.context("run `cairn cp`")?;
         }
         if let Ok(usage) = client.usage(&to.inode_path()).await {
@@ -214,13 +214,13 @@ fn last_error(printed: &str) -> &str {
 }
 
 pub async fn move_into_place(context: &Context, attempt: &str, volume: &Volume) -> anyhow::Result<()> {
-    context.cluster.check(volume.handle)?;
+    context.cluster.check_same_cluster(volume.handle)?;
     let uid = volume.object.uid();
-    let patch = Patch::Merge(json!({"metadata": {"uid": uid, "annotations": {OWNER: uid}}}));
+    let patch = Patch::Merge(json!({"metadata": {"uid": uid, "annotations": {OWNER_ANNOTATION: uid}}}));
     let patched = context.kubernetes.volumes().patch(&volume.name, &PatchParams::default(), &patch).await;
     patched.context("annotate the PersistentVolume")?;
     context.kubernetes.log_step(&volume.name, "named the owner");
-    let from = format!("{}/{attempt}", context.layout.attempts());
+    let from = format!("{}/{attempt}", context.layout.attempts_dir());
     let renamed = context.cluster.client().rename(from.as_bytes(), volume.path.as_bytes(), false).await;
     renamed.with_context(|| format!("rename the new directory to {}", volume.path))?;
     context.kubernetes.log_step(&volume.name, "renamed the directory");
@@ -239,8 +239,10 @@ pub async fn remove_attempt(context: &Context, attempt: &str) -> anyhow::Result<
     }
     // Bypass the trash: the directory holds only copies, and a clone that keeps failing would fill the trash.
     let no_trash = Policy { trash: Some(false), ..Policy::default() };
-    client.set_policy(context.layout.attempts().as_bytes(), no_trash).await?;
-    if_exists(client.unlink(format!("{}/{attempt}", context.layout.attempts()).as_bytes(), true).await)?;
+    client.set_policy(context.layout.attempts_dir().as_bytes(), no_trash).await?;
+    none_if_missing(
+        client.unlink(format!("{}/{attempt}", context.layout.attempts_dir()).as_bytes(), true).await,
+    )?;
     context.kubernetes.log_step(attempt, "removed the unfinished directory");
     Ok(())
 }

@@ -1,10 +1,10 @@
 //! Gives each volume a client that is limited to its directory, and keeps the Secrets of all clients usable.
 
 use super::Context;
-use super::cluster::{Cluster, if_exists, temporary_file};
+use super::cluster::{Cluster, none_if_missing, temporary_file};
 use super::volume::Volume;
-use crate::credential::{self, ENTRY, KIND};
-use crate::one_node::Assignment;
+use crate::credential::{self, CREDENTIAL_ENTRY, SECRET_TYPE};
+use crate::one_node::NodeAssignment;
 use anyhow::{Context as _, ensure};
 use client::{Client, ClientFile, Config};
 use common::PublicKey;
@@ -18,17 +18,17 @@ use std::collections::BTreeSet;
 
 /// The Secret's entry for the private key until a certificate exists. Registering the same key again is
 /// idempotent.
-const KEY: &str = "key";
+const PRIVATE_KEY_ENTRY: &str = "key";
 
 /// Registers a client for the volume, and stores its credential in the Secret. An earlier client stays
 /// registered, since mounts may use it.
 pub async fn issue_credential(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     let Context { kubernetes, cluster, .. } = context;
-    cluster.check(volume.handle)?;
+    cluster.check_same_cluster(volume.handle)?;
     let mut secret = match kubernetes.secrets().get_opt(&volume.name).await? {
         Some(secret) => secret,
         None => {
-            let begun = credential::secret(&volume.name, KIND, KEY, new_key().0.0);
+            let begun = credential::new_secret(&volume.name, SECRET_TYPE, PRIVATE_KEY_ENTRY, new_key().0.0);
             let begun = kubernetes
                 .secrets()
                 .create(&PostParams::default(), &begun)
@@ -38,12 +38,16 @@ pub async fn issue_credential(context: &Context, volume: &Volume) -> anyhow::Res
             begun
         }
     };
-    ensure!(secret.type_.as_deref() == Some(KIND), "Secret {} is not of type {KIND}: delete it", volume.name);
-    if credential::entry(&secret, ENTRY).is_some() {
+    ensure!(
+        secret.type_.as_deref() == Some(SECRET_TYPE),
+        "Secret {} is not of type {SECRET_TYPE}: delete it",
+        volume.name
+    );
+    if credential::entry(&secret, CREDENTIAL_ENTRY).is_some() {
         return Ok(());
     }
-    let key = credential::entry(&secret, KEY)
-        .with_context(|| format!("Secret {} has no {ENTRY}: delete it", volume.name))?;
+    let key = credential::entry(&secret, PRIVATE_KEY_ENTRY)
+        .with_context(|| format!("Secret {} has no {CREDENTIAL_ENTRY}: delete it", volume.name))?;
     let key = common::Secret(key.into());
     let name = format!("{}.{:.8}", volume.name, public_key(&key).map_err(anyhow::Error::msg)?.to_string());
     let role = Role::Client {
@@ -57,10 +61,13 @@ pub async fn issue_credential(context: &Context, volume: &Volume) -> anyhow::Res
     add_masters(&mut file, cluster.client().masters());
     secret.data = None;
     if volume.is_for_one_node() {
-        Assignment { admits_readers: volume.has_mode("ReadOnlyMany"), ..Assignment::default() }
-            .put_into(&mut secret);
+        NodeAssignment {
+            admits_readers: volume.has_access_mode("ReadOnlyMany"),
+            ..NodeAssignment::default()
+        }
+        .put_into(&mut secret);
     }
-    store(context, secret, &file).await
+    store_credential(context, secret, &file).await
 }
 
 fn add_masters(file: &mut ClientFile, masters: &[String]) {
@@ -70,9 +77,12 @@ fn add_masters(file: &mut ClientFile, masters: &[String]) {
 }
 
 /// Fails if the Secret has changed since it was read.
-async fn store(context: &Context, mut secret: Secret, file: &ClientFile) -> anyhow::Result<()> {
+async fn store_credential(context: &Context, mut secret: Secret, file: &ClientFile) -> anyhow::Result<()> {
     let name = secret.name_any();
-    secret.data.get_or_insert_default().insert(ENTRY.into(), ByteString(toml::to_string(file)?.into()));
+    secret
+        .data
+        .get_or_insert_default()
+        .insert(CREDENTIAL_ENTRY.into(), ByteString(toml::to_string(file)?.into()));
     let replaced = context.kubernetes.secrets().replace(&name, &PostParams::default(), &secret).await;
     replaced.with_context(|| format!("change Secret {name}"))?;
     context.kubernetes.log_step(&name, "stored the credential");
@@ -86,7 +96,7 @@ pub async fn remove_clients(context: &Context, volume: &Volume) -> anyhow::Resul
         if member.name.starts_with(&prefix)
             && member.rights.is_some_and(|rights| rights.root == volume.handle.directory)
         {
-            if_exists(client.remove_member(member.who).await).context("remove the client")?;
+            none_if_missing(client.remove_member(member.who).await).context("remove the client")?;
             context.kubernetes.log_step(&volume.name, "removed a client");
         }
     }
@@ -99,7 +109,7 @@ pub fn due_for_renewal(cluster: &Cluster, secret: &Secret) -> Option<ClientFile>
     credential::of_secret(secret).ok().filter(|file| {
         let lacks_master = cluster.masters().iter().any(|address| !file.masters.contains(address));
         file.cluster == cluster.client().cluster_id().to_string()
-            && (lacks_master || !cluster.is_current(file))
+            && (lacks_master || !cluster.is_credential_current(file))
     })
 }
 
@@ -134,7 +144,7 @@ pub async fn renew_all(context: &Context, own: &str, secrets: &[Secret]) -> anyh
 
 async fn renew(context: &Context, secret: Secret, mut file: ClientFile) -> anyhow::Result<()> {
     add_masters(&mut file, context.cluster.masters());
-    if !context.cluster.is_current(&file) {
+    if !context.cluster.is_credential_current(&file) {
         // The masters have to see the new certificate in use, so connect with the credential that is being renewed.
         let copy = temporary_file(&toml::to_string(&file)?)?;
         let config = Config::of_file(&file).map_err(anyhow::Error::msg)?;
@@ -146,5 +156,5 @@ async fn renew(context: &Context, secret: Secret, mut file: ClientFile) -> anyho
             .with_context(|| format!("renew Secret {}", secret.name_any()))?;
         file = ClientFile { masters: file.masters, ..renewed };
     }
-    store(context, secret, &file).await
+    store_credential(context, secret, &file).await
 }

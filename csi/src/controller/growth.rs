@@ -1,7 +1,7 @@
 //! Expands a volume by raising its quota.
 
 use super::Context;
-use super::kubernetes::is_unchanged;
+use super::kubernetes::was_applied;
 use super::volume::Volume;
 use crate::quantity;
 use anyhow::Context as _;
@@ -13,14 +13,14 @@ use kube::api::{Patch, PatchParams};
 use kube::{Resource, ResourceExt};
 use serde_json::json;
 
-pub async fn grow(
+pub async fn expand_volume(
     context: &Context,
     volume: &Volume,
     claim: &PersistentVolumeClaim,
     size: &Quantity,
 ) -> anyhow::Result<()> {
     let Context { kubernetes, cluster, .. } = context;
-    cluster.check(volume.handle)?;
+    cluster.check_same_cluster(volume.handle)?;
     let (client, path, bytes) = (cluster.client(), volume.handle.inode_path(), Some(quantity::bytes(size)?));
     let claims = kubernetes.claims(&claim.namespace().unwrap_or_default());
     let (options, storage) = (PatchParams::default(), json!({"storage": size}));
@@ -30,7 +30,7 @@ pub async fn grow(
     let status = json!({"allocatedResources": storage, "conditions": [resizing]});
     let patch = json!({"metadata": {"resourceVersion": claim.resource_version()}, "status": status});
     let patched = claims.patch_status(&claim.name_any(), &options, &Patch::Strategic(patch)).await;
-    if !is_unchanged(patched).context("change the status of the claim")? {
+    if !was_applied(patched).context("change the status of the claim")? {
         return Ok(());
     }
     let quota = client.usage(&path).await.context("look at the directory")?.quota;

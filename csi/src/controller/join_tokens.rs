@@ -3,8 +3,8 @@
 
 use super::POLL_INTERVAL;
 use super::cluster::Cluster;
-use super::kubernetes::{Kubernetes, if_exists};
-use crate::credential::{self, TOKEN};
+use super::kubernetes::{Kubernetes, none_if_missing};
+use crate::credential::{self, TOKEN_ENTRY};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Api, ResourceExt};
@@ -13,15 +13,15 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// A join token is valid for an hour, but the removal of any server revokes it, so it is replaced early.
-const REPLACED_AFTER: Duration = Duration::from_secs(30);
+const TOKEN_AGE_MAX: Duration = Duration::from_secs(30);
 
-pub async fn supply(
+pub async fn supply_tokens(
     servers: String,
     kubernetes: Arc<Kubernetes>,
     cluster: watch::Receiver<Option<Arc<Cluster>>>,
 ) {
     // An earlier controller may have left tokens.
-    let unknown = Instant::now().checked_sub(REPLACED_AFTER).unwrap_or_else(Instant::now);
+    let unknown = Instant::now().checked_sub(TOKEN_AGE_MAX).unwrap_or_else(Instant::now);
     let mut supplies = ["master", "chunkserver"].map(|kind| TokenSupply {
         stateful_set: format!("{servers}-{kind}"),
         is_for_masters: kind == "master",
@@ -60,10 +60,10 @@ impl TokenSupply {
         let is_member = |pod: &Pod| {
             cluster.masters().iter().any(|address| address.starts_with(&format!("{}.", pod.name_any())))
         };
-        let is_wanted = pods.iter().any(|pod| is_preparing(pod) && !is_member(pod));
+        let is_wanted = pods.iter().any(|pod| runs_init_container(pod) && !is_member(pod));
         let name = format!("{}-join", self.stateful_set);
-        if self.created_at.is_some_and(|created_at| !is_wanted || created_at.elapsed() >= REPLACED_AFTER) {
-            if_exists(kubernetes.secrets().delete(&name, &DeleteParams::default()).await)?;
+        if self.created_at.is_some_and(|created_at| !is_wanted || created_at.elapsed() >= TOKEN_AGE_MAX) {
+            none_if_missing(kubernetes.secrets().delete(&name, &DeleteParams::default()).await)?;
             self.created_at = None;
         }
         if is_wanted && self.created_at.is_none() {
@@ -72,7 +72,10 @@ impl TokenSupply {
             self.created_at = Some(Instant::now());
             kubernetes
                 .secrets()
-                .create(&PostParams::default(), &credential::secret(&name, "Opaque", TOKEN, token.into()))
+                .create(
+                    &PostParams::default(),
+                    &credential::new_secret(&name, "Opaque", TOKEN_ENTRY, token.into()),
+                )
                 .await?;
             tracing::info!("{name}: stored a join token");
         }
@@ -81,7 +84,7 @@ impl TokenSupply {
 }
 
 /// Whether the pod's init container is running. For a server that has already joined, it exits at once.
-fn is_preparing(pod: &Pod) -> bool {
+fn runs_init_container(pod: &Pod) -> bool {
     let mut containers = pod.status.iter().flat_map(|status| status.init_container_statuses.iter().flatten());
     containers.any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()))
 }

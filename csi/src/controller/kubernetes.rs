@@ -1,9 +1,9 @@
 //! The controller's connection to the API server.
 
 use super::assignment::ClaimUser;
-use super::lists::{self, Change, Key, Kind, Selection};
+use super::lists::{self, Kind, ListChange, ObjectKey, ObjectQuery};
 use super::objects::WatchEvent;
-use super::plan::View;
+use super::plan::VolumeView;
 use super::volume;
 use crate::credential;
 use anyhow::Context;
@@ -19,16 +19,16 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::mpsc::UnboundedSender;
 
 /// Longer messages of events are cut.
-const MESSAGE_BYTES_MAX: usize = 1024;
+const EVENT_MESSAGE_BYTES_MAX: usize = 1024;
 
 pub struct Kubernetes {
     client: Client,
     driver: String,
-    steps_left: AtomicU64,
+    steps_until_crash: AtomicU64,
 }
 
 /// `None` if the object does not exist.
-pub fn if_exists<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
+pub fn none_if_missing<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
     match result {
         Err(kube::Error::Api(status)) if status.is_not_found() => Ok(None),
         result => result.map(Some),
@@ -36,21 +36,25 @@ pub fn if_exists<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
 }
 
 /// False if a request was refused because the object has changed or gone since it was listed.
-pub fn is_unchanged<T>(result: kube::Result<T>) -> kube::Result<bool> {
+pub fn was_applied<T>(result: kube::Result<T>) -> kube::Result<bool> {
     match result {
         Err(kube::Error::Api(status)) if status.is_conflict() || status.is_not_found() => Ok(false),
         result => result.map(|_| true),
     }
 }
 
-fn keys<K: Kind>(objects: &[K]) -> BTreeSet<Key> {
-    objects.iter().map(Key::of).collect()
+fn keys<K: Kind>(objects: &[K]) -> BTreeSet<ObjectKey> {
+    objects.iter().map(ObjectKey::of).collect()
 }
 
 impl Kubernetes {
     pub async fn connect(driver: &str, crash_after: Option<u64>) -> anyhow::Result<Kubernetes> {
         let client = crate::api::connect().await?;
-        Ok(Kubernetes { client, driver: driver.into(), steps_left: crash_after.unwrap_or(u64::MAX).into() })
+        Ok(Kubernetes {
+            client,
+            driver: driver.into(),
+            steps_until_crash: crash_after.unwrap_or(u64::MAX).into(),
+        })
     }
 
     pub fn client(&self) -> Client {
@@ -83,38 +87,44 @@ impl Kubernetes {
     }
 
     /// Starts the watches, which send all relevant objects, and then their changes, to the channel.
-    pub fn watch(&self, sender: &UnboundedSender<WatchEvent>, with_pods: bool) {
+    pub fn start_watches(&self, sender: &UnboundedSender<WatchEvent>, with_pods: bool) {
         fn whole<K>(object: K) -> Option<Box<K>> {
             Some(Box::new(object))
         }
-        let (driver, credentials) = (self.driver.clone(), format!("type%3D{}", credential::KIND));
+        let (driver, credentials) = (self.driver.clone(), format!("type%3D{}", credential::SECRET_TYPE));
         let own = move |volume: PersistentVolume| {
             let is_ours = volume.spec.as_ref()?.csi.as_ref()?.driver == driver;
             is_ours.then(|| Box::new(volume))
         };
-        self.follow(Selection::new(None, "", own), WatchEvent::Volumes, sender);
-        self.follow(Selection::new(None, "", whole), WatchEvent::Claims, sender);
-        self.follow(Selection::new(None, "", whole), WatchEvent::Classes, sender);
-        self.follow(Selection::new(Some(self.namespace()), &credentials, whole), WatchEvent::Secrets, sender);
+        self.spawn_watch(ObjectQuery::new(None, "", own), WatchEvent::Volumes, sender);
+        self.spawn_watch(ObjectQuery::new(None, "", whole), WatchEvent::Claims, sender);
+        self.spawn_watch(ObjectQuery::new(None, "", whole), WatchEvent::Classes, sender);
+        self.spawn_watch(
+            ObjectQuery::new(Some(self.namespace()), &credentials, whole),
+            WatchEvent::Secrets,
+            sender,
+        );
         if with_pods {
-            self.follow(ClaimUser::selection(None), WatchEvent::Users, sender)
+            self.spawn_watch(ClaimUser::selection(None), WatchEvent::Pods, sender)
         } else {
-            drop(sender.send(WatchEvent::Users(Change::All(Default::default()))))
+            drop(sender.send(WatchEvent::Pods(ListChange::Relisted(Default::default()))))
         }
     }
 
-    fn follow<K: Kind + Send + 'static, T: Send + 'static>(
+    fn spawn_watch<K: Kind + Send + 'static, T: Send + 'static>(
         &self,
-        selection: Selection<K, T>,
-        events: fn(Change<T>) -> WatchEvent,
+        selection: ObjectQuery<K, T>,
+        events: fn(ListChange<T>) -> WatchEvent,
         sender: &UnboundedSender<WatchEvent>,
     ) {
         let sender = sender.clone();
         // The receiver lives as long as the process.
-        tokio::spawn(selection.follow(self.client(), move |change| drop(sender.send(events(change)))));
+        tokio::spawn(
+            selection.list_and_watch(self.client(), move |change| drop(sender.send(events(change)))),
+        );
     }
 
-    async fn get_all<K: Kind + 'static>(&self, keys: BTreeSet<Key>) -> anyhow::Result<Vec<K>> {
+    async fn get_all<K: Kind + 'static>(&self, keys: BTreeSet<ObjectKey>) -> anyhow::Result<Vec<K>> {
         let mut all = vec![];
         for key in keys {
             let object = lists::get(&self.client, &key).await;
@@ -126,30 +136,30 @@ impl Kubernetes {
     /// Rereads a volume's objects from the API server. A directory counts as abandoned without a pending
     /// claim or a PersistentVolume, so claims are read first: if a claim is already bound, the later read is
     /// sure to find its PersistentVolume.
-    pub async fn read_again(&self, name: &str, old: View) -> anyhow::Result<View> {
+    pub async fn reread_view(&self, name: &str, old: VolumeView) -> anyhow::Result<VolumeView> {
         let mut claims: Vec<PersistentVolumeClaim> = self.get_all(keys(&old.claims)).await?;
         let is_own = |claim: &PersistentVolumeClaim| volume::name_for(claim).as_deref() == Some(name);
         if old.volumes.is_empty() && !old.claims.iter().any(is_own) {
             // Another controller may be provisioning a claim that no watch has reported yet.
             let name = Some(name.to_owned());
             let own = move |claim| Some(claim).filter(|claim| volume::name_for(claim) == name);
-            let found = Selection::new(None, "", own).list(&self.client).await;
+            let found = ObjectQuery::new(None, "", own).list(&self.client).await;
             claims.extend(found.context("list the claims")?.into_values());
         }
         let volumes: Vec<PersistentVolume> =
-            self.get_all(&keys(&old.volumes) | &[Key::global(name)].into()).await?;
+            self.get_all(&keys(&old.volumes) | &[ObjectKey::cluster_scoped(name)].into()).await?;
         let bound = BTreeSet::from_iter(volumes.iter().filter_map(volume::claim_key));
         claims.extend(self.get_all(&bound - &keys(&claims)).await?);
         let classes = self.get_all(keys(&old.classes)).await?;
-        let secret = Key { namespace: self.namespace().into(), name: name.into() };
+        let secret = ObjectKey { namespace: self.namespace().into(), name: name.into() };
         let mut secrets: Vec<Secret> = self.get_all([secret].into()).await?;
-        secrets.retain(|secret| secret.type_.as_deref() == Some(credential::KIND));
-        Ok(View { claims, volumes, classes, secrets, ..old })
+        secrets.retain(|secret| secret.type_.as_deref() == Some(credential::SECRET_TYPE));
+        Ok(VolumeView { claims, volumes, classes, secrets, ..old })
     }
 
     pub fn log_step(&self, subject: &str, what: &str) {
         tracing::info!("{subject}: {what}");
-        if self.steps_left.fetch_sub(1, Relaxed) == 1 {
+        if self.steps_until_crash.fetch_sub(1, Relaxed) == 1 {
             std::process::exit(3);
         }
     }
@@ -158,7 +168,7 @@ impl Kubernetes {
         self.add_event(object, "Normal", reason, message).await
     }
 
-    pub async fn warn(&self, object: &ObjectReference, reason: &str, message: &str) {
+    pub async fn add_warning_event(&self, object: &ObjectReference, reason: &str, message: &str) {
         self.add_event(object, "Warning", reason, message).await
     }
 
@@ -170,7 +180,7 @@ impl Kubernetes {
             involved_object: object.clone(),
             type_: Some(kind.into()),
             reason: Some(reason.into()),
-            message: Some(message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].into()),
+            message: Some(message[..message.floor_char_boundary(EVENT_MESSAGE_BYTES_MAX)].into()),
             source: Some(EventSource { component: Some(self.driver.clone()), host: None }),
             first_timestamp: now.clone(),
             last_timestamp: now,

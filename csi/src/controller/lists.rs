@@ -25,97 +25,97 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Default> Kind for K {}
 
 /// Identifies an object among those of its kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key {
+pub struct ObjectKey {
     /// Empty for a cluster-scoped object.
     pub namespace: String,
     pub name: String,
 }
 
-impl Key {
-    pub fn of(object: &impl Resource) -> Key {
-        Key { namespace: object.namespace().unwrap_or_default(), name: object.name_any() }
+impl ObjectKey {
+    pub fn of(object: &impl Resource) -> ObjectKey {
+        ObjectKey { namespace: object.namespace().unwrap_or_default(), name: object.name_any() }
     }
 
-    pub fn global(name: &str) -> Key {
-        Key { namespace: String::new(), name: name.into() }
+    pub fn cluster_scoped(name: &str) -> ObjectKey {
+        ObjectKey { namespace: String::new(), name: name.into() }
     }
 }
 
 /// An update from a watch.
-pub enum Change<T> {
+pub enum ListChange<T> {
     /// The complete list, which replaces all known objects.
-    All(BTreeMap<Key, T>),
+    Relisted(BTreeMap<ObjectKey, T>),
     /// The new state of one object; `None` if it was deleted.
-    One(Key, Option<T>),
+    Updated(ObjectKey, Option<T>),
 }
 
 /// A JSON object whose values are not parsed.
-type Fields<'a> = BTreeMap<&'a str, &'a RawValue>;
+type RawFields<'a> = BTreeMap<&'a str, &'a RawValue>;
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Position {
+struct ListPosition {
     resource_version: String,
     r#continue: String,
 }
 
 #[derive(Deserialize)]
-struct Page<'a> {
+struct ListPage<'a> {
     #[serde(default)]
-    metadata: Position,
+    metadata: ListPosition,
     #[serde(borrow)]
-    items: Option<Vec<Fields<'a>>>,
+    items: Option<Vec<RawFields<'a>>>,
 }
 
 #[derive(Deserialize)]
 struct Event<'a> {
     r#type: &'a str,
     #[serde(borrow)]
-    object: Fields<'a>,
+    object: RawFields<'a>,
 }
 
-fn request(url: String) -> anyhow::Result<Request<Vec<u8>>> {
+fn get_request(url: String) -> anyhow::Result<Request<Vec<u8>>> {
     // The library can decompress only the first event of a watch.
     Ok(Request::get(url).header("Accept-Encoding", "identity").body(vec![])?)
 }
 
 /// Fetches one object by a filtered list, which needs no `get` permission. The name is not escaped, so the
 /// API server must have validated it.
-pub async fn get<K: Kind + 'static>(client: &Client, key: &Key) -> anyhow::Result<Option<K>> {
+pub async fn get<K: Kind + 'static>(client: &Client, key: &ObjectKey) -> anyhow::Result<Option<K>> {
     let namespace = Some(key.namespace.as_str()).filter(|namespace| !namespace.is_empty());
-    let named = Selection::new(namespace, &format!("metadata.name%3D{}", key.name), Some);
+    let named = ObjectQuery::new(namespace, &format!("metadata.name%3D{}", key.name), Some);
     Ok(named.list(client).await?.into_values().next())
 }
 
 /// A query for objects of one kind, with a function that filters them and extracts the part to keep.
-pub struct Selection<K, T> {
+pub struct ObjectQuery<K, T> {
     url: String,
-    keep: Box<dyn Fn(K) -> Option<T> + Send + Sync>,
+    extract: Box<dyn Fn(K) -> Option<T> + Send + Sync>,
 }
 
-impl<K: Kind, T> Selection<K, T> {
+impl<K: Kind, T> ObjectQuery<K, T> {
     /// `fields` is a URL-encoded field selector, or empty.
     pub fn new(
         namespace: Option<&str>,
         fields: &str,
         keep: impl Fn(K) -> Option<T> + Send + Sync + 'static,
     ) -> Self {
-        Selection {
+        ObjectQuery {
             url: format!("{}?fieldSelector={fields}", K::url_path(&(), namespace)),
-            keep: Box::new(keep),
+            extract: Box::new(keep),
         }
     }
 
-    pub async fn list(&self, client: &Client) -> anyhow::Result<BTreeMap<Key, T>> {
+    pub async fn list(&self, client: &Client) -> anyhow::Result<BTreeMap<ObjectKey, T>> {
         Ok(self.list_with_version(client).await?.0)
     }
 
-    async fn list_with_version(&self, client: &Client) -> anyhow::Result<(BTreeMap<Key, T>, String)> {
+    async fn list_with_version(&self, client: &Client) -> anyhow::Result<(BTreeMap<ObjectKey, T>, String)> {
         let (mut all, mut after) = (BTreeMap::new(), String::new());
         loop {
             // The continuation token is URL-safe, and needs no escaping.
             let text = client
-                .request_text(request(format!("{}&limit={PAGE_SIZE}&continue={after}", self.url))?)
+                .request_text(get_request(format!("{}&limit={PAGE_SIZE}&continue={after}", self.url))?)
                 .await?;
             let position = self.add_page(&text, &mut all)?;
             if position.r#continue.is_empty() {
@@ -125,25 +125,25 @@ impl<K: Kind, T> Selection<K, T> {
         }
     }
 
-    fn add_page(&self, text: &str, all: &mut BTreeMap<Key, T>) -> serde_json::Result<Position> {
-        let page: Page = serde_json::from_str(text)?;
+    fn add_page(&self, text: &str, all: &mut BTreeMap<ObjectKey, T>) -> serde_json::Result<ListPosition> {
+        let page: ListPage = serde_json::from_str(text)?;
         for fields in page.items.into_iter().flatten() {
             let object: K = parse_object(fields)?;
-            let key = Key::of(&object);
-            all.extend((self.keep)(object).map(|kept| (key, kept)));
+            let key = ObjectKey::of(&object);
+            all.extend((self.extract)(object).map(|kept| (key, kept)));
         }
         Ok(page.metadata)
     }
 
     /// Passes the complete list, and then each change, to the callback. Never returns.
-    pub async fn follow(self, client: Client, on_change: impl Fn(Change<T>)) {
+    pub async fn list_and_watch(self, client: Client, on_change: impl Fn(ListChange<T>)) {
         let mut known: Option<(String, Instant)> = None;
         loop {
             known.take_if(|(_, listed)| listed.elapsed() > RELIST_EVERY);
             let followed = match &mut known {
                 Some((version, _)) => self.watch(&client, version, &on_change).await,
                 None => self.list_with_version(&client).await.map(|(all, version)| {
-                    on_change(Change::All(all));
+                    on_change(ListChange::Relisted(all));
                     known = Some((version, Instant::now()));
                     true
                 }),
@@ -167,13 +167,13 @@ impl<K: Kind, T> Selection<K, T> {
         &self,
         client: &Client,
         version: &mut String,
-        on_change: &impl Fn(Change<T>),
+        on_change: &impl Fn(ListChange<T>),
     ) -> anyhow::Result<bool> {
         let (url, seconds) = (&self.url, WATCH_TIMEOUT.as_secs());
         let url = format!(
             "{url}&watch=true&allowWatchBookmarks=true&timeoutSeconds={seconds}&resourceVersion={version}"
         );
-        let stream = match client.request_stream(request(url)?).await {
+        let stream = match client.request_stream(get_request(url)?).await {
             Err(kube::Error::Api(_)) => return Ok(false),
             stream => stream?,
         };
@@ -184,11 +184,11 @@ impl<K: Kind, T> Selection<K, T> {
                 return Ok(false);
             }
             let object: K = parse_object(object)?;
-            let (key, next) = (Key::of(&object), object.resource_version());
+            let (key, next) = (ObjectKey::of(&object), object.resource_version());
             match r#type {
                 "BOOKMARK" => {}
-                "DELETED" => on_change(Change::One(key, None)),
-                _ => on_change(Change::One(key, (self.keep)(object))),
+                "DELETED" => on_change(ListChange::Updated(key, None)),
+                _ => on_change(ListChange::Updated(key, (self.extract)(object))),
             }
             *version = next.unwrap_or(std::mem::take(version));
         }
@@ -197,8 +197,8 @@ impl<K: Kind, T> Selection<K, T> {
 }
 
 /// An object that cannot be parsed keeps its name and UID, so that it does not count as deleted.
-fn parse_object<K: Kind>(fields: Fields) -> serde_json::Result<K> {
-    let mut metadata: Fields = serde_json::from_str(fields.get("metadata").map_or("{}", |raw| raw.get()))?;
+fn parse_object<K: Kind>(fields: RawFields) -> serde_json::Result<K> {
+    let mut metadata: RawFields = serde_json::from_str(fields.get("metadata").map_or("{}", |raw| raw.get()))?;
     metadata.remove("managedFields");
     let (rest, mut fields) = (to_raw_value(&metadata)?, fields);
     fields.insert("metadata", &rest);
@@ -225,7 +225,7 @@ mod tests {
                 {{"metadata": {{"name": "b", "uid": "2", "creationTimestamp": "never"}}, "spec": {{}}}}]}}"#
         );
         let mut claims = BTreeMap::new();
-        Selection::<PersistentVolumeClaim, _>::new(None, "", Some).add_page(&list, &mut claims).unwrap();
+        ObjectQuery::<PersistentVolumeClaim, _>::new(None, "", Some).add_page(&list, &mut claims).unwrap();
         let found: Vec<_> =
             claims.values().map(|claim| (claim.metadata.uid.as_deref(), claim.spec.is_some())).collect();
         assert_eq!(found, [(Some("1"), true), (Some("2"), false)]);

@@ -1,10 +1,10 @@
 //! Decides from the objects of Kubernetes what each volume needs next. There is no I/O here.
 
 use super::assignment::{self, ClaimUser};
-use super::claims::{self, VolumeRequest, bound_to};
-use super::volume::{self, Layout, Volume};
+use super::claims::{self, VolumeRequest, bound_volume};
+use super::volume::{self, Volume, VolumeLayout};
 use crate::credential;
-use crate::one_node::Assignment;
+use crate::one_node::NodeAssignment;
 use crate::quantity::{bytes, storage};
 use common::FileId;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Secret};
@@ -14,14 +14,14 @@ use kube::{Resource, ResourceExt};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Default)]
-pub struct View {
+pub struct VolumeView {
     /// The directories of unfinished volumes. Each name is the volume's name, a dot, and a random number.
-    pub attempts: Vec<(String, FileId)>,
+    pub attempt_dirs: Vec<(String, FileId)>,
     pub claims: Vec<PersistentVolumeClaim>,
     pub volumes: Vec<PersistentVolume>,
     pub classes: Vec<StorageClass>,
     pub secrets: Vec<Secret>,
-    pub users: Vec<ClaimUser>,
+    pub pods: Vec<ClaimUser>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -43,13 +43,13 @@ pub enum Task {
         attempt: String,
     },
     /// Removes the finalizers of completed clones from their source claim.
-    Unprotect {
+    UnprotectSource {
         subject: String,
         volume: Volume,
         claim: PersistentVolumeClaim,
     },
     IssueCredential(Volume),
-    Assign {
+    AssignNode {
         volume: Volume,
         secret: Secret,
     },
@@ -63,12 +63,12 @@ pub enum Task {
     Delete(Volume),
     /// Removes the finalizer from a PersistentVolume whose directory is retained.
     RemoveFinalizer(Volume),
-    Renew {
+    RenewCredentials {
         own: String,
         secrets: Vec<Secret>,
     },
     /// Removes the directories of deleted volumes once their last snapshot is gone.
-    Purge,
+    PurgeDeleted,
 }
 
 impl Task {
@@ -78,25 +78,25 @@ impl Task {
             Task::Create(VolumeRequest { name, .. })
             | Task::Refuse { name, .. }
             | Task::RemoveAttempt { attempt: name } => name,
-            Task::Unprotect { subject, .. } => subject,
-            Task::MoveIntoPlace { volume, .. } | Task::Grow { volume, .. } | Task::Assign { volume, .. } => {
-                &volume.name
-            }
+            Task::UnprotectSource { subject, .. } => subject,
+            Task::MoveIntoPlace { volume, .. }
+            | Task::Grow { volume, .. }
+            | Task::AssignNode { volume, .. } => &volume.name,
             Task::IssueCredential(volume)
             | Task::AddFinalizer(volume)
             | Task::Delete(volume)
             | Task::RemoveFinalizer(volume) => &volume.name,
-            Task::Renew { .. } => "credentials",
-            Task::Purge => "deleted volumes",
+            Task::RenewCredentials { .. } => "credentials",
+            Task::PurgeDeleted => "deleted volumes",
         }
     }
 
     /// The name of the task's volume, which need not exist.
     pub fn volume_name(&self) -> Option<&str> {
         match self {
-            Task::RemoveAttempt { attempt } => volume_of(attempt),
-            Task::Unprotect { volume, .. } => Some(&volume.name),
-            Task::Renew { .. } | Task::Purge => None,
+            Task::RemoveAttempt { attempt } => volume_of_attempt(attempt),
+            Task::UnprotectSource { volume, .. } => Some(&volume.name),
+            Task::RenewCredentials { .. } | Task::PurgeDeleted => None,
             _ => Some(self.subject()),
         }
     }
@@ -116,7 +116,7 @@ impl Task {
             Task::Refuse { object, reason, .. } => (object.clone(), *reason),
             Task::MoveIntoPlace { volume, .. }
             | Task::IssueCredential(volume)
-            | Task::Assign { volume, .. } => (
+            | Task::AssignNode { volume, .. } => (
                 volume.spec().claim_ref.clone().unwrap_or_else(|| volume.object.object_ref(&())),
                 "ProvisioningFailed",
             ),
@@ -125,38 +125,38 @@ impl Task {
                 (volume.object.object_ref(&()), "VolumeFailedDelete")
             }
             Task::RemoveAttempt { .. }
-            | Task::Unprotect { .. }
+            | Task::UnprotectSource { .. }
             | Task::AddFinalizer(_)
-            | Task::Renew { .. }
-            | Task::Purge => return None,
+            | Task::RenewCredentials { .. }
+            | Task::PurgeDeleted => return None,
         })
     }
 }
 
 /// The volume name in the name of an unfinished directory.
-pub fn volume_of(attempt: &str) -> Option<&str> {
-    attempt.split_once('.').map(|(name, _)| name).filter(|name| volume::is_name(name))
+pub fn volume_of_attempt(attempt: &str) -> Option<&str> {
+    attempt.split_once('.').map(|(name, _)| name).filter(|name| volume::is_valid_name(name))
 }
 
 /// The tasks for one volume. The view may lack objects of other volumes.
-pub fn plan_for(name: &str, view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
+pub fn plan_for(name: &str, view: &VolumeView, layout: &VolumeLayout, namespace: &str) -> Vec<Task> {
     plan(view, layout, namespace).into_iter().filter(|task| task.volume_name() == Some(name)).collect()
 }
 
 /// The tasks for all volumes in `view`. Their Secrets are in `namespace`.
-fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
+fn plan(view: &VolumeView, layout: &VolumeLayout, namespace: &str) -> Vec<Task> {
     let ours = view.volumes.iter().filter_map(|object| Volume::of(object, layout.driver()));
     let ours: BTreeMap<String, Volume> = ours.map(|volume| (volume.name.clone(), volume)).collect();
     let claims: BTreeMap<&str, _> =
         view.claims.iter().filter_map(|claim| Some((claim.metadata.uid.as_deref()?, claim))).collect();
     let existing: BTreeSet<String> = view.volumes.iter().map(ResourceExt::name_any).collect();
-    let waiting = view.claims.iter().filter(|claim| claims::is_waiting(claim));
+    let waiting = view.claims.iter().filter(|claim| claims::needs_volume(claim));
     let waiting = waiting.filter_map(|claim| Some((volume::name_for(claim)?, claim)));
     let waiting: BTreeMap<String, _> = waiting.filter(|(name, _)| !existing.contains(name)).collect();
 
     let (mut tasks, mut unplaced) = (vec![], BTreeSet::new());
-    for (attempt, directory) in &view.attempts {
-        let (Some(name), attempt) = (volume_of(attempt), attempt.clone()) else { continue };
+    for (attempt, directory) in &view.attempt_dirs {
+        let (Some(name), attempt) = (volume_of_attempt(attempt), attempt.clone()) else { continue };
         match ours.get(name) {
             Some(volume) if volume.handle.directory == *directory => {
                 unplaced.insert(name);
@@ -171,8 +171,10 @@ fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
         }
     }
 
-    let complete =
-        view.secrets.iter().filter(|secret| credential::entry(secret, credential::ENTRY).is_some());
+    let complete = view
+        .secrets
+        .iter()
+        .filter(|secret| credential::entry(secret, credential::CREDENTIAL_ENTRY).is_some());
     let complete: BTreeMap<String, &Secret> = complete.map(|secret| (secret.name_any(), secret)).collect();
     for volume in ours.values().filter(|volume| !unplaced.contains(volume.name.as_str())) {
         let claim = volume.claim_uid().and_then(|uid| claims.get(uid).copied());
@@ -180,14 +182,14 @@ fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
             claim.filter(|claim| claims::clones_of(claim).any(|clone| !waiting.contains_key(&clone)))
         {
             let subject = format!("the clones of {}", volume.name);
-            tasks.push(Task::Unprotect { subject, volume: volume.clone(), claim: claim.clone() });
+            tasks.push(Task::UnprotectSource { subject, volume: volume.clone(), claim: claim.clone() });
         }
         let access = match complete.get(&volume.name) {
             _ if !volume.has_secret_in(namespace) => None,
             None => Some(Task::IssueCredential(volume.clone())),
-            Some(secret) => next_node(volume, secret, &view.users),
+            Some(secret) => assignment_task(volume, secret, &view.pods),
         };
-        tasks.extend(next_step(volume, claim, access));
+        tasks.extend(next_volume_task(volume, claim, access));
     }
 
     for (name, claim) in waiting {
@@ -204,7 +206,8 @@ fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
             };
             let source = view.claims.iter().find(is_source)?;
             // A claim's author can name any volume. Only the volume's `claimRef` proves the binding.
-            ours.get(bound_to(source)?).filter(|volume| volume.claim_uid() == source.metadata.uid.as_deref())
+            ours.get(bound_volume(source)?)
+                .filter(|volume| volume.claim_uid() == source.metadata.uid.as_deref())
         };
         tasks.push(match VolumeRequest::of(name.clone(), claim, class, bound) {
             Ok(request) => Task::Create(request),
@@ -219,17 +222,21 @@ fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
     tasks
 }
 
-fn next_node(volume: &Volume, secret: &Secret, users: &[ClaimUser]) -> Option<Task> {
-    let present = Assignment::of(secret);
+fn assignment_task(volume: &Volume, secret: &Secret, users: &[ClaimUser]) -> Option<Task> {
+    let present = NodeAssignment::of(secret);
     let wanted = volume
         .is_for_one_node()
-        .then(|| assignment::desired(volume, &present.clone().unwrap_or_default(), users));
-    (present != wanted).then(|| Task::Assign { volume: volume.clone(), secret: secret.clone() })
+        .then(|| assignment::desired_assignment(volume, &present.clone().unwrap_or_default(), users));
+    (present != wanted).then(|| Task::AssignNode { volume: volume.clone(), secret: secret.clone() })
 }
 
 /// `claim` is the volume's claim, if it exists. `access` is a due task that issues the credential or assigns
 /// a node.
-fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, access: Option<Task>) -> Option<Task> {
+fn next_volume_task(
+    volume: &Volume,
+    claim: Option<&PersistentVolumeClaim>,
+    access: Option<Task>,
+) -> Option<Task> {
     let is_disposable = volume.spec().persistent_volume_reclaim_policy.as_deref() == Some("Delete");
     // Check the claim itself, since the volume's phase lags behind a change of `claimRef`.
     let is_orphan = volume.claim_uid().is_some() && claim.is_none();
@@ -241,7 +248,7 @@ fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, access: Opt
     }
     if is_disposable && is_orphan && volume.phase() == "Released" {
         // The claim may have been deleted during provisioning. Then the volume has no directory.
-        if !volume.object.annotations().contains_key(volume::OWNER) {
+        if !volume.object.annotations().contains_key(volume::OWNER_ANNOTATION) {
             return Some(Task::Delete(volume.clone()));
         }
         let why = volume.not_owner_message();
@@ -259,9 +266,9 @@ fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, access: Opt
     if is_disposable && volume.owns_directory() && !volume.has_finalizer() && !is_deleted {
         return Some(Task::AddFinalizer(volume.clone()));
     }
-    let claim = claim.filter(|claim| bound_to(claim) == Some(&volume.name))?;
+    let claim = claim.filter(|claim| bound_volume(claim) == Some(&volume.name))?;
     let status = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound"))?;
-    let sizes = [claims::requested(claim)?, storage(&volume.spec().capacity)?];
+    let sizes = [claims::requested_size(claim)?, storage(&volume.spec().capacity)?];
     // An unparsable size counts as the largest, so that the task runs and reports the error.
     let rank = |size: &Quantity| bytes(size).unwrap_or(u64::MAX);
     let size = sizes.into_iter().max_by_key(|size| rank(size))?.clone();

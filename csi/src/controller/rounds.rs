@@ -1,54 +1,56 @@
 //! The rounds of the controller: each plans for the volumes that have changed or still need something, and starts their tasks.
 
 use super::kubernetes::Kubernetes;
-use super::objects::Objects;
+use super::objects::ObjectCache;
 use super::plan::{self, Task};
-use super::tasks::{Planned, Tasks};
-use super::volume::Layout;
+use super::tasks::{PlannedTask, TaskRunner};
+use super::volume::VolumeLayout;
 use super::{Context, credentials};
 use anyhow::Context as _;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of claims that get a warning event at a time while the cluster is unusable. Each event can
 /// take a full request timeout.
-const EVENTS_MAX: usize = 8;
+const OUTAGE_EVENTS_MAX: usize = 8;
 
-pub struct Rounds {
+pub struct Reconciler {
     own_secret: String,
     /// The volumes that the next round looks at in any case.
     pending_volumes: BTreeSet<String>,
     outdated_secrets: BTreeSet<String>,
     /// The volumes whose claims have got a warning event about the current outage.
-    warned: BTreeSet<String>,
+    warned_volumes: BTreeSet<String>,
 }
 
-impl Rounds {
-    pub fn new(own_secret: String) -> Rounds {
-        Rounds {
+impl Reconciler {
+    pub fn new(own_secret: String) -> Reconciler {
+        Reconciler {
             own_secret,
             pending_volumes: BTreeSet::new(),
             outdated_secrets: BTreeSet::new(),
-            warned: BTreeSet::new(),
+            warned_volumes: BTreeSet::new(),
         }
     }
 
-    fn take_changes(&mut self, objects: &mut Objects) {
+    fn take_changes(&mut self, objects: &mut ObjectCache) {
         let changes = objects.take_changes();
         self.pending_volumes.extend(changes.volumes);
         self.outdated_secrets.extend(changes.secrets);
     }
 
-    pub async fn run(
+    pub async fn run_round(
         &mut self,
         context: &Context,
-        objects: &mut Objects,
-        tasks: &mut Tasks,
+        objects: &mut ObjectCache,
+        tasks: &mut TaskRunner,
     ) -> anyhow::Result<()> {
         let Context { kubernetes, cluster, layout } = context;
         tasks.begin_round();
         let mut attempts = BTreeMap::<String, Vec<_>>::new();
-        for attempt in cluster.entries(&layout.attempts()).await.context("list unfinished volumes")? {
-            if let Some(name) = plan::volume_of(&attempt.0) {
+        for attempt in
+            cluster.list_directory(&layout.attempts_dir()).await.context("list unfinished volumes")?
+        {
+            if let Some(name) = plan::volume_of_attempt(&attempt.0) {
                 attempts.entry(name.into()).or_default().push(attempt.clone());
             }
         }
@@ -56,22 +58,25 @@ impl Rounds {
         self.pending_volumes.extend(attempts.keys().cloned());
         let mut planned = vec![];
         self.pending_volumes.retain(|name| {
-            let view =
-                plan::View { attempts: attempts.remove(name).unwrap_or_default(), ..objects.view(name) };
+            let view = plan::VolumeView {
+                attempt_dirs: attempts.remove(name).unwrap_or_default(),
+                ..objects.volume_view(name)
+            };
             let found = plan::plan_for(name, &view, layout, kubernetes.namespace());
             let is_unsettled = !found.is_empty();
-            planned.extend(found.into_iter().map(|task| Planned { task, planned_from: Some(view.clone()) }));
+            planned
+                .extend(found.into_iter().map(|task| PlannedTask { task, planned_from: Some(view.clone()) }));
             is_unsettled
         });
         self.outdated_secrets.retain(|name| {
             objects.secret(name).and_then(|secret| credentials::due_for_renewal(cluster, secret)).is_some()
         });
         let secrets = self.outdated_secrets.iter().filter_map(|name| objects.secret(name).cloned()).collect();
-        let always = [Task::Renew { own: self.own_secret.clone(), secrets }, Task::Purge];
-        planned.extend(always.map(|task| Planned { task, planned_from: None }));
+        let always = [Task::RenewCredentials { own: self.own_secret.clone(), secrets }, Task::PurgeDeleted];
+        planned.extend(always.map(|task| PlannedTask { task, planned_from: None }));
         // Also aborts creations whose claim is gone, since their copy could run for hours.
         tasks.start(context, planned, |name| objects.claim_for(name).is_some());
-        self.warned.clear();
+        self.warned_volumes.clear();
         Ok(())
     }
 
@@ -80,22 +85,24 @@ impl Rounds {
         &mut self,
         why: &str,
         kubernetes: &Kubernetes,
-        layout: &Layout,
-        objects: &mut Objects,
+        layout: &VolumeLayout,
+        objects: &mut ObjectCache,
     ) {
         self.take_changes(objects);
         let event_target = |name: String| {
-            let planned = plan::plan_for(&name, &objects.view(&name), layout, kubernetes.namespace());
+            let planned = plan::plan_for(&name, &objects.volume_view(&name), layout, kubernetes.namespace());
             Some((planned.iter().find(|task| matches!(task, Task::Create(_)))?.event_target()?, name))
         };
-        let waiting: Vec<_> = (&self.pending_volumes - &self.warned)
+        let waiting: Vec<_> = (&self.pending_volumes - &self.warned_volumes)
             .into_iter()
             .filter_map(event_target)
-            .take(EVENTS_MAX)
+            .take(OUTAGE_EVENTS_MAX)
             .collect();
         for ((claim, reason), name) in waiting {
-            kubernetes.warn(&claim, reason, &format!("the driver cannot use its Cairn cluster: {why}")).await;
-            self.warned.insert(name);
+            kubernetes
+                .add_warning_event(&claim, reason, &format!("the driver cannot use its Cairn cluster: {why}"))
+                .await;
+            self.warned_volumes.insert(name);
         }
     }
 }

@@ -1,15 +1,15 @@
 //! The Controller service of CSI, which the standard sidecar calls for snapshots. Volumes are provisioned by
 //! watching claims, not through CSI calls.
 
-use super::cluster::{Cluster, if_exists};
-use super::snapshots::size;
-use super::volume::{self, Handle, SnapshotHandle};
+use super::cluster::{Cluster, none_if_missing};
+use super::snapshots::restore_size;
+use super::volume::{self, SnapshotHandle, VolumeHandle};
 use crate::mount_options::MountOptions;
 use crate::rpc::messages::{
     CONTROLLER_SERVICE, CREATE_DELETE_SNAPSHOT, Capabilities, Confirmed, CreateSnapshot, CreatedSnapshot,
     DeleteSnapshot, Empty, MODES, Snapshot, Timestamp, Validate, Validated, VolumeCapability,
 };
-use crate::rpc::{self, Reply, Request, Service, constant, require, unary, unknown};
+use crate::rpc::{self, Reply, Request, Service, reply_unimplemented, reply_with, require_fields, unary};
 use anyhow::{Context as _, ensure};
 use common::Code;
 use common::limits::SNAPSHOTS_MAX;
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 /// This many of `SNAPSHOTS_MAX` are reserved, since each clone needs a temporary snapshot.
-const KEPT_FOR_CLONES: usize = 24;
+const SNAPSHOTS_KEPT_FOR_CLONES: usize = 24;
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 pub fn listen(
@@ -40,7 +40,7 @@ struct ControllerService {
     cluster: watch::Receiver<Option<Arc<Cluster>>>,
 }
 
-fn status(error: client::Error) -> Status {
+fn to_status(error: client::Error) -> Status {
     match error.code() {
         Some(Code::NotFound | Code::NoSuchFileId) => Status::not_found(error.to_string()),
         Some(Code::TooManySnapshots) => Status::resource_exhausted(error.to_string()),
@@ -49,7 +49,7 @@ fn status(error: client::Error) -> Status {
     }
 }
 
-fn no_volume(id: &str) -> Status {
+fn volume_not_found(id: &str) -> Status {
     Status::not_found(format!("{id:?} is no volume that this driver has made"))
 }
 
@@ -62,24 +62,24 @@ fn check_capability(capability: &VolumeCapability) -> anyhow::Result<()> {
 
 impl ControllerService {
     /// The connection to the cluster. Fails if the volume belongs to another cluster.
-    fn cluster_of(&self, volume: Handle) -> Result<Arc<Cluster>, Status> {
+    fn cluster_of(&self, volume: VolumeHandle) -> Result<Arc<Cluster>, Status> {
         let cluster = self
             .cluster
             .borrow()
             .clone()
             .ok_or_else(|| Status::unavailable("the masters have not answered yet"))?;
-        cluster.check(volume).map_err(|error| Status::failed_precondition(error.to_string()))?;
+        cluster.check_same_cluster(volume).map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(cluster)
     }
 
-    async fn validate(&self, request: Validate) -> Result<Validated, Status> {
+    async fn validate_capabilities(&self, request: Validate) -> Result<Validated, Status> {
         let Validate { volume_id: id, volume_capabilities } = request;
-        require(&[("volume_id", &id)])?;
+        require_fields(&[("volume_id", &id)])?;
         if volume_capabilities.is_empty() {
             return Err(Status::invalid_argument("volume_capabilities is missing"));
         }
-        let handle = Handle::parse(&id).ok_or_else(|| no_volume(&id))?;
-        self.cluster_of(handle)?.client().lookup(&handle.inode_path()).await.map_err(status)?;
+        let handle = VolumeHandle::parse(&id).ok_or_else(|| volume_not_found(&id))?;
+        self.cluster_of(handle)?.client().lookup(&handle.inode_path()).await.map_err(to_status)?;
         Ok(match volume_capabilities.iter().try_for_each(check_capability) {
             Ok(()) => {
                 Validated { confirmed: Some(Confirmed { volume_capabilities }), message: String::new() }
@@ -88,32 +88,33 @@ impl ControllerService {
         })
     }
 
-    async fn create(&self, request: CreateSnapshot) -> Result<CreatedSnapshot, Status> {
+    async fn create_snapshot(&self, request: CreateSnapshot) -> Result<CreatedSnapshot, Status> {
         let CreateSnapshot { source_volume_id: id, name, parameters } = request;
-        require(&[("source_volume_id", &id), ("name", &name)])?;
+        require_fields(&[("source_volume_id", &id), ("name", &name)])?;
         if let Some(wrong) = parameters.keys().find(|name| !name.starts_with("csi.storage.k8s.io/")) {
             return Err(Status::invalid_argument(format!(
                 "parameter {wrong:?} is unknown; snapshots have none"
             )));
         }
-        let handle = SnapshotHandle::new(Handle::parse(&id).ok_or_else(|| no_volume(&id))?, &name)
-            .ok_or_else(|| {
-                Status::invalid_argument(format!(
-                    "name {name:?}: needs up to 128 letters, digits, `-`, `_` and `.`"
-                ))
-            })?;
+        let handle =
+            SnapshotHandle::new(VolumeHandle::parse(&id).ok_or_else(|| volume_not_found(&id))?, &name)
+                .ok_or_else(|| {
+                    Status::invalid_argument(format!(
+                        "name {name:?}: needs up to 128 letters, digits, `-`, `_` and `.`"
+                    ))
+                })?;
         let cluster = self.cluster_of(handle.volume)?;
         let (client, mut taken) = (cluster.client(), None);
         let is_of_volume = |path: &[u8]| {
             path.rsplit(|byte| *byte == b'/')
                 .next()
-                .is_some_and(|last| volume::is_name(&String::from_utf8_lossy(last)))
+                .is_some_and(|last| volume::is_valid_name(&String::from_utf8_lossy(last)))
         };
-        let all = client.snapshots().await.map_err(status)?;
-        let is_full = all.len() + KEPT_FOR_CLONES >= SNAPSHOTS_MAX;
+        let all = client.snapshots().await.map_err(to_status)?;
+        let is_full = all.len() + SNAPSHOTS_KEPT_FOR_CLONES >= SNAPSHOTS_MAX;
         for other in all {
             if other.name == name.as_bytes()
-                && client.lookup(&other.path).await.map_err(status)?.file == handle.volume.directory
+                && client.lookup(&other.path).await.map_err(to_status)?.file == handle.volume.directory
             {
                 taken = Some(other);
             } else if other.name == name.as_bytes() && is_of_volume(&other.path) {
@@ -133,7 +134,7 @@ impl ControllerService {
                         Some(Code::Exists) => {
                             Status::aborted(format!("another call has just taken snapshot {name}"))
                         }
-                        _ => status(error),
+                        _ => to_status(error),
                     },
                 )?,
             };
@@ -143,7 +144,7 @@ impl ControllerService {
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let snapshot = Snapshot {
-            size_bytes: size(usage).try_into().unwrap_or(i64::MAX),
+            size_bytes: restore_size(usage).try_into().unwrap_or(i64::MAX),
             snapshot_id: handle.to_string(),
             source_volume_id: id,
             creation_time: Some(Timestamp {
@@ -155,16 +156,16 @@ impl ControllerService {
         Ok(CreatedSnapshot { snapshot: Some(snapshot) })
     }
 
-    async fn delete(&self, request: DeleteSnapshot) -> Result<Empty, Status> {
-        require(&[("snapshot_id", &request.snapshot_id)])?;
+    async fn delete_snapshot(&self, request: DeleteSnapshot) -> Result<Empty, Status> {
+        require_fields(&[("snapshot_id", &request.snapshot_id)])?;
         if let Some(SnapshotHandle { volume, name }) = SnapshotHandle::parse(&request.snapshot_id) {
-            if_exists(
+            none_if_missing(
                 self.cluster_of(volume)?
                     .client()
                     .delete_snapshot(&volume.inode_path(), name.as_bytes())
                     .await,
             )
-            .map_err(status)?;
+            .map_err(to_status)?;
         }
         Ok(Empty {})
     }
@@ -181,11 +182,13 @@ impl Service for ControllerService {
 
     fn call(self: Arc<Self>, method: &str, request: Request) -> Reply {
         match method.strip_prefix("Controller/").unwrap_or_default() {
-            "ControllerGetCapabilities" => constant(request, Capabilities::of(&[CREATE_DELETE_SNAPSHOT])),
-            "ValidateVolumeCapabilities" => unary(request, async move |request| self.validate(request).await),
-            "CreateSnapshot" => unary(request, async move |request| self.create(request).await),
-            "DeleteSnapshot" => unary(request, async move |request| self.delete(request).await),
-            _ => unknown(request),
+            "ControllerGetCapabilities" => reply_with(request, Capabilities::of(&[CREATE_DELETE_SNAPSHOT])),
+            "ValidateVolumeCapabilities" => {
+                unary(request, async move |request| self.validate_capabilities(request).await)
+            }
+            "CreateSnapshot" => unary(request, async move |request| self.create_snapshot(request).await),
+            "DeleteSnapshot" => unary(request, async move |request| self.delete_snapshot(request).await),
+            _ => reply_unimplemented(request),
         }
     }
 }

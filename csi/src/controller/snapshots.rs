@@ -8,7 +8,11 @@ use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, ResourceExt};
 
 /// Resolves a VolumeSnapshot in the claim's namespace to a Cairn snapshot.
-pub async fn find(context: &Context, request: &VolumeRequest, name: &str) -> anyhow::Result<SnapshotHandle> {
+pub async fn find_source(
+    context: &Context,
+    request: &VolumeRequest,
+    name: &str,
+) -> anyhow::Result<SnapshotHandle> {
     let kind = |kind| ApiResource::from_gvk(&GroupVersionKind::gvk(SNAPSHOT_GROUP, "v1", kind));
     let (client, namespace) = (context.kubernetes.client(), request.claim.namespace().unwrap_or_default());
     let snapshots =
@@ -28,9 +32,9 @@ pub async fn find(context: &Context, request: &VolumeRequest, name: &str) -> any
         content["status"]["snapshotHandle"].as_str().filter(|_| is_ours).and_then(SnapshotHandle::parse);
     let handle =
         handle.with_context(|| format!("VolumeSnapshot {name} is not bound to a snapshot of this driver"))?;
-    context.cluster.check(handle.volume)?;
+    context.cluster.check_same_cluster(handle.volume)?;
     let usage = context.cluster.client().usage(handle.path().as_bytes()).await;
-    let bytes = size(usage.with_context(|| format!("look at VolumeSnapshot {name}"))?);
+    let bytes = restore_size(usage.with_context(|| format!("look at VolumeSnapshot {name}"))?);
     ensure!(
         request.quota.bytes >= Some(bytes),
         "VolumeSnapshot {name} has {bytes} bytes: request at least that"
@@ -39,6 +43,6 @@ pub async fn find(context: &Context, request: &VolumeRequest, name: &str) -> any
 }
 
 /// The minimum size of a volume restored from a snapshot with this usage. Open files can have exceeded the quota.
-pub fn size(usage: client::Usage) -> u64 {
+pub fn restore_size(usage: client::Usage) -> u64 {
     usage.bytes.min(usage.quota.bytes.unwrap_or(u64::MAX))
 }

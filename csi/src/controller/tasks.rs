@@ -1,6 +1,6 @@
 //! Runs the controller's tasks concurrently, reports their failures, and retries them with backoff.
 
-use super::plan::{self, Task, View};
+use super::plan::{self, Task, VolumeView};
 use super::{Context, assignment, creation, credentials, deletion, growth};
 use std::collections::BTreeMap;
 use std::mem::Discriminant;
@@ -15,30 +15,30 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// The longest pause after a copy has failed.
 const COPY_BACKOFF_MAX: Duration = Duration::from_secs(1800);
 /// An unchanged error is reported again after this time, since Kubernetes keeps events for an hour only.
-const REPORT_EVERY: Duration = Duration::from_secs(1200);
+const REPEAT_ERROR_EVERY: Duration = Duration::from_secs(1200);
 /// How many tasks run at once. Copies have their own limit, since they can take hours.
 const TASKS_MAX: usize = 16;
-const COPIES_MAX: usize = 4;
+const COPY_TASKS_MAX: usize = 4;
 /// Limit of concurrent copies per namespace, so that other namespaces do not starve.
 const NAMESPACE_COPIES_MAX: usize = 2;
 
-pub struct Planned {
+pub struct PlannedTask {
     pub task: Task,
     /// The cached objects from which the task was planned, if they must be reread before it runs.
-    pub planned_from: Option<View>,
+    pub planned_from: Option<VolumeView>,
 }
 
 #[derive(Clone)]
-struct Failure {
-    kind: Discriminant<Task>,
+struct TaskFailure {
+    task_kind: Discriminant<Task>,
     /// The error. Empty if the task proved unnecessary, because it was planned from stale objects.
-    why: String,
+    error: String,
     reported_at: Instant,
     backoff: Duration,
     retry_at: Instant,
 }
 
-struct Running {
+struct RunningTask {
     task: AbortHandle,
     is_creation: bool,
     copy_namespace: Option<String>,
@@ -47,23 +47,29 @@ struct Running {
     triggers_round: bool,
 }
 
-pub struct Tasks {
-    set: JoinSet<Option<Failure>>,
-    running: BTreeMap<String, Running>,
-    failures: BTreeMap<String, Failure>,
-    slots: Arc<Semaphore>,
+pub struct TaskRunner {
+    join_set: JoinSet<Option<TaskFailure>>,
+    running: BTreeMap<String, RunningTask>,
+    failures: BTreeMap<String, TaskFailure>,
+    task_slots: Arc<Semaphore>,
     copy_slots: Arc<Semaphore>,
 }
 
-impl Tasks {
-    pub fn new() -> Tasks {
-        let [slots, copy_slots] = [TASKS_MAX, COPIES_MAX].map(|count| Arc::new(Semaphore::new(count)));
-        Tasks { set: JoinSet::new(), running: BTreeMap::new(), failures: BTreeMap::new(), slots, copy_slots }
+impl TaskRunner {
+    pub fn new() -> TaskRunner {
+        let [slots, copy_slots] = [TASKS_MAX, COPY_TASKS_MAX].map(|count| Arc::new(Semaphore::new(count)));
+        TaskRunner {
+            join_set: JoinSet::new(),
+            running: BTreeMap::new(),
+            failures: BTreeMap::new(),
+            task_slots: slots,
+            copy_slots,
+        }
     }
 
     /// The number of tasks whose last attempt has failed.
-    pub fn failing(&self) -> usize {
-        self.failures.values().filter(|failure| !failure.why.is_empty()).count()
+    pub fn failing_count(&self) -> usize {
+        self.failures.values().filter(|failure| !failure.error.is_empty()).count()
     }
 
     /// Waits until a round is due: a finished task triggers one, a retry is due, or a minute has passed.
@@ -73,19 +79,19 @@ impl Tasks {
             let retry_at =
                 waiting.map(|(_, failure)| failure.retry_at).fold(Instant::now() + BACKOFF_MAX, Instant::min);
             tokio::select! {
-                Some(ended) = self.set.join_next_with_id() => if self.on_end(ended) { return },
+                Some(ended) = self.join_set.join_next_with_id() => if self.on_task_end(ended) { return },
                 () = tokio::time::sleep_until(retry_at.into()) => return,
             }
         }
     }
 
     /// Records a task's result. Returns whether it triggers a round.
-    fn on_end(&mut self, ended: Result<(Id, Option<Failure>), JoinError>) -> bool {
+    fn on_task_end(&mut self, ended: Result<(Id, Option<TaskFailure>), JoinError>) -> bool {
         let (id, failure) = ended.unwrap_or_else(|aborted| (aborted.id(), None));
         let found = self.running.extract_if(.., |_, running| running.task.id() == id).next();
         let (subject, running) = found.expect("each task is listed");
         let triggers_round = running.triggers_round
-            && failure.as_ref().is_none_or(|failure| failure.why.is_empty())
+            && failure.as_ref().is_none_or(|failure| failure.error.is_empty())
             || running.copy_namespace.is_some();
         match failure {
             Some(failure) => self.failures.insert(subject, failure),
@@ -97,14 +103,14 @@ impl Tasks {
     /// Collects finished tasks. Tasks that finish between this call and `start` still count as running, since
     /// the round's list of unfinished directories may miss their changes.
     pub fn begin_round(&mut self) {
-        while let Some(ended) = self.set.try_join_next_with_id() {
-            self.on_end(ended);
+        while let Some(ended) = self.join_set.try_join_next_with_id() {
+            self.on_task_end(ended);
         }
     }
 
     /// Starts the tasks whose subjects are neither running nor backing off. Aborts creations whose claim is
     /// gone.
-    pub fn start(&mut self, context: &Context, planned: Vec<Planned>, has_claim: impl Fn(&str) -> bool) {
+    pub fn start(&mut self, context: &Context, planned: Vec<PlannedTask>, has_claim: impl Fn(&str) -> bool) {
         for (subject, running) in &mut self.running {
             running.triggers_round = true;
             if running.is_creation && !has_claim(subject) {
@@ -112,11 +118,11 @@ impl Tasks {
             }
         }
         let mut failures = std::mem::take(&mut self.failures);
-        for Planned { task, planned_from } in planned {
+        for PlannedTask { task, planned_from } in planned {
             let subject = task.subject().to_owned();
             let last = failures.remove(&subject).filter(|last| match &task {
-                Task::Refuse { why, .. } if !last.why.is_empty() => *why == last.why,
-                task => std::mem::discriminant(task) == last.kind,
+                Task::Refuse { why, .. } if !last.error.is_empty() => *why == last.error,
+                task => std::mem::discriminant(task) == last.task_kind,
             });
             self.failures.extend(last.clone().map(|last| (subject.clone(), last)));
             // Do not sweep a directory while a running creation may still give it a PersistentVolume.
@@ -134,15 +140,17 @@ impl Tasks {
                 self.failures.entry(subject).and_modify(|last| last.retry_at = Instant::now() + BACKOFF_MAX);
                 continue;
             }
-            let (is_creation, triggers_round) =
-                (matches!(task, Task::Create(_)), !matches!(task, Task::Renew { .. } | Task::Purge));
+            let (is_creation, triggers_round) = (
+                matches!(task, Task::Create(_)),
+                !matches!(task, Task::RenewCredentials { .. } | Task::PurgeDeleted),
+            );
             let (context, slots) =
-                (context.clone(), if is_copy { &self.copy_slots } else { &self.slots }.clone());
-            let task = self.set.spawn(async move {
+                (context.clone(), if is_copy { &self.copy_slots } else { &self.task_slots }.clone());
+            let task = self.join_set.spawn(async move {
                 let _slot = slots.acquire().await;
-                run_and_report(&context, Planned { task, planned_from }, last).await
+                run_and_report(&context, PlannedTask { task, planned_from }, last).await
             });
-            self.running.insert(subject, Running { task, is_creation, copy_namespace, triggers_round });
+            self.running.insert(subject, RunningTask { task, is_creation, copy_namespace, triggers_round });
         }
     }
 }
@@ -151,12 +159,12 @@ impl Tasks {
 async fn perform_if_needed(
     context: &Context,
     task: &Task,
-    planned_from: Option<View>,
+    planned_from: Option<VolumeView>,
 ) -> anyhow::Result<bool> {
     let (Some(planned_from), Some(name)) = (planned_from, task.volume_name()) else {
         return perform(context, task).await.map(|()| true);
     };
-    let view = context.kubernetes.read_again(name, planned_from).await?;
+    let view = context.kubernetes.reread_view(name, planned_from).await?;
     let is_same = |now: &Task| {
         now.subject() == task.subject() && std::mem::discriminant(now) == std::mem::discriminant(task)
     };
@@ -171,27 +179,27 @@ async fn perform_if_needed(
 
 async fn perform(context: &Context, task: &Task) -> anyhow::Result<()> {
     match task {
-        Task::Create(request) => creation::create(context, request).await,
+        Task::Create(request) => creation::create_volume(context, request).await,
         Task::Refuse { why, .. } => Err(anyhow::anyhow!("{why}")),
         Task::MoveIntoPlace { attempt, volume } => creation::move_into_place(context, attempt, volume).await,
         Task::RemoveAttempt { attempt } => creation::remove_attempt(context, attempt).await,
-        Task::Unprotect { claim, .. } => creation::unprotect(context, claim).await,
-        Task::Assign { volume, secret } => assignment::assign(context, volume, secret).await,
+        Task::UnprotectSource { claim, .. } => creation::unprotect_source(context, claim).await,
+        Task::AssignNode { volume, secret } => assignment::assign_to_node(context, volume, secret).await,
         Task::AddFinalizer(volume) => deletion::add_finalizer(context, &volume.object).await,
         Task::IssueCredential(volume) => credentials::issue_credential(context, volume).await,
-        Task::Grow { volume, claim, size } => growth::grow(context, volume, claim, size).await,
-        Task::Delete(volume) => deletion::delete(context, volume).await,
+        Task::Grow { volume, claim, size } => growth::expand_volume(context, volume, claim, size).await,
+        Task::Delete(volume) => deletion::delete_volume(context, volume).await,
         Task::RemoveFinalizer(volume) => deletion::remove_finalizer(context, &volume.object).await,
-        Task::Renew { own, secrets } => credentials::renew_all(context, own, secrets).await,
-        Task::Purge => deletion::purge(context).await,
+        Task::RenewCredentials { own, secrets } => credentials::renew_all(context, own, secrets).await,
+        Task::PurgeDeleted => deletion::purge_deleted(context).await,
     }
 }
 
 async fn run_and_report(
     context: &Context,
-    Planned { task, planned_from }: Planned,
-    last: Option<Failure>,
-) -> Option<Failure> {
+    PlannedTask { task, planned_from }: PlannedTask,
+    last: Option<TaskFailure>,
+) -> Option<TaskFailure> {
     let why = match perform_if_needed(context, &task, planned_from).await {
         Ok(true) => return None,
         Ok(false) => String::new(),
@@ -199,12 +207,12 @@ async fn run_and_report(
     };
     let mut reported_at = last
         .as_ref()
-        .filter(|last| last.why == why && last.reported_at.elapsed() < REPORT_EVERY)
+        .filter(|last| last.error == why && last.reported_at.elapsed() < REPEAT_ERROR_EVERY)
         .map(|last| last.reported_at);
     if reported_at.is_none() && !why.is_empty() {
         tracing::warn!(subject = task.subject(), why, "a task has failed; it will be repeated");
         if let Some((object, reason)) = task.event_target() {
-            context.kubernetes.warn(&object, reason, &why).await;
+            context.kubernetes.add_warning_event(&object, reason, &why).await;
         }
     }
     let longest = if task.copy_namespace().is_some() { COPY_BACKOFF_MAX } else { BACKOFF_MAX };
@@ -214,5 +222,11 @@ async fn run_and_report(
         _ => last.map_or(BACKOFF_MIN, |last| (2 * last.backoff).min(longest)),
     };
     let (kind, reported_at) = (std::mem::discriminant(&task), *reported_at.get_or_insert_with(Instant::now));
-    Some(Failure { kind, why, reported_at, backoff, retry_at: Instant::now() + backoff })
+    Some(TaskFailure {
+        task_kind: kind,
+        error: why,
+        reported_at,
+        backoff,
+        retry_at: Instant::now() + backoff,
+    })
 }

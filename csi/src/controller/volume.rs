@@ -1,7 +1,7 @@
 //! The names of a volume, and how its PersistentVolume describes it. Later builds must understand both.
 
 use super::claims::VolumeRequest;
-use super::lists::Key;
+use super::lists::ObjectKey;
 use common::wire::path::{Route, inode_path};
 use common::{ClusterId, FileId};
 use k8s_openapi::api::core::v1::{
@@ -19,26 +19,26 @@ const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 pub const FINALIZER: &str = "cairn/volume";
 /// This annotation holds the UID of the only PersistentVolume whose deletion also deletes the directory. A copy in another Kubernetes
 /// cluster, or one that was restored from a backup, has another UID.
-pub const OWNER: &str = "cairn/owner";
+pub const OWNER_ANNOTATION: &str = "cairn/owner";
 
 /// The CSI volume handle. It identifies a directory permanently, even across renames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Handle {
+pub struct VolumeHandle {
     pub cluster: ClusterId,
     pub directory: FileId,
 }
 
-impl fmt::Display for Handle {
+impl fmt::Display for VolumeHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.cluster, self.directory)
     }
 }
 
-impl Handle {
-    pub fn parse(text: &str) -> Option<Handle> {
+impl VolumeHandle {
+    pub fn parse(text: &str) -> Option<VolumeHandle> {
         let (cluster, directory) = text.split_once("-f")?;
         let cluster = ClusterId(u64::from_str_radix(cluster, 16).ok()?);
-        let handle = Handle { cluster, directory: FileId(directory.parse().ok()?) };
+        let handle = VolumeHandle { cluster, directory: FileId(directory.parse().ok()?) };
         (handle.to_string() == text).then_some(handle)
     }
 
@@ -48,7 +48,7 @@ impl Handle {
 }
 
 /// Whether this is `pvc-` and a UID.
-pub fn is_name(text: &str) -> bool {
+pub fn is_valid_name(text: &str) -> bool {
     let is_uid =
         |uid: &str| uid.len() == 36 && uid.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
     text.strip_prefix("pvc-").is_some_and(is_uid)
@@ -56,17 +56,17 @@ pub fn is_name(text: &str) -> bool {
 
 /// The name of a claim's directory, PersistentVolume and Secret. The API server chooses the UID, so the name contains no user input.
 pub fn name_for(claim: &PersistentVolumeClaim) -> Option<String> {
-    Some(format!("pvc-{}", claim.uid()?)).filter(|name| is_name(name))
+    Some(format!("pvc-{}", claim.uid()?)).filter(|name| is_valid_name(name))
 }
 
 /// The claim to which a PersistentVolume belongs, or belonged.
-pub fn claim_key(volume: &PersistentVolume) -> Option<Key> {
+pub fn claim_key(volume: &PersistentVolume) -> Option<ObjectKey> {
     let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
-    Some(Key { namespace: claim.namespace.clone()?, name: claim.name.clone()? })
+    Some(ObjectKey { namespace: claim.namespace.clone()?, name: claim.name.clone()? })
 }
 
 /// Lets pods use a volume only on the nodes that its class allows.
-fn affinity(class: &StorageClass) -> Option<VolumeNodeAffinity> {
+fn node_affinity(class: &StorageClass) -> Option<VolumeNodeAffinity> {
     let terms = class.allowed_topologies.iter().flatten().map(|term| {
         let labels = term.match_label_expressions.iter().flatten().map(|label| NodeSelectorRequirement {
             key: label.key.clone(),
@@ -81,20 +81,20 @@ fn affinity(class: &StorageClass) -> Option<VolumeNodeAffinity> {
 }
 
 /// Where an installation keeps its directories.
-pub struct Layout {
+pub struct VolumeLayout {
     driver: String,
     root: String,
     /// Unique to this installation of the driver, even if several share a root.
-    installation: String,
+    installation_id: String,
     guards_claims: bool,
 }
 
-impl Layout {
-    pub fn new(driver: &str, root: &str, kubernetes_uid: &str, guards_claims: bool) -> Layout {
-        Layout {
+impl VolumeLayout {
+    pub fn new(driver: &str, root: &str, kubernetes_uid: &str, guards_claims: bool) -> VolumeLayout {
+        VolumeLayout {
             driver: driver.into(),
             root: root.into(),
-            installation: format!("{driver}.{kubernetes_uid}"),
+            installation_id: format!("{driver}.{kubernetes_uid}"),
             guards_claims,
         }
     }
@@ -107,12 +107,12 @@ impl Layout {
         self.guards_claims
     }
 
-    pub fn attempts(&self) -> String {
-        format!("{}/.new/{}", self.root, self.installation)
+    pub fn attempts_dir(&self) -> String {
+        format!("{}/.new/{}", self.root, self.installation_id)
     }
 
     /// Deleted volumes stay here as long as they have snapshots.
-    pub fn deleted(&self) -> String {
+    pub fn deleted_dir(&self) -> String {
         format!("{}/.deleted", self.root)
     }
 
@@ -120,7 +120,7 @@ impl Layout {
     pub fn persistent_volume(
         &self,
         request: &VolumeRequest,
-        handle: Handle,
+        handle: VolumeHandle,
         namespace: &str,
     ) -> PersistentVolume {
         let name = Some(request.name.clone());
@@ -142,7 +142,7 @@ impl Layout {
         };
         let spec = PersistentVolumeSpec {
             access_modes: Some(modes),
-            node_affinity: affinity(&request.class),
+            node_affinity: node_affinity(&request.class),
             capacity: Some([("storage".into(), request.size.clone())].into()),
             claim_ref: Some(request.claim.object_ref(&())),
             csi: Some(csi),
@@ -163,7 +163,7 @@ impl Layout {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Volume {
     pub name: String,
-    pub handle: Handle,
+    pub handle: VolumeHandle,
     pub path: String,
     pub object: PersistentVolume,
 }
@@ -173,10 +173,10 @@ impl Volume {
     pub fn of(object: &PersistentVolume, driver: &str) -> Option<Volume> {
         let (name, csi) = (object.name_any(), object.spec.as_ref()?.csi.as_ref()?);
         let (handle, path) =
-            (Handle::parse(&csi.volume_handle)?, csi.volume_attributes.as_ref()?.get("path")?.clone());
+            (VolumeHandle::parse(&csi.volume_handle)?, csi.volume_attributes.as_ref()?.get("path")?.clone());
         let is_ours = csi.driver == driver
             && object.annotations().get(PROVISIONED_BY)? == driver
-            && is_name(&name)
+            && is_valid_name(&name)
             && path.starts_with('/')
             && Route::of(path.as_bytes()).ok()?.names.last() == Some(&name.as_bytes());
         is_ours.then(|| Volume { name, handle, path, object: object.clone() })
@@ -198,14 +198,14 @@ impl Volume {
     pub fn owns_directory(&self) -> bool {
         self.object
             .annotations()
-            .get(OWNER)
+            .get(OWNER_ANNOTATION)
             .is_some_and(|owner| Some(owner) == self.object.metadata.uid.as_ref())
     }
 
     /// The message that explains why a volume that does not own its directory cannot delete it.
     pub fn not_owner_message(&self) -> String {
         format!(
-            "{} stays, since this PersistentVolume was copied or restored. To delete the files, set its annotation {OWNER}={}",
+            "{} stays, since this PersistentVolume was copied or restored. To delete the files, set its annotation {OWNER_ANNOTATION}={}",
             self.path,
             self.object.uid().unwrap_or_default()
         )
@@ -215,14 +215,14 @@ impl Volume {
         self.object.finalizers().iter().any(|name| name == FINALIZER)
     }
 
-    pub fn has_mode(&self, mode: &str) -> bool {
+    pub fn has_access_mode(&self, mode: &str) -> bool {
         self.spec().access_modes.iter().flatten().any(|other| other == mode)
     }
 
     /// Whether the volume's Secret names the one node that may use it. Volumes of earlier builds are open to all nodes in any mode.
     pub fn is_for_one_node(&self) -> bool {
         self.spec().csi.as_ref().is_some_and(|csi| csi.node_publish_secret_ref.is_some())
-            && !self.has_mode("ReadWriteMany")
+            && !self.has_access_mode("ReadWriteMany")
     }
 
     /// Whether the volume refers to a Secret of its own name in this namespace.
@@ -235,7 +235,7 @@ impl Volume {
 /// The CSI handle of a volume's snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotHandle {
-    pub volume: Handle,
+    pub volume: VolumeHandle,
     pub name: String,
 }
 
@@ -246,7 +246,7 @@ impl fmt::Display for SnapshotHandle {
 }
 
 impl SnapshotHandle {
-    pub fn new(volume: Handle, name: &str) -> Option<SnapshotHandle> {
+    pub fn new(volume: VolumeHandle, name: &str) -> Option<SnapshotHandle> {
         let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
         (is_plain && (1..=128).contains(&name.len()) && !name.starts_with('.'))
             .then(|| SnapshotHandle { volume, name: name.into() })
@@ -254,7 +254,7 @@ impl SnapshotHandle {
 
     pub fn parse(text: &str) -> Option<SnapshotHandle> {
         let (volume, name) = text.split_once('/')?;
-        SnapshotHandle::new(Handle::parse(volume)?, name)
+        SnapshotHandle::new(VolumeHandle::parse(volume)?, name)
     }
 
     pub fn path(&self) -> String {
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn a_handle_has_one_spelling_and_leads_nowhere_else() {
         let snapshot = SnapshotHandle::parse("00000000000000ab-f7/monday").unwrap();
-        assert_eq!(snapshot.volume, Handle { cluster: ClusterId(0xab), directory: FileId(7) });
+        assert_eq!(snapshot.volume, VolumeHandle { cluster: ClusterId(0xab), directory: FileId(7) });
         assert_eq!(snapshot.path(), "@f7/.snapshot/monday");
         for wrong in [
             "ab-f7/a",

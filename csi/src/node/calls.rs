@@ -25,7 +25,7 @@ pub enum Call {
 
 impl Call {
     /// Makes the system call. Runs in the child process.
-    pub fn make(self) -> ExitCode {
+    pub fn execute(self) -> ExitCode {
         let made = match self {
             // A random name misses every cache, so the lookup tests that the masters accept the credential.
             Call::Probe { path } => {
@@ -58,7 +58,7 @@ impl Call {
     }
 }
 
-async fn call(name: &str, path: &Path, more: Option<&OsStr>) -> io::Result<String> {
+async fn call_in_child(name: &str, path: &Path, more: Option<&OsStr>) -> io::Result<String> {
     let mut command = tokio::process::Command::new("/proc/self/exe");
     command.args(["call", name]).arg(path).args(more).stdin(Stdio::null()).kill_on_drop(true);
     let Ok(output) = tokio::time::timeout(REPLY_TIMEOUT, command.output()).await else {
@@ -74,18 +74,18 @@ async fn call(name: &str, path: &Path, more: Option<&OsStr>) -> io::Result<Strin
 }
 
 /// Whether an error means that a mount has lost its connection for good.
-pub fn is_dead(error: &io::Error) -> bool {
+pub fn is_mount_dead(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotConnected | io::ErrorKind::ConnectionAborted)
 }
 
 /// Checks that a mount and its masters answer.
 pub async fn probe(path: &Path) -> io::Result<()> {
-    call("probe", path, None).await.map(drop)
+    call_in_child("probe", path, None).await.map(drop)
 }
 
 /// Total and available bytes.
 pub async fn space(path: &Path) -> io::Result<(u64, u64)> {
-    let printed = call("space", path, None).await?;
+    let printed = call_in_child("space", path, None).await?;
     let numbers =
         printed.trim().split_once(' ').and_then(|(total, free)| total.parse().ok().zip(free.parse().ok()));
     numbers.ok_or_else(|| io::Error::other("the call `space` has printed no numbers"))
@@ -93,15 +93,15 @@ pub async fn space(path: &Path) -> io::Result<(u64, u64)> {
 
 /// Gives the top directory to a pod's `fsGroup`, unless it has a group already. New files inherit the group.
 pub async fn apply_fs_group(path: &Path, group: u32) -> io::Result<()> {
-    call("share", path, Some(group.to_string().as_ref())).await.map(drop)
+    call_in_child("share", path, Some(group.to_string().as_ref())).await.map(drop)
 }
 
 /// Lazily unmounts the topmost mount at this path. Programs can go on with the files that they have open.
 pub async fn detach(path: &Path) -> io::Result<()> {
-    call("detach", path, None).await.map(drop)
+    call_in_child("detach", path, None).await.map(drop)
 }
 
 /// Like `detach`, but the kernel also aborts the connection, so that all calls on it fail.
 pub async fn abort(path: &Path) -> io::Result<()> {
-    call("abort", path, None).await.map(drop)
+    call_in_child("abort", path, None).await.map(drop)
 }

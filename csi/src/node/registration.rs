@@ -13,20 +13,20 @@ use tokio::net::{UnixListener, UnixStream};
 
 const PREFACE_BYTES: usize = 24;
 /// Types of frames, and flags.
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const SETTINGS: u8 = 4;
-const PING: u8 = 6;
+const DATA_FRAME: u8 = 0;
+const HEADERS_FRAME: u8 = 1;
+const SETTINGS_FRAME: u8 = 4;
+const PING_FRAME: u8 = 6;
 const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 /// HTTP/2's default frame size limit. Also limits the total request data of a connection.
-const BYTES_MAX: usize = 16 * 1024;
+const FRAME_BYTES_MAX: usize = 16 * 1024;
 /// In HPACK (RFC 7541): entry 8 of the static table, `:status: 200`, and a header with a literal name and value.
 const RESPONSE_HEADERS: &[u8] = b"\x88\x00\x0ccontent-type\x10application/grpc";
 const RESPONSE_TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010";
 /// Each gRPC message is preceded by a compression flag and a 4-byte length.
-const PREFIX_BYTES: usize = 5;
+const GRPC_PREFIX_BYTES: usize = 5;
 
 #[derive(Message)]
 struct PluginInfo {
@@ -49,7 +49,7 @@ struct RegistrationStatus {
 }
 
 /// The gRPC body that answers both registration calls.
-pub fn answer(driver: &str, endpoint: &Path) -> Arc<[u8]> {
+pub fn response_body(driver: &str, endpoint: &Path) -> Arc<[u8]> {
     let info = PluginInfo {
         kind: "CSIPlugin".into(),
         name: driver.into(),
@@ -69,33 +69,33 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 
 async fn serve_connection(mut socket: UnixStream, answer: Arc<[u8]>) -> io::Result<()> {
     socket.read_exact(&mut [0; PREFACE_BYTES]).await?;
-    socket.write_all(&frame(SETTINGS, 0, 0, &[])).await?;
+    socket.write_all(&frame(SETTINGS_FRAME, 0, 0, &[])).await?;
     let (mut requests, mut received) = (BTreeMap::<u32, Vec<u8>>::new(), 0);
     loop {
         let ([high, middle, low, kind], flags) =
             (socket.read_u32().await?.to_be_bytes(), socket.read_u8().await?);
         let (length, stream) =
             (u32::from_be_bytes([0, high, middle, low]) as usize, socket.read_u32().await?);
-        received += if kind == DATA { length + 1 } else { 0 };
-        if length.max(received) > BYTES_MAX {
+        received += if kind == DATA_FRAME { length + 1 } else { 0 };
+        if length.max(received) > FRAME_BYTES_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let mut payload = vec![0; length];
         socket.read_exact(&mut payload).await?;
         let reply = match kind {
-            SETTINGS if flags & ACK == 0 => frame(SETTINGS, ACK, 0, &[]),
-            PING if flags & ACK == 0 => frame(PING, ACK, 0, &payload),
-            DATA => {
+            SETTINGS_FRAME if flags & ACK == 0 => frame(SETTINGS_FRAME, ACK, 0, &[]),
+            PING_FRAME if flags & ACK == 0 => frame(PING_FRAME, ACK, 0, &payload),
+            DATA_FRAME => {
                 requests.entry(stream).or_default().extend(payload);
                 if flags & END_STREAM == 0 {
                     continue;
                 }
                 log_status(&requests.remove(&stream).unwrap_or_default());
-                let head = frame(HEADERS, END_HEADERS, stream, RESPONSE_HEADERS);
+                let head = frame(HEADERS_FRAME, END_HEADERS, stream, RESPONSE_HEADERS);
                 [
                     head,
-                    frame(DATA, 0, stream, &answer),
-                    frame(HEADERS, END_HEADERS | END_STREAM, stream, RESPONSE_TRAILERS),
+                    frame(DATA_FRAME, 0, stream, &answer),
+                    frame(HEADERS_FRAME, END_HEADERS | END_STREAM, stream, RESPONSE_TRAILERS),
                 ]
                 .concat()
             }
@@ -107,7 +107,7 @@ async fn serve_connection(mut socket: UnixStream, answer: Arc<[u8]>) -> io::Resu
 
 /// Logs the status in a `NotifyRegistrationStatus` request. A `GetInfo` request is empty, and logs nothing.
 fn log_status(request: &[u8]) {
-    match RegistrationStatus::decode(request.get(PREFIX_BYTES..).unwrap_or_default()) {
+    match RegistrationStatus::decode(request.get(GRPC_PREFIX_BYTES..).unwrap_or_default()) {
         Ok(RegistrationStatus { is_registered: true, .. }) => {
             tracing::info!("the kubelet has registered the driver")
         }

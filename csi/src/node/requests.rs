@@ -2,24 +2,24 @@
 
 use crate::credential;
 use crate::mount_options::MountOptions;
-use crate::one_node::{self, Assignment};
-use crate::records::Settings;
+use crate::one_node::{self, NodeAssignment};
+use crate::records::MountSettings;
 use crate::rpc::messages::{MountVolume, Publish, READER_MODES, SINGLE_WRITER_MODE, Stage, VolumeCapability};
-use crate::rpc::require;
+use crate::rpc::require_fields;
 use common::wire::path::Route;
 use std::path::{Component, PathBuf};
 use tonic::Status;
 
 /// Attributes that Kubernetes itself adds to a volume.
-const FOREIGN_ATTRIBUTES: [&str; 2] = ["csi.storage.k8s.io/", "storage.kubernetes.io/"];
+const KUBERNETES_PREFIXES: [&str; 2] = ["csi.storage.k8s.io/", "storage.kubernetes.io/"];
 
 /// Where a staged volume shall appear for one pod.
-pub struct Target {
+pub struct PublishTarget {
     pub path: PathBuf,
     pub is_read_only: bool,
     /// Whether no other pod may have the volume meanwhile.
     pub is_single_pod: bool,
-    pub group: Option<u32>,
+    pub fs_group: Option<u32>,
 }
 
 fn invalid(why: impl std::fmt::Display) -> Status {
@@ -27,8 +27,8 @@ fn invalid(why: impl std::fmt::Display) -> Status {
 }
 
 /// Validates a path, and normalizes it to its form in `mountinfo`.
-pub fn path(field: &str, text: &str) -> Result<PathBuf, Status> {
-    require(&[(field, text)])?;
+pub fn parse_path(field: &str, text: &str) -> Result<PathBuf, Status> {
+    require_fields(&[(field, text)])?;
     let path = PathBuf::from(text);
     if path.is_absolute() && !path.components().any(|part| part == Component::ParentDir) {
         Ok(path.components().collect())
@@ -38,7 +38,7 @@ pub fn path(field: &str, text: &str) -> Result<PathBuf, Status> {
 }
 
 /// Extracts the mount parameters and the access mode from a capability. Refuses block volumes.
-fn file_system(capability: Option<VolumeCapability>) -> Result<(MountVolume, i32), Status> {
+fn parse_capability(capability: Option<VolumeCapability>) -> Result<(MountVolume, i32), Status> {
     let VolumeCapability { block, mount, access_mode } =
         capability.ok_or_else(|| invalid("volume_capability is missing"))?;
     if block.is_some() {
@@ -49,36 +49,36 @@ fn file_system(capability: Option<VolumeCapability>) -> Result<(MountVolume, i32
 }
 
 /// Validates a stage request. Returns the mount settings and the text of the credential file.
-pub fn stage(mut request: Stage) -> Result<(Settings, String), Status> {
-    require(&[("volume_id", &request.volume_id)])?;
-    let point = path("staging_target_path", &request.staging_target_path)?;
+pub fn parse_stage(mut request: Stage) -> Result<(MountSettings, String), Status> {
+    require_fields(&[("volume_id", &request.volume_id)])?;
+    let point = parse_path("staging_target_path", &request.staging_target_path)?;
     let options =
-        MountOptions::parse(&file_system(request.volume_capability)?.0.mount_flags).map_err(invalid)?;
+        MountOptions::parse(&parse_capability(request.volume_capability)?.0.mount_flags).map_err(invalid)?;
     let root = request.volume_context.remove("path");
     if let Some(root) =
         root.as_ref().filter(|root| !root.starts_with('/') || Route::of(root.as_bytes()).is_err())
     {
         return Err(invalid(format!("attribute path {root:?}: needs an absolute path without `.` and `..`")));
     }
-    let is_foreign = |name: &&String| FOREIGN_ATTRIBUTES.iter().any(|prefix| name.starts_with(prefix));
+    let is_foreign = |name: &&String| KUBERNETES_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
     if let Some(name) = request.volume_context.keys().find(|name| !is_foreign(name)) {
         return Err(invalid(format!("attribute {name:?} is unknown; a volume has only `path`")));
     }
-    let text = request.secrets.remove(credential::ENTRY).ok_or_else(|| {
+    let text = request.secrets.remove(credential::CREDENTIAL_ENTRY).ok_or_else(|| {
         invalid(format!(
             "the volume needs a nodeStageSecretRef to a Secret with the entry {}",
-            credential::ENTRY
+            credential::CREDENTIAL_ENTRY
         ))
     })?;
     credential::parse(&text).map_err(|error| invalid(error.context("the volume's Secret")))?;
-    Ok((Settings { volume: request.volume_id, point, root, options }, text))
+    Ok((MountSettings { volume: request.volume_id, point, root, options }, text))
 }
 
 /// Validates a publish request. Returns the staging path and the target. `node` is this node's name.
-pub fn publish(request: Publish, node: &str) -> Result<(PathBuf, Target), Status> {
-    require(&[("volume_id", &request.volume_id)])?;
-    let target = path("target_path", &request.target_path)?;
-    let (MountVolume { volume_mount_group: group, .. }, mode) = file_system(request.volume_capability)?;
+pub fn parse_publish(request: Publish, node: &str) -> Result<(PathBuf, PublishTarget), Status> {
+    require_fields(&[("volume_id", &request.volume_id)])?;
+    let target = parse_path("target_path", &request.target_path)?;
+    let (MountVolume { volume_mount_group: group, .. }, mode) = parse_capability(request.volume_capability)?;
     if request.staging_target_path.is_empty() {
         return Err(Status::failed_precondition("staging_target_path is missing: stage the volume first"));
     }
@@ -88,10 +88,16 @@ pub fn publish(request: Publish, node: &str) -> Result<(PathBuf, Target), Status
     };
     let group = Some(&group).filter(|group| !group.is_empty()).map(parse).transpose()?;
     let is_read_only = request.readonly || READER_MODES.contains(&mode);
-    let assignment = request.secrets.get(one_node::ENTRY).map(|entry| Assignment::parse(entry.as_bytes()));
+    let assignment =
+        request.secrets.get(one_node::ASSIGNMENT_ENTRY).map(|entry| NodeAssignment::parse(entry.as_bytes()));
     if let Some(why) = assignment.and_then(|assignment| assignment.reason_to_wait(node, is_read_only)) {
         return Err(Status::failed_precondition(why));
     }
-    let target = Target { path: target, is_read_only, is_single_pod: mode == SINGLE_WRITER_MODE, group };
-    Ok((path("staging_target_path", &request.staging_target_path)?, target))
+    let target = PublishTarget {
+        path: target,
+        is_read_only,
+        is_single_pod: mode == SINGLE_WRITER_MODE,
+        fs_group: group,
+    };
+    Ok((parse_path("staging_target_path", &request.staging_target_path)?, target))
 }

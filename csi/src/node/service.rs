@@ -3,7 +3,7 @@
 use super::staging::Staging;
 use super::{requests, statistics};
 use crate::rpc::messages::{self, Capabilities, Empty, NodeInfo, Publish, Stage, VolumeAt};
-use crate::rpc::{Reply, Request, Service, constant, require, unary, unknown};
+use crate::rpc::{Reply, Request, Service, reply_unimplemented, reply_with, require_fields, unary};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tonic::Status;
@@ -28,9 +28,9 @@ impl NodeService {
     }
 }
 
-fn path(field: &str, request: &VolumeAt) -> Result<PathBuf, Status> {
-    require(&[("volume_id", &request.volume_id)])?;
-    requests::path(field, &request.path)
+fn request_path(field: &str, request: &VolumeAt) -> Result<PathBuf, Status> {
+    require_fields(&[("volume_id", &request.volume_id)])?;
+    requests::parse_path(field, &request.path)
 }
 
 impl Service for NodeService {
@@ -45,32 +45,32 @@ impl Service for NodeService {
     fn call(self: Arc<Self>, method: &str, request: Request) -> Reply {
         let done = |()| Empty {};
         match method.strip_prefix("Node/").unwrap_or_default() {
-            "NodeGetInfo" => constant(request, NodeInfo { node_id: self.node.clone() }),
-            "NodeGetCapabilities" => constant(request, Capabilities::of(&CAPABILITIES)),
+            "NodeGetInfo" => reply_with(request, NodeInfo { node_id: self.node.clone() }),
+            "NodeGetCapabilities" => reply_with(request, Capabilities::of(&CAPABILITIES)),
             "NodeStageVolume" => unary(request, async move |request: Stage| {
-                let (settings, credential) = requests::stage(request)?;
+                let (settings, credential) = requests::parse_stage(request)?;
                 self.staging.stage(&settings, &credential).await.map(done)
             }),
             "NodeUnstageVolume" => unary(request, async move |request: VolumeAt| {
                 self.staging
-                    .unstage(&request.volume_id, &path("staging_target_path", &request)?)
+                    .unstage(&request.volume_id, &request_path("staging_target_path", &request)?)
                     .await
                     .map(done)
             }),
             "NodePublishVolume" => unary(request, async move |request: Publish| {
                 let volume = request.volume_id.clone();
-                let (point, target) = requests::publish(request, &self.node)?;
+                let (point, target) = requests::parse_publish(request, &self.node)?;
                 self.staging.publish(&volume, &point, &target).await.map(done)
             }),
             "NodeUnpublishVolume" => unary(request, async move |request: VolumeAt| {
-                self.staging.unpublish(&path("target_path", &request)?).await.map(done)
+                self.staging.unpublish(&request_path("target_path", &request)?).await.map(done)
             }),
             "NodeGetVolumeStats" => unary(request, async move |request: VolumeAt| {
-                let path = path("volume_path", &request)?;
-                let (record, settings) = self.staging.find(&request.volume_id, &path)?;
-                Ok(statistics::of(&path, &record, settings.as_ref()).await)
+                let path = request_path("volume_path", &request)?;
+                let (record, settings) = self.staging.find_mount(&request.volume_id, &path)?;
+                Ok(statistics::measure_volume(&path, &record, settings.as_ref()).await)
             }),
-            _ => unknown(request),
+            _ => reply_unimplemented(request),
         }
     }
 }

@@ -16,17 +16,17 @@ use tokio::task::JoinHandle;
 struct Socket {
     path: PathBuf,
     /// The inode of the socket that this process has bound at `path`, and the task that serves it.
-    own: Option<(u64, JoinHandle<()>)>,
+    listener: Option<(u64, JoinHandle<()>)>,
 }
 
 impl Socket {
     fn is_own(&self) -> bool {
-        self.own
+        self.listener
             .as_ref()
             .is_some_and(|(inode, _)| fs::metadata(&self.path).is_ok_and(|file| file.ino() == *inode))
     }
 
-    fn claim(&mut self, serve: impl FnOnce(UnixListener) -> JoinHandle<()>) -> anyhow::Result<()> {
+    fn take_over(&mut self, serve: impl FnOnce(UnixListener) -> JoinHandle<()>) -> anyhow::Result<()> {
         // The kubelet ignores names that begin with a dot.
         let new = self.path.with_file_name(format!(".{:08x}", rand::random::<u32>()));
         let bind = || {
@@ -37,20 +37,20 @@ impl Socket {
             io::Result::Ok((inode, serve(listener)))
         };
         let own = bind().with_context(|| format!("listen at {}", self.path.display()))?;
-        self.own.replace(own).inspect(|(_, task)| task.abort());
+        self.listener.replace(own).inspect(|(_, task)| task.abort());
         Ok(())
     }
 }
 
-pub struct Sockets {
+pub struct KubeletSockets {
     driver: String,
     service: Arc<NodeService>,
-    calls: Socket,
+    csi: Socket,
     registration: Socket,
 }
 
-impl Sockets {
-    pub fn new(kubelet: &Path, driver: &str, service: Arc<NodeService>) -> anyhow::Result<Sockets> {
+impl KubeletSockets {
+    pub fn new(kubelet: &Path, driver: &str, service: Arc<NodeService>) -> anyhow::Result<KubeletSockets> {
         let registry = kubelet.join("plugins_registry");
         ensure!(
             registry.is_dir(),
@@ -59,25 +59,25 @@ impl Sockets {
         );
         let calls = private_directory(kubelet.join("plugins").join(driver))?.join("csi.sock");
         let [calls, registration] =
-            [calls, registry.join(format!("{driver}.sock"))].map(|path| Socket { path, own: None });
-        Ok(Sockets { driver: driver.into(), service, calls, registration })
+            [calls, registry.join(format!("{driver}.sock"))].map(|path| Socket { path, listener: None });
+        Ok(KubeletSockets { driver: driver.into(), service, csi: calls, registration })
     }
 
     /// Replaces both sockets, unless this process already owns them.
-    pub fn claim(&mut self) -> anyhow::Result<()> {
-        if self.calls.is_own() && self.registration.is_own() {
+    pub fn take_over(&mut self) -> anyhow::Result<()> {
+        if self.csi.is_own() && self.registration.is_own() {
             return Ok(());
         }
-        self.calls.claim(|listener| tokio::spawn(rpc::serve(listener, self.service.clone())))?;
-        let answer = registration::answer(&self.driver, &self.calls.path);
-        self.registration.claim(|listener| tokio::spawn(registration::serve(listener, answer)))?;
+        self.csi.take_over(|listener| tokio::spawn(rpc::serve(listener, self.service.clone())))?;
+        let answer = registration::response_body(&self.driver, &self.csi.path);
+        self.registration.take_over(|listener| tokio::spawn(registration::serve(listener, answer)))?;
         tracing::info!("this process answers the kubelet");
         Ok(())
     }
 
     /// Removes the sockets that no successor has replaced. A successor that races with this binds them again.
     pub fn release(self) {
-        for socket in [self.registration, self.calls].iter().filter(|socket| socket.is_own()) {
+        for socket in [self.registration, self.csi].iter().filter(|socket| socket.is_own()) {
             let _ = fs::remove_file(&socket.path);
         }
     }

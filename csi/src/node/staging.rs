@@ -3,8 +3,8 @@
 
 use super::calls;
 use super::keepers::Keepers;
-use super::requests::Target;
-use crate::records::{Record, Records, Settings};
+use super::requests::PublishTarget;
+use crate::records::{MountRecord, MountRecords, MountSettings};
 use mount::MountEntry;
 use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount};
 use std::collections::BTreeSet;
@@ -21,16 +21,16 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct Staging {
-    records: Records,
+    records: MountRecords,
     keepers: Arc<Keepers>,
-    busy: Mutex<BTreeSet<PathBuf>>,
+    busy_paths: Mutex<BTreeSet<PathBuf>>,
 }
 
 struct PathLock<'a>(&'a Staging, &'a Path);
 
 impl Drop for PathLock<'_> {
     fn drop(&mut self) {
-        self.0.busy.lock().expect("never poisoned").remove(self.1);
+        self.0.busy_paths.lock().expect("never poisoned").remove(self.1);
     }
 }
 
@@ -45,7 +45,7 @@ fn to_status(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Status {
 /// The topmost mount at `path`, if it is a Cairn mount. Reads only `mountinfo`.
 fn mounted_at(path: &Path) -> Result<Option<MountEntry>, Status> {
     let entry = mount::fuse_mount_at(path).map_err(to_status("look for a mount at", path))?;
-    Ok(entry.filter(|entry| entry.kind == "fuse.cairn"))
+    Ok(entry.filter(|entry| entry.fs_type == "fuse.cairn"))
 }
 
 async fn detach_all(path: &Path) -> Result<(), Status> {
@@ -56,36 +56,36 @@ async fn detach_all(path: &Path) -> Result<(), Status> {
 }
 
 impl Staging {
-    pub fn new(records: Records, keepers: Arc<Keepers>) -> Staging {
-        Staging { records, keepers, busy: Mutex::default() }
+    pub fn new(records: MountRecords, keepers: Arc<Keepers>) -> Staging {
+        Staging { records, keepers, busy_paths: Mutex::default() }
     }
 
     fn lock_path<'a>(&'a self, path: &'a Path) -> Result<PathLock<'a>, Status> {
-        let is_free = self.busy.lock().expect("never poisoned").insert(path.into());
+        let is_free = self.busy_paths.lock().expect("never poisoned").insert(path.into());
         let busy = || Status::aborted(format!("another operation is in progress at {}", path.display()));
         is_free.then(|| PathLock(self, path)).ok_or_else(busy)
     }
 
-    fn record_of(&self, entry: &MountEntry) -> Option<(Record, Settings)> {
+    fn record_of(&self, entry: &MountEntry) -> Option<(MountRecord, MountSettings)> {
         let record = self.records.get(&entry.source).filter(|record| !record.is_retired())?;
         record.settings().ok().map(|settings| (record, settings))
     }
 
-    fn records_at(&self, point: &Path) -> Result<Vec<(Record, Settings)>, Status> {
-        self.records.at(point).map_err(to_status("find the records of", point))
+    fn records_at(&self, point: &Path) -> Result<Vec<(MountRecord, MountSettings)>, Status> {
+        self.records.at_staging_path(point).map_err(to_status("find the records of", point))
     }
 
     /// The mount at a staging path; `None` if there is none, or if it is dead.
     ///
     /// # Errors
     /// The mount is alive, but a pod could not use it now.
-    async fn live_mount(&self, point: &Path) -> Result<Option<(Record, Settings)>, Status> {
+    async fn live_mount(&self, point: &Path) -> Result<Option<(MountRecord, MountSettings)>, Status> {
         let Some(staged) = mounted_at(point)?.and_then(|entry| self.record_of(&entry)) else {
             return Ok(None);
         };
         match calls::probe(point).await {
             Ok(()) => Ok(Some(staged)),
-            Err(error) if calls::is_dead(&error) => Ok(None),
+            Err(error) if calls::is_mount_dead(&error) => Ok(None),
             Err(error) if error.kind() == ErrorKind::TimedOut => {
                 Err(to_status("use the mount at", point)(error))
             }
@@ -97,7 +97,7 @@ impl Staging {
         }
     }
 
-    pub async fn stage(&self, settings: &Settings, credential: &str) -> Result<(), Status> {
+    pub async fn stage(&self, settings: &MountSettings, credential: &str) -> Result<(), Status> {
         let _lock = self.lock_path(&settings.point)?;
         let Some((_, staged)) = self.live_mount(&settings.point).await? else {
             return self.mount(settings, credential).await.map(drop);
@@ -115,7 +115,7 @@ impl Staging {
     }
 
     /// Replaces any mount at the staging path. Earlier records are retired only after the new mount works.
-    async fn mount(&self, settings: &Settings, credential: &str) -> Result<Record, Status> {
+    async fn mount(&self, settings: &MountSettings, credential: &str) -> Result<MountRecord, Status> {
         let point = &settings.point;
         detach_all(point).await?;
         let earlier = self.records_at(point)?;
@@ -141,7 +141,9 @@ impl Staging {
     /// Aborts the mounts whose connection no living process holds. The kernel fails to abort a connection
     /// whose dead worker still waits for a page of its own mount, and programs would hang for ever.
     pub async fn end_lost_mounts(&self) -> anyhow::Result<()> {
-        for record in self.records.all()?.iter().filter(|record| !record.has_ended() && record.is_lost()) {
+        for record in
+            self.records.all()?.iter().filter(|record| !record.has_ended() && record.is_connection_lost())
+        {
             let point = record.settings()?.point;
             let Ok(_lock) = self.lock_path(&point) else { continue };
             if mounted_at(&point)?.is_some_and(|entry| entry.source == record.key()) {
@@ -151,7 +153,7 @@ impl Staging {
                 );
                 calls::abort(&point).await?;
             }
-            record.end()?;
+            record.mark_ended()?;
         }
         Ok(())
     }
@@ -177,7 +179,11 @@ impl Staging {
 
     /// The working mount of a staged volume. A dead one is replaced: the kubelet does not stage a volume again as long as any
     /// pod of the node wants it.
-    async fn live_or_remounted(&self, volume: &str, point: &Path) -> Result<(Record, Settings), Status> {
+    async fn live_or_remounted(
+        &self,
+        volume: &str,
+        point: &Path,
+    ) -> Result<(MountRecord, MountSettings), Status> {
         let not_staged =
             || Status::failed_precondition(format!("volume {volume} is not staged at {}", point.display()));
         if let Some(staged) = self.live_mount(point).await? {
@@ -195,7 +201,7 @@ impl Staging {
         Ok((self.mount(&settings, &credential).await?, settings))
     }
 
-    pub async fn publish(&self, volume: &str, point: &Path, target: &Target) -> Result<(), Status> {
+    pub async fn publish(&self, volume: &str, point: &Path, target: &PublishTarget) -> Result<(), Status> {
         let _lock = self.lock_path(&target.path)?;
         let (record, settings) = self.live_or_remounted(volume, point).await?;
         let is_read_only = target.is_read_only || settings.options.is_read_only();
@@ -221,7 +227,7 @@ impl Staging {
             }
             record.set_sole_target(&target.path).map_err(to_status("record", &target.path))?;
         }
-        if let Some(group) = target.group.filter(|group| *group != 0 && !is_read_only) {
+        if let Some(group) = target.fs_group.filter(|group| *group != 0 && !is_read_only) {
             match calls::apply_fs_group(point, group).await {
                 // The credential is read-only.
                 Err(error)
@@ -232,7 +238,8 @@ impl Staging {
                 shared => shared.map_err(to_status("apply fsGroup to", point))?,
             }
         }
-        bind(&settings, &target.path, is_read_only).map_err(to_status("bind the volume to", &target.path))?;
+        bind_to_target(&settings, &target.path, is_read_only)
+            .map_err(to_status("bind the volume to", &target.path))?;
         // If the staging path was unmounted meanwhile, the bind mount shows a local directory.
         if mounted_at(&target.path)?.is_none() {
             calls::detach(&target.path).await.map_err(to_status("unmount", &target.path))?;
@@ -251,7 +258,11 @@ impl Staging {
     }
 
     /// The mount of a volume at a staging or target path, also if it is dead.
-    pub fn find(&self, volume: &str, path: &Path) -> Result<(Record, Option<Settings>), Status> {
+    pub fn find_mount(
+        &self,
+        volume: &str,
+        path: &Path,
+    ) -> Result<(MountRecord, Option<MountSettings>), Status> {
         let not_found = || Status::not_found(format!("volume {volume} is not mounted at {}", path.display()));
         let record =
             mounted_at(path)?.and_then(|entry| self.records.get(&entry.source)).ok_or_else(not_found)?;
@@ -263,7 +274,7 @@ impl Staging {
     }
 }
 
-fn bind(staged: &Settings, target: &Path, is_read_only: bool) -> io::Result<()> {
+fn bind_to_target(staged: &MountSettings, target: &Path, is_read_only: bool) -> io::Result<()> {
     match std::fs::create_dir(target) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
         _ if !is_read_only => return Ok(mount_bind(&staged.point, target)?),

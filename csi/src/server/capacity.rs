@@ -7,7 +7,7 @@ use std::path::Path;
 
 /// Whether to enforce `limit`. Once the directory uses at most half of the limit, a marker file enables the
 /// limit permanently.
-pub fn applies(dir: &Path, limit: u64) -> io::Result<bool> {
+pub fn limit_applies(dir: &Path, limit: u64) -> io::Result<bool> {
     let mark = dir.with_extension("limited");
     if mark.exists() {
         return Ok(true);
@@ -43,7 +43,7 @@ mod tests {
         std::fs::create_dir_all(dir.join("extents")).unwrap();
         std::fs::write(dir.join("extents/1"), vec![1; 1 << 20]).unwrap();
         assert_eq!(
-            [1 << 20, 4 << 20, 1 << 20].map(|limit| applies(&dir, limit).unwrap()),
+            [1 << 20, 4 << 20, 1 << 20].map(|limit| limit_applies(&dir, limit).unwrap()),
             [false, true, true]
         );
     }

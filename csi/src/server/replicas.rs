@@ -8,7 +8,7 @@ use common::wire::client_master::{MasterReply, MasterRequest, Status};
 use futures::future::join_all;
 
 /// The statuses of all masters that answer. Fails if none does.
-async fn statuses(server: &Server) -> anyhow::Result<Vec<Status>> {
+async fn master_statuses(server: &Server) -> anyhow::Result<Vec<Status>> {
     let masters = server.masters()?;
     let status = async |address: &String| {
         let connection = masters.dial(address).await?;
@@ -26,7 +26,7 @@ async fn statuses(server: &Server) -> anyhow::Result<Vec<Status>> {
 }
 
 pub async fn reason_to_wait(server: &Server, is_master: bool) -> anyhow::Result<Option<&'static str>> {
-    let all = statuses(server).await?;
+    let all = master_statuses(server).await?;
     Ok(if is_master {
         (all.len() < server.masters.len()).then_some("not all masters answer")
     } else {
@@ -35,7 +35,7 @@ pub async fn reason_to_wait(server: &Server, is_master: bool) -> anyhow::Result<
 }
 
 /// Waits until no chunk lacks a replica. On an error, the kubelet records an event and stops the server.
-pub async fn wait(server: &Server) -> anyhow::Result<()> {
+pub async fn wait_until_replicated(server: &Server) -> anyhow::Result<()> {
     while reason_to_wait(server, false).await?.is_some() {
         tokio::time::sleep(RETRY_DELAY).await;
     }

@@ -5,7 +5,7 @@ use super::{RETRY_DELAY, replicas};
 use anyhow::{Context, ensure};
 use common::wire::Caller;
 use common::wire::client_master::{MasterReply, MasterRequest};
-use common::wire::health::stops::{StopCost, StopVerdict, StopWish};
+use common::wire::health::stops::{StopAction, StopCost, StopVerdict};
 use common::{Code, Principal};
 use common_net::{Credential, Introduction, Masters, Unanswered, Wait};
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -22,7 +22,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const NO_VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Length of the maintenance of a server that will not return. It only keeps a second server from stopping at
 /// the same time.
-const LAST_MAINTENANCE: Duration = Duration::from_secs(60);
+const SCALE_DOWN_MAINTENANCE: Duration = Duration::from_secs(60);
 /// The server's standard error, which `kubectl logs` shows. The kubelet discards a hook's own output.
 const SERVER_LOG: &str = "/proc/1/fd/2";
 
@@ -39,7 +39,7 @@ pub struct Server {
 #[derive(Clone, Copy, Debug, Default)]
 struct StopIntent {
     /// The StatefulSet was scaled down, so no pod of this name follows.
-    is_final: bool,
+    is_scale_down: bool,
     /// The deletion was forced, or all pods of the StatefulSet are to stop.
     is_urgent: bool,
 }
@@ -57,7 +57,7 @@ impl StopIntent {
         let set = Api::<StatefulSet>::default_namespaced(api.clone()).get_opt(set).await?;
         let (replicas, number) = (set.and_then(|set| set.spec?.replicas), number.parse::<i32>()?);
         let is_final = replicas.is_some_and(|replicas| number >= replicas);
-        Ok(StopIntent { is_final, is_urgent: is_forced || replicas == Some(0) })
+        Ok(StopIntent { is_scale_down: is_final, is_urgent: is_forced || replicas == Some(0) })
     }
 }
 
@@ -72,7 +72,7 @@ fn log_once(last: &mut String, line: String) {
     *last = line;
 }
 
-fn code(error: &anyhow::Error) -> Option<Code> {
+fn refusal_code(error: &anyhow::Error) -> Option<Code> {
     match error.downcast_ref()? {
         Unanswered::Refused(refusal) => Some(refusal.code),
         Unanswered::Late { .. } => None,
@@ -92,7 +92,7 @@ impl Server {
         ))
     }
 
-    async fn request_verdict(&self, wish: StopWish) -> anyhow::Result<StopVerdict> {
+    async fn request_verdict(&self, wish: StopAction) -> anyhow::Result<StopVerdict> {
         let (request, deadline) = (MasterRequest::Stop { who: None, wish }, Instant::now() + REPLY_TIMEOUT);
         match self.masters()?.ask(&request, Wait::Agreement, deadline).await? {
             MasterReply::Stops(mut verdicts) => verdicts.pop().context("the masters have given no verdict"),
@@ -105,7 +105,7 @@ impl Server {
 
     /// Waits until the server may stop. On an error, the kubelet records an event and stops the server
     /// anyway.
-    pub async fn leave(&self, away_for: Duration) -> anyhow::Result<()> {
+    pub async fn prepare_stop(&self, away_for: Duration) -> anyhow::Result<()> {
         let api = crate::api::connect().await;
         let (mut silent_since, mut last_line, mut last_api_line) = (None, String::new(), String::new());
         loop {
@@ -121,7 +121,7 @@ impl Server {
                 );
                 StopIntent::default()
             });
-            let ms = if intent.is_final { LAST_MAINTENANCE } else { away_for }.as_millis() as u64;
+            let ms = if intent.is_scale_down { SCALE_DOWN_MAINTENANCE } else { away_for }.as_millis() as u64;
             match self.reason_to_wait(ms, &mut last_line).await {
                 Ok(None) => return Ok(()),
                 _ if intent.is_urgent => return Ok(()),
@@ -149,14 +149,14 @@ impl Server {
     /// Announces a maintenance of this length, or returns why the stop has to wait. An error means that no leader answers.
     async fn reason_to_wait(&self, ms: u64, last_line: &mut String) -> anyhow::Result<Option<String>> {
         let accepts = StopCost::Unavoidable;
-        match self.request_verdict(StopWish::Begin { ms, accepts }).await {
+        match self.request_verdict(StopAction::Begin { ms, accepts }).await {
             Ok(verdict) if verdict.allows(accepts) => {
                 let although = if verdict.why.is_empty() { "" } else { ", although " };
                 log_once(last_line, format!("{} stops now{although}{}", verdict.who, verdict.why));
                 Ok(None)
             }
             Ok(verdict) => Ok(Some(verdict.why)),
-            Err(error) => match code(&error) {
+            Err(error) => match refusal_code(&error) {
                 Some(Code::BadBody) => {
                     Ok(replicas::reason_to_wait(self, self.is_master()).await?.map(String::from))
                 }
@@ -175,18 +175,21 @@ impl Server {
 
     /// Ends the maintenance of this server, so that the next one can stop.
     pub async fn end_maintenance(&self) -> anyhow::Result<()> {
-        let verdict = match self.request_verdict(StopWish::Ask).await {
+        let verdict = match self.request_verdict(StopAction::Check).await {
             // The masters are of an earlier build, or this server is not in service yet. So it has announced nothing.
             Err(error)
-                if matches!(code(&error), Some(Code::BadBody | Code::BadArgument | Code::NoSuchStore)) =>
+                if matches!(
+                    refusal_code(&error),
+                    Some(Code::BadBody | Code::BadArgument | Code::NoSuchStore)
+                ) =>
             {
                 return Ok(());
             }
             verdict => verdict?,
         };
-        if verdict.left_ms > 0 {
+        if verdict.maintenance_ms > 0 {
             ensure!(verdict.is_up, "{} is not back in service yet", verdict.who);
-            self.request_verdict(StopWish::End).await?;
+            self.request_verdict(StopAction::End).await?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ mod s3_keys;
 pub use recovery::RecoveredMaster;
 pub(crate) use s3_keys::S3KeyRecord;
 
-use crate::{AccessCommand, Answer, AuthorityKey, Founder, Metadata, Need, require, require_rules};
+use crate::{AccessCommand, Answer, AuthorityKey, InitialMember, Metadata, Need, require, require_rules};
 use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::access::{AccessList, AccessReply, MemberItem, Rights, StoreRight};
@@ -51,15 +51,15 @@ pub struct ClientRecord {
     pub name: String,
     pub rights: Rights,
     /// Log time at which the client's access expires.
-    pub until_ns: Option<u64>,
+    pub expires_ns: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Token {
+pub(crate) struct JoinToken {
     /// The token admits masters while the cluster has fewer than this many.
-    masters_below: u64,
+    masters_max: u64,
     /// Log time at which the token expires.
-    until_ns: u64,
+    expires_ns: u64,
 }
 
 /// The members of a cluster, and the authorities and join tokens that admit new members.
@@ -71,11 +71,11 @@ pub struct Access {
     pub(crate) authorities: Vec<AuthorityKey>,
     pub(crate) masters: OrdMap<u64, MemberRecord>,
     /// The numbers of all masters that ever had a certificate.
-    pub(crate) used_masters: OrdMap<u64, ()>,
+    pub(crate) used_master_ids: OrdMap<u64, ()>,
     pub(crate) servers: OrdMap<ServerId, MemberRecord>,
     pub(crate) clients: OrdMap<ClientNumber, ClientRecord>,
     pub(crate) next_client: u32,
-    pub(crate) tokens: OrdMap<[u8; 32], Token>,
+    pub(crate) tokens: OrdMap<[u8; 32], JoinToken>,
     /// Whether callers without a certificate are served, too.
     pub(crate) is_permissive: bool,
     /// Secrets for capabilities, the newest first: number, log time at which it was added, secret.
@@ -84,9 +84,9 @@ pub struct Access {
     pub(crate) removed_servers: OrdMap<ServerId, ()>,
     /// During a rotation and after it: the chunkservers and clients that have a certificate of the latest authority, and
     /// the masters that have a new key.
-    pub(crate) renewed: OrdMap<Principal, ()>,
+    pub(crate) renewed_members: OrdMap<Principal, ()>,
     /// During a rotation: the masters' previous keys, which stay valid until the rotation ends.
-    pub(crate) earlier_keys: OrdMap<u64, PublicKey>,
+    pub(crate) old_master_keys: OrdMap<u64, PublicKey>,
     /// S3 keys draw from the same numbers and names as `clients`, but are not listed there.
     pub(crate) s3_keys: OrdMap<ClientNumber, S3KeyRecord>,
     /// The clients that receive the secrets of S3 keys.
@@ -95,7 +95,7 @@ pub struct Access {
     pub(crate) history_keepers: HistoryKeepers,
     /// For each directory to which clients or S3 keys are limited, their number. Derived from `clients` and
     /// `s3_keys`.
-    pub(crate) roots: OrdMap<FileId, u32>,
+    pub(crate) client_roots: OrdMap<FileId, u32>,
 }
 
 /// The text of the refusal for callers without a certificate.
@@ -117,18 +117,18 @@ impl Access {
     }
 
     /// Whether the cluster has an authority, which gives certificates to its members.
-    pub fn is_founded(&self) -> bool {
+    pub fn has_authority(&self) -> bool {
         !self.authorities.is_empty()
     }
 
     /// Whether every member needs a certificate, and callers without one are refused.
     pub fn is_closed(&self) -> bool {
-        self.is_founded() && !self.is_permissive
+        self.has_authority() && !self.is_permissive
     }
 
     /// Whether the cluster has an authority, but serves callers without a certificate, too.
     pub fn is_permissive(&self) -> bool {
-        self.is_founded() && self.is_permissive
+        self.has_authority() && self.is_permissive
     }
 
     /// Secrets for capabilities, the newest first: number, log time at which it was added, secret. The second
@@ -144,7 +144,7 @@ impl Access {
             |(_, added_ns, _): &(u8, u64, Secret)| now_ns.saturating_sub(*added_ns) >= SECRET_LIFETIME_NS;
         let is_due = self.secrets.len() < SECRETS_KEPT || self.secrets.first().is_some_and(is_old);
         let is_limited = |client: &ClientRecord| client.rights.root != FileId::ROOT;
-        let has_limited = || !self.roots.is_empty() && self.clients.values().any(is_limited);
+        let has_limited = || !self.client_roots.is_empty() && self.clients.values().any(is_limited);
         is_due && (!self.history_keepers.all().is_empty() || has_limited())
     }
 
@@ -160,8 +160,8 @@ impl Access {
 
     fn removed_masters(&self) -> impl Iterator<Item = u64> {
         // After a restore from a backup, the new master shows the certificate of a lost one until the rotation ends.
-        let is_known = |id: &u64| self.masters.contains_key(id) || self.earlier_keys.contains_key(id);
-        self.used_masters.keys().copied().filter(move |id| !is_known(id))
+        let is_known = |id: &u64| self.masters.contains_key(id) || self.old_master_keys.contains_key(id);
+        self.used_master_ids.keys().copied().filter(move |id| !is_known(id))
     }
 
     /// The authority that signs.
@@ -179,7 +179,7 @@ impl Access {
     }
 
     /// The public keys of all trusted authorities, the latest first.
-    pub fn trusted(&self) -> Vec<PublicKey> {
+    pub fn trusted_keys(&self) -> Vec<PublicKey> {
         self.authorities.iter().map(|authority| authority.public).collect()
     }
 
@@ -211,7 +211,7 @@ impl Access {
         name.cloned().unwrap_or_else(|| who.to_string())
     }
 
-    pub fn member_with(&self, key: &PublicKey) -> Option<Principal> {
+    pub fn member_with_key(&self, key: &PublicKey) -> Option<Principal> {
         let masters = self.masters().map(|(id, record)| (Principal::Master(id), record.key));
         let servers = self.servers().map(|(id, record)| (Principal::Server(id), record.key));
         let clients = self.clients().map(|(id, record)| (Principal::Client(id), record.key));
@@ -227,13 +227,13 @@ impl Access {
             rights: None,
             ms: None,
             last_use: None,
-            is_outdated: self.is_outdated(who),
+            is_outdated: self.needs_renewal(who),
         };
         let masters = self.masters().map(move |(id, m)| item(Principal::Master(id), &m.key, &m.name));
         let servers = self.servers().map(move |(id, m)| item(Principal::Server(id), &m.key, &m.name));
         let clients = self.clients().map(move |(id, client)| MemberItem {
             rights: Some(client.rights),
-            ms: client.until_ns.map(|until| until.saturating_sub(now_ns) / 1_000_000),
+            ms: client.expires_ns.map(|until| until.saturating_sub(now_ns) / 1_000_000),
             ..item(Principal::Client(id), &client.key, &client.name)
         });
         masters.chain(servers).chain(clients).filter(move |member| Some(member.who) > after)
@@ -257,15 +257,15 @@ impl Access {
     }
 
     /// Up to `limit` clients and S3 keys that have expired at this log time.
-    pub fn expired(&self, now_ns: u64, limit: usize) -> Vec<ClientNumber> {
-        let is_expired = |client: &ClientRecord| client.until_ns.is_some_and(|until| until <= now_ns);
+    pub fn expired_clients(&self, now_ns: u64, limit: usize) -> Vec<ClientNumber> {
+        let is_expired = |client: &ClientRecord| client.expires_ns.is_some_and(|until| until <= now_ns);
         let clients = self.clients().filter(|(_, client)| is_expired(client)).map(|(id, _)| id);
         let keys = self.s3_keys.iter().filter(|(_, key)| key.is_expired(now_ns)).map(|(id, _)| *id);
         clients.chain(keys).take(limit).collect()
     }
 
     /// Whether `who` is a member or an S3 key.
-    fn has(&self, who: Principal) -> bool {
+    fn has_principal(&self, who: Principal) -> bool {
         self.key_of(who).is_some() || matches!(who, Principal::Client(id) if self.s3_keys.contains_key(&id))
     }
 
@@ -274,11 +274,11 @@ impl Access {
     }
 
     fn forget(&mut self, who: Principal) {
-        self.renewed.remove(&who);
+        self.renewed_members.remove(&who);
         match who {
             Principal::Master(id) => {
                 self.masters.remove(&id);
-                self.earlier_keys.remove(&id);
+                self.old_master_keys.remove(&id);
             }
             Principal::Server(id) => {
                 self.servers.remove(&id);
@@ -296,11 +296,11 @@ impl Access {
 
     /// Rebuilds `roots` from the clients and S3 keys.
     pub(crate) fn count_roots(&mut self) {
-        self.roots = OrdMap::new();
+        self.client_roots = OrdMap::new();
         let of_clients = self.clients.values().map(|client| client.rights.root);
         let of_keys = self.s3_keys.values().map(|key| key.rights.root);
         for root in of_clients.chain(of_keys).filter(|root| *root != FileId::ROOT) {
-            *self.roots.entry(root).or_default() += 1;
+            *self.client_roots.entry(root).or_default() += 1;
         }
     }
 
@@ -316,21 +316,21 @@ impl Access {
     ///
     /// # Errors
     /// The caller is not a member, or the cluster has no certificates yet although this master has one.
-    pub fn recognizes(&self, caller: &PeerIdentity, now_ns: u64) -> Answer<()> {
+    pub fn check_member(&self, caller: &PeerIdentity, now_ns: u64) -> Answer<()> {
         let (who, key) = match caller {
             PeerIdentity::Open if !self.is_closed() => return Ok(()),
             // Clients that know no certificates cannot decode `NoRight`.
             PeerIdentity::Open => return refuse(Code::UnknownVersion, NEEDS_CREDENTIAL_FILE),
             PeerIdentity::Stranger => return refuse(Code::NoRight, NEEDS_CREDENTIAL_FILE),
             // The first leader is about to log the authority.
-            PeerIdentity::Member { .. } if !self.is_founded() => {
+            PeerIdentity::Member { .. } if !self.has_authority() => {
                 return refuse(Code::Unavailable, "the cluster is being founded");
             }
             PeerIdentity::Member { who, key } => (*who, key),
         };
         require(self.has_key(who, key), Code::CredentialRemoved, who)?;
         if let Principal::Client(id) = who
-            && self.clients[&id].until_ns.is_some_and(|until| until <= now_ns)
+            && self.clients[&id].expires_ns.is_some_and(|until| until <= now_ns)
         {
             return refuse(Code::CredentialRemoved, format!("{who}: its time is over"));
         }
@@ -339,34 +339,34 @@ impl Access {
 
     /// Checks that a caller has the right that its request needs. Only the leader's state is recent enough
     /// for that.
-    pub fn permits(&self, caller: &PeerIdentity, need: Need, now_ns: u64) -> Answer<()> {
+    pub fn authorize(&self, caller: &PeerIdentity, need: Need, now_ns: u64) -> Answer<()> {
         if (need, caller) == (Need::Join, &PeerIdentity::Stranger) {
-            return require(self.is_founded(), Code::Unavailable, "the cluster is being founded");
+            return require(self.has_authority(), Code::Unavailable, "the cluster is being founded");
         }
-        self.recognizes(caller, now_ns)?;
+        self.check_member(caller, now_ns)?;
         let PeerIdentity::Member { who, .. } = caller else {
             // Otherwise a caller without a certificate could grant itself permanent access while the cluster
             // is permissive.
             return require(
-                need != Need::Control || !self.is_founded(),
+                need != Need::ChangeMembers || !self.has_authority(),
                 Code::UnknownVersion,
                 NEEDS_CREDENTIAL_FILE,
             );
         };
         let may = match (need, who) {
             (Need::Certificate | Need::Member, _) => true,
-            (Need::Read | Need::Write | Need::Admin | Need::Control, Principal::Master(_)) => true,
+            (Need::Read | Need::Write | Need::Admin | Need::ChangeMembers, Principal::Master(_)) => true,
             (_, Principal::Client(id)) => need.is_covered_by(&self.clients[id].rights),
             (Need::Server, Principal::Server(_)) => true,
-            (Need::Read | Need::Write | Need::Admin | Need::Control, Principal::Server(_))
+            (Need::Read | Need::Write | Need::Admin | Need::ChangeMembers, Principal::Server(_))
             | (Need::Server, Principal::Master(_))
             | (Need::Join, _) => false,
         };
-        require(may, Code::NoRight, format_args!("{who} {}", need.lacking()))
+        require(may, Code::NoRight, format_args!("{who} {}", need.refusal_text()))
     }
 
     fn put_master(&mut self, id: u64, record: MemberRecord) {
-        self.used_masters.insert(id, ());
+        self.used_master_ids.insert(id, ());
         self.masters.insert(id, record);
     }
 
@@ -385,7 +385,7 @@ impl Metadata {
     /// Whether a number was given to a member with a certificate, which may have been removed since.
     pub fn was_assigned(&self, who: Principal) -> bool {
         match who {
-            Principal::Master(id) => self.access.used_masters.contains_key(&id),
+            Principal::Master(id) => self.access.used_master_ids.contains_key(&id),
             Principal::Server(id) => id < self.stores.next_server(),
             Principal::Client(id) => id.0 < self.access.next_client,
         }
@@ -406,21 +406,21 @@ impl Metadata {
         require_rules(self.rules, Feature::Certificates, "certificates")?;
         let before = self.access.member_count();
         let done = match command {
-            AccessCommand::Found { authority, members } => return self.found_authority(authority, members),
+            AccessCommand::Found { authority, members } => return self.create_authority(authority, members),
             AccessCommand::SetPermissive { on } => {
                 self.access.is_permissive = *on;
                 MasterReply::Done
             }
-            _ if !self.access.is_founded() => {
+            _ if !self.access.has_authority() => {
                 return refuse(Code::Unexpected, "this cluster has no certificates");
             }
             AccessCommand::Admit { applicant, token } => {
-                let who = self.admit(applicant, token.as_ref())?;
-                return Ok(self.certificate(who, before));
+                let who = self.admit_member(applicant, token.as_ref())?;
+                return Ok(self.admission_reply(who, before));
             }
             AccessCommand::Enroll { server_uuid, key, name } => {
                 let server = self.enroll(*server_uuid, *key, name)?;
-                return Ok(self.certificate(Principal::Server(server), before));
+                return Ok(self.admission_reply(Principal::Server(server), before));
             }
             AccessCommand::AddSecret { secret } => {
                 let secrets = &mut self.access.secrets;
@@ -430,7 +430,7 @@ impl Metadata {
                 MasterReply::Done
             }
             AccessCommand::Renewed { authority, members } => {
-                return self.access.renewed(self.rules, authority, members);
+                return self.access.mark_renewed(self.rules, authority, members);
             }
             AccessCommand::ReplaceKey { master, key } => {
                 return self.access.replace_key(self.rules, *master, *key);
@@ -446,7 +446,9 @@ impl Metadata {
                 return Ok(MasterReply::Done);
             }
             AccessCommand::Remove { who } if !self.was_assigned(*who) => return refuse(Code::NotFound, who),
-            AccessCommand::Remove { who } if !self.access.has(*who) => return Ok(MasterReply::Done),
+            AccessCommand::Remove { who } if !self.access.has_principal(*who) => {
+                return Ok(MasterReply::Done);
+            }
             AccessCommand::Remove { who } => {
                 self.remove_member(*who);
                 if !matches!(who, Principal::Client(_)) {
@@ -461,7 +463,7 @@ impl Metadata {
                 self.access.authorities.insert(0, authority.clone());
                 // An attacker who has read the old authority's key has read the capability secrets, too.
                 self.access.secrets.clear();
-                (self.access.renewed, self.access.earlier_keys) = Default::default();
+                (self.access.renewed_members, self.access.old_master_keys) = Default::default();
                 MasterReply::Done
             }
             AccessCommand::FinishRotation => {
@@ -477,22 +479,26 @@ impl Metadata {
         let root = self.access.root_of(who);
         self.access.forget(who);
         if let Some(root) = root {
-            self.forget_root(root);
+            self.forget_client_root(root);
         }
     }
 
     /// Builds the reply to an admitted member. `before` is the earlier number of members; if it is unchanged,
     /// the request was a retry and changes nothing.
-    fn certificate(&mut self, who: Principal, before: usize) -> MasterReply {
+    fn admission_reply(&mut self, who: Principal, before: usize) -> MasterReply {
         if self.access.member_count() != before {
             self.access.version += 1;
             self.access.mark_admitted_as_renewed(self.rules, who);
         }
-        let authorities = self.access.trusted();
+        let authorities = self.access.trusted_keys();
         MasterReply::Access(AccessReply::Certificate { who, der: vec![], authorities })
     }
 
-    fn found_authority(&mut self, authority: &AuthorityKey, members: &[Founder]) -> Answer<MasterReply> {
+    fn create_authority(
+        &mut self,
+        authority: &AuthorityKey,
+        members: &[InitialMember],
+    ) -> Answer<MasterReply> {
         if let Some(known) = self.access.authority() {
             // Each new leader proposes the authority until it finds one in the state.
             require(known.public == authority.public, Code::Exists, "the cluster has an authority")?;
@@ -500,14 +506,14 @@ impl Metadata {
         }
         self.access.authorities = vec![authority.clone()];
         self.access.next_client = self.access.next_client.max(1);
-        for Founder { who, key, name } in members {
+        for InitialMember { who, key, name } in members {
             let (key, name) = (*key, name.clone());
             match *who {
                 Principal::Master(id) => self.access.put_master(id, MemberRecord { key, name }),
                 Principal::Server(id) => self.put_server(id, MemberRecord { key, name }),
                 Principal::Client(id) => {
                     let rights = Rights { root: FileId::ROOT, write: true, admin: true };
-                    self.access.put_client(id, ClientRecord { key, name, rights, until_ns: None });
+                    self.access.put_client(id, ClientRecord { key, name, rights, expires_ns: None });
                 }
             }
         }
@@ -516,7 +522,7 @@ impl Metadata {
     }
 
     pub(crate) fn put_server(&mut self, id: ServerId, record: MemberRecord) {
-        self.stores.reserve_server(id);
+        self.stores.reserve_server_id(id);
         self.access.servers.insert(id, record);
     }
 }

@@ -17,7 +17,7 @@ use common::wire::chunk_master::{Register, StoreReply};
 use common::wire::client_master::{ChunkReport, Policy};
 use common::wire::strips::CodedConfig;
 use common::{ChunkHandle, Code, Epoch, FileId, Mutant, Refusal, ServerId, SessionId, StoreId};
-use holders::Holders;
+use holders::ChunkStores;
 use placement::{PlacementHint, PlacementRequest, UsableSpace, place_within};
 use table::Coding;
 
@@ -52,8 +52,8 @@ impl Metadata {
     }
 
     pub(crate) fn coded_config(&self, handle: ChunkHandle, chunk: &Chunk) -> Option<CodedConfig> {
-        let Holders::Strips { stores, code } = self.chunks.holders(chunk) else { return None };
-        let Coding { label, length: coded_length, .. } = self.chunks.coding(handle)?;
+        let ChunkStores::Strips { stores, code } = self.chunks.holders(chunk) else { return None };
+        let Coding { label_epoch: label, length: coded_length, .. } = self.chunks.coding(handle)?;
         let Chunk { epoch, primary, length, .. } = *chunk;
         Some(CodedConfig {
             handle,
@@ -68,22 +68,30 @@ impl Metadata {
     }
 
     /// A report on a chunk from the replicated state. The leader adds `lacking`.
-    pub fn explain(&self, handle: ChunkHandle) -> Answer<ChunkReport> {
+    pub fn explain_chunk(&self, handle: ChunkHandle) -> Answer<ChunkReport> {
         let config = self.config(handle)?;
         let chunk = &self.chunks[&handle];
-        let stay = self.staying(handle, chunk);
+        let stay = self.staying_stores(handle, chunk);
         Ok(ChunkReport {
-            want: self.chunks.holders(chunk).want() as u8,
+            want: self.chunks.holders(chunk).full_redundancy() as u8,
             length: chunk.length,
             file: chunk.file,
             path: self.tree.path_of(chunk.file),
-            kept: self.snapshots.kept_for(handle),
+            kept: self.snapshots.snapshot_keeping(handle),
             fork_of: self.snapshots.origin_of(handle),
             forks: self.snapshots.forks_of(handle),
             leaving: config.members.iter().copied().filter(|m| !stay.contains(m)).collect(),
-            target: self.repair(handle).map(|r| r.target).or_else(|| self.jobs.get(&handle)?.rebuilder()),
+            target: self
+                .repair(handle)
+                .map(|r| r.target)
+                .or_else(|| self.jobs.get(&handle)?.rebuild_target()),
             old: self.removals.old_copies_of(handle),
-            unconfirmed: self.removals.removed_from(handle).into_iter().map(|(store, _)| store).collect(),
+            unconfirmed: self
+                .removals
+                .unconfirmed_stores(handle)
+                .into_iter()
+                .map(|(store, _)| store)
+                .collect(),
             lacking: None,
             config,
         })
@@ -102,18 +110,21 @@ impl Metadata {
             replicas: want as usize,
             chunk_bytes: policy.chunk_bytes.expect("an effective policy is complete"),
             label: policy.label.as_deref().unwrap_or(""),
-            near: hint.near,
+            client_rack: hint.near,
             salt: hint.salt,
         };
         let members = place_within(self, &request, room);
         let about = format_args!("{} of {want} replicas could be placed", members.len());
         require(members.len() >= MIN_REPLICAS.min(want as usize), Code::NoServers, about)?;
         members.iter().for_each(|id| self.stores.on_placed(*id, self.clock_ns));
-        let handle = self.chunks.take_handle();
+        let handle = self.chunks.allocate_handle();
         let primary = members[0];
         let epoch = Epoch::first(self.generation);
-        let set = self.chunks.intern(members);
-        self.chunks.put(handle, Chunk { epoch, length: 0, file, set, primary, want, sealed: false });
+        let set = self.chunks.intern_set(members);
+        self.chunks.put(
+            handle,
+            Chunk { epoch, length: 0, file, replica_set: set, primary, replication: want, sealed: false },
+        );
         Ok(handle)
     }
 
@@ -123,11 +134,11 @@ impl Metadata {
     }
 
     /// Refuses with `Frozen` if removing these stores would leave the chunk too few live replicas.
-    pub fn may_remove(&self, handle: ChunkHandle, remove: &[StoreId]) -> Result<(), Refusal> {
+    pub fn may_remove_replicas(&self, handle: ChunkHandle, remove: &[StoreId]) -> Result<(), Refusal> {
         let chunk = self.chunks.find(handle)?;
         let members = self.chunks.holders(chunk).replicas();
         let live = members.iter().filter(|m| !remove.contains(m) && self.stores.is_up(**m)).count();
-        let too_few = live < self.live_replicas_min(chunk) && !self.must_leave_first(chunk, remove);
+        let too_few = live < self.live_replicas_min(chunk) && !self.must_free_replica_slot(chunk, remove);
         let about = format_args!("{handle}: {live} of {} members are alive", members.len());
         require(!too_few || !members.iter().any(|m| remove.contains(m)), Code::Frozen, about)
     }
@@ -147,7 +158,7 @@ impl Metadata {
         if chunk.epoch != epoch {
             return self.config_for_store(handle);
         }
-        self.may_remove(handle, remove)?;
+        self.may_remove_replicas(handle, remove)?;
         let mut chunk = chunk.clone();
         let members = self.chunks.holders(&chunk).stores().iter().copied();
         let (leaving, stay): (Vec<StoreId>, Vec<StoreId>) = members.partition(|m| remove.contains(m));
@@ -159,8 +170,10 @@ impl Metadata {
         chunk.primary = leads.ok_or_else(|| Refusal::new(Code::Frozen, handle))?;
         chunk.epoch = epoch.next();
         if chunk.code().is_none() {
-            chunk.set = self.chunks.intern(stay);
-            leaving.into_iter().for_each(|id| self.removals.instruct(&self.stores, id, handle, chunk.epoch));
+            chunk.replica_set = self.chunks.intern_set(stay);
+            leaving
+                .into_iter()
+                .for_each(|id| self.removals.order_removal(&self.stores, id, handle, chunk.epoch));
         }
         self.chunks.put(handle, chunk);
         self.repairs.cancel(handle);
@@ -200,13 +213,13 @@ impl Metadata {
         self.abandon_job(handle);
         self.jobs.remove(&handle);
         for (id, copy) in self.chunks.copies(handle) {
-            self.removals.instruct(&self.stores, id, copy, Epoch::DELETED);
+            self.removals.order_removal(&self.stores, id, copy, Epoch::DELETED);
         }
         self.chunks.remove(handle);
         // Removed replicas may have old copies, and a joining one an incomplete copy. These are deleted, too.
         for (id, copy) in self.removals.old_copies_and_strips(handle) {
             self.removals.forget_old_copy(copy, id);
-            self.removals.instruct(&self.stores, id, copy, Epoch::DELETED);
+            self.removals.order_removal(&self.stores, id, copy, Epoch::DELETED);
         }
         self.repairs.cancel(handle);
         self.snapshots.end_forks_of(handle, &mut self.removals);
@@ -219,7 +232,7 @@ impl Metadata {
     /// A store does not report its chunks. The masters know them: the replicas of each chunk are in their
     /// log, and a store confirms each instruction to delete. So the restart of a store, or a new leader,
     /// costs the same with a million chunks as with one.
-    pub(crate) fn register(&mut self, register: &Register, by: Option<ServerId>) -> Answer<StoreReply> {
+    pub(crate) fn register_store(&mut self, register: &Register, by: Option<ServerId>) -> Answer<StoreReply> {
         self.may_register(register, by)?;
         let (store, server, session) = self.stores.register(register, by, self.clock_ns)?;
         self.removals.confirm_all(store);
@@ -227,7 +240,7 @@ impl Metadata {
     }
 
     /// Ends a lease. The store stays a replica of its chunks until a write or a repair needs another one.
-    pub(crate) fn store_down(&mut self, id: StoreId, session: SessionId) -> Answer<StoreReply> {
+    pub(crate) fn end_store_lease(&mut self, id: StoreId, session: SessionId) -> Answer<StoreReply> {
         if self.stores.end_lease(id, session)? {
             self.removals.confirm_all(id);
         }

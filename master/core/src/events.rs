@@ -9,10 +9,10 @@ mod load;
 pub use deeds::AuditedAction;
 pub use load::LoadHistory;
 
-use crate::{Limits, Metadata, ROOT, page};
+use crate::{ClientScope, Metadata, ROOT, page};
 use bincode::{Decode, Encode};
 use common::wire::health::Severity;
-use common::wire::health::events::{EVENTS_MAX, Event, EventKind, EventPage, EventQuery, Note};
+use common::wire::health::events::{EVENTS_MAX, Event, EventKind, EventNote, EventPage, EventQuery};
 use common::{Feature, FileId};
 use imbl::{OrdMap, OrdSet};
 use std::ops::Bound;
@@ -22,7 +22,7 @@ use std::ops::Bound;
 /// sources.
 const EVENTS_PER_SOURCE: usize = 500;
 /// Maximum number of events in a reply.
-const PAGE_MAX: usize = 1000;
+const PAGE_EVENTS_MAX: usize = 1000;
 
 /// The code of a problem, and its object.
 pub type ProblemKey = (String, String);
@@ -30,7 +30,7 @@ pub type ProblemKey = (String, String);
 /// Groups events for eviction: their code, and their actor or else their object.
 type EventSource = (String, String);
 
-fn source(note: &Note) -> EventSource {
+fn source(note: &EventNote) -> EventSource {
     // `QUOTA_LOW` events count as one source: they have no actor, and one client could cause them for many
     // quotas.
     let has_object = note.actor.is_empty() && note.code != "QUOTA_LOW";
@@ -41,7 +41,7 @@ fn source(note: &Note) -> EventSource {
 pub(crate) struct RecordedEvent {
     event: Event,
     /// The roots of limited clients that contained the event's object when it was recorded.
-    roots: Vec<FileId>,
+    client_roots: Vec<FileId>,
 }
 
 /// A problem that has begun, and not ended.
@@ -54,27 +54,29 @@ pub(crate) struct OpenProblem {
 
 /// The role of a caller that reads events, which decides which ones it may see.
 #[derive(Clone, Copy, Debug)]
-pub enum Viewer {
+pub enum EventViewer {
     /// Administrators see everything.
     Administrator,
     /// Other clients see no addresses, and nothing about access. Those that are limited to a directory see only the changes
     /// within it.
-    Client(Option<Limits>),
+    Client(Option<ClientScope>),
 }
 
-impl Viewer {
-    fn sees(self, recorded: &RecordedEvent) -> bool {
+impl EventViewer {
+    fn may_see(self, recorded: &RecordedEvent) -> bool {
         match self {
-            Viewer::Administrator => true,
+            EventViewer::Administrator => true,
             _ if matches!(recorded.event.note.kind, EventKind::Access | EventKind::Refusal) => false,
-            Viewer::Client(by) => by.is_none_or(|by| by.root == ROOT || recorded.roots.contains(&by.root)),
+            EventViewer::Client(by) => {
+                by.is_none_or(|by| by.root == ROOT || recorded.client_roots.contains(&by.root))
+            }
         }
     }
 
-    fn view(self, event: &Event) -> Event {
+    fn redact(self, event: &Event) -> Event {
         let mut event = event.clone();
-        if let Viewer::Client(_) = self {
-            event.note.from.clear();
+        if let EventViewer::Client(_) = self {
+            event.note.actor_addr.clear();
         }
         event
     }
@@ -83,7 +85,7 @@ impl Viewer {
 #[derive(Clone, Debug, Default)]
 pub struct Events {
     /// Events by number. The latest one is never removed, so no number is used twice.
-    all: OrdMap<u64, RecordedEvent>,
+    by_number: OrdMap<u64, RecordedEvent>,
     /// Derived from `all`.
     by_source: OrdMap<EventSource, OrdSet<u64>>,
     open: OrdMap<ProblemKey, OpenProblem>,
@@ -92,7 +94,7 @@ pub struct Events {
 impl Events {
     /// The number of the latest event, or 0.
     pub fn last_number(&self) -> u64 {
-        self.all.get_max().map_or(0, |(number, _)| *number)
+        self.by_number.get_max().map_or(0, |(number, _)| *number)
     }
 
     pub fn after(&self, number: u64) -> impl DoubleEndedIterator<Item = &Event> {
@@ -100,7 +102,7 @@ impl Events {
     }
 
     fn recorded_after(&self, number: u64) -> impl DoubleEndedIterator<Item = &RecordedEvent> {
-        self.all.range((Bound::Excluded(number), Bound::Unbounded)).map(|(_, recorded)| recorded)
+        self.by_number.range((Bound::Excluded(number), Bound::Unbounded)).map(|(_, recorded)| recorded)
     }
 
     pub fn open_problems(&self) -> impl Iterator<Item = (ProblemKey, Severity)> {
@@ -108,41 +110,42 @@ impl Events {
     }
 
     /// The log's time at which the oldest open problem with this code began.
-    pub(crate) fn open_since(&self, code: &str) -> Option<u64> {
+    pub(crate) fn problem_since(&self, code: &str) -> Option<u64> {
         self.open.iter().filter(|((of, _), _)| of == code).map(|(_, open)| open.since_ns).min()
     }
 
-    pub fn page(&self, viewer: Viewer, query: EventQuery) -> EventPage {
+    pub fn page(&self, viewer: EventViewer, query: EventQuery) -> EventPage {
         let is_asked =
-            |recorded: &&RecordedEvent| recorded.event.wall_ns >= query.since_ns && viewer.sees(recorded);
+            |recorded: &&RecordedEvent| recorded.event.wall_ns >= query.since_ns && viewer.may_see(recorded);
         let found = |after| self.recorded_after(after).filter(is_asked).map(|recorded| &recorded.event);
-        let left_out = query.last.and_then(|last| found(query.after).nth_back(last as usize));
-        let shown = found(left_out.map_or(query.after, |event| event.number)).map(|event| viewer.view(event));
-        let events = page(shown, PAGE_MAX, common::wire::encoded_len);
+        let left_out = query.newest_max.and_then(|last| found(query.after).nth_back(last as usize));
+        let shown =
+            found(left_out.map_or(query.after, |event| event.number)).map(|event| viewer.redact(event));
+        let events = page(shown, PAGE_EVENTS_MAX, common::wire::encoded_len);
         match events.last().map(|last| last.number).filter(|last| found(*last).next().is_some()) {
-            Some(until) => EventPage { events, until, has_more: true },
-            None => EventPage { events, until: self.last_number(), has_more: false },
+            Some(until) => EventPage { events, next_after: until, has_more: true },
+            None => EventPage { events, next_after: self.last_number(), has_more: false },
         }
     }
 
     /// Records an event. The beginning and the end of a problem count once, however often leaders propose them.
-    pub(crate) fn add(&mut self, note: &Note, roots: Vec<FileId>, wall_ns: i64, clock_ns: u64) {
+    pub(crate) fn add(&mut self, note: &EventNote, roots: Vec<FileId>, wall_ns: i64, clock_ns: u64) {
         let key = (note.code.clone(), note.object.clone());
         match (note.kind, self.open.get(&key).copied()) {
-            (EventKind::Began(severity), Some(open)) if severity <= open.severity => return,
-            (EventKind::Began(severity), open) => {
+            (EventKind::ProblemBegan(severity), Some(open)) if severity <= open.severity => return,
+            (EventKind::ProblemBegan(severity), open) => {
                 self.open.insert(
                     key,
                     OpenProblem { severity, since_ns: open.map_or(clock_ns, |open| open.since_ns) },
                 );
             }
-            (EventKind::Ended, None) => return,
-            (EventKind::Ended, Some(_)) => _ = self.open.remove(&key),
+            (EventKind::ProblemEnded, None) => return,
+            (EventKind::ProblemEnded, Some(_)) => _ = self.open.remove(&key),
             (EventKind::Cluster | EventKind::Change | EventKind::Access | EventKind::Refusal, _) => {}
         }
         let event = Event { number: self.last_number() + 1, wall_ns, note: note.clone() };
-        self.put(RecordedEvent { event, roots });
-        if self.all.len() > EVENTS_MAX {
+        self.put(RecordedEvent { event, client_roots: roots });
+        if self.by_number.len() > EVENTS_MAX {
             self.evict_one(&source(note));
         }
     }
@@ -151,8 +154,8 @@ impl Events {
         let is_large = |numbers: &&OrdSet<u64>| numbers.len() > EVENTS_PER_SOURCE;
         let largest = || self.by_source.values().filter(is_large).max_by_key(|numbers| numbers.len());
         let of_source = self.by_source.get(added).filter(is_large).or_else(largest).and_then(OrdSet::get_min);
-        let oldest = *of_source.or(self.all.keys().next()).expect("there are events");
-        let source = source(&self.all.remove(&oldest).expect("it was just found").event.note);
+        let oldest = *of_source.or(self.by_number.keys().next()).expect("there are events");
+        let source = source(&self.by_number.remove(&oldest).expect("it was just found").event.note);
         let numbers = self.by_source.get_mut(&source).expect("each event has its source");
         numbers.remove(&oldest);
         if numbers.is_empty() {
@@ -162,26 +165,30 @@ impl Events {
 
     pub(crate) fn put(&mut self, recorded: RecordedEvent) {
         self.by_source.entry(source(&recorded.event.note)).or_default().insert(recorded.event.number);
-        self.all.insert(recorded.event.number, recorded);
+        self.by_number.insert(recorded.event.number, recorded);
     }
 
     pub(crate) fn recorded(&self) -> impl Iterator<Item = RecordedEvent> {
-        self.all.values().cloned()
+        self.by_number.values().cloned()
     }
 
     pub(crate) fn open(&self) -> &OrdMap<ProblemKey, OpenProblem> {
         &self.open
     }
 
-    pub(crate) fn restore_open(&mut self, list: Vec<(ProblemKey, OpenProblem)>) {
+    pub(crate) fn restore_problems(&mut self, list: Vec<(ProblemKey, OpenProblem)>) {
         self.open.extend(list);
     }
 }
 
 /// The directories of limited clients that contain a path.
-pub(crate) fn roots_above(state: &Metadata, path: Option<&[u8]>) -> Vec<FileId> {
+pub(crate) fn client_roots_above(state: &Metadata, path: Option<&[u8]>) -> Vec<FileId> {
     let found = path.and_then(|path| state.tree.resolve(path).ok());
-    found.into_iter().flat_map(|id| state.tree.upwards(id)).filter(|id| state.access.is_root(*id)).collect()
+    found
+        .into_iter()
+        .flat_map(|id| state.tree.upwards(id))
+        .filter(|id| state.access.is_client_root(*id))
+        .collect()
 }
 
 impl Metadata {
@@ -196,7 +203,7 @@ impl Metadata {
                 "the masters were restored from {from}; what that did not contain is missing here, too"
             );
             self.events.add(
-                &Note::new(EventKind::Cluster, "RESTORED", "", &text),
+                &EventNote::new(EventKind::Cluster, "RESTORED", "", &text),
                 vec![],
                 wall_ns,
                 self.clock_ns,

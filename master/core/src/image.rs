@@ -14,34 +14,35 @@ mod tests;
 
 pub use parts::{PART_BYTES_MAX, bounded_parts};
 
-use crate::access::{ClientRecord, MemberRecord, S3KeyRecord, Token};
+use crate::access::{ClientRecord, JoinToken, MemberRecord, S3KeyRecord};
 use crate::answers::exactly_once;
 use crate::chunks::attempts::RepairAttempts;
 use crate::chunks::removals::RemovalTables;
 use crate::chunks::table::{Chunks, Coding};
 use crate::events::{OpenProblem, ProblemKey, RecordedEvent};
 use crate::namespace::clones::PendingClone;
-use crate::namespace::ledger::books::Charge;
-use crate::namespace::trash::{TrashKey, Trashed};
+use crate::namespace::ledger::books::QuotaCharge;
+use crate::namespace::trash::{TrashKey, TrashRecord};
 use crate::namespace::unnamed::UnnamedReason;
 use crate::sharing::changes::RecentChanges;
 use crate::sharing::delegations::DelegationHolder;
 use crate::sharing::locks::{Claim, Holder, LockTables};
 use crate::sharing::overwriting::OverwritePeriod;
 use crate::snapshots::table::{PendingFork, Snapshot, SnapshotHead, SnapshotTables, Snapshots};
-use crate::stores::AcceptedSize;
+use crate::stores::AcceptedClusterSize;
 use crate::tree::Tree;
-use crate::tree::inode::Extra;
+use crate::tree::inode::RareAttrs;
 use crate::tree::totals::Totals;
 use crate::{
-    AuthorityKey, Body, Chunk, Inode, Job, Locks, Metadata, RULES, Removals, Repair, StoreRecord, Stores,
+    AuthorityKey, Body, Chunk, CodingJob, Inode, Locks, Metadata, RULES, Removals, RepairAttempt,
+    StoreRecord, Stores,
 };
 use bincode::{Decode, Encode};
 use common::fence::Fence;
 use common::wire::chunk_master::StoreDetails;
 use common::wire::client_master::{Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
-use common::wire::figures::Minute;
+use common::wire::figures::MinuteLoad;
 use common::wire::objects::ContentTag;
 use common::wire::space::ColdPolicy;
 use common::{
@@ -50,29 +51,29 @@ use common::{
 };
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use parts::{Fragments, owned_parts, parts};
+use parts::{Fragments, emit_rows, parts};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Versions of the encoding, newest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
-enum Version {
+enum EncodingVersion {
     /// Has owners, hard links, access and change times, and extended attributes. Earlier versions are not
     /// read.
     V2 = 2,
 }
 
 #[derive(Encode, Decode)]
-struct Head {
+struct StateHeader {
     /// A `Version`.
     version: u16,
     clock_ns: u64,
-    applied: u64,
+    applied_entries: u64,
     digest: u64,
-    fixed_digest: (u64, u64),
+    checkpoint_digest: (u64, u64),
     generation: u16,
-    next: NextIds,
+    next_ids: NextIds,
     store_table_version: u64,
 }
 
@@ -91,24 +92,24 @@ type DirectoryAndName = (FileId, Vec<u8>);
 
 #[derive(Encode, Decode)]
 enum Part {
-    Head(Head),
+    Head(StateHeader),
     Inodes(Vec<(FileId, Inode)>),
     Dentries(Vec<((FileId, Vec<u8>), FileId)>),
     Policies(Vec<(FileId, Policy)>),
     Chunks(Vec<(ChunkHandle, Chunk)>),
-    Sets(Vec<(u32, Vec<StoreId>)>),
+    ReplicaSets(Vec<(u32, Vec<StoreId>)>),
     Stores(Vec<(StoreId, StoreRecord)>),
     Servers(Vec<(u128, ServerId)>),
     Clients(Vec<(ClientId, exactly_once::ClientAnswers)>),
-    Trash(Vec<((u64, FileId), Trashed)>),
-    Unnamed(Vec<(FileId, (u64, UnnamedReason))>),
+    Trash(Vec<((u64, FileId), TrashRecord)>),
+    UnnamedFiles(Vec<(FileId, (u64, UnnamedReason))>),
     UnconfirmedRemovals(Vec<((StoreId, ChunkHandle), (Epoch, SessionId))>),
     Deletions(Vec<((StoreId, ChunkHandle), Epoch)>),
-    Repairs(Vec<(ChunkHandle, Repair)>),
+    Repairs(Vec<(ChunkHandle, RepairAttempt)>),
     NextAttempt(u64),
     OldCopies(Vec<((ChunkHandle, StoreId), ())>),
-    Draining(Vec<(ServerId, ())>),
-    Moving(Vec<(ChunkHandle, StoreId)>),
+    DrainingServers(Vec<(ServerId, ())>),
+    MovingChunks(Vec<(ChunkHandle, StoreId)>),
     FilePolicies(Vec<(u32, Policy)>),
     /// A snapshot, the latest first. Its tree is encoded as the difference to the tree before it, which is
     /// the live one for the first snapshot. The `...Diff` parts that follow contain this difference.
@@ -120,15 +121,15 @@ enum Part {
     KeptChunks(Vec<((u64, ChunkHandle), ())>),
     Forks(Vec<((ChunkHandle, u64), ChunkHandle)>),
     PendingFork(Vec<(ChunkHandle, PendingFork)>),
-    ForkingAt(Vec<((ChunkHandle, StoreId), ())>),
-    Maintained(Vec<(ServerId, u64)>),
-    DeclaredLost(Vec<(StoreId, ())>),
+    ForkStores(Vec<((ChunkHandle, StoreId), ())>),
+    MaintainedServers(Vec<(ServerId, u64)>),
+    LostStores(Vec<(StoreId, ())>),
     TrashEmptiedNs(u64),
     Totals(Vec<(FileId, Totals)>),
     TotalsDiff(Vec<(FileId, Option<Totals>)>),
     Quotas(Vec<(FileId, Quota)>),
-    Extra(FileId, Arc<Extra>),
-    ExtraDiff(FileId, Option<Arc<Extra>>),
+    Extra(FileId, Arc<RareAttrs>),
+    ExtraDiff(FileId, Option<Arc<RareAttrs>>),
     LockHolders(Vec<(ClientId, Holder)>),
     Claims(Vec<((Lockable, ClientId), Claim)>),
     ContendedLocks(Vec<(Lockable, u64)>),
@@ -140,20 +141,20 @@ enum Part {
     /// missing in open clusters, because earlier builds cannot decode them.
     Access(u64, Vec<AuthorityKey>, u32),
     CertifiedMasters(Vec<(u64, MemberRecord)>),
-    UsedMasters(Vec<(u64, ())>),
+    UsedMasterIds(Vec<(u64, ())>),
     CertifiedServers(Vec<(ServerId, MemberRecord)>),
     CertifiedClients(Vec<(ClientNumber, ClientRecord)>),
-    JoinTokens(Vec<([u8; 32], Token)>),
+    JoinTokens(Vec<([u8; 32], JoinToken)>),
     /// Whether the cluster is permissive, and the secrets for capabilities.
     Security(bool, Vec<(u8, u64, Secret)>),
     RemovedServers(Vec<(ServerId, ())>),
-    /// The client roots of deleted inodes (`Metadata::homes`).
-    Homes(Vec<(FileId, FileId)>),
+    /// The client roots of deleted inodes (`Metadata::orphan_roots`).
+    OrphanRoots(Vec<(FileId, FileId)>),
     /// Members with a certificate of the latest authority. Missing before `Feature::LimitedClients`, because earlier builds
     /// cannot decode it.
-    Renewed(Vec<(Principal, ())>),
+    RenewedMembers(Vec<(Principal, ())>),
     /// The keys that masters had before a rotation. Missing before `Feature::LimitedClients`.
-    EarlierKeys(Vec<(u64, PublicKey)>),
+    OldMasterKeys(Vec<(u64, PublicKey)>),
     /// Delegations of directories. Empty before `Feature::Delegations`, because earlier builds cannot decode these parts.
     DelegationHolders(Vec<(ClientId, DelegationHolder)>),
     Delegations(Vec<(FileId, ClientId)>),
@@ -175,20 +176,20 @@ enum Part {
     /// Empty before `Feature::LogPositions`, because earlier builds cannot decode it.
     StorePositions(Vec<(StoreId, (SessionId, u64))>),
     /// Missing before `Feature::AcceptSize`, because earlier builds cannot decode it.
-    AcceptedSize(AcceptedSize),
+    AcceptedSize(AcceptedClusterSize),
     /// Empty before `Feature::HistoryKeepers`, because earlier builds cannot decode it.
     HistoryKeepers(Vec<(ClientNumber, ())>),
     /// Empty before `Feature::Erasure`, like the next three, because earlier builds cannot decode them.
     StripSets(Vec<(u32, Vec<StoreId>)>),
     Codings(Vec<(ChunkHandle, Coding)>),
-    Jobs(Vec<(ChunkHandle, Job)>),
+    Jobs(Vec<(ChunkHandle, CodingJob)>),
     ErasurePolicies(Vec<(FileId, ErasurePolicy)>),
     /// Fences by their numbers. Empty before `Feature::Fences`, because earlier builds cannot decode it.
     Fences(Vec<(u64, ClientId)>),
     /// Empty before `Feature::Ledger`, like the next two, because earlier builds cannot decode them.
-    Charges(Vec<(FileId, Charge)>),
+    Charges(Vec<(FileId, QuotaCharge)>),
     /// Must be encoded after `Charges`.
-    OpenReports(Vec<((FileId, FileId), u64)>),
+    OpenFileReports(Vec<((FileId, FileId), u64)>),
     TrashQuotas(Vec<(TrashKey, FileId)>),
     /// Empty before `Feature::Tiers`, like the next two, because earlier builds cannot decode them.
     StoreLabels(Vec<(StoreId, String)>),
@@ -197,7 +198,7 @@ enum Part {
     /// Empty before `Feature::Events`, like the next two, because earlier builds cannot decode them.
     Events(Vec<RecordedEvent>),
     OpenProblems(Vec<(ProblemKey, OpenProblem)>),
-    LoadHistory(Vec<(i64, Minute)>),
+    LoadHistory(Vec<(i64, MinuteLoad)>),
     /// Empty before `Feature::MasterMaintenance`, because earlier builds cannot decode it.
     MaintainedMasters(Vec<(u64, u64)>),
 }
@@ -210,14 +211,14 @@ impl Metadata {
         let (chunks, stores, removals) = (self.chunks.tables(), self.stores.tables(), self.removals.tables());
         let (repairs, snapshots, locks) =
             (self.repairs.tables(), self.snapshots.tables(), self.locks.tables());
-        out(Part::Head(Head {
-            version: Version::V2 as u16,
+        out(Part::Head(StateHeader {
+            version: EncodingVersion::V2 as u16,
             clock_ns: self.clock_ns,
-            applied: self.applied,
+            applied_entries: self.applied_entries,
             digest: self.digest,
-            fixed_digest: self.fixed_digest,
+            checkpoint_digest: self.checkpoint_digest,
             generation: self.generation,
-            next: NextIds {
+            next_ids: NextIds {
                 file: self.next_file,
                 chunk: chunks.next_chunk,
                 store: stores.next_store,
@@ -232,104 +233,104 @@ impl Metadata {
         let entries = self.tree.dentries().iter();
         let entries = entries.map(|((parent, name), child)| ((*parent, name.bytes().to_vec()), child));
         parts(entries, Part::Dentries, &mut out)?;
-        parts(all(self.tree.policies()), Part::Policies, &mut out)?;
-        parts(all(self.tree.totals()), Part::Totals, &mut out)?;
-        owned_parts(self.tree.tags().iter(), Part::Tags, &mut out)?;
-        parts(all(&self.quotas), Part::Quotas, &mut out)?;
+        parts(rows_of(self.tree.policies()), Part::Policies, &mut out)?;
+        parts(rows_of(self.tree.totals()), Part::Totals, &mut out)?;
+        emit_rows(self.tree.tags().iter(), Part::Tags, &mut out)?;
+        parts(rows_of(&self.quotas), Part::Quotas, &mut out)?;
         for (id, extra) in self.tree.extras() {
             // One inode per part, because extended attributes can be large.
             out(Part::Extra(*id, extra.clone()))?;
         }
         parts(chunks.chunks.iter(), Part::Chunks, &mut out)?;
-        parts(all(&self.file_policies), Part::FilePolicies, &mut out)?;
-        parts(all(&chunks.sets), Part::Sets, &mut out)?;
-        parts(all(&stores.records), Part::Stores, &mut out)?;
-        parts(all(&stores.servers), Part::Servers, &mut out)?;
+        parts(rows_of(&self.file_policies), Part::FilePolicies, &mut out)?;
+        parts(rows_of(&chunks.sets), Part::ReplicaSets, &mut out)?;
+        parts(rows_of(&stores.records), Part::Stores, &mut out)?;
+        parts(rows_of(&stores.servers), Part::Servers, &mut out)?;
         for client in self.clients.all() {
             // One client per part, because it may have many remembered answers.
             out(Part::Clients(vec![(*client.0, client.1.clone())]))?;
         }
-        parts(all(self.trash.entries()), Part::Trash, &mut out)?;
-        parts(self.unnamed.iter(), Part::Unnamed, &mut out)?;
-        parts(all(&removals.unconfirmed), Part::UnconfirmedRemovals, &mut out)?;
-        parts(all(&removals.deletions), Part::Deletions, &mut out)?;
-        parts(all(&repairs.repairs), Part::Repairs, &mut out)?;
+        parts(rows_of(self.trash.entries()), Part::Trash, &mut out)?;
+        parts(self.unnamed.iter(), Part::UnnamedFiles, &mut out)?;
+        parts(rows_of(&removals.unconfirmed), Part::UnconfirmedRemovals, &mut out)?;
+        parts(rows_of(&removals.deletions), Part::Deletions, &mut out)?;
+        parts(rows_of(&repairs.repairs), Part::Repairs, &mut out)?;
         out(Part::NextAttempt(repairs.next_attempt))?;
-        parts(all(&removals.old_copies), Part::OldCopies, &mut out)?;
-        parts(all(&stores.draining), Part::Draining, &mut out)?;
-        parts(all(&repairs.moves), Part::Moving, &mut out)?;
+        parts(rows_of(&removals.old_copies), Part::OldCopies, &mut out)?;
+        parts(rows_of(&stores.draining), Part::DrainingServers, &mut out)?;
+        parts(rows_of(&repairs.moves), Part::MovingChunks, &mut out)?;
         out(Part::NextSnapshot(snapshots.next_snapshot))?;
         let mut base = &self.tree;
         for (number, snapshot) in snapshots.snapshots.iter().rev() {
             out(Part::Snapshot(*number, snapshot.head.clone()))?;
             let tree = &snapshot.tree;
             let inodes = tree.inodes().diff_from(base.inodes()).map(|(id, inode)| (id, inode.cloned()));
-            owned_parts(inodes, Part::InodesDiff, &mut out)?;
+            emit_rows(inodes, Part::InodesDiff, &mut out)?;
             let dentries = diff_from(tree.dentries(), base.dentries());
             let dentries = dentries.map(|((dir, name), child)| ((dir, name.bytes().to_vec()), child));
-            owned_parts(dentries, Part::DentriesDiff, &mut out)?;
-            owned_parts(diff_from(tree.policies(), base.policies()), Part::PoliciesDiff, &mut out)?;
-            owned_parts(diff_from(tree.totals(), base.totals()), Part::TotalsDiff, &mut out)?;
-            owned_parts(tree.tags().diff_from(base.tags()), Part::TagsDiff, &mut out)?;
+            emit_rows(dentries, Part::DentriesDiff, &mut out)?;
+            emit_rows(diff_from(tree.policies(), base.policies()), Part::PoliciesDiff, &mut out)?;
+            emit_rows(diff_from(tree.totals(), base.totals()), Part::TotalsDiff, &mut out)?;
+            emit_rows(tree.tags().diff_from(base.tags()), Part::TagsDiff, &mut out)?;
             for (id, extra) in diff_from(tree.extras(), base.extras()) {
                 out(Part::ExtraDiff(id, extra))?;
             }
             base = tree;
         }
-        parts(all(&snapshots.kept), Part::KeptChunks, &mut out)?;
-        parts(all(&snapshots.forks), Part::Forks, &mut out)?;
-        parts(all(&snapshots.forking), Part::PendingFork, &mut out)?;
-        parts(all(&snapshots.forking_at), Part::ForkingAt, &mut out)?;
-        parts(all(&stores.maintained), Part::Maintained, &mut out)?;
-        parts(all(&stores.declared_lost), Part::DeclaredLost, &mut out)?;
+        parts(rows_of(&snapshots.kept_chunks), Part::KeptChunks, &mut out)?;
+        parts(rows_of(&snapshots.forks), Part::Forks, &mut out)?;
+        parts(rows_of(&snapshots.pending_forks), Part::PendingFork, &mut out)?;
+        parts(rows_of(&snapshots.fork_stores), Part::ForkStores, &mut out)?;
+        parts(rows_of(&stores.maintained_servers), Part::MaintainedServers, &mut out)?;
+        parts(rows_of(&stores.declared_lost), Part::LostStores, &mut out)?;
         out(Part::TrashEmptiedNs(self.trash.emptied_ns()))?;
-        parts(all(&locks.holders), Part::LockHolders, &mut out)?;
+        parts(rows_of(&locks.holders), Part::LockHolders, &mut out)?;
         for claim in &locks.claims {
             // One delegation per part, because it may have many ranges.
             out(Part::Claims(vec![(*claim.0, claim.1.clone())]))?;
         }
-        parts(all(&locks.contended), Part::ContendedLocks, &mut out)?;
-        parts(all(&self.clones), Part::Clones, &mut out)?;
-        parts(all(&stores.details), Part::StoreDetails, &mut out)?;
+        parts(rows_of(&locks.contended), Part::ContendedLocks, &mut out)?;
+        parts(rows_of(&self.clones), Part::Clones, &mut out)?;
+        parts(rows_of(&stores.details), Part::StoreDetails, &mut out)?;
         let access = &self.access;
         if access.version > 0 {
             out(Part::Access(access.version, access.authorities.clone(), access.next_client))?;
         }
-        parts(all(&access.masters), Part::CertifiedMasters, &mut out)?;
-        parts(all(&access.used_masters), Part::UsedMasters, &mut out)?;
-        parts(all(&access.servers), Part::CertifiedServers, &mut out)?;
-        parts(all(&access.clients), Part::CertifiedClients, &mut out)?;
-        parts(all(&access.tokens), Part::JoinTokens, &mut out)?;
+        parts(rows_of(&access.masters), Part::CertifiedMasters, &mut out)?;
+        parts(rows_of(&access.used_master_ids), Part::UsedMasterIds, &mut out)?;
+        parts(rows_of(&access.servers), Part::CertifiedServers, &mut out)?;
+        parts(rows_of(&access.clients), Part::CertifiedClients, &mut out)?;
+        parts(rows_of(&access.tokens), Part::JoinTokens, &mut out)?;
         if access.is_permissive || !access.secrets.is_empty() {
             out(Part::Security(access.is_permissive, access.secrets.clone()))?;
         }
-        parts(all(&access.removed_servers), Part::RemovedServers, &mut out)?;
-        parts(all(&self.homes), Part::Homes, &mut out)?;
-        parts(all(&access.renewed), Part::Renewed, &mut out)?;
-        parts(all(&access.earlier_keys), Part::EarlierKeys, &mut out)?;
-        parts(all(self.delegations.holders()), Part::DelegationHolders, &mut out)?;
-        parts(all(self.delegations.directories()), Part::Delegations, &mut out)?;
-        parts(all(self.delegations.contended()), Part::ContendedDirectories, &mut out)?;
-        parts(all(self.overwriting.all()), Part::Overwriting, &mut out)?;
-        parts(all(&access.s3_keys), Part::S3Keys, &mut out)?;
-        parts(all(&access.gateways), Part::Gateways, &mut out)?;
-        parts(all(access.history_keepers.all()), Part::HistoryKeepers, &mut out)?;
-        parts(all(&stores.positions), Part::StorePositions, &mut out)?;
-        parts(all(&chunks.strip_sets), Part::StripSets, &mut out)?;
+        parts(rows_of(&access.removed_servers), Part::RemovedServers, &mut out)?;
+        parts(rows_of(&self.orphan_roots), Part::OrphanRoots, &mut out)?;
+        parts(rows_of(&access.renewed_members), Part::RenewedMembers, &mut out)?;
+        parts(rows_of(&access.old_master_keys), Part::OldMasterKeys, &mut out)?;
+        parts(rows_of(self.delegations.holders()), Part::DelegationHolders, &mut out)?;
+        parts(rows_of(self.delegations.directories()), Part::Delegations, &mut out)?;
+        parts(rows_of(self.delegations.contended()), Part::ContendedDirectories, &mut out)?;
+        parts(rows_of(self.overwriting.all()), Part::Overwriting, &mut out)?;
+        parts(rows_of(&access.s3_keys), Part::S3Keys, &mut out)?;
+        parts(rows_of(&access.gateways), Part::Gateways, &mut out)?;
+        parts(rows_of(access.history_keepers.all()), Part::HistoryKeepers, &mut out)?;
+        parts(rows_of(&stores.log_positions), Part::StorePositions, &mut out)?;
+        parts(rows_of(&chunks.strip_sets), Part::StripSets, &mut out)?;
         parts(chunks.codings.iter(), Part::Codings, &mut out)?;
-        parts(all(&self.jobs), Part::Jobs, &mut out)?;
-        parts(all(&self.erasure_policies), Part::ErasurePolicies, &mut out)?;
-        owned_parts(locks.fences.after(0).map(|fence| (fence.number, fence.last)), Part::Fences, &mut out)?;
+        parts(rows_of(&self.jobs), Part::Jobs, &mut out)?;
+        parts(rows_of(&self.erasure_policies), Part::ErasurePolicies, &mut out)?;
+        emit_rows(locks.fences.after(0).map(|fence| (fence.number, fence.last_id)), Part::Fences, &mut out)?;
         parts(self.ledger.charges(), Part::Charges, &mut out)?;
-        parts(all(self.ledger.reports()), Part::OpenReports, &mut out)?;
-        parts(all(self.trash.quotas_of_entries()), Part::TrashQuotas, &mut out)?;
-        parts(all(&stores.labels), Part::StoreLabels, &mut out)?;
-        parts(all(&self.cold_policies), Part::ColdPolicies, &mut out)?;
-        owned_parts(self.tree.data_times().iter(), Part::DataTimes, &mut out)?;
-        owned_parts(self.events.recorded(), Part::Events, &mut out)?;
-        parts(all(self.events.open()), Part::OpenProblems, &mut out)?;
-        parts(all(self.load_history.all()), Part::LoadHistory, &mut out)?;
-        parts(all(&stores.maintained_masters), Part::MaintainedMasters, &mut out)?;
+        parts(rows_of(self.ledger.open_reports()), Part::OpenFileReports, &mut out)?;
+        parts(rows_of(self.trash.quotas_of_entries()), Part::TrashQuotas, &mut out)?;
+        parts(rows_of(&stores.labels), Part::StoreLabels, &mut out)?;
+        parts(rows_of(&self.cold_policies), Part::ColdPolicies, &mut out)?;
+        emit_rows(self.tree.data_times().iter(), Part::DataTimes, &mut out)?;
+        emit_rows(self.events.recorded(), Part::Events, &mut out)?;
+        parts(rows_of(self.events.open()), Part::OpenProblems, &mut out)?;
+        parts(rows_of(self.load_history.all()), Part::LoadHistory, &mut out)?;
+        parts(rows_of(&stores.maintained_masters), Part::MaintainedMasters, &mut out)?;
         stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)
     }
 
@@ -355,21 +356,23 @@ impl Metadata {
             let Some(part) = fragments.decode(part.as_ref())? else { continue };
             match part {
                 Part::Fragment { .. } => return Err(Code::BadBody),
-                Part::Head(head) if head.version != Version::V2 as u16 => return Err(Code::UnknownVersion),
+                Part::Head(head) if head.version != EncodingVersion::V2 as u16 => {
+                    return Err(Code::UnknownVersion);
+                }
                 Part::Head(head) => {
                     has_head = true;
                     state.clock_ns = head.clock_ns;
                     state.generation = head.generation;
-                    state.applied = head.applied;
+                    state.applied_entries = head.applied_entries;
                     state.digest = head.digest;
-                    state.fixed_digest = head.fixed_digest;
+                    state.checkpoint_digest = head.checkpoint_digest;
                     stores.version = head.store_table_version;
-                    state.next_file = head.next.file;
-                    chunks.next_chunk = head.next.chunk;
-                    stores.next_store = head.next.store;
-                    stores.next_server = head.next.server;
-                    stores.next_session = head.next.session;
-                    chunks.next_set = head.next.replica_set;
+                    state.next_file = head.next_ids.file;
+                    chunks.next_chunk = head.next_ids.chunk;
+                    stores.next_store = head.next_ids.store;
+                    stores.next_server = head.next_ids.server;
+                    stores.next_session = head.next_ids.session;
+                    chunks.next_set = head.next_ids.replica_set;
                 }
                 Part::Inodes(list) => {
                     list.iter().for_each(|(_, inode)| name_policy(inode));
@@ -382,22 +385,22 @@ impl Metadata {
                 Part::Codings(list) => chunks.codings.extend(list),
                 Part::Jobs(list) => state.jobs.extend(list),
                 Part::ErasurePolicies(list) => state.erasure_policies.extend(list),
-                Part::Sets(list) => chunks.sets.extend(list),
+                Part::ReplicaSets(list) => chunks.sets.extend(list),
                 Part::Stores(list) => stores.records.extend(list),
                 Part::Servers(list) => stores.servers.extend(list),
                 Part::Clients(list) => state.clients.restore(list),
                 Part::Trash(list) => {
                     list.into_iter().for_each(|(key, trashed)| state.trash.put(key, trashed))
                 }
-                Part::Unnamed(list) => {
+                Part::UnnamedFiles(list) => {
                     for (file, (seen, why)) in list {
                         state.unnamed.put(file, seen, why);
                     }
                 }
                 Part::Charges(list) => list.into_iter().for_each(|(id, charge)| state.ledger.add(id, charge)),
-                Part::OpenReports(list) => {
-                    list.into_iter().for_each(|((top, file), at_ns)| state.ledger.report(top, file, at_ns))
-                }
+                Part::OpenFileReports(list) => list
+                    .into_iter()
+                    .for_each(|((top, file), at_ns)| state.ledger.report_open(top, file, at_ns)),
                 Part::TrashQuotas(list) => {
                     list.into_iter().for_each(|(key, quota)| state.trash.set_quota(key, Some(quota)))
                 }
@@ -408,8 +411,8 @@ impl Metadata {
                 Part::Repairs(list) => repairs.repairs.extend(list),
                 Part::NextAttempt(next) => repairs.next_attempt = next,
                 Part::OldCopies(list) => removals.old_copies.extend(list),
-                Part::Draining(list) => stores.draining.extend(list),
-                Part::Moving(list) => repairs.moves.extend(list),
+                Part::DrainingServers(list) => stores.draining.extend(list),
+                Part::MovingChunks(list) => repairs.moves.extend(list),
                 Part::FilePolicies(list) => {
                     list.into_iter().for_each(|(n, policy)| state.file_policies.put(n, policy))
                 }
@@ -429,19 +432,20 @@ impl Metadata {
                 Part::Totals(list) => state.tree.restore_totals(as_diff(list)),
                 Part::TotalsDiff(list) => tree_of(&mut snapshots, latest)?.restore_totals(list),
                 Part::Quotas(list) => state.quotas.extend(list),
-                Part::KeptChunks(list) => snapshots.kept.extend(list),
+                Part::KeptChunks(list) => snapshots.kept_chunks.extend(list),
                 Part::Forks(list) => snapshots.forks.extend(list),
-                Part::PendingFork(list) => snapshots.forking.extend(list),
-                Part::ForkingAt(list) => snapshots.forking_at.extend(list),
-                Part::Maintained(list) => stores.maintained.extend(list),
+                Part::PendingFork(list) => snapshots.pending_forks.extend(list),
+                Part::ForkStores(list) => snapshots.fork_stores.extend(list),
+                Part::MaintainedServers(list) => stores.maintained_servers.extend(list),
                 Part::AcceptedSize(size) => stores.accepted_size = Some(size),
-                Part::DeclaredLost(list) => stores.declared_lost.extend(list),
+                Part::LostStores(list) => stores.declared_lost.extend(list),
                 Part::TrashEmptiedNs(ns) => state.trash.empty_before(ns),
                 Part::LockHolders(list) => locks.holders.extend(list),
                 Part::Claims(list) => locks.claims.extend(list),
                 Part::Fences(list) => {
                     let fences = Arc::make_mut(&mut locks.fences);
-                    list.into_iter().for_each(|(number, last)| fences.restore(Fence { number, last }));
+                    list.into_iter()
+                        .for_each(|(number, last)| fences.restore(Fence { number, last_id: last }));
                 }
                 Part::ContendedLocks(list) => locks.contended.extend(list),
                 Part::Clones(list) => state.clones.extend(list),
@@ -450,17 +454,17 @@ impl Metadata {
                 Part::ColdPolicies(list) => state.cold_policies.extend(list),
                 Part::DataTimes(list) => state.tree.restore_data_times(list),
                 Part::Events(list) => list.into_iter().for_each(|recorded| state.events.put(recorded)),
-                Part::OpenProblems(list) => state.events.restore_open(list),
+                Part::OpenProblems(list) => state.events.restore_problems(list),
                 Part::LoadHistory(list) => state.load_history.restore(list),
                 Part::StoreDetails(list) => stores.details.extend(list),
-                Part::StorePositions(list) => stores.positions.extend(list),
+                Part::StorePositions(list) => stores.log_positions.extend(list),
                 Part::Access(version, authorities, next_client) => {
                     let access = &mut state.access;
                     (access.version, access.authorities, access.next_client) =
                         (version, authorities, next_client);
                 }
                 Part::CertifiedMasters(list) => state.access.masters.extend(list),
-                Part::UsedMasters(list) => state.access.used_masters.extend(list),
+                Part::UsedMasterIds(list) => state.access.used_master_ids.extend(list),
                 Part::CertifiedServers(list) => state.access.servers.extend(list),
                 Part::CertifiedClients(list) => state.access.clients.extend(list),
                 Part::JoinTokens(list) => state.access.tokens.extend(list),
@@ -468,9 +472,9 @@ impl Metadata {
                     (state.access.is_permissive, state.access.secrets) = (is_permissive, secrets);
                 }
                 Part::RemovedServers(list) => state.access.removed_servers.extend(list),
-                Part::Homes(list) => state.homes.extend(list),
-                Part::Renewed(list) => state.access.renewed.extend(list),
-                Part::EarlierKeys(list) => state.access.earlier_keys.extend(list),
+                Part::OrphanRoots(list) => state.orphan_roots.extend(list),
+                Part::RenewedMembers(list) => state.access.renewed_members.extend(list),
+                Part::OldMasterKeys(list) => state.access.old_master_keys.extend(list),
                 Part::DelegationHolders(list) => state.delegations.restore_holders(list),
                 Part::Delegations(list) => state.delegations.restore_directories(list),
                 Part::ContendedDirectories(list) => state.delegations.restore_contended(list),
@@ -492,7 +496,7 @@ impl Metadata {
             }
         }
         // Replica sets and policies come after what refers to them, so references are checked at the end.
-        let sound = chunks.is_sound()
+        let sound = chunks.is_consistent()
             && state.jobs.keys().all(|handle| chunks.chunks.contains_key(handle))
             && policies.iter().all(|policy| state.file_policies.contains_key(policy));
         if !has_head || !sound || !fragments.is_empty() {
@@ -514,7 +518,7 @@ fn tree_of(tables: &mut SnapshotTables, snapshot: Option<u64>) -> Result<&mut Tr
     snapshot.map(|s| &mut s.tree).ok_or(Code::BadBody)
 }
 
-fn all<K: Ord + Clone, V: Clone>(map: &OrdMap<K, V>) -> impl Iterator<Item = (K, &V)> {
+fn rows_of<K: Ord + Clone, V: Clone>(map: &OrdMap<K, V>) -> impl Iterator<Item = (K, &V)> {
     map.iter().map(|(key, value)| (key.clone(), value))
 }
 

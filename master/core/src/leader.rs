@@ -25,20 +25,20 @@ mod stops;
 mod strip_requests;
 mod suspicions;
 
-pub use cache_leases::{Author, CacheBounds, CacheLeases};
+pub use cache_leases::{CacheBounds, CacheLeases, ChangeAuthor};
 pub use conversions::{ConversionLimits, Conversions};
-pub use delegation_leases::{DelegationLeases, Poll};
+pub use delegation_leases::{DelegationLeases, PollOutcome};
 pub use expiry_clock::ExpiryClock;
-pub use leases::{KnownAccess, Leases};
+pub use leases::{AccessListVersion, StoreLeases};
 pub use lock_queues::{LockQueues, RangeState, WantedRange};
 pub use problem_watch::ProblemWatch;
-pub use recalls::{HolderEnd, Recalls};
-pub use renewals::{Heartbeat, Renewed};
+pub use recalls::{EvictionStep, Recalls};
+pub use renewals::{Heartbeat, RenewedLease};
 pub use repairs::{NextRepair, QueuedChunk, RepairTimes, Repairs};
 pub use reports::{CorruptionReport, Judgement, ReplicaReport};
-pub use stops::Stops;
+pub use stops::StopCheck;
 pub use strip_requests::StoreObservations;
-pub use suspicions::{PROPOSAL_LIMIT, Suspicions};
+pub use suspicions::{PROPOSAL_TIMEOUT, Suspicions};
 
 use common::limits::ORPHAN_MS;
 use common::{ClientId, Time};
@@ -46,7 +46,7 @@ use std::collections::BTreeMap;
 
 /// Start of the log's time, in nanoseconds. It is not 0, so that a point in time `ORPHAN_MS` ago exists in a
 /// new cluster, too.
-const FIRST_STAMP_NS: u64 = ORPHAN_MS * 1_000_000;
+const FIRST_LOG_TIME_NS: u64 = ORPHAN_MS * 1_000_000;
 
 /// The state of a leader that is not in the log. It ends with the leader's term.
 #[derive(Clone, Debug)]
@@ -54,17 +54,17 @@ pub struct Leadership {
     /// 0 until this master has led.
     term: u64,
     /// The log's time when the term began.
-    clock_ns: u64,
-    pub leases: Leases,
+    term_start_ns: u64,
+    pub leases: StoreLeases,
     pub suspicions: Suspicions,
     /// Which mounts cache which directories.
     pub caches: CacheLeases,
     /// The clock by which unfinished puts and open deleted files expire.
     pub expiry: ExpiryClock,
     /// When each client with lock delegations last contacted this leader.
-    holders: BTreeMap<ClientId, Time>,
+    lock_holder_contacts: BTreeMap<ClientId, Time>,
     failed_jobs: strip_requests::FailedJobs,
-    awaited: reports::BlockedChunks,
+    blocked_chunks: reports::BlockedChunks,
 }
 
 impl Default for Leadership {
@@ -76,18 +76,18 @@ impl Default for Leadership {
 
 impl Leadership {
     fn new(term: u64, began: Time, clock_ns: u64) -> Leadership {
-        let (leases, suspicions) = (Leases::new(began), Suspicions::default());
+        let (leases, suspicions) = (StoreLeases::new(began), Suspicions::default());
         let caches = CacheLeases::new(term, CacheBounds::default());
         Leadership {
             term,
-            clock_ns,
+            term_start_ns: clock_ns,
             leases,
             suspicions,
             caches,
             expiry: ExpiryClock::default(),
-            holders: BTreeMap::new(),
+            lock_holder_contacts: BTreeMap::new(),
             failed_jobs: strip_requests::FailedJobs::default(),
-            awaited: reports::BlockedChunks::default(),
+            blocked_chunks: reports::BlockedChunks::default(),
         }
     }
 
@@ -97,15 +97,15 @@ impl Leadership {
 
     /// Resets the leader's state if `term` is new. The previous leader may just have renewed the leases of
     /// stores and clients, so all count as renewed now. `clock_ns` is the log's time.
-    pub fn begin_if_new(&mut self, term: u64, now: Time, clock_ns: u64) {
+    pub fn enter_term(&mut self, term: u64, now: Time, clock_ns: u64) {
         if term > self.term {
-            *self = Leadership::new(term, now, clock_ns.max(FIRST_STAMP_NS));
+            *self = Leadership::new(term, now, clock_ns.max(FIRST_LOG_TIME_NS));
         }
     }
 
     /// The timestamp of the next log entry: the log's time at the start of the term plus the local time
     /// elapsed since, and at least `last_ns`.
     pub fn log_time_ns(&self, now: Time, last_ns: u64) -> u64 {
-        last_ns.max(self.clock_ns.saturating_add(self.leases.led_for(now).0))
+        last_ns.max(self.term_start_ns.saturating_add(self.leases.term_age(now).0))
     }
 }

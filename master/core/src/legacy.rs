@@ -5,7 +5,7 @@ use crate::Metadata;
 use common::wire::client_master::WriteReport;
 
 /// Applies a report of writes before `Feature::WriterSetsTimes`. `mtime_ns` is the file's modification time so far.
-pub(crate) fn written_v2(state: &mut Metadata, report: &WriteReport, mtime_ns: i64, now: i64) {
+pub(crate) fn apply_write_report_v2(state: &mut Metadata, report: &WriteReport, mtime_ns: i64, now: i64) {
     if let Some((handle, length)) = report.open {
         // The chunk is gone if the file was truncated meanwhile.
         let _ = state.report_length(handle, length, now);
@@ -14,7 +14,7 @@ pub(crate) fn written_v2(state: &mut Metadata, report: &WriteReport, mtime_ns: i
 }
 
 /// Modification and change time of a file after a write at `at_ns`, before `Feature::WritesRaiseTimes`.
-pub(crate) fn after_write_v9(mtime_ns: i64, ctime_ns: i64, at_ns: i64) -> (i64, i64) {
+pub(crate) fn times_after_write_v9(mtime_ns: i64, ctime_ns: i64, at_ns: i64) -> (i64, i64) {
     let mtime_ns = if mtime_ns > at_ns && mtime_ns <= ctime_ns { mtime_ns + 1 } else { at_ns };
     (mtime_ns, ctime_ns.max(mtime_ns))
 }

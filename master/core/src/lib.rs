@@ -26,30 +26,30 @@ mod tiers;
 mod tree;
 
 pub use access::{Access, ClientRecord, MemberRecord, RecoveredMaster};
-pub use chunks::attempts::Repair;
-pub use chunks::holders::Holders;
-pub use chunks::jobs::Job;
+pub use chunks::attempts::RepairAttempt;
+pub use chunks::holders::ChunkStores;
+pub use chunks::jobs::CodingJob;
 pub use chunks::placement;
 pub use chunks::removals::Removals;
 pub use chunks::table::Chunk;
 pub use image::{PART_BYTES_MAX, backup, bounded_parts, recovery};
 pub use leader::decisions::Decision;
-pub use leader::failure_detector::{FailureDetector, FailureReport, StoreLiveness, Verdict};
-pub use leader::health::{CORRUPTION_MS, HealthCheck, LeaderView, MasterView};
+pub use leader::failure_detector::{FailureDetector, FailureKind, StoreLiveness, Verdict};
+pub use leader::health::{CORRUPTION_WINDOW_MS, HealthCheck, LeaderView, MasterView};
 pub use leader::members;
-pub use namespace::ledger::crowded::{CrowdedFinding, CrowdedSearch};
+pub use namespace::ledger::crowded::{ReclaimFinding, ReclaimSearch};
 pub use namespace::sizes::{largest_entries, paths_of_directories};
-pub use namespace::unnamed::{claimed_before, open_before};
-pub use planner::{COPIES_FIRST, OLD_COPY_DOWN, REPLICA_DOWN};
+pub use namespace::unnamed::{orphan_cutoff_ns, report_cutoff_ns};
+pub use planner::{BUSY_TEXT, OLD_COPY_DOWN_TEXT, REPLICA_DOWN_TEXT};
 pub use requests::command;
 pub use requests::command::{
-    AccessCommand, AuthorityKey, Command, ExpiredBefore, Founder, JobPlan, LogCommand, NewEvent, Reclaim,
-    Reply,
+    AccessCommand, AuthorityKey, Command, ExpiryCutoffs, InitialMember, JobPlan, LogCommand, NewEvent,
+    Reclaim, Reply,
 };
 pub use requests::{
-    Answerer, DelegationConflict, Description, Limits, Need, Requester, describe, describe_mutation,
+    Answerer, ClientScope, DelegationConflict, Description, Need, Requester, describe, describe_mutation,
 };
-pub use sharing::cached_places::{CachedPlace, Found, PlaceKind};
+pub use sharing::cached_places::{AffectedEntry, CacheEffect, CacheableLookup};
 pub use sharing::locks::{LockConflict, Locks};
 pub use sharing::truncations::RecentTruncations;
 pub use stores::space::CROWDED_PER_MILLE;
@@ -68,7 +68,7 @@ use common::{ChunkHandle, Code, Feature, FileId, Refusal, Rules};
 use imbl::OrdMap;
 use namespace::ledger::books::Ledger;
 use namespace::trash::Trash;
-use namespace::unnamed::Unnamed;
+use namespace::unnamed::UnnamedFiles;
 use snapshots::table::{SnapshotTables, Snapshots};
 use std::collections::BTreeMap;
 use stores::StoreTables;
@@ -93,10 +93,10 @@ pub struct Metadata {
     /// The log's time in nanoseconds. Only the stamps of entries advance it.
     clock_ns: u64,
     /// The number of applied entries, and a digest of all replies to them. Equal on all masters.
-    applied: u64,
+    applied_entries: u64,
     digest: u64,
-    /// Number of entries and digest at the last multiple of `DIGEST_EVERY`.
-    fixed_digest: (u64, u64),
+    /// Number of entries and digest at the last multiple of `DIGEST_EVERY_ENTRIES`.
+    checkpoint_digest: (u64, u64),
     /// Increases when a cluster is recovered from one master or a backup.
     generation: u16,
     next_file: u64,
@@ -104,27 +104,27 @@ pub struct Metadata {
     file_policies: FilePolicies,
     quotas: OrdMap<FileId, Quota>,
     trash: Trash,
-    unnamed: Unnamed,
+    unnamed: UnnamedFiles,
     ledger: Ledger,
     /// For each unnamed inode, the nearest client root above it when it lost its name. Empty while no client
     /// is limited.
-    homes: OrdMap<FileId, FileId>,
+    orphan_roots: OrdMap<FileId, FileId>,
     stores: Stores,
     chunks: Chunks,
     removals: Removals,
     repairs: RepairAttempts,
-    jobs: OrdMap<ChunkHandle, Job>,
+    jobs: OrdMap<ChunkHandle, CodingJob>,
     /// The erasure policies of directories, which the files below them inherit.
     erasure_policies: OrdMap<FileId, ErasurePolicy>,
     cold_policies: OrdMap<FileId, ColdPolicy>,
     snapshots: Snapshots,
     /// Unfinished clones, by the handle of the fork.
     clones: OrdMap<ChunkHandle, namespace::clones::PendingClone>,
-    clients: answers::exactly_once::Clients,
+    clients: answers::exactly_once::AnswerCache,
     locks: Locks,
     delegations: sharing::delegations::Delegations,
     access: Access,
-    overwriting: sharing::overwriting::Overwriting,
+    overwriting: sharing::overwriting::OverwritePeriods,
     recent_truncations: RecentTruncations,
     recent_changes: sharing::changes::RecentChanges,
     events: events::Events,
@@ -150,7 +150,7 @@ impl Number for ChunkHandle {
 }
 
 /// The digest is kept at each multiple of this many entries, so that masters can be compared.
-pub const DIGEST_EVERY: u64 = 256;
+pub const DIGEST_EVERY_ENTRIES: u64 = 256;
 
 impl Default for Metadata {
     fn default() -> Self {
@@ -166,18 +166,18 @@ impl Metadata {
         Metadata {
             rules: Rules::default(),
             clock_ns: 0,
-            applied: 0,
+            applied_entries: 0,
             digest: 0,
-            fixed_digest: (0, 0),
+            checkpoint_digest: (0, 0),
             generation: 0,
             next_file: ROOT.0 + 1,
             tree: Tree::new(),
             file_policies: Default::default(),
             quotas: OrdMap::new(),
             trash: Trash::default(),
-            unnamed: Unnamed::default(),
+            unnamed: UnnamedFiles::default(),
             ledger: Ledger::default(),
-            homes: OrdMap::new(),
+            orphan_roots: OrdMap::new(),
             stores: Stores::restore(stores),
             chunks: Chunks::restore(ChunkTables::new()),
             jobs: OrdMap::new(),
@@ -203,7 +203,7 @@ impl Metadata {
     /// state, on every machine.
     pub fn apply(&mut self, entry: &LogCommand) -> Reply {
         // No two entries have the same time.
-        self.clock_ns = (self.clock_ns + 1).max(entry.stamp_ns);
+        self.clock_ns = (self.clock_ns + 1).max(entry.log_time_ns);
         let next = self.next_file;
         self.tree.record_data_times(self.has_age_policies());
         if self.end_overwriting() {
@@ -212,10 +212,10 @@ impl Metadata {
         let reply = self.dispatch(entry);
         self.settle_ledger();
         self.remember_changes(entry.command.author(), next);
-        self.applied += 1;
-        self.digest = mix(self.digest, &reply);
-        if self.applied.is_multiple_of(DIGEST_EVERY) {
-            self.fixed_digest = (self.applied, self.digest);
+        self.applied_entries += 1;
+        self.digest = add_to_digest(self.digest, &reply);
+        if self.applied_entries.is_multiple_of(DIGEST_EVERY_ENTRIES) {
+            self.checkpoint_digest = (self.applied_entries, self.digest);
         }
         reply
     }
@@ -227,16 +227,16 @@ impl Metadata {
                 Reply::Client(self.mutate_once(entry, *request, *lowest, mutation, None))
             }
             Command::MutateFor { client, request, lowest, mutation } => {
-                Reply::Client(self.mutate_for(entry, *client, *request, *lowest, mutation))
+                Reply::Client(self.mutate_for_limited(entry, *client, *request, *lowest, mutation))
             }
-            Command::Register(register) => store(self.register(register, None)),
-            Command::RegisterBy { server, register } => store(self.register(register, Some(*server))),
+            Command::Register(register) => store(self.register_store(register, None)),
+            Command::RegisterBy { server, register } => store(self.register_store(register, Some(*server))),
             Command::Access(command) => {
                 Reply::Client(self.change_access(command).unwrap_or_else(|Refusal { code, about }| {
                     MasterReply::Refused { code, about, leader: None }
                 }))
             }
-            Command::StoreDown { store: id, session } => store(self.store_down(*id, *session)),
+            Command::StoreDown { store: id, session } => store(self.end_store_lease(*id, *session)),
             Command::Usage { stores } => store(self.stores.set_usage(stores)),
             Command::Confirmed { store: id, session, removals } => {
                 store(self.removals.confirm(&self.stores, *id, *session, removals))
@@ -263,7 +263,7 @@ impl Metadata {
                 store(Ok(StoreReply::Done))
             }
             Command::Join { handle, epoch, replica, attempt } => {
-                store(self.join(*handle, *epoch, *replica, *attempt))
+                store(self.join_replica(*handle, *epoch, *replica, *attempt))
             }
             Command::Recode { handle, epoch, plan } => {
                 store(strips::jobs::begin(self, *handle, *epoch, plan))
@@ -279,7 +279,9 @@ impl Metadata {
             Command::Forked { handle, epoch, to, length } => {
                 store(self.end_fork(*handle, *epoch, *to, *length))
             }
-            Command::Condemn { handle, epoch, store: id } => store(self.condemn(*handle, *epoch, *id)),
+            Command::Condemn { handle, epoch, store: id } => {
+                store(self.remove_corrupt_replica(*handle, *epoch, *id))
+            }
             Command::Expire { before, budget } => {
                 self.expire(before, *budget, entry.wall_ns);
                 Reply::Client(MasterReply::Done)
@@ -298,7 +300,7 @@ impl Metadata {
                 store(self.stores.record_position(self.rules, *id, *session, *position))
             }
             Command::EndLocks { holder } => {
-                self.locks.end(*holder);
+                self.locks.remove_holder(*holder);
                 Reply::Client(MasterReply::Done)
             }
             Command::Fence { holder } => {
@@ -306,12 +308,12 @@ impl Metadata {
                 Reply::Client(MasterReply::Done)
             }
             Command::EndDelegations { holder } => {
-                self.delegations.end(*holder);
+                self.delegations.remove_holder(*holder);
                 Reply::Client(MasterReply::Done)
             }
             Command::Event(event) => {
                 let NewEvent { note, path, change } = &**event;
-                let roots = events::roots_above(self, path.as_deref());
+                let roots = events::client_roots_above(self, path.as_deref());
                 let is_repeated = entry.command.request().is_some_and(|request| self.is_answered(request));
                 let reply = match change.clone() {
                     Some(command) => self.dispatch(&LogCommand { command, ..*entry }),
@@ -349,9 +351,9 @@ impl Metadata {
         self.clock_ns
     }
 
-    /// Number of entries and digest at the last multiple of `DIGEST_EVERY`.
-    pub fn fixed_digest(&self) -> (u64, u64) {
-        self.fixed_digest
+    /// Number of entries and digest at the last multiple of `DIGEST_EVERY_ENTRIES`.
+    pub fn checkpoint_digest(&self) -> (u64, u64) {
+        self.checkpoint_digest
     }
 
     pub fn locks(&self) -> &Locks {
@@ -359,7 +361,7 @@ impl Metadata {
     }
 
     /// The number of inodes, of chunks, and of chunks with fewer replicas in service than they want.
-    pub fn counts(&self) -> (u64, u64, u64) {
+    pub fn inode_and_chunk_counts(&self) -> (u64, u64, u64) {
         let degraded =
             self.replica_counts(|id| self.stores.is_up(id)).into_iter().filter(|c| c.live < c.want);
         (self.tree.inodes().len() as u64, self.chunks.len() as u64, degraded.map(|c| c.chunks).sum())
@@ -390,7 +392,7 @@ impl Metadata {
                     let sum = children
                         .into_iter()
                         .filter(|child| self.tree.inodes()[child].parent == id)
-                        .map(|child| self.tree.weight(child))
+                        .map(|child| self.tree.subtree_totals(child))
                         .fold((0, 0), |sum, w| (sum.0 + w.entries, sum.1 + w.bytes));
                     let totals = self.tree.totals_of(id);
                     assert_eq!((totals.entries, totals.bytes), sum, "{id}: wrong totals");
@@ -399,7 +401,7 @@ impl Metadata {
                     file.check();
                     let open = |h| self.chunks.get(&h).is_some_and(|c| !c.sealed);
                     let last = file.parts().last().is_some_and(|p| open(p.handle));
-                    assert_eq!(inode.open, last, "{id}: `open` is wrong");
+                    assert_eq!(inode.has_open_chunk, last, "{id}: `open` is wrong");
                     for part in file.parts() {
                         if part.handle != ChunkHandle::HOLE {
                             assert_eq!(self.chunks[&part.handle].file, id);
@@ -409,7 +411,7 @@ impl Metadata {
                 Body::Symlink { .. } | Body::Special { .. } => {}
             }
             let named = names.get(&id).copied().unwrap_or(0);
-            assert_eq!(self.tree.names(id), named, "{id}: wrong number of names");
+            assert_eq!(self.tree.link_count(id), named, "{id}: wrong number of names");
         }
         for (handle, chunk) in self.chunks.iter() {
             let members = self.chunks.holders(chunk).stores();
@@ -436,7 +438,7 @@ impl Metadata {
         self.check_snapshots();
         self.locks.check();
         self.delegations.check(&self.tree);
-        self.check_homes();
+        self.check_orphan_roots();
         self.tree.check_indexes();
         self.check_objects();
         self.check_ledger();
@@ -463,7 +465,7 @@ fn require_rules(rules: Rules, feature: Feature, what: &str) -> Answer<()> {
     require(rules.has(feature), Code::UnknownVersion, format_args!("not all masters know {what} yet"))
 }
 
-fn mix(digest: u64, reply: &Reply) -> u64 {
+fn add_to_digest(digest: u64, reply: &Reply) -> u64 {
     let crc = common::checksum::crc32c(&common::wire::to_vec(reply)) as u64;
     (digest.rotate_left(7) ^ crc).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

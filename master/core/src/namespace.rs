@@ -18,7 +18,7 @@ use crate::requests::{UsedPath, describe_mutation};
 use crate::tree::inode::{Body, Inode, is_symlink_target};
 use crate::tree::totals::Totals;
 use crate::tree::{or_not_found, refuse, require_at, route};
-use crate::{Answer, Limits, LogCommand, Metadata, require, require_rules};
+use crate::{Answer, ClientScope, LogCommand, Metadata, require, require_rules};
 use attributes::AttrChange;
 use common::limits::LINKS_MAX;
 use common::wire::client_master::{ExpectedKind, FileKind, MasterReply, Mutation, NameChange, Owner};
@@ -26,7 +26,7 @@ use common::wire::objects::ObjectReply;
 use common::wire::path::{Route, entry_path};
 use common::{Code, Feature, FileId};
 use files::ModeAndOwner;
-use trash::Trashed;
+use trash::TrashRecord;
 use unnamed::UnnamedReason;
 
 /// The fate of a file that a rename replaces.
@@ -50,7 +50,7 @@ impl Metadata {
         &mut self,
         entry: &LogCommand,
         mutation: &Mutation,
-        by: Option<&Limits>,
+        by: Option<&ClientScope>,
     ) -> MasterReply {
         let change = describe_mutation(mutation);
         // A change can be refused after it has created missing directories, so keep a clone for the rollback.
@@ -61,7 +61,7 @@ impl Metadata {
         let before = (undoes || moves_links).then(|| self.clone());
         let answer = change.refuse_in_snapshot().and_then(|()| {
             let reply = self.try_mutate(entry, mutation, by)?;
-            self.count_links(before.as_ref().filter(|_| moves_links), &change)?;
+            self.reassign_links(before.as_ref().filter(|_| moves_links), &change)?;
             Ok(reply)
         });
         if let (Err(_), Some(before)) = (&answer, before) {
@@ -74,7 +74,7 @@ impl Metadata {
         &mut self,
         entry: &LogCommand,
         mutation: &Mutation,
-        by: Option<&Limits>,
+        by: Option<&ClientScope>,
     ) -> Answer<MasterReply> {
         let now = entry.wall_ns;
         let sender = entry.command.request().map(|request| request.client);
@@ -128,7 +128,7 @@ impl Metadata {
             Mutation::Truncate { file, length } => self.truncate(*file, *length, now),
             Mutation::Extend { file, length } => self.extend(*file, *length, now),
             Mutation::Empty { file, only, chunk, near } => {
-                self.empty(*file, *only, chunk.then_some(hint(near)), now)
+                self.empty_file(*file, *only, chunk.then_some(hint(near)), now)
             }
             Mutation::Symlink { path, target, parents, owner } => {
                 self.symlink(path, target, *parents, *owner, now)
@@ -147,7 +147,7 @@ impl Metadata {
                     || matches!(kind, FileKind::CharacterDevice | FileKind::BlockDevice);
                 require(special, Code::BadArgument, "it is no special file")?;
                 let inode = Inode::special(permissions(*mode), now, *kind, *device);
-                self.make(None, path, inode, *owner, now)
+                self.make_node(None, path, inode, *owner, now)
             }
             Mutation::SetXattr { path, name, value, there } => {
                 self.set_xattr(path, name, value.as_deref(), *there, now)
@@ -179,16 +179,18 @@ impl Metadata {
             }
             Mutation::Snapshot { path, name } => self.take_snapshot(path, name, now),
             Mutation::DeleteSnapshot { path, name } => self.delete_snapshot(path, name),
-            Mutation::MaintainMaster { id, ms } => self.stores.maintain_master(*id, *ms, self.clock_ns),
-            Mutation::Maintain { server, ms } => self.stores.maintain(*server, *ms, self.clock_ns),
+            Mutation::MaintainMaster { id, ms } => {
+                self.stores.set_master_maintenance(*id, *ms, self.clock_ns)
+            }
+            Mutation::Maintain { server, ms } => self.stores.set_maintenance(*server, *ms, self.clock_ns),
             Mutation::Drain { server, on } => self.stores.drain(*server, *on),
             Mutation::AcceptSize { voters } => {
-                self.stores.accept_size(voters.map(|voters| self.health().size(voters)));
+                self.stores.accept_size(voters.map(|voters| self.health().cluster_size(voters)));
                 Ok(MasterReply::Done)
             }
             Mutation::DeclareLost { store } => self.stores.declare_lost(*store),
             Mutation::Forget { store } => self.stores.forget(self.rules, *store),
-            Mutation::BeginLocks { holder, name } => self.locks.begin(*holder, name),
+            Mutation::BeginLocks { holder, name } => self.locks.add_holder(*holder, name),
             Mutation::Claim { holder, of, range, patient: _ } => {
                 self.locks.claim(*holder, *of, *range, self.clock_ns)
             }
@@ -196,14 +198,14 @@ impl Metadata {
                 self.locks.unclaim(*holder, *of, keep, recalled.then_some(self.clock_ns))
             }
             Mutation::EndLocks { holder } => {
-                self.locks.leave(*holder);
+                self.locks.release_unless_fenced(*holder);
                 Ok(MasterReply::Done)
             }
             Mutation::Fence { last } | Mutation::Evict { holder: last } => {
                 self.locks.fence(*last);
                 Ok(MasterReply::Done)
             }
-            Mutation::Delegation(request) => self.delegation(entry, request, by),
+            Mutation::Delegation(request) => self.apply_delegation_request(entry, request, by),
             Mutation::PutObject(put) => {
                 Ok(MasterReply::Object(ObjectReply::Put(self.put_object(by, put, now)?)))
             }
@@ -265,7 +267,7 @@ impl Metadata {
     }
 
     /// Creates an inode at a path where nothing exists. It gets the reserved number `id`, or else the next one.
-    pub(crate) fn make(
+    pub(crate) fn make_node(
         &mut self,
         id: Option<FileId>,
         path: &[u8],
@@ -276,7 +278,7 @@ impl Metadata {
         let (parent, name) = self.parent_of(path, false, now)?;
         require_at(self.tree.child(parent, &name).is_none(), Code::Exists, path)?;
         self.within_quotas(parent, Totals::NOTHING, Totals::of_entries(1), |_| false)?;
-        let inode = inode.owned(owner, &self.tree.inodes()[&parent]);
+        let inode = inode.with_owner(owner, &self.tree.inodes()[&parent]);
         let id = match id {
             Some(id) => {
                 self.tree.put_inode(id, inode);
@@ -308,7 +310,7 @@ impl Metadata {
                 return Ok(MasterReply::Attr(self.attr(id)));
             }
         }
-        self.make(None, path, inode, owner, now)
+        self.make_node(None, path, inode, owner, now)
     }
 
     pub(crate) fn rename(
@@ -322,7 +324,7 @@ impl Metadata {
         let (from_parent, from_name) = self.parent_of(from, false, now)?;
         let id = or_not_found(self.tree.child(from_parent, &from_name), from)?;
         let (to_parent, to_name) = self.parent_of(to, false, now)?;
-        self.tree.refuse_into_itself(id, to_parent, to)?;
+        self.tree.refuse_move_into_itself(id, to_parent, to)?;
         let old = self.tree.child(to_parent, &to_name);
         require_at(old.is_none() || replaced.is_some(), Code::Exists, to)?;
         if old == Some(id) {
@@ -333,9 +335,9 @@ impl Metadata {
         if let Some(old) = old {
             self.tree.check_sticky_bit(user, to_parent, old, to)?;
         }
-        let minus = old.map_or(Totals::NOTHING, |old| self.cost(old));
-        // `count_links` checks the quotas for a file with several names.
-        let plus = if self.tree.names(id) == 1 { self.cost(id) } else { Totals::NOTHING };
+        let minus = old.map_or(Totals::NOTHING, |old| self.quota_cost(old));
+        // `reassign_links` checks the quotas for a file with several names.
+        let plus = if self.tree.link_count(id) == 1 { self.quota_cost(id) } else { Totals::NOTHING };
         let above: Vec<FileId> = self.tree.upwards(from_parent).collect();
         self.within_quotas(to_parent, minus, plus, |dir| above.contains(&dir))?;
         if let Some(old) = old {
@@ -349,7 +351,7 @@ impl Metadata {
             self.refuse_with_snapshots(old, to)?;
             match replaced {
                 Some(ReplacedFile::ToTrash) => self.delete_entry(to_parent, &to_name, to, now),
-                _ => self.replace_entry(to_parent, &to_name, now),
+                _ => self.discard_entry(to_parent, &to_name, now),
             }
         }
         self.tree.unlink(from_parent, &from_name, now);
@@ -367,9 +369,9 @@ impl Metadata {
         }
         self.tree.check_sticky_bit(user, one_parent, one, a)?;
         self.tree.check_sticky_bit(user, other_parent, other, b)?;
-        self.tree.refuse_into_itself(one, other_parent, b)?;
-        self.tree.refuse_into_itself(other, one_parent, a)?;
-        let weights = [one, other].map(|id| self.cost(id));
+        self.tree.refuse_move_into_itself(one, other_parent, b)?;
+        self.tree.refuse_move_into_itself(other, one_parent, a)?;
+        let weights = [one, other].map(|id| self.quota_cost(id));
         let both = |at: FileId| self.tree.upwards(at).collect::<Vec<_>>();
         let (above_one, above_other) = (both(one_parent), both(other_parent));
         self.within_quotas(other_parent, weights[1], weights[0], |dir| above_one.contains(&dir))?;
@@ -386,9 +388,9 @@ impl Metadata {
         require_at(!self.tree.is_directory(id), Code::IsADirectory, from)?;
         let (parent, name) = self.parent_of(to, false, now)?;
         require_at(self.tree.child(parent, &name).is_none(), Code::Exists, to)?;
-        match self.tree.names(id) {
+        match self.tree.link_count(id) {
             0 if !self.unnamed.can_be_named(id) => return refuse(Code::NotFound, from),
-            0 => self.may_name(id, parent, Totals::NOTHING, self.cost(id))?,
+            0 => self.check_name_quotas(id, parent, Totals::NOTHING, self.quota_cost(id))?,
             LINKS_MAX.. => return refuse(Code::TooManyLinks, from),
             _ => {}
         }
@@ -399,8 +401,8 @@ impl Metadata {
 
     /// Removes a name without using the trash. If it was the file's last name, the file stays for a while,
     /// and for longer if a client reports that it has the file open.
-    pub(crate) fn replace_entry(&mut self, parent: FileId, name: &[u8], now: i64) {
-        if self.access.history_keepers.is_acting() {
+    pub(crate) fn discard_entry(&mut self, parent: FileId, name: &[u8], now: i64) {
+        if self.access.history_keepers.is_change_by_keeper() {
             return self.delete_entry(parent, name, &entry_path(parent, name), now);
         }
         let (old, named) = self.remove_entry(parent, name, now);
@@ -420,8 +422,8 @@ impl Metadata {
         let (old, named) = self.tree.unlink(parent, name, now);
         self.delegations.take(old);
         if !named {
-            self.remember_home(old, parent);
-            self.charge(old, parent);
+            self.record_orphan_root(old, parent);
+            self.charge_to_quotas(old, parent);
         }
         (old, named)
     }
@@ -453,7 +455,9 @@ impl Metadata {
     /// Removes a name, which goes into the trash with its inode, unless the directory's policy switches that off.
     /// Earlier versions only keep the last name of an inode.
     pub(crate) fn delete_entry(&mut self, parent: FileId, name: &[u8], path: &[u8], now: i64) {
-        if self.tree.policy_of(parent).trash == Some(false) && !self.access.history_keepers.is_acting() {
+        if self.tree.policy_of(parent).trash == Some(false)
+            && !self.access.history_keepers.is_change_by_keeper()
+        {
             let body = self.tree.child(parent, name).map(|old| &self.tree.inodes()[&old].body);
             if self.rules.has(Feature::TrashGrace)
                 && matches!(body, Some(Body::Directory { entries: 1.., .. }))
@@ -462,7 +466,7 @@ impl Metadata {
                 let (top, _) = self.remove_entry(parent, name, now);
                 return self.unnamed.put_orphan(top, self.clock_ns, UnnamedReason::Open);
             }
-            return self.replace_entry(parent, name, now);
+            return self.discard_entry(parent, name, now);
         }
         let (old, named) = self.remove_entry(parent, name, now);
         if named && !self.rules.has(Feature::TrashKeepsNames) {
@@ -472,7 +476,7 @@ impl Metadata {
         // trash entry.
         let path = if named { entry_path(parent, name) } else { path.to_vec() };
         let quota = self.quotas_to_charge(parent).first().copied();
-        self.trash.add((self.clock_ns, old), Trashed { path, deleted_ns: now }, quota);
+        self.trash.add((self.clock_ns, old), TrashRecord { path, deleted_ns: now }, quota);
     }
 
     fn symlink(
@@ -487,16 +491,16 @@ impl Metadata {
         let (parent, name) = self.parent_of(path, parents, now)?;
         let old = self.tree.child(parent, &name);
         require_at(old.is_none_or(|old| parents && !self.tree.is_directory(old)), Code::Exists, path)?;
-        let minus = old.map_or(Totals::NOTHING, |old| self.cost(old));
+        let minus = old.map_or(Totals::NOTHING, |old| self.quota_cost(old));
         self.within_quotas(parent, minus, Totals::of_entries(1), |_| false)?;
         if old.is_some() {
             if self.rules.has(Feature::TrashKeepsNames) {
                 self.delete_entry(parent, &name, path, now)
             } else {
-                self.replace_entry(parent, &name, now)
+                self.discard_entry(parent, &name, now)
             }
         }
-        let inode = Inode::symlink(target, now).owned(owner, &self.tree.inodes()[&parent]);
+        let inode = Inode::symlink(target, now).with_owner(owner, &self.tree.inodes()[&parent]);
         let id = self.new_inode(inode);
         self.tree.link(parent, name, id, now);
         Ok(MasterReply::Attr(self.attr(id)))

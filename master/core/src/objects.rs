@@ -5,7 +5,7 @@
 //! | What has the name `a` | Key |
 //! |---|---|
 //! | A file | `a` |
-//! | A directory with `Origin::Key` | `a/` |
+//! | A directory with `Origin::DirectoryKey` | `a/` |
 //! | A directory with `Origin::Put` | None. It is removed with its last entry |
 //! | Another directory | `a/` while it is empty |
 //! | A symlink or special file | None |
@@ -21,31 +21,34 @@ mod uploads;
 
 use crate::tree::inode::{Body, Inode, Origin};
 use crate::tree::{or_not_found, refuse};
-use crate::{Answer, Limits, Metadata};
+use crate::{Answer, ClientScope, Metadata};
 use common::wire::objects::{Condition, Object, ObjectInfo, StatObject, Version};
 use common::{Code, FileId};
-use place::{Intent, KeyPath};
+use place::{AccessIntent, KeyPath};
 
 /// The beginning of the names of an object's extended attributes.
 const ATTRIBUTE_PREFIX: &[u8] = b"user.s3.";
 
 impl Metadata {
     /// All that is needed to read an object.
-    pub(crate) fn stat_object(&self, by: Option<&Limits>, request: &StatObject) -> Answer<Object> {
-        let bucket = self.bucket(by, &request.bucket)?;
+    pub(crate) fn stat_object(&self, by: Option<&ClientScope>, request: &StatObject) -> Answer<Object> {
+        let bucket = self.resolve_bucket(by, &request.bucket)?;
         let id = match (&request.key[..], request.to_write) {
             ([], false) => self.visible_directory(&bucket)?,
             ([], true) => {
-                bucket.permits(Intent::Write, &[], b"")?;
+                bucket.permits(AccessIntent::Write, &[], b"")?;
                 self.walk_allowed(&bucket, &[], b"")?[0]
             }
             (key, to_write) => {
-                let place =
-                    self.resolve_key(&bucket, key, if to_write { Intent::Write } else { Intent::Read })?;
+                let place = self.resolve_key(
+                    &bucket,
+                    key,
+                    if to_write { AccessIntent::Write } else { AccessIntent::Read },
+                )?;
                 or_not_found(self.object_at(&place), key)?
             }
         };
-        let (attr, extra) = match self.view(id) {
+        let (attr, extra) = match self.tree_of(id) {
             Some((tree, inner)) => (self.attr(id), tree.extras().get(&inner)),
             None => (self.snapshots_attr(id.snapshot_and_file().1), None),
         };
@@ -58,12 +61,12 @@ impl Metadata {
     fn inode(&self, id: FileId) -> Option<&Inode> {
         match id.snapshot_and_file() {
             (FileId::SNAPSHOT_MAX, directory) => self.tree.inodes().get(&directory),
-            _ => self.view(id).and_then(|(tree, inner)| tree.inodes().get(&inner)),
+            _ => self.tree_of(id).and_then(|(tree, inner)| tree.inodes().get(&inner)),
         }
     }
 
     /// The number of entries, if this is a directory.
-    fn entries_in(&self, id: FileId) -> Option<u64> {
+    fn entry_count(&self, id: FileId) -> Option<u64> {
         match self.inode(id)?.body {
             Body::Directory { entries, .. } => Some(entries),
             _ => None,
@@ -71,16 +74,16 @@ impl Metadata {
     }
 
     fn is_file(&self, id: FileId) -> bool {
-        self.view(id).is_some_and(|(tree, inner)| tree.file(inner).is_some())
+        self.tree_of(id).is_some_and(|(tree, inner)| tree.file(inner).is_some())
     }
 
     /// Whether this is a directory that has a key itself.
     fn is_directory_key(&self, id: FileId) -> bool {
-        let Some((tree, inner)) = self.view(id) else { return false };
+        let Some((tree, inner)) = self.tree_of(id) else { return false };
         match tree.inodes()[&inner].origin() {
-            Origin::Key => true,
+            Origin::DirectoryKey => true,
             Origin::Put => false,
-            Origin::Other => self.entries_in(id) == Some(0),
+            Origin::FileApi => self.entry_count(id) == Some(0),
         }
     }
 
@@ -88,7 +91,7 @@ impl Metadata {
     fn object_at(&self, place: &KeyPath) -> Option<FileId> {
         let is_object =
             |id: &FileId| if place.ends_with_slash { self.is_directory_key(*id) } else { self.is_file(*id) };
-        place.found().filter(is_object)
+        place.inode().filter(is_object)
     }
 
     /// The version, modification time and tag of an existing file or directory.
@@ -104,7 +107,7 @@ impl Metadata {
         ObjectInfo {
             version: Version { file: id, ctime_ns: inode.ctime_ns, length },
             mtime_ns: inode.mtime_ns,
-            tag: self.view(id).and_then(|(tree, inner)| tree.tags().get(inner)),
+            tag: self.tree_of(id).and_then(|(tree, inner)| tree.tags().get(inner)),
         }
     }
 
@@ -120,7 +123,7 @@ impl Metadata {
 
     /// Changes the entries of a directory but preserves `Origin::Put`, so that an implicit directory is still
     /// removed with its last entry.
-    fn change_keys(&mut self, directory: FileId, change: impl FnOnce(&mut Metadata)) {
+    fn change_keeping_origin(&mut self, directory: FileId, change: impl FnOnce(&mut Metadata)) {
         let origin = self.tree.inodes()[&directory].origin();
         change(self);
         if origin == Origin::Put {
@@ -132,14 +135,14 @@ impl Metadata {
     pub(crate) fn check_objects(&self) {
         for (id, _) in self.tree.tags().iter() {
             let inode = self.tree.inodes().get(&id).unwrap_or_else(|| panic!("{id} is gone, and has a tag"));
-            assert!(!inode.open, "{id} has a tag, and can grow without a report");
+            assert!(!inode.has_open_chunk, "{id} has a tag, and can grow without a report");
         }
         for (id, inode) in self.tree.inodes().iter() {
             match (inode.origin(), &inode.body) {
-                (Origin::Other, _) | (_, Body::Directory { .. }) => {}
+                (Origin::FileApi, _) | (_, Body::Directory { .. }) => {}
                 (Origin::Put, Body::File(_)) => {
-                    // `take_parts` relies on this.
-                    assert_eq!(self.tree.names(id), 1, "{id} has other names than a put gave it");
+                    // `concat_parts` relies on this.
+                    assert_eq!(self.tree.link_count(id), 1, "{id} has other names than a put gave it");
                     for snapshot in self.snapshots.values() {
                         let then = snapshot.tree.parents(id);
                         assert!(then.iter().all(|dir| *dir == inode.parent), "{id} was moved after its put");

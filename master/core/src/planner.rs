@@ -24,24 +24,24 @@ pub use search::RepairCursor;
 pub use traffic::Traffic;
 pub use view::{KnownStores, StoreView};
 
-use crate::{Chunk, Holders, Metadata};
+use crate::{Chunk, ChunkStores, Metadata};
 use common::{ChunkHandle, Code, Mutant, StoreId};
 use spread::Spread;
 
 /// The reason shown while a repair waits for other copies to finish.
-pub const COPIES_FIRST: &str = "the stores it could go to have enough to do";
+pub const BUSY_TEXT: &str = "the stores it could go to have enough to do";
 /// The reason shown while a repair waits for a replica that is down but not considered dead. After `DEAD_MS`,
 /// that means maintenance.
-pub const REPLICA_DOWN: &str = "a member is down, and may be back soon";
+pub const REPLICA_DOWN_TEXT: &str = "a member is down, and may be back soon";
 /// The reason shown while a repair waits for a store with an old copy to return.
-pub const OLD_COPY_DOWN: &str = "a store that holds an old copy is down, and may be back soon";
+pub const OLD_COPY_DOWN_TEXT: &str = "a store that holds an old copy is down, and may be back soon";
 
 /// How a chunk differs from what it should be, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Flaw {
     /// Replicas or strips are missing or dead, or one is marked to be replaced.
     Missing {
-        /// How many losses would make the chunk unreadable (`Holders::live`).
+        /// How many losses would make the chunk unreadable (`ChunkStores::redundancy`).
         live: u8,
     },
     /// The chunk has more replicas than its policy wants.
@@ -72,7 +72,7 @@ pub enum Step {
     /// Remove these replicas.
     Remove(Vec<StoreId>),
     /// Make this replica the primary, so that it can be the copy source, or the old primary can be replaced.
-    Lead(StoreId),
+    MakePrimary(StoreId),
     Copy {
         target: StoreId,
         /// The replica that leaves when the new one joins.
@@ -86,7 +86,7 @@ pub enum Step {
 
 /// Why a flaw cannot be repaired now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum BlockReason {
     InProgress,
     /// Other copies have to end first.
     Busy,
@@ -111,44 +111,44 @@ pub enum Reason {
     Refused(Code),
 }
 
-impl Reason {
+impl BlockReason {
     /// The explanation that `cairn admin repair` shows.
     pub fn text(self) -> &'static str {
         match self {
-            Reason::InProgress => "",
-            Reason::Busy => COPIES_FIRST,
-            Reason::ReplicaDown => REPLICA_DOWN,
-            Reason::OldCopyDown => OLD_COPY_DOWN,
-            Reason::NoReplica => "no replica is live: a server that has one must be started",
-            Reason::FewStrips => "too few strips are live: a server that has one must be started",
-            Reason::RebuildFailed => "its last rebuild found too many strips damaged, or a full disk",
-            Reason::NoServerForStrip => "no server without a strip of this chunk is up and has space",
-            Reason::NoSpace => {
+            BlockReason::InProgress => "",
+            BlockReason::Busy => BUSY_TEXT,
+            BlockReason::ReplicaDown => REPLICA_DOWN_TEXT,
+            BlockReason::OldCopyDown => OLD_COPY_DOWN_TEXT,
+            BlockReason::NoReplica => "no replica is live: a server that has one must be started",
+            BlockReason::FewStrips => "too few strips are live: a server that has one must be started",
+            BlockReason::RebuildFailed => "its last rebuild found too many strips damaged, or a full disk",
+            BlockReason::NoServerForStrip => "no server without a strip of this chunk is up and has space",
+            BlockReason::NoSpace => {
                 "no other server is up and could take it without becoming nearly full; add a server or a disk"
             }
-            Reason::NoSpaceInLabel => {
+            BlockReason::NoSpaceInLabel => {
                 "no other server within its label is up and could take it without becoming nearly full; add one, or change the label with `cairn admin policy`"
             }
-            Reason::NoRack => {
+            BlockReason::NoRack => {
                 "it would no longer survive the loss of a rack; add a server in a rack that has less of this chunk"
             }
-            Reason::Refused(code) => code.text(),
+            BlockReason::Refused(code) => code.text(),
         }
     }
 
     /// Whether the step will be possible as soon as copies in progress have ended.
     pub fn is_transient(self) -> bool {
-        matches!(self, Reason::InProgress | Reason::Busy)
+        matches!(self, BlockReason::InProgress | BlockReason::Busy)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Plan {
-    Fine,
+    NoFlaw,
     /// The next step, for the most urgent flaw that can be repaired now.
     Step(Flaw, Step),
     /// The chunk has this flaw, but its repair has to wait.
-    Blocked(Flaw, Reason),
+    Blocked(Flaw, BlockReason),
 }
 
 #[derive(Clone, Copy)]
@@ -164,7 +164,7 @@ struct ChunkPlanner<'a> {
     stores: &'a StoreView,
     handle: ChunkHandle,
     chunk: &'a Chunk,
-    holders: Holders<'a>,
+    holders: ChunkStores<'a>,
     label: &'a str,
 }
 
@@ -174,24 +174,24 @@ impl<'a> Planner<'a> {
         Planner { state, stores }
     }
 
-    fn case(self, handle: ChunkHandle) -> Option<ChunkPlanner<'a>> {
+    fn for_chunk(self, handle: ChunkHandle) -> Option<ChunkPlanner<'a>> {
         let Planner { state, stores } = self;
         let chunk = state.chunk(handle)?;
         let (holders, label) =
-            (state.chunks.holders(chunk), state.wanted_label(handle, chunk, stores.wall_ns()));
+            (state.chunks.holders(chunk), state.wanted_label(handle, chunk, stores.now_wall_ns()));
         Some(ChunkPlanner { state, stores, handle, chunk, holders, label })
     }
 
     /// The most urgent flaw of a chunk. Unlike `plan`, this does not search the stores, so a chunk can be `Unbalanced`
     /// although no store may take it.
     pub fn flaw(self, handle: ChunkHandle) -> Option<Flaw> {
-        self.case(handle)?.flaws().next()
+        self.for_chunk(handle)?.flaws().next()
     }
 
     /// Plans the next step for a chunk. `salt` decides between equally good stores.
     pub fn plan(self, handle: ChunkHandle, salt: u64) -> Plan {
-        let Some(case) = self.case(handle) else { return Plan::Fine };
-        let mut plan = Plan::Fine;
+        let Some(case) = self.for_chunk(handle) else { return Plan::NoFlaw };
+        let mut plan = Plan::NoFlaw;
         for flaw in case.flaws() {
             match case.step(flaw, salt) {
                 Ok(step) => return Plan::Step(flaw, step),
@@ -200,7 +200,7 @@ impl<'a> Planner<'a> {
                 Err(_) if flaw == Flaw::Unbalanced => {}
                 // The health report shows crowded racks anyway, so a blocked label move is the more useful
                 // reason.
-                Err(reason) if matches!(plan, Plan::Fine | Plan::Blocked(Flaw::Crowded, _)) => {
+                Err(reason) if matches!(plan, Plan::NoFlaw | Plan::Blocked(Flaw::Crowded, _)) => {
                     plan = Plan::Blocked(flaw, reason)
                 }
                 // Keep the reason of the more urgent flaw.
@@ -212,12 +212,13 @@ impl<'a> Planner<'a> {
 }
 
 /// The flaws that follow from the stores of a chunk alone, so that all chunks of a set have them.
-fn flaws_of_set(holders: Holders, stores: &StoreView) -> impl Iterator<Item = Flaw> {
-    let live = holders.live(|id| !stores[id].is_dead);
-    let lacks_some = live < holders.want() || holders.stores().iter().any(|id| stores[*id].is_dead);
+fn flaws_of_set(holders: ChunkStores, stores: &StoreView) -> impl Iterator<Item = Flaw> {
+    let live = holders.redundancy(|id| !stores[id].is_dead);
+    let lacks_some =
+        live < holders.full_redundancy() || holders.stores().iter().any(|id| stores[*id].is_dead);
     let missing = if live == 0 { Flaw::Unreadable } else { Flaw::Missing { live: live as u8 } };
     let is_draining = live > 0 && holders.stores().iter().any(|id| stores[*id].is_drained);
-    let has_surplus = live > 0 && holders.replicas().len() > holders.want();
+    let has_surplus = live > 0 && holders.replicas().len() > holders.full_redundancy();
     [(lacks_some, missing), (has_surplus, Flaw::Surplus), (is_draining, Flaw::Draining)]
         .into_iter()
         .filter_map(|(has_it, flaw)| has_it.then_some(flaw))
@@ -227,14 +228,14 @@ impl ChunkPlanner<'_> {
     /// All flaws, the most urgent first.
     fn flaws(self) -> impl Iterator<Item = Flaw> {
         // A marked replica may be corrupt, so it counts as missing.
-        let marked = self.marked().filter(|_| self.state.repair(self.handle).is_none());
-        let marked = marked.map(|_| Flaw::Missing { live: self.holders.live(|_| true) as u8 - 1 });
+        let marked = self.store_to_leave().filter(|_| self.state.repair(self.handle).is_none());
+        let marked = marked.map(|_| Flaw::Missing { live: self.holders.redundancy(|_| true) as u8 - 1 });
         let has = move |flaw: &Flaw| match flaw {
             Flaw::Crowded => self.is_crowded(),
             Flaw::WrongLabel => {
                 !self.members().all(|id| self.is_in_label(id)) && !Mutant::LabelForgotten.on()
             }
-            _ => self.chunk.length > 0 && self.members().any(|id| self.is_much_fuller(id)),
+            _ => self.chunk.length > 0 && self.members().any(|id| self.needs_rebalance(id)),
         };
         let of_chunk = [Flaw::Crowded, Flaw::WrongLabel, Flaw::Unbalanced].into_iter().filter(has);
         marked.into_iter().chain(flaws_of_set(self.holders, self.stores)).chain(of_chunk)
@@ -245,7 +246,7 @@ impl ChunkPlanner<'_> {
     }
 
     /// The store that the chunk has to leave (`Command::Move`).
-    fn marked(self) -> Option<StoreId> {
+    fn store_to_leave(self) -> Option<StoreId> {
         self.state.repairs.tables().moves.get(&self.handle).copied()
     }
 
@@ -253,8 +254,8 @@ impl ChunkPlanner<'_> {
         self.stores.is_in_label(id, self.label)
     }
 
-    fn is_much_fuller(self, id: StoreId) -> bool {
-        self.stores.is_much_fuller(id, self.label)
+    fn needs_rebalance(self, id: StoreId) -> bool {
+        self.stores.needs_rebalance(id, self.label)
     }
 
     fn spread(self, stores: impl IntoIterator<Item = StoreId>) -> Spread {
@@ -267,7 +268,7 @@ impl ChunkPlanner<'_> {
         spread.can_improve(|| self.stores.racks_in_use(self.label) > filled)
     }
 
-    fn bytes(self) -> u64 {
+    fn bytes_per_store(self) -> u64 {
         traffic::bytes_per_store(self.state, self.handle, self.chunk)
     }
 }

@@ -7,9 +7,9 @@
 //! | Request | Description | Code |
 //! |---|---|---|
 //! | `Mutation` | `requests/mutations.rs` | `Metadata::try_mutate` |
-//! | `MasterRequest` that reads the state | `requests/others.rs` | `Metadata::read` |
-//! | Another `MasterRequest` | `requests/others.rs` | `Rpc::client` of the master |
-//! | `AccessRequest` | `requests/others.rs` | `Rpc::access` of the master |
+//! | `MasterRequest` that reads the state | `requests/others.rs` | `Metadata::run_query` |
+//! | Another `MasterRequest` | `requests/others.rs` | `Rpc::serve_client` of the master |
+//! | `AccessRequest` | `requests/others.rs` | `Rpc::on_access_request` of the master |
 //!
 //! A request that is an event also needs its text in `events/deeds.rs`.
 //!
@@ -25,12 +25,12 @@ pub(crate) mod keys;
 mod mutations;
 mod others;
 
-pub(crate) use callers::Rewrites;
-pub use callers::{DelegationConflict, Limits, Need, Requester};
+pub(crate) use callers::PathRewrites;
+pub use callers::{ClientScope, DelegationConflict, Need, Requester};
 pub use mutations::describe_mutation;
 pub use others::describe;
 
-use crate::sharing::cached_places::AffectedPlaces;
+use crate::sharing::cached_places::AffectedEntries;
 use crate::tree::refuse;
 use crate::{Answer, Metadata, require};
 use common::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX};
@@ -42,14 +42,14 @@ use std::borrow::Cow;
 /// The static properties of a request. `Description::new` gives the most restrictive defaults, and the
 /// builder methods add to them.
 pub struct Description<'a> {
-    pub need: Need,
+    pub needed_right: Need,
     pub answerer: Answerer,
     /// The first state machine version that supports the request. The leader refuses it in earlier versions.
-    pub rules: u16,
+    pub rules_min: u16,
     /// Whether a change makes the state larger, so that a master with a full disk refuses it.
-    pub grows: bool,
+    pub grows_state: bool,
     /// Set if the change is malformed, so that the leader refuses it without logging it.
-    pub flaw: Option<Refusal>,
+    pub validation_error: Option<Refusal>,
     /// Whether the request is recorded in the event log.
     pub is_event: bool,
     /// The request's paths, in the order in which they are checked.
@@ -59,10 +59,10 @@ pub struct Description<'a> {
     /// The chunk that the request names, and the snapshot for which it is read, or 0. Changing the chunk
     /// changes its file's attributes.
     pub(crate) chunk: Option<(ChunkHandle, u64)>,
-    pub(crate) limited: Limited,
-    pub(crate) more_conflicts: Option<Box<MoreConflicts<'a>>>,
-    pub(crate) more_places: Option<Box<MorePlaces<'a>>>,
-    has_subject: bool,
+    pub(crate) limited: Confinement,
+    pub(crate) conflict_finder: Option<Box<ConflictFinder<'a>>>,
+    pub(crate) invalidation_finder: Option<Box<InvalidationFinder<'a>>>,
+    shows_target: bool,
 }
 
 /// The part of a master that answers a request.
@@ -71,7 +71,7 @@ pub enum Answerer {
     /// The state machine, when it applies the log entry.
     Log,
     /// `Metadata::answer` at the leader, as soon as no delegation of another client conflicts.
-    Names,
+    StateAfterRecall,
     /// `Metadata::answer` at the leader, at once. The answer may lack the last second of changes in delegated
     /// directories.
     State,
@@ -84,7 +84,7 @@ pub enum Answerer {
 /// A path in a request. A change is refused if one of its paths leads into a snapshot.
 pub(crate) struct UsedPath<'a> {
     pub path: Cow<'a, [u8]>,
-    pub how: PathUse,
+    pub usage: PathUse,
     /// Whether missing directories are created. They are removed again if the change is refused.
     pub makes_parents: bool,
 }
@@ -130,44 +130,44 @@ pub(crate) enum FileUse {
 
 /// Whether a client that is limited to a directory may send a request.
 #[derive(Clone, Copy)]
-pub(crate) enum Limited {
+pub(crate) enum Confinement {
     Refused,
     /// Allowed if all the request's paths, files and chunks lie within the client's directory.
     Within,
     /// This function decides, and may rewrite the request to stay within the client's directory.
-    Request(fn(&Metadata, &Limits, &mut MasterRequest) -> Answer<()>),
+    Request(fn(&Metadata, &ClientScope, &mut MasterRequest) -> Answer<()>),
     /// Like `Request`, for a mutation.
-    Mutation(fn(&Metadata, &Limits, &mut Mutation, &mut Rewrites) -> Answer<()>),
+    Mutation(fn(&Metadata, &ClientScope, &mut Mutation, &mut PathRewrites) -> Answer<()>),
 }
 
-type MoreConflicts<'a> = dyn Fn(&Metadata, Requester) -> Option<DelegationConflict> + Send + Sync + 'a;
-type MorePlaces<'a> = dyn Fn(&mut AffectedPlaces) + Send + Sync + 'a;
+type ConflictFinder<'a> = dyn Fn(&Metadata, Requester) -> Option<DelegationConflict> + Send + Sync + 'a;
+type InvalidationFinder<'a> = dyn Fn(&mut AffectedEntries) + Send + Sync + 'a;
 
 impl<'a> Description<'a> {
     /// A request that names nothing, and that limited clients may not send. It is an event if it is for
     /// administrators or joins the cluster.
     fn new(need: Need, answerer: Answerer) -> Description<'a> {
         Description {
-            need,
+            needed_right: need,
             answerer,
-            rules: 0,
-            grows: answerer == Answerer::Log,
-            flaw: None,
-            is_event: matches!(need, Need::Admin | Need::Control | Need::Join),
+            rules_min: 0,
+            grows_state: answerer == Answerer::Log,
+            validation_error: None,
+            is_event: matches!(need, Need::Admin | Need::ChangeMembers | Need::Join),
             paths: vec![],
             files: vec![],
             chunk: None,
-            limited: Limited::Refused,
-            more_conflicts: None,
-            more_places: None,
-            has_subject: true,
+            limited: Confinement::Refused,
+            conflict_finder: None,
+            invalidation_finder: None,
+            shows_target: true,
         }
     }
 
     fn path(self, path: impl Into<Cow<'a, [u8]>>, how: PathUse) -> Self {
         let path = path.into();
-        let mut this = self.text(&path, PATH_BYTES_MAX);
-        this.paths.push(UsedPath { path, how, makes_parents: false });
+        let mut this = self.max_len(&path, PATH_BYTES_MAX);
+        this.paths.push(UsedPath { path, usage: how, makes_parents: false });
         this
     }
 
@@ -186,18 +186,18 @@ impl<'a> Description<'a> {
         Description { chunk: Some((handle, snapshot)), ..self }
     }
 
-    fn limited(self, limited: Limited) -> Self {
+    fn limited(self, limited: Confinement) -> Self {
         Description { limited, ..self }
     }
 
-    fn since(self, feature: Feature) -> Self {
-        Description { rules: self.rules.max(feature.version()), ..self }
+    fn requires(self, feature: Feature) -> Self {
+        Description { rules_min: self.rules_min.max(feature.version()), ..self }
     }
 
     /// Allows the change even if a master's disk is full, because it frees something or is needed to keep
     /// using existing files.
     fn also_on_full_disk(self) -> Self {
-        Description { grows: false, ..self }
+        Description { grows_state: false, ..self }
     }
 
     fn event(self, is_event: bool) -> Self {
@@ -207,21 +207,22 @@ impl<'a> Description<'a> {
     /// Refuses a change with `BadArgument` if it is invalid. The first reason wins.
     fn invalid_if(mut self, is_invalid: bool, why: &str) -> Self {
         if is_invalid {
-            self.flaw.get_or_insert_with(|| Refusal::new(Code::BadArgument, why));
+            self.validation_error.get_or_insert_with(|| Refusal::new(Code::BadArgument, why));
         }
         self
     }
 
     /// Refuses a change with a name or path that is too long for any file.
-    fn text(mut self, text: &[u8], bytes_max: usize) -> Self {
+    fn max_len(mut self, text: &[u8], bytes_max: usize) -> Self {
         if text.len() > bytes_max {
-            self.flaw.get_or_insert_with(|| Refusal::new(Code::BadName, String::from_utf8_lossy(text)));
+            self.validation_error
+                .get_or_insert_with(|| Refusal::new(Code::BadName, String::from_utf8_lossy(text)));
         }
         self
     }
 
     /// Refuses a change whose placement hint (the client's rack or host) is too long.
-    fn near(self, near: &str) -> Self {
+    fn check_near(self, near: &str) -> Self {
         self.invalid_if(near.len() > NAME_BYTES_MAX, "near: at most 255 bytes")
     }
 
@@ -231,24 +232,24 @@ impl<'a> Description<'a> {
         self,
         find: impl Fn(&Metadata, Requester) -> Option<DelegationConflict> + Send + Sync + 'a,
     ) -> Self {
-        Description { more_conflicts: Some(Box::new(find)), ..self }
+        Description { conflict_finder: Some(Box::new(find)), ..self }
     }
 
     /// Sets a callback that adds cache entries to invalidate, beyond those of the request's paths, files and
     /// chunk.
-    fn invalidates(self, add: impl Fn(&mut AffectedPlaces) + Send + Sync + 'a) -> Self {
-        Description { more_places: Some(Box::new(add)), ..self }
+    fn invalidates(self, add: impl Fn(&mut AffectedEntries) + Send + Sync + 'a) -> Self {
+        Description { invalidation_finder: Some(Box::new(add)), ..self }
     }
 
     /// Omits the file from the list of slow requests, because there are several, or the path resolves
     /// differently afterwards.
-    fn without_subject(self) -> Self {
-        Description { has_subject: false, ..self }
+    fn without_target(self) -> Self {
+        Description { shows_target: false, ..self }
     }
 
     /// The file and the chunk that the list of slow requests shows, after the request was answered.
-    pub fn subject(&self, state: &Metadata) -> (Option<FileId>, Option<ChunkHandle>) {
-        if !self.has_subject {
+    pub fn target(&self, state: &Metadata) -> (Option<FileId>, Option<ChunkHandle>) {
+        if !self.shows_target {
             return (None, None);
         }
         let named = || Some(state.stat(&self.paths.last()?.path).ok()?.file);

@@ -13,7 +13,7 @@ pub(crate) mod table;
 
 use crate::tree::inode::{Body, FilePart, Inode};
 use crate::tree::{Tree, or_not_found, refuse, require_at, route};
-use crate::{Answer, Chunk, Limits, Metadata, page};
+use crate::{Answer, Chunk, ClientScope, Metadata, page};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::StoreReply;
@@ -59,8 +59,9 @@ impl Metadata {
         if self.rules.has(Feature::AbandonedForks) {
             // Abandon forks that no snapshot needs now. After a restart or failover, their primary would not
             // resume them before the next write.
-            let forking = self.snapshots.tables().forking.keys().copied();
-            let unneeded = forking.filter(|handle| self.snapshots.needed_by(*handle, &self.chunks).is_none());
+            let forking = self.snapshots.tables().pending_forks.keys().copied();
+            let unneeded =
+                forking.filter(|handle| self.snapshots.latest_needing(*handle, &self.chunks).is_none());
             for handle in unneeded.collect::<Vec<_>>() {
                 self.snapshots.abandon_fork(handle, &mut self.removals);
             }
@@ -80,7 +81,12 @@ impl Metadata {
     }
 
     /// A page of the snapshots, oldest first. A limited client gets only those within its root.
-    pub(crate) fn snapshots_for(&self, by: Option<&Limits>, after: u64, limit: usize) -> Vec<SnapshotInfo> {
+    pub(crate) fn snapshots_for(
+        &self,
+        by: Option<&ClientScope>,
+        after: u64,
+        limit: usize,
+    ) -> Vec<SnapshotInfo> {
         let rest = self.snapshots.range(after.saturating_add(1)..);
         let info = |(number, snapshot): (&u64, &Snapshot)| match by {
             None => Some(self.snapshot_info(*number)),
@@ -105,7 +111,7 @@ impl Metadata {
     // --- names ---------------------------------------------------------------------------
 
     /// Resolves a path. `DIRECTORY/.snapshot/NAME/...` leads into a snapshot.
-    pub(crate) fn find(&self, path: &[u8]) -> Answer<PathTarget> {
+    pub(crate) fn resolve_path(&self, path: &[u8]) -> Answer<PathTarget> {
         let Route { from, names } = route(path)?;
         let (number, from) = from.snapshot_and_file();
         let (root, names) = match number {
@@ -114,21 +120,27 @@ impl Metadata {
                 None => return self.tree.walk(from, &names, path).map(PathTarget::Inode),
                 Some(at) => (self.tree.walk(from, &names[..at], path)?, &names[at + 1..]),
             },
-            _ => return self.find_in(number, from, &names, path),
+            _ => return self.resolve_in_snapshot(number, from, &names, path),
         };
         let Some((name, names)) = names.split_first() else { return Ok(PathTarget::Snapshots(root)) };
         let Some(number) = self.snapshots.find(root, name) else { return refuse(Code::NotFound, path) };
-        self.find_in(number, root, names, path)
+        self.resolve_in_snapshot(number, root, names, path)
     }
 
-    fn find_in(&self, number: u64, from: FileId, names: &[&[u8]], path: &[u8]) -> Answer<PathTarget> {
+    fn resolve_in_snapshot(
+        &self,
+        number: u64,
+        from: FileId,
+        names: &[&[u8]],
+        path: &[u8],
+    ) -> Answer<PathTarget> {
         let snapshot = self.snapshots.get(&number).map_or_else(|| refuse(Code::NoSuchFileId, path), Ok)?;
         let id = snapshot.tree.walk(from, names, path)?;
         Ok(PathTarget::Inode(id.in_snapshot(number)))
     }
 
     /// The tree that contains an inode, and the inode's id in it.
-    pub(crate) fn view(&self, id: FileId) -> Option<(&Tree, FileId)> {
+    pub(crate) fn tree_of(&self, id: FileId) -> Option<(&Tree, FileId)> {
         match id.snapshot_and_file() {
             (0, id) => Some((&self.tree, id)),
             (number, id) => Some((&self.snapshots.get(&number)?.tree, id)),
@@ -146,22 +158,22 @@ impl Metadata {
     /// The present state of the last chunk of a file that is open, or was when a snapshot was taken.
     pub(crate) fn open_chunk_in(&self, number: u64, inode: &Inode) -> Option<(ChunkHandle, &Chunk)> {
         let Body::File(file) = &inode.body else { return None };
-        let last = file.parts().last().filter(|_| inode.open)?;
-        let handle = self.as_of(number, last.handle);
+        let last = file.parts().last().filter(|_| inode.has_open_chunk)?;
+        let handle = self.chunk_as_of(number, last.handle);
         Some((handle, self.chunks.get(&handle)?))
     }
 
     // --- chunks --------------------------------------------------------------------------
 
     /// Whether a snapshot needs a chunk of the live tree unchanged.
-    pub fn is_needed(&self, handle: ChunkHandle) -> bool {
-        self.snapshots.needed_by(handle, &self.chunks).is_some() || self.snapshots.is_forking(handle)
+    pub fn snapshot_needs(&self, handle: ChunkHandle) -> bool {
+        self.snapshots.latest_needing(handle, &self.chunks).is_some() || self.snapshots.is_forking(handle)
     }
 
     /// Whether a primary has to do something before its first write to a chunk since the latest snapshot:
     /// fork the chunk, or take note that it was truncated or removed.
     pub fn is_fork_due(&self, handle: ChunkHandle) -> bool {
-        self.is_needed(handle) || self.part_of(handle).is_none_or(|part| self.is_truncated(part))
+        self.snapshot_needs(handle) || self.part_of(handle).is_none_or(|part| self.is_truncated(part))
     }
 
     /// How much of a chunk its file still uses, if that is less than the chunk's length: the file was
@@ -182,8 +194,8 @@ impl Metadata {
 
     /// Releases a chunk that the live tree no longer needs. It stays if a snapshot needs it.
     pub(crate) fn release_chunk(&mut self, handle: ChunkHandle) {
-        match self.snapshots.needed_by(handle, &self.chunks) {
-            Some(number) => self.snapshots.keep(number, handle, &self.chunks),
+        match self.snapshots.latest_needing(handle, &self.chunks) {
+            Some(number) => self.snapshots.keep_chunk(number, handle, &self.chunks),
             None => self.delete_chunk(handle),
         }
     }
@@ -198,7 +210,7 @@ impl Metadata {
         }
         let (members, primary) = (self.chunks.holders(chunk).replicas().to_vec(), chunk.primary);
         self.refuse_write_if_dropped(handle)?;
-        if self.snapshots.needed_by(handle, &self.chunks).is_none() {
+        if self.snapshots.latest_needing(handle, &self.chunks).is_none() {
             self.snapshots.abandon_fork(handle, &mut self.removals);
             // The snapshot that needed the whole chunk is gone, so the file's truncation now applies to the
             // chunk. The primary has to learn that before it asks again.
@@ -215,13 +227,13 @@ impl Metadata {
             }
             return Ok(StoreReply::Fork { to: None, snapshot });
         }
-        let to = self.snapshots.fork_in(handle, epoch).unwrap_or_else(|| {
+        let to = self.snapshots.pending_fork_in(handle, epoch).unwrap_or_else(|| {
             self.snapshots.abandon_fork(handle, &mut self.removals);
-            let to = self.chunks.take_handle();
+            let to = self.chunks.allocate_handle();
             self.snapshots.begin_fork(handle, epoch, to);
             to
         });
-        Ok(StoreReply::Fork { to: Some(self.fork_at(to, primary, members)), snapshot })
+        Ok(StoreReply::Fork { to: Some(self.place_fork(to, primary, members)), snapshot })
     }
 
     /// Refuses writes to a chunk that no file has any more. The writer does not know yet that its file was
@@ -235,13 +247,13 @@ impl Metadata {
     }
 
     /// Records that these stores may create the fork `to`, and returns its configuration.
-    pub(crate) fn fork_at(
+    pub(crate) fn place_fork(
         &mut self,
         to: ChunkHandle,
         primary: StoreId,
         members: Vec<StoreId>,
     ) -> ChunkConfig {
-        self.snapshots.allow_fork(to, &members);
+        self.snapshots.add_fork_stores(to, &members);
         let epoch = Epoch::first(self.generation);
         ChunkConfig { handle: to, epoch, primary, members, sealed: None, wait_ms: 0 }
     }
@@ -257,12 +269,12 @@ impl Metadata {
         length: u64,
     ) -> Answer<StoreReply> {
         let chunk = self.chunks.find(handle)?;
-        if chunk.epoch != epoch || self.snapshots.fork_in(handle, epoch) != Some(to) {
+        if chunk.epoch != epoch || self.snapshots.pending_fork_in(handle, epoch) != Some(to) {
             return self.config_for_store(handle);
         }
         let mut chunk = chunk.clone();
         self.refuse_write_if_dropped(handle)?;
-        match self.snapshots.needed_by(handle, &self.chunks) {
+        match self.snapshots.latest_needing(handle, &self.chunks) {
             None => self.snapshots.abandon_fork(handle, &mut self.removals),
             Some(number) => {
                 let epoch = Epoch::first(self.generation);
@@ -282,7 +294,7 @@ impl Metadata {
     /// needs it, or is deleted.
     pub(crate) fn sweep_snapshots(&mut self, budget: u32) {
         for _ in 0..budget {
-            let Some((number, handle)) = self.snapshots.leftover() else { return };
+            let Some((number, handle)) = self.snapshots.leftover_chunk() else { return };
             if !self.snapshots.pass_to_older_snapshot(number, handle, &self.chunks) {
                 self.delete_chunk(handle);
             }

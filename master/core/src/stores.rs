@@ -31,28 +31,28 @@ pub struct StoreRecord {
     pub register: Register,
     pub state: StoreState,
     /// Chunks that were placed here recently, in units of 1/256 chunk, as of `recent_ns`. Halved at each
-    /// multiple of `RECENT_HALVED_NS` of log time, at the same moments for all stores, so that they can be
+    /// multiple of `PLACEMENT_HALF_LIFE_NS` of log time, at the same moments for all stores, so that they can be
     /// compared.
-    pub recent: u32,
+    pub recent_chunks: u32,
     /// Log time of the last placement.
-    pub recent_ns: u64,
+    pub last_placed_ns: u64,
     /// Whether the store is suspected. Then it comes last in every choice, even with a lease.
     pub suspected: bool,
 }
 
 /// The size of a cluster that an administrator has accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct AcceptedSize {
+pub(crate) struct AcceptedClusterSize {
     pub voters: u64,
     pub servers: u64,
     /// The highest replication that files wanted when the size was accepted.
     pub replicas: u64,
 }
 
-/// The half-life of `StoreRecord::recent`.
-const RECENT_HALVED_NS: u64 = 10_000_000_000;
-/// One chunk in `StoreRecord::recent`.
-pub(crate) const RECENT_ONE: u32 = 256;
+/// The half-life of `StoreRecord::recent_chunks`.
+const PLACEMENT_HALF_LIFE_NS: u64 = 10_000_000_000;
+/// One chunk in `StoreRecord::recent_chunks`.
+pub(crate) const PLACEMENT_WEIGHT: u32 = 256;
 
 impl StoreRecord {
     /// The store's lease, if it has one.
@@ -64,14 +64,15 @@ impl StoreRecord {
     }
 
     /// Used bytes per thousand bytes of capacity.
-    pub fn permille(&self) -> u64 {
+    pub fn used_permille(&self) -> u64 {
         (self.register.used as u128 * 1000 / self.register.capacity.max(1) as u128) as u64
     }
 
     /// Chunks that were placed here recently, as of `clock_ns`, in units of 1/256 chunk.
-    pub fn recent(&self, clock_ns: u64) -> u32 {
-        let halvings = (clock_ns / RECENT_HALVED_NS).saturating_sub(self.recent_ns / RECENT_HALVED_NS);
-        self.recent >> halvings.min(31)
+    pub fn recent_chunks(&self, clock_ns: u64) -> u32 {
+        let halvings =
+            (clock_ns / PLACEMENT_HALF_LIFE_NS).saturating_sub(self.last_placed_ns / PLACEMENT_HALF_LIFE_NS);
+        self.recent_chunks >> halvings.min(31)
     }
 }
 
@@ -85,16 +86,16 @@ pub(crate) struct StoreTables {
     pub details: OrdMap<StoreId, StoreDetails>,
     pub labels: OrdMap<StoreId, String>,
     /// The last position of its log that each store has reported, and the lease under which it did.
-    pub positions: OrdMap<StoreId, (SessionId, u64)>,
+    pub log_positions: OrdMap<StoreId, (SessionId, u64)>,
     pub draining: OrdMap<ServerId, ()>,
     /// Servers in maintenance, and the log time at which that ends.
-    pub maintained: OrdMap<ServerId, u64>,
+    pub maintained_servers: OrdMap<ServerId, u64>,
     /// Masters in maintenance, and the log time at which that ends.
     pub maintained_masters: OrdMap<u64, u64>,
     /// Stores that never come back: declared lost, or removed from the list.
     pub declared_lost: OrdMap<StoreId, ()>,
     /// The size of a cluster that is small on purpose.
-    pub accepted_size: Option<AcceptedSize>,
+    pub accepted_size: Option<AcceptedClusterSize>,
     pub next_store: u32,
     pub next_server: u32,
     pub next_session: u64,
@@ -155,7 +156,7 @@ impl Stores {
     }
 
     /// Marks an id as used, because a chunkserver has got it with its certificate.
-    pub(crate) fn reserve_server(&mut self, id: ServerId) {
+    pub(crate) fn reserve_server_id(&mut self, id: ServerId) {
         self.tables.next_server = self.tables.next_server.max(id.0.saturating_add(1));
     }
 
@@ -199,11 +200,18 @@ impl Stores {
         let server = by.unwrap_or_else(|| self.server_of(register.server_uuid));
         let session = SessionId(self.tables.next_session);
         self.tables.next_session += 1;
-        let (recent, recent_ns) = known.map_or((0, clock_ns), |(_, s)| (s.recent, s.recent_ns));
+        let (recent, recent_ns) = known.map_or((0, clock_ns), |(_, s)| (s.recent_chunks, s.last_placed_ns));
         let mut register = register.clone();
         register.store = Some(id);
         let state = StoreState::Up(session);
-        let record = StoreRecord { server, register, state, recent, recent_ns, suspected: false };
+        let record = StoreRecord {
+            server,
+            register,
+            state,
+            recent_chunks: recent,
+            last_placed_ns: recent_ns,
+            suspected: false,
+        };
         self.tables.records.insert(id, record);
         self.tables.version += 1;
         Ok((id, server, session))
@@ -242,7 +250,8 @@ impl Stores {
     /// Counts a replica that was placed on a store.
     pub(crate) fn on_placed(&mut self, id: StoreId, clock_ns: u64) {
         let store = self.tables.records.get_mut(&id).expect("it was just chosen");
-        (store.recent, store.recent_ns) = (store.recent(clock_ns).saturating_add(RECENT_ONE), clock_ns);
+        (store.recent_chunks, store.last_placed_ns) =
+            (store.recent_chunks(clock_ns).saturating_add(PLACEMENT_WEIGHT), clock_ns);
     }
 
     /// Whether a store can pass to another chunkserver: not while it has a lease, because the new process may
@@ -265,7 +274,7 @@ impl Stores {
     }
 
     /// Refuses a chunkserver that speaks for the store of another one.
-    pub(crate) fn require_own(&self, server: ServerId, store: StoreId) -> Answer<()> {
+    pub(crate) fn require_owner(&self, server: ServerId, store: StoreId) -> Answer<()> {
         let is_own = self.get(&store).is_some_and(|known| known.server == server);
         require(is_own, Code::NotInSession, format_args!("{store}, for {server}"))
     }

@@ -11,7 +11,7 @@ use common::wire::space::{ADOPTED_CHUNKS_MAX, ADOPTING_FILES_MAX, ColdPolicy, Ti
 use common::{ChunkHandle, Code, Feature, FileId};
 
 /// A file with several names adopts the highest replication of at most this many of its directories.
-const DIRECTORIES_MAX: usize = 64;
+const LINK_PARENTS_MAX: usize = 64;
 
 impl Metadata {
     pub(crate) fn set_cold_policy(
@@ -23,7 +23,7 @@ impl Metadata {
         let directory = self.tree.directory_at(path)?;
         match policy {
             Some(policy) => {
-                self.stores.refuse_label(&policy.label)?;
+                self.stores.check_label(&policy.label)?;
                 self.cold_policies.insert(directory, policy.clone())
             }
             None => self.cold_policies.remove(&directory),
@@ -44,7 +44,7 @@ impl Metadata {
     pub(crate) fn tier_report(&self, path: &[u8]) -> Answer<TierReport> {
         let cold = self.nearest_cold_policy(&self.tree, self.tree.resolve(path)?).cloned();
         let labels = self.stores.tables().labels.iter().map(|(id, label)| (*id, label.clone())).collect();
-        Ok(TierReport { cold, labels })
+        Ok(TierReport { cold_policy: cold, labels })
     }
 
     /// Whether some policy depends on how old the data of files is.
@@ -59,11 +59,11 @@ impl Metadata {
     }
 
     /// The tree that contains a chunk's file: the live tree, or that of the snapshot that keeps the chunk.
-    pub(crate) fn tree_with(&self, handle: ChunkHandle, chunk: &Chunk) -> Option<&Tree> {
+    pub(crate) fn tree_of_chunk(&self, handle: ChunkHandle, chunk: &Chunk) -> Option<&Tree> {
         if self.tree.inodes().contains_key(&chunk.file) {
             Some(&self.tree)
         } else {
-            Some(&self.snapshots.get(&self.snapshots.kept_for(handle)?)?.tree)
+            Some(&self.snapshots.get(&self.snapshots.snapshot_keeping(handle)?)?.tree)
         }
     }
 
@@ -71,7 +71,7 @@ impl Metadata {
     /// when its file changes again: otherwise one appended line would bring a whole archive back.
     pub(crate) fn wanted_label(&self, handle: ChunkHandle, chunk: &Chunk, wall_ns: i64) -> &str {
         let own = self.label_of(handle, chunk);
-        let Some(tree) = self.tree_with(handle, chunk).filter(|_| !self.cold_policies.is_empty()) else {
+        let Some(tree) = self.tree_of_chunk(handle, chunk).filter(|_| !self.cold_policies.is_empty()) else {
             return own;
         };
         let is_within = |label: &str| {
@@ -80,7 +80,7 @@ impl Metadata {
         let is_cold = |policy: &ColdPolicy| {
             let age_ns = |changed_ns| i128::from(wall_ns) - i128::from(changed_ns);
             tree.data_time_ns(chunk.file)
-                .is_some_and(|ns| age_ns(ns) >= i128::from(policy.after_ms) * 1_000_000)
+                .is_some_and(|ns| age_ns(ns) >= i128::from(policy.unchanged_ms) * 1_000_000)
         };
         let cold = match tree.is_live(chunk.file) {
             true => self
@@ -112,8 +112,8 @@ impl Metadata {
             let own = self.file_policies[&self.tree.inodes()[&id].policy].clone();
             // Never lower the replication of a hard-linked file: the administrator may not know its other
             // names.
-            if self.tree.names(id) > 1 {
-                let directories = self.tree.parents(id).into_iter().take(DIRECTORIES_MAX);
+            if self.tree.link_count(id) > 1 {
+                let directories = self.tree.parents(id).into_iter().take(LINK_PARENTS_MAX);
                 replication =
                     directories.map(|at| self.tree.policy_of(at).replication).fold(own.replication, Ord::max);
             }
@@ -122,7 +122,7 @@ impl Metadata {
                 self.tree.set_file_policy(id, number);
             }
             for handle in handles.into_iter().filter(|handle| *handle != ChunkHandle::HOLE) {
-                self.want_replicas(handle, replication.expect("an effective policy is complete"));
+                self.set_replication(handle, replication.expect("an effective policy is complete"));
             }
         }
         Ok(MasterReply::Unfinished(unfinished))
@@ -130,17 +130,17 @@ impl Metadata {
 
     /// Changes a chunk's wanted number of replicas, but never reduces it to one: the survivor is unverified,
     /// and may be damaged. A coded chunk keeps its strips, and uses the number when it is converted back.
-    fn want_replicas(&mut self, handle: ChunkHandle, replicas: u8) {
+    fn set_replication(&mut self, handle: ChunkHandle, replicas: u8) {
         let chunk = self.chunks[&handle].clone();
-        let before = self.chunks.coding(handle).map_or(chunk.want, |coding| coding.replicas);
+        let before = self.chunks.coding(handle).map_or(chunk.replication, |coding| coding.replicas);
         let replicas = replicas.max(before.min(MIN_REPLICAS as u8));
         match chunk.code().zip(self.chunks.coding(handle)) {
             Some((code, coding)) => {
                 let stores = self.chunks.holders(&chunk).stores().to_vec();
                 self.chunks.put_coded(handle, chunk, code, stores, Coding { replicas, ..coding });
             }
-            None if chunk.want != replicas => {
-                self.chunks.put(handle, Chunk { want: replicas, ..chunk });
+            None if chunk.replication != replicas => {
+                self.chunks.put(handle, Chunk { replication: replicas, ..chunk });
                 self.discard_old_copies(handle);
             }
             None => {}

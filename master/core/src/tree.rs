@@ -21,9 +21,9 @@ use common::wire::path::Route;
 use common::{Code, FileId, Refusal};
 use data_times::DataTimes;
 use imbl::OrdMap;
-use inode::{Body, Extra, FileBody, FilePart, Inode, NOWHERE};
+use inode::{Body, FileBody, FilePart, Inode, NO_PARENT, RareAttrs};
 use name::Name;
-use packed::Packed;
+use packed::PackedMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tags::Tags;
@@ -33,7 +33,7 @@ use uploads::UploadIndex;
 /// Directories, and the inodes that they name.
 #[derive(Clone, Debug)]
 pub(crate) struct Tree {
-    inodes: Packed<FileId, Inode>,
+    inodes: PackedMap<FileId, Inode>,
     dentries: OrdMap<(FileId, Name), FileId>,
     policies: OrdMap<FileId, Policy>,
     /// The totals of everything below each directory that is not empty.
@@ -41,7 +41,7 @@ pub(crate) struct Tree {
     /// The bytes of extended attributes below each directory. Complete only in the live tree.
     attribute_totals: AttributeTotals,
     /// The attributes that few inodes have.
-    extras: OrdMap<FileId, Arc<Extra>>,
+    extras: OrdMap<FileId, Arc<RareAttrs>>,
     /// Digests of the data of objects. Any change to a file's data removes its tag.
     tags: Tags,
     /// When the data of files last changed. Complete only in the live tree.
@@ -49,9 +49,9 @@ pub(crate) struct Tree {
     /// The directories with multipart uploads. Complete only in the live tree.
     uploads: UploadIndex,
     /// Inodes that the current log entry has changed, and whether they got or lost a name.
-    changed: Vec<(FileId, bool)>,
+    changed_inodes: Vec<(FileId, bool)>,
     /// Unnamed inodes whose totals or extended attributes the current log entry has changed.
-    resized_tops: Vec<FileId>,
+    resized_orphans: Vec<FileId>,
 }
 
 /// The policy that applies where no directory sets another one.
@@ -88,14 +88,14 @@ pub(crate) fn route(path: &[u8]) -> Answer<Route<'_>> {
 }
 
 /// The result of `Tree::path_from_top` as a whole path, if it begins at the root.
-fn from_root(top: FileId, path: Vec<u8>) -> Option<Vec<u8>> {
+fn absolute_path(top: FileId, path: Vec<u8>) -> Option<Vec<u8>> {
     (top == ROOT).then(|| if path.is_empty() { b"/".to_vec() } else { path })
 }
 
 impl Tree {
     /// A tree with an empty root.
     pub fn new() -> Tree {
-        let mut inodes = Packed::new();
+        let mut inodes = PackedMap::new();
         inodes.insert(ROOT, Inode::directory(0o755, 0));
         Tree {
             inodes,
@@ -107,8 +107,8 @@ impl Tree {
             tags: Tags::new(),
             data_times: DataTimes::new(),
             uploads: UploadIndex::default(),
-            changed: vec![],
-            resized_tops: vec![],
+            changed_inodes: vec![],
+            resized_orphans: vec![],
         }
     }
 
@@ -148,7 +148,7 @@ impl Tree {
         require_at(may_remove, Code::NotYours, path)
     }
 
-    pub fn refuse_into_itself(&self, id: FileId, parent: FileId, path: &[u8]) -> Answer<()> {
+    pub fn refuse_move_into_itself(&self, id: FileId, parent: FileId, path: &[u8]) -> Answer<()> {
         require_at(!self.encloses(id, parent), Code::BadArgument, path)
     }
 
@@ -182,19 +182,19 @@ impl Tree {
         self.uploads.on_link(parent, &name);
         self.count_entry(parent, child, 1, now);
         let owning_dir = self.inodes[&child].parent;
-        if owning_dir == NOWHERE {
+        if owning_dir == NO_PARENT {
             self.set_owning_directory(child, parent);
         } else {
             self.keep_data_time(child, now);
             self.change_extra(child, |extra| {
-                if extra.names.is_empty() {
-                    extra.count_name(owning_dir, 1);
+                if extra.links_by_dir.is_empty() {
+                    extra.count_link(owning_dir, 1);
                 }
-                extra.count_name(parent, 1);
+                extra.count_link(parent, 1);
             });
         }
         self.change(child, |inode| inode.on_change(now));
-        self.changed.push((child, true));
+        self.changed_inodes.push((child, true));
     }
 
     /// Removes a name. Returns its inode, and whether that has another name.
@@ -205,20 +205,20 @@ impl Tree {
         self.count_entry(parent, child, -1, now);
         self.keep_data_time(child, now);
         self.change(child, |inode| inode.on_change(now));
-        self.changed.push((child, true));
-        if self.names(child) == 1 {
-            self.set_owning_directory(child, NOWHERE);
+        self.changed_inodes.push((child, true));
+        if self.link_count(child) == 1 {
+            self.set_owning_directory(child, NO_PARENT);
             return (child, false);
         }
         let owning_dir = self.inodes[&child].parent;
         let mut heir = owning_dir;
         self.change_extra(child, |extra| {
-            extra.count_name(parent, -1);
-            if extra.names.iter().all(|(at, _)| *at != owning_dir) {
-                heir = extra.names[0].0;
+            extra.count_link(parent, -1);
+            if extra.links_by_dir.iter().all(|(at, _)| *at != owning_dir) {
+                heir = extra.links_by_dir[0].0;
             }
-            if extra.names.iter().map(|(_, count)| *count).sum::<u32>() == 1 {
-                extra.names.clear();
+            if extra.links_by_dir.iter().map(|(_, count)| *count).sum::<u32>() == 1 {
+                extra.links_by_dir.clear();
             }
         });
         if heir != owning_dir {
@@ -227,16 +227,17 @@ impl Tree {
         (child, true)
     }
 
-    pub fn names(&self, id: FileId) -> u32 {
-        let named = u32::from(self.inodes[&id].parent != NOWHERE);
-        let several = self.extras.get(&id).map_or(0, |e| e.names.iter().map(|(_, count)| *count).sum());
+    pub fn link_count(&self, id: FileId) -> u32 {
+        let named = u32::from(self.inodes[&id].parent != NO_PARENT);
+        let several =
+            self.extras.get(&id).map_or(0, |e| e.links_by_dir.iter().map(|(_, count)| *count).sum());
         several.max(named)
     }
 
     /// All names of a file, of which the caller knows one. Those in its owning directory come first. For a file
     /// with several names, this searches each directory that has one.
     pub fn names_of(&self, id: FileId, dir: FileId, name: &[u8]) -> Vec<(FileId, Vec<u8>)> {
-        let mut counts = self.extras.get(&id).map_or(vec![], |extra| extra.names.clone());
+        let mut counts = self.extras.get(&id).map_or(vec![], |extra| extra.links_by_dir.clone());
         if counts.is_empty() {
             return vec![(dir, name.to_vec())];
         }
@@ -251,34 +252,34 @@ impl Tree {
 
     /// The directories that name an inode.
     pub fn parents(&self, id: FileId) -> Vec<FileId> {
-        let home = self.inodes.get(&id).map_or(NOWHERE, |inode| inode.parent);
-        match self.extras.get(&id).map(|e| &e.names).filter(|names| !names.is_empty()) {
+        let home = self.inodes.get(&id).map_or(NO_PARENT, |inode| inode.parent);
+        match self.extras.get(&id).map(|e| &e.links_by_dir).filter(|names| !names.is_empty()) {
             Some(names) => names.iter().map(|(parent, _)| *parent).collect(),
-            None => Some(home).into_iter().filter(|home| *home != NOWHERE).collect(),
+            None => Some(home).into_iter().filter(|home| *home != NO_PARENT).collect(),
         }
     }
 
     /// Whether a directory can be reached from the root.
     pub fn is_live(&self, directory: FileId) -> bool {
-        directory == ROOT || self.above(directory).last() == Some(ROOT)
+        directory == ROOT || self.ancestors(directory).last() == Some(ROOT)
     }
 
-    /// Makes `parent` the owning directory of an inode; with `NOWHERE`, it has none.
+    /// Makes `parent` the owning directory of an inode; with `NO_PARENT`, it has none.
     fn set_owning_directory(&mut self, id: FileId, parent: FileId) {
         self.move_usage_to(id, parent);
-        self.changed.push((id, false));
+        self.changed_inodes.push((id, false));
     }
 
     /// Moves an inode's usage to another owning directory, without recording a change for the mounts' caches.
     pub fn move_usage_to(&mut self, id: FileId, parent: FileId) {
         let (weight, attributes, before) =
-            (self.weight(id), self.attribute_bytes(id), self.inodes[&id].parent);
-        if before != NOWHERE {
+            (self.subtree_totals(id), self.attribute_bytes(id), self.inodes[&id].parent);
+        if before != NO_PARENT {
             self.update_totals(before, weight, Totals::NOTHING);
             self.update_attribute_totals(before, attributes, 0);
         }
         self.inodes.get_mut(&id).expect("the inode exists").parent = parent;
-        if parent != NOWHERE {
+        if parent != NO_PARENT {
             self.update_totals(parent, Totals::NOTHING, weight);
             self.update_attribute_totals(parent, 0, attributes);
         }
@@ -303,20 +304,20 @@ impl Tree {
     /// Changes an inode, but nothing that the totals count.
     pub fn change(&mut self, id: FileId, how: impl FnOnce(&mut Inode)) {
         how(self.inodes.get_mut(&id).expect("the inode exists"));
-        self.changed.push((id, false));
+        self.changed_inodes.push((id, false));
     }
 
-    pub fn change_extra(&mut self, id: FileId, how: impl FnOnce(&mut Extra)) {
+    pub fn change_extra(&mut self, id: FileId, how: impl FnOnce(&mut RareAttrs)) {
         let mut extra = self.extras.remove(&id).unwrap_or_default();
         let before = extra.xattr_bytes() as u64;
         how(Arc::make_mut(&mut extra));
         let now = extra.xattr_bytes() as u64;
-        if *extra != Extra::default() {
+        if *extra != RareAttrs::default() {
             self.extras.insert(id, extra);
         }
         if now != before {
             match self.inodes[&id].parent {
-                NOWHERE => self.note_resized_top(&[id]),
+                NO_PARENT => self.note_resized_orphan(&[id]),
                 parent => self.update_attribute_totals(parent, before, now),
             }
         }
@@ -329,12 +330,12 @@ impl Tree {
 
     /// Changes the contents of a file in place, which takes no longer for a large file, and updates the totals.
     pub fn change_file(&mut self, id: FileId, how: impl FnOnce(&mut Inode)) {
-        let before = self.weight(id);
+        let before = self.subtree_totals(id);
         self.change(id, how);
         self.on_data_changed(id);
         let parent = self.inodes[&id].parent;
-        if parent != NOWHERE {
-            self.update_totals(parent, before, self.weight(id));
+        if parent != NO_PARENT {
+            self.update_totals(parent, before, self.subtree_totals(id));
         }
     }
 
@@ -351,14 +352,14 @@ impl Tree {
         self.change(id, |inode| (inode.mtime_ns, inode.ctime_ns) = (mtime_ns, now));
     }
 
-    /// Call this before changing the modification time. An access time that is only implied by `TIMES_AGREE`
+    /// Call this before changing the modification time. An access time that is only implied by `ATIME_IS_MTIME`
     /// is stored explicitly, so that it keeps its value.
     pub fn keep_atime(&mut self, id: FileId) {
         let inode = &self.inodes[&id];
-        if inode.times_agree() {
+        if inode.atime_is_mtime() {
             let atime_ns = Some(inode.mtime_ns);
             self.change_extra(id, |extra| extra.atime_ns = atime_ns);
-            self.change(id, |inode| inode.set_times_agree(false));
+            self.change(id, |inode| inode.set_atime_is_mtime(false));
         }
     }
 
@@ -385,25 +386,25 @@ impl Tree {
         if let Some(atime) = atime {
             let agree = atime == self.inodes[&id].mtime_ns;
             self.change_extra(id, |extra| extra.atime_ns = Some(atime).filter(|_| !agree));
-            self.change(id, |inode| inode.set_times_agree(agree));
+            self.change(id, |inode| inode.set_atime_is_mtime(agree));
         }
     }
 
     /// The directories above an inode, from the nearest to the root.
-    pub fn above(&self, id: FileId) -> impl Iterator<Item = FileId> {
-        let up = |at: &FileId| self.inodes.get(at).map(|inode| inode.parent).filter(|at| *at != NOWHERE);
+    pub fn ancestors(&self, id: FileId) -> impl Iterator<Item = FileId> {
+        let up = |at: &FileId| self.inodes.get(at).map(|inode| inode.parent).filter(|at| *at != NO_PARENT);
         std::iter::successors(up(&id), up)
     }
 
     /// The inode itself, and then the directories above it.
     pub fn upwards(&self, id: FileId) -> impl Iterator<Item = FileId> {
-        std::iter::once(id).chain(self.above(id))
+        std::iter::once(id).chain(self.ancestors(id))
     }
 
     /// The highest ancestor of an inode: the root, or an inode without a name.
-    pub fn top_of(&self, id: FileId) -> FileId {
+    pub fn top_ancestor(&self, id: FileId) -> FileId {
         // In a damaged Raft snapshot, the directories can form a cycle.
-        self.above(id).take(self.inodes.len()).last().unwrap_or(id)
+        self.ancestors(id).take(self.inodes.len()).last().unwrap_or(id)
     }
 
     /// Whether an inode is `root`, or its owning directory lies within that.
@@ -416,7 +417,7 @@ impl Tree {
     /// administrators only, not for the data path.
     pub fn path_of(&self, id: FileId) -> Option<Vec<u8>> {
         let (top, path) = self.path_from_top(id)?;
-        from_root(top, path)
+        absolute_path(top, path)
     }
 
     /// The paths of these directories, omitting deleted ones. Each ancestor is scanned only once, however
@@ -424,7 +425,7 @@ impl Tree {
     pub fn paths_of(&self, directories: &[FileId]) -> impl Iterator<Item = (FileId, Vec<u8>)> {
         let mut sought: BTreeMap<FileId, BTreeSet<FileId>> = BTreeMap::new();
         for mut at in directories.iter().copied() {
-            for parent in self.above(at) {
+            for parent in self.ancestors(at) {
                 if !sought.entry(parent).or_default().insert(at) {
                     break;
                 }
@@ -437,7 +438,7 @@ impl Tree {
         }
         directories.iter().filter_map(move |id| {
             let (top, path) = self.path_by_names(*id, |_, child| names.get(&child).copied())?;
-            Some((*id, from_root(top, path)?))
+            Some((*id, absolute_path(top, path)?))
         })
     }
 
@@ -461,7 +462,7 @@ impl Tree {
     ) -> Option<(FileId, Vec<u8>)> {
         let mut names: Vec<Vec<u8>> = vec![];
         let mut at = id;
-        for parent in self.above(id) {
+        for parent in self.ancestors(id) {
             if names.iter().map(|n| n.len() + 1).sum::<usize>() > PATH_BYTES_MAX {
                 names.push(b"...".to_vec());
                 names.reverse();

@@ -7,7 +7,7 @@
 //! authority is logged. If the procedure is interrupted, it restarts and reuses the certificates already issued.
 
 use crate::certificates::{founding, rotation};
-use crate::config::{CREDENTIAL, FOUNDING};
+use crate::config::{CREDENTIAL_FILE, FOUNDING_FILE};
 use crate::directory::{credential, remove_if_exists};
 use crate::raft::members;
 use crate::server::Master;
@@ -17,7 +17,7 @@ use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{ClusterId, Code, Feature, PeerIdentity, Principal, PublicKey};
 use common_net::{Authority, Conn, Credential, CredentialFile, Plain, Token, join};
 use futures::future::try_join_all;
-use master_core::{AccessCommand, Command, Founder, Reply};
+use master_core::{AccessCommand, Command, InitialMember, Reply};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -36,13 +36,13 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(5);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// A master accepts connections without TLS for this long after its state has left permissive mode: just
 /// after a start, the state may be stale. The leader refuses the requests on such connections anyway.
-const REFUSE_AFTER: Duration = Duration::from_secs(60);
+const REFUSE_PLAIN_AFTER: Duration = Duration::from_secs(60);
 /// File that holds a master's new certificate until the master uses it.
 const JOIN_FILE: &str = "joining.toml";
 
 /// In-memory state of a master while certificates are being enabled.
 #[derive(Default)]
-pub struct Rollout {
+pub struct TlsRollout {
     dir: PathBuf,
     pending: Mutex<Option<PendingAuthority>>,
     /// Held while this master gets a certificate.
@@ -56,39 +56,40 @@ struct PendingAuthority {
     authority: Authority,
     /// The masters currently invited to request a certificate. No others get one, because any caller can
     /// claim any master's id.
-    invited: BTreeSet<u64>,
+    invited_masters: BTreeSet<u64>,
     /// The first key that each master presented. The file `founding` preserves these across restarts.
-    keys: BTreeMap<u64, PublicKey>,
+    master_keys: BTreeMap<u64, PublicKey>,
 }
 
-impl Rollout {
-    pub fn new(dir: PathBuf) -> Rollout {
-        Rollout { dir, ..Rollout::default() }
+impl TlsRollout {
+    pub fn new(dir: PathBuf) -> TlsRollout {
+        TlsRollout { dir, ..TlsRollout::default() }
     }
 
     /// Reads the credential file `name` from this master's directory.
-    fn file(&self, name: &str) -> Option<CredentialFile> {
+    fn read_credential(&self, name: &str) -> Option<CredentialFile> {
         CredentialFile::parse(&std::fs::read_to_string(self.dir.join(name)).ok()?).ok()
     }
 
     /// Whether this master has a certificate of this authority.
     fn has_certificate_of(&self, authority: &PublicKey) -> bool {
-        self.file(CREDENTIAL).is_some_and(|file| is_signed_by(&file, authority))
+        self.read_credential(CREDENTIAL_FILE).is_some_and(|file| is_signed_by(&file, authority))
     }
 
-    fn remove(&self, name: &str) -> anyhow::Result<()> {
+    fn remove_file(&self, name: &str) -> anyhow::Result<()> {
         let path = self.dir.join(name);
         remove_if_exists(&path).with_context(|| format!("delete {}", path.display()))
     }
 
-    fn begin(&self, private: &common::Secret, founders: &[Founder]) -> anyhow::Result<()> {
+    fn begin(&self, private: &common::Secret, founders: &[InitialMember]) -> anyhow::Result<()> {
         let authority = Authority::from_secret(private).map_err(anyhow::Error::msg)?;
-        let key_of_master = |founder: &Founder| match founder.who {
+        let key_of_master = |founder: &InitialMember| match founder.who {
             Principal::Master(id) => Some((id, founder.key)),
             Principal::Server(_) | Principal::Client(_) => None,
         };
         let keys = founders.iter().filter_map(key_of_master).collect();
-        *self.pending.lock() = Some(PendingAuthority { authority, invited: BTreeSet::new(), keys });
+        *self.pending.lock() =
+            Some(PendingAuthority { authority, invited_masters: BTreeSet::new(), master_keys: keys });
         Ok(())
     }
 
@@ -96,9 +97,9 @@ impl Rollout {
     fn set_invited(&self, id: u64, is_invited: bool) {
         if let Some(signing) = &mut *self.pending.lock() {
             if is_invited {
-                signing.invited.insert(id)
+                signing.invited_masters.insert(id)
             } else {
-                signing.invited.remove(&id)
+                signing.invited_masters.remove(&id)
             };
         }
     }
@@ -106,12 +107,12 @@ impl Rollout {
     /// Withdraws all invitations, including those whose requests were cancelled.
     fn withdraw_invitations(&self) {
         if let Some(signing) = &mut *self.pending.lock() {
-            signing.invited.clear();
+            signing.invited_masters.clear();
         }
     }
 
     fn key_of(&self, id: u64) -> Option<PublicKey> {
-        self.pending.lock().as_ref()?.keys.get(&id).copied()
+        self.pending.lock().as_ref()?.master_keys.get(&id).copied()
     }
 
     /// Checks that a master presents the key that was first certified for its id.
@@ -136,7 +137,7 @@ impl Rollout {
         })
         .await??;
         if let Some(signing) = &mut *self.pending.lock() {
-            signing.keys.insert(id, key);
+            signing.master_keys.insert(id, key);
         }
         Ok(true)
     }
@@ -144,7 +145,7 @@ impl Rollout {
     /// Signs a certificate for a master that was invited to request one.
     async fn sign(&self, cluster: ClusterId, applicant: &Applicant) -> Option<MasterReply> {
         let Role::Master { id: Some(id) } = applicant.role else { return None };
-        let is_invited = |signing: &PendingAuthority| signing.invited.contains(&id);
+        let is_invited = |signing: &PendingAuthority| signing.invited_masters.contains(&id);
         if !self.pending.lock().as_ref().is_some_and(is_invited) {
             return None;
         }
@@ -164,8 +165,8 @@ impl Rollout {
     }
 }
 
-fn founder(id: u64, key: PublicKey) -> Founder {
-    Founder { who: Principal::Master(id), key, name: String::new() }
+fn founder(id: u64, key: PublicKey) -> InitialMember {
+    InitialMember { who: Principal::Master(id), key, name: String::new() }
 }
 
 fn key_conflict_message(id: u64) -> String {
@@ -180,12 +181,12 @@ fn is_signed_by(file: &CredentialFile, authority: &PublicKey) -> bool {
 }
 
 /// Background task that enables certificates once the file `founding` appears.
-pub async fn run(master: Arc<Master>, rollout: Arc<Rollout>) {
+pub async fn run(master: Arc<Master>, rollout: Arc<TlsRollout>) {
     let (mut last, mut refused_since) = (String::new(), None);
     let mut is_followed = master.credentials.get().is_some();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let is_founded = || master.leader.state().access().is_founded();
+        let is_founded = || master.leader.state().access().has_authority();
         if !is_followed && master.credentials.get().is_some() && is_founded() {
             tracing::info!("this master knows the authority");
             is_followed = true;
@@ -202,8 +203,12 @@ pub async fn run(master: Arc<Master>, rollout: Arc<Rollout>) {
     }
 }
 
-async fn step(master: &Master, rollout: &Rollout, refused_since: &mut Option<Instant>) -> anyhow::Result<()> {
-    follow_state(master, refused_since).await?;
+async fn step(
+    master: &Master,
+    rollout: &TlsRollout,
+    refused_since: &mut Option<Instant>,
+) -> anyhow::Result<()> {
+    update_plain_policy(master, refused_since).await?;
     // A new cluster that begins with certificates is founded by `founding.rs`.
     if !master.credentials.accept_plain() {
         return Ok(());
@@ -219,10 +224,10 @@ async fn step(master: &Master, rollout: &Rollout, refused_since: &mut Option<Ins
 }
 
 /// Accepts callers without TLS as long as the replicated state is permissive.
-async fn follow_state(master: &Master, refused_since: &mut Option<Instant>) -> anyhow::Result<()> {
+async fn update_plain_policy(master: &Master, refused_since: &mut Option<Instant>) -> anyhow::Result<()> {
     let (is_founded, is_permissive) = {
         let state = master.leader.state();
-        (state.access().is_founded(), state.access().is_permissive())
+        (state.access().has_authority(), state.access().is_permissive())
     };
     if !is_founded || master.credentials.get().is_none() {
         return Ok(());
@@ -233,7 +238,7 @@ async fn follow_state(master: &Master, refused_since: &mut Option<Instant>) -> a
             set_plain(master, Plain::Accepted).await?;
         }
     } else if master.credentials.plain() != Plain::Refused
-        && refused_since.get_or_insert_with(Instant::now).elapsed() > REFUSE_AFTER
+        && refused_since.get_or_insert_with(Instant::now).elapsed() > REFUSE_PLAIN_AFTER
     {
         set_plain(master, Plain::Refused).await?;
     }
@@ -262,20 +267,20 @@ async fn install_certificate(master: &Master, file: &CredentialFile) -> anyhow::
 /// Gives all masters certificates and the cluster its authority.
 async fn enable_certificates(
     master: &Master,
-    rollout: &Rollout,
+    rollout: &TlsRollout,
     authority: master_core::AuthorityKey,
-    mut founders: Vec<Founder>,
+    mut founders: Vec<InitialMember>,
 ) -> anyhow::Result<()> {
     let public = authority.public;
     let state = || master.leader.state();
-    if state().access().is_founded() {
-        return rollout.remove(FOUNDING);
+    if state().access().has_authority() {
+        return rollout.remove_file(FOUNDING_FILE);
     }
     let term = take_lead(master).await?;
-    let _turn = master.changes.lock().await;
+    let _turn = master.membership_lock.lock().await;
     master.leader.ensure_linearizable().await.map_err(|_| anyhow!("this master does not lead any more"))?;
-    if state().access().is_founded() {
-        return rollout.remove(FOUNDING);
+    if state().access().has_authority() {
+        return rollout.remove_file(FOUNDING_FILE);
     }
     ensure!(state().has(Feature::Certificates), "not all masters know certificates: upgrade them first");
 
@@ -308,7 +313,7 @@ async fn enable_certificates(
         }
     }
     tracing::info!("the cluster has certificates, and still serves callers without one");
-    rollout.remove(FOUNDING)
+    rollout.remove_file(FOUNDING_FILE)
 }
 
 /// Asks the leader to hand over to this master, and returns the term in which it leads.
@@ -340,7 +345,7 @@ pub(crate) async fn call_peer(conn: &Conn, request: &MasterRequest, limit: Durat
 }
 
 /// Issues this master's own certificate, unless it already has one.
-async fn certify_itself(master: &Master, rollout: &Rollout, public: &PublicKey) -> anyhow::Result<()> {
+async fn certify_itself(master: &Master, rollout: &TlsRollout, public: &PublicKey) -> anyhow::Result<()> {
     if rollout.has_certificate_of(public) {
         return Ok(());
     }
@@ -359,7 +364,7 @@ async fn certify_itself(master: &Master, rollout: &Rollout, public: &PublicKey) 
 }
 
 /// Asks another master to obtain its certificate, unless it has one.
-async fn certify(master: &Master, rollout: &Rollout, id: u64, authority: PublicKey) -> anyhow::Result<()> {
+async fn certify(master: &Master, rollout: &TlsRollout, id: u64, authority: PublicKey) -> anyhow::Result<()> {
     let done = async {
         let (conn, _) = master.peers.dial(id, REPLY_TIMEOUT).await?;
         if let PeerIdentity::Member { key, .. } = conn.identity() {
@@ -376,7 +381,7 @@ async fn certify(master: &Master, rollout: &Rollout, id: u64, authority: PublicK
 /// Asks another master to make only TLS connections from now on. Returns that master's key.
 async fn require_tls_of(
     master: &Master,
-    rollout: &Rollout,
+    rollout: &TlsRollout,
     id: u64,
     authority: PublicKey,
 ) -> anyhow::Result<PublicKey> {
@@ -409,7 +414,7 @@ fn close_request(authority: PublicKey) -> MasterRequest {
 /// requests.
 pub async fn answer(
     master: &Master,
-    rollout: &Rollout,
+    rollout: &TlsRollout,
     caller: &PeerIdentity,
     request: &MasterRequest,
 ) -> Option<MasterReply> {
@@ -433,14 +438,14 @@ pub async fn answer(
 /// makes this master stop opening plain connections.
 async fn on_close(
     master: &Master,
-    rollout: &Rollout,
+    rollout: &TlsRollout,
     caller: &PeerIdentity,
     authority: &PublicKey,
 ) -> anyhow::Result<()> {
     // Wait for an earlier attempt, as the leader may have restarted during it. The leader signs only while
     // its `Close` request is pending here.
     let _turn = rollout.join_lock.lock().await;
-    let is_founded = master.leader.state().access().is_founded();
+    let is_founded = master.leader.state().access().has_authority();
     ensure!(!is_founded, "the cluster has an authority");
     let other = master.leader.current_leader().filter(|leader| *leader != master.id);
     let leader = other.context("no other master leads")?;
@@ -467,10 +472,10 @@ async fn on_close(
     let group = members(&master.leader.raft);
     let addr = group.get(&leader).context("the leader is no member")?.addr.clone();
     if rollout
-        .file(JOIN_FILE)
+        .read_credential(JOIN_FILE)
         .is_some_and(|file| file.certificate.is_some() && !is_signed_by(&file, authority))
     {
-        rollout.remove(JOIN_FILE)?;
+        rollout.remove_file(JOIN_FILE)?;
     }
     // The leader requires no token secret: it signs only for the members of its group.
     let token = Token::new(addr, master.cluster, *authority);
@@ -479,10 +484,10 @@ async fn on_close(
         joined = join(&token, Role::Master { id: Some(master.id) }, &path) => joined?,
         () = wait_for_other_leader(master, leader) => bail!("another master leads now"),
     };
-    let file = rollout.file(JOIN_FILE).context("the certificate was not saved")?;
+    let file = rollout.read_credential(JOIN_FILE).context("the certificate was not saved")?;
     install_certificate(master, &file).await?;
-    rollout.remove(FOUNDING)?;
-    rollout.remove(JOIN_FILE)
+    rollout.remove_file(FOUNDING_FILE)?;
+    rollout.remove_file(JOIN_FILE)
 }
 
 /// Waits until a master other than `leader` leads.
@@ -506,7 +511,7 @@ mod tests {
             let Ok(Some(AccessCommand::Found { authority, members })) = founding::read(home.path()) else {
                 panic!("the file is there")
             };
-            let rollout = Rollout::new(home.path().into());
+            let rollout = TlsRollout::new(home.path().into());
             rollout.begin(&authority.private, &members).expect("the key is valid");
             rollout
         };

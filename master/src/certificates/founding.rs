@@ -8,12 +8,12 @@ use anyhow::{Context, ensure};
 use common::wire::client_master::MasterReply;
 use common::{ClusterId, Feature, Principal};
 use common_net::{Authority, CredentialFile, write_for_owner_of_directory};
-use master_core::{AccessCommand, AuthorityKey, Command, Founder, Reply};
+use master_core::{AccessCommand, AuthorityKey, Command, InitialMember, Reply};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use crate::config::FOUNDING;
+pub use crate::config::FOUNDING_FILE;
 
 /// How often a master checks whether the cluster is founded.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -24,20 +24,20 @@ pub struct Founding {
     cluster: ClusterId,
     masters: Vec<String>,
     authority: Authority,
-    members: Vec<Founder>,
+    initial_members: Vec<InitialMember>,
 }
 
 impl Founding {
     /// Generates a new authority. `masters` are the masters' addresses.
     pub fn new(cluster: ClusterId, masters: Vec<String>) -> Founding {
-        Founding { cluster, masters, authority: Authority::new(), members: vec![] }
+        Founding { cluster, masters, authority: Authority::new(), initial_members: vec![] }
     }
 
     /// Makes the credential of a member. A client becomes an administrator. `name` is the unique name of a
     /// client, or the host of a server.
     pub fn admit(&mut self, who: Principal, name: &str) -> CredentialFile {
         let (file, key) = self.authority.credential(self.cluster, &self.masters, who);
-        self.members.push(Founder { who, key, name: name.into() });
+        self.initial_members.push(InitialMember { who, key, name: name.into() });
         file
     }
 
@@ -45,21 +45,21 @@ impl Founding {
     /// lead first.
     pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
         let authority = AuthorityKey { public: self.authority.public(), private: self.authority.secret() };
-        let entry = AccessCommand::Found { authority, members: self.members.clone() };
+        let entry = AccessCommand::Found { authority, members: self.initial_members.clone() };
         save(dir, &entry)
     }
 }
 
 /// Writes the log entry into the directory of a master.
 pub(crate) fn save(dir: &Path, entry: &AccessCommand) -> anyhow::Result<()> {
-    let path = dir.join(FOUNDING);
+    let path = dir.join(FOUNDING_FILE);
     write_for_owner_of_directory(&path, &common::wire::to_vec(entry))
         .with_context(|| format!("write {}", path.display()))
 }
 
 /// The log entry in a master's directory, if there is one.
 pub(crate) fn read(dir: &Path) -> anyhow::Result<Option<AccessCommand>> {
-    let path = dir.join(FOUNDING);
+    let path = dir.join(FOUNDING_FILE);
     let Some(bytes) = read_if_exists(&path, std::fs::read)? else { return Ok(None) };
     let entry = common::wire::from_slice::<AccessCommand>(&bytes).ok();
     let entry = entry.filter(|entry| matches!(entry, AccessCommand::Found { .. }));
@@ -72,7 +72,7 @@ pub(crate) async fn run(master: Arc<Master>, entry: AccessCommand) {
     loop {
         let (has_certificates, is_founded) = {
             let state = master.leader.state();
-            (state.has(Feature::Certificates), state.access().is_founded())
+            (state.has(Feature::Certificates), state.access().has_authority())
         };
         if is_founded {
             break;
@@ -95,7 +95,7 @@ pub(crate) async fn run(master: Arc<Master>, entry: AccessCommand) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     // The file contains the authority's private key, which is in the masters' log now.
-    while let Err(error) = remove_if_exists(&master.dir.join(FOUNDING)) {
+    while let Err(error) = remove_if_exists(&master.dir.join(FOUNDING_FILE)) {
         tracing::warn!(%error, "cannot delete the file `founding`: trying again");
         tokio::time::sleep(DELETE_RETRY_DELAY).await;
     }

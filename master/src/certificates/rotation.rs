@@ -5,7 +5,7 @@ mod acceptance;
 mod trust;
 
 use crate::certificates::enable;
-use crate::config::CREDENTIAL;
+use crate::config::CREDENTIAL_FILE;
 use crate::directory::{credential, read_if_exists};
 use crate::server::Master;
 use anyhow::{Context, bail};
@@ -27,11 +27,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const ROTATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A master that has had no contact with other masters for this time may have missed the end of a rotation. The others then accept
 /// only a certificate of the latest authority.
-const ALONE_AFTER: Duration = Duration::from_secs(10);
+const ISOLATED_AFTER: Duration = Duration::from_secs(10);
 /// How long the leader has to accept a connection, and to answer.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// File that holds this master's new key until the key is certified.
-const NEW_KEY: &str = "new-key.toml";
+const NEW_KEY_FILE: &str = "new-key.toml";
 /// Maximum number of members in one `Renewed` log entry.
 const RENEWED_PER_ENTRY_MAX: usize = 1024;
 
@@ -40,10 +40,10 @@ pub async fn follow(master: Arc<Master>) {
     let Some(mut seen) = master.credentials.get().map(|own| own.authorities().to_vec()) else { return };
     let (mut last, mut ended) = (String::new(), RetiredAuthorities::default());
     loop {
-        pause(&master, &mut seen).await;
+        wait_for_change(&master, &mut seen).await;
         // Local steps come first. All steps run even if one fails: a rotation must also end for a master that
         // could not replace its key.
-        let renewed = renew(&master, &mut ended).await;
+        let renewed = renew_credential(&master, &mut ended).await;
         let replaced = replace_key(&master).await;
         record_renewed(&master).await;
         let named = save_master_addrs(&master).await;
@@ -57,11 +57,11 @@ pub async fn follow(master: Arc<Master>) {
 }
 
 /// Waits for `POLL_INTERVAL`, or until the state has other authorities than those `seen` last.
-async fn pause(master: &Master, seen: &mut Vec<PublicKey>) {
+async fn wait_for_change(master: &Master, seen: &mut Vec<PublicKey>) {
     let began = Instant::now();
     while began.elapsed() < POLL_INTERVAL {
         tokio::time::sleep(ROTATION_POLL_INTERVAL).await;
-        let trusted = trusted(master);
+        let trusted = trusted_authorities(master);
         if trusted != *seen && !is_state_older(seen, &trusted) {
             *seen = trusted;
             return;
@@ -70,22 +70,22 @@ async fn pause(master: &Master, seen: &mut Vec<PublicKey>) {
 }
 
 /// The authorities in the state, the latest first.
-fn trusted(master: &Master) -> Vec<PublicKey> {
-    master.leader.state().access().trusted()
+fn trusted_authorities(master: &Master) -> Vec<PublicKey> {
+    master.leader.state().access().trusted_keys()
 }
 
 /// Keeps the addresses of all masters in the credential file: an administrator uses it when the first master is lost.
 async fn save_master_addrs(master: &Master) -> anyhow::Result<()> {
     let mut masters = master.master_addrs();
     masters.sort();
-    let text = std::fs::read_to_string(master.dir.join(CREDENTIAL))?;
+    let text = std::fs::read_to_string(master.dir.join(CREDENTIAL_FILE))?;
     let mut file = CredentialFile::parse(&text).map_err(anyhow::Error::msg)?;
     file.masters.sort();
     if masters.is_empty() || masters == file.masters {
         return Ok(());
     }
     file.masters = masters;
-    save(&master.dir, CREDENTIAL, &file).await
+    save(&master.dir, CREDENTIAL_FILE, &file).await
 }
 
 /// As the leader, writes to the log which members have shown a certificate of the latest authority. The next leader
@@ -102,7 +102,7 @@ async fn record_renewed(master: &Master) {
             return;
         }
         let access = state.access();
-        members.retain(|who| !matches!(who, Principal::Master(_)) && access.is_outdated(*who));
+        members.retain(|who| !matches!(who, Principal::Master(_)) && access.needs_renewal(*who));
         members.retain(|who| access.key_of(*who).is_some());
     }
     members.truncate(RENEWED_PER_ENTRY_MAX);
@@ -123,16 +123,16 @@ async fn replace_key(master: &Master) -> anyhow::Result<()> {
         let who = Principal::Master(master.id);
         // Wait until the credential has the new authority. Registering the key lets the rotation end, and a
         // credential that had missed the rotation's start would make the state look stale for ever.
-        let has_followed = own.authorities().starts_with(&access.trusted());
+        let has_followed = own.authorities().starts_with(&access.trusted_keys());
         has_followed
             && state.has(Feature::LimitedClients)
-            && access.is_outdated(who)
+            && access.needs_renewal(who)
             && access.key_of(who).is_some()
     };
     if !needs_one {
         return Ok(());
     }
-    let key = match begun_key(&master.dir)? {
+    let key = match pending_key(&master.dir)? {
         Some((_, key)) if Some(key) != own.key() => key,
         _ => {
             let (secret, key) = new_key();
@@ -142,7 +142,7 @@ async fn replace_key(master: &Master) -> anyhow::Result<()> {
             };
             // Save the key before registering it: the masters must never record a key that a crash could
             // lose.
-            save(&master.dir, NEW_KEY, &file).await?;
+            save(&master.dir, NEW_KEY_FILE, &file).await?;
             key
         }
     };
@@ -160,8 +160,8 @@ async fn replace_key(master: &Master) -> anyhow::Result<()> {
 }
 
 /// The new key that this master has generated for the current rotation, or for an earlier one.
-fn begun_key(dir: &Path) -> anyhow::Result<Option<(CredentialFile, PublicKey)>> {
-    let path = dir.join(NEW_KEY);
+fn pending_key(dir: &Path) -> anyhow::Result<Option<(CredentialFile, PublicKey)>> {
+    let path = dir.join(NEW_KEY_FILE);
     let Some(text) = read_if_exists(&path, std::fs::read_to_string)? else { return Ok(None) };
     let file = CredentialFile::parse(&text).map_err(anyhow::Error::msg);
     let file = file.with_context(|| path.display().to_string())?;
@@ -171,20 +171,25 @@ fn begun_key(dir: &Path) -> anyhow::Result<Option<(CredentialFile, PublicKey)>> 
 
 /// Changes the credential file to what the state demands: the trusted authorities, and a certificate for the present
 /// key. Each master has the authority's key in its state, and signs for itself.
-async fn renew(master: &Master, ended: &mut RetiredAuthorities) -> anyhow::Result<()> {
-    let is_alone = master.leader.leading_term().is_none() && master.contacts.silence() > ALONE_AFTER;
+async fn renew_credential(master: &Master, ended: &mut RetiredAuthorities) -> anyhow::Result<()> {
+    let is_alone = master.leader.leading_term().is_none() && master.contacts.peer_silence() > ISOLATED_AFTER;
     let (who, Some(own)) = (Principal::Master(master.id), master.credentials.get()) else { return Ok(()) };
     let (trusted, authority, key, knows_own) = {
         let state = master.leader.state();
         let access = state.access();
-        if is_state_older(own.authorities(), &access.trusted()) {
+        if is_state_older(own.authorities(), &access.trusted_keys()) {
             return Ok(());
         }
         let shown = own.key().map(|key| PeerIdentity::Member { who, key });
         let authority = if is_alone { access.authority() } else { access.authority_for(who) };
         // The state has no key for a master that was removed, or whose admission is not applied here yet.
         let (Some(authority), Some(key)) = (authority.cloned(), access.key_of(who)) else { return Ok(()) };
-        (access.trusted(), authority, key, shown.is_some_and(|shown| access.recognizes(&shown, 0).is_ok()))
+        (
+            access.trusted_keys(),
+            authority,
+            key,
+            shown.is_some_and(|shown| access.check_member(&shown, 0).is_ok()),
+        )
     };
     // After a restore from a backup, the private key of the earlier authority is lost until the rotation ends.
     let is_signed = authority.private.0.is_empty()
@@ -193,11 +198,11 @@ async fn renew(master: &Master, ended: &mut RetiredAuthorities) -> anyhow::Resul
     if is_signed && own.authorities() == accepted {
         return Ok(());
     }
-    let text = std::fs::read_to_string(master.dir.join(CREDENTIAL))?;
+    let text = std::fs::read_to_string(master.dir.join(CREDENTIAL_FILE))?;
     let mut file = CredentialFile::parse(&text).map_err(anyhow::Error::msg)?;
     if !is_signed {
         if own.key() != Some(key) {
-            match begun_key(&master.dir)?.filter(|(_, new)| *new == key) {
+            match pending_key(&master.dir)?.filter(|(_, new)| *new == key) {
                 Some((new, _)) => file.key = new.key,
                 None if knows_own => bail!(
                     "another host has given the masters a new key for this master: remove this master, and add one with a new id"
@@ -208,20 +213,22 @@ async fn renew(master: &Master, ended: &mut RetiredAuthorities) -> anyhow::Resul
         let authority = Authority::from_secret(&authority.private).map_err(anyhow::Error::msg)?;
         file = file.renewed(vec![], Some(&authority.sign(master.cluster, who, &key)));
     }
-    replace(master, &file.renewed(names(&accepted), None)).await?;
-    match begun_key(&master.dir)? {
-        Some((_, new)) if !is_signed && new == key => Ok(std::fs::remove_file(master.dir.join(NEW_KEY))?),
+    replace_credential(master, &file.renewed(key_strings(&accepted), None)).await?;
+    match pending_key(&master.dir)? {
+        Some((_, new)) if !is_signed && new == key => {
+            Ok(std::fs::remove_file(master.dir.join(NEW_KEY_FILE))?)
+        }
         _ => Ok(()),
     }
 }
 
-fn names(keys: &[PublicKey]) -> Vec<String> {
+fn key_strings(keys: &[PublicKey]) -> Vec<String> {
     keys.iter().map(PublicKey::to_string).collect()
 }
 
-async fn replace(master: &Master, file: &CredentialFile) -> anyhow::Result<()> {
+async fn replace_credential(master: &Master, file: &CredentialFile) -> anyhow::Result<()> {
     let credential = Credential::of(file).map_err(anyhow::Error::msg)?;
-    save(&master.dir, CREDENTIAL, file).await?;
+    save(&master.dir, CREDENTIAL_FILE, file).await?;
     if let Some(credential) = credential {
         master.credentials.set(credential);
     }

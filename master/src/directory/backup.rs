@@ -2,8 +2,8 @@
 
 use anyhow::Context;
 use master_core::Metadata;
-pub use master_core::backup::Description;
-use master_core::backup::{self, Invalid, Read as ReadNext};
+pub use master_core::backup::BackupHeader;
+use master_core::backup::{self, InvalidBackup, ReadBytes as ReadNext};
 use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
@@ -11,7 +11,10 @@ use std::path::Path;
 /// Bytes that are read at a time.
 const READ_BYTES: usize = 1024 * 1024;
 
-fn of_file<T>(path: &Path, work: impl FnOnce(&mut ReadNext) -> Result<T, Invalid>) -> anyhow::Result<T> {
+fn with_reader<T>(
+    path: &Path,
+    work: impl FnOnce(&mut ReadNext) -> Result<T, InvalidBackup>,
+) -> anyhow::Result<T> {
     let file = File::open(path).with_context(|| format!("open {}", path.display()))?;
     let mut file = BufReader::with_capacity(READ_BYTES, file);
     let mut next = |len: usize| {
@@ -22,11 +25,11 @@ fn of_file<T>(path: &Path, work: impl FnOnce(&mut ReadNext) -> Result<T, Invalid
     work(&mut next).with_context(|| format!("read {}", path.display()))
 }
 
-pub fn read(path: &Path) -> anyhow::Result<(Description, Metadata)> {
-    of_file(path, backup::decode)
+pub fn read(path: &Path) -> anyhow::Result<(BackupHeader, Metadata)> {
+    with_reader(path, backup::decode)
 }
 
 /// Checks that a backup is complete and undamaged.
-pub fn verify(path: &Path) -> anyhow::Result<Description> {
-    of_file(path, backup::verify)
+pub fn verify(path: &Path) -> anyhow::Result<BackupHeader> {
+    with_reader(path, backup::verify)
 }

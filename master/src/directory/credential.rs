@@ -1,7 +1,7 @@
 //! The certificate of a master. Only files in its directory decide whether the master is closed: with a certificate
 //! it speaks nothing but TLS, whatever its state contains, unless the file `plain` says otherwise.
 
-use crate::config::{Config, FOUNDING};
+use crate::config::{Config, FOUNDING_FILE};
 use crate::directory::{read_if_exists, remove_if_exists};
 use anyhow::{Context, bail, ensure};
 use common::{Feature, Principal, Rules};
@@ -9,20 +9,20 @@ use common_net::{Credential, CredentialFile, Credentials, Plain, write_private};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-pub use crate::config::CREDENTIAL;
+pub use crate::config::CREDENTIAL_FILE;
 
 /// An empty file: this master has had a certificate, so it must not start without one.
-pub const CLOSED: &str = "closed";
+pub const CLOSED_FILE: &str = "closed";
 /// File that records whether a master with a certificate still accepts or makes connections without TLS. The
 /// listener needs this before the state is loaded: clients of earlier builds take a refusal as final.
-pub const PLAIN: &str = "plain";
+pub const PLAIN_FILE: &str = "plain";
 /// File with the id of the lost master whose certificate this master borrows after a recovery from a backup.
 const BORROWED_ID_FILE: &str = "shown-as";
-const ACCEPTED: &str = "accepted\n";
-const USED: &str = "used\n";
+const PLAIN_ACCEPTED: &str = "accepted\n";
+const PLAIN_USED: &str = "used\n";
 
 pub fn save(dir: &Path, file: &CredentialFile) -> anyhow::Result<()> {
-    save_as(dir, CREDENTIAL, file)
+    save_as(dir, CREDENTIAL_FILE, file)
 }
 
 /// Like `save`, under another file name.
@@ -36,10 +36,10 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
 
 /// Persists this master's policy for connections without TLS.
 pub(crate) fn save_plain(dir: &Path, plain: Plain) -> anyhow::Result<()> {
-    let path = dir.join(PLAIN);
+    let path = dir.join(PLAIN_FILE);
     match plain {
-        Plain::Accepted => write(&path, ACCEPTED),
-        Plain::Used => write(&path, USED),
+        Plain::Accepted => write(&path, PLAIN_ACCEPTED),
+        Plain::Used => write(&path, PLAIN_USED),
         Plain::Refused => remove_if_exists(&path).with_context(|| format!("write {}", path.display())),
     }
 }
@@ -56,11 +56,11 @@ fn is_borrowed_from(dir: &Path, owner: Option<Principal>) -> bool {
 }
 
 fn load_plain(dir: &Path) -> anyhow::Result<Plain> {
-    let path = dir.join(PLAIN);
+    let path = dir.join(PLAIN_FILE);
     match read_if_exists(&path, std::fs::read_to_string)?.as_deref() {
         None => Ok(Plain::Refused),
-        Some(ACCEPTED) => Ok(Plain::Accepted),
-        Some(USED) => Ok(Plain::Used),
+        Some(PLAIN_ACCEPTED) => Ok(Plain::Accepted),
+        Some(PLAIN_USED) => Ok(Plain::Used),
         Some(_) => {
             bail!("{} is damaged: delete it, and this master demands TLS from all callers", path.display())
         }
@@ -72,13 +72,13 @@ fn load_plain(dir: &Path) -> anyhow::Result<Plain> {
 /// # Errors
 /// The file is lost, damaged, or belongs to another master.
 pub(crate) fn load(config: &Config) -> anyhow::Result<Credentials> {
-    let (path, closed) = (config.dir.join(CREDENTIAL), config.dir.join(CLOSED));
+    let (path, closed) = (config.dir.join(CREDENTIAL_FILE), config.dir.join(CLOSED_FILE));
     let Some(text) = read_if_exists(&path, std::fs::read_to_string)? else {
         let exists = |path: &Path| path.try_exists().with_context(|| format!("read {}", path.display()));
         // A master that has run without a certificate is about to get one (`certificates/enable.rs`).
         let is_new = !exists(&config.dir.join("log"))?;
-        if exists(&closed)? || is_new && exists(&config.dir.join(FOUNDING))? {
-            bail!(lost(config));
+        if exists(&closed)? || is_new && exists(&config.dir.join(FOUNDING_FILE))? {
+            bail!(missing_message(config));
         }
         return Ok(Credentials::default());
     };
@@ -107,17 +107,17 @@ fn parse(text: &str) -> anyhow::Result<std::sync::Arc<Credential>> {
 }
 
 /// The error message for a missing credential in a cluster with certificates.
-pub fn lost(config: &Config) -> String {
+pub fn missing_message(config: &Config) -> String {
     format!(
         "{} is missing, but this cluster has certificates: restore the file. If it is lost, remove this master, and add one with a \
          new id (docs/replace.md)",
-        config.dir.join(CREDENTIAL).display()
+        config.dir.join(CREDENTIAL_FILE).display()
     )
 }
 
 /// Lets only the owner into the directory, which contains names of files and private keys. Earlier builds
 /// have left that to the umask.
-pub(crate) fn protect(dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn restrict_to_owner(dir: &Path) -> anyhow::Result<()> {
     let mode =
         std::fs::metadata(dir).with_context(|| format!("read {}", dir.display()))?.permissions().mode();
     if mode & 0o077 != 0 {
@@ -160,10 +160,10 @@ mod tests {
         assert!(refused(&config(2, "")).contains("of m1, not of master 2"));
         assert!(refused(&config(1, "rules = 3")).contains("needs 4"));
 
-        std::fs::remove_file(dir.join(FOUNDING)).expect("it is there");
-        std::fs::remove_file(dir.join(CREDENTIAL)).expect("it is there");
+        std::fs::remove_file(dir.join(FOUNDING_FILE)).expect("it is there");
+        std::fs::remove_file(dir.join(CREDENTIAL_FILE)).expect("it is there");
         assert!(refused(&config(1, "")).contains("credential.toml is missing"), "it has been closed before");
-        std::fs::write(dir.join(CREDENTIAL), "").expect("there is space");
+        std::fs::write(dir.join(CREDENTIAL_FILE), "").expect("there is space");
         refused(&config(1, ""));
         let open = CredentialFile { authority: vec![], certificate: None, key: None, ..file };
         save(dir, &open).expect("it is written");

@@ -10,7 +10,7 @@ use crate::raft::log::{self, LogStore};
 use crate::raft::{LogId, Membership, RaftNode, SnapshotMeta, Vote, image};
 use anyhow::{Context, bail, ensure};
 use certificate::Certificate;
-pub use certificate::Source;
+pub use certificate::CertificateSource;
 use common::limits::RECOVERY_TERMS;
 use common::wire::Late;
 use common::wire::access::{
@@ -24,7 +24,7 @@ use common::{
     ChunkHandle, ClusterId, Code, PeerIdentity, Principal, PublicKey, Refusal, Secret, ServerId, StoreId,
 };
 use common_net::{Authority, Credential, Credentials, Frame, Handler, Reply, ReplyFuture, Token, hash_of};
-use master_core::recovery::{Recovered, Survey};
+use master_core::recovery::{RecoveryReport, StoreSurvey};
 use master_core::{Metadata, RULES};
 use openraft::Membership as Voters;
 use openraft::entry::EntryPayload;
@@ -38,25 +38,25 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 /// Upper bound for the chunkservers that were admitted since the recovered state.
-const ADMITTED_SINCE: u32 = 1 << 16;
+const NEWER_SERVERS_MAX: u32 = 1 << 16;
 /// How often the recovery checks which stores have not reported yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What is left of a lost group: the contents of a master's directory, or of a backup.
 struct OldGroupState {
     state: Metadata,
-    last: LogId,
+    last_log_id: LogId,
     term: u64,
 }
 
 /// What a recovery waits for.
-pub enum Awaited<'a> {
+pub enum RecoveryProgress<'a> {
     /// The chunk reports of these stores.
-    Stores(&'a [StoreId]),
+    AwaitingStores(&'a [StoreId]),
     /// All chunkservers, which have to join with this token.
-    Joins(&'a Token),
+    AwaitingJoins(&'a Token),
     /// This store was refused, so its replicas are ignored.
-    Nothing(StoreId, &'a Refusal),
+    StoreRefused(StoreId, &'a Refusal),
 }
 
 /// The data loss that an administrator has agreed to.
@@ -65,7 +65,7 @@ pub struct AcceptedLoss {
     /// Stores that will never return.
     pub stores: Vec<StoreId>,
     /// Files continue with outdated copies of chunks if nothing else is left. Otherwise they cannot be read.
-    pub changes: bool,
+    pub recent_changes: bool,
 }
 
 /// Creates the directory of a new master from `from`, which is the directory of another master or a backup. `on_progress` reports what the recovery is waiting for.
@@ -75,10 +75,10 @@ pub struct AcceptedLoss {
 pub fn recover(
     config: &Config,
     from: &Path,
-    source: &Source,
+    source: &CertificateSource,
     accepted: &AcceptedLoss,
-    mut on_progress: impl FnMut(Awaited),
-) -> anyhow::Result<Recovered> {
+    mut on_progress: impl FnMut(RecoveryProgress),
+) -> anyhow::Result<RecoveryReport> {
     std::fs::create_dir_all(&config.dir).with_context(|| format!("make {}", config.dir.display()))?;
     ensure!(!super::belongs_to_master(config)?, "{} has a master already: start it", config.dir.display());
     // Existing files may belong to anybody: a chunkserver's directory has a `log`, too.
@@ -89,27 +89,27 @@ pub fn recover(
         (read_backup(config, from)?, None)
     } else {
         let lock = lock_old_directory(config, from)?;
-        (read(from)?, Some(lock))
+        (read_old_directory(from)?, Some(lock))
     };
     let certificate = Certificate::new(config, &mut old.state, source)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let credential = certificate.as_ref().map(|own| Credential::of(&own.file).map_err(anyhow::Error::msg));
     let credentials = Credentials::from(credential.transpose()?.flatten());
-    let joining = certificate.as_ref().and_then(|own| own.joining.as_ref()).map(|authority| {
+    let joining = certificate.as_ref().and_then(|own| own.rejoin_authority.as_ref()).map(|authority| {
         let token = Token::new(config.listen.clone(), config.cluster_id(), authority.public());
-        on_progress(Awaited::Joins(&token));
+        on_progress(RecoveryProgress::AwaitingJoins(&token));
         let authority = Authority::from_secret(&authority.secret()).expect("it is valid");
         RejoinAuthority {
             authority,
             cluster: config.cluster_id(),
-            token: token.hash(),
-            keys: Mutex::default(),
+            token_hash: token.hash(),
+            joined_keys: Mutex::default(),
         }
     });
     let lost = &accepted.stores;
-    let survey = survey(config, &old.state, credentials, joining, lost, &mut on_progress);
+    let survey = survey_stores(config, &old.state, credentials, joining, lost, &mut on_progress);
     let mut survey = runtime.block_on(survey)?;
-    if accepted.changes {
+    if accepted.recent_changes {
         survey.accept_outdated();
     }
     let wall =
@@ -122,13 +122,13 @@ pub fn recover(
     if let Some(certificate) = &certificate {
         certificate.save(config, &mut old.state)?;
     }
-    runtime.block_on(write(config, &old))?;
+    runtime.block_on(write_new_directory(config, &old))?;
     // The identity is written last: a master starts only from a directory that has one.
     crate::directory::claim(config)?;
     Ok(recovered)
 }
 
-const USED_ID: &str =
+const USED_ID_MESSAGE: &str =
     "the `id` in the configuration was in use; choose one that no master of this cluster had";
 
 /// Locks the directory of a master of this cluster that is not running.
@@ -137,7 +137,7 @@ fn lock_old_directory(config: &Config, from: &Path) -> anyhow::Result<File> {
     let old = super::identity_in(from)?.with_context(|| format!("{} holds no master", from.display()))?;
     let same_cluster = old.starts_with(&format!("cluster {}\n", config.cluster));
     ensure!(same_cluster, "{} belongs to another cluster: {}", from.display(), old.replace('\n', " "));
-    ensure!(old != super::identity(config), "{USED_ID}");
+    ensure!(old != super::identity(config), "{USED_ID_MESSAGE}");
     let lock = File::open(from.join("LOCK")).with_context(|| format!("open {}/LOCK", from.display()))?;
     ensure!(lock.try_lock().is_ok(), "the master of {} is running: stop it first", from.display());
     Ok(lock)
@@ -149,14 +149,14 @@ fn read_backup(config: &Config, from: &Path) -> anyhow::Result<OldGroupState> {
     let cluster = made.cluster;
     ensure!(cluster == config.cluster_id(), "{} is of another cluster: {cluster}", from.display());
     let is_new = made.masters.iter().all(|(id, _)| *id != config.id);
-    ensure!(is_new, "{USED_ID}");
+    ensure!(is_new, "{USED_ID_MESSAGE}");
     let leader = LeaderId::new(made.term, config.id).to_committed();
-    Ok(OldGroupState { state, last: LogId::new(leader, made.index), term: made.term })
+    Ok(OldGroupState { state, last_log_id: LogId::new(leader, made.log_index), term: made.term })
 }
 
 /// The state after the last entry of the log. Nobody knows whether that entry was acknowledged, so it has to
 /// be included.
-fn read(from: &Path) -> anyhow::Result<OldGroupState> {
+fn read_old_directory(from: &Path) -> anyhow::Result<OldGroupState> {
     let image = image::read(&from.join("snapshot")).context("read the last image")?;
     let (vote, entries) = log::read(&from.join("log")).context("read the Raft log")?;
     let (mut last, mut state) = match image {
@@ -179,24 +179,24 @@ fn read(from: &Path) -> anyhow::Result<OldGroupState> {
     }
     let last = last.context("the master had heard of nothing")?;
     let term = vote.map_or(0, |vote| vote.leader_id.term).max(last.leader_id.term);
-    Ok(OldGroupState { state, last, term })
+    Ok(OldGroupState { state, last_log_id: last, term })
 }
 
 /// Answers at the address of the master until all stores that are not lost have listed their chunks.
-async fn survey(
+async fn survey_stores(
     config: &Config,
     state: &Metadata,
     credentials: Credentials,
     joining: Option<RejoinAuthority>,
     lost: &[StoreId],
-    on_progress: &mut impl FnMut(Awaited),
-) -> anyhow::Result<Survey> {
+    on_progress: &mut impl FnMut(RecoveryProgress),
+) -> anyhow::Result<StoreSurvey> {
     let listener = tokio::net::TcpListener::bind(&config.listen).await;
     let listener = listener.with_context(|| format!("bind {}; is the port in use?", config.listen))?;
     let is_awaited = |id: &StoreId| !lost.contains(id) && !state.is_declared_lost(*id);
     let known: BTreeSet<StoreId> = state.all_stores().map(|(id, _)| id).filter(is_awaited).collect();
     let (state, lost, listings) = (state.clone(), lost.to_vec(), Mutex::default());
-    let server = Arc::new(SurveyServer { state, lost, joining, listings });
+    let server = Arc::new(SurveyServer { state, lost_stores: lost, joining, listings });
     let serving =
         tokio::spawn(common_net::serve_as(listener, config.cluster_id(), credentials, server.clone()));
     let mut before = None;
@@ -206,15 +206,19 @@ async fn survey(
             let listings = server.listings.lock().expect("never poisoned");
             for (store, refusal) in listings.refused.iter().filter(|(store, _)| is_awaited(store)) {
                 if refused.insert(*store, refusal.clone()).is_none() {
-                    on_progress(Awaited::Nothing(*store, refusal));
+                    on_progress(RecoveryProgress::StoreRefused(*store, refusal));
                 }
             }
-            let has_reported = |id: &StoreId| listings.after.get(id) == Some(&None);
+            let has_reported = |id: &StoreId| listings.cursors.get(id) == Some(&None);
             let mut missing: Vec<StoreId> = known.iter().copied().filter(|id| !has_reported(id)).collect();
             if missing.is_empty() {
                 // Some stores may be newer than the recovered state.
                 missing.extend(
-                    listings.survey.members().into_iter().filter(|id| is_awaited(id) && !has_reported(id)),
+                    listings
+                        .survey
+                        .referenced_stores()
+                        .into_iter()
+                        .filter(|id| is_awaited(id) && !has_reported(id)),
                 );
             }
             missing
@@ -223,7 +227,7 @@ async fn survey(
             break;
         }
         if before.as_ref() != Some(&missing) {
-            on_progress(Awaited::Stores(&missing));
+            on_progress(RecoveryProgress::AwaitingStores(&missing));
             before = Some(missing);
         }
         tokio::select! {
@@ -240,14 +244,14 @@ async fn survey(
 /// report is complete.
 #[derive(Default)]
 struct StoreListings {
-    survey: Survey,
-    after: BTreeMap<StoreId, Option<ChunkHandle>>,
+    survey: StoreSurvey,
+    cursors: BTreeMap<StoreId, Option<ChunkHandle>>,
     /// The stores that have registered, and the chunkserver of each if it has a certificate.
-    uuids: BTreeMap<u128, (StoreId, Option<ServerId>)>,
+    stores_by_uuid: BTreeMap<u128, (StoreId, Option<ServerId>)>,
     /// The stores whose copies do not count, and why.
     refused: BTreeMap<StoreId, Refusal>,
     /// The access lists that have been received in part, by the reporting store's UUID and its chunkserver.
-    access: BTreeMap<(u128, Option<ServerId>), AccessList>,
+    access_lists: BTreeMap<(u128, Option<ServerId>), AccessList>,
 }
 
 /// A chunkserver's id and the key in its certificate.
@@ -255,7 +259,7 @@ type CertifiedServer = (ServerId, PublicKey);
 
 /// One page of a store's report.
 #[derive(Default)]
-struct Listing {
+struct ListingPage {
     chunks: Vec<ReportedChunk>,
     strips: Vec<ReportedStrip>,
     /// The removals of these strips.
@@ -266,7 +270,7 @@ struct Listing {
 /// Stands in for the masters to collect the stores' reports.
 struct SurveyServer {
     state: Metadata,
-    lost: Vec<StoreId>,
+    lost_stores: Vec<StoreId>,
     joining: Option<RejoinAuthority>,
     listings: Mutex<StoreListings>,
 }
@@ -276,28 +280,28 @@ struct RejoinAuthority {
     authority: Authority,
     cluster: ClusterId,
     /// SHA-256 of the token's secret.
-    token: [u8; 32],
+    token_hash: [u8; 32],
     /// The public keys of the chunkservers that have joined, in order of arrival.
-    keys: Mutex<Vec<PublicKey>>,
+    joined_keys: Mutex<Vec<PublicKey>>,
 }
 
 impl RejoinAuthority {
     /// `next` is the first number that no chunkserver had in the recovered state.
     fn admit(&self, next: ServerId, secret: &Secret, applicant: &Applicant) -> MasterReply {
-        if hash_of(secret) != self.token {
+        if hash_of(secret) != self.token_hash {
             return MasterReply::refused(Code::NoRight, "the join token is of another recovery");
         }
         let Role::Server { .. } = applicant.role else {
             let why = "until the recovery has ended, only chunkservers can join";
             return MasterReply::refused(Code::NoRight, why);
         };
-        let mut keys = self.keys.lock().expect("never poisoned");
+        let mut keys = self.joined_keys.lock().expect("never poisoned");
         let known = keys.iter().position(|key| *key == applicant.key);
         let index = known.unwrap_or_else(|| {
             keys.push(applicant.key);
             keys.len() - 1
         });
-        let who = Principal::Server(ServerId(next.0 + ADMITTED_SINCE + index as u32));
+        let who = Principal::Server(ServerId(next.0 + NEWER_SERVERS_MAX + index as u32));
         let der = self.authority.sign(self.cluster, who, &applicant.key);
         MasterReply::Access(AccessReply::Certificate { who, der, authorities: vec![self.authority.public()] })
     }
@@ -308,14 +312,14 @@ impl SurveyServer {
     /// accepted, and one that was removed before is not.
     fn is_chunkserver(&self, caller: &PeerIdentity) -> bool {
         match caller {
-            PeerIdentity::Open => !self.state.access().is_founded(),
+            PeerIdentity::Open => !self.state.access().has_authority(),
             PeerIdentity::Member { who: Principal::Server(_), .. } => !self.state.is_removed(caller),
             PeerIdentity::Member { .. } | PeerIdentity::Stranger => false,
         }
     }
 
     fn on_register(&self, register: Register, by: Option<CertifiedServer>) -> StoreReply {
-        let id = match self.state.stores().may_report_chunks(&register, &self.lost) {
+        let id = match self.state.stores().may_report_chunks(&register, &self.lost_stores) {
             Ok(Some(id)) => id,
             Ok(None) => return StoreReply::RequestChunks { after: None },
             Err(refusal) => {
@@ -326,21 +330,21 @@ impl SurveyServer {
             }
         };
         let mut listings = self.listings.lock().expect("never poisoned");
-        listings.uuids.insert(register.uuid, (id, by.map(|(server, _)| server)));
-        listings.survey.store(id, register, by);
-        StoreReply::RequestChunks { after: *listings.after.entry(id).or_insert(Some(ChunkHandle::HOLE)) }
+        listings.stores_by_uuid.insert(register.uuid, (id, by.map(|(server, _)| server)));
+        listings.survey.add_store(id, register, by);
+        StoreReply::RequestChunks { after: *listings.cursors.entry(id).or_insert(Some(ChunkHandle::HOLE)) }
     }
 
     /// Handles one page of a store's report. Chunks come first, then strips.
     fn on_listing(
         &self,
         uuid: u128,
-        Listing { chunks, strips, removals, cluster }: Listing,
+        ListingPage { chunks, strips, removals, cluster }: ListingPage,
         last: bool,
         by: Option<ServerId>,
     ) -> StoreReply {
         let mut listings = self.listings.lock().expect("never poisoned");
-        let known = listings.uuids.get(&uuid).filter(|(_, server)| *server == by);
+        let known = listings.stores_by_uuid.get(&uuid).filter(|(_, server)| *server == by);
         let Some((id, _)) = known.copied() else { return unavailable() };
         if chunks.iter().any(|held| held.config.invalid().is_some())
             || !strips.iter().all(ReportedStrip::is_sound)
@@ -352,13 +356,13 @@ impl SurveyServer {
             .map(|held| held.strip)
             .or(chunks.last().map(|held| held.config.handle))
             .filter(|_| !last);
-        listings.survey.add_remembered(cluster, &self.state);
+        listings.survey.add_remembered_cluster(cluster, &self.state);
         strips.into_iter().for_each(|held| listings.survey.add_strip(id, held));
         removals.into_iter().for_each(|removal| listings.survey.add_strip_removal(id, removal));
         for held in chunks {
             listings.survey.add_copy(id, held);
         }
-        listings.after.insert(id, after);
+        listings.cursors.insert(id, after);
         StoreReply::RequestChunks { after }
     }
 }
@@ -368,14 +372,14 @@ impl StoreListings {
     fn add_access(&mut self, uuid: u128, server: Option<ServerId>, part: AccessList, last: bool) {
         let from = (uuid, server);
         let mut list =
-            self.access.remove(&from).filter(|list| list.version == part.version).unwrap_or_default();
+            self.access_lists.remove(&from).filter(|list| list.version == part.version).unwrap_or_default();
         list.version = part.version;
         list.clients.extend(part.clients);
         list.removed.extend(part.removed);
         if last {
             self.survey.add_access(server, list);
         } else if list.clients.len() <= CLIENTS_MAX {
-            self.access.insert(from, list);
+            self.access_lists.insert(from, list);
         }
     }
 }
@@ -402,14 +406,14 @@ impl Handler for SurveyServer {
             Kind::StoreRequest => match common::wire::decode(&frame.body) {
                 Ok(StoreRequest::Register(register)) => Reply::new(self.on_register(register, by), vec![]),
                 Ok(StoreRequest::AskPosition { uuid }) => {
-                    Reply::new(StoreReply::Position(self.state.position_of(uuid)), vec![])
+                    Reply::new(StoreReply::Position(self.state.log_position_of(uuid)), vec![])
                 }
                 Ok(StoreRequest::ReportChunks { uuid, chunks, last }) => Reply::new(
-                    self.on_listing(uuid, Listing { chunks, ..Listing::default() }, last, server),
+                    self.on_listing(uuid, ListingPage { chunks, ..ListingPage::default() }, last, server),
                     vec![],
                 ),
                 Ok(StoreRequest::ReportStrips { uuid, strips, cluster, last, removals: Late(removals) }) => {
-                    let listing = Listing { chunks: vec![], strips, removals, cluster };
+                    let listing = ListingPage { chunks: vec![], strips, removals, cluster };
                     Reply::new(self.on_listing(uuid, listing, last, server), vec![])
                 }
                 Ok(StoreRequest::ReportAccess { uuid, version, clients, removed, last }) => {
@@ -443,18 +447,18 @@ impl Handler for SurveyServer {
 }
 
 /// Writes a Raft snapshot of the state, and a log that begins after it, for a group of one master.
-async fn write(config: &Config, old: &OldGroupState) -> anyhow::Result<()> {
+async fn write_new_directory(config: &Config, old: &OldGroupState) -> anyhow::Result<()> {
     let node = RaftNode::new(&config.listen);
     let voters = Voters::new(vec![BTreeSet::from([config.id])], BTreeMap::from([(config.id, node)]))?;
-    let last_membership = Membership::new(Some(old.last), voters);
+    let last_membership = Membership::new(Some(old.last_log_id), voters);
     let disk_space = DiskSpace::open(&config.dir.join("snapshot")).context("take room for an image")?;
     let (images, _) = image::Images::open(disk_space.clone())?;
-    let meta = SnapshotMeta { last_log_id: Some(old.last), last_membership };
-    images.make(&meta, &old.state).context("write the image")?;
+    let meta = SnapshotMeta { last_log_id: Some(old.last_log_id), last_membership };
+    images.write(&meta, &old.state).context("write the image")?;
     let mut log =
         LogStore::open(&config.dir.join("log"), config.id, disk_space).context("make the Raft log")?;
     log.save_vote(&Vote::new(old.term + RECOVERY_TERMS, config.id)).await.context("write the Raft log")?;
-    log.purge(old.last).await.context("write the Raft log")
+    log.purge(old.last_log_id).await.context("write the Raft log")
 }
 
 #[cfg(test)]
@@ -480,7 +484,7 @@ mod tests {
         };
         let request = RequestId { client: ClientId(1), seq: index + 1 };
         let command = Command::Mutate { request, lowest: index + 1, mutation };
-        LogCommand { stamp_ns: index, wall_ns: 1, salt: 1, command }
+        LogCommand { log_time_ns: index, wall_ns: 1, salt: 1, command }
     }
 
     fn log_id(index: u64) -> LogId {
@@ -513,9 +517,9 @@ mod tests {
         let home = tempfile::TempDir::new().expect("a directory");
         let (dir, images) = (home.path(), home.path().join("snapshot"));
         let is_after = |entries: u64, what: &str| {
-            let old = read(dir).unwrap_or_else(|error| panic!("{what}: {error:#}"));
-            assert_eq!(old.last.index, entries - 1, "{what}");
-            assert_eq!(old.state.fixed_digest(), after(entries).fixed_digest(), "{what}");
+            let old = read_old_directory(dir).unwrap_or_else(|error| panic!("{what}: {error:#}"));
+            assert_eq!(old.last_log_id.index, entries - 1, "{what}");
+            assert_eq!(old.state.checkpoint_digest(), after(entries).checkpoint_digest(), "{what}");
             let last = format!("/d{}", (entries - 1) / 2 * 2);
             assert!(old.state.stat(last.as_bytes()).is_ok(), "{what}");
         };
@@ -530,7 +534,7 @@ mod tests {
 
         let (made, _) = image::Images::open(disk_space.clone()).expect("there is none");
         let meta = SnapshotMeta { last_log_id: Some(log_id(1999)), last_membership: Membership::default() };
-        made.make(&meta, &after(2000)).expect("there is space");
+        made.write(&meta, &after(2000)).expect("there is space");
         is_after(ENTRIES, "an image, and the whole log");
         log.purge(log_id(1500)).await.expect("it is written");
         is_after(ENTRIES, "an image, and the log since before it");

@@ -31,7 +31,7 @@ pub fn report(title: &str, content: &Markup) -> String {
 }
 
 /// Renders text, with the parts between backquotes as code.
-pub fn with_commands(text: &str) -> Markup {
+pub fn with_code_spans(text: &str) -> Markup {
     html! {
         @for (n, part) in text.split('`').enumerate() {
             @if n % 2 == 1 { code { (part) } } @else { (part) }
@@ -40,16 +40,16 @@ pub fn with_commands(text: &str) -> Markup {
 }
 
 /// A definition list of names and values.
-pub fn facts(facts: &[(&str, String)]) -> Markup {
+pub fn definition_list(facts: &[(&str, String)]) -> Markup {
     html! { dl.facts { @for (name, value) in facts { div { dt { (name) } dd.item { (value) } } } } }
 }
 
 /// A table of events, in this order.
-pub fn events<'a>(events: impl Iterator<Item = &'a Event>) -> Markup {
+pub fn events_table<'a>(events: impl Iterator<Item = &'a Event>) -> Markup {
     let class = |kind| match kind {
-        EventKind::Began(Severity::Critical) => "at-risk",
-        EventKind::Began(Severity::Warning) | EventKind::Refusal => "reduced",
-        EventKind::Ended => "safe",
+        EventKind::ProblemBegan(Severity::Critical) => "at-risk",
+        EventKind::ProblemBegan(Severity::Warning) | EventKind::Refusal => "reduced",
+        EventKind::ProblemEnded => "safe",
         EventKind::Cluster | EventKind::Change | EventKind::Access => "",
     };
     html! {

@@ -13,10 +13,10 @@ pub const BATCH_MAX: usize = 512;
 /// A batch with this many bytes takes no further command. Each master writes it to its log at once.
 const BATCH_BYTES: usize = 4 * 1024 * 1024;
 /// Longest time that a batch waits for commands that are expected.
-const GATHER_MAX: Duration = Duration::from_millis(1);
+const BATCH_WAIT_MAX: Duration = Duration::from_millis(1);
 /// A batch also waits at most this many times as long as the last batch took: a client that creates a file and
 /// then writes to it is back after two rounds.
-const GATHER_ROUNDS: u32 = 2;
+const BATCH_WAIT_FACTOR: u32 = 2;
 
 /// Commands of a batch, and their size.
 struct Batch<T> {
@@ -41,18 +41,24 @@ impl<T> Batch<T> {
 pub struct Batcher<T> {
     /// The commands, each with its size in bytes.
     queue: mpsc::Receiver<(T, usize)>,
-    pause: PreciseTimer,
+    timer: PreciseTimer,
     /// Expected size of the next batch: the last batch plus the commands that were queued when it completed.
-    expected: usize,
+    expected_len: usize,
     /// How long to wait for the expected commands.
     max_wait: Duration,
-    began: Instant,
+    write_began: Instant,
 }
 
 impl<T> Batcher<T> {
     pub fn new(queue: mpsc::Receiver<(T, usize)>) -> io::Result<Batcher<T>> {
         let (expected, max_wait, began) = (1, Duration::ZERO, Instant::now());
-        Ok(Batcher { queue, pause: PreciseTimer::new()?, expected, max_wait, began })
+        Ok(Batcher {
+            queue,
+            timer: PreciseTimer::new()?,
+            expected_len: expected,
+            max_wait,
+            write_began: began,
+        })
     }
 
     /// The next batch; empty when the queue is closed.
@@ -62,7 +68,7 @@ impl<T> Batcher<T> {
             Some((command, bytes)) => batch.push(command, bytes),
             None => return vec![],
         }
-        if self.expected > 1 {
+        if self.expected_len > 1 {
             // Lets requests that have already arrived reach the queue.
             tokio::task::yield_now().await;
         }
@@ -73,7 +79,7 @@ impl<T> Batcher<T> {
             {
                 batch.push(command, bytes);
             }
-            if batch.is_full() || batch.commands.len() >= self.expected || Instant::now() >= until {
+            if batch.is_full() || batch.commands.len() >= self.expected_len || Instant::now() >= until {
                 break;
             }
             tokio::select! {
@@ -82,17 +88,17 @@ impl<T> Batcher<T> {
                     Some((command, bytes)) => batch.push(command, bytes),
                     None => break,
                 },
-                () = self.pause.until(until) => break,
+                () = self.timer.sleep_until(until) => break,
             }
         }
-        self.began = Instant::now();
+        self.write_began = Instant::now();
         batch.commands
     }
 
     /// Records that a batch of `len` commands has been written.
-    pub fn done(&mut self, len: usize) {
-        self.expected = len + self.queue.len();
-        self.max_wait = (GATHER_ROUNDS * self.began.elapsed()).min(GATHER_MAX);
+    pub fn on_written(&mut self, len: usize) {
+        self.expected_len = len + self.queue.len();
+        self.max_wait = (BATCH_WAIT_FACTOR * self.write_began.elapsed()).min(BATCH_WAIT_MAX);
     }
 }
 
@@ -100,7 +106,7 @@ impl<T> Batcher<T> {
 struct PreciseTimer {
     timer: AsyncFd<OwnedFd>,
     /// The deadline for which the timer is armed. Resuming an interrupted pause then needs no system call.
-    set: Option<Instant>,
+    armed_for: Option<Instant>,
 }
 
 impl PreciseTimer {
@@ -112,18 +118,18 @@ impl PreciseTimer {
             deprecated,
             reason = "`register` is unsafe, but an `OwnedFd` keeps its descriptor, so this is sound"
         )]
-        AsyncFd::new(timer).map(|timer| PreciseTimer { timer, set: None })
+        AsyncFd::new(timer).map(|timer| PreciseTimer { timer, armed_for: None })
     }
 
-    async fn until(&mut self, end: Instant) {
+    async fn sleep_until(&mut self, end: Instant) {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
-        if self.set != Some(end) {
+        if self.armed_for != Some(end) {
             // Zero would switch the timer off.
             let time = end.saturating_duration_since(Instant::now()).max(Duration::from_nanos(1));
             let it_value = Timespec { tv_sec: time.as_secs() as i64, tv_nsec: time.subsec_nanos().into() };
             let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value };
             timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &once).expect("the time is in range");
-            self.set = Some(end);
+            self.armed_for = Some(end);
         }
         loop {
             let mut ready = self.timer.readable().await.expect("the runtime runs");
@@ -132,7 +138,7 @@ impl PreciseTimer {
                 Err(_not_yet) => {}
             }
         }
-        self.set = None;
+        self.armed_for = None;
     }
 }
 
@@ -158,7 +164,7 @@ mod tests {
         send.try_send((2, 1)).expect("the queue has space");
         assert_eq!(next(&mut batcher).await, [1, 2]);
         send.try_send((3, 1)).expect("the queue has space");
-        batcher.done(2);
+        batcher.on_written(2);
         batcher.max_wait = 2 * LIMIT;
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -174,12 +180,12 @@ mod tests {
     #[tokio::test]
     async fn a_batch_does_not_wait_long_for_missing_commands() {
         let (send, mut batcher) = batcher();
-        (batcher.expected, batcher.max_wait) = (8, Duration::from_millis(1));
+        (batcher.expected_len, batcher.max_wait) = (8, Duration::from_millis(1));
         send.try_send((1, 1)).expect("the queue has space");
         assert_eq!(next(&mut batcher).await, [1]);
-        batcher.done(1);
-        assert_eq!(batcher.expected, 1);
-        assert!(batcher.max_wait <= GATHER_MAX);
+        batcher.on_written(1);
+        assert_eq!(batcher.expected_len, 1);
+        assert!(batcher.max_wait <= BATCH_WAIT_MAX);
     }
 
     #[tokio::test]
@@ -193,7 +199,7 @@ mod tests {
     #[tokio::test]
     async fn batches_are_bounded_and_end_with_the_queue() {
         let (send, mut batcher) = batcher();
-        (batcher.expected, batcher.max_wait) = (2 * BATCH_MAX, 2 * LIMIT);
+        (batcher.expected_len, batcher.max_wait) = (2 * BATCH_MAX, 2 * LIMIT);
         (0..BATCH_MAX as u32 + 1).for_each(|n| send.try_send((n, 1)).expect("the queue has space"));
         drop(send);
         assert_eq!(next(&mut batcher).await.len(), BATCH_MAX);
@@ -204,7 +210,7 @@ mod tests {
     #[tokio::test]
     async fn a_batch_ends_with_the_command_that_fills_it() {
         let (send, mut batcher) = batcher();
-        (batcher.expected, batcher.max_wait) = (BATCH_MAX, 2 * LIMIT);
+        (batcher.expected_len, batcher.max_wait) = (BATCH_MAX, 2 * LIMIT);
         (0..3).for_each(|n| send.try_send((n, BATCH_BYTES / 2)).expect("the queue has space"));
         assert_eq!(next(&mut batcher).await, [0, 1]);
         drop(send);

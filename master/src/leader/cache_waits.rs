@@ -53,18 +53,18 @@ impl CacheWakers {
 pub struct CacheMark {
     leader: Arc<Leader>,
     term: u64,
-    number: u64,
+    change_number: u64,
 }
 
 impl CacheMark {
     pub fn new(leader: &Arc<Leader>, term: u64, number: u64) -> CacheMark {
-        CacheMark { leader: leader.clone(), term, number }
+        CacheMark { leader: leader.clone(), term, change_number: number }
     }
 }
 
 impl Drop for CacheMark {
     fn drop(&mut self) {
-        self.leader.end_cache_mark(self.term, self.number);
+        self.leader.end_cache_mark(self.term, self.change_number);
         self.leader.cache_wakers.wake_changes();
     }
 }

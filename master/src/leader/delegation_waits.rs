@@ -5,7 +5,7 @@ use crate::leader::Leader;
 use common::wire::client_master::MasterReply;
 use common::wire::delegation::{DelegationReply, DirectoryRecalls};
 use common::{ClientId, Code};
-use master_core::leader::{DelegationLeases, Poll};
+use master_core::leader::{DelegationLeases, PollOutcome};
 use master_core::{Command, DelegationConflict};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 /// How often a waiting request checks whether the holder has become silent.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How often to check for holders that have long been silent.
-const IDLE_CHECK: Duration = Duration::from_secs(30);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Recalls and revokes directory delegations on the leader.
 pub struct DelegationRecaller {
@@ -37,7 +37,7 @@ impl DelegationRecaller {
     fn leases(&self) -> parking_lot::MutexGuard<'_, DelegationLeases> {
         let mut leases = self.leases.lock();
         if let Some(term) = self.leader.leading_term() {
-            leases.begin_if_new(term);
+            leases.enter_term(term);
         }
         leases
     }
@@ -55,7 +55,7 @@ impl DelegationRecaller {
                 self.recalled.notify_waiters();
             }
             if let Some(term) = self.term_if_expired(conflict.holder, now) {
-                self.end(conflict.holder, term).await;
+                self.revoke(conflict.holder, term).await;
             } else if now >= until {
                 return false;
             }
@@ -66,20 +66,20 @@ impl DelegationRecaller {
     /// The current term, if the holder's lease has expired. The revocation is valid only in this term: before
     /// a later one, another leader could have renewed the lease.
     fn term_if_expired(&self, holder: ClientId, now: Instant) -> Option<u64> {
-        let term = self.leader.begin_if_new()?;
+        let term = self.leader.begin_term_if_new()?;
         let began = now.checked_sub(self.leader.led_for()).unwrap_or(now);
         let leases = self.leases();
-        let is_over = leases.is_over(holder, self.leader.time_of(now), self.leader.time_of(began));
+        let is_over = leases.is_expired(holder, self.leader.time_of(now), self.leader.time_of(began));
         (is_over && leases.term() == term).then_some(term)
     }
 
-    async fn end(&self, holder: ClientId, term: u64) {
+    async fn revoke(&self, holder: ClientId, term: u64) {
         {
             let mut leases = self.leases();
             if leases.term() != term {
                 return;
             }
-            leases.end(holder);
+            leases.revoke(holder);
         }
         tracing::warn!(%holder, "a client that delays its changes was silent for too long: its delegations of directories end");
         // Without a majority nothing is decided, and the next round tries again.
@@ -91,23 +91,23 @@ impl DelegationRecaller {
     /// Background task that revokes the delegations of clients that have long been silent.
     pub async fn watch(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(IDLE_CHECK).await;
+            tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
             if self.leader.leading_term().is_some() {
-                self.end_idle().await;
+                self.revoke_idle().await;
             }
         }
     }
 
-    async fn end_idle(&self) {
+    async fn revoke_idle(&self) {
         let holders: Vec<ClientId> = {
             let state = self.leader.state();
-            self.leases().keep(|holder| state.is_delegation_holder(holder));
+            self.leases().retain_holders(|holder| state.is_delegation_holder(holder));
             state.delegation_holders().collect()
         };
         let now = Instant::now();
         for holder in holders {
             if let Some(term) = self.term_if_expired(holder, now) {
-                self.end(holder, term).await;
+                self.revoke(holder, term).await;
             }
         }
     }
@@ -116,7 +116,7 @@ impl DelegationRecaller {
     pub fn on_returned(&self, holder: ClientId) {
         {
             let state = self.leader.state();
-            self.leases().returned(holder, |directory| state.delegated_to(directory) == Some(holder));
+            self.leases().on_returned(holder, |directory| state.delegated_to(directory) == Some(holder));
         }
         self.returned.notify_waiters();
     }
@@ -130,11 +130,11 @@ impl DelegationRecaller {
     ) -> MasterReply {
         let poll = self.leases().on_poll(holder, self.leader.time_of(received));
         match poll {
-            Poll::Refused(why) => return MasterReply::refused(Code::Unavailable, why),
-            Poll::First => {
+            PollOutcome::Refused(why) => return MasterReply::refused(Code::Unavailable, why),
+            PollOutcome::First => {
                 return MasterReply::Delegation(DelegationReply::Recalls(DirectoryRecalls::default()));
             }
-            Poll::Renewed => {}
+            PollOutcome::Renewed => {}
         }
         loop {
             let recalled = self.recalled.notified();

@@ -56,7 +56,7 @@ impl<K: Eq + Hash> Signals<K> {
 /// A client's place in the wait queue for a lock range.
 pub struct QueuePlace {
     locks: Arc<LockQueues>,
-    of: Lockable,
+    lockable: Lockable,
     wanted: WantedRange,
     returned: Arc<Notify>,
 }
@@ -73,17 +73,17 @@ impl LockQueues {
     }
 
     /// Enqueues a client, or resumes its earlier place in the queue.
-    pub fn wait(self: &Arc<Self>, of: Lockable, wanted: WantedRange) -> QueuePlace {
+    pub fn enqueue(self: &Arc<Self>, of: Lockable, wanted: WantedRange) -> QueuePlace {
         let mut state = self.state.lock();
         state.queues.on_requested(self.now(), of, wanted);
-        QueuePlace { locks: self.clone(), of, wanted, returned: state.returned.get(of) }
+        QueuePlace { locks: self.clone(), lockable: of, wanted, returned: state.returned.get(of) }
     }
 
     /// Checks whether a client can lock a range now. Recalls the range if another client holds an unused
     /// delegation of it.
     pub fn check_range(&self, metadata: &Metadata, of: Lockable, wanted: &WantedRange) -> RangeState {
         let mut state = self.state.lock();
-        let found = state.queues.look(self.now(), metadata, of, wanted);
+        let found = state.queues.check_range(self.now(), metadata, of, wanted);
         if let RangeState::Recalled(holder) = found {
             state.recalled.send(holder);
         }
@@ -91,17 +91,17 @@ impl LockQueues {
     }
 
     /// Updates the wait queue after a client has acquired a range.
-    pub fn claimed(&self, of: Lockable, holder: ClientId, range: LockRange) {
+    pub fn on_claimed(&self, of: Lockable, holder: ClientId, range: LockRange) {
         self.state.lock().queues.on_claimed(self.now(), of, holder, range);
     }
 
     /// A part of a file was returned: wakes up the clients that wait for it.
-    pub fn changed(&self, of: Lockable) {
+    pub fn on_returned(&self, of: Lockable) {
         self.state.lock().returned.send(of);
     }
 
     /// Wakes the waiters for the files in `claimed`, whose holder has lost its lock delegations.
-    pub fn ended(&self, holder: ClientId, claimed: &[Lockable]) {
+    pub fn on_holder_ended(&self, holder: ClientId, claimed: &[Lockable]) {
         let mut state = self.state.lock();
         state.queues.recalls.take(holder);
         claimed.iter().for_each(|of| state.returned.send(*of));
@@ -109,7 +109,7 @@ impl LockQueues {
 
     /// Discards the recalls for clients that no longer hold lock delegations.
     pub fn retain_recalls(&self, is_holder: impl Fn(ClientId) -> bool) {
-        self.state.lock().queues.recalls.keep(is_holder);
+        self.state.lock().queues.recalls.retain_holders(is_holder);
     }
 
     /// Waits for recalls of a client's lock delegations, and returns their files. Empty after `limit`.
@@ -137,6 +137,6 @@ impl QueuePlace {
 impl Drop for QueuePlace {
     fn drop(&mut self) {
         let mut state = self.locks.state.lock();
-        state.queues.on_answered(self.locks.now(), self.of, self.wanted);
+        state.queues.on_answered(self.locks.now(), self.lockable, self.wanted);
     }
 }

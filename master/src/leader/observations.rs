@@ -4,7 +4,7 @@
 use crate::leader::Leader;
 use common::{ChunkHandle, Epoch, StoreId};
 use master_core::members::Member;
-use master_core::{CORRUPTION_MS, LeaderView, MasterView, Metadata};
+use master_core::{CORRUPTION_WINDOW_MS, LeaderView, MasterView, Metadata};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -12,17 +12,17 @@ use std::time::{Duration, Instant};
 /// A store that was suspected counts as healthy only after this time: a slow disk gets new work between two suspicions.
 const HEALTHY_AFTER: Duration = Duration::from_secs(30);
 /// A store repeats its report of a corrupt copy every 500 ms. If it has not done so for this time, the copy was replaced.
-const CORRUPT_WITHIN: Duration = Duration::from_secs(5);
+const CORRUPT_REPORT_TTL: Duration = Duration::from_secs(5);
 /// Maximum number of corrupt copies that are remembered of a store.
-const CORRUPT_MAX: usize = 1000;
+const CORRUPT_COPIES_MAX: usize = 1000;
 /// Maximum number of chunks with different replicas that are remembered.
-const DIFFERENT_MAX: usize = 1000;
+const DIVERGED_CHUNKS_MAX: usize = 1000;
 
 /// For each item, the time since which a condition has held.
-type Since<T> = BTreeMap<T, Instant>;
+type StartTimes<T> = BTreeMap<T, Instant>;
 
 /// Replaces the set of items for which the condition holds. Items that remain keep their start times.
-fn update<T: Ord>(since: &mut Since<T>, now: BTreeSet<T>) {
+fn update<T: Ord>(since: &mut StartTimes<T>, now: BTreeSet<T>) {
     since.retain(|item, _| now.contains(item));
     for item in now {
         since.entry(item).or_insert_with(Instant::now);
@@ -34,13 +34,13 @@ fn update_one(since: &mut Option<Instant>, is_so: bool) {
     *since = is_so.then(|| since.unwrap_or_else(Instant::now));
 }
 
-fn ms(since: &Instant) -> u64 {
+fn elapsed_ms(since: &Instant) -> u64 {
     since.elapsed().as_millis() as u64
 }
 
 /// How long the condition has held for each item, in milliseconds.
-fn ages<T: Clone + Ord>(since: &Since<T>) -> BTreeMap<T, u64> {
-    since.iter().map(|(item, since)| (item.clone(), ms(since))).collect()
+fn ages<T: Clone + Ord>(since: &StartTimes<T>) -> BTreeMap<T, u64> {
+    since.iter().map(|(item, since)| (item.clone(), elapsed_ms(since))).collect()
 }
 
 #[derive(Default)]
@@ -49,18 +49,18 @@ pub struct Observations(Mutex<Observed>);
 #[derive(Default)]
 struct Observed {
     /// Includes the stores that are declared lost.
-    down: Since<StoreId>,
-    suspected: Since<StoreId>,
+    down_stores: StartTimes<StoreId>,
+    suspected: StartTimes<StoreId>,
     /// When these stores last were suspected.
-    last_suspected: Since<StoreId>,
+    last_suspected: StartTimes<StoreId>,
     /// Masters that do not answer.
-    silent_masters: Since<u64>,
+    silent_masters: StartTimes<u64>,
     /// Masters whose state differs from the leader's.
-    diverged_masters: Since<u64>,
+    diverged_masters: StartTimes<u64>,
     /// For each master, the seconds by which its clock is ahead of the leader's, and when that was noticed.
-    clocks: BTreeMap<u64, (i64, Instant)>,
+    clock_offsets: BTreeMap<u64, (i64, Instant)>,
     /// Masters whose disks are full.
-    full_masters: Since<u64>,
+    full_masters: StartTimes<u64>,
     /// Since when stores of different builds have been in service.
     mixed_builds: Option<Instant>,
     /// Since when the cluster has been low on space.
@@ -68,7 +68,7 @@ struct Observed {
     /// Since when replicas have had to share racks.
     few_racks: Option<Instant>,
     /// The problems that make the next failure costly, by their codes.
-    next_failure: Since<String>,
+    failure_risks: StartTimes<String>,
     /// Stores that went out of service because of their disk.
     out_of_service: BTreeSet<StoreId>,
     /// Copies that did not match their checksums.
@@ -81,15 +81,15 @@ struct Observed {
 /// A replica that was reported as corrupt. It may have been replaced since.
 #[derive(Clone, Copy)]
 struct CorruptCopy {
-    found: Instant,
+    first_report: Instant,
     /// Start of the current uninterrupted series of reports.
-    since: Instant,
-    last: Instant,
+    reported_since: Instant,
+    last_report: Instant,
 }
 
 impl CorruptCopy {
     fn is_still_reported(&self, now: Instant) -> bool {
-        now.duration_since(self.last) < CORRUPT_WITHIN
+        now.duration_since(self.last_report) < CORRUPT_REPORT_TTL
     }
 }
 
@@ -104,17 +104,17 @@ impl Observations {
         let suspected = state.all_stores().filter(|(_, store)| store.suspected).map(|(id, _)| id).collect();
         let mut observed = self.0.lock();
         observed.out_of_service.retain(|id| down.contains(id));
-        update(&mut observed.down, down);
+        update(&mut observed.down_stores, down);
         observed.on_suspected(suspected, Instant::now());
         update(&mut observed.silent_masters, silent_masters);
         observed.diverged_masters.retain(|id, _| masters.contains_key(id));
-        let down = ages(&observed.down);
+        let down = ages(&observed.down_stores);
         update_one(&mut observed.mixed_builds, state.health().has_mixed_versions(&down));
         update_one(&mut observed.low_space, state.health().is_space_low());
         update_one(&mut observed.few_racks, state.health().has_few_racks());
         let view = LeaderView { masters: observed.voters(masters), ..LeaderView::default() };
         let codes = state.health().cost_of_next_failure(&view).into_iter().map(|problem| problem.code);
-        update(&mut observed.next_failure, codes.collect());
+        update(&mut observed.failure_risks, codes.collect());
         observed.forget_corruption(&state);
         // A new epoch means that a replica was replaced, unless it belongs to a new conversion job that is
         // still running.
@@ -127,7 +127,7 @@ impl Observations {
     /// The conversion of a chunk in this epoch has found that two replicas have different data.
     pub fn on_different_replicas(&self, handle: ChunkHandle, epoch: Epoch) {
         let known = &mut self.0.lock().different_replicas;
-        if known.len() < DIFFERENT_MAX || known.contains_key(&handle) {
+        if known.len() < DIVERGED_CHUNKS_MAX || known.contains_key(&handle) {
             let (_, last) = known.entry(handle).or_insert((Instant::now(), epoch));
             *last = epoch.max(*last);
         }
@@ -166,8 +166,10 @@ impl Observations {
     pub fn on_clock(&self, master: u64, ahead_s: Option<i64>) {
         let mut observed = self.0.lock();
         match ahead_s {
-            Some(ahead_s) => observed.clocks.entry(master).or_insert((ahead_s, Instant::now())).0 = ahead_s,
-            None => _ = observed.clocks.remove(&master),
+            Some(ahead_s) => {
+                observed.clock_offsets.entry(master).or_insert((ahead_s, Instant::now())).0 = ahead_s
+            }
+            None => _ = observed.clock_offsets.remove(&master),
         }
     }
 
@@ -185,34 +187,40 @@ impl Observations {
         live: &BTreeSet<StoreId>,
         scrubs: BTreeMap<StoreId, (u64, u64)>,
     ) -> LeaderView {
-        let (now_ns, led_ms) = (leader.stamp_ns(), leader.led_for().as_millis() as u64);
+        let (now_ns, led_ms) = (leader.log_time_ns(), leader.led_for().as_millis() as u64);
         let masters = leader.members().map(|members| members.all).unwrap_or_default();
         let (repairs, _) = leader.repairs.lock().clone();
         let observed = self.0.lock();
         let down = state.all_stores().map(|(id, _)| id).filter(|id| !live.contains(id));
         let corrupt = |(id, copies): (&StoreId, &BTreeMap<ChunkHandle, CorruptCopy>)| {
-            (*id, (copies.len() as u64, copies.values().map(|copy| ms(&copy.found)).max().unwrap_or(0)))
+            (
+                *id,
+                (
+                    copies.len() as u64,
+                    copies.values().map(|copy| elapsed_ms(&copy.first_report)).max().unwrap_or(0),
+                ),
+            )
         };
         LeaderView {
             now_ns,
-            led_ms,
-            down: down.map(|id| (id, observed.down.get(&id).map_or(0, ms))).collect(),
+            term_age_ms: led_ms,
+            down_ms: down.map(|id| (id, observed.down_stores.get(&id).map_or(0, elapsed_ms))).collect(),
             out_of_service: observed.out_of_service.clone(),
-            suspected: ages(&observed.suspected),
-            corrupt: observed.corrupt.iter().map(corrupt).collect(),
+            suspected_ms: ages(&observed.suspected),
+            corrupt_counts: observed.corrupt.iter().map(corrupt).collect(),
             still_corrupt: observed.still_corrupt(Instant::now()),
             different_replicas: observed
                 .different_replicas
                 .iter()
-                .map(|(id, (at, _))| (*id, ms(at)))
+                .map(|(id, (at, _))| (*id, elapsed_ms(at)))
                 .collect(),
             scrubs,
             masters: observed.voters(masters),
             repairs,
-            mixed_ms: observed.mixed_builds.as_ref().map(ms),
-            low_space_ms: observed.low_space.as_ref().map(ms),
-            few_racks_ms: observed.few_racks.as_ref().map(ms),
-            next_failure_ms: ages(&observed.next_failure),
+            mixed_versions_ms: observed.mixed_builds.as_ref().map(elapsed_ms),
+            low_space_ms: observed.low_space.as_ref().map(elapsed_ms),
+            few_racks_ms: observed.few_racks.as_ref().map(elapsed_ms),
+            next_failure_ms: ages(&observed.failure_risks),
         }
     }
 }
@@ -221,27 +229,41 @@ impl Observed {
     /// The health observations for each voting master.
     fn voters(&self, masters: BTreeMap<u64, Member>) -> BTreeMap<u64, MasterView> {
         let master = |(id, member): (u64, Member)| {
-            let silent_ms = self.silent_masters.get(&id).map(ms);
-            let differs_ms = self.diverged_masters.get(&id).map(ms);
-            let clock = self.clocks.get(&id).map(|(ahead_s, since)| (*ahead_s, ms(since)));
-            let full_ms = self.full_masters.get(&id).map(ms);
-            (id, MasterView { addr: member.addr, silent_ms, refusal: None, differs_ms, full_ms, clock })
+            let silent_ms = self.silent_masters.get(&id).map(elapsed_ms);
+            let differs_ms = self.diverged_masters.get(&id).map(elapsed_ms);
+            let clock = self.clock_offsets.get(&id).map(|(ahead_s, since)| (*ahead_s, elapsed_ms(since)));
+            let full_ms = self.full_masters.get(&id).map(elapsed_ms);
+            (
+                id,
+                MasterView {
+                    addr: member.addr,
+                    silent_ms,
+                    refusal: None,
+                    diverged_ms: differs_ms,
+                    disk_full_ms: full_ms,
+                    clock_skew: clock,
+                },
+            )
         };
         masters.into_iter().filter(|(_, member)| member.votes).map(master).collect()
     }
 
     fn on_corruption(&mut self, store: StoreId, handle: ChunkHandle, now: Instant) {
         let copies = self.corrupt.entry(store).or_default();
-        if copies.len() >= CORRUPT_MAX && !copies.contains_key(&handle) {
+        if copies.len() >= CORRUPT_COPIES_MAX && !copies.contains_key(&handle) {
             let replaced = copies.iter().find(|(_, copy)| !copy.is_still_reported(now));
             let Some(replaced) = replaced.map(|(handle, _)| *handle) else { return };
             copies.remove(&replaced);
         }
-        let copy = copies.entry(handle).or_insert(CorruptCopy { found: now, since: now, last: now });
+        let copy = copies.entry(handle).or_insert(CorruptCopy {
+            first_report: now,
+            reported_since: now,
+            last_report: now,
+        });
         if !copy.is_still_reported(now) {
-            copy.since = now;
+            copy.reported_since = now;
         }
-        copy.last = now;
+        copy.last_report = now;
     }
 
     /// The copies that their stores still report as corrupt, and for how long they have done so, in milliseconds.
@@ -249,13 +271,13 @@ impl Observed {
         let stores = self.corrupt.iter();
         let all = stores.flat_map(|(id, copies)| copies.iter().map(|(chunk, copy)| ((*id, *chunk), copy)));
         let reported = all.filter(|(_, copy)| copy.is_still_reported(now));
-        reported.map(|(id, copy)| (id, now.duration_since(copy.since).as_millis() as u64)).collect()
+        reported.map(|(id, copy)| (id, now.duration_since(copy.reported_since).as_millis() as u64)).collect()
     }
 
     /// Forgets old corrupt copies, and those of stores that were forgotten or declared lost.
     fn forget_corruption(&mut self, state: &Metadata) {
         self.corrupt.retain(|id, copies| {
-            copies.retain(|_, copy| copy.last.elapsed() < Duration::from_millis(CORRUPTION_MS));
+            copies.retain(|_, copy| copy.last_report.elapsed() < Duration::from_millis(CORRUPTION_WINDOW_MS));
             !copies.is_empty() && state.store(*id).is_some() && !state.is_declared_lost(*id)
         });
     }
@@ -282,7 +304,7 @@ mod tests {
 
     #[test]
     fn an_age_begins_again_when_something_was_well_in_between() {
-        let mut since = Since::new();
+        let mut since = StartTimes::new();
         update(&mut since, [1, 2].into());
         let first = since.clone();
         update(&mut since, [2, 3].into());
@@ -341,19 +363,20 @@ mod tests {
     #[test]
     fn a_copy_that_is_corrupt_now_takes_the_place_of_one_that_was_replaced() {
         let (mut observed, began) = (Observed::default(), Instant::now());
-        let later = began + CORRUPT_WITHIN;
-        (0..=CORRUPT_MAX as u64).for_each(|n| observed.on_corruption(StoreId(1), ChunkHandle(n), began));
-        assert_eq!(observed.corrupt[&StoreId(1)].len(), CORRUPT_MAX);
-        let latest = ChunkHandle(CORRUPT_MAX as u64 + 1);
+        let later = began + CORRUPT_REPORT_TTL;
+        (0..=CORRUPT_COPIES_MAX as u64)
+            .for_each(|n| observed.on_corruption(StoreId(1), ChunkHandle(n), began));
+        assert_eq!(observed.corrupt[&StoreId(1)].len(), CORRUPT_COPIES_MAX);
+        let latest = ChunkHandle(CORRUPT_COPIES_MAX as u64 + 1);
         observed.on_corruption(StoreId(1), latest, later);
         assert_eq!(observed.still_corrupt(later), [((StoreId(1), latest), 0)].into());
-        assert_eq!(observed.corrupt[&StoreId(1)].len(), CORRUPT_MAX);
+        assert_eq!(observed.corrupt[&StoreId(1)].len(), CORRUPT_COPIES_MAX);
     }
 
     #[test]
     fn corrupt_copies_are_forgotten_with_their_store() {
         let apply = |state: &mut Metadata, command| {
-            state.apply(&LogCommand { stamp_ns: 1, wall_ns: 1, salt: 1, command });
+            state.apply(&LogCommand { log_time_ns: 1, wall_ns: 1, salt: 1, command });
         };
         let mut state = Metadata::new();
         for n in 1..=2 {

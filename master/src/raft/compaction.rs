@@ -24,20 +24,24 @@ const TICK: Duration = Duration::from_millis(500);
 
 /// Writes snapshots of a master's state and purges its log, as long as Raft runs.
 pub async fn run(raft: Raft, log: LogStore, disk_space: Arc<DiskSpace>) {
-    while round(&raft, &log, &disk_space).await.is_ok() {
+    while compact_if_due(&raft, &log, &disk_space).await.is_ok() {
         tokio::time::sleep(TICK).await;
     }
 }
 
-async fn round(raft: &Raft, log: &LogStore, disk_space: &DiskSpace) -> Result<(), Fatal<super::TypeConfig>> {
+async fn compact_if_due(
+    raft: &Raft,
+    log: &LogStore,
+    disk_space: &DiskSpace,
+) -> Result<(), Fatal<super::TypeConfig>> {
     let (id, image, purged) = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let index = |id: &Option<super::LogId>| id.map_or(0, |id| id.index);
         (metrics.id, index(&metrics.snapshot), index(&metrics.purged))
     };
-    let most = LOG_BYTES_MIN.max(disk_space.last_image());
-    let (is_due, stays) = match disk_space.short_for() {
+    let most = LOG_BYTES_MIN.max(disk_space.last_image_bytes());
+    let (is_due, stays) = match disk_space.low_for() {
         // On a full disk, purge as early as possible, so that old segments can be reused.
         Some(_) => (log.purge_point(1).is_some_and(|last| last > image), 1),
         None => (log.bytes_after(image) >= most + most / STAGGER_DIVISOR * (id % STAGGER_STEPS), most),

@@ -20,28 +20,28 @@ pub const DEFERRED_ENTRIES_MAX: usize = 128;
 /// Weight of a new sample in the moving average of a follower's latency (1/8).
 const SMOOTHING_DIVISOR: u32 = 8;
 /// A deferred follower takes the place of a quorum follower whose latency is this many times higher.
-const SWAP_FACTOR: u32 = 2;
+const SWAP_LATENCY_FACTOR: u32 = 2;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct FollowerReplies {
     /// Whether there is a connection to the follower. Without one, no appends are in progress, and none will be
     /// answered.
     connected: bool,
-    mean: Duration,
+    mean_latency: Duration,
     /// Appends in progress, and since when none of them was answered.
     in_flight: u32,
-    since: Option<Instant>,
+    waiting_since: Option<Instant>,
 }
 
 impl FollowerReplies {
     /// The follower's mean latency, or the time for which a reply has been outstanding if that is longer.
     fn latency(&self, now: Instant) -> Duration {
-        self.mean.max(self.outstanding_for(now))
+        self.mean_latency.max(self.outstanding_for(now))
     }
 
     fn outstanding_for(&self, now: Instant) -> Duration {
         if self.connected {
-            self.since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+            self.waiting_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
         } else {
             Duration::MAX
         }
@@ -61,12 +61,12 @@ struct State {
 #[derive(Default)]
 pub struct Followers {
     state: Mutex<State>,
-    own: Arc<DiskWatchdog>,
+    leader_disk: Arc<DiskWatchdog>,
 }
 
 impl Followers {
     pub fn new(own: Arc<DiskWatchdog>) -> Followers {
-        Followers { state: Mutex::default(), own }
+        Followers { state: Mutex::default(), leader_disk: own }
     }
 
     /// Sets the voters. While they change there are two groups, and no follower is deferred.
@@ -87,7 +87,7 @@ impl Followers {
     pub fn on_connected(&self, to: u64) {
         let mut state = self.state.lock();
         let answers = state.answers.entry(to).or_default();
-        (answers.connected, answers.in_flight, answers.since) = (true, 0, None);
+        (answers.connected, answers.in_flight, answers.waiting_since) = (true, 0, None);
     }
 
     /// There is no connection to a follower any more, or not yet.
@@ -102,20 +102,21 @@ impl Followers {
         state.followers.iter().map(|id| (*id, of(id))).min_by_key(|(_, latency)| *latency)
     }
 
-    pub fn sent(&self, to: u64, now: Instant) {
+    pub fn on_sent(&self, to: u64, now: Instant) {
         let mut state = self.state.lock();
         let answers = state.answers.entry(to).or_default();
         answers.in_flight += 1;
-        answers.since.get_or_insert(now);
+        answers.waiting_since.get_or_insert(now);
     }
 
     /// A follower has answered after this time, or never will.
-    pub fn answered(&self, by: u64, after: Duration, now: Instant) {
+    pub fn on_answered(&self, by: u64, after: Duration, now: Instant) {
         let mut state = self.state.lock();
         let answers = state.answers.entry(by).or_default();
         answers.in_flight = answers.in_flight.saturating_sub(1);
-        answers.since = (answers.in_flight > 0).then_some(now);
-        answers.mean = answers.mean - answers.mean / SMOOTHING_DIVISOR + after / SMOOTHING_DIVISOR;
+        answers.waiting_since = (answers.in_flight > 0).then_some(now);
+        answers.mean_latency =
+            answers.mean_latency - answers.mean_latency / SMOOTHING_DIVISOR + after / SMOOTHING_DIVISOR;
     }
 
     /// Whether entries for this follower may be held back.
@@ -129,12 +130,14 @@ impl Followers {
         let slowest = slowest.expect("a majority needs at least one other follower");
         let (needed, spare) = (of(&slowest).latency(now), of(&follower));
         // A follower that has not answered anything yet may be the slowest of all.
-        if spare.mean > Duration::ZERO && needed > spare.latency(now).saturating_mul(SWAP_FACTOR) {
+        if spare.mean_latency > Duration::ZERO
+            && needed > spare.latency(now).saturating_mul(SWAP_LATENCY_FACTOR)
+        {
             state.quorum.remove(&slowest);
             state.quorum.insert(follower);
             return false;
         }
-        of(&slowest).outstanding_for(now) < DEFERRED_FOR && self.own.stalled_for() < DEFERRED_FOR
+        of(&slowest).outstanding_for(now) < DEFERRED_FOR && self.leader_disk.stalled_for() < DEFERRED_FOR
     }
 }
 
@@ -156,8 +159,8 @@ mod tests {
 
     fn answers(followers: &Followers, by: u64, after: Duration, now: Instant) {
         for _ in 0..64 {
-            followers.sent(by, now);
-            followers.answered(by, after, now);
+            followers.on_sent(by, now);
+            followers.on_answered(by, after, now);
         }
     }
 
@@ -187,14 +190,14 @@ mod tests {
         vote(&followers, &[1, 2, 3]);
         answers(&followers, 2, MS, began);
         answers(&followers, 3, 9 * MS, began);
-        followers.sent(2, began);
+        followers.on_sent(2, began);
         assert!(followers.is_deferred(3, began + MS));
         assert!(!followers.is_deferred(3, began + DEFERRED_FOR), "the other is late");
-        followers.answered(2, DEFERRED_FOR, began + DEFERRED_FOR);
+        followers.on_answered(2, DEFERRED_FOR, began + DEFERRED_FOR);
         assert!(followers.is_deferred(3, began + DEFERRED_FOR), "it has answered");
-        followers.sent(2, began + DEFERRED_FOR);
+        followers.on_sent(2, began + DEFERRED_FOR);
         assert!(!followers.is_deferred(3, began + DEFERRED_FOR + 30 * MS));
-        followers.answered(2, 60 * MS, began + DEFERRED_FOR + 60 * MS);
+        followers.on_answered(2, 60 * MS, began + DEFERRED_FOR + 60 * MS);
         assert!(followers.is_deferred(2, began + DEFERRED_FOR + 60 * MS), "the other one has replaced it");
     }
 
@@ -232,7 +235,7 @@ mod tests {
     fn appends_on_an_ended_connection_do_not_make_a_follower_late() {
         let (followers, now) = (Followers::default(), Instant::now());
         vote(&followers, &[1, 2, 3]);
-        followers.sent(2, now);
+        followers.on_sent(2, now);
         followers.on_connected(2);
         answers(&followers, 2, MS, now);
         assert!(followers.is_deferred(3, now + 60 * MS), "no append is in progress");

@@ -19,7 +19,7 @@ pub struct AlignedBuffer(Vec<u8>);
 
 impl AlignedBuffer {
     /// The first `len` bytes. They keep their contents until the buffer has to grow.
-    pub fn first(&mut self, len: usize) -> &mut [u8] {
+    pub fn prefix_mut(&mut self, len: usize) -> &mut [u8] {
         self.0.resize((len + BLOCK).max(self.0.len()), 0);
         let from = self.0.as_ptr().align_offset(BLOCK);
         &mut self.0[from..from + len]
@@ -32,25 +32,25 @@ pub struct DirectWriter {
     file: File,
     buffer: AlignedBuffer,
     /// Bytes in the buffer that are not written yet.
-    waiting: usize,
+    buffered: usize,
     /// The file offset of the buffered bytes.
     offset: u64,
 }
 
 impl DirectWriter {
-    const BYTES: usize = 1024 * 1024;
+    const BUFFER_BYTES: usize = 1024 * 1024;
 
     /// Overwrites a file that `open` has opened.
-    pub fn over(file: File) -> DirectWriter {
-        DirectWriter { file, buffer: AlignedBuffer::default(), waiting: 0, offset: 0 }
+    pub fn new(file: File) -> DirectWriter {
+        DirectWriter { file, buffer: AlignedBuffer::default(), buffered: 0, offset: 0 }
     }
 
     /// Writes the rest, ends the file there, and makes it durable. Returns its length in bytes.
-    pub fn end(mut self) -> io::Result<u64> {
-        let len = self.offset + self.waiting as u64;
-        let whole = self.waiting.next_multiple_of(BLOCK);
-        self.buffer.first(Self::BYTES)[self.waiting..whole].fill(0);
-        self.file.write_all_at(self.buffer.first(whole), self.offset)?;
+    pub fn finish(mut self) -> io::Result<u64> {
+        let len = self.offset + self.buffered as u64;
+        let whole = self.buffered.next_multiple_of(BLOCK);
+        self.buffer.prefix_mut(Self::BUFFER_BYTES)[self.buffered..whole].fill(0);
+        self.file.write_all_at(self.buffer.prefix_mut(whole), self.offset)?;
         self.file.set_len(len)?;
         self.file.sync_all()?;
         Ok(len)
@@ -59,19 +59,19 @@ impl DirectWriter {
 
 impl Write for DirectWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = bytes.len().min(Self::BYTES - self.waiting);
-        let buffer = self.buffer.first(Self::BYTES);
-        buffer[self.waiting..self.waiting + taken].copy_from_slice(&bytes[..taken]);
-        self.waiting += taken;
-        if self.waiting == Self::BYTES {
+        let taken = bytes.len().min(Self::BUFFER_BYTES - self.buffered);
+        let buffer = self.buffer.prefix_mut(Self::BUFFER_BYTES);
+        buffer[self.buffered..self.buffered + taken].copy_from_slice(&bytes[..taken]);
+        self.buffered += taken;
+        if self.buffered == Self::BUFFER_BYTES {
             self.file.write_all_at(buffer, self.offset)?;
-            self.offset += Self::BYTES as u64;
-            self.waiting = 0;
+            self.offset += Self::BUFFER_BYTES as u64;
+            self.buffered = 0;
         }
         Ok(taken)
     }
 
-    /// An incomplete piece stays in the buffer until it is full, or until `end`.
+    /// An incomplete piece stays in the buffer until it is full, or until `finish`.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

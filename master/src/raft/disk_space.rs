@@ -23,17 +23,17 @@ const GROWTH_DIVISOR: u64 = 2;
 pub struct DiskSpace {
     /// Directory of the Raft snapshots.
     dir: PathBuf,
-    log_is_short: AtomicBool,
+    is_low_for_log: AtomicBool,
     /// Bytes that are left in the log.
     log_left: AtomicU64,
-    image_is_short: AtomicBool,
+    is_low_for_image: AtomicBool,
     /// The length of the last image, and the space that is reserved for the next one, in bytes.
-    last_bytes: AtomicU64,
-    next_bytes: AtomicU64,
+    last_image_bytes: AtomicU64,
+    next_image_bytes: AtomicU64,
     /// Since when there has been too little space for the log or the next image.
-    since: Mutex<Option<Instant>>,
+    low_since: Mutex<Option<Instant>>,
     /// Held while an image is written, or space for one is reserved.
-    writing: Mutex<()>,
+    image_lock: Mutex<()>,
 }
 
 impl DiskSpace {
@@ -77,10 +77,10 @@ impl DiskSpace {
         }
     }
 
-    fn update_shortage(&self) {
+    fn update_low_since(&self) {
         let is_short =
-            self.log_is_short.load(Ordering::Relaxed) || self.image_is_short.load(Ordering::Relaxed);
-        let mut since = self.since.lock();
+            self.is_low_for_log.load(Ordering::Relaxed) || self.is_low_for_image.load(Ordering::Relaxed);
+        let mut since = self.low_since.lock();
         match (is_short, *since) {
             (true, None) => {
                 tracing::warn!(dir = %self.dir.display(), "the disk of this master is full: free some space on it");
@@ -95,14 +95,14 @@ impl DiskSpace {
     }
 
     /// Records whether the log has no next segment, although the current one is half full.
-    pub fn set_log_short(&self, is_short: bool) {
-        self.log_is_short.store(is_short, Ordering::Relaxed);
-        self.update_shortage();
+    pub fn set_low_for_log(&self, is_short: bool) {
+        self.is_low_for_log.store(is_short, Ordering::Relaxed);
+        self.update_low_since();
     }
 
     /// Whether the log has no next segment, although the current one is half full.
     pub fn lacks_segment(&self) -> bool {
-        self.log_is_short.load(Ordering::Relaxed)
+        self.is_low_for_log.load(Ordering::Relaxed)
     }
 
     pub fn set_log_left(&self, bytes: u64) {
@@ -114,54 +114,54 @@ impl DiskSpace {
     }
 
     /// How long the disk has been short of space; `None` if it is not.
-    pub fn short_for(&self) -> Option<Duration> {
-        self.since.lock().map(|since| since.elapsed())
+    pub fn low_for(&self) -> Option<Duration> {
+        self.low_since.lock().map(|since| since.elapsed())
     }
 
     /// Whether space is low already, or the disk could not hold one more segment.
-    pub fn is_short(&self) -> bool {
-        self.short_for().is_some() || self.ensure_free(SEGMENT_BYTES).is_err()
+    pub fn is_low(&self) -> bool {
+        self.low_for().is_some() || self.ensure_free(SEGMENT_BYTES).is_err()
     }
 
     /// The lock to hold while writing an image.
-    pub fn writing(&self) -> MutexGuard<'_, ()> {
-        self.writing.lock()
+    pub fn image_lock(&self) -> MutexGuard<'_, ()> {
+        self.image_lock.lock()
     }
 
     /// Records that there was no space for an image.
-    pub fn set_image_short(&self) {
-        self.image_is_short.store(true, Ordering::Relaxed);
-        self.update_shortage();
+    pub fn set_low_for_image(&self) {
+        self.is_low_for_image.store(true, Ordering::Relaxed);
+        self.update_low_since();
     }
 
     /// An image of `last` bytes was written: reserves space for the next one.
     pub fn reserve_for_next_image(&self, last: u64) {
         let bytes = IMAGE_BYTES_MIN.max(last + last / GROWTH_DIVISOR);
-        self.last_bytes.store(last, Ordering::Relaxed);
-        self.next_bytes.store(bytes, Ordering::Relaxed);
+        self.last_image_bytes.store(last, Ordering::Relaxed);
+        self.next_image_bytes.store(bytes, Ordering::Relaxed);
         self.reserve();
     }
 
     /// Length of the last image in bytes; 0 if there is none.
-    pub fn last_image(&self) -> u64 {
-        self.last_bytes.load(Ordering::Relaxed)
+    pub fn last_image_bytes(&self) -> u64 {
+        self.last_image_bytes.load(Ordering::Relaxed)
     }
 
     fn reserve(&self) {
-        let bytes = self.next_bytes.load(Ordering::Relaxed);
+        let bytes = self.next_image_bytes.load(Ordering::Relaxed);
         let taken = direct::open(&self.temporary_image_path()).and_then(|file| {
             self.ensure_free(bytes.saturating_sub(file.metadata()?.len()))?;
             Ok(rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes)?)
         });
         // If the file system cannot reserve space, there is nothing else to try.
-        self.image_is_short.store(taken.is_err_and(|error| is_full(&error)), Ordering::Relaxed);
-        self.update_shortage();
+        self.is_low_for_image.store(taken.is_err_and(|error| is_full(&error)), Ordering::Relaxed);
+        self.update_low_since();
     }
 
     /// Tries again to reserve space for an image, if there was none.
     pub fn retry_reservation(&self) {
-        if self.image_is_short.load(Ordering::Relaxed)
-            && let Some(_alone) = self.writing.try_lock()
+        if self.is_low_for_image.load(Ordering::Relaxed)
+            && let Some(_alone) = self.image_lock.try_lock()
         {
             self.reserve();
         }

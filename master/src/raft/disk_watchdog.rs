@@ -16,19 +16,19 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(DISK_HUNG_MS);
 pub struct DiskWatchdog {
     opened: Instant,
     /// Start of the current operation according to `now`, which is never 0; 0 if idle.
-    began: AtomicU64,
+    write_began_ms: AtomicU64,
     /// How long the complete operations took.
-    pub times: SharedHistogram,
-    pub entries: SharedHistogram,
+    pub write_times: SharedHistogram,
+    pub entries_per_write: SharedHistogram,
 }
 
 impl Default for DiskWatchdog {
     fn default() -> DiskWatchdog {
         DiskWatchdog {
             opened: Instant::now(),
-            began: AtomicU64::new(0),
-            times: SharedHistogram::default(),
-            entries: SharedHistogram::default(),
+            write_began_ms: AtomicU64::new(0),
+            write_times: SharedHistogram::default(),
+            entries_per_write: SharedHistogram::default(),
         }
     }
 }
@@ -42,25 +42,25 @@ impl DiskWatchdog {
         Ok(watchdog)
     }
 
-    fn now(&self) -> u64 {
+    fn now_ms(&self) -> u64 {
         self.opened.elapsed().as_millis() as u64 + 1
     }
 
     /// Runs an operation that waits for the disk.
     pub fn measure<T>(&self, write: impl FnOnce() -> T) -> T {
-        self.began.store(self.now(), Ordering::Relaxed);
+        self.write_began_ms.store(self.now_ms(), Ordering::Relaxed);
         let began = Instant::now();
         let done = write();
-        self.began.store(0, Ordering::Relaxed);
-        self.times.add_time(began.elapsed().as_micros() as u64);
+        self.write_began_ms.store(0, Ordering::Relaxed);
+        self.write_times.add_time(began.elapsed().as_micros() as u64);
         done
     }
 
     /// How long the operation in progress has taken; zero if there is none. Exact to a millisecond.
     pub fn stalled_for(&self) -> Duration {
-        match self.began.load(Ordering::Relaxed) {
+        match self.write_began_ms.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
-            began => Duration::from_millis(self.now().saturating_sub(began)),
+            began => Duration::from_millis(self.now_ms().saturating_sub(began)),
         }
     }
 }

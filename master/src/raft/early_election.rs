@@ -14,24 +14,24 @@ use openraft::vote::RaftLeaderId;
 use std::time::Duration;
 
 /// Added to the length of the lease, since clocks may run at slightly different rates.
-const MARGIN: Duration = Duration::from_millis(10);
+const CLOCK_DRIFT_MARGIN: Duration = Duration::from_millis(10);
 /// Delay between the followers' candidacies: the first may lack entries, and simultaneous candidates split
 /// the vote.
-const STAGGER: Duration = Duration::from_millis(40);
+const CANDIDATE_STAGGER: Duration = Duration::from_millis(40);
 
 /// Schedules an election after the connection from the leader with this vote has closed.
 pub async fn connection_ended(raft: &Raft, vote: Vote) {
     let lease = Duration::from_millis(raft.config().election_timeout_max);
-    let Some(rank) = rank(raft, &vote) else { return };
-    tokio::time::sleep(lease + MARGIN + STAGGER * rank).await;
-    if self::rank(raft, &vote).is_some() {
+    let Some(rank) = successor_rank(raft, &vote) else { return };
+    tokio::time::sleep(lease + CLOCK_DRIFT_MARGIN + CANDIDATE_STAGGER * rank).await;
+    if self::successor_rank(raft, &vote).is_some() {
         // This fails only if Raft has stopped.
         let _ = raft.trigger().elect(true).await;
     }
 }
 
 /// The position of this master among the possible successors of a leader, if it still follows that leader.
-fn rank(raft: &Raft, vote: &Vote) -> Option<u32> {
+fn successor_rank(raft: &Raft, vote: &Vote) -> Option<u32> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let follows = metrics.state == ServerState::Follower && metrics.vote == *vote;

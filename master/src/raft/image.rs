@@ -26,7 +26,7 @@ const MAGIC: &[u8; 8] = b"CRNSNAP2";
 /// Bytes of a file that are read at a time.
 const READ_BYTES: usize = 1024 * 1024;
 /// Beginning of the names of images that are being received from another master.
-const INCOMING: &str = "incoming-";
+const INCOMING_PREFIX: &str = "incoming-";
 
 /// A complete image. It can be read as long as somebody holds it, even after a later one has replaced it.
 #[derive(Debug)]
@@ -148,8 +148,8 @@ impl Iterator for Parts {
     }
 }
 
-fn begin(file: File, meta: &SnapshotMeta) -> io::Result<DirectWriter> {
-    let mut out = DirectWriter::over(file);
+fn write_header(file: File, meta: &SnapshotMeta) -> io::Result<DirectWriter> {
+    let mut out = DirectWriter::new(file);
     out.write_all(MAGIC)?;
     write_part(&mut out, &to_bytes(meta))?;
     Ok(out)
@@ -165,8 +165,8 @@ fn write_part(out: &mut DirectWriter, part: &[u8]) -> io::Result<()> {
 pub struct Images {
     disk_space: Arc<DiskSpace>,
     current: Mutex<Option<Snapshot>>,
-    written: Mutex<Option<SystemTime>>,
-    next: AtomicU64,
+    written_at: Mutex<Option<SystemTime>>,
+    next_incoming: AtomicU64,
 }
 
 impl Images {
@@ -174,12 +174,12 @@ impl Images {
     pub fn open(disk_space: Arc<DiskSpace>) -> anyhow::Result<(Arc<Images>, Option<Content>)> {
         for entry in std::fs::read_dir(disk_space.dir())? {
             let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(INCOMING) {
+            if entry.file_name().to_string_lossy().starts_with(INCOMING_PREFIX) {
                 std::fs::remove_file(entry.path())?;
             }
         }
         let (current, written) = (Mutex::default(), Mutex::default());
-        let images = Images { disk_space, current, written, next: AtomicU64::new(0) };
+        let images = Images { disk_space, current, written_at: written, next_incoming: AtomicU64::new(0) };
         let path = images.disk_space.image_path();
         let held = match File::open(&path) {
             Ok(file) => {
@@ -187,8 +187,8 @@ impl Images {
                 let image = Image { file: Arc::new(file), temporary: None };
                 let decoded = image.decode();
                 let (meta, state) = decoded.map_err(|e| anyhow::anyhow!("image {}: {e}", path.display()))?;
-                images.set(&meta, image);
-                *images.written.lock() = Some(written);
+                images.set_current(&meta, image);
+                *images.written_at.lock() = Some(written);
                 Some((meta, state))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -201,12 +201,12 @@ impl Images {
         self.current.lock().clone()
     }
 
-    pub fn written(&self) -> Option<SystemTime> {
-        *self.written.lock()
+    pub fn written_at(&self) -> Option<SystemTime> {
+        *self.written_at.lock()
     }
 
-    fn set(&self, meta: &SnapshotMeta, image: Image) -> Snapshot {
-        *self.written.lock() = Some(SystemTime::now());
+    fn set_current(&self, meta: &SnapshotMeta, image: Image) -> Snapshot {
+        *self.written_at.lock() = Some(SystemTime::now());
         let snapshot = Snapshot { meta: meta.clone(), snapshot: Arc::new(image) };
         *self.current.lock() = Some(snapshot.clone());
         snapshot
@@ -214,12 +214,12 @@ impl Images {
 
     /// Writes an image of `state` and makes it current, unless a later image was installed meanwhile. Returns
     /// the current image. Blocks on the disk.
-    pub fn make(&self, meta: &SnapshotMeta, state: &Metadata) -> io::Result<Snapshot> {
-        let alone = self.disk_space.writing();
-        let mut out = begin(direct::open(&self.disk_space.temporary_image_path())?, meta)?;
+    pub fn write(&self, meta: &SnapshotMeta, state: &Metadata) -> io::Result<Snapshot> {
+        let alone = self.disk_space.image_lock();
+        let mut out = write_header(direct::open(&self.disk_space.temporary_image_path())?, meta)?;
         state.encode(|part| write_part(&mut out, &part))?;
         write_part(&mut out, &[])?;
-        let len = out.end()?;
+        let len = out.finish()?;
         if let Some(later) = self.current().filter(|current| current.meta.last_log_id > meta.last_log_id) {
             self.disk_space.reserve_for_next_image(later.snapshot.file.metadata()?.len());
             return Ok(later);
@@ -227,7 +227,7 @@ impl Images {
         let temporary = self.disk_space.temporary_image_path();
         let image = Image { file: Arc::new(File::open(&temporary)?), temporary: None };
         self.rename(&temporary)?;
-        let made = self.set(meta, image);
+        let made = self.set_current(meta, image);
         self.disk_space.reserve_for_next_image(len);
         drop(alone);
         Ok(made)
@@ -239,11 +239,11 @@ impl Images {
     }
 
     /// Begins to receive an image from another master.
-    pub fn receive(&self, meta: &SnapshotMeta) -> io::Result<Incoming> {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let path = self.disk_space.dir().join(format!("{INCOMING}{number}"));
+    pub fn receive(&self, meta: &SnapshotMeta) -> io::Result<IncomingImage> {
+        let number = self.next_incoming.fetch_add(1, Ordering::Relaxed);
+        let path = self.disk_space.dir().join(format!("{INCOMING_PREFIX}{number}"));
         let (file, temporary) = (direct::open(&path)?, TemporaryFile(path));
-        Ok(Incoming { out: begin(file, meta)?, temporary })
+        Ok(IncomingImage { out: write_header(file, meta)?, temporary })
     }
 
     /// Makes an image current, and returns its state. An image that did not come from `receive` is copied
@@ -262,23 +262,23 @@ impl Images {
             }
         };
         let (_, state) = image.decode()?;
-        let alone = self.disk_space.writing();
+        let alone = self.disk_space.image_lock();
         let temporary = image.temporary.as_ref().expect("a received image has a temporary file");
         self.rename(&temporary.0)?;
         let len = image.file.metadata()?.len();
-        self.set(meta, Image { file: image.file.clone(), temporary: None });
+        self.set_current(meta, Image { file: image.file.clone(), temporary: None });
         self.disk_space.reserve_for_next_image(len);
         drop(alone);
         Ok(state)
     }
 }
 
-pub struct Incoming {
+pub struct IncomingImage {
     out: DirectWriter,
     temporary: TemporaryFile,
 }
 
-impl Incoming {
+impl IncomingImage {
     /// Appends the next part of the state. `Images::receive` has already written the description.
     pub fn push(&mut self, part: &[u8]) -> io::Result<()> {
         write_part(&mut self.out, part)
@@ -286,7 +286,7 @@ impl Incoming {
 
     pub fn end(mut self) -> io::Result<Image> {
         write_part(&mut self.out, &[])?;
-        self.out.end()?;
+        self.out.finish()?;
         Ok(Image { file: Arc::new(File::open(&self.temporary.0)?), temporary: Some(self.temporary) })
     }
 }

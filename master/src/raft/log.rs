@@ -14,10 +14,10 @@
 use super::direct::{AlignedBuffer, BLOCK};
 use super::disk_space::DiskSpace;
 use super::disk_watchdog::DiskWatchdog;
-use super::log_cache::{Location, LogCache, SEGMENTS_IN_MEMORY, take};
+use super::log_cache::{Location, LogCache, SEGMENTS_IN_MEMORY, take_entries};
 use super::segment::{
-    COMMITTED, ENTRY, HEADER_BYTES, MAGIC_V1, PURGE, REPLACE_ADVICE, ReplayMode, SEGMENT_BYTES, TRUNCATE,
-    VOTE, damaged, open_segment, push_record, put_batch, replay,
+    HEADER_BYTES, MAGIC_V1, REPLACE_ADVICE, ReplayMode, SEGMENT_BYTES, TAG_COMMITTED, TAG_ENTRY, TAG_PURGE,
+    TAG_TRUNCATE, TAG_VOTE, damage_message, open_segment, push_record, put_batch, replay,
 };
 use super::segment_pool::SegmentPool;
 use super::{LogId, RaftEntry, TypeConfig, Vote, segment, to_bytes};
@@ -56,18 +56,18 @@ struct WriteRequest {
     records: Vec<(u8, Vec<u8>)>,
     /// The indexes of the log entries in `records`.
     entries: Option<RangeInclusive<u64>>,
-    truncated: Option<u64>,
+    truncate_from: Option<u64>,
     /// Entries up to this index are purged.
-    purge: u64,
+    purge_upto: u64,
     done: Completion,
 }
 
 #[derive(Clone)]
 pub struct LogStore {
-    id: u64,
+    master_id: u64,
     dir: PathBuf,
     /// The segment that was last read for old entries.
-    read: Option<LoadedSegment>,
+    loaded_segment: Option<LoadedSegment>,
     cache: Arc<Mutex<LogCache>>,
     queue: mpsc::SyncSender<WriteRequest>,
     /// Requests that are queued or being written.
@@ -93,7 +93,7 @@ struct Writer {
     offset: u64,
     next_batch: u64,
     purged: u64,
-    end: u64,
+    last_index: u64,
     /// The commit position that the log contains.
     committed: Option<LogId>,
     segment_pool: Arc<SegmentPool>,
@@ -112,10 +112,11 @@ impl LogStore {
         }
         let (found, others) = segments_in(dir)?;
         others.into_iter().try_for_each(std::fs::remove_file)?;
-        let Replayed { cache, next_batch, offset } = match replay_all(&found, KeepInMemory::Last)? {
+        let ReplayedLog { cache, next_batch, offset } = match replay_all(&found, KeepInMemory::LastSegments)?
+        {
             few if few.cache.has_uncommitted_tail() => few,
             // Entries before the last segments are not committed yet, so they have to be in memory as well.
-            _ => replay_all(&found, KeepInMemory::Needed)?,
+            _ => replay_all(&found, KeepInMemory::AlsoUncommitted)?,
         };
         let open = |(sequence, path): &(u64, PathBuf)| {
             open_segment(path).map(|file| Segment { sequence: *sequence, file })
@@ -135,7 +136,7 @@ impl LogStore {
             offset,
             next_batch,
             purged,
-            end,
+            last_index: end,
             committed,
             segment_pool: pool.clone(),
             failed: None,
@@ -145,9 +146,9 @@ impl LogStore {
         };
         let (writer, queued) = (Arc::new(Mutex::new(writer)), Arc::new(AtomicUsize::new(0)));
         let log = LogStore {
-            id,
+            master_id: id,
             dir: dir.into(),
-            read: None,
+            loaded_segment: None,
             cache,
             queue,
             queued: queued.clone(),
@@ -169,7 +170,7 @@ impl LogStore {
     /// Writes entries on this thread if this master is a follower and nothing is queued before them.
     fn send_entries(&self, request: WriteRequest) -> io::Result<()> {
         let vote = self.cache.lock().vote;
-        let follows = vote.is_some_and(|vote| *vote.leader_id.node_id() != self.id);
+        let follows = vote.is_some_and(|vote| *vote.leader_id.node_id() != self.master_id);
         if !follows || self.queued.load(Ordering::Acquire) > 0 {
             return self.send(request);
         }
@@ -191,7 +192,13 @@ impl LogStore {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let records = vec![(tag, bytes)];
         let done = Completion::Channel(sender);
-        self.send(WriteRequest { records, entries: None, truncated, purge, done })?;
+        self.send(WriteRequest {
+            records,
+            entries: None,
+            truncate_from: truncated,
+            purge_upto: purge,
+            done,
+        })?;
         receiver.await.map_err(io::Error::other)?
     }
 
@@ -203,13 +210,13 @@ impl LogStore {
                 let start = start.max(cache.purged.map_or(0, |id| id.index + 1));
                 match cache.locate(start) {
                     Location::Memory => {
-                        self.read = None;
+                        self.loaded_segment = None;
                         return Ok(cache.in_memory(start, end, bytes_max));
                     }
                     Location::Segment { sequence, until } => (sequence, start, until),
                 }
             };
-            let entries = match &self.read {
+            let entries = match &self.loaded_segment {
                 Some((read, entries)) if *read == sequence => entries.clone(),
                 _ => {
                     let dir = self.dir.clone();
@@ -220,15 +227,15 @@ impl LogStore {
                         Err(_) if !self.is_retained(start) => continue,
                         Err(error) => return Err(error),
                     };
-                    self.read = Some((sequence, entries.clone()));
+                    self.loaded_segment = Some((sequence, entries.clone()));
                     entries
                 }
             };
-            let taken = take(&entries, start, end.min(until), bytes_max);
+            let taken = take_entries(&entries, start, end.min(until), bytes_max);
             if !taken.is_empty() || start >= end {
                 return Ok(taken);
             }
-            self.read = None;
+            self.loaded_segment = None;
             if self.is_retained(start) {
                 return Err(io::Error::other(format!(
                     "entry {start} is not in segment {sequence} of the Raft log"
@@ -248,7 +255,7 @@ impl LogStore {
         })
     }
 
-    pub fn in_memory(&self) -> usize {
+    pub fn cached_entries(&self) -> usize {
         self.cache.lock().count()
     }
 
@@ -269,7 +276,7 @@ impl LogStore {
 
     /// Prepares a segment after there was no space for one. Waits for the disk.
     pub fn prepare_segment(&self) {
-        self.segment_pool.make();
+        self.segment_pool.prepare();
     }
 
     /// The watchdog that times this log's disk operations.
@@ -294,7 +301,7 @@ impl LogStore {
                 "{dir}: the Raft log begins with entry {begin}, and the Raft snapshot ends before entry {end}; {REPLACE_ADVICE}"
             );
         }
-        match cache.first().filter(|first| *first > after(cache.purged.max(image))) {
+        match cache.first_index().filter(|first| *first > after(cache.purged.max(image))) {
             Some(first) => {
                 anyhow::bail!("{dir}: the Raft log lacks the segment before entry {first}; {REPLACE_ADVICE}")
             }
@@ -330,12 +337,12 @@ fn segments_in(dir: &Path) -> io::Result<(SegmentPaths, Vec<PathBuf>)> {
 
 /// The last vote and all entries in the log of a master that is not running.
 pub fn read(dir: &Path) -> anyhow::Result<(Option<Vote>, Vec<RaftEntry>)> {
-    let Replayed { cache, .. } = replay_all(&segments_in(dir)?.0, KeepInMemory::All)?;
+    let ReplayedLog { cache, .. } = replay_all(&segments_in(dir)?.0, KeepInMemory::All)?;
     Ok((cache.vote, cache.into_entries().into_values().map(|(entry, _)| entry).collect()))
 }
 
 /// The contents of all segments, the number of the next batch, and its offset.
-struct Replayed {
+struct ReplayedLog {
     cache: LogCache,
     next_batch: u64,
     offset: u64,
@@ -345,14 +352,14 @@ struct Replayed {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum KeepInMemory {
     /// The entries in the last segments. Older ones are not even decoded.
-    Last,
+    LastSegments,
     /// The entries in the last segments, and all uncommitted entries.
-    Needed,
+    AlsoUncommitted,
     All,
 }
 
-fn replay_all(found: &SegmentPaths, keep: KeepInMemory) -> anyhow::Result<Replayed> {
-    let mut all = Replayed { cache: LogCache::default(), next_batch: 0, offset: SEGMENT_BYTES };
+fn replay_all(found: &SegmentPaths, keep: KeepInMemory) -> anyhow::Result<ReplayedLog> {
+    let mut all = ReplayedLog { cache: LogCache::default(), next_batch: 0, offset: SEGMENT_BYTES };
     for (i, (sequence, path)) in found.iter().enumerate() {
         let follow = found.len() - 1 - i;
         // A read error may be transient, so the message does not advise replacing the master.
@@ -365,19 +372,22 @@ fn replay_all(found: &SegmentPaths, keep: KeepInMemory) -> anyhow::Result<Replay
         }
         all.cache.begin_segment(*sequence);
         let is_last = follow < SEGMENTS_IN_MEMORY;
-        let what =
-            if is_last || keep != KeepInMemory::Last { ReplayMode::Entries } else { ReplayMode::Indexes };
+        let what = if is_last || keep != KeepInMemory::LastSegments {
+            ReplayMode::Entries
+        } else {
+            ReplayMode::Indexes
+        };
         if bytes.len() as u64 != SEGMENT_BYTES {
-            anyhow::bail!(damaged(path, &format!("it has {} of {SEGMENT_BYTES} bytes", bytes.len())));
+            anyhow::bail!(damage_message(path, &format!("it has {} of {SEGMENT_BYTES} bytes", bytes.len())));
         }
         let replayed = replay(&bytes, *sequence, all.next_batch, what, &mut all.cache);
-        (all.next_batch, all.offset) = replayed.map_err(|why| anyhow::anyhow!(damaged(path, &why)))?;
-        all.cache.written(all.offset);
+        (all.next_batch, all.offset) = replayed.map_err(|why| anyhow::anyhow!(damage_message(path, &why)))?;
+        all.cache.set_written_bytes(all.offset);
         if keep != KeepInMemory::All {
             all.cache.evict(usize::MAX);
         }
         if all.offset == 0 && follow > 0 {
-            anyhow::bail!(damaged(path, "it has no groups, and later segments follow"));
+            anyhow::bail!(damage_message(path, "it has no groups, and later segments follow"));
         }
     }
     Ok(all)
@@ -387,10 +397,10 @@ fn replay_all(found: &SegmentPaths, keep: KeepInMemory) -> anyhow::Result<Replay
 fn write_queued(requests: mpsc::Receiver<WriteRequest>, queued: &AtomicUsize, writer: &Mutex<Writer>) {
     while let Ok(first) = requests.recv() {
         let mut batch = vec![first];
-        let mut bytes = size(&batch[0]);
+        let mut bytes = request_bytes(&batch[0]);
         while bytes < BATCH_BYTES {
             let Ok(more) = requests.try_recv() else { break };
-            bytes += size(&more);
+            bytes += request_bytes(&more);
             batch.push(more);
         }
         let done = batch.len();
@@ -426,7 +436,7 @@ impl Writer {
         let result = watchdog.measure(|| self.write(batch)).map_err(|e| format!("write the Raft log: {e}"));
         let entries: usize = batch.iter().filter(|r| r.entries.is_some()).map(|r| r.records.len()).sum();
         if entries > 0 {
-            watchdog.entries.add_size(entries as u64);
+            watchdog.entries_per_write.add_size(entries as u64);
         }
         if let Err(why) = &result {
             // A failed write is never repeated, because it is unknown what is durable.
@@ -439,19 +449,19 @@ impl Writer {
     fn write(&mut self, batch: &[WriteRequest]) -> io::Result<()> {
         let mut body = vec![];
         for request in batch {
-            self.purged = request.purge.max(self.purged);
-            let truncated = request.truncated.map(|first| first.saturating_sub(1));
+            self.purged = request.purge_upto.max(self.purged);
+            let truncated = request.truncate_from.map(|first| first.saturating_sub(1));
             let end = request.entries.as_ref().map(|entries| *entries.end()).or(truncated);
-            self.end = end.unwrap_or(self.end).max(self.purged);
+            self.last_index = end.unwrap_or(self.last_index).max(self.purged);
             for (tag, record) in &request.records {
                 push_record(&mut body, *tag, record);
             }
         }
         // The committed entry may still be in the queue. Then its position is written with a later batch.
         let committed = self.cache.lock().committed;
-        if self.committed != committed && committed.is_some_and(|id| id.index <= self.end) {
+        if self.committed != committed && committed.is_some_and(|id| id.index <= self.last_index) {
             self.committed = committed;
-            push_record(&mut body, COMMITTED, &to_bytes(&committed));
+            push_record(&mut body, TAG_COMMITTED, &to_bytes(&committed));
         }
         if self.segment.is_some() && self.offset == 0 {
             // The master was killed right after it had begun this segment.
@@ -461,10 +471,10 @@ impl Writer {
         {
             let mut cache = self.cache.lock();
             for request in batch {
-                request.truncated.into_iter().for_each(|first| cache.record_truncation(first));
+                request.truncate_from.into_iter().for_each(|first| cache.record_truncation(first));
                 request.entries.iter().for_each(|entries| cache.record_durable(entries.clone()));
             }
-            cache.written(self.offset);
+            cache.set_written_bytes(self.offset);
             cache.evict(batch.iter().map(|request| request.records.len()).sum());
         }
         self.recycle();
@@ -477,9 +487,9 @@ impl Writer {
             return Err(io::Error::other("a group is longer than a segment"));
         }
         if self.offset + len as u64 > SEGMENT_BYTES {
-            self.roll()?;
+            self.roll_segment()?;
         }
-        let out = self.buffer.first(len);
+        let out = self.buffer.prefix_mut(len);
         let segment = self.segment.as_ref().expect("a segment was begun");
         put_batch(out, segment.sequence, self.next_batch, body);
         segment.file.write_all_at(out, self.offset)?;
@@ -494,7 +504,7 @@ impl Writer {
     }
 
     /// Begins a new segment.
-    fn roll(&mut self) -> io::Result<()> {
+    fn roll_segment(&mut self) -> io::Result<()> {
         let sequence = self.segment.as_ref().map_or(1, |s| s.sequence + 1);
         let path = segment::path(&self.dir, sequence);
         std::fs::rename(self.segment_pool.take()?, &path)?;
@@ -511,12 +521,12 @@ impl Writer {
         {
             let cache = self.cache.lock();
             if let Some(purged) = &cache.purged {
-                push_record(&mut body, PURGE, &to_bytes(purged));
+                push_record(&mut body, TAG_PURGE, &to_bytes(purged));
             }
             if let Some(vote) = &cache.vote {
-                push_record(&mut body, VOTE, &to_bytes(vote));
+                push_record(&mut body, TAG_VOTE, &to_bytes(vote));
             }
-            push_record(&mut body, COMMITTED, &to_bytes(&self.committed));
+            push_record(&mut body, TAG_COMMITTED, &to_bytes(&self.committed));
         }
         self.write_batch(&body)
     }
@@ -534,7 +544,7 @@ impl Writer {
     }
 }
 
-fn size(request: &WriteRequest) -> usize {
+fn request_bytes(request: &WriteRequest) -> usize {
     request.records.iter().map(|(_, r)| r.len() + 5).sum()
 }
 
@@ -595,7 +605,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.cache.lock().vote = Some(*vote);
-        self.write_record(VOTE, to_bytes(vote), None, 0).await
+        self.write_record(TAG_VOTE, to_bytes(vote), None, 0).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -629,25 +639,25 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 range = Some(*range.as_ref().map_or(&index, |range| range.start())..=index);
                 cache.insert(entry, record.len());
                 bytes += record.len();
-                records.push((ENTRY, record));
+                records.push((TAG_ENTRY, record));
             }
         }
         for (records, entries) in full {
             let done = Completion::WithLaterRequest;
-            self.send_entries(WriteRequest { records, entries, truncated: None, purge: 0, done })?;
+            self.send_entries(WriteRequest { records, entries, truncate_from: None, purge_upto: 0, done })?;
         }
         let done = Completion::Flushed(callback);
-        self.send_entries(WriteRequest { records, entries: range, truncated: None, purge: 0, done })
+        self.send_entries(WriteRequest { records, entries: range, truncate_from: None, purge_upto: 0, done })
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let first = last.map_or(0, |id| id.index + 1);
         self.cache.lock().truncate(first);
-        self.write_record(TRUNCATE, to_bytes(&first), Some(first), 0).await
+        self.write_record(TAG_TRUNCATE, to_bytes(&first), Some(first), 0).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         self.cache.lock().purge(upto);
-        self.write_record(PURGE, to_bytes(&upto), None, upto.index).await
+        self.write_record(TAG_PURGE, to_bytes(&upto), None, upto.index).await
     }
 }

@@ -69,7 +69,7 @@ impl LogCache {
 
     /// The entries of `[start, end)` that are in memory, up to `bytes_max`, but at least one.
     pub fn in_memory(&self, start: u64, end: u64, bytes_max: usize) -> Vec<RaftEntry> {
-        take(&self.entries, start, end, bytes_max)
+        take_entries(&self.entries, start, end, bytes_max)
     }
 
     pub fn count(&self) -> usize {
@@ -86,7 +86,7 @@ impl LogCache {
     }
 
     /// The last segment is written up to this offset.
-    pub fn written(&mut self, bytes: u64) {
+    pub fn set_written_bytes(&mut self, bytes: u64) {
         if let Some(last) = self.segments.back_mut() {
             last.bytes = bytes;
         }
@@ -143,7 +143,7 @@ impl LogCache {
     }
 
     /// The index of the first entry, which may be purged already.
-    pub fn first(&self) -> Option<u64> {
+    pub fn first_index(&self) -> Option<u64> {
         self.segments.iter().filter(|info| info.first <= info.last).map(|info| info.first).min()
     }
 
@@ -177,7 +177,7 @@ impl LogCache {
 }
 
 /// The entries of `[start, end)`, up to `bytes_max`, but at least one.
-pub(super) fn take(
+pub(super) fn take_entries(
     entries: &BTreeMap<u64, (RaftEntry, usize)>,
     start: u64,
     end: u64,

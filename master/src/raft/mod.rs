@@ -95,7 +95,7 @@ pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Arc<image::Image>>;
 
 /// A new master can become a voter when it lacks at most this many entries.
-const BEHIND_ENTRIES: u64 = 100_000;
+const LAG_ENTRIES_MAX: u64 = 100_000;
 
 /// openraft's configuration. `time_scale` multiplies the timeouts of elections and heartbeats.
 pub fn config(time_scale: u64) -> Arc<Config> {
@@ -108,7 +108,7 @@ pub fn config(time_scale: u64) -> Arc<Config> {
         // `compaction.rs` decides when to write a snapshot.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        replication_lag_threshold: BEHIND_ENTRIES,
+        replication_lag_threshold: LAG_ENTRIES_MAX,
         // Without pre-votes, a partitioned master would raise its term, and depose the leader when it
         // returns.
         enable_pre_vote: Some(true),

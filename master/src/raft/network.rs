@@ -1,7 +1,7 @@
 //! Raft between masters, over framed connections. Calls are pipelined, and each has a deadline.
 
 use super::deferred_followers::{DEFERRED_ENTRIES_MAX, DEFERRED_FOR, Followers};
-use super::image::{Image, Images, Incoming};
+use super::image::{Image, Images, IncomingImage};
 use super::peers::Peers;
 use super::{Raft, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote, from_bytes, to_bytes};
 use bincode::{Decode, Encode};
@@ -61,23 +61,23 @@ impl Message for RaftReply {
     const KIND: Kind = Kind::RaftReply;
 }
 
-const PIPELINE: usize = 64;
+const APPENDS_IN_FLIGHT_MAX: usize = 64;
 /// If an append is not answered within this time, the stream of appends ends.
-const APPEND_LIMIT: Duration = Duration::from_millis(1500);
+const APPEND_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a new commit position waits to piggyback on entries. Sent alone, it costs as much as an entry.
-const COMMIT_HOLD: Duration = Duration::from_millis(5);
+const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);
 /// How long a follower has to accept a part of a snapshot.
-const SNAPSHOT_LIMIT: Duration = Duration::from_secs(30);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a follower to install a snapshot, which may contain a hundred million files.
-const INSTALL_LIMIT: Duration = Duration::from_secs(600);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The send time of the last message that each follower has acknowledged. This is the basis of the leader's lease: a follower grants no
 /// vote for a while after that. openraft's own count takes an answer for an acknowledgement of everything
 /// that was sent before the answer arrived, which is too late by up to one round trip.
 #[derive(Default)]
-pub struct Acknowledged {
+pub struct FollowerAcks {
     /// For each master: the term, and the time.
-    sent: Mutex<BTreeMap<u64, (u64, SinceBoot)>>,
+    send_times: Mutex<BTreeMap<u64, (u64, SinceBoot)>>,
 }
 
 /// Time since this machine was booted, including time in which it was suspended, because other masters do not
@@ -92,16 +92,16 @@ impl SinceBoot {
     }
 }
 
-impl Acknowledged {
+impl FollowerAcks {
     fn record(&self, by: u64, term: u64, sent: SinceBoot) {
-        let mut all = self.sent.lock();
+        let mut all = self.send_times.lock();
         let last = all.entry(by).or_insert((term, sent));
         *last = (*last).max((term, sent));
     }
 
     /// Whether master `id` has acknowledged a message of this term that was sent less than `age` ago.
     pub fn is_recent(&self, id: u64, term: u64, now: SinceBoot, age: Duration) -> bool {
-        let all = self.sent.lock();
+        let all = self.send_times.lock();
         all.get(&id).is_some_and(|(of, sent)| *of == term && now.0.saturating_sub(sent.0) < age)
     }
 
@@ -114,7 +114,7 @@ impl Acknowledged {
         now: SinceBoot,
         groups: &[BTreeSet<u64>],
     ) -> Option<Duration> {
-        let all = self.sent.lock();
+        let all = self.send_times.lock();
         let age = |id: &u64| match all.get(id) {
             _ if *id == own => Some(Duration::ZERO),
             Some((of, sent)) if *of == term => Some(now.0.saturating_sub(sent.0)),
@@ -130,13 +130,13 @@ impl Acknowledged {
 }
 
 /// Pause after a failed attempt to connect.
-const REDIAL: Duration = Duration::from_millis(50);
+const REDIAL_DELAY: Duration = Duration::from_millis(50);
 
 pub struct Network {
     /// Dials the other masters.
     pub peers: Arc<Peers>,
     /// The followers' latest acknowledgements, for the leader's lease.
-    pub acknowledged: Arc<Acknowledged>,
+    pub acknowledged: Arc<FollowerAcks>,
     /// Which followers get entries a little later.
     pub followers: Arc<Followers>,
 }
@@ -146,8 +146,8 @@ pub struct RaftClient {
     target: u64,
     peers: Arc<Peers>,
     conn: Option<Conn>,
-    failed: Option<tokio::time::Instant>,
-    acknowledged: Arc<Acknowledged>,
+    dial_failed_at: Option<tokio::time::Instant>,
+    acknowledged: Arc<FollowerAcks>,
     followers: Arc<Followers>,
 }
 
@@ -160,7 +160,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             target,
             peers: self.peers.clone(),
             conn: None,
-            failed: None,
+            dial_failed_at: None,
             acknowledged: self.acknowledged.clone(),
             followers: self.followers.clone(),
         }
@@ -185,11 +185,12 @@ impl RaftClient {
             _ => {
                 // Avoid a busy loop: a dead master's host refuses connections at once, and openraft backs off
                 // only in the stream of entries, which needs a connection.
-                if let Some(failed) = self.failed {
-                    tokio::time::sleep_until(failed + REDIAL).await;
+                if let Some(failed) = self.dial_failed_at {
+                    tokio::time::sleep_until(failed + REDIAL_DELAY).await;
                 }
                 let dialled = self.peers.dial(self.target, limit).await;
-                let (conn, _) = dialled.inspect_err(|_| self.failed = Some(tokio::time::Instant::now()))?;
+                let (conn, _) =
+                    dialled.inspect_err(|_| self.dial_failed_at = Some(tokio::time::Instant::now()))?;
                 Ok(self.conn.insert(conn).clone())
             }
         }
@@ -217,11 +218,11 @@ impl RaftClient {
             tracing::warn!(%error, to, "cannot read the Raft snapshot that another master needs");
             RPCError::Unreachable(Unreachable::new(&error))
         };
-        let mut parts = bounded(snapshot.snapshot.parts().map_err(unreadable)?.skip(1));
-        let _: () = self.call(RaftCall::SnapshotBegin, &(vote, snapshot.meta), SNAPSHOT_LIMIT).await?;
+        let mut parts = split_long_parts(snapshot.snapshot.parts().map_err(unreadable)?.skip(1));
+        let _: () = self.call(RaftCall::SnapshotBegin, &(vote, snapshot.meta), SNAPSHOT_TIMEOUT).await?;
         loop {
             let read = tokio::task::spawn_blocking(move || {
-                let batch = batch(&mut parts);
+                let batch = next_batch(&mut parts);
                 batch.map(|batch| (batch, parts))
             });
             let (batch, rest) = read.await.map_err(io::Error::other).flatten().map_err(unreadable)?;
@@ -229,14 +230,14 @@ impl RaftClient {
                 break;
             }
             parts = rest;
-            let _: () = self.call(RaftCall::SnapshotPart, &batch, SNAPSHOT_LIMIT).await?;
+            let _: () = self.call(RaftCall::SnapshotPart, &batch, SNAPSHOT_TIMEOUT).await?;
         }
-        self.call(RaftCall::SnapshotEnd, &(), INSTALL_LIMIT).await
+        self.call(RaftCall::SnapshotEnd, &(), INSTALL_TIMEOUT).await
     }
 }
 
 /// The parts of a Raft snapshot, each short enough for one call.
-fn bounded(
+fn split_long_parts(
     parts: impl Iterator<Item = io::Result<Vec<u8>>>,
 ) -> Peekable<impl Iterator<Item = io::Result<Vec<u8>>>> {
     let split = |part: io::Result<Vec<u8>>| match part {
@@ -247,7 +248,7 @@ fn bounded(
 }
 
 /// The parts that are sent together; none at the end. A long one is sent alone.
-fn batch(
+fn next_batch(
     parts: &mut Peekable<impl Iterator<Item = io::Result<Vec<u8>>>>,
 ) -> io::Result<Vec<serde_bytes::ByteBuf>> {
     const BYTES: usize = 4 * 1024 * 1024;
@@ -270,8 +271,8 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
         let sent = SinceBoot::now();
-        let response = self.call(RaftCall::Append, &rpc, option.soft_ttl().max(APPEND_LIMIT)).await?;
-        if accepts(&response) {
+        let response = self.call(RaftCall::Append, &rpc, option.soft_ttl().max(APPEND_TIMEOUT)).await?;
+        if accepts_leader(&response) {
             self.acknowledged.record(self.target, rpc.vote.leader_id.term, sent);
         }
         Ok(response)
@@ -301,7 +302,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                     let first = request.prev_log_id;
                     let last = request.entries.last().map(|e| e.log_id).or(first);
                     let payload = vec![to_bytes(&request).into()];
-                    followers.sent(target, now);
+                    followers.on_sent(target, now);
                     // Check the connection only after the entries were chosen. On an error, openraft
                     // reconnects.
                     let answer = if peers.may_use(target, &conn) {
@@ -317,24 +318,24 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                 let (acknowledged, followers) = (acknowledged.clone(), followers.clone());
                 async move {
                     let frame = match answer {
-                        Ok(answer) => conn.answer::<RaftReply>(answer, APPEND_LIMIT).await,
+                        Ok(answer) => conn.answer::<RaftReply>(answer, APPEND_TIMEOUT).await,
                         Err(e) => Err(e),
                     };
-                    let after = if frame.is_ok() { sent.elapsed() } else { APPEND_LIMIT };
-                    followers.answered(target, after, Instant::now());
+                    let after = if frame.is_ok() { sent.elapsed() } else { APPEND_TIMEOUT };
+                    followers.on_answered(target, after, Instant::now());
                     let (_, frame) = frame.map_err(|e| {
                         followers.on_disconnected(target);
                         unreachable(&e)
                     })?;
                     let response: AppendEntriesResponse<TypeConfig> =
                         from_bytes(&frame.payload).ok_or_else(undecodable)?;
-                    if accepts(&response) {
+                    if accepts_leader(&response) {
                         acknowledged.record(target, term, since_boot);
                     }
                     Ok(response.into_stream_result(first, last))
                 }
             });
-            Ok(answers.buffered(PIPELINE).boxed())
+            Ok(answers.buffered(APPENDS_IN_FLIGHT_MAX).boxed())
         }
         .boxed()
     }
@@ -381,7 +382,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
 }
 
 /// Whether the follower that sent this answer accepts this master as leader.
-fn accepts(response: &AppendEntriesResponse<TypeConfig>) -> bool {
+fn accepts_leader(response: &AppendEntriesResponse<TypeConfig>) -> bool {
     !matches!(response, AppendEntriesResponse::HigherVote(_))
 }
 
@@ -400,7 +401,7 @@ where
             let request = input.next().await?;
             let next = Pin::new(&mut input).peek();
             if request.entries.is_empty()
-                && matches!(tokio::time::timeout(COMMIT_HOLD, next).await, Ok(Some(_)))
+                && matches!(tokio::time::timeout(COMMIT_NOTICE_DELAY, next).await, Ok(Some(_)))
             {
                 continue;
             }
@@ -417,24 +418,24 @@ where
 struct PartialSnapshot {
     vote: Vote,
     meta: SnapshotMeta,
-    image: Incoming,
+    image: IncomingImage,
 }
 
 /// State of an incoming connection: the leader that sends entries on it, and an incomplete snapshot.
-pub struct Inbound {
+pub struct InboundState {
     leader: Option<(Raft, Vote)>,
     snapshot: Arc<tokio::sync::Mutex<Option<PartialSnapshot>>>,
     images: Arc<Images>,
 }
 
-impl Inbound {
+impl InboundState {
     /// For a new connection. Received snapshots are stored in `images`.
-    pub fn new(images: Arc<Images>) -> Inbound {
-        Inbound { leader: None, snapshot: Arc::default(), images }
+    pub fn new(images: Arc<Images>) -> InboundState {
+        InboundState { leader: None, snapshot: Arc::default(), images }
     }
 }
 
-impl Drop for Inbound {
+impl Drop for InboundState {
     fn drop(&mut self) {
         // Without a runtime, this master is ending as well.
         if let (Some((raft, vote)), Ok(runtime)) = (self.leader.take(), tokio::runtime::Handle::try_current())
@@ -450,7 +451,7 @@ pub fn is_append(frame: &Frame) -> bool {
 }
 
 /// Answers a call. Raft gets appends in the order of their frames, because they are started in that order.
-pub fn handle(raft: &Raft, votes: bool, state: &mut Inbound, frame: Frame) -> Result<ReplyFuture, Code> {
+pub fn handle(raft: &Raft, votes: bool, state: &mut InboundState, frame: Frame) -> Result<ReplyFuture, Code> {
     let call = common::wire::decode::<RaftCall>(&frame.body).map_err(|_| Code::BadBody)?;
     let raft = raft.clone();
     Ok(match call {
@@ -536,9 +537,9 @@ mod tests {
     #[test]
     fn parts_of_any_length_are_sent_in_calls_that_fit_a_frame() {
         let lengths = [10, 3 << 20, master_core::PART_BYTES_MAX, 10, 17 << 20, 10];
-        let (mut parts, mut sent) = (bounded(lengths.into_iter().map(|len| Ok(vec![7; len]))), 0);
+        let (mut parts, mut sent) = (split_long_parts(lengths.into_iter().map(|len| Ok(vec![7; len]))), 0);
         for batch in
-            std::iter::repeat_with(|| batch(&mut parts).unwrap()).take_while(|batch| !batch.is_empty())
+            std::iter::repeat_with(|| next_batch(&mut parts).unwrap()).take_while(|batch| !batch.is_empty())
         {
             assert!(to_bytes(&batch).len() <= Kind::Raft.payload_bytes_max());
             sent += batch.iter().map(|part| part.len()).sum::<usize>();
@@ -550,7 +551,7 @@ mod tests {
     fn a_quorum_is_a_recent_majority_of_every_group_in_this_term() {
         let group = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
         let age = Duration::from_secs(60);
-        let acknowledged = Acknowledged::default();
+        let acknowledged = FollowerAcks::default();
         let now = SinceBoot(10 * age);
         let ago = |age| SinceBoot(now.0 - age);
         let holds = |groups: &[BTreeSet<u64>]| {
@@ -577,7 +578,7 @@ mod tests {
         let gone = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let node = RaftNode::new(gone.local_addr().expect("an address"));
         drop(gone);
-        let acknowledged = Arc::new(Acknowledged::default());
+        let acknowledged = Arc::new(FollowerAcks::default());
         let peers = Arc::new(Peers::new(1, common::ClusterId(7), Default::default(), BTreeMap::new()));
         let mut network = Network { peers, acknowledged, followers: Arc::default() };
         let mut client = network.new_client(2, &node).await;
@@ -585,6 +586,6 @@ mod tests {
         for _ in 0..4 {
             assert!(client.conn(Duration::from_secs(1)).await.is_err(), "nobody listens");
         }
-        assert!(began.elapsed() >= 3 * REDIAL, "4 calls in {:?}", began.elapsed());
+        assert!(began.elapsed() >= 3 * REDIAL_DELAY, "4 calls in {:?}", began.elapsed());
     }
 }

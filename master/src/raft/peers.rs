@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The address in the configuration is tried as well when the recorded one has not answered within this time.
-const STAGGER: Duration = Duration::from_millis(50);
+const FALLBACK_DIAL_DELAY: Duration = Duration::from_millis(50);
 
 /// A connection to a master, with the identity that the master reports.
 type DialResult = Result<(Conn, MasterIdentity), NetError>;
@@ -25,12 +25,12 @@ fn wrong_master(addr: &str, why: String) -> DialResult {
 pub struct Peers {
     introduction: Introduction,
     /// The peers' addresses in this master's configuration, in case all masters have moved at the same time.
-    configured: BTreeMap<u64, String>,
-    recorded: Mutex<BTreeMap<u64, RaftNode>>,
+    configured_addrs: BTreeMap<u64, String>,
+    recorded_nodes: Mutex<BTreeMap<u64, RaftNode>>,
     /// Peers whose latest connection used TLS. Raft no longer uses older plain connections to them.
     using_tls: Mutex<BTreeSet<u64>>,
     /// The last connection error logged for each peer.
-    problems: Mutex<BTreeMap<u64, String>>,
+    dial_errors: Mutex<BTreeMap<u64, String>>,
 }
 
 impl Peers {
@@ -43,12 +43,18 @@ impl Peers {
         let introduction =
             Introduction { caller: Caller::Master(own), cluster, credentials, snapshot: Arc::default() };
         let (recorded, using_tls, problems) = Default::default();
-        Peers { introduction, configured, recorded, using_tls, problems }
+        Peers {
+            introduction,
+            configured_addrs: configured,
+            recorded_nodes: recorded,
+            using_tls,
+            dial_errors: problems,
+        }
     }
 
     /// Stores a member's address and directory from the Raft membership.
     pub fn record(&self, id: u64, node: &RaftNode) {
-        let mut recorded = self.recorded.lock();
+        let mut recorded = self.recorded_nodes.lock();
         if recorded.get(&id) != Some(node) {
             recorded.insert(id, node.clone());
         }
@@ -68,15 +74,15 @@ impl Peers {
     /// Connects to a member at its recorded address, or else at the one in the configuration, and checks that
     /// it is this member.
     pub async fn dial(&self, id: u64, limit: Duration) -> DialResult {
-        let node = self.recorded.lock().get(&id).cloned();
-        let configured = self.configured.get(&id).cloned();
+        let node = self.recorded_nodes.lock().get(&id).cloned();
+        let configured = self.configured_addrs.get(&id).cloned();
         let node = node.unwrap_or_else(|| RaftNode::new(configured.clone().unwrap_or_default()));
         let recorded = self.dial_at(id, &node.addr, node.directory, limit);
         let Some(configured) = configured.filter(|addr| *addr != node.addr) else {
             return self.record_outcome(id, recorded.await);
         };
         let configured = async {
-            tokio::time::sleep(STAGGER).await;
+            tokio::time::sleep(FALLBACK_DIAL_DELAY).await;
             self.dial_at(id, &configured, node.directory, limit).await
         };
         let first = select_ok([Either::Left(Box::pin(recorded)), Either::Right(Box::pin(configured))]);
@@ -85,7 +91,8 @@ impl Peers {
 
     async fn dial_at(&self, id: u64, addr: &str, directory: Option<u128>, limit: Duration) -> DialResult {
         let (conn, identity) = self.identify(addr, limit).await?;
-        mismatch(id, directory, &identity).map_or(Ok((conn, identity)), |why| wrong_master(addr, why))
+        identity_mismatch(id, directory, &identity)
+            .map_or(Ok((conn, identity)), |why| wrong_master(addr, why))
     }
 
     /// Connects to an address, and finds out which master answers there.
@@ -100,14 +107,14 @@ impl Peers {
     }
 
     /// The error of the last connection to master `id`, if either side refused it.
-    pub fn problem_of(&self, id: u64) -> Option<String> {
-        self.problems.lock().get(&id).cloned()
+    pub fn dial_error_of(&self, id: u64) -> Option<String> {
+        self.dial_errors.lock().get(&id).cloned()
     }
 
     /// Records whether a peer speaks TLS, and logs each new refusal. Silence is not logged: the peer may be
     /// restarting.
     fn record_outcome(&self, id: u64, dialled: DialResult) -> DialResult {
-        let mut problems = self.problems.lock();
+        let mut problems = self.dial_errors.lock();
         match &dialled {
             Ok((conn, _)) => {
                 problems.remove(&id);
@@ -145,7 +152,7 @@ fn is_certified(identity: PeerIdentity, id: u64) -> bool {
 }
 
 /// Why the master that answers is not the expected one, if it is not.
-pub fn mismatch(id: u64, directory: Option<u128>, found: &MasterIdentity) -> Option<String> {
+pub fn identity_mismatch(id: u64, directory: Option<u128>, found: &MasterIdentity) -> Option<String> {
     if found.id != id {
         return Some(format!("master {} answers at the address of master {id}", found.id));
     }
@@ -181,10 +188,14 @@ mod tests {
             wall_ns: 0,
             members: vec![],
         };
-        assert_eq!(mismatch(2, Some(7), &found(2, Some(7))), None);
-        assert_eq!(mismatch(2, None, &found(2, Some(7))), None, "the group has not learned it yet");
-        assert_eq!(mismatch(2, Some(7), &found(2, None)), None, "an earlier build has none");
-        assert!(mismatch(2, Some(7), &found(1, Some(7))).expect("another").contains("master 1 answers"));
-        assert!(mismatch(2, Some(7), &found(2, Some(8))).expect("another").contains("master remove 2"));
+        assert_eq!(identity_mismatch(2, Some(7), &found(2, Some(7))), None);
+        assert_eq!(identity_mismatch(2, None, &found(2, Some(7))), None, "the group has not learned it yet");
+        assert_eq!(identity_mismatch(2, Some(7), &found(2, None)), None, "an earlier build has none");
+        assert!(
+            identity_mismatch(2, Some(7), &found(1, Some(7))).expect("another").contains("master 1 answers")
+        );
+        assert!(
+            identity_mismatch(2, Some(7), &found(2, Some(8))).expect("another").contains("master remove 2")
+        );
     }
 }

@@ -17,11 +17,11 @@ pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"CRL2");
 pub(super) const MAGIC_V1: u32 = u32::from_le_bytes(*b"CRNR");
 pub(super) const HEADER_BYTES: usize = 32;
 
-pub(super) const VOTE: u8 = 1;
-pub(super) const ENTRY: u8 = 2;
-pub(super) const TRUNCATE: u8 = 3;
-pub(super) const PURGE: u8 = 4;
-pub(super) const COMMITTED: u8 = 5;
+pub(super) const TAG_VOTE: u8 = 1;
+pub(super) const TAG_ENTRY: u8 = 2;
+pub(super) const TAG_TRUNCATE: u8 = 3;
+pub(super) const TAG_PURGE: u8 = 4;
+pub(super) const TAG_COMMITTED: u8 = 5;
 
 pub(super) fn path(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(format!("{sequence:012}.log"))
@@ -33,11 +33,11 @@ pub(super) fn entries(dir: &Path, sequence: u64) -> io::Result<BTreeMap<u64, (Ra
     let mut cache = LogCache::default();
     let path = path(dir, sequence);
     replay(&std::fs::read(&path)?, sequence, 0, ReplayMode::Entries, &mut cache)
-        .map_err(|why| io::Error::other(damaged(&path, &why)))?;
+        .map_err(|why| io::Error::other(damage_message(&path, &why)))?;
     Ok(cache.into_entries())
 }
 
-pub(super) fn damaged(path: &Path, why: &str) -> String {
+pub(super) fn damage_message(path: &Path, why: &str) -> String {
     format!("segment {} of the Raft log is damaged: {why}; {REPLACE_ADVICE}", path.display())
 }
 
@@ -137,21 +137,21 @@ fn apply_records(mut body: &[u8], mode: ReplayMode, cache: &mut LogCache) -> Opt
         let record = rest.get(..len)?;
         body = &rest[len..];
         match *tag {
-            VOTE => cache.vote = Some(from_bytes(record)?),
-            COMMITTED => cache.committed = from_bytes(record)?,
-            ENTRY => {
+            TAG_VOTE => cache.vote = Some(from_bytes(record)?),
+            TAG_COMMITTED => cache.committed = from_bytes(record)?,
+            TAG_ENTRY => {
                 let LogId { index, .. } = prefix_from_bytes(record)?;
                 cache.record_durable(index..=index);
                 if mode == ReplayMode::Entries {
                     cache.insert(from_bytes(record)?, len);
                 }
             }
-            TRUNCATE => {
+            TAG_TRUNCATE => {
                 let first: u64 = from_bytes(record)?;
                 cache.truncate(first);
                 cache.record_truncation(first);
             }
-            PURGE => cache.purge(from_bytes(record)?),
+            TAG_PURGE => cache.purge(from_bytes(record)?),
             _ => return None,
         }
     }
@@ -183,11 +183,11 @@ mod tests {
     /// A segment that contains batches with these entries, after the one with which each segment begins.
     fn segment(sequence: u64, first: u64, entries: &[std::ops::Range<u64>]) -> Vec<u8> {
         let mut bodies = vec![vec![]];
-        push_record(&mut bodies[0], VOTE, &to_bytes(&Vote::new(3, 2)));
+        push_record(&mut bodies[0], TAG_VOTE, &to_bytes(&Vote::new(3, 2)));
         for entries in entries {
             let mut body = vec![];
             for index in entries.clone() {
-                push_record(&mut body, ENTRY, &to_bytes(&RaftEntry::new_blank(log_id(index))));
+                push_record(&mut body, TAG_ENTRY, &to_bytes(&RaftEntry::new_blank(log_id(index))));
             }
             bodies.push(body);
         }

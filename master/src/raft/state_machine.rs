@@ -23,7 +23,7 @@ pub type LastEntry = Arc<Mutex<Option<LogEntry>>>;
 /// Pause before another attempt to write an image to a disk that was full.
 const DISK_FULL_RETRY_DELAY: std::time::Duration = std::time::Duration::from_secs(5);
 /// Niceness of the threads that write images or free old states, so that they do not delay clients.
-const NICE: i32 = 5;
+const BACKGROUND_NICENESS: i32 = 5;
 
 #[derive(Clone, Default)]
 struct Position {
@@ -40,7 +40,7 @@ impl Position {
 pub struct StateMachine {
     state: SharedState,
     position: Position,
-    last: LastEntry,
+    last_entry: LastEntry,
     images: Arc<Images>,
     disk_space: Arc<DiskSpace>,
 }
@@ -54,7 +54,7 @@ impl StateMachine {
             None => (Position::default(), Metadata::new()),
         };
         let state = Arc::new(RwLock::new(state));
-        Ok(StateMachine { state, position, last: LastEntry::default(), images, disk_space })
+        Ok(StateMachine { state, position, last_entry: LastEntry::default(), images, disk_space })
     }
 
     /// The last entry in the state.
@@ -67,7 +67,7 @@ impl StateMachine {
     }
 
     pub fn last_entry(&self) -> LastEntry {
-        self.last.clone()
+        self.last_entry.clone()
     }
 
     pub fn shared(&self) -> SharedState {
@@ -77,7 +77,7 @@ impl StateMachine {
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = Arc<Image>;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = ImageBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), io::Error> {
         Ok((self.position.applied, self.position.membership.clone()))
@@ -129,7 +129,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
         }
         if last.is_some() {
-            *self.last.lock() = last;
+            *self.last_entry.lock() = last;
         }
         if answered {
             // Yield, so that the replies to clients are sent before less urgent work.
@@ -138,8 +138,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder {
+    async fn get_snapshot_builder(&mut self) -> ImageBuilder {
+        ImageBuilder {
             state: self.state.read().clone(),
             position: self.position.clone(),
             images: self.images.clone(),
@@ -167,14 +167,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 /// Writes an image from a clone of the state.
-pub struct Builder {
+pub struct ImageBuilder {
     state: Metadata,
     position: Position,
     images: Arc<Images>,
     disk_space: Arc<DiskSpace>,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for ImageBuilder {
     type SnapshotData = Arc<Image>;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
@@ -184,7 +184,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         loop {
             let (images, header) = (self.images.clone(), meta.clone());
             // The background thread also frees the clone, which may be the last user of much memory.
-            let made = run_in_background(move || match images.make(&header, &state) {
+            let made = run_in_background(move || match images.write(&header, &state) {
                 Err(error) if disk_space::is_full(&error) => Err(state),
                 made => Ok(made),
             });
@@ -193,7 +193,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                 // A full disk is not fatal: the log is not purged meanwhile, and the leader refuses changes
                 // that grow the state.
                 Err(again) => {
-                    self.disk_space.set_image_short();
+                    self.disk_space.set_low_for_image();
                     tokio::time::sleep(DISK_FULL_RETRY_DELAY).await;
                     state = again;
                 }
@@ -222,7 +222,7 @@ fn drop_in_background(state: Metadata) {
 /// Lowers the priority of this thread.
 pub fn lower_priority() {
     // On Linux, this affects only the calling thread. If it is not permitted, the priority stays as it is.
-    let _ = rustix::process::setpriority_process(None, NICE);
+    let _ = rustix::process::setpriority_process(None, BACKGROUND_NICENESS);
 }
 
 /// Runs work on a thread of its own, which does not delay the end of the process.

@@ -4,7 +4,7 @@ use super::Rpc;
 use super::caches::{self, CacheContext};
 use super::capabilities::with_capabilities;
 use super::client::{Caller, Change};
-use super::denied::{Denied, Served, deny, refusal};
+use super::denied::{Denied, RpcResult, deny, refusal};
 use crate::certificates::enable;
 use crate::raft::members;
 use crate::rpc::slow::RequestTimes;
@@ -15,18 +15,18 @@ use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Muta
 use common::{Code, Feature, FileId, PeerIdentity, Principal, PublicKey, Refusal, ServerId};
 use common_net::Authority;
 use master_core::{
-    AccessCommand, Answerer, AuthorityKey, Command, Description, Limits, Need, Reply, Requester, describe,
-    require,
+    AccessCommand, Answerer, AuthorityKey, ClientScope, Command, Description, Need, Reply, Requester,
+    describe, require,
 };
 use std::time::{Duration, Instant};
 
 /// How often to check whether all stores know of a change.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum number of members named in a refusal.
-const NAMED_MAX: usize = 5;
+const NAMED_MEMBERS_MAX: usize = 5;
 
 /// Whether the caller is the master `id`.
-fn is_itself(caller: &PeerIdentity, id: u64) -> bool {
+fn is_master(caller: &PeerIdentity, id: u64) -> bool {
     matches!(caller, PeerIdentity::Member { who: Principal::Master(own), .. } if *own == id)
 }
 
@@ -36,7 +36,7 @@ impl Rpc {
     pub(super) fn may_replicate(&self, caller: &PeerIdentity, authority: Option<PublicKey>) -> bool {
         match caller {
             PeerIdentity::Open => {
-                self.master.credentials.may_call_plain() && !self.leader.state().access().is_founded()
+                self.master.credentials.may_call_plain() && !self.leader.state().access().has_authority()
             }
             PeerIdentity::Member { who: Principal::Master(_), .. } => {
                 let own = self.master.credentials.get();
@@ -50,7 +50,11 @@ impl Rpc {
     /// Checks that a caller has the permission `need`. Only the leader can decide that: followers may not
     /// have applied an admission or removal yet. Returns the limits of a client that is limited to a
     /// directory.
-    pub(super) async fn authorize(&self, caller: &PeerIdentity, need: Need) -> Served<Option<Limits>> {
+    pub(super) async fn authorize(
+        &self,
+        caller: &PeerIdentity,
+        need: Need,
+    ) -> RpcResult<Option<ClientScope>> {
         match caller {
             // Clients that know no certificates cannot decode `NoRight`.
             PeerIdentity::Open if !self.master.credentials.accept_plain() => {
@@ -59,7 +63,7 @@ impl Rpc {
             // The local state suffices: an open cluster has no authority, and any master may report its own
             // identity.
             PeerIdentity::Open if self.master.credentials.get().is_none() || need == Need::Certificate => {
-                self.leader.state().access().permits(caller, need, 0)?;
+                self.leader.state().access().authorize(caller, need, 0)?;
                 return Ok(None);
             }
             PeerIdentity::Stranger if need != Need::Join => {
@@ -69,32 +73,32 @@ impl Rpc {
             PeerIdentity::Member { .. } if need == Need::Certificate => {
                 let state = self.leader.state();
                 require(!state.is_removed(caller), Code::CredentialRemoved, "")?;
-                return Ok(state.limits(caller));
+                return Ok(state.limits_of(caller));
             }
             PeerIdentity::Open | PeerIdentity::Stranger | PeerIdentity::Member { .. } => {}
         }
         self.leader.ensure_linearizable().await?;
         // `stamp_ns` locks the state, so call it first: a nested read lock could deadlock behind a waiting
         // writer.
-        let now = self.leader.stamp_ns();
+        let now = self.leader.log_time_ns();
         let state = self.leader.state();
         // Masters of an open cluster get certificates before the state knows any.
-        let is_open = self.master.credentials.accept_plain() && !state.access().is_founded();
+        let is_open = self.master.credentials.accept_plain() && !state.access().has_authority();
         let caller = match caller {
             PeerIdentity::Member { who: Principal::Master(_), .. } if is_open => &PeerIdentity::Open,
             caller => caller,
         };
-        state.access().permits(caller, need, now)?;
-        Ok(state.limits(caller))
+        state.access().authorize(caller, need, now)?;
+        Ok(state.limits_of(caller))
     }
 
     /// Authorizes a member again after its request has waited: it may have been removed meanwhile.
     pub(super) fn reauthorize(&self, caller: &PeerIdentity, need: Need) -> Result<(), Refusal> {
-        let now = self.leader.stamp_ns();
+        let now = self.leader.log_time_ns();
         let state = self.leader.state();
         match caller {
-            PeerIdentity::Member { .. } if state.access().is_founded() => {
-                state.access().permits(caller, need, now)
+            PeerIdentity::Member { .. } if state.access().has_authority() => {
+                state.access().authorize(caller, need, now)
             }
             _ => Ok(()),
         }
@@ -102,7 +106,7 @@ impl Rpc {
 
     /// Refuses a mutation if the caller's certificate has used too many client ids, since the masters store
     /// each id.
-    fn limit_ids(&self, caller: &PeerIdentity, request: &MasterRequest) -> Result<(), Refusal> {
+    fn limit_client_ids(&self, caller: &PeerIdentity, request: &MasterRequest) -> Result<(), Refusal> {
         let (PeerIdentity::Member { who, .. }, MasterRequest::Mutate { request, mutation, .. }) =
             (caller, request)
         else {
@@ -112,7 +116,7 @@ impl Rpc {
             Mutation::BeginLocks { holder, .. } => Some(*holder),
             _ => None,
         };
-        let may_use = |id| self.client_ids.may_use(*who, id, |id| self.leader.state().remembers(id));
+        let may_use = |id| self.client_ids.may_use(*who, id, |id| self.leader.state().remembers_client(id));
         let may = std::iter::once(request.client).chain(holder).all(may_use);
         require(may, Code::Busy, format_args!("{who} has changed files under too many ids within an hour"))
     }
@@ -130,7 +134,7 @@ impl Rpc {
         }
         let mut cache = None;
         let (asker, request) = match request {
-            MasterRequest::Cached(request) => match caches::inner(&request) {
+            MasterRequest::Cached(request) => match caches::inner_request(&request) {
                 Ok(inner) => {
                     cache = Some(CacheContext::new(&request));
                     (request.holder.map_or(Requester::Other, Requester::Holder), inner)
@@ -144,7 +148,7 @@ impl Rpc {
             },
             request => (Requester::Other, request),
         };
-        let Description { need, answerer, rules, is_event, .. } = describe(&request);
+        let Description { needed_right: need, answerer, rules_min: rules, is_event, .. } = describe(&request);
         let authorized = self.authorize(&caller, need).await;
         let judged = authorized.and_then(|limits| {
             limits.iter().try_for_each(|limits| self.check_limits(limits, &request))?;
@@ -159,7 +163,7 @@ impl Rpc {
                 return denied.into();
             }
         };
-        if let Err(refused) = self.limit_ids(&caller, &request) {
+        if let Err(refused) = self.limit_client_ids(&caller, &request) {
             return refusal(refused);
         }
         steps.permitted();
@@ -174,17 +178,17 @@ impl Rpc {
         // Only these replies are authorized against the state that they were read from. A retried mutation
         // gets a stored reply, and `PrimarySilent` may wait for a new primary: by then the chunk may be
         // outside the client's directory.
-        let is_authorized_with_reply = matches!(answerer, Answerer::Names | Answerer::State);
+        let is_authorized_with_reply = matches!(answerer, Answerer::StateAfterRecall | Answerer::State);
         let client = Caller { identity: &caller, limits, asker, cache: cache.as_mut() };
         let reply = match request {
-            MasterRequest::Access(request) => self.access(&caller, request).await,
+            MasterRequest::Access(request) => self.on_access_request(&caller, request).await,
             MasterRequest::ChangeMasters { change: MasterChange::Add { id, addr }, .. }
-                if is_itself(&caller, id) =>
+                if is_master(&caller, id) =>
             {
-                self.add_joined(id, addr).await
+                self.add_joined_master(id, addr).await
             }
             MasterRequest::Stop { who, wish } => Box::pin(self.stop(connected, who, wish)).await,
-            MasterRequest::Cache(request) => self.cache(limits.as_ref(), request).await,
+            MasterRequest::Cache(request) => self.on_cache_request(limits.as_ref(), request).await,
             MasterRequest::Activity(activity) => {
                 // The empty query redirects the client to the leader, which collects the activity reports.
                 let done = self.query(|_| Ok(MasterReply::Done)).await;
@@ -194,7 +198,7 @@ impl Rpc {
                 let change = Change { request, lowest, mutation, event: event.as_deref() };
                 self.mutate(client, change).await
             }
-            request => self.client(client, request, answerer).await,
+            request => self.serve_client(client, request, answerer).await,
         };
         let reply = reply.unwrap_or_else(MasterReply::from);
         if let Some(event) = event {
@@ -205,14 +209,14 @@ impl Rpc {
             None => reply,
         };
         match cache {
-            Some(cache) => cache.with(reply),
+            Some(cache) => cache.wrap(reply),
             None => reply,
         }
     }
 
     /// Checks a limited client's request before it has side effects, such as recalling locks or using log
     /// space. Queries and mutations are checked again against the state that they read or change.
-    fn check_limits(&self, limits: &Limits, request: &MasterRequest) -> Result<(), Refusal> {
+    fn check_limits(&self, limits: &ClientScope, request: &MasterRequest) -> Result<(), Refusal> {
         let state = self.leader.state();
         // A retry gets its stored reply even if the mutation is no longer allowed. A claim is always checked,
         // since it recalls locks first.
@@ -224,24 +228,24 @@ impl Rpc {
         if is_answered { Ok(()) } else { state.limit_request(limits, &mut request.clone()) }
     }
 
-    async fn access(&self, caller: &PeerIdentity, request: AccessRequest) -> Served {
+    async fn on_access_request(&self, caller: &PeerIdentity, request: AccessRequest) -> RpcResult {
         let PeerIdentity::Member { who, .. } = caller else {
             return match request {
                 AccessRequest::Join { secret, applicant } => {
                     let token = common_net::hash_of(&secret);
                     // A wrong secret must not fill the log.
-                    let now = self.leader.stamp_ns();
+                    let now = self.leader.log_time_ns();
                     let known = self.leader.state().access().may_join(&token, &applicant, now)?;
                     match known {
                         // The applicant is retrying because the reply was lost.
-                        Some(who) => self.certificate(who).await,
+                        Some(who) => self.sign_certificate(who).await,
                         None => self.admit(applicant, Some(token)).await,
                     }
                 }
                 AccessRequest::Enroll { server_uuid, key, name } => {
                     self.certify(AccessCommand::Enroll { server_uuid, key, name }).await
                 }
-                _ if self.leader.state().access().is_founded() => {
+                _ if self.leader.state().access().has_authority() => {
                     deny(Code::UnknownVersion, "this cluster needs a credential file")
                 }
                 _ => deny(Code::Unexpected, "this cluster has no certificates"),
@@ -262,11 +266,11 @@ impl Rpc {
                 let is_limited = keeps_history
                     || applicant.role.rights().is_some_and(|rights| rights.root != FileId::ROOT);
                 if is_limited {
-                    self.prepare_limits().await?;
+                    self.prepare_limited_clients().await?;
                 }
                 self.admit(applicant, None).await
             }
-            AccessRequest::Certify => self.certificate(*who).await,
+            AccessRequest::Certify => self.sign_certificate(*who).await,
             AccessRequest::MakeToken { hash, masters } => {
                 if masters {
                     self.leader.state().access().may_certify_masters()?;
@@ -286,15 +290,15 @@ impl Rpc {
                 _ => deny(Code::NoRight, format!("{who} is no master")),
             },
             AccessRequest::Members { after } => Ok(self.members_after(after)),
-            AccessRequest::Remove { who } => self.remove(who).await,
-            AccessRequest::Rotate => self.rotate().await,
+            AccessRequest::Remove { who } => self.remove_member(who).await,
+            AccessRequest::Rotate => self.rotate_authority().await,
             AccessRequest::FinishRotation => self.finish_rotation(false).await,
             AccessRequest::FinishRotationAnyway => self.finish_rotation(true).await,
             AccessRequest::SetSecurity { required } => {
                 self.change_access_of_stores(AccessCommand::SetPermissive { on: !required }).await
             }
             AccessRequest::PlainCallers => {
-                Ok(MasterReply::Access(AccessReply::PlainCallers(self.master.callers.plain())))
+                Ok(MasterReply::Access(AccessReply::PlainCallers(self.master.callers.plain_callers())))
             }
             AccessRequest::Enroll { .. } => {
                 deny(Code::Unexpected, "this chunkserver has a certificate already")
@@ -312,7 +316,7 @@ impl Rpc {
         }
     }
 
-    pub(super) async fn change_access(&self, command: AccessCommand) -> Served {
+    pub(super) async fn change_access(&self, command: AccessCommand) -> RpcResult {
         match self.leader.propose(Command::Access(command), None).await? {
             Reply::Client(reply) => Ok(reply),
             Reply::Store(_) => unreachable!("it has a client's answer"),
@@ -320,14 +324,14 @@ impl Rpc {
     }
 
     /// Like `change_access`, but also waits until all stores have the new access list.
-    async fn change_access_of_stores(&self, command: AccessCommand) -> Served {
+    async fn change_access_of_stores(&self, command: AccessCommand) -> RpcResult {
         match self.change_access(command).await? {
             MasterReply::Done => self.wait_until_stores_know_access().await,
             refused => Ok(refused),
         }
     }
 
-    async fn admit(&self, applicant: Applicant, token: Option<[u8; 32]>) -> Served {
+    async fn admit(&self, applicant: Applicant, token: Option<[u8; 32]>) -> RpcResult {
         // Check first: an admitted master counts as a member even if no certificate can be signed for it.
         if let Role::Master { .. } = applicant.role {
             self.leader.state().access().may_certify_masters()?;
@@ -336,17 +340,17 @@ impl Rpc {
     }
 
     /// Gives a member its number and signs its certificate.
-    async fn certify(&self, command: AccessCommand) -> Served {
+    async fn certify(&self, command: AccessCommand) -> RpcResult {
         // Wait before the admission, too: a member that then got no certificate would still occupy its name.
         self.acceptance.wait(&self.master).await?;
         match self.change_access(command).await? {
-            MasterReply::Access(AccessReply::Certificate { who, .. }) => self.certificate(who).await,
+            MasterReply::Access(AccessReply::Certificate { who, .. }) => self.sign_certificate(who).await,
             refused => Ok(refused),
         }
     }
 
     /// Removes a member, and waits until no store serves it any more.
-    async fn remove(&self, who: Principal) -> Served {
+    async fn remove_member(&self, who: Principal) -> RpcResult {
         if let Principal::Master(id) = who
             && members(&self.leader.raft).contains_key(&id)
         {
@@ -358,7 +362,7 @@ impl Rpc {
 
     /// Waits until all stores with a lease enforce the current access list. A store that does not answer
     /// loses its lease, and serves nobody until it has the list.
-    pub(super) async fn wait_until_stores_know_access(&self) -> Served {
+    pub(super) async fn wait_until_stores_know_access(&self) -> RpcResult {
         let version = self.leader.state().access().version();
         let began = Instant::now();
         loop {
@@ -384,7 +388,7 @@ impl Rpc {
     }
 
     /// Signs a certificate for the key that the masters know for a member. The latest authority signs, even for a new master: the rotation may end before that master has the state and can sign for itself.
-    async fn certificate(&self, who: Principal) -> Served {
+    async fn sign_certificate(&self, who: Principal) -> RpcResult {
         self.acceptance.wait(&self.master).await?;
         let state = self.leader.state();
         let access = state.access();
@@ -397,7 +401,7 @@ impl Rpc {
         let unusable = |error| Refusal::new(Code::Unavailable, format!("the authority's key: {error}"));
         let signer = Authority::from_secret(&authority.private).map_err(unusable)?;
         let der = signer.sign(self.master.cluster, who, &key);
-        Ok(MasterReply::Access(AccessReply::Certificate { who, der, authorities: access.trusted() }))
+        Ok(MasterReply::Access(AccessReply::Certificate { who, der, authorities: access.trusted_keys() }))
     }
 
     /// Waits until a feature of the state machine is in effect. New masters agree on the latest one within a moment.
@@ -414,7 +418,7 @@ impl Rpc {
     }
 
     /// Makes a new authority. All members get certificates of it, before the rotation is finished.
-    async fn rotate(&self) -> Served {
+    async fn rotate_authority(&self) -> RpcResult {
         self.wait_for_feature(Feature::LimitedClients).await?;
         let new = Authority::new();
         let authority = AuthorityKey { public: new.public(), private: new.secret() };
@@ -425,7 +429,7 @@ impl Rpc {
     /// - all masters have the latest authority, without which they could not verify each other;
     /// - all masters have new keys, since a stolen old key would stay valid;
     /// - all other members have new certificates, or `anyway` accepts that they lose access.
-    async fn finish_rotation(&self, anyway: bool) -> Served {
+    async fn finish_rotation(&self, anyway: bool) -> RpcResult {
         let Some(group) = self.leader.members() else { return deny(Code::NotLeader, "") };
         if let Some((id, _)) = group.all.iter().find(|(_, member)| !member.has_caught_up()) {
             let why = format!("master {id} does not answer: start it first, or remove it from the group");
@@ -433,7 +437,7 @@ impl Rpc {
         }
         let began = Instant::now();
         loop {
-            let has_no_key = |id: &&u64| self.leader.state().access().is_outdated(Principal::Master(**id));
+            let has_no_key = |id: &&u64| self.leader.state().access().needs_renewal(Principal::Master(**id));
             let Some(id) = group.all.keys().find(has_no_key) else { break };
             // Masters replace their keys within a few seconds.
             if began.elapsed() > Duration::from_millis(2 * SESSION_MS) {
@@ -450,8 +454,8 @@ impl Rpc {
         let outdated = self.master.outdated_members(&self.leader.state(), latest);
         let outdated: Vec<String> = outdated.into_iter().map(text).collect();
         if !anyway && !outdated.is_empty() {
-            let named = outdated[..outdated.len().min(NAMED_MAX)].join(", ");
-            let others = match outdated.len().saturating_sub(NAMED_MAX) {
+            let named = outdated[..outdated.len().min(NAMED_MEMBERS_MAX)].join(", ");
+            let others = match outdated.len().saturating_sub(NAMED_MEMBERS_MAX) {
                 0 => String::new(),
                 others => format!(" and {others} others"),
             };
@@ -464,7 +468,7 @@ impl Rpc {
     }
 
     fn members_after(&self, after: Option<Principal>) -> MasterReply {
-        let (now, latest) = (self.leader.stamp_ns(), self.master.rotation_target());
+        let (now, latest) = (self.leader.log_time_ns(), self.master.rotation_target());
         let state = self.leader.state();
         let mut rest =
             state.access().members_after(after, now).map(|item| self.master.last_uses.describe(item, latest));
@@ -473,7 +477,7 @@ impl Rpc {
     }
 
     /// The chunkserver that sends a request, if it may send it; `None` in an open cluster.
-    pub(super) async fn chunkserver(&self, caller: &PeerIdentity) -> Served<Option<ServerId>> {
+    pub(super) async fn authorize_server(&self, caller: &PeerIdentity) -> RpcResult<Option<ServerId>> {
         self.authorize(caller, Need::Server).await?;
         Ok(match caller {
             PeerIdentity::Member { who: Principal::Server(server), .. } => Some(*server),

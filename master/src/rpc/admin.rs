@@ -1,7 +1,7 @@
 //! Administrative queries: health, drains, and details of chunks and stores.
 
 use super::Rpc;
-use super::denied::Served;
+use super::denied::RpcResult;
 use common::wire::client_master::{DrainItem, Health, MasterReply, Remaining};
 use common::wire::erasure::ErasureReport;
 use common::{ChunkHandle, Code, Refusal, StoreId};
@@ -14,18 +14,18 @@ impl Rpc {
     pub(super) async fn slow_query<T: Send + 'static>(
         &self,
         ask: impl FnOnce(&Metadata, u64) -> Answer<T> + Send + 'static,
-    ) -> Served<T> {
+    ) -> RpcResult<T> {
         self.leader.ensure_linearizable().await?;
-        let (now_ns, state) = (self.leader.stamp_ns(), self.leader.state().clone());
+        let (now_ns, state) = (self.leader.log_time_ns(), self.leader.state().clone());
         let answer = tokio::task::spawn_blocking(move || ask(&state, now_ns)).await;
         Ok(answer.map_err(|error| Refusal::new(Code::Unavailable, error))??)
     }
 
     /// Everything that is known about a chunk.
-    pub(super) async fn explain(&self, handle: ChunkHandle) -> Served {
-        let mut report = self.slow_query(move |state, _| state.explain(handle)).await?;
+    pub(super) async fn explain_chunk(&self, handle: ChunkHandle) -> RpcResult {
+        let mut report = self.slow_query(move |state, _| state.explain_chunk(handle)).await?;
         match report.config.code() {
-            None => report.config.wait_ms = self.wait_ms(handle),
+            None => report.config.wait_ms = self.lease_wait_ms(handle),
             Some(_) => {
                 // A damaged strip is rebuilt on its own store. An audit needs that target before the job is
                 // in the log.
@@ -41,14 +41,14 @@ impl Rpc {
     }
 
     /// The erasure policy of a path, with totals of coded chunks and of chunks that wait for conversion.
-    pub(super) async fn erasure(&self, path: &[u8]) -> Served {
+    pub(super) async fn erasure_report(&self, path: &[u8]) -> RpcResult {
         let report = self.query(|state| erasure_report(state, path)).await?;
         let waiting = self.leader.awaiting_conversion.lock().clone();
         Ok(MasterReply::Erasure(ErasureReport { waiting, ..report }))
     }
 
     /// The clients that are connected, with their names.
-    pub(super) async fn clients(&self) -> Served {
+    pub(super) async fn clients(&self) -> RpcResult {
         let mut clients = self.master.callers.clients(std::time::Instant::now());
         self.query(|state| {
             for client in &mut clients {
@@ -60,12 +60,12 @@ impl Rpc {
     }
 
     /// The consequences of declaring a store lost.
-    pub(super) async fn remaining(&self, store: StoreId) -> Served<Remaining> {
-        self.slow_query(move |state, _| state.remaining_without(store)).await
+    pub(super) async fn remaining_without(&self, store: StoreId) -> RpcResult<Remaining> {
+        self.slow_query(move |state, _| state.impact_of_losing(store)).await
     }
 
     /// Counts chunks by their live replicas.
-    pub(super) async fn health(&self) -> Served {
+    pub(super) async fn health(&self) -> RpcResult {
         let (state, live) = self.master.live_stores().await?;
         let able =
             self.leader.decide(|leadership, state, _| leadership.leases.stores_supporting_strips(state));
@@ -80,7 +80,7 @@ impl Rpc {
 
     /// The problems of the cluster. A client that is limited to a directory does not learn the names of files
     /// elsewhere.
-    pub(super) async fn limited_health_report(&self, is_limited: bool) -> Served {
+    pub(super) async fn limited_health_report(&self, is_limited: bool) -> RpcResult {
         let mut report = self.master.health_report().await?;
         if is_limited {
             report.problems.iter_mut().for_each(|problem| problem.items.clear());
@@ -92,7 +92,7 @@ impl Rpc {
 /// The chunks that are left on drained servers.
 pub(super) fn drains(state: &Metadata, _now_ns: u64) -> Answer<MasterReply> {
     let item = |server| {
-        let (chunks, copies) = state.left_on(server);
+        let (chunks, copies) = state.copies_left_on(server);
         DrainItem { server, chunks, copies }
     };
     Ok(MasterReply::Drains(state.draining().map(item).collect()))

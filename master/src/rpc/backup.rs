@@ -3,12 +3,12 @@
 //! pieces.
 
 use super::Rpc;
-use super::denied::Served;
+use super::denied::RpcResult;
 use crate::leader::wall_ns;
 use common::Code;
 use common::wire::client_master::MasterReply;
 use master_core::Metadata;
-use master_core::backup::Description;
+use master_core::backup::BackupHeader;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -52,7 +52,12 @@ pub struct Backups(Arc<Mutex<Transfers>>);
 
 impl Backups {
     /// A piece of a backup. The first request begins the backup, with what `copy` returns.
-    async fn piece(&self, id: u64, from: u64, copy: impl FnOnce() -> (Description, Metadata)) -> MasterReply {
+    async fn piece(
+        &self,
+        id: u64,
+        from: u64,
+        copy: impl FnOnce() -> (BackupHeader, Metadata),
+    ) -> MasterReply {
         let transfer = {
             let mut known = self.0.lock();
             known.retain(|_, (last_request, _)| last_request.elapsed() < IDLE_TIMEOUT);
@@ -61,7 +66,7 @@ impl Backups {
                     return MasterReply::refused(Code::Busy, "other backups are being made");
                 }
                 let (description, state) = copy();
-                match begin(description, state) {
+                match start_encoder(description, state) {
                     Ok(transfer) => drop(known.insert(id, (Instant::now(), transfer))),
                     Err(error) => return MasterReply::refused(Code::Unavailable, error),
                 }
@@ -92,7 +97,10 @@ impl Backups {
     }
 }
 
-fn begin(description: Description, state: Metadata) -> std::io::Result<Arc<tokio::sync::Mutex<Transfer>>> {
+fn start_encoder(
+    description: BackupHeader,
+    state: Metadata,
+) -> std::io::Result<Arc<tokio::sync::Mutex<Transfer>>> {
     let (out, pieces) = mpsc::channel(PIECES_AHEAD);
     std::thread::Builder::new().name("backup".into()).spawn(move || {
         crate::raft::state_machine::lower_priority();
@@ -111,22 +119,22 @@ fn begin(description: Description, state: Metadata) -> std::io::Result<Arc<tokio
 }
 
 impl Rpc {
-    pub(super) async fn backup(&self, id: u64, from: u64) -> Served {
+    pub(super) async fn backup(&self, id: u64, from: u64) -> RpcResult {
         if from == 0 {
             self.leader.ensure_linearizable().await?;
         }
-        Ok(self.backups.piece(id, from, || self.copy()).await)
+        Ok(self.backups.piece(id, from, || self.copy_state()).await)
     }
 
-    fn copy(&self) -> (Description, Metadata) {
+    fn copy_state(&self) -> (BackupHeader, Metadata) {
         let metrics = self.leader.raft.metrics();
         let metrics = metrics.borrow_watched();
         let masters = metrics.membership_config.membership().nodes();
-        let description = Description {
+        let description = BackupHeader {
             cluster: self.master.cluster,
-            wall_ns: wall_ns(),
+            taken_ns: wall_ns(),
             term: metrics.current_term,
-            index: metrics.last_applied.map_or(0, |id| id.index),
+            log_index: metrics.last_applied.map_or(0, |id| id.index),
             masters: masters.map(|(id, node)| (*id, node.addr.clone())).collect(),
             build: common::version().into(),
         };

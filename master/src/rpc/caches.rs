@@ -2,7 +2,7 @@
 //! acknowledged. `master_core::leader::CacheLeases` decides.
 
 use super::Rpc;
-use super::denied::Served;
+use super::denied::RpcResult;
 use crate::leader::NotServing;
 use crate::leader::cache_waits::CacheMark;
 use common::wire::cache::{
@@ -10,8 +10,8 @@ use common::wire::cache::{
 };
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{Code, Time};
-use master_core::leader::{Author, CacheLeases};
-use master_core::{CachedPlace, Command, Limits, Metadata};
+use master_core::leader::{CacheLeases, ChangeAuthor};
+use master_core::{AffectedEntry, ClientScope, Command, Metadata};
 use std::time::{Duration, Instant};
 
 /// Longest interval between checks while a mutation waits for invalidations.
@@ -22,16 +22,16 @@ const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The caching information that accompanies a reply to a mount.
 pub(super) struct CacheContext {
-    by: Author,
+    author: ChangeAuthor,
     read_ns: u64,
-    may: MayCache,
-    seen: Option<ChangeSeen>,
+    may_cache: MayCache,
+    change_seen: Option<ChangeSeen>,
 }
 
 impl CacheContext {
     pub fn new(request: &CachedRequest) -> CacheContext {
-        let by = Author { mount: request.mount, lease: request.lease, number: request.number };
-        CacheContext { by, read_ns: 0, may: MayCache::default(), seen: None }
+        let by = ChangeAuthor { mount: request.mount, lease: request.lease, change_number: request.number };
+        CacheContext { author: by, read_ns: 0, may_cache: MayCache::default(), change_seen: None }
     }
 
     /// Runs a lookup, and atomically registers which of its results the mount may cache.
@@ -49,41 +49,47 @@ impl CacheContext {
             MasterRequest::ListPlus { path, .. } => (path, true),
             _ => return read(state),
         };
-        if let Some(found) = state.cacheable(path) {
-            self.may = match found.inode {
-                Some(directory) if is_listing => leases.may_cache_all(now, self.by.lease, state, directory),
+        if let Some(found) = state.cacheable_lookup(path) {
+            self.may_cache = match found.inode {
+                Some(directory) if is_listing => {
+                    leases.may_cache_listing(now, self.author.lease, state, directory)
+                }
                 _ if is_listing => MayCache::default(),
-                _ => leases.may_cache(now, self.by.lease, state, &found),
+                _ => leases.may_cache(now, self.author.lease, state, &found),
             };
         }
         read(state)
     }
 
     /// Wraps `reply` in a `CachedReply`.
-    pub fn with(self, reply: MasterReply) -> MasterReply {
+    pub fn wrap(self, reply: MasterReply) -> MasterReply {
         match &reply {
             // Left unwrapped, so that the mount retries, possibly at another master.
             MasterReply::Refused { code, .. } if code.is_of_no_leader() => reply,
             _ => MasterReply::Cached(CachedReply {
                 reply: common::wire::encode(&reply),
                 read_ns: self.read_ns,
-                may: self.may,
-                seen: self.seen,
+                may: self.may_cache,
+                seen: self.change_seen,
             }),
         }
     }
 }
 
 /// Proof that all other mounts have invalidated the entries that a mutation affects.
-pub(super) struct Invalidated {
+pub(super) struct InvalidationProof {
     pub term: u64,
     pub mark: CacheMark,
     /// The affected cache entries. `None` for a retry of a mutation that is already applied.
-    pub places: Option<Vec<CachedPlace>>,
+    pub places: Option<Vec<AffectedEntry>>,
 }
 
 impl Rpc {
-    pub(super) async fn cache(&self, by: Option<&Limits>, request: CacheRequest) -> Served {
+    pub(super) async fn on_cache_request(
+        &self,
+        by: Option<&ClientScope>,
+        request: CacheRequest,
+    ) -> RpcResult {
         let arrived = self.leader.now();
         self.leader.ensure_linearizable().await?;
         let root = by.map(|by| by.root);
@@ -94,7 +100,7 @@ impl Rpc {
             }),
             CacheRequest::Poll(poll) => self.poll_cache(arrived, poll).await,
         };
-        reply.map(MasterReply::Cache).ok_or_else(|| self.leader.elsewhere().into())
+        reply.map(MasterReply::Cache).ok_or_else(|| self.leader.not_serving().into())
     }
 
     /// Long-polls for a mount's invalidations. `None` if this master does not lead any more.
@@ -109,7 +115,7 @@ impl Rpc {
             let invalidated = notify.notified();
             let Some(acked) = self.leader.acknowledged() else { break None };
             let reply = self.leader.decide(|leadership, state, now| {
-                leadership.caches.answer(arrived, now, acked, state, &poll, is_last)
+                leadership.caches.answer_poll(arrived, now, acked, state, &poll, is_last)
             });
             if reply.is_some() {
                 break reply;
@@ -125,16 +131,16 @@ impl Rpc {
     pub(super) async fn invalidate_caches(
         &self,
         by: Option<&CacheContext>,
-        places: impl Fn(&Metadata) -> Option<Vec<CachedPlace>>,
+        places: impl Fn(&Metadata) -> Option<Vec<AffectedEntry>>,
         command: impl Fn() -> Command,
-    ) -> Result<Invalidated, NotServing> {
-        let Some(term) = self.leader.begin_if_new() else { return Err(self.leader.elsewhere()) };
+    ) -> Result<InvalidationProof, NotServing> {
+        let Some(term) = self.leader.begin_term_if_new() else { return Err(self.leader.not_serving()) };
         // A new leader may lack changes that have been acknowledged.
         self.leader.ensure_linearizable().await?;
-        if let Some(left) = self.master.contacts.unknown_leases_left() {
+        if let Some(left) = self.master.contacts.old_lease_time_left() {
             tokio::time::sleep(left).await;
         }
-        let (author, began) = (by.map(|cache| cache.by), Instant::now());
+        let (author, began) = (by.map(|cache| cache.author), Instant::now());
         let number = self.leader.decide(|leadership, _, _| leadership.caches.begin_change(author));
         let mark = CacheMark::new(&self.leader, term, number);
         loop {
@@ -144,15 +150,15 @@ impl Rpc {
                     return (Default::default(), Err(()), None);
                 }
                 let places = places(state);
-                let is_harmless = || state.is_harmless(&command());
+                let is_harmless = || state.has_no_effect(&command());
                 let affected = places.clone().unwrap_or_default();
-                let wait = leadership.caches.advance(now, number, state, affected, is_harmless);
-                (leadership.caches.take_woken(), Ok(wait.map(|until| until.since(now))), places)
+                let wait = leadership.caches.advance_change(now, number, state, affected, is_harmless);
+                (leadership.caches.take_leases_to_wake(), Ok(wait.map(|until| until.since(now))), places)
             });
             self.leader.cache_wakers.wake_mounts(&woken);
             match wait {
-                Err(()) => return Err(self.leader.elsewhere()),
-                Ok(None) => return Ok(Invalidated { term, mark, places }),
+                Err(()) => return Err(self.leader.not_serving()),
+                Ok(None) => return Ok(InvalidationProof { term, mark, places }),
                 Ok(Some(_)) if began.elapsed() > INVALIDATION_TIMEOUT => {
                     return Err(NotServing { code: Code::Unavailable, leader: None });
                 }
@@ -165,12 +171,12 @@ impl Rpc {
     }
 
     /// Reads the affected entries after a mutation, so that the mount that sent it can update its cache.
-    pub(super) fn read_back(&self, cache: &mut CacheContext, term: u64, places: Option<Vec<CachedPlace>>) {
+    pub(super) fn read_back(&self, cache: &mut CacheContext, term: u64, places: Option<Vec<AffectedEntry>>) {
         self.leader.decide(|leadership, state, now| {
             cache.read_ns = state.clock_ns();
-            cache.seen = Some(match places {
+            cache.change_seen = Some(match places {
                 Some(places) if leadership.term() == term => {
-                    leadership.caches.seen_after(now, cache.by.lease, state, &places)
+                    leadership.caches.author_cache_update(now, cache.author.lease, state, &places)
                 }
                 _ => ChangeSeen::default(),
             });
@@ -179,7 +185,7 @@ impl Rpc {
 }
 
 /// The request in a `CachedRequest`.
-pub(super) fn inner(request: &CachedRequest) -> Result<MasterRequest, Code> {
+pub(super) fn inner_request(request: &CachedRequest) -> Result<MasterRequest, Code> {
     match common::wire::decode::<MasterRequest>(&request.request)? {
         inner if inner.is_about_names() || matches!(inner, MasterRequest::Mutate { .. }) => Ok(inner),
         _ => Err(Code::Unexpected),

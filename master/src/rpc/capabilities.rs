@@ -2,7 +2,7 @@
 //! chunks in a reply, and each store receives the keys to verify them.
 
 use super::Rpc;
-use super::denied::{Served, deny};
+use super::denied::{RpcResult, deny};
 use common::limits::SESSION_MS;
 use common::wire::ChunkConfig;
 use common::wire::access::{AccessList, CAPABILITY_FORM};
@@ -12,7 +12,7 @@ use common::wire::delegation::DelegationReply;
 use common::wire::objects::ObjectReply;
 use common::{ChunkHandle, Code, Feature, StoreId};
 use common_net::StoreKey;
-use master_core::{Access, Limits, Metadata};
+use master_core::{Access, ClientScope, Metadata};
 use std::time::{Duration, Instant};
 
 /// How often to check whether all masters and stores support limited clients.
@@ -21,13 +21,13 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The access list for a store, with its keys for capabilities.
 pub(super) fn access_list_for(access: &Access, store: StoreId) -> AccessList {
     let keys = access.secrets().iter();
-    let keys = keys.map(|(number, _, secret)| (*number, StoreKey::of(secret, store).secret()));
+    let keys = keys.map(|(number, _, secret)| (*number, StoreKey::derive(secret, store).secret()));
     AccessList { keys: keys.collect(), ..access.list_for_stores() }
 }
 
 /// The chunks that a reply mentions. The match has no wildcard, so that each new kind of reply has to be
 /// classified.
-fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
+fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
     match reply {
         MasterReply::AttrAndChunk { attr: _, chunk } => chunk.iter().map(|chunk| &chunk.config).collect(),
         MasterReply::Chunk(chunk) => vec![&chunk.config],
@@ -110,7 +110,7 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
 /// the state that the reply was read from.
 pub(super) fn with_capabilities(
     state: &Metadata,
-    limits: &Limits,
+    limits: &ClientScope,
     is_authorized_with_reply: bool,
     reply: MasterReply,
 ) -> MasterReply {
@@ -119,14 +119,14 @@ pub(super) fn with_capabilities(
     let Some((number, _, secret)) = secrets.get(1).or(secrets.first()) else { return reply };
     let mut keys = std::collections::BTreeMap::new();
     let mut capabilities: Vec<(ChunkHandle, StoreId, Capability)> = vec![];
-    for config in configs(&reply).into_iter().filter(|config| config.handle != ChunkHandle::HOLE) {
+    for config in chunk_configs(&reply).into_iter().filter(|config| config.handle != ChunkHandle::HOLE) {
         let write = match state.may_write_chunk(limits, config.handle) {
             None if !is_authorized_with_reply => continue,
             may_write => may_write.unwrap_or(false),
         };
         for store in &config.members {
-            let key = keys.entry(*store).or_insert_with(|| StoreKey::of(secret, *store));
-            let capability = key.make(*number, limits.client, config.handle, config.epoch, write);
+            let key = keys.entry(*store).or_insert_with(|| StoreKey::derive(secret, *store));
+            let capability = key.sign(*number, limits.client, config.handle, config.epoch, write);
             capabilities.push((config.handle, *store, capability));
         }
     }
@@ -157,7 +157,7 @@ impl Rpc {
     ///
     /// # Errors
     /// A master or chunkserver has to be upgraded first.
-    pub(super) async fn prepare_limits(&self) -> Served<()> {
+    pub(super) async fn prepare_limited_clients(&self) -> RpcResult<()> {
         let began = Instant::now();
         loop {
             self.leader.ensure_linearizable().await?;

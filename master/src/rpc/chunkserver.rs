@@ -1,7 +1,7 @@
 //! Requests of chunkservers: leases, reports, and requests of primaries.
 
 use super::Rpc;
-use super::caches::Invalidated;
+use super::caches::InvalidationProof;
 use super::capabilities::access_list_for;
 use super::client::UNSUPPORTED;
 use super::denied::Denied;
@@ -9,23 +9,23 @@ use crate::leader::NotServing;
 use common::limits::NAME_BYTES_MAX;
 use common::wire::Late;
 use common::wire::chunk_master::{
-    LateBeat, LateRenewal, LogEntry, Register, StoreDetails, StoreHeartbeat, StoreReply, StoreRequest,
-    TruncationCursor,
+    HeartbeatExtras, LogEntry, Register, RenewalExtras, StoreDetails, StoreHeartbeat, StoreReply,
+    StoreRequest, TruncationCursor,
 };
-use common::wire::health::events::{EventKind, Note};
+use common::wire::health::events::{EventKind, EventNote};
 use common::wire::slow::SlowRequest;
 use common::wire::strips::{JobFailure, JobReport};
 use common::{
     ChunkHandle, Code, Epoch, Feature, PeerIdentity, Refusal, ServerId, SessionId, Span, StoreId, Time,
 };
 use master_core::leader::{
-    CorruptionReport, Heartbeat, Judgement, KnownAccess, Leadership, Renewed, ReplicaReport,
+    AccessListVersion, CorruptionReport, Heartbeat, Judgement, Leadership, RenewedLease, ReplicaReport,
 };
-use master_core::{Answer, Command, Decision, FailureReport, Metadata, Reply, require};
+use master_core::{Answer, Command, Decision, FailureKind, Metadata, Reply, require};
 use std::time::Instant;
 
 /// The answer to a store, or the reply with which its request has ended early.
-pub(super) type Outcome = Result<StoreReply, StoreReply>;
+pub(super) type StoreResult = Result<StoreReply, StoreReply>;
 
 fn not_serving(not_here: NotServing) -> StoreReply {
     StoreReply::Refused { refusal: not_here.code.into(), leader: not_here.leader }
@@ -38,10 +38,16 @@ fn refused(refusal: Refusal) -> StoreReply {
 fn heartbeat(
     beat: StoreHeartbeat,
     heard: TruncationCursor,
-    access: Option<KnownAccess>,
-    late: LateBeat,
+    access: Option<AccessListVersion>,
+    late: HeartbeatExtras,
 ) -> Heartbeat {
-    Heartbeat { beat, heard, access, knows_strips: late.knows_strips, fences: late.fences.0 }
+    Heartbeat {
+        beat,
+        truncation_cursor: heard,
+        access,
+        supports_strips: late.knows_strips,
+        fences: late.fences.0,
+    }
 }
 
 impl Rpc {
@@ -52,14 +58,15 @@ impl Rpc {
         request: StoreRequest,
         received: Instant,
     ) -> StoreReply {
-        let server = match self.chunkserver(&caller).await {
+        let server = match self.authorize_server(&caller).await {
             Ok(server) => server,
             Err(Denied::Refused(why)) => return refused(why),
             Err(Denied::NotServing(elsewhere)) => return not_serving(elsewhere),
         };
-        let may = server.map_or(Ok(()), |server| self.leader.state().may_store(server, &request));
+        let may =
+            server.map_or(Ok(()), |server| self.leader.state().authorize_store_request(server, &request));
         match (may, &request) {
-            (Ok(()), _) => self.store(request, received, server).await.unwrap_or_else(|reply| reply),
+            (Ok(()), _) => self.serve_store(request, received, server).await.unwrap_or_else(|reply| reply),
             // `Lapsed` makes the store register again, and that reply names the chunkserver that owns it.
             (
                 Err(why),
@@ -72,7 +79,12 @@ impl Rpc {
     }
 
     /// Answers a request of a chunkserver. `server` is its number if it has a certificate.
-    async fn store(&self, request: StoreRequest, received: Instant, server: Option<ServerId>) -> Outcome {
+    async fn serve_store(
+        &self,
+        request: StoreRequest,
+        received: Instant,
+        server: Option<ServerId>,
+    ) -> StoreResult {
         Ok(match request {
             StoreRequest::Register(register) => {
                 if register.rack.is_empty() || register.rack.len() > 255 {
@@ -92,7 +104,7 @@ impl Rpc {
                 if let StoreReply::Registered { store, session, server, .. } = reply {
                     if is_added {
                         let text = format!("the new store {store} of {server} was added in the rack {rack}");
-                        self.master.record_in_background(Note::new(
+                        self.master.record_in_background(EventNote::new(
                             EventKind::Cluster,
                             "STORE_ADDED",
                             &store.to_string(),
@@ -104,29 +116,35 @@ impl Rpc {
                 reply
             }
             StoreRequest::Heartbeat(beat) => {
-                let heartbeat = heartbeat(beat, TruncationCursor::default(), None, LateBeat::default());
+                let heartbeat =
+                    heartbeat(beat, TruncationCursor::default(), None, HeartbeatExtras::default());
                 StoreReply::Renewed(self.heartbeat(&heartbeat, received).await?.renewal)
             }
             StoreRequest::HeartbeatSince { beat, heard, late: Late(late) } => {
-                let Renewed { renewal, heard, truncated, jobs, fences } =
+                let RenewedLease { renewal, truncation_cursor: heard, truncated, jobs, fences } =
                     self.heartbeat(&heartbeat(beat, heard, None, late), received).await?;
-                let late = Late(LateRenewal { jobs, fences: Late(fences) });
+                let late = Late(RenewalExtras { jobs, fences: Late(fences) });
                 StoreReply::RenewedSince { renewal, heard, truncated, late }
             }
             StoreRequest::HeartbeatAccess { beat, heard, access: version, knows: form, late: Late(late) } => {
-                let heartbeat = heartbeat(beat, heard, Some(KnownAccess { version, form }), late);
-                let Renewed { renewal, heard, truncated, jobs, fences } =
+                let heartbeat =
+                    heartbeat(beat, heard, Some(AccessListVersion { version, format: form }), late);
+                let RenewedLease { renewal, truncation_cursor: heard, truncated, jobs, fences } =
                     self.heartbeat(&heartbeat, received).await?;
                 let state = self.leader.state();
                 let is_old = state.access().version() != version;
                 let access = is_old.then(|| access_list_for(state.access(), heartbeat.beat.store));
-                let late = Late(LateRenewal { jobs, fences: Late(fences) });
+                let late = Late(RenewalExtras { jobs, fences: Late(fences) });
                 StoreReply::RenewedAccess { renewal, heard, truncated, access, late }
             }
-            StoreRequest::Exited { uuid, incarnation } => self.exited(uuid, incarnation, |_| true).await?,
+            StoreRequest::Exited { uuid, incarnation } => {
+                self.on_store_exit(uuid, incarnation, |_| true).await?
+            }
             StoreRequest::ExitedFrom { uuid, incarnation, boot_id, dev_ino } => {
-                self.exited(uuid, incarnation, |known| known.boot_id == boot_id && known.dev_ino == dev_ino)
-                    .await?
+                self.on_store_exit(uuid, incarnation, |known| {
+                    known.boot_id == boot_id && known.dev_ino == dev_ino
+                })
+                .await?
             }
             StoreRequest::OutOfService { store, session } => {
                 let reply = self.propose(Command::StoreDown { store, session }, None).await;
@@ -135,17 +153,19 @@ impl Rpc {
             }
             StoreRequest::Late { store, session, ms } => self.on_slow_disk(store, session, ms).await?,
             StoreRequest::Details { uuid, incarnation, details } => {
-                self.details(uuid, incarnation, details).await?
+                self.on_store_details(uuid, incarnation, details).await?
             }
-            StoreRequest::Label { store, label } => self.label(store, label).await?,
+            StoreRequest::Label { store, label } => self.on_store_label(store, label).await?,
             StoreRequest::CheckLog { store, last_known: heard } => self.check_log(store, heard).await?,
             StoreRequest::Silent { store: reporter, handle, epoch, suspects } => {
-                let what = FailureReport::Silent;
-                self.on_failure_report(ReplicaReport { reporter, handle, epoch, suspects, what }).await?
+                let what = FailureKind::Silent;
+                self.on_failure_report(ReplicaReport { reporter, handle, epoch, suspects, failure: what })
+                    .await?
             }
             StoreRequest::Slow { store: reporter, handle, epoch, suspect } => {
-                let (suspects, what) = (vec![suspect], FailureReport::Slow);
-                self.on_failure_report(ReplicaReport { reporter, handle, epoch, suspects, what }).await?
+                let (suspects, what) = (vec![suspect], FailureKind::Slow);
+                self.on_failure_report(ReplicaReport { reporter, handle, epoch, suspects, failure: what })
+                    .await?
             }
             StoreRequest::Corrupt { store, handle, epoch } => {
                 self.leader.observations.on_corruption(store, handle);
@@ -155,7 +175,7 @@ impl Rpc {
                 if self.read(|state| Ok(state.stores().session_of(store))).await? != Some(session) {
                     return Err(refused(Refusal::new(Code::NotInSession, store)));
                 }
-                self.master.histories.add(store, figures, scrub_per_mille.0, Instant::now());
+                self.master.load_histories.add(store, figures, scrub_per_mille.0, Instant::now());
                 StoreReply::Done
             }
             StoreRequest::SlowRequests { requests, .. } if requests.iter().any(SlowRequest::is_too_long) => {
@@ -163,7 +183,7 @@ impl Rpc {
             }
             StoreRequest::SlowRequests { store, requests } => {
                 self.read(|_| Ok(())).await?;
-                self.slow.reported(store, requests);
+                self.slow.on_store_report(store, requests);
                 StoreReply::Done
             }
             StoreRequest::Job { store, handle, epoch, report } => {
@@ -186,9 +206,9 @@ impl Rpc {
                 .await?
             {
                 Decision::Propose(command) => {
-                    let places = |state: &Metadata| Some(state.places_of_chunk(handle));
+                    let places = |state: &Metadata| Some(state.entries_affected_by_chunk(handle));
                     let dropped = self.invalidate_caches(None, places, || command.clone()).await;
-                    let Invalidated { term, mark, .. } = dropped.map_err(not_serving)?;
+                    let InvalidationProof { term, mark, .. } = dropped.map_err(not_serving)?;
                     self.leader.propose_marked(command, Some(term), Some(mark)).await.map_err(not_serving)?;
                     StoreReply::Done
                 }
@@ -217,7 +237,7 @@ impl Rpc {
     /// only in `term`.
     async fn execute(&self, decision: Decision, term: Option<u64>) -> StoreReply {
         match decision {
-            Decision::Answer(reply) => self.with_wait(reply),
+            Decision::Answer(reply) => self.with_lease_wait(reply),
             Decision::Propose(command) => self.propose(command, term).await,
             Decision::NeedsLeader => {
                 unreachable!("the caller decides such requests by what this leader knows")
@@ -229,8 +249,8 @@ impl Rpc {
     async fn decide(
         &self,
         decide: impl FnOnce(&mut Leadership, &Metadata, Time) -> Answer<Decision>,
-    ) -> Outcome {
-        let term = self.leader.begin_if_new();
+    ) -> StoreResult {
+        let term = self.leader.begin_term_if_new();
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let decision = self.leader.decide(decide).map_err(refused)?;
         Ok(self.execute(decision, term).await)
@@ -238,25 +258,25 @@ impl Rpc {
 
     async fn propose(&self, command: Command, term: Option<u64>) -> StoreReply {
         match self.leader.propose(command, term).await {
-            Ok(Reply::Store(reply)) => self.with_wait(reply),
+            Ok(Reply::Store(reply)) => self.with_lease_wait(reply),
             Ok(Reply::Client(_)) => unreachable!("a store's command has a store's answer"),
             Err(e) => not_serving(e),
         }
     }
 
     /// Adds for how long removed replicas may still serve the chunk, as far as this leader knows.
-    fn with_wait(&self, reply: StoreReply) -> StoreReply {
+    fn with_lease_wait(&self, reply: StoreReply) -> StoreReply {
         match reply {
             StoreReply::Config(mut config) => {
-                config.wait_ms = self.wait_ms(config.handle);
+                config.wait_ms = self.lease_wait_ms(config.handle);
                 StoreReply::Config(config)
             }
             other => other,
         }
     }
 
-    pub(super) fn wait_ms(&self, handle: ChunkHandle) -> u64 {
-        self.leader.decide(|leadership, state, now| leadership.leases.wait_ms(now, state, handle))
+    pub(super) fn lease_wait_ms(&self, handle: ChunkHandle) -> u64 {
+        self.leader.decide(|leadership, state, now| leadership.leases.removal_wait_ms(now, state, handle))
     }
 
     async fn read<T>(&self, read: impl FnOnce(&Metadata) -> Result<T, Refusal>) -> Result<T, StoreReply> {
@@ -266,9 +286,9 @@ impl Rpc {
 
     /// Renews a lease. For that, a majority must confirm the leader after the heartbeat has arrived, and the
     /// state must then contain this lease.
-    async fn heartbeat(&self, heartbeat: &Heartbeat, received: Instant) -> Result<Renewed, StoreReply> {
+    async fn heartbeat(&self, heartbeat: &Heartbeat, received: Instant) -> Result<RenewedLease, StoreReply> {
         let StoreHeartbeat { store, session, capacity, used, .. } = heartbeat.beat;
-        if let Some(command) = heartbeat.confirmation()
+        if let Some(command) = heartbeat.removal_confirmation()
             && let StoreReply::Refused { refusal, leader } = self.propose(command, None).await
         {
             return Err(match refusal.code {
@@ -279,14 +299,14 @@ impl Rpc {
         // Record the heartbeat first, so that the lease does not expire during a slow quorum round.
         self.leader.on_heartbeat(store, session, received);
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
-        let renewed = self.leader.renew(heartbeat, received).ok_or(StoreReply::Lapsed)?;
+        let renewed = self.leader.renew_lease(heartbeat, received).ok_or(StoreReply::Lapsed)?;
         self.master.usage.record(store, capacity, used);
         Ok(renewed)
     }
 
     /// A store reports a slow disk. The reply says whether to take itself out of service. Then the store
     /// stops serving first, and ends its lease itself.
-    async fn on_slow_disk(&self, store: StoreId, session: SessionId, ms: u64) -> Outcome {
+    async fn on_slow_disk(&self, store: StoreId, session: SessionId, ms: u64) -> StoreResult {
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let decided = self.leader.decide(|leadership, state, now| {
             leadership.suspicions.on_slow_disk(now, state, store, session, Span::from_ms(ms))
@@ -300,7 +320,7 @@ impl Rpc {
 
     /// Checks that this master has everything that the masters had acknowledged when a store last heard from
     /// them. If not, it was started from an older copy of its directory, or elected by a master that was.
-    async fn check_log(&self, store: StoreId, heard: Option<LogEntry>) -> Outcome {
+    async fn check_log(&self, store: StoreId, heard: Option<LogEntry>) -> StoreResult {
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let lacks = match heard {
             Some(entry) => self.master.log.lacks(entry).await,
@@ -317,7 +337,7 @@ impl Rpc {
     }
 
     /// A store reports its host and directory. Nothing is written to the log if that is known already.
-    async fn details(&self, uuid: u128, incarnation: u64, details: StoreDetails) -> Outcome {
+    async fn on_store_details(&self, uuid: u128, incarnation: u64, details: StoreDetails) -> StoreResult {
         if details.is_too_long() {
             return Err(refused(Refusal::new(Code::BadArgument, "a store's details are too long")));
         }
@@ -332,7 +352,7 @@ impl Rpc {
     }
 
     /// A store reports its label. Nothing is written to the log if that is known already.
-    async fn label(&self, store: StoreId, label: String) -> Outcome {
+    async fn on_store_label(&self, store: StoreId, label: String) -> StoreResult {
         let has_changed = self.read(|state| {
             require(label.len() <= NAME_BYTES_MAX, Code::BadArgument, "a label has at most 255 bytes")?;
             require(state.store(store).is_some(), Code::NoSuchStore, store)?;
@@ -347,7 +367,12 @@ impl Rpc {
     }
 
     /// Ends the lease of a store whose parent process saw it exit, provided that its registration `matches`.
-    async fn exited(&self, uuid: u128, incarnation: u64, matches: impl Fn(&Register) -> bool) -> Outcome {
+    async fn on_store_exit(
+        &self,
+        uuid: u128,
+        incarnation: u64,
+        matches: impl Fn(&Register) -> bool,
+    ) -> StoreResult {
         let found = self.read(|state| {
             let found = state.stores().by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);
             let found = found.filter(|(_, s)| matches(&s.register));
@@ -365,12 +390,12 @@ impl Rpc {
         handle: ChunkHandle,
         epoch: Epoch,
         by_itself: bool,
-    ) -> Outcome {
-        let term = self.leader.begin_if_new();
+    ) -> StoreResult {
+        let term = self.leader.begin_term_if_new();
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let corrupt = self.leader.observations.corrupt_copies_of(handle);
         let decided = self.leader.decide(|leadership, state, now| {
-            let report = CorruptionReport { store, handle, epoch, by_itself };
+            let report = CorruptionReport { store, handle, epoch, is_self_reported: by_itself };
             leadership.on_corruption(now, state, report, &corrupt)
         });
         let decision = decided.map_err(refused)?;
@@ -385,14 +410,14 @@ impl Rpc {
     }
 
     /// A primary reports that replicas do not answer, or are slow.
-    async fn on_failure_report(&self, report: ReplicaReport) -> Outcome {
-        let term = self.leader.begin_if_new();
+    async fn on_failure_report(&self, report: ReplicaReport) -> StoreResult {
+        let term = self.leader.begin_term_if_new();
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
-        let Judgement { suspect, decision } =
+        let Judgement { new_suspects: suspect, decision } =
             self.leader.decide(|leadership, state, now| leadership.judge(now, state, &report));
         tracing::debug!(?report, ?suspect, ?decision, "a failure report");
         for store in suspect {
-            let ReplicaReport { reporter, suspects, what, .. } = &report;
+            let ReplicaReport { reporter, suspects, failure: what, .. } = &report;
             tracing::warn!(%store, %reporter, ?suspects, ?what, "a store is suspected to be faulty: check its disk and network");
             self.leader.propose_suspected(store, true).await;
         }

@@ -1,8 +1,8 @@
 //! Requests of clients: names, layouts, and configurations of chunks.
 
 use super::caches::CacheContext;
-use super::delegations::returns_directories;
-use super::denied::{Served, deny};
+use super::delegations::returning_holder;
+use super::denied::{RpcResult, deny};
 use super::events::PendingEvent;
 use super::{Rpc, admin};
 use crate::leader::wall_ns;
@@ -16,7 +16,7 @@ use common::{ChunkHandle, Code, Epoch, Feature, PeerIdentity, Refusal, RequestId
 use master_core::leader::Leadership;
 use master_core::leader::WantedRange;
 use master_core::{
-    Answerer, Command, Decision, Description, Limits, Metadata, Reply, Requester, describe_mutation,
+    Answerer, ClientScope, Command, Decision, Description, Metadata, Reply, Requester, describe_mutation,
     largest_entries, paths_of_directories, require,
 };
 use std::sync::atomic::Ordering;
@@ -36,7 +36,7 @@ const SPACE_REPORT_DELAY: Duration = Duration::from_secs(2);
 pub(super) struct Caller<'a> {
     pub identity: &'a PeerIdentity,
     /// Set if the client is limited to a directory.
-    pub limits: Option<Limits>,
+    pub limits: Option<ClientScope>,
     /// Identifies the directory delegations that are the client's own, which a lookup need not recall.
     pub asker: Requester,
     /// Set for a mount that caches names.
@@ -66,9 +66,9 @@ fn for_client(reply: StoreReply) -> MasterReply {
 impl Rpc {
     /// On a full disk, refuses changes that grow the state. Once only `LOG_RESERVED_BYTES` are left, refuses
     /// all changes. A retry of an applied change is let through.
-    async fn refuse_if_disk_is_full(&self, request: RequestId, grows: bool) -> Served<()> {
+    async fn refuse_if_disk_is_full(&self, request: RequestId, grows: bool) -> RpcResult<()> {
         // A follower does not refuse here, but names the leader later.
-        let short_for = self.leader.leading_term().and_then(|_| self.master.disk_space.short_for());
+        let short_for = self.leader.leading_term().and_then(|_| self.master.disk_space.low_for());
         let Some(short_for) = short_for else { return Ok(()) };
         if !grows && self.master.disk_space.log_left() >= LOG_RESERVED_BYTES {
             return Ok(());
@@ -82,12 +82,12 @@ impl Rpc {
     }
 
     /// Handles a client's request other than `Mutate`.
-    pub(super) async fn client(
+    pub(super) async fn serve_client(
         &self,
         caller: Caller<'_>,
         request: MasterRequest,
         answerer: Answerer,
-    ) -> Served {
+    ) -> RpcResult {
         let limits = caller.limits;
         match request {
             MasterRequest::Quotas { .. } => {
@@ -98,15 +98,15 @@ impl Rpc {
                     move |state: &Metadata, now_ns| Ok(state.accounts(limits.as_ref(), after, limit, now_ns));
                 self.slow_query(page).await.map(MasterReply::Accounts)
             }
-            _ if answerer == Answerer::Names => self.look_up(caller, request).await,
+            _ if answerer == Answerer::StateAfterRecall => self.look_up(caller, request).await,
             _ if answerer == Answerer::State => self.query(|s| s.answer(limits.as_ref(), request)).await,
             MasterRequest::SpaceExpected => {
-                *self.leader.space_requested.lock() = Some(Instant::now());
+                *self.leader.space_requested_at.lock() = Some(Instant::now());
                 let took = *self.leader.reclaimable_space_seen.lock();
                 let comes = took.is_some_and(|took| took.elapsed() < SPACE_REPORT_DELAY);
-                let useless_ns = self.leader.useless_trash_ns.load(Ordering::Relaxed);
+                let useless_ns = self.leader.trash_searched_ns.load(Ordering::Relaxed);
                 let check = |state: &Metadata| {
-                    require(comes || state.has_reclaimable_space_beside(useless_ns), Code::DiskFull, "")
+                    require(comes || state.has_reclaimable_space_after(useless_ns), Code::DiskFull, "")
                 };
                 self.query(check).await.map(|()| MasterReply::Done)
             }
@@ -122,14 +122,15 @@ impl Rpc {
             MasterRequest::Figures { after_ms, limit } => {
                 self.query(|state| {
                     let is_listed = |store| state.store(store).is_some();
-                    let figures = self.master.histories.after(after_ms, limit, Instant::now(), is_listed);
+                    let figures =
+                        self.master.load_histories.older_than(after_ms, limit, Instant::now(), is_listed);
                     Ok(MasterReply::Figures(figures))
                 })
                 .await
             }
             MasterRequest::Events(query) => self.events(caller.identity, limits, query).await,
             MasterRequest::Minutes => {
-                self.query(|state| Ok(MasterReply::Minutes(state.load_history().before(wall_ns())))).await
+                self.query(|state| Ok(MasterReply::Minutes(state.load_history().day_before(wall_ns())))).await
             }
             MasterRequest::Clients => self.clients().await,
             MasterRequest::Largest { path, limit } => {
@@ -145,27 +146,29 @@ impl Rpc {
             MasterRequest::Scrubs => {
                 self.query(|state| {
                     let has_lease = |id| state.stores().session_of(id).is_some();
-                    Ok(MasterReply::Scrubs(self.master.histories.scrubs(Instant::now(), has_lease)))
+                    Ok(MasterReply::Scrubs(self.master.load_histories.scrubs(Instant::now(), has_lease)))
                 })
                 .await
             }
-            MasterRequest::PrimarySilent { handle, epoch } => self.primary_silent(handle, epoch).await,
+            MasterRequest::PrimarySilent { handle, epoch } => self.on_silent_primary(handle, epoch).await,
             MasterRequest::Repairs => {
                 let (items, count) = self.leader.repairs.lock().clone();
                 self.query(|_| Ok(MasterReply::Repairs { items, count })).await
             }
-            MasterRequest::Erasure { path } => self.erasure(&path).await,
+            MasterRequest::Erasure { path } => self.erasure_report(&path).await,
             MasterRequest::Drains => self.slow_query(admin::drains).await,
             MasterRequest::Maintenance => self.maintenance().await,
             MasterRequest::Stops => self.stops().await,
-            MasterRequest::Explain { handle } => self.explain(handle).await,
+            MasterRequest::Explain { handle } => self.explain_chunk(handle).await,
             MasterRequest::Condemn { handle, epoch, store } => Ok(for_client(
                 self.replace_corrupt_replica(store, handle, epoch, false).await.unwrap_or_else(|reply| reply),
             )),
-            MasterRequest::Remaining { store } => self.remaining(store).await.map(MasterReply::Remaining),
+            MasterRequest::Remaining { store } => {
+                self.remaining_without(store).await.map(MasterReply::Remaining)
+            }
             // Clients of earlier versions know only this reply.
             MasterRequest::Loss { store } => {
-                let Remaining { mut loss, unreadable, .. } = self.remaining(store).await?;
+                let Remaining { mut loss, unreadable, .. } = self.remaining_without(store).await?;
                 loss.single += unreadable;
                 Ok(MasterReply::Lost(loss))
             }
@@ -178,7 +181,7 @@ impl Rpc {
                 deny(Code::BadArgument, "a range ends before it begins")
             }
             MasterRequest::LockConflict { holder, of, range, patient } => {
-                self.wait_for_range(of, WantedRange { holder, range, patient }).await
+                self.wait_for_range(of, WantedRange { holder, range, is_blocking: patient }).await
             }
             MasterRequest::Backup { id, from } => self.backup(id, from).await,
             MasterRequest::Status => Ok(MasterReply::Status(self.master.status().await)),
@@ -195,7 +198,7 @@ impl Rpc {
             MasterRequest::Version => Ok(MasterReply::Version(common::version().into())),
             MasterRequest::SlowRequests => Ok(MasterReply::SlowRequests(self.slow.list())),
             MasterRequest::HasSpace => {
-                if self.master.disk_space.is_short() {
+                if self.master.disk_space.is_low() {
                     deny(Code::MasterFull, format!("master {}", self.master.id))
                 } else {
                     Ok(MasterReply::Done)
@@ -208,24 +211,25 @@ impl Rpc {
 
     /// Executes a mutation. A limited client's permissions are checked again when the log entry is applied,
     /// because a rename may precede it.
-    pub(super) async fn mutate(&self, caller: Caller<'_>, change: Change<'_>) -> Served {
+    pub(super) async fn mutate(&self, caller: Caller<'_>, change: Change<'_>) -> RpcResult {
         let Change { request, lowest, mutation, event } = change;
         let limits = caller.limits;
-        let Description { flaw, rules, grows, .. } = describe_mutation(&mutation);
+        let Description { validation_error: flaw, rules_min: rules, grows_state: grows, .. } =
+            describe_mutation(&mutation);
         flaw.map_or(Ok(()), Err)?;
         self.require_version(rules).await?;
         self.check_forget_store(request, &mutation).await?;
         self.before_lock(&mutation).await?;
         self.refuse_if_disk_is_full(request, grows).await?;
         let lock = self.lock_change_of(&mutation);
-        let holder = returns_directories(&mutation);
+        let holder = returning_holder(&mutation);
         let command = |mutation| {
             let change = match limits {
                 None => Command::Mutate { request, lowest, mutation },
-                Some(Limits { client, .. }) => Command::MutateFor { client, request, lowest, mutation },
+                Some(ClientScope { client, .. }) => Command::MutateFor { client, request, lowest, mutation },
             };
             match event {
-                Some(event) => event.with(change),
+                Some(event) => event.wrap(change),
                 None => change,
             }
         };
@@ -242,7 +246,7 @@ impl Rpc {
 
     /// Refuses a request that needs a later state machine version than the cluster's. Only the leader may
     /// refuse: a new master's state is still empty, and the client would take its refusal as final.
-    pub(super) async fn require_version(&self, rules: u16) -> Served<()> {
+    pub(super) async fn require_version(&self, rules: u16) -> RpcResult<()> {
         if self.leader.state().rules() >= rules {
             return Ok(());
         }
@@ -250,24 +254,24 @@ impl Rpc {
     }
 
     /// Refuses to forget a store that is still needed. A retry of an applied request is let through.
-    async fn check_forget_store(&self, request: RequestId, mutation: &Mutation) -> Served<()> {
+    async fn check_forget_store(&self, request: RequestId, mutation: &Mutation) -> RpcResult<()> {
         let Mutation::Forget { store } = mutation else { return Ok(()) };
         let check = |state: &Metadata| {
             require(state.has(Feature::StoreDetails), Code::UnknownVersion, UNSUPPORTED)?;
-            if state.is_answered(request) { Ok(()) } else { state.may_forget(*store) }
+            if state.is_answered(request) { Ok(()) } else { state.may_forget_store(*store) }
         };
         self.query(check).await
     }
 
     /// Reads the state, linearizably.
-    pub(super) async fn query<T>(&self, read: impl FnOnce(&Metadata) -> Result<T, Refusal>) -> Served<T> {
+    pub(super) async fn query<T>(&self, read: impl FnOnce(&Metadata) -> Result<T, Refusal>) -> RpcResult<T> {
         self.leader.ensure_linearizable().await?;
         Ok(read(&self.leader.state())?)
     }
 
     /// Waits until every store knows of the snapshots, so that all later writes are ordered after them. A
     /// silent store loses its lease, and learns of the snapshots with its next lease.
-    async fn wait_until_snapshot_is_known(&self, taken: Vec<SnapshotInfo>) -> Served {
+    async fn wait_until_snapshot_is_known(&self, taken: Vec<SnapshotInfo>) -> RpcResult {
         let number = taken.iter().map(|s| s.number).max().unwrap_or(0);
         let is_known =
             |leadership: &Leadership, state: &Metadata| leadership.leases.all_know_snapshot(state, number);
@@ -280,7 +284,7 @@ impl Rpc {
         &self,
         why_not: &str,
         is_done: impl Fn(&Leadership, &Metadata) -> bool,
-    ) -> Served<()> {
+    ) -> RpcResult<()> {
         let began = Instant::now();
         loop {
             self.leader.ensure_linearizable().await?;
@@ -296,8 +300,8 @@ impl Rpc {
     }
 
     /// A client cannot reach a primary. Replaces the primary if the leader also finds it dead or silent.
-    async fn primary_silent(&self, handle: ChunkHandle, epoch: Epoch) -> Served {
-        let term = self.leader.begin_if_new();
+    async fn on_silent_primary(&self, handle: ChunkHandle, epoch: Epoch) -> RpcResult {
+        let term = self.leader.begin_term_if_new();
         self.leader.ensure_linearizable().await?;
         let decided = self
             .leader

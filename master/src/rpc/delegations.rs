@@ -1,9 +1,9 @@
 //! Requests that may have to wait until another client returns the delegation of a directory.
 
 use super::Rpc;
-use super::caches::Invalidated;
+use super::caches::InvalidationProof;
 use super::client::Caller;
-use super::denied::{Served, deny, refusal};
+use super::denied::{RpcResult, deny, refusal};
 use crate::leader::NotServing;
 use common::limits::LOCK_WAIT_MS;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
@@ -14,15 +14,15 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Longest time that a request waits for the return of a delegation. Clients give up an attempt a little later.
-const RETURN_WAIT: Duration = Duration::from_millis(1000);
+const RECALL_TIMEOUT: Duration = Duration::from_millis(1000);
 
 impl Rpc {
     /// Answers a request about names. If it needs directories that are delegated to another client, it waits until
     /// they are returned.
-    pub(super) async fn look_up(&self, caller: Caller<'_>, request: MasterRequest) -> Served {
+    pub(super) async fn look_up(&self, caller: Caller<'_>, request: MasterRequest) -> RpcResult {
         let Caller { identity, limits, asker, mut cache } = caller;
-        let until = Instant::now() + RETURN_WAIT;
-        let need = describe(&request).need;
+        let until = Instant::now() + RECALL_TIMEOUT;
+        let need = describe(&request).needed_right;
         loop {
             self.leader.ensure_linearizable().await?;
             let read = |state: &Metadata| match state.delegation_conflict(asker, &request) {
@@ -49,7 +49,7 @@ impl Rpc {
     /// `Attr::shift_if_overwritten`. Later builds undo the shift.
     fn for_earlier_mounts(&self, mut reply: MasterReply) -> MasterReply {
         if let MasterReply::AttrAndChunk { attr, .. } = &mut reply {
-            attr.shift_if_overwritten(|| self.shifts.fetch_add(1, Ordering::Relaxed));
+            attr.shift_if_overwritten(|| self.next_time_shift.fetch_add(1, Ordering::Relaxed));
         }
         reply
     }
@@ -63,9 +63,9 @@ impl Rpc {
         mut mutation: Mutation,
         command: impl Fn(Mutation) -> Command,
     ) -> Result<Reply, NotServing> {
-        let until = Instant::now() + RETURN_WAIT;
+        let until = Instant::now() + RECALL_TIMEOUT;
         let asker = Requester::Client(request.client);
-        let need = describe_mutation(&mutation).need;
+        let need = describe_mutation(&mutation).needed_right;
         loop {
             let conflict = {
                 let state = self.leader.state();
@@ -83,9 +83,10 @@ impl Rpc {
                 return Ok(Reply::Client(refusal(why)));
             }
             let again = || command(mutation.clone());
-            let places = |state: &Metadata| (!state.is_answered(request)).then(|| state.places(&mutation));
+            let places =
+                |state: &Metadata| (!state.is_answered(request)).then(|| state.affected_entries(&mutation));
             let dropped = self.invalidate_caches(cache.as_deref(), places, again).await?;
-            let Invalidated { term, mark, places } = dropped;
+            let InvalidationProof { term, mark, places } = dropped;
             // The copy is needed only if a directory is delegated meanwhile.
             let may_conflict = self.leader.state().has_delegations();
             let again = may_conflict.then(|| mutation.clone());
@@ -111,7 +112,7 @@ impl Rpc {
 
     /// Long-polls for the directory delegations that a client must return. The poll also renews the client's
     /// lease.
-    pub(super) async fn delegation_recalls(&self, holder: ClientId) -> Served {
+    pub(super) async fn delegation_recalls(&self, holder: ClientId) -> RpcResult {
         let received = Instant::now();
         let until = tokio::time::Instant::now() + Duration::from_millis(LOCK_WAIT_MS);
         self.leader.ensure_linearizable().await?;
@@ -123,7 +124,7 @@ impl Rpc {
 }
 
 /// The client that may be returning directory delegations with this mutation.
-pub(super) fn returns_directories(mutation: &Mutation) -> Option<ClientId> {
+pub(super) fn returning_holder(mutation: &Mutation) -> Option<ClientId> {
     match mutation {
         Mutation::Delegation(
             DelegationRequest::Return { holder, .. }

@@ -11,9 +11,9 @@ pub(super) enum Denied {
 }
 
 /// The result of a client's request, or of a step of it.
-pub(super) type Served<T = MasterReply> = Result<T, Denied>;
+pub(super) type RpcResult<T = MasterReply> = Result<T, Denied>;
 
-pub(super) fn deny<T>(code: Code, about: impl std::fmt::Display) -> Served<T> {
+pub(super) fn deny<T>(code: Code, about: impl std::fmt::Display) -> RpcResult<T> {
     Err(Refusal::new(code, about).into())
 }
 

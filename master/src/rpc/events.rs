@@ -1,22 +1,22 @@
 //! Audit events for requests: who has changed settings or destroyed history, and who was refused.
 
 use super::Rpc;
-use super::denied::Served;
+use super::denied::RpcResult;
 use crate::server::callers::PeerConn;
 use common::wire::access::AccessReply;
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest};
-use common::wire::health::events::{EventQuery, Note};
+use common::wire::health::events::{EventNote, EventQuery};
 use common::{Code, PeerIdentity, Principal, Refusal};
-use master_core::events::{AuditedAction, Viewer};
-use master_core::{Command, Limits, Need, NewEvent, describe};
+use master_core::events::{AuditedAction, EventViewer};
+use master_core::{ClientScope, Command, Need, NewEvent, describe};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Minimum interval between two refusal events for one caller.
-const REFUSED_EVERY: Duration = Duration::from_secs(10);
+const REFUSAL_EVENT_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of callers that are rate-limited separately. All further callers share one limit.
-const REFUSED_MAX: usize = 64;
+const REFUSED_CALLERS_MAX: usize = 64;
 
 /// The time of each member's last refusal event. All callers without a certificate count as one.
 #[derive(Default)]
@@ -26,10 +26,10 @@ impl RecentRefusals {
     /// Whether the rate limit allows a refusal event for this caller now.
     fn admit(&self, caller: &PeerIdentity, now: Instant) -> bool {
         let mut recent = self.0.lock();
-        recent.retain(|_, at| now < *at + REFUSED_EVERY);
+        recent.retain(|_, at| now < *at + REFUSAL_EVENT_INTERVAL);
         let who = match caller {
             PeerIdentity::Member { who, .. }
-                if recent.len() < REFUSED_MAX || recent.contains_key(&Some(*who)) =>
+                if recent.len() < REFUSED_CALLERS_MAX || recent.contains_key(&Some(*who)) =>
             {
                 Some(*who)
             }
@@ -43,19 +43,19 @@ impl RecentRefusals {
 
 /// The event of a request that is about to be carried out.
 pub(super) struct PendingEvent {
-    note: Note,
+    note: EventNote,
     path: Option<Vec<u8>>,
     /// Whether the event is part of the mutation's log entry. Otherwise it gets a separate entry afterwards.
-    is_in_change: bool,
+    shares_log_entry: bool,
     /// The number of the latest event when the request began.
     last_event: u64,
 }
 
 impl PendingEvent {
     /// Wraps `change` with the event, if both go into one log entry.
-    pub fn with(&self, change: Command) -> Command {
+    pub fn wrap(&self, change: Command) -> Command {
         let (note, path) = (self.note.clone(), self.path.clone());
-        if self.is_in_change {
+        if self.shares_log_entry {
             Command::Event(Box::new(NewEvent { note, path, change: Some(change) }))
         } else {
             change
@@ -65,12 +65,12 @@ impl PendingEvent {
 
 impl Rpc {
     /// A note with this caller as its actor.
-    fn with_actor(&self, caller: &PeerConn, note: Note) -> Note {
+    fn with_actor(&self, caller: &PeerConn, note: EventNote) -> EventNote {
         let actor = match caller.peer.identity {
             PeerIdentity::Member { who, .. } => self.leader.state().access().name_of(who),
             PeerIdentity::Open | PeerIdentity::Stranger => "a caller without a certificate".into(),
         };
-        note.by(&actor, &caller.host())
+        note.with_actor(&actor, &caller.host())
     }
 
     /// Prepares a request's audit event, if any. If the request ends this master's leadership, records the
@@ -91,15 +91,15 @@ impl Rpc {
             _ => false,
         };
         if ends_leadership {
-            self.master.record(self.with_actor(caller, deed.asked()), None).await;
+            self.master.record_event(self.with_actor(caller, deed.requested_note()), None).await;
             return None;
         }
         let is_in_change = matches!(request, MasterRequest::Mutate { .. }) && self.master.keeps_events();
         let last_event = self.leader.state().events().last_number();
         Some(PendingEvent {
-            note: self.with_actor(caller, deed.done()),
+            note: self.with_actor(caller, deed.done_note()),
             path: deed.path(),
-            is_in_change,
+            shares_log_entry: is_in_change,
             last_event,
         })
     }
@@ -111,14 +111,14 @@ impl Rpc {
             MasterReply::Refused { code, about, .. } => {
                 self.on_refusal(caller, None, &Refusal { code: *code, about: about.clone() })
             }
-            _ if event.is_in_change => {
+            _ if event.shares_log_entry => {
                 self.master.event_log.log_after(event.last_event, self.leader.state().events())
             }
             MasterReply::Access(AccessReply::Certificate { who, .. }) => {
                 let text = format!("{} ({who})", event.note.text);
-                self.master.record(Note { text, ..event.note }, None).await
+                self.master.record_event(EventNote { text, ..event.note }, None).await
             }
-            _ => self.master.record(event.note, None).await,
+            _ => self.master.record_event(event.note, None).await,
         }
     }
 
@@ -127,15 +127,16 @@ impl Rpc {
     pub(super) fn on_refusal(&self, caller: &PeerConn, request: Option<&MasterRequest>, why: &Refusal) {
         let is_tried = |request| {
             let described = describe(request);
-            !described.is_event && matches!(described.need, Need::Certificate | Need::Admin)
+            !described.is_event && matches!(described.needed_right, Need::Certificate | Need::Admin)
         };
         if matches!(why.code, Code::NoRight | Code::CredentialRemoved)
             && !request.is_some_and(is_tried)
             && self.refusals.admit(&caller.peer.identity, Instant::now())
         {
             let deed = request.and_then(|request| AuditedAction::of(&self.leader.state(), request));
-            self.master
-                .record_in_background(self.with_actor(caller, AuditedAction::refused(deed.as_ref(), why)));
+            self.master.record_in_background(
+                self.with_actor(caller, AuditedAction::refusal_note(deed.as_ref(), why)),
+            );
         }
     }
 
@@ -143,13 +144,13 @@ impl Rpc {
     pub(super) async fn events(
         &self,
         caller: &PeerIdentity,
-        by: Option<Limits>,
+        by: Option<ClientScope>,
         query: EventQuery,
-    ) -> Served {
+    ) -> RpcResult {
         let viewer = if self.reauthorize(caller, Need::Admin).is_ok() {
-            Viewer::Administrator
+            EventViewer::Administrator
         } else {
-            Viewer::Client(by)
+            EventViewer::Client(by)
         };
         self.query(|state| Ok(MasterReply::Events(state.events().page(viewer, query)))).await
     }
@@ -167,6 +168,6 @@ mod tests {
             |id| PeerIdentity::Member { who: Principal::Client(ClientNumber(id)), key: PublicKey([7; 32]) };
         let admits = |caller, s| refusals.admit(&caller, began + Duration::from_secs(s));
         assert_eq!((0..30).filter(|s| admits(member(1), *s)).collect::<Vec<_>>(), [0, 10, 20]);
-        assert_eq!((2..1000).filter(|id| admits(member(*id), 29)).count(), REFUSED_MAX);
+        assert_eq!((2..1000).filter(|id| admits(member(*id), 29)).count(), REFUSED_CALLERS_MAX);
     }
 }

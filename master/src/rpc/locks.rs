@@ -2,14 +2,14 @@
 //! range and for recalls.
 
 use super::Rpc;
-use super::denied::{Served, deny};
+use super::denied::{RpcResult, deny};
 use common::limits::LOCK_WAIT_MS;
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{ClientId, Code, LockRange, Lockable};
 use master_core::leader::{RangeState, WantedRange};
 use std::time::{Duration, Instant};
 
-const WAIT: Duration = Duration::from_millis(LOCK_WAIT_MS);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(LOCK_WAIT_MS);
 
 /// What a mutation changes about claims.
 pub(super) enum LockChange {
@@ -23,9 +23,9 @@ pub(super) enum LockChange {
 
 impl Rpc {
     /// Refuses a claim that cannot succeed, so that it takes no space in the log.
-    pub(super) async fn before_lock(&self, mutation: &Mutation) -> Served<()> {
+    pub(super) async fn before_lock(&self, mutation: &Mutation) -> RpcResult<()> {
         let Mutation::Claim { holder, of, range, patient } = *mutation else { return Ok(()) };
-        match self.check_range(of, &WantedRange { holder, range, patient }).await? {
+        match self.check_range(of, &WantedRange { holder, range, is_blocking: patient }).await? {
             RangeState::Free => Ok(()),
             RangeState::Recalled(_) => deny(Code::Recalled, ""),
             RangeState::Locked(_) | RangeState::Queued => deny(Code::Locked, ""),
@@ -49,18 +49,18 @@ impl Rpc {
     }
 
     /// The mutation was carried out: wakes up the clients that wait for it, or waits until its fence has taken effect.
-    pub(super) async fn after_lock(&self, change: Option<LockChange>, reply: &MasterReply) -> Served<()> {
+    pub(super) async fn after_lock(&self, change: Option<LockChange>, reply: &MasterReply) -> RpcResult<()> {
         let locks = &self.leader.locks;
         match change.filter(|_| !matches!(reply, MasterReply::Refused { .. })) {
             None => {}
             Some(LockChange::Begins(holder)) => self.leader.on_holder_contact(holder, Instant::now()),
-            Some(LockChange::Claims(holder, of, range)) => locks.claimed(of, holder, range),
-            Some(LockChange::Releases(of)) => locks.changed(of),
-            Some(LockChange::Ends(holder, of)) => locks.ended(holder, &of),
+            Some(LockChange::Claims(holder, of, range)) => locks.on_claimed(of, holder, range),
+            Some(LockChange::Releases(of)) => locks.on_returned(of),
+            Some(LockChange::Ends(holder, of)) => locks.on_holder_ended(holder, &of),
             Some(LockChange::Fences(last)) => {
                 self.wait_for_stores("not all stores know of the fence yet", |leadership, state| {
-                    let fence = state.locks().fences().stopping(last);
-                    fence.is_none_or(|fence| leadership.leases.all_enforce(state, fence))
+                    let fence = state.locks().fences().covering(last);
+                    fence.is_none_or(|fence| leadership.leases.all_enforce_fence(state, fence))
                 })
                 .await?;
             }
@@ -74,7 +74,7 @@ impl Rpc {
 
     /// Checks whether a client can claim a range now. Recalls the range if another client holds an unused
     /// delegation of it.
-    async fn check_range(&self, of: Lockable, wanted: &WantedRange) -> Served<RangeState> {
+    async fn check_range(&self, of: Lockable, wanted: &WantedRange) -> RpcResult<RangeState> {
         self.leader.ensure_linearizable().await?;
         let state = self.leader.state();
         state.locks().require_holder(wanted.holder)?;
@@ -82,14 +82,14 @@ impl Rpc {
     }
 
     /// Waits until a client can probably claim a range, or certainly cannot.
-    pub(super) async fn wait_for_range(&self, of: Lockable, wanted: WantedRange) -> Served {
-        let end = tokio::time::Instant::now() + WAIT;
-        let place = self.leader.locks.wait(of, wanted);
+    pub(super) async fn wait_for_range(&self, of: Lockable, wanted: WantedRange) -> RpcResult {
+        let end = tokio::time::Instant::now() + LONG_POLL_TIMEOUT;
+        let place = self.leader.locks.enqueue(of, wanted);
         loop {
             let change = place.changed();
             match self.check_range(of, &wanted).await? {
                 RangeState::Free => return Ok(MasterReply::LockConflict(None)),
-                RangeState::Locked(range) if !wanted.patient => {
+                RangeState::Locked(range) if !wanted.is_blocking => {
                     return Ok(MasterReply::LockConflict(Some(range)));
                 }
                 _ => {}
@@ -102,10 +102,10 @@ impl Rpc {
 
     /// Long-polls for the files whose lock delegations a client must return. The poll also renews the
     /// client's lease.
-    pub(super) async fn recalls(&self, holder: ClientId) -> Served {
+    pub(super) async fn recalls(&self, holder: ClientId) -> RpcResult {
         let received = Instant::now();
         self.query(|state| state.locks().require_holder(holder)).await?;
         self.leader.on_holder_contact(holder, received);
-        Ok(MasterReply::Recalls(self.leader.locks.recalls(holder, WAIT).await))
+        Ok(MasterReply::Recalls(self.leader.locks.recalls(holder, LONG_POLL_TIMEOUT).await))
     }
 }

@@ -1,9 +1,9 @@
 //! Changes the group of masters. Each change is checked first, and undone if it fails.
 
 use super::Rpc;
-use super::denied::{Denied, Served, deny};
-use crate::leader::NotOffered;
-use crate::raft::peers::mismatch;
+use super::denied::{Denied, RpcResult, deny};
+use crate::leader::HandoverError;
+use crate::raft::peers::identity_mismatch;
 use crate::raft::{RaftNode, TypeConfig, members};
 use common::limits::RAFT_HEARTBEAT_MS;
 use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply};
@@ -18,15 +18,15 @@ use std::time::{Duration, Instant};
 /// A master that answers none of this many heartbeats counts as down.
 const MISSED_HEARTBEATS_MAX: u64 = 8;
 /// How long a master at a new address has to prove its id.
-const IDENTIFY_LIMIT: Duration = Duration::from_millis(800);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_millis(800);
 /// How long a change waits for the one before it. Then it is refused.
 const CHANGE_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest time of a change after the group has begun it.
-const CHANGE_LIMIT: Duration = Duration::from_secs(60);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a new master has to catch up. It may get a Raft snapshot with a hundred million files.
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(600);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// A new master that does not follow for this long is removed again.
-const SILENT_LIMIT: Duration = Duration::from_secs(10);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often progress is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -35,11 +35,12 @@ fn refused(why: impl std::fmt::Display) -> Refusal {
 }
 
 impl Rpc {
-    pub(super) async fn change_masters(&self, change: MasterChange, force: bool) -> Served {
+    pub(super) async fn change_masters(&self, change: MasterChange, force: bool) -> RpcResult {
         self.leader.ensure_linearizable().await?;
         // Serialize changes, so that each is checked against the result of the last. The leader also holds
         // this lock briefly to record directories and addresses.
-        let Ok(_turn) = tokio::time::timeout(CHANGE_LOCK_TIMEOUT, self.master.changes.lock()).await else {
+        let Ok(_turn) = tokio::time::timeout(CHANGE_LOCK_TIMEOUT, self.master.membership_lock.lock()).await
+        else {
             let why = "another change of the masters is under way; `cairn admin status` shows it";
             return deny(Code::MastersUnchanged, why);
         };
@@ -53,7 +54,7 @@ impl Rpc {
     }
 
     /// Like `change_masters`, for clients of earlier builds, which cannot decode `MastersUnchanged`.
-    pub(super) async fn change_masters_for_old_client(&self, change: MasterChange) -> Served {
+    pub(super) async fn change_masters_for_old_client(&self, change: MasterChange) -> RpcResult {
         match self.change_masters(change, false).await {
             Err(Denied::Refused(Refusal { code: Code::MastersUnchanged, about })) => {
                 deny(Code::BadArgument, about)
@@ -93,18 +94,22 @@ impl Rpc {
     ) -> Result<MasterIdentity, Refusal> {
         let silent =
             |error| refused(format!("no master of this cluster answers at {addr} ({error}); start it first"));
-        let (_, found) = self.master.peers.identify(addr, IDENTIFY_LIMIT).await.map_err(silent)?;
+        let (_, found) = self.master.peers.identify(addr, IDENTIFY_TIMEOUT).await.map_err(silent)?;
         if found.id == id {
-            mismatch(id, directory, &found).map_or(Ok(found), |why| Err(refused(why)))
+            identity_mismatch(id, directory, &found).map_or(Ok(found), |why| Err(refused(why)))
         } else {
             Err(refused(format!("the master at {addr} is {}, not {id}", found.id)))
         }
     }
 
-    async fn change(&self, change: ChangeMembers<u64, RaftNode>, retain: bool) -> Result<(), Refusal> {
-        match tokio::time::timeout(CHANGE_LIMIT, self.leader.raft.change_membership(change, retain)).await {
+    async fn change_members(
+        &self,
+        change: ChangeMembers<u64, RaftNode>,
+        retain: bool,
+    ) -> Result<(), Refusal> {
+        match tokio::time::timeout(CHANGE_TIMEOUT, self.leader.raft.change_membership(change, retain)).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(failed(error)),
+            Ok(Err(error)) => Err(to_refusal(error)),
             Err(_) => Err(Refusal::new(Code::Deadline, "no majority of the masters agrees")),
         }
     }
@@ -119,23 +124,24 @@ impl Rpc {
         }
         let knows = self.leader.state().has(Feature::MasterDirectories);
         let node = RaftNode { addr: addr.clone(), directory: found.directory.filter(|_| knows) };
-        self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await?;
+        self.change_members(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await?;
         let added = async {
             self.wait_for_catch_up(id, &addr).await?;
-            self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true).await
+            self.change_members(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true).await
         };
         let added = added.await;
-        if added.is_err() && self.leader.members().is_some_and(|members| members.can_be_dropped(id)) {
-            self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id])), true).await?;
+        if added.is_err() && self.leader.members().is_some_and(|members| members.is_non_voter(id)) {
+            self.change_members(ChangeMembers::RemoveNodes(BTreeSet::from([id])), true).await?;
         }
         added
     }
 
     /// Adds, at its own request, a master that has joined with a token. It is a non-voter until
     /// `Members::to_promote` picks it.
-    pub(super) async fn add_joined(&self, id: u64, addr: String) -> Served {
+    pub(super) async fn add_joined_master(&self, id: u64, addr: String) -> RpcResult {
         self.leader.ensure_linearizable().await?;
-        let Ok(_turn) = tokio::time::timeout(CHANGE_LOCK_TIMEOUT, self.master.changes.lock()).await else {
+        let Ok(_turn) = tokio::time::timeout(CHANGE_LOCK_TIMEOUT, self.master.membership_lock.lock()).await
+        else {
             return deny(Code::MastersUnchanged, "another change is under way; try again");
         };
         // The master may have been removed while this request waited for the lock.
@@ -146,7 +152,7 @@ impl Rpc {
         if !members(&self.leader.raft).contains_key(&id) {
             let directory = self.identify(id, &addr, None).await?.directory;
             let node = RaftNode { addr, directory };
-            self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await?;
+            self.change_members(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await?;
         }
         Ok(MasterReply::Done)
     }
@@ -154,8 +160,8 @@ impl Rpc {
     /// Whether the master at an address has applied the log up to this entry. A master with an earlier build
     /// may have the entry in its log, and stop when it applies it.
     async fn has_applied(&self, addr: &str, index: u64) -> bool {
-        let Ok((conn, _)) = self.master.peers.identify(addr, IDENTIFY_LIMIT).await else { return false };
-        conn.status(IDENTIFY_LIMIT).await.is_some_and(|status| status.applied >= index)
+        let Ok((conn, _)) = self.master.peers.identify(addr, IDENTIFY_TIMEOUT).await else { return false };
+        conn.status(IDENTIFY_TIMEOUT).await.is_some_and(|status| status.applied >= index)
     }
 
     /// Waits until a new member has applied everything that existed when it was added, and can follow the log
@@ -173,8 +179,8 @@ impl Rpc {
             if member.live {
                 heard = Instant::now();
             }
-            if heard.elapsed() > SILENT_LIMIT || began.elapsed() > CATCH_UP_LIMIT {
-                let lacks = member.behind;
+            if heard.elapsed() > SILENCE_TIMEOUT || began.elapsed() > CATCH_UP_TIMEOUT {
+                let lacks = member.lag_entries;
                 return Err(refused(format!(
                     "master {id} at {addr} does not catch up: it lacks {lacks} entries"
                 )));
@@ -210,10 +216,10 @@ impl Rpc {
     async fn leave_group(&self, id: u64, force: bool) -> Result<(), Refusal> {
         self.wait_until(|members| members.can_remove(id, force)).await?;
         let ids = BTreeSet::from([id]);
-        if self.leader.members().is_some_and(|members| members.can_be_dropped(id)) {
-            self.change(ChangeMembers::RemoveNodes(ids), true).await
+        if self.leader.members().is_some_and(|members| members.is_non_voter(id)) {
+            self.change_members(ChangeMembers::RemoveNodes(ids), true).await
         } else {
-            self.change(ChangeMembers::RemoveVoters(ids), false).await
+            self.change_members(ChangeMembers::RemoveVoters(ids), false).await
         }
     }
 
@@ -225,20 +231,20 @@ impl Rpc {
         }
         let node = RaftNode { addr, directory };
         self.master.peers.record(id, &node);
-        self.change(ChangeMembers::SetNodes(BTreeMap::from([(id, node)])), true).await
+        self.change_members(ChangeMembers::SetNodes(BTreeMap::from([(id, node)])), true).await
     }
 
     async fn transfer_leader(&self, id: u64) -> Result<(), Refusal> {
         self.wait_until(|members| members.can_take_over(id)).await?;
         match self.leader.offer_leadership(id).await {
             Ok(()) => Ok(()),
-            Err(NotOffered::Refused(why)) => Err(refused(why)),
-            Err(NotOffered::Stopped(e)) => Err(Refusal::new(Code::Unavailable, e)),
+            Err(HandoverError::Refused(why)) => Err(refused(why)),
+            Err(HandoverError::Stopped(e)) => Err(Refusal::new(Code::Unavailable, e)),
         }
     }
 }
 
-fn failed(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Refusal {
+fn to_refusal(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Refusal {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => Code::NotLeader.into(),
         other => refused(other),

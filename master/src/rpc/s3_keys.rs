@@ -1,7 +1,7 @@
 //! Answers the requests about S3 keys.
 
 use super::Rpc;
-use super::denied::Served;
+use super::denied::RpcResult;
 use common::wire::access::AccessReply;
 use common::wire::client_master::MasterReply;
 use common::wire::s3_keys::{NewS3Key, S3_KEY_PAGE_MAX};
@@ -14,14 +14,14 @@ fn page<T>(mut all: impl Iterator<Item = T>) -> (Vec<T>, bool) {
 }
 
 impl Rpc {
-    pub(super) async fn add_s3_key(&self, key: NewS3Key) -> Served {
+    pub(super) async fn add_s3_key(&self, key: NewS3Key) -> RpcResult {
         self.wait_for_feature(Feature::Objects).await?;
         self.change_access(AccessCommand::AddS3Key(key)).await
     }
 
-    pub(super) fn s3_keys(&self, caller: &PeerIdentity, after: Option<ClientNumber>) -> Served {
+    pub(super) fn s3_keys(&self, caller: &PeerIdentity, after: Option<ClientNumber>) -> RpcResult {
         // `stamp_ns` locks the state, so call it first.
-        let now = self.leader.stamp_ns();
+        let now = self.leader.log_time_ns();
         let (items, more) = page(self.leader.state().s3_keys_for(caller, after, now)?);
         Ok(MasterReply::Access(AccessReply::S3Keys { items, more }))
     }
@@ -31,7 +31,7 @@ impl Rpc {
         known_to: Option<ClientNumber>,
         after: Option<ClientNumber>,
     ) -> MasterReply {
-        let now = self.leader.stamp_ns();
+        let now = self.leader.log_time_ns();
         let (items, more) = page(self.leader.state().s3_key_items(known_to, after, now));
         MasterReply::Access(AccessReply::S3KeyItems { items, more })
     }

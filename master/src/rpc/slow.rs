@@ -1,7 +1,7 @@
 //! Remembers requests that took long. Other requests cost only two clock reads.
 
 use crate::raft::state_machine::SharedState;
-use crate::server::metrics::variant;
+use crate::server::metrics::variant_name;
 use common::wire::client_master::MasterRequest;
 use common::wire::slow::{SLOW_KEPT, SLOW_MS, SLOW_REPORTED_KEPT, SlowRequest};
 use common::{ClientId, StoreId, wire};
@@ -29,7 +29,7 @@ impl RequestTimes {
     }
 
     /// The steps as text, if the request took long.
-    fn slow(&self, answered: Instant) -> Option<Vec<(String, u64)>> {
+    fn steps_if_slow(&self, answered: Instant) -> Option<Vec<(String, u64)>> {
         let after = |at: Instant| at.saturating_duration_since(self.received);
         if after(answered) < Duration::from_millis(SLOW_MS) {
             return None;
@@ -41,36 +41,36 @@ impl RequestTimes {
 }
 
 /// Requests, and when they were answered.
-type Answered = VecDeque<(Instant, SlowRequest)>;
+type AnsweredRequests = VecDeque<(Instant, SlowRequest)>;
 
 /// The last requests of clients that took long.
 #[derive(Default)]
 pub struct SlowRequests {
-    own: Mutex<Answered>,
-    of_stores: Mutex<Answered>,
+    of_master: Mutex<AnsweredRequests>,
+    of_stores: Mutex<AnsweredRequests>,
 }
 
 impl SlowRequests {
     /// Remembers a request that is answered now, if it took long. `body` is its encoded form.
-    pub fn answered(&self, steps: RequestTimes, body: &[u8], state: &SharedState) {
+    pub fn on_answered(&self, steps: RequestTimes, body: &[u8], state: &SharedState) {
         let now = Instant::now();
-        let Some(steps) = steps.slow(now) else { return };
+        let Some(steps) = steps.steps_if_slow(now) else { return };
         match wire::decode::<MasterRequest>(body) {
             Ok(request) if master_core::describe(&request).answerer != Answerer::LongPoll => {
                 let described = describe(&request, &state.read());
-                add(&self.own, SLOW_KEPT, now, SlowRequest { steps, ..described });
+                push_bounded(&self.of_master, SLOW_KEPT, now, SlowRequest { steps, ..described });
             }
             _ => {}
         }
     }
 
     /// A store has reported requests that took long there.
-    pub fn reported(&self, store: StoreId, requests: Vec<SlowRequest>) {
+    pub fn on_store_report(&self, store: StoreId, requests: Vec<SlowRequest>) {
         let now = Instant::now();
         for request in requests {
             let answered = now.checked_sub(Duration::from_millis(request.ago_ms)).unwrap_or(now);
             let request = SlowRequest { store: Some(store), ..request };
-            add(&self.of_stores, SLOW_REPORTED_KEPT, answered, request);
+            push_bounded(&self.of_stores, SLOW_REPORTED_KEPT, answered, request);
         }
     }
 
@@ -80,12 +80,13 @@ impl SlowRequests {
             let ago_ms = answered.elapsed().as_millis() as u64;
             SlowRequest { ago_ms, ..request.clone() }
         };
-        let of = |kept: &Mutex<Answered>| -> Vec<SlowRequest> { kept.lock().iter().map(listed).collect() };
-        [of(&self.own), of(&self.of_stores)].concat()
+        let of =
+            |kept: &Mutex<AnsweredRequests>| -> Vec<SlowRequest> { kept.lock().iter().map(listed).collect() };
+        [of(&self.of_master), of(&self.of_stores)].concat()
     }
 }
 
-fn add(kept: &Mutex<Answered>, most: usize, answered: Instant, mut request: SlowRequest) {
+fn push_bounded(kept: &Mutex<AnsweredRequests>, most: usize, answered: Instant, mut request: SlowRequest) {
     // The id of a client is secret: with it, others could send requests in its name. Only its top 32 bits are shown.
     if let Some(number) = &mut request.request {
         number.client = ClientId(number.client.0 >> 96 << 96);
@@ -101,12 +102,12 @@ fn add(kept: &Mutex<Answered>, most: usize, answered: Instant, mut request: Slow
 fn describe(request: &MasterRequest, state: &Metadata) -> SlowRequest {
     let (kind, number) = match request {
         MasterRequest::Mutate { request, mutation, .. } => {
-            (variant(mutation.unconditional()), Some(*request))
+            (variant_name(mutation.unconditional()), Some(*request))
         }
-        MasterRequest::Access(request) => (variant(request), None),
-        request => (variant(request), None),
+        MasterRequest::Access(request) => (variant_name(request), None),
+        request => (variant_name(request), None),
     };
-    let (file, chunk) = master_core::describe(request).subject(state);
+    let (file, chunk) = master_core::describe(request).target(state);
     SlowRequest { store: None, kind, request: number, file, chunk, ago_ms: 0, steps: vec![] }
 }
 
@@ -125,24 +126,25 @@ mod tests {
     fn only_slow_requests_are_remembered_and_the_latest_replace_the_oldest() {
         let (slow, state) = (SlowRequests::default(), SharedState::default());
         let body = wire::encode(&MasterRequest::Stores);
-        slow.answered(RequestTimes::new(Instant::now()), &body, &state);
+        slow.on_answered(RequestTimes::new(Instant::now()), &body, &state);
         assert!(slow.list().is_empty());
         let Some(received) = Instant::now().checked_sub(Duration::from_secs(1)) else { return };
         let mut steps = RequestTimes::new(received);
         steps.permitted();
-        slow.answered(steps, &body, &state);
+        slow.on_answered(steps, &body, &state);
         let kept = slow.list();
         let [only] = &kept[..] else { panic!("one is slow") };
         let names: Vec<&str> = only.steps.iter().map(|(step, _)| step.as_str()).collect();
         assert_eq!((only.kind.as_str(), names), ("Stores", vec!["permitted", "answered"]));
         assert!(only.steps.iter().all(|(_, us)| (1_000_000..10_000_000).contains(us)), "{only:?}");
         let waits = MasterRequest::Recalls { holder: ClientId(1) };
-        slow.answered(steps, &wire::encode(&waits), &state);
+        slow.on_answered(steps, &wire::encode(&waits), &state);
         assert_eq!(slow.list().len(), 1, "the client has asked the master to wait");
 
-        (0..SLOW_KEPT).for_each(|n| add(&slow.own, SLOW_KEPT, Instant::now(), named(&n.to_string())));
+        (0..SLOW_KEPT)
+            .for_each(|n| push_bounded(&slow.of_master, SLOW_KEPT, Instant::now(), named(&n.to_string())));
         let secret = RequestId { client: ClientId(0x1234_5678 << 96 | 9), seq: 5 };
-        slow.reported(StoreId(3), vec![SlowRequest { request: Some(secret), ..named("Write") }]);
+        slow.on_store_report(StoreId(3), vec![SlowRequest { request: Some(secret), ..named("Write") }]);
         let kept = slow.list();
         assert_eq!((kept.len(), kept[0].kind.as_str(), kept[0].store), (SLOW_KEPT + 1, "0", None));
         assert_eq!((kept[SLOW_KEPT].kind.as_str(), kept[SLOW_KEPT].store), ("Write", Some(StoreId(3))));

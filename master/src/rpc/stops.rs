@@ -1,58 +1,64 @@
 //! Planned stops of servers: asks `Stops` for its verdict, and writes the maintenance to the log.
 
 use super::Rpc;
-use super::denied::{Served, deny};
+use super::denied::{RpcResult, deny};
 use crate::server::callers::PeerConn;
 use common::limits::MAINTENANCE_MS_MAX;
 use common::wire::client_master::{MaintenanceItem, MasterReply, MasterRequest, Mutation};
-use common::wire::health::stops::{StopCost, StopVerdict, StopWish};
+use common::wire::health::stops::{StopAction, StopCost, StopVerdict};
 use common::{ClientId, Code, Feature, PeerIdentity, Principal, Refusal, RequestId};
-use master_core::leader::Stops;
+use master_core::leader::StopCheck;
 use master_core::{Answer, Command, Reply};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
 /// How long an idle client id is reused. The masters forget such an id after an hour.
-const ID_USED_FOR: Duration = Duration::from_secs(600);
+const CLIENT_ID_TTL: Duration = Duration::from_secs(600);
 
 /// Serializes stop requests, so that each verdict accounts for all earlier stops. Holds the id and time of
 /// the last announcement: reusing its client id keeps a server from filling the masters' table of clients.
 #[derive(Default)]
-pub(super) struct Announcer(Mutex<Option<(RequestId, Instant)>>);
+pub(super) struct StopAnnouncer(Mutex<Option<(RequestId, Instant)>>);
 
 impl Rpc {
     /// Runs a query about stops on another thread, since it examines all sets of stores.
     async fn query_stops<T: Send + 'static>(
         &self,
         involves_masters: bool,
-        ask: impl FnOnce(&Stops) -> Answer<T> + Send + 'static,
-    ) -> Served<T> {
+        ask: impl FnOnce(&StopCheck) -> Answer<T> + Send + 'static,
+    ) -> RpcResult<T> {
         self.leader.ensure_linearizable().await?;
         let masters = self.members_when(|_| !involves_masters).await?;
         let (state, live) = self.master.live_stores().await?;
-        let stops = Stops::new(state, live, masters, self.leader.stamp_ns());
+        let stops = StopCheck::new(state, live, masters, self.leader.log_time_ns());
         let answer = tokio::task::spawn_blocking(move || ask(&stops)).await;
         Ok(answer.map_err(|error| Refusal::new(Code::Unavailable, error))??)
     }
 
-    pub(super) async fn stops(&self) -> Served {
-        self.query_stops(true, Stops::all).await.map(MasterReply::Stops)
+    pub(super) async fn stops(&self) -> RpcResult {
+        self.query_stops(true, StopCheck::all_verdicts).await.map(MasterReply::Stops)
     }
 
     /// Like `stops`, for clients that know only the maintenance of chunkservers.
-    pub(super) async fn maintenance(&self) -> Served {
-        let item = |StopVerdict { who, left_ms, chunks, at_risk, .. }| match who {
-            Principal::Server(server) => Some(MaintenanceItem { server, left_ms, chunks, at_risk }),
-            Principal::Master(_) | Principal::Client(_) => None,
-        };
-        let all = self.query_stops(false, Stops::all).await?;
+    pub(super) async fn maintenance(&self) -> RpcResult {
+        let item =
+            |StopVerdict { who, maintenance_ms: left_ms, chunks, chunks_at_risk: at_risk, .. }| match who {
+                Principal::Server(server) => Some(MaintenanceItem { server, left_ms, chunks, at_risk }),
+                Principal::Master(_) | Principal::Client(_) => None,
+            };
+        let all = self.query_stops(false, StopCheck::all_verdicts).await?;
         Ok(MasterReply::Maintained(all.into_iter().filter_map(item).collect()))
     }
 
-    pub(super) async fn stop(&self, caller: &PeerConn, named: Option<Principal>, wish: StopWish) -> Served {
+    pub(super) async fn stop(
+        &self,
+        caller: &PeerConn,
+        named: Option<Principal>,
+        wish: StopAction,
+    ) -> RpcResult {
         let who = match (named, caller.peer.identity, wish) {
             (Some(who), ..) => who,
-            (None, _, StopWish::Begin { accepts: StopCost::Avoidable, .. }) => {
+            (None, _, StopAction::Begin { accepts: StopCost::Avoidable, .. }) => {
                 return deny(Code::NoRight, "only an administrator can force a maintenance");
             }
             (
@@ -67,7 +73,7 @@ impl Rpc {
         let mut last = self.announcer.0.lock().await;
         self.leader.ensure_linearizable().await?;
         // Another leader could allow a stop between the verdict and the entry, so both must be of one term.
-        let term = self.leader.begin_if_new().ok_or(Refusal::from(Code::NotLeader))?;
+        let term = self.leader.begin_term_if_new().ok_or(Refusal::from(Code::NotLeader))?;
         let is_master = matches!(who, Principal::Master(_));
         let verdict = self.query_stops(is_master, move |stops| stops.verdict(who)).await?;
         // A server that sends the request itself is running, whatever the state says. Maintenance of a server
@@ -75,15 +81,15 @@ impl Rpc {
         let is_stopped = named.is_some() && !is_master && !verdict.is_up;
         let verdict = if is_stopped { StopVerdict { cost: StopCost::Nothing, ..verdict } } else { verdict };
         let ms = match wish {
-            StopWish::Begin { ms, .. } if ms > MAINTENANCE_MS_MAX => {
+            StopAction::Begin { ms, .. } if ms > MAINTENANCE_MS_MAX => {
                 return deny(Code::BadArgument, "maintenance takes at most a week");
             }
             // A stopping server must not shorten a maintenance that an administrator has announced. Its
             // return ends that maintenance too.
-            StopWish::Begin { ms, .. } if named.is_none() && verdict.left_ms >= ms => None,
-            StopWish::Begin { ms, accepts } => verdict.allows(accepts).then_some(ms),
-            StopWish::End => (verdict.left_ms > 0).then_some(0),
-            StopWish::Ask => None,
+            StopAction::Begin { ms, .. } if named.is_none() && verdict.maintenance_ms >= ms => None,
+            StopAction::Begin { ms, accepts } => verdict.allows(accepts).then_some(ms),
+            StopAction::End => (verdict.maintenance_ms > 0).then_some(0),
+            StopAction::Check => None,
         };
         // Until all masters support it, a master's maintenance is not logged, and only the verdict is
         // returned.
@@ -91,7 +97,7 @@ impl Rpc {
         else {
             return Ok(MasterReply::Stops(vec![verdict]));
         };
-        let request = match last.take().filter(|(_, at)| at.elapsed() < ID_USED_FOR) {
+        let request = match last.take().filter(|(_, at)| at.elapsed() < CLIENT_ID_TTL) {
             Some((last, _)) => RequestId { seq: last.seq + 1, ..last },
             None => RequestId { client: ClientId(rand::random()), seq: 1 },
         };
@@ -113,7 +119,7 @@ impl Rpc {
             None => None,
         };
         let change = Command::Mutate { request, lowest, mutation };
-        let command = if let Some(event) = &event { event.with(change) } else { change };
+        let command = if let Some(event) = &event { event.wrap(change) } else { change };
         let Reply::Client(reply) = self.leader.propose(command, Some(term)).await? else {
             unreachable!("a mutation has a client's answer")
         };
@@ -125,6 +131,6 @@ impl Rpc {
         }
         *last = Some((request, Instant::now()));
         tracing::info!(%who, ms, "announced a maintenance, or with 0 ms its end");
-        Ok(MasterReply::Stops(vec![StopVerdict { left_ms: ms, ..verdict }]))
+        Ok(MasterReply::Stops(vec![StopVerdict { maintenance_ms: ms, ..verdict }]))
     }
 }

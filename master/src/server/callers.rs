@@ -4,7 +4,7 @@ use common::limits::LIST_PAGE_MAX;
 use common::wire::Caller;
 use common::wire::access::PlainCaller;
 use common::wire::figures::clients::{
-    Activity, CLIENT_LOAD_SECONDS, ClientLoad, Counts, LISTED_CLIENTS_MAX, Process,
+    Activity, CLIENT_LOAD_SECONDS, ClientLoad, IoCounts, LISTED_CLIENTS_MAX, Process,
 };
 use common::wire::health::events::one_line;
 use common::{PeerIdentity, Principal};
@@ -16,19 +16,19 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// Maximum number of clients whose load is remembered after their connections have ended.
-const ENDED_MAX: usize = 1024;
+const ENDED_CLIENTS_MAX: usize = 1024;
 /// Longest text in the description of a process, in characters.
-const TEXT_MAX: usize = 64;
+const PROCESS_TEXT_MAX: usize = 64;
 
 /// Stands for the address of a caller on this master's machine.
-const LOCAL: &str = "the leader's host";
+const LOCAL_HOST_LABEL: &str = "the leader's host";
 
 /// A ring buffer of per-second counts, each tagged with its second.
 #[derive(Clone, Copy, Default)]
-struct Meter([(u64, Counts); CLIENT_LOAD_SECONDS as usize + 1]);
+struct LoadMeter([(u64, IoCounts); CLIENT_LOAD_SECONDS as usize + 1]);
 
-impl Meter {
-    fn add(&mut self, second: u64, counts: Counts) {
+impl LoadMeter {
+    fn add(&mut self, second: u64, counts: IoCounts) {
         let slot = &mut self.0[second as usize % self.0.len()];
         if slot.0 <= second {
             *slot = (second, if slot.0 == second { slot.1.plus(counts) } else { counts });
@@ -36,54 +36,55 @@ impl Meter {
     }
 
     /// The sum of the complete seconds before this one.
-    fn before(&self, second: u64) -> Counts {
+    fn sum_before(&self, second: u64) -> IoCounts {
         let recent = self.0.iter().filter(|(at, _)| *at < second && second - at <= CLIENT_LOAD_SECONDS);
-        recent.fold(Counts::default(), |sum, (_, counts)| sum.plus(*counts))
+        recent.fold(IoCounts::default(), |sum, (_, counts)| sum.plus(*counts))
     }
 
-    fn is_over(&self, second: u64) -> bool {
+    fn is_expired(&self, second: u64) -> bool {
         self.0.iter().all(|(at, _)| at + CLIENT_LOAD_SECONDS < second)
     }
 }
 
 pub struct PeerConn {
     pub peer: Peer,
-    origin: Instant,
+    clock_origin: Instant,
     usage: Mutex<ConnectionUsage>,
 }
 
 struct ConnectionUsage {
-    last: Instant,
-    meter: Meter,
+    last_request: Instant,
+    meter: LoadMeter,
     process: Option<Process>,
 }
 
 impl PeerConn {
     pub fn on_request(&self, received: Instant) {
         let mut usage = self.usage.lock();
-        usage.last = received;
-        usage
-            .meter
-            .add((received - self.origin).as_secs(), Counts { master_requests: 1, ..Counts::default() });
+        usage.last_request = received;
+        usage.meter.add(
+            (received - self.clock_origin).as_secs(),
+            IoCounts { master_requests: 1, ..IoCounts::default() },
+        );
     }
 
     /// Records a client's activity report.
     pub fn on_activity(&self, Activity { process, counts }: Activity, received: Instant) {
         let [program, host, build] = [process.program, process.host, process.build]
-            .map(|text| one_line(&text).chars().take(TEXT_MAX).collect());
+            .map(|text| one_line(&text).chars().take(PROCESS_TEXT_MAX).collect());
         let mut usage = self.usage.lock();
         usage.process = Some(Process { program, host, build, pid: process.pid });
-        usage.meter.add((received - self.origin).as_secs(), Counts { master_requests: 0, ..counts });
+        usage.meter.add((received - self.clock_origin).as_secs(), IoCounts { master_requests: 0, ..counts });
     }
 
     /// The time since its last request, in milliseconds.
     pub fn idle_ms(&self) -> u64 {
-        self.usage.lock().last.elapsed().as_millis() as u64
+        self.usage.lock().last_request.elapsed().as_millis() as u64
     }
 
     /// The caller's address, without the port.
     pub fn host(&self) -> String {
-        self.peer.addr.map_or(LOCAL.into(), |addr| addr.ip().to_canonical().to_string())
+        self.peer.addr.map_or(LOCAL_HOST_LABEL.into(), |addr| addr.ip().to_canonical().to_string())
     }
 
     /// The caller's address, with the port.
@@ -103,17 +104,17 @@ impl PeerConn {
 }
 
 pub struct Callers {
-    origin: Instant,
+    clock_origin: Instant,
     table: Mutex<ConnectionTable>,
 }
 
 #[derive(Default)]
 struct ConnectionTable {
-    next: u64,
+    next_number: u64,
     /// The open connections, oldest first.
-    all: BTreeMap<u64, Arc<PeerConn>>,
+    open: BTreeMap<u64, Arc<PeerConn>>,
     /// The load of connections that have just ended. A script can overload the masters with short connections alone.
-    ended: BTreeMap<(Option<Principal>, String), Meter>,
+    ended_load: BTreeMap<(Option<Principal>, String), LoadMeter>,
 }
 
 /// Guard that keeps a connection in `Callers` until it is dropped.
@@ -125,19 +126,22 @@ pub struct ConnectionGuard {
 
 impl Default for Callers {
     fn default() -> Callers {
-        Callers { origin: Instant::now(), table: Mutex::default() }
+        Callers { clock_origin: Instant::now(), table: Mutex::default() }
     }
 }
 
 impl Callers {
     pub fn add(self: &Arc<Callers>, peer: &Peer) -> ConnectionGuard {
-        let usage =
-            Mutex::new(ConnectionUsage { last: Instant::now(), meter: Meter::default(), process: None });
-        let connected = Arc::new(PeerConn { peer: peer.clone(), origin: self.origin, usage });
+        let usage = Mutex::new(ConnectionUsage {
+            last_request: Instant::now(),
+            meter: LoadMeter::default(),
+            process: None,
+        });
+        let connected = Arc::new(PeerConn { peer: peer.clone(), clock_origin: self.clock_origin, usage });
         let mut table = self.table.lock();
-        let number = table.next;
-        table.next += 1;
-        table.all.insert(number, connected.clone());
+        let number = table.next_number;
+        table.next_number += 1;
+        table.open.insert(number, connected.clone());
         ConnectionGuard { callers: self.clone(), number, connected }
     }
 
@@ -145,16 +149,16 @@ impl Callers {
     pub fn plain_count(&self) -> usize {
         self.table
             .lock()
-            .all
+            .open
             .values()
             .filter(|connected| connected.peer.identity == PeerIdentity::Open)
             .count()
     }
 
     /// The oldest connections without a certificate, as many as fit into a reply.
-    pub fn plain(&self) -> Vec<PlainCaller> {
+    pub fn plain_callers(&self) -> Vec<PlainCaller> {
         let table = self.table.lock();
-        let plain = table.all.values().filter(|connected| connected.peer.identity == PeerIdentity::Open);
+        let plain = table.open.values().filter(|connected| connected.peer.identity == PeerIdentity::Open);
         let shown = |connected: &Arc<PeerConn>| PlainCaller {
             addr: connected.addr(),
             caller: connected.peer.caller.clone(),
@@ -165,20 +169,20 @@ impl Callers {
 
     /// The busiest clients, without their names.
     pub fn clients(&self, now: Instant) -> Vec<ClientLoad> {
-        let (table, second) = (self.table.lock(), (now - self.origin).as_secs());
-        let mut sums = BTreeMap::<_, (u32, Counts)>::new();
+        let (table, second) = (self.table.lock(), (now - self.clock_origin).as_secs());
+        let mut sums = BTreeMap::<_, (u32, IoCounts)>::new();
         let mut add = |key, connections, counts| {
             let sum = sums.entry(key).or_default();
             *sum = (sum.0 + connections, sum.1.plus(counts));
         };
-        for connected in table.all.values() {
+        for connected in table.open.values() {
             let (Some(client), usage) = (connected.client(), connected.usage.lock()) else { continue };
-            add((client, usage.process.clone()), 1, usage.meter.before(second));
+            add((client, usage.process.clone()), 1, usage.meter.sum_before(second));
         }
         for (client, meter) in
-            table.ended.iter().filter(|(_, meter)| meter.before(second) != Counts::default())
+            table.ended_load.iter().filter(|(_, meter)| meter.sum_before(second) != IoCounts::default())
         {
-            add((client.clone(), None), 0, meter.before(second));
+            add((client.clone(), None), 0, meter.sum_before(second));
         }
         let load = |(((who, addr), process), (connections, counts))| ClientLoad {
             who,
@@ -189,7 +193,7 @@ impl Callers {
             counts,
         };
         let mut all: Vec<ClientLoad> = sums.into_iter().map(load).collect();
-        all.sort_by_key(|client| Reverse(client.counts.weight()));
+        all.sort_by_key(|client| Reverse(client.counts.load_score()));
         all.truncate(LISTED_CLIENTS_MAX);
         all
     }
@@ -197,16 +201,16 @@ impl Callers {
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        let (mut table, now) = (self.callers.table.lock(), self.callers.origin.elapsed().as_secs());
-        table.all.remove(&self.number);
+        let (mut table, now) = (self.callers.table.lock(), self.callers.clock_origin.elapsed().as_secs());
+        table.open.remove(&self.number);
         let Some(client) = self.connected.client() else { return };
-        if table.ended.len() >= ENDED_MAX && !table.ended.contains_key(&client) {
-            table.ended.retain(|_, meter| !meter.is_over(now));
-            if table.ended.len() >= ENDED_MAX {
+        if table.ended_load.len() >= ENDED_CLIENTS_MAX && !table.ended_load.contains_key(&client) {
+            table.ended_load.retain(|_, meter| !meter.is_expired(now));
+            if table.ended_load.len() >= ENDED_CLIENTS_MAX {
                 return;
             }
         }
-        let sum = table.ended.entry(client).or_default();
+        let sum = table.ended_load.entry(client).or_default();
         self.connected.usage.lock().meter.0.iter().for_each(|(second, counts)| sum.add(*second, *counts));
     }
 }
@@ -225,29 +229,29 @@ mod tests {
         let callers = Arc::new(Callers::default());
         let _with_tls = callers.add(&peer(PeerIdentity::Stranger));
         let [first, second] = [(), ()].map(|()| callers.add(&peer(PeerIdentity::Open)));
-        assert_eq!(callers.plain().len(), 2);
+        assert_eq!(callers.plain_callers().len(), 2);
         drop(first);
-        assert_eq!((callers.plain().len(), callers.plain_count()), (1, 1));
+        assert_eq!((callers.plain_callers().len(), callers.plain_count()), (1, 1));
         drop(second);
-        assert!(callers.plain().is_empty());
+        assert!(callers.plain_callers().is_empty());
     }
 
     #[test]
     fn the_busiest_client_comes_first_also_if_its_connections_are_short() {
         let callers = Arc::new(Callers::default());
-        let at = |s| callers.origin + Duration::from_secs(s);
+        let at = |s| callers.clock_origin + Duration::from_secs(s);
         let mount = callers.add(&peer(PeerIdentity::Open));
         let process = Process { program: "a\nb".repeat(99), ..Process::default() };
         let counts =
-            Counts { master_requests: 999, store_requests: 2, read_bytes: 1 << 16, written_bytes: 0 };
+            IoCounts { master_requests: 999, store_requests: 2, read_bytes: 1 << 16, written_bytes: 0 };
         mount.connected.on_activity(Activity { process, counts }, at(20));
         (0..5).for_each(|n| callers.add(&peer(PeerIdentity::Open)).connected.on_request(at(16 + n)));
         let weights =
-            |s| Vec::from_iter(callers.clients(at(s)).iter().map(|c| (c.connections, c.counts.weight())));
+            |s| Vec::from_iter(callers.clients(at(s)).iter().map(|c| (c.connections, c.counts.load_score())));
         assert_eq!(weights(21), [(0, 5), (1, 3)]);
         assert_eq!(weights(26), [(1, 3), (0, 1)]);
         assert_eq!(weights(27), [(1, 0)]);
         let program = callers.clients(at(27)).remove(0).process.unwrap().program;
-        assert!(program.len() == TEXT_MAX && !program.contains('\n'), "{program}");
+        assert!(program.len() == PROCESS_TEXT_MAX && !program.contains('\n'), "{program}");
     }
 }

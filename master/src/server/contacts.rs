@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 const VOTE_MARGIN_MS: u64 = 100;
 
 /// The times of this master's start and of the last Raft calls that it received.
-pub struct Contacts {
+pub struct RaftContacts {
     /// When the process started.
     started: Instant,
     /// When another master last called, in milliseconds after `started`.
-    called_ms: AtomicU64,
+    last_call_ms: AtomicU64,
     /// When a leader last called, in milliseconds after `started`.
     leader_called_ms: AtomicU64,
     /// Whether this master has never voted, and so cannot have granted a lease.
@@ -20,15 +20,15 @@ pub struct Contacts {
     time_scale: u64,
 }
 
-impl Contacts {
-    pub fn new(started: Instant, is_new: bool, time_scale: u64) -> Contacts {
-        Contacts { started, called_ms: 0.into(), leader_called_ms: 0.into(), is_new, time_scale }
+impl RaftContacts {
+    pub fn new(started: Instant, is_new: bool, time_scale: u64) -> RaftContacts {
+        RaftContacts { started, last_call_ms: 0.into(), leader_called_ms: 0.into(), is_new, time_scale }
     }
 
     /// Records a Raft call from another master.
     pub fn on_call(&self, is_leader: bool) {
         let now_ms = self.started.elapsed().as_millis() as u64;
-        self.called_ms.store(now_ms, Ordering::Relaxed);
+        self.last_call_ms.store(now_ms, Ordering::Relaxed);
         if is_leader {
             self.leader_called_ms.store(now_ms, Ordering::Relaxed);
         }
@@ -42,14 +42,14 @@ impl Contacts {
     }
 
     /// The longest time left on cache leases that this master granted before its restart.
-    pub fn unknown_leases_left(&self) -> Option<Duration> {
+    pub fn old_lease_time_left(&self) -> Option<Duration> {
         let quiet = Duration::from_millis(ELECTION_MS_MAX * self.time_scale);
         quiet.checked_sub(self.started.elapsed()).filter(|_| !self.is_new)
     }
 
     /// How long no other master has called.
-    pub fn silence(&self) -> Duration {
-        self.since(&self.called_ms)
+    pub fn peer_silence(&self) -> Duration {
+        self.since(&self.last_call_ms)
     }
 
     /// How long no leader has called.

@@ -2,7 +2,7 @@
 
 use super::{LOG_RESERVED_BYTES, Master};
 use common::Feature;
-use common::wire::health::events::{EventKind, Note};
+use common::wire::health::events::{EventKind, EventNote};
 use master_core::events::Events;
 use master_core::{Command, NewEvent};
 use std::sync::Arc;
@@ -20,9 +20,9 @@ impl EventLog {
     }
 }
 
-fn log(note: &Note) {
+fn log(note: &EventNote) {
     match note.kind {
-        EventKind::Began(_) | EventKind::Refusal => tracing::warn!(target: "audit", "{note}"),
+        EventKind::ProblemBegan(_) | EventKind::Refusal => tracing::warn!(target: "audit", "{note}"),
         _ => tracing::info!(target: "audit", "{note}"),
     }
 }
@@ -30,12 +30,12 @@ fn log(note: &Note) {
 impl Master {
     /// Whether events can enter the masters' state now. Otherwise only the log of this process has them.
     pub fn keeps_events(&self) -> bool {
-        let has_space = !self.disk_space.is_short() || self.disk_space.log_left() >= LOG_RESERVED_BYTES;
+        let has_space = !self.disk_space.is_low() || self.disk_space.log_left() >= LOG_RESERVED_BYTES;
         has_space && self.leader.state().has(Feature::Events)
     }
 
     /// Records an event. If `term` is given, the event is proposed only in that term.
-    pub async fn record(&self, note: Note, term: Option<u64>) {
+    pub async fn record_event(&self, note: EventNote, term: Option<u64>) {
         let before = self.leader.state().events().last_number();
         let command = Command::Event(Box::new(NewEvent { note: note.clone(), path: None, change: None }));
         if self.keeps_events() && self.leader.propose(command, term).await.is_ok() {
@@ -45,9 +45,9 @@ impl Master {
         }
     }
 
-    /// Like `record`, but in the background.
-    pub fn record_in_background(self: &Arc<Self>, note: Note) {
+    /// Like `record_event`, but in the background.
+    pub fn record_in_background(self: &Arc<Self>, note: EventNote) {
         let master = self.clone();
-        tokio::spawn(async move { master.record(note, None).await });
+        tokio::spawn(async move { master.record_event(note, None).await });
     }
 }

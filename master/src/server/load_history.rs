@@ -67,7 +67,8 @@ impl LoadHistories {
         let mut stores = self.0.lock();
         stores.retain(|store, _| is_listed(*store));
         let recent = |samples| {
-            let recent = due(samples, 0, now).take_while(|(age, _)| *age < 60_000 + FIGURES_MS);
+            let recent =
+                samples_older_than(samples, 0, now).take_while(|(age, _)| *age < 60_000 + FIGURES_MS);
             recent.map(|(age, sample)| (age, sample.figures)).collect()
         };
         stores.iter().map(|(&store, samples)| StoreHistory { store, samples: recent(samples) }).collect()
@@ -75,7 +76,7 @@ impl LoadHistories {
 
     /// The latest reports that are older than this, at most `limit` of each store, and `FIGURES_SAMPLES_MAX` in all.
     /// Stores that are not listed any more are forgotten.
-    pub fn after(
+    pub fn older_than(
         &self,
         after_ms: u64,
         limit: u32,
@@ -84,7 +85,7 @@ impl LoadHistories {
     ) -> Vec<StoreHistory> {
         let mut stores = self.0.lock();
         stores.retain(|store, _| is_listed(*store));
-        let due = |samples| due(samples, after_ms, now).take(limit as usize);
+        let due = |samples| samples_older_than(samples, after_ms, now).take(limit as usize);
         let mut ages: Vec<u64> =
             stores.values().flat_map(|samples| due(samples).map(|(age, _)| age)).collect();
         // All stores end at the same age, so that the next request can continue there.
@@ -105,7 +106,11 @@ impl LoadHistories {
 }
 
 /// The samples that are older than `after_ms`, with their ages in milliseconds, the latest first.
-fn due(samples: &VecDeque<Sample>, after_ms: u64, now: Instant) -> impl Iterator<Item = (u64, &Sample)> {
+fn samples_older_than(
+    samples: &VecDeque<Sample>,
+    after_ms: u64,
+    now: Instant,
+) -> impl Iterator<Item = (u64, &Sample)> {
     let aged =
         samples.iter().rev().map(move |sample| (now.duration_since(sample.at).as_millis() as u64, sample));
     aged.filter(move |(age, _)| *age > after_ms && *age < FIGURES_KEPT_MS)
@@ -129,18 +134,18 @@ mod tests {
             // It is too early for this one.
             histories.add(store, figures(u64::MAX), None, began + every * n as u32 + every / 4);
         }
-        let found = histories.after(0, u32::MAX, now + every / 2, |_| true);
+        let found = histories.older_than(0, u32::MAX, now + every / 2, |_| true);
         let samples = &found[0].samples;
         assert_eq!(samples[0], (FIGURES_MS / 2, figures(1500)));
         assert!(samples.iter().is_sorted_by_key(|(age, _)| *age));
         let recent = samples.iter().filter(|(age, _)| *age < FULL_RESOLUTION_FOR.as_millis() as u64).count();
         assert_eq!((recent, samples.len()), (120, 120 + 100));
         assert!(samples.iter().all(|(age, figures)| age / FIGURES_MS == 1500 - figures.reads));
-        let later = histories.after(samples[9].0, u32::MAX, now + every / 2, |_| true);
+        let later = histories.older_than(samples[9].0, u32::MAX, now + every / 2, |_| true);
         assert_eq!(later[0].samples, samples[10..]);
-        let latest = histories.after(0, 2, now + every / 2, |_| true);
+        let latest = histories.older_than(0, 2, now + every / 2, |_| true);
         assert_eq!(latest[0].samples, samples[..2], "the present load needs two reports");
-        assert!(histories.after(0, u32::MAX, now, |_| false).is_empty(), "the store was removed");
+        assert!(histories.older_than(0, u32::MAX, now, |_| false).is_empty(), "the store was removed");
     }
 
     #[test]
@@ -168,7 +173,7 @@ mod tests {
         let mut samples = 0;
         let mut after = 0;
         loop {
-            let page = histories.after(after, u32::MAX, now, |_| true);
+            let page = histories.older_than(after, u32::MAX, now, |_| true);
             let Some(first) = page.first() else { break };
             assert!(page.iter().all(|history| history.samples.len() == first.samples.len()));
             let len: usize = page.iter().map(|history| history.samples.len()).sum();

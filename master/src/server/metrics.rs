@@ -9,7 +9,7 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub fn variant(value: &impl Debug) -> String {
+pub fn variant_name(value: &impl Debug) -> String {
     let text = format!("{value:?}");
     text.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default().to_owned()
 }
@@ -18,15 +18,15 @@ pub fn variant(value: &impl Debug) -> String {
 const VARIANTS_MAX: usize = 256;
 
 /// A counter for each variant of an enum, in the order in which they first came.
-struct Variants<T>([OnceLock<(Discriminant<T>, String, AtomicU64)>; VARIANTS_MAX]);
+struct VariantCounters<T>([OnceLock<(Discriminant<T>, String, AtomicU64)>; VARIANTS_MAX]);
 
-impl<T: Debug> Variants<T> {
-    fn new() -> Box<Variants<T>> {
-        Box::new(Variants([const { OnceLock::new() }; VARIANTS_MAX]))
+impl<T: Debug> VariantCounters<T> {
+    fn new() -> Box<VariantCounters<T>> {
+        Box::new(VariantCounters([const { OnceLock::new() }; VARIANTS_MAX]))
     }
 
     fn count(&self, value: &T) {
-        let first = || (discriminant(value), variant(value), AtomicU64::new(0));
+        let first = || (discriminant(value), variant_name(value), AtomicU64::new(0));
         let mut slots = self.0.iter().map(|slot| slot.get_or_init(first));
         if let Some((.., counter)) = slots.find(|(of, ..)| *of == discriminant(value)) {
             counter.fetch_add(1, Ordering::Relaxed);
@@ -39,23 +39,23 @@ impl<T: Debug> Variants<T> {
     }
 }
 
-const CODES: usize = 128;
+const CODES_MAX: usize = 128;
 
 /// Counters since the start of the process.
 pub struct Counters {
-    requests: Box<Variants<MasterRequest>>,
-    mutations: Box<Variants<Mutation>>,
-    of_chunkservers: Box<Variants<StoreRequest>>,
-    refusals: [AtomicU64; CODES],
+    requests: Box<VariantCounters<MasterRequest>>,
+    mutations: Box<VariantCounters<Mutation>>,
+    store_requests: Box<VariantCounters<StoreRequest>>,
+    refusals: [AtomicU64; CODES_MAX],
 }
 
 impl Default for Counters {
     fn default() -> Counters {
         Counters {
-            requests: Variants::new(),
-            mutations: Variants::new(),
-            of_chunkservers: Variants::new(),
-            refusals: [const { AtomicU64::new(0) }; CODES],
+            requests: VariantCounters::new(),
+            mutations: VariantCounters::new(),
+            store_requests: VariantCounters::new(),
+            refusals: [const { AtomicU64::new(0) }; CODES_MAX],
         }
     }
 }
@@ -70,7 +70,7 @@ impl Counters {
     }
 
     pub fn on_chunkserver(&self, received: &StoreRequest) {
-        self.of_chunkservers.count(received);
+        self.store_requests.count(received);
     }
 
     pub fn on_refusal(&self, code: Code) {
@@ -80,13 +80,13 @@ impl Counters {
     }
 
     /// The kinds of requests that were received: the kind of caller, the name, and how often.
-    pub fn received(&self) -> impl Iterator<Item = (&'static str, &str, u64)> {
+    pub fn request_counts(&self) -> impl Iterator<Item = (&'static str, &str, u64)> {
         let of_clients = self.requests.counts("client").chain(self.mutations.counts("client"));
-        of_clients.chain(self.of_chunkservers.counts("chunkserver"))
+        of_clients.chain(self.store_requests.counts("chunkserver"))
     }
 
     /// The codes with which requests were refused, and how often.
-    pub fn refused(&self) -> impl Iterator<Item = (Code, u64)> {
+    pub fn refusal_counts(&self) -> impl Iterator<Item = (Code, u64)> {
         let count = |code: &Code| self.refusals.get(*code as usize).map_or(0, |n| n.load(Ordering::Relaxed));
         Code::ALL.iter().map(move |code| (*code, count(code))).filter(|(_, n)| *n > 0)
     }
@@ -106,9 +106,9 @@ mod tests {
         }
         counters.on_chunkserver(&StoreRequest::Exited { uuid: 1, incarnation: 1 });
         counters.on_refusal(Code::Busy);
-        let received: Vec<_> = counters.received().collect();
+        let received: Vec<_> = counters.request_counts().collect();
         let expected = [("client", "Stores", 2), ("client", "EndClient", 1), ("chunkserver", "Exited", 1)];
         assert_eq!(received, expected);
-        assert_eq!(counters.refused().collect::<Vec<_>>(), [(Code::Busy, 1)]);
+        assert_eq!(counters.refusal_counts().collect::<Vec<_>>(), [(Code::Busy, 1)]);
     }
 }

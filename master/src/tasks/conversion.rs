@@ -14,9 +14,9 @@ pub async fn run_round(conversions: &mut Conversions, news: StoreObservations, l
         }
     }
     conversions.search(leader.now(), wall_ns(), &leader.state());
-    *leader.awaiting_conversion.lock() = conversions.waiting();
+    *leader.awaiting_conversion.lock() = conversions.waiting_chunks();
     loop {
-        let next = conversions.next(leader.now(), wall_ns(), &leader.state());
+        let next = conversions.next_job(leader.now(), wall_ns(), &leader.state());
         let Some(command) = next else { return };
         if leader.propose(command, Some(term)).await.is_err() {
             return;

@@ -6,7 +6,7 @@ use common_net::Conn;
 use futures::future::join_all;
 use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The number of a log entry, and the state's digest after it, as in `Status::digest`.
 type DigestAt = (u64, u64);
@@ -20,8 +20,8 @@ fn differs(own: DigestAt, other: DigestAt) -> Option<bool> {
 /// Asks the other masters for their digests.
 pub async fn compare(master: &Master, others: impl Iterator<Item = (u64, Conn)>) {
     let asked = others.map(|(id, conn)| async move {
-        let Some(status) = conn.status(LIMIT).await else { return };
-        let own = master.leader.state().fixed_digest();
+        let Some(status) = conn.status(REPLY_TIMEOUT).await else { return };
+        let own = master.leader.state().checkpoint_digest();
         if let Some(differs) = differs(own, status.digest) {
             master.leader.observations.on_comparison(id, differs);
         }

@@ -2,7 +2,7 @@
 //! commit would need both followers, and unwritten entries would fill the leader's memory. With a full disk,
 //! another master may still have space.
 
-use crate::leader::{Leader, NotOffered};
+use crate::leader::{HandoverError, Leader};
 use crate::raft::disk_space::DiskSpace;
 use crate::raft::disk_watchdog::DiskWatchdog;
 use crate::raft::log::LogStore;
@@ -20,10 +20,10 @@ const DISK_SPACE_TICK: Duration = Duration::from_secs(1);
 /// A master without space that becomes leader again does not hand over for this time.
 const OFFER_COOLDOWN: Duration = Duration::from_secs(60);
 /// How long a leader that stops waits for its successor.
-const LEAVE_LIMIT: Duration = Duration::from_millis(1000);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// Watches the disk of the log forever, and acts while this master is the leader.
-pub async fn watch(leader: Arc<Leader>, watchdog: Arc<DiskWatchdog>, time_scale: u64) {
+pub async fn watch_disk_stalls(leader: Arc<Leader>, watchdog: Arc<DiskWatchdog>, time_scale: u64) {
     let late = Duration::from_millis(HANDOVER_MS * time_scale);
     loop {
         tokio::time::sleep(TICK).await;
@@ -39,8 +39,8 @@ pub async fn watch(leader: Arc<Leader>, watchdog: Arc<DiskWatchdog>, time_scale:
         };
         match leader.offer_leadership(to).await {
             Ok(()) => {}
-            Err(NotOffered::Refused(_)) => continue,
-            Err(NotOffered::Stopped(_)) => return,
+            Err(HandoverError::Refused(_)) => continue,
+            Err(HandoverError::Stopped(_)) => return,
         }
         tracing::warn!(?stands, to, ?answers, "Raft log writes are stalled; transferring leadership");
     }
@@ -52,7 +52,7 @@ pub async fn watch_disk_space(leader: Arc<Leader>, disk_space: Arc<DiskSpace>, l
     let mut offered: Option<Instant> = None;
     loop {
         tokio::time::sleep(DISK_SPACE_TICK).await;
-        let Some(short_for) = disk_space.short_for() else { continue };
+        let Some(short_for) = disk_space.low_for() else { continue };
         let (again, log) = (disk_space.clone(), log.clone());
         let looked = tokio::task::spawn_blocking(move || {
             log.prepare_segment();
@@ -62,21 +62,21 @@ pub async fn watch_disk_space(leader: Arc<Leader>, disk_space: Arc<DiskSpace>, l
             return;
         }
         let may_offer = offered.is_none_or(|at| at.elapsed() >= OFFER_COOLDOWN);
-        if disk_space.short_for().is_none() || leader.leading_term().is_none() || !may_offer {
+        if disk_space.low_for().is_none() || leader.leading_term().is_none() || !may_offer {
             continue;
         }
         let Some((to, _)) = leader.followers.fastest(Instant::now()) else { continue };
         match leader.offer_leadership(to).await {
             Ok(()) => offered = Some(Instant::now()),
-            Err(NotOffered::Refused(_)) => continue,
-            Err(NotOffered::Stopped(_)) => return,
+            Err(HandoverError::Refused(_)) => continue,
+            Err(HandoverError::Stopped(_)) => return,
         }
         tracing::warn!(?short_for, to, "the disk is full; transferring leadership");
     }
 }
 
 /// Lets a leader that stops hand over first, so that nobody waits for an election.
-pub async fn leave(leader: &Leader) {
+pub async fn step_down(leader: &Leader) {
     if leader.leading_term().is_none() {
         return;
     }
@@ -91,6 +91,6 @@ pub async fn leave(leader: &Leader) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        let _ = tokio::time::timeout(LEAVE_LIMIT, gone).await;
+        let _ = tokio::time::timeout(SUCCESSOR_TIMEOUT, gone).await;
     }
 }

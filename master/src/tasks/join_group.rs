@@ -1,6 +1,6 @@
 //! A master that has joined with a token, and is in no group yet: it asks the leader to add it.
 
-use crate::config::CREDENTIAL;
+use crate::config::CREDENTIAL_FILE;
 use crate::raft::members;
 use crate::server::Master;
 use common::wire::Caller;
@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-const LIMIT: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until this master is a member of a group.
 pub async fn join_group(master: Arc<Master>) {
-    let text = std::fs::read_to_string(master.dir.join(CREDENTIAL)).unwrap_or_default();
+    let text = std::fs::read_to_string(master.dir.join(CREDENTIAL_FILE)).unwrap_or_default();
     // The file was parsed at the start, so this is not expected to fail.
     let Ok(file) = CredentialFile::parse(&text) else { return };
     let masters = Masters::new_as(master.introduction(Caller::Master(master.id)), file.masters);
@@ -22,7 +22,7 @@ pub async fn join_group(master: Arc<Master>) {
     let request = MasterRequest::ChangeMasters { change, force: false };
     let mut last = String::new();
     while members(&master.leader.raft).is_empty() {
-        let why = match masters.ask(&request, Wait::Short, Instant::now() + LIMIT).await {
+        let why = match masters.ask(&request, Wait::Short, Instant::now() + REPLY_TIMEOUT).await {
             Ok(MasterReply::Done) => String::new(),
             Ok(MasterReply::Refused { code, about, .. }) => format!("{about}: {code}"),
             Ok(other) => format!("unexpected answer: {other:?}"),

@@ -1,14 +1,14 @@
 //! Keeps the group's records of its masters up to date: their data directories, and their addresses after all
 //! masters have moved. Warns about clocks that differ.
 
-use crate::raft::peers::mismatch;
+use crate::raft::peers::identity_mismatch;
 use crate::raft::{RaftNode, members};
 use crate::server::Master;
 use common::wire::client_master::{MasterIdentity, MasterReply, MasterRequest};
 use common::{Code, Feature};
 use common_net::{Conn, NetError};
 use futures::future::join_all;
-use master_core::members::{OwnAddress, Reached, clock_is_off};
+use master_core::members::{OwnAddressWatch, Responder, excess_clock_skew_s};
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,20 +18,20 @@ use std::time::Duration;
 /// How often the other masters are asked, and how long each may take.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The states of the masters are compared once in this many rounds.
-const COMPARE_ROUNDS: u64 = 10;
+const ROUNDS_PER_DIGEST_CHECK: u64 = 10;
 /// How long masters that have joined have to become voters. After that, the leader tries again.
-const PROMOTE_LIMIT: Duration = Duration::from_secs(10);
+const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The problems that were logged last, so that each is logged once.
 #[derive(Default)]
 struct LoggedProblems {
-    clocks: BTreeSet<u64>,
-    own: bool,
+    skewed_clocks: BTreeSet<u64>,
+    id_conflict: bool,
 }
 
 pub async fn watch(master: Arc<Master>) {
     let mut conns: BTreeMap<u64, Conn> = BTreeMap::new();
-    let (mut logged, mut own_address) = (LoggedProblems::default(), OwnAddress::default());
+    let (mut logged, mut own_address) = (LoggedProblems::default(), OwnAddressWatch::default());
     let mut round = 0u64;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -56,15 +56,15 @@ pub async fn watch(master: Arc<Master>) {
             }
         });
         let answers: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
-        check_own_id(&master, answers.iter().map(|(_, _, found)| found), &mut logged.own);
+        check_own_id(&master, answers.iter().map(|(_, _, found)| found), &mut logged.id_conflict);
         if master.leader.leading_term().is_some() {
-            compare_clocks(&master, answers.iter().map(|(_, _, found)| found), &mut logged.clocks);
+            compare_clocks(&master, answers.iter().map(|(_, _, found)| found), &mut logged.skewed_clocks);
             find_full_disks(&master, answers.iter().map(|(id, conn, _)| (*id, conn.clone()))).await;
             if complete_change(&master).await {
-                record(&master, &answers, &mut own_address).await;
+                update_member_records(&master, &answers, &mut own_address).await;
                 promote(&master).await;
             }
-            if round.is_multiple_of(COMPARE_ROUNDS) {
+            if round.is_multiple_of(ROUNDS_PER_DIGEST_CHECK) {
                 super::digests::compare(&master, answers.iter().map(|(id, conn, _)| (*id, conn.clone())))
                     .await;
             }
@@ -81,7 +81,7 @@ fn check_own_id<'a>(master: &Master, others: impl Iterator<Item = &'a MasterIden
         .filter(|other| other.leader.is_none_or(|leader| leader == other.id))
         .find_map(|other| {
             let known = other.members.iter().find(|known| known.id == own.id)?;
-            mismatch(own.id, known.directory, &own)
+            identity_mismatch(own.id, known.directory, &own)
         });
     if let Some(why) = refused.as_ref().filter(|_| !*logged) {
         tracing::error!(%why, "the other masters refuse this master");
@@ -95,7 +95,7 @@ fn compare_clocks<'a>(
     logged: &mut BTreeSet<u64>,
 ) {
     for other in others.filter(|other| other.wall_ns > 0) {
-        let ahead_s = clock_is_off(master.identity().wall_ns, other.wall_ns);
+        let ahead_s = excess_clock_skew_s(master.identity().wall_ns, other.wall_ns);
         master.leader.observations.on_clock(other.id, ahead_s);
         match ahead_s {
             Some(seconds) if logged.insert(other.id) => tracing::warn!(
@@ -118,7 +118,7 @@ async fn find_full_disks(master: &Master, others: impl Iterator<Item = (u64, Con
         let answer = conn.call::<_, MasterReply>(&MasterRequest::HasSpace, 0, vec![], POLL_INTERVAL).await;
         matches!(answer, Ok((MasterReply::Refused { code: Code::MasterFull, .. }, _))).then_some(id)
     });
-    let own = Some(master.id).filter(|_| master.disk_space.is_short());
+    let own = Some(master.id).filter(|_| master.disk_space.is_low());
     let full = join_all(requests).await.into_iter().flatten().chain(own).collect();
     master.leader.observations.on_full_disks(full);
 }
@@ -126,14 +126,14 @@ async fn find_full_disks(master: &Master, others: impl Iterator<Item = (u64, Con
 /// Completes a membership change that an earlier leader left in joint consensus, where each decision also
 /// needs a quorum of the old group. Returns whether no such change remains.
 async fn complete_change(master: &Master) -> bool {
-    let Ok(_turn) = master.changes.try_lock() else { return false };
+    let Ok(_turn) = master.membership_lock.try_lock() else { return false };
     let raft = &master.leader.raft;
     let groups = raft.metrics().borrow_watched().membership_config.membership().get_joint_config().len();
     if groups < 2 {
         return true;
     }
     let change = raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false);
-    let done = matches!(tokio::time::timeout(PROMOTE_LIMIT, change).await, Ok(Ok(_)));
+    let done = matches!(tokio::time::timeout(PROMOTE_TIMEOUT, change).await, Ok(Ok(_)));
     if done {
         tracing::info!("a change of the masters that another leader had begun is complete");
     }
@@ -142,22 +142,26 @@ async fn complete_change(master: &Master) -> bool {
 
 /// Promotes masters that have joined with a token to voters.
 async fn promote(master: &Master) {
-    let Ok(_turn) = master.changes.try_lock() else { return };
+    let Ok(_turn) = master.membership_lock.try_lock() else { return };
     let joined = master.leader.state().access().masters().map(|(id, _)| id).collect();
     let ready = master.leader.members().map(|members| members.to_promote(&joined)).unwrap_or_default();
     if ready.is_empty() {
         return;
     }
     let change = master.leader.raft.change_membership(ChangeMembers::AddVoterIds(ready.clone()), true);
-    if let Ok(Ok(_)) = tokio::time::timeout(PROMOTE_LIMIT, change).await {
+    if let Ok(Ok(_)) = tokio::time::timeout(PROMOTE_TIMEOUT, change).await {
         tracing::info!(masters = ?ready, "masters that have joined vote from now on");
     }
 }
 
 /// Writes changes to the log: directories that are not recorded yet, and new addresses at which members
 /// answer.
-async fn record(master: &Master, answers: &[(u64, Conn, MasterIdentity)], own_address: &mut OwnAddress) {
-    let Ok(_turn) = master.changes.try_lock() else { return };
+async fn update_member_records(
+    master: &Master,
+    answers: &[(u64, Conn, MasterIdentity)],
+    own_address: &mut OwnAddressWatch,
+) {
+    let Ok(_turn) = master.membership_lock.try_lock() else { return };
     let members = members(&master.leader.raft);
     let knows = master.leader.state().has(Feature::MasterDirectories);
     let own = master.identity();
@@ -179,15 +183,15 @@ async fn record(master: &Master, answers: &[(u64, Conn, MasterIdentity)], own_ad
     if let Some(node) = members.get(&master.id) {
         // The recorded address may be another name for the one that this master listens on.
         let reached = if node.addr == own.listen {
-            Reached::Itself
+            Responder::Itself
         } else {
             match master.peers.identify(&node.addr, POLL_INTERVAL).await {
-                Ok((_, found)) if found.id == own.id && found.directory == own.directory => Reached::Itself,
-                Ok(_) => Reached::Another,
+                Ok((_, found)) if found.id == own.id && found.directory == own.directory => Responder::Itself,
+                Ok(_) => Responder::Another,
                 Err(NetError::Refused { refusal, .. }) if refusal.code == Code::WrongCluster => {
-                    Reached::Another
+                    Responder::Another
                 }
-                Err(_) => Reached::Nobody,
+                Err(_) => Responder::Nobody,
             }
         };
         let addr = if own_address.has_moved(reached) { &own.listen } else { &node.addr };

@@ -1,11 +1,11 @@
 //! Deletes trash and unfinished puts early, where a quota or a crowded store needs their space. `master_core` chooses them.
 
-use super::{EXPIRE_BUDGET, claimed_ns};
+use super::{EXPIRE_INODES_MAX, orphans_known_ns};
 use crate::leader::Leader;
 use crate::server::Master;
 use common::Feature;
-use common::wire::health::events::{EventKind, Note};
-use master_core::{Command, CrowdedFinding, CrowdedSearch, ExpiredBefore};
+use common::wire::health::events::{EventKind, EventNote};
+use master_core::{Command, ExpiryCutoffs, ReclaimFinding, ReclaimSearch};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -19,28 +19,28 @@ const SEARCH_EVERY: Duration = Duration::from_millis(450);
 /// Minimum interval between two events about early deletion.
 const EVENT_EVERY: Duration = Duration::from_secs(600);
 /// Maximum number of log entries for quotas in one round, so that nearly full stores also get their turn.
-const ENTRIES_MAX: usize = 20;
+const ENTRIES_PER_ROUND_MAX: usize = 20;
 
 /// Runs forever, and acts while this master is the leader.
 pub async fn run(master: Arc<Master>) {
     let leader = &master.leader;
-    let (mut search, mut search_at) = (CrowdedSearch::default(), Instant::now());
+    let (mut search, mut search_at) = (ReclaimSearch::default(), Instant::now());
     let mut recorded: Option<Instant> = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(term) = leader.begin_if_new() else {
-            search = CrowdedSearch::default();
-            leader.useless_trash_ns.store(0, Ordering::Relaxed);
+        let Some(term) = leader.begin_term_if_new() else {
+            search = ReclaimSearch::default();
+            leader.trash_searched_ns.store(0, Ordering::Relaxed);
             continue;
         };
-        if leader.state().has_reclaimable_space_beside(leader.useless_trash_ns.load(Ordering::Relaxed)) {
+        if leader.state().has_reclaimable_space_after(leader.trash_searched_ns.load(Ordering::Relaxed)) {
             *leader.reclaimable_space_seen.lock() = Some(Instant::now());
         }
         reclaim_for_quotas(leader, term).await;
         if Instant::now() < search_at {
             continue;
         }
-        let command = choose_for_stores(leader, &mut search).await;
+        let command = reclaim_for_stores(leader, &mut search).await;
         search_at = Instant::now() + if command.is_some() { SPACE_COUNTED_AFTER } else { SEARCH_EVERY };
         if let Some(command) = command {
             let stores: Vec<String> =
@@ -58,15 +58,20 @@ pub async fn run(master: Arc<Master>) {
                     "the masters delete the oldest trash early, because of nearly full stores: {}",
                     stores.join(", ")
                 );
-                master.record(Note::new(EventKind::Cluster, "TRASH_RECLAIMED", "", &text), Some(term)).await;
+                master
+                    .record_event(
+                        EventNote::new(EventKind::Cluster, "TRASH_RECLAIMED", "", &text),
+                        Some(term),
+                    )
+                    .await;
             }
         }
     }
 }
 
 async fn reclaim_for_quotas(leader: &Leader, term: u64) {
-    let claimed_ns = claimed_ns(leader);
-    for _ in 0..ENTRIES_MAX {
+    let claimed_ns = orphans_known_ns(leader);
+    for _ in 0..ENTRIES_PER_ROUND_MAX {
         let Some(reclaim) = leader.state().reclaim_for_quotas(claimed_ns) else { return };
         // Without a majority nothing is decided, and the next round tries again.
         if leader.propose(Command::Reclaim(reclaim), Some(term)).await.is_err() {
@@ -76,26 +81,26 @@ async fn reclaim_for_quotas(leader: &Leader, term: u64) {
 }
 
 /// The command that frees space on nearly full stores, if any.
-async fn choose_for_stores(leader: &Leader, search: &mut CrowdedSearch) -> Option<Command> {
-    let claimed_ns = claimed_ns(leader);
+async fn reclaim_for_stores(leader: &Leader, search: &mut ReclaimSearch) -> Option<Command> {
+    let claimed_ns = orphans_known_ns(leader);
     let crowded =
         Some(leader.state()).filter(|state| state.stores().excess_bytes() > 0).map(|state| state.clone());
     let Some(state) = crowded else {
-        leader.useless_trash_ns.store(0, Ordering::Relaxed);
+        leader.trash_searched_ns.store(0, Ordering::Relaxed);
         return None;
     };
     if !state.has(Feature::Ledger) {
-        let trash_ns = state.trash_to_delete_early(EXPIRE_BUDGET as usize, claimed_ns)?;
+        let trash_ns = state.trash_to_delete_early(EXPIRE_INODES_MAX as usize, claimed_ns)?;
         return Some(Command::Expire {
-            before: ExpiredBefore { trash_ns, ..Default::default() },
-            budget: EXPIRE_BUDGET,
+            before: ExpiryCutoffs { trash_ns, ..Default::default() },
+            budget: EXPIRE_INODES_MAX,
         });
     }
     let mut taken = std::mem::take(search);
     let round = tokio::task::spawn_blocking(move || (taken.run_round(&state, claimed_ns), taken));
     // The round is cancelled only when the master ends.
-    let (CrowdedFinding { reclaim, useless_until_ns }, searched) = round.await.ok()?;
+    let (ReclaimFinding { reclaim, exhausted_until_ns: useless_until_ns }, searched) = round.await.ok()?;
     *search = searched;
-    leader.useless_trash_ns.store(useless_until_ns, Ordering::Relaxed);
+    leader.trash_searched_ns.store(useless_until_ns, Ordering::Relaxed);
     reclaim.map(Command::Reclaim)
 }

@@ -7,11 +7,11 @@ use master_core::leader::{NextRepair, Repairs};
 pub async fn run_round(repairs: &mut Repairs, leader: &Leader, term: u64) {
     // `stamp_ns` locks the state, so call it first: a nested read lock could deadlock behind a waiting
     // writer.
-    let clock_ns = leader.stamp_ns();
+    let clock_ns = leader.log_time_ns();
     // Lock the state separately for each slow step, so that writers can run in between.
     let state = || leader.state();
     repairs.set_wall_clock(wall_ns());
-    repairs.find(leader.now(), clock_ns, &state());
+    repairs.begin_round(leader.now(), clock_ns, &state());
     let list = repairs.list(leader.now(), &state());
     if let Some(list) = list {
         *leader.repairs.lock() = list;
@@ -25,7 +25,7 @@ pub async fn run_round(repairs: &mut Repairs, leader: &Leader, term: u64) {
     loop {
         let next = repairs.next(leader.now(), &state(), rand::random());
         match next {
-            NextRepair::Nothing => return,
+            NextRepair::RoundOver => return,
             NextRepair::Skip => {}
             NextRepair::Propose(chunk, command) => match leader.propose(command, Some(term)).await {
                 Ok(reply) => repairs.on_reply(leader.now(), chunk, &reply),

@@ -4,7 +4,7 @@
 use crate::server::Master;
 use futures::future::join_all;
 use master_core::Command;
-use master_core::members::rules_of_all;
+use master_core::members::common_rules;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub async fn raise(master: Arc<Master>) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let hold = master.leader.state().rules();
-        if hold >= master.rules {
+        if hold >= master.rules_max {
             return;
         }
         let Some(term) = master.leader.leading_term() else { continue };
@@ -26,15 +26,15 @@ pub async fn raise(master: Arc<Master>) {
         let requests =
             others.map(|(id, addr, votes)| async { (*id, *votes, max_version_of(&master, addr).await) });
         // `None` if a voting master does not answer: it may be down for an upgrade.
-        let (least, of) = rules_of_all(master.id, master.rules, &join_all(requests).await);
-        let number = least.unwrap_or(0).min(master.rules);
+        let (least, of) = common_rules(master.id, master.rules_max, &join_all(requests).await);
+        let number = least.unwrap_or(0).min(master.rules_max);
         if number > hold {
             // Without a majority nothing is decided, and the next round tries again.
             if master.leader.propose(Command::Rules { number }, Some(term)).await.is_ok() {
                 tracing::info!(number, "all masters support this version of the rules: it is in effect now");
             }
         } else if logged.replace((least, of)) != Some((least, of)) {
-            tracing::info!(hold, latest = master.rules, master = of, knows = ?least, "a master does not support the latest version of the rules yet");
+            tracing::info!(hold, latest = master.rules_max, master = of, knows = ?least, "a master does not support the latest version of the rules yet");
         }
     }
 }

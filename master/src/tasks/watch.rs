@@ -6,7 +6,7 @@ use crate::server::Master;
 use common::Principal;
 use common::load::Load;
 use common::wire::figures::FIGURES_MS;
-use common::wire::health::events::{EventKind, Note};
+use common::wire::health::events::{EventKind, EventNote};
 use master_core::Command;
 use master_core::leader::ProblemWatch;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The pause is this multiple of the last report's duration, clamped to `PAUSE_MIN..=PAUSE_MAX`.
-const PAUSE_FACTOR: u32 = 50;
+const REPORT_PAUSE_FACTOR: u32 = 50;
 /// How often a follower checks whether it has become the leader.
 const FOLLOWER_PAUSE: Duration = Duration::from_millis(200);
 /// The code of the event that a master has become the leader.
-const LEADER: &str = "LEADER";
+const LEADER_EVENT: &str = "LEADER";
 
 pub async fn run(master: Arc<Master>) {
     loop {
@@ -30,31 +30,31 @@ pub async fn run(master: Arc<Master>) {
         if let Some(term) = master.leader.leading_term()
             && master.leader.ensure_linearizable().await.is_ok()
         {
-            lead(&master, term).await;
+            monitor_term(&master, term).await;
         }
     }
 }
 
-async fn lead(master: &Master, term: u64) {
+async fn monitor_term(master: &Master, term: u64) {
     let (mut problems, mut was_kept) = (ProblemWatch::default(), None);
     while master.leader.leading_term() == Some(term) {
         // A new cluster begins with a state machine version that keeps no events.
         if was_kept.is_none_or(|was_kept: bool| !was_kept && master.keeps_events()) {
             was_kept = Some(master.keeps_events());
-            master.record(new_leader(master, term), Some(term)).await;
+            master.record_event(new_leader_note(master, term), Some(term)).await;
         }
         // A new leader first waits for the stores' heartbeats. Without a quorum there is no report.
         let is_known = master.live_stores().await.is_ok();
         let began = Instant::now();
         let report = if is_known { master.health_report().await.ok() } else { None };
-        let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        let pause = (began.elapsed() * REPORT_PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         master.last_health.lock().clone_from(&report);
         if let Some(report) = report {
             if master.keeps_events() {
-                problems.set_open(master.leader.state().events().open_problems());
+                problems.set_open_problems(master.leader.state().events().open_problems());
             }
             for note in problems.on_report(&report) {
-                master.record(note, Some(term)).await;
+                master.record_event(note, Some(term)).await;
             }
             record_load(master, term).await;
         }
@@ -62,27 +62,35 @@ async fn lead(master: &Master, term: u64) {
     }
 }
 
-fn new_leader(master: &Master, term: u64) -> Note {
+fn new_leader_note(master: &Master, term: u64) -> EventNote {
     let (state, own) = (master.leader.state(), Principal::Master(master.id).to_string());
-    let last =
-        state.events().after(0).rfind(|event| event.note.code == LEADER).map(|event| &event.note.object);
+    let last = state
+        .events()
+        .after(0)
+        .rfind(|event| event.note.code == LEADER_EVENT)
+        .map(|event| &event.note.object);
     let how = match last {
         Some(last) if *last == own => " again".into(),
         Some(last) => format!(" in place of {last}"),
         None => String::new(),
     };
-    Note::new(EventKind::Cluster, LEADER, &own, &format!("{own} was elected leader{how}, in term {term}"))
+    EventNote::new(
+        EventKind::Cluster,
+        LEADER_EVENT,
+        &own,
+        &format!("{own} was elected leader{how}, in term {term}"),
+    )
 }
 
 async fn record_load(master: &Master, term: u64) {
-    if !master.keeps_events() || master.leader.state().load_history().has(wall_ns()) {
+    if !master.keeps_events() || master.leader.state().load_history().has_minute(wall_ns()) {
         return;
     }
     let is_listed = |store| master.leader.state().store(store).is_some();
-    let mut histories = master.histories.last_minute(Instant::now(), is_listed);
+    let mut histories = master.load_histories.last_minute(Instant::now(), is_listed);
     histories.retain(|history| history.samples.first().is_some_and(|(age_ms, _)| *age_ms <= 3 * FIGURES_MS));
     if let Some(load) = Load::of_all(&histories) {
         // Without a majority nothing is decided, and the next round tries again.
-        let _ = master.leader.propose(Command::Load(load.in_a_minute()), Some(term)).await;
+        let _ = master.leader.propose(Command::Load(load.minute_totals()), Some(term)).await;
     }
 }

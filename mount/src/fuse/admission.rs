@@ -1,8 +1,8 @@
 //! Admission control for FUSE requests. No request starts during a hand-over. A change that an earlier worker
 //! had started is refused: its outcome is unknown, and it must not be applied twice.
 
-use crate::fuse::metrics::Timing;
-use crate::journal::{Inherited, Journal, Kind, Record};
+use crate::fuse::metrics::RequestTimer;
+use crate::journal::{InheritedRecords, Journal, Record, RecordKind};
 use parking_lot::{Condvar, Mutex};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::{Duration, Instant};
 
-/// Interval at which `close` checks for requests in progress.
+/// Interval at which `close_gate` checks for requests in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How a request is treated if its worker exits before the reply.
@@ -19,7 +19,7 @@ pub enum ReplayPolicy {
     /// The next worker repeats the request. A hand-over waits for it.
     Safe,
     /// Like `Safe`, but a hand-over does not wait, since the request may be blocked on a file lock.
-    Unawaited,
+    SafeUndrained,
     /// The next worker refuses the request. A hand-over waits for it.
     Never,
     /// Like `Safe`, but never refused: the request releases a handle, and no program sees the reply.
@@ -30,7 +30,7 @@ pub struct Admission {
     journal: Arc<Journal>,
     /// Unrepeatable requests that earlier workers had started. An entry leaks if its worker died just after
     /// the reply, since the kernel never resends that request.
-    started: Mutex<HashMap<u64, Record>>,
+    started_requests: Mutex<HashMap<u64, Record>>,
     /// Whether to refuse all requests resent from earlier workers, because one of them may cause the crashes.
     refuses_resent: AtomicBool,
     in_progress: AtomicUsize,
@@ -39,19 +39,19 @@ pub struct Admission {
     gate_opened: Condvar,
 }
 
-struct InProgress(Arc<Admission>);
+struct InProgressGuard(Arc<Admission>);
 
-impl Drop for InProgress {
+impl Drop for InProgressGuard {
     fn drop(&mut self) {
         self.0.in_progress.fetch_sub(1, SeqCst);
     }
 }
 
 /// Marks a request as admitted. Drop it after the reply to the kernel.
-pub struct Ticket {
-    _timing: Timing,
+pub struct RequestTicket {
+    _timing: RequestTimer,
     _started: Option<Record>,
-    _in_progress: Option<InProgress>,
+    _in_progress: Option<InProgressGuard>,
 }
 
 /// While this guard lives, no request is in progress, and new requests block.
@@ -69,7 +69,7 @@ impl Admission {
     pub fn new(journal: Arc<Journal>) -> Arc<Admission> {
         Arc::new(Admission {
             journal,
-            started: Mutex::default(),
+            started_requests: Mutex::default(),
             refuses_resent: AtomicBool::new(false),
             in_progress: AtomicUsize::new(0),
             is_closed: AtomicBool::new(false),
@@ -78,9 +78,10 @@ impl Admission {
         })
     }
 
-    pub fn resume(&self, inherited: &mut Inherited, refuses_resent: bool) {
-        let started = inherited.take(Kind::StartedRequest).map(|(record, [request], _)| (request, record));
-        self.started.lock().extend(started);
+    pub fn resume(&self, inherited: &mut InheritedRecords, refuses_resent: bool) {
+        let started =
+            inherited.take(RecordKind::StartedRequest).map(|(record, [request], _)| (request, record));
+        self.started_requests.lock().extend(started);
         self.refuses_resent.store(refuses_resent, SeqCst);
     }
 
@@ -90,27 +91,29 @@ impl Admission {
         request: u64,
         is_resent: bool,
         repeat: ReplayPolicy,
-        timing: Timing,
-    ) -> Result<Ticket, Ticket> {
-        let in_progress = Some(self.pass_gate()).filter(|_| repeat != ReplayPolicy::Unawaited);
-        let ticket = |started| Ticket { _timing: timing, _started: started, _in_progress: in_progress };
+        timing: RequestTimer,
+    ) -> Result<RequestTicket, RequestTicket> {
+        let in_progress = Some(self.pass_gate()).filter(|_| repeat != ReplayPolicy::SafeUndrained);
+        let ticket =
+            |started| RequestTicket { _timing: timing, _started: started, _in_progress: in_progress };
         if is_resent && repeat != ReplayPolicy::Always {
-            let started = self.started.lock().remove(&request);
+            let started = self.started_requests.lock().remove(&request);
             if started.is_some() || self.refuses_resent.load(SeqCst) {
                 return Err(ticket(started));
             }
         }
         Ok(ticket(
-            (repeat == ReplayPolicy::Never).then(|| self.journal.add(Kind::StartedRequest, &[request], &[])),
+            (repeat == ReplayPolicy::Never)
+                .then(|| self.journal.add(RecordKind::StartedRequest, &[request], &[])),
         ))
     }
 
-    fn pass_gate(self: &Arc<Self>) -> InProgress {
+    fn pass_gate(self: &Arc<Self>) -> InProgressGuard {
         loop {
-            // `close` accesses the counter and the flag in the opposite order, so at least one thread sees
+            // `close_gate` accesses the counter and the flag in the opposite order, so at least one thread sees
             // the other's write.
             self.in_progress.fetch_add(1, SeqCst);
-            let in_progress = InProgress(self.clone());
+            let in_progress = InProgressGuard(self.clone());
             if !self.is_closed.load(SeqCst) {
                 return in_progress;
             }
@@ -121,7 +124,7 @@ impl Admission {
 
     /// Blocks new requests, and waits for those in progress. After a timeout the gate reopens: a running
     /// request may be waiting for a page whose read is blocked at the gate.
-    pub async fn close(&self, within: Duration) -> Option<ClosedGate<'_>> {
+    pub async fn close_gate(&self, within: Duration) -> Option<ClosedGate<'_>> {
         self.is_closed.store(true, SeqCst);
         let (closed, began) = (ClosedGate(self), Instant::now());
         while self.in_progress.load(SeqCst) > 0 {
@@ -144,8 +147,8 @@ mod tests {
         id: u64,
         is_resent: bool,
         repeat: ReplayPolicy,
-    ) -> Result<Ticket, Ticket> {
-        admission.admit(id, is_resent, repeat, Timing::begin(&None, Op::Mkdir))
+    ) -> Result<RequestTicket, RequestTicket> {
+        admission.admit(id, is_resent, repeat, RequestTimer::begin(&None, Op::Mkdir))
     }
 
     fn next(admission: &Admission, refuses_resent: bool) -> Arc<Admission> {
@@ -180,13 +183,13 @@ mod tests {
     async fn the_gate_closes_only_when_awaited_requests_are_answered() {
         let admission = Admission::new(Journal::empty());
         let (_waits, read) = (
-            admit(&admission, 2, false, ReplayPolicy::Unawaited),
+            admit(&admission, 2, false, ReplayPolicy::SafeUndrained),
             admit(&admission, 4, false, ReplayPolicy::Safe),
         );
-        assert!(admission.close(Duration::ZERO).await.is_none());
+        assert!(admission.close_gate(Duration::ZERO).await.is_none());
         assert!(admit(&admission, 6, false, ReplayPolicy::Safe).is_ok(), "it is open again");
         drop(read);
-        let closed = admission.close(Duration::ZERO).await.unwrap();
+        let closed = admission.close_gate(Duration::ZERO).await.unwrap();
         std::thread::scope(|scope| {
             let stopped = scope.spawn(|| {
                 (admit(&admission, 8, false, ReplayPolicy::Safe).is_ok(), admission.is_closed.load(SeqCst))

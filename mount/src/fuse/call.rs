@@ -1,6 +1,6 @@
 //! Runs the operation for a FUSE request, and replies to the kernel with its result.
 
-use crate::fuse::admission::Ticket;
+use crate::fuse::admission::RequestTicket;
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome};
 use crate::operations::Mount;
 use crate::operations::names::NewInode;
@@ -28,14 +28,14 @@ replies!(ReplyAttr ReplyCreate ReplyData ReplyDirectory ReplyDirectoryPlus Reply
 replies!(ReplyOpen ReplyStatfs ReplyWrite ReplyXattr);
 
 /// A request of the kernel that is not answered yet.
-pub struct Call<'a> {
+pub struct FuseCall<'a> {
     pub mount: &'a Arc<Mount>,
     pub runtime: &'a Handle,
-    pub ticket: Ticket,
+    pub ticket: RequestTicket,
     pub caller: CallingProcess,
 }
 
-impl Call<'_> {
+impl FuseCall<'_> {
     /// Answers on the runtime, so that waits do not block the thread that takes requests.
     pub fn spawn<F: Future<Output = ()> + Send + 'static>(
         self,
@@ -57,7 +57,7 @@ impl Call<'_> {
         &self,
         operation: O,
     ) -> impl Future<Output = Outcome<T>> + Send + use<T, F, O> {
-        self.caller.finish(operation(self.mount.clone()), drop)
+        self.caller.run_killable(operation(self.mount.clone()), drop)
     }
 
     /// Awaits `outcome`, then replies with its error, or passes its value to the callback `answer`.
@@ -73,7 +73,7 @@ impl Call<'_> {
         });
     }
 
-    pub fn run_empty<F: Future<Output = Outcome<()>> + Send + 'static>(
+    pub fn run_and_reply<F: Future<Output = Outcome<()>> + Send + 'static>(
         self,
         reply: ReplyEmpty,
         operation: impl FnOnce(Arc<Mount>) -> F + 'static,
@@ -82,10 +82,17 @@ impl Call<'_> {
         self.answer(reply, done, |reply, _, ()| reply.ok());
     }
 
-    pub fn make(self, reply: ReplyEntry, place: EntryName, new: NewInode, mode: u32, owner: fuser::Owner) {
+    pub fn make_inode(
+        self,
+        reply: ReplyEntry,
+        place: EntryName,
+        new: NewInode,
+        mode: u32,
+        owner: fuser::Owner,
+    ) {
         let request = EntryRequest::new(place.clone(), self.caller);
         let owner = Owner { uid: owner.uid, gid: owner.gid };
-        let made = self.run(async move |mount| mount.make(&place, new, mode, owner).await);
+        let made = self.run(async move |mount| mount.make_inode(&place, new, mode, owner).await);
         self.answer(reply, made, move |reply, view, attr| view.reply_new_inode(reply, &request, attr));
     }
 }

@@ -25,15 +25,15 @@ ops! {
 
 /// Latency histograms of the kernel's requests, by kind.
 #[derive(Debug)]
-pub struct Requests([SharedHistogram; OPS.len()]);
+pub struct RequestMetrics([SharedHistogram; OPS.len()]);
 
-impl Default for Requests {
-    fn default() -> Requests {
-        Requests(std::array::from_fn(|_| SharedHistogram::default()))
+impl Default for RequestMetrics {
+    fn default() -> RequestMetrics {
+        RequestMetrics(std::array::from_fn(|_| SharedHistogram::default()))
     }
 }
 
-impl Requests {
+impl RequestMetrics {
     /// Adds the metrics of the kinds that have occurred.
     pub fn export(&self, page: &mut Page) {
         for (op, times) in OPS.iter().copied().zip(self.0.iter().map(SharedHistogram::get)) {
@@ -46,16 +46,16 @@ impl Requests {
 }
 
 /// Measures a request until it is dropped, which is when the kernel has its answer.
-pub(crate) struct Timing(Option<(Arc<Requests>, Op, Instant)>);
+pub(crate) struct RequestTimer(Option<(Arc<RequestMetrics>, Op, Instant)>);
 
-impl Timing {
+impl RequestTimer {
     /// Starts the timer, if metrics are enabled.
-    pub fn begin(requests: &Option<Arc<Requests>>, op: Op) -> Timing {
-        Timing(requests.as_ref().map(|requests| (requests.clone(), op, Instant::now())))
+    pub fn begin(requests: &Option<Arc<RequestMetrics>>, op: Op) -> RequestTimer {
+        RequestTimer(requests.as_ref().map(|requests| (requests.clone(), op, Instant::now())))
     }
 }
 
-impl Drop for Timing {
+impl Drop for RequestTimer {
     fn drop(&mut self) {
         if let Some((requests, op, began)) = &self.0 {
             requests.0[*op as usize].add_time(began.elapsed().as_micros() as u64);
@@ -69,17 +69,17 @@ mod tests {
 
     #[test]
     fn requests_are_counted_when_they_are_answered() {
-        let requests = Some(Arc::new(Requests::default()));
+        let requests = Some(Arc::new(RequestMetrics::default()));
         let text = || {
             let mut page = Page::default();
             requests.as_ref().expect("it is there").export(&mut page);
             page.text()
         };
-        let timing = Timing::begin(&requests, Op::CopyFileRange);
+        let timing = RequestTimer::begin(&requests, Op::CopyFileRange);
         assert_eq!(text(), "");
         drop(timing);
         assert!(text().contains("cairn_mount_requests_total{op=\"copy_file_range\"} 1\n"), "{}", text());
-        drop(Timing::begin(&None, Op::Read));
+        drop(RequestTimer::begin(&None, Op::Read));
         assert!(!text().contains("read\""));
     }
 }

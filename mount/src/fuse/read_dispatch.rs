@@ -5,7 +5,7 @@
 //! threads, almost each request would wake a sleeping one. So these threads never wait for a disk, and copy
 //! only short data.
 
-use crate::fuse::admission::Ticket;
+use crate::fuse::admission::RequestTicket;
 use crate::kernel::CallingProcess;
 use crate::operations::Mount;
 use client::{LARGE_BYTES, LocalRead, Uncached, begin};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 /// Maximum of simultaneous reads from local disks. Further reads wait for one of them.
-const READERS_MAX: usize = 16;
+const READER_THREADS_MAX: usize = 16;
 /// Larger reads, in bytes, are never answered on the thread that took the request: to copy the data takes
 /// longer than to wake another thread, even if it is in memory.
 const INLINE_BYTES_MAX: u32 = 128 * 1024;
@@ -28,7 +28,7 @@ thread_local! {
 }
 
 /// The reply to a read. Its ticket must be dropped after the reply is sent.
-type PendingReply = (ReplyData, Ticket);
+type PendingReply = (ReplyData, RequestTicket);
 
 #[derive(Clone, Copy)]
 pub struct ReadRequest {
@@ -45,15 +45,17 @@ pub struct ReadDispatcher {
     /// Threads that may wait for a disk. They have a runtime of their own, since other blocking tasks of a
     /// mount (`KernelView::notify_kernel`) can wait for reads: in a common pool, they could occupy all
     /// threads that these reads need.
-    readers: Option<Runtime>,
+    reader_pool: Option<Runtime>,
 }
 
 impl ReadDispatcher {
     /// Must be called within a tokio runtime, which then runs the reads from servers.
     pub fn new(mount: Arc<Mount>) -> io::Result<Arc<ReadDispatcher>> {
-        let readers =
-            Builder::new_current_thread().max_blocking_threads(READERS_MAX).thread_name("reader").build()?;
-        Ok(Arc::new(ReadDispatcher { mount, runtime: Handle::current(), readers: Some(readers) }))
+        let readers = Builder::new_current_thread()
+            .max_blocking_threads(READER_THREADS_MAX)
+            .thread_name("reader")
+            .build()?;
+        Ok(Arc::new(ReadDispatcher { mount, runtime: Handle::current(), reader_pool: Some(readers) }))
     }
 
     /// Answers a read, on this thread if that needs neither a disk nor a server.
@@ -94,7 +96,7 @@ impl ReadDispatcher {
     /// Answers on a thread that may wait for the disk.
     fn read_local_blocking(self: Arc<ReadDispatcher>, wanted: ReadRequest, reply: PendingReply) {
         let reads = self.clone();
-        self.readers.as_ref().expect("dropped only with `ReadDispatcher`").spawn_blocking(move || {
+        self.reader_pool.as_ref().expect("dropped only with `ReadDispatcher`").spawn_blocking(move || {
             if let Err((reply, _)) = reads.read_local(wanted, Uncached::Wait, reply) {
                 let runtime = reads.runtime.clone();
                 begin(&runtime, reads.read_remote(wanted, reply));
@@ -109,8 +111,9 @@ impl ReadDispatcher {
         let is_large = wanted.size as usize >= LARGE_BYTES;
         if is_large {
             let mount = self.mount.clone();
-            let placed = async move { Ok(mount.is_placed(wanted.id, wanted.offset, wanted.size).await) };
-            match wanted.caller.finish(placed, drop).await {
+            let placed =
+                async move { Ok(mount.is_on_local_disk(wanted.id, wanted.offset, wanted.size).await) };
+            match wanted.caller.run_killable(placed, drop).await {
                 Ok(true) => return self.read_local_blocking(wanted, reply),
                 Ok(false) => {}
                 Err(e) => return reply.0.error(e.into()),
@@ -122,7 +125,7 @@ impl ReadDispatcher {
     async fn read_remote(self: Arc<ReadDispatcher>, wanted: ReadRequest, reply: PendingReply) {
         let ReadRequest { id, offset, size, caller } = wanted;
         let mount = self.mount.clone();
-        match caller.finish(async move { mount.read(id, offset, size).await }, drop).await {
+        match caller.run_killable(async move { mount.read(id, offset, size).await }, drop).await {
             Ok(parts) if parts.len() == 1 => reply.0.data(&parts[0]),
             Ok(parts) => BUFFER.with_borrow_mut(|buffer| {
                 buffer.clear();
@@ -137,7 +140,7 @@ impl ReadDispatcher {
 impl Drop for ReadDispatcher {
     fn drop(&mut self) {
         // No program waits for these reads any more.
-        if let Some(readers) = self.readers.take() {
+        if let Some(readers) = self.reader_pool.take() {
             readers.shutdown_background();
         }
     }

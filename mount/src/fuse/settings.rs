@@ -1,20 +1,20 @@
 //! Which features of FUSE a mount uses, and how the kernel treats the pages of each handle.
 
-use crate::{BACKGROUND_MAX, Cache, Options, REQUEST_BYTES_MAX};
+use crate::{BACKGROUND_REQUESTS_MAX, CacheMode, Options, REQUEST_BYTES_MAX};
 use fuser::{FopenFlags, InitFlags, KernelConfig};
 
 #[derive(Clone, Copy)]
-pub struct Settings {
-    cache: Cache,
+pub struct FuseSettings {
+    cache: CacheMode,
     /// Whether file locks are local to this machine, and so left to the kernel.
     local_locks: bool,
     /// Whether the kernel invalidates cached pages when a write bypasses them (`FOPEN_DIRECT_IO`): since Linux 6.6.
     direct_io_invalidates: bool,
 }
 
-impl Settings {
-    pub fn new(options: &Options) -> Settings {
-        Settings { cache: options.cache, local_locks: options.local_locks, direct_io_invalidates: false }
+impl FuseSettings {
+    pub fn new(options: &Options) -> FuseSettings {
+        FuseSettings { cache: options.cache, local_locks: options.local_locks, direct_io_invalidates: false }
     }
 
     /// Requests features from the kernel, and records which it has.
@@ -42,19 +42,19 @@ impl Settings {
             let _ = config.add_capabilities(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS);
         }
         if has_acls {
-            // The kernel checks access control lists, and leaves the umask to `new_mode`.
+            // The kernel checks access control lists, and leaves the umask to `new_inode_mode`.
             let _ = config.add_capabilities(InitFlags::FUSE_POSIX_ACL | InitFlags::FUSE_DONT_MASK);
         }
         let _ = config.set_max_write(REQUEST_BYTES_MAX);
         let _ = config.set_max_readahead(REQUEST_BYTES_MAX);
-        let _ = config.set_max_background(BACKGROUND_MAX);
+        let _ = config.set_max_background(BACKGROUND_REQUESTS_MAX);
     }
 
     /// The flags of a handle for a file that exists already.
     pub fn open_flags(&self, flags: i32) -> FopenFlags {
         // A read-only handle has no data to flush. It needs `flush` only to release cluster-wide locks.
         let only_reads = flags & libc::O_ACCMODE == libc::O_RDONLY && self.local_locks;
-        self.page_flags(flags, false)
+        self.page_cache_flags(flags, false)
             | if only_reads { FopenFlags::FOPEN_NOFLUSH } else { FopenFlags::empty() }
     }
 
@@ -67,11 +67,11 @@ impl Settings {
     ///   could have a dirty mapped page, whose write-back would undo a direct write.
     /// - Writes with `O_DIRECT`. Without `FOPEN_DIRECT_IO`, a failed synchronous write beyond the end makes
     ///   the kernel truncate the file to its cached length, which removes other clients' appends.
-    pub fn page_flags(&self, flags: i32, is_new: bool) -> FopenFlags {
+    pub fn page_cache_flags(&self, flags: i32, is_new: bool) -> FopenFlags {
         let (mode, drops) = (flags & libc::O_ACCMODE, self.direct_io_invalidates);
         let is_direct = flags & libc::O_APPEND != 0
             || drops && (is_new && mode == libc::O_WRONLY || flags & libc::O_DIRECT != 0);
-        if self.cache == Cache::Strict || mode != libc::O_RDONLY && is_direct {
+        if self.cache == CacheMode::Strict || mode != libc::O_RDONLY && is_direct {
             FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO
         } else {
             FopenFlags::FOPEN_KEEP_CACHE

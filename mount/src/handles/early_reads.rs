@@ -1,6 +1,6 @@
 //! Prefetches the first bytes of a file while it is being opened.
 
-use crate::kernel::attr::times;
+use crate::kernel::attr::mtime_and_ctime;
 use bytes::Bytes;
 use client::{Attr, EarlyRead};
 use common::FileId;
@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 /// How many bytes are requested while a file is opened.
 pub const PREFETCH_BYTES: u32 = 64 * 1024;
 /// Each read holds a buffer of up to 256 KiB, so all take 16 MiB at most. The oldest is evicted.
-const READS_MAX: usize = 64;
+const EARLY_READS_MAX: usize = 64;
 
 pub enum FirstRead {
     /// The read was sent to a store during `open`.
@@ -20,7 +20,7 @@ pub enum FirstRead {
     /// The whole file was requested before it was opened.
     Prefetched(JoinHandle<Option<Bytes>>),
     /// This mount knows the whole contents.
-    Known(Bytes),
+    Cached(Bytes),
 }
 
 impl FirstRead {
@@ -29,22 +29,22 @@ impl FirstRead {
         let whole = match self {
             FirstRead::Sent(read) => return read.bytes(len).await,
             FirstRead::Prefetched(read) => read.await.ok()??,
-            FirstRead::Known(bytes) => bytes,
+            FirstRead::Cached(bytes) => bytes,
         };
         Some(vec![whole.slice(..whole.len().min(len as usize))])
     }
 }
 
 /// The times and length of a file when its first read was sent.
-pub type Version = ((i64, i64), u64);
+pub type DataVersion = ((i64, i64), u64);
 
-pub fn version(attr: &Attr) -> Version {
-    (times(attr), attr.length)
+pub fn data_version(attr: &Attr) -> DataVersion {
+    (mtime_and_ctime(attr), attr.length)
 }
 
 /// Prefetched reads that no program has consumed yet, oldest first.
 #[derive(Default)]
-pub struct EarlyReads(Mutex<VecDeque<(FileId, Version, FirstRead)>>);
+pub struct EarlyReads(Mutex<VecDeque<(FileId, DataVersion, FirstRead)>>);
 
 impl EarlyReads {
     /// Replaces the prefetched read of a file that was just opened. A later handle must not get data that was
@@ -52,8 +52,8 @@ impl EarlyReads {
     pub fn replace(&self, attr: &Attr, read: Option<FirstRead>) {
         let mut reads = self.0.lock();
         reads.retain(|(of, ..)| *of != attr.file);
-        reads.extend(read.map(|read| (attr.file, version(attr), read)));
-        if reads.len() > READS_MAX {
+        reads.extend(read.map(|read| (attr.file, data_version(attr), read)));
+        if reads.len() > EARLY_READS_MAX {
             reads.pop_front();
         }
     }
@@ -64,18 +64,18 @@ impl EarlyReads {
     }
 
     /// Discards all locally known contents, because other clients may now change these files.
-    pub fn forget_known(&self) {
+    pub fn forget_cached(&self) {
         let mut reads = self.0.lock();
-        reads.retain(|(.., read)| !matches!(read, FirstRead::Known(_)));
+        reads.retain(|(.., read)| !matches!(read, FirstRead::Cached(_)));
     }
 
     /// Discards a prefetched read that predates the attributes being sent to the kernel, which would cache
     /// the stale data until they change again.
-    pub fn check(&self, attr: &Attr) {
+    pub fn discard_if_stale(&self, attr: &Attr) {
         let mut reads = self.0.lock();
         // The timestamps of a file that is being overwritten do not reflect each change.
         let is_steady = attr.device & OVERWRITING == 0;
-        reads.retain(|(of, its, _)| *of != attr.file || is_steady && *its == version(attr));
+        reads.retain(|(of, its, _)| *of != attr.file || is_steady && *its == data_version(attr));
     }
 
     pub fn take(&self, file: FileId) -> Option<FirstRead> {

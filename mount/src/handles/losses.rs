@@ -1,4 +1,4 @@
-//! `Losses` owns the errors of data that programs have written, and that never reached the servers. Such an error belongs to
+//! `WriteLosses` owns the errors of data that programs have written, and that never reached the servers. Such an error belongs to
 //! its file. It outlives the handles, the kernel's inode and the worker, until an `fsync` has returned it: many a program
 //! writes through one descriptor, and syncs through another that it opens later.
 //!
@@ -6,11 +6,11 @@
 
 pub(crate) mod server;
 
-use crate::journal::{Inherited, Journal, Kind, Record};
+use crate::journal::{InheritedRecords, Journal, Record, RecordKind};
 use crate::kernel::Errno;
 use common::FileId;
 use parking_lot::Mutex;
-use server::Server;
+use server::ForkingServer;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -18,36 +18,36 @@ use std::sync::Arc;
 const MAY_BE_CACHED: u64 = 1;
 const IS_REPORTED_FOR_MOUNT: u64 = 2;
 
-pub struct Losses {
+pub struct WriteLosses {
     journal: Arc<Journal>,
-    state: Mutex<State>,
+    state: Mutex<LossTable>,
 }
 
 #[derive(Default)]
-struct State {
-    files: HashMap<FileId, Loss>,
+struct LossTable {
+    files: HashMap<FileId, WriteLoss>,
     /// Handles that were opened after their file lost data, and have not reported the error yet.
-    handles: HashMap<u64, (Errno, Record)>,
+    unreported: HashMap<u64, (Errno, Record)>,
 }
 
-struct Loss {
+struct WriteLoss {
     record: Record,
     errno: Errno,
     flags: u64,
-    server: Option<Server>,
+    forking_server: Option<ForkingServer>,
 }
 
-impl Loss {
+impl WriteLoss {
     fn add_flags(&mut self, flags: u64) {
         self.flags |= flags;
-        self.record.set(2, self.flags);
+        self.record.set_word(2, self.flags);
     }
 
-    fn set_server(&mut self, server: Option<Server>) {
-        let [pid, started] = server.map_or([0; 2], Server::words);
-        self.record.set(4, started);
-        self.record.set(3, pid);
-        self.server = server;
+    fn set_server(&mut self, server: Option<ForkingServer>) {
+        let [pid, started] = server.map_or([0; 2], ForkingServer::to_words);
+        self.record.set_word(4, started);
+        self.record.set_word(3, pid);
+        self.forking_server = server;
     }
 }
 
@@ -64,30 +64,33 @@ impl ErrorReport {
     }
 }
 
-impl Losses {
-    pub(super) fn new(journal: Arc<Journal>) -> Losses {
-        Losses { journal, state: Mutex::default() }
+impl WriteLosses {
+    pub(super) fn new(journal: Arc<Journal>) -> WriteLosses {
+        WriteLosses { journal, state: Mutex::default() }
     }
 
     /// Restores the losses that earlier workers have not reported.
-    pub(super) fn resume(&self, inherited: &mut Inherited) {
+    pub(super) fn resume(&self, inherited: &mut InheritedRecords) {
         let mut state = self.state.lock();
-        for (record, [file, errno, flags, pid, started], _) in inherited.take(Kind::Loss) {
-            let server = Server::from_words([pid, started]);
-            state.files.insert(FileId(file), Loss { record, errno: Errno(errno as i32), flags, server });
+        for (record, [file, errno, flags, pid, started], _) in inherited.take(RecordKind::Loss) {
+            let server = ForkingServer::from_words([pid, started]);
+            state.files.insert(
+                FileId(file),
+                WriteLoss { record, errno: Errno(errno as i32), flags, forking_server: server },
+            );
         }
-        for (record, [handle, errno], _) in inherited.take(Kind::UnreportedError) {
-            state.handles.insert(handle, (Errno(errno as i32), record));
+        for (record, [handle, errno], _) in inherited.take(RecordKind::UnreportedError) {
+            state.unreported.insert(handle, (Errno(errno as i32), record));
         }
     }
 
     pub fn add(&self, file: FileId, errno: Errno) {
-        let record = self.journal.add(Kind::Loss, &[file.0, errno.0 as u64, 0, 0, 0], &[]);
-        let mut loss = Loss { record, errno, flags: 0, server: None };
+        let record = self.journal.add(RecordKind::Loss, &[file.0, errno.0 as u64, 0, 0, 0], &[]);
+        let mut loss = WriteLoss { record, errno, flags: 0, forking_server: None };
         let mut state = self.state.lock();
         if let Some(earlier) = state.files.get(&file) {
             loss.add_flags(earlier.flags & MAY_BE_CACHED);
-            loss.set_server(earlier.server);
+            loss.set_server(earlier.forking_server);
         }
         state.files.insert(file, loss);
     }
@@ -99,7 +102,7 @@ impl Losses {
     }
 
     /// Records that a child of this forking server has exited without seeing the file's write error.
-    pub fn set_server(&self, file: FileId, server: Server) {
+    pub fn set_server(&self, file: FileId, server: ForkingServer) {
         if let Some(loss) =
             self.state.lock().files.get_mut(&file).filter(|loss| loss.flags & MAY_BE_CACHED != 0)
         {
@@ -109,7 +112,7 @@ impl Losses {
 
     /// Records that the process `pid` has received the file's write error from its own `close`.
     pub fn on_reported_to(&self, file: FileId, pid: u32) {
-        let is_its = |loss: &&mut Loss| loss.server.is_some_and(|server| server.has_pid(pid));
+        let is_its = |loss: &&mut WriteLoss| loss.forking_server.is_some_and(|server| server.has_pid(pid));
         self.state
             .lock()
             .files
@@ -120,8 +123,8 @@ impl Losses {
     }
 
     /// The forking server that still believes that the file's lost data was written.
-    pub fn server(&self, file: FileId) -> Option<Server> {
-        self.state.lock().files.get(&file)?.server
+    pub fn forking_server(&self, file: FileId) -> Option<ForkingServer> {
+        self.state.lock().files.get(&file)?.forking_server
     }
 
     pub fn files(&self) -> Vec<FileId> {
@@ -131,8 +134,8 @@ impl Losses {
     pub(super) fn on_opened(&self, file: FileId, handle: u64) {
         let mut state = self.state.lock();
         if let Some(errno) = state.files.get(&file).map(|loss| loss.errno) {
-            let record = self.journal.add(Kind::UnreportedError, &[handle, errno.0 as u64], &[]);
-            state.handles.insert(handle, (errno, record));
+            let record = self.journal.add(RecordKind::UnreportedError, &[handle, errno.0 as u64], &[]);
+            state.unreported.insert(handle, (errno, record));
         }
     }
 
@@ -142,19 +145,19 @@ impl Losses {
         let mut state = self.state.lock();
         if state.files.get(&file).is_some_and(|loss| loss.errno != Errno::EIO) {
             state.files.remove(&file);
-            state.handles.retain(|handle, (errno, _)| *errno == Errno::EIO || !handles.contains(handle));
+            state.unreported.retain(|handle, (errno, _)| *errno == Errno::EIO || !handles.contains(handle));
         }
     }
 
     pub(super) fn on_closed(&self, handle: u64) {
-        self.state.lock().handles.remove(&handle);
+        self.state.lock().unreported.remove(&handle);
     }
 
     /// Takes the error that `fsync` must return for a handle. `failure`, if set, takes precedence over the
     /// stored error.
     pub fn take_error(&self, file: FileId, handle: u64, failure: Option<Errno>) -> Option<ErrorReport> {
         let mut state = self.state.lock();
-        let (unreported, record) = state.handles.remove(&handle).unzip();
+        let (unreported, record) = state.unreported.remove(&handle).unzip();
         let errno = failure.or(unreported)?;
         Some(ErrorReport { errno, _records: [record, state.files.remove(&file).map(|loss| loss.record)] })
     }
@@ -177,16 +180,16 @@ impl Losses {
 mod tests {
     use super::*;
 
-    fn after_crash(losses: &Losses) -> Losses {
+    fn after_crash(losses: &WriteLosses) -> WriteLosses {
         let (journal, mut inherited) = losses.journal.after_crash();
-        let next = Losses::new(journal);
+        let next = WriteLosses::new(journal);
         next.resume(&mut inherited);
         next
     }
 
     #[test]
     fn a_loss_stays_until_the_kernel_has_got_it_for_fsync() {
-        let (first, file) = (Losses::new(Journal::empty()), FileId(7));
+        let (first, file) = (WriteLosses::new(Journal::empty()), FileId(7));
         first.add(file, Errno::EDQUOT);
         let second = after_crash(&first);
         (1..=2).for_each(|handle| second.on_opened(file, handle));

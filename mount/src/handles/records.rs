@@ -1,7 +1,7 @@
 //! Saves the open handles in the journal, and restores them.
 
 use super::{Handles, LossKind, OpenInode};
-use crate::journal::{Inherited, Kind, Record};
+use crate::journal::{InheritedRecords, Record, RecordKind};
 use client::{Error, KnownErrors, OpenFile};
 use common::{Code, FileId};
 use fuser::FileHandle;
@@ -25,7 +25,9 @@ impl Handles {
     pub fn record_errors(&self) {
         for open in self.table().values() {
             for handle in open.handles.values() {
-                handle.record.set(4, open.file.untold_error(handle.known_errors).map_or(0, encode_error));
+                handle
+                    .record
+                    .set_word(4, open.file.untold_error(handle.known_errors).map_or(0, encode_error));
             }
         }
     }
@@ -33,11 +35,11 @@ impl Handles {
     /// Restores and returns the previous worker's handles. `open` is called with a file id and chunk size.
     pub fn resume(
         &self,
-        inherited: &mut Inherited,
+        inherited: &mut InheritedRecords,
         open: impl Fn(FileId, u64) -> OpenFile,
     ) -> Vec<(FileId, FileHandle)> {
         self.losses.resume(inherited);
-        let records: Vec<(Record, [u64; 5], _)> = inherited.take(Kind::Handle).collect();
+        let records: Vec<(Record, [u64; 5], _)> = inherited.take(RecordKind::Handle).collect();
         let errors: HashMap<u64, Error> = records
             .iter()
             .filter_map(|(_, [file, .., error], _)| Some((*file, decode_error(*error)?)))
@@ -50,13 +52,13 @@ impl Handles {
                 reported.extend(errors.get(&id).map(|error| (id, opened.inherit_error(error.clone()))));
                 OpenInode::new(&self.journal, opened, false)
             };
-            let added = table.entry(file).or_insert_with(fresh).add(handle, record);
+            let added = table.entry(file).or_insert_with(fresh).add_handle(handle, record);
             added.known_errors = reported.get(&id).copied().filter(|_| error == 0).unwrap_or_default();
             if let Some(what) = [LossKind::Lock, LossKind::Data, LossKind::OpenedAfterLoss]
                 .into_iter()
                 .find(|what| *what as u64 == lost)
             {
-                added.lose(what, &self.lost);
+                added.mark_lost(what, &self.lost_handles);
             }
             (file, handle)
         };

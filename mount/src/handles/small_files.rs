@@ -3,7 +3,7 @@
 //! Only sealed files are prefetched. Like the kernel's pages, the data is valid while the file's times and
 //! length are unchanged. Both are recorded before the read, so a concurrent write invalidates the data.
 
-use crate::handles::early_reads::{FirstRead, PREFETCH_BYTES, Version, version};
+use crate::handles::early_reads::{DataVersion, FirstRead, PREFETCH_BYTES, data_version};
 use bytes::Bytes;
 use client::{Attr, CachedStat, Client, FileKind, ReadAhead};
 use common::wire::client_master::OVERWRITING;
@@ -13,18 +13,18 @@ use std::collections::VecDeque;
 use tokio::task::JoinHandle;
 
 /// The files take 32 MiB at most. The oldest is evicted.
-const FILES_MAX: usize = 512;
+const PREFETCHED_FILES_MAX: usize = 512;
 
-struct Read {
+struct PrefetchedFile {
     file: FileId,
-    version: Version,
+    version: DataVersion,
     data: JoinHandle<Option<Bytes>>,
 }
 
 /// Prefetched files that no program has opened yet, the oldest first.
 #[derive(Default)]
 pub struct SmallFiles {
-    reads: Mutex<VecDeque<Read>>,
+    reads: Mutex<VecDeque<PrefetchedFile>>,
     predictor: Mutex<ReadAhead>,
 }
 
@@ -45,27 +45,28 @@ impl SmallFiles {
         attr: &Attr,
         is_wanted: impl Fn(FileId) -> bool,
     ) -> Option<FirstRead> {
-        let is_current = |read: &Read| read.version == version(attr) || Mutant::ReadAheadUnchecked.on();
+        let is_current =
+            |read: &PrefetchedFile| read.version == data_version(attr) || Mutant::ReadAheadUnchecked.on();
         let found = self.take(attr.file).filter(is_current);
         let read = |file| {
             let known = client.known_stat(file).filter(|known| is_small_and_sealed(&known.attr));
-            known.is_some_and(|known| is_wanted(file) && self.read(client, known))
+            known.is_some_and(|known| is_wanted(file) && self.prefetch(client, known))
         };
         let mut predictor = self.predictor.lock();
         predictor.on_open((directory, attr.file), found.is_some(), || client.known_inodes(directory), read);
         found.map(|read| FirstRead::Prefetched(read.data))
     }
 
-    fn read(&self, client: &Client, known: CachedStat) -> bool {
-        let (file, version, mut reads) = (known.attr.file, version(&known.attr), self.reads.lock());
+    fn prefetch(&self, client: &Client, known: CachedStat) -> bool {
+        let (file, version, mut reads) = (known.attr.file, data_version(&known.attr), self.reads.lock());
         if reads.iter().any(|read| read.file == file) {
             return false;
         }
-        if reads.len() == FILES_MAX {
+        if reads.len() == PREFETCHED_FILES_MAX {
             reads.pop_front().inspect(|oldest| oldest.data.abort());
         }
         let client = client.clone();
-        reads.push_back(Read {
+        reads.push_back(PrefetchedFile {
             file,
             version,
             data: tokio::spawn(async move { client.read_sealed(known).await }),
@@ -73,7 +74,7 @@ impl SmallFiles {
         true
     }
 
-    fn take(&self, file: FileId) -> Option<Read> {
+    fn take(&self, file: FileId) -> Option<PrefetchedFile> {
         let mut reads = self.reads.lock();
         let at = reads.iter().position(|read| read.file == file)?;
         reads.remove(at)

@@ -1,7 +1,7 @@
 //! A dirty mark in the journal for each open file: what a crash of the worker would lose. The mark is raised
 //! before each change, and lowered only when no change is in progress, so it never understates the loss.
 
-use crate::journal::{Inherited, Journal, Kind, Record};
+use crate::journal::{InheritedRecords, Journal, Record, RecordKind};
 use client::Unsaved;
 use common::FileId;
 use parking_lot::Mutex;
@@ -10,14 +10,14 @@ use std::sync::Arc;
 pub struct DirtyMark {
     journal: Arc<Journal>,
     file: FileId,
-    state: Mutex<State>,
+    state: Mutex<MarkState>,
 }
 
 #[derive(Default)]
-struct State {
+struct MarkState {
     /// `None` stands for `Unsaved::Nothing`.
     mark: Option<(Unsaved, Record)>,
-    changes: u32,
+    active_changes: u32,
 }
 
 /// Counts a change of a file as in progress until it is dropped.
@@ -25,20 +25,22 @@ pub struct DirtyGuard(Arc<DirtyMark>);
 
 impl Drop for DirtyGuard {
     fn drop(&mut self) {
-        self.0.state.lock().changes -= 1;
+        self.0.state.lock().active_changes -= 1;
     }
 }
 
 /// The files for which the previous worker left unflushed changes. Drop each record only after the resulting
 /// loss is in the journal.
-pub fn inherit(inherited: &mut Inherited) -> impl Iterator<Item = (FileId, Unsaved, Record)> + use<> {
+pub fn inherit_marks(
+    inherited: &mut InheritedRecords,
+) -> impl Iterator<Item = (FileId, Unsaved, Record)> + use<> {
     let what = |is_data| if is_data == 0 { Unsaved::Time } else { Unsaved::Data };
     inherited
-        .take(Kind::Unsaved)
+        .take(RecordKind::DirtyMark)
         .map(move |(record, [file, is_data], _)| (FileId(file), what(is_data), record))
 }
 
-impl State {
+impl MarkState {
     fn get(&self) -> Unsaved {
         self.mark.as_ref().map_or(Unsaved::Nothing, |(unsaved, _)| *unsaved)
     }
@@ -53,18 +55,23 @@ impl DirtyMark {
         self.state.lock().get()
     }
 
-    fn set(&self, state: &mut State, unsaved: Unsaved) {
+    fn set(&self, state: &mut MarkState, unsaved: Unsaved) {
         if unsaved != state.get() {
-            let record =
-                || self.journal.add(Kind::Unsaved, &[self.file.0, u64::from(unsaved == Unsaved::Data)], &[]);
+            let record = || {
+                self.journal.add(
+                    RecordKind::DirtyMark,
+                    &[self.file.0, u64::from(unsaved == Unsaved::Data)],
+                    &[],
+                )
+            };
             state.mark = (unsaved != Unsaved::Nothing).then(|| (unsaved, record()));
         }
     }
 
     /// Starts a change, and raises the dirty mark to at least `unsaved`.
-    pub fn begin(self: &Arc<Self>, unsaved: Unsaved) -> DirtyGuard {
+    pub fn begin_change(self: &Arc<Self>, unsaved: Unsaved) -> DirtyGuard {
         let mut state = self.state.lock();
-        state.changes += 1;
+        state.active_changes += 1;
         let highest = state.get().max(unsaved);
         self.set(&mut state, highest);
         DirtyGuard(self.clone())
@@ -74,11 +81,11 @@ impl DirtyMark {
     /// progress.
     pub fn lower_mark(&self, current: impl FnOnce() -> Unsaved) -> bool {
         let mut state = self.state.lock();
-        if state.changes == 0 && state.mark.is_some() {
+        if state.active_changes == 0 && state.mark.is_some() {
             let lowest = state.get().min(current());
             self.set(&mut state, lowest);
         }
-        state.changes == 0
+        state.active_changes == 0
     }
 }
 
@@ -90,10 +97,12 @@ mod tests {
     fn the_mark_falls_only_between_changes() {
         let journal = Journal::empty();
         let found = || {
-            inherit(&mut journal.after_crash().1).map(|(file, what, _)| (file.0, what)).collect::<Vec<_>>()
+            inherit_marks(&mut journal.after_crash().1)
+                .map(|(file, what, _)| (file.0, what))
+                .collect::<Vec<_>>()
         };
         let mark = DirtyMark::new(journal.clone(), FileId(7));
-        let (write, append) = (mark.begin(Unsaved::Data), mark.begin(Unsaved::Time));
+        let (write, append) = (mark.begin_change(Unsaved::Data), mark.begin_change(Unsaved::Time));
         drop(write);
         assert!(!mark.lower_mark(|| Unsaved::Nothing));
         assert_eq!(found(), [(7, Unsaved::Data)]);

@@ -1,7 +1,7 @@
 //! The standalone keeper of `cairn mount`, which never hands its mount to another keeper.
 
-use super::custody::{Connection, KeeperCommand, MountLock};
-use super::sentinel::Sentinel;
+use super::custody::{KeeperCommand, MountConnection, MountLock};
+use super::sentinel::AbortSentinel;
 use super::{Event, Keeper, KeeperConfig, control};
 use crate::kernel::unmounter::Unmounter;
 use std::fs::File;
@@ -10,12 +10,12 @@ use std::path::PathBuf;
 use std::sync::mpsc::{Sender, channel};
 
 /// Ends a mount from another thread of its keeper.
-pub struct Mounted {
+pub struct MountHandle {
     unmounter: Unmounter,
     events: Sender<Event>,
 }
 
-impl Mounted {
+impl MountHandle {
     /// Unmounts lazily. Programs can keep using their open files, and their writes are flushed soon.
     ///
     /// # Errors
@@ -36,41 +36,46 @@ impl Mounted {
 ///
 /// # Errors
 /// The first worker cannot mount, the last worker cannot flush, or no worker can serve any more.
-pub fn keep(config: KeeperConfig, mounted: impl FnOnce(Mounted)) -> io::Result<()> {
+pub fn keep_standalone(config: KeeperConfig, mounted: impl FnOnce(MountHandle)) -> io::Result<()> {
     let (events, received) = channel();
-    let point = config.point.clone();
-    let mut alone =
-        Standalone { point, events: events.clone(), mounted: None, sentinel: None, callback: Some(mounted) };
-    Keeper::keep(config, File::open("/proc/self/exe")?, None, &mut alone, events, received).map(drop)
+    let point = config.mount_point.clone();
+    let mut alone = StandaloneLock {
+        point,
+        events: events.clone(),
+        mounted: None,
+        sentinel: None,
+        callback: Some(mounted),
+    };
+    Keeper::keep_mount(config, File::open("/proc/self/exe")?, None, &mut alone, events, received).map(drop)
 }
 
-struct Standalone<F> {
+struct StandaloneLock<F> {
     point: PathBuf,
     events: Sender<Event>,
-    mounted: Option<Mounted>,
-    sentinel: Option<Sentinel>,
+    mounted: Option<MountHandle>,
+    sentinel: Option<AbortSentinel>,
     callback: Option<F>,
 }
 
-impl<F: FnOnce(Mounted)> MountLock for Standalone<F> {
+impl<F: FnOnce(MountHandle)> MountLock for StandaloneLock<F> {
     fn acquire(&mut self, _is_ready: bool) -> bool {
         true
     }
 
-    fn on_mounted(&mut self, _connection: Option<Connection>) -> io::Result<()> {
+    fn on_mounted(&mut self, _connection: Option<MountConnection>) -> io::Result<()> {
         let (unmounter, events) = (Unmounter::new(&self.point)?, self.events.clone());
         if let Err(error) =
             control::listen(unmounter.device(), move |client| drop(events.send(Event::Restart(client))))
         {
             tracing::warn!(%error, "cannot listen for `cairn mount --restart`");
         }
-        match Sentinel::start(unmounter.device()) {
+        match AbortSentinel::start(unmounter.device()) {
             Ok(sentinel) => self.sentinel = Some(sentinel),
             Err(error) => {
                 tracing::debug!(%error, "programs may hang until `umount -f` if this mount is killed")
             }
         }
-        self.mounted = Some(Mounted { unmounter, events: self.events.clone() });
+        self.mounted = Some(MountHandle { unmounter, events: self.events.clone() });
         Ok(())
     }
 

@@ -2,24 +2,24 @@
 //! gets a copy of the connection, and prepares a worker. Then the old keeper's worker hands the mount over,
 //! and the old keeper exits. The caller of each keeper provides the mutual exclusion, as a `MountLock`.
 
-use crate::kernel::connection::Device;
+use crate::kernel::connection::FuseDevice;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The connection of a mount to the kernel, and its journal. The mount lasts as long as any process has a copy.
-pub struct Connection {
+pub struct MountConnection {
     pub(super) journal: File,
-    pub(super) device: Device,
+    pub(super) device: FuseDevice,
 }
 
-impl From<[OwnedFd; 2]> for Connection {
-    fn from([journal, device]: [OwnedFd; 2]) -> Connection {
-        Connection { journal: journal.into(), device: Device(device) }
+impl From<[OwnedFd; 2]> for MountConnection {
+    fn from([journal, device]: [OwnedFd; 2]) -> MountConnection {
+        MountConnection { journal: journal.into(), device: FuseDevice(device) }
     }
 }
 
-impl Connection {
+impl MountConnection {
     /// The descriptors to send to another process that needs a copy of the connection.
     pub fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
         [self.journal.as_fd(), self.device.0.as_fd()]
@@ -32,13 +32,13 @@ impl Connection {
 
     /// Makes the kernel requeue a dead worker's requests, so that their programs can be killed. No keeper may
     /// own the mount meanwhile.
-    pub fn resend(&self) -> io::Result<()> {
-        self.device.resend()
+    pub fn resend_requests(&self) -> io::Result<()> {
+        self.device.resend_requests()
     }
 
     /// Answers all waiting requests with errors. No keeper may own the mount, then or later.
-    pub fn abandon(self) -> io::Result<()> {
-        self.device.abandon()
+    pub fn fail_requests(self) -> io::Result<()> {
+        self.device.fail_requests()
     }
 }
 
@@ -53,7 +53,7 @@ pub enum KeeperCommand {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitReason {
-    Ended,
+    MountEnded,
     /// The mount goes on, and none of this keeper's workers serves it.
     HandedOver,
 }
@@ -67,7 +67,7 @@ pub trait MountLock {
 
     /// Called when this keeper has created or acquired the mount. `connection` is `None` if the kernel does
     /// not support replacing workers.
-    fn on_mounted(&mut self, connection: Option<Connection>) -> io::Result<()>;
+    fn on_mounted(&mut self, connection: Option<MountConnection>) -> io::Result<()>;
 
     /// Called when a worker starts to serve the kernel's requests.
     fn on_serving(&mut self);

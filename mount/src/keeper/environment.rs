@@ -7,14 +7,14 @@ use std::path::{Component, Path, PathBuf};
 /// The variables whose paths the loader, the C library or the worker use, besides all that begin with `LD_`.
 const PATH_VARIABLES: [&str; 5] = ["GCONV_PATH", "HOSTALIASES", "LOCPATH", "TMPDIR", "TZDIR"];
 /// Linux's limit on symbolic links in the resolution of one path.
-const LINKS_MAX: usize = 40;
+const SYMLINKS_MAX: usize = 40;
 
 /// Variables and their new values. `None` removes one.
-pub type Changes = Vec<(OsString, Option<OsString>)>;
+pub type EnvChanges = Vec<(OsString, Option<OsString>)>;
 
 /// How the environment of this process has to change for a worker that takes over the mount at `point`.
-pub fn without_mount(point: &Path) -> Changes {
-    let mut changes = Changes::new();
+pub fn without_mount(point: &Path) -> EnvChanges {
+    let mut changes = EnvChanges::new();
     for (name, value) in std::env::vars_os() {
         if !name.as_bytes().starts_with(b"LD_") && !PATH_VARIABLES.iter().any(|known| name == *known) {
             continue;
@@ -37,7 +37,7 @@ pub fn without_mount(point: &Path) -> Changes {
 /// Whether resolving `path` would traverse `point`. Never accesses the mount itself.
 fn leads_into(path: &Path, point: &Path) -> bool {
     let Ok(mut path) = std::path::absolute(path) else { return false };
-    'links: for _ in 0..LINKS_MAX {
+    'links: for _ in 0..SYMLINKS_MAX {
         let (mut reached, mut rest) = (PathBuf::new(), path.components());
         while let Some(part) = rest.next() {
             if part == Component::ParentDir {

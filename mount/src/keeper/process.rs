@@ -1,6 +1,6 @@
 //! A worker, as its keeper sees it.
 
-use super::environment::Changes;
+use super::environment::EnvChanges;
 use crate::kernel::procfs::{ProcessStat, field, has_state};
 use crate::link::{self, Link, Message};
 use std::ffi::OsString;
@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 
 /// A killed worker that cannot finish exiting counts as exited once none of its threads has run for this
 /// long.
-const STUCK_AFTER: Duration = Duration::from_millis(100);
+const EXIT_STUCK_AFTER: Duration = Duration::from_millis(100);
 
 pub struct WorkerExit {
     /// `None` if the worker is stuck: a thread waits for a page whose read only the next worker can answer.
     pub status: Option<ExitStatus>,
     /// The error that the worker reported, or else a description of its exit status.
-    pub why: String,
+    pub reason: String,
     /// Whether the worker reported an error before it began to serve.
     failed_before_serving: bool,
 }
@@ -42,7 +42,7 @@ pub struct WorkerProcess {
     child: Child,
     link: Arc<Link>,
     /// The worker's directory in `/proc`, which may belong to another PID namespace.
-    proc: Option<String>,
+    proc_dir: Option<String>,
     error: Option<String>,
     has_served: bool,
     /// Whether the worker has closed the link, and all its messages were received.
@@ -58,7 +58,7 @@ impl WorkerProcess {
     pub fn start(
         binary: &Path,
         arguments: &[OsString],
-        environment: &Changes,
+        environment: &EnvChanges,
         on_message: impl Fn(u32, Option<Message>) + Send + 'static,
     ) -> io::Result<WorkerProcess> {
         let (link, input) = Link::pair()?;
@@ -72,7 +72,7 @@ impl WorkerProcess {
         let child = command.arg0(&arguments[0]).args(&arguments[1..]).stdin(input).spawn()?;
         let (link, pid) = (Arc::new(link), child.id());
         let mut worker = WorkerProcess {
-            proc: directory_in_proc(&child),
+            proc_dir: directory_in_proc(&child),
             child,
             link: link.clone(),
             error: None,
@@ -115,24 +115,25 @@ impl WorkerProcess {
         }
     }
 
-    pub fn on_refusal(&mut self) {
+    pub fn on_hand_over_refused(&mut self) {
         self.is_handing_over = false;
     }
 
     /// The worker's pid in `/proc` and its start time, which together are unique.
     pub fn identity(&self) -> Option<[u64; 2]> {
-        let proc = self.proc.as_ref()?;
+        let proc = self.proc_dir.as_ref()?;
         Some([proc.strip_prefix("/proc/")?.parse().ok()?, start_time(proc)?])
     }
 
     /// Opens the worker's executable, which then stays usable when an upgrade replaces the file.
     pub fn binary(&self) -> Option<File> {
-        File::open(format!("{}/exe", self.proc.as_ref()?)).ok()
+        File::open(format!("{}/exe", self.proc_dir.as_ref()?)).ok()
     }
 
     /// Whether a signal such as `SIGSTOP` has stopped the worker.
     pub fn is_stopped(&self) -> bool {
-        let status = self.proc.as_ref().and_then(|proc| fs::read_to_string(format!("{proc}/status")).ok());
+        let status =
+            self.proc_dir.as_ref().and_then(|proc| fs::read_to_string(format!("{proc}/status")).ok());
         status.is_some_and(|status| has_state(&status, &['T']))
     }
 
@@ -156,9 +157,10 @@ impl WorkerProcess {
     /// Returns how the worker has exited, once it can neither take a request nor change the journal.
     pub fn poll_exit(&mut self) -> Option<WorkerExit> {
         let status = self.child.try_wait().ok().flatten();
-        let is_dead = status.is_some() || self.proc.as_deref().is_some_and(is_stuck);
+        let is_dead = status.is_some() || self.proc_dir.as_deref().is_some_and(is_stuck);
         self.dead_since = is_dead.then(|| self.dead_since.unwrap_or_else(Instant::now));
-        let is_over = status.is_some() && self.is_link_closed || self.dead_since?.elapsed() >= STUCK_AFTER;
+        let is_over =
+            status.is_some() && self.is_link_closed || self.dead_since?.elapsed() >= EXIT_STUCK_AFTER;
         let how = || {
             status.map_or("the process was killed".into(), |status| {
                 format!("the process has ended with {status}")
@@ -167,7 +169,7 @@ impl WorkerProcess {
         let failed_before_serving = self.error.is_some() && !self.has_served;
         is_over.then(|| WorkerExit {
             status,
-            why: self.error.clone().unwrap_or_else(how),
+            reason: self.error.clone().unwrap_or_else(how),
             failed_before_serving,
         })
     }
@@ -189,13 +191,13 @@ impl ForeignWorker {
         let proc = format!("/proc/{}", self.identity[0]);
         self.stuck_since = is_stuck(&proc).then(|| self.stuck_since.unwrap_or_else(Instant::now));
         start_time(&proc) != Some(self.identity[1])
-            || self.stuck_since.is_some_and(|since| since.elapsed() >= STUCK_AFTER)
+            || self.stuck_since.is_some_and(|since| since.elapsed() >= EXIT_STUCK_AFTER)
     }
 }
 
 fn start_time(proc: &str) -> Option<u64> {
     let stat = fs::read(format!("{proc}/stat")).ok()?;
-    Some(ProcessStat::parse(&String::from_utf8_lossy(&stat))?.started)
+    Some(ProcessStat::parse(&String::from_utf8_lossy(&stat))?.start_ticks)
 }
 
 fn directory_in_proc(child: &Child) -> Option<String> {

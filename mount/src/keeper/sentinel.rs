@@ -12,26 +12,26 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 /// Waits in the background for the end of standard input, and then writes to standard output.
-const SCRIPT: &str = "exec 3<&0; { read -r line <&3; echo 1; } &";
+const ABORT_SCRIPT: &str = "exec 3<&0; { read -r line <&3; echo 1; } &";
 
 /// The connection is aborted when this is dropped, or its process ends.
-pub struct Sentinel {
+pub struct AbortSentinel {
     _alive: PipeWriter,
 }
 
-impl Sentinel {
+impl AbortSentinel {
     /// Starts the sentinel for the mount with this device number, as in `mountinfo`.
     ///
     /// # Errors
     /// There is no shell, or the control files of FUSE cannot be reached.
-    pub fn start(device: &str) -> io::Result<Sentinel> {
+    pub fn start(device: &str) -> io::Result<AbortSentinel> {
         let number = device.strip_prefix("0:").ok_or_else(|| io::Error::other("not a device of FUSE"))?;
         let (ended, alive) = io::pipe()?;
         let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", SCRIPT, "fuse-sentinel"]).env_clear().current_dir("/").process_group(0);
+        shell.args(["-c", ABORT_SCRIPT, "fuse-sentinel"]).env_clear().current_dir("/").process_group(0);
         let status = shell.stdin(ended).stdout(open_abort_file(number)?).stderr(Stdio::null()).status()?;
         if status.success() {
-            Ok(Sentinel { _alive: alive })
+            Ok(AbortSentinel { _alive: alive })
         } else {
             Err(io::Error::other(format!("/bin/sh has ended with {status}")))
         }

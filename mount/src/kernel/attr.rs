@@ -16,31 +16,31 @@ pub struct KernelAttr {
     pub attr: Attr,
     /// The log time at which the masters read the attributes. With 0, the kernel caches them only if their
     /// directory is delegated.
-    pub read_ns: u64,
+    pub read_at_ns: u64,
     /// Whether length and times are current. Otherwise the kernel has to ask again if it needs attributes.
     pub is_exact: bool,
     /// When the length of a file was measured.
-    pub age: Age,
+    pub length_age: Age,
 }
 
 impl KernelAttr {
     pub fn exact(attr: Attr, read_ns: u64) -> KernelAttr {
-        KernelAttr { attr, read_ns, is_exact: true, age: Age::Unknown }
+        KernelAttr { attr, read_at_ns: read_ns, is_exact: true, length_age: Age::Unknown }
     }
 
     pub fn inexact(attr: Attr) -> KernelAttr {
-        KernelAttr { attr, read_ns: 0, is_exact: false, age: Age::Unknown }
+        KernelAttr { attr, read_at_ns: 0, is_exact: false, length_age: Age::Unknown }
     }
 
     pub fn with_age(self, age: Age) -> KernelAttr {
-        KernelAttr { age, ..self }
+        KernelAttr { length_age: age, ..self }
     }
 
     /// Adjusts how the kernel may cache these attributes. With `was_delegated`, the mount has held the
     /// directory's delegation since before the request, and that delegation replaces the cache lease.
     pub fn with_delegation(self, was_delegated: bool) -> KernelAttr {
-        match self.read_ns {
-            _ if was_delegated => KernelAttr { read_ns: 0, ..self },
+        match self.read_at_ns {
+            _ if was_delegated => KernelAttr { read_at_ns: 0, ..self },
             0 if self.attr.file.snapshot_and_file().0 == 0 => KernelAttr { is_exact: false, ..self },
             _ => self,
         }
@@ -95,7 +95,7 @@ pub fn kind_of(mode: u32) -> Option<FileKind> {
 }
 
 /// Nanoseconds since 1970 as a time.
-pub fn time(ns: i64) -> SystemTime {
+pub fn time_of_nanos(ns: i64) -> SystemTime {
     let span = Duration::from_nanos(ns.unsigned_abs());
     if ns < 0 { SystemTime::UNIX_EPOCH - span } else { SystemTime::UNIX_EPOCH + span }
 }
@@ -114,13 +114,13 @@ pub fn nanos(time: SystemTime) -> i64 {
 }
 
 /// Modification time and change time, in nanoseconds since 1970.
-pub fn times(attr: &Attr) -> (i64, i64) {
+pub fn mtime_and_ctime(attr: &Attr) -> (i64, i64) {
     (attr.mtime_ns, attr.ctime_ns)
 }
 
 /// The number of 512-byte blocks to report: an upper bound, in which each hole counts as one chunk. Copy
 /// programs look for holes only if a file has fewer blocks than its length implies.
-fn blocks(attr: &Attr) -> u64 {
+fn block_count(attr: &Attr) -> u64 {
     // Close to a quota, the last chunk can have a smaller maximum length than those before it.
     let is_short = !attr.chunk_bytes.is_multiple_of(CHUNK_BYTES_UNIT);
     let chunk_bytes = if is_short { CHUNK_BYTES_MAX } else { attr.chunk_bytes };
@@ -161,11 +161,11 @@ pub fn file_attr(attr: &Attr) -> FileAttr {
     FileAttr {
         ino: INodeNo(attr.file.0),
         size: attr.length,
-        blocks: blocks(attr),
-        atime: time(attr.atime_ns),
-        mtime: time(attr.mtime_ns),
-        ctime: time(attr.ctime_ns),
-        crtime: time(attr.ctime_ns),
+        blocks: block_count(attr),
+        atime: time_of_nanos(attr.atime_ns),
+        mtime: time_of_nanos(attr.mtime_ns),
+        ctime: time_of_nanos(attr.ctime_ns),
+        crtime: time_of_nanos(attr.ctime_ns),
         kind: file_type(attr.kind),
         perm: attr.mode as u16,
         nlink: attr.links,
@@ -208,17 +208,17 @@ mod tests {
         for (length, count, wanted) in
             [(0, 0, 0), (1, 1, 1), (200 << 20, 4, 200 << 11), (1 << 40, 2, 128 << 11)]
         {
-            assert_eq!(blocks(&attr(length, count)), wanted, "{length} bytes in {count}");
+            assert_eq!(block_count(&attr(length, count)), wanted, "{length} bytes in {count}");
         }
         let near_quota = Attr { chunk_bytes: 64 << 10, ..attr(65 << 20, 2) };
-        assert_eq!(blocks(&near_quota), 65 << 11, "the file has no holes");
-        assert_eq!(blocks(&Attr { kind: FileKind::Symlink, length: 600, ..ATTR }), 2);
+        assert_eq!(block_count(&near_quota), 65 << 11, "the file has no holes");
+        assert_eq!(block_count(&Attr { kind: FileKind::Symlink, length: 600, ..ATTR }), 2);
     }
 
     #[test]
     fn times_come_back_as_they_went() {
         for ns in [0, 1, -1, 1_700_000_000_123_456_789, -1_700_000_000_123_456_789, i64::MAX, -i64::MAX] {
-            assert_eq!((nanos(time(ns)), exact_nanos(time(ns))), (ns, Some(ns)));
+            assert_eq!((nanos(time_of_nanos(ns)), exact_nanos(time_of_nanos(ns))), (ns, Some(ns)));
         }
         let far = Duration::from_secs(330 * 365 * 24 * 3600);
         for (time, nearest) in

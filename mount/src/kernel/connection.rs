@@ -8,24 +8,24 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 /// Flag in a request id: the kernel had already sent this request to an earlier worker.
-const RESENT: u64 = 1 << 63;
+const RESENT_FLAG: u64 = 1 << 63;
 /// FUSE opcodes, and the code of the notification that makes the kernel resend unanswered requests.
-const INIT: u32 = 26;
+const INIT_OPCODE: u32 = 26;
 const NO_REPLY_OPCODES: [u32; 3] = [2, 36, 42];
 const RELEASE_OPCODES: [u32; 2] = [18, 29];
 const NOTIFY_RESEND: i32 = 7;
 /// Lengths of the two headers and of the arguments of `INIT`, in bytes.
-const REQUEST_HEADER: usize = 40;
-const REPLY_HEADER: usize = 16;
+const REQUEST_HEADER_BYTES: usize = 40;
+const REPLY_HEADER_BYTES: usize = 16;
 const INIT_BYTES: usize = 64;
 /// How long `refuse_all` waits for a further request, and how many it answers at most.
-const LAST_REQUEST_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
-const REFUSED_MAX: usize = 100_000;
+const NEXT_REQUEST_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+const REFUSED_REQUESTS_MAX: usize = 100_000;
 
-/// The request's id without `RESENT`, and whether that flag was set.
+/// The request's id without `RESENT_FLAG`, and whether that flag was set.
 pub fn request_id(request: &fuser::Request) -> (u64, bool) {
     let id = request.request_id().0;
-    (id & !RESENT, id & RESENT != 0)
+    (id & !RESENT_FLAG, id & RESENT_FLAG != 0)
 }
 
 /// The protocol version and features that the kernel offers in `INIT`.
@@ -66,11 +66,12 @@ impl InitOffer {
         InitOffer { features: self.features & (terms.features | unasked.bits()), ..self }
     }
 
-    fn request(&self) -> Vec<u8> {
-        let length = REQUEST_HEADER + INIT_BYTES;
+    fn encode_request(&self) -> Vec<u8> {
+        let length = REQUEST_HEADER_BYTES + INIT_BYTES;
         let (read_ahead, low, high) = (u32::MAX, self.features as u32, (self.features >> 32) as u32);
-        let mut request: Vec<u8> = [length as u32, INIT].into_iter().flat_map(u32::to_ne_bytes).collect();
-        request.resize(REQUEST_HEADER, 0);
+        let mut request: Vec<u8> =
+            [length as u32, INIT_OPCODE].into_iter().flat_map(u32::to_ne_bytes).collect();
+        request.resize(REQUEST_HEADER_BYTES, 0);
         request.extend(
             [self.version.0, self.version.1, read_ahead, low, high].into_iter().flat_map(u32::to_ne_bytes),
         );
@@ -85,7 +86,7 @@ fn u32_at(message: &[u8], offset: usize) -> u32 {
 
 /// Starts a session on a connection whose `INIT` is already answered. Also returns the terms with which
 /// `file_system` accepts `offer`.
-pub fn join<F: Filesystem>(
+pub fn attach_session<F: Filesystem>(
     file_system: F,
     device: BorrowedFd,
     offer: InitOffer,
@@ -93,11 +94,11 @@ pub fn join<F: Filesystem>(
 ) -> io::Result<(Session<F>, InitTerms)> {
     let (kernel, socket) =
         socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-    rustix::io::write(&kernel, &offer.request())?;
+    rustix::io::write(&kernel, &offer.encode_request())?;
     let session = Session::from_fd(file_system, socket, config.acl, config)?;
-    let mut answer = [0; REPLY_HEADER + INIT_BYTES];
+    let mut answer = [0; REPLY_HEADER_BYTES + INIT_BYTES];
     rustix::io::read(&kernel, &mut answer)?;
-    let field = |offset| u32_at(&answer, REPLY_HEADER + offset);
+    let field = |offset| u32_at(&answer, REPLY_HEADER_BYTES + offset);
     let terms =
         InitTerms { features: u64::from(field(12)) | u64::from(field(32)) << 32, write_bytes_max: field(20) };
     #[expect(unsafe_code, reason = "the session owns the descriptor, and has no means to replace it")]
@@ -108,9 +109,9 @@ pub fn join<F: Filesystem>(
 }
 
 /// The keeper's end of the connection.
-pub struct Device(pub OwnedFd);
+pub struct FuseDevice(pub OwnedFd);
 
-impl Device {
+impl FuseDevice {
     fn poll(&self, wanted: PollFlags, within: &Timespec) -> PollFlags {
         let mut polled = [PollFd::new(&self.0, wanted)];
         poll(&mut polled, Some(within)).map_or(PollFlags::empty(), |_| polled[0].revents())
@@ -122,19 +123,19 @@ impl Device {
     }
 
     fn write_header(&self, code: i32, request: &[u8]) -> io::Result<()> {
-        let header = [&(REPLY_HEADER as u32).to_ne_bytes(), &code.to_ne_bytes(), request].concat();
+        let header = [&(REPLY_HEADER_BYTES as u32).to_ne_bytes(), &code.to_ne_bytes(), request].concat();
         Ok(rustix::io::write(&self.0, &header).map(drop)?)
     }
 
     /// Makes the kernel requeue all unanswered requests. No worker may take or answer any meanwhile.
-    pub fn resend(&self) -> io::Result<()> {
+    pub fn resend_requests(&self) -> io::Result<()> {
         self.write_header(NOTIFY_RESEND, &[0; 8])
     }
 
     /// Fails all unanswered requests with `EIO`. A killed worker may be unable to exit until then, and would
     /// keep the connection open.
-    pub fn abandon(&self) -> io::Result<()> {
-        let refused = self.resend().and_then(|()| self.refuse_all(&[], &LAST_REQUEST_WITHIN));
+    pub fn fail_requests(&self) -> io::Result<()> {
+        let refused = self.resend_requests().and_then(|()| self.refuse_all(&[], &NEXT_REQUEST_TIMEOUT));
         refused.or_else(|error| if self.has_ended() { Ok(()) } else { Err(error) })
     }
 
@@ -144,13 +145,13 @@ impl Device {
         let refused = self.refuse_all(&RELEASE_OPCODES, &Timespec::default());
         // Restore blocking mode, since workers share this open file description.
         rustix::io::ioctl_fionbio(&self.0, false)?;
-        refused.and_then(|()| self.resend())
+        refused.and_then(|()| self.resend_requests())
     }
 
     fn refuse_all(&self, spared: &[u32], within: &Timespec) -> io::Result<()> {
         rustix::io::ioctl_fionbio(&self.0, true)?;
         let mut request = vec![0; 2 * crate::REQUEST_BYTES_MAX as usize];
-        for _ in 0..REFUSED_MAX {
+        for _ in 0..REFUSED_REQUESTS_MAX {
             if self.poll(PollFlags::IN, within) != PollFlags::IN {
                 break;
             }

@@ -17,12 +17,12 @@ tokio::task_local! {
 #[derive(Default)]
 pub struct Interrupts(Mutex<HashMap<u64, Signal>>);
 
-struct Watched {
+struct WatchGuard {
     interrupts: Arc<Interrupts>,
     request: u64,
 }
 
-impl Drop for Watched {
+impl Drop for WatchGuard {
     fn drop(&mut self) {
         self.interrupts.0.lock().remove(&self.request);
     }
@@ -37,7 +37,7 @@ impl Interrupts {
     ) -> impl Future<Output = F::Output> + use<F> {
         let signal = Arc::new(Semaphore::new(0));
         self.0.lock().insert(request, signal.clone());
-        let watched = Watched { interrupts: self.clone(), request };
+        let watched = WatchGuard { interrupts: self.clone(), request };
         SIGNAL.scope(signal, async move {
             let _watched = watched;
             operation.await

@@ -14,38 +14,38 @@ use std::sync::mpsc::{Sender, channel};
 
 /// `FUSE_DEV_IOC_CLONE`
 const CLONE_IOCTL: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<u32>(229, 0);
-const IDLE_MAX: usize = 8;
+const IDLE_THREADS_MAX: usize = 8;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-pub struct Isolation {
+pub struct NotifierPool {
     /// The descriptor to which the session's notifier writes.
     session_fd: RawFd,
     /// `None` if this process may not open the device.
-    clone: Option<File>,
-    idle: Mutex<Vec<Sender<Job>>>,
+    device_clone: Option<File>,
+    idle_threads: Mutex<Vec<Sender<Job>>>,
 }
 
-impl Isolation {
-    pub fn new(session: BorrowedFd) -> Isolation {
+impl NotifierPool {
+    pub fn new(session: BorrowedFd) -> NotifierPool {
         let session_fd = session.as_raw_fd();
-        let clone = clone_of(session_fd).inspect_err(|error| {
+        let clone = clone_device(session_fd).inspect_err(|error| {
             tracing::warn!(%error, "cannot clone /dev/fuse, so programs may hang until `umount -f` if this mount is killed");
         });
-        Isolation { session_fd, clone: clone.ok(), idle: Mutex::default() }
+        NotifierPool { session_fd, device_clone: clone.ok(), idle_threads: Mutex::default() }
     }
 
     /// Runs `notify` on an isolated thread, and waits. `notify` may use only the session's descriptor.
     pub fn run(&self, notify: impl Fn() -> io::Result<()> + Send + 'static) -> io::Result<()> {
-        let idle = self.idle.lock().pop();
+        let idle = self.idle_threads.lock().pop();
         let Some(thread) = idle.or_else(|| self.start_thread()) else { return notify() };
         let (sender, receiver) = channel();
         // Send `notify` back to the caller: it may own descriptors that the isolated thread cannot close.
         let job = move || drop(sender.send((notify(), notify)));
         thread.send(Box::new(job)).expect("a thread runs as long as it has a sender");
         let (outcome, _notify) = receiver.recv().map_err(io::Error::other)?;
-        let mut idle = self.idle.lock();
-        if idle.len() < IDLE_MAX {
+        let mut idle = self.idle_threads.lock();
+        if idle.len() < IDLE_THREADS_MAX {
             idle.push(thread);
         }
         outcome
@@ -54,9 +54,9 @@ impl Isolation {
     /// Starts an isolated thread. On `None`, the caller sends the notification itself.
     fn start_thread(&self) -> Option<Sender<Job>> {
         let (clone, session_fd, (sender, jobs)) =
-            (self.clone.as_ref()?.as_raw_fd(), self.session_fd, channel::<Job>());
+            (self.device_clone.as_ref()?.as_raw_fd(), self.session_fd, channel::<Job>());
         let serve = move || {
-            if let Err(error) = keep_only(clone, session_fd) {
+            if let Err(error) = isolate_fd_table(clone, session_fd) {
                 tracing::debug!(%error, "a thread has descriptors of its own only since Linux 5.9");
             }
             jobs.into_iter().for_each(|job| job());
@@ -69,7 +69,7 @@ impl Isolation {
     }
 }
 
-fn clone_of(connection: RawFd) -> io::Result<File> {
+fn clone_device(connection: RawFd) -> io::Result<File> {
     let (clone, mut session_fd) =
         (File::options().read(true).write(true).open("/dev/fuse")?, connection as u32);
     #[expect(unsafe_code, reason = "fuser does not offer its clones")]
@@ -80,7 +80,7 @@ fn clone_of(connection: RawFd) -> io::Result<File> {
 
 /// Gives this thread a private descriptor table with only standard error, and `clone` as `session_fd`.
 #[expect(unsafe_code, reason = "the standard library knows only one table of descriptors")]
-fn keep_only(clone: RawFd, session_fd: RawFd) -> io::Result<()> {
+fn isolate_fd_table(clone: RawFd, session_fd: RawFd) -> io::Result<()> {
     let check = |done: i64| if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) };
     // SAFETY: `CLOSE_RANGE_UNSHARE` copies the table first, so no other thread loses a descriptor. This
     // thread owns no descriptors, and its jobs use only `session_fd`.

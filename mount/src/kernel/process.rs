@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// Polling starts at the second tick, since most requests finish sooner.
-const TICK: Duration = Duration::from_millis(100);
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the exit of a killed program waits for each file with unflushed data. The flush usually finishes
 /// by then, so other machines see the data.
 const KILLED_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,7 +50,7 @@ fn is_proc_ours() -> bool {
 
 /// Parses a line of `/proc/PID/syscall`. Returns `None` if the stack pointer (the second last field) fits
 /// into 32 bits: an io_uring thread shows its creator's call, and a 32-bit program numbers calls differently.
-fn native_call(line: &str) -> Option<i64> {
+fn syscall_number(line: &str) -> Option<i64> {
     let mut words = line.split_whitespace();
     let number = words.next()?.parse().ok()?;
     let stack = u64::from_str_radix(words.nth_back(1)?.strip_prefix("0x")?, 16).ok()?;
@@ -104,7 +104,7 @@ impl CallingProcess {
         for _ in 0..SYSCALL_READ_ATTEMPTS {
             let line = self.read_proc("syscall")?;
             if !line.starts_with("running") {
-                return native_call(&line);
+                return syscall_number(&line);
             }
             std::thread::sleep(SYSCALL_READ_INTERVAL);
         }
@@ -128,10 +128,10 @@ impl CallingProcess {
 
     /// Returns when `is_over` is true for the program's signals and its time of waiting.
     async fn wait_for_signals(self, is_over: fn(&Signals, Duration) -> bool) {
-        TICKS.next().await;
+        POLL_TICKER.next().await;
         let began = Instant::now();
         loop {
-            TICKS.next().await;
+            POLL_TICKER.next().await;
             if self.check_signals(is_over, began.elapsed()).await {
                 return;
             }
@@ -140,23 +140,23 @@ impl CallingProcess {
 
     /// Carries out a request. If the program is killed meanwhile, this returns `EINTR`, and the request goes
     /// on in the background, where `cleanup` receives its result.
-    pub fn finish<T: Send + 'static>(
+    pub fn run_killable<T: Send + 'static>(
         self,
         operation: impl Future<Output = Outcome<T>> + Send + 'static,
         cleanup: impl FnOnce(T) + Send + 'static,
     ) -> impl Future<Output = Outcome<T>> + Send + 'static {
-        self.finish_unless(|signals, _| signals.is_fatal(), RunningRequest::new(operation), cleanup)
+        self.run_until_signal(|signals, _| signals.is_fatal(), RunningRequest::new(operation), cleanup)
     }
 
-    /// Like `finish`, for the close of a file, which the kernel also requests for programs that have ended.
-    pub fn finish_close(
+    /// Like `run_killable`, for the close of a file, which the kernel also requests for programs that have ended.
+    pub fn run_close(
         self,
         operation: impl Future<Output = Outcome<()>> + Send + 'static,
     ) -> impl Future<Output = Outcome<()>> + Send + 'static {
-        self.finish_unless(Signals::should_abort_close, RunningRequest::new(operation), drop)
+        self.run_until_signal(Signals::should_abort_close, RunningRequest::new(operation), drop)
     }
 
-    async fn finish_unless<T: Send + 'static>(
+    async fn run_until_signal<T: Send + 'static>(
         self,
         is_over: fn(&Signals, Duration) -> bool,
         RunningRequest { request, mut operation }: RunningRequest<T>,
@@ -176,33 +176,33 @@ impl CallingProcess {
 }
 
 struct RunningRequest<T> {
-    request: Arc<Request>,
+    request: Arc<RequestState>,
     /// Boxed, since the future is large, and each move would copy it.
     operation: Pin<Box<dyn Future<Output = Outcome<T>> + Send>>,
 }
 
 impl<T: Send + 'static> RunningRequest<T> {
     fn new(operation: impl Future<Output = Outcome<T>> + Send + 'static) -> RunningRequest<T> {
-        let request = Arc::<Request>::default();
+        let request = Arc::<RequestState>::default();
         RunningRequest { operation: Box::pin(REQUEST.scope(request.clone(), operation)), request }
     }
 }
 
 /// One shared timer for all waiting requests, since separate timers would each wake a thread.
-struct Ticks {
+struct PollTicker {
     is_running: AtomicBool,
     /// Whether any request has waited since the last tick.
     is_awaited: AtomicBool,
     tick: Notify,
 }
 
-static TICKS: Ticks = Ticks {
+static POLL_TICKER: PollTicker = PollTicker {
     is_running: AtomicBool::new(false),
     is_awaited: AtomicBool::new(false),
     tick: Notify::const_new(),
 };
 
-impl Ticks {
+impl PollTicker {
     async fn next(&'static self) {
         let tick = self.tick.notified();
         // `run` accesses the two flags in the opposite order, so that at least one of the two threads sees
@@ -217,7 +217,7 @@ impl Ticks {
     /// The ticker thread, which exits after a tick without waiting requests.
     fn run(&self) {
         loop {
-            std::thread::sleep(TICK);
+            std::thread::sleep(SIGNAL_POLL_INTERVAL);
             if !self.is_awaited.swap(false, Ordering::SeqCst) {
                 self.is_running.store(false, Ordering::SeqCst);
                 let is_needed = self.is_awaited.load(Ordering::SeqCst);
@@ -267,20 +267,20 @@ impl Signals {
     }
 }
 
-/// A request that is carried out by `CallingProcess::finish`.
+/// A request that is carried out by `CallingProcess::run_killable`.
 #[derive(Default)]
-struct Request {
+struct RequestState {
     /// The program was killed, and does not wait for the answer any more.
     is_abandoned: AtomicBool,
     on_abandoned: Notify,
 }
 
 tokio::task_local! {
-    static REQUEST: Arc<Request>;
+    static REQUEST: Arc<RequestState>;
 }
 
 /// Returns when the program that waits for this task's request is killed.
-async fn abandoned() {
+async fn wait_until_abandoned() {
     let Ok(request) = REQUEST.try_with(Arc::clone) else { return pending().await };
     let on_abandoned = request.on_abandoned.notified();
     tokio::pin!(on_abandoned);
@@ -302,7 +302,7 @@ pub async fn unless_killed<T>(change: impl Future<Output = client::Result<T>>) -
     let began = Instant::now();
     tokio::select! {
         biased;
-        () = abandoned() => Err(client::Error::Unknown {
+        () = wait_until_abandoned() => Err(client::Error::Unknown {
             action: "have the masters change metadata".into(),
             ms: began.elapsed().as_millis() as u64,
             last: "the program was killed".into(),
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn calls_of_io_uring_and_of_32_bit_programs_are_unknown() {
-        let line = |end: &str| native_call(&format!("82 0x1 0x2 0x3 0x4 0x5 0x6 {end}\n"));
+        let line = |end: &str| syscall_number(&format!("82 0x1 0x2 0x3 0x4 0x5 0x6 {end}\n"));
         let calls = [line("0x7ffd5c3a1f08 0x7f2b1c0e4a5d"), line("0x0 0x0"), line("0xffd1c2a8 0xf7f4e579")];
         assert_eq!(calls, [Some(82), None, None]);
     }
@@ -403,7 +403,7 @@ mod tests {
             assert!(unless_killed(async { Ok(()) }).await.is_err(), "the change would come too late");
             gone.await.map_err(|_| Errno::EIO)
         };
-        let done = tokio::spawn(caller.finish(operation, |()| sender.send(()).unwrap()));
+        let done = tokio::spawn(caller.run_killable(operation, |()| sender.send(()).unwrap()));
         // The test has not waited for the process yet, so `/proc` still shows its signals.
         program.kill().unwrap();
         let done = tokio::time::timeout(LIMIT, done).await.expect("the program still waits").unwrap();

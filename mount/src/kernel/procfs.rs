@@ -4,9 +4,9 @@
 pub struct ProcessStat {
     pub name: String,
     pub is_dead: bool,
-    pub parent: u32,
+    pub parent_pid: u32,
     pub flags: u64,
-    pub started: u64,
+    pub start_ticks: u64,
     pub is_thread: bool,
 }
 
@@ -18,9 +18,9 @@ impl ProcessStat {
         Some(ProcessStat {
             name: name.into(),
             is_dead: matches!(field(3)?, "Z" | "X"),
-            parent: field(4)?.parse().ok()?,
+            parent_pid: field(4)?.parse().ok()?,
             flags: field(9)?.parse().ok()?,
-            started: field(22)?.parse().ok()?,
+            start_ticks: field(22)?.parse().ok()?,
             is_thread: field(38)? == "-1",
         })
     }

@@ -11,19 +11,19 @@ use std::process::Command;
 /// Unmounts without a request to the file system.
 pub(crate) struct Unmounter {
     /// The `mountinfo` entry at the time of mounting.
-    own: MountEntry,
+    own_entry: MountEntry,
 }
 
 impl Unmounter {
     /// Identifies the file system that was just mounted on `point`.
     pub(crate) fn new(point: &Path) -> io::Result<Unmounter> {
         let own = kernel::fuse_mount_at(point)?;
-        Ok(Unmounter { own: own.ok_or_else(kernel::not_listed)? })
+        Ok(Unmounter { own_entry: own.ok_or_else(kernel::not_mounted_error)? })
     }
 
     /// The device of the file system, as in `mountinfo`.
     pub(crate) fn device(&self) -> &str {
-        &self.own.device
+        &self.own_entry.device
     }
 
     /// Unmounts lazily. Programs can go on with the files that they have open.
@@ -31,11 +31,12 @@ impl Unmounter {
     /// # Errors
     /// Another file system hides this one, or the kernel refuses.
     pub fn unmount(&self) -> io::Result<()> {
-        let is_own = |entry: &MountEntry| entry.id == self.own.id && entry.device == self.own.device;
+        let is_own =
+            |entry: &MountEntry| entry.id == self.own_entry.id && entry.device == self.own_entry.device;
         let Some(MountEntry { point, .. }) = kernel::mount_entries()?.into_iter().find(is_own) else {
             return Ok(());
         };
-        if device_at(&point)? != self.own.device {
+        if device_at(&point)? != self.own_entry.device {
             return Err(io::Error::other("another file system is mounted over it; unmount that first"));
         }
         match rustix::mount::unmount(&point, UnmountFlags::DETACH) {

@@ -1,12 +1,12 @@
 //! Ties the writes of a mount to its locks, and keeps the ids of these writes in the journal (`common::fence`).
 
 use super::Locks;
-use crate::journal::{Inherited, Journal, Kind};
+use crate::journal::{InheritedRecords, Journal, RecordKind};
 use common::ClientId;
 use common::fence::WriterIds;
 use std::sync::Arc;
 
-fn id_of([low, high]: [u64; 2]) -> ClientId {
+fn id_from_words([low, high]: [u64; 2]) -> ClientId {
     ClientId(u128::from(high) << 64 | u128::from(low))
 }
 
@@ -19,30 +19,30 @@ impl Locks {
     pub async fn fence_last_worker(
         self: &Arc<Self>,
         journal: &Arc<Journal>,
-        inherited: &mut Inherited,
+        inherited: &mut InheritedRecords,
     ) -> client::Result<()> {
         let earlier: Vec<WriterIds> =
-            inherited.peek(Kind::Writer).into_iter().map(id_of).map(WriterIds::of).collect();
+            inherited.peek(RecordKind::WriterId).into_iter().map(id_from_words).map(WriterIds::of).collect();
         // Writes can be in flight only if a file is marked dirty: the mark is set before sending, and stays
         // until the stores reply.
-        if !inherited.peek::<0>(Kind::Unsaved).is_empty() {
+        if !inherited.peek::<0>(RecordKind::DirtyMark).is_empty() {
             for ids in &earlier {
                 self.client.fence_writes(*ids).await?;
             }
         }
         // Derive the writer ids from the lease holder, so that fencing the holder also fences these writes.
-        let holder = inherited.peek(Kind::Lease).pop().map(id_of);
+        let holder = inherited.peek(RecordKind::Lease).pop().map(id_from_words);
         let ids = holder.map(|holder| {
-            let last = earlier.iter().filter(|ids| ids.are_under(holder)).max();
-            last.map_or(WriterIds::under(holder), |ids| ids.next())
+            let last = earlier.iter().filter(|ids| ids.belong_to(holder)).max();
+            last.map_or(WriterIds::of_holder(holder), |ids| ids.next())
         });
         let (locks, journal) = (Arc::downgrade(self), journal.clone());
         self.client.write_under(ids, move |ids| {
             locks.upgrade().inspect(|locks| locks.table.on_new_writer(ids));
             let id = ids.id(0).0;
-            journal.add(Kind::Writer, &[id as u64, (id >> 64) as u64], &[])
+            journal.add(RecordKind::WriterId, &[id as u64, (id >> 64) as u64], &[])
         });
-        inherited.take::<2>(Kind::Writer).for_each(drop);
+        inherited.take::<2>(RecordKind::WriterId).for_each(drop);
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 /// How long claims last after a renewal, by the clock of this machine.
-const LEASE: Span = Span::from_ms(LOCK_LEASE_MS * (100 - DRIFT_PERCENT) / 100);
+const LEASE_SPAN: Span = Span::from_ms(LOCK_LEASE_MS * (100 - DRIFT_PERCENT) / 100);
 /// Maximum of claims returned at a time.
 const RETURNED_CLAIMS_MAX: usize = 64;
 
@@ -32,7 +32,7 @@ pub struct LockRequest {
     /// The file handle through which the lock is requested.
     pub handle: u64,
     pub pid: u32,
-    pub waits: bool,
+    pub is_blocking: bool,
 }
 
 /// The result of an attempt to lock, without requests to the masters.
@@ -49,24 +49,24 @@ pub(super) enum LockAttempt {
 pub struct LockTable {
     journal: Arc<Journal>,
     handles: Arc<Handles>,
-    state: Mutex<State>,
+    state: Mutex<LockState>,
     /// Notified when locks are released or lost.
     changed: Notify,
     /// Whether any lock was ever requested. If not, checks can skip the mutex.
-    used: AtomicBool,
+    was_used: AtomicBool,
 }
 
 #[derive(Default)]
-struct State {
+struct LockState {
     lease: Option<Lease>,
     files: HashMap<Lockable, FileLocks>,
     /// The wait-for graph: for each blocked owner, the owners that block it.
-    waiting: HashMap<u64, Vec<u64>>,
+    waits_for: HashMap<u64, Vec<u64>>,
 }
 
 struct Lease {
     holder: ClientId,
-    until: Time,
+    expires_at: Time,
     record: Record,
 }
 
@@ -74,13 +74,13 @@ struct FileLocks {
     owners: HashMap<u64, OwnerLocks>,
     claimed: LockRanges,
     /// Whether the masters have delegated a wider range than was requested.
-    is_wide: bool,
+    has_wide_claim: bool,
     /// Whether any range was ever claimed. Unlocking does not flush, so data written under a lock can stay
     /// unsent until the claim is returned.
     was_claimed: bool,
     /// Must be held to change the claim.
-    claim_lock: Arc<tokio::sync::Mutex<()>>,
-    used: Instant,
+    claim_mutex: Arc<tokio::sync::Mutex<()>>,
+    used_at: Instant,
     /// Shows the next worker that this file may have a claim.
     _record: Record,
 }
@@ -96,7 +96,7 @@ struct OwnerLocks {
 }
 
 impl OwnerLocks {
-    fn all(&self) -> impl Iterator<Item = LockRange> {
+    fn all_ranges(&self) -> impl Iterator<Item = LockRange> {
         self.ranges.values().flat_map(LockRanges::iter).copied()
     }
 
@@ -104,7 +104,7 @@ impl OwnerLocks {
         match self.ranges.first_key_value().filter(|_| self.ranges.len() == 1) {
             Some((_, ranges)) => ranges.conflict(request),
             // Programs see adjacent ranges as one.
-            None => self.all().collect::<LockRanges>().conflict(request),
+            None => self.all_ranges().collect::<LockRanges>().conflict(request),
         }
     }
 
@@ -125,17 +125,17 @@ impl FileLocks {
         FileLocks {
             owners: HashMap::new(),
             claimed: LockRanges::default(),
-            is_wide: false,
+            has_wide_claim: false,
             was_claimed: false,
-            claim_lock: Arc::default(),
-            used: Instant::now(),
+            claim_mutex: Arc::default(),
+            used_at: Instant::now(),
             _record: record,
         }
     }
 
     /// The ranges that must stay claimed for the locks that programs hold.
     fn locked_ranges(&self) -> LockRanges {
-        self.owners.values().flat_map(OwnerLocks::all).collect()
+        self.owners.values().flat_map(OwnerLocks::all_ranges).collect()
     }
 
     /// Returns `ENOLCK` if a change of an owner's locks could make the claim exceed `CLAIM_RANGES_MAX`. The
@@ -149,13 +149,13 @@ impl FileLocks {
         }
         let ranges = self.owners.get(&owner).map(|held| held.ranges.clone()).unwrap_or_default();
         let mut changed = OwnerLocks { ranges, ..OwnerLocks::default() };
-        let before = changed.all().count();
+        let before = changed.all_ranges().count();
         change(&mut changed);
         let others =
-            self.owners.iter().filter(|(other, _)| **other != owner).flat_map(|(_, held)| held.all());
+            self.owners.iter().filter(|(other, _)| **other != owner).flat_map(|(_, held)| held.all_ranges());
         let different: HashSet<_> =
-            others.chain(changed.all()).map(|r| (r.first, r.last, r.exclusive)).collect();
-        let is_refused = different.len() > CLAIM_RANGES_MAX && changed.all().count() > before;
+            others.chain(changed.all_ranges()).map(|r| (r.first, r.last, r.exclusive)).collect();
+        let is_refused = different.len() > CLAIM_RANGES_MAX && changed.all_ranges().count() > before;
         if is_refused { Err(Errno::ENOLCK) } else { Ok(()) }
     }
 
@@ -167,16 +167,17 @@ impl FileLocks {
     }
 }
 
-impl State {
+impl LockState {
     /// Drops the lease and all locks, fails the affected handles, and discards their unsent data.
-    fn lose(&mut self, handles: &Handles) {
+    fn lose_lease(&mut self, handles: &Handles) {
         self.lease = None;
         for (target, file) in self.files.drain().filter(|(_, file)| file.was_claimed) {
             if !file.owners.is_empty() {
                 tracing::error!(file = %target.file, "file locks are lost: the masters did not hear from this mount for too long, or it was evicted");
                 // A program can write through another descriptor than the one with the lock.
                 let has_lock = |handle| file.owners.values().any(|held| held.ranges.contains_key(&handle));
-                handles.lose(target.file, |handle| has_lock(handle) || is_writer(FileHandle(handle)));
+                handles
+                    .mark_lock_lost(target.file, |handle| has_lock(handle) || is_writer(FileHandle(handle)));
             }
             if let Some(open) = handles.get(target.file) {
                 // Another machine may have locked the file, and written to it.
@@ -191,7 +192,7 @@ impl State {
 
     fn try_lock(&mut self, journal: &Arc<Journal>, request: &LockRequest) -> LockAttempt {
         let file = self.file(journal, request.target);
-        file.used = Instant::now();
+        file.used_at = Instant::now();
         let others = file.conflicts(request);
         if !others.is_empty() {
             return LockAttempt::Conflict(others.into_iter().map(|(owner, ..)| owner).collect());
@@ -213,7 +214,7 @@ impl State {
                 return true;
             }
             if seen.insert(other) {
-                todo.extend(self.waiting.get(&other).into_iter().flatten());
+                todo.extend(self.waits_for.get(&other).into_iter().flatten());
             }
         }
         false
@@ -227,15 +228,15 @@ impl LockTable {
             handles,
             state: Mutex::default(),
             changed: Notify::new(),
-            used: AtomicBool::new(false),
+            was_used: AtomicBool::new(false),
         }
     }
 
     /// Locks the state. If the lease has expired, first marks all file locks as lost.
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LockState> {
         let mut state = self.state.lock();
-        if state.lease.as_ref().is_some_and(|lease| boot_time() >= lease.until) {
-            state.lose(&self.handles);
+        if state.lease.as_ref().is_some_and(|lease| boot_time() >= lease.expires_at) {
+            state.lose_lease(&self.handles);
             self.changed.notify_waiters();
         }
         state
@@ -243,7 +244,7 @@ impl LockTable {
 
     /// Call this before the first lease or lock.
     pub(super) fn mark_used(&self) {
-        self.used.store(true, Ordering::Relaxed);
+        self.was_used.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn changed(&self) -> Notified<'_> {
@@ -256,7 +257,7 @@ impl LockTable {
     }
 
     pub(super) fn begin_lease(&self, holder: ClientId, requested_at: Time) {
-        self.state().lease = Some(Lease::new(&self.journal, holder, requested_at + LEASE));
+        self.state().lease = Some(Lease::new(&self.journal, holder, requested_at + LEASE_SPAN));
     }
 
     pub(super) fn end_lease(&self) -> Option<ClientId> {
@@ -269,12 +270,12 @@ impl LockTable {
         if !request.target.flock && state.is_deadlock(request.owner, &others) {
             return Err(Errno::EDEADLK);
         }
-        state.waiting.insert(request.owner, others);
+        state.waits_for.insert(request.owner, others);
         Ok(())
     }
 
     pub(super) fn end_wait(&self, owner: u64) {
-        self.state().waiting.remove(&owner);
+        self.state().waits_for.remove(&owner);
     }
 
     /// A conflicting lock and its process, if there is one. The outer `None` means that only the masters
@@ -288,18 +289,18 @@ impl LockTable {
 
     /// If the lease has expired, discards the data written under its locks.
     pub fn check_lease(&self) {
-        if self.used.load(Ordering::Relaxed) {
+        if self.was_used.load(Ordering::Relaxed) {
             drop(self.state());
         }
     }
 
     pub fn has_locked(&self, target: Lockable, owner: u64) -> bool {
-        let used = self.used.load(Ordering::Relaxed);
+        let used = self.was_used.load(Ordering::Relaxed);
         used && self.state().files.get(&target).is_some_and(|file| file.owners.contains_key(&owner))
     }
 
     pub fn has_lock_through(&self, file: FileId, handle: u64) -> bool {
-        if !self.used.load(Ordering::Relaxed) {
+        if !self.was_used.load(Ordering::Relaxed) {
             return false;
         }
         let state = self.state();
@@ -309,15 +310,15 @@ impl LockTable {
 
     pub(super) fn try_lock(&self, request: &LockRequest) -> Outcome<LockAttempt> {
         let mut state = self.state();
-        self.handles.check(request.target.file, request.handle)?;
+        self.handles.check_not_lost(request.target.file, request.handle)?;
         if let Some(file) = state.files.get(&request.target) {
             file.check_range_limit(request.owner, |held| held.lock(request))?;
         }
         Ok(state.try_lock(&self.journal, request))
     }
 
-    pub(super) fn claim_lock(&self, target: Lockable) -> Arc<tokio::sync::Mutex<()>> {
-        self.state().file(&self.journal, target).claim_lock.clone()
+    pub(super) fn claim_mutex(&self, target: Lockable) -> Arc<tokio::sync::Mutex<()>> {
+        self.state().file(&self.journal, target).claim_mutex.clone()
     }
 
     /// Stores the ranges that the masters have delegated, unless the lease has changed.
@@ -325,7 +326,7 @@ impl LockTable {
         let mut state = self.state();
         if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
             let file = state.file(&self.journal, target);
-            (file.claimed, file.is_wide, file.was_claimed) = (ranges, is_wide, true);
+            (file.claimed, file.has_wide_claim, file.was_claimed) = (ranges, is_wide, true);
         }
     }
 
@@ -336,10 +337,10 @@ impl LockTable {
         let holder = state.lease.as_ref()?.holder;
         let file = state.files.get_mut(&target)?;
         let needed = file.locked_ranges();
-        if file.is_wide && !recalled || needed == file.claimed {
+        if file.has_wide_claim && !recalled || needed == file.claimed {
             return None;
         }
-        (file.claimed, file.is_wide) = (needed.clone(), false);
+        (file.claimed, file.has_wide_claim) = (needed.clone(), false);
         Some((holder, needed))
     }
 
@@ -347,14 +348,14 @@ impl LockTable {
     pub(super) fn has_excess_claim(&self, target: Lockable, recalled: bool) -> bool {
         let state = self.state();
         let file = state.files.get(&target);
-        file.is_some_and(|file| (recalled || !file.is_wide) && file.locked_ranges() != file.claimed)
+        file.is_some_and(|file| (recalled || !file.has_wide_claim) && file.locked_ranges() != file.claimed)
     }
 
     /// Forgets a file without locks and claims.
-    pub(super) fn forget(&self, target: Lockable) {
+    pub(super) fn forget_if_unused(&self, target: Lockable) {
         let mut state = self.state();
         let is_empty = |file: &FileLocks| {
-            file.owners.is_empty() && file.claimed.is_empty() && Arc::strong_count(&file.claim_lock) == 1
+            file.owners.is_empty() && file.claimed.is_empty() && Arc::strong_count(&file.claim_mutex) == 1
         };
         if state.files.get(&target).is_some_and(is_empty) {
             state.files.remove(&target);
@@ -375,7 +376,7 @@ impl LockTable {
             } else {
                 held.save(&self.journal, target, owner)
             }
-            file.used = Instant::now();
+            file.used_at = Instant::now();
         }
         self.changed.notify_waiters();
         Ok(())
@@ -397,10 +398,10 @@ impl LockTable {
         self.changed.notify_waiters();
     }
 
-    pub(super) fn lose(&self, holder: ClientId) {
+    pub(super) fn lose_lease(&self, holder: ClientId) {
         let mut state = self.state.lock();
         if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
-            state.lose(&self.handles);
+            state.lose_lease(&self.handles);
             self.changed.notify_waiters();
         }
     }
@@ -408,21 +409,21 @@ impl LockTable {
     /// Called when the client switches to new writer ids. Ids that do not belong to the lease mean that a
     /// store has fenced the lease, so the locks are lost.
     pub(super) fn on_new_writer(&self, ids: WriterIds) {
-        if let Some(holder) = self.holder().filter(|holder| !ids.are_under(*holder)) {
-            self.lose(holder);
+        if let Some(holder) = self.holder().filter(|holder| !ids.belong_to(*holder)) {
+            self.lose_lease(holder);
         }
     }
 
-    pub(super) fn time_left(&self, holder: ClientId) -> Option<Duration> {
+    pub(super) fn lease_time_left(&self, holder: ClientId) -> Option<Duration> {
         let state = self.state();
         let lease = state.lease.as_ref().filter(|lease| lease.holder == holder)?;
-        Some(Duration::from_nanos(lease.until.since(boot_time()).0))
+        Some(Duration::from_nanos(lease.expires_at.since(boot_time()).0))
     }
 
-    pub(super) fn renew(&self, holder: ClientId, requested_at: Time) {
+    pub(super) fn renew_lease(&self, holder: ClientId, requested_at: Time) {
         let mut state = self.state();
         if let Some(lease) = state.lease.as_mut().filter(|lease| lease.holder == holder) {
-            lease.extend(requested_at + LEASE);
+            lease.extend(requested_at + LEASE_SPAN);
         }
     }
 
@@ -430,7 +431,7 @@ impl LockTable {
     pub(super) fn idle_claims(&self, since: Duration) -> Vec<Lockable> {
         let state = self.state();
         let unused = |file: &FileLocks| {
-            file.owners.is_empty() && !file.claimed.is_empty() && file.used.elapsed() >= since
+            file.owners.is_empty() && !file.claimed.is_empty() && file.used_at.elapsed() >= since
         };
         let files = state.files.iter().filter(|(_, file)| unused(file)).map(|(target, _)| *target);
         files.take(RETURNED_CLAIMS_MAX).collect()
@@ -444,7 +445,7 @@ pub(super) fn both_lock_kinds(file: FileId) -> [Lockable; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::journal::Kind;
+    use crate::journal::RecordKind;
     use client::{Client, Config, OpenFile};
 
     const FILE: Lockable = Lockable { file: FileId(7), flock: false };
@@ -456,7 +457,7 @@ mod tests {
             owner,
             handle: owner * 10,
             pid: owner as u32,
-            waits: false,
+            is_blocking: false,
         }
     }
 
@@ -474,14 +475,14 @@ mod tests {
 
     fn is_lost(locks: &LockTable, handle: u64) -> bool {
         locks.check_lease();
-        locks.handles.check(FILE.file, handle).is_err()
+        locks.handles.check_not_lost(FILE.file, handle).is_err()
     }
 
     /// A table in which the whole file is claimed.
     fn locks() -> LockTable {
         let journal = Journal::empty();
         for owner in 1..=3 {
-            std::mem::forget(journal.add(Kind::Handle, &[FILE.file.0, owner * 10, 0, 1, 0], &[]));
+            std::mem::forget(journal.add(RecordKind::Handle, &[FILE.file.0, owner * 10, 0, 1, 0], &[]));
         }
         let (locks, _) = resumed(&journal);
         locks.mark_used();
@@ -522,7 +523,7 @@ mod tests {
     fn a_handle_that_lost_its_lock_fails_until_it_is_closed() {
         let locks = locks();
         assert!(!is_lost(&locks, 10) && locks.has_lock_through(FILE.file, 10));
-        locks.state.lock().lease.as_mut().unwrap().until = boot_time();
+        locks.state.lock().lease.as_mut().unwrap().expires_at = boot_time();
         assert!(is_lost(&locks, 10) && !is_lost(&locks, 20), "the lease is over");
         assert!(locks.try_lock(&request(1, 0, 9, true)).is_err());
         assert!(matches!(locks.try_lock(&request(2, 0, 9, true)).unwrap(), LockAttempt::Unclaimed));
@@ -585,10 +586,10 @@ mod tests {
 
     #[test]
     fn deadlocks_are_detected() {
-        let mut state = State::default();
-        state.waiting.insert(2, vec![3, 4]);
-        state.waiting.insert(4, vec![5, 1]);
-        state.waiting.insert(5, vec![4]);
+        let mut state = LockState::default();
+        state.waits_for.insert(2, vec![3, 4]);
+        state.waits_for.insert(4, vec![5, 1]);
+        state.waits_for.insert(5, vec![4]);
         assert!(state.is_deadlock(1, &[2]));
         assert!(!state.is_deadlock(6, &[2]));
     }

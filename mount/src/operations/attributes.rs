@@ -20,7 +20,8 @@ impl Mount {
         // Write-behind has its own dirty mark in the journal for the changes that it delays.
         let may_defer = size.is_some() || self.pending.new_files().contains(id);
         let unsaved = if may_defer { Unsaved::Data } else { Unsaved::Nothing };
-        self.change(id, unsaved, Box::pin(self.apply_attr(id, size, changes, keeps_set_ids, thread))).await
+        self.with_dirty_mark(id, unsaved, Box::pin(self.apply_attr(id, size, changes, keeps_set_ids, thread)))
+            .await
     }
 
     async fn apply_attr(
@@ -37,7 +38,7 @@ impl Mount {
             changes.mode = changes.mode.or_else(|| self.view.inodes().mode_without_set_ids(id));
         }
         let (_guard, truncated) = if let Some(size) = size {
-            let guard = self.pending.flush_for(&[], &[id]).await?;
+            let guard = self.pending.flush_for_change(&[], &[id]).await?;
             check_not_killed()?;
             (guard, Some(self.truncate_file(id, size).await?))
         } else {
@@ -90,7 +91,7 @@ impl Mount {
             self.pending.send_deferred(id).await;
             let changes = Changes { mode: Some(left), ..Changes::default() };
             if self.try_set_attr_delayed(id, changes).await?.is_none() {
-                let _guard = self.pending.flush_for(&[], &[id]).await?;
+                let _guard = self.pending.flush_for_change(&[], &[id]).await?;
                 unless_killed(self.client.change(inode_path(id), changes)).await?;
             }
             self.view.inodes().record_mode(id, left);
@@ -111,7 +112,7 @@ impl Mount {
                 unless_killed(self.client.truncate(&inode_path(id), length)).await
             }
         };
-        self.view.repeated_getattr().forget(id);
+        self.view.getattr_cache().forget(id);
         if length == 0 && truncated.is_ok() {
             self.handles.on_emptied(id);
             self.seal_after_close(id);

@@ -1,6 +1,6 @@
 //! Makes what was written durable, and closes files.
 
-use crate::Cache;
+use crate::CacheMode;
 use crate::handles::is_writer;
 use crate::kernel::{Errno, Outcome};
 use crate::operations::Mount;
@@ -10,7 +10,7 @@ use fuser::FileHandle;
 use std::sync::Arc;
 
 /// A closed file with more bytes than this is on all replicas when `close` returns.
-const DELAYED_BYTES_MAX: u64 = 1 << 20;
+const DELAYED_CLOSE_BYTES_MAX: u64 = 1 << 20;
 
 impl Mount {
     /// Handles `close` of a descriptor. If this returns a future, the reply must wait for it.
@@ -27,7 +27,7 @@ impl Mount {
         // `close` need not repeat errors that `fsync` has returned. Read-only handles get no write errors.
         let known =
             if is_writer(handle) { self.handles.known_errors(id, handle.0) } else { KnownErrors::ALL };
-        if !locked && checked.is_ok() && (self.try_close_delayed(id) || self.closes_clean(id, known)) {
+        if !locked && checked.is_ok() && (self.try_close_delayed(id) || self.try_close_clean(id, known)) {
             return None;
         }
         let mount = self.clone();
@@ -55,7 +55,7 @@ impl Mount {
         let is_done = if is_delayed {
             !self.pending.is_written_since_close(id) || self.try_close_delayed(id)
         } else {
-            self.closes_clean(id, KnownErrors::ALL) && !has_locks()
+            self.try_close_clean(id, KnownErrors::ALL) && !has_locks()
         };
         if is_done {
             self.close(id, handle);
@@ -97,13 +97,14 @@ impl Mount {
     }
 
     /// Whether a file can be closed at once: nothing needs flushing, and it has no errors besides `known`.
-    fn closes_clean(&self, id: FileId, known: KnownErrors) -> bool {
-        self.open_file(id)
-            .is_ok_and(|file| file.is_clean_for(known) && self.pending.new_files().try_end(file.file()))
+    fn try_close_clean(&self, id: FileId, known: KnownErrors) -> bool {
+        self.open_file(id).is_ok_and(|file| {
+            file.is_clean_for(known) && self.pending.new_files().try_end_deferral(file.file())
+        })
     }
 
     /// Makes a file's data and deferred attributes durable. Fails on write errors other than `known`.
-    async fn sync_for(&self, id: FileId, known: KnownErrors) -> Outcome<Arc<OpenFile>> {
+    async fn sync_ignoring(&self, id: FileId, known: KnownErrors) -> Outcome<Arc<OpenFile>> {
         let file = self.open_file(id)?;
         let (synced, had_deferred) =
             tokio::join!(file.sync_for(known), self.pending.send_deferred(file.file()));
@@ -117,7 +118,7 @@ impl Mount {
 
     /// Like `sync_for`, for a program's `fsync`. Each handle returns an error once.
     pub(super) async fn sync(&self, id: FileId, handle: FileHandle) -> Outcome<Arc<OpenFile>> {
-        let synced = self.sync_for(id, self.handles.known_errors(id, handle.0)).await;
+        let synced = self.sync_ignoring(id, self.handles.known_errors(id, handle.0)).await;
         if synced.is_err() {
             self.handles.mark_errors_known(id, handle.0);
         }
@@ -131,13 +132,13 @@ impl Mount {
         handle: FileHandle,
         earlier: KnownErrors,
     ) -> Outcome<()> {
-        let synced = self.sync_for(id, earlier.max(self.handles.known_errors(id, handle.0))).await;
+        let synced = self.sync_ignoring(id, earlier.max(self.handles.known_errors(id, handle.0))).await;
         synced.map(drop).inspect_err(|_| self.handles.mark_errors_known(id, handle.0))
     }
 
     /// Syncs a file for `close`, and reports its writes to the masters. Ignores the `known` write errors.
     async fn flush(&self, id: FileId, known: KnownErrors) -> Outcome<()> {
-        let file = self.sync_for(id, known).await?;
+        let file = self.sync_ignoring(id, known).await?;
         // With write-behind, a large new file has its name when `close` returns.
         self.pending.flush_all().await?;
         match file.report().await {
@@ -145,20 +146,20 @@ impl Mount {
             Err(client::Error::Refused(_)) if known == KnownErrors::ALL => {}
             reported => reported?,
         }
-        self.lower_mark(id);
+        self.lower_dirty_mark(id);
         match self.cache {
-            Cache::Strict => self.client.send_reports().await.map_err(Errno::from),
-            Cache::CloseToOpen => Ok(()),
+            CacheMode::Strict => self.client.send_reports().await.map_err(Errno::from),
+            CacheMode::CloseToOpen => Ok(()),
         }
     }
 
-    pub(super) fn is_small(&self, file: FileId) -> bool {
-        self.view.inodes().view(file, |view| view.length() <= DELAYED_BYTES_MAX).unwrap_or(true)
+    pub(super) fn is_small_file(&self, file: FileId) -> bool {
+        self.view.inodes().with_view(file, |view| view.length() <= DELAYED_CLOSE_BYTES_MAX).unwrap_or(true)
     }
 
     /// Whether a file is small, and write-behind has not sent its name to the masters yet.
     pub(super) fn is_small_and_unsent(&self, id: FileId) -> bool {
-        self.pending.check_lost().is_ok() && self.pending.has_unsent_name(id) && self.is_small(id)
+        self.pending.check_not_lost().is_ok() && self.pending.has_unsent_name(id) && self.is_small_file(id)
     }
 
     fn try_close_delayed(&self, id: FileId) -> bool {

@@ -1,9 +1,9 @@
 //! Creation of files that programs open with `O_CREAT` and that the kernel has not found in its lookup.
 
-use crate::Cache;
+use crate::CacheMode;
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome, unless_killed};
 use crate::operations::{Mount, path_of};
-use crate::pending::Name;
+use crate::pending::AffectedName;
 use client::{Attr, Error, ExactStat, Owner, Unsaved};
 use common::Code;
 use fuser::FileHandle;
@@ -20,7 +20,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(1);
 /// Two attempts of a thread within this time count as one system call.
 const SAME_SYSCALL_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum number of remembered threads. With more, all are forgotten.
-const THREADS_MAX: usize = 1024;
+const TRACKED_THREADS_MAX: usize = 1024;
 
 /// When each thread last got `ESTALE` for trying to create an existing file.
 #[derive(Default)]
@@ -34,7 +34,7 @@ impl CreateRetries {
         if threads.remove(&thread).is_some_and(|at| now.duration_since(at) < SAME_SYSCALL_WITHIN) {
             return false;
         }
-        if threads.len() >= THREADS_MAX {
+        if threads.len() >= TRACKED_THREADS_MAX {
             threads.clear();
         }
         threads.insert(thread, now);
@@ -86,13 +86,13 @@ impl Mount {
             Ok(Some(seen.attr))
         };
         let close = move |made: Option<Attr>| made.iter().for_each(|attr| unused.close(attr.file, handle));
-        if let Some(attr) = caller.finish(delayed, close).await? {
+        if let Some(attr) = caller.run_killable(delayed, close).await? {
             return Ok(attr);
         }
         let (mount, name) = (self.clone(), place.clone());
         let made = async move { mount.make_file(&name, mode, owner, exclusive, caller.0).await };
-        let seen = caller.finish(made, drop).await?;
-        if self.cache != Cache::Strict {
+        let seen = caller.run_killable(made, drop).await?;
+        if self.cache != CacheMode::Strict {
             self.pending.new_files().on_created(seen.attr.clone(), place, caller.0);
         }
         self.open_new(&seen, handle).await;
@@ -109,16 +109,16 @@ impl Mount {
         thread: u32,
     ) -> Outcome<ExactStat> {
         let path = path_of(place)?;
-        let _guard = self.pending.flush_for(&[Name::Other(place)], &[]).await?;
+        let _guard = self.pending.flush_for_change(&[AffectedName::NewOrDirectory(place)], &[]).await?;
         let is_there = |made: &client::Result<ExactStat>| !exclusive && is_refused(made, &[Code::Exists]);
-        let mut made = self.make_empty(&path, mode, owner).await;
+        let mut made = self.make_empty_file(&path, mode, owner).await;
         if is_there(&made) && !self.create_retries.gets_estale(thread, Instant::now()) {
             // The kernel would not retry after a second `ESTALE`, so retry here: other programs keep creating
             // and deleting the file.
             let until = Instant::now() + CONTENDED_CREATE_TIMEOUT;
             while is_there(&made) && Instant::now() < until {
                 tokio::time::sleep(RETRY_DELAY).await;
-                made = self.make_empty(&path, mode, owner).await;
+                made = self.make_empty_file(&path, mode, owner).await;
             }
         }
         self.pending.avoid_delegation_if_unknown(place.0, &made);
@@ -134,7 +134,7 @@ impl Mount {
     }
 
     /// Creates an empty file, together with its first chunk if it will probably get data soon.
-    async fn make_empty(&self, path: &[u8], mode: u32, owner: Owner) -> client::Result<ExactStat> {
+    async fn make_empty_file(&self, path: &[u8], mode: u32, owner: Owner) -> client::Result<ExactStat> {
         let chunk = self.handles.expects_data();
         let made = unless_killed(self.client.make_file(path.to_vec(), mode, owner, chunk)).await;
         if chunk && is_refused(&made, &[Code::NoServers, Code::QuotaExceeded]) {
@@ -159,7 +159,7 @@ mod tests {
         assert!(threads.gets_estale(1, now), "that is another call");
         threads.on_opened(1);
         assert!(threads.gets_estale(1, now) && threads.gets_estale(1, now + SAME_SYSCALL_WITHIN));
-        (0..2 * THREADS_MAX as u32).for_each(|thread| _ = threads.gets_estale(thread, now));
-        assert!(threads.0.lock().len() <= THREADS_MAX);
+        (0..2 * TRACKED_THREADS_MAX as u32).for_each(|thread| _ = threads.gets_estale(thread, now));
+        assert!(threads.0.lock().len() <= TRACKED_THREADS_MAX);
     }
 }

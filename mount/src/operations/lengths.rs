@@ -4,7 +4,7 @@
 use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
 use crate::operations::Mount;
-use crate::view::file_views::measured;
+use crate::view::file_views::measurement_of;
 use client::file_view::{Action, Age, FileView, Invalidation, KernelRefresh, Version};
 use client::{ExactStat, boot_time};
 use common::{FileId, Time};
@@ -36,12 +36,12 @@ impl Mount {
 
     /// Brings the kernel's cached length of a file up to date, before it gets these attributes.
     pub(super) async fn refresh_length(&self, stat: &KernelAttr, wants_length: impl Future<Output = bool>) {
-        let (file, found) = (stat.attr.file, measured(&stat.attr, stat.age));
-        let need = self.view.inodes().view(file, |view| view.needs_refresh(&found));
+        let (file, found) = (stat.attr.file, measurement_of(&stat.attr, stat.length_age));
+        let need = self.view.inodes().with_view(file, |view| view.needs_refresh(&found));
         if need == Some(Invalidation::Needed)
             || need == Some(Invalidation::IfLengthIsWanted) && wants_length.await
         {
-            self.refresh(file, KernelRefresh::of_length(), false).await;
+            self.refresh_kernel(file, KernelRefresh::of_length(), false).await;
         }
     }
 
@@ -50,16 +50,17 @@ impl Mount {
     pub(super) async fn refresh_version(&self, seen: &ExactStat, requested_at: Time, adds_writer: bool) {
         let version =
             seen.version().map(|times| Version { times, length: seen.attr.length, serial: seen.serial });
-        let refresh = KernelRefresh::of_version(measured(&seen.attr, Age::Fresh(requested_at)), version);
-        self.refresh(seen.attr.file, refresh, adds_writer).await;
+        let refresh =
+            KernelRefresh::of_version(measurement_of(&seen.attr, Age::Fresh(requested_at)), version);
+        self.refresh_kernel(seen.attr.file, refresh, adds_writer).await;
     }
 
-    async fn refresh(&self, file: FileId, mut refresh: KernelRefresh, adds_writer: bool) {
+    async fn refresh_kernel(&self, file: FileId, mut refresh: KernelRefresh, adds_writer: bool) {
         let Some(lock) = self.view.inodes().refresh_lock(file) else { return };
         let _guard = lock.lock().await;
         let mut byte = 0;
         while let Some(action) =
-            self.view.inodes().view(file, |view| view.advance(boot_time(), &mut refresh)).flatten()
+            self.view.inodes().with_view(file, |view| view.advance(boot_time(), &mut refresh)).flatten()
         {
             match action {
                 Action::DropPages => self.view.invalidate_pages(file, 0, 0).await,
@@ -67,12 +68,12 @@ impl Mount {
                     Some(found) => byte = found,
                     None => refresh.lacks_byte(),
                 },
-                Action::StoreByte(offset) => self.view.store_byte(file, offset, byte).await,
+                Action::StoreByte(offset) => self.view.store_last_byte(file, offset, byte).await,
                 Action::DropAttributes => self.view.invalidate_open_attr(file),
             }
         }
         if adds_writer {
-            self.view.inodes().view(file, FileView::add_writer);
+            self.view.inodes().with_view(file, FileView::add_writer);
         }
     }
 
@@ -99,8 +100,9 @@ impl Mount {
     pub async fn revalidate_cached_files(self: Arc<Self>) {
         loop {
             tokio::time::sleep(REVALIDATE_EVERY).await;
-            let is_paged =
-                |file: &FileId| self.view.inodes().view(*file, |view| view.has_had_pages()) == Some(true);
+            let is_paged = |file: &FileId| {
+                self.view.inodes().with_view(*file, |view| view.has_had_pages()) == Some(true)
+            };
             let revalidations =
                 self.handles.files().into_iter().filter(is_paged).map(|file| self.revalidate(file));
             // Errors are ignored, since the next round retries.

@@ -1,6 +1,6 @@
 //! Adds exact attributes to the entries of a listing, as far as stores answer in time.
 
-use crate::Cache;
+use crate::CacheMode;
 use crate::directories::Listing;
 use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
@@ -13,13 +13,13 @@ use futures::stream::{self, StreamExt};
 use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
 
-const LENGTHS_AT_ONCE: usize = 64;
+const LENGTH_REQUESTS_MAX: usize = 64;
 /// After this timeout, entries are sent with inexact attributes, which the kernel does not cache.
-const LENGTHS_WAIT: Duration = Duration::from_millis(200);
+const LENGTH_REQUESTS_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Mount {
     /// Entries of a directory from a position on, and the attributes of each.
-    pub async fn entries(
+    pub async fn list_entries(
         &self,
         directory: FileId,
         listing: &Listing,
@@ -27,24 +27,24 @@ impl Mount {
     ) -> Outcome<Vec<ListedEntry>> {
         let (requested_at, since) = (Instant::now(), boot_time());
         let entries = if self.pending.is_being_removed(directory) {
-            listing.entries_as_listed(position).await?
+            listing.entries_without_attrs(position).await?
         } else {
             listing.entries(position).await?
         };
-        let until = tokio::time::Instant::now() + LENGTHS_WAIT;
+        let until = tokio::time::Instant::now() + LENGTH_REQUESTS_TIMEOUT;
         let listed = |(next, found, is_current): (u64, DirEntry, bool)| async move {
             let stat = if is_current {
-                self.entry(directory, &found, requested_at, until).await
+                self.entry_attr(directory, &found, requested_at, until).await
             } else {
                 KernelAttr::inexact(found.known.attr)
             };
-            ListedEntry { next, name: found.name, stat, is_current }
+            ListedEntry { next_position: next, name: found.name, stat, is_current }
         };
         let listed: Vec<_> = entries.into_iter().map(listed).collect();
-        let listed: Vec<ListedEntry> = stream::iter(listed).buffered(LENGTHS_AT_ONCE).collect().await;
-        let has_names = self.pending.is_delegated(directory, since);
+        let listed: Vec<ListedEntry> = stream::iter(listed).buffered(LENGTH_REQUESTS_MAX).collect().await;
+        let has_names = self.pending.is_delegated_since(directory, since);
         let checked = |listed: ListedEntry| {
-            let was_delegated = has_names && self.pending.is_delegated(listed.stat.attr.file, since);
+            let was_delegated = has_names && self.pending.is_delegated_since(listed.stat.attr.file, since);
             let age = if listed.stat.is_exact { Age::Fresh(since) } else { Age::Unknown };
             ListedEntry { stat: listed.stat.with_age(age).with_delegation(was_delegated), ..listed }
         };
@@ -52,7 +52,7 @@ impl Mount {
     }
 
     /// The attributes of one entry. The masters alone do not know the length of a file that is being written.
-    async fn entry(
+    async fn entry_attr(
         &self,
         directory: FileId,
         found: &DirEntry,
@@ -61,7 +61,7 @@ impl Mount {
     ) -> KernelAttr {
         let attr = found.known.attr.clone();
         let is_open = self.handles.get(attr.file).is_some();
-        if (attr.open.is_none() || is_open || self.cache != Cache::Strict)
+        if (attr.open.is_none() || is_open || self.cache != CacheMode::Strict)
             && let Ok(Ok(seen)) = timeout_at(until, self.exact_stat(found.known.clone(), requested_at)).await
         {
             let place = (directory, found.name.clone());

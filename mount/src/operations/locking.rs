@@ -28,6 +28,6 @@ impl Mount {
     /// Like `flush_all`, but ignores that write-behind has lost changes, which only fails writers.
     async fn flush_for_reader(&self) -> Outcome<()> {
         let flushed = self.pending.flush_all().await;
-        if self.pending.check_lost().is_err() { Ok(()) } else { flushed }
+        if self.pending.check_not_lost().is_err() { Ok(()) } else { flushed }
     }
 }

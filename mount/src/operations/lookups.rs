@@ -1,6 +1,6 @@
 //! Looks up names and attributes for the kernel.
 
-use crate::Cache;
+use crate::CacheMode;
 use crate::kernel::attr::{KernelAttr, apply_write_time};
 use crate::kernel::{EntryName, Errno, Outcome};
 use crate::operations::{Mount, path_of};
@@ -13,7 +13,7 @@ use common::wire::path::inode_path;
 use std::time::{Duration, Instant};
 
 /// Longest time that a lookup waits for the length of a file.
-const LENGTH_WAIT: Duration = Duration::from_millis(25);
+const LENGTH_REQUEST_TIMEOUT: Duration = Duration::from_millis(25);
 
 impl Mount {
     /// The current attributes of an inode. For a file that is open here, they include what only this mount
@@ -36,8 +36,8 @@ impl Mount {
         wants_length: impl Future<Output = bool>,
     ) -> Outcome<KernelAttr> {
         let began = boot_time();
-        let mut stat = self.fetch_attr(id, self.cache != Cache::Strict).await?;
-        while !self.view.record_length(began, &stat.attr, stat.age) {
+        let mut stat = self.fetch_attr(id, self.cache != CacheMode::Strict).await?;
+        while !self.view.record_length(began, &stat.attr, stat.length_age) {
             stat = self.fetch_attr(id, false).await?;
         }
         self.refresh_length(&stat, wants_length).await;
@@ -56,30 +56,30 @@ impl Mount {
         if may_be_recent && !self.handles.is_written(id) {
             self.client.add_recent_length(&mut known);
             age = Age::Recent(since);
-        } else if let Some(new) = self.handles.get_new(id).filter(|_| may_be_recent) {
+        } else if let Some(new) = self.handles.get_if_new(id).filter(|_| may_be_recent) {
             new.add_recent_length(&mut known).await;
             age = Age::Recent(since);
         }
         Ok(KernelAttr::from(self.exact_stat(known, requested_at).await?)
             .with_age(age)
-            .with_delegation(self.pending.is_delegated(id, since)))
+            .with_delegation(self.pending.is_delegated_since(id, since)))
     }
 
     /// The attributes of an inode for a thread, if they are cached. The name cache cannot supply those of a
     /// regular file, whose length only the stores know.
-    pub fn known_attr(&self, id: FileId, thread: u32) -> Option<KernelAttr> {
+    pub fn cached_attr(&self, id: FileId, thread: u32) -> Option<KernelAttr> {
         // The length of a file to which a program here writes changes all the time.
         let is_current =
             |stat: &KernelAttr| !self.handles.is_written(id) && self.view.has_kernel_length(&stat.attr);
-        self.view.repeated_getattr().take(thread, Some(id)).filter(is_current).or_else(|| {
+        self.view.getattr_cache().take(thread, Some(id)).filter(is_current).or_else(|| {
             let (attr, read_ns) = self.client.known_attr(id).filter(|_| !self.pending.has_write_behind())?;
             (attr.kind != FileKind::File).then_some(KernelAttr::exact(attr, read_ns))
         })
     }
 
     /// The result of a lookup, if the client's cache has it.
-    pub fn known_name(&self, request: &EntryRequest) -> Option<Outcome<KernelAttr>> {
-        let (place, thread, recent_names) = (&request.place, request.thread, self.view.recent_names());
+    pub fn cached_lookup(&self, request: &EntryRequest) -> Option<Outcome<KernelAttr>> {
+        let (place, thread, recent_names) = (&request.name, request.thread, self.view.recent_names());
         let found = self.client.known_name(place.0, &place.1).filter(|_| !self.pending.has_write_behind())?;
         let Some((attr, read_ns)) = found else {
             recent_names.on_failed_lookup(thread);
@@ -95,7 +95,7 @@ impl Mount {
 
     pub async fn lookup(
         &self,
-        EntryRequest { place, thread, requested_at }: EntryRequest,
+        EntryRequest { name: place, thread, requested_at }: EntryRequest,
     ) -> Outcome<KernelAttr> {
         let found = self.look_up_name(&place, thread).await;
         match &found {
@@ -115,18 +115,18 @@ impl Mount {
         }
         let requested_at = Instant::now();
         let known = self.client.look_up(directory, name).await?;
-        let (known, requested_at) = self.with_own_attrs(known, requested_at).await?;
+        let (known, requested_at) = self.with_deferred_attrs(known, requested_at).await?;
         // The kernel holds the directory's lock, which can block other clients' changes. So wait only briefly
         // for the length: the kernel sends `getattr` if it needs exact attributes.
         let (attr, mut known) = (known.attr.clone(), known);
-        let may_be_recent = self.cache != Cache::Strict && self.handles.get(attr.file).is_none();
+        let may_be_recent = self.cache != CacheMode::Strict && self.handles.get(attr.file).is_none();
         let exact = async {
             if may_be_recent {
                 self.client.add_recent_length(&mut known);
             }
             self.exact_stat(known, requested_at).await
         };
-        let Ok(seen) = tokio::time::timeout(LENGTH_WAIT, exact).await else {
+        let Ok(seen) = tokio::time::timeout(LENGTH_REQUEST_TIMEOUT, exact).await else {
             return Ok(KernelAttr::inexact(attr));
         };
         let seen = seen?;
@@ -151,7 +151,7 @@ impl Mount {
                 // has newer attributes: older ones would make it drop the file's pages.
                 let listed = self.pending.listed_attr(inode);
                 let is_new = |attr: &Attr| {
-                    !self.view.recent_names().has_newer(attr) && self.handles.get(inode).is_none()
+                    !self.view.recent_names().has_newer_attr(attr) && self.handles.get(inode).is_none()
                 };
                 if let Some(attr) = listed.filter(is_new) {
                     return Ok(Some(KernelAttr::inexact(attr)));
@@ -159,7 +159,7 @@ impl Mount {
                 self.pending.flush_inode(inode).await?;
                 match self.stat(inode).await {
                     Ok(attr) if attr.links > 0 => {
-                        let was_delegated = self.pending.is_delegated(inode, since);
+                        let was_delegated = self.pending.is_delegated_since(inode, since);
                         return Ok(Some(KernelAttr::exact(attr, 0).with_delegation(was_delegated)));
                     }
                     // The delegation was returned meanwhile, and another client has removed or replaced the name.
@@ -182,13 +182,13 @@ impl Mount {
     }
 
     /// Repeats a lookup, sent at `requested_at`, if its reply may lack attributes that this mount has deferred.
-    async fn with_own_attrs(
+    async fn with_deferred_attrs(
         &self,
         known: CachedStat,
         requested_at: Instant,
     ) -> Outcome<(CachedStat, Instant)> {
         let file = known.attr.file;
-        if !self.pending.new_files().is_newer(file, requested_at) {
+        if !self.pending.new_files().is_reply_stale(file, requested_at) {
             return Ok((known, requested_at));
         }
         self.pending.send_deferred(file).await;
@@ -211,7 +211,7 @@ impl Mount {
             requested_at = Instant::now();
             known = self.client.lookup_with_chunk(&inode_path(file)).await?;
         }
-        let (mut known, mut requested_at) = self.with_own_attrs(known, requested_at).await?;
+        let (mut known, mut requested_at) = self.with_deferred_attrs(known, requested_at).await?;
         if let Some(open) = self.handles.get(file) {
             return open.exact_stat(known, requested_at).await.map_err(Errno::from);
         }
@@ -221,7 +221,7 @@ impl Mount {
             requested_at = Instant::now();
             known = self.client.lookup_with_chunk(&inode_path(file)).await?;
         }
-        if self.cache != Cache::Strict {
+        if self.cache != CacheMode::Strict {
             self.client.seal_if_idle(&known);
         }
         let written = self.client.unconfirmed_mtime(file, requested_at);

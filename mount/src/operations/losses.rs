@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The kernel releases a handle after `close` has returned. An `open` waits this long for that, and polls at the interval below.
-const RELEASED_WITHIN: Duration = Duration::from_secs(1);
+const HANDLE_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Mount {
@@ -46,7 +46,7 @@ impl Mount {
         let began = Instant::now();
         loop {
             let lost = self.handles.with_lost_data(id)?;
-            if !lost.are_closing || began.elapsed() >= RELEASED_WITHIN {
+            if !lost.are_closing || began.elapsed() >= HANDLE_RELEASE_TIMEOUT {
                 return Some(lost);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -67,11 +67,11 @@ impl Mount {
     /// for ever.
     pub(super) async fn must_fail_new_handle(&self, id: FileId, flags: i32) -> Outcome<bool> {
         if let Some(lost) = self.lost_handles(id).await {
-            return if lost.has_original { Ok(true) } else { Err(Errno::EIO) };
+            return if lost.any_predates_loss { Ok(true) } else { Err(Errno::EIO) };
         }
         // Only a program that both reads and writes can base a change on stale data.
         if flags & libc::O_ACCMODE == libc::O_RDWR
-            && let Some(server) = self.handles.losses().server(id)
+            && let Some(server) = self.handles.losses().forking_server(id)
             && server.is_running().await
         {
             tracing::error!(file = %id, ?server, "a server has not heard that a crash has lost its data, so it cannot use the file: restart the server, or run `sync FILE`");
@@ -93,7 +93,7 @@ impl Mount {
 
     /// Called when `fsync` fails with an error of its own. This also counts as reporting a loss that an
     /// exiting program left while the handle was open.
-    pub fn report_failure(&self, id: FileId, handle: FileHandle, errno: Errno) -> Option<ErrorReport> {
+    pub fn report_fsync_failure(&self, id: FileId, handle: FileHandle, errno: Errno) -> Option<ErrorReport> {
         // `EINTR` means that the program was killed, so the loss stays unreported.
         self.handles.losses().take_error(id, handle.0, Some(errno).filter(|errno| *errno != Errno::EINTR))
     }
@@ -116,11 +116,11 @@ impl Mount {
                 ClosingProcess::Exited if is_lost => {}
                 ClosingProcess::Exited | ClosingProcess::ExitedChildOf(_) => losses.add(id, errno),
             }
-        } else if !is_lost && self.pending.check_lost().is_err() {
+        } else if !is_lost && self.pending.check_not_lost().is_err() {
             // The changes that write-behind has lost do not affect a program that only reads.
             return Ok(());
         }
-        self.handles.on_closing(id, handle.0);
+        self.handles.on_close_failed(id, handle.0);
         Err(errno)
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::kernel::{EntryName, Errno, Outcome, check_not_killed, unless_killed};
 use crate::operations::{Mount, path_of};
-use crate::pending::Name;
+use crate::pending::AffectedName;
 use client::write_behind::NewNode;
 use client::{Attr, FileKind, Owner};
 use common::wire::client_master::ExpectedKind;
@@ -13,7 +13,7 @@ use std::time::Instant;
 
 /// The kind of inode that a program creates without opening it.
 pub enum NewInode {
-    Empty,
+    EmptyFile,
     Directory,
     /// A symbolic link with its target.
     Symlink(Vec<u8>),
@@ -22,10 +22,16 @@ pub enum NewInode {
 }
 
 impl Mount {
-    pub async fn make(&self, place: &EntryName, new: NewInode, mode: u32, owner: Owner) -> Outcome<Attr> {
+    pub async fn make_inode(
+        &self,
+        place: &EntryName,
+        new: NewInode,
+        mode: u32,
+        owner: Owner,
+    ) -> Outcome<Attr> {
         let path = path_of(place)?;
         let node = match &new {
-            NewInode::Empty => Some(NewNode::File),
+            NewInode::EmptyFile => Some(NewNode::File),
             NewInode::Directory => Some(NewNode::Directory),
             NewInode::Symlink(target) if !target.is_empty() => {
                 Some(NewNode::Symlink { target: target.clone() })
@@ -37,10 +43,10 @@ impl Mount {
         {
             return Ok(made);
         }
-        let _guard = self.pending.flush_for(&[Name::Other(place)], &[]).await?;
+        let _guard = self.pending.flush_for_change(&[AffectedName::NewOrDirectory(place)], &[]).await?;
         let client = &self.client;
         let made = match new {
-            NewInode::Empty => {
+            NewInode::EmptyFile => {
                 unless_killed(client.make_file(path, mode, owner, false)).await.map(|seen| seen.attr)
             }
             NewInode::Directory => unless_killed(client.make_directory(path, mode, owner)).await,
@@ -63,8 +69,12 @@ impl Mount {
     ) -> Outcome<()> {
         let path = path_of(place)?;
         if self.pending.try_unlink_delayed(place, is_directory, thread).await?.is_none() {
-            let name = if is_directory { Name::Other(place) } else { Name::Unlinked(place) };
-            let _guard = self.pending.flush_for(&[name], &[]).await?;
+            let name = if is_directory {
+                AffectedName::NewOrDirectory(place)
+            } else {
+                AffectedName::Unlinked(place)
+            };
+            let _guard = self.pending.flush_for_change(&[name], &[]).await?;
             let kind = if is_directory { ExpectedKind::Directory } else { ExpectedKind::NoDirectory };
             let removed = unless_killed(self.client.remove(path, kind, user)).await;
             self.pending.avoid_delegation_if_unknown(place.0, &removed);
@@ -73,7 +83,7 @@ impl Mount {
         // Forget the name now. Otherwise returning the delegation would invalidate it, and could block on the
         // directory's lock, which the kernel holds during `rmdir`.
         if check_not_killed().is_ok() {
-            self.view.on_removed(place);
+            self.view.on_name_removed(place);
         }
         Ok(())
     }
@@ -92,7 +102,10 @@ impl Mount {
             self.view.recent_names().record(&moved, new, None);
             return Ok(());
         }
-        let _guard = self.pending.flush_for(&[Name::Unlinked(&old), Name::Unlinked(&new)], &[]).await?;
+        let _guard = self
+            .pending
+            .flush_for_change(&[AffectedName::Unlinked(&old), AffectedName::Unlinked(&new)], &[])
+            .await?;
         let renamed = match flags {
             _ if moves => unless_killed(self.client.move_name(from, to, replace, user)).await.map(Some),
             RenameFlags::RENAME_EXCHANGE => {
@@ -113,9 +126,9 @@ impl Mount {
         if let Some(linked) = self.pending.try_link_delayed(id, &place).await? {
             return Ok(linked);
         }
-        let _guard = self.pending.flush_delayed_for(&[Name::Other(&place)], &[id]).await?;
+        let _guard = self.pending.flush_delayed_for(&[AffectedName::NewOrDirectory(&place)], &[id]).await?;
         // The masters refuse delayed changes of a file that also has a name outside this mount's delegations.
-        self.pending.on_linked(id).await?;
+        self.pending.prepare_link(id).await?;
         let known = self.client.look_up_inode(id).await?;
         if known.attr.links == 0 {
             return Err(Errno::ENOENT);

@@ -1,6 +1,6 @@
 //! Opens files.
 
-use crate::Cache;
+use crate::CacheMode;
 use crate::handles::early_reads::{FirstRead, PREFETCH_BYTES};
 use crate::handles::is_writer;
 use crate::handles::small_files::is_small_and_sealed;
@@ -36,7 +36,7 @@ impl Mount {
             }
             Ok(())
         };
-        caller.finish(opened, move |()| unused.close(id, handle)).await
+        caller.run_killable(opened, move |()| unused.close(id, handle)).await
     }
 
     async fn look_up_and_open(&self, id: FileId, handle: FileHandle, flags: i32) -> Outcome<()> {
@@ -44,9 +44,9 @@ impl Mount {
         if let Some(seen) = self.pending.try_open_delegated(id, handle).await? {
             let open = self.handles.get(id);
             let contents =
-                self.pending.contents().filter(|_| !is_writer(handle) && !self.handles.is_used(id));
+                self.pending.new_file_cache().filter(|_| !is_writer(handle) && !self.handles.has_handles(id));
             let first =
-                contents.and_then(|contents| contents.get(id, seen.attr.length)).map(FirstRead::Known);
+                contents.and_then(|contents| contents.get(id, seen.attr.length)).map(FirstRead::Cached);
             self.open_with_stat(&seen, requested_at, handle, open, first).await;
             return Ok(());
         }
@@ -83,12 +83,12 @@ impl Mount {
     /// Whether a program that opens a file will probably request its first bytes: it is small, and the kernel has no pages
     /// of it.
     fn will_be_read(&self, attr: &Attr) -> bool {
-        self.cache != Cache::Strict && attr.length <= PREFETCH_BYTES.into() && self.is_unread(attr.file)
+        self.cache != CacheMode::Strict && attr.length <= PREFETCH_BYTES.into() && self.is_unread(attr.file)
     }
 
     fn is_unread(&self, file: FileId) -> bool {
         self.handles.get(file).is_none()
-            && self.view.inodes().view(file, |view| view.has_pages()) != Some(true)
+            && self.view.inodes().with_view(file, |view| view.has_pages()) != Some(true)
     }
 
     /// Takes the prefetched data of a small file, and prefetches the files likely to be opened next.
@@ -108,7 +108,7 @@ impl Mount {
     /// complete at its close. With `--strict`, a seal would save little, and cost each later overwrite a
     /// report to the masters.
     pub(super) fn seal_after_close(&self, file: FileId) {
-        self.handles.set_must_seal(file, self.cache != Cache::Strict);
+        self.handles.set_must_seal(file, self.cache != CacheMode::Strict);
     }
 
     /// Opens a file that was looked up at `requested_at`. `early` is its prefetched read. `before` is its `OpenFile`

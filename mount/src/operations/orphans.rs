@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// When space is short, the masters delete orphans that were not extended for `ORPHAN_UNEXTENDED_FULL_MS`.
-const EXTEND_EVERY: Duration = Duration::from_millis(common::limits::ORPHAN_UNEXTENDED_FULL_MS / 4);
+const EXTEND_ORPHANS_EVERY: Duration = Duration::from_millis(common::limits::ORPHAN_UNEXTENDED_FULL_MS / 4);
 /// Limits the named files that are checked for deletion per interval. The kernel can cache millions.
-const CHECKED_MAX: usize = 10_000;
+const CHECKED_FILES_MAX: usize = 10_000;
 
 impl Mount {
     /// Keeps unlinked files alive while they are in use. Runs until the mount ends.
@@ -35,9 +35,9 @@ impl Mount {
                 tracing::warn!(%error, "cannot keep deleted files that are in use; the masters delete them after one to ten minutes");
             }
             // After a whole interval, no reply about a file that was already unnamed can still be in flight.
-            before.retain(|file| unnamed.binary_search(file).is_ok() && !self.handles.is_used(*file));
-            self.view.forget_unknown(std::mem::replace(&mut before, unnamed)).await;
-            tokio::time::sleep(EXTEND_EVERY).await;
+            before.retain(|file| unnamed.binary_search(file).is_ok() && !self.handles.has_handles(*file));
+            self.view.forget_unknown_inodes(std::mem::replace(&mut before, unnamed)).await;
+            tokio::time::sleep(EXTEND_ORPHANS_EVERY).await;
         }
     }
 
@@ -45,10 +45,10 @@ impl Mount {
         let mut after = FileId(0);
         // The kernel forgets a file shortly after its name is invalidated. An extension in between would keep
         // the file for `ORPHAN_MS`, so the two loops are staggered.
-        tokio::time::sleep(EXTEND_EVERY / 2).await;
+        tokio::time::sleep(EXTEND_ORPHANS_EVERY / 2).await;
         loop {
-            let inodes = self.view.inodes().named_files(after, CHECKED_MAX);
-            after = inodes.get(CHECKED_MAX - 1).copied().unwrap_or(FileId(0));
+            let inodes = self.view.inodes().named_files(after, CHECKED_FILES_MAX);
+            after = inodes.get(CHECKED_FILES_MAX - 1).copied().unwrap_or(FileId(0));
             // Snapshots never change. With write-behind, a new file has no name at the masters for a moment.
             let may_be_deleted =
                 |file: &FileId| file.snapshot_and_file().0 == 0 && !self.pending.has_unsent_name(*file);
@@ -59,7 +59,7 @@ impl Mount {
                     self.view.invalidate_name(directory, name).await;
                 }
             }
-            tokio::time::sleep(EXTEND_EVERY).await;
+            tokio::time::sleep(EXTEND_ORPHANS_EVERY).await;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Reads open files.
 
-use crate::Cache;
+use crate::CacheMode;
 use crate::kernel::{Errno, Outcome};
 use crate::operations::Mount;
 use bytes::Bytes;
@@ -11,8 +11,8 @@ impl Mount {
     /// Reads from the disk of a store on this machine, on the calling thread.
     pub fn read_local(&self, id: FileId, offset: u64, out: &mut [u8], uncached: Uncached) -> LocalRead {
         match self.open_file(id) {
-            Ok(file) if self.cache != Cache::Strict => match file.try_read(offset, out, uncached) {
-                LocalRead::Read(len) if len < out.len() && self.is_longer(id, offset + len as u64) => {
+            Ok(file) if self.cache != CacheMode::Strict => match file.try_read(offset, out, uncached) {
+                LocalRead::Read(len) if len < out.len() && self.is_longer_than(id, offset + len as u64) => {
                     LocalRead::Not
                 }
                 here => here,
@@ -22,16 +22,16 @@ impl Mount {
     }
 
     /// Whether a range can be located on a local disk. Asks a server if necessary.
-    pub async fn is_placed(&self, id: FileId, offset: u64, len: u32) -> bool {
+    pub async fn is_on_local_disk(&self, id: FileId, offset: u64, len: u32) -> bool {
         match self.open_file(id) {
-            Ok(file) if self.cache != Cache::Strict => file.is_placed(offset, len.into()).await,
+            Ok(file) if self.cache != CacheMode::Strict => file.is_placed(offset, len.into()).await,
             _ => false,
         }
     }
 
     pub async fn read(&self, id: FileId, offset: u64, len: u32) -> Outcome<Vec<Bytes>> {
         let file = self.open_file(id)?;
-        if self.cache == Cache::Strict {
+        if self.cache == CacheMode::Strict {
             file.revalidate(None).await;
         }
         // Answer a read at the end locally: the masters may not know a delegated file yet.
@@ -43,7 +43,7 @@ impl Mount {
         let read = async || file.read(offset, len.into()).await.map_err(Errno::from);
         let ends_early = |parts: &[Bytes]| {
             let found: usize = parts.iter().map(Bytes::len).sum();
-            found < len as usize && self.is_longer(id, offset + found as u64)
+            found < len as usize && self.is_longer_than(id, offset + found as u64)
         };
         let early = match offset {
             0 => self.handles.early_reads().take(id),
@@ -64,14 +64,14 @@ impl Mount {
             parts = read().await?;
             if ends_early(&parts) {
                 let length = file.length().await?;
-                self.view.inodes().view(id, |view| view.ended_early(boot_time(), requested_at, length));
+                self.view.inodes().with_view(id, |view| view.ended_early(boot_time(), requested_at, length));
             }
         }
         Ok(parts)
     }
 
     /// Whether a file is known to be longer than this. The kernel takes a short read for the end of the file.
-    fn is_longer(&self, id: FileId, length: u64) -> bool {
-        self.view.inodes().view(id, |view| view.length() > length) == Some(true)
+    fn is_longer_than(&self, id: FileId, length: u64) -> bool {
+        self.view.inodes().with_view(id, |view| view.length() > length) == Some(true)
     }
 }

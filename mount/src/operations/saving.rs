@@ -11,35 +11,40 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval for lowering the dirty marks of files that were flushed in the background.
-const LOWER_MARKS_EVERY: Duration = Duration::from_secs(1);
+const LOWER_DIRTY_MARKS_EVERY: Duration = Duration::from_secs(1);
 
 impl Mount {
     /// Raises a file's dirty mark for a change. Returns `None` if the file is not open, and so nothing is
     /// deferred.
     pub(super) fn begin_change(&self, id: FileId, unsaved: Unsaved) -> Option<DirtyGuard> {
-        self.handles.unsaved(id).map(|(_, mark)| mark.begin(unsaved))
+        self.handles.file_and_mark(id).map(|(_, mark)| mark.begin_change(unsaved))
     }
 
     /// Runs `change` with the file's dirty mark raised to at least `unsaved`.
-    pub(super) async fn change<T>(&self, id: FileId, unsaved: Unsaved, change: impl Future<Output = T>) -> T {
+    pub(super) async fn with_dirty_mark<T>(
+        &self,
+        id: FileId,
+        unsaved: Unsaved,
+        change: impl Future<Output = T>,
+    ) -> T {
         let changing = self.begin_change(id, unsaved);
         let changed = change.await;
         drop(changing);
-        self.lower_mark(id);
+        self.lower_dirty_mark(id);
         changed
     }
 
     /// Lowers a file's dirty mark. The mark stays after a failed write, since the error reply may never reach
     /// the kernel.
-    pub(super) fn lower_mark(&self, id: FileId) {
+    pub(super) fn lower_dirty_mark(&self, id: FileId) {
         self.lower_mark_ignoring(id, KnownErrors::default());
     }
 
     /// Like `lower_mark`, but the `known` errors do not keep the mark raised. Returns `false` if a change is in
     /// progress.
     pub(super) fn lower_mark_ignoring(&self, id: FileId, known: KnownErrors) -> bool {
-        let Some((file, mark)) = self.handles.unsaved(id) else { return true };
-        mark.lower_mark(|| if self.has_unsent(id) { Unsaved::Data } else { file.unsaved(known) })
+        let Some((file, mark)) = self.handles.file_and_mark(id) else { return true };
+        mark.lower_mark(|| if self.has_unsent_metadata(id) { Unsaved::Data } else { file.unsaved(known) })
     }
 
     /// Like `lower_mark`, but waits if another task, such as the flush timer, holds the file's mutex.
@@ -48,16 +53,17 @@ impl Mount {
         let known = KnownErrors::default();
         if self.lower_mark_ignoring(id, known)
             && let Some((file, mark)) =
-                self.handles.unsaved(id).filter(|(_, mark)| mark.get() == Unsaved::Data)
+                self.handles.file_and_mark(id).filter(|(_, mark)| mark.get() == Unsaved::Data)
         {
-            let lower =
-                |found| _ = mark.lower_mark(|| if self.has_unsent(id) { Unsaved::Data } else { found });
+            let lower = |found| {
+                _ = mark.lower_mark(|| if self.has_unsent_metadata(id) { Unsaved::Data } else { found })
+            };
             file.tell_unsaved(known, lower).await;
         }
     }
 
     /// Whether the masters lack the name or the attributes of a new file.
-    fn has_unsent(&self, id: FileId) -> bool {
+    fn has_unsent_metadata(&self, id: FileId) -> bool {
         self.pending.new_files().has_unsent(id) || self.pending.has_unsent_name(id)
     }
 
@@ -80,7 +86,7 @@ impl Mount {
         self.pending.flush_all().await?;
         saved.and(self.client.send_reports().await)?;
         let files = self.handles.unsaved_files();
-        files.iter().for_each(|file| self.lower_mark(*file));
+        files.iter().for_each(|file| self.lower_dirty_mark(*file));
         let mut open = files.into_iter().filter_map(|file| self.handles.get(file));
         let unreported = open.find_map(|file| file.untold_error(file.known_errors()));
         self.handles.losses().report_for_mount().or(unreported.map(Into::into)).map_or(Ok(()), Err)
@@ -89,8 +95,8 @@ impl Mount {
     /// Lowers the dirty marks periodically, until the mount ends.
     pub async fn lower_marks_periodically(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOWER_MARKS_EVERY).await;
-            self.handles.unsaved_files().into_iter().for_each(|file| self.lower_mark(file));
+            tokio::time::sleep(LOWER_DIRTY_MARKS_EVERY).await;
+            self.handles.unsaved_files().into_iter().for_each(|file| self.lower_dirty_mark(file));
         }
     }
 }

@@ -2,15 +2,16 @@
 
 use crate::kernel::Outcome;
 use crate::operations::Mount;
-use crate::view::replies::Space;
+use crate::view::replies::StatfsSpace;
 use common::wire::path::inode_path;
 use common::{Code, FileId};
 
 impl Mount {
     /// The size and the free space for an inode, in bytes. `root` is the mounted directory.
-    pub async fn space(&self, id: FileId, root: FileId) -> Outcome<Space> {
+    pub async fn space(&self, id: FileId, root: FileId) -> Outcome<StatfsSpace> {
         // Query the parent directory: a request about a file would recall the directory's delegation.
-        let requested_at = self.pending.known_above(self.view.inodes().directory_of_file(id).unwrap_or(id));
+        let requested_at =
+            self.pending.nearest_sent_inode(self.view.inodes().directory_of_file(id).unwrap_or(id));
         match self.space_of(requested_at).await {
             // The inode is in a snapshot, or was deleted.
             Err(error) if requested_at != root && error.code() == Some(Code::NoSuchFileId) => {
@@ -20,9 +21,9 @@ impl Mount {
         }
     }
 
-    async fn space_of(&self, id: FileId) -> client::Result<Space> {
+    async fn space_of(&self, id: FileId) -> client::Result<StatfsSpace> {
         if let Some(space) = self.client.space(&inode_path(id)).await? {
-            return Ok(Space { total: space.total, free: space.free });
+            return Ok(StatfsSpace { total: space.total, free: space.free });
         }
         let stores = self.client.stores().await?;
         let policy = self.client.policy(&inode_path(id)).await?;
@@ -30,6 +31,6 @@ impl Mount {
         let live = || stores.iter().filter(|s| s.up);
         let capacity: u64 = live().map(|s| s.capacity).sum();
         let used: u64 = live().map(|s| s.used).sum();
-        Ok(Space { total: capacity / replicas, free: capacity.saturating_sub(used) / replicas })
+        Ok(StatfsSpace { total: capacity / replicas, free: capacity.saturating_sub(used) / replicas })
     }
 }

@@ -1,7 +1,7 @@
 //! Restores the previous worker's state, and prepares the hand-over to the next worker.
 
 use crate::handles::{LossKind, is_writer, unsaved};
-use crate::journal::{Inherited, Journal, Kind};
+use crate::journal::{InheritedRecords, Journal, RecordKind};
 use crate::operations::{Mount, SEAL_TIMEOUT};
 use client::{Error, KnownErrors, OpenFile, Unsaved};
 use common::{ClientId, Feature, FileId};
@@ -14,25 +14,29 @@ impl Mount {
     ///
     /// # Errors
     /// The masters do not answer. The journal is then unchanged.
-    pub async fn resume(&self, journal: &Arc<Journal>, inherited: &mut Inherited) -> client::Result<()> {
+    pub async fn resume(
+        &self,
+        journal: &Arc<Journal>,
+        inherited: &mut InheritedRecords,
+    ) -> client::Result<()> {
         // Fence the previous worker: its late request could give back a claim that this worker has
         // reacquired.
-        for [low, high] in inherited.peek(Kind::Client) {
+        for [low, high] in inherited.peek(RecordKind::Client) {
             self.client.fence(ClientId(u128::from(high) << 64 | u128::from(low))).await?;
         }
-        let has_files = !inherited.peek::<0>(Kind::Handle).is_empty();
+        let has_files = !inherited.peek::<0>(RecordKind::Handle).is_empty();
         let may_be_described = has_files && self.client.status().await?.has(Feature::BeginWrite);
         self.locks.fence_last_worker(journal, inherited).await?;
 
-        inherited.take::<2>(Kind::Client).for_each(drop);
-        let record = journal.add(Kind::Client, &[0, 0], &[]);
+        inherited.take::<2>(RecordKind::Client).for_each(drop);
+        let record = journal.add(RecordKind::Client, &[0, 0], &[]);
         self.client.watch_id(move |id| {
-            record.set(0, id.0 as u64);
-            record.set(1, (id.0 >> 64) as u64);
+            record.set_word(0, id.0 as u64);
+            record.set_word(1, (id.0 >> 64) as u64);
         });
         let open = |file, chunk_bytes| OpenFile::resumed(&self.client, file, chunk_bytes, may_be_described);
         let handles = self.handles.resume(inherited, open);
-        let marks: Vec<_> = unsaved::inherit(inherited).collect();
+        let marks: Vec<_> = unsaved::inherit_marks(inherited).collect();
         let lost: Vec<FileId> = marks
             .iter()
             .filter(|(_, unsaved, _)| *unsaved == Unsaved::Data)
@@ -40,11 +44,11 @@ impl Mount {
             .collect();
         for &file in &lost {
             // Read-only handles fail, too, but only writers block the file for other programs.
-            self.handles.lose(file, |_| true);
+            self.handles.mark_lock_lost(file, |_| true);
             self.handles.mark_lost(file, LossKind::Data, |number| is_writer(FileHandle(number)));
         }
         let locked: Vec<FileId> =
-            inherited.peek(Kind::Claim).into_iter().map(|[file]| FileId(file)).collect();
+            inherited.peek(RecordKind::LockClaim).into_iter().map(|[file]| FileId(file)).collect();
         self.pending.resume(journal, inherited);
         // Report first: other clients must see the new modification times when they get the locks.
         self.report_unsaved(marks.iter().map(|(file, ..)| *file).collect()).await;
@@ -66,7 +70,7 @@ impl Mount {
     }
 
     /// Closes a handle whose worker died before replying to the `open`.
-    pub fn close_unanswered(&self, handle: FileHandle) {
+    pub fn close_unsent_handle(&self, handle: FileHandle) {
         self.handles.file_of(handle.0).inspect(|file| self.close(*file, handle));
     }
 
@@ -76,7 +80,7 @@ impl Mount {
     /// Servers do not answer.
     pub async fn save_all(&self) -> Result<(), String> {
         let mut saved = self.flush_open_files().await;
-        if self.pending.flush_all().await.is_err() && self.pending.check_lost().is_ok() {
+        if self.pending.flush_all().await.is_err() && self.pending.check_not_lost().is_ok() {
             return Err("the masters do not take delayed changes".into());
         }
         saved.push(self.client.send_reports().await);
@@ -92,11 +96,11 @@ impl Mount {
 
     /// Lowers all dirty marks after `save_all`, while no request is in progress. Returns whether everything
     /// that can be flushed is flushed.
-    pub fn lower_all_marks(&self) -> bool {
+    pub fn lower_all_dirty_marks(&self) -> bool {
         self.handles.record_errors();
         self.handles.unsaved_files().into_iter().all(|id| {
-            let Some((_, mark)) = self.handles.unsaved(id) else { return true };
-            let is_hopeless = || self.pending.check_lost().is_err();
+            let Some((_, mark)) = self.handles.file_and_mark(id) else { return true };
+            let is_hopeless = || self.pending.check_not_lost().is_err();
             self.lower_mark_ignoring(id, KnownErrors::ALL) && (mark.get() < Unsaved::Data || is_hopeless())
         })
     }

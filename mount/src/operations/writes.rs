@@ -1,6 +1,6 @@
 //! Changes the data of open files: writes, copies by reference, and allocations.
 
-use crate::Cache;
+use crate::CacheMode;
 use crate::kernel::{CallingProcess, Errno, Outcome, check_not_killed};
 use crate::operations::Mount;
 use crate::view::file_views::{OverwriteGuard, WriteGuard};
@@ -19,7 +19,7 @@ const CLONE_BYTES_MAX: u64 = 1 << 30;
 /// The largest pages that kernels use.
 const PAGE_BYTES_MAX: u64 = 64 << 10;
 /// The modes of fallocate(2) that replace data.
-const ZEROING: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
+const ZEROING_MODES: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
 
 #[derive(Clone, Copy)]
 pub struct WriteRequest {
@@ -54,17 +54,17 @@ pub enum WriteStart<F> {
 }
 
 /// The first step of a write that has to wait.
-enum SlowStep {
+enum SlowWriteStep {
     WriteUnbuffered(Bytes),
     FlushFullBuffer(Option<ReadRace>),
-    Repair(ReadRace),
+    RepairRace(ReadRace),
 }
 
 /// A read may have overtaken a write, and filled the page cache with old data.
 struct ReadRace {
     overwriting: OverwriteGuard,
     /// The data to write again, if invalidating the pages is not enough.
-    rewrite: Option<Bytes>,
+    data_to_rewrite: Option<Bytes>,
 }
 
 impl Mount {
@@ -78,18 +78,20 @@ impl Mount {
         let end = offset.saturating_add(data.len() as u64);
         // An append is durable before the reply, so a crash can lose only its modification time.
         let changing = self.begin_change(id, if request.appends() { Unsaved::Time } else { Unsaved::Data });
-        let data = &*if is_write_back { self.view.written_back(id, offset, data) } else { data.into() };
+        let data = &*if is_write_back { self.view.write_back_data(id, offset, data) } else { data.into() };
         let len = data.len();
-        if let Some(contents) = self.pending.contents() {
+        if let Some(contents) = self.pending.new_file_cache() {
             // The cluster chooses the offset of an append, so the cached contents become unknown.
-            contents.written(id, if request.appends() { u64::MAX } else { offset }, data);
+            contents.on_written(id, if request.appends() { u64::MAX } else { offset }, data);
         }
         let writing = if is_write_back { None } else { self.view.begin_write(id, end, path) };
 
         let step = match self.try_buffer(request, data) {
-            Gathered::Not => SlowStep::WriteUnbuffered(Bytes::copy_from_slice(data)),
-            Gathered::Full => SlowStep::FlushFullBuffer(self.find_read_race(request, data)),
-            Gathered::Taken if let Some(race) = self.find_read_race(request, data) => SlowStep::Repair(race),
+            Gathered::Not => SlowWriteStep::WriteUnbuffered(Bytes::copy_from_slice(data)),
+            Gathered::Full => SlowWriteStep::FlushFullBuffer(self.find_read_race(request, data)),
+            Gathered::Taken if let Some(race) = self.find_read_race(request, data) => {
+                SlowWriteStep::RepairRace(race)
+            }
             Gathered::Taken => {
                 let Some(invalidation) = writing.and_then(WriteGuard::commit) else {
                     return WriteStart::Done;
@@ -102,32 +104,37 @@ impl Mount {
         let rest = async move {
             let len = mount.finish_write(request, step, len).await?;
             drop(changing);
-            mount.lower_mark(id);
+            mount.lower_dirty_mark(id);
             Ok(len)
         };
         let outcome = async move {
-            let len = caller.finish(rest, drop).await;
+            let len = caller.run_killable(rest, drop).await;
             let end = offset + len.unwrap_or(0) as u64;
-            WriteGuard::finish(writing.map(|writing| writing.ended_at(end)), len).await
+            WriteGuard::finish(writing.map(|writing| writing.with_end(end)), len).await
         };
         WriteStart::Pending(outcome.right_future())
     }
 
     /// Continues a write of `len` bytes at `step`. Returns how many bytes were written.
-    async fn finish_write(&self, request: WriteRequest, step: SlowStep, mut len: usize) -> Outcome<usize> {
+    async fn finish_write(
+        &self,
+        request: WriteRequest,
+        step: SlowWriteStep,
+        mut len: usize,
+    ) -> Outcome<usize> {
         let id = request.id;
         let race = match step {
-            SlowStep::WriteUnbuffered(data) => {
+            SlowWriteStep::WriteUnbuffered(data) => {
                 len = self.write_unbuffered(request, &data).await?;
                 self.find_read_race(request, &data[..len])
             }
-            SlowStep::FlushFullBuffer(race) => {
+            SlowWriteStep::FlushFullBuffer(race) => {
                 self.open_file(id)?.send_gathered().await.inspect_err(|_| self.forget_contents(id))?;
                 race
             }
-            SlowStep::Repair(race) => Some(race),
+            SlowWriteStep::RepairRace(race) => Some(race),
         };
-        let Some(ReadRace { mut overwriting, rewrite }) = race else { return Ok(len) };
+        let Some(ReadRace { mut overwriting, data_to_rewrite: rewrite }) = race else { return Ok(len) };
         if let Some(data) = rewrite {
             return OverwriteGuard::run_invalidating(Some(overwriting), self.write_to_file(request, &data))
                 .await;
@@ -142,10 +149,10 @@ impl Mount {
         if path == WritePath::Direct || is_write_back {
             return None;
         }
-        let (overwriting, must_repeat) = self.view.check_buffered(id, offset, data, caller.0)?;
+        let (overwriting, must_repeat) = self.view.check_buffered_write(id, offset, data, caller.0)?;
         // Never repeat an append: its data would appear twice.
         let repeats = must_repeat && !request.appends();
-        Some(ReadRace { overwriting, rewrite: repeats.then(|| Bytes::copy_from_slice(data)) })
+        Some(ReadRace { overwriting, data_to_rewrite: repeats.then(|| Bytes::copy_from_slice(data)) })
     }
 
     /// Tries to buffer a write without blocking the FUSE thread. Most sequential writes need nothing more.
@@ -159,9 +166,9 @@ impl Mount {
         match self.open_file(id) {
             Ok(file)
                 if !at_once
-                    && self.cache != Cache::Strict
+                    && self.cache != CacheMode::Strict
                     && !self.pending.must_send_before_write(id, offset.saturating_add(data.len() as u64))
-                    && self.pending.check_lost().is_ok()
+                    && self.pending.check_not_lost().is_ok()
                     && !self.pending.new_files().has_unsent(file.file()) =>
             {
                 let gathered = file.try_gather(offset, data);
@@ -195,7 +202,7 @@ impl Mount {
     async fn write_to_file(&self, request: WriteRequest, data: &[u8]) -> Outcome<usize> {
         let WriteRequest { id, handle, offset, flags, .. } = request;
         let file = self.open_file(id)?;
-        self.pending.check_lost()?;
+        self.pending.check_not_lost()?;
         if self.pending.must_send_before_write(id, offset.saturating_add(data.len() as u64)) {
             self.pending.flush_inode(id).await?;
         }
@@ -216,7 +223,7 @@ impl Mount {
             self.write_what_fits(&file, request, data).await?
         };
         self.pending.on_written(id, offset.saturating_add(len as u64));
-        if flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.cache == Cache::Strict {
+        if flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.cache == CacheMode::Strict {
             self.sync_write(id, handle, others).await?;
             self.pending.flush_all().await?;
         }
@@ -248,7 +255,7 @@ impl Mount {
     }
 
     /// Copies a range between open files by reference, as far as possible. Returns the bytes copied.
-    pub async fn copy(
+    pub async fn copy_range(
         self: Arc<Self>,
         from: FileId,
         range: Range<u64>,
@@ -262,16 +269,16 @@ impl Mount {
             self.view.begin_write(to, at.saturating_add(range.end - range.start), WritePath::Direct);
         let cloned = async move {
             self.clear_set_ids(to, keeps_set_ids).await?;
-            self.change(to, Unsaved::Data, self.clone_range(from, range, to, at)).await
+            self.with_dirty_mark(to, Unsaved::Data, self.clone_range(from, range, to, at)).await
         };
         // After `EOPNOTSUPP` the kernel copies the data itself, through its page cache.
-        let len = caller.finish(cloned, drop).await;
+        let len = caller.run_killable(cloned, drop).await;
         let len = len.and_then(|len| if len > 0 { Ok(len) } else { Err(Errno::EOPNOTSUPP) });
-        WriteGuard::finish(writing.map(|writing| writing.ended_at(at + len.unwrap_or(0))), len).await
+        WriteGuard::finish(writing.map(|writing| writing.with_end(at + len.unwrap_or(0))), len).await
     }
 
     async fn clone_range(&self, from: FileId, range: Range<u64>, to: FileId, at: u64) -> Outcome<u64> {
-        if self.is_small(from) && self.is_small_and_unsent(to) {
+        if self.is_small_file(from) && self.is_small_and_unsent(to) {
             // A copy by reference would have to wait until the masters know the new file, which takes longer.
             return Ok(0);
         }
@@ -282,10 +289,10 @@ impl Mount {
         }
         self.forget_contents(to);
         self.pending.flush_inode(from).await?;
-        let _guard = self.pending.flush_for(&[], &[to]).await?;
+        let _guard = self.pending.flush_for_change(&[], &[to]).await?;
         let (from, to) = (self.open_file(from)?, self.open_file(to)?);
         check_not_killed()?;
-        if self.cache == Cache::Strict {
+        if self.cache == CacheMode::Strict {
             from.revalidate(None).await;
             to.revalidate(None).await;
         }
@@ -301,22 +308,23 @@ impl Mount {
         keeps_set_ids: bool,
         caller: CallingProcess,
     ) -> Outcome<()> {
-        if mode & !(libc::FALLOC_FL_KEEP_SIZE | ZEROING) != 0 {
+        if mode & !(libc::FALLOC_FL_KEEP_SIZE | ZEROING_MODES) != 0 {
             return Err(Errno::EOPNOTSUPP);
         }
         let extends = mode & libc::FALLOC_FL_KEEP_SIZE == 0;
         let writing = extends.then(|| self.view.begin_write(id, range.end, WritePath::Direct)).flatten();
         let allocated = async move {
             self.clear_set_ids(id, keeps_set_ids).await?;
-            let overwriting =
-                (mode & ZEROING != 0).then(|| self.view.begin_overwrite(id, range.clone(), None)).flatten();
+            let overwriting = (mode & ZEROING_MODES != 0)
+                .then(|| self.view.begin_overwrite(id, range.clone(), None))
+                .flatten();
             OverwriteGuard::run_invalidating(
                 overwriting,
-                self.change(id, Unsaved::Data, self.zero_or_extend(id, handle, range, mode)),
+                self.with_dirty_mark(id, Unsaved::Data, self.zero_or_extend(id, handle, range, mode)),
             )
             .await
         };
-        WriteGuard::finish(writing, caller.finish(allocated, drop).await).await
+        WriteGuard::finish(writing, caller.run_killable(allocated, drop).await).await
     }
 
     async fn zero_or_extend(
@@ -328,10 +336,10 @@ impl Mount {
     ) -> Outcome<()> {
         let file = self.open_file(id)?;
         self.forget_contents(id);
-        let _guard = self.pending.flush_for(&[], &[id]).await?;
+        let _guard = self.pending.flush_for_change(&[], &[id]).await?;
         check_not_killed()?;
         let others = file.known_errors();
-        if mode & ZEROING == 0 {
+        if mode & ZEROING_MODES == 0 {
             // Programs allocate to learn early that their data will not fit.
             self.client.check_room(id, file.length().await?, range.clone()).await?;
             check_not_killed()?;
@@ -340,10 +348,10 @@ impl Mount {
         if mode & libc::FALLOC_FL_KEEP_SIZE == 0 {
             file.extend(range.end).await?;
         }
-        if mode & ZEROING != 0 {
+        if mode & ZEROING_MODES != 0 {
             file.zero(range).await?;
         }
-        if self.cache == Cache::Strict {
+        if self.cache == CacheMode::Strict {
             self.sync_write(id, handle, others).await?;
         }
         Ok(())
@@ -351,7 +359,7 @@ impl Mount {
 
     /// Discards the cached contents and attributes of a file, after any change other than a sequential write.
     pub(super) fn forget_contents(&self, id: FileId) {
-        self.view.repeated_getattr().forget(id);
-        self.pending.contents().iter().for_each(|contents| contents.forget(id));
+        self.view.getattr_cache().forget(id);
+        self.pending.new_file_cache().iter().for_each(|contents| contents.forget(id));
     }
 }

@@ -40,7 +40,7 @@ impl Mount {
             self.clear_foreign_set_gid(id, thread, gid).await?;
         }
         if self.set_mode_for_acl(id, name, value, thread).await? {
-            self.view.repeated_getattr().forget(id);
+            self.view.getattr_cache().forget(id);
             return Ok(());
         }
         self.change_xattr(id, name, Some(value), exists).await
@@ -63,7 +63,7 @@ impl Mount {
         value: Option<&[u8]>,
         exists: Option<bool>,
     ) -> Outcome<()> {
-        let _guard = self.pending.flush_for(&[], &[id]).await?;
+        let _guard = self.pending.flush_for_change(&[], &[id]).await?;
         unless_killed(self.client.set_xattr(inode_path(id), name, value, exists)).await?;
         if value.is_some() {
             self.view.inodes().record_xattr(id, name);

@@ -10,49 +10,50 @@ use std::time::{Duration, Instant};
 /// Delegation requests within this time of each other count as one burst.
 const BURST_GAP_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of remembered directories. With more, all are forgotten.
-const SEEN_MAX: usize = 4096;
+const SEEN_DIRECTORIES_MAX: usize = 4096;
 
 /// Tracks recent delegation requests to predict the next ones.
 #[derive(Default)]
 pub struct DelegationPredictor {
-    count: u32,
-    last: Option<Instant>,
+    burst_length: u32,
+    last_request_at: Option<Instant>,
     /// Directories that the kernel has found.
-    seen: HashMap<FileId, SeenDirectory>,
+    seen_dirs: HashMap<FileId, SeenDirectory>,
 }
 
 struct SeenDirectory {
     parent: FileId,
-    entries: u64,
+    entry_count: u64,
 }
 
 /// The delegations to prefetch after the one that a program needs.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PrefetchPlan {
-    pub left: usize,
+    pub directory_count: usize,
     /// The parent directory, unless it is large. Candidates lie in it, or below the needed directory.
     pub parent: Option<FileId>,
 }
 
 impl DelegationPredictor {
     pub fn record_directory(&mut self, directory: &Attr, parent: FileId) {
-        if self.seen.len() >= SEEN_MAX {
-            self.seen.clear();
+        if self.seen_dirs.len() >= SEEN_DIRECTORIES_MAX {
+            self.seen_dirs.clear();
         }
-        self.seen.insert(directory.file, SeenDirectory { parent, entries: directory.count });
+        self.seen_dirs.insert(directory.file, SeenDirectory { parent, entry_count: directory.count });
     }
 
     /// Called when a program needs an undelegated directory. Returns the delegations to prefetch, whose
     /// number grows with the length of the burst.
     pub fn plan_prefetch(&mut self, directory: FileId, now: Instant) -> Option<PrefetchPlan> {
-        let goes_on = self.last.is_some_and(|last| now.duration_since(last) < BURST_GAP_MAX);
-        self.count = if goes_on { self.count + 1 } else { 0 };
-        self.last = Some(now);
-        let parent = self.seen.get(&directory).map(|seen| seen.parent);
+        let goes_on = self.last_request_at.is_some_and(|last| now.duration_since(last) < BURST_GAP_MAX);
+        self.burst_length = if goes_on { self.burst_length + 1 } else { 0 };
+        self.last_request_at = Some(now);
+        let parent = self.seen_dirs.get(&directory).map(|seen| seen.parent);
         let is_small =
-            |parent: &FileId| self.seen.get(parent).is_some_and(|p| p.entries <= EARLY_ENTRIES_MAX);
-        let left = 4usize.pow(self.count.min(3));
-        (self.count > 0).then(|| PrefetchPlan { left, parent: parent.filter(is_small) })
+            |parent: &FileId| self.seen_dirs.get(parent).is_some_and(|p| p.entry_count <= EARLY_ENTRIES_MAX);
+        let left = 4usize.pow(self.burst_length.min(3));
+        (self.burst_length > 0)
+            .then(|| PrefetchPlan { directory_count: left, parent: parent.filter(is_small) })
     }
 }
 
@@ -68,7 +69,7 @@ mod tests {
         early.record_directory(&Attr { file: large, count: EARLY_ENTRIES_MAX + 1, ..ATTR }, root);
         early.record_directory(&Attr { file: parent, count: EARLY_ENTRIES_MAX, ..ATTR }, large);
         early.record_directory(&Attr { file: directory, ..ATTR }, parent);
-        let others = |left, parent| Some(PrefetchPlan { left, parent });
+        let others = |left, parent| Some(PrefetchPlan { directory_count: left, parent });
         assert_eq!(early.plan_prefetch(directory, now), None);
         assert_eq!(early.plan_prefetch(directory, now + BURST_GAP_MAX / 2), others(4, Some(parent)));
         assert_eq!(early.plan_prefetch(parent, now + BURST_GAP_MAX), others(16, None));

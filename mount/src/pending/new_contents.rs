@@ -8,20 +8,20 @@ use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 
 /// Size limit of the cache. Files that were read are evicted first, then the oldest.
-const BYTES_MAX: usize = 64 << 20;
-const FILES_MAX: usize = 32 << 10;
+const CACHE_BYTES_MAX: usize = 64 << 20;
+const CACHED_FILES_MAX: usize = 32 << 10;
 
 #[derive(Default)]
-struct State {
+struct CacheState {
     files: HashMap<FileId, Vec<u8>>,
     /// The eviction queue. It can contain duplicates, and files that are already evicted.
     eviction_queue: VecDeque<FileId>,
     bytes: usize,
 }
 
-impl State {
+impl CacheState {
     fn evict(&mut self) {
-        while self.bytes > BYTES_MAX || self.eviction_queue.len() > FILES_MAX {
+        while self.bytes > CACHE_BYTES_MAX || self.eviction_queue.len() > CACHED_FILES_MAX {
             let Some(oldest) = self.eviction_queue.pop_front() else { return };
             self.forget(oldest);
         }
@@ -36,11 +36,11 @@ impl State {
 
 /// Caches the complete contents of small new files.
 #[derive(Default)]
-pub struct NewContents(Mutex<State>);
+pub struct NewFileCache(Mutex<CacheState>);
 
-impl NewContents {
+impl NewFileCache {
     /// Starts caching a file that a program has created.
-    pub fn created(&self, file: FileId) {
+    pub fn on_created(&self, file: FileId) {
         let mut state = self.0.lock();
         state.files.insert(file, vec![]);
         state.eviction_queue.push_back(file);
@@ -48,7 +48,7 @@ impl NewContents {
     }
 
     /// Appends a sequential write to the cached contents. Any other write evicts the file.
-    pub fn written(&self, file: FileId, offset: u64, data: &[u8]) {
+    pub fn on_written(&self, file: FileId, offset: u64, data: &[u8]) {
         let mut state = self.0.lock();
         let Some(contents) = state.files.get_mut(&file) else { return };
         if offset == contents.len() as u64 && contents.len() + data.len() <= PREFETCH_BYTES as usize {
@@ -67,7 +67,7 @@ impl NewContents {
 
     /// Empties the cache, because other clients may change the files from now on.
     pub fn forget_all(&self) {
-        *self.0.lock() = State::default();
+        *self.0.lock() = CacheState::default();
     }
 
     /// The contents of a file that has this length.
@@ -89,32 +89,32 @@ mod tests {
 
     #[test]
     fn only_complete_contents_are_known_and_few_of_them() {
-        let all = NewContents::default();
+        let all = NewFileCache::default();
         let file = FileId(7);
-        all.written(file, 0, b"an older file");
+        all.on_written(file, 0, b"an older file");
         assert_eq!(all.get(file, 13), None);
-        all.created(file);
-        all.written(file, 0, b"new");
-        all.written(file, 3, b" file");
+        all.on_created(file);
+        all.on_written(file, 0, b"new");
+        all.on_written(file, 3, b" file");
         assert_eq!((all.get(file, 8), all.get(file, 9)), (Some(Bytes::from_static(b"new file")), None));
-        all.written(file, 4, b"F");
+        all.on_written(file, 4, b"F");
         assert_eq!(all.get(file, 8), None);
         for n in 0..2000 {
-            all.created(FileId(n));
-            all.written(FileId(n), 0, &[1; 60_000]);
+            all.on_created(FileId(n));
+            all.on_written(FileId(n), 0, &[1; 60_000]);
         }
         assert!(all.get(FileId(500), 60_000).is_none() && all.get(FileId(1999), 60_000).is_some());
         let state = all.0.lock();
         assert_eq!(state.bytes, state.files.values().map(Vec::len).sum());
-        assert!(state.bytes <= BYTES_MAX);
+        assert!(state.bytes <= CACHE_BYTES_MAX);
     }
 
     #[test]
     fn copies_do_not_push_out_files_that_are_yet_to_be_copied() {
-        let all = NewContents::default();
+        let all = NewFileCache::default();
         let create = |n| {
-            all.created(FileId(n));
-            all.written(FileId(n), 0, &[1; 60_000]);
+            all.on_created(FileId(n));
+            all.on_written(FileId(n), 0, &[1; 60_000]);
         };
         (0..1000).for_each(create);
         for n in (0..1000).rev() {

@@ -2,11 +2,11 @@
 //! `cp -p` and others set them by three calls, each of which would be an entry of the Raft log. The mount
 //! answers these calls itself, and sends the attributes to the masters in one request while the file's data
 //! is flushed. It sends them earlier if a program on this machine asks for the file or does anything else to
-//! it, and after `DEFER_MAX` in any case.
+//! it, and after `DEFER_TIME_MAX` in any case.
 
 use crate::kernel::attr::{apply_write_time, nanos};
 use crate::kernel::{EntryName, Outcome};
-use crate::pending::Pending;
+use crate::pending::PendingChanges;
 use client::{Attr, Changes, SetTime};
 use common::FileId;
 use common::wire::path::inode_path;
@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 /// The bits of a mode that let the group and all others read.
 const READ_BY_ALL: u32 = 0o044;
 /// The attributes are sent after this time, even if the file is not closed yet.
-const DEFER_MAX: Duration = Duration::from_millis(10);
+const DEFER_TIME_MAX: Duration = Duration::from_millis(10);
 /// Setting identical attributes within this time of the last change is skipped, and leaves the ctime as it
 /// is.
 const NO_OP_WINDOW: Duration = Duration::from_millis(100);
@@ -30,7 +30,7 @@ const NEW_FILES_MAX: usize = 1024;
 /// Entries of `sent_at` are kept this long, since replies to earlier requests can still arrive.
 const SENT_AT_RETENTION: Duration = Duration::from_secs(2);
 /// Old entries of `sent_at` are purged whenever its size is a multiple of this.
-const SENT_CLEANUP_EVERY: usize = 1024;
+const SENT_AT_PURGE_ENTRIES: usize = 1024;
 
 /// The deferred attributes of new files. A file stays here until it is closed, or changed other than by
 /// writes.
@@ -46,7 +46,7 @@ pub struct DeferredAttrs {
 struct NewFile {
     /// The thread that created the file, and the file's only name.
     creator_thread: u32,
-    place: EntryName,
+    name: EntryName,
     has_unsent: AtomicBool,
     state: AsyncMutex<DeferredState>,
 }
@@ -57,13 +57,13 @@ struct DeferredState {
     /// Changes that are not sent yet.
     changes: Option<Changes>,
     /// The request in flight with earlier changes, if any.
-    sending: Option<JoinHandle<()>>,
+    send_task: Option<JoinHandle<()>>,
     has_ended: bool,
 }
 
 impl DeferredState {
     fn of(attr: Attr) -> DeferredState {
-        DeferredState { attr, changes: None, sending: None, has_ended: false }
+        DeferredState { attr, changes: None, send_task: None, has_ended: false }
     }
 
     /// Whether a call sets only attributes that the file has, shortly after its last change: `rsync` sets on
@@ -105,7 +105,7 @@ impl DeferredState {
 
 impl NewFile {
     /// Sends the unsent changes through `send`, and waits for the reply. Also returns whether there were any.
-    /// If the caller is cancelled meanwhile (as in `Mount::entries`), the next caller waits for the same
+    /// If the caller is cancelled meanwhile (as in `Mount::list_entries`), the next caller waits for the same
     /// request: a second request could undo other clients' changes.
     async fn send_changes(
         &self,
@@ -114,13 +114,13 @@ impl NewFile {
         let mut deferred = self.state.lock().await;
         let mut had_any = false;
         loop {
-            if let Some(sending) = &mut deferred.sending {
+            if let Some(sending) = &mut deferred.send_task {
                 // The sending task reports its own errors.
                 let _ = sending.await;
-                (deferred.sending, had_any) = (None, true);
+                (deferred.send_task, had_any) = (None, true);
             }
             match deferred.changes.take() {
-                Some(changes) => deferred.sending = Some(send(changes)),
+                Some(changes) => deferred.send_task = Some(send(changes)),
                 None => return (deferred, had_any),
             }
         }
@@ -139,13 +139,18 @@ impl DeferredAttrs {
         let deferred = AsyncMutex::new(DeferredState::of(attr));
         files.insert(
             file,
-            Arc::new(NewFile { creator_thread, place, has_unsent: AtomicBool::new(false), state: deferred }),
+            Arc::new(NewFile {
+                creator_thread,
+                name: place,
+                has_unsent: AtomicBool::new(false),
+                state: deferred,
+            }),
         );
     }
 
-    pub(super) fn at(&self, place: &EntryName) -> Option<FileId> {
+    pub(super) fn file_named(&self, place: &EntryName) -> Option<FileId> {
         let files = self.files.lock();
-        files.iter().find_map(|(file, new)| (new.place == *place).then_some(*file))
+        files.iter().find_map(|(file, new)| (new.name == *place).then_some(*file))
     }
 
     fn get(&self, file: FileId) -> Option<Arc<NewFile>> {
@@ -169,20 +174,20 @@ impl DeferredAttrs {
     }
 
     /// Whether the reply to a request sent at `requested_at` may lack the file's deferred changes.
-    pub fn is_newer(&self, file: FileId, requested_at: Instant) -> bool {
+    pub fn is_reply_stale(&self, file: FileId, requested_at: Instant) -> bool {
         let was_sent_since = || self.sent_at.lock().get(&file).is_some_and(|sent| *sent >= requested_at);
         self.has_unsent(file) || was_sent_since()
     }
 
     fn record_sent(&self, file: FileId, now: Instant) {
         let mut sent_at = self.sent_at.lock();
-        if sent_at.len() >= SENT_CLEANUP_EVERY && sent_at.len().is_multiple_of(SENT_CLEANUP_EVERY) {
+        if sent_at.len() >= SENT_AT_PURGE_ENTRIES && sent_at.len().is_multiple_of(SENT_AT_PURGE_ENTRIES) {
             sent_at.retain(|_, at| now.duration_since(*at) < SENT_AT_RETENTION);
         }
         sent_at.insert(file, now);
     }
 
-    fn end(&self, file: FileId, new: &NewFile, deferred: &mut DeferredState) {
+    fn end_deferral(&self, file: FileId, new: &NewFile, deferred: &mut DeferredState) {
         deferred.has_ended = true;
         self.files.lock().remove(&file);
         if new.has_unsent.swap(false, Ordering::AcqRel) {
@@ -191,17 +196,17 @@ impl DeferredAttrs {
     }
 
     /// Ends a file's deferral unless it has unsent changes. Returns whether the deferral has ended.
-    pub fn try_end(&self, file: FileId) -> bool {
+    pub fn try_end_deferral(&self, file: FileId) -> bool {
         let Some(new) = self.get(file) else { return true };
         let Ok(mut deferred) = new.state.try_lock() else { return false };
-        if deferred.changes.is_none() && deferred.sending.is_none() {
-            self.end(file, &new, &mut deferred);
+        if deferred.changes.is_none() && deferred.send_task.is_none() {
+            self.end_deferral(file, &new, &mut deferred);
         }
         deferred.has_ended
     }
 }
 
-impl Pending {
+impl PendingChanges {
     /// Defers a change by the thread that created the file. Returns the attributes after it; none if the
     /// change is to be sent now.
     pub async fn defer_attrs(
@@ -231,7 +236,7 @@ impl Pending {
                 self.new_files.unsent_files.fetch_add(1, Ordering::AcqRel);
                 let pending = self.clone();
                 tokio::spawn(async move {
-                    tokio::time::sleep(DEFER_MAX).await;
+                    tokio::time::sleep(DEFER_TIME_MAX).await;
                     pending.send_deferred(id).await;
                 });
             }
@@ -257,7 +262,7 @@ impl Pending {
                         if hides_data {
                             // Fail the handles, or the program would write private data to a file whose mode
                             // is too permissive.
-                            handles.lose(id, |_| true);
+                            handles.mark_lock_lost(id, |_| true);
                         }
                         file.fails(error).await
                     }
@@ -272,7 +277,7 @@ impl Pending {
         if had_unsent {
             self.new_files.record_sent(id, Instant::now());
         }
-        self.new_files.end(id, &new, &mut deferred);
+        self.new_files.end_deferral(id, &new, &mut deferred);
         had_unsent
     }
 }
@@ -311,7 +316,7 @@ mod tests {
             tokio::spawn(async move { answer.notified().await })
         };
         let gives_up = timeout(Duration::ZERO, new.send_changes(send)).await.is_err();
-        assert!(gives_up && !attrs.try_end(ATTR.file), "a close has to wait for the masters");
+        assert!(gives_up && !attrs.try_end_deferral(ATTR.file), "a close has to wait for the masters");
         answer.notify_one();
         assert!(new.send_changes(send).await.1);
         assert!(!new.send_changes(send).await.1, "the masters have got it");
@@ -336,11 +341,15 @@ mod tests {
         let (attrs, requested_at) = (DeferredAttrs::default(), Instant::now());
         let sent = requested_at + NO_OP_WINDOW;
         attrs.record_sent(FileId(7), sent);
-        assert!(attrs.is_newer(FileId(7), requested_at) && !attrs.is_newer(FileId(8), requested_at));
-        assert!(!attrs.is_newer(FileId(7), sent + NO_OP_WINDOW));
-        (0..3 * SENT_CLEANUP_EVERY as u64)
+        assert!(
+            attrs.is_reply_stale(FileId(7), requested_at) && !attrs.is_reply_stale(FileId(8), requested_at)
+        );
+        assert!(!attrs.is_reply_stale(FileId(7), sent + NO_OP_WINDOW));
+        (0..3 * SENT_AT_PURGE_ENTRIES as u64)
             .for_each(|n| attrs.record_sent(FileId(100 + n), sent + SENT_AT_RETENTION));
-        assert!(!attrs.is_newer(FileId(7), requested_at) && attrs.is_newer(FileId(100), requested_at));
+        assert!(
+            !attrs.is_reply_stale(FileId(7), requested_at) && attrs.is_reply_stale(FileId(100), requested_at)
+        );
     }
 
     #[test]
@@ -350,9 +359,9 @@ mod tests {
         attrs.on_created(ATTR, place("a"), 0);
         assert!(attrs.get(file).is_none(), "the thread is not known");
         attrs.on_created(ATTR, place("a"), 3);
-        assert_eq!((attrs.at(&place("a")), attrs.at(&place("b"))), (Some(file), None));
+        assert_eq!((attrs.file_named(&place("a")), attrs.file_named(&place("b"))), (Some(file), None));
         let new = attrs.get(file).unwrap();
-        assert!(!attrs.has_unsent(file) && attrs.try_end(file) && attrs.get(file).is_none());
+        assert!(!attrs.has_unsent(file) && attrs.try_end_deferral(file) && attrs.get(file).is_none());
         assert!(new.state.try_lock().unwrap().has_ended, "a change that waits for the lock must see this");
         let more = (0..2 * NEW_FILES_MAX as u64).map(|n| Attr { file: FileId(n), ..ATTR });
         more.for_each(|attr| attrs.on_created(attr, place("a"), 3));

@@ -9,13 +9,13 @@ mod reserved;
 use crate::handles::Handles;
 use crate::kernel::{Errno, Outcome};
 use crate::pending::delegate_ahead::DelegationPredictor;
-use crate::pending::new_contents::NewContents;
+use crate::pending::new_contents::NewFileCache;
 use crate::pending::tree_removal::TreeRemoval;
 use client::write_behind::{AfterFailure, Change, DelegationRequest, Named, ReservedFile, WriteBehind};
 use client::{ChunkInfo, Client, Error, Policy, boot_time};
 use common::wire::delegation::DelegationReply;
 use common::{ClientId, Code, Feature, FileId, Time};
-use mark::{Core, CoreGuard};
+use mark::{CoreGuard, JournaledCore};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
@@ -25,17 +25,17 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, RwLock};
 
 /// When this timeout expires, the mount leaves its reserved files and delegations for the masters to reclaim.
-const END_WAIT: Duration = Duration::from_secs(2);
-const TICK: Duration = Duration::from_millis(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+const BATCH_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Pause after a request that the masters did not answer.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// This client counts as removed when the masters have refused it for this long. For a moment, a master that lacks the
 /// latest log entries can refuse a valid client.
-const REMOVED_AFTER: Duration = Duration::from_secs(5);
+const CLIENT_REMOVED_AFTER: Duration = Duration::from_secs(5);
 /// Timeout of the request that renews the delegations and polls for recalls.
 const RECALLS_TIMEOUT: Duration = Duration::from_secs(5);
 /// More inode numbers are reserved when fewer than this are left.
-const NUMBERS_LOW: u64 = 1024;
+const SPARE_INODES_MIN: u64 = 1024;
 /// The holder id of a mount that is not registered yet. Real ids are random.
 const NO_HOLDER: ClientId = ClientId(1);
 
@@ -43,52 +43,52 @@ const NO_HOLDER: ClientId = ClientId(1);
 pub struct WriteBehindSender {
     client: Client,
     handles: Arc<Handles>,
-    name: String,
-    core: Mutex<Core>,
+    mount_name: String,
+    core: Mutex<JournaledCore>,
     /// Whether the masters knew `Feature::WideDelegations` when the mount began.
-    is_wide: bool,
+    has_wide_delegations: bool,
     /// The id under which this mount holds its delegations.
     holder: Mutex<ClientId>,
     /// Reserved files for each policy.
-    files: Mutex<BTreeMap<Policy, VecDeque<Reserved>>>,
+    reserved_files: Mutex<BTreeMap<Policy, VecDeque<FileReservation>>>,
     /// The chunks of new files. With the exact length, programs can read the files without asking the masters.
-    chunks: Mutex<HashMap<FileId, ChunkInfo>>,
+    cached_chunks: Mutex<HashMap<FileId, ChunkInfo>>,
     reserve_lock: tokio::sync::Mutex<()>,
     /// Held shared during direct changes at the masters, and exclusively while a delegation is acquired and
     /// its directory listed.
     pub direct_changes: RwLock<()>,
     /// Directories whose delegation was refused: when, and whether the request was only a prefetch.
-    refused: Mutex<HashMap<FileId, (Instant, bool)>>,
+    refused_dirs: Mutex<HashMap<FileId, (Instant, bool)>>,
     request_lock: tokio::sync::Mutex<()>,
     prefetch_lock: tokio::sync::Mutex<()>,
     predictor: Mutex<DelegationPredictor>,
     tree_removal: Mutex<TreeRemoval>,
-    wake: Notify,
+    wake_sender: Notify,
     /// Wakes programs when changes were sent.
-    progress: Notify,
-    pub contents: NewContents,
+    batch_sent: Notify,
+    pub contents: NewFileCache,
     /// How many programs wait for the masters.
-    waiting: AtomicUsize,
+    waiter_count: AtomicUsize,
     /// Whether delayed changes were lost. The mount then refuses all further changes.
-    is_lost: AtomicBool,
+    has_lost_changes: AtomicBool,
     /// Whether the mount ends, and its delegations with it.
     is_ending: AtomicBool,
 }
 
 /// With more remembered chunks than this, all are forgotten.
-const CHUNKS_MAX: usize = 100_000;
+const CACHED_CHUNKS_MAX: usize = 100_000;
 
 /// A reserved file, its chunk, and since when it is reserved.
-struct Reserved {
+struct FileReservation {
     file: ReservedFile,
     chunk: ChunkInfo,
-    since: Instant,
+    reserved_at: Instant,
 }
 
 /// Counts a program that waits for the masters.
-struct Waiting<'a>(&'a AtomicUsize);
+struct WaiterGuard<'a>(&'a AtomicUsize);
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }
@@ -110,7 +110,7 @@ impl WriteBehindSender {
             }),
             _ => io::Error::other(error),
         };
-        // A mount works without delegations while the masters are full. `renew` registers a holder later.
+        // A mount works without delegations while the masters are full. `renew_delegations` registers a holder later.
         let is_full = |error: &Error| error.code() == Some(Code::MasterFull);
         let holder = match client.begin_delegations(name.clone()).await {
             Err(error) if is_full(&error) => {
@@ -122,34 +122,34 @@ impl WriteBehindSender {
         let sender = Arc::new(WriteBehindSender {
             client,
             handles,
-            name,
+            mount_name: name,
             core: Mutex::default(),
-            is_wide,
+            has_wide_delegations: is_wide,
             holder: Mutex::new(holder),
-            files: Mutex::default(),
-            chunks: Mutex::default(),
+            reserved_files: Mutex::default(),
+            cached_chunks: Mutex::default(),
             reserve_lock: Default::default(),
             direct_changes: RwLock::default(),
-            refused: Mutex::default(),
+            refused_dirs: Mutex::default(),
             request_lock: Default::default(),
             prefetch_lock: Default::default(),
             predictor: Mutex::default(),
             tree_removal: Mutex::default(),
-            wake: Notify::new(),
-            progress: Notify::new(),
-            contents: NewContents::default(),
-            waiting: AtomicUsize::new(0),
-            is_lost: AtomicBool::new(false),
+            wake_sender: Notify::new(),
+            batch_sent: Notify::new(),
+            contents: NewFileCache::default(),
+            waiter_count: AtomicUsize::new(0),
+            has_lost_changes: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),
         });
         if holder != NO_HOLDER
-            && let Err(error) = sender.reserve_numbers().await
+            && let Err(error) = sender.reserve_inodes().await
             && !is_full(&error)
         {
             return Err(explain(error));
         }
         tokio::spawn(sender.clone().send_changes());
-        tokio::spawn(sender.clone().renew());
+        tokio::spawn(sender.clone().renew_delegations());
         Ok(sender)
     }
 
@@ -166,8 +166,8 @@ impl WriteBehindSender {
         self.tree_removal.lock()
     }
 
-    pub fn can_link(&self) -> bool {
-        self.is_wide
+    pub fn can_delay_links(&self) -> bool {
+        self.has_wide_delegations
     }
 
     fn holder(&self) -> ClientId {
@@ -176,14 +176,14 @@ impl WriteBehindSender {
 
     /// Wakes the sending task. Call this after queueing a change.
     pub fn notify_queued(&self) {
-        self.wake.notify_one();
+        self.wake_sender.notify_one();
     }
 
     /// Sends batches one after another, and gives delegations back. Runs until the mount ends.
     async fn send_changes(self: Arc<Self>) {
         let mut removed_since = None;
         loop {
-            if self.is_lost.load(Ordering::Acquire) {
+            if self.has_lost_changes.load(Ordering::Acquire) {
                 return;
             }
             let returned = self.core().to_return();
@@ -193,25 +193,25 @@ impl WriteBehindSender {
             }
             let (batch, is_idle) = {
                 let mut core = self.core();
-                let urgent = self.waiting.load(Ordering::Acquire) > 0 || core.has_to_return();
+                let urgent = self.waiter_count.load(Ordering::Acquire) > 0 || core.has_to_return();
                 let batch = core.next_batch(urgent, boot_time());
                 (batch, core.is_sent(core.last_change()))
             };
             match batch {
-                Some((number, changes)) => self.send(number, changes, &mut removed_since).await,
-                None if is_idle => self.wake.notified().await,
-                None => drop(tokio::time::timeout(TICK, self.wake.notified()).await),
+                Some((number, changes)) => self.send_batch(number, changes, &mut removed_since).await,
+                None if is_idle => self.wake_sender.notified().await,
+                None => drop(tokio::time::timeout(BATCH_POLL_INTERVAL, self.wake_sender.notified()).await),
             }
-            if self.core().numbers_left() < NUMBERS_LOW {
+            if self.core().numbers_left() < SPARE_INODES_MIN {
                 let sender = self.clone();
-                tokio::spawn(async move { sender.reserve_numbers().await });
+                tokio::spawn(async move { sender.reserve_inodes().await });
             }
         }
     }
 
     /// Sends a batch. `removed_since` tracks when the masters first refused this client's credential as
     /// removed.
-    async fn send(&self, number: u64, changes: Vec<Change>, removed_since: &mut Option<Instant>) {
+    async fn send_batch(&self, number: u64, changes: Vec<Change>, removed_since: &mut Option<Instant>) {
         let holder = self.holder();
         let request = DelegationRequest::Batch { holder, number, changes };
         let error = match self.client.delegation(request).await {
@@ -222,16 +222,16 @@ impl WriteBehindSender {
                     self.core().recalled(&recalls, boot_time());
                 }
                 let named = self.core().answered();
-                named.into_iter().for_each(|file| self.on_named(file));
-                return self.progress.notify_waiters();
+                named.into_iter().for_each(|file| self.on_name_sent(file));
+                return self.batch_sent.notify_waiters();
             }
             Err(error) => error,
         };
         let was_removed = removed_since.filter(|_| error.code() == Some(Code::CredentialRemoved));
         if error.code() == Some(Code::ClientEnded)
-            || was_removed.is_some_and(|since| since.elapsed() >= REMOVED_AFTER)
+            || was_removed.is_some_and(|since| since.elapsed() >= CLIENT_REMOVED_AFTER)
         {
-            return self.lose(holder, &error);
+            return self.lose_delegations(holder, &error);
         }
         if was_removed.is_none() {
             tracing::warn!(%error, "cannot send changes of names to the masters; trying again");
@@ -243,7 +243,7 @@ impl WriteBehindSender {
 
     /// Called when the masters have a new file's name. Unpins the file, after reporting its length if
     /// necessary.
-    fn on_named(&self, named: Named) {
+    fn on_name_sent(&self, named: Named) {
         if named.is_open {
             self.forget_chunk(named.file);
         }
@@ -267,7 +267,7 @@ impl WriteBehindSender {
     /// Discards the cached contents of new files, which other clients may change from now on.
     fn forget_contents(&self) {
         self.contents.forget_all();
-        self.handles.early_reads().forget_known();
+        self.handles.early_reads().forget_cached();
     }
 
     async fn return_directories(&self, directories: Vec<FileId>) {
@@ -286,14 +286,14 @@ impl WriteBehindSender {
         let request = DelegationRequest::Return { holder, directories: directories.clone(), recalled };
         match self.client.delegation(request).await {
             Ok(_) => self.core().returned(&directories),
-            Err(error) if error.code() == Some(Code::ClientEnded) => self.lose(holder, &error),
+            Err(error) if error.code() == Some(Code::ClientEnded) => self.lose_delegations(holder, &error),
             Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
 
     /// Renews the delegations, and receives their recalls. Runs until the mount ends.
-    async fn renew(self: Arc<Self>) {
-        while !self.is_lost.load(Ordering::Acquire) {
+    async fn renew_delegations(self: Arc<Self>) {
+        while !self.has_lost_changes.load(Ordering::Acquire) {
             let sent = boot_time();
             let holder = self.holder();
             match self.client.delegation_recalls(holder, Instant::now() + RECALLS_TIMEOUT).await {
@@ -306,11 +306,11 @@ impl WriteBehindSender {
                     }
                     core.trim(now);
                     drop(core);
-                    self.wake.notify_one();
+                    self.wake_sender.notify_one();
                 }
                 Err(_) if self.is_ending.load(Ordering::Acquire) => return,
                 Err(error) if error.code() == Some(Code::ClientEnded) => {
-                    self.lose(holder, &error);
+                    self.lose_delegations(holder, &error);
                     self.register_again().await;
                 }
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
@@ -320,7 +320,7 @@ impl WriteBehindSender {
 
     /// Called when the masters have revoked the delegations. Discards all unsent changes: if only some were
     /// sent, programs would assume that the rest had been applied, too.
-    fn lose(&self, holder: ClientId, error: &Error) {
+    fn lose_delegations(&self, holder: ClientId, error: &Error) {
         if holder != self.holder() {
             // The error is about an earlier registration of this mount.
             return;
@@ -330,22 +330,22 @@ impl WriteBehindSender {
             let unsent = core.unsent(boot_time());
             let is_lost = core.lose();
             // Set the flag under the lock, so that no waiter takes the emptied queue for a success.
-            self.is_lost.fetch_or(is_lost, Ordering::AcqRel);
+            self.has_lost_changes.fetch_or(is_lost, Ordering::AcqRel);
             (unsent, is_lost)
         };
         if is_lost {
-            let (mount, oldest_ms) = (&self.name, oldest.ms_up());
+            let (mount, oldest_ms) = (&self.mount_name, oldest.ms_up());
             tracing::error!(%mount, changes, oldest_ms, %error, "delayed changes are lost, because the masters have ended the delegations of this mount: unmount, mount again, and repeat what was done from `oldest_ms` before this line on");
         }
         self.forget_contents();
-        self.files.lock().clear();
-        self.progress.notify_waiters();
-        self.wake.notify_one();
+        self.reserved_files.lock().clear();
+        self.batch_sent.notify_waiters();
+        self.wake_sender.notify_one();
     }
 
     async fn register_again(&self) {
-        while !self.is_lost.load(Ordering::Acquire) {
-            match self.client.begin_delegations(self.name.clone()).await {
+        while !self.has_lost_changes.load(Ordering::Acquire) {
+            match self.client.begin_delegations(self.mount_name.clone()).await {
                 Ok(holder) => {
                     *self.holder.lock() = holder;
                     return;
@@ -362,36 +362,36 @@ impl WriteBehindSender {
             let mut core = self.core();
             let unsent = core.unsent(boot_time());
             core.lose();
-            self.is_lost.store(true, Ordering::Release);
+            self.has_lost_changes.store(true, Ordering::Release);
             unsent
         };
-        let (mount, oldest_ms) = (&self.name, oldest.ms_up());
+        let (mount, oldest_ms) = (&self.mount_name, oldest.ms_up());
         tracing::error!(%mount, changes, oldest_ms, %error, %file, "the chunkservers refuse the data of a closed file, so it and later changes are lost: unmount, mount again, and repeat what was done from `oldest_ms` before this line on");
-        self.progress.notify_waiters();
+        self.batch_sent.notify_waiters();
     }
 
     /// `EIO` after changes were lost.
-    pub fn check(&self) -> Outcome<()> {
-        if self.is_lost.load(Ordering::Acquire) { Err(Errno::EIO) } else { Ok(()) }
+    pub fn check_not_lost(&self) -> Outcome<()> {
+        if self.has_lost_changes.load(Ordering::Acquire) { Err(Errno::EIO) } else { Ok(()) }
     }
 
     /// Waits until the masters have all changes up to number `change`. Also succeeds if the count of lost
     /// delegations differs from `losses` although no change was lost: the numbering has then restarted.
     async fn flush_up_to(&self, change: u64, losses: u64) -> Outcome<()> {
-        self.wait(|core, _| core.losses() != losses || core.is_sent(change)).await
+        self.wait_until(|core, _| core.losses() != losses || core.is_sent(change)).await
     }
 
-    async fn wait(&self, is_over: impl Fn(&WriteBehind, Time) -> bool) -> Outcome<()> {
-        self.waiting.fetch_add(1, Ordering::AcqRel);
-        let _waiting = Waiting(&self.waiting);
+    async fn wait_until(&self, is_over: impl Fn(&WriteBehind, Time) -> bool) -> Outcome<()> {
+        self.waiter_count.fetch_add(1, Ordering::AcqRel);
+        let _waiting = WaiterGuard(&self.waiter_count);
         let until = Instant::now() + self.client.time_limit();
         loop {
-            let progress = self.progress.notified();
+            let progress = self.batch_sent.notified();
             tokio::pin!(progress);
             progress.as_mut().enable();
             {
                 let core = self.core();
-                self.check()?;
+                self.check_not_lost()?;
                 if is_over(&core, boot_time()) {
                     return Ok(());
                 }
@@ -400,16 +400,16 @@ impl WriteBehindSender {
                 tracing::warn!("the masters do not take changes of names");
                 return Err(Errno::EIO);
             }
-            self.wake.notify_one();
-            let _ = tokio::time::timeout(TICK, progress).await;
+            self.wake_sender.notify_one();
+            let _ = tokio::time::timeout(BATCH_POLL_INTERVAL, progress).await;
         }
     }
 
     /// Waits while too many changes are queued, or the oldest one is too old.
-    pub async fn wait_for_space(&self) -> Outcome<()> {
-        self.check()?;
+    pub async fn wait_for_queue_space(&self) -> Outcome<()> {
+        self.check_not_lost()?;
         if self.core().is_full(boot_time()) {
-            self.wait(|core, now| !core.is_full(now)).await?;
+            self.wait_until(|core, now| !core.is_full(now)).await?;
         }
         Ok(())
     }
@@ -435,22 +435,22 @@ impl WriteBehindSender {
     }
 
     pub fn remember_chunk(&self, file: FileId, chunk: ChunkInfo) {
-        let mut chunks = self.chunks.lock();
-        if chunks.len() >= CHUNKS_MAX {
+        let mut chunks = self.cached_chunks.lock();
+        if chunks.len() >= CACHED_CHUNKS_MAX {
             chunks.clear();
         }
         chunks.insert(file, chunk);
     }
 
     /// The cached chunk of a new file, if `length` fits into that one chunk.
-    pub fn chunk(&self, file: FileId, length: u64, chunk_bytes: u64) -> Option<ChunkInfo> {
-        let chunk = self.chunks.lock().get(&file).cloned()?;
+    pub fn cached_chunk(&self, file: FileId, length: u64, chunk_bytes: u64) -> Option<ChunkInfo> {
+        let chunk = self.cached_chunks.lock().get(&file).cloned()?;
         (length <= chunk_bytes).then_some(ChunkInfo { length, ..chunk })
     }
 
     /// Discards the cached chunk of a file that may get further chunks.
     pub fn forget_chunk(&self, file: FileId) {
-        self.chunks.lock().remove(&file);
+        self.cached_chunks.lock().remove(&file);
     }
 
     /// Flushes a closed file in the background. Its name is sent once all replicas have the data.
@@ -474,7 +474,7 @@ impl WriteBehindSender {
                 };
                 if let Ok(Some(length)) = length {
                     sender.core().durable(file, length);
-                    return sender.wake.notify_one();
+                    return sender.wake_sender.notify_one();
                 }
                 let after = sender.core().failed(file, length.is_err());
                 match (after, length) {
@@ -489,10 +489,10 @@ impl WriteBehindSender {
     }
 
     /// Sends everything, and ends the delegations.
-    pub async fn end(&self) -> Outcome<()> {
+    pub async fn shut_down(&self) -> Outcome<()> {
         let sent = self.send_all().await;
         let left: Vec<FileId> = {
-            let mut files = self.files.lock();
+            let mut files = self.reserved_files.lock();
             std::mem::take(&mut *files).into_values().flatten().map(|reserved| reserved.file.file).collect()
         };
         if sent.is_ok() {
@@ -500,11 +500,11 @@ impl WriteBehindSender {
                 let now = boot_time();
                 self.core().discard(file, now);
             }
-            let _ = tokio::time::timeout(END_WAIT, self.send_all()).await;
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.send_all()).await;
         }
-        if sent.is_err() && self.check().is_ok() {
+        if sent.is_err() && self.check_not_lost().is_ok() {
             let (changes, oldest) = self.core().unsent(boot_time());
-            let (mount, oldest_ms) = (&self.name, oldest.ms_up());
+            let (mount, oldest_ms) = (&self.mount_name, oldest.ms_up());
             tracing::error!(%mount, changes, oldest_ms, "delayed changes are lost, because the mount ends and the masters do not take them: repeat what was done from `oldest_ms` before this line on");
         }
         if sent.is_ok() {
@@ -512,7 +512,7 @@ impl WriteBehindSender {
             // flight.
             self.is_ending.store(true, Ordering::Release);
             let end = self.client.delegation(DelegationRequest::End { holder: self.holder() });
-            let _ = tokio::time::timeout(END_WAIT, end).await;
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, end).await;
         }
         sent
     }

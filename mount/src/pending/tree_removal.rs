@@ -9,23 +9,23 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The thread that has last removed a directory.
 #[derive(Default)]
-pub struct TreeRemoval(Option<Remover>);
+pub struct TreeRemoval(Option<RemovingThread>);
 
-struct Remover {
+struct RemovingThread {
     thread: u32,
-    last: Instant,
+    last_removal_at: Instant,
     /// The directory that the thread last looked up.
-    entered: Option<FileId>,
+    entered_dir: Option<FileId>,
 }
 
 impl TreeRemoval {
-    fn remover(&mut self, now: Instant) -> Option<&mut Remover> {
-        self.0.as_mut().filter(|remover| now.duration_since(remover.last) < IDLE_TIMEOUT)
+    fn remover(&mut self, now: Instant) -> Option<&mut RemovingThread> {
+        self.0.as_mut().filter(|remover| now.duration_since(remover.last_removal_at) < IDLE_TIMEOUT)
     }
 
     pub fn on_removed(&mut self, thread: u32, is_directory: bool, now: Instant) {
         if is_directory || self.remover(now).is_some_and(|remover| remover.thread == thread) {
-            self.0 = Some(Remover { thread, last: now, entered: None });
+            self.0 = Some(RemovingThread { thread, last_removal_at: now, entered_dir: None });
         }
     }
 
@@ -33,12 +33,12 @@ impl TreeRemoval {
     /// directory.
     pub fn on_entered(&mut self, thread: u32, directory: FileId, now: Instant) -> bool {
         let remover = self.remover(now).filter(|remover| remover.thread == thread);
-        remover.map(|remover| remover.entered = Some(directory)).is_some()
+        remover.map(|remover| remover.entered_dir = Some(directory)).is_some()
     }
 
     /// Whether a directory is listed only to remove what is in it.
     pub fn is_being_removed(&mut self, directory: FileId, now: Instant) -> bool {
-        self.remover(now).is_some_and(|remover| remover.entered == Some(directory))
+        self.remover(now).is_some_and(|remover| remover.entered_dir == Some(directory))
     }
 }
 

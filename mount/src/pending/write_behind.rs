@@ -5,9 +5,9 @@
 use crate::handles::is_writer;
 use crate::kernel::attr::{Ttls, apply_write_time, duration, nanos};
 use crate::kernel::{EntryName, EntryNameRef, Outcome};
-use crate::pending::new_contents::NewContents;
+use crate::pending::new_contents::NewFileCache;
 use crate::pending::sender::WriteBehindSender;
-use crate::pending::{Name, Pending};
+use crate::pending::{AffectedName, PendingChanges};
 use client::write_behind::{AttrChange, Found, Local, NewNode, Place, WriteBehind};
 use client::{Attr, CachedStat, Changes, DirEntry, ExactStat, FileKind, Owner, SetTime, boot_time};
 use common::limits::CACHE_MS;
@@ -36,42 +36,42 @@ fn to_place(entry: &EntryName) -> Place {
     Place { directory: entry.0, name: entry.1.clone() }
 }
 
-impl Pending {
+impl PendingChanges {
     /// Evaluates a predicate on the write-behind state. Returns `false` without write-behind.
-    fn query(&self, predicate: impl FnOnce(&mut WriteBehind) -> bool) -> bool {
+    fn query_core(&self, predicate: impl FnOnce(&mut WriteBehind) -> bool) -> bool {
         self.sender.as_ref().is_some_and(|sender| predicate(&mut sender.core()))
     }
 
-    pub fn holds(&self, directory: FileId) -> bool {
-        self.query(|core| core.holds(directory, boot_time()))
+    pub fn holds_delegation(&self, directory: FileId) -> bool {
+        self.query_core(|core| core.holds(directory, boot_time()))
     }
 
     pub fn has_delayed_change(&self, inode: FileId) -> bool {
-        self.query(|core| core.is_pending(inode))
+        self.query_core(|core| core.is_pending(inode))
     }
 
     /// Whether this mount has held the delegation of a directory, or of a file's directory, from `since` on.
-    pub fn is_delegated(&self, inode: FileId, since: Time) -> bool {
-        self.query(|core| core.holds_since(inode, since, boot_time()))
+    pub fn is_delegated_since(&self, inode: FileId, since: Time) -> bool {
+        self.query_core(|core| core.holds_since(inode, since, boot_time()))
     }
 
     /// Whether the masters must have the changes of a file before a program writes to it up to `end`.
     pub fn must_send_before_write(&self, file: FileId, end: u64) -> bool {
-        self.query(|core| core.must_send_before_write(file, end))
+        self.query_core(|core| core.must_send_before_write(file, end))
     }
 
     /// Whether the name of a new file is still queued for the masters.
     pub fn has_unsent_name(&self, file: FileId) -> bool {
-        self.query(|core| core.has_unsent_name(file))
+        self.query_core(|core| core.has_unsent_name(file))
     }
 
     /// Whether a program has written to a new file since its last close.
     pub fn is_written_since_close(&self, file: FileId) -> bool {
-        self.query(|core| core.has_open_bytes(file))
+        self.query_core(|core| core.has_open_bytes(file))
     }
 
     /// Prepares a hard link at the masters: stops delaying changes of the inode, and flushes the queued ones.
-    pub async fn on_linked(&self, inode: FileId) -> Outcome<()> {
+    pub async fn prepare_link(&self, inode: FileId) -> Outcome<()> {
         let Some(sender) = &self.sender else { return Ok(()) };
         sender.core().linked(inode);
         sender.flush_inodes(&[inode]).await
@@ -128,7 +128,7 @@ impl Pending {
             below.filter(|below| sender.tree_removal().on_entered(thread, *below, Instant::now()))
         {
             // Ignore the error: lookups keep working after delayed changes were lost.
-            let _ = sender.may_change(below).await;
+            let _ = sender.ensure_delegated(below).await;
         }
         let found = sender.core().look_up(*directory, name, boot_time());
         match found {
@@ -154,7 +154,7 @@ impl Pending {
         let is_being_removed = |sender: &Arc<WriteBehindSender>| {
             sender.tree_removal().is_being_removed(directory, Instant::now())
         };
-        self.sender.as_ref().is_some_and(is_being_removed) && self.holds(directory)
+        self.sender.as_ref().is_some_and(is_being_removed) && self.holds_delegation(directory)
     }
 
     /// Lists a delegated directory, if no other client can have changed what is requested.
@@ -172,9 +172,9 @@ impl Pending {
     }
 
     /// The write-behind sender, if this mount can delay a change in a directory.
-    async fn queue_for(&self, directory: FileId) -> Outcome<Option<&Arc<WriteBehindSender>>> {
+    async fn sender_for(&self, directory: FileId) -> Outcome<Option<&Arc<WriteBehindSender>>> {
         let Some(sender) = &self.sender else { return Ok(None) };
-        Ok(sender.may_change(directory).await?.then_some(sender))
+        Ok(sender.ensure_delegated(directory).await?.then_some(sender))
     }
 
     /// Queues a change in a directory, if it can be delayed.
@@ -183,7 +183,7 @@ impl Pending {
         directory: FileId,
         change: impl FnOnce(&mut WriteBehind) -> Local<T>,
     ) -> Outcome<Option<T>> {
-        let Some(sender) = self.queue_for(directory).await? else { return Ok(None) };
+        let Some(sender) = self.sender_for(directory).await? else { return Ok(None) };
         let changed = outcome_of(change(&mut sender.core()))?;
         Ok(changed.inspect(|_| sender.notify_queued()))
     }
@@ -215,7 +215,9 @@ impl Pending {
     }
 
     pub async fn try_link_delayed(&self, file: FileId, name: &EntryName) -> Outcome<Option<Attr>> {
-        if !self.sender.as_ref().is_some_and(|sender| sender.can_link()) || !self.holds(name.0) {
+        if !self.sender.as_ref().is_some_and(|sender| sender.can_delay_links())
+            || !self.holds_delegation(name.0)
+        {
             return Ok(None);
         }
         match self.try_delay(name.0, |core| core.link(file, to_place(name), boot_time(), now_ns())).await? {
@@ -232,9 +234,9 @@ impl Pending {
         replace: bool,
     ) -> Outcome<Option<Attr>> {
         if self.has_write_behind() {
-            self.send_deferred_for(&[Name::Unlinked(old), Name::Unlinked(new)], &[]).await;
+            self.send_deferred_for(&[AffectedName::Unlinked(old), AffectedName::Unlinked(new)], &[]).await;
         }
-        if self.queue_for(old.0).await?.is_none() {
+        if self.sender_for(old.0).await?.is_none() {
             return Ok(None);
         }
         let rename = |core: &mut WriteBehind| {
@@ -257,14 +259,14 @@ impl Pending {
             let Some(attr) = self.try_make_delayed(name, NewNode::File, mode, owner).await? else {
                 return Ok(None);
             };
-            sender.contents.created(attr.file);
+            sender.contents.on_created(attr.file);
             return Ok(Some(ExactStat::of_new(attr, None)));
         }
-        if !sender.may_change(name.0).await? {
+        if !sender.ensure_delegated(name.0).await? {
             return Ok(None);
         }
         // Without a reserved file, the masters create one, or refuse with the reason.
-        let Some((reserved, chunk)) = sender.take_file(name.0).await else { return Ok(None) };
+        let Some((reserved, chunk)) = sender.take_reserved_file(name.0).await else { return Ok(None) };
         let made = outcome_of(sender.core().make_file(
             to_place(name),
             reserved,
@@ -274,7 +276,7 @@ impl Pending {
         ))?;
         let Some(attr) = made else { return Ok(None) };
         sender.remember_chunk(reserved.file, chunk.clone());
-        sender.contents.created(reserved.file);
+        sender.contents.on_created(reserved.file);
         Ok(Some(ExactStat::of_new(attr, Some(chunk))))
     }
 
@@ -299,14 +301,14 @@ impl Pending {
         stat: impl FnOnce() -> F,
     ) -> Outcome<Option<Attr>> {
         let Some(sender) = &self.sender else { return Ok(None) };
-        sender.wait_for_space().await?;
+        sender.wait_for_queue_space().await?;
         let own = sender.core().attr(inode, boot_time());
         let known = match own {
             Some(_) => None,
             None => {
                 if let Some(parent) = parent() {
                     // Ignore the error, since the change below then fails, too.
-                    let _ = sender.may_change(parent).await;
+                    let _ = sender.ensure_delegated(parent).await;
                 }
                 sender.flush_inodes(&[inode]).await?;
                 if !sender.core().knows(inode) {
@@ -340,7 +342,7 @@ impl Pending {
             sender.flush_inodes(&[file]).await?;
             return Ok(None);
         };
-        let chunk = sender.chunk(file, attr.length, attr.chunk_bytes);
+        let chunk = sender.cached_chunk(file, attr.length, attr.chunk_bytes);
         if is_writer(handle) {
             sender.forget_chunk(file);
         }
@@ -355,7 +357,7 @@ impl Pending {
     }
 
     /// The cached contents of new files; `None` without write-behind.
-    pub fn contents(&self) -> Option<&NewContents> {
+    pub fn new_file_cache(&self) -> Option<&NewFileCache> {
         self.sender.as_ref().map(|sender| &sender.contents)
     }
 
@@ -375,7 +377,7 @@ impl Pending {
     /// the data is then flushed in the background, followed by the name.
     pub fn try_close_delayed(&self, file: FileId) -> bool {
         // While the queue is backed up, `close` waits, too, and so reports a write that has already failed.
-        let is_delayed = self.query(|core| !core.is_full(boot_time()) && core.closes_later(file));
+        let is_delayed = self.query_core(|core| !core.is_full(boot_time()) && core.closes_later(file));
         self.sender.iter().filter(|_| is_delayed).for_each(|sender| sender.flush_closed_file(file));
         is_delayed
     }

@@ -2,7 +2,7 @@
 //! decisions: which length the kernel gets, and which pages to invalidate around a write.
 
 use crate::kernel::Outcome;
-use crate::kernel::attr::{KernelAttr, times};
+use crate::kernel::attr::{KernelAttr, mtime_and_ctime};
 use crate::view::KernelView;
 use bytes::Bytes;
 use client::file_view::{Age, FileView, Measured, Overtaken, Overwrite, WritePath};
@@ -16,8 +16,8 @@ use tokio::sync::Semaphore;
 
 /// Limits the writes that wait for a page invalidation without a timeout. Asynchronous writes could otherwise
 /// fill the kernel's background slots, and starve the reads and write-backs that the invalidation waits for.
-static WAITING_WRITES: Semaphore = Semaphore::const_new(crate::BACKGROUND_MAX as usize / 2);
-/// Timeout of the invalidation for a direct write that gets no permit from `WAITING_WRITES`.
+static INVALIDATION_PERMITS: Semaphore = Semaphore::const_new(crate::BACKGROUND_REQUESTS_MAX as usize / 2);
+/// Timeout of the invalidation for a direct write that gets no permit from `INVALIDATION_PERMITS`.
 const CONGESTED_INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// A buffered write keeps its last page locked until the reply if that page was not cached, so the
 /// invalidation can deadlock. Timing out is safe, since such a page is not stale.
@@ -26,7 +26,7 @@ const BUFFERED_INVALIDATION_TIMEOUT: Duration = Duration::from_millis(50);
 /// Waits for the page invalidation of a write. Times out if the invalidation seems blocked by the write
 /// itself; it then continues in the background.
 async fn wait_for_invalidation(path: WritePath, dropped: impl Future) {
-    let permit = (path == WritePath::Direct).then(|| WAITING_WRITES.try_acquire());
+    let permit = (path == WritePath::Direct).then(|| INVALIDATION_PERMITS.try_acquire());
     let limit = match permit {
         None => BUFFERED_INVALIDATION_TIMEOUT,
         Some(Ok(_)) => Duration::MAX,
@@ -35,13 +35,18 @@ async fn wait_for_invalidation(path: WritePath, dropped: impl Future) {
     let _ = tokio::time::timeout(limit, dropped).await;
 }
 
-pub fn measured(attr: &Attr, age: Age) -> Measured {
-    Measured { length: attr.length, times: times(attr), rights: (attr.mode, attr.uid, attr.gid), age }
+pub fn measurement_of(attr: &Attr, age: Age) -> Measured {
+    Measured {
+        length: attr.length,
+        times: mtime_and_ctime(attr),
+        rights: (attr.mode, attr.uid, attr.gid),
+        age,
+    }
 }
 
 /// Tracks a local change of a file's data until the kernel gets the reply.
 pub struct WriteGuard {
-    kernel: Arc<KernelView>,
+    view: Arc<KernelView>,
     id: FileId,
     end: u64,
     path: WritePath,
@@ -50,7 +55,7 @@ pub struct WriteGuard {
 
 impl WriteGuard {
     /// Records the actual end offset of a write that may have been short.
-    pub fn ended_at(mut self, end: u64) -> WriteGuard {
+    pub fn with_end(mut self, end: u64) -> WriteGuard {
         self.end = end;
         self
     }
@@ -59,14 +64,14 @@ impl WriteGuard {
     /// before the reply.
     pub fn commit(mut self) -> Option<impl Future<Output = ()> + Send> {
         let written = |view: &mut FileView| view.written(boot_time(), self.end, self.path);
-        let stale = self.kernel.inodes.view(self.id, written).flatten();
+        let stale = self.view.inodes.with_view(self.id, written).flatten();
         self.is_written = true;
-        let (kernel, id, stale) = (self.kernel.clone(), self.id, stale?);
+        let (kernel, id, stale) = (self.view.clone(), self.id, stale?);
         let (start, len) = (stale.range.start as i64, (stale.range.end - stale.range.start) as i64);
         Some(async move {
             let dropped = tokio::spawn(async move {
                 kernel.invalidate_pages(id, start, len).await;
-                kernel.inodes.view(id, |view| view.dropped(&stale));
+                kernel.inodes.with_view(id, |view| view.dropped(&stale));
             });
             wait_for_invalidation(self.path, dropped).await;
             drop(self);
@@ -85,13 +90,13 @@ impl WriteGuard {
 impl Drop for WriteGuard {
     fn drop(&mut self) {
         let end = self.is_written.then_some(self.end);
-        self.kernel.inodes.view(self.id, |view| view.end_write(end));
+        self.view.inodes.with_view(self.id, |view| view.end_write(end));
     }
 }
 
 /// Tracks a write that replaces data, until no cached page can hide or undo it.
 pub struct OverwriteGuard {
-    kernel: Arc<KernelView>,
+    view: Arc<KernelView>,
     id: FileId,
     path: WritePath,
     write: Overwrite,
@@ -100,11 +105,11 @@ pub struct OverwriteGuard {
 impl OverwriteGuard {
     /// Makes the kernel write back and invalidate its pages in the range of the write.
     pub async fn invalidate_pages(&mut self) {
-        let stale = self.kernel.inodes.view(self.id, |view| view.must_drop_for(&mut self.write)).flatten();
+        let stale = self.view.inodes.with_view(self.id, |view| view.must_drop_for(&mut self.write)).flatten();
         if let Some(Range { start, end }) = stale {
             wait_for_invalidation(
                 self.path,
-                self.kernel.invalidate_pages(self.id, start as i64, (end - start) as i64),
+                self.view.invalidate_pages(self.id, start as i64, (end - start) as i64),
             )
             .await;
         }
@@ -125,7 +130,7 @@ impl OverwriteGuard {
 
 impl Drop for OverwriteGuard {
     fn drop(&mut self) {
-        self.kernel.inodes.view(self.id, |view| view.end_overwrite(&self.write));
+        self.view.inodes.with_view(self.id, |view| view.end_overwrite(&self.write));
     }
 }
 
@@ -138,13 +143,13 @@ impl KernelView {
         range: Range<u64>,
         data: Option<Bytes>,
     ) -> Option<OverwriteGuard> {
-        let write = self.inodes.view(id, |view| view.begin_overwrite(range, data))??;
-        Some(OverwriteGuard { kernel: self.clone(), id, path: WritePath::Direct, write })
+        let write = self.inodes.with_view(id, |view| view.begin_overwrite(range, data))??;
+        Some(OverwriteGuard { view: self.clone(), id, path: WritePath::Direct, write })
     }
 
     /// Call this once a buffered write is visible to reads. If a read may have raced with the write, returns
     /// a guard, and whether the write must be repeated.
-    pub fn check_buffered(
+    pub fn check_buffered_write(
         self: &Arc<Self>,
         id: FileId,
         offset: u64,
@@ -152,31 +157,32 @@ impl KernelView {
         thread: u32,
     ) -> Option<(OverwriteGuard, bool)> {
         let Overtaken { write, must_repeat } =
-            self.inodes.view(id, |view| view.check_buffered(offset, data, thread))??;
-        Some((OverwriteGuard { kernel: self.clone(), id, path: WritePath::Buffered, write }, must_repeat))
+            self.inodes.with_view(id, |view| view.check_buffered(offset, data, thread))??;
+        Some((OverwriteGuard { view: self.clone(), id, path: WritePath::Buffered, write }, must_repeat))
     }
 
     /// Whether the kernel may have pages that a direct write at this offset makes stale.
     pub fn has_pages_from(&self, id: FileId, offset: u64) -> bool {
-        self.inodes.view(id, |view| view.has_pages_from(offset)) == Some(true)
+        self.inodes.with_view(id, |view| view.has_pages_from(offset)) == Some(true)
     }
 
     /// The bytes to store when the kernel writes back these pages of a memory mapping.
-    pub fn written_back<'a>(&self, id: FileId, offset: u64, pages: &'a [u8]) -> Cow<'a, [u8]> {
-        self.inodes.view(id, |view| view.written_back(offset, pages)).unwrap_or(Cow::Borrowed(pages))
+    pub fn write_back_data<'a>(&self, id: FileId, offset: u64, pages: &'a [u8]) -> Cow<'a, [u8]> {
+        self.inodes.with_view(id, |view| view.written_back(offset, pages)).unwrap_or(Cow::Borrowed(pages))
     }
 
     /// Registers a local change of an open file up to the offset `end`.
     pub fn begin_write(self: &Arc<Self>, id: FileId, end: u64, path: WritePath) -> Option<WriteGuard> {
-        self.inodes.view(id, |view| view.begin_write(end, path))?;
-        Some(WriteGuard { kernel: self.clone(), id, end, path, is_written: false })
+        self.inodes.with_view(id, |view| view.begin_write(end, path))?;
+        Some(WriteGuard { view: self.clone(), id, end, path, is_written: false })
     }
 
     /// Replaces the length in `stat` by the length that the kernel may be given now.
     pub(super) fn with_kernel_length(&self, mut stat: KernelAttr) -> KernelAttr {
         if stat.attr.kind == FileKind::File {
-            let (id, found) = (stat.attr.file, measured(&stat.attr, stat.age));
-            let answer = self.inodes.view_or_new(id, found.length, |view| view.answer(boot_time(), &found));
+            let (id, found) = (stat.attr.file, measurement_of(&stat.attr, stat.length_age));
+            let answer =
+                self.inodes.with_view_or_new(id, found.length, |view| view.answer(boot_time(), &found));
             if let Some(answer) = answer {
                 (stat.attr.length, stat.is_exact) = (answer.length, stat.is_exact && answer.may_keep);
             }
@@ -187,13 +193,13 @@ impl KernelView {
     /// Whether the length in `attr` is the one that the kernel already has, and is up to date.
     pub fn has_kernel_length(&self, attr: &Attr) -> bool {
         let agrees = |view: &mut FileView| view.length() == attr.length && !view.is_behind();
-        self.inodes.view(attr.file, agrees).unwrap_or(true)
+        self.inodes.with_view(attr.file, agrees).unwrap_or(true)
     }
 
     /// Records a file's length, fetched for a call that started at `began`. Returns `false` if the caller
     /// must fetch it again.
     pub fn record_length(&self, began: Time, attr: &Attr, age: Age) -> bool {
-        let learn = |view: &mut FileView| view.learn(boot_time(), began, &measured(attr, age));
-        self.inodes.view(attr.file, learn).unwrap_or(true)
+        let learn = |view: &mut FileView| view.learn(boot_time(), began, &measurement_of(attr, age));
+        self.inodes.with_view(attr.file, learn).unwrap_or(true)
     }
 }

@@ -12,7 +12,7 @@
 
 mod records;
 
-use crate::journal::{Journal, Kind, Record};
+use crate::journal::{Journal, Record, RecordKind};
 use crate::kernel::EntryName;
 use client::file_view::FileView;
 use client::{Attr, FileKind};
@@ -31,18 +31,18 @@ pub type RefreshLock = Arc<tokio::sync::Mutex<()>>;
 
 /// An inode stays until the kernel has forgotten it, and has released its handles.
 pub struct KernelInodes {
-    table: Mutex<Table>,
+    table: Mutex<InodeTable>,
     /// Number of inodes with set-id bits to clear. Usually 0, which lets writes skip the lock.
     set_id_files: AtomicUsize,
 }
 
-struct Table {
+struct InodeTable {
     journal: Arc<Journal>,
     inodes: HashMap<FileId, Inode>,
     names: HashMap<Arc<EntryName>, (FileId, Record)>,
     /// The regular files with at least one cached name, and those with none.
-    named: BTreeSet<FileId>,
-    unnamed: BTreeSet<FileId>,
+    named_files: BTreeSet<FileId>,
+    unnamed_files: BTreeSet<FileId>,
 }
 
 struct Inode {
@@ -61,7 +61,7 @@ struct Inode {
     /// The mode without set-id bits, if there are any to remove.
     cleared_mode: Option<u32>,
     /// A bit for each of `ACL_XATTRS` that the inode has, as in `Attr::device`.
-    acls: u32,
+    acl_bits: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -83,7 +83,7 @@ fn acl_bit(name: &[u8]) -> u32 {
     ACL_XATTRS.iter().position(|known| *known == name).map_or(0, |at| 1 << at)
 }
 
-impl Table {
+impl InodeTable {
     fn inode(&mut self, id: FileId) -> &mut Inode {
         self.inodes.entry(id).or_insert_with(|| Inode::new(&self.journal, id))
     }
@@ -91,15 +91,15 @@ impl Table {
     fn add_name(&mut self, place: &EntryName, id: FileId) {
         if self.names.get(place).is_none_or(|(known, _)| *known != id) {
             self.remove_name(place);
-            self.insert_name(place, id, self.journal.add(Kind::Name, &[place.0.0, id.0], &place.1));
+            self.insert_name(place, id, self.journal.add(RecordKind::Name, &[place.0.0, id.0], &place.1));
         }
     }
 
     fn insert_name(&mut self, place: &EntryName, id: FileId, record: Record) {
         let Some(inode) = self.inodes.get_mut(&id) else { return };
         if inode.class == Some(InodeClass::Regular) {
-            self.unnamed.remove(&id);
-            self.named.insert(id);
+            self.unnamed_files.remove(&id);
+            self.named_files.insert(id);
         } else if inode.class == Some(InodeClass::Directory) {
             // The kernel moves a directory that it finds under another name.
             inode.names.drain(..).for_each(|old| _ = self.names.remove(&old));
@@ -113,8 +113,8 @@ impl Table {
         let (place, (id, _)) = self.names.remove_entry(place)?;
         let inode = self.inodes.get_mut(&id).expect("names go with their inode");
         inode.names.retain(|name| !Arc::ptr_eq(name, &place));
-        if inode.names.is_empty() && self.named.remove(&id) {
-            self.unnamed.insert(id);
+        if inode.names.is_empty() && self.named_files.remove(&id) {
+            self.unnamed_files.insert(id);
         }
         Some(id)
     }
@@ -123,12 +123,18 @@ impl Table {
 impl KernelInodes {
     pub fn new(journal: Arc<Journal>) -> KernelInodes {
         let (inodes, names) = (HashMap::new(), HashMap::new());
-        let table = Table { journal, inodes, names, named: BTreeSet::new(), unnamed: BTreeSet::new() };
+        let table = InodeTable {
+            journal,
+            inodes,
+            names,
+            named_files: BTreeSet::new(),
+            unnamed_files: BTreeSet::new(),
+        };
         KernelInodes { table: Mutex::new(table), set_id_files: AtomicUsize::new(0) }
     }
 
     /// Changes an inode, if the kernel knows it.
-    fn change<T>(&self, id: FileId, action: impl FnOnce(&mut Inode) -> T) -> Option<T> {
+    fn update_inode<T>(&self, id: FileId, action: impl FnOnce(&mut Inode) -> T) -> Option<T> {
         let mut table = self.table();
         let inode = table.inodes.get_mut(&id)?;
         let changed = action(inode);
@@ -136,7 +142,7 @@ impl KernelInodes {
         Some(changed)
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, InodeTable> {
         self.table.lock()
     }
 
@@ -159,18 +165,20 @@ impl KernelInodes {
     }
 
     /// Calls `action` with the file's `FileView`, if the kernel knows the file.
-    pub fn view<T>(&self, id: FileId, action: impl FnOnce(&mut FileView) -> T) -> Option<T> {
-        self.change(id, |inode| inode.view.as_deref_mut().map(action))?
+    pub fn with_view<T>(&self, id: FileId, action: impl FnOnce(&mut FileView) -> T) -> Option<T> {
+        self.update_inode(id, |inode| inode.view.as_deref_mut().map(action))?
     }
 
     /// Like `view`, but creates a missing view with this length. Call `count_lookup` first.
-    pub fn view_or_new<T>(
+    pub fn with_view_or_new<T>(
         &self,
         id: FileId,
         length: u64,
         action: impl FnOnce(&mut FileView) -> T,
     ) -> Option<T> {
-        self.change(id, |inode| action(inode.view.get_or_insert_with(|| Box::new(FileView::new(length)))))
+        self.update_inode(id, |inode| {
+            action(inode.view.get_or_insert_with(|| Box::new(FileView::new(length))))
+        })
     }
 
     /// Counts a new handle. `length` is the initial length of a file that was just created.
@@ -198,8 +206,8 @@ impl KernelInodes {
         inode.save();
         if inode.lookups == 0 {
             inode.names.drain(..).for_each(|name| _ = table.names.remove(&name));
-            table.named.remove(&id);
-            table.unnamed.remove(&id);
+            table.named_files.remove(&id);
+            table.unnamed_files.remove(&id);
         }
         if inode.view.as_ref().is_some_and(|view| view.is_open()) {
             return;
@@ -274,12 +282,17 @@ impl KernelInodes {
 
     /// The regular files that the kernel keeps without a name.
     pub fn unnamed_files(&self) -> Vec<FileId> {
-        self.table().unnamed.iter().copied().collect()
+        self.table().unnamed_files.iter().copied().collect()
     }
 
     /// Up to `limit` named regular files with ids above `after`, in ascending order.
     pub fn named_files(&self, after: FileId, limit: usize) -> Vec<FileId> {
-        self.table().named.range((Bound::Excluded(after), Bound::Unbounded)).take(limit).copied().collect()
+        self.table()
+            .named_files
+            .range((Bound::Excluded(after), Bound::Unbounded))
+            .take(limit)
+            .copied()
+            .collect()
     }
 
     /// Records the mode that is sent to the kernel, and which access control lists the inode has.
@@ -291,14 +304,14 @@ impl KernelInodes {
         }
         let acls = attr.device & !(OVERWRITING | DESCRIBED);
         if acls == 0 || matches!(attr.kind, FileKind::File | FileKind::Directory) {
-            inode.acls = acls;
+            inode.acl_bits = acls;
         }
         inode.save();
     }
 
     /// Records a mode that the mount has set on its own, as when it clears set-id bits.
     pub fn record_mode(&self, id: FileId, mode: u32) {
-        self.change(id, |inode| self.set_mode(inode, mode));
+        self.update_inode(id, |inode| self.set_mode(inode, mode));
     }
 
     fn set_mode(&self, inode: &mut Inode, mode: u32) {
@@ -317,13 +330,13 @@ impl KernelInodes {
 
     /// Records a new access control list at once: the kernel can request it before it gets new attributes.
     pub fn record_xattr(&self, id: FileId, name: &[u8]) {
-        self.change(id, |inode| inode.acls |= acl_bit(name));
+        self.update_inode(id, |inode| inode.acl_bits |= acl_bit(name));
     }
 
     /// Whether `name` is the extended attribute of an access control list that the inode lacks.
     pub fn lacks_acl(&self, id: FileId, name: &[u8]) -> bool {
         let bit = acl_bit(name);
-        bit != 0 && self.table().inodes.get(&id).is_none_or(|inode| inode.acls & bit == 0)
+        bit != 0 && self.table().inodes.get(&id).is_none_or(|inode| inode.acl_bits & bit == 0)
     }
 }
 

@@ -4,7 +4,7 @@
 use crate::kernel::EntryName;
 use crate::kernel::attr::duration;
 use crate::kernel::connection::InitOffer;
-use crate::kernel::isolation::Isolation;
+use crate::kernel::isolation::NotifierPool;
 use crate::view::KernelView;
 use client::{Attr, KernelInvalidation, boot_time};
 use common::limits::CACHE_MS;
@@ -24,13 +24,13 @@ use std::time::{Duration, Instant};
 const LATE_REPLY_AFTER: Duration = Duration::from_millis(25);
 /// Minimum time that an invalidation waits for a directory's lock. A preempted program can still use a name
 /// after its TTL.
-const LOCK_WAIT_MIN: Duration = Duration::from_millis(2);
+const DIRECTORY_LOCK_WAIT_MIN: Duration = Duration::from_millis(2);
 /// Interval between attempts to invalidate an inode whose reply is still in flight.
 const RETRY_DELAY: Duration = Duration::from_micros(200);
 
 pub struct KernelNotifier {
     notifier: Notifier,
-    isolation: Arc<Isolation>,
+    pool: Arc<NotifierPool>,
     device: OwnedFd,
     can_expire_names: bool,
 }
@@ -56,15 +56,20 @@ impl KernelNotifier {
 
 impl KernelView {
     /// Enables notifications to the kernel. Call this once the file system is mounted.
-    pub fn connect(&self, notifier: Notifier, device: impl AsFd, offer: InitOffer) -> io::Result<()> {
-        let isolation = Arc::new(Isolation::new(device.as_fd()));
+    pub fn connect_notifier(
+        &self,
+        notifier: Notifier,
+        device: impl AsFd,
+        offer: InitOffer,
+    ) -> io::Result<()> {
+        let isolation = Arc::new(NotifierPool::new(device.as_fd()));
         let (device, can_expire_names) = (device.as_fd().try_clone_to_owned()?, offer.can_expire_names());
         if !can_expire_names {
             tracing::info!(
                 "this kernel cannot expire names, so it caches none; with Linux 6.5, paths are faster"
             );
         }
-        self.kernel.get_or_init(|| KernelNotifier { notifier, isolation, device, can_expire_names });
+        self.kernel.get_or_init(|| KernelNotifier { notifier, pool: isolation, device, can_expire_names });
         Ok(())
     }
 
@@ -78,7 +83,7 @@ impl KernelView {
     /// Stops the kernel's caching of names and attributes, and waits until all TTLs have expired. The next
     /// worker could not invalidate these entries.
     pub async fn pause_caching(&self) {
-        self.is_paused.store(true, Ordering::Release);
+        self.is_caching_paused.store(true, Ordering::Release);
         self.client.pause_cache(true);
         // Names in delegated directories do not depend on the lease.
         let delegated = boot_time() + Span::from_ms(CACHE_MS);
@@ -90,12 +95,12 @@ impl KernelView {
 
     pub fn resume_caching(&self) {
         self.client.pause_cache(false);
-        self.is_paused.store(false, Ordering::Release);
+        self.is_caching_paused.store(false, Ordering::Release);
     }
 
     /// Forgets each of these deleted files that the kernel does not know. A crashed worker may have counted a
     /// reply without sending it, or lost a `forget` request.
-    pub async fn forget_unknown(self: &Arc<Self>, files: Vec<FileId>) {
+    pub async fn forget_unknown_inodes(self: &Arc<Self>, files: Vec<FileId>) {
         let view = self.clone();
         let _ = tokio::task::spawn_blocking(move || {
             let Some(kernel) = view.kernel.get() else { return };
@@ -108,7 +113,7 @@ impl KernelView {
     /// Carries out an invalidation that the client has received.
     pub(super) async fn invalidate(self: Arc<Self>, drop: KernelInvalidation) {
         let KernelInvalidation { names, inodes, expired, expire_from, until, .. } = drop;
-        let left = duration(until.since(boot_time())).max(LOCK_WAIT_MIN);
+        let left = duration(until.since(boot_time())).max(DIRECTORY_LOCK_WAIT_MIN);
         let view = self.clone();
         // This can block: the kernel may first write back pages of an inode that it evicts, and this mount
         // must serve those writes.
@@ -125,12 +130,12 @@ impl KernelView {
         });
         // Each invalidation waits for its directory's lock, at most until the name's TTL expires.
         let names = names.into_iter().map(|(directory, name)| self.invalidate_name(directory, name));
-        let names = futures::future::join(join_all(names), self.expire_all(expired, expire_from));
+        let names = futures::future::join(join_all(names), self.expire_names(expired, expire_from));
         let (_, _) = tokio::join!(attrs, tokio::time::timeout(left, names));
     }
 
     /// Waits until `from`, then expires these names, so that the kernel looks them up again.
-    async fn expire_all(self: &Arc<Self>, names: Vec<EntryName>, from: Time) {
+    async fn expire_names(self: &Arc<Self>, names: Vec<EntryName>, from: Time) {
         if names.is_empty() || !self.caches_names() {
             return;
         }
@@ -199,7 +204,7 @@ impl KernelView {
     }
 
     /// Extends the kernel's length of a file by storing the last byte, then invalidates that byte's page.
-    pub async fn store_byte(&self, id: FileId, offset: u64, byte: u8) {
+    pub async fn store_last_byte(&self, id: FileId, offset: u64, byte: u8) {
         let ino = self.ino(id);
         let store = move |kernel: Notifier| {
             let stored = kernel.store(ino, offset, &[byte]);
@@ -212,7 +217,7 @@ impl KernelView {
     /// requests. An error only means that the kernel has forgotten the entry already.
     async fn notify_kernel(&self, what: impl Fn(Notifier) -> io::Result<()> + Send + 'static) {
         let Some(kernel) = self.kernel.get() else { return };
-        let (notifier, isolation) = (kernel.notifier.clone(), kernel.isolation.clone());
+        let (notifier, isolation) = (kernel.notifier.clone(), kernel.pool.clone());
         let notify = move || isolation.run(move || what(notifier.clone()));
         if let Ok(Err(error)) = tokio::task::spawn_blocking(notify).await {
             tracing::debug!(%error, "the kernel had dropped this entry already");

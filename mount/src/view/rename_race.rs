@@ -19,64 +19,64 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The tables are cleared when they reach this many files or threads.
-const ENTRIES_MAX: usize = 65_536;
+const RECENT_NAMES_MAX: usize = 65_536;
 /// Timeout for invalidating a name, which blocks on system calls that use the directory.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_millis(20);
 /// During a lookup this slow, a name that the kernel resolved from its cache may have become stale.
-const SLOW_LOOKUP: Duration = Duration::from_millis(CACHE_ANSWER_MS);
+const SLOW_LOOKUP_AFTER: Duration = Duration::from_millis(CACHE_ANSWER_MS);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ResolvedName {
     file: FileId,
-    place: EntryName,
+    name: EntryName,
     /// Each change of a file's names also changes this time.
     ctime_ns: i64,
 }
 
 #[derive(Default)]
-struct State {
+struct NameTables {
     /// The last name of each file.
-    files: HashMap<FileId, ResolvedName>,
+    by_file: HashMap<FileId, ResolvedName>,
     /// The result of each thread's last lookup.
-    threads: HashMap<u32, ResolvedName>,
+    by_thread: HashMap<u32, ResolvedName>,
 }
 
 /// The name last sent to the kernel, for each file and each thread.
 #[derive(Default)]
-pub struct RecentNames(Mutex<State>);
+pub struct RecentNames(Mutex<NameTables>);
 
 impl RecentNames {
-    fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
+    fn with_tables<T>(&self, f: impl FnOnce(&mut NameTables) -> T) -> T {
         f(&mut self.0.lock())
     }
 
     /// Records a name that is sent to the kernel. `thread` is set if it answers a lookup.
     pub fn record(&self, attr: &Attr, place: EntryName, thread: Option<u32>) {
-        let resolved = ResolvedName { file: attr.file, place, ctime_ns: attr.ctime_ns };
-        self.with(|state| {
-            if state.files.len().max(state.threads.len()) >= ENTRIES_MAX {
-                *state = State::default();
+        let resolved = ResolvedName { file: attr.file, name: place, ctime_ns: attr.ctime_ns };
+        self.with_tables(|state| {
+            if state.by_file.len().max(state.by_thread.len()) >= RECENT_NAMES_MAX {
+                *state = NameTables::default();
             }
             if let Some(thread) = thread {
-                state.threads.insert(thread, resolved.clone());
+                state.by_thread.insert(thread, resolved.clone());
             }
-            state.files.insert(attr.file, resolved);
+            state.by_file.insert(attr.file, resolved);
         });
     }
 
     pub fn on_failed_lookup(&self, thread: u32) {
-        self.with(|state| _ = state.threads.remove(&thread));
+        self.with_tables(|state| _ = state.by_thread.remove(&thread));
     }
 
     pub fn last_name(&self, file: FileId) -> Option<EntryName> {
-        self.with(|state| state.files.get(&file).map(|resolved| resolved.place.clone()))
+        self.with_tables(|state| state.by_file.get(&file).map(|resolved| resolved.name.clone()))
     }
 
     /// Whether the kernel may have newer attributes of this file than `attr`.
-    pub fn has_newer(&self, attr: &Attr) -> bool {
+    pub fn has_newer_attr(&self, attr: &Attr) -> bool {
         // Writes to an unsealed chunk do not update the ctime.
         let is_newer = |resolved: &ResolvedName| attr.open.is_some() || resolved.ctime_ns > attr.ctime_ns;
-        self.with(|state| state.files.get(&attr.file).is_some_and(is_newer))
+        self.with_tables(|state| state.by_file.get(&attr.file).is_some_and(is_newer))
     }
 
     /// Whether this lookup may race with a remote rename, and so needs `KernelView::check_rename_race`.
@@ -90,14 +90,17 @@ impl RecentNames {
         let has_one = attr.kind == FileKind::Directory || attr.links <= 1;
         let is_old = |resolved: &&ResolvedName| {
             resolved.file == attr.file
-                && resolved.place != *place
+                && resolved.name != *place
                 && (has_one || resolved.ctime_ns != attr.ctime_ns)
         };
-        self.with(|state| {
-            let by_thread = state.threads.get(&thread).filter(is_old);
-            let by_any =
-                state.files.get(&attr.file).filter(|_| took > SLOW_LOOKUP || thread == 0).filter(is_old);
-            by_thread.or(by_any).map(|resolved| resolved.place.clone())
+        self.with_tables(|state| {
+            let by_thread = state.by_thread.get(&thread).filter(is_old);
+            let by_any = state
+                .by_file
+                .get(&attr.file)
+                .filter(|_| took > SLOW_LOOKUP_AFTER || thread == 0)
+                .filter(is_old);
+            by_thread.or(by_any).map(|resolved| resolved.name.clone())
         })
     }
 }
@@ -145,7 +148,7 @@ mod tests {
         let new = Some(entry_name("new"));
         assert_eq!((stale_name(&ATTR, 1, soon), stale_name(&ATTR, 2, soon)), (new.clone(), None));
         assert_eq!(
-            (stale_name(&ATTR, 2, 2 * SLOW_LOOKUP), stale_name(&ATTR, 0, soon)),
+            (stale_name(&ATTR, 2, 2 * SLOW_LOOKUP_AFTER), stale_name(&ATTR, 0, soon)),
             (new.clone(), new.clone())
         );
         let two = Attr { links: 2, ..ATTR };
@@ -158,9 +161,10 @@ mod tests {
     #[test]
     fn there_is_a_bound() {
         let names = RecentNames::default();
-        for n in 0..=ENTRIES_MAX as u32 {
+        for n in 0..=RECENT_NAMES_MAX as u32 {
             names.record(&Attr { file: FileId(n.into()), ..ATTR }, entry_name("a"), Some(n));
         }
-        names.with(|state| assert!(state.files.len().max(state.threads.len()) <= ENTRIES_MAX));
+        names
+            .with_tables(|state| assert!(state.by_file.len().max(state.by_thread.len()) <= RECENT_NAMES_MAX));
     }
 }

@@ -12,25 +12,25 @@ use std::time::{Duration, Instant};
 /// thread's next call.
 const SAME_SYSCALL_WITHIN: Duration = Duration::from_millis(1);
 /// Maximum number of remembered threads. With more, all are forgotten.
-const THREADS_MAX: usize = 1024;
+const TRACKED_THREADS_MAX: usize = 1024;
 /// Times of changes are kept in this many buckets, by file id modulo this number.
-const BUCKETS: usize = 64;
+const CHANGE_TIME_BUCKETS: usize = 64;
 
 /// The attributes last returned to each thread with a TTL of zero.
 #[derive(Default)]
-pub struct RepeatedGetattr(Mutex<RecentReplies>);
+pub struct GetattrCache(Mutex<RecentReplies>);
 
 #[derive(Default)]
 struct RecentReplies {
-    threads: HashMap<u32, (KernelAttr, Instant)>,
+    by_thread: HashMap<u32, (KernelAttr, Instant)>,
     changed_at: HashMap<usize, Instant>,
 }
 
 fn bucket(file: FileId) -> usize {
-    file.0 as usize % BUCKETS
+    file.0 as usize % CHANGE_TIME_BUCKETS
 }
 
-impl RepeatedGetattr {
+impl GetattrCache {
     /// Remembers the attributes that a thread is about to get, and when it requested them.
     pub fn record(&self, thread: u32, requested_at: Instant, stat: KernelAttr) {
         // Threads of other PID namespaces all have the id 0, and cannot be distinguished.
@@ -47,23 +47,23 @@ impl RepeatedGetattr {
             // them as the reply to a later request.
             return;
         }
-        if replies.threads.len() >= THREADS_MAX {
-            replies.threads.clear();
+        if replies.by_thread.len() >= TRACKED_THREADS_MAX {
+            replies.by_thread.clear();
         }
-        replies.threads.insert(thread, (stat, Instant::now()));
+        replies.by_thread.insert(thread, (stat, Instant::now()));
     }
 
     /// Discards the cached attributes of a file that a program has changed.
     pub fn forget(&self, file: FileId) {
         let mut replies = self.0.lock();
-        replies.threads.retain(|_, (stat, _)| stat.attr.file != file);
+        replies.by_thread.retain(|_, (stat, _)| stat.attr.file != file);
         replies.changed_at.insert(bucket(file), Instant::now());
     }
 
     /// Removes the thread's cached attributes. Returns them if they are recent and belong to the file
     /// `wanted`.
     pub fn take(&self, thread: u32, wanted: Option<FileId>) -> Option<KernelAttr> {
-        let threads = &mut self.0.lock().threads;
+        let threads = &mut self.0.lock().by_thread;
         let (stat, at) = if threads.is_empty() { None } else { threads.remove(&thread) }?;
         (wanted == Some(stat.attr.file) && at.elapsed() < SAME_SYSCALL_WITHIN).then_some(stat)
     }
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn answers_from_before_a_change_are_not_repeated() {
-        let (repeated_getattr, stat) = (RepeatedGetattr::default(), KernelAttr::exact(ATTR, 1));
+        let (repeated_getattr, stat) = (GetattrCache::default(), KernelAttr::exact(ATTR, 1));
         let requested_at = Instant::now();
         repeated_getattr.record(7, requested_at, stat.clone());
         repeated_getattr.forget(ATTR.file);

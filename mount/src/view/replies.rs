@@ -1,6 +1,6 @@
 //! Replies to the kernel with names and attributes, chooses their TTLs, and records what was sent.
 
-use crate::Cache;
+use crate::CacheMode;
 use crate::kernel::attr::{KernelAttr, Ttls, dot_attr, duration, file_attr, rejected_attr};
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome, invalidates_negative_entries};
 use crate::view::KernelView;
@@ -26,21 +26,21 @@ const BLOCK_BYTES: u32 = 4096;
 /// A thread's request to look up or create a name.
 #[derive(Clone)]
 pub struct EntryRequest {
-    pub place: EntryName,
+    pub name: EntryName,
     pub thread: u32,
     pub requested_at: Instant,
 }
 
 impl EntryRequest {
     pub fn new(place: EntryName, caller: CallingProcess) -> EntryRequest {
-        EntryRequest { place, thread: caller.0, requested_at: Instant::now() }
+        EntryRequest { name: place, thread: caller.0, requested_at: Instant::now() }
     }
 }
 
 /// A directory entry for a `readdirplus` reply.
 pub struct ListedEntry {
     /// The directory position after this entry.
-    pub next: u64,
+    pub next_position: u64,
     pub name: Vec<u8>,
     pub stat: KernelAttr,
     /// Whether the name is known to lead to this inode now. Otherwise the kernel must not keep name or attributes.
@@ -49,7 +49,7 @@ pub struct ListedEntry {
 
 /// The figures of `statfs`, in bytes.
 #[derive(Clone, Copy)]
-pub struct Space {
+pub struct StatfsSpace {
     pub total: u64,
     pub free: u64,
 }
@@ -58,7 +58,7 @@ impl KernelView {
     /// Records and returns the attributes and TTLs for a reply that is about to be sent.
     fn prepare_attr(&self, place: Option<&EntryName>, stat: &KernelAttr) -> (FileAttr, Ttls) {
         if stat.attr.kind == FileKind::File {
-            self.handles.early_reads().check(&stat.attr);
+            self.handles.early_reads().discard_if_stale(&stat.attr);
         }
         self.inodes.record_permissions(&stat.attr);
         let stat = self.with_kernel_length(stat.clone());
@@ -75,12 +75,12 @@ impl KernelView {
 
     fn ttls(&self, place: Option<&EntryName>, stat: &KernelAttr) -> Ttls {
         let Attr { file, kind, .. } = stat.attr;
-        if place.is_none() && !stat.is_exact || self.is_paused.load(Ordering::Acquire) {
+        if place.is_none() && !stat.is_exact || self.is_caching_paused.load(Ordering::Acquire) {
             return Ttls::default();
         }
         let directory =
             place.filter(|_| self.caches_names()).map(|(directory, name)| (*directory, &name[..]));
-        let mut ttls = match (file.snapshot_and_file().0, stat.read_ns) {
+        let mut ttls = match (file.snapshot_and_file().0, stat.read_at_ns) {
             (0, 0) => self.pending.delegated_ttls(directory, file),
             (0, read_ns) => {
                 let ttls = self.client.kernel_times(directory, Some(file), read_ns);
@@ -93,11 +93,11 @@ impl KernelView {
                 Ttls { name, attr: SNAPSHOT_TTL }
             }
         };
-        if !stat.is_exact || (self.cache == Cache::Strict && kind == FileKind::File) {
+        if !stat.is_exact || (self.cache == CacheMode::Strict && kind == FileKind::File) {
             // Only the primary of the last chunk knows the file's length.
             ttls.attr = Duration::ZERO;
         }
-        if self.handles.has_lost(file) {
+        if self.handles.has_lost_handle(file) {
             // Force a `getattr` before each read from the page cache, so that a failed handle gets its error.
             ttls.attr = Duration::ZERO;
         }
@@ -112,16 +112,16 @@ impl KernelView {
     }
 
     pub fn reply_entry(self: &Arc<Self>, reply: ReplyEntry, request: &EntryRequest, stat: &KernelAttr) {
-        let (began, (attr, ttls)) = (Instant::now(), self.prepare_entry(&request.place, stat));
-        if ttls.attr.is_zero() && stat.read_ns > 0 {
-            self.repeated_getattr.record(request.thread, request.requested_at, stat.clone());
+        let (began, (attr, ttls)) = (Instant::now(), self.prepare_entry(&request.name, stat));
+        if ttls.attr.is_zero() && stat.read_at_ns > 0 {
+            self.getattr_cache.record(request.thread, request.requested_at, stat.clone());
         }
         reply.entry_with_ttls(&ttls.attr, &ttls.name, &attr, Generation(0));
-        self.invalidate_if_late(began, Some(&request.place), Some(&stat.attr));
+        self.invalidate_if_late(began, Some(&request.name), Some(&stat.attr));
     }
 
     pub fn reply_new_inode(self: &Arc<Self>, reply: ReplyEntry, request: &EntryRequest, attr: Attr) {
-        self.reply_entry(reply, request, &self.new_inode_attr(&request.place, attr));
+        self.reply_entry(reply, request, &self.new_inode_attr(&request.name, attr));
     }
 
     /// Replies to `create` with the new file and its handle. The call started at `requested_at`.
@@ -135,14 +135,14 @@ impl KernelView {
         flags: FopenFlags,
     ) {
         let (began, stat) =
-            (Instant::now(), self.new_inode_attr(&request.place, attr).with_age(Age::Fresh(requested_at)));
-        let (attr, ttls) = self.prepare_entry(&request.place, &stat);
+            (Instant::now(), self.new_inode_attr(&request.name, attr).with_age(Age::Fresh(requested_at)));
+        let (attr, ttls) = self.prepare_entry(&request.name, &stat);
         let time = ttls.name.min(ttls.attr);
         if time.is_zero() {
-            self.repeated_getattr.record(request.thread, request.requested_at, stat.clone());
+            self.getattr_cache.record(request.thread, request.requested_at, stat.clone());
         }
         reply.created(&time, &attr, Generation(0), handle, flags);
-        self.invalidate_if_late(began, Some(&request.place), Some(&stat.attr));
+        self.invalidate_if_late(began, Some(&request.name), Some(&stat.attr));
     }
 
     pub fn reply_attr(self: &Arc<Self>, reply: ReplyAttr, stat: &KernelAttr) {
@@ -184,9 +184,9 @@ impl KernelView {
         began: Time,
         changed: Outcome<Attr>,
     ) {
-        self.repeated_getattr.forget(id);
+        self.getattr_cache.forget(id);
         if let Some(size) = size.filter(|_| changed.is_ok()) {
-            self.inodes.view(id, |view| view.truncated(boot_time(), began, size));
+            self.inodes.with_view(id, |view| view.truncated(boot_time(), began, size));
         }
         match changed {
             // Older kernels would cache these attributes even if another client has changed them since.
@@ -207,7 +207,7 @@ impl KernelView {
     ) {
         match found {
             Ok(stat) => self.reply_entry(reply, request, &stat),
-            Err(Errno::ENOENT) => self.reply_absent(reply, &request.place),
+            Err(Errno::ENOENT) => self.reply_absent(reply, &request.name),
             Err(e) => reply.error(e.into()),
         }
     }
@@ -226,7 +226,7 @@ impl KernelView {
     }
 
     /// Records that a program has removed a name, which also evicts it from the kernel's cache.
-    pub fn on_removed(&self, place: &EntryName) {
+    pub fn on_name_removed(&self, place: &EntryName) {
         self.inodes.remove_name(place);
         self.client.has_removed(place);
     }
@@ -234,7 +234,8 @@ impl KernelView {
     /// Replies to a successful rename or exchange, which the kernel then applies to its own cache.
     pub async fn reply_renamed(&self, reply: ReplyEmpty, old: EntryName, new: EntryName, exchanges: bool) {
         // Expire a moved name if the masters would send no invalidation for it.
-        let must_expire = |from, to: &EntryName| self.client.has_moved(from, to) && !self.pending.holds(to.0);
+        let must_expire =
+            |from, to: &EntryName| self.client.has_moved(from, to) && !self.pending.holds_delegation(to.0);
         let (expires_new, expires_old) = (must_expire(&old, &new), exchanges && must_expire(&new, &old));
         self.inodes.rename(&old, &new, exchanges);
         reply.ok();
@@ -266,7 +267,7 @@ impl KernelView {
         entries: Vec<ListedEntry>,
     ) -> (usize, Vec<(EntryName, Attr)>) {
         let (mut fitted, mut sent) = (0, vec![]);
-        for ListedEntry { next, name, stat, is_current } in entries {
+        for ListedEntry { next_position: next, name, stat, is_current } in entries {
             let (place, id) = ((directory, name), stat.attr.file);
             self.inodes.count_lookup(id);
             let (attr, ttls) = if is_current {
@@ -289,10 +290,12 @@ impl KernelView {
     }
 
     /// Replies to `statfs`. Without `space`, uses the last known figures of the mounted directory.
-    pub fn reply_statfs(&self, reply: ReplyStatfs, id: FileId, space: Option<Space>) {
-        let mut last = self.last_space.lock();
+    pub fn reply_statfs(&self, reply: ReplyStatfs, id: FileId, space: Option<StatfsSpace>) {
+        let mut last = self.last_statfs.lock();
         *last = if id == self.root { space.or(*last) } else { last.or(space) };
-        let Some(Space { total, free }) = space.or(*last) else { return reply.error(fuser::Errno::EIO) };
+        let Some(StatfsSpace { total, free }) = space.or(*last) else {
+            return reply.error(fuser::Errno::EIO);
+        };
         let (blocks, free) = (total / u64::from(BLOCK_BYTES), free / u64::from(BLOCK_BYTES));
         let inodes = u32::MAX.into();
         reply.statfs(blocks, free, free, inodes, inodes, BLOCK_BYTES, NAME_BYTES_MAX as u32, BLOCK_BYTES);

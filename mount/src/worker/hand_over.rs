@@ -21,17 +21,17 @@ pub async fn quiesce<'a>(mount: &Arc<Mount>, admission: &'a Admission) -> Result
     let mut obstacle = "the servers do not take what programs have written".to_owned();
     let attempts = async {
         // Flush most data before blocking any request.
-        let (_, _) = tokio::join!(mount.view().pause_caching(), save(mount));
+        let (_, _) = tokio::join!(mount.view().pause_caching(), save_in_task(mount));
         mount.send_seals().await;
         let mut drain_timeout = DRAIN_TIMEOUT_MIN;
         loop {
-            match attempt(mount, admission, drain_timeout).await {
+            match try_quiesce(mount, admission, drain_timeout).await {
                 Ok(closed) => return closed,
                 Err(why) => obstacle = why,
             }
             tokio::time::sleep(drain_timeout).await;
             drain_timeout = (2 * drain_timeout).min(DRAIN_TIMEOUT_MAX);
-            let _ = save(mount).await;
+            let _ = save_in_task(mount).await;
         }
     };
     let closed = timeout(HAND_OVER_TIMEOUT, attempts).await;
@@ -41,20 +41,20 @@ pub async fn quiesce<'a>(mount: &Arc<Mount>, admission: &'a Admission) -> Result
     })
 }
 
-async fn attempt<'a>(
+async fn try_quiesce<'a>(
     mount: &Arc<Mount>,
     admission: &'a Admission,
     drain_timeout: Duration,
 ) -> Result<ClosedGate<'a>, String> {
-    let closed = admission.close(drain_timeout).await.ok_or("calls of programs wait for the servers")?;
-    timeout(DRAIN_TIMEOUT_MAX, save(mount))
+    let closed = admission.close_gate(drain_timeout).await.ok_or("calls of programs wait for the servers")?;
+    timeout(DRAIN_TIMEOUT_MAX, save_in_task(mount))
         .await
         .map_err(|_| "the servers take too long for what programs write")??;
-    mount.lower_all_marks().then_some(closed).ok_or_else(|| "a file is still being changed".into())
+    mount.lower_all_dirty_marks().then_some(closed).ok_or_else(|| "a file is still being changed".into())
 }
 
 /// Flushes everything in a separate task, since a timeout must not cancel writes.
-async fn save(mount: &Arc<Mount>) -> Result<(), String> {
+async fn save_in_task(mount: &Arc<Mount>) -> Result<(), String> {
     let mount = mount.clone();
     tokio::spawn(async move { mount.save_all().await }).await.map_err(|error| error.to_string())?
 }

@@ -1,10 +1,10 @@
 //! The immutable parameters of a mount. The first worker mounts, and writes them into the journal. Later workers need no path: directories may
 //! have been renamed since.
 
-use crate::fuse::settings::Settings;
+use crate::fuse::settings::FuseSettings;
 use crate::journal::words_of;
 use crate::kernel::connection::{InitOffer, InitTerms};
-use crate::kernel::identity::Identity;
+use crate::kernel::identity::MountIdentity;
 use crate::{Options, kernel};
 use client::{Client, ClientFile};
 use common::Feature;
@@ -16,15 +16,15 @@ use std::time::Duration;
 
 /// How long a mount waits for masters that have not agreed on their version yet. After that, it does without access
 /// control lists.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
+const MASTER_VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of 64-bit words that precede the strings in the encoding.
-const WORDS: usize = 8;
+const HEADER_WORDS: usize = 8;
 
 #[derive(Clone, PartialEq, Eq)]
-pub struct Origin {
-    pub identity: Identity,
+pub struct MountParameters {
+    pub identity: MountIdentity,
     /// The mount's name in the masters' lists of locks and delegations.
-    pub name: String,
+    pub mount_name: String,
     /// What the credential file contained; empty if there is none. The file can be deleted, or hidden by the mount.
     pub credential: String,
     pub has_acls: bool,
@@ -33,13 +33,13 @@ pub struct Origin {
 }
 
 /// A file system that answers only `INIT`, to capture the kernel's offer.
-pub struct Negotiator {
-    settings: Settings,
+pub struct InitNegotiator {
+    settings: FuseSettings,
     has_acls: bool,
     offer: Arc<OnceLock<InitOffer>>,
 }
 
-impl Filesystem for Negotiator {
+impl Filesystem for InitNegotiator {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         self.offer.get_or_init(|| InitOffer::of(config));
         self.settings.negotiate(config, self.has_acls);
@@ -50,11 +50,11 @@ impl Filesystem for Negotiator {
 pub fn session_config(options: &Options) -> Config {
     let mut config = Config::default();
     config.mount_options = vec![MountOption::FSName(options.source.clone()), MountOption::DefaultPermissions];
-    if kernel::takes_subtype() {
+    if kernel::supports_subtype_option() {
         // `fuser` passes `MountOption::Subtype` to `fusermount3` only.
         config.mount_options.push(MountOption::CUSTOM("subtype=cairn".into()));
     }
-    config.mount_options.extend(options.mount.iter().cloned());
+    config.mount_options.extend(options.mount_options.iter().cloned());
     config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
     config.n_threads = Some(options.threads);
     // When a worker exits, the kernel would fail the requests read from its cloned descriptors.
@@ -62,17 +62,18 @@ pub fn session_config(options: &Options) -> Config {
     config
 }
 
-impl Origin {
-    pub async fn new(client: &Client, identity: Identity, point: &Path) -> io::Result<Origin> {
+impl MountParameters {
+    pub async fn new(client: &Client, identity: MountIdentity, point: &Path) -> io::Result<MountParameters> {
         // Older masters refuse the feature at once. Newly started masters first have to agree on a version.
         let agreed =
-            tokio::time::timeout(VERSION_TIMEOUT, client.wait_for_feature(Feature::Acls, |_| {})).await;
-        let (name, has_acls) = (kernel::name(point), matches!(agreed, Ok(Ok(_))));
+            tokio::time::timeout(MASTER_VERSION_TIMEOUT, client.wait_for_feature(Feature::Acls, |_| {}))
+                .await;
+        let (name, has_acls) = (kernel::mount_name(point), matches!(agreed, Ok(Ok(_))));
         let credential =
             identity.credential_file.as_ref().map(std::fs::read_to_string).transpose()?.unwrap_or_default();
-        Ok(Origin {
+        Ok(MountParameters {
             identity,
-            name,
+            mount_name: name,
             credential,
             has_acls,
             offer: InitOffer::default(),
@@ -81,13 +82,16 @@ impl Origin {
     }
 
     /// Mounts, and learns what the kernel offers. The result unmounts when it is dropped.
-    pub fn mount(&mut self, point: &Path, options: &Options) -> io::Result<Session<Negotiator>> {
+    pub fn mount(&mut self, point: &Path, options: &Options) -> io::Result<Session<InitNegotiator>> {
         let offer = Arc::new(OnceLock::new());
-        let negotiator =
-            Negotiator { settings: Settings::new(options), has_acls: self.has_acls, offer: offer.clone() };
+        let negotiator = InitNegotiator {
+            settings: FuseSettings::new(options),
+            has_acls: self.has_acls,
+            offer: offer.clone(),
+        };
         let session = Session::new(negotiator, point, &session_config(options))?;
         self.offer = *offer.get().expect("a session begins with it");
-        if let Err(error) = kernel::read_ahead(point, options.read_ahead_kib) {
+        if let Err(error) = kernel::set_read_ahead(point, options.read_ahead_kib) {
             tracing::warn!(%error, "cannot set the read-ahead of the kernel; sequential reads are slower");
         }
         Ok(session)
@@ -106,7 +110,7 @@ impl Origin {
     }
 
     fn config_from(&self, prefers_file: bool) -> io::Result<client::Config> {
-        let Identity { cluster, masters, credential_file, .. } = &self.identity;
+        let MountIdentity { cluster, masters, credential_file, .. } = &self.identity;
         let config = match credential_file {
             None => client::Config::new(masters.split(',').map(String::from).collect()),
             Some(path) => {
@@ -127,30 +131,31 @@ impl Origin {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let Origin { offer: InitOffer { version: (major, minor), features }, terms, .. } = *self;
-        let words: [u64; WORDS] = [
+        let MountParameters { offer: InitOffer { version: (major, minor), features }, terms, .. } = *self;
+        let words: [u64; HEADER_WORDS] = [
             major.into(),
             minor.into(),
             features,
             terms.features,
             terms.write_bytes_max.into(),
             self.has_acls.into(),
-            self.name.len() as u64,
+            self.mount_name.len() as u64,
             self.credential.len() as u64,
         ];
-        let texts = [self.name.as_bytes(), self.credential.as_bytes(), &self.identity.encode()].concat();
+        let texts =
+            [self.mount_name.as_bytes(), self.credential.as_bytes(), &self.identity.encode()].concat();
         [words.map(u64::to_le_bytes).as_flattened(), &texts].concat()
     }
 
-    pub fn decode(bytes: &[u8]) -> Option<Origin> {
-        let (words, texts) = bytes.split_at_checked(8 * WORDS)?;
+    pub fn decode(bytes: &[u8]) -> Option<MountParameters> {
+        let (words, texts) = bytes.split_at_checked(8 * HEADER_WORDS)?;
         let [major, minor, offered, agreed, write_bytes_max, has_acls, name_bytes, credential_bytes] =
             words_of(words).collect::<Vec<u64>>().try_into().ok()?;
         let (name, texts) = texts.split_at_checked(name_bytes as usize)?;
         let (credential, identity) = texts.split_at_checked(credential_bytes as usize)?;
-        Some(Origin {
-            identity: Identity::decode(identity)?,
-            name: str::from_utf8(name).ok()?.into(),
+        Some(MountParameters {
+            identity: MountIdentity::decode(identity)?,
+            mount_name: str::from_utf8(name).ok()?.into(),
             credential: str::from_utf8(credential).ok()?.into(),
             has_acls: has_acls != 0,
             offer: InitOffer { version: (major as u32, minor as u32), features: offered },
@@ -172,15 +177,15 @@ mod tests {
             identity,
         ]
         .concat();
-        let origin = Origin {
-            identity: Identity::decode(identity).unwrap(),
-            name: "name".into(),
+        let origin = MountParameters {
+            identity: MountIdentity::decode(identity).unwrap(),
+            mount_name: "name".into(),
             credential: "key".into(),
             has_acls: true,
             offer: InitOffer { version: (7, 45), features: 0xff },
             terms: InitTerms { features: 0x0f, write_bytes_max: 4096 },
         };
         assert_eq!(origin.encode(), bytes);
-        assert!(Origin::decode(&bytes) == Some(origin));
+        assert!(MountParameters::decode(&bytes) == Some(origin));
     }
 }

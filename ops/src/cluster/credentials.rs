@@ -18,20 +18,20 @@ pub(super) fn make(dir: &Path, spec: &Spec, client: &ClientFile) -> anyhow::Resu
     let mut found = Founding::new(ClusterId(cluster), client.masters.clone());
     for id in 1..=spec.masters {
         let file = found.admit(Principal::Master(id.into()), "");
-        credential::save(&data(dir, &format!("m{id}")), &file)?;
+        credential::save(&data_dir(dir, &format!("m{id}")), &file)?;
     }
     for n in 1..=spec.chunkservers {
         let file = found.admit(Principal::Server(ServerId(n)), "");
-        credential::save(&data(dir, &format!("cs{n}")), &file)?;
+        credential::save(&data_dir(dir, &format!("cs{n}")), &file)?;
     }
     let administrator = found.admit(Principal::Client(ClientNumber(1)), ADMINISTRATOR);
     for id in 1..=spec.masters {
-        found.write(&data(dir, &format!("m{id}")))?;
+        found.write(&data_dir(dir, &format!("m{id}")))?;
     }
     Ok(administrator)
 }
 
-pub(super) fn data(dir: &Path, server: &str) -> PathBuf {
+pub(super) fn data_dir(dir: &Path, server: &str) -> PathBuf {
     dir.join(server).join("data")
 }
 
@@ -53,7 +53,7 @@ mod tests {
         let administrator = make(dir.path(), &spec, &client).unwrap();
         assert!(administrator.certificate.is_some());
         for name in &names {
-            let path = data(dir.path(), name).join(credential::CREDENTIAL);
+            let path = data_dir(dir.path(), name).join(credential::CREDENTIAL_FILE);
             assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
             let file = client::read_client_file(&path).unwrap();
             assert_eq!(file.authority, administrator.authority, "{name} is of another authority");

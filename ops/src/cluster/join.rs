@@ -2,7 +2,7 @@
 //! than three. Afterwards it has the same layout as any other, and `cairn up` starts its servers.
 
 use super::layout::{self, CLIENT_FILE};
-use super::{ClientFile, LOCK, Spec, credentials, lock, unfinished};
+use super::{ClientFile, LOCK_FILE, Spec, credentials, lock, unfinished};
 use crate::files;
 use anyhow::{Context, bail};
 use common::{ClusterId, ServerId};
@@ -12,22 +12,22 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// Directory for keys and certificates until the servers have their own directories. It is removed at the end.
-pub(super) const JOINING: &str = "joining.tmp";
+pub(super) const JOINING_DIR: &str = "joining.tmp";
 /// Key and credential of a master that is added to an existing directory, until the master has its own.
-const NEW_MASTER: &str = "new-master.toml";
-/// File in `JOINING` with the id of the cluster.
-const CLUSTER: &str = "cluster";
+const NEW_MASTER_FILE: &str = "new-master.toml";
+/// File in `JOINING_DIR` with the id of the cluster.
+const CLUSTER_ID_FILE: &str = "cluster";
 
 /// A host that joins. An interrupted attempt is continued by the next one, with the same keys.
-pub struct Joining {
+pub struct JoiningHost {
     dir: PathBuf,
     /// Paths that this attempt has created, outer directories first.
-    created: Vec<PathBuf>,
+    created_paths: Vec<PathBuf>,
     _lock: File,
 }
 
 /// The servers to which the masters have given a certificate.
-pub struct Admitted {
+pub struct AdmittedServers {
     /// The number and the credential of the master, if the host has one.
     pub master: Option<(u64, ClientFile)>,
     /// The number and the credential of the chunkserver.
@@ -36,14 +36,14 @@ pub struct Admitted {
     pub client: ClientFile,
 }
 
-impl Joining {
+impl JoiningHost {
     /// Starts or resumes joining, in a directory without a cluster.
     ///
     /// # Errors
     /// The directory contains other files that would be in the way, or has begun to join another cluster.
-    pub fn begin(dir: &Path, cluster: ClusterId) -> anyhow::Result<Joining> {
-        let (joining, text) = (dir.join(JOINING), format!("{cluster}\n"));
-        let begun = joining.join(CLUSTER);
+    pub fn begin(dir: &Path, cluster: ClusterId) -> anyhow::Result<JoiningHost> {
+        let (joining, text) = (dir.join(JOINING_DIR), format!("{cluster}\n"));
+        let begun = joining.join(CLUSTER_ID_FILE);
         let is_stale = match std::fs::read_to_string(&begun) {
             Ok(found) if found == text => false,
             Ok(found) if has_certificate(dir) => bail!(
@@ -60,7 +60,7 @@ impl Joining {
             }
             Err(error) => return Err(error).with_context(|| format!("read {}", begun.display())),
         };
-        let mut created = vec![dir.to_owned(), dir.join(LOCK)];
+        let mut created = vec![dir.to_owned(), dir.join(LOCK_FILE)];
         created.retain(|path| path.symlink_metadata().is_err());
         std::fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
         let lock = lock(dir)?;
@@ -70,12 +70,12 @@ impl Joining {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&joining);
         made.with_context(|| format!("make {}", joining.display()))?;
         files::write_private(&begun, &text)?;
-        Ok(Joining { dir: dir.canonicalize()?, created, _lock: lock })
+        Ok(JoiningHost { dir: dir.canonicalize()?, created_paths: created, _lock: lock })
     }
 
     /// The temporary path for a key or credential of this host.
-    pub fn file(&self, name: &str) -> PathBuf {
-        self.dir.join(JOINING).join(name)
+    pub fn temp_path(&self, name: &str) -> PathBuf {
+        self.dir.join(JOINING_DIR).join(name)
     }
 
     /// Whether the masters have given this host a certificate.
@@ -85,15 +85,15 @@ impl Joining {
 
     /// Removes what was created, because the masters have refused the host.
     pub fn undo(self) {
-        let _ = std::fs::remove_dir_all(self.dir.join(JOINING));
-        for path in self.created.iter().rev() {
+        let _ = std::fs::remove_dir_all(self.dir.join(JOINING_DIR));
+        for path in self.created_paths.iter().rev() {
             // A directory is removed only if it is empty.
             let _ = std::fs::remove_file(path).or_else(|_| std::fs::remove_dir(path));
         }
     }
 
     /// Creates the servers' directories, and last `cluster.toml`, which completes the join. Idempotent.
-    pub fn finish(self, spec: &Spec, admitted: &Admitted, binary: &Path) -> anyhow::Result<()> {
+    pub fn finish(self, spec: &Spec, admitted: &AdmittedServers, binary: &Path) -> anyhow::Result<()> {
         let mut masters = admitted.client.masters.clone();
         if let Some((id, credential)) = &admitted.master {
             let listen = make_master(&self.dir, spec, *id, credential, binary)?;
@@ -102,7 +102,7 @@ impl Joining {
         }
         let (id, credential) = &admitted.chunkserver;
         layout::make_joined_chunkserver(&self.dir, spec, id.0, &masters)?;
-        master::credential::save(&credentials::data(&self.dir, &format!("cs{}", id.0)), credential)?;
+        master::credential::save(&credentials::data_dir(&self.dir, &format!("cs{}", id.0)), credential)?;
         let client = ClientFile { masters, ..admitted.client.clone() };
         files::write_private(&self.dir.join(CLIENT_FILE), &toml::to_string(&client)?)?;
         remove_leftovers(&self.dir);
@@ -120,7 +120,7 @@ fn make_master(
 ) -> anyhow::Result<String> {
     let listen = spec.ports.master_addresses(spec.bind, 1)?.remove(0);
     layout::make_joined_master(dir, spec, &credential.cluster, id, &listen, binary)?;
-    master::credential::save(&credentials::data(dir, &format!("m{id}")), credential)?;
+    master::credential::save(&credentials::data_dir(dir, &format!("m{id}")), credential)?;
     Ok(listen)
 }
 
@@ -133,7 +133,7 @@ pub fn add_master(
     admit: impl FnOnce(&Path) -> anyhow::Result<(u64, ClientFile)>,
 ) -> anyhow::Result<()> {
     let _lock = lock(dir)?;
-    let file = dir.join(NEW_MASTER);
+    let file = dir.join(NEW_MASTER_FILE);
     let (id, credential) = admit(&file)?;
     make_master(&dir.canonicalize()?, spec, id, &credential, binary)?;
     std::fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))
@@ -141,35 +141,35 @@ pub fn add_master(
 
 /// Whether the masters have given this host a certificate.
 fn has_certificate(dir: &Path) -> bool {
-    let files = std::fs::read_dir(dir.join(JOINING)).into_iter().flatten().flatten();
+    let files = std::fs::read_dir(dir.join(JOINING_DIR)).into_iter().flatten().flatten();
     let mut credentials = files.filter_map(|file| client::read_client_file(&file.path()).ok());
     credentials.any(|credential| credential.certificate.is_some())
 }
 
 /// Whether a directory has begun to join a cluster.
 pub(super) fn is_begun(dir: &Path) -> bool {
-    dir.join(JOINING).join(CLUSTER).exists()
+    dir.join(JOINING_DIR).join(CLUSTER_ID_FILE).exists()
 }
 
 /// Removes copies of keys from a directory that belongs to a cluster. An attempt that was interrupted at its
 /// very end has left them.
 pub(super) fn remove_leftovers(dir: &Path) {
-    let joining = dir.join(JOINING);
+    let joining = dir.join(JOINING_DIR);
     if let Err(error) = remove_joining(dir, &joining) {
         tracing::warn!(%error, "cannot remove {}", joining.display());
     }
 }
 
-/// Removes `JOINING`. The marker file `CLUSTER` goes last, so that the removal can resume after a crash.
+/// Removes `JOINING_DIR`. The marker file `CLUSTER_ID_FILE` goes last, so that the removal can resume after a crash.
 fn remove_joining(dir: &Path, joining: &Path) -> std::io::Result<()> {
     if is_begun(dir) {
         for entry in std::fs::read_dir(joining)? {
             let path = entry?.path();
-            if path.file_name().is_some_and(|name| name != CLUSTER) {
+            if path.file_name().is_some_and(|name| name != CLUSTER_ID_FILE) {
                 std::fs::remove_file(path)?;
             }
         }
-        std::fs::remove_file(joining.join(CLUSTER))?;
+        std::fs::remove_file(joining.join(CLUSTER_ID_FILE))?;
     }
     match std::fs::remove_dir(joining) {
         // A directory that is not empty by now belongs to the user, and stays.
@@ -187,12 +187,12 @@ mod tests {
     #[test]
     fn no_copy_of_a_key_stays_after_a_crash_in_the_last_step() {
         let dir = tempfile::tempdir().unwrap();
-        let joining = dir.path().join(JOINING);
+        let joining = dir.path().join(JOINING_DIR);
         std::fs::create_dir(&joining).unwrap();
         std::fs::write(joining.join("master"), "key").unwrap();
         remove_leftovers(dir.path());
         assert!(joining.join("master").exists(), "this directory is the user's");
-        std::fs::write(joining.join(CLUSTER), "").unwrap();
+        std::fs::write(joining.join(CLUSTER_ID_FILE), "").unwrap();
         remove_leftovers(dir.path());
         assert!(!joining.exists());
         // The crash came before the empty directory was removed.

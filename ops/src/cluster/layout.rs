@@ -1,7 +1,7 @@
 //! The directory of a local cluster. It contains a directory for each server, with its configuration and
 //! data, and `cluster.toml`, with which clients find the cluster.
 
-use super::unfinished::{self, Unfinished};
+use super::unfinished::{self, InterruptedStart};
 use super::{ClientFile, Security, Spec, credentials, ports};
 use crate::files;
 use crate::net::Net;
@@ -32,7 +32,7 @@ pub(super) fn check(spec: &Spec) -> anyhow::Result<()> {
 
 /// Creates the directories of all servers. If an earlier call was interrupted, this one completes its work.
 pub(super) fn make(dir: &Path, spec: &Spec, binary: &Path, net: Option<&Net>) -> anyhow::Result<()> {
-    let Unfinished { client: begun, configs } = unfinished::find(dir)?;
+    let InterruptedStart { client: begun, configs } = unfinished::find(dir)?;
     let all_free = |addrs: &[String]| !addrs.iter().any(|addr| ports::is_taken(addr));
     let client = match begun {
         // No master has run yet, so their ports can be changed if other programs use them now.
@@ -75,13 +75,13 @@ pub(super) fn without_certificate(cluster: String, masters: Vec<String>) -> Clie
 
 /// The names of all servers in a directory, masters first, such as `m1` and `cs2`. Other files are ignored.
 pub fn names(dir: &Path) -> anyhow::Result<Vec<String>> {
-    let mut names = directories(dir)?;
+    let mut names = server_directories(dir)?;
     names.retain(|name| dir.join(name).join("config.toml").exists());
     Ok(names)
 }
 
 /// All entries of a directory that have the name of a server, masters first.
-pub(super) fn directories(dir: &Path) -> anyhow::Result<Vec<String>> {
+pub(super) fn server_directories(dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut found = vec![];
     for entry in std::fs::read_dir(dir).with_context(|| format!("list {}", dir.display()))? {
         found.extend(entry?.file_name().to_str().and_then(parse_server_name));

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 /// A server with data in its own directory, whose configuration names `OTHER/NAME/data` instead.
 struct ForeignDataPath<'a> {
-    name: &'a str,
-    other: PathBuf,
+    server: &'a str,
+    cluster_dir: PathBuf,
 }
 
 /// Corrects configurations that name the former directory of this cluster. Returns messages for the user.
@@ -19,24 +19,24 @@ pub(super) fn fix_data_paths(dir: &Path, names: &[String]) -> anyhow::Result<Vec
     for name in names {
         let own = dir.join(name).join("data");
         if own.join("identity").exists() || own.join("meta.toml").exists() {
-            let text = read(dir, name)?;
+            let text = read_config(dir, name)?;
             let others = text
                 .lines()
                 .filter_map(|line| Some(parse_data_line(line)?.1))
                 .filter_map(|data| cluster_directory_of(&data, name));
             let others = others.filter(|other| other != dir);
-            elsewhere.extend(others.map(|other| ForeignDataPath { name, other }));
+            elsewhere.extend(others.map(|other| ForeignDataPath { server: name, cluster_dir: other }));
         }
     }
     let mut notices = vec![];
-    for ForeignDataPath { name, other } in
-        elsewhere.iter().filter(|e| is_former_directory(&e.other, &elsewhere))
+    for ForeignDataPath { server: name, cluster_dir: other } in
+        elsewhere.iter().filter(|e| is_former_directory(&e.cluster_dir, &elsewhere))
     {
         let line = |line: &str| match parse_data_line(line) {
             Some((new, data)) if data == other.join(name).join("data") => format!("{new}\n"),
             _ => format!("{line}\n"),
         };
-        let text: String = read(dir, name)?.lines().map(line).collect();
+        let text: String = read_config(dir, name)?.lines().map(line).collect();
         replace(&dir.join(name).join("config.toml"), &text)?;
         notices.push(format!(
             "{name} uses {}, not {} as its configuration said: this cluster was moved or copied from there",
@@ -51,11 +51,11 @@ pub(super) fn fix_data_paths(dir: &Path, names: &[String]) -> anyhow::Result<Vec
 /// disk. Earlier builds wrote the cluster's directory into every configuration, so in that case both a master
 /// and a chunkserver must refer to it.
 fn is_former_directory(other: &Path, elsewhere: &[ForeignDataPath]) -> bool {
-    let is_named_by = |start| elsewhere.iter().any(|e| e.other == other && e.name.starts_with(start));
+    let is_named_by = |start| elsewhere.iter().any(|e| e.cluster_dir == other && e.server.starts_with(start));
     other.join(CLIENT_FILE).exists() || !other.exists() && is_named_by("m") && is_named_by("cs")
 }
 
-fn read(dir: &Path, name: &str) -> anyhow::Result<String> {
+fn read_config(dir: &Path, name: &str) -> anyhow::Result<String> {
     let path = dir.join(name).join("config.toml");
     std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))
 }

@@ -11,18 +11,18 @@ use std::path::Path;
 use std::sync::Mutex;
 
 /// Ports of masters, for a cluster that other hosts reach.
-const MASTERS: Range<u16> = 7000..7100;
+const MASTER_PORTS: Range<u16> = 7000..7100;
 /// Ports of chunkservers, for a cluster that other hosts reach.
-const CHUNKSERVERS: Range<u16> = 7100..7200;
+const CHUNKSERVER_PORTS: Range<u16> = 7100..7200;
 
 /// Ports of the servers' metrics, for a cluster that other hosts reach, or whose servers each have a host.
-const HTTP: Range<u16> = 7200..7300;
+const HTTP_PORTS: Range<u16> = 7200..7300;
 
 /// The lowest port that [`Ports::Any`] chooses.
 const RANDOM_PORT_MIN: u16 = 10000;
 /// The ports that [`Ports::Any`] has tried in this process. Such a port is free until its server starts, and
 /// while that restarts, but no other server may get it.
-static TRIED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+static TRIED_PORTS: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// How new servers get their ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub enum Ports {
     /// 7000 for the master and 7100 for the chunkserver, so that firewalls can name them.
     Fixed,
     /// The next free ports from 7000 for masters, and from 7100 for chunkservers.
-    Next,
+    NextFree,
 }
 
 impl Ports {
@@ -58,7 +58,7 @@ impl Ports {
         // All ports are bound at the same time, so that none is used twice.
         let mut held = vec![];
         for _ in 0..masters {
-            held.push(self.bind_free(bind, MASTERS, &[])?);
+            held.push(self.bind_free(bind, MASTER_PORTS, &[])?);
         }
         held.iter().map(|port| Ok(port.local_addr()?.to_string())).collect()
     }
@@ -68,7 +68,7 @@ impl Ports {
     pub(super) fn chunkserver_port(self, bind: IpAddr, used: &[u16]) -> anyhow::Result<u16> {
         match self {
             Ports::Any => Ok(0),
-            _ => Ok(self.bind_free(bind, CHUNKSERVERS, used)?.local_addr()?.port()),
+            _ => Ok(self.bind_free(bind, CHUNKSERVER_PORTS, used)?.local_addr()?.port()),
         }
     }
 
@@ -81,12 +81,12 @@ impl Ports {
         net: Option<&Net>,
     ) -> anyhow::Result<SocketAddr> {
         if let Some(net) = net {
-            return Ok(SocketAddr::new(net.addr(name), HTTP.start));
+            return Ok(SocketAddr::new(net.addr(name), HTTP_PORTS.start));
         }
         let used = used_metrics_ports(dir);
         // Every server on a host needs its own metrics port, even with `Ports::Fixed`.
-        let ports = if self == Ports::Fixed { Ports::Next } else { self };
-        Ok(ports.bind_free(bind, HTTP, &used)?.local_addr()?)
+        let ports = if self == Ports::Fixed { Ports::NextFree } else { self };
+        Ok(ports.bind_free(bind, HTTP_PORTS, &used)?.local_addr()?)
     }
 
     /// Binds a free port.
@@ -94,9 +94,10 @@ impl Ports {
         let candidates: Vec<u16> = match self {
             Ports::Any => random_ports(),
             Ports::Fixed => vec![ports.start],
-            Ports::Next => ports.clone().collect(),
+            Ports::NextFree => ports.clone().collect(),
         };
-        let is_new = |port: &u16| self != Ports::Any || TRIED.lock().expect("never poisoned").insert(*port);
+        let is_new =
+            |port: &u16| self != Ports::Any || TRIED_PORTS.lock().expect("never poisoned").insert(*port);
         for port in candidates.into_iter().filter(|port| !used.contains(port)).filter(is_new) {
             match TcpListener::bind(SocketAddr::new(bind, port)) {
                 Ok(held) => return Ok(held),
@@ -202,10 +203,10 @@ mod tests {
         let _other = TcpListener::bind((bind, 7100)).unwrap();
         let said = Ports::Fixed.check(bind).unwrap_err().to_string();
         assert!(said.contains(&format!("{bind}:7100")) && said.contains("--bind"), "{said}");
-        assert_eq!(Ports::Next.chunkserver_port(bind, &[7101]).unwrap(), 7102);
+        assert_eq!(Ports::NextFree.chunkserver_port(bind, &[7101]).unwrap(), 7102);
         let two = [7000, 7001].map(|port| format!("{bind}:{port}"));
-        assert_eq!(Ports::Next.master_addresses(bind, 2).unwrap(), two);
-        let foreign = Ports::Next.master_addresses([192, 0, 2, 1].into(), 1).unwrap_err().to_string();
+        assert_eq!(Ports::NextFree.master_addresses(bind, 2).unwrap(), two);
+        let foreign = Ports::NextFree.master_addresses([192, 0, 2, 1].into(), 1).unwrap_err().to_string();
         assert!(foreign.contains("address of this machine"), "{foreign}");
     }
 }

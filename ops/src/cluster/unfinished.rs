@@ -1,19 +1,19 @@
 //! Checks the directory in which a cluster is to be created. Files of an interrupted first start are
 //! completed. Files of other programs are never changed.
 
-use super::layout::{CLIENT_FILE, SETUP_PENDING_FILE, TEMP_CLIENT_FILE, directories};
-use super::{ClientFile, LOCK, join, running_pid};
+use super::layout::{CLIENT_FILE, SETUP_PENDING_FILE, TEMP_CLIENT_FILE, server_directories};
+use super::{ClientFile, LOCK_FILE, join, running_pid};
 use anyhow::{Context, bail, ensure};
 use master::credential;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// Files that are always empty.
-const EMPTY: [&str; 3] = [SETUP_PENDING_FILE, "up.ready", "up.starting"];
+const MARKER_FILES: [&str; 3] = [SETUP_PENDING_FILE, "up.ready", "up.starting"];
 
 /// The files left by an interrupted first start. No server has run yet.
 #[derive(Debug, Default)]
-pub(super) struct Unfinished {
+pub(super) struct InterruptedStart {
     /// The content of the unfinished `cluster.toml`.
     pub client: Option<ClientFile>,
     /// The configurations that were written.
@@ -40,7 +40,7 @@ pub(super) fn check_unused(dir: &Path) -> anyhow::Result<()> {
     if !dir.exists() {
         return Ok(());
     }
-    let Unfinished { client, configs } = find(dir)?;
+    let InterruptedStart { client, configs } = find(dir)?;
     if client.is_some() || !configs.is_empty() {
         bail!(
             "{} has an unfinished start of another cluster: name another directory with --dir",
@@ -54,19 +54,19 @@ pub(super) fn check_unused(dir: &Path) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// There are other files that a new cluster would use or replace.
-pub(super) fn find(dir: &Path) -> anyhow::Result<Unfinished> {
+pub(super) fn find(dir: &Path) -> anyhow::Result<InterruptedStart> {
     if join::is_begun(dir) {
         bail!(
             "{} has begun to join a cluster: repeat the command with --join, or remove {}",
             dir.display(),
-            dir.join(join::JOINING).display()
+            dir.join(join::JOINING_DIR).display()
         );
     }
-    for name in EMPTY {
+    for name in MARKER_FILES {
         let path = dir.join(name);
         ensure!(read(&path)?.is_none_or(|text| text.is_empty()), foreign_file_message(&path));
     }
-    let lock = dir.join(LOCK);
+    let lock = dir.join(LOCK_FILE);
     ensure!(
         read(&lock)?.is_none_or(|pid| pid.trim().bytes().all(|b| b.is_ascii_digit())),
         foreign_file_message(&lock)
@@ -80,7 +80,7 @@ pub(super) fn find(dir: &Path) -> anyhow::Result<Unfinished> {
         _ => None,
     };
     let mut configs = vec![];
-    for name in directories(dir)? {
+    for name in server_directories(dir)? {
         let (config, data) = (dir.join(&name).join("config.toml"), dir.join(&name).join("data"));
         let is_master = name.starts_with('m');
         let is_begun = |client: &ClientFile| {
@@ -105,7 +105,7 @@ pub(super) fn find(dir: &Path) -> anyhow::Result<Unfinished> {
         }
         configs.extend(is_config.then_some(config));
     }
-    Ok(Unfinished { client, configs })
+    Ok(InterruptedStart { client, configs })
 }
 
 /// The text of a file, if it exists. A file that is no text belongs to another program, and is treated like
@@ -129,7 +129,8 @@ fn foreign_file_message(path: &Path) -> String {
 /// unfinished start, then an existing cluster has lost its `cluster.toml`, and the message says how to
 /// restore it.
 fn foreign_server_message(dir: &Path, found: &Path, is_begun: bool) -> String {
-    let masters = directories(dir).unwrap_or_default().into_iter().filter(|name| name.starts_with('m'));
+    let masters =
+        server_directories(dir).unwrap_or_default().into_iter().filter(|name| name.starts_with('m'));
     let configs = masters.map(|name| master::config::Config::read(&dir.join(name).join("config.toml")));
     let configs: Vec<_> = configs.filter_map(Result::ok).collect();
     let Some(first) = configs.first().filter(|_| !is_begun) else {
@@ -140,10 +141,10 @@ fn foreign_server_message(dir: &Path, found: &Path, is_begun: bool) -> String {
     };
     let cluster = &first.cluster;
     let (found, lost) = (found.display(), dir.join(CLIENT_FILE));
-    let credential = first.dir.join(credential::CREDENTIAL);
+    let credential = first.dir.join(credential::CREDENTIAL_FILE);
     let remedy = if credential.exists() {
         // A master's credential has all rights of an administrator, but nothing renews a copy of it.
-        let (credential, word) = (credential.display(), crate::shell::word(&credential));
+        let (credential, word) = (credential.display(), crate::shell::shell_quote(&credential));
         format!(
             "copy {credential} to that file. When the cluster runs, replace the copy, or you lose your access with the next \
              `cairn admin certs rotate`: `cairn --cluster {word} admin client add NAME --admin` makes NAME.toml, \

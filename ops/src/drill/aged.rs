@@ -3,7 +3,7 @@
 //! Servers are killed during compaction and moves. In the end all data must be intact, the cluster healthy,
 //! and no chunk moving.
 
-use super::load::noise;
+use super::load::seeded_bytes;
 use super::outcome::Outcome;
 use super::{Setup, env_number, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec};
@@ -20,11 +20,11 @@ use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
 /// The size of each disk of the first three servers, and of the fourth.
-const CAPACITIES: [u64; 4] = [256 * MIB, 288 * MIB, 320 * MIB, 768 * MIB];
+const DISK_CAPACITIES: [u64; 4] = [256 * MIB, 288 * MIB, 320 * MIB, 768 * MIB];
 /// The lengths of files, in bytes. Their deletion leaves holes that only compaction makes usable.
-const LENGTHS: std::ops::Range<usize> = 100_000..900_000;
+const FILE_LENGTHS: std::ops::Range<usize> = 100_000..900_000;
 /// Time limit for each phase.
-const TIMEOUT: Duration = Duration::from_secs(180);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(180);
 /// The cluster is stable if no chunk moves for this long. The planner forgets its moves sooner.
 const QUIET_PERIOD: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -44,8 +44,9 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
 
 async fn run_round(setup: Setup<'_>, round: u32, seed: u64, outcome: &mut Outcome) -> anyhow::Result<()> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut cluster = Cluster::open(&setup.home.join(round.to_string()), &spec(CAPACITIES[3]), setup.binary)?;
-    for (name, capacity) in cluster.chunkservers()?.iter().zip(CAPACITIES) {
+    let mut cluster =
+        Cluster::open(&setup.home.join(round.to_string()), &spec(DISK_CAPACITIES[3]), setup.binary)?;
+    for (name, capacity) in cluster.chunkservers()?.iter().zip(DISK_CAPACITIES) {
         cluster.configure(name, "capacity_bytes", &capacity.to_string())?;
     }
     cluster.start_all()?;
@@ -90,7 +91,7 @@ fn spec(capacity: u64) -> Spec {
 async fn wait(what: &str, is_done: impl AsyncFn() -> anyhow::Result<bool>) -> anyhow::Result<()> {
     let began = Instant::now();
     while !is_done().await? {
-        ensure!(began.elapsed() < TIMEOUT, "{what}");
+        ensure!(began.elapsed() < PHASE_TIMEOUT, "{what}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
@@ -99,8 +100,9 @@ async fn wait(what: &str, is_done: impl AsyncFn() -> anyhow::Result<bool>) -> an
 /// Stores files until the cluster refuses one.
 async fn fill(client: &Client, rng: &mut StdRng) -> anyhow::Result<Files> {
     let mut files = Files::new();
-    while files.len() < CAPACITIES[2] as usize / LENGTHS.start {
-        let (path, data) = (format!("/{}", files.len()), noise(rng.random(), rng.random_range(LENGTHS)));
+    while files.len() < DISK_CAPACITIES[2] as usize / FILE_LENGTHS.start {
+        let (path, data) =
+            (format!("/{}", files.len()), seeded_bytes(rng.random(), rng.random_range(FILE_LENGTHS)));
         let put = async {
             let mut writer = client.put(path.as_bytes());
             writer.write(&data).await?;
@@ -128,7 +130,7 @@ async fn overwrite(
     while !is_over.get() {
         let index = rng.random_range(0..files.len());
         let (path, content) = files.iter_mut().nth(index).expect("there are so many");
-        let data = noise(rng.random(), rng.random_range(1..20_000));
+        let data = seeded_bytes(rng.random(), rng.random_range(1..20_000));
         let (at, operation) =
             (rng.random_range(0..content.len() - data.len()), Operation::begin("overwrites"));
         client
@@ -162,21 +164,21 @@ impl AgingCluster<'_> {
         wait("the holes of the deleted files stay unusable", is_compacted).await?;
 
         for name in self.cluster.chunkservers()? {
-            self.restart_with(&name, "second").await?;
+            self.restart_with_disk(&name, "second").await?;
         }
         self.crash_during_move("cs2").await?;
         let have_data =
             async || Ok(client.stores().await?.iter().all(|store| store.used > store.capacity / 10));
         wait("an added disk gets no data", have_data).await?;
 
-        self.restart_with("cs1", "replacement").await?;
+        self.restart_with_disk("cs1", "replacement").await?;
         let stores = client.stores().await?;
         let failed =
             stores.iter().find(|s| s.server == full.server && !s.up).context("the removed disk is up")?.store;
         client.give_up(failed).await?;
         super::wait_until_repaired(client).await?;
 
-        self.cluster.add_chunkserver(&spec(CAPACITIES[3]), client).await?;
+        self.cluster.add_chunkserver(&spec(DISK_CAPACITIES[3]), client).await?;
         let drained = ServerId(3);
         client.drain(drained, true).await?;
         self.crash_during_move(&leader(client).await?).await?;
@@ -187,7 +189,7 @@ impl AgingCluster<'_> {
     }
 
     /// Starts a chunkserver again with its first disk and a new one.
-    async fn restart_with(&mut self, name: &str, disk: &str) -> anyhow::Result<()> {
+    async fn restart_with_disk(&mut self, name: &str, disk: &str) -> anyhow::Result<()> {
         let known = self.client.stores().await?.len();
         self.cluster.stop_server(name)?;
         std::fs::create_dir(self.cluster.dir().join(name).join(disk))?;

@@ -14,7 +14,7 @@ const VICTIM: &str = "cs2";
 const DOWNTIME: Duration = Duration::from_secs(60);
 /// Number of files before the fault, and number of writes to each.
 const FILES: u64 = 8;
-const BLOCKS: u64 = 128;
+const FILE_BLOCKS: u64 = 128;
 /// One in this many writes is overwritten while the chunkserver is down.
 const OVERWRITE_STRIDE: u64 = 8;
 /// Allowed surplus of the copy, in percent: it copies whole fragments even if less was overwritten, and also
@@ -30,7 +30,7 @@ fn path(n: u64) -> Vec<u8> {
 }
 
 /// Bytes that the chunkserver has copied as a joining replica, according to its log after `since`.
-fn copied(cluster: &Cluster, since: usize) -> anyhow::Result<u64> {
+fn copied_bytes(cluster: &Cluster, since: usize) -> anyhow::Result<u64> {
     let log = std::fs::read_to_string(cluster.dir().join(VICTIM).join("log.txt"))?;
     let lines = log[since..].lines().filter(|l| l.contains("copied data for new replicas"));
     let bytes = lines.filter_map(|l| l.split("bytes=").nth(1)?.split(' ').next()?.parse::<u64>().ok());
@@ -52,15 +52,15 @@ async fn run_round(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> 
     let (first, last) = (round * (FILES + 1), round * (FILES + 1) + FILES);
     let mut held = 0;
     for n in first..last {
-        held += put_blocks(&client, &path(n), n, BLOCKS).await?;
+        held += put_blocks(&client, &path(n), n, FILE_BLOCKS).await?;
     }
     kill_and_report(cluster, VICTIM).await?;
     let gone = Instant::now();
-    let mut missed = put_blocks(&client, &path(last), last, BLOCKS).await?;
+    let mut missed = put_blocks(&client, &path(last), last, FILE_BLOCKS).await?;
     let other = |i: u64| block(1_000_000 + i);
     for n in first..last {
-        for i in (0..BLOCKS).step_by(OVERWRITE_STRIDE as usize) {
-            let data = other(n * BLOCKS + i);
+        for i in (0..FILE_BLOCKS).step_by(OVERWRITE_STRIDE as usize) {
+            let data = other(n * FILE_BLOCKS + i);
             client.write_at(&path(n), i * data.len() as u64, &data).await?;
             missed += data.len() as u64;
         }
@@ -73,13 +73,13 @@ async fn run_round(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> 
     outcome.repair_times.push(back.elapsed());
     // The chunkserver logs the copied bytes only at its next heartbeat.
     let deadline = Instant::now() + Duration::from_secs(10);
-    while copied(cluster, log)? < missed {
+    while copied_bytes(cluster, log)? < missed {
         if Instant::now() > deadline {
-            bail!("it was given {} bytes, and missed {missed}", copied(cluster, log)?);
+            bail!("it was given {} bytes, and missed {missed}", copied_bytes(cluster, log)?);
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let bytes = copied(cluster, log)?;
+    let bytes = copied_bytes(cluster, log)?;
     outcome.notes.push(format!(
         "held {} MiB, missed {} MiB in {} s, was given {} MiB ({bytes} bytes)",
         held >> 20,
@@ -96,9 +96,9 @@ async fn run_round(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> 
         kill_and_report(cluster, name).await?;
         for n in first..=last {
             let file = client.open(&path(n)).await?;
-            for i in 0..BLOCKS {
+            for i in 0..FILE_BLOCKS {
                 let over = n < last && i.is_multiple_of(OVERWRITE_STRIDE);
-                let wanted = if over { other(n * BLOCKS + i) } else { block(n * BLOCKS + i) };
+                let wanted = if over { other(n * FILE_BLOCKS + i) } else { block(n * FILE_BLOCKS + i) };
                 if file.read_at(i * wanted.len() as u64, wanted.len() as u64).await? != wanted {
                     bail!("file {n} is corrupt in block {i}");
                 }

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// How often clients are started and killed in one repeat.
-const WAVES: u64 = 8;
+const KILL_ROUNDS: u64 = 8;
 /// Number of clients that append. Two more clients write files: a new one, and one that replaces an old one.
 const APPENDERS: u64 = 4;
 /// Time until a client is killed, in milliseconds.
@@ -29,11 +29,11 @@ const LIFETIME_MS: std::ops::Range<u64> = 100..1500;
 const RECORDS: u64 = 20_000;
 const RECORD_BYTES: usize = 200;
 /// Number of blocks in each file.
-const BLOCKS: u64 = 96;
+const FILE_BLOCKS: u64 = 96;
 /// The file that is replaced.
-const OLD: &str = "/clients/old";
+const REPLACED_PATH: &str = "/clients/old";
 /// Number of the client that appends and is not killed.
-const BYSTANDER: u64 = 0;
+const SURVIVOR_ID: u64 = 0;
 
 /// A record: a line with the client and its number.
 fn record(client: u64, n: u64) -> String {
@@ -42,13 +42,13 @@ fn record(client: u64, n: u64) -> String {
 }
 
 fn content(seed: u64) -> Vec<u8> {
-    (0..BLOCKS).flat_map(|i| block(seed * BLOCKS + i)).collect()
+    (0..FILE_BLOCKS).flat_map(|i| block(seed * FILE_BLOCKS + i)).collect()
 }
 
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let (mut cluster, client) = setup.start(&setup.home.join("cluster"), &Spec::small(3, 6)).await?;
     client.mkdir(b"/clients", true, 0o755).await?;
-    let mut file = client.put(OLD.as_bytes());
+    let mut file = client.put(REPLACED_PATH.as_bytes());
     file.write(&content(0)).await?;
     file.finish(0o644, 0, false).await?;
     let Setup { home, binary, .. } = setup;
@@ -58,26 +58,27 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     }
     tokio::time::sleep(Duration::from_secs(3)).await;
     let config = cluster.client_config()?;
-    let mut clients = Clients { home, binary, cluster: cluster.dir().to_owned(), inputs, started: BYSTANDER };
+    let mut clients =
+        Clients { home, binary, cluster: cluster.dir().to_owned(), inputs, last_client_id: SURVIVOR_ID };
     for round in 0..setup.repeats {
         let log = format!("/clients/log-{round}");
         let stop = Arc::new(AtomicBool::new(false));
-        let one = tokio::spawn(bystander(config.clone(), log.clone(), stop.clone()));
+        let one = tokio::spawn(append_until_stopped(config.clone(), log.clone(), stop.clone()));
         let mut acked = BTreeMap::new();
-        for _ in 0..WAVES {
-            clients.wave(&client, &log, &mut acked, outcome).await?;
+        for _ in 0..KILL_ROUNDS {
+            clients.start_and_kill(&client, &log, &mut acked, outcome).await?;
         }
         stop.store(true, Ordering::Relaxed);
         let (longest, offsets) = one.await??;
         outcome.add_wait_after_fault("appends", longest);
-        acked.insert(BYSTANDER, offsets);
+        acked.insert(SURVIVOR_ID, offsets);
         verify(&client, &log, acked, outcome).await?;
     }
     cluster.stop_all()
 }
 
 /// Appends until it is stopped. Returns the longest wait and the offsets of its records.
-async fn bystander(
+async fn append_until_stopped(
     config: Config,
     log: String,
     stop: Arc<AtomicBool>,
@@ -87,7 +88,7 @@ async fn bystander(
     let (mut longest, mut offsets) = (Duration::ZERO, vec![]);
     while !stop.load(Ordering::Relaxed) {
         let operation = Operation::begin("appends");
-        let offset = appender.append(record(BYSTANDER, offsets.len() as u64).as_bytes()).await;
+        let offset = appender.append(record(SURVIVOR_ID, offsets.len() as u64).as_bytes()).await;
         offsets.push(offset.context("a client saw an error: append")?);
         longest = longest.max(operation.done());
     }
@@ -100,7 +101,7 @@ struct Clients<'a> {
     cluster: PathBuf,
     /// The contents that clients write: to a new file, and to one that replaces an old one.
     inputs: [PathBuf; 2],
-    started: u64,
+    last_client_id: u64,
 }
 
 impl Clients<'_> {
@@ -111,7 +112,7 @@ impl Clients<'_> {
     }
 
     /// Starts clients, kills them, and checks the files that they wrote.
-    async fn wave(
+    async fn start_and_kill(
         &mut self,
         client: &Client,
         log: &str,
@@ -122,7 +123,7 @@ impl Clients<'_> {
         let mut begin = |process| {
             lives.push((Duration::from_millis(rand::rng().random_range(LIFETIME_MS)), process));
         };
-        let first = self.started + 1;
+        let first = self.last_client_id + 1;
         for me in first..first + APPENDERS {
             // One input file per client: a client may still be reading when the next file is written.
             let (input, output) = (self.home.join(format!("in-{me}")), self.output_path(me));
@@ -130,14 +131,14 @@ impl Clients<'_> {
             let (from, to) = (File::open(&input)?.into(), File::create(&output)?.into());
             begin(self.start(&["append", "--lines", log], from, to)?);
         }
-        self.started += APPENDERS;
+        self.last_client_id += APPENDERS;
         let new = format!("/clients/new-{first}");
-        for (input, path) in self.inputs.iter().zip([&new[..], OLD]) {
+        for (input, path) in self.inputs.iter().zip([&new[..], REPLACED_PATH]) {
             let args = ["put", &input.to_string_lossy(), path];
             begin(self.start(&args, Stdio::null(), Stdio::null())?);
         }
         let began = Instant::now();
-        timeline::failure(format!("{} clients are killed one after another", lives.len()));
+        timeline::mark_failure(format!("{} clients are killed one after another", lives.len()));
         lives.sort_by_key(|(life, _)| *life);
         for (life, process) in lives {
             tokio::time::sleep(life.saturating_sub(began.elapsed())).await;
@@ -159,7 +160,7 @@ impl Clients<'_> {
             Ok(_) => check_content(client, &new, &[1]).await.map(|()| 1)?,
         };
         outcome.count("files that were there whole before their client was killed", whole);
-        check_content(client, OLD, &[0, 2]).await
+        check_content(client, REPLACED_PATH, &[0, 2]).await
     }
 
     fn output_path(&self, client: u64) -> PathBuf {
@@ -209,7 +210,7 @@ async fn verify(
         // This record was in flight when the client was killed.
         let more = found.remove(&(*me, offsets.len() as u64));
         outcome.count("records that their killed client was not told of", u64::from(more.is_some()));
-        if *me == BYSTANDER && more.is_some() {
+        if *me == SURVIVOR_ID && more.is_some() {
             bail!("a record lies at {more:?}, and its client was not told, which lives");
         }
     }

@@ -3,7 +3,7 @@
 
 use super::Setup;
 use super::faults::{DrillKind, FaultContext};
-use super::load::{self, Load, LoadPlan, Puts, Report};
+use super::load::{self, Load, LoadPlan, PutPattern, Report};
 use super::mounted::DrillMount;
 use super::outcome::Outcome;
 use crate::cluster::{CLIENT_FILE, Security, Spec};
@@ -18,11 +18,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long the load runs before the first step, and after each one.
-const SETTLE: Duration = Duration::from_secs(3);
+const STEP_INTERVAL: Duration = Duration::from_secs(3);
 /// Time limit for all clients to find their certificates. They look for them every 10 s.
-const FOUND_WITHIN: Duration = Duration::from_secs(60);
+const CERT_RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size of a write through the mount, and number of places that it overwrites in turn.
-const BLOCK: usize = 64 * 1024;
+const BLOCK_BYTES: usize = 64 * 1024;
 const BLOCKS: u64 = 64;
 
 /// Runs each repeat on a cluster of its own.
@@ -39,13 +39,13 @@ async fn run_round(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outc
     let (mut cluster, _) = setup.start(&home.join("cluster"), &spec).await?;
     // For 3 s after its start, a leader does not remove replicas of stores that have not registered yet.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let plan = LoadPlan::of_round(round, Puts::USUAL);
+    let plan = LoadPlan::of_round(round, PutPattern::USUAL);
     let load = Load::start(cluster.client_config()?, plan.clone()).await?;
     let mount = DrillMount::new(home, "mnt", &cluster, setup.binary, &[])?;
     let (path, stop) = (mount.point().join("written"), Arc::new(AtomicBool::new(false)));
     let stops = stop.clone();
     let writer = tokio::task::spawn_blocking(move || write(&path, &stops));
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(STEP_INTERVAL).await;
     load.mark_fault();
 
     let admin = |words: &[&str]| {
@@ -58,7 +58,7 @@ async fn run_round(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outc
     let steps =
         [admin(&["security", "permissive"]), admin(&["security", "required"]), admin(&["certs", "rotate"])];
     for (n, command) in steps.into_iter().enumerate() {
-        repeat(command).await?;
+        retry_command(command).await?;
         if n == 0 {
             // As if somebody had copied a new file to the machine of each client.
             let file = std::fs::read_to_string(cluster.dir().join("admin.toml"))?;
@@ -67,15 +67,15 @@ async fn run_round(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outc
         let client = cluster.wait_until_healthy().await?;
         let mut context = FaultContext { cluster: &mut cluster, client: &client, load: &load };
         let killed = context.inject(DrillKind::LeaderKill).await?;
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(STEP_INTERVAL).await;
         killed.iter().try_for_each(|name| cluster.start(name))?;
     }
 
     stop.store(true, Ordering::Relaxed);
     outcome.count("writes through a mount", writer.await??);
-    mount.end()?;
+    mount.unmount()?;
     let Report { op_stats, acked, registers, .. } = load.stop().await?;
-    outcome.count(load::LINEARIZABLE, registers.check(cluster.dir())?);
+    outcome.count(load::LINEARIZABLE_LABEL, registers.check(cluster.dir())?);
     outcome.add_op_stats(op_stats);
     let client = cluster.wait_until_healthy().await?;
     outcome.count("operations acknowledged", acked.len() as u64);
@@ -84,7 +84,7 @@ async fn run_round(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outc
 }
 
 /// Runs a command until it succeeds. `required` refuses as long as a client has not found its certificate.
-async fn repeat(mut command: Command) -> anyhow::Result<()> {
+async fn retry_command(mut command: Command) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         let (done, back) = tokio::task::spawn_blocking(move || (command.output(), command)).await?;
@@ -93,7 +93,7 @@ async fn repeat(mut command: Command) -> anyhow::Result<()> {
         if done.status.success() {
             return Ok(());
         }
-        if began.elapsed() > FOUND_WITHIN {
+        if began.elapsed() > CERT_RELOAD_TIMEOUT {
             let said = [done.stdout, done.stderr].concat();
             bail!("{command:?}: {}", String::from_utf8_lossy(&said));
         }
@@ -106,15 +106,16 @@ fn write(path: &Path, stop: &AtomicBool) -> anyhow::Result<u64> {
     let file = File::options().read(true).write(true).create_new(true).open(path)?;
     let mut written = 0;
     while !stop.load(Ordering::Relaxed) {
-        let bytes = load::noise(written, BLOCK);
-        file.write_all_at(&bytes, written % BLOCKS * BLOCK as u64).context("write through the mount")?;
+        let bytes = load::seeded_bytes(written, BLOCK_BYTES);
+        file.write_all_at(&bytes, written % BLOCKS * BLOCK_BYTES as u64)
+            .context("write through the mount")?;
         file.sync_data().context("sync through the mount")?;
         written += 1;
     }
     for n in written.saturating_sub(BLOCKS)..written {
-        let mut found = vec![0; BLOCK];
-        file.read_exact_at(&mut found, n % BLOCKS * BLOCK as u64)?;
-        ensure!(found == load::noise(n, BLOCK), "{}: write {n} is lost", path.display());
+        let mut found = vec![0; BLOCK_BYTES];
+        file.read_exact_at(&mut found, n % BLOCKS * BLOCK_BYTES as u64)?;
+        ensure!(found == load::seeded_bytes(n, BLOCK_BYTES), "{}: write {n} is lost", path.display());
     }
     Ok(written)
 }

@@ -5,7 +5,7 @@ mod load;
 
 use super::faults::wait_until_repaired;
 use super::outcome::Outcome;
-use super::{LoopDisk, POWER_DISK_BYTES, REPAIR_TIMEOUT, SETTLE, Setup, kill_and_report, leader};
+use super::{LoopDisk, POWER_LOSS_DISK_BYTES, REPAIR_TIMEOUT, Setup, WARM_UP, kill_and_report, leader};
 use crate::cluster::Cluster;
 use crate::erasure;
 use anyhow::{Context, ensure};
@@ -32,7 +32,7 @@ const CHUNK_BYTES: u64 = 4 << 20;
 /// How long a killed server is down.
 const DOWNTIME: Duration = Duration::from_secs(2);
 /// How long the load continues after a loss of power.
-const AFTER_POWER_LOSS: Duration = Duration::from_secs(3);
+const RUN_AFTER_POWER_LOSS: Duration = Duration::from_secs(3);
 /// Number of servers that are killed while files are rewritten: in turn a chunkserver and the leading master.
 const KILLS: usize = 4;
 
@@ -45,8 +45,8 @@ pub(super) async fn run(fault: CodedFault, setup: Setup<'_>, outcome: &mut Outco
     // The disk is dropped after the cluster, whose servers use it.
     let mut disk = None;
     if fault == CodedFault::PowerLoss {
-        spec.chunkserver_extra += &format!("capacity_bytes = {}\n", POWER_DISK_BYTES / 8);
-        disk = Some(LoopDisk::new(&setup.home.join("disk"), POWER_DISK_BYTES, setup.disks)?);
+        spec.chunkserver_extra += &format!("capacity_bytes = {}\n", POWER_LOSS_DISK_BYTES / 8);
+        disk = Some(LoopDisk::new(&setup.home.join("disk"), POWER_LOSS_DISK_BYTES, setup.disks)?);
     }
     let mut cluster = Cluster::open(&setup.home.join("cluster"), &spec, setup.binary)?;
     if let Some(disk) = &disk {
@@ -56,14 +56,15 @@ pub(super) async fn run(fault: CodedFault, setup: Setup<'_>, outcome: &mut Outco
     let mut rng = StdRng::seed_from_u64(seed);
     for round in 0..setup.repeats {
         let client = cluster.wait_until_healthy().await?;
-        let repeat = Repeat { cluster: &mut cluster, disk: disk.as_ref(), client, rng: &mut rng, outcome };
+        let repeat =
+            DrillRound { cluster: &mut cluster, disk: disk.as_ref(), client, rng: &mut rng, outcome };
         repeat.run(fault).await.with_context(|| format!("SEED={seed}, round {round}"))?;
     }
     cluster.stop_all()
 }
 
 /// One repeat of a drill.
-struct Repeat<'a> {
+struct DrillRound<'a> {
     cluster: &'a mut Cluster,
     disk: Option<&'a LoopDisk>,
     client: Client,
@@ -71,13 +72,13 @@ struct Repeat<'a> {
     outcome: &'a mut Outcome,
 }
 
-impl Repeat<'_> {
+impl DrillRound<'_> {
     async fn run(mut self, fault: CodedFault) -> anyhow::Result<()> {
         self.client.mkdir(DIRECTORY, true, 0o755).await?;
         let policy = Policy { chunk_bytes: Some(CHUNK_BYTES), trash: Some(false), ..Policy::default() };
         self.client.set_policy(DIRECTORY, policy).await?;
         let files = Files::write(&self.client, self.rng).await?;
-        erasure::code_at_once(&self.client, DIRECTORY).await?;
+        erasure::encode_now(&self.client, DIRECTORY).await?;
         if fault != CodedFault::PowerLoss {
             files.wait_until_coded(&self.client).await?;
         }
@@ -118,7 +119,7 @@ impl Repeat<'_> {
     }
 
     async fn kill_two_servers(&mut self, load: &CodedLoad) -> anyhow::Result<()> {
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(WARM_UP).await;
         let struck = load.mark_fault();
         let down = self.kill_servers_with_data(2).await?;
         tokio::time::sleep(DOWNTIME).await;
@@ -130,7 +131,7 @@ impl Repeat<'_> {
 
     /// Returns the server of the lost store, which is still down.
     async fn lose_store(&mut self, load: &CodedLoad) -> anyhow::Result<String> {
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(WARM_UP).await;
         let store = self.stores_with_data(1).await?[0];
         let (name, struck) = (self.cluster.server_of(store)?, load.mark_fault());
         kill_and_report(self.cluster, &name).await?;
@@ -143,7 +144,7 @@ impl Repeat<'_> {
     }
 
     async fn kill_in_turn(&mut self, load: &CodedLoad) -> anyhow::Result<()> {
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(WARM_UP).await;
         load.mark_fault();
         for n in 0..KILLS {
             self.wait_for_job().await?;
@@ -173,13 +174,13 @@ impl Repeat<'_> {
         for name in self.cluster.names()? {
             self.cluster.kill(&name)?;
         }
-        disk.pull()?;
-        disk.plug()?;
+        disk.unplug()?;
+        disk.remount()?;
         let began = Instant::now();
         self.cluster.start_all()?;
         self.cluster.wait_until_healthy().await?;
-        self.outcome.recovery.push(began.elapsed());
-        tokio::time::sleep(AFTER_POWER_LOSS).await;
+        self.outcome.recovery_times.push(began.elapsed());
+        tokio::time::sleep(RUN_AFTER_POWER_LOSS).await;
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 //! of the servers and of the mount must stay within bounds.
 
 use super::Setup;
-use super::load::noise;
+use super::load::seeded_bytes;
 use super::many::make_files;
 use super::mounted::DrillMount;
 use super::outcome::Outcome;
@@ -26,13 +26,13 @@ const CLIENTS: u64 = 1000;
 /// Number of files that are open on a mount at the same time.
 const OPEN_FILES: u64 = 10_000;
 /// Size of a small file, of a record, and of a write to an open file, in bytes.
-const SMALL_BYTES: usize = 256;
+const SMALL_FILE_BYTES: usize = 256;
 const RECORD_BYTES: usize = 4096;
 const FILES_PER_DIRECTORY: u64 = 1000;
 /// Memory limits for a mount and for a chunkserver, in bytes. Small writes stay in a chunkserver's memory
 /// until they are written back, and a chunk takes 0.5 to 1 KB.
-const MOUNT_MAX: u64 = 256 << 20;
-const CHUNKSERVER_MAX: u64 = 256 << 20;
+const MOUNT_MEMORY_MAX: u64 = 256 << 20;
+const CHUNKSERVER_MEMORY_MAX: u64 = 256 << 20;
 /// Interval at which memory is measured.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long clients append, and the interval between two records of a client.
@@ -44,14 +44,14 @@ pub(super) fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
 }
 
 /// The processes that serve requests: masters, and the workers of chunkservers.
-pub(super) fn servers(cluster: &Cluster) -> anyhow::Result<Vec<(String, u32)>> {
+pub(super) fn server_pids(cluster: &Cluster) -> anyhow::Result<Vec<(String, u32)>> {
     let pid = |name: &str| if name.starts_with("cs") { cluster.worker_pid(name) } else { cluster.pid(name) };
     let of = |name: String| Ok((name.clone(), pid(&name).with_context(|| format!("{name} does not run"))?));
     cluster.names()?.into_iter().map(of).collect()
 }
 
 /// Measures the memory of processes until it is stopped. Returns the maximum of each.
-async fn watch(
+async fn watch_peak_memory(
     processes: Vec<(String, u32)>,
     stop: Arc<AtomicBool>,
 ) -> anyhow::Result<BTreeMap<String, u64>> {
@@ -75,7 +75,7 @@ fn path(kind: &str, n: u64) -> String {
     format!("{}/{n}", directory(kind, n))
 }
 
-async fn directories(client: &Client, kind: &str, files: u64) -> anyhow::Result<()> {
+async fn make_directories(client: &Client, kind: &str, files: u64) -> anyhow::Result<()> {
     for n in (0..files).step_by(FILES_PER_DIRECTORY as usize) {
         client.mkdir(directory(kind, n).as_bytes(), true, 0o755).await?;
     }
@@ -83,7 +83,7 @@ async fn directories(client: &Client, kind: &str, files: u64) -> anyhow::Result<
 }
 
 fn small_file(n: u64) -> (Vec<u8>, Vec<u8>) {
-    (path("chunk", n).into_bytes(), noise(n, SMALL_BYTES))
+    (path("chunk", n).into_bytes(), seeded_bytes(n, SMALL_FILE_BYTES))
 }
 
 /// Appends as one client until it is stopped, and reads back its records. Returns their number.
@@ -99,14 +99,14 @@ async fn append(config: Config, n: u64, stop: Arc<AtomicBool>) -> anyhow::Result
     while !stop.load(Ordering::Relaxed) {
         turns.tick().await;
         let operation = Operation::begin("appends");
-        appender.append(&noise(n << 32 | records, RECORD_BYTES)).await?;
+        appender.append(&seeded_bytes(n << 32 | records, RECORD_BYTES)).await?;
         operation.done();
         records += 1;
     }
     appender.close().await?;
     let all = client.open(path.as_bytes()).await?.read_at(0, u64::MAX).await?;
     for (found, record) in all.chunks(RECORD_BYTES).zip(0..) {
-        if found != noise(n << 32 | record, RECORD_BYTES) {
+        if found != seeded_bytes(n << 32 | record, RECORD_BYTES) {
             bail!("{path}: record {record} is not what was appended");
         }
     }
@@ -125,13 +125,13 @@ fn open_many(point: &Path) -> anyhow::Result<u64> {
     };
     let files = (0..OPEN_FILES).map(new).collect::<anyhow::Result<Vec<File>>>()?;
     for (file, n) in files.iter().zip(0..) {
-        file.write_all_at(&noise(n, RECORD_BYTES), 0)?;
+        file.write_all_at(&seeded_bytes(n, RECORD_BYTES), 0)?;
     }
     let mut found = vec![0; RECORD_BYTES];
     for (file, n) in files.iter().zip(0..) {
         file.sync_data()?;
         file.read_exact_at(&mut found, 0)?;
-        ensure!(found == noise(n, RECORD_BYTES), "open file {n} has not what was written to it");
+        ensure!(found == seeded_bytes(n, RECORD_BYTES), "open file {n} has not what was written to it");
     }
     Ok(OPEN_FILES)
 }
@@ -141,12 +141,12 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     let spec = Spec { chunkserver_extra: "segment_bytes = 268435456\n".into(), ..Spec::small(3, 3) };
     let (mut cluster, client) = setup.start(&setup.home.join("cluster"), &spec).await?;
     let config = cluster.client_config()?;
-    directories(&client, "chunk", CHUNKS).await?;
+    make_directories(&client, "chunk", CHUNKS).await?;
     make_files(&config, CHUNKS, small_file).await?;
     outcome.count("chunks made, with three replicas each", CHUNKS);
     for _ in 0..setup.repeats {
-        directories(&client, "appended", CLIENTS).await?;
-        directories(&client, "open", OPEN_FILES).await?;
+        make_directories(&client, "appended", CLIENTS).await?;
+        make_directories(&client, "open", OPEN_FILES).await?;
         run_round(&cluster, setup, outcome).await?;
         for kind in ["appended", "open"] {
             for n in (0..OPEN_FILES.max(CLIENTS)).step_by(FILES_PER_DIRECTORY as usize) {
@@ -161,11 +161,11 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
 async fn run_round(cluster: &Cluster, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let config = cluster.client_config()?;
     let mount = DrillMount::new(setup.home, "mnt", cluster, setup.binary, &[])?;
-    let mut watched = servers(cluster)?;
+    let mut watched = server_pids(cluster)?;
     watched.push(("mount".into(), mount.pid()));
     let (stop_watching, stop_appending) =
         (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let watching = tokio::spawn(watch(watched, stop_watching.clone()));
+    let watching = tokio::spawn(watch_peak_memory(watched, stop_watching.clone()));
     let appending: Vec<_> =
         (0..CLIENTS).map(|n| tokio::spawn(append(config.clone(), n, stop_appending.clone()))).collect();
     let point = mount.point().to_owned();
@@ -179,14 +179,14 @@ async fn run_round(cluster: &Cluster, setup: Setup<'_>, outcome: &mut Outcome) -
     }
     stop_watching.store(true, Ordering::Relaxed);
     let most = watching.await??;
-    mount.end()?;
+    mount.unmount()?;
     outcome.count("records appended and verified", records);
     outcome.count("files open at a time, written and verified", opened);
     for (name, bytes) in most {
         outcome.notes.push(format!("{name}: {} MiB resident at most", bytes >> 20));
         let most = match name.as_str() {
-            "mount" => MOUNT_MAX,
-            name if name.starts_with("cs") => CHUNKSERVER_MAX,
+            "mount" => MOUNT_MEMORY_MAX,
+            name if name.starts_with("cs") => CHUNKSERVER_MEMORY_MAX,
             _ => u64::MAX,
         };
         ensure!(bytes <= most, "{name} took {} MiB of memory, more than {}", bytes >> 20, most >> 20);

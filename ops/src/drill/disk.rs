@@ -1,7 +1,7 @@
 //! A file system in a file on a loop device, which can fail, hang or be removed.
 
 use crate::cluster::Cluster;
-use crate::net::tool;
+use crate::net::run_tool;
 use anyhow::Context;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 /// Time limit for killed processes and direct readers to release their files on the disk.
-const RELEASED_WITHIN: Duration = Duration::from_secs(15);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time limit until the kernel has detached an unmounted image from its loop device.
 const DETACHED_WITHIN: Duration = Duration::from_secs(2);
 
@@ -18,20 +18,20 @@ const DETACHED_WITHIN: Duration = Duration::from_secs(2);
 pub enum FileSystem {
     Ext4,
     Xfs,
-    /// Not supported by `LoopDisk::pull`.
+    /// Not supported by `LoopDisk::unplug`.
     Btrfs,
 }
 
 impl FileSystem {
     fn make(self, image: &str) -> anyhow::Result<()> {
         match self {
-            FileSystem::Ext4 => tool("mkfs.ext4", &["-q", "-F", "-m", "0", image]),
-            FileSystem::Xfs => tool("mkfs.xfs", &["-q", "-f", image]),
-            FileSystem::Btrfs => tool("mkfs.btrfs", &["-q", "-f", image]),
+            FileSystem::Ext4 => run_tool("mkfs.ext4", &["-q", "-F", "-m", "0", image]),
+            FileSystem::Xfs => run_tool("mkfs.xfs", &["-q", "-f", image]),
+            FileSystem::Btrfs => run_tool("mkfs.btrfs", &["-q", "-f", image]),
         }
     }
 
-    fn options(self) -> &'static str {
+    fn mount_options(self) -> &'static str {
         match self {
             FileSystem::Ext4 | FileSystem::Xfs => "loop",
             // Without `ssd`, btrfs delays each sync by 4 ms to batch it with other syncs.
@@ -61,11 +61,11 @@ pub struct LoopDisk {
 }
 
 /// Thaws the disk when dropped, so that an interrupted drill leaves no unkillable processes.
-pub struct Frozen<'a>(&'a LoopDisk);
+pub struct FreezeGuard<'a>(&'a LoopDisk);
 
-impl Drop for Frozen<'_> {
+impl Drop for FreezeGuard<'_> {
     fn drop(&mut self) {
-        if let Err(error) = tool("xfs_io", &["-x", "-c", "thaw", &self.0.mount.to_string_lossy()]) {
+        if let Err(error) = run_tool("xfs_io", &["-x", "-c", "thaw", &self.0.mount.to_string_lossy()]) {
             tracing::error!(%error, mount = %self.0.mount.display(), "the drill's disk stays frozen");
         }
     }
@@ -75,15 +75,15 @@ impl Drop for Frozen<'_> {
 const BLKIO: &str = "/sys/fs/cgroup/blkio";
 
 /// A process whose writes to a disk are limited until this is dropped.
-pub struct Throttled {
+pub struct ThrottleGuard {
     pid: u32,
     device: String,
-    group: PathBuf,
+    cgroup: PathBuf,
 }
 
-impl Throttled {
+impl ThrottleGuard {
     fn limit(&self, writes_per_s: u32) -> anyhow::Result<()> {
-        let path = self.group.join("blkio.throttle.write_iops_device");
+        let path = self.cgroup.join("blkio.throttle.write_iops_device");
         let text = format!("{} {writes_per_s}", self.device);
         std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))
     }
@@ -95,14 +95,14 @@ impl Throttled {
             Err(e) if e.raw_os_error() == Some(libc::ESRCH) => {}
             done => done.with_context(|| format!("write {}", all.display()))?,
         }
-        std::fs::remove_dir(&self.group).with_context(|| format!("remove {}", self.group.display()))
+        std::fs::remove_dir(&self.cgroup).with_context(|| format!("remove {}", self.cgroup.display()))
     }
 }
 
-impl Drop for Throttled {
+impl Drop for ThrottleGuard {
     fn drop(&mut self) {
         if let Err(error) = self.end() {
-            tracing::error!(%error, group = %self.group.display(), "the drill's control group stays");
+            tracing::error!(%error, group = %self.cgroup.display(), "the drill's control group stays");
         }
     }
 }
@@ -146,26 +146,26 @@ impl LoopDisk {
 
     /// Makes every further request fail. Data that was not synced never reaches the disk (EXT4_IOC_SHUTDOWN
     /// or its equivalent in XFS, without a flush of the journal).
-    pub fn pull(&self) -> anyhow::Result<()> {
-        tool("xfs_io", &["-x", "-c", "shutdown", &self.mount.to_string_lossy()])
+    pub fn unplug(&self) -> anyhow::Result<()> {
+        run_tool("xfs_io", &["-x", "-c", "shutdown", &self.mount.to_string_lossy()])
     }
 
     /// Blocks all writes until the disk is thawed (FIFREEZE).
-    pub fn freeze(&self) -> anyhow::Result<Frozen<'_>> {
-        tool("xfs_io", &["-x", "-c", "freeze", &self.mount.to_string_lossy()])?;
-        Ok(Frozen(self))
+    pub fn freeze(&self) -> anyhow::Result<FreezeGuard<'_>> {
+        run_tool("xfs_io", &["-x", "-c", "freeze", &self.mount.to_string_lossy()])?;
+        Ok(FreezeGuard(self))
     }
 
     /// Limits the writes of a process to this disk.
-    pub fn throttle(&self, pid: u32, writes_per_s: u32) -> anyhow::Result<Throttled> {
+    pub fn throttle(&self, pid: u32, writes_per_s: u32) -> anyhow::Result<ThrottleGuard> {
         let device = std::fs::metadata(&self.mount)?.dev();
         let device = format!("{}:{}", libc::major(device), libc::minor(device));
         let group = Path::new(BLKIO).join(format!("cairn-drill-{pid}"));
         std::fs::create_dir(&group)
             .with_context(|| format!("make {}; it needs control groups of version 1", group.display()))?;
-        let throttled = Throttled { pid, device, group };
+        let throttled = ThrottleGuard { pid, device, cgroup: group };
         throttled.limit(writes_per_s)?;
-        let path = throttled.group.join("cgroup.procs");
+        let path = throttled.cgroup.join("cgroup.procs");
         std::fs::write(&path, pid.to_string()).with_context(|| format!("write {}", path.display()))?;
         Ok(throttled)
     }
@@ -173,14 +173,14 @@ impl LoopDisk {
     /// Mounts the disk again. The journal is replayed, like after a power failure. No process may use the
     /// disk. The device gets another number, as can happen at a reboot, so that the masters do not recognise
     /// the store by it.
-    pub fn plug(&self) -> anyhow::Result<()> {
+    pub fn remount(&self) -> anyhow::Result<()> {
         self.unmount()?;
         self.detach_from_other_mounts()?;
         let other = self.image.with_extension("other");
         std::fs::File::create(&other)?.set_len(4096)?;
         let taken = losetup(&["--find", "--show"], &other)?;
         let mounted = self.mount();
-        tool("losetup", &["--detach", taken.trim()])?;
+        run_tool("losetup", &["--detach", taken.trim()])?;
         mounted
     }
 
@@ -191,7 +191,7 @@ impl LoopDisk {
         while !losetup(&["--associated"], &self.image)?.is_empty() {
             if began.elapsed() > DETACHED_WITHIN {
                 let copy = self.image.with_extension("copy");
-                tool("cp", &["--sparse=always", &self.image.to_string_lossy(), &copy.to_string_lossy()])?;
+                run_tool("cp", &["--sparse=always", &self.image.to_string_lossy(), &copy.to_string_lossy()])?;
                 return std::fs::rename(&copy, &self.image).context("replace the image");
             }
             std::thread::sleep(Duration::from_millis(20));
@@ -200,8 +200,8 @@ impl LoopDisk {
     }
 
     fn mount(&self) -> anyhow::Result<()> {
-        let options = self.file_system.options();
-        tool("mount", &["-o", options, &self.image.to_string_lossy(), &self.mount.to_string_lossy()])
+        let options = self.file_system.mount_options();
+        run_tool("mount", &["-o", options, &self.image.to_string_lossy(), &self.mount.to_string_lossy()])
     }
 
     /// Unmounts the disk. If a killed process had io_uring requests in flight, the kernel closes its files
@@ -209,8 +209,8 @@ impl LoopDisk {
     fn unmount(&self) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
-            match tool("umount", &[&self.mount.to_string_lossy()]) {
-                Err(_) if began.elapsed() < RELEASED_WITHIN => std::thread::sleep(Duration::from_millis(20)),
+            match run_tool("umount", &[&self.mount.to_string_lossy()]) {
+                Err(_) if began.elapsed() < UNMOUNT_TIMEOUT => std::thread::sleep(Duration::from_millis(20)),
                 done => return done,
             }
         }

@@ -37,7 +37,7 @@ async fn wait_until_unsuspected(cluster: &Cluster, client: &Client) -> anyhow::R
     Ok(())
 }
 
-pub(super) async fn hang(cluster: &Cluster, disk: &LoopDisk, client: &Client) -> anyhow::Result<()> {
+pub(super) async fn hang_disk(cluster: &Cluster, disk: &LoopDisk, client: &Client) -> anyhow::Result<()> {
     wait_until_unsuspected(cluster, client).await?;
     let _frozen = disk.freeze()?;
     tokio::time::sleep(HANG_DURATION).await;
@@ -61,7 +61,7 @@ pub(super) async fn hang_leader(disk: &LoopDisk, client: &Client) -> anyhow::Res
 }
 
 /// Measures the waits that remain after the slow disk should have been noticed.
-pub(super) async fn slow(
+pub(super) async fn slow_disk(
     cluster: &Cluster,
     disk: &LoopDisk,
     client: &Client,
@@ -82,21 +82,25 @@ pub(super) async fn slow(
     Ok(())
 }
 
-pub(super) async fn run(cluster: &mut Cluster, disk: &LoopDisk, client: &Client) -> anyhow::Result<String> {
+pub(super) async fn unplug_disk(
+    cluster: &mut Cluster,
+    disk: &LoopDisk,
+    client: &Client,
+) -> anyhow::Result<String> {
     let store = store_of(cluster, VICTIM)?;
     let began = Instant::now();
-    disk.pull()?;
+    disk.unplug()?;
     while client.stores().await?.iter().any(|s| s.store == store && s.up) {
         ensure!(began.elapsed() <= REPAIR_TIMEOUT, "{store} is still in service");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let out = began.elapsed();
-    while cluster.exited().is_none_or(|name| name != VICTIM) {
+    while cluster.take_exited().is_none_or(|name| name != VICTIM) {
         ensure!(began.elapsed() <= REPAIR_TIMEOUT, "{VICTIM} does not end without its disk");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     wait_until_repaired(client).await?;
-    disk.plug()?;
+    disk.remount()?;
     cluster.start(VICTIM)?;
     Ok(format!("out of service after {} ms", out.as_millis()))
 }

@@ -17,17 +17,17 @@ pub(super) enum DrillKind {
     QuorumLoss,
     RollingRestart,
     Drain,
-    Grow,
-    Aged,
+    AddServer,
+    AgedCluster,
     WorkerKill,
     ServerKill,
-    Pause,
-    Cut,
-    CutLeader,
-    CutRack,
-    CutOneWay,
-    CutPrimary,
-    CutMasters,
+    ServerPause,
+    PartitionServer,
+    PartitionLeader,
+    PartitionRack,
+    PartitionOneWay,
+    PartitionPrimary,
+    PartitionMasters,
     BusyLinks,
     BadCable,
     KillAll,
@@ -36,17 +36,17 @@ pub(super) enum DrillKind {
     DiskHang,
     LeaderHang,
     SlowDisk,
-    Clients,
+    ClientKill,
     StoreLost,
     FullDisk,
     AppendStorm,
     ManyChunks,
-    Crowd,
-    Close,
-    Mounted,
-    Files,
+    ManyClients,
+    EnableSecurity,
+    MountWrites,
+    RandomFileOps,
     Snapshots,
-    Slow,
+    SlowServer,
     ServerAway,
     Watch,
     Coded(CodedFault),
@@ -54,15 +54,15 @@ pub(super) enum DrillKind {
 
 /// How long a process is paused, or a host disconnected.
 const DOWNTIME: Duration = Duration::from_secs(6);
-/// A slow process alternates between being stopped for `SLOW_STOPPED` and running for `SLOW_RUNS`.
-const SLOW_STOPPED: Duration = Duration::from_millis(180);
-const SLOW_RUNS: Duration = Duration::from_millis(20);
+/// A slow process alternates between being stopped for `THROTTLE_STOP_TIME` and running for `THROTTLE_RUN_TIME`.
+const THROTTLE_STOP_TIME: Duration = Duration::from_millis(180);
+const THROTTLE_RUN_TIME: Duration = Duration::from_millis(20);
 /// Time limit until a slow process is noticed.
 pub(super) const SLOW_DETECTION_TIME: Duration = Duration::from_secs(4);
 /// Time limit for the health report to show or clear a problem that has no grace period.
-const REPORTED_WITHIN: Duration = Duration::from_secs(20);
+const HEALTH_REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long two of three masters are down.
-const NO_QUORUM: Duration = Duration::from_secs(4);
+const QUORUM_LOSS_TIME: Duration = Duration::from_secs(4);
 
 /// Where the fault is injected.
 pub(super) struct FaultContext<'a> {
@@ -84,7 +84,7 @@ impl FaultContext<'_> {
                 let name = leader(self.client).await?;
                 pause(self.cluster.pid(&name).context("the leader does not run")?).await?;
             }
-            DrillKind::QuorumLoss => self.two_masters().await?,
+            DrillKind::QuorumLoss => self.kill_two_masters().await?,
             DrillKind::RollingRestart => {
                 for name in self.cluster.names()? {
                     self.cluster.stop_server(&name)?;
@@ -95,7 +95,7 @@ impl FaultContext<'_> {
             DrillKind::Drain => self.drain().await?,
             DrillKind::WorkerKill => {
                 let name = self.victim().await?;
-                signal(self.worker(&name)?, "KILL")?;
+                signal(self.worker_pid(&name)?, "KILL")?;
                 return Ok(vec![name]);
             }
             DrillKind::ServerKill | DrillKind::StoreLost | DrillKind::BusyLinks => {
@@ -103,18 +103,18 @@ impl FaultContext<'_> {
                 kill_and_report(self.cluster, &name).await?;
                 return Ok(vec![name]);
             }
-            DrillKind::Pause => pause(self.worker(&self.victim().await?)?).await?,
-            DrillKind::Slow => {
+            DrillKind::ServerPause => pause(self.worker_pid(&self.victim().await?)?).await?,
+            DrillKind::SlowServer => {
                 let name = self.victim().await?;
-                let pid = self.worker(&name)?;
-                slow(pid, SLOW_DETECTION_TIME).await?;
+                let pid = self.worker_pid(&name)?;
+                throttle_process(pid, SLOW_DETECTION_TIME).await?;
                 // Only waits after this moment count.
                 self.load.mark_fault();
-                slow(pid, DOWNTIME).await?;
+                throttle_process(pid, DOWNTIME).await?;
             }
-            DrillKind::Cut => self.disconnect(&[self.victim().await?]).await?,
-            DrillKind::CutLeader => self.disconnect(&[leader(self.client).await?]).await?,
-            DrillKind::CutRack => {
+            DrillKind::PartitionServer => self.disconnect(&[self.victim().await?]).await?,
+            DrillKind::PartitionLeader => self.disconnect(&[leader(self.client).await?]).await?,
+            DrillKind::PartitionRack => {
                 let leader = leader(self.client).await?;
                 let (victim, servers) = (self.victim().await?, self.cluster.chunkservers()?);
                 let at = servers.iter().position(|n| *n == victim).context("the victim is a chunkserver")?;
@@ -123,23 +123,23 @@ impl FaultContext<'_> {
                 let with = servers.into_iter().enumerate().filter(|(i, _)| rack(*i)).map(|(_, name)| name);
                 self.disconnect(&with.chain([leader]).collect::<Vec<_>>()).await?;
             }
-            DrillKind::CutOneWay => {
-                let (primary, others) = self.members().await?;
+            DrillKind::PartitionOneWay => {
+                let (primary, others) = self.replica_servers().await?;
                 let other = others.first().context("it has a secondary")?.clone();
                 let (from, to) =
                     if self.load.round().is_multiple_of(2) { (primary, other) } else { (other, primary) };
-                self.block(&from, &[to]).await?;
+                self.drop_packets(&from, &[to]).await?;
             }
-            DrillKind::CutPrimary => {
-                let (primary, _) = self.members().await?;
+            DrillKind::PartitionPrimary => {
+                let (primary, _) = self.replica_servers().await?;
                 let others: Vec<String> =
                     self.cluster.chunkservers()?.into_iter().filter(|n| *n != primary).collect();
-                self.block(&primary, &others).await?;
+                self.drop_packets(&primary, &others).await?;
             }
-            DrillKind::CutMasters => {
-                let (primary, _) = self.members().await?;
+            DrillKind::PartitionMasters => {
+                let (primary, _) = self.replica_servers().await?;
                 let masters = self.cluster.names()?.into_iter().filter(|n| n.starts_with('m'));
-                self.block(&primary, &masters.collect::<Vec<_>>()).await?;
+                self.drop_packets(&primary, &masters.collect::<Vec<_>>()).await?;
             }
             DrillKind::BadCable => {
                 let name = self.victim().await?;
@@ -159,7 +159,7 @@ impl FaultContext<'_> {
         Ok(vec![])
     }
 
-    fn worker(&self, name: &str) -> anyhow::Result<u32> {
+    fn worker_pid(&self, name: &str) -> anyhow::Result<u32> {
         self.cluster.worker_pid(name).context("the worker does not run")
     }
 
@@ -167,7 +167,7 @@ impl FaultContext<'_> {
         self.cluster.net.as_ref().expect("a drill that disconnects hosts has a network")
     }
 
-    async fn two_masters(&mut self) -> anyhow::Result<()> {
+    async fn kill_two_masters(&mut self) -> anyhow::Result<()> {
         let leader = self.client.status().await?.leader.context("no master leads")?;
         let names = [format!("m{leader}"), format!("m{}", leader % 3 + 1)];
         for name in &names {
@@ -175,7 +175,7 @@ impl FaultContext<'_> {
         }
         let reported = wait_for_problem(self.client, "NO_MAJORITY", true);
         tokio::try_join!(reported, async {
-            tokio::time::sleep(NO_QUORUM).await;
+            tokio::time::sleep(QUORUM_LOSS_TIME).await;
             Ok(())
         })?;
         names.iter().try_for_each(|name| self.cluster.start(name))?;
@@ -204,20 +204,20 @@ impl FaultContext<'_> {
 
     /// Disconnects hosts for some time.
     async fn disconnect(&self, names: &[String]) -> anyhow::Result<()> {
-        names.iter().try_for_each(|name| self.net().pull(name))?;
+        names.iter().try_for_each(|name| self.net().disconnect(name))?;
         tokio::time::sleep(DOWNTIME).await;
-        names.iter().try_for_each(|name| self.net().plug(name))
+        names.iter().try_for_each(|name| self.net().reconnect(name))
     }
 
     /// Drops all packets from one host to the hosts in `to` for some time.
-    async fn block(&self, from: &str, to: &[String]) -> anyhow::Result<()> {
+    async fn drop_packets(&self, from: &str, to: &[String]) -> anyhow::Result<()> {
         to.iter().try_for_each(|to| self.net().block(from, to))?;
         tokio::time::sleep(DOWNTIME).await;
         to.iter().try_for_each(|to| self.net().unblock(from, to))
     }
 
     /// The chunkservers with the file to which clients append: the primary, and the others.
-    async fn members(&self) -> anyhow::Result<(String, Vec<String>)> {
+    async fn replica_servers(&self) -> anyhow::Result<(String, Vec<String>)> {
         let attr = self.client.lookup(&self.load.log_path()).await?;
         let layout = self.client.layout(attr.file).await?;
         let config = &layout.chunks().last().context("the log has no chunk yet")?.config;
@@ -235,7 +235,7 @@ impl FaultContext<'_> {
 
     /// A chunkserver that holds the appended file: a secondary in even rounds, the primary in odd ones.
     pub async fn victim(&self) -> anyhow::Result<String> {
-        let (primary, others) = self.members().await?;
+        let (primary, others) = self.replica_servers().await?;
         match others.into_iter().next() {
             Some(other) if self.load.round().is_multiple_of(2) => Ok(other),
             _ => Ok(primary),
@@ -244,13 +244,13 @@ impl FaultContext<'_> {
 }
 
 /// Lets a process run only for short periods.
-async fn slow(pid: u32, time: Duration) -> anyhow::Result<()> {
+async fn throttle_process(pid: u32, time: Duration) -> anyhow::Result<()> {
     let began = Instant::now();
     while began.elapsed() < time {
         signal(pid, "STOP")?;
-        tokio::time::sleep(SLOW_STOPPED).await;
+        tokio::time::sleep(THROTTLE_STOP_TIME).await;
         signal(pid, "CONT")?;
-        tokio::time::sleep(SLOW_RUNS).await;
+        tokio::time::sleep(THROTTLE_RUN_TIME).await;
     }
     Ok(())
 }
@@ -270,7 +270,7 @@ pub(super) async fn wait_for_problem(client: &Client, code: &str, is_there: bool
         if problems.iter().any(|problem| problem.code == code) == is_there {
             return Ok(());
         }
-        if began.elapsed() > REPORTED_WITHIN {
+        if began.elapsed() > HEALTH_REPORT_TIMEOUT {
             let codes: Vec<&str> = problems.iter().map(|problem| problem.code.as_str()).collect();
             bail!("the report on the cluster's health has {codes:?}, which is wrong about {code}");
         }
@@ -288,6 +288,6 @@ pub(super) async fn wait_until_repaired(client: &Client) -> anyhow::Result<()> {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    timeline::after_failure(MarkKind::Repair, "every chunk has all its replicas");
+    timeline::mark_recovery(MarkKind::Repair, "every chunk has all its replicas");
     Ok(())
 }

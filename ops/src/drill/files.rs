@@ -52,7 +52,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
         let done = run_round(setup.home, &mut cluster, &mounts, seed, strict, outcome).await;
         done.with_context(|| format!("SEED={seed}"))?;
     }
-    mounts.into_iter().flatten().try_for_each(DrillMount::end)?;
+    mounts.into_iter().flatten().try_for_each(DrillMount::unmount)?;
     cluster.stop_all()
 }
 
@@ -78,7 +78,7 @@ async fn run_round(
                 program.step()?;
                 operation.done();
             }
-            program.end()
+            program.verify_all()
         }));
     }
     for n in 0..KILLS {
@@ -102,7 +102,7 @@ async fn run_round(
     for program in running {
         let report = program.await??;
         outcome.count("changes acknowledged", report.changes);
-        outcome.count("files verified", report.verified);
+        outcome.count("files verified", report.verified_files);
     }
     wait_until_repaired(&cluster.wait_until_healthy().await?).await
 }

@@ -23,7 +23,7 @@ const DISK_BYTES: u64 = 2000 << 20;
 /// Space that another program uses at first, in bytes. Each of the three stores accepts new chunks as long as
 /// its share of the free space is enough for two.
 const FOREIGN_FILE_BYTES: u64 = 3 * 4 * CHUNK_BYTES_MAX;
-const BLOCKS: u64 = 8;
+const FILE_BLOCKS: u64 = 8;
 /// The disk must be full before this many files were written.
 const FILES_MAX: u64 = 200;
 /// Masters without space must refuse before this many files were created.
@@ -37,14 +37,14 @@ fn path(n: u64) -> Vec<u8> {
 }
 
 async fn put(client: &Client, n: u64) -> client::Result<()> {
-    put_blocks(client, &path(n), n, BLOCKS).await.map(drop)
+    put_blocks(client, &path(n), n, FILE_BLOCKS).await.map(drop)
 }
 
 async fn verify(client: &Client, files: Range<u64>) -> anyhow::Result<()> {
     for n in files {
         let file = client.open(&path(n)).await?;
-        for i in 0..BLOCKS {
-            let wanted = block(n * BLOCKS + i);
+        for i in 0..FILE_BLOCKS {
+            let wanted = block(n * FILE_BLOCKS + i);
             if file.read_at(i * wanted.len() as u64, wanted.len() as u64).await? != wanted {
                 bail!("file {n} is corrupt in block {i}");
             }
@@ -54,7 +54,7 @@ async fn verify(client: &Client, files: Range<u64>) -> anyhow::Result<()> {
 }
 
 /// Writes files until one is refused. Returns how long the refusal took.
-async fn fill(client: &Client, acked: &mut u64) -> anyhow::Result<Duration> {
+async fn put_until_refused(client: &Client, acked: &mut u64) -> anyhow::Result<Duration> {
     loop {
         let began = Instant::now();
         match put(client, *acked).await {
@@ -73,7 +73,7 @@ async fn fill(client: &Client, acked: &mut u64) -> anyhow::Result<Duration> {
 }
 
 /// Repeats a change until there is space for it. Returns how long that took.
-async fn until_done(change: impl AsyncFn() -> client::Result<()>) -> client::Result<Duration> {
+async fn retry_until_done(change: impl AsyncFn() -> client::Result<()>) -> client::Result<Duration> {
     let began = Instant::now();
     loop {
         match change().await {
@@ -97,15 +97,15 @@ async fn run_round(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyh
     rustix::fs::fallocate(std::fs::File::create(&others)?, FallocateFlags::empty(), 0, FOREIGN_FILE_BYTES)?;
     let (mut cluster, client) = setup.start(&disk.path().join("cluster"), &Spec::small(3, 3)).await?;
     let mut acked = 0;
-    let mut refused_after = fill(&client, &mut acked).await?;
-    timeline::failure("the disk is full");
+    let mut refused_after = put_until_refused(&client, &mut acked).await?;
+    timeline::mark_failure("the disk is full");
     std::fs::remove_file(&others)?;
-    timeline::after_failure(MarkKind::Repair, "another program gives space back");
-    let again = until_done(async || put(&client, acked).await).await;
+    timeline::mark_recovery(MarkKind::Repair, "another program gives space back");
+    let again = retry_until_done(async || put(&client, acked).await).await;
     let given_after = again.context("nothing can be written after others have given room back")?;
     acked += 1;
-    refused_after = refused_after.max(fill(&client, &mut acked).await?);
-    timeline::failure("the disk is full again");
+    refused_after = refused_after.max(put_until_refused(&client, &mut acked).await?);
+    timeline::mark_failure("the disk is full again");
     wait_for_problem(&client, "SPACE_FULL", true).await?;
     ensure!(refused_after <= TIMEOUT, "the refusal took {} s", refused_after.as_secs());
     verify(&client, 0..acked).await?;
@@ -188,6 +188,6 @@ async fn check_masters_on_full_disk(
     let healthy = cluster.wait_until_healthy().await;
     healthy.context("chunkservers that were started on a disk that is full to the last block")?;
     std::fs::remove_file(&others)?;
-    let again = until_done(async || make(made).await.map(drop)).await;
+    let again = retry_until_done(async || make(made).await.map(drop)).await;
     Ok((made, again.context("no name can be made though there is room for the masters")?))
 }

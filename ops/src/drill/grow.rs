@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 /// Capacity of each chunkserver in bytes. The files below, of 64 MiB each, fill the cluster.
 pub(super) const CAPACITY: u64 = 5 << 30;
 const FILES: u64 = 32;
-const BLOCKS: u64 = 64;
+const FILE_BLOCKS: u64 = 64;
 /// The stores are balanced when their use differs by less than this, in bytes. The masters stop at a
 /// difference of 10 % of the capacity.
-const SPREAD: u64 = 640 << 20;
+const IMBALANCE_BYTES_MAX: u64 = 640 << 20;
 
 /// Fills the cluster, adds a chunkserver, and waits until the stores are balanced.
 pub(super) async fn run(
@@ -23,7 +23,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<String> {
     let path = |n| format!("/drill-{round}/grow-{n}").into_bytes();
     for n in 0..FILES {
-        put_blocks(client, &path(n), n, BLOCKS).await?;
+        put_blocks(client, &path(n), n, FILE_BLOCKS).await?;
     }
     cluster.add_chunkserver(spec, client).await?;
     cluster.wait_until_healthy().await?;
@@ -36,7 +36,7 @@ pub(super) async fn run(
         // Usage reaches the masters with a delay, so remember the extremes.
         let known = first.get_or_insert((least, most));
         *known = (least.min(known.0), most.max(known.1));
-        if most - least < SPREAD && began.elapsed() > Duration::from_secs(4) {
+        if most - least < IMBALANCE_BYTES_MAX && began.elapsed() > Duration::from_secs(4) {
             let [least_before, most_before, least, most] = [known.0, known.1, least, most].map(|b| b >> 20);
             return Ok(format!(
                 "used by the emptiest and the fullest store: {least_before} and {most_before} MiB at first, \

@@ -17,32 +17,32 @@ const APPENDERS: u64 = 8;
 const REGISTER_USERS: u64 = 6;
 const RECORD_BYTES: usize = 4096;
 /// Operations that take longer than this are logged.
-const SLOW: Duration = Duration::from_millis(300);
+const SLOW_OP_THRESHOLD: Duration = Duration::from_millis(300);
 /// Size of the file that is read all the time, in bytes.
-const READ_BYTES: usize = 4 * WRITE_BYTES_MAX;
+const READ_FILE_BYTES: usize = 4 * WRITE_BYTES_MAX;
 /// Size and rate of the files that are written one after another.
 #[derive(Clone, Copy, Debug)]
-pub struct Puts {
+pub struct PutPattern {
     /// Number of writes of 1 MiB to each file.
     pub blocks: u64,
     /// Pause between two files.
     pub pause: Duration,
 }
 
-impl Puts {
+impl PutPattern {
     /// The default for drills.
-    pub const USUAL: Puts = Puts { blocks: 128, pause: Duration::ZERO };
+    pub const USUAL: PutPattern = PutPattern { blocks: 128, pause: Duration::ZERO };
     /// Files of 1 GiB.
-    pub const LONG: Puts = Puts { blocks: 1024, pause: Duration::ZERO };
+    pub const LONG: PutPattern = PutPattern { blocks: 1024, pause: Duration::ZERO };
     /// A slow stream, for drills that take minutes.
-    pub const SLOW: Puts = Puts { blocks: 32, pause: Duration::from_secs(1) };
+    pub const SLOW: PutPattern = PutPattern { blocks: 32, pause: Duration::from_secs(1) };
 }
 
 /// Label of the counter of register operations in the results.
-pub const LINEARIZABLE: &str = "operations on registers linearizable";
+pub const LINEARIZABLE_LABEL: &str = "operations on registers linearizable";
 
 /// Label of the counter of failed operations in the results.
-pub const ERRORS: &str = "operations with an error";
+pub const ERRORS_LABEL: &str = "operations with an error";
 
 /// Where and how a load runs.
 #[derive(Clone, Debug)]
@@ -51,22 +51,22 @@ pub struct LoadPlan {
     pub dir: Vec<u8>,
     pub round: u32,
     /// Size and rate of the large files.
-    pub puts: Puts,
+    pub puts: PutPattern,
     /// Pause between two operations, for all clients except the writer of large files.
-    pub pace: Duration,
+    pub op_interval: Duration,
     /// Whether every error fails the drill. Not so if all servers are killed, because then none can answer.
-    pub is_strict: bool,
+    pub fails_on_error: bool,
 }
 
 impl LoadPlan {
     /// An unthrottled load, for a cluster that belongs to the drill.
-    pub fn of_round(round: u32, puts: Puts) -> LoadPlan {
+    pub fn of_round(round: u32, puts: PutPattern) -> LoadPlan {
         LoadPlan {
             dir: format!("/drill-{round}").into_bytes(),
             round,
             puts,
-            pace: Duration::ZERO,
-            is_strict: true,
+            op_interval: Duration::ZERO,
+            fails_on_error: true,
         }
     }
 
@@ -83,7 +83,7 @@ pub enum AckedOp {
     /// A file of the stream, by its number.
     Put(u64),
     /// A small file, by its number.
-    Small(u64),
+    SmallFile(u64),
 }
 
 /// Operations of one kind, before or after the fault.
@@ -92,7 +92,7 @@ pub struct OpStats {
     /// The longest operation.
     pub longest: Duration,
     /// Number of acknowledged operations.
-    done: u32,
+    count: u32,
     /// Length of the period without the longest operation.
     time: Duration,
 }
@@ -100,14 +100,14 @@ pub struct OpStats {
 impl OpStats {
     /// Operations per second, leaving out the longest one.
     pub fn per_s(&self) -> f64 {
-        f64::from(self.done) / self.time.as_secs_f64().max(1e-3)
+        f64::from(self.count) / self.time.as_secs_f64().max(1e-3)
     }
 }
 
 /// Result of a load.
 pub struct Report {
     /// Operations during the fault, in percent of those in the same time before it, by kind. Empty if `mark_end_of_fault` was not called.
-    pub during_fault: BTreeMap<&'static str, f64>,
+    pub percent_during_fault: BTreeMap<&'static str, f64>,
     /// Operations before and after the fault, by kind.
     pub op_stats: BTreeMap<&'static str, [OpStats; 2]>,
     pub acked: Vec<AckedOp>,
@@ -133,16 +133,16 @@ struct LoadState {
 }
 
 impl LoadState {
-    fn done(&self, operation: Operation, acked: Option<AckedOp>) {
+    fn record_success(&self, operation: Operation, acked: Option<AckedOp>) {
         self.acked.lock().expect("never poisoned").extend(acked);
         let (kind, took) = (operation.kind(), operation.done());
-        if took > SLOW {
+        if took > SLOW_OP_THRESHOLD {
             tracing::debug!(kind, ms = took.as_millis() as u64, "a slow operation ended");
         }
         let mut op_stats = self.op_stats.lock().expect("never poisoned");
         let side = &mut op_stats.entry(kind).or_default()[usize::from(self.fault_began.get().is_some())];
         side.longest = took.max(side.longest);
-        side.done += 1;
+        side.count += 1;
         if self.all_started.get().is_some() && self.fault_ended.get().is_none() {
             let mut op_counts = self.op_counts.lock().expect("never poisoned");
             op_counts.entry(kind).or_default()[usize::from(self.fault_began.get().is_some())] += 1;
@@ -169,8 +169,8 @@ impl LoadState {
     }
 
     async fn throttle(&self) {
-        if !self.plan.pace.is_zero() {
-            tokio::time::sleep(self.plan.pace).await;
+        if !self.plan.op_interval.is_zero() {
+            tokio::time::sleep(self.plan.op_interval).await;
         }
     }
 }
@@ -185,7 +185,7 @@ pub fn record_of(client: u64, n: u64, len: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(len);
     bytes.extend_from_slice(&client.to_le_bytes());
     bytes.extend_from_slice(&n.to_le_bytes());
-    fill(&mut bytes, client.wrapping_mul(31).wrapping_add(n), len);
+    fill_seeded(&mut bytes, client.wrapping_mul(31).wrapping_add(n), len);
     bytes
 }
 
@@ -200,7 +200,7 @@ pub fn key_of(record: &[u8]) -> Option<(u64, u64)> {
 }
 
 /// Fills a buffer with pseudo-random bytes.
-pub fn fill(bytes: &mut Vec<u8>, seed: u64, len: usize) {
+pub fn fill_seeded(bytes: &mut Vec<u8>, seed: u64, len: usize) {
     let mut x = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     while bytes.len() < len {
         x ^= x << 13;
@@ -212,15 +212,15 @@ pub fn fill(bytes: &mut Vec<u8>, seed: u64, len: usize) {
 }
 
 /// The pseudo-random bytes of a seed.
-pub fn noise(seed: u64, len: usize) -> Vec<u8> {
+pub fn seeded_bytes(seed: u64, len: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(len);
-    fill(&mut bytes, seed, len);
+    fill_seeded(&mut bytes, seed, len);
     bytes
 }
 
 /// The data of a write with this number.
 pub fn block(seed: u64) -> Vec<u8> {
-    noise(seed, WRITE_BYTES_MAX)
+    seeded_bytes(seed, WRITE_BYTES_MAX)
 }
 
 /// Writes file number `n` of a series in which each has this many blocks, and no block is like another.
@@ -255,7 +255,7 @@ impl Load {
         let client = Client::connect(config.clone()).await?;
         client.mkdir(&plan.dir, true, 0o755).await?;
         let mut file = client.put(&plan.path("read"));
-        for i in 0..READ_BYTES / WRITE_BYTES_MAX {
+        for i in 0..READ_FILE_BYTES / WRITE_BYTES_MAX {
             file.write(&block(i as u64)).await?;
         }
         file.finish(0o644, 0, false).await?;
@@ -264,14 +264,14 @@ impl Load {
         let mut tasks = vec![];
         for n in 0..REGISTER_USERS {
             let client = Client::connect(config.clone()).await?;
-            tasks.push(tokio::spawn(registers(client, state.clone(), n)));
+            tasks.push(tokio::spawn(use_registers(client, state.clone(), n)));
         }
         for n in 0..APPENDERS {
             tasks.push(tokio::spawn(append(Client::connect(config.clone()).await?, state.clone(), n)));
         }
         tasks.push(tokio::spawn(put_stream(Client::connect(config.clone()).await?, state.clone())));
-        tasks.push(tokio::spawn(small(Client::connect(config.clone()).await?, state.clone())));
-        tasks.push(tokio::spawn(reads(Client::connect(config).await?, state.clone())));
+        tasks.push(tokio::spawn(create_small_files(Client::connect(config.clone()).await?, state.clone())));
+        tasks.push(tokio::spawn(read_ranges(Client::connect(config).await?, state.clone())));
         state.all_started.get_or_init(Instant::now);
         Ok(Load { state, tasks })
     }
@@ -298,7 +298,7 @@ impl Load {
     /// Returns when a client has ended by itself, which it does after an error that fails the drill.
     pub async fn until_failed(&self) {
         while !self.tasks.iter().any(JoinHandle::is_finished) {
-            tokio::time::sleep(SLOW).await;
+            tokio::time::sleep(SLOW_OP_THRESHOLD).await;
         }
     }
 
@@ -319,13 +319,13 @@ impl Load {
         // All tasks have ended, so this is the last reference.
         let state = Arc::into_inner(self.state).context("the load goes on")?;
         let errors = state.errors.into_inner().expect("never poisoned");
-        Ok(Report { during_fault, op_stats, acked, registers: state.registers, errors })
+        Ok(Report { percent_during_fault: during_fault, op_stats, acked, registers: state.registers, errors })
     }
 }
 
 /// Returns the error if the load is strict. Otherwise the outcome of the operation counts as unknown.
 fn check_error(state: &LoadState, what: &str, error: client::Error) -> anyhow::Result<()> {
-    if state.plan.is_strict {
+    if state.plan.fails_on_error {
         return Err(error).context(format!("a client saw an error: {what}"));
     }
     state.errors.lock().expect("never poisoned").get_or_insert_with(|| (0, format!("{what}: {error}"))).0 +=
@@ -340,7 +340,7 @@ async fn append(client: Client, state: Arc<LoadState>, me: u64) -> anyhow::Resul
         state.throttle().await;
         let operation = Operation::begin("appends");
         match appender.append(&record(me, n)).await {
-            Ok(offset) => state.done(operation, Some(AckedOp::Record(me, n, offset))),
+            Ok(offset) => state.record_success(operation, Some(AckedOp::Record(me, n, offset))),
             Err(error) => check_error(&state, "append", error)?,
         }
     }
@@ -355,7 +355,7 @@ async fn put_stream(client: Client, state: Arc<LoadState>) -> anyhow::Result<()>
         }
         let end = Instant::now() + state.plan.puts.pause;
         while Instant::now() < end && !state.stopped() {
-            tokio::time::sleep(SLOW.min(state.plan.puts.pause)).await;
+            tokio::time::sleep(SLOW_OP_THRESHOLD.min(state.plan.puts.pause)).await;
         }
     }
     Ok(())
@@ -367,34 +367,34 @@ async fn put(client: &Client, state: &LoadState, n: u64) -> client::Result<()> {
         let data = block(n * state.plan.puts.blocks + i).into();
         let operation = Operation::begin("put");
         file.write_block(data).await?;
-        state.done(operation, None);
+        state.record_success(operation, None);
     }
     let operation = Operation::begin("put");
     file.finish(0o644, 0, false).await?;
-    state.done(operation, None);
+    state.record_success(operation, None);
     Ok(())
 }
 
-async fn small(client: Client, state: Arc<LoadState>) -> anyhow::Result<()> {
+async fn create_small_files(client: Client, state: Arc<LoadState>) -> anyhow::Result<()> {
     for n in (0..).take_while(|_| !state.stopped()) {
         state.throttle().await;
         let operation = Operation::begin("metadata");
         let path = state.plan.path(&format!("small-{n}"));
         match client.create_with(&path, &record(99, n)[..1024]).await {
-            Ok(()) => state.done(operation, Some(AckedOp::Small(n))),
+            Ok(()) => state.record_success(operation, Some(AckedOp::SmallFile(n))),
             Err(error) => check_error(&state, "create", error)?,
         }
     }
     Ok(())
 }
 
-async fn reads(client: Client, state: Arc<LoadState>) -> anyhow::Result<()> {
+async fn read_ranges(client: Client, state: Arc<LoadState>) -> anyhow::Result<()> {
     let path = state.plan.path("read");
     let mut file = None;
     for n in (1u64..).take_while(|_| !state.stopped()) {
         state.throttle().await;
         let operation = Operation::begin("reads");
-        let at = n * 65536 % (READ_BYTES as u64 - 65536);
+        let at = n * 65536 % (READ_FILE_BYTES as u64 - 65536);
         let read = async {
             if file.is_none() {
                 file = Some(client.open(&path).await?);
@@ -407,7 +407,7 @@ async fn reads(client: Client, state: Arc<LoadState>) -> anyhow::Result<()> {
                 let expected: Vec<u8> = blocks.flat_map(block).collect();
                 let from = (at % WRITE_BYTES_MAX as u64) as usize;
                 ensure!(bytes == expected[from..from + 65536], "a read at {at} gave wrong bytes");
-                state.done(operation, None);
+                state.record_success(operation, None);
             }
             Err(error) => check_error(&state, "read", error)?,
         }
@@ -416,7 +416,7 @@ async fn reads(client: Client, state: Arc<LoadState>) -> anyhow::Result<()> {
 }
 
 /// One in three clients writes and the others read, one register after another.
-async fn registers(client: Client, state: Arc<LoadState>, me: u64) -> anyhow::Result<()> {
+async fn use_registers(client: Client, state: Arc<LoadState>, me: u64) -> anyhow::Result<()> {
     let path = state.plan.path("registers");
     let mut file = None;
     for n in (me + 1..).take_while(|_| !state.stopped()) {
@@ -436,7 +436,7 @@ async fn registers(client: Client, state: Arc<LoadState>, me: u64) -> anyhow::Re
                 Err(error) => check_error(&state, "open", error).map(|()| None)?,
             };
         }
-        tokio::time::sleep(REGISTER_PAUSE.max(state.plan.pace)).await;
+        tokio::time::sleep(REGISTER_PAUSE.max(state.plan.op_interval)).await;
     }
     Ok(())
 }
@@ -450,8 +450,8 @@ pub async fn verify(client: &Client, plan: &LoadPlan, acked: &[AckedOp]) -> anyh
         log.len()
     );
     let mut found: BTreeMap<(u64, u64), u64> = BTreeMap::new();
-    for start in (0..log.len()).step_by(READ_BYTES) {
-        let bytes = log.read_at(start, READ_BYTES as u64).await?;
+    for start in (0..log.len()).step_by(READ_FILE_BYTES) {
+        let bytes = log.read_at(start, READ_FILE_BYTES as u64).await?;
         for (at, bytes) in (start..).step_by(RECORD_BYTES).zip(bytes.chunks_exact(RECORD_BYTES)) {
             let key = key_of(bytes).with_context(|| format!("the record at {at} of the log is corrupt"))?;
             ensure!(found.insert(key, at).is_none(), "record {key:?} is in the log twice");
@@ -472,7 +472,7 @@ pub async fn verify(client: &Client, plan: &LoadPlan, acked: &[AckedOp]) -> anyh
                     ensure!(bytes == block(n * put_blocks + i), "put-{n} is corrupt at {at}");
                 }
             }
-            AckedOp::Small(n) => {
+            AckedOp::SmallFile(n) => {
                 let file = client.open(&plan.path(&format!("small-{n}"))).await?;
                 ensure!(file.read_at(0, 1 << 20).await? == record(99, *n)[..1024], "small-{n} is corrupt");
             }

@@ -1,7 +1,7 @@
 //! Measures a cluster with very many chunks: how long clients wait when a chunkserver restarts or the leading
 //! master is killed, and how much memory a chunk takes.
 
-use super::crowd::{resident_bytes, servers};
+use super::crowd::{resident_bytes, server_pids};
 use super::faults::wait_until_repaired;
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader};
@@ -20,14 +20,14 @@ const FILES_PER_DIRECTORY: u64 = 10_000;
 const FILE_BYTES: usize = 256;
 const CREATING_CLIENTS: u64 = 64;
 /// Time between two faults, and after the last one.
-const SETTLE: Duration = Duration::from_secs(5);
+const FAULT_INTERVAL: Duration = Duration::from_secs(5);
 
 fn path(n: u64) -> Vec<u8> {
     format!("/many/{}/{n}", n / FILES_PER_DIRECTORY).into_bytes()
 }
 
-fn bytes(n: u64) -> Vec<u8> {
-    super::load::noise(n, FILE_BYTES)
+fn file_content(n: u64) -> Vec<u8> {
+    super::load::seeded_bytes(n, FILE_BYTES)
 }
 
 /// Runs `work` for the number of each file, with several clients.
@@ -98,7 +98,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     }
     let memory = memory_of(&cluster)?;
     let began = Instant::now();
-    make_files(&cluster.client_config()?, FILES, |n| (path(n), bytes(n))).await?;
+    make_files(&cluster.client_config()?, FILES, |n| (path(n), file_content(n))).await?;
     let took = began.elapsed().as_secs_f64();
     outcome.count("chunks made, with three replicas each", FILES);
     outcome.notes.push(format!("{:.0} files of {FILE_BYTES} bytes made a second", FILES as f64 / took));
@@ -113,7 +113,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
 }
 
 fn memory_of(cluster: &Cluster) -> anyhow::Result<Vec<(String, u64)>> {
-    servers(cluster)?.into_iter().map(|(name, pid)| Ok((name, resident_bytes(pid)?))).collect()
+    server_pids(cluster)?.into_iter().map(|(name, pid)| Ok((name, resident_bytes(pid)?))).collect()
 }
 
 /// Creates files without a fault, during a chunkserver's restart, and after the leader is killed.
@@ -124,7 +124,7 @@ async fn run_round(cluster: &mut Cluster, round: u32, outcome: &mut Outcome) -> 
         let stop = Arc::new(AtomicBool::new(false));
         let loader = Client::connect(cluster.client_config()?).await?;
         let load = tokio::spawn(create_until_stopped(loader, stop.clone(), dir));
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(FAULT_INTERVAL).await;
         match dir {
             "server" => {
                 let began = Instant::now();
@@ -137,13 +137,13 @@ async fn run_round(cluster: &mut Cluster, round: u32, outcome: &mut Outcome) -> 
             "leader" => {
                 let leader = leader(&client).await?;
                 cluster.kill(&leader)?;
-                tokio::time::sleep(SETTLE).await;
+                tokio::time::sleep(FAULT_INTERVAL).await;
                 cluster.start(&leader)?;
                 cluster.wait_until_healthy().await?;
             }
             _ => {}
         }
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(FAULT_INTERVAL).await;
         stop.store(true, Ordering::Relaxed);
         let longest = load.await??;
         match dir {
@@ -156,7 +156,7 @@ async fn run_round(cluster: &mut Cluster, round: u32, outcome: &mut Outcome) -> 
     // Check one file in a thousand.
     for n in (0..FILES).step_by(1000) {
         let file = client.open(&path(n)).await?;
-        ensure!(file.read_at(0, FILE_BYTES as u64).await? == bytes(n), "file {n} is corrupt");
+        ensure!(file.read_at(0, FILE_BYTES as u64).await? == file_content(n), "file {n} is corrupt");
         outcome.count("files verified", 1);
     }
     Ok(())

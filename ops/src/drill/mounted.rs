@@ -3,7 +3,7 @@
 //! on this host. They must see everything that was synced or closed before they opened the file.
 
 use super::faults::wait_until_repaired;
-use super::load::{fill, noise};
+use super::load::{fill_seeded, seeded_bytes};
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec, signal};
@@ -19,32 +19,32 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// A test program's workload: it writes blocks one after another and then starts again at the beginning. It
-/// calls `fdatasync` after every `sync_every` blocks, and with `closes` it also closes and opens the file
+/// calls `fdatasync` after every `sync_every` blocks, and with `reopens` it also closes and opens the file
 /// then.
 struct WritePattern {
     name: &'static str,
-    block: usize,
+    block_bytes: usize,
     sync_every: u64,
     blocks: u64,
-    closes: bool,
+    reopens: bool,
 }
 
 const PROGRAMS: [WritePattern; 3] = [
-    WritePattern { name: "4k", block: 4096, sync_every: 1, blocks: 1024, closes: false },
-    WritePattern { name: "1m", block: 1024 * 1024, sync_every: 16, blocks: 128, closes: false },
-    WritePattern { name: "closed", block: 1024 * 1024, sync_every: 8, blocks: 96, closes: true },
+    WritePattern { name: "4k", block_bytes: 4096, sync_every: 1, blocks: 1024, reopens: false },
+    WritePattern { name: "1m", block_bytes: 1024 * 1024, sync_every: 16, blocks: 128, reopens: false },
+    WritePattern { name: "closed", block_bytes: 1024 * 1024, sync_every: 8, blocks: 96, reopens: true },
 ];
 
 impl WritePattern {
     /// Whether a reader that opens the file sees what was synced. In the last chunk this holds at once, in
     /// others only after the writer has closed the file.
     fn is_visible_to_readers(&self) -> bool {
-        self.closes || self.blocks * (self.block as u64) < common::limits::CHUNK_BYTES_MAX
+        self.reopens || self.blocks * (self.block_bytes as u64) < common::limits::CHUNK_BYTES_MAX
     }
 }
 
 /// Size in bytes of a part that is written atomically.
-const PART: usize = 4096;
+const ATOMIC_WRITE_BYTES: usize = 4096;
 
 /// The faults, and the names of the three programs' waits in the results.
 const FAULTS: [(&str, [&str; 3]); 2] = [
@@ -52,17 +52,17 @@ const FAULTS: [(&str, [&str; 3]); 2] = [
     ("leader", ["4 KiB synced, leader", "1 MiB, leader", "1 MiB and open, leader"]),
 ];
 /// How long programs run before and after a fault.
-const SETTLE: Duration = Duration::from_secs(2);
-const AFTER: Duration = Duration::from_secs(4);
+const RUN_BEFORE_FAULT: Duration = Duration::from_secs(2);
+const RUN_AFTER_FAULT: Duration = Duration::from_secs(4);
 const MOUNTED_WITHIN: Duration = Duration::from_secs(10);
 
-const BEFORE_FAULT: u8 = 0;
-const AFTER_FAULT: u8 = 1;
-const OVER: u8 = 2;
+const PHASE_BEFORE_FAULT: u8 = 0;
+const PHASE_AFTER_FAULT: u8 = 1;
+const PHASE_STOPPED: u8 = 2;
 
 /// What a program measured: the number of blocks written, and its longest call before and after the fault.
 struct WriterResult {
-    written: u64,
+    blocks_written: u64,
     longest_before: Duration,
     longest_after: Duration,
 }
@@ -113,7 +113,7 @@ impl DrillMount {
         Ok(mounts.lines().any(|line| line.split(' ').nth(1) == self.point.to_str()))
     }
 
-    pub(super) fn end(mut self) -> anyhow::Result<()> {
+    pub(super) fn unmount(mut self) -> anyhow::Result<()> {
         signal(self.process.id(), "TERM")?;
         let status = self.process.wait()?;
         ensure!(status.success(), "the mount ended: {status}");
@@ -136,9 +136,9 @@ impl Drop for DrillMount {
 #[derive(Default)]
 struct Progress {
     /// Number of blocks that the writer has begun to write.
-    begun: AtomicU64,
+    blocks_begun: AtomicU64,
     /// Number of blocks that are durable.
-    synced: AtomicU64,
+    blocks_synced: AtomicU64,
 }
 
 fn write(
@@ -148,28 +148,30 @@ fn write(
     progress: &Progress,
 ) -> anyhow::Result<WriterResult> {
     let mut file = File::create(path)?;
-    let mut seen = WriterResult { written: 0, longest_before: Duration::ZERO, longest_after: Duration::ZERO };
+    let mut seen =
+        WriterResult { blocks_written: 0, longest_before: Duration::ZERO, longest_after: Duration::ZERO };
     let mut bytes = vec![];
     loop {
-        let n = seen.written;
+        let n = seen.blocks_written;
         bytes.clear();
-        fill(&mut bytes, n, program.block);
+        fill_seeded(&mut bytes, n, program.block_bytes);
         let operation = Operation::begin("writes");
-        progress.begun.store(n + 1, Ordering::Release);
-        file.write_all_at(&bytes, n % program.blocks * program.block as u64)?;
+        progress.blocks_begun.store(n + 1, Ordering::Release);
+        file.write_all_at(&bytes, n % program.blocks * program.block_bytes as u64)?;
         if (n + 1).is_multiple_of(program.sync_every) {
             file.sync_data()?;
-            if program.closes {
+            if program.reopens {
                 drop(file);
                 file = File::options().write(true).open(path)?;
             }
-            progress.synced.store(n + 1, Ordering::Release);
+            progress.blocks_synced.store(n + 1, Ordering::Release);
         }
-        seen.written += 1;
+        seen.blocks_written += 1;
         let now = phase.load(Ordering::Relaxed);
-        let longest = if now == BEFORE_FAULT { &mut seen.longest_before } else { &mut seen.longest_after };
+        let longest =
+            if now == PHASE_BEFORE_FAULT { &mut seen.longest_before } else { &mut seen.longest_after };
         *longest = operation.done().max(*longest);
-        if now == OVER {
+        if now == PHASE_STOPPED {
             file.sync_all()?;
             return Ok(seen);
         }
@@ -183,9 +185,9 @@ fn read_concurrently(
     phase: &AtomicU8,
     progress: &Progress,
 ) -> anyhow::Result<u64> {
-    let (mut read, mut bytes, mut found) = (0, vec![], vec![0; program.block]);
-    while phase.load(Ordering::Relaxed) != OVER {
-        let synced = progress.synced.load(Ordering::Acquire);
+    let (mut read, mut bytes, mut found) = (0, vec![], vec![0; program.block_bytes]);
+    while phase.load(Ordering::Relaxed) != PHASE_STOPPED {
+        let synced = progress.blocks_synced.load(Ordering::Acquire);
         if synced == 0 {
             std::thread::sleep(Duration::from_millis(1));
             continue;
@@ -194,17 +196,17 @@ fn read_concurrently(
         let back = if read % 4 == 0 { read % synced.min(program.blocks) } else { 0 };
         let (first, slot) = (synced - 1 - back, (synced - 1 - back) % program.blocks);
         let file = File::open(path)?;
-        file.read_exact_at(&mut found, slot * program.block as u64).with_context(|| {
+        file.read_exact_at(&mut found, slot * program.block_bytes as u64).with_context(|| {
             let bytes = file.metadata().map(|m| m.len());
             format!("{}: read block {slot}, of {synced} synced: it has {bytes:?} bytes", path.display())
         })?;
-        let begun = progress.begun.load(Ordering::Acquire);
+        let begun = progress.blocks_begun.load(Ordering::Acquire);
         // The block may have been overwritten in the meantime, also partly, by writes that have begun by now.
-        let mut fits = vec![false; program.block / PART];
+        let mut fits = vec![false; program.block_bytes / ATOMIC_WRITE_BYTES];
         for n in (first..begun).step_by(program.blocks as usize) {
             bytes.clear();
-            fill(&mut bytes, n, program.block);
-            let parts = bytes.chunks(PART).zip(found.chunks(PART));
+            fill_seeded(&mut bytes, n, program.block_bytes);
+            let parts = bytes.chunks(ATOMIC_WRITE_BYTES).zip(found.chunks(ATOMIC_WRITE_BYTES));
             fits.iter_mut().zip(parts).for_each(|(fits, (one, other))| *fits |= one == other);
         }
         if fits.contains(&false) {
@@ -221,8 +223,8 @@ async fn verify(client: &Client, path: &[u8], program: &WritePattern, written: u
     let slots = written.min(program.blocks);
     for slot in 0..slots {
         let last = slot + (written - 1 - slot) / program.blocks * program.blocks;
-        let bytes = noise(last, program.block);
-        if file.read_at(slot * program.block as u64, program.block as u64).await? != bytes {
+        let bytes = seeded_bytes(last, program.block_bytes);
+        if file.read_at(slot * program.block_bytes as u64, program.block_bytes as u64).await? != bytes {
             bail!("{}: block {slot}: it is not what was written last", String::from_utf8_lossy(path));
         }
     }
@@ -241,8 +243,8 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
             let done =
                 run_round(&mut cluster, &mount.point, &second.point, round, fault, kinds, outcome).await;
             done.with_context(|| format!("round {round}: {fault}"))?;
-            mount.end()?;
-            second.end()?;
+            mount.unmount()?;
+            second.unmount()?;
         }
     }
     cluster.stop_all()
@@ -258,7 +260,7 @@ async fn run_round(
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
     let name = |program: &WritePattern| format!("{}-{fault}-{round}", program.name);
-    let phase = Arc::new(AtomicU8::new(BEFORE_FAULT));
+    let phase = Arc::new(AtomicU8::new(PHASE_BEFORE_FAULT));
     let (mut running, mut reading) = (vec![], vec![]);
     for program in &PROGRAMS {
         let (path, along) = (point.join(name(program)), second.join(name(program)));
@@ -272,25 +274,25 @@ async fn run_round(
             }));
         }
     }
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(RUN_BEFORE_FAULT).await;
     let client = cluster.wait_until_healthy().await?;
     let victim = match fault {
         "leader" => leader(&client).await?,
         _ => primary_of(cluster, &client, format!("/{}", name(&PROGRAMS[0])).as_bytes()).await?,
     };
-    phase.store(AFTER_FAULT, Ordering::Relaxed);
+    phase.store(PHASE_AFTER_FAULT, Ordering::Relaxed);
     if fault == "server" {
         kill_and_report(cluster, &victim).await?
     } else {
         cluster.kill(&victim)?
     }
-    tokio::time::sleep(AFTER).await;
-    phase.store(OVER, Ordering::Relaxed);
+    tokio::time::sleep(RUN_AFTER_FAULT).await;
+    phase.store(PHASE_STOPPED, Ordering::Relaxed);
     for reader in reading {
         outcome.count("reads through a second mount", reader.await??);
     }
     for ((program, kind), seen) in PROGRAMS.iter().zip(kinds).zip(running) {
-        let WriterResult { written, longest_before, longest_after } = seen.await??;
+        let WriterResult { blocks_written: written, longest_before, longest_after } = seen.await??;
         outcome.add_wait_before_fault(kind, longest_before);
         outcome.add_wait_after_fault(kind, longest_after);
         outcome.count("writes acknowledged", written);

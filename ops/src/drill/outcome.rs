@@ -1,7 +1,7 @@
 //! The results of a drill, and their output as text or JSON.
 
 use super::Drill;
-use super::load::{ERRORS, LINEARIZABLE, OpStats};
+use super::load::{ERRORS_LABEL, LINEARIZABLE_LABEL, OpStats};
 use crate::timeline::{self, PAUSE_MIN, Timeline};
 use common::wire::health::events::Event;
 use serde_json::json;
@@ -13,13 +13,13 @@ use std::time::Duration;
 #[derive(Default)]
 pub(super) struct WaitStats {
     /// The longest wait before the fault.
-    pub before: Duration,
+    pub longest_before: Duration,
     /// The longest wait after the fault, for each repeat.
-    pub after: Vec<Duration>,
+    pub longest_after: Vec<Duration>,
     /// Operations per second before the fault, and after it without the longest wait, for each repeat.
     rates: Vec<[f64; 2]>,
     /// Operations during the fault in percent of those before it, for each repeat.
-    during_fault: Vec<f64>,
+    load_percents: Vec<f64>,
 }
 
 impl WaitStats {
@@ -31,7 +31,7 @@ impl WaitStats {
 
     /// The median of the load during the fault, in percent of the load before it.
     pub fn percent_during_fault(&self) -> Option<u64> {
-        let mut sorted = self.during_fault.clone();
+        let mut sorted = self.load_percents.clone();
         sorted.sort_by(f64::total_cmp);
         sorted.get(sorted.len().saturating_sub(1) / 2).map(|percent| percent.round() as u64)
     }
@@ -49,9 +49,9 @@ pub struct Outcome {
     pub(super) timeline: Timeline,
     /// The entries of the masters' event log during the drill.
     pub(super) events: Vec<Event>,
-    pub(super) gaps: BTreeMap<&'static str, WaitStats>,
+    pub(super) waits: BTreeMap<&'static str, WaitStats>,
     /// Time from the start of all servers until all stores had a lease.
-    pub(super) recovery: Vec<Duration>,
+    pub(super) recovery_times: Vec<Duration>,
     /// Time from the fault until every chunk had all its replicas again.
     pub(super) repair_times: Vec<Duration>,
     counters: BTreeMap<&'static str, u64>,
@@ -68,8 +68,8 @@ impl Outcome {
             failure: None,
             timeline: Timeline::default(),
             events: vec![],
-            gaps: BTreeMap::new(),
-            recovery: vec![],
+            waits: BTreeMap::new(),
+            recovery_times: vec![],
             repair_times: vec![],
             counters: BTreeMap::new(),
             notes: vec![],
@@ -78,12 +78,12 @@ impl Outcome {
 
     /// Adds the longest wait after the fault in one repeat.
     pub(super) fn add_wait_after_fault(&mut self, kind: &'static str, longest: Duration) {
-        self.gaps.entry(kind).or_default().after.push(longest);
+        self.waits.entry(kind).or_default().longest_after.push(longest);
     }
 
     /// Adds the longest wait before the fault.
     pub(super) fn add_wait_before_fault(&mut self, kind: &'static str, longest: Duration) {
-        let known = &mut self.gaps.entry(kind).or_default().before;
+        let known = &mut self.waits.entry(kind).or_default().longest_before;
         *known = longest.max(*known);
     }
 
@@ -92,13 +92,13 @@ impl Outcome {
         for (kind, [before, after]) in op_stats {
             self.add_wait_before_fault(kind, before.longest);
             self.add_wait_after_fault(kind, after.longest);
-            self.gaps.entry(kind).or_default().rates.push([before.per_s(), after.per_s()]);
+            self.waits.entry(kind).or_default().rates.push([before.per_s(), after.per_s()]);
         }
     }
 
     /// Adds one repeat's throughput during the fault, in percent of the throughput before it.
     pub(super) fn add_load_during_fault(&mut self, kind: &'static str, percent: f64) {
-        self.gaps.entry(kind).or_default().during_fault.push(percent);
+        self.waits.entry(kind).or_default().load_percents.push(percent);
     }
 
     pub(super) fn count(&mut self, what: &'static str, more: u64) {
@@ -121,24 +121,26 @@ impl Outcome {
         if let Some(why) = &self.failure {
             return why.clone();
         }
-        let errors = match self.counters.get(ERRORS) {
+        let errors = match self.counters.get(ERRORS_LABEL) {
             Some(count) => format!(", but {count} operations ended with an error"),
             None if self.drill.errors_allowed() => String::new(),
             None => ", and no client saw an unexpected error".into(),
         };
         let pauses = self.timeline.pauses();
         let pauses = match pauses.iter().map(|pause| pause.to - pause.from).max() {
-            None => format!("no operation waited for {}", seconds(PAUSE_MIN)),
-            Some(only) if pauses.len() == 1 => format!("there was one pause, of {}", seconds(only)),
-            Some(longest) => format!("the longest of {} pauses took {}", pauses.len(), seconds(longest)),
+            None => format!("no operation waited for {}", format_seconds(PAUSE_MIN)),
+            Some(only) if pauses.len() == 1 => format!("there was one pause, of {}", format_seconds(only)),
+            Some(longest) => {
+                format!("the longest of {} pauses took {}", pauses.len(), format_seconds(longest))
+            }
         };
         format!("all acknowledged data is there once and unchanged{errors}; {pauses}")
     }
 
     /// One line of text for each counter.
-    pub(super) fn checks(&self) -> Vec<String> {
+    pub(super) fn counter_lines(&self) -> Vec<String> {
         let words = |what| {
-            if what == LINEARIZABLE {
+            if what == LINEARIZABLE_LABEL {
                 "reads and writes of shared blocks in a consistent order"
             } else {
                 what
@@ -158,10 +160,10 @@ impl Outcome {
             (1, (.., only)) => format!("{only:>6} ms"),
             (_, (median, _, max)) => format!("{max:>6} ms, median {median} ms"),
         };
-        for (kind, gaps) in &self.gaps {
+        for (kind, gaps) in &self.waits {
             let mut more = String::new();
-            if !gaps.before.is_zero() {
-                more += &format!("; {} ms before the fault", gaps.before.as_millis());
+            if !gaps.longest_before.is_zero() {
+                more += &format!("; {} ms before the fault", gaps.longest_before.as_millis());
             }
             if let Some([before, after]) = gaps.rates() {
                 more += &format!("; {before:.0}/s before, {after:.0}/s after");
@@ -169,10 +171,10 @@ impl Outcome {
             if let Some(percent) = gaps.percent_during_fault() {
                 more += &format!("; {percent} % of the load during the fault");
             }
-            line(format!("longest wait of {kind:<10} {}{more}", shown(&gaps.after)));
+            line(format!("longest wait of {kind:<10} {}{more}", shown(&gaps.longest_after)));
         }
         for (what, times) in
-            [("healthy again after", &self.recovery), ("all replicas again after", &self.repair_times)]
+            [("healthy again after", &self.recovery_times), ("all replicas again after", &self.repair_times)]
         {
             if !times.is_empty() {
                 line(format!("{what:<26} {}", shown(times)));
@@ -185,22 +187,22 @@ impl Outcome {
         let errors = if self.drill.errors_allowed() {
             "errors allowed".into()
         } else {
-            format!("errors {}", self.counters.get(ERRORS).unwrap_or(&0))
+            format!("errors {}", self.counters.get(ERRORS_LABEL).unwrap_or(&0))
         };
-        line(format!("{}; lost 0, duplicated 0, corrupt 0, {errors}", self.checks().join(", ")));
+        line(format!("{}; lost 0, duplicated 0, corrupt 0, {errors}", self.counter_lines().join(", ")));
         text + &format!("passed: {}\n", self.reason())
     }
 
     /// The results as one line of JSON.
     pub fn json(&self) -> String {
         let of_kind = |gaps: &WaitStats| {
-            let (p50, p99, max) = percentiles_ms(&gaps.after);
+            let (p50, p99, max) = percentiles_ms(&gaps.longest_after);
             let [most_before, least_after] = gaps.rates().map_or([None; 2], |rates| rates.map(Some));
-            json!({"p50": p50, "p99": p99, "max": max, "before": gaps.before.as_millis() as u64,
+            json!({"p50": p50, "p99": p99, "max": max, "before": gaps.longest_before.as_millis() as u64,
                     "per_s_before_most": most_before, "per_s_after_least": least_after,
                     "load_during_fault_percent": gaps.percent_during_fault()})
         };
-        let gaps: BTreeMap<_, _> = self.gaps.iter().map(|(kind, gaps)| (*kind, of_kind(gaps))).collect();
+        let gaps: BTreeMap<_, _> = self.waits.iter().map(|(kind, gaps)| (*kind, of_kind(gaps))).collect();
         let spread_of = |times: &[Duration]| {
             let (p50, p99, max) = percentiles_ms(times);
             (!times.is_empty()).then(|| json!({"p50": p50, "p99": p99, "max": max}))
@@ -214,7 +216,7 @@ impl Outcome {
         json!({
             "passed": self.failure.is_none(), "reason": self.reason(), "pauses": Vec::from_iter(pauses),
             "drill": self.drill.name, "repeats": self.repeats, "gap_ms": gaps, "counts": self.counters,
-            "healthy_ms": spread_of(&self.recovery), "all_members_ms": spread_of(&self.repair_times),
+            "healthy_ms": spread_of(&self.recovery_times), "all_members_ms": spread_of(&self.repair_times),
             "notes": self.notes, "lost": damaged, "duplicated": damaged, "corrupt": damaged,
         })
         .to_string()
@@ -222,7 +224,7 @@ impl Outcome {
 }
 
 /// Formats a duration in seconds.
-pub(super) fn seconds(time: Duration) -> String {
+pub(super) fn format_seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
 

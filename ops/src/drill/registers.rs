@@ -1,7 +1,7 @@
 //! Clients read and write a few blocks of a file, and record what they did. Each block must behave like a
 //! linearizable register.
 
-use super::load::fill;
+use super::load::fill_seeded;
 use crate::linear::{RegisterAccess, RegisterOp, is_linearizable};
 use anyhow::{Context, bail, ensure};
 use client::Client;
@@ -21,21 +21,21 @@ pub const REGISTER_PAUSE: Duration = Duration::from_millis(2);
 /// The history of each register.
 pub struct Registers {
     began: Instant,
-    next: AtomicU64,
+    next_value: AtomicU64,
     ops: Mutex<Vec<Vec<RegisterOp>>>,
 }
 
 /// The content of a block, which begins with the number of its write. All other bytes follow from that.
 fn block(value: u64) -> Vec<u8> {
     let mut bytes = value.to_le_bytes().to_vec();
-    fill(&mut bytes, value, BLOCK_BYTES);
+    fill_seeded(&mut bytes, value, BLOCK_BYTES);
     bytes
 }
 
 impl Registers {
     pub fn new() -> Registers {
         let ops = Mutex::new(vec![vec![]; REGISTERS as usize]);
-        Registers { began: Instant::now(), next: AtomicU64::new(1), ops }
+        Registers { began: Instant::now(), next_value: AtomicU64::new(1), ops }
     }
 
     /// Creates the file, filled with zeros.
@@ -53,7 +53,7 @@ impl Registers {
 
     /// Writes a value that no other write uses. A failed write may still take effect at any time.
     pub async fn write(&self, client: &Client, path: &[u8], register: u64) -> client::Result<()> {
-        let value = self.next.fetch_add(1, Ordering::Relaxed);
+        let value = self.next_value.fetch_add(1, Ordering::Relaxed);
         let call = self.now();
         let done = client.write_at(path, register * BLOCK_BYTES as u64, &block(value)).await;
         let end = done.is_ok().then(|| self.now());

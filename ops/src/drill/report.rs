@@ -1,23 +1,23 @@
 //! The report of drills as one HTML file.
 
-use super::outcome::{Outcome, percentiles_ms, seconds};
-use crate::timeline::{MarkKind, PAUSE_MIN, SLOT};
+use super::outcome::{Outcome, format_seconds, percentiles_ms};
+use crate::timeline::{MarkKind, PAUSE_MIN, TIME_SLOT};
 use common::wire::health::events::{Event, EventKind};
 use master::html::chart::{Chart, Line, Mark};
-use master::html::text::{time, whole};
-use master::html::{self, facts};
+use master::html::text::{time, with_commas};
+use master::html::{self, definition_list};
 use maud::{Markup, html};
 use std::time::Duration;
 
 /// Maximum number of points in a line of the chart.
-const POINTS_MAX: usize = 300;
+const CHART_POINTS_MAX: usize = 300;
 /// Minimum number of operations per point of the chart. Fewer would mostly show noise.
 const OPS_PER_POINT_MIN: usize = 40;
 /// Maximum number of rows in the table below the timeline.
 const ROWS_MAX: usize = 500;
 
 /// An entry of the timeline: a fault, step, repair, pause or event.
-struct Row {
+struct TimelineRow {
     from: Duration,
     to: Duration,
     /// A value of `Mark::kind`, or `event` for a row that the chart omits.
@@ -52,27 +52,27 @@ fn drill_section(outcome: &Outcome) -> Markup {
             h2 { (outcome.drill.name) ": " (outcome.drill.description) }
             p.answer { @if outcome.failure.is_none() { "Passed" } @else { "Failed" } }
             p.item { (sentence(&outcome.reason())) }
-            (facts(&about))
+            (definition_list(&about))
         }
         section.timeline {
             h2 { "Timeline" }
             (chart(outcome, &rows))
             table.story {
-                @for Row { from, kind, text, .. } in rows.iter().take(ROWS_MAX) {
-                    tr { td.time.number { (seconds(*from)) } td.state { span class=(kind) { (kind) } } td.item { (text) } }
+                @for TimelineRow { from, kind, text, .. } in rows.iter().take(ROWS_MAX) {
+                    tr { td.time.number { (format_seconds(*from)) } td.state { span class=(kind) { (kind) } } td.item { (text) } }
                 }
             }
             p.note {
-                "A pause is a time in which an operation waited for " (seconds(PAUSE_MIN)) " or more. "
+                "A pause is a time in which an operation waited for " (format_seconds(PAUSE_MIN)) " or more. "
                 "Events are what the masters have recorded; a problem becomes one after a second or two."
                 @if rows.len() > ROWS_MAX { " " (rows.len() - ROWS_MAX) " later rows are left out." }
             }
         }
         div.halves {
-            @if !outcome.gaps.is_empty() { (waits(outcome)) }
+            @if !outcome.waits.is_empty() { (waits_section(outcome)) }
             section {
                 h2 { "Checks" }
-                ul { @for line in outcome.checks().iter().chain(&outcome.notes) { li.item { (line) } } }
+                ul { @for line in outcome.counter_lines().iter().chain(&outcome.notes) { li.item { (line) } } }
             }
         }
     }
@@ -83,7 +83,7 @@ fn sentence(text: &str) -> String {
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
 }
 
-fn rows(outcome: &Outcome) -> Vec<Row> {
+fn rows(outcome: &Outcome) -> Vec<TimelineRow> {
     let timeline = &outcome.timeline;
     let marks = timeline.marks().iter().map(|mark| {
         let kind = match mark.kind {
@@ -91,15 +91,15 @@ fn rows(outcome: &Outcome) -> Vec<Row> {
             MarkKind::Step => "step",
             MarkKind::Repair => "repair",
         };
-        Row { from: mark.at, to: mark.at, kind, text: mark.text.clone() }
+        TimelineRow { from: mark.at, to: mark.at, kind, text: mark.text.clone() }
     });
     let pauses = timeline.pauses().iter().map(|pause| {
         let kinds = Vec::from_iter(pause.kinds.iter().copied()).join(", ");
-        Row {
+        TimelineRow {
             from: pause.from,
             to: pause.to,
             kind: "pause",
-            text: format!("of {} for {kinds}", seconds(pause.to - pause.from)),
+            text: format!("of {} for {kinds}", format_seconds(pause.to - pause.from)),
         }
     });
     let events = outcome.events.iter().filter_map(|Event { wall_ns, note, .. }| {
@@ -107,43 +107,44 @@ fn rows(outcome: &Outcome) -> Vec<Row> {
         // If the drill injects no faults itself, only the masters' events show failures and repairs.
         let kind = match note.kind {
             _ if !timeline.marks().is_empty() || note.code == "QUOTA_LOW" => "event",
-            EventKind::Began(_) => "failure",
-            EventKind::Ended => "repair",
+            EventKind::ProblemBegan(_) => "failure",
+            EventKind::ProblemEnded => "repair",
             _ => "event",
         };
-        Some(Row { from: at, to: at, kind, text: note.to_string() })
+        Some(TimelineRow { from: at, to: at, kind, text: note.to_string() })
     });
-    let mut rows: Vec<Row> = marks.chain(pauses).chain(events).collect();
+    let mut rows: Vec<TimelineRow> = marks.chain(pauses).chain(events).collect();
     rows.sort_by_key(|row| row.from);
     rows
 }
 
-fn chart(outcome: &Outcome, rows: &[Row]) -> Chart {
+fn chart(outcome: &Outcome, rows: &[TimelineRow]) -> Chart {
     let counts = outcome.timeline.counts();
     let marked = || rows.iter().filter(|row| row.kind != "event");
-    let last_mark = marked().map(|row| (row.to.as_millis() / SLOT.as_millis()) as usize + 1);
+    let last_mark = marked().map(|row| (row.to.as_millis() / TIME_SLOT.as_millis()) as usize + 1);
     let slots = counts.values().map(Vec::len).chain(last_mark).max().unwrap_or(1);
     let operations = counts.values().flatten().map(|count| *count as usize).sum::<usize>().max(1);
-    let in_a_point =
-        slots.div_ceil(POINTS_MAX).max((OPS_PER_POINT_MIN * slots).div_ceil(operations).min(slots / 10));
-    let (points, step) = (slots.div_ceil(in_a_point), SLOT * in_a_point as u32);
+    let in_a_point = slots
+        .div_ceil(CHART_POINTS_MAX)
+        .max((OPS_PER_POINT_MIN * slots).div_ceil(operations).min(slots / 10));
+    let (points, step) = (slots.div_ceil(in_a_point), TIME_SLOT * in_a_point as u32);
     let line = |(kind, counts): (&&str, &Vec<u32>)| {
         let rate = |slots: &[u32]| {
-            Some(f64::from(slots.iter().sum::<u32>()) / (SLOT * slots.len() as u32).as_secs_f64())
+            Some(f64::from(slots.iter().sum::<u32>()) / (TIME_SLOT * slots.len() as u32).as_secs_f64())
         };
         // Each value is plotted at the end of its period.
         let values = [None]
             .into_iter()
             .chain(counts.chunks_exact(in_a_point).map(rate))
             .chain(std::iter::repeat(None));
-        Line { name: (*kind).into(), figure: String::new(), values: values.take(points + 1).collect() }
+        Line { name: (*kind).into(), summary: String::new(), values: values.take(points + 1).collect() }
     };
     let end = step * points as u32;
-    let mark = |Row { from, to, kind, text }: &Row| Mark {
+    let mark = |TimelineRow { from, to, kind, text }: &TimelineRow| Mark {
         from: from.div_duration_f64(end),
         to: to.div_duration_f64(end),
         kind,
-        text: text.clone(),
+        tooltip: text.clone(),
     };
     Chart {
         title: "Operations/s".into(),
@@ -154,22 +155,22 @@ fn chart(outcome: &Outcome, rows: &[Row]) -> Chart {
             .map(line)
             .collect(),
         marks: marked().map(mark).collect(),
-        ticks: (0..=4).map(|n| seconds(end * n / 4)).collect(),
+        ticks: (0..=4).map(|n| format_seconds(end * n / 4)).collect(),
         is_logarithmic: true,
     }
 }
 
-fn waits(outcome: &Outcome) -> Markup {
+fn waits_section(outcome: &Outcome) -> Markup {
     html! {
         section {
             h2 { "Longest wait of an operation" }
             table.files {
                 thead { tr { th { "Kind" } th.number { "Before the failure" } th.number { "After it" } } }
-                @for (kind, gaps) in &outcome.gaps {
+                @for (kind, gaps) in &outcome.waits {
                     tr {
                         td { (kind) }
-                        td.number { @if gaps.before.is_zero() { "–" } @else { (whole(gaps.before.as_millis() as u64)) " ms" } }
-                        td.number { (whole(percentiles_ms(&gaps.after).2)) " ms" }
+                        td.number { @if gaps.longest_before.is_zero() { "–" } @else { (with_commas(gaps.longest_before.as_millis() as u64)) " ms" } }
+                        td.number { (with_commas(percentiles_ms(&gaps.longest_after).2)) " ms" }
                     }
                 }
             }

@@ -23,18 +23,18 @@ const FILE_BYTES: usize = 300;
 /// Number of clients that work at the same time.
 const WORKERS: u64 = 32;
 /// Number of files that are overwritten while snapshots of them are taken.
-const REWRITTEN: u64 = 40;
+const REWRITTEN_FILES: u64 = 40;
 /// Number of consecutive snapshots taken of the files that are being overwritten.
 const CONSECUTIVE_SNAPSHOTS: u64 = 20;
 /// Time limit until deleted data has left the disks.
-const GONE_WITHIN: Duration = Duration::from_secs(120);
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn path(tree: &str, n: u64) -> Vec<u8> {
     format!("{tree}/{}/{n}", n / FILES_PER_DIRECTORY).into_bytes()
 }
 
-fn bytes(n: u64) -> Vec<u8> {
-    super::load::noise(n, FILE_BYTES)
+fn file_content(n: u64) -> Vec<u8> {
+    super::load::seeded_bytes(n, FILE_BYTES)
 }
 
 /// What happens to a file after the snapshot. Each change affects one in ten files.
@@ -44,7 +44,7 @@ enum FileChange {
     Appended,
     Deleted,
     Moved,
-    Stays,
+    Unchanged,
 }
 
 fn change_of(n: u64) -> FileChange {
@@ -53,32 +53,32 @@ fn change_of(n: u64) -> FileChange {
         1 => FileChange::Appended,
         2 => FileChange::Deleted,
         3 => FileChange::Moved,
-        _ => FileChange::Stays,
+        _ => FileChange::Unchanged,
     }
 }
 
-async fn fill(config: &Config, tree: &'static str) -> anyhow::Result<()> {
+async fn create_tree(config: &Config, tree: &'static str) -> anyhow::Result<()> {
     let client = Client::connect(config.clone()).await?;
     for n in 0..FILES.div_ceil(FILES_PER_DIRECTORY) {
         client.mkdir(&format!("{tree}/{n}").into_bytes(), true, 0o755).await?;
     }
     for_each_file(config, FILES, WORKERS, move |client, n| async move {
-        Ok(client.create_with(&path(tree, n), &bytes(n)).await?)
+        Ok(client.create_with(&path(tree, n), &file_content(n)).await?)
     })
     .await
 }
 
 async fn change(client: Client, n: u64) -> anyhow::Result<()> {
     match change_of(n) {
-        FileChange::Overwritten => client.write_at(&path("/tree", n), 0, &bytes(n + FILES)).await?,
+        FileChange::Overwritten => client.write_at(&path("/tree", n), 0, &file_content(n + FILES)).await?,
         FileChange::Appended => {
-            client.appender(&path("/tree", n)).await?.append(&bytes(n + FILES)).await?;
+            client.appender(&path("/tree", n)).await?.append(&file_content(n + FILES)).await?;
         }
         FileChange::Deleted => client.unlink(&path("/tree", n), false).await?,
         FileChange::Moved => {
             client.rename(&path("/tree", n), &format!("/moved/{n}").into_bytes(), false).await?;
         }
-        FileChange::Stays => {}
+        FileChange::Unchanged => {}
     }
     Ok(())
 }
@@ -94,13 +94,17 @@ async fn check_content(client: &Client, path: &[u8], wanted: &[u8]) -> anyhow::R
 
 /// Checks that the file in the snapshot is unchanged, and that the live one has the new state.
 async fn verify(client: Client, n: u64) -> anyhow::Result<()> {
-    check_content(&client, &path("/tree/.snapshot/before", n), &bytes(n)).await?;
+    check_content(&client, &path("/tree/.snapshot/before", n), &file_content(n)).await?;
     let live = path("/tree", n);
     match change_of(n) {
-        FileChange::Overwritten => check_content(&client, &live, &bytes(n + FILES)).await,
-        FileChange::Appended => check_content(&client, &live, &[bytes(n), bytes(n + FILES)].concat()).await,
-        FileChange::Moved => check_content(&client, &format!("/moved/{n}").into_bytes(), &bytes(n)).await,
-        FileChange::Stays => check_content(&client, &live, &bytes(n)).await,
+        FileChange::Overwritten => check_content(&client, &live, &file_content(n + FILES)).await,
+        FileChange::Appended => {
+            check_content(&client, &live, &[file_content(n), file_content(n + FILES)].concat()).await
+        }
+        FileChange::Moved => {
+            check_content(&client, &format!("/moved/{n}").into_bytes(), &file_content(n)).await
+        }
+        FileChange::Unchanged => check_content(&client, &live, &file_content(n)).await,
         FileChange::Deleted => match client.lookup(&live).await {
             Err(_) => Ok(()),
             Ok(_) => bail!("a deleted file is there"),
@@ -110,10 +114,10 @@ async fn verify(client: Client, n: u64) -> anyhow::Result<()> {
 
 /// Overwrites or recreates small files until it is stopped, and checks that they contain what was written
 /// last. Returns the longest wait.
-async fn rewrites(client: Client, stop: Arc<AtomicBool>) -> anyhow::Result<Duration> {
-    let path = |n: u64| format!("/writes/{}", n % REWRITTEN).into_bytes();
-    for n in 0..REWRITTEN {
-        client.create_with(&path(n), &bytes(n)).await?;
+async fn rewrite_until_stopped(client: Client, stop: Arc<AtomicBool>) -> anyhow::Result<Duration> {
+    let path = |n: u64| format!("/writes/{}", n % REWRITTEN_FILES).into_bytes();
+    for n in 0..REWRITTEN_FILES {
+        client.create_with(&path(n), &file_content(n)).await?;
     }
     let mut longest = Duration::ZERO;
     let mut n = 0;
@@ -123,16 +127,16 @@ async fn rewrites(client: Client, stop: Arc<AtomicBool>) -> anyhow::Result<Durat
         if n % 3 == 0 {
             client.truncate(&path(n), 0).await?;
         }
-        client.write_at(&path(n), 0, &bytes(n)).await?;
+        client.write_at(&path(n), 0, &file_content(n)).await?;
         longest = longest.max(operation.done());
     }
-    for last in n.saturating_sub(REWRITTEN) + 1..=n {
-        check_content(&client, &path(last), &bytes(last)).await?;
+    for last in n.saturating_sub(REWRITTEN_FILES) + 1..=n {
+        check_content(&client, &path(last), &file_content(last)).await?;
     }
     Ok(longest)
 }
 
-async fn used(client: &Client) -> anyhow::Result<u64> {
+async fn used_bytes(client: &Client) -> anyhow::Result<u64> {
     Ok(client.stores().await?.iter().map(|s| s.used).sum())
 }
 
@@ -140,11 +144,14 @@ async fn used(client: &Client) -> anyhow::Result<u64> {
 async fn wait_until_freed(client: &Client, limit: u64) -> anyhow::Result<Duration> {
     let began = Instant::now();
     loop {
-        let now = used(client).await?;
+        let now = used_bytes(client).await?;
         if now <= limit {
             return Ok(began.elapsed());
         }
-        ensure!(began.elapsed() <= GONE_WITHIN, "{now} bytes stay on the disks; at first there were {limit}");
+        ensure!(
+            began.elapsed() <= RECLAIM_TIMEOUT,
+            "{now} bytes stay on the disks; at first there were {limit}"
+        );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -166,9 +173,9 @@ async fn run_round(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Resu
     for dir in ["/tree", "/moved", "/creates", "/writes"] {
         client.mkdir(dir.as_bytes(), true, 0o755).await?;
     }
-    let at_first = used(&client).await?;
-    fill(&config, "/tree").await.context("fill the tree")?;
-    let full = used(&client).await?;
+    let at_first = used_bytes(&client).await?;
+    create_tree(&config, "/tree").await.context("fill the tree")?;
+    let full = used_bytes(&client).await?;
 
     let stop = Arc::new(AtomicBool::new(false));
     let load =
@@ -183,7 +190,7 @@ async fn run_round(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Resu
 
     // A snapshot may come between the creation of a chunk and its first write, or between any two writes.
     let stop = Arc::new(AtomicBool::new(false));
-    let load = tokio::spawn(rewrites(Client::connect(config.clone()).await?, stop.clone()));
+    let load = tokio::spawn(rewrite_until_stopped(Client::connect(config.clone()).await?, stop.clone()));
     for n in 0..CONSECUTIVE_SNAPSHOTS {
         client.take_snapshot(b"/writes", format!("s{n}").as_bytes()).await?;
     }
@@ -205,7 +212,7 @@ async fn run_round(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Resu
     cluster.start(&leader)?;
     changing.await?.context("change the tree")?;
     wait_until_repaired(&client).await?;
-    let changed = used(&client).await?;
+    let changed = used_bytes(&client).await?;
     for_each_file(&config, FILES, WORKERS, verify).await.context("verify the snapshot")?;
     outcome.count("files verified, in the snapshot and out of it", FILES);
 
@@ -223,7 +230,7 @@ async fn run_round(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Resu
         changed / MIB,
         emptied.as_secs()
     ));
-    fill(&config, "/storm").await.context("storm")?;
+    create_tree(&config, "/storm").await.context("storm")?;
     for_each_file(&config, FILES, WORKERS, |client, n| async move {
         Ok(client.unlink(&path("/storm", n), false).await?)
     })

@@ -20,14 +20,14 @@ const APPENDERS: u64 = 16;
 const RECORDS: u64 = 100_000;
 const RECORD_BYTES: usize = 64;
 const FAULT_INTERVAL: Duration = Duration::from_secs(3);
-const LOG: &[u8] = b"/storm";
+const LOG_PATH: &[u8] = b"/storm";
 
 /// The result of one client: the offsets of its records in order, and its longest wait.
 type ClientResult = (Vec<u64>, Duration);
 
 async fn append(config: Config, me: u64, left: Arc<AtomicU64>) -> anyhow::Result<ClientResult> {
     let client = Client::connect(config).await?;
-    let mut appender = client.appender(LOG).await?;
+    let mut appender = client.appender(LOG_PATH).await?;
     let (mut offsets, mut longest) = (vec![], Duration::ZERO);
     while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
         let operation = Operation::begin("appends");
@@ -41,7 +41,7 @@ async fn append(config: Config, me: u64, left: Arc<AtomicU64>) -> anyhow::Result
 /// Runs all repeats in one go.
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let (mut cluster, client) = setup.start(setup.home, &Spec::small(3, 6)).await?;
-    client.appender(LOG).await?;
+    client.appender(LOG_PATH).await?;
     tokio::time::sleep(Duration::from_secs(3)).await;
     let config = cluster.client_config()?;
     let left = Arc::new(AtomicU64::new(RECORDS * setup.repeats as u64));
@@ -84,12 +84,12 @@ async fn kill_leader(cluster: &mut Cluster, client: &Client) -> anyhow::Result<(
 }
 
 async fn kill_primary(cluster: &mut Cluster, client: &Client) -> anyhow::Result<()> {
-    let layout = client.layout(client.lookup(LOG).await?.file).await?;
+    let layout = client.layout(client.lookup(LOG_PATH).await?.file).await?;
     let Some(chunk) = layout.chunks().last() else { return Ok(()) };
     let name = cluster.server_of(chunk.config.primary)?;
     match cluster.worker_pid(&name) {
         Some(pid) => {
-            timeline::failure(format!("the worker of {name} is killed"));
+            timeline::mark_failure(format!("the worker of {name} is killed"));
             signal(pid, "KILL")?
         }
         None => kill_and_report(cluster, &name).await?,
@@ -102,7 +102,7 @@ async fn kill_primary(cluster: &mut Cluster, client: &Client) -> anyhow::Result<
 /// Reads the whole file, and checks that each record exists once, at the offset that was acknowledged.
 /// Returns the number of records.
 async fn verify(client: &Client, results: &[ClientResult]) -> anyhow::Result<u64> {
-    let file = client.open(LOG).await?;
+    let file = client.open(LOG_PATH).await?;
     let mut found: BTreeMap<(u64, u64), u64> = BTreeMap::new();
     let mut at = 0;
     while at < file.len() {

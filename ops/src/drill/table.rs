@@ -8,10 +8,10 @@ use std::path::Path;
 impl Outcome {
     /// The results as the cells below `HEADINGS`; `None` if the drill measures no times.
     pub(super) fn cells(&self) -> Option<Vec<String>> {
-        if self.gaps.is_empty() && self.repair_times.is_empty() {
+        if self.waits.is_empty() && self.repair_times.is_empty() {
             return None;
         }
-        let cell = |kind: &str| match self.gaps.get(kind).map(|gaps| percentiles_ms(&gaps.after)) {
+        let cell = |kind: &str| match self.waits.get(kind).map(|gaps| percentiles_ms(&gaps.longest_after)) {
             Some((p50, _, max)) => format!("{p50} / {max}"),
             None => "-".into(),
         };
@@ -21,9 +21,9 @@ impl Outcome {
         } else {
             format!("{:.1}", f64::from(percentiles_ms(&self.repair_times).2 as u32) / 1e3)
         };
-        let others = self.gaps.keys().filter(|kind| !COLUMNS.contains(kind));
+        let others = self.waits.keys().filter(|kind| !COLUMNS.contains(kind));
         let others: Vec<String> = others.map(|kind| format!("{kind}: {}", cell(kind))).collect();
-        let during = |kind: &&str| self.gaps.get(*kind)?.percent_during_fault();
+        let during = |kind: &&str| self.waits.get(*kind)?.percent_during_fault();
         let during: Vec<String> =
             COLUMNS.iter().filter_map(during).map(|percent| percent.to_string()).collect();
         let drill = vec![self.drill.name.into(), self.drill.description.into(), self.repeats.to_string()];
@@ -34,7 +34,7 @@ impl Outcome {
 /// The kinds of operations with a column of their own.
 const COLUMNS: [&str; 4] = ["appends", "metadata", "put", "reads"];
 /// The lines of a Markdown file between which the table is.
-const TABLE: [&str; 2] = ["<!-- drills: begin -->", "<!-- drills: end -->"];
+const TABLE_MARKERS: [&str; 2] = ["<!-- drills: begin -->", "<!-- drills: end -->"];
 pub(super) const HEADINGS: [&str; 10] = [
     "Drill",
     "Fault",
@@ -75,16 +75,16 @@ fn rows(old: &str, outcomes: &[Outcome], line: fn(&[String]) -> String) -> Strin
 /// Writes the results into a CSV file, or into the table in a Markdown file. Rows of other drills stay as they
 /// are. A missing file is created.
 pub fn write_table(path: &Path, outcomes: &[Outcome]) -> anyhow::Result<()> {
-    crate::files::replace(path, &with_results(path, outcomes)?)
+    crate::files::replace(path, &updated_text(path, outcomes)?)
 }
 
 /// Checks that `write_table` could write to a file.
 pub fn check_table(path: &Path) -> anyhow::Result<()> {
-    with_results(path, &[])?;
+    updated_text(path, &[])?;
     crate::files::check_writable(path)
 }
 
-fn with_results(path: &Path, outcomes: &[Outcome]) -> anyhow::Result<String> {
+fn updated_text(path: &Path, outcomes: &[Outcome]) -> anyhow::Result<String> {
     let (is_csv, headings) = (path.extension().is_some_and(|end| end == "csv"), HEADINGS.map(String::from));
     let text = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
@@ -93,20 +93,21 @@ fn with_results(path: &Path, outcomes: &[Outcome]) -> anyhow::Result<String> {
     if is_csv {
         return Ok(format!("{}\n{}", csv_line(&headings), rows(&text, outcomes, csv_line)));
     }
-    let text = if text.is_empty() { format!("{}\n{}\n", TABLE[0], TABLE[1]) } else { text };
-    let place =
-        text.split_once(TABLE[0]).and_then(|(before, rest)| Some((before, rest.split_once(TABLE[1])?)));
+    let text = if text.is_empty() { format!("{}\n{}\n", TABLE_MARKERS[0], TABLE_MARKERS[1]) } else { text };
+    let place = text
+        .split_once(TABLE_MARKERS[0])
+        .and_then(|(before, rest)| Some((before, rest.split_once(TABLE_MARKERS[1])?)));
     let (before, (old, after)) = place.with_context(|| {
         format!(
             "{}: write the lines {} and {} where the table shall stand",
             path.display(),
-            TABLE[0],
-            TABLE[1]
+            TABLE_MARKERS[0],
+            TABLE_MARKERS[1]
         )
     })?;
     let head = format!("{}\n|{}", markdown_line(&headings), "---|".repeat(headings.len()));
     let rows = rows(old, outcomes, markdown_line);
-    Ok(format!("{before}{}\n{head}\n{rows}{}{after}", TABLE[0], TABLE[1]))
+    Ok(format!("{before}{}\n{head}\n{rows}{}{after}", TABLE_MARKERS[0], TABLE_MARKERS[1]))
 }
 
 #[cfg(test)]
@@ -123,7 +124,8 @@ mod tests {
         };
         let dir = tempfile::tempdir().unwrap();
         let (csv, page) = (dir.path().join("drills.csv"), dir.path().join("drills.md"));
-        std::fs::write(&page, format!("before\n{}\n{}\nafter\n", TABLE[0], TABLE[1])).unwrap();
+        std::fs::write(&page, format!("before\n{}\n{}\nafter\n", TABLE_MARKERS[0], TABLE_MARKERS[1]))
+            .unwrap();
         for (path, lines) in [(&csv, 3), (&page, 8), (&dir.path().join("new.md"), 6)] {
             check_table(path).unwrap();
             for (name, ms) in [("masters-lost", 11), ("leader-kill", 22), ("leader-kill", 33)] {

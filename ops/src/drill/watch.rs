@@ -1,8 +1,8 @@
 //! `cairn drill watch`: the load and the checks of the drills on a running cluster, whose failures somebody else causes.
 
 use super::faults::DrillKind;
-use super::load::{self, Load, LoadPlan, Puts, Report};
-use super::outcome::{Outcome, seconds};
+use super::load::{self, Load, LoadPlan, PutPattern, Report};
+use super::outcome::{Outcome, format_seconds};
 use super::{Drill, drill};
 use crate::shutdown::shutdown_signal;
 use crate::timeline;
@@ -17,32 +17,32 @@ use tokio::signal::unix::SignalKind;
 const WATCH: Drill =
     drill("watch", DrillKind::Watch, "a light load on a running cluster, while others cause failures");
 /// With these pauses, the load stores 1.5 GB and 20,000 files in an hour.
-const PACE: Duration = Duration::from_millis(200);
-const PUTS: Puts = Puts { blocks: 1, pause: Duration::from_secs(4) };
+const OP_INTERVAL: Duration = Duration::from_millis(200);
+const PUTS: PutPattern = PutPattern { blocks: 1, pause: Duration::from_secs(4) };
 /// Polling intervals for stalled operations and for the masters' events.
-const PAUSES_EVERY: Duration = Duration::from_millis(100);
-const EVENTS_EVERY: Duration = Duration::from_secs(1);
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const EVENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the verification waits for servers that are still away.
-const RETURNS_WITHIN: Duration = Duration::from_secs(600);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Where and for how long to watch.
-pub struct Watch<'a> {
+pub struct WatchDrill<'a> {
     pub config: Config,
     /// The directory in which the load creates its working directory.
-    pub below: &'a [u8],
+    pub parent_dir: &'a [u8],
     /// How long the load runs, unless a signal ends it earlier.
-    pub time: Duration,
+    pub duration: Duration,
     /// Callback for each progress line, with its kind and text.
     pub on_progress: &'a dyn Fn(&str, &str),
 }
 
-impl Watch<'_> {
+impl WatchDrill<'_> {
     /// Runs the load, and verifies it. An error means that the load could not begin.
     pub async fn run(&self) -> anyhow::Result<Outcome> {
         let client = Client::connect(self.config.clone()).await?;
         let name = format!("/cairn-watch-{:08x}", rand::random::<u32>());
-        let home = [self.below.strip_suffix(b"/").unwrap_or(self.below), name.as_bytes()].concat();
+        let home = [self.parent_dir.strip_suffix(b"/").unwrap_or(self.parent_dir), name.as_bytes()].concat();
         let mut outcome = Outcome::new(&WATCH, 1);
         outcome.cluster = format!("{} with the masters {}", client.cluster_id(), client.masters().join(", "));
         let stopped = shutdown_signal()?;
@@ -57,10 +57,10 @@ impl Watch<'_> {
             dir: [&home[..], b"/load"].concat(),
             round: 0,
             puts: PUTS,
-            pace: PACE,
-            is_strict: false,
+            op_interval: OP_INTERVAL,
+            fails_on_error: false,
         };
-        let mut query = EventQuery { last: Some(0), ..EventQuery::default() };
+        let mut query = EventQuery { newest_max: Some(0), ..EventQuery::default() };
         self.report_events(&client, &mut query, &mut vec![]).await;
         timeline::begin();
         let load = match Load::start(self.config.clone(), plan.clone()).await {
@@ -74,7 +74,7 @@ impl Watch<'_> {
                 return Err(error.context(format!("begin the load in {}", printable(&home))));
             }
         };
-        let (place, time) = (printable(&home), self.time.as_secs());
+        let (place, time) = (printable(&home), self.duration.as_secs());
         (self.on_progress)(
             "load",
             &format!("runs in {place} for {time} s, or until Ctrl-C; cause the failures now"),
@@ -83,7 +83,7 @@ impl Watch<'_> {
         let course = async {
             let why = tokio::select! {
                 signal = stopped => if signal == SignalKind::interrupt() { "by Ctrl-C" } else { "by a signal, or with the program that started it" },
-                () = tokio::time::sleep(self.time) => "after its time",
+                () = tokio::time::sleep(self.duration) => "after its time",
                 () = load.until_failed() => "after a wrong result",
             };
             outcome.notes.push(format!("the load ended {why}"));
@@ -115,7 +115,7 @@ impl Watch<'_> {
     async fn report_pauses(&self) -> Infallible {
         let (mut reported_until, mut is_paused) = (Duration::ZERO, false);
         loop {
-            tokio::time::sleep(PAUSES_EVERY).await;
+            tokio::time::sleep(STALL_POLL_INTERVAL).await;
             let (waiting, ended) = timeline::stalls_and_pauses(reported_until);
             if !waiting.is_empty() && !is_paused {
                 (self.on_progress)(
@@ -128,7 +128,7 @@ impl Watch<'_> {
                 let kinds = Vec::from_iter(pause.kinds).join(", ");
                 (self.on_progress)(
                     "pause",
-                    &format!("ended after {}: {kinds}", seconds(pause.to - pause.from)),
+                    &format!("ended after {}: {kinds}", format_seconds(pause.to - pause.from)),
                 );
                 reported_until = pause.to;
             }
@@ -142,7 +142,7 @@ impl Watch<'_> {
         all: &mut Vec<Event>,
     ) -> Infallible {
         loop {
-            tokio::time::sleep(EVENTS_EVERY).await;
+            tokio::time::sleep(EVENT_POLL_INTERVAL).await;
             self.report_events(client, query, all).await;
         }
     }
@@ -151,7 +151,7 @@ impl Watch<'_> {
     /// depend on events.
     async fn report_events(&self, client: &Client, query: &mut EventQuery, all: &mut Vec<Event>) {
         let Ok(page) = client.events(*query).await else { return };
-        *query = EventQuery { after: page.until, ..EventQuery::default() };
+        *query = EventQuery { after: page.next_after, ..EventQuery::default() };
         page.events
             .iter()
             .for_each(|event| (self.on_progress)(event.note.kind.text(), &event.note.to_string()));
@@ -167,12 +167,12 @@ impl Watch<'_> {
     ) -> anyhow::Result<()> {
         let Report { acked, registers, errors, .. } = load.stop().await?;
         if let Some((count, first)) = errors {
-            outcome.count(load::ERRORS, count);
+            outcome.count(load::ERRORS_LABEL, count);
             outcome.notes.push(format!("the first error: {first}"));
         }
         outcome.count("operations acknowledged", acked.len() as u64);
-        outcome.count(load::LINEARIZABLE, registers.check(&std::env::temp_dir())?);
-        let end = Instant::now() + RETURNS_WITHIN;
+        outcome.count(load::LINEARIZABLE_LABEL, registers.check(&std::env::temp_dir())?);
+        let end = Instant::now() + VERIFY_TIMEOUT;
         loop {
             let error = match load::verify(client, plan, &acked).await {
                 Ok(verified) => {
@@ -188,7 +188,7 @@ impl Watch<'_> {
                 return Err(error.context("not verified, because the cluster does not answer"));
             }
             (self.on_progress)("load", &format!("cannot be verified yet; bring all servers back: {error}"));
-            tokio::time::sleep(EVENTS_EVERY).await;
+            tokio::time::sleep(EVENT_POLL_INTERVAL).await;
         }
     }
 }

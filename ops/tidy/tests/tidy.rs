@@ -103,7 +103,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         krate: "master/core",
         order: "leader planner image events answers objects sharing namespace legacy tiers snapshots replicas strips chunks access stores requests tree",
-        // A description of a request names the code that finds what mounts must invalidate (`AffectedPlaces`), so
+        // A description of a request names the code that finds what mounts must invalidate (`AffectedEntries`), so
         // that all that is known of a request stands in one place.
         exceptions: &[("requests", "sharing")],
     },

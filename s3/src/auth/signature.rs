@@ -3,8 +3,8 @@
 mod v2;
 pub mod v4;
 
-pub use v2::needs_v4;
-pub use v4::ChunkSigner;
+pub use v2::v4_required_error;
+pub use v4::ChunkVerifier;
 
 use crate::http::error::{Error, Kind, Result};
 use crate::http::request::{Head, Target};
@@ -12,17 +12,17 @@ use crate::http::request::{Head, Target};
 /// By how much the clocks of client and gateway may differ, in seconds.
 const SKEW_SECONDS_MAX: u64 = 15 * 60;
 /// For how long a URL can be valid, in seconds.
-const URL_SECONDS_MAX: u64 = 7 * 24 * 3600;
+const URL_TTL_SECONDS_MAX: u64 = 7 * 24 * 3600;
 
 /// How a body is sent, and what protects it.
 #[derive(Clone)]
-pub enum Payload {
+pub enum PayloadAuth {
     /// A plain body that the signature does not cover.
     Unsigned,
     /// A plain body with this signed SHA-256.
     Digest([u8; 32]),
     /// An `aws-chunked` body. Its chunks are signed if there is a signer.
-    Chunks { signer: Option<Box<ChunkSigner>>, has_trailer: bool },
+    Chunks { signer: Option<Box<ChunkVerifier>>, has_trailer: bool },
 }
 
 /// A signature that is well-formed and not expired, but not verified yet.
@@ -63,21 +63,21 @@ impl Signature {
     }
 
     /// Compares the signature with the one that the secret makes.
-    pub fn verify(&self, head: &Head, target: &Target, secret: &[u8]) -> Result<Payload> {
+    pub fn verify(&self, head: &Head, target: &Target, secret: &[u8]) -> Result<PayloadAuth> {
         match self {
-            Signature::V2(claim) => claim.verify(head, target, secret).map(|()| Payload::Unsigned),
+            Signature::V2(claim) => claim.verify(head, target, secret).map(|()| PayloadAuth::Unsigned),
             Signature::V4(claim) => claim.verify(head, secret),
         }
     }
 }
 
-fn mismatch() -> Error {
+fn mismatch_error() -> Error {
     Kind::SignatureDoesNotMatch.because(
         "the signature is wrong; check the secret of the S3 key, and that no proxy changes host, path or headers",
     )
 }
 
-fn expired() -> Error {
+fn expired_error() -> Error {
     Kind::AccessDenied.because("the URL has expired; ask for a new one")
 }
 

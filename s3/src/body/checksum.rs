@@ -33,22 +33,22 @@ impl Algorithm {
         }
     }
 
-    pub fn named(name: &str) -> Result<Algorithm> {
+    pub fn from_name(name: &str) -> Result<Algorithm> {
         let unknown =
             || format!("the checksum {} is not CRC32, CRC32C, CRC64NVME, SHA1 or SHA256", quoted(name));
         let found = Algorithm::ALL.into_iter().find(|known| known.name().eq_ignore_ascii_case(name));
         found.ok_or_else(|| Kind::InvalidRequest.because(unknown()))
     }
 
-    pub fn header(self) -> String {
+    pub fn header_name(self) -> String {
         format!("{HEADER_PREFIX}{}", self.name().to_ascii_lowercase())
     }
 
-    pub fn element(self) -> String {
+    pub fn xml_name(self) -> String {
         format!("Checksum{}", self.name())
     }
 
-    fn bytes(self) -> usize {
+    fn digest_len(self) -> usize {
         match self {
             Algorithm::Crc32 | Algorithm::Crc32c => 4,
             Algorithm::Crc64Nvme => 8,
@@ -86,7 +86,7 @@ pub struct Checksum {
 
 impl Checksum {
     pub fn new(algorithm: Algorithm, bytes: Vec<u8>) -> Option<Checksum> {
-        (bytes.len() == algorithm.bytes()).then_some(Checksum { algorithm, bytes })
+        (bytes.len() == algorithm.digest_len()).then_some(Checksum { algorithm, bytes })
     }
 
     pub fn parse(algorithm: Algorithm, base64: &str) -> Result<Checksum> {
@@ -103,39 +103,39 @@ impl Checksum {
         BASE64.encode(&self.bytes)
     }
 
-    fn of_number(algorithm: Algorithm, number: u64) -> Checksum {
-        Checksum { algorithm, bytes: number.to_be_bytes()[8 - algorithm.bytes()..].to_vec() }
+    fn from_u64(algorithm: Algorithm, number: u64) -> Checksum {
+        Checksum { algorithm, bytes: number.to_be_bytes()[8 - algorithm.digest_len()..].to_vec() }
     }
 
-    fn number(&self) -> u64 {
+    fn to_u64(&self) -> u64 {
         self.bytes.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte))
     }
 
     /// The form that the masters store; `None` for a SHA.
     pub fn crc(&self) -> Option<Crc> {
         match self.algorithm {
-            Algorithm::Crc32 => Some(Crc::Crc32(self.number() as u32)),
-            Algorithm::Crc32c => Some(Crc::Crc32c(self.number() as u32)),
-            Algorithm::Crc64Nvme => Some(Crc::Crc64Nvme(self.number())),
+            Algorithm::Crc32 => Some(Crc::Crc32(self.to_u64() as u32)),
+            Algorithm::Crc32c => Some(Crc::Crc32c(self.to_u64() as u32)),
+            Algorithm::Crc64Nvme => Some(Crc::Crc64Nvme(self.to_u64())),
             Algorithm::Sha1 | Algorithm::Sha256 => None,
         }
     }
 
     /// The CRC of this data concatenated with `length` bytes whose CRC is `next`. `None` unless both use the
     /// same CRC algorithm.
-    pub fn followed_by(&self, next: &Checksum, length: u64) -> Option<Checksum> {
+    pub fn combine_crc(&self, next: &Checksum, length: u64) -> Option<Checksum> {
         let crc = self.algorithm.crc().filter(|_| next.algorithm == self.algorithm)?;
-        let number = crc_fast::checksum_combine(crc, self.number(), next.number(), length);
-        Some(Checksum::of_number(self.algorithm, number))
+        let number = crc_fast::checksum_combine(crc, self.to_u64(), next.to_u64(), length);
+        Some(Checksum::from_u64(self.algorithm, number))
     }
 }
 
 impl From<Crc> for Checksum {
     fn from(crc: Crc) -> Checksum {
         match crc {
-            Crc::Crc32(number) => Checksum::of_number(Algorithm::Crc32, number.into()),
-            Crc::Crc32c(number) => Checksum::of_number(Algorithm::Crc32c, number.into()),
-            Crc::Crc64Nvme(number) => Checksum::of_number(Algorithm::Crc64Nvme, number),
+            Crc::Crc32(number) => Checksum::from_u64(Algorithm::Crc32, number.into()),
+            Crc::Crc32c(number) => Checksum::from_u64(Algorithm::Crc32c, number.into()),
+            Crc::Crc64Nvme(number) => Checksum::from_u64(Algorithm::Crc64Nvme, number),
         }
     }
 }
@@ -173,7 +173,7 @@ impl Hasher {
         match self {
             Hasher::Md5(md5) => md5.finalize().to_vec(),
             Hasher::Crc(algorithm, crc) => {
-                Checksum::of_number(algorithm, crc_fast::Digest::finalize(&crc)).bytes
+                Checksum::from_u64(algorithm, crc_fast::Digest::finalize(&crc)).bytes
             }
             Hasher::Sha(sha) => sha.finish().as_ref().to_vec(),
         }
@@ -181,14 +181,14 @@ impl Hasher {
 }
 
 /// The algorithm and the value of a request's header `x-amz-checksum-ALGORITHM`.
-pub fn in_header(head: &Head) -> Result<Option<(Algorithm, &str)>> {
+pub fn parse_header(head: &Head) -> Result<Option<(Algorithm, &str)>> {
     let mut found = None;
     // `iter` yields a repeated header once per line, so duplicates are refused too.
     for header in head.headers.iter().map(|(name, _)| name.as_str()) {
         let name =
             header.strip_prefix(HEADER_PREFIX).filter(|name| !["algorithm", "mode", "type"].contains(name));
         if let (Some(name), Some(value)) = (name, head.header(header))
-            && found.replace((Algorithm::named(name)?, value)).is_some()
+            && found.replace((Algorithm::from_name(name)?, value)).is_some()
         {
             return Err(Kind::InvalidRequest.because("a request can have only one x-amz-checksum header"));
         }
@@ -202,7 +202,7 @@ pub const COMPOSITE: &str = "COMPOSITE";
 pub const FULL_OBJECT: &str = "FULL_OBJECT";
 
 /// The value of the header `x-amz-checksum-type`, for an upload with this algorithm.
-pub fn type_in_header(head: &Head, algorithm: Option<Algorithm>) -> Result<Option<&'static str>> {
+pub fn parse_type_header(head: &Head, algorithm: Option<Algorithm>) -> Result<Option<&'static str>> {
     let Some(text) = head.header("x-amz-checksum-type") else { return Ok(None) };
     match [COMPOSITE, FULL_OBJECT].into_iter().find(|known| known.eq_ignore_ascii_case(text)) {
         None => Err(Kind::InvalidRequest.because("x-amz-checksum-type is COMPOSITE or FULL_OBJECT")),
@@ -218,48 +218,48 @@ pub type Trailer = (String, String);
 
 /// The digests that a request declares for its body.
 #[derive(Clone, Debug, Default)]
-pub struct Declared {
+pub struct DeclaredDigests {
     pub md5: Option<[u8; 16]>,
     /// The algorithm of the declared checksum.
     pub algorithm: Option<Algorithm>,
     /// The checksum; `None` if it is sent in a trailer.
-    value: Option<Checksum>,
+    checksum: Option<Checksum>,
 }
 
-impl Declared {
-    pub fn of(head: &Head) -> Result<Declared> {
-        let mut expected = Declared::without_checksum_header(head)?;
-        if let Some((algorithm, value)) = in_header(head)? {
+impl DeclaredDigests {
+    pub fn of(head: &Head) -> Result<DeclaredDigests> {
+        let mut expected = DeclaredDigests::without_checksum_header(head)?;
+        if let Some((algorithm, value)) = parse_header(head)? {
             if expected.algorithm.replace(algorithm).is_some() {
                 return Err(
                     Kind::InvalidRequest.because("the request has a checksum and announces another one")
                 );
             }
-            expected.value = Some(Checksum::parse(algorithm, value)?);
+            expected.checksum = Some(Checksum::parse(algorithm, value)?);
         }
         Ok(expected)
     }
 
     /// Ignores `x-amz-checksum-*`, for CompleteMultipartUpload, where that header describes the object and
     /// not the body.
-    pub fn without_checksum_header(head: &Head) -> Result<Declared> {
+    pub fn without_checksum_header(head: &Head) -> Result<DeclaredDigests> {
         let md5 = head.header("content-md5").map(|text| {
             let md5 = BASE64.decode(text.as_bytes()).ok().and_then(|bytes| bytes.try_into().ok());
             md5.ok_or_else(|| Kind::InvalidDigest.because("Content-MD5 is no MD5 in Base64"))
         });
         let trailer = head.header("x-amz-trailer").map(|name| {
             let name = name.to_ascii_lowercase();
-            Algorithm::named(name.strip_prefix(HEADER_PREFIX).unwrap_or(&name))
+            Algorithm::from_name(name.strip_prefix(HEADER_PREFIX).unwrap_or(&name))
         });
-        Ok(Declared { md5: md5.transpose()?, algorithm: trailer.transpose()?, value: None })
+        Ok(DeclaredDigests { md5: md5.transpose()?, algorithm: trailer.transpose()?, checksum: None })
     }
 
     /// Compares the declared digests, including the one in `trailer`, with those computed from the body.
     pub fn check(self, md5: [u8; 16], found: Option<&Checksum>, trailer: Option<Trailer>) -> Result<()> {
-        let value = match (self.algorithm, self.value, trailer) {
+        let value = match (self.algorithm, self.checksum, trailer) {
             (None, _, None) => None,
             (Some(_), Some(value), None) => Some(value),
-            (Some(algorithm), None, Some((name, value))) if name == algorithm.header() => {
+            (Some(algorithm), None, Some((name, value))) if name == algorithm.header_name() => {
                 Some(Checksum::parse(algorithm, &value)?)
             }
             _ => {
@@ -306,7 +306,7 @@ pub mod tests {
         let (name, right) = ("x-amz-checksum-crc32", found.base64());
         let check = |headers: &[(&str, &str)], trailer: Option<&str>| {
             let trailer = trailer.map(|value| (name.into(), value.into()));
-            let expected = Declared::of(&head("PUT /b/k", headers));
+            let expected = DeclaredDigests::of(&head("PUT /b/k", headers));
             expected.and_then(|e| e.check([0; 16], Some(&found), trailer)).map_err(|error| error.kind)
         };
         assert_eq!(check(&[(name, &right)], None), Ok(()));
@@ -376,8 +376,8 @@ pub mod tests {
             let sum = if named.len() > 1 { None } else { named.pop().unwrap_or(Some((None, None))) };
             let md5 = md5.map_or(Some(None), |(excess, byte)| (excess == 0).then_some(Some([byte; 16])));
             let headers: Vec<_> = headers.iter().map(|(name, value)| (&**name, &**value)).collect();
-            let found = Declared::of(&head("PUT /b/k", &headers)).ok();
-            let found = found.map(|found| (found.md5, (found.algorithm, found.value.map(|sum| sum.bytes))));
+            let found = DeclaredDigests::of(&head("PUT /b/k", &headers)).ok();
+            let found = found.map(|found| (found.md5, (found.algorithm, found.checksum.map(|sum| sum.bytes))));
             prop_assert_eq!(found, md5.zip(sum));
         }
 
@@ -385,7 +385,7 @@ pub mod tests {
         fn crcs_of_parts_make_that_of_the_whole(a: Vec<u8>, b: Vec<u8>, kind in 0..3usize) {
             let of = |data: &[u8]| checksum(Algorithm::ALL[kind], data);
             let whole = of(&[&a[..], &b].concat());
-            prop_assert_eq!(&of(&a).followed_by(&of(&b), b.len() as u64).unwrap(), &whole);
+            prop_assert_eq!(&of(&a).combine_crc(&of(&b), b.len() as u64).unwrap(), &whole);
             prop_assert_eq!(Checksum::from(whole.crc().unwrap()), whole);
         }
     }

@@ -1,19 +1,19 @@
 //! Decodes bodies in the form `aws-chunked`. A chunk can be a whole file, so its data is passed on before its
 //! signature is checked: nothing may be made visible before `finish` has succeeded.
 
-use crate::auth::signature::ChunkSigner;
+use crate::auth::signature::ChunkVerifier;
 use crate::body::checksum::Trailer;
 use crate::http::error::{Error, Kind, Result};
 use bytes::{Buf, Bytes};
 use ring::digest::{Context, SHA256};
 
 /// Maximum length of a chunk's header line, and of the trailer.
-const TEXT_BYTES_MAX: usize = 512;
+const LINE_BYTES_MAX: usize = 512;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     /// In the line with size and signature.
-    Size,
+    SizeLine,
     /// Inside a chunk, with this many bytes still to come; never 0.
     Data(u64),
     /// In the line end after the data.
@@ -25,18 +25,25 @@ enum State {
 pub struct Decoder {
     state: State,
     /// The present line, or the trailer so far.
-    text: Vec<u8>,
+    line_buffer: Vec<u8>,
     /// The announced length minus the sizes of the chunks seen so far.
-    left: u64,
-    signer: Option<Box<ChunkSigner>>,
+    bytes_left: u64,
+    verifier: Option<Box<ChunkVerifier>>,
     has_trailer: bool,
     /// Digest and claimed signature of the present chunk.
-    chunk: Option<(Context, String)>,
+    hash_and_signature: Option<(Context, String)>,
 }
 
 impl Decoder {
-    pub fn new(length: u64, signer: Option<Box<ChunkSigner>>, has_trailer: bool) -> Decoder {
-        Decoder { state: State::Size, text: vec![], left: length, signer, has_trailer, chunk: None }
+    pub fn new(length: u64, signer: Option<Box<ChunkVerifier>>, has_trailer: bool) -> Decoder {
+        Decoder {
+            state: State::SizeLine,
+            line_buffer: vec![],
+            bytes_left: length,
+            verifier: signer,
+            has_trailer,
+            hash_and_signature: None,
+        }
     }
 
     /// Takes the next data out of `input`, without copying it. `None` means that `input` is used up.
@@ -45,17 +52,17 @@ impl Decoder {
             match self.state {
                 State::Data(missing) => {
                     let data = input.split_to(missing.min(input.len() as u64) as usize);
-                    if let Some((digest, _)) = &mut self.chunk {
+                    if let Some((digest, _)) = &mut self.hash_and_signature {
                         digest.update(&data);
                     }
                     let missing = missing - data.len() as u64;
                     self.state = if missing == 0 { State::DataEnd } else { State::Data(missing) };
                     return Ok(Some(data));
                 }
-                State::Trailer => self.keep(input, input.len())?,
-                State::Size | State::DataEnd => {
+                State::Trailer => self.buffer_line(input, input.len())?,
+                State::SizeLine | State::DataEnd => {
                     let end = input.iter().position(|byte| *byte == b'\n');
-                    self.keep(input, end.map_or(input.len(), |end| end + 1))?;
+                    self.buffer_line(input, end.map_or(input.len(), |end| end + 1))?;
                     if end.is_some() {
                         self.on_line()?;
                     }
@@ -65,48 +72,48 @@ impl Decoder {
         Ok(None)
     }
 
-    fn keep(&mut self, input: &mut Bytes, len: usize) -> Result<()> {
-        if self.text.len() + len > TEXT_BYTES_MAX {
+    fn buffer_line(&mut self, input: &mut Bytes, len: usize) -> Result<()> {
+        if self.line_buffer.len() + len > LINE_BYTES_MAX {
             return Err(malformed("a line is too long"));
         }
-        self.text.extend_from_slice(&input[..len]);
+        self.line_buffer.extend_from_slice(&input[..len]);
         input.advance(len);
         Ok(())
     }
 
     fn on_line(&mut self) -> Result<()> {
-        let text = std::mem::take(&mut self.text);
+        let text = std::mem::take(&mut self.line_buffer);
         let line = str::from_utf8(&text).ok().and_then(|line| line.strip_suffix("\r\n"));
         match (self.state, line) {
-            (State::Size, Some(line)) => self.begin_chunk(line),
-            (State::DataEnd, Some("")) => self.end_chunk(State::Size),
+            (State::SizeLine, Some(line)) => self.begin_chunk(line),
+            (State::DataEnd, Some("")) => self.end_chunk(State::SizeLine),
             _ => Err(malformed("a chunk does not end where its size says")),
         }
     }
 
     fn begin_chunk(&mut self, line: &str) -> Result<()> {
         let mut size = line;
-        if self.signer.is_some() {
+        if self.verifier.is_some() {
             let parts =
                 line.split_once(";chunk-signature=").ok_or_else(|| malformed("a chunk is not signed"))?;
             size = parts.0;
-            self.chunk = Some((Context::new(&SHA256), parts.1.into()));
+            self.hash_and_signature = Some((Context::new(&SHA256), parts.1.into()));
         }
         let size = u64::from_str_radix(size, 16).ok().filter(|_| !size.starts_with('+'));
         let size = size.ok_or_else(|| malformed("the size of a chunk is no number"))?;
-        if size > self.left || (size == 0 && self.left > 0) {
+        if size > self.bytes_left || (size == 0 && self.bytes_left > 0) {
             return Err(
                 Kind::IncompleteBody.because("the chunks do not add up to x-amz-decoded-content-length")
             );
         }
-        self.left -= size;
+        self.bytes_left -= size;
         self.state = State::Data(size);
         if size == 0 { self.end_chunk(State::Trailer) } else { Ok(()) }
     }
 
     fn end_chunk(&mut self, next: State) -> Result<()> {
         self.state = next;
-        match (&mut self.signer, self.chunk.take()) {
+        match (&mut self.verifier, self.hash_and_signature.take()) {
             (Some(signer), Some((digest, signature))) => signer.check_chunk(digest.finish(), &signature),
             _ => Ok(()),
         }
@@ -117,12 +124,13 @@ impl Decoder {
         if self.state != State::Trailer {
             return Err(Kind::IncompleteBody.because("the body ends before its last chunk"));
         }
-        let text = str::from_utf8(&self.text).ok().filter(|text| text.is_empty() || text.ends_with("\r\n"));
+        let text =
+            str::from_utf8(&self.line_buffer).ok().filter(|text| text.is_empty() || text.ends_with("\r\n"));
         let text = text.ok_or_else(|| malformed("the trailer is not complete"))?;
         // minio-go ends a trailing header with one more line feed.
         let lines = text.split("\r\n").map(|line| line.strip_suffix('\n').unwrap_or(line));
         let mut lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
-        if let Some(mut signer) = self.signer.filter(|_| self.has_trailer) {
+        if let Some(mut signer) = self.verifier.filter(|_| self.has_trailer) {
             let signature = lines.pop().and_then(|line| line.strip_prefix("x-amz-trailer-signature:"));
             let signature = signature.ok_or_else(|| malformed("the trailer is not signed"))?;
             signer

@@ -10,7 +10,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 /// Smaller bodies are hashed inline, which is faster than a handoff to another thread.
 const BACKGROUND_BYTES_MIN: u64 = 256 * 1024;
 /// Number of blocks queued for a hashing thread, and also the size of its batches.
-const WAITING_MAX: usize = 2;
+const QUEUED_BLOCKS_MAX: usize = 2;
 
 /// One digest that is being computed.
 pub enum DigestWorker {
@@ -23,18 +23,18 @@ impl DigestWorker {
         if length < BACKGROUND_BYTES_MIN || matches!(hasher, Hasher::Crc(..)) {
             return DigestWorker::Inline(hasher);
         }
-        let (sender, mut receiver) = mpsc::channel::<Bytes>(WAITING_MAX);
+        let (sender, mut receiver) = mpsc::channel::<Bytes>(QUEUED_BLOCKS_MAX);
         // Take a blocking thread only while there is data, so that slow clients cannot exhaust the thread
         // pool.
         let task = tokio::spawn(async move {
             let mut blocks = vec![];
-            while receiver.recv_many(&mut blocks, WAITING_MAX).await > 0 {
+            while receiver.recv_many(&mut blocks, QUEUED_BLOCKS_MAX).await > 0 {
                 let blocks = std::mem::take(&mut blocks);
                 let work = spawn_blocking(move || {
                     blocks.iter().for_each(|block| hasher.update(block));
                     hasher
                 });
-                hasher = joined(work).await;
+                hasher = join_task(work).await;
             }
             hasher
         });
@@ -54,14 +54,14 @@ impl DigestWorker {
             DigestWorker::Inline(hasher) => hasher.finish(),
             DigestWorker::Background(sender, task) => {
                 drop(sender);
-                joined(task).await.finish()
+                join_task(task).await.finish()
             }
         }
     }
 }
 
 /// The result of a task that nobody aborts.
-pub async fn joined<T>(task: JoinHandle<T>) -> T {
+pub async fn join_task<T>(task: JoinHandle<T>) -> T {
     match task.await.map_err(|error| error.try_into_panic()) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
@@ -77,49 +77,49 @@ pub struct Digests {
     /// The CRC that is stored with the object.
     pub crc: Checksum,
     /// The checksum in the client's algorithm, if that differs from the algorithm of `crc`.
-    pub other: Option<Checksum>,
+    pub client_checksum: Option<Checksum>,
 }
 
 impl Digests {
     pub fn get(&self, algorithm: Algorithm) -> Option<&Checksum> {
-        self.other.iter().chain([&self.crc]).find(|checksum| checksum.algorithm == algorithm)
+        self.client_checksum.iter().chain([&self.crc]).find(|checksum| checksum.algorithm == algorithm)
     }
 
     /// The content tag for an object of `parts` parts; 0 means that it is no multipart upload.
-    pub fn tag(&self, parts: u16) -> Option<ContentTag> {
+    pub fn content_tag(&self, parts: u16) -> Option<ContentTag> {
         Some(ContentTag { md5: self.md5, parts, crc: self.crc.crc()? })
     }
 }
 
-pub struct Hashing {
+pub struct BodyHasher {
     md5: DigestWorker,
     crc: (Algorithm, DigestWorker),
-    other: Option<(Algorithm, DigestWorker)>,
+    client_checksum: Option<(Algorithm, DigestWorker)>,
 }
 
-impl Hashing {
-    pub fn new(crc: Algorithm, of_client: Option<Algorithm>, length: u64) -> Hashing {
+impl BodyHasher {
+    pub fn new(crc: Algorithm, of_client: Option<Algorithm>, length: u64) -> BodyHasher {
         let worker = |algorithm| (algorithm, DigestWorker::new(Hasher::new(algorithm), length));
         let other = of_client.filter(|algorithm| *algorithm != crc).map(worker);
-        Hashing { md5: DigestWorker::new(Hasher::md5(), length), crc: worker(crc), other }
+        BodyHasher { md5: DigestWorker::new(Hasher::md5(), length), crc: worker(crc), client_checksum: other }
     }
 
     pub async fn update(&mut self, data: &Bytes) {
         self.md5.update(data).await;
-        if let Some((_, worker)) = &mut self.other {
+        if let Some((_, worker)) = &mut self.client_checksum {
             worker.update(data).await;
         }
         self.crc.1.update(data).await;
     }
 
     pub async fn finish(self) -> Digests {
-        let other = match self.other {
+        let other = match self.client_checksum {
             Some((algorithm, worker)) => Some(checksum(algorithm, worker).await),
             None => None,
         };
         let md5 = self.md5.finish().await.try_into().expect("an MD5 has 16 bytes");
         let (algorithm, worker) = self.crc;
-        Digests { md5, crc: checksum(algorithm, worker).await, other }
+        Digests { md5, crc: checksum(algorithm, worker).await, client_checksum: other }
     }
 }
 
@@ -135,7 +135,7 @@ mod tests {
     async fn other_threads_compute_the_same_digests() {
         let mut results = vec![];
         for announced in [0, u64::MAX] {
-            let mut hashing = Hashing::new(Algorithm::Crc32c, Some(Algorithm::Sha1), announced);
+            let mut hashing = BodyHasher::new(Algorithm::Crc32c, Some(Algorithm::Sha1), announced);
             for n in 0..200 {
                 hashing.update(&vec![n; 1000].into()).await;
             }

@@ -1,7 +1,7 @@
 //! Answers, and how their bodies are sent.
 
 use crate::http::error::{Error, Kind, Result};
-use crate::http::record::{Outcome, RequestRecord};
+use crate::http::record::{RequestOutcome, RequestRecord};
 use crate::http::xml::{DECLARATION, Xml};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
@@ -16,12 +16,12 @@ use tokio::time::timeout;
 /// Interval between the spaces that keep a slow response alive.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum size of one frame of an in-memory response body.
-const PIECE_BYTES_MAX: usize = 64 * 1024;
+const FRAME_BYTES_MAX: usize = 64 * 1024;
 
 pub enum Content {
-    Whole(Bytes),
+    Buffered(Bytes),
     /// A stream of object data with its length. An error closes the connection.
-    Data(u64, BoxStream<'static, Result<Bytes>>),
+    Stream(u64, BoxStream<'static, Result<Bytes>>),
     /// An XML document that is still being computed. On failure, an error document is sent instead.
     Deferred(BoxStream<'static, Result<Bytes>>),
 }
@@ -34,7 +34,7 @@ pub struct Answer {
 
 impl Answer {
     pub fn new(status: StatusCode) -> Answer {
-        Answer { status, headers: HeaderMap::new(), content: Content::Whole(Bytes::new()) }
+        Answer { status, headers: HeaderMap::new(), content: Content::Buffered(Bytes::new()) }
     }
 
     pub fn ok() -> Answer {
@@ -46,11 +46,11 @@ impl Answer {
     }
 
     pub fn xml(xml: Xml) -> Answer {
-        Answer::of_xml(Content::Whole([DECLARATION, &xml.finish()].concat().into()))
+        Answer::of_xml(Content::Buffered([DECLARATION, &xml.finish()].concat().into()))
     }
 
     fn of_xml(content: Content) -> Answer {
-        Answer { content, ..Answer::ok() }.with(CONTENT_TYPE.as_str(), "application/xml")
+        Answer { content, ..Answer::ok() }.with_header(CONTENT_TYPE.as_str(), "application/xml")
     }
 
     pub fn error(error: &Error, request_id: &str) -> Answer {
@@ -60,10 +60,10 @@ impl Answer {
     /// Answers with the document that `work` produces. If `work` is slow, sends status 200 and then spaces,
     /// so that the client does not time out. A later error goes into the body, where S3 clients expect it.
     pub async fn with_keepalive(work: impl Future<Output = Result<Xml>> + Send + 'static) -> Result<Answer> {
-        Answer::with_spaces(KEEPALIVE_INTERVAL, work).await
+        Answer::with_keepalive_every(KEEPALIVE_INTERVAL, work).await
     }
 
-    async fn with_spaces(
+    async fn with_keepalive_every(
         every: Duration,
         work: impl Future<Output = Result<Xml>> + Send + 'static,
     ) -> Result<Answer> {
@@ -82,7 +82,7 @@ impl Answer {
     }
 
     /// Sets a header, unless HTTP does not allow its value.
-    pub fn with(mut self, name: &str, value: impl AsRef<str>) -> Answer {
+    pub fn with_header(mut self, name: &str, value: impl AsRef<str>) -> Answer {
         if let (Ok(name), Ok(value)) =
             (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_ref().as_bytes()))
         {
@@ -91,14 +91,14 @@ impl Answer {
         self
     }
 
-    pub fn with_optional(self, name: &str, value: Option<impl AsRef<str>>) -> Answer {
-        value.into_iter().fold(self, |answer, value| answer.with(name, value))
+    pub fn with_opt_header(self, name: &str, value: Option<impl AsRef<str>>) -> Answer {
+        value.into_iter().fold(self, |answer, value| answer.with_header(name, value))
     }
 
     pub fn into_response(self, mut record: RequestRecord) -> Response<AnswerBody> {
-        let Answer { status, headers, content } = self.with("x-amz-request-id", &record.id);
-        if matches!(content, Content::Whole(_)) {
-            record.outcome = Outcome::Answered(status);
+        let Answer { status, headers, content } = self.with_header("x-amz-request-id", &record.id);
+        if matches!(content, Content::Buffered(_)) {
+            record.outcome = RequestOutcome::Answered(status);
         }
         let mut response = Response::new(AnswerBody { status, content, record });
         (*response.status_mut(), *response.headers_mut()) = (status, headers);
@@ -118,29 +118,29 @@ impl AnswerBody {
         let next = match &mut self.content {
             // Hand out copied pieces, so that the request keeps its permit until the client has read the
             // document.
-            Content::Whole(data) => {
-                let piece = Bytes::copy_from_slice(&data.split_to(data.len().min(PIECE_BYTES_MAX)));
+            Content::Buffered(data) => {
+                let piece = Bytes::copy_from_slice(&data.split_to(data.len().min(FRAME_BYTES_MAX)));
                 return Poll::Ready((!piece.is_empty()).then_some(Ok(piece)));
             }
-            Content::Data(_, stream) | Content::Deferred(stream) => ready!(stream.poll_next_unpin(cx)),
+            Content::Stream(_, stream) | Content::Deferred(stream) => ready!(stream.poll_next_unpin(cx)),
         };
         match (&next, &mut self.content) {
-            (Some(Ok(data)), Content::Data(left, _)) => {
+            (Some(Ok(data)), Content::Stream(left, _)) => {
                 *left = left.saturating_sub(data.len() as u64);
                 if *left == 0 {
-                    self.record.outcome = Outcome::Answered(self.status);
+                    self.record.outcome = RequestOutcome::Answered(self.status);
                 }
             }
             (Some(Ok(_)), _) => {}
-            (None, _) => self.record.outcome = Outcome::Answered(self.status),
+            (None, _) => self.record.outcome = RequestOutcome::Answered(self.status),
             (Some(Err(error)), Content::Deferred(_)) if error.kind != Kind::NoAnswer => {
                 self.record.on_error(error);
-                self.content = Content::Whole(Bytes::new());
+                self.content = Content::Buffered(Bytes::new());
                 return Poll::Ready(Some(Ok(error.xml(&self.record.id).finish().into())));
             }
             (Some(Err(error)), _) => {
                 self.record.on_error(error);
-                self.record.outcome = Outcome::Aborted;
+                self.record.outcome = RequestOutcome::Aborted;
             }
         }
         Poll::Ready(next)
@@ -154,7 +154,7 @@ impl Body for AnswerBody {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>>>> {
         let next = ready!(self.poll_data(cx));
         if let Some(Ok(data)) = &next {
-            self.record.sent += data.len() as u64;
+            self.record.sent_bytes += data.len() as u64;
         }
         Poll::Ready(next.map(|data| data.map(Frame::data)))
     }
@@ -165,8 +165,8 @@ impl Body for AnswerBody {
 
     fn size_hint(&self) -> SizeHint {
         match &self.content {
-            Content::Whole(data) => SizeHint::with_exact(data.len() as u64),
-            Content::Data(left, _) => SizeHint::with_exact(*left),
+            Content::Buffered(data) => SizeHint::with_exact(data.len() as u64),
+            Content::Stream(left, _) => SizeHint::with_exact(*left),
             Content::Deferred(_) => SizeHint::default(),
         }
     }
@@ -180,7 +180,8 @@ mod tests {
     /// The end of the body of an answer that has begun with a space before `result` was known.
     async fn late(result: Result<Xml>) -> Result<Bytes> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        let answer = Answer::with_spaces(Duration::from_millis(1), async { receiver.await.unwrap() }).await;
+        let answer =
+            Answer::with_keepalive_every(Duration::from_millis(1), async { receiver.await.unwrap() }).await;
         let record = RequestRecord::new(&Default::default(), ([127, 0, 0, 1], 1).into());
         let mut body = answer.unwrap().into_response(record).into_body();
         for expected in [DECLARATION, " "] {
@@ -200,8 +201,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_lasts_until_its_large_document_is_taken() {
-        let text = "x".repeat(3 * PIECE_BYTES_MAX);
-        let answer = Answer { content: Content::Whole(text.clone().into()), ..Answer::ok() };
+        let text = "x".repeat(3 * FRAME_BYTES_MAX);
+        let answer = Answer { content: Content::Buffered(text.clone().into()), ..Answer::ok() };
         let record = RequestRecord::new(&Default::default(), ([127, 0, 0, 1], 1).into());
         let mut body = answer.into_response(record).into_body();
         let first = body.frame().await.unwrap().unwrap().into_data().unwrap();

@@ -6,17 +6,17 @@ use tokio::task::AbortHandle;
 
 /// The time since which a connection has been idle; `None` while an admitted request runs.
 #[derive(Clone)]
-pub struct Activity(Arc<Mutex<Option<Instant>>>);
+pub struct IdleTracker(Arc<Mutex<Option<Instant>>>);
 
-impl Activity {
-    pub fn begin() -> Activity {
-        Activity(Arc::new(Mutex::new(Some(Instant::now()))))
+impl IdleTracker {
+    pub fn begin() -> IdleTracker {
+        IdleTracker(Arc::new(Mutex::new(Some(Instant::now()))))
     }
 
     /// Protects the connection from eviction until the guard is dropped.
-    pub fn busy(&self) -> Busy {
+    pub fn mark_busy(&self) -> BusyGuard {
         *self.0.lock().expect("never poisoned") = None;
-        Busy(self.clone())
+        BusyGuard(self.clone())
     }
 
     fn idle_since(&self) -> Option<Instant> {
@@ -24,9 +24,9 @@ impl Activity {
     }
 }
 
-pub struct Busy(Activity);
+pub struct BusyGuard(IdleTracker);
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         *self.0.0.lock().expect("never poisoned") = Some(Instant::now());
     }
@@ -35,7 +35,7 @@ impl Drop for Busy {
 /// The tasks of connections. Some may have ended.
 pub struct Connections {
     capacity: usize,
-    open: Vec<(AbortHandle, Activity)>,
+    open: Vec<(AbortHandle, IdleTracker)>,
 }
 
 impl Connections {
@@ -44,7 +44,7 @@ impl Connections {
         Connections { capacity, open: vec![] }
     }
 
-    pub fn add(&mut self, task: AbortHandle, activity: Activity) {
+    pub fn add(&mut self, task: AbortHandle, activity: IdleTracker) {
         if self.open.len() >= self.capacity {
             self.open.retain(|(task, _)| !task.is_finished());
         }
@@ -66,12 +66,12 @@ mod tests {
     async fn a_new_connection_ends_the_oldest_one_without_a_request() {
         let mut connections = Connections::new(3);
         let mut connect = || {
-            let (task, activity) = (tokio::spawn(std::future::pending::<()>()), Activity::begin());
+            let (task, activity) = (tokio::spawn(std::future::pending::<()>()), IdleTracker::begin());
             connections.add(task.abort_handle(), activity.clone());
             (task, activity)
         };
         let (working, silent, later) = (connect(), connect(), connect());
-        let _busy = working.1.busy();
+        let _busy = working.1.mark_busy();
         let newest = connect();
         let ended = tokio::time::timeout(std::time::Duration::from_secs(60), silent.0).await;
         assert!(ended.unwrap().unwrap_err().is_cancelled());

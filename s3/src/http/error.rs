@@ -1,7 +1,7 @@
 //! The errors of S3, and which of them an error of the cluster becomes.
 //!
 //! A status of 500 or more promises that nothing was stored: clients repeat such requests, also conditional
-//! ones. So errors of mutations go through `Error::of_change`; `From` is only for queries and for staging data.
+//! ones. So errors of mutations go through `Error::from_mutation`; `From` is only for queries and for staging data.
 
 use crate::http::xml::Xml;
 use client::Code;
@@ -68,17 +68,17 @@ pub struct Error {
 
 impl Error {
     /// The error of a request to the masters that may have changed something.
-    pub fn of_change(error: client::Error) -> Error {
+    pub fn from_mutation(error: client::Error) -> Error {
         // These refusals occur before any key changes. Others, such as `OutsideWindow`, say nothing about earlier attempts
         // of the request.
         let has_changed_nothing =
             matches!(error.code(), Some(Code::NoServers | Code::DiskFull | Code::MasterFull));
         let error = Error::from(error);
-        if has_changed_nothing { error } else { error.after_changes() }
+        if has_changed_nothing { error } else { error.after_partial_write() }
     }
 
     /// Turns a server error into `NoAnswer`, for a request that may have been executed in part.
-    pub fn after_changes(self) -> Error {
+    pub fn after_partial_write(self) -> Error {
         if self.kind.status().is_server_error() { Kind::NoAnswer.because(self.message) } else { self }
     }
 
@@ -155,15 +155,15 @@ mod tests {
     fn a_change_whose_outcome_is_unknown_gets_no_answer() {
         let late = client::Error::Unknown { action: "put".into(), ms: 1, last: String::new() };
         assert_eq!(Error::from(late.clone()).kind, Kind::ServiceUnavailable);
-        assert_eq!(Error::of_change(late).kind, Kind::NoAnswer);
-        assert_eq!(Error::of_change(client::Error::Unexpected("put")).kind, Kind::NoAnswer);
+        assert_eq!(Error::from_mutation(late).kind, Kind::NoAnswer);
+        assert_eq!(Error::from_mutation(client::Error::Unexpected("put")).kind, Kind::NoAnswer);
         for code in Code::ALL {
-            let kind = Error::of_change((*code).into()).kind;
+            let kind = Error::from_mutation((*code).into()).kind;
             let is_allowed =
                 matches!(kind, Kind::NoAnswer | Kind::InsufficientStorage) || *code == Code::NoServers;
             assert!(kind.status().is_client_error() || is_allowed, "{code:?}");
         }
-        assert_eq!(Error::of_change(Code::MasterFull.into()).after_changes().kind, Kind::NoAnswer);
+        assert_eq!(Error::from_mutation(Code::MasterFull.into()).after_partial_write().kind, Kind::NoAnswer);
     }
 
     #[test]
@@ -171,9 +171,9 @@ mod tests {
         for (code, status) in [(Code::NoServers, 503), (Code::DiskFull, 507), (Code::MasterFull, 507)] {
             let error = client::Error::from(code);
             assert_eq!(Error::from(error.clone()).kind.status(), status, "{code:?}");
-            let error = Error::of_change(error);
+            let error = Error::from_mutation(error);
             assert_eq!(error.kind.status(), status, "{code:?}");
-            assert_eq!(error.after_changes().kind, Kind::NoAnswer);
+            assert_eq!(error.after_partial_write().kind, Kind::NoAnswer);
         }
     }
 }

@@ -14,118 +14,125 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const REQUESTS_MAX: usize = 512;
 /// Maximum number of concurrent anonymous reads. Each prefetches up to 2 MiB.
 const PUBLIC_REQUESTS_MAX: usize = 128;
-/// Extra permits, reserved for callers with at most `FEW_REQUESTS` running.
+/// Extra permits, reserved for callers with at most `LIGHT_CALLER_REQUESTS` running.
 const SPARE_REQUESTS: usize = 128;
-const FEW_REQUESTS: usize = 16;
+const LIGHT_CALLER_REQUESTS: usize = 16;
 /// Memory for the data of all uploads in one pool.
-const BUDGET_KIB: usize = 1024 * 1024;
-/// The part of `BUDGET_KIB` that one caller can take.
-const SHARE_KIB: usize = BUDGET_KIB / 8 * 7;
+const POOL_MEMORY_KIB: usize = 1024 * 1024;
+/// The part of `POOL_MEMORY_KIB` that one caller can take.
+const CALLER_MEMORY_KIB: usize = POOL_MEMORY_KIB / 8 * 7;
 /// Maximum memory of one upload: its writes in flight, and the blocks that wait to be hashed.
-const UPLOAD_BYTES_MAX: u64 = 16 << 20;
+const RESERVED_BYTES_MAX: u64 = 16 << 20;
 /// Smaller bodies reserve no memory, so they never wait behind large ones. The request limit bounds their
 /// total size.
-const COUNTED_BYTES_MIN: u64 = 128 << 10;
+const RESERVED_BYTES_MIN: u64 = 128 << 10;
 /// How long an upload waits for memory. Clients wait for 30 s or longer.
-const WAIT_MAX: Duration = Duration::from_secs(20);
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Caller {
     /// The caller has the secret of this S3 key.
-    Signer(ClientNumber),
+    KeyOwner(ClientNumber),
     /// The caller has a URL or form that was signed with this S3 key.
     Presigned(ClientNumber),
     /// The request is not signed.
     Anonymous(IpAddr),
 }
 
-pub struct Limits {
-    signers: Pool,
-    presigned: Pool,
-    anonymous: Pool,
+pub struct RequestLimits {
+    key_owners: AdmissionPool,
+    presigned: AdmissionPool,
+    anonymous: AdmissionPool,
 }
 
-struct Pool {
+struct AdmissionPool {
     requests: Arc<Semaphore>,
-    spare: Arc<Semaphore>,
+    spare_requests: Arc<Semaphore>,
     memory: Arc<Semaphore>,
     /// Each caller's budget. Its reference count is the number of that caller's running requests.
     callers: Mutex<BTreeMap<Caller, Weak<MemoryBudget>>>,
 }
 
 /// A request's slot in the limit on concurrent requests.
-pub struct Permit {
-    _place: OwnedSemaphorePermit,
+pub struct RequestPermit {
+    _slot: OwnedSemaphorePermit,
     _caller: Arc<MemoryBudget>,
 }
 
 /// The memory that a caller can use.
 #[derive(Clone)]
 pub struct MemoryBudget {
-    share: Arc<Semaphore>,
-    all: Arc<Semaphore>,
+    caller_kib: Arc<Semaphore>,
+    pool_kib: Arc<Semaphore>,
 }
 
 /// Memory that is in use until this is dropped.
-pub type Reserved = [OwnedSemaphorePermit; 2];
+pub type MemoryPermit = [OwnedSemaphorePermit; 2];
 
-impl Default for Limits {
-    fn default() -> Limits {
+impl Default for RequestLimits {
+    fn default() -> RequestLimits {
         let [signers, presigned, anonymous] =
-            [REQUESTS_MAX, REQUESTS_MAX, PUBLIC_REQUESTS_MAX].map(Pool::new);
-        Limits { signers, presigned, anonymous }
+            [REQUESTS_MAX, REQUESTS_MAX, PUBLIC_REQUESTS_MAX].map(AdmissionPool::new);
+        RequestLimits { key_owners: signers, presigned, anonymous }
     }
 }
 
-impl Limits {
-    pub fn admit(&self, caller: Caller) -> Result<(Permit, MemoryBudget)> {
+impl RequestLimits {
+    pub fn admit(&self, caller: Caller) -> Result<(RequestPermit, MemoryBudget)> {
         match caller {
-            Caller::Signer(_) => self.signers.admit(caller),
+            Caller::KeyOwner(_) => self.key_owners.admit(caller),
             Caller::Presigned(_) => self.presigned.admit(caller),
             Caller::Anonymous(_) => self.anonymous.admit(caller),
         }
     }
 }
 
-impl Pool {
-    fn new(requests: usize) -> Pool {
+impl AdmissionPool {
+    fn new(requests: usize) -> AdmissionPool {
         let [requests, spare, memory] =
-            [requests, SPARE_REQUESTS, BUDGET_KIB].map(|count| Arc::new(Semaphore::new(count)));
-        Pool { requests, spare, memory, callers: Mutex::default() }
+            [requests, SPARE_REQUESTS, POOL_MEMORY_KIB].map(|count| Arc::new(Semaphore::new(count)));
+        AdmissionPool { requests, spare_requests: spare, memory, callers: Mutex::default() }
     }
 
-    fn admit(&self, caller: Caller) -> Result<(Permit, MemoryBudget)> {
+    fn admit(&self, caller: Caller) -> Result<(RequestPermit, MemoryBudget)> {
         let mut callers = self.callers.lock().expect("never poisoned");
         let memory = callers.get(&caller).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let memory =
-                Arc::new(MemoryBudget { share: Semaphore::new(SHARE_KIB).into(), all: self.memory.clone() });
+            let memory = Arc::new(MemoryBudget {
+                caller_kib: Semaphore::new(CALLER_MEMORY_KIB).into(),
+                pool_kib: self.memory.clone(),
+            });
             callers.retain(|_, memory| memory.strong_count() > 0);
             callers.insert(caller, Arc::downgrade(&memory));
             memory
         });
         let place = match self.requests.clone().try_acquire_owned() {
-            Err(_) if Arc::strong_count(&memory) <= FEW_REQUESTS => self.spare.clone().try_acquire_owned(),
+            Err(_) if Arc::strong_count(&memory) <= LIGHT_CALLER_REQUESTS => {
+                self.spare_requests.clone().try_acquire_owned()
+            }
             place => place,
         };
         let busy = |_| Kind::SlowDown.because("the gateway is answering too many requests; try again");
-        Ok((Permit { _place: place.map_err(busy)?, _caller: memory.clone() }, MemoryBudget::clone(&memory)))
+        Ok((
+            RequestPermit { _slot: place.map_err(busy)?, _caller: memory.clone() },
+            MemoryBudget::clone(&memory),
+        ))
     }
 }
 
 impl MemoryBudget {
     /// Reserves buffer memory for a body of `length` bytes, waiting if necessary.
-    pub async fn reserve(&self, length: u64) -> Result<Option<Reserved>> {
-        if length < COUNTED_BYTES_MIN {
+    pub async fn reserve(&self, length: u64) -> Result<Option<MemoryPermit>> {
+        if length < RESERVED_BYTES_MIN {
             return Ok(None);
         }
-        let kib = length.min(UPLOAD_BYTES_MAX).div_ceil(1024) as u32;
+        let kib = length.min(RESERVED_BYTES_MAX).div_ceil(1024) as u32;
         // Acquire from the caller's share first, so that a caller who has exhausted it does not block the
         // pool's queue.
         let both = async {
-            let share = self.share.clone().acquire_many_owned(kib).await.ok()?;
-            Some([share, self.all.clone().acquire_many_owned(kib).await.ok()?])
+            let share = self.caller_kib.clone().acquire_many_owned(kib).await.ok()?;
+            Some([share, self.pool_kib.clone().acquire_many_owned(kib).await.ok()?])
         };
-        match tokio::time::timeout(WAIT_MAX, both).await {
+        match tokio::time::timeout(MEMORY_WAIT_MAX, both).await {
             Ok(Some(reserved)) => Ok(Some(reserved)),
             _ => Err(Kind::SlowDown.because("other uploads use all memory of the gateway; try again")),
         }
@@ -138,7 +145,7 @@ mod tests {
     use futures::FutureExt;
 
     /// Takes all that a caller can get. Returns the numbers of its requests and large uploads, and their permits.
-    fn take_all(limits: &Limits, caller: Caller) -> ((usize, usize), impl Sized + use<>) {
+    fn take_all(limits: &RequestLimits, caller: Caller) -> ((usize, usize), impl Sized + use<>) {
         let reserve =
             |memory: &MemoryBudget| tokio::task::unconstrained(memory.reserve(u64::MAX)).now_or_never();
         let taken: Vec<_> = (0..1000).map_while(|_| limits.admit(caller).ok()).collect();
@@ -148,22 +155,22 @@ mod tests {
 
     #[tokio::test]
     async fn one_caller_leaves_places_and_memory_to_others() {
-        for caller in [Caller::Signer, Caller::Presigned] {
-            let limits = Limits::default();
+        for caller in [Caller::KeyOwner, Caller::Presigned] {
+            let limits = RequestLimits::default();
             let (greedy, _held) = take_all(&limits, caller(ClientNumber(1)));
             assert_eq!(greedy, (REQUESTS_MAX, 56));
-            assert_eq!(take_all(&limits, caller(ClientNumber(2))).0, (FEW_REQUESTS, 8));
+            assert_eq!(take_all(&limits, caller(ClientNumber(2))).0, (LIGHT_CALLER_REQUESTS, 8));
         }
     }
 
     #[tokio::test]
     async fn guests_and_strangers_take_nothing_from_those_who_sign() {
-        let limits = Limits::default();
+        let limits = RequestLimits::default();
         let others = (0..20).flat_map(|n| {
             [Caller::Presigned(ClientNumber(n.into())), Caller::Anonymous([127, 0, 0, n].into())]
         });
         let held: Vec<_> = others.map(|caller| take_all(&limits, caller)).collect();
         assert_eq!(held.last().unwrap().0, (0, 0));
-        assert_eq!(take_all(&limits, Caller::Signer(ClientNumber(1))).0, (REQUESTS_MAX, 56));
+        assert_eq!(take_all(&limits, Caller::KeyOwner(ClientNumber(1))).0, (REQUESTS_MAX, 56));
     }
 }

@@ -1,8 +1,8 @@
 //! Logs and counts each request, once, when it has ended in whatever way.
 
-use crate::http::connections::Busy;
+use crate::http::connections::BusyGuard;
 use crate::http::error::{Error, Kind};
-use crate::http::limits::Permit;
+use crate::http::limits::RequestPermit;
 use crate::http::request::Target;
 use client::objects::S3Key;
 use common::metrics::{Histogram, Page, S3_ACTIVE, S3_BYTES, S3_REQUESTS, S3_TIME, S3_WRONG_TAGS};
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Outcome {
+pub enum RequestOutcome {
     Answered(StatusCode),
     /// The gateway has ended the connection.
     Aborted,
@@ -21,12 +21,12 @@ pub enum Outcome {
     ClientGone,
 }
 
-impl Outcome {
+impl RequestOutcome {
     fn label(&self) -> &str {
         match self {
-            Outcome::Answered(status) => status.as_str(),
-            Outcome::Aborted => "cut",
-            Outcome::ClientGone => "gone",
+            RequestOutcome::Answered(status) => status.as_str(),
+            RequestOutcome::Aborted => "cut",
+            RequestOutcome::ClientGone => "gone",
         }
     }
 }
@@ -36,12 +36,12 @@ pub struct Metrics(Mutex<Counters>);
 
 #[derive(Default)]
 struct Counters {
-    requests: BTreeMap<(&'static str, Outcome), u64>,
-    times: BTreeMap<&'static str, Histogram>,
-    active: u64,
-    received: u64,
-    sent: u64,
-    wrong_tags: u64,
+    requests: BTreeMap<(&'static str, RequestOutcome), u64>,
+    latencies: BTreeMap<&'static str, Histogram>,
+    active_requests: u64,
+    received_bytes: u64,
+    sent_bytes: u64,
+    crc_mismatches: u64,
 }
 
 impl Metrics {
@@ -49,8 +49,8 @@ impl Metrics {
         self.0.lock().expect("never poisoned")
     }
 
-    pub fn on_wrong_tag(&self) {
-        self.counters().wrong_tags += 1;
+    pub fn on_crc_mismatch(&self) {
+        self.counters().crc_mismatches += 1;
     }
 
     pub fn export(&self, page: &mut Page) {
@@ -58,20 +58,20 @@ impl Metrics {
         for ((op, outcome), count) in &counters.requests {
             page.add(&S3_REQUESTS, &[op, outcome.label()], count);
         }
-        for (op, times) in &counters.times {
+        for (op, times) in &counters.latencies {
             page.add_histogram(&S3_TIME, &[op], times);
         }
-        page.add(&S3_ACTIVE, &[], counters.active);
-        page.add(&S3_BYTES, &["in"], counters.received);
-        page.add(&S3_BYTES, &["out"], counters.sent);
-        page.add(&S3_WRONG_TAGS, &[], counters.wrong_tags);
+        page.add(&S3_ACTIVE, &[], counters.active_requests);
+        page.add(&S3_BYTES, &["in"], counters.received_bytes);
+        page.add(&S3_BYTES, &["out"], counters.sent_bytes);
+        page.add(&S3_WRONG_TAGS, &[], counters.crc_mismatches);
     }
 }
 
 /// The data for a request's log line and metrics. Omits the query string, which is a secret in a presigned
 /// URL.
 pub struct RequestRecord {
-    counts: Arc<Metrics>,
+    metrics: Arc<Metrics>,
     began: Instant,
     peer: SocketAddr,
     /// For `x-amz-request-id`.
@@ -81,18 +81,18 @@ pub struct RequestRecord {
     /// Set when the signature has been checked.
     pub s3_key: Option<Arc<S3Key>>,
     /// Holds the request's admission slot, and protects its connection from eviction.
-    pub permit: Option<(Permit, Busy)>,
-    pub received: u64,
-    pub sent: u64,
-    pub outcome: Outcome,
+    pub permit: Option<(RequestPermit, BusyGuard)>,
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
+    pub outcome: RequestOutcome,
     error: Option<Error>,
 }
 
 impl RequestRecord {
     pub fn new(counts: &Arc<Metrics>, peer: SocketAddr) -> RequestRecord {
-        counts.counters().active += 1;
+        counts.counters().active_requests += 1;
         RequestRecord {
-            counts: counts.clone(),
+            metrics: counts.clone(),
             began: Instant::now(),
             peer,
             id: format!("{:016X}", rand::random::<u64>()),
@@ -100,17 +100,17 @@ impl RequestRecord {
             target: Target::default(),
             s3_key: None,
             permit: None,
-            received: 0,
-            sent: 0,
-            outcome: Outcome::ClientGone,
+            received_bytes: 0,
+            sent_bytes: 0,
+            outcome: RequestOutcome::ClientGone,
             error: None,
         }
     }
 
     pub fn on_error(&mut self, error: &Error) {
         self.outcome = match error.kind {
-            Kind::NoAnswer => Outcome::Aborted,
-            kind => Outcome::Answered(kind.status()),
+            Kind::NoAnswer => RequestOutcome::Aborted,
+            kind => RequestOutcome::Answered(kind.status()),
         };
         self.error = Some(error.clone());
     }
@@ -119,12 +119,12 @@ impl RequestRecord {
 impl Drop for RequestRecord {
     fn drop(&mut self) {
         let us = self.began.elapsed().as_micros() as u64;
-        let mut counters = self.counts.counters();
+        let mut counters = self.metrics.counters();
         *counters.requests.entry((self.op, self.outcome)).or_default() += 1;
-        counters.times.entry(self.op).or_default().add_time(us);
-        counters.active -= 1;
-        counters.received += self.received;
-        counters.sent += self.sent;
+        counters.latencies.entry(self.op).or_default().add_time(us);
+        counters.active_requests -= 1;
+        counters.received_bytes += self.received_bytes;
+        counters.sent_bytes += self.sent_bytes;
         drop(counters);
         // Fields of the type `str` are logged in quotes and with escapes.
         tracing::info!(
@@ -132,8 +132,8 @@ impl Drop for RequestRecord {
             s3_key = self.s3_key.as_ref().map(|key| key.name.as_str()),
             bucket = truncated(&self.target.bucket),
             key = truncated(&self.target.key),
-            received = self.received,
-            sent = self.sent,
+            received = self.received_bytes,
+            sent = self.sent_bytes,
             us,
             peer = %self.peer,
             id = %self.id,

@@ -40,7 +40,7 @@ impl Head {
             }
             let pair = pair.replace('+', " ");
             let (name, value) = pair.split_once('=').unwrap_or((&pair, ""));
-            if query.insert(decoded(name)?, decoded(value)?).is_some() {
+            if query.insert(percent_decoded(name)?, percent_decoded(value)?).is_some() {
                 return Err(Kind::InvalidArgument.because(format!("the query has {} twice", quoted(name))));
             }
         }
@@ -61,11 +61,11 @@ impl Head {
     }
 
     pub fn header_number(&self, name: &str) -> Result<Option<u64>> {
-        self.header(name).map(|text| named_number(name, text)).transpose()
+        self.header(name).map(|text| parse_u64_field(name, text)).transpose()
     }
 
     pub fn param_number(&self, name: &str) -> Result<Option<u64>> {
-        self.param(name).map(|text| named_number(name, text)).transpose()
+        self.param(name).map(|text| parse_u64_field(name, text)).transpose()
     }
 
     /// The number of items that a parameter allows in one answer.
@@ -96,16 +96,16 @@ impl Head {
 }
 
 /// A decimal number, without a sign or spaces.
-pub fn number(text: &str) -> Option<u64> {
+pub fn parse_u64(text: &str) -> Option<u64> {
     text.parse().ok().filter(|_| !text.starts_with('+'))
 }
 
-fn named_number(name: &str, text: &str) -> Result<u64> {
+fn parse_u64_field(name: &str, text: &str) -> Result<u64> {
     let wrong = || Kind::InvalidArgument.because(format!("{name} must be a number, not {}", quoted(text)));
-    number(text).ok_or_else(wrong)
+    parse_u64(text).ok_or_else(wrong)
 }
 
-fn decoded(text: &str) -> Result<String> {
+fn percent_decoded(text: &str) -> Result<String> {
     match percent_decode_str(text).decode_utf8() {
         Ok(text) => Ok(text.into_owned()),
         Err(_) => Err(Kind::InvalidURI.because(format!("{} is not UTF-8", quoted(text)))),
@@ -119,7 +119,7 @@ pub struct Target {
     pub bucket: String,
     pub key: String,
     /// Whether the host names the bucket, and not the path.
-    pub is_in_host: bool,
+    pub is_virtual_hosted: bool,
 }
 
 impl Target {
@@ -128,21 +128,21 @@ impl Target {
             return Err(Kind::InvalidURI.because("the path must begin with `/`"));
         };
         match domain.and_then(|domain| bucket_in_host(head.header("host")?, domain)) {
-            Some(bucket) => Ok(Target { bucket, key: decoded(path)?, is_in_host: true }),
-            None => Ok(Target::of_path(&decoded(path)?)),
+            Some(bucket) => Ok(Target { bucket, key: percent_decoded(path)?, is_virtual_hosted: true }),
+            None => Ok(Target::of_path(&percent_decoded(path)?)),
         }
     }
 
     fn of_path(path: &str) -> Target {
         let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
-        Target { bucket: bucket.into(), key: key.into(), is_in_host: false }
+        Target { bucket: bucket.into(), key: key.into(), is_virtual_hosted: false }
     }
 
     /// The object that `x-amz-copy-source` names.
     pub fn of_copy_source(source: &str) -> Result<Target> {
         let (path, version) = source.split_once("?versionId=").unwrap_or((source, "null"));
         check_version(Some(version))?;
-        let path = decoded(path)?;
+        let path = percent_decoded(path)?;
         let target = Target::of_path(path.strip_prefix('/').unwrap_or(&path));
         if target.key.is_empty() {
             return Err(Kind::InvalidArgument.because("x-amz-copy-source must be BUCKET/KEY"));

@@ -7,18 +7,23 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-pub struct Socket<S> {
+pub struct TimeoutSocket<S> {
     stream: S,
-    idle_max: Duration,
+    idle_timeout: Duration,
     /// When a byte was last read or written.
     last_activity: Instant,
     /// The idle timer. Re-armed only when it fires, which is cheaper than after each read or write.
     timer: Pin<Box<Sleep>>,
 }
 
-impl<S: Unpin> Socket<S> {
-    pub fn new(stream: S, idle_max: Duration) -> Socket<S> {
-        Socket { stream, idle_max, last_activity: Instant::now(), timer: Box::pin(sleep(idle_max)) }
+impl<S: Unpin> TimeoutSocket<S> {
+    pub fn new(stream: S, idle_max: Duration) -> TimeoutSocket<S> {
+        TimeoutSocket {
+            stream,
+            idle_timeout: idle_max,
+            last_activity: Instant::now(),
+            timer: Box::pin(sleep(idle_max)),
+        }
     }
 
     fn check_idle<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -28,7 +33,7 @@ impl<S: Unpin> Socket<S> {
         }
         loop {
             ready!(self.timer.as_mut().poll(cx));
-            let end = self.last_activity + self.idle_max;
+            let end = self.last_activity + self.idle_timeout;
             if end <= Instant::now() {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
@@ -37,7 +42,7 @@ impl<S: Unpin> Socket<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for TimeoutSocket<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -48,7 +53,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutSocket<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write(cx, data);
         self.check_idle(cx, polled)
@@ -84,7 +89,7 @@ mod tests {
     #[tokio::test]
     async fn a_peer_that_neither_sends_nor_reads_is_given_up() {
         let (near, _far) = tokio::io::duplex(4);
-        let mut socket = Socket::new(near, Duration::from_millis(20));
+        let mut socket = TimeoutSocket::new(near, Duration::from_millis(20));
         assert_eq!(socket.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert_eq!(socket.write_all(b"too much").await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }

@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio_rustls::TlsAcceptor;
 
-const READ_EVERY: Duration = Duration::from_secs(2);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The contents of the files with the chain and with the key.
 #[derive(PartialEq)]
-struct Pems {
+struct PemFiles {
     chain: Vec<u8>,
     key: Vec<u8>,
 }
@@ -20,12 +20,12 @@ struct Pems {
 pub struct Certificate {
     chain_file: PathBuf,
     key_file: PathBuf,
-    in_use: Mutex<(Pems, TlsAcceptor)>,
+    in_use: Mutex<(PemFiles, TlsAcceptor)>,
 }
 
 impl Certificate {
     pub async fn read(chain_file: PathBuf, key_file: PathBuf) -> Result<Certificate, String> {
-        let pems = Pems { chain: read(&chain_file).await?, key: read(&key_file).await? };
+        let pems = PemFiles { chain: read(&chain_file).await?, key: read(&key_file).await? };
         let acceptor = acceptor(&chain_file, &key_file, &pems)?;
         Ok(Certificate { chain_file, key_file, in_use: Mutex::new((pems, acceptor)) })
     }
@@ -39,7 +39,7 @@ impl Certificate {
     pub async fn refresh_forever(&self) {
         let mut last_error = None;
         loop {
-            tokio::time::sleep(READ_EVERY).await;
+            tokio::time::sleep(RELOAD_INTERVAL).await;
             let error = self.reload().await.err();
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
                 tracing::warn!(%error, "the earlier certificate stays in use");
@@ -49,7 +49,7 @@ impl Certificate {
     }
 
     async fn reload(&self) -> Result<(), String> {
-        let pems = Pems { chain: read(&self.chain_file).await?, key: read(&self.key_file).await? };
+        let pems = PemFiles { chain: read(&self.chain_file).await?, key: read(&self.key_file).await? };
         let mut in_use = self.in_use.lock().expect("never poisoned");
         if in_use.0 != pems {
             let acceptor = acceptor(&self.chain_file, &self.key_file, &pems)?;
@@ -64,7 +64,11 @@ async fn read(file: &Path) -> Result<Vec<u8>, String> {
     tokio::fs::read(file).await.map_err(|error| format!("cannot read {}: {error}", file.display()))
 }
 
-fn acceptor(chain_file: &Path, key_file: &Path, Pems { chain, key }: &Pems) -> Result<TlsAcceptor, String> {
+fn acceptor(
+    chain_file: &Path,
+    key_file: &Path,
+    PemFiles { chain, key }: &PemFiles,
+) -> Result<TlsAcceptor, String> {
     let (chain_file, key_file) = (chain_file.display(), key_file.display());
     let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>().ok();
     let chain = chain.filter(|chain| !chain.is_empty());
@@ -86,12 +90,12 @@ mod tests {
     use super::*;
     use data_encoding::BASE64;
 
-    fn new_pems() -> Pems {
+    fn new_pems() -> PemFiles {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let pem = |name: &str, der: &[u8]| {
             format!("-----BEGIN {name}-----\n{}\n-----END {name}-----\n", BASE64.encode(der)).into_bytes()
         };
-        Pems {
+        PemFiles {
             chain: pem("CERTIFICATE", made.cert.der()),
             key: pem("PRIVATE KEY", &made.signing_key.serialize_der()),
         }

@@ -35,16 +35,16 @@ impl Xml {
     /// Adds an element with text.
     pub fn text(&mut self, name: &str, value: impl Display) -> &mut Xml {
         self.element(name, |xml| {
-            write!(Escaped(&mut xml.text), "{value}").expect("writing to memory does not fail");
+            write!(EscapingWriter(&mut xml.text), "{value}").expect("writing to memory does not fail");
         })
     }
 
     pub fn optional(&mut self, name: &str, value: Option<impl Display>) -> &mut Xml {
-        self.each(name, value)
+        self.repeated(name, value)
     }
 
     /// Adds an element for each value.
-    pub fn each(&mut self, name: &str, values: impl IntoIterator<Item = impl Display>) -> &mut Xml {
+    pub fn repeated(&mut self, name: &str, values: impl IntoIterator<Item = impl Display>) -> &mut Xml {
         values.into_iter().fold(self, |xml, value| xml.text(name, value))
     }
 
@@ -69,9 +69,9 @@ impl Xml {
     }
 }
 
-struct Escaped<'a>(&'a mut String);
+struct EscapingWriter<'a>(&'a mut String);
 
-impl Write for Escaped<'_> {
+impl Write for EscapingWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         let is_plain = |byte: u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'<' | b'>' | b'&' | b'"');
         let mut rest = text;
@@ -120,18 +120,18 @@ impl Fields {
 
 /// The document of a request: fields, and a list of items with fields of their own.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Document {
+pub struct ListDocument {
     pub fields: Fields,
     pub items: Vec<Fields>,
 }
 
-impl Document {
+impl ListDocument {
     /// Reads an element `root` with 1 to `max_items` elements `item`. Spaces in text stay, since keys can have
     /// them.
-    pub fn parse(body: &[u8], root: &str, item: &str, max_items: usize) -> Result<Document> {
+    pub fn parse(body: &[u8], root: &str, item: &str, max_items: usize) -> Result<ListDocument> {
         let mut reader = Reader::from_str(str::from_utf8(body).map_err(malformed)?);
         reader.config_mut().expand_empty_elements = true;
-        let (mut document, mut text) = (Document::default(), String::new());
+        let (mut document, mut text) = (ListDocument::default(), String::new());
         let (mut depth, mut is_in_item, mut has_ended) = (0, false, false);
         let mut text_bytes = 0;
         loop {
@@ -177,7 +177,7 @@ impl Document {
 
 /// Reads a small document of any shape. Returns the path and the text of each element within `root`, in the
 /// order in which the elements end.
-pub fn elements(body: &[u8], root: &str) -> Result<Vec<(String, String)>> {
+pub fn parse_elements(body: &[u8], root: &str) -> Result<Vec<(String, String)>> {
     let mut reader = Reader::from_str(str::from_utf8(body).map_err(malformed)?);
     reader.config_mut().expand_empty_elements = true;
     let (mut found, mut path, mut text, mut has_ended) = (vec![], Vec::<String>::new(), String::new(), false);
@@ -233,8 +233,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn parse(text: &str) -> Result<Document> {
-        Document::parse(text.as_bytes(), "D", "O", 3)
+    fn parse(text: &str) -> Result<ListDocument> {
+        ListDocument::parse(text.as_bytes(), "D", "O", 3)
     }
 
     #[test]
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn a_small_document_has_limits() {
-        let read = |inner: &str| elements(format!("<D>{inner}</D>").as_bytes(), "D");
+        let read = |inner: &str| parse_elements(format!("<D>{inner}</D>").as_bytes(), "D");
         assert_eq!(
             read("<a><b>1</b></a>").unwrap(),
             [("a/b".into(), "1".into()), ("a".into(), String::new())]
@@ -293,7 +293,7 @@ mod tests {
             let text = xml.finish();
             let document = parse(&text).unwrap();
             prop_assert_eq!(document.items[0].get("K"), Some(&*key));
-            prop_assert!(Document::parse(&text.as_bytes()[..cut % text.len()], "D", "O", 3).is_err());
+            prop_assert!(ListDocument::parse(&text.as_bytes()[..cut % text.len()], "D", "O", 3).is_err());
         }
 
         #[test]

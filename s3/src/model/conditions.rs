@@ -28,7 +28,7 @@ pub fn etag_matches(etag: &str, list: &str) -> bool {
     list.split(',').map(str::trim).any(|other| other == "*" || other.trim_matches('"') == etag)
 }
 
-pub fn failed(header: &str) -> Error {
+pub fn precondition_failed(header: &str) -> Error {
     Kind::PreconditionFailed.because(format!("the object does not meet the condition {header}"))
 }
 
@@ -37,10 +37,12 @@ pub fn failed(header: &str) -> Error {
 pub fn is_modified(head: &Head, start: &str, etag: &str, mtime_ns: i64) -> Result<bool> {
     let header = |name: &str| head.header(&format!("{start}{name}"));
     let is_later =
-        |name| header(name).and_then(time::parse_http).map(|since| time::seconds(mtime_ns) > since);
+        |name| header(name).and_then(time::parse_http).map(|since| time::ns_to_seconds(mtime_ns) > since);
     match header("if-match") {
-        Some(list) if !etag_matches(etag, list) => return Err(failed("If-Match")),
-        None if is_later("if-unmodified-since") == Some(true) => return Err(failed("If-Unmodified-Since")),
+        Some(list) if !etag_matches(etag, list) => return Err(precondition_failed("If-Match")),
+        None if is_later("if-unmodified-since") == Some(true) => {
+            return Err(precondition_failed("If-Unmodified-Since"));
+        }
         _ => {}
     }
     Ok(match header("if-none-match") {
@@ -55,14 +57,14 @@ pub enum Precondition {
     Any,
     Absent,
     /// An object with one of these ETags.
-    Matches(String),
+    EtagMatches(String),
 }
 
 impl Precondition {
     pub fn of(head: &Head) -> Result<Precondition> {
         match (head.header("if-match"), head.header("if-none-match")) {
             (None, None) => Ok(Precondition::Any),
-            (Some(list), None) => Ok(Precondition::Matches(list.into())),
+            (Some(list), None) => Ok(Precondition::EtagMatches(list.into())),
             (None, Some("*" | "\"*\"")) => Ok(Precondition::Absent),
             (None, Some(_)) => Err(not_implemented("If-None-Match with another value than `*` in a change")),
             (Some(_), Some(_)) => Err(not_implemented("If-Match together with If-None-Match in a change")),
@@ -73,10 +75,10 @@ impl Precondition {
     pub fn check(&self, key: &str, present: Option<&ObjectInfo>) -> Result<()> {
         match (self, present) {
             (Precondition::Any, _) | (Precondition::Absent, None) => Ok(()),
-            (Precondition::Absent, Some(_)) => Err(failed("If-None-Match")),
-            (Precondition::Matches(_), None) => Err(Error::no_such_key(key)),
-            (Precondition::Matches(list), Some(info)) if etag_matches(&etag(key, info), list) => Ok(()),
-            (Precondition::Matches(_), Some(_)) => Err(failed("If-Match")),
+            (Precondition::Absent, Some(_)) => Err(precondition_failed("If-None-Match")),
+            (Precondition::EtagMatches(_), None) => Err(Error::no_such_key(key)),
+            (Precondition::EtagMatches(list), Some(info)) if etag_matches(&etag(key, info), list) => Ok(()),
+            (Precondition::EtagMatches(_), Some(_)) => Err(precondition_failed("If-Match")),
         }
     }
 }
@@ -98,7 +100,7 @@ pub mod tests {
 
     #[test]
     fn conditions_on_etags_override_those_on_times() {
-        let (before, same) = (time::http(4_000_000_000), time::http(5_000_000_000));
+        let (before, same) = (time::format_http(4_000_000_000), time::format_http(5_000_000_000));
         let modified = |headers: &[(&str, &str)]| {
             is_modified(&head("GET /b/k", headers), "", "\"e\"", 5_900_000_000).ok()
         };
@@ -114,7 +116,7 @@ pub mod tests {
 
     #[test]
     fn a_file_of_a_mount_gets_another_etag_with_each_change() {
-        let wanted = Precondition::Matches(etag("k", &info(1)));
+        let wanted = Precondition::EtagMatches(etag("k", &info(1)));
         let check =
             |present: Option<ObjectInfo>| wanted.check("k", present.as_ref()).map_err(|error| error.kind);
         assert_eq!(check(Some(info(1))), Ok(()));

@@ -5,11 +5,11 @@ use crate::http::request::is_reserved;
 use client::objects::{OBJECT_PAGE_MAX, ObjectInfo, ObjectPage};
 
 /// Minimum number of keys to request after skipping a common prefix.
-const AFTER_GROUP_MIN: usize = 16;
+const KEYS_AFTER_SKIP_MIN: usize = 16;
 
 /// An object, or a common prefix if `info` is `None`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Item {
+pub struct ListItem {
     pub key: String,
     pub info: Option<ObjectInfo>,
 }
@@ -33,18 +33,25 @@ pub struct Pager<'a> {
     marker: &'a str,
     max_items: usize,
     /// Holds up to `max_items + 1` items. The extra item shows that the page is truncated.
-    items: Vec<Item>,
+    items: Vec<ListItem>,
     /// The cursor for the next request; `None` at the end of the listing.
-    after: Option<Vec<u8>>,
-    limit: usize,
+    cursor: Option<Vec<u8>>,
+    keys_per_request: usize,
 }
 
 impl<'a> Pager<'a> {
     /// Starts a page of at most `max_items` items after `marker`.
     pub fn new(prefix: &'a str, delimiter: &'a str, marker: &'a str, max_items: usize) -> Pager<'a> {
         let after = Some(marker.into());
-        let mut pager =
-            Pager { prefix, delimiter, marker, max_items, items: vec![], after, limit: usize::MAX };
+        let mut pager = Pager {
+            prefix,
+            delimiter,
+            marker,
+            max_items,
+            items: vec![],
+            cursor: after,
+            keys_per_request: usize::MAX,
+        };
         pager.skip_common_prefix(marker);
         pager
     }
@@ -52,8 +59,8 @@ impl<'a> Pager<'a> {
     /// The next request to send; `None` when the page is complete.
     pub fn next_request(&self) -> Option<PageRequest> {
         let missing = self.max_items + 1 - self.items.len();
-        let limit = missing.min(self.limit).min(OBJECT_PAGE_MAX as usize) as u32;
-        let after = self.after.clone().filter(|_| missing > 0)?;
+        let limit = missing.min(self.keys_per_request).min(OBJECT_PAGE_MAX as usize) as u32;
+        let after = self.cursor.clone().filter(|_| missing > 0)?;
         Some(PageRequest { after, delimited: self.delimiter == "/", limit })
     }
 
@@ -61,35 +68,36 @@ impl<'a> Pager<'a> {
         let (before, last) = (self.items.len(), page.items.last().map(|listed| listed.key.clone()));
         for listed in page.items.into_iter().filter(|listed| !is_reserved(&listed.key)) {
             let item = match common_prefix(&listed.key, self.prefix, self.delimiter) {
-                Some(group) => Item { key: group.into(), info: None },
-                None => Item { key: listed.key, info: Some(listed.info) },
+                Some(group) => ListItem { key: group.into(), info: None },
+                None => ListItem { key: listed.key, info: Some(listed.info) },
             };
             let previous = self.items.last().map_or(self.marker, |item| &item.key);
             if self.items.len() <= self.max_items && item.key.as_str() > previous {
                 self.items.push(item);
             }
         }
-        self.after = page.next;
+        self.cursor = page.next;
         // Request fewer keys while many share a common prefix, since most would be discarded.
-        self.limit = if last.is_some_and(|last| !is_reserved(&last) && self.skip_common_prefix(&last)) {
-            AFTER_GROUP_MIN.max(4 * (self.items.len() - before))
-        } else {
-            usize::MAX
-        };
+        self.keys_per_request =
+            if last.is_some_and(|last| !is_reserved(&last) && self.skip_common_prefix(&last)) {
+                KEYS_AFTER_SKIP_MIN.max(4 * (self.items.len() - before))
+            } else {
+                usize::MAX
+            };
     }
 
     /// Moves the cursor past all keys with the same common prefix as `key`, and returns whether it did. For
     /// the delimiter `/` the masters do this themselves.
     fn skip_common_prefix(&mut self, key: &str) -> bool {
         let group = common_prefix(key, self.prefix, self.delimiter).filter(|_| self.delimiter != "/");
-        let (Some(group), Some(after)) = (group, &mut self.after) else { return false };
+        let (Some(group), Some(after)) = (group, &mut self.cursor) else { return false };
         // UTF-8 never contains 0xff, so this cursor sorts after every key with the prefix.
         *after = [group.as_bytes(), &[0xff]].concat().max(std::mem::take(after));
         true
     }
 
     /// The items, and whether more follow.
-    pub fn finish(mut self) -> (Vec<Item>, bool) {
+    pub fn finish(mut self) -> (Vec<ListItem>, bool) {
         let is_truncated = self.items.len() > self.max_items && self.max_items > 0;
         self.items.truncate(self.max_items);
         (self.items, is_truncated)

@@ -13,14 +13,14 @@ use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 
 const XATTR_PREFIX: &str = "user.s3.";
 /// Replaces a header's `x-amz-meta-` in the attribute name, after `XATTR_PREFIX`.
-const META: &str = "meta.";
+const USER_META_PREFIX: &str = "meta.";
 /// Maximum size of the names and values of an object's headers.
 const HEADERS_BYTES_MAX: usize = 8 * 1024;
 /// Linux's limit on the name of an extended attribute.
 const NAME_BYTES_MAX: usize = 255;
 
 /// The headers of HTTP that are kept.
-pub const KEPT_HEADERS: [&str; 6] = [
+pub const STORED_HEADERS: [&str; 6] = [
     "cache-control",
     "content-disposition",
     "content-encoding",
@@ -33,7 +33,7 @@ pub const KEPT_HEADERS: [&str; 6] = [
 #[derive(Clone, Copy)]
 pub enum Xattr {
     /// The `amz-sdk-invocation-id` of the conditional request that stored the object.
-    Invocation,
+    InvocationId,
     /// A SHA as `ALGORITHM:BASE64`, or a composite checksum of N parts as `ALGORITHM:BASE64-N`.
     Sha,
     /// See `parts::sizes`.
@@ -41,7 +41,7 @@ pub enum Xattr {
     /// The key that an upload is for.
     UploadKey,
     /// The number of the S3 key that has begun an upload.
-    UploadBy,
+    UploadOwner,
     /// The kind of checksum that an upload was begun with.
     UploadChecksum,
     /// The value of `x-amz-checksum-type` that an upload was begun with.
@@ -49,21 +49,21 @@ pub enum Xattr {
     /// See `Tags::to_xattr`.
     Tags,
     /// When CreateBucket has made a directory, in nanoseconds since 1970.
-    Created,
+    BucketCreatedAt,
 }
 
 impl Xattr {
     pub fn name(self) -> &'static [u8] {
         match self {
-            Xattr::Invocation => b"user.s3.invocation",
+            Xattr::InvocationId => b"user.s3.invocation",
             Xattr::Sha => b"user.s3.sha",
             Xattr::PartSizes => b"user.s3.part-sizes",
             Xattr::UploadKey => common::wire::objects::UPLOAD_KEY_XATTR,
-            Xattr::UploadBy => b"user.s3.upload-by",
+            Xattr::UploadOwner => b"user.s3.upload-by",
             Xattr::UploadChecksum => b"user.s3.upload-checksum",
             Xattr::UploadChecksumType => b"user.s3.upload-checksum-type",
             Xattr::Tags => b"user.s3.tags",
-            Xattr::Created => b"user.s3.created",
+            Xattr::BucketCreatedAt => b"user.s3.created",
         }
     }
 
@@ -87,26 +87,26 @@ pub fn checksum(info: &ObjectInfo, attributes: &Attributes) -> Option<(Algorithm
     // Without a content tag the data has changed, so a stored SHA is stale.
     let crc = Checksum::from(info.tag?.crc);
     let sha = Xattr::Sha.get(attributes).and_then(|note| note.split_once(':'));
-    Some(match sha.and_then(|(name, value)| Some((Algorithm::named(name).ok()?, value))) {
+    Some(match sha.and_then(|(name, value)| Some((Algorithm::from_name(name).ok()?, value))) {
         Some((sha, value)) => (sha, value.into(), if value.contains('-') { COMPOSITE } else { FULL_OBJECT }),
         None => (crc.algorithm, crc.base64(), FULL_OBJECT),
     })
 }
 
 /// The attributes for the headers and the tags of a request.
-pub fn of_new_object(head: &Head, key: &str) -> Result<Attributes> {
-    let mut attributes = of_headers(&head.headers, key)?;
+pub fn new_object_xattrs(head: &Head, key: &str) -> Result<Attributes> {
+    let mut attributes = headers_to_xattrs(&head.headers, key)?;
     Xattr::Tags.add(&mut attributes, Tags::of_request(head)?.to_xattr());
     Ok(attributes)
 }
 
 /// Converts the headers of the object `key` into extended attributes.
-pub fn of_headers(headers: &HeaderMap, key: &str) -> Result<Attributes> {
+pub fn headers_to_xattrs(headers: &HeaderMap, key: &str) -> Result<Attributes> {
     let (mut attributes, mut bytes) = (vec![], 0);
     for header in headers.keys() {
         let name = match header.as_str().strip_prefix("x-amz-meta-") {
-            Some(name) => format!("{XATTR_PREFIX}{META}{name}"),
-            None if KEPT_HEADERS.contains(&header.as_str()) => format!("{XATTR_PREFIX}{header}"),
+            Some(name) => format!("{XATTR_PREFIX}{USER_META_PREFIX}{name}"),
+            None if STORED_HEADERS.contains(&header.as_str()) => format!("{XATTR_PREFIX}{header}"),
             None => continue,
         };
         let mut value =
@@ -118,7 +118,7 @@ pub fn of_headers(headers: &HeaderMap, key: &str) -> Result<Attributes> {
         }
         let is_implied =
             header == CONTENT_TYPE && (key.ends_with('/') || value == implied_content_type(key).as_bytes());
-        if is_implied || (value.is_empty() && KEPT_HEADERS.contains(&header.as_str())) {
+        if is_implied || (value.is_empty() && STORED_HEADERS.contains(&header.as_str())) {
             continue;
         }
         bytes += name.len() - XATTR_PREFIX.len() + value.len();
@@ -132,12 +132,12 @@ pub fn of_headers(headers: &HeaderMap, key: &str) -> Result<Attributes> {
 }
 
 /// The headers of the object `key`.
-pub fn headers(attributes: &Attributes, key: &str) -> HeaderMap {
+pub fn xattrs_to_headers(attributes: &Attributes, key: &str) -> HeaderMap {
     let header = |(name, value): &(Vec<u8>, Vec<u8>)| {
         let name = str::from_utf8(name).ok()?.strip_prefix(XATTR_PREFIX)?;
-        let name = match name.strip_prefix(META) {
+        let name = match name.strip_prefix(USER_META_PREFIX) {
             Some(name) => HeaderName::try_from(format!("x-amz-meta-{name}")).ok()?,
-            None => HeaderName::from_static(KEPT_HEADERS.into_iter().find(|kept| *kept == name)?),
+            None => HeaderName::from_static(STORED_HEADERS.into_iter().find(|kept| *kept == name)?),
         };
         Some((name, HeaderValue::from_bytes(value).ok()?))
     };
@@ -166,12 +166,12 @@ mod tests {
         let sent =
             head("PUT /b/k", &[kept[0], kept[1], ("content-encoding", "aws-chunked, gzip"), ("host", "h")]);
         for (key, count) in [("a.TXT", 2), ("a.png", 3)] {
-            let attributes = of_headers(&sent.headers, key).unwrap();
+            let attributes = headers_to_xattrs(&sent.headers, key).unwrap();
             assert_eq!(attributes.len(), count);
-            assert_eq!(headers(&attributes, key), head("PUT /b/k", &kept).headers);
+            assert_eq!(xattrs_to_headers(&attributes, key), head("PUT /b/k", &kept).headers);
         }
         let large = head("PUT /b/k", &[("x-amz-meta-a", &"x".repeat(HEADERS_BYTES_MAX))]);
-        assert_eq!(of_headers(&large.headers, "k").unwrap_err().kind, Kind::MetadataTooLarge);
+        assert_eq!(headers_to_xattrs(&large.headers, "k").unwrap_err().kind, Kind::MetadataTooLarge);
     }
 
     #[test]
@@ -179,7 +179,7 @@ mod tests {
         let set = [("set-cookie", "a"), ("content-length", "1"), ("meta.a", "b\r\nc: d"), ("meta.a b", "c")];
         let attributes =
             set.map(|(name, value)| (format!("{XATTR_PREFIX}{name}").into(), value.into())).to_vec();
-        assert_eq!(headers(&attributes, "k").keys().collect::<Vec<_>>(), [CONTENT_TYPE]);
+        assert_eq!(xattrs_to_headers(&attributes, "k").keys().collect::<Vec<_>>(), [CONTENT_TYPE]);
     }
 
     const NAMES: &[&str] =
@@ -207,7 +207,7 @@ mod tests {
                 }
             }
             kept.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-            let found = of_headers(&all, "k.txt").ok().map(|attributes| headers(&attributes, "k.txt"));
+            let found = headers_to_xattrs(&all, "k.txt").ok().map(|attributes| xattrs_to_headers(&attributes, "k.txt"));
             prop_assert_eq!(found, (bytes <= 8192 && name_bytes <= 242).then_some(kept));
         }
 
@@ -217,7 +217,7 @@ mod tests {
         ) {
             let texts: Vec<String> = lines.iter().map(|line| line.join(",")).collect();
             let sent: Vec<_> = texts.iter().map(|text| ("content-encoding", &**text)).collect();
-            let found = headers(&of_headers(&head("PUT /b/k", &sent).headers, "k").unwrap(), "k");
+            let found = xattrs_to_headers(&headers_to_xattrs(&head("PUT /b/k", &sent).headers, "k").unwrap(), "k");
             let found = found.get("content-encoding").map(|value| value.to_str().unwrap());
             let mut kept = lines.concat();
             kept.retain(|coding| !["aws-chunked", " AWS-Chunked "].contains(coding));
@@ -232,14 +232,14 @@ mod tests {
             value in text(&["a", ":", " ", "\r", "\n", "\0", "é"], 3),
         ) {
             let attribute = (edit.of_bytes(format!("user.s3.{name}").as_bytes()), value.into_bytes());
-            let mut found = headers(&vec![attribute.clone()], "k");
+            let mut found = xattrs_to_headers(&vec![attribute.clone()], "k");
             prop_assert!(found.contains_key(CONTENT_TYPE));
             if found[CONTENT_TYPE] == implied_content_type("k") {
                 found.remove(CONTENT_TYPE);
             }
             for (name, value) in &found {
                 let name = name.as_str();
-                prop_assert!(name.starts_with("x-amz-meta-") || KEPT_HEADERS.contains(&name));
+                prop_assert!(name.starts_with("x-amz-meta-") || STORED_HEADERS.contains(&name));
                 let source = format!("user.s3.{}", name.replace("x-amz-meta-", "meta."));
                 prop_assert!(attribute.0.eq_ignore_ascii_case(source.as_bytes()));
                 prop_assert_eq!(&attribute.1, value.as_bytes());

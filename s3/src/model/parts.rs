@@ -4,8 +4,8 @@
 use crate::body::checksum::{Algorithm, Checksum, Hasher};
 use crate::body::hashing::Digests;
 use crate::http::error::{Kind, Result, quoted};
-use crate::http::request::number;
-use crate::http::xml::{Document, Fields, malformed};
+use crate::http::request::parse_u64;
+use crate::http::xml::{Fields, ListDocument, malformed};
 use client::objects::Listed;
 use common::FileId;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
@@ -17,19 +17,19 @@ pub const PARTS_MAX: u16 = 10_000;
 /// Minimum size of each part but the last.
 const PART_BYTES_MIN: u64 = 5 << 20;
 /// Maximum length of the attribute `Xattr::PartSizes`.
-const SIZES_BYTES_MAX: usize = 1024;
+const SIZES_XATTR_BYTES_MAX: usize = 1024;
 
 pub fn part_number(text: Option<&str>) -> Result<u16> {
-    let number = text.and_then(number).filter(|number| (1..=PARTS_MAX.into()).contains(number));
+    let number = text.and_then(parse_u64).filter(|number| (1..=PARTS_MAX.into()).contains(number));
     let wrong = || Kind::InvalidArgument.because("the number of a part must be between 1 and 10000");
     number.map(|number| number as u16).ok_or_else(wrong)
 }
 
 /// The name of a part's file: `NUMBER-LENGTH-MD5-CRC`, plus the client's checksum if it uses another
 /// algorithm. The name depends on the data, so a delayed request cannot overwrite a part with different data.
-pub fn name(number: u16, length: u64, digests: &Digests) -> String {
+pub fn file_name(number: u16, length: u64, digests: &Digests) -> String {
     let mut name = format!("{number:05}-{length}-{}", HEXLOWER.encode(&digests.md5));
-    for checksum in [&digests.crc].into_iter().chain(&digests.other) {
+    for checksum in [&digests.crc].into_iter().chain(&digests.client_checksum) {
         name.extend(["-", checksum.algorithm.name(), ".", &HEXLOWER.encode(checksum.bytes())]);
     }
     name
@@ -48,18 +48,18 @@ impl Part {
     pub fn of(file: &Listed) -> Option<Part> {
         let checksum = |text: &str| {
             let (algorithm, hex) = text.split_once('.')?;
-            Checksum::new(Algorithm::named(algorithm).ok()?, HEXLOWER.decode(hex.as_bytes()).ok()?)
+            Checksum::new(Algorithm::from_name(algorithm).ok()?, HEXLOWER.decode(hex.as_bytes()).ok()?)
         };
         let mut fields = file.key.split('-');
-        let (part, length) = (part_number(fields.next()).ok()?, number(fields.next()?)?);
-        let (md5, crc) = (md5_of(fields.next()?)?, checksum(fields.next()?)?);
-        let digests = Digests { md5, crc, other: fields.next().and_then(checksum) };
-        let is_intact = file.info.version.length == length && file.key == name(part, length, &digests);
+        let (part, length) = (part_number(fields.next()).ok()?, parse_u64(fields.next()?)?);
+        let (md5, crc) = (parse_md5(fields.next()?)?, checksum(fields.next()?)?);
+        let digests = Digests { md5, crc, client_checksum: fields.next().and_then(checksum) };
+        let is_intact = file.info.version.length == length && file.key == file_name(part, length, &digests);
         is_intact.then(|| Part { number: part, length, digests, file: file.clone() })
     }
 }
 
-fn md5_of(hex: &str) -> Option<[u8; 16]> {
+fn parse_md5(hex: &str) -> Option<[u8; 16]> {
     HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok()?.try_into().ok()
 }
 
@@ -73,7 +73,7 @@ pub struct RequestedPart {
 
 impl RequestedPart {
     pub fn parse_list(body: &[u8]) -> Result<Vec<RequestedPart>> {
-        let document = Document::parse(body, "CompleteMultipartUpload", "Part", PARTS_MAX.into())?;
+        let document = ListDocument::parse(body, "CompleteMultipartUpload", "Part", PARTS_MAX.into())?;
         let list = document.items.iter().map(RequestedPart::of).collect::<Result<Vec<_>>>()?;
         if !list.is_sorted_by(|a, b| a.number < b.number) {
             return Err(Kind::InvalidPartOrder.because("the numbers of the parts must ascend"));
@@ -87,9 +87,9 @@ impl RequestedPart {
         let unknown =
             || Kind::InvalidPart.because(format!("part {number} cannot have the ETag {}", quoted(etag)));
         // Some clients escape the quotes twice.
-        let md5 = md5_of(etag.replace("&quot;", "").trim().trim_matches('"')).ok_or_else(unknown)?;
+        let md5 = parse_md5(etag.replace("&quot;", "").trim().trim_matches('"')).ok_or_else(unknown)?;
         let checksums = Algorithm::ALL.into_iter().filter_map(|algorithm| {
-            let value = fields.get(&algorithm.element()).map(str::trim).filter(|value| !value.is_empty())?;
+            let value = fields.get(&algorithm.xml_name()).map(str::trim).filter(|value| !value.is_empty())?;
             Some(Checksum::parse(algorithm, value))
         });
         Ok(RequestedPart { number, md5, checksums: checksums.collect::<Result<_>>()? })
@@ -104,12 +104,12 @@ impl RequestedPart {
 }
 
 /// The MD5 in the ETag of the object that these parts make.
-pub fn md5_of_list(list: &[RequestedPart]) -> [u8; 16] {
+pub fn multipart_md5(list: &[RequestedPart]) -> [u8; 16] {
     list.iter().fold(Md5::new(), |md5, part| md5.chain_update(part.md5)).finalize().into()
 }
 
 /// Splits an upload's files into the parts requested in `list`, and the unused files.
-pub fn choose(list: &[RequestedPart], files: &[Listed]) -> Result<(Vec<Part>, Vec<FileId>)> {
+pub fn select_requested(list: &[RequestedPart], files: &[Listed]) -> Result<(Vec<Part>, Vec<FileId>)> {
     let (mut found, mut unused) = (BTreeMap::new(), vec![]);
     for file in files {
         let is_chosen = |part: &Part| {
@@ -151,11 +151,11 @@ pub fn superseded(files: &[Listed]) -> Vec<Listed> {
 pub fn whole_crc(parts: &[Part]) -> Option<Checksum> {
     let (first, rest) = parts.split_first()?;
     rest.iter()
-        .try_fold(first.digests.crc.clone(), |crc, part| crc.followed_by(&part.digests.crc, part.length))
+        .try_fold(first.digests.crc.clone(), |crc, part| crc.combine_crc(&part.digests.crc, part.length))
 }
 
 /// The checksum of the parts' checksums, if all have one of this kind.
-pub fn composite(parts: &[Part], algorithm: Algorithm) -> Option<Checksum> {
+pub fn composite_checksum(parts: &[Part], algorithm: Algorithm) -> Option<Checksum> {
     let mut hasher = Hasher::new(algorithm);
     for part in parts {
         hasher.update(part.digests.get(algorithm)?.bytes());
@@ -164,19 +164,19 @@ pub fn composite(parts: &[Part], algorithm: Algorithm) -> Option<Checksum> {
 }
 
 /// The sizes of parts as `COUNTxBYTES,...`, for requests with `partNumber`. `None` if they vary too much.
-pub fn sizes(parts: &[Part]) -> Option<String> {
+pub fn encode_sizes(parts: &[Part]) -> Option<String> {
     let runs =
         parts.chunk_by(|a, b| a.length == b.length).map(|run| format!("{}x{}", run.len(), run[0].length));
-    Some(runs.collect::<Vec<_>>().join(",")).filter(|sizes| sizes.len() <= SIZES_BYTES_MAX)
+    Some(runs.collect::<Vec<_>>().join(",")).filter(|sizes| sizes.len() <= SIZES_XATTR_BYTES_MAX)
 }
 
 /// Decodes the attribute `Xattr::PartSizes` into byte ranges. `None` if it is malformed, or does not add up
 /// to `length`.
-pub fn ranges(sizes: &str, length: u64) -> Option<Vec<Range<u64>>> {
+pub fn decode_ranges(sizes: &str, length: u64) -> Option<Vec<Range<u64>>> {
     let (mut ranges, mut end) = (vec![], 0u64);
     for run in sizes.split(',') {
         let (count, bytes) = run.split_once('x')?;
-        let (count, bytes) = (number(count)?, number(bytes)?);
+        let (count, bytes) = (parse_u64(count)?, parse_u64(bytes)?);
         if count > u64::from(PARTS_MAX) - ranges.len() as u64 {
             return None;
         }
@@ -204,7 +204,7 @@ mod tests {
         let (crc, sha) = (checksum(Algorithm::Crc32, &[data]), checksum(Algorithm::Sha256, &[data]));
         let mut info = info(0);
         (info.version.file, info.version.length) = (FileId(data.into()), length);
-        let key = name(number, length, &Digests { md5: [data; 16], crc, other: Some(sha) });
+        let key = file_name(number, length, &Digests { md5: [data; 16], crc, client_checksum: Some(sha) });
         Listed { key, is_prefix: false, info }
     }
 
@@ -225,10 +225,11 @@ mod tests {
         let mut files = [(1, PART_BYTES_MIN, 1), (1, PART_BYTES_MIN, 2), (2, 9, 3), (10, 0, 4), (11, 9, 5)]
             .map(|(number, length, data)| file(number, length, data));
         files[4].info.version.length = 8;
-        let unused = |parts: &[(u16, u8, &str)]| match list(parts).and_then(|list| choose(&list, &files)) {
-            Ok((_, unused)) => Ok(unused.iter().map(|file| file.0).collect::<Vec<_>>()),
-            Err(error) => Err(error.kind),
-        };
+        let unused =
+            |parts: &[(u16, u8, &str)]| match list(parts).and_then(|list| select_requested(&list, &files)) {
+                Ok((_, unused)) => Ok(unused.iter().map(|file| file.0).collect::<Vec<_>>()),
+                Err(error) => Err(error.kind),
+            };
         assert_eq!(unused(&[(1, 2, ""), (10, 4, "")]), Ok(vec![1, 3, 5]));
         assert_eq!(unused(&[(1, 1, ""), (2, 3, "")]), Ok(vec![2, 4, 5]));
         assert_eq!(unused(&[(2, 3, ""), (10, 4, "")]), Err(Kind::EntityTooSmall));
@@ -262,7 +263,7 @@ mod tests {
             let field = |name: &str, value: String| format!("<{name}>{space}{value}{space}</{name}>{space}");
             let mut fields =
                 vec![field("PartNumber", number.to_string()), field("ETag", [quote, &hex, quote].concat())];
-            fields.extend(checksums.iter().map(|sum| field(&sum.algorithm.element(), sum.base64())));
+            fields.extend(checksums.iter().map(|sum| field(&sum.algorithm.xml_name(), sum.base64())));
             let first = first % fields.len();
             fields.rotate_left(first);
             text += &field("Part", fields.concat());
@@ -304,15 +305,15 @@ mod tests {
         #[test]
         fn sizes_give_the_ranges_back(lengths in vec(0..3u64, 1..30)) {
             let parts: Vec<Part> = lengths.iter().map(|length| Part::of(&file(1, *length, 0)).unwrap()).collect();
-            let (sizes, length) = (sizes(&parts).unwrap(), lengths.iter().sum());
-            let found: Vec<u64> = ranges(&sizes, length).unwrap().iter().map(|r| r.end - r.start).collect();
+            let (sizes, length) = (encode_sizes(&parts).unwrap(), lengths.iter().sum());
+            let found: Vec<u64> = decode_ranges(&sizes, length).unwrap().iter().map(|r| r.end - r.start).collect();
             prop_assert_eq!(found, lengths);
-            prop_assert_eq!(ranges(&sizes, length + 1), None);
+            prop_assert_eq!(decode_ranges(&sizes, length + 1), None);
         }
 
         #[test]
         fn no_name_or_note_causes_a_panic(text in "([0-9]{1,20}[x,-]|CRC32\\.|.){0,8}", length: u64) {
-            prop_assert!(ranges(&text, length).is_none_or(|ranges| ranges.len() <= PARTS_MAX.into()));
+            prop_assert!(decode_ranges(&text, length).is_none_or(|ranges| ranges.len() <= PARTS_MAX.into()));
             let stranger = Listed { key: text, ..file(1, 1, 1) };
             prop_assert!(Part::of(&stranger).is_none());
         }

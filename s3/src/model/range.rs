@@ -1,14 +1,14 @@
 //! The ranges of an object that a request can name.
 
 use crate::http::error::{Kind, Result, quoted};
-use crate::http::request::number;
+use crate::http::request::parse_u64;
 use std::ops::Range;
 
 /// Parses the `Range` header. `None` means the whole object: as in S3, malformed and multiple ranges are
 /// ignored.
-pub fn of_header(header: &str, length: u64) -> Result<Option<Range<u64>>> {
+pub fn parse_header(header: &str, length: u64) -> Result<Option<Range<u64>>> {
     let Some((first, last)) = bounds(header) else { return Ok(None) };
-    let range = match (number(first), number(last)) {
+    let range = match (parse_u64(first), parse_u64(last)) {
         (Some(first), Some(last)) if first <= last => first..last.saturating_add(1).min(length),
         (Some(first), None) if last.is_empty() => first..length,
         (None, Some(1..)) if first.is_empty() && length == 0 => return Ok(None),
@@ -23,8 +23,8 @@ pub fn of_header(header: &str, length: u64) -> Result<Option<Range<u64>>> {
 }
 
 /// What the header `x-amz-copy-source-range` selects.
-pub fn of_copy(header: &str, length: u64) -> Result<Range<u64>> {
-    match bounds(header).map(|(first, last)| (number(first), number(last))) {
+pub fn parse_copy_source(header: &str, length: u64) -> Result<Range<u64>> {
+    match bounds(header).map(|(first, last)| (parse_u64(first), parse_u64(last))) {
         Some((Some(first), Some(last))) if first <= last && last < length => Ok(first..last + 1),
         _ => Err(Kind::InvalidArgument
             .because(format!("x-amz-copy-source-range must be bytes=FIRST-LAST, within {length} bytes"))),
@@ -42,14 +42,17 @@ mod tests {
 
     #[test]
     fn ranges_are_cut_to_the_object_refused_or_ignored() {
-        let of = |text: &str| of_header(&format!("bytes={text}"), 10).ok();
+        let of = |text: &str| parse_header(&format!("bytes={text}"), 10).ok();
         for (text, range) in [("0-0", 0..1), ("2-", 2..10), ("-3", 7..10), ("-30", 0..10), ("9-99", 9..10)] {
             assert_eq!(of(text), Some(Some(range)), "{text}");
         }
         assert_eq!(["10-", "10-11", "-0"].map(of), [None, None, None]);
         assert!(["3-2", "-", "0-1,3-4", "a-b"].iter().all(|text| of(text) == Some(None)));
-        assert_eq!(of_header("bytes=-8", 0), Ok(None));
-        assert_eq!((of_copy("bytes=0-9", 10).ok(), of_copy("bytes=0-10", 10).ok()), (Some(0..10), None));
+        assert_eq!(parse_header("bytes=-8", 0), Ok(None));
+        assert_eq!(
+            (parse_copy_source("bytes=0-9", 10).ok(), parse_copy_source("bytes=0-10", 10).ok()),
+            (Some(0..10), None)
+        );
     }
 
     proptest! {
@@ -58,7 +61,7 @@ mod tests {
             text in "bytes=([0-9]{0,2}|18446744073709551615|.)-([0-9]{0,2}|18446744073709551615|.)",
             length in 0..100u64,
         ) {
-            for range in [of_header(&text, length).ok().flatten(), of_copy(&text, length).ok()].iter().flatten() {
+            for range in [parse_header(&text, length).ok().flatten(), parse_copy_source(&text, length).ok()].iter().flatten() {
                 prop_assert!(range.start < range.end && range.end <= length);
             }
         }

@@ -1,6 +1,6 @@
 //! Answers GetObjectAttributes.
 
-use super::{Call, stat};
+use super::{OpContext, stat};
 use crate::http::answer::Answer;
 use crate::http::error::{Kind, Result, quoted};
 use crate::http::request::Head;
@@ -13,15 +13,15 @@ use client::objects::Object;
 use std::collections::BTreeSet;
 
 const HEADER: &str = "x-amz-object-attributes";
-const NAMES: &str = "ETag, Checksum, ObjectParts, StorageClass or ObjectSize";
+const ATTRIBUTE_NAMES: &str = "ETag, Checksum, ObjectParts, StorageClass or ObjectSize";
 /// Maximum number of parts in an answer.
-const PAGE_MAX: u64 = 1000;
+const PAGE_PARTS_MAX: u64 = 1000;
 
-pub async fn get(call: Call) -> Result<Answer> {
+pub async fn get(call: OpContext) -> Result<Answer> {
     let lines = call.head.headers.get_all(HEADER).iter().map(|line| line.to_str().unwrap_or("?"));
     let wanted: BTreeSet<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
     if wanted.is_empty() {
-        return Err(Kind::InvalidRequest.because(format!("the header {HEADER} must name {NAMES}")));
+        return Err(Kind::InvalidRequest.because(format!("the header {HEADER} must name {ATTRIBUTE_NAMES}")));
     }
     let object = stat(&call.bucket, call.key()).await?;
     let mut xml = Xml::new("GetObjectAttributesResponse");
@@ -32,10 +32,14 @@ pub async fn get(call: Call) -> Result<Answer> {
             "ObjectSize" => _ = xml.text(name, object.info.version.length),
             "Checksum" => add_checksum(&mut xml, &object),
             "ObjectParts" => add_parts(&mut xml, &call.head, &object)?,
-            _ => return Err(Kind::InvalidArgument.because(format!("{} is not {NAMES}", quoted(name)))),
+            _ => {
+                return Err(
+                    Kind::InvalidArgument.because(format!("{} is not {ATTRIBUTE_NAMES}", quoted(name)))
+                );
+            }
         }
     }
-    Ok(Answer::xml(xml).with("last-modified", time::http(object.info.mtime_ns)))
+    Ok(Answer::xml(xml).with_header("last-modified", time::format_http(object.info.mtime_ns)))
 }
 
 fn add_checksum(xml: &mut Xml, object: &Object) {
@@ -43,7 +47,7 @@ fn add_checksum(xml: &mut Xml, object: &Object) {
         // In this response, S3 omits the checksum's suffix `-N`.
         let value = value.split('-').next().unwrap_or("");
         xml.element("Checksum", |xml| {
-            xml.text(&algorithm.element(), value).text("ChecksumType", kind);
+            xml.text(&algorithm.xml_name(), value).text("ChecksumType", kind);
         });
     }
 }
@@ -51,12 +55,12 @@ fn add_checksum(xml: &mut Xml, object: &Object) {
 /// Adds a page of part numbers and sizes. Per-part checksums are not stored.
 fn add_parts(xml: &mut Xml, head: &Head, object: &Object) -> Result<()> {
     let Some(count) = object.info.tag.map(|tag| tag.parts).filter(|count| *count > 0) else { return Ok(()) };
-    let most = head.header_number("x-amz-max-parts")?.unwrap_or(PAGE_MAX).min(PAGE_MAX);
+    let most = head.header_number("x-amz-max-parts")?.unwrap_or(PAGE_PARTS_MAX).min(PAGE_PARTS_MAX);
     let marker = head.header_number("x-amz-part-number-marker")?.unwrap_or(0);
     let length = object.info.version.length;
     let ranges = match Xattr::PartSizes.get(&object.attributes) {
         _ if count == 1 => std::iter::once(0..length).collect(),
-        sizes => sizes.and_then(|sizes| parts::ranges(sizes, length)).unwrap_or_default(),
+        sizes => sizes.and_then(|sizes| parts::decode_ranges(sizes, length)).unwrap_or_default(),
     };
     let mut rest = (1u64..).zip(ranges).skip_while(|(number, _)| *number <= marker);
     let page: Vec<_> = rest.by_ref().take(most as usize).collect();

@@ -1,9 +1,9 @@
 //! Lists, creates and deletes buckets: the directories in the gateway's root.
 
-use super::settings::OWNER;
-use super::{Call, list, uploads};
+use super::settings::OWNER_XML;
+use super::{OpContext, list, uploads};
 use crate::body::RawBody;
-use crate::body::checksum::Declared;
+use crate::body::checksum::DeclaredDigests;
 use crate::http::answer::Answer;
 use crate::http::error::{Error, Kind, Result};
 use crate::http::request::{check_new_bucket, is_bucket_name};
@@ -19,38 +19,38 @@ use futures::{StreamExt, TryStreamExt};
 const BUCKETS_MAX: usize = 10_000;
 const CONCURRENT_LOOKUPS: usize = 16;
 
-pub async fn list(call: Call) -> Result<Answer> {
+pub async fn list(call: OpContext) -> Result<Answer> {
     let (prefix, most) = (call.head.param("prefix"), call.head.page_size("max-buckets", BUCKETS_MAX)?.max(1));
     let after = call.head.param("continuation-token").map(list::marker_of_token).transpose()?;
     let entries =
         call.shared.root().list(prefix.unwrap_or("").as_bytes(), after.unwrap_or_default().as_bytes(), true);
-    let visible = entries.map_ok(|entry| if_visible(&call, entry)).try_buffered(CONCURRENT_LOOKUPS);
+    let visible = entries.map_ok(|entry| visible_bucket(&call, entry)).try_buffered(CONCURRENT_LOOKUPS);
     let visible = visible.try_filter_map(|entry| std::future::ready(Ok(entry)));
     // No bucket name contains `/`, and such a prefix would list a bucket's contents with the gateway's own
     // rights.
     let wanted = if prefix.is_some_and(|prefix| prefix.contains('/')) { 0 } else { most + 1 };
     let buckets: Vec<(Listed, i64)> = visible.take(wanted).try_collect().await?;
     let mut xml = Xml::new("ListAllMyBucketsResult");
-    xml.markup(OWNER).element("Buckets", |xml| {
+    xml.markup(OWNER_XML).element("Buckets", |xml| {
         for (bucket, created_ns) in buckets.iter().take(most) {
             xml.element("Bucket", |xml| {
                 xml.text("Name", bucket.key.trim_end_matches('/'));
-                xml.text("CreationDate", time::iso(*created_ns));
+                xml.text("CreationDate", time::format_iso(*created_ns));
             });
         }
     });
-    let token = (buckets.len() > most).then(|| list::token(&buckets[most - 1].0.key));
+    let token = (buckets.len() > most).then(|| list::token_of_marker(&buckets[most - 1].0.key));
     xml.optional("ContinuationToken", token).optional("Prefix", prefix);
     Ok(Answer::xml(xml))
 }
 
 /// Returns `entry` with its creation time, if it is a bucket that the S3 key may see. A directory not made by
 /// CreateBucket has no creation time, and reports its mtime.
-async fn if_visible(call: &Call, entry: Listed) -> client::Result<Option<(Listed, i64)>> {
+async fn visible_bucket(call: &OpContext, entry: Listed) -> client::Result<Option<(Listed, i64)>> {
     let Some(name) = entry.key.strip_suffix('/').filter(|name| is_bucket_name(name)) else { return Ok(None) };
     match call.bucket_named(name).stat(b"").await {
         Ok(bucket) => {
-            let created_ns = Xattr::Created.get(&bucket.attributes).and_then(|ns| ns.parse().ok());
+            let created_ns = Xattr::BucketCreatedAt.get(&bucket.attributes).and_then(|ns| ns.parse().ok());
             Ok(Some((entry, created_ns.unwrap_or(bucket.info.mtime_ns))))
         }
         Err(error) if matches!(error.code(), Some(Code::NoRight | Code::NoBucket)) => Ok(None),
@@ -58,14 +58,14 @@ async fn if_visible(call: &Call, entry: Listed) -> client::Result<Option<(Listed
     }
 }
 
-pub async fn head(call: Call) -> Result<Answer> {
+pub async fn head(call: OpContext) -> Result<Answer> {
     call.bucket.stat(b"").await?;
     Ok(Answer::ok())
 }
 
-pub async fn create(call: Call, body: &mut RawBody) -> Result<Answer> {
+pub async fn create(call: OpContext, body: &mut RawBody) -> Result<Answer> {
     // The body only names a region, which is ignored.
-    call.document(body, Declared::of(&call.head)?).await?;
+    call.read_xml(body, DeclaredDigests::of(&call.head)?).await?;
     let name = &call.target.bucket;
     let exists = || Kind::BucketAlreadyOwnedByYou.because(format!("the bucket {name:?} exists"));
     // Check first: an S3 key limited to a subdirectory may not create the bucket, but should learn that it
@@ -77,21 +77,21 @@ pub async fn create(call: Call, body: &mut RawBody) -> Result<Answer> {
     }
     check_new_bucket(name)?;
     let mut put = Put { condition: Condition::Absent, ..Put::default() };
-    Xattr::Created.add(&mut put.attributes, Some(time::now().as_nanos().to_string()));
+    Xattr::BucketCreatedAt.add(&mut put.attributes, Some(time::now().as_nanos().to_string()));
     let (root, key) = (call.shared.root().for_s3_key(call.s3_key.client), format!("{name}/"));
     match root.put(key.as_bytes(), Content::Empty, put).await {
-        Ok(_) => Ok(Answer::ok().with("location", format!("/{name}"))),
+        Ok(_) => Ok(Answer::ok().with_header("location", format!("/{name}"))),
         Err(error) if error.code() == Some(Code::ConditionFailed) => Err(exists()),
-        Err(error) => Err(Error::of_change(error)),
+        Err(error) => Err(Error::from_mutation(error)),
     }
 }
 
 /// Deletes a bucket, never recursively: an object that is put concurrently must survive.
-pub async fn delete(call: Call) -> Result<Answer> {
+pub async fn delete(call: OpContext) -> Result<Answer> {
     let name = &call.target.bucket;
     let not_empty = |what: &str| Kind::BucketNotEmpty.because(format!("the bucket {name:?} has {what}"));
     // This listing also authorizes aborting the uploads below: it needs access to the whole bucket.
-    if let Some(item) = list::page(&call.bucket, "", "/", "", 1, |_| true).await?.0.first() {
+    if let Some(item) = list::fetch_page(&call.bucket, "", "/", "", 1, |_| true).await?.0.first() {
         return Err(not_empty(&format!("objects, such as {:?}; delete them first", item.key)));
     }
     let root = call.shared.root().for_s3_key(call.s3_key.client).with_trash(call.shared.trash);
@@ -105,12 +105,14 @@ pub async fn delete(call: Call) -> Result<Answer> {
         if call.bucket.below(SNAPSHOT_DIR).stat(b"").await?.attr.count > 0 {
             return Err(client::Error::from(Refusal::new(Code::HasSnapshots, name)).into());
         }
-        uploads::end_all(&call.unrestricted_bucket(), i64::MAX).await.map_err(Error::of_change)?;
+        uploads::abort_older_than(&call.unrestricted_bucket(), i64::MAX)
+            .await
+            .map_err(Error::from_mutation)?;
         deleted = delete().await;
     }
     deleted.map(|()| Answer::no_content()).map_err(|error| match error.code() {
         Some(Code::NotEmpty) => not_empty("new objects, or files that are no objects; `cairn ls` shows them"),
         Some(Code::NotFound) => Kind::NoSuchBucket.because(format!("there is no bucket {name:?}")),
-        _ => Error::of_change(error),
+        _ => Error::from_mutation(error),
     })
 }

@@ -1,13 +1,13 @@
 //! Deletes one object, or many.
 
-use super::{Call, TRIES_MAX, contended};
-use crate::auth::signature::Payload;
+use super::{CONFLICT_ATTEMPTS_MAX, OpContext, contention_error};
+use crate::auth::signature::PayloadAuth;
 use crate::body::RawBody;
-use crate::body::checksum::Declared;
+use crate::body::checksum::DeclaredDigests;
 use crate::http::answer::Answer;
 use crate::http::error::{Error, Kind, Result, is_missing, not_implemented};
 use crate::http::request::{check_key, check_version};
-use crate::http::xml::{Document, Fields, Xml, malformed};
+use crate::http::xml::{Fields, ListDocument, Xml, malformed};
 use crate::model::conditions::Precondition;
 use client::Code;
 use client::objects::{Condition, Deletion};
@@ -15,11 +15,13 @@ use common::Refusal;
 
 const KEYS_MAX: usize = 1000;
 
-pub async fn one(call: Call) -> Result<Answer> {
+pub async fn delete_object(call: OpContext) -> Result<Answer> {
     match Precondition::of(&call.head)? {
-        Precondition::Any => result_of(call.bucket.delete_one(deletion(call.key(), Condition::Any)).await)?,
+        Precondition::Any => {
+            ignore_missing(call.bucket.delete_one(deletion(call.key(), Condition::Any)).await)?
+        }
         Precondition::Absent => return Err(not_implemented("If-None-Match in a delete")),
-        precondition => if_matching(&call, call.key(), &precondition).await?,
+        precondition => delete_if_match(&call, call.key(), &precondition).await?,
     }
     Ok(Answer::no_content())
 }
@@ -29,36 +31,37 @@ fn deletion(key: &str, condition: Condition) -> Deletion {
 }
 
 /// Without a condition, a missing object is as good as a deleted one.
-fn result_of(deleted: client::Result<()>) -> Result<()> {
-    deleted.or_else(|error| if is_missing(&error) { Ok(()) } else { Err(Error::of_change(error)) })
+fn ignore_missing(deleted: client::Result<()>) -> Result<()> {
+    deleted.or_else(|error| if is_missing(&error) { Ok(()) } else { Err(Error::from_mutation(error)) })
 }
 
-async fn if_matching(call: &Call, key: &str, precondition: &Precondition) -> Result<()> {
-    for _ in 0..TRIES_MAX {
+async fn delete_if_match(call: &OpContext, key: &str, precondition: &Precondition) -> Result<()> {
+    for _ in 0..CONFLICT_ATTEMPTS_MAX {
         let info = call.stat_for_write(key).await?.ok_or_else(|| Error::no_such_key(key))?.info;
         precondition.check(key, Some(&info))?;
         match call.bucket.delete_one(deletion(key, Condition::Is(info.version))).await {
             Err(error) if error.code() == Some(Code::ConditionFailed) => {}
-            done => return done.map_err(Error::of_change),
+            done => return done.map_err(Error::from_mutation),
         }
     }
-    Err(contended())
+    Err(contention_error())
 }
 
-pub async fn many(call: Call, body: &mut RawBody) -> Result<Answer> {
-    let expected = Declared::of(&call.head)?;
+pub async fn delete_objects(call: OpContext, body: &mut RawBody) -> Result<Answer> {
+    let expected = DeclaredDigests::of(&call.head)?;
     // Require a checksum or a signed body, because a corrupted list would delete the wrong objects.
-    let is_signed = matches!(call.payload, Payload::Digest(_) | Payload::Chunks { signer: Some(_), .. });
+    let is_signed =
+        matches!(call.payload, PayloadAuth::Digest(_) | PayloadAuth::Chunks { signer: Some(_), .. });
     if expected.md5.is_none() && expected.algorithm.is_none() && !is_signed {
         let message = "DeleteObjects needs Content-MD5 or an x-amz-checksum header";
         return Err(Kind::InvalidRequest.because(message));
     }
-    let (body, _memory) = call.document(body, expected).await?;
-    let document = Document::parse(&body, "Delete", "Object", KEYS_MAX)?;
+    let (body, _memory) = call.read_xml(body, expected).await?;
+    let document = ListDocument::parse(&body, "Delete", "Object", KEYS_MAX)?;
     let keys =
         document.items.iter().map(|item| item.get("Key").ok_or_else(|| malformed("an object has no Key")));
     let keys = keys.collect::<Result<Vec<_>>>()?;
-    let results = delete_all(&call, &keys, &document.items).await.map_err(Error::after_changes)?;
+    let results = delete_all(&call, &keys, &document.items).await.map_err(Error::after_partial_write)?;
     let is_quiet =
         document.fields.get("Quiet").is_some_and(|quiet| quiet.trim().eq_ignore_ascii_case("true"));
     let mut xml = Xml::new("DeleteResult");
@@ -76,20 +79,21 @@ pub async fn many(call: Call, body: &mut RawBody) -> Result<Answer> {
 }
 
 /// The result for each key. If the call as a whole fails, some keys may have been deleted.
-async fn delete_all(call: &Call, keys: &[&str], items: &[Fields]) -> Result<Vec<Result<()>>> {
-    let mut results: Vec<Result<()>> = keys.iter().zip(items).map(|(key, item)| check(key, item)).collect();
+async fn delete_all(call: &OpContext, keys: &[&str], items: &[Fields]) -> Result<Vec<Result<()>>> {
+    let mut results: Vec<Result<()>> =
+        keys.iter().zip(items).map(|(key, item)| check_item(key, item)).collect();
     let (conditional, plain): (Vec<usize>, Vec<usize>) =
         (0..keys.len()).filter(|at| results[*at].is_ok()).partition(|at| items[*at].get("ETag").is_some());
     let deletions = plain.iter().map(|at| deletion(keys[*at], Condition::Any)).collect();
-    let codes = call.bucket.delete(deletions).await.map_err(Error::of_change)?;
+    let codes = call.bucket.delete(deletions).await.map_err(Error::from_mutation)?;
     for (at, code) in plain.into_iter().zip(codes) {
         // The masters have applied the batch, so a refused key was definitely not deleted.
         let refusal = code.map(|code| client::Error::from(Refusal::new(code, keys[at])));
         results[at] = refusal.filter(|error| !is_missing(error)).map_or(Ok(()), |error| Err(error.into()));
     }
     for at in conditional {
-        let precondition = Precondition::Matches(items[at].get("ETag").unwrap_or("").into());
-        results[at] = match if_matching(call, keys[at], &precondition).await {
+        let precondition = Precondition::EtagMatches(items[at].get("ETag").unwrap_or("").into());
+        results[at] = match delete_if_match(call, keys[at], &precondition).await {
             Err(error) if error.kind.status().is_server_error() || error.kind == Kind::NoSuchBucket => {
                 return Err(error);
             }
@@ -99,7 +103,7 @@ async fn delete_all(call: &Call, keys: &[&str], items: &[Fields]) -> Result<Vec<
     Ok(results)
 }
 
-fn check(key: &str, item: &Fields) -> Result<()> {
+fn check_item(key: &str, item: &Fields) -> Result<()> {
     if item.get("Size").or(item.get("LastModifiedTime")).is_some() {
         return Err(not_implemented("conditions on size or time"));
     }

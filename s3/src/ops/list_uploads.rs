@@ -1,8 +1,8 @@
 //! Lists the uploads of a bucket, and the parts of an upload.
 
-use super::Call;
-use super::list::{ITEMS_MAX, Query};
-use super::settings::OWNER;
+use super::OpContext;
+use super::list::{ITEMS_MAX, ListQuery};
+use super::settings::OWNER_XML;
 use super::uploads::{self, Upload};
 use crate::http::answer::Answer;
 use crate::http::error::Result;
@@ -18,42 +18,44 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 
 const CONCURRENT_LOOKUPS: usize = 16;
-const ORIGIN: &str = "<Initiator><ID>cairn</ID><DisplayName>cairn</DisplayName></Initiator><StorageClass>STANDARD</StorageClass>";
+const INITIATOR_XML: &str = "<Initiator><ID>cairn</ID><DisplayName>cairn</DisplayName></Initiator><StorageClass>STANDARD</StorageClass>";
 
-pub async fn parts(call: Call) -> Result<Answer> {
+pub async fn parts(call: OpContext) -> Result<Answer> {
     let max_items = call.head.page_size("max-parts", ITEMS_MAX)?;
     let marker = call.head.param_number("part-number-marker")?.unwrap_or(0).min(PARTS_MAX.into());
     let upload = Upload::open(&call).await?;
     // Part files are named `NUMBER-...`, and `.` sorts after `-`, so this skips all versions of the marker's
     // part.
-    let all: Vec<Part> = upload.files(&format!("{marker:05}.")).await?.iter().filter_map(Part::of).collect();
+    let all: Vec<Part> =
+        upload.part_files(&format!("{marker:05}.")).await?.iter().filter_map(Part::of).collect();
     let versions = all.chunk_by(|a, b| a.number == b.number);
     let mut newest =
         versions.filter_map(|versions| versions.iter().max_by_key(|part| part.file.info.mtime_ns));
     let page: Vec<&Part> = newest.by_ref().take(max_items).collect();
     let mut xml = Xml::new("ListPartsResult");
     xml.text("Bucket", &call.target.bucket).text("Key", call.key()).text("UploadId", &upload.id);
-    xml.markup(OWNER).markup(ORIGIN).text("PartNumberMarker", marker).text("MaxParts", max_items);
+    xml.markup(OWNER_XML).markup(INITIATOR_XML).text("PartNumberMarker", marker).text("MaxParts", max_items);
     xml.text("NextPartNumberMarker", page.last().map_or(marker, |part| part.number.into()));
     xml.text("IsTruncated", max_items > 0 && newest.next().is_some());
     xml.optional("ChecksumAlgorithm", upload.algorithm.map(|algorithm| algorithm.name()));
     for part in page {
         xml.element("Part", |xml| {
-            xml.text("PartNumber", part.number).text("LastModified", time::iso(part.file.info.mtime_ns));
+            xml.text("PartNumber", part.number)
+                .text("LastModified", time::format_iso(part.file.info.mtime_ns));
             xml.text("ETag", etag_of_md5(&part.digests.md5)).text("Size", part.length);
             if let Some(checksum) = upload.algorithm.and_then(|algorithm| part.digests.get(algorithm)) {
-                xml.text(&checksum.algorithm.element(), checksum.base64());
+                xml.text(&checksum.algorithm.xml_name(), checksum.base64());
             }
         });
     }
     Ok(Answer::xml(xml))
 }
 
-pub async fn uploads(call: Call) -> Result<Answer> {
-    let query = Query::of(&call.head, "max-uploads")?;
+pub async fn uploads(call: OpContext) -> Result<Answer> {
+    let query = ListQuery::of(&call.head, "max-uploads")?;
     let key_marker = call.head.param("key-marker").unwrap_or("");
     let id_marker = call.head.param("upload-id-marker").filter(|id| !id.is_empty());
-    let mut page = first_uploads(&call, &query, key_marker, id_marker).await?;
+    let mut page = uploads_after(&call, &query, key_marker, id_marker).await?;
     let is_truncated = page.len() > query.max_items && page.pop_last().is_some() && query.max_items > 0;
     let mut xml = Xml::new("ListMultipartUploadsResult");
     xml.text("Bucket", &call.target.bucket).text("MaxUploads", query.max_items);
@@ -61,27 +63,30 @@ pub async fn uploads(call: Call) -> Result<Answer> {
     if let Some((key, id)) = page.last() {
         xml.text("NextKeyMarker", query.encoded(key)).text("NextUploadIdMarker", id.as_deref().unwrap_or(""));
     }
-    query.describe(&mut xml, is_truncated);
+    query.write_params(&mut xml, is_truncated);
     for (key, id) in page.iter().filter_map(|(key, id)| Some((key, id.as_ref()?))) {
         xml.element("Upload", |xml| {
-            xml.text("Key", query.encoded(key)).text("UploadId", id).markup(OWNER).markup(ORIGIN);
-            xml.text("Initiated", time::iso(uploads::begun_ns(id)));
+            xml.text("Key", query.encoded(key)).text("UploadId", id).markup(OWNER_XML).markup(INITIATOR_XML);
+            xml.text("Initiated", time::format_iso(uploads::begun_ns(id)));
         });
     }
-    page.iter().filter(|(_, id)| id.is_none()).for_each(|(group, _)| query.add_prefix(&mut xml, group));
+    page.iter()
+        .filter(|(_, id)| id.is_none())
+        .for_each(|(group, _)| query.add_common_prefix(&mut xml, group));
     Ok(Answer::xml(xml))
 }
 
 /// The first `query.max_items + 1` keys and upload IDs after the markers. A common prefix has no ID.
-async fn first_uploads(
-    call: &Call,
-    query: &Query<'_>,
+async fn uploads_after(
+    call: &OpContext,
+    query: &ListQuery<'_>,
     key_marker: &str,
     id_marker: Option<&str>,
 ) -> Result<BTreeSet<(String, Option<String>)>> {
     // Permission check: listing uploads needs the right to list the prefix.
     call.bucket.list_page(query.prefix.as_bytes(), b"", true, 1).await?;
-    let keyed = uploads::all(&call.unrestricted_bucket()).map_ok(|(id, _)| with_key(call, query.prefix, id));
+    let keyed = uploads::list_ids(&call.unrestricted_bucket())
+        .map_ok(|(id, _)| lookup_upload_key(call, query.prefix, id));
     let (mut keyed, mut page) = (pin!(keyed.try_buffered(CONCURRENT_LOOKUPS)), BTreeSet::new());
     while let Some(upload) = keyed.try_next().await? {
         let Some((key, id)) = upload else { continue };
@@ -102,7 +107,11 @@ async fn first_uploads(
 }
 
 /// Key and ID of an upload, unless it has just ended, or is not to be listed.
-async fn with_key(call: &Call, prefix: &str, id: String) -> client::Result<Option<(String, String)>> {
+async fn lookup_upload_key(
+    call: &OpContext,
+    prefix: &str,
+    id: String,
+) -> client::Result<Option<(String, String)>> {
     let upload = match call.bucket.upload(&id).stat(b"").await {
         Err(error) if error.code() == Some(Code::NoBucket) => return Ok(None),
         directory => directory?.attributes,

@@ -1,10 +1,12 @@
 //! Stores the file of a form whose signature and fields have been checked.
 
-use super::Call;
-use super::commit::Commit;
-use super::put::{BODY_BYTES_MAX, EARLY_CHECK_BYTES_MIN, check_directory, check_size, publish, redact_error};
-use crate::body::checksum::{Algorithm, Declared};
-use crate::body::hashing::{Digests, Hashing};
+use super::OpContext;
+use super::commit::ObjectCommit;
+use super::put::{
+    BODY_BYTES_MAX, PRECHECK_BYTES_MIN, check_directory_key, check_size, publish, redact_error,
+};
+use crate::body::checksum::{Algorithm, DeclaredDigests};
+use crate::body::hashing::{BodyHasher, Digests};
 use crate::http::answer::Answer;
 use crate::http::error::{Kind, Result};
 use crate::http::request::{PATH_ENCODE_SET, QUERY_ENCODE_SET};
@@ -20,34 +22,35 @@ use std::ops::RangeInclusive;
 /// Handles PostObject. `lengths` is the range of file sizes that the policy allows, and `sent` the size of
 /// the whole form, if known.
 pub async fn object(
-    call: Call,
+    call: OpContext,
     fields: Fields,
     form: Form<'_>,
     lengths: RangeInclusive<u64>,
     sent: Option<u64>,
 ) -> Result<Answer> {
-    let (key, commit, expected) = (call.key(), Commit::of(&call)?, Declared::of(&call.head)?);
-    check_directory(key, 1)?;
-    let attributes = metadata::of_new_object(&call.head, key)?;
+    let (key, commit, expected) = (call.key(), ObjectCommit::of(&call)?, DeclaredDigests::of(&call.head)?);
+    check_directory_key(key, 1)?;
+    let attributes = metadata::new_object_xattrs(&call.head, key)?;
     let max_bytes = sent.unwrap_or(BODY_BYTES_MAX).min(*lengths.end());
-    if max_bytes >= EARLY_CHECK_BYTES_MIN {
-        commit.check_early().await?;
+    if max_bytes >= PRECHECK_BYTES_MIN {
+        commit.precheck().await?;
     }
     let (staged, digests) = receive(&call, form, lengths, max_bytes, expected).await?;
     let info = publish(&call, &commit, attributes, &staged, &digests).await?;
-    Ok(success(&call, &fields, &etag(key, &info)))
+    Ok(success_answer(&call, &fields, &etag(key, &info)))
 }
 
 /// Receives the form's file, verifies it and stages it durably, unless it is empty. `max_bytes` bounds its length.
 async fn receive(
-    call: &Call,
+    call: &OpContext,
     mut form: Form<'_>,
     lengths: RangeInclusive<u64>,
     max_bytes: u64,
-    expected: Declared,
+    expected: DeclaredDigests,
 ) -> Result<(Option<Staged>, Digests)> {
     let _memory = call.memory.reserve(max_bytes).await?;
-    let mut hashing = Hashing::new(Algorithm::stored_crc(expected.algorithm), expected.algorithm, max_bytes);
+    let mut hashing =
+        BodyHasher::new(Algorithm::stored_crc(expected.algorithm), expected.algorithm, max_bytes);
     let (mut writer, mut length) = (call.bucket.writer(call.key().as_bytes()), 0);
     while let Some(data) = form.next().await? {
         length += data.len() as u64;
@@ -74,11 +77,11 @@ async fn receive(
 }
 
 /// The answer that the form asks for.
-fn success(call: &Call, fields: &Fields, etag: &str) -> Answer {
+fn success_answer(call: &OpContext, fields: &Fields, etag: &str) -> Answer {
     let (bucket, key) = (&call.target.bucket, call.key());
     let scheme = if call.shared.certificate.is_some() { "https" } else { "http" };
     let host = call.head.header("host").map_or(String::new(), |host| format!("{scheme}://{host}"));
-    let path = if call.target.is_in_host { format!("/{key}") } else { format!("/{bucket}/{key}") };
+    let path = if call.target.is_virtual_hosted { format!("/{key}") } else { format!("/{bucket}/{key}") };
     let location = format!("{host}{}", utf8_percent_encode(&path, PATH_ENCODE_SET));
     let page = fields.get("success_action_redirect").or(fields.get("redirect"));
     if let Some(page) = page.filter(|page| page.starts_with("https://") || page.starts_with("http://")) {
@@ -86,7 +89,9 @@ fn success(call: &Call, fields: &Fields, etag: &str) -> Answer {
         let (page, fragment) = page.split_at(page.find('#').unwrap_or(page.len()));
         let joint = if page.contains('?') { '&' } else { '?' };
         let location = format!("{page}{joint}bucket={bucket}&key={key}&etag={tag}{fragment}");
-        return Answer::new(StatusCode::SEE_OTHER).with("etag", etag).with("location", location);
+        return Answer::new(StatusCode::SEE_OTHER)
+            .with_header("etag", etag)
+            .with_header("location", location);
     }
     let answer = match fields.get("success_action_status") {
         Some("200") => Answer::ok(),
@@ -97,5 +102,5 @@ fn success(call: &Call, fields: &Fields, etag: &str) -> Answer {
         }
         _ => Answer::no_content(),
     };
-    answer.with("etag", etag).with("location", location)
+    answer.with_header("etag", etag).with_header("location", location)
 }

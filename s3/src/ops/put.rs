@@ -1,9 +1,9 @@
 //! Stores the body of a request: as an object, or as a part.
 
-use super::Call;
-use super::commit::Commit;
+use super::OpContext;
+use super::commit::ObjectCommit;
 use super::uploads::Upload;
-use crate::body::checksum::{Algorithm, Declared};
+use crate::body::checksum::{Algorithm, DeclaredDigests};
 use crate::body::hashing::Digests;
 use crate::body::{BodyReader, RawBody};
 use crate::http::answer::Answer;
@@ -17,56 +17,58 @@ use common::{Code, Refusal};
 /// Maximum size of a body, and of a part.
 pub const BODY_BYTES_MAX: u64 = 5 << 30;
 /// Smaller bodies skip the early check with the masters, which would cost more than storing them in vain.
-pub const EARLY_CHECK_BYTES_MIN: u64 = 1 << 20;
+pub const PRECHECK_BYTES_MIN: u64 = 1 << 20;
 
-pub async fn object(call: Call, body: &mut RawBody) -> Result<Answer> {
-    let (key, commit) = (call.key(), Commit::of(&call)?);
-    let (length, expected) = (body.length(&call.head, &call.payload)?, Declared::of(&call.head)?);
+pub async fn object(call: OpContext, body: &mut RawBody) -> Result<Answer> {
+    let (key, commit) = (call.key(), ObjectCommit::of(&call)?);
+    let (length, expected) =
+        (body.decoded_length(&call.head, &call.payload)?, DeclaredDigests::of(&call.head)?);
     check_size(length)?;
-    check_directory(key, length)?;
-    let attributes = metadata::of_new_object(&call.head, key)?;
-    if length >= EARLY_CHECK_BYTES_MIN {
-        commit.check_early().await?;
+    check_directory_key(key, length)?;
+    let attributes = metadata::new_object_xattrs(&call.head, key)?;
+    if length >= PRECHECK_BYTES_MIN {
+        commit.precheck().await?;
     }
     let algorithm = expected.algorithm;
     let (staged, digests) = receive(&call, body, length, expected, None).await?;
     let info = publish(&call, &commit, attributes, &staged, &digests).await?;
-    Ok(with_checksum(Answer::ok().with("etag", etag(key, &info)), &digests, algorithm))
+    Ok(with_checksum(Answer::ok().with_header("etag", etag(key, &info)), &digests, algorithm))
 }
 
 /// Commits the staged data of a single-part upload under the request's key.
 pub async fn publish(
-    call: &Call,
-    commit: &Commit<'_>,
+    call: &OpContext,
+    commit: &ObjectCommit<'_>,
     mut attributes: Attributes,
     staged: &Option<Staged>,
     digests: &Digests,
 ) -> Result<ObjectInfo> {
-    let tag = digests.tag(0).filter(|_| !call.key().ends_with('/'));
-    Xattr::Sha.add(&mut attributes, digests.other.as_ref().map(|sha| metadata::sha_xattr(sha, 0)));
-    let put = |put| call.bucket.put(call.key().as_bytes(), content(staged), put);
-    commit.run(tag, attributes, put).await?.done()
+    let tag = digests.content_tag(0).filter(|_| !call.key().ends_with('/'));
+    Xattr::Sha.add(&mut attributes, digests.client_checksum.as_ref().map(|sha| metadata::sha_xattr(sha, 0)));
+    let put = |put| call.bucket.put(call.key().as_bytes(), staged_content(staged), put);
+    commit.run(tag, attributes, put).await?.into_info()
 }
 
-pub async fn part(call: Call, body: &mut RawBody) -> Result<Answer> {
+pub async fn part(call: OpContext, body: &mut RawBody) -> Result<Answer> {
     let number = part_number(call.head.param("partNumber"))?;
-    let (length, expected) = (body.length(&call.head, &call.payload)?, Declared::of(&call.head)?);
+    let (length, expected) =
+        (body.decoded_length(&call.head, &call.payload)?, DeclaredDigests::of(&call.head)?);
     check_size(length)?;
     let upload = Upload::open(&call).await?;
     let algorithm = expected.algorithm.or(upload.algorithm);
     // Use one CRC algorithm for all parts, whatever the client sends, so that their CRCs can be combined.
     let wanted = upload.algorithm.unwrap_or(Algorithm::stored_crc(None));
     let (staged, digests) = receive(&call, body, length, expected, Some(wanted)).await?;
-    upload.add(number, &staged, &digests).await?;
-    Ok(with_checksum(Answer::ok().with("etag", etag_of_md5(&digests.md5)), &digests, algorithm))
+    upload.add_part(number, &staged, &digests).await?;
+    Ok(with_checksum(Answer::ok().with_header("etag", etag_of_md5(&digests.md5)), &digests, algorithm))
 }
 
 /// Receives a body, verifies it and stages it durably, unless it is empty.
 async fn receive(
-    call: &Call,
+    call: &OpContext,
     body: &mut RawBody,
     length: u64,
-    expected: Declared,
+    expected: DeclaredDigests,
     wanted: Option<Algorithm>,
 ) -> Result<(Option<Staged>, Digests)> {
     let _memory = call.memory.reserve(length).await?;
@@ -76,7 +78,7 @@ async fn receive(
     }
     let mut writer = call.bucket.writer(call.key().as_bytes());
     writer.announce(length);
-    if length >= EARLY_CHECK_BYTES_MIN {
+    if length >= PRECHECK_BYTES_MIN {
         redact_error(call, writer.prepare().await).await?;
     }
     while let Some(data) = reader.next().await? {
@@ -88,7 +90,7 @@ async fn receive(
 
 /// Redacts the error of a write made with the gateway's own rights, so that it reveals nothing outside the S3
 /// key's directory.
-pub async fn redact_error<T>(call: &Call, stored: client::Result<T>) -> Result<T> {
+pub async fn redact_error<T>(call: &OpContext, stored: client::Result<T>) -> Result<T> {
     if matches!(stored, Err(client::Error::Refused(_))) {
         call.stat_for_write(call.key()).await?;
     }
@@ -101,7 +103,7 @@ pub async fn redact_error<T>(call: &Call, stored: client::Result<T>) -> Result<T
     }
 }
 
-pub fn content(staged: &Option<Staged>) -> Content<'_> {
+pub fn staged_content(staged: &Option<Staged>) -> Content<'_> {
     staged.as_ref().map_or(Content::Empty, Content::Staged)
 }
 
@@ -113,7 +115,7 @@ pub fn check_size(length: u64) -> Result<()> {
     Ok(())
 }
 
-pub fn check_directory(key: &str, length: u64) -> Result<()> {
+pub fn check_directory_key(key: &str, length: u64) -> Result<()> {
     if key.ends_with('/') && length > 0 {
         let message = "a key that ends with `/` is a directory, and cannot have data";
         return Err(Kind::InvalidArgument.because(message));
@@ -123,7 +125,7 @@ pub fn check_directory(key: &str, length: u64) -> Result<()> {
 
 fn with_checksum(answer: Answer, digests: &Digests, algorithm: Option<Algorithm>) -> Answer {
     match algorithm.and_then(|algorithm| digests.get(algorithm)) {
-        Some(checksum) => answer.with(&checksum.algorithm.header(), checksum.base64()),
+        Some(checksum) => answer.with_header(&checksum.algorithm.header_name(), checksum.base64()),
         None => answer,
     }
 }

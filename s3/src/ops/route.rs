@@ -70,14 +70,14 @@ impl Op {
     pub fn of(head: &Head, target: &Target) -> Result<Op> {
         let op = match (target.bucket.is_empty(), target.key.is_empty()) {
             (true, _) => (head.method == Method::GET).then_some(Op::ListBuckets),
-            (false, true) => of_bucket(head),
-            (false, false) => of_object(head),
+            (false, true) => bucket_op(head),
+            (false, false) => object_op(head),
         };
         let setting = match op {
             Some(Op::GetBucketSetting | Op::PutBucketSetting | Op::DeleteBucketSetting) => {
-                settings::of_bucket(head)
+                settings::bucket_setting(head)
             }
-            Some(Op::GetObjectSetting) => settings::of_object(head),
+            Some(Op::GetObjectSetting) => settings::object_setting(head),
             _ => None,
         };
         let is_known = |name: &str| {
@@ -94,7 +94,7 @@ impl Op {
 
     /// Whether the response reports server-side encryption.
     pub fn reports_encryption(self) -> bool {
-        self.moves_one_object()
+        self.is_get_or_put()
             || matches!(
                 self,
                 Op::CopyObject | Op::UploadPartCopy | Op::CreateMultipartUpload | Op::CompleteMultipartUpload
@@ -102,23 +102,25 @@ impl Op {
     }
 
     /// Whether the operation reads or uploads one object or part. Only these accept a version 2 signature.
-    pub fn moves_one_object(self) -> bool {
+    pub fn is_get_or_put(self) -> bool {
         matches!(self, Op::GetObject | Op::HeadObject | Op::PutObject | Op::UploadPart)
     }
 }
 
-fn of_bucket(head: &Head) -> Option<Op> {
+fn bucket_op(head: &Head) -> Option<Op> {
     let has = |name| head.param(name).is_some();
     Some(match head.method {
         Method::GET if has("uploads") => Op::ListMultipartUploads,
         Method::GET if has("versions") => Op::ListObjectVersions,
-        Method::GET if settings::of_bucket(head).is_some() => Op::GetBucketSetting,
+        Method::GET if settings::bucket_setting(head).is_some() => Op::GetBucketSetting,
         Method::GET if head.param("list-type") == Some("2") => Op::ListObjectsV2,
         Method::GET => Op::ListObjects,
         Method::HEAD => Op::HeadBucket,
-        Method::PUT if settings::of_bucket(head).is_some_and(Setting::can_be_put) => Op::PutBucketSetting,
+        Method::PUT if settings::bucket_setting(head).is_some_and(Setting::can_be_put) => {
+            Op::PutBucketSetting
+        }
         Method::PUT => Op::CreateBucket,
-        Method::DELETE if settings::of_bucket(head).is_some_and(Setting::can_be_deleted) => {
+        Method::DELETE if settings::bucket_setting(head).is_some_and(Setting::can_be_deleted) => {
             Op::DeleteBucketSetting
         }
         Method::DELETE => Op::DeleteBucket,
@@ -127,7 +129,7 @@ fn of_bucket(head: &Head) -> Option<Op> {
     })
 }
 
-fn of_object(head: &Head) -> Option<Op> {
+fn object_op(head: &Head) -> Option<Op> {
     let has = |name| head.param(name).is_some();
     let (is_upload, is_copy) = (has("uploadId"), head.header("x-amz-copy-source").is_some());
     Some(match head.method {
@@ -137,7 +139,7 @@ fn of_object(head: &Head) -> Option<Op> {
         Method::PUT if has("tagging") => Op::PutObjectTagging,
         Method::DELETE if has("tagging") => Op::DeleteObjectTagging,
         Method::PUT if has("acl") => Op::PutObjectAcl,
-        Method::GET if settings::of_object(head).is_some() => Op::GetObjectSetting,
+        Method::GET if settings::object_setting(head).is_some() => Op::GetObjectSetting,
         Method::GET => Op::GetObject,
         Method::HEAD => Op::HeadObject,
         Method::PUT if is_upload && is_copy => Op::UploadPartCopy,

@@ -1,7 +1,7 @@
 //! Reads an object consistently. A put does not disturb readers, but a mount can overwrite the data in place.
 //! So a read completes only once the CRC or the version shows that nothing changed.
 
-use super::{Call, lookup_error};
+use super::{OpContext, lookup_error};
 use crate::body::checksum::{Checksum, Hasher};
 use crate::http::error::{Kind, Result};
 use crate::http::record::Metrics;
@@ -12,18 +12,18 @@ use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use std::ops::Range;
 use std::sync::Arc;
 
-pub struct Source {
+pub struct SourceObject {
     bucket: Bucket,
     target: Target,
-    counts: Arc<Metrics>,
+    metrics: Arc<Metrics>,
     pub info: ObjectInfo,
     pub attributes: Attributes,
     /// `None` if no data is needed.
     pub reader: Option<ObjectReader>,
 }
 
-impl Source {
-    pub async fn open(call: &Call, target: &Target, needs_data: bool) -> Result<Source> {
+impl SourceObject {
+    pub async fn open(call: &OpContext, target: &Target, needs_data: bool) -> Result<SourceObject> {
         let (bucket, key) = (call.bucket_named(&target.bucket), &target.key);
         let found = if needs_data {
             bucket.get(key.as_bytes()).await.map(|(object, reader)| (object, Some(reader)))
@@ -31,8 +31,8 @@ impl Source {
             bucket.stat(key.as_bytes()).await.map(|object| (object, None))
         };
         let (Object { info, attributes, .. }, reader) = found.map_err(|error| lookup_error(error, key))?;
-        let (target, counts) = (target.clone(), call.shared.counts.clone());
-        Ok(Source { bucket, target, counts, info, attributes, reader })
+        let (target, counts) = (target.clone(), call.shared.metrics.clone());
+        Ok(SourceObject { bucket, target, metrics: counts, info, attributes, reader })
     }
 
     pub fn length(&self) -> u64 {
@@ -56,8 +56,12 @@ impl Source {
         let left = range.end - range.start;
         let crc = self.info.tag.filter(|_| left == self.length()).map(|tag| Checksum::from(tag.crc));
         let crc = crc.map(|crc| (Hasher::new(crc.algorithm), crc));
-        let reading =
-            VerifiedRead { data: reader.stream(range.start, left).boxed(), left, crc, source: self };
+        let reading = VerifiedRead {
+            data: reader.stream(range.start, left).boxed(),
+            bytes_left: left,
+            crc,
+            source: self,
+        };
         stream::try_unfold(Box::new(reading), |mut reading| async move {
             Ok(reading.next().await?.map(|data| (data, reading)))
         })
@@ -66,25 +70,25 @@ impl Source {
 }
 
 struct VerifiedRead {
-    source: Source,
+    source: SourceObject,
     data: BoxStream<'static, client::Result<Bytes>>,
-    left: u64,
+    bytes_left: u64,
     /// The running CRC and the expected one. Set only for a full read of an object with a content tag.
     crc: Option<(Hasher, Checksum)>,
 }
 
 impl VerifiedRead {
     async fn next(&mut self) -> Result<Option<Bytes>> {
-        if self.left == 0 {
+        if self.bytes_left == 0 {
             return Ok(None);
         }
         let short = || Kind::InternalError.because("the object has less data than its length says");
         let data = self.data.try_next().await?.ok_or_else(short)?;
-        self.left = self.left.saturating_sub(data.len() as u64);
+        self.bytes_left = self.bytes_left.saturating_sub(data.len() as u64);
         if let Some((hasher, _)) = &mut self.crc {
             hasher.update(&data);
         }
-        if self.left == 0 {
+        if self.bytes_left == 0 {
             let is_right = self.crc.take().map(|(hasher, crc)| hasher.finish() == crc.bytes());
             // A matching CRC proves that the data is intact, which saves the version check at the masters.
             if is_right != Some(true) {
@@ -95,7 +99,7 @@ impl VerifiedRead {
                 let message = "the object does not match the checksum of its put; if a mount has changed it on \
                                purpose, `touch` it, and otherwise restore it";
                 tracing::error!(bucket, key, "{message}");
-                self.source.counts.on_wrong_tag();
+                self.source.metrics.on_crc_mismatch();
                 return Err(Kind::NoAnswer.because("the object does not match the checksum of its put"));
             }
         }

@@ -24,7 +24,7 @@ impl Cors {
     }
 
     /// The value of `Access-Control-Allow-Origin` for a request from this origin, if that is allowed.
-    fn allowed(&self, origin: &[u8]) -> Option<&str> {
+    fn allowed_origin(&self, origin: &[u8]) -> Option<&str> {
         self.0.iter().map(String::as_str).find(|known| *known == "*" || known.as_bytes() == origin)
     }
 
@@ -36,7 +36,7 @@ impl Cors {
             let message = "OPTIONS needs the headers Origin and Access-Control-Request-Method";
             return Err(Kind::InvalidRequest.because(message));
         };
-        if self.allowed(origin.as_bytes()).is_none() {
+        if self.allowed_origin(origin.as_bytes()).is_none() {
             return Err(Kind::AccessForbidden.because(format!(
                 "pages of the origin {} may not use this gateway; `cairn s3 --cors ORIGIN` allows that",
                 quoted(origin)
@@ -46,10 +46,10 @@ impl Cors {
             return Err(Kind::AccessForbidden.because(format!("S3 has no method {}", quoted(method))));
         }
         let answer = Answer::ok()
-            .with("access-control-allow-methods", METHODS.join(", "))
-            .with("access-control-max-age", MAX_AGE_SECONDS.to_string());
+            .with_header("access-control-allow-methods", METHODS.join(", "))
+            .with_header("access-control-max-age", MAX_AGE_SECONDS.to_string());
         Ok(answer
-            .with_optional("access-control-allow-headers", head.header("access-control-request-headers")))
+            .with_opt_header("access-control-allow-headers", head.header("access-control-request-headers")))
     }
 
     /// Lets a page of an allowed origin read an answer with all its headers, also if it is an error.
@@ -58,16 +58,22 @@ impl Cors {
             return answer;
         }
         // Without `Vary`, a cache could serve a page a response that lacks the CORS headers.
-        let answer = answer.with("vary", "Origin");
-        let Some(allowed) = origin.and_then(|origin| self.allowed(origin.as_bytes())) else { return answer };
+        let answer = answer.with_header("vary", "Origin");
+        let Some(allowed) = origin.and_then(|origin| self.allowed_origin(origin.as_bytes())) else {
+            return answer;
+        };
         // The wildcard would do for browsers, but some libraries look for `ETag` in this list.
-        answer.with("access-control-allow-origin", allowed).with("access-control-expose-headers", "ETag, *")
+        answer
+            .with_header("access-control-allow-origin", allowed)
+            .with_header("access-control-expose-headers", "ETag, *")
     }
 
-    pub fn describe(&self) -> Xml {
+    pub fn to_xml(&self) -> Xml {
         let mut xml = Xml::new("CORSConfiguration");
         xml.element("CORSRule", |xml| {
-            xml.each("AllowedOrigin", &self.0).each("AllowedMethod", METHODS).text("AllowedHeader", "*");
+            xml.repeated("AllowedOrigin", &self.0)
+                .repeated("AllowedMethod", METHODS)
+                .text("AllowedHeader", "*");
             xml.text("ExposeHeader", "ETag").text("MaxAgeSeconds", MAX_AGE_SECONDS);
         });
         xml

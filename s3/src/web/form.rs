@@ -10,7 +10,7 @@ pub use unverified::UnverifiedForms;
 
 use crate::http::error::{Error, Kind, Result, quoted};
 use crate::http::request::{Head, Target};
-use crate::model::metadata::{KEPT_HEADERS, Tags};
+use crate::model::metadata::{STORED_HEADERS, Tags};
 use bytes::Bytes;
 use client::objects::KEY_BYTES_MAX;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
@@ -29,7 +29,7 @@ const FIELDS_MAX: usize = 100;
 /// The limit of RFC 2046.
 const BOUNDARY_BYTES_MAX: usize = 70;
 /// In the field `key`, this stands for the name of the file.
-const FILE_NAME: &str = "${filename}";
+const FILENAME_VARIABLE: &str = "${filename}";
 
 /// Whether a request without a signature in its head is the upload of a form.
 pub fn is_form(head: &Head, target: &Target) -> bool {
@@ -59,20 +59,22 @@ impl Fields {
         Ok(())
     }
 
-    fn name_file(&mut self, path: &str) -> Result<()> {
-        let Some(key) = self.0.get_mut("key").filter(|key| key.contains(FILE_NAME)) else { return Ok(()) };
+    fn expand_filename(&mut self, path: &str) -> Result<()> {
+        let Some(key) = self.0.get_mut("key").filter(|key| key.contains(FILENAME_VARIABLE)) else {
+            return Ok(());
+        };
         // Some browsers send the whole path.
         let name = path.rsplit(['/', '\\']).next().unwrap_or(path);
-        if key.matches(FILE_NAME).count() * name.len() > KEY_BYTES_MAX {
+        if key.matches(FILENAME_VARIABLE).count() * name.len() > KEY_BYTES_MAX {
             return Err(Kind::KeyTooLongError.because("the name of the file is too long for a key"));
         }
-        *key = key.replace(FILE_NAME, name);
+        *key = key.replace(FILENAME_VARIABLE, name);
         Ok(())
     }
 
     /// The head of the equivalent PutObject request. The POST's own headers are unsigned, so only `Host` is
     /// kept, for the response's `Location`.
-    pub fn head(&self, request: &Head) -> Result<Head> {
+    pub fn to_put_head(&self, request: &Head) -> Result<Head> {
         let mut headers = HeaderMap::new();
         headers.extend(request.headers.get("host").map(|host| (hyper::header::HOST, host.clone())));
         for (field, value) in &self.0 {
@@ -83,7 +85,7 @@ impl Fields {
                 }
                 name if name.starts_with("x-amz-")
                     || name == "content-md5"
-                    || KEPT_HEADERS.contains(&name) =>
+                    || STORED_HEADERS.contains(&name) =>
                 {
                     (name, value.clone())
                 }
@@ -104,28 +106,28 @@ impl Fields {
 
 /// Feeds the multipart parser on demand, up to a byte limit. Otherwise the parser would buffer all available
 /// input, and search for the end of a header without bound.
-struct Feeder<'a> {
+struct ParserFeeder<'a> {
     body: BoxStream<'a, Result<Bytes>>,
-    rest: Bytes,
+    buffered: Bytes,
     to_parser: UnboundedSender<std::result::Result<Bytes, Infallible>>,
-    allowance: usize,
+    bytes_allowed: usize,
 }
 
-impl Feeder<'_> {
+impl ParserFeeder<'_> {
     async fn drive<T>(&mut self, step: impl Future<Output = multer::Result<T>>) -> Result<T> {
         let mut step = pin!(step);
         loop {
             if let Some(done) = step.as_mut().now_or_never() {
                 return done.map_err(malformed);
             }
-            if self.allowance == 0 {
+            if self.bytes_allowed == 0 {
                 return Err(too_large());
             }
-            if self.rest.is_empty() {
-                self.rest = self.body.try_next().await?.ok_or_else(|| malformed("it ends too early"))?;
+            if self.buffered.is_empty() {
+                self.buffered = self.body.try_next().await?.ok_or_else(|| malformed("it ends too early"))?;
             }
-            let piece = self.rest.split_to(self.rest.len().min(self.allowance));
-            self.allowance -= piece.len();
+            let piece = self.buffered.split_to(self.buffered.len().min(self.bytes_allowed));
+            self.bytes_allowed -= piece.len();
             self.to_parser.unbounded_send(Ok(piece)).expect("the parser keeps its input");
         }
     }
@@ -133,7 +135,7 @@ impl Feeder<'_> {
 
 /// A form that has been read up to the data of its file.
 pub struct Form<'a> {
-    feeder: Feeder<'a>,
+    feeder: ParserFeeder<'a>,
     parser: Multipart<'static>,
     file: Field<'static>,
 }
@@ -145,13 +147,14 @@ impl<'a> Form<'a> {
         let boundary =
             boundary.ok_or_else(|| malformed("its type is not multipart/form-data with a boundary"))?;
         let (to_parser, input) = unbounded();
-        let mut feeder = Feeder { body, rest: Bytes::new(), to_parser, allowance: FIELDS_BYTES_MAX };
+        let mut feeder =
+            ParserFeeder { body, buffered: Bytes::new(), to_parser, bytes_allowed: FIELDS_BYTES_MAX };
         let (mut parser, mut fields) = (Multipart::new(input, boundary), Fields::default());
         while let Some(mut field) = feeder.drive(parser.next_field()).await? {
             let name = field.name().ok_or_else(|| malformed("a field has no name"))?.to_ascii_lowercase();
             if name == "file" {
-                fields.name_file(field.file_name().unwrap_or(""))?;
-                feeder.allowance = usize::MAX;
+                fields.expand_filename(field.file_name().unwrap_or(""))?;
+                feeder.bytes_allowed = usize::MAX;
                 return Ok((fields, Form { feeder, parser, file: field }));
             }
             let mut value = vec![];
@@ -171,7 +174,7 @@ impl<'a> Form<'a> {
     pub async fn finish(self) -> Result<()> {
         let Form { mut feeder, mut parser, file } = self;
         drop(file);
-        feeder.allowance = FIELDS_BYTES_MAX;
+        feeder.bytes_allowed = FIELDS_BYTES_MAX;
         while let Some(mut field) = feeder.drive(parser.next_field()).await? {
             if field.name().is_some_and(|name| name.eq_ignore_ascii_case("file")) {
                 return Err(Kind::InvalidArgument.because("a form can have only one file"));

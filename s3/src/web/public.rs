@@ -1,8 +1,8 @@
 //! Public reads. A request without a signature can get the objects of those S3 keys that the operator has
 //! named, and nothing else. The masters decide what lies in the directory of such a key.
 
-use crate::Shared;
-use crate::auth::keys::Keys;
+use crate::GatewayState;
+use crate::auth::keys::KeyCache;
 use crate::http::error::{Error, Kind, Result, is_missing};
 use crate::http::request::Target;
 use client::Code;
@@ -13,17 +13,17 @@ use std::sync::Arc;
 
 /// The access key IDs and numbers of the public S3 keys. A later S3 key can have the same name or ID, but it
 /// has another number, and so is not public.
-pub struct Public(Vec<(String, ClientNumber)>);
+pub struct PublicAccess(Vec<(String, ClientNumber)>);
 
-impl Public {
+impl PublicAccess {
     /// Finds the S3 keys with these names or access key IDs. The error is the first name that is not found.
-    pub fn bind(keys: &Keys, wanted: &[String]) -> std::result::Result<Public, String> {
+    pub fn resolve_keys(keys: &KeyCache, wanted: &[String]) -> std::result::Result<PublicAccess, String> {
         let bound = wanted.iter().map(|wanted| {
-            let key = keys.named(wanted).ok_or_else(|| wanted.clone())?;
+            let key = keys.by_id_or_name(wanted).ok_or_else(|| wanted.clone())?;
             tracing::info!(s3_key = key.name, id = key.id, "everybody can read the objects of this S3 key");
             Ok((key.id.clone(), key.client))
         });
-        bound.collect::<std::result::Result<_, _>>().map(Public)
+        bound.collect::<std::result::Result<_, _>>().map(PublicAccess)
     }
 
     pub fn is_off(&self) -> bool {
@@ -31,10 +31,10 @@ impl Public {
     }
 
     /// The public S3 keys that still exist.
-    fn present(&self, keys: &Keys) -> Result<Vec<Arc<S3Key>>> {
+    fn existing_keys(&self, keys: &KeyCache) -> Result<Vec<Arc<S3Key>>> {
         let mut present = vec![];
         for (id, number) in &self.0 {
-            present.extend(keys.find(id)?.filter(|key| key.client == *number));
+            present.extend(keys.get_cached(id)?.filter(|key| key.client == *number));
         }
         Ok(present)
     }
@@ -47,21 +47,21 @@ pub fn is_in_snapshot(target: &Target) -> bool {
 }
 
 /// The S3 key by whose rights an unsigned request is answered.
-pub async fn reader(shared: &Shared, target: &Target) -> Result<Arc<S3Key>> {
-    let mut keys = shared.public.present(&shared.keys)?;
+pub async fn key_for_read(shared: &GatewayState, target: &Target) -> Result<Arc<S3Key>> {
+    let mut keys = shared.public.existing_keys(&shared.keys)?;
     // The last key needs no separate check, because the masters authorize the read itself.
-    let last = keys.pop().ok_or_else(not_public)?;
-    Ok(first_with_right(shared, keys, target).await?.unwrap_or(last))
+    let last = keys.pop().ok_or_else(not_public_error)?;
+    Ok(first_authorized_key(shared, keys, target).await?.unwrap_or(last))
 }
 
 /// Whether everybody can read an object with this key. For a bucket: whether that is true of any key in it.
-pub async fn is_public(shared: &Shared, target: &Target) -> Result<bool> {
-    let keys = shared.public.present(&shared.keys)?;
-    Ok(!is_in_snapshot(target) && first_with_right(shared, keys, target).await?.is_some())
+pub async fn is_public(shared: &GatewayState, target: &Target) -> Result<bool> {
+    let keys = shared.public.existing_keys(&shared.keys)?;
+    Ok(!is_in_snapshot(target) && first_authorized_key(shared, keys, target).await?.is_some())
 }
 
-async fn first_with_right(
-    shared: &Shared,
+async fn first_authorized_key(
+    shared: &GatewayState,
     keys: Vec<Arc<S3Key>>,
     target: &Target,
 ) -> Result<Option<Arc<S3Key>>> {
@@ -78,7 +78,7 @@ async fn first_with_right(
 /// Redacts the cluster's paths and addresses from an error for an anonymous caller.
 pub fn redact_error(error: Error) -> Error {
     match error.kind {
-        Kind::AccessDenied | Kind::NoSuchBucket => not_public(),
+        Kind::AccessDenied | Kind::NoSuchBucket => not_public_error(),
         kind if kind.status().is_server_error() && kind != Kind::SlowDown => {
             tracing::warn!(%error, "cannot answer a public read");
             kind.because("the gateway cannot read the object now; its log has the cause")
@@ -87,7 +87,7 @@ pub fn redact_error(error: Error) -> Error {
     }
 }
 
-pub fn not_public() -> Error {
+pub fn not_public_error() -> Error {
     Kind::AccessDenied.because("the request is not signed, and asks for something else than a public object")
 }
 

@@ -6,19 +6,22 @@ use hyper::header::CONTENT_TYPE;
 
 /// Without `allow-same-origin`, a page gets an opaque origin. Its scripts still run, but with no more access
 /// than a foreign site has.
-const POLICY: &str = "sandbox allow-scripts allow-forms allow-modals allow-popups allow-downloads";
+const SANDBOX_CSP: &str = "sandbox allow-scripts allow-forms allow-modals allow-popups allow-downloads";
 
 /// Adds the sandbox headers to an object's response. `Content-Type` must already be final.
-pub fn confine(answer: Answer) -> Answer {
+pub fn add_headers(answer: Answer) -> Answer {
     let kind = answer.headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
-    let answer =
-        if kind.is_some_and(is_passive) { answer } else { answer.with("content-security-policy", POLICY) };
-    answer.with("x-content-type-options", "nosniff")
+    let answer = if kind.is_some_and(is_passive_media) {
+        answer
+    } else {
+        answer.with_header("content-security-policy", SANDBOX_CSP)
+    };
+    answer.with_header("x-content-type-options", "nosniff")
 }
 
 /// Whether browsers show this type with a viewer of their own. Such a viewer runs no scripts in the origin,
 /// and can fail in a sandbox.
-fn is_passive(content_type: &str) -> bool {
+fn is_passive_media(content_type: &str) -> bool {
     let essence = content_type.split(';').next().unwrap_or("").trim().to_ascii_lowercase();
     let is_media = essence.split_once('/').is_some_and(|(kind, format)| {
         let is_word =
@@ -36,7 +39,7 @@ mod tests {
     #[test]
     fn all_that_can_be_a_page_is_confined() {
         let is_confined = |kind| {
-            let headers = confine(Answer::ok().with("content-type", kind)).headers;
+            let headers = add_headers(Answer::ok().with_header("content-type", kind)).headers;
             assert_eq!(headers["x-content-type-options"], "nosniff");
             headers.contains_key("content-security-policy")
         };

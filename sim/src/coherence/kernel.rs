@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 pub struct Dentry {
     pub inode: Option<FileId>,
     /// The kernel uses the entry without revalidation until this time.
-    pub until: Time,
+    pub valid_until: Time,
     /// Distinguishes this entry from a later one with the same name.
     pub id: u64,
 }
@@ -20,14 +20,14 @@ pub struct Dentry {
 #[derive(Clone, Debug, Default)]
 pub struct Inode {
     pub attr: Option<Attr>,
-    pub until: Time,
+    pub valid_until: Time,
     /// Sequence number of the last invalidation. Replies to earlier requests are ignored.
     pub invalidated_at: u64,
 }
 
 /// The lock of a directory. It is granted in the order of requests.
 #[derive(Debug, Default)]
-struct Lock {
+struct DirectoryLock {
     queue: VecDeque<(u64, bool)>,
     readers: u32,
     is_exclusive: bool,
@@ -37,13 +37,13 @@ struct Lock {
 pub struct Kernel {
     pub names: RefCell<BTreeMap<NameIn, Dentry>>,
     pub inodes: RefCell<BTreeMap<FileId, Inode>>,
-    locks: RefCell<BTreeMap<FileId, Lock>>,
+    locks: RefCell<BTreeMap<FileId, DirectoryLock>>,
 }
 
 impl Kernel {
     /// Waits for the lock of a directory, but not beyond this time. Returns whether it is locked now.
     pub async fn lock(&self, world: &World, directory: FileId, is_exclusive: bool, until: Time) -> bool {
-        let id = world.tasks.number();
+        let id = world.tasks.unique_id();
         self.locks.borrow_mut().entry(directory).or_default().queue.push_back((id, is_exclusive));
         loop {
             if self.try_lock(directory, id) {
@@ -89,7 +89,7 @@ impl Kernel {
         let mut inodes = self.inodes.borrow_mut();
         let inode = inodes.entry(attr.file).or_default();
         if inode.invalidated_at <= requested {
-            (inode.attr, inode.until) = (Some(attr.clone()), until);
+            (inode.attr, inode.valid_until) = (Some(attr.clone()), until);
         }
     }
 
@@ -97,7 +97,7 @@ impl Kernel {
     pub fn invalidate_attr(&self, world: &World, inode: FileId) -> bool {
         let mut inodes = self.inodes.borrow_mut();
         let Some(known) = inodes.get_mut(&inode) else { return false };
-        (known.until, known.invalidated_at) = (Time(0), world.tasks.number());
+        (known.valid_until, known.invalidated_at) = (Time(0), world.tasks.unique_id());
         true
     }
 }

@@ -9,7 +9,7 @@ use common::limits::{DRIFT_PERCENT, ELECTION_MS_MAX, RAFT_HEARTBEAT_MS};
 use common::wire::cache::{CACHE_POLL_MS, CacheLease, CacheReply, CacheRequest, ChangeSeen, MayCache};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::{Mutant, RequestId, Span, Time};
-use master_core::leader::{Author, CacheBounds, CacheLeases};
+use master_core::leader::{CacheBounds, CacheLeases, ChangeAuthor};
 use master_core::{Command, LogCommand, Metadata, Reply, Requester};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -18,18 +18,18 @@ use std::rc::Rc;
 /// A leader answers reads if a majority has acknowledged a message that was sent within this time.
 const READ_LEASE: Span = Span::from_ms(ELECTION_MS_MAX / 2);
 /// After this time, the outcome of a change is unknown.
-const PROPOSAL_LIMIT: Span = Span::from_ms(1000);
+const PROPOSAL_TIMEOUT: Span = Span::from_ms(1000);
 /// Followers elect nobody for this long, even with a clock that is too fast.
 const ELECTION_DELAY: Span = Span::from_ms(ELECTION_MS_MAX * 100 / (100 + DRIFT_PERCENT));
 
 /// The reply to an applied log entry, and the entry's position.
-type Answer = Rc<RefCell<Option<(MasterReply, usize)>>>;
+type ReplySlot = Rc<RefCell<Option<(MasterReply, usize)>>>;
 
-struct Entry {
+struct PendingEntry {
     request: RequestId,
     command: Command,
-    change: u64,
-    answer: Answer,
+    change_number: u64,
+    answer: ReplySlot,
     requester: TaskId,
 }
 
@@ -41,10 +41,10 @@ pub struct Masters {
     /// When the leader lost its quorum.
     quorum_lost_at: Option<Time>,
     is_dead: bool,
-    log: VecDeque<Entry>,
+    log: VecDeque<PendingEntry>,
     /// Long polls that wait for invalidations. The tasks in `changes` wait for mounts to acknowledge them.
-    polls: Vec<TaskId>,
-    changes: Vec<TaskId>,
+    waiting_polls: Vec<TaskId>,
+    waiting_changes: Vec<TaskId>,
 }
 
 impl Masters {
@@ -57,13 +57,13 @@ impl Masters {
             quorum_lost_at: None,
             is_dead: false,
             log: VecDeque::new(),
-            polls: vec![],
-            changes: vec![],
+            waiting_polls: vec![],
+            waiting_changes: vec![],
         }
     }
 
     /// When the leader sent the last heartbeat that a majority has acknowledged.
-    fn acked(&self, now: Time) -> Time {
+    fn quorum_acked_at(&self, now: Time) -> Time {
         let interval = Span::from_ms(RAFT_HEARTBEAT_MS).0;
         let heard =
             self.quorum_lost_at.map_or(now, |quorum_lost_at| quorum_lost_at.min(now)) - Span::from_ms(2);
@@ -72,7 +72,7 @@ impl Masters {
 
     /// The term, if the leader may answer.
     fn serving_term(&self, now: Time) -> Option<u64> {
-        (!self.is_dead && now.since(self.acked(now)) < READ_LEASE).then_some(self.term)
+        (!self.is_dead && now.since(self.quorum_acked_at(now)) < READ_LEASE).then_some(self.term)
     }
 }
 
@@ -85,19 +85,19 @@ pub struct ChangeReply {
 
 /// The reply to a lookup: the inode if it exists, and the masters' time of the read.
 pub struct LookupResult {
-    pub known: Option<CachedInode>,
+    pub inode: Option<CachedInode>,
     pub read_ns: u64,
-    pub may: MayCache,
+    pub may_cache: MayCache,
 }
 
 impl World {
     fn wake_polls(&self) {
-        let polls = std::mem::take(&mut self.masters.borrow_mut().polls);
+        let polls = std::mem::take(&mut self.masters.borrow_mut().waiting_polls);
         polls.into_iter().for_each(|task| self.tasks.wake(task));
     }
 
     fn wake_changes(&self) {
-        let changes = std::mem::take(&mut self.masters.borrow_mut().changes);
+        let changes = std::mem::take(&mut self.masters.borrow_mut().waiting_changes);
         changes.into_iter().for_each(|task| self.tasks.wake(task));
     }
 
@@ -116,7 +116,7 @@ impl World {
         let now = self.tasks.now();
         let masters = &mut *self.masters.borrow_mut();
         masters.serving_term(now)?;
-        let found = masters.state.cacheable(&path)?;
+        let found = masters.state.cacheable_lookup(&path)?;
         let may = masters.caches.may_cache(now, lease, &masters.state, &found);
         let (attr, read_ns) = (masters.state.stat(&path).ok(), masters.state.clock_ns());
         self.add_trace(|| {
@@ -124,7 +124,7 @@ impl World {
             format!("masters: {path} is {inode:?}, {may:?} under {:?}", lease.map(|lease| lease.number))
         });
         let known = attr.map(|attr| CachedInode { attr, chunk: None, lacks_xattrs: false, read_ns });
-        Some(LookupResult { known, read_ns, may })
+        Some(LookupResult { inode: known, read_ns, may_cache: may })
     }
 
     /// Answers a message about the cache of a mount.
@@ -134,7 +134,7 @@ impl World {
             CacheRequest::Begin(begin) => {
                 let masters = &mut *self.masters.borrow_mut();
                 masters.serving_term(arrived)?;
-                let acked = masters.acked(arrived);
+                let acked = masters.quorum_acked_at(arrived);
                 return Some(masters.caches.begin(arrived, acked, &masters.state, None, &begin));
             }
             CacheRequest::Poll(poll) => poll,
@@ -150,10 +150,10 @@ impl World {
                 if masters.serving_term(now)? != term {
                     return None;
                 }
-                let reply = masters.caches.answer(
+                let reply = masters.caches.answer_poll(
                     arrived,
                     now,
-                    masters.acked(now),
+                    masters.quorum_acked_at(now),
                     &masters.state,
                     &poll,
                     now >= until,
@@ -162,7 +162,7 @@ impl World {
                     return reply;
                 }
             }
-            self.masters.borrow_mut().polls.push(self.tasks.current());
+            self.masters.borrow_mut().waiting_polls.push(self.tasks.current());
             self.tasks.wait(until).await;
         }
     }
@@ -170,9 +170,9 @@ impl World {
     // --- changes ---------------------------------------------------------------------------------
 
     /// Applies a change, once all mounts have invalidated the cache entries that it touches.
-    pub async fn change(
+    pub async fn serve_change(
         self: Rc<Self>,
-        by: Option<Author>,
+        by: Option<ChangeAuthor>,
         request: RequestId,
         lowest: u64,
         mutation: Mutation,
@@ -194,26 +194,30 @@ impl World {
                     return None;
                 }
                 was_healthy &= masters.quorum_lost_at.is_none();
-                let concerned =
-                    if masters.state.is_answered(request) { vec![] } else { masters.state.places(&mutation) };
+                let concerned = if masters.state.is_answered(request) {
+                    vec![]
+                } else {
+                    masters.state.affected_entries(&mutation)
+                };
                 let state = &masters.state;
-                let is_harmless = || state.is_harmless(&command);
-                match masters.caches.advance(now, number, state, concerned.clone(), is_harmless) {
+                let is_harmless = || state.has_no_effect(&command);
+                match masters.caches.advance_change(now, number, state, concerned.clone(), is_harmless) {
                     None => break concerned,
                     Some(until) => until.min(now + Span::from_ms(5)),
                 }
             };
             self.wake_polls();
-            self.masters.borrow_mut().changes.push(self.tasks.current());
+            self.masters.borrow_mut().waiting_changes.push(self.tasks.current());
             self.tasks.wait(wait).await;
             self.check_wait(now.since(began), began, was_healthy);
         };
         let was_answered = self.masters.borrow().state.is_answered(request);
-        let answer: Answer = Rc::default();
+        let answer: ReplySlot = Rc::default();
         let requester = self.tasks.current();
-        let entry = Entry { request, command, change: number, answer: answer.clone(), requester };
+        let entry =
+            PendingEntry { request, command, change_number: number, answer: answer.clone(), requester };
         self.masters.borrow_mut().log.push_back(entry);
-        let until = self.tasks.now() + PROPOSAL_LIMIT;
+        let until = self.tasks.now() + PROPOSAL_TIMEOUT;
         while answer.borrow().is_none() && self.tasks.now() < until {
             self.tasks.wait(until).await;
         }
@@ -231,7 +235,7 @@ impl World {
                 let states = self.states.borrow();
                 let is_old = Mutant::OwnAnswerOfEntry.on();
                 let state = if is_old { &states[position].1 } else { &masters.state };
-                masters.caches.seen_after(now, by.and_then(|by| by.lease), state, &places)
+                masters.caches.author_cache_update(now, by.and_then(|by| by.lease), state, &places)
             }
             _ => ChangeSeen::default(),
         };
@@ -265,7 +269,9 @@ impl World {
 
     fn apply_next(&self) {
         let next = self.masters.borrow_mut().log.pop_front();
-        let Some(Entry { request, command, change, answer, requester }) = next else { return };
+        let Some(PendingEntry { request, command, change_number: change, answer, requester }) = next else {
+            return;
+        };
         let (reply, position) = self.apply(request, command);
         {
             let masters = &mut *self.masters.borrow_mut();
@@ -277,7 +283,7 @@ impl World {
     }
 
     /// Carries out a change before the run begins.
-    pub fn apply_first(&self, requests: &mut RequestCounter, mutation: Mutation) -> (MasterReply, usize) {
+    pub fn apply_setup(&self, requests: &mut RequestCounter, mutation: Mutation) -> (MasterReply, usize) {
         let request = requests.begin();
         requests.end(request);
         self.apply(request, Command::Mutate { request, lowest: request.seq, mutation })
@@ -288,12 +294,12 @@ impl World {
         let (masters, mut states) = (&mut *self.masters.borrow_mut(), self.states.borrow_mut());
         let stamp_ns = now.0.max(masters.state.clock_ns() + 1);
         let is_first = !masters.state.is_answered(request);
-        let entry = LogCommand { stamp_ns, wall_ns: stamp_ns as i64, salt: 1, command };
+        let entry = LogCommand { log_time_ns: stamp_ns, wall_ns: stamp_ns as i64, salt: 1, command };
         let Reply::Client(reply) = masters.state.apply(&entry) else { panic!("no client's answer") };
         states.push((now, masters.state.clone()));
         let position = states.len() - 1;
         if is_first {
-            self.positions.borrow_mut().insert(request, position);
+            self.log_positions.borrow_mut().insert(request, position);
             self.add_trace(|| {
                 let Command::Mutate { mutation, .. } = &entry.command else { return String::new() };
                 let is_refused = matches!(reply, MasterReply::Refused { .. });
@@ -329,7 +335,7 @@ impl World {
             let masters = &mut *self.masters.borrow_mut();
             (masters.quorum_lost_at, masters.is_dead) = (Some(now), self.tasks.chance(0.5));
             self.add_trace(|| format!("the leader is gone, dead: {}", masters.is_dead));
-            masters.acked(now) + ELECTION_DELAY
+            masters.quorum_acked_at(now) + ELECTION_DELAY
         };
         self.tasks.sleep(votes_from.since(now)).await;
         self.tasks.sleep_ms(self.tasks.random(0..3) * self.tasks.random(0..150)).await;
@@ -354,7 +360,7 @@ impl World {
             self.tasks.sleep(until.since(self.tasks.now())).await;
         }
         if self.tasks.chance(0.1) {
-            return self.masters.borrow_mut().caches.stay();
+            return self.masters.borrow_mut().caches.cancel_hand_over();
         }
         self.masters.borrow_mut().is_dead = true;
         self.tasks.sleep_ms(self.tasks.random(1..5)).await;

@@ -2,7 +2,7 @@
 
 use super::kernel::Dentry;
 use super::mount::{DentryUpdate, Mount, inode_of};
-use super::{Call, World};
+use super::{ReadCall, World};
 use client_core::RequestCounter;
 use client_core::names::{KernelTimes, NameIn};
 use common::wire::client_master::{Attr, ExpectedKind, FileKind, MasterReply, Mutation, Owner, SetTime};
@@ -18,8 +18,8 @@ const RENAME_LOCK: FileId = FileId(0);
 /// Number of directories that a program works in.
 const DIRECTORIES_MAX: usize = 6;
 /// First process ids of mounts and of their programs.
-const MOUNTS: u64 = 10;
-const PROGRAMS: u64 = 100;
+const FIRST_MOUNT_PID: u64 = 10;
+const FIRST_PROGRAM_PID: u64 = 100;
 const UNCACHED_CLIENT: ClientId = ClientId(1);
 /// The id under which the client without a mount holds directory delegations.
 const HOLDER: ClientId = ClientId(2);
@@ -29,25 +29,28 @@ pub fn run(world: &Rc<World>) {
     let mut requests = RequestCounter::new(UNCACHED_CLIENT);
     world.apply(RequestId { client: UNCACHED_CLIENT, seq: 0 }, Command::Rules { number: RULES });
     let shared = ["/x", "/y", "/z"].map(|path| {
-        let (reply, _) = world.apply_first(&mut requests, mkdir(path.into()));
+        let (reply, _) = world.apply_setup(&mut requests, mkdir(path.into()));
         inode_of(&reply).expect("it is new")
     });
     let tasks = &world.tasks;
     tasks.spawn(0, world.clone().write_log());
-    for n in 0..world.plan.mounts {
-        let mount = Rc::new(Mount::new(world, MOUNTS + n));
+    for n in 0..world.plan.mount_count {
+        let mount = Rc::new(Mount::new(world, FIRST_MOUNT_PID + n));
         tasks.spawn(mount.process, mount.clone().keep_lease());
         for _ in 0..tasks.random(1..4) {
-            let program = Program { mount: mount.clone(), known: shared.to_vec() };
-            tasks.spawn(PROGRAMS + n, program.work());
+            let program = Program { mount: mount.clone(), directories: shared.to_vec() };
+            tasks.spawn(FIRST_PROGRAM_PID + n, program.work());
         }
     }
-    tasks.spawn(PROGRAMS - 1, UncachedClient { world: world.clone(), requests, batch: 0 }.work());
+    tasks.spawn(
+        FIRST_PROGRAM_PID - 1,
+        UncachedClient { world: world.clone(), requests, last_batch: 0 }.work(),
+    );
     if !world.plan.is_fault_free {
         tasks.spawn(0, disturb_masters(world.clone()));
         tasks.spawn(0, disturb_mounts(world.clone()));
     }
-    tasks.run(world.plan.length);
+    tasks.run(world.plan.ends_at);
 }
 
 fn mkdir(path: Vec<u8>) -> Mutation {
@@ -68,7 +71,7 @@ async fn disturb_masters(world: Rc<World>) {
 async fn disturb_mounts(world: Rc<World>) {
     loop {
         world.tasks.sleep_ms(world.tasks.random(50..1500)).await;
-        let process = MOUNTS + world.tasks.random(0..world.plan.mounts);
+        let process = FIRST_MOUNT_PID + world.tasks.random(0..world.plan.mount_count);
         let until = world.tasks.now() + Span::from_ms(world.tasks.random(5..1200));
         let is_stopped = world.tasks.chance(0.5);
         world.add_trace(|| {
@@ -87,7 +90,7 @@ struct UncachedClient {
     world: Rc<World>,
     requests: RequestCounter,
     /// The number of the last batch of changes in delegated directories.
-    batch: u64,
+    last_batch: u64,
 }
 
 impl UncachedClient {
@@ -117,12 +120,12 @@ impl UncachedClient {
 
     async fn change(&mut self, mutation: Mutation) -> Option<MasterReply> {
         let request = self.requests.begin();
-        let change = |world: Rc<World>| world.change(None, request, request.seq, mutation.clone());
+        let change = |world: Rc<World>| world.serve_change(None, request, request.seq, mutation.clone());
         let done = self.world.send_request(Span::from_ms(2000), change).await;
         self.requests.end(request);
         let reply = done?.reply;
-        let position = self.world.positions.borrow().get(&request).copied();
-        self.world.seen.set(self.world.seen.get().max(position?));
+        let position = self.world.log_positions.borrow().get(&request).copied();
+        self.world.seen_position.set(self.world.seen_position.get().max(position?));
         Some(reply)
     }
 
@@ -147,8 +150,8 @@ impl UncachedClient {
             let (node, mode, owner) = (NewNode::Directory, 0o755, Owner { uid: 0, gid: 0 });
             let kind = ChangeKind::Make { inode, place, node, mode, owner };
             let changes = vec![Change { time_ns: world.tasks.now().0 as i64, kind }];
-            self.batch += 1;
-            let batch = DelegationRequest::Batch { holder: HOLDER, number: self.batch, changes };
+            self.last_batch += 1;
+            let batch = DelegationRequest::Batch { holder: HOLDER, number: self.last_batch, changes };
             while self.change(request(batch.clone())).await.is_none() {}
         }
         loop {
@@ -167,7 +170,7 @@ impl UncachedClient {
 
 struct Program {
     mount: Rc<Mount>,
-    known: Vec<FileId>,
+    directories: Vec<FileId>,
 }
 
 impl Program {
@@ -175,35 +178,35 @@ impl Program {
         let world = self.mount.world.clone();
         loop {
             let is_idle = world.tasks.chance(0.02);
-            let pause = if is_idle { 2500 } else { world.plan.pause_ms };
+            let pause = if is_idle { 2500 } else { world.plan.pause_ms_max };
             world.tasks.sleep(Span(world.tasks.random(1000..pause * 1_000_000))).await;
             self.step().await;
         }
     }
 
-    fn place(&self) -> NameIn {
+    fn random_name(&self) -> NameIn {
         let tasks = &self.mount.world.tasks;
-        let directory = self.known[tasks.random(0..self.known.len() as u64) as usize];
+        let directory = self.directories[tasks.random(0..self.directories.len() as u64) as usize];
         (directory, NAMES[tasks.random(0..4) as usize].to_vec())
     }
 
     async fn step(&mut self) {
-        let (tasks, place) = (&self.mount.world.tasks, self.place());
+        let (tasks, place) = (&self.mount.world.tasks, self.random_name());
         let only = ExpectedKind::Anything;
         match tasks.random(0..40) {
             0..20 => {
-                let call = self.mount.world.call();
+                let call = self.mount.world.begin_call();
                 if let Some(inode) = self.resolve(call, &place, false).await {
                     let attr = self.attr(call, inode).await;
                     let is_directory = attr.is_some_and(|attr| attr.kind == FileKind::Directory);
-                    if is_directory && !self.known.contains(&inode) {
-                        self.known.truncate(DIRECTORIES_MAX - 1);
-                        self.known.push(inode);
+                    if is_directory && !self.directories.contains(&inode) {
+                        self.directories.truncate(DIRECTORIES_MAX - 1);
+                        self.directories.push(inode);
                     }
                 }
             }
             20..23 => {
-                self.attr(self.mount.world.call(), place.0).await;
+                self.attr(self.mount.world.begin_call(), place.0).await;
                 self.list(place.0).await;
             }
             23..27 => {
@@ -217,8 +220,8 @@ impl Program {
                     Mutation::Unlink { path: entry_path(place.0, &place.1), recursive: false, only };
                 self.remove(place, mutation).await;
             }
-            33..37 => self.rename(place, self.place()).await,
-            37 => self.link(place, self.place()).await,
+            33..37 => self.rename(place, self.random_name()).await,
+            37 => self.link(place, self.random_name()).await,
             _ => self.set_mode(place).await,
         }
     }
@@ -226,13 +229,13 @@ impl Program {
     // --- calls that read -------------------------------------------------------------------------
 
     /// Looks up a name, as `fuse_dentry_revalidate` and `fuse_lookup` do.
-    async fn resolve(&self, call: Call, place: &NameIn, is_locked: bool) -> Option<FileId> {
+    async fn resolve(&self, call: ReadCall, place: &NameIn, is_locked: bool) -> Option<FileId> {
         let (mount, world) = (&self.mount, &self.mount.world);
         let inode = loop {
             let known = mount.kernel.names.borrow().get(place).copied();
             match known {
-                Some(known) if known.until > mount.now() => {
-                    world.count(|done| done.by_kernel += 1);
+                Some(known) if known.valid_until > mount.now() => {
+                    world.update_stats(|done| done.kernel_hits += 1);
                     break known.inode;
                 }
                 // A positive entry is revalidated without the directory lock.
@@ -241,7 +244,7 @@ impl Program {
                     let is_same = attr.is_some_and(|attr| attr.file == before);
                     let mut names = mount.kernel.names.borrow_mut();
                     match names.get_mut(place).filter(|known| known.id == id) {
-                        Some(known) if is_same => known.until = until,
+                        Some(known) if is_same => known.valid_until = until,
                         Some(_) => _ = names.remove(place),
                         // Invalidated meanwhile: only this call may use the reply.
                         None => {}
@@ -255,12 +258,12 @@ impl Program {
                         mount.kernel.lock(world, place.0, false, Time::NEVER).await;
                     }
                     let known = mount.kernel.names.borrow().get(place).copied();
-                    let inode = match known.filter(|known| known.until > mount.now()) {
+                    let inode = match known.filter(|known| known.valid_until > mount.now()) {
                         Some(known) => known.inode,
                         None => {
                             let (attr, until) = self.look_up(place).await;
                             let inode = attr.map(|attr| attr.file);
-                            self.add(place, inode, until);
+                            self.add_dentry(place, inode, until);
                             inode
                         }
                     };
@@ -271,7 +274,7 @@ impl Program {
                 }
             }
         };
-        world.count(|done| done.reads += 1);
+        world.update_stats(|done| done.reads += 1);
         let by = format!("mount {}", mount.process);
         world.check_name(call, &mount.own_changes_since(call.began), place.0, &place.1, inode, &by);
         inode
@@ -279,7 +282,7 @@ impl Program {
 
     /// A listing from the cache must be as new as a lookup of each name.
     async fn list(&self, directory: FileId) {
-        let (mount, call) = (&self.mount, self.mount.world.call());
+        let (mount, call) = (&self.mount, self.mount.world.begin_call());
         let Some(entries) = mount.list(directory).await else { return };
         let (own, by) =
             (mount.own_changes_since(call.began), format!("the listing of mount {}", mount.process));
@@ -289,42 +292,42 @@ impl Program {
         }
     }
 
-    fn add(&self, place: &NameIn, inode: Option<FileId>, until: Time) {
-        let new = Dentry { inode, until, id: self.mount.world.tasks.number() };
+    fn add_dentry(&self, place: &NameIn, inode: Option<FileId>, until: Time) {
+        let new = Dentry { inode, valid_until: until, id: self.mount.world.tasks.unique_id() };
         self.mount.kernel.names.borrow_mut().insert(place.clone(), new);
     }
 
     /// Sends a lookup to the mount. Returns the attributes and the entry's expiry time.
     async fn look_up(&self, place: &NameIn) -> (Option<Attr>, Time) {
         let mount = &self.mount;
-        let requested = mount.world.tasks.number();
+        let requested = mount.world.tasks.unique_id();
         let (attr, times) = mount.look_up(place).await;
-        mount.pause().await;
+        mount.maybe_stall().await;
         if let Some(attr) = &attr {
             mount.kernel.cache_attr(attr, mount.now() + times.attr, requested);
         }
         (attr, mount.now() + times.name)
     }
 
-    async fn attr(&self, call: Call, inode: FileId) -> Option<Attr> {
+    async fn attr(&self, call: ReadCall, inode: FileId) -> Option<Attr> {
         let (mount, world) = (&self.mount, &self.mount.world);
         let known = mount.kernel.inodes.borrow_mut().entry(inode).or_default().clone();
-        let attr = match known.attr.filter(|_| known.until > mount.now()) {
+        let attr = match known.attr.filter(|_| known.valid_until > mount.now()) {
             Some(attr) => {
-                world.count(|done| done.by_kernel += 1);
+                world.update_stats(|done| done.kernel_hits += 1);
                 Some(attr)
             }
             None => {
-                let requested = world.tasks.number();
+                let requested = world.tasks.unique_id();
                 let (attr, times) = mount.attr(inode).await;
-                mount.pause().await;
+                mount.maybe_stall().await;
                 if let Some(attr) = &attr {
                     mount.kernel.cache_attr(attr, mount.now() + times.attr, requested);
                 }
                 attr
             }
         };
-        world.count(|done| done.reads += 1);
+        world.update_stats(|done| done.reads += 1);
         let by = format!("mount {}", mount.process);
         world.check_attr(call, &mount.own_changes_since(call.began), inode, attr.as_ref(), &by);
         attr
@@ -348,20 +351,20 @@ impl Program {
             mount.kernel.invalidate_attr(world, inode);
         }
         let answer = answer.filter(|(reply, _)| !matches!(reply, MasterReply::Refused { .. }));
-        world.count(|done| done.changes += u64::from(answer.is_some()));
+        world.update_stats(|done| done.changes += u64::from(answer.is_some()));
         answer
     }
 
     async fn make(&self, place: NameIn, mutation: Mutation) {
         let (mount, world) = (&self.mount, &self.mount.world);
-        let call = world.call();
+        let call = world.begin_call();
         mount.kernel.lock(world, place.0, true, Time::NEVER).await;
         if self.resolve(call, &place, true).await.is_none() {
             let then = DentryUpdate::Adds(place.clone());
             mount.kernel.names.borrow_mut().remove(&place);
             if let Some((reply, times)) = self.change(mutation, vec![place.clone()], vec![], then).await {
                 let now = mount.now();
-                self.add(&place, inode_of(&reply), now + times.name);
+                self.add_dentry(&place, inode_of(&reply), now + times.name);
                 if let MasterReply::Attr(attr) = &reply {
                     mount.kernel.cache_attr(attr, now + times.attr, u64::MAX);
                 }
@@ -372,7 +375,7 @@ impl Program {
 
     async fn remove(&self, place: NameIn, mutation: Mutation) {
         let (mount, world) = (&self.mount, &self.mount.world);
-        let call = world.call();
+        let call = world.begin_call();
         mount.kernel.lock(world, place.0, true, Time::NEVER).await;
         if let Some(inode) = self.resolve(call, &place, true).await
             && self.change(mutation, vec![place.clone()], vec![inode], DentryUpdate::Nothing).await.is_some()
@@ -384,7 +387,7 @@ impl Program {
 
     async fn rename(&self, from: NameIn, to: NameIn) {
         let (mount, world) = (&self.mount, &self.mount.world);
-        let call = world.call();
+        let call = world.begin_call();
         let mut locks = vec![from.0.min(to.0)];
         if from.0 != to.0 {
             locks = vec![RENAME_LOCK, from.0.min(to.0), from.0.max(to.0)];
@@ -414,7 +417,7 @@ impl Program {
 
     async fn link(&self, from: NameIn, to: NameIn) {
         let (mount, world) = (&self.mount, &self.mount.world);
-        let call = world.call();
+        let call = world.begin_call();
         let Some(inode) = self.resolve(call, &from, false).await else { return };
         mount.kernel.lock(world, to.0, true, Time::NEVER).await;
         if self.resolve(call, &to, true).await.is_none() {
@@ -423,7 +426,7 @@ impl Program {
             let answer =
                 self.change(mutation, vec![to.clone()], vec![inode], DentryUpdate::Adds(to.clone())).await;
             if let Some((_, times)) = answer {
-                self.add(&to, Some(inode), mount.now() + times.name);
+                self.add_dentry(&to, Some(inode), mount.now() + times.name);
             }
         }
         mount.kernel.unlock(to.0);
@@ -431,7 +434,7 @@ impl Program {
 
     async fn set_mode(&self, place: NameIn) {
         let (mount, world) = (&self.mount, &self.mount.world);
-        let Some(inode) = self.resolve(world.call(), &place, false).await else { return };
+        let Some(inode) = self.resolve(world.begin_call(), &place, false).await else { return };
         let mode = Some(0o700 + world.tasks.random(0..64) as u32);
         let (atime, mtime) = (SetTime::Keep, SetTime::Keep);
         let path = inode_path(inode);

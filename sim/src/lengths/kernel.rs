@@ -19,7 +19,7 @@ struct Page {
 pub struct Kernel {
     length: Cell<u64>,
     /// Version of the cached attributes. A reply is ignored if the version has changed since its request.
-    events: Cell<u64>,
+    attr_version: Cell<u64>,
     has_attributes: Cell<bool>,
     /// The lock of the inode, which writes and changes of attributes hold.
     is_locked: Cell<bool>,
@@ -34,7 +34,7 @@ impl Kernel {
     pub fn new(length: u64) -> Kernel {
         Kernel {
             length: Cell::new(length),
-            events: Cell::new(0),
+            attr_version: Cell::new(0),
             has_attributes: Cell::new(false),
             is_locked: Cell::new(false),
             pages: RefCell::default(),
@@ -50,7 +50,7 @@ impl Kernel {
     }
 
     pub fn drop_attributes(&self) {
-        self.events.set(self.events.get() + 1);
+        self.attr_version.set(self.attr_version.get() + 1);
         self.has_attributes.set(false);
     }
 
@@ -59,12 +59,12 @@ impl Kernel {
         self.drop_attributes();
     }
 
-    fn is_free(&self, index: u64) -> bool {
+    fn is_page_unlocked(&self, index: u64) -> bool {
         self.pages.borrow().get(&index).is_none_or(|page| !page.is_locked)
     }
 
     /// Applies the attributes of a reply. Returns whether the length has changed.
-    fn take(&self, answer: Answer) -> bool {
+    fn apply_attributes(&self, answer: Answer) -> bool {
         self.drop_attributes();
         self.has_attributes.set(answer.may_keep);
         let (last, within) = page_and_offset(answer.length);
@@ -85,20 +85,20 @@ impl World {
         let indexes: Vec<u64> =
             self.kernel.pages.borrow().range(page_and_offset(from).0..).map(|(at, _)| *at).collect();
         for index in indexes {
-            self.wait_until(|| self.kernel.is_free(index)).await;
+            self.wait_until(|| self.kernel.is_page_unlocked(index)).await;
             let page = self.kernel.pages.borrow_mut().remove(&index).unwrap_or_default();
             for within in page.dirty {
-                self.change(|data| data[index as usize * PAGE + within] = page.bytes[within]);
+                self.change_file(|data| data[index as usize * PAGE + within] = page.bytes[within]);
             }
         }
     }
 
-    pub async fn store(&self, offset: u64, byte: u8) {
+    pub async fn store_byte(&self, offset: u64, byte: u8) {
         if offset >= self.kernel.length() {
             self.kernel.extend_to(offset + 1);
         }
         let (index, within) = page_and_offset(offset);
-        self.wait_until(|| self.kernel.is_free(index)).await;
+        self.wait_until(|| self.kernel.is_page_unlocked(index)).await;
         self.kernel.pages.borrow_mut().entry(index).and_modify(|page| page.bytes[within] = byte);
     }
 
@@ -107,11 +107,11 @@ impl World {
     /// Requests attributes, and returns the file length in them. If the length has changed, the kernel then
     /// invalidates its pages.
     async fn refresh_attributes(&self, answer: impl Future<Output = Answer>) -> u64 {
-        let events = self.kernel.events.get();
+        let events = self.kernel.attr_version.get();
         self.delay().await;
         let answer = answer.await;
         self.delay().await;
-        if events == self.kernel.events.get() && self.kernel.take(answer) {
+        if events == self.kernel.attr_version.get() && self.kernel.apply_attributes(answer) {
             self.delay().await;
             self.drop_pages(0).await;
         }
@@ -134,7 +134,7 @@ impl World {
 
     pub async fn set_mode(&self) {
         self.wait_until(|| !self.kernel.is_locked()).await;
-        if self.kernel.take(self.on_setattr()) {
+        if self.kernel.apply_attributes(self.on_setattr()) {
             self.delay().await;
             self.drop_pages(0).await;
         }
@@ -146,10 +146,10 @@ impl World {
         if offset >= kernel.length() {
             return None;
         }
-        self.wait_until(|| kernel.is_free(index)).await;
+        self.wait_until(|| kernel.is_page_unlocked(index)).await;
         if !kernel.pages.borrow().contains_key(&index) {
             kernel.pages.borrow_mut().insert(index, Page { is_locked: true, ..Page::default() });
-            let (events, start) = (kernel.events.get(), index * PAGE as u64);
+            let (events, start) = (kernel.attr_version.get(), index * PAGE as u64);
             self.delay().await;
             let data = self.on_read(start).await;
             self.delay().await;
@@ -157,7 +157,7 @@ impl World {
             page.bytes[..data.len()].copy_from_slice(&data);
             kernel.pages.borrow_mut().insert(index, page);
             let end = start + data.len() as u64;
-            if data.len() < PAGE && end < kernel.length() && events == kernel.events.get() {
+            if data.len() < PAGE && end < kernel.length() && events == kernel.attr_version.get() {
                 kernel.length.set(end);
             }
         }
@@ -181,7 +181,7 @@ impl World {
         kernel.is_locked.set(true);
         let offset = offset.unwrap_or(kernel.length());
         let (index, within) = page_and_offset(offset);
-        self.wait_until(|| kernel.is_free(index)).await;
+        self.wait_until(|| kernel.is_page_unlocked(index)).await;
         let has_page_locked = {
             let mut pages = kernel.pages.borrow_mut();
             let page = pages.entry(index).or_insert(Page { is_locked: true, ..Page::default() });

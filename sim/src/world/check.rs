@@ -10,15 +10,15 @@ use common::{ChunkHandle, Code, Span, StoreId};
 use std::collections::BTreeMap;
 
 /// Maximum number of changes to a chunk's replicas while it is checked.
-const MEMBERS_CHANGE_MAX: u32 = 10;
+const REPLICA_CHANGES_MAX: u32 = 10;
 /// The connection of the checker.
-pub(super) const CHECKER: u64 = u64::MAX;
+pub(super) const CHECKER_CONN: u64 = u64::MAX;
 /// Request ids of the checker: a read, and a `Stat` that only makes the store activate the chunk.
-const READ: u64 = 1;
-const POKE: u64 = 0;
+const READ_REQUEST_ID: u64 = 1;
+const STAT_REQUEST_ID: u64 = 0;
 const RETRY_INTERVAL: Span = Span::from_ms(5);
 /// Maximum time for a read when the cluster is at rest.
-const READ_LIMIT: Span = Span::from_ms(20_000);
+const READ_TIMEOUT: Span = Span::from_ms(20_000);
 
 impl World {
     /// The whole chunk as one replica serves it, or its refusal.
@@ -34,7 +34,7 @@ impl World {
     }
 
     fn read_part(&mut self, handle: ChunkHandle, store: StoreId, offset: u64) -> Result<Vec<u8>, Code> {
-        let deadline = self.now + READ_LIMIT;
+        let deadline = self.now + READ_TIMEOUT;
         let mut refused = None;
         while self.now < deadline {
             let config = self.config(handle);
@@ -49,19 +49,21 @@ impl World {
             }
             self.checker_reply = None;
             let read = ClientChunk::Read { handle, offset, len, stale: false };
-            self.send_as_checker(handle, store, READ, read);
+            self.send_as_checker(handle, store, READ_REQUEST_ID, read);
             while self.checker_reply.is_none() && self.now < deadline {
-                self.next();
+                self.run_next_event();
             }
             match self.checker_reply.take() {
-                Some(Err(code)) if matches!(retry_action(code), RetryAction::Refresh | RetryAction::Wait) => {
+                Some(Err(code))
+                    if matches!(retry_action(code), RetryAction::RefreshConfig | RetryAction::Wait) =>
+                {
                     refused = Some(code);
                     // Like a client that wants to write, this makes a restarted primary take over its chunk.
                     let primary = self.config(handle).primary;
-                    self.send_as_checker(handle, primary, POKE, ClientChunk::Stat { handle });
+                    self.send_as_checker(handle, primary, STAT_REQUEST_ID, ClientChunk::Stat { handle });
                     let again = self.now + RETRY_INTERVAL;
                     while self.now < again {
-                        self.next();
+                        self.run_next_event();
                     }
                 }
                 Some(done) => return done,
@@ -73,12 +75,15 @@ impl World {
 
     fn send_as_checker(&mut self, handle: ChunkHandle, store: StoreId, request: u64, msg: ClientChunk) {
         let epoch = self.config(handle).epoch;
-        let n = self.index(store);
-        self.step(n, Input::Client { conn: CHECKER, request, epoch, snapshot: 0, msg, data: Bytes::new() });
+        let n = self.store_index(store);
+        self.step(
+            n,
+            Input::Client { conn: CHECKER_CONN, request, epoch, snapshot: 0, msg, data: Bytes::new() },
+        );
     }
 
     pub(super) fn on_checker_reply(&mut self, request: u64, msg: ClientChunkReply, data: Vec<Bytes>) {
-        if request != READ {
+        if request != READ_REQUEST_ID {
             return;
         }
         self.checker_reply = match msg {
@@ -103,7 +108,7 @@ impl World {
         for handle in self.handles.clone() {
             match self.is_lost(handle) {
                 true => self.check_lost(handle),
-                false if self.is_dropped(handle) => {}
+                false if self.is_truncated_away(handle) => {}
                 false => self.check_chunk(handle),
             }
         }
@@ -125,15 +130,15 @@ impl World {
         let lost = self.servers.iter().filter(|s| s.lost).count();
         let least = MIN_REPLICAS.min(self.plan.options.replicas as usize);
         assert!(lost >= least, "{handle} is lost with {lost} stores");
-        let said = self.masters.state.remaining_without(members[0]).expect("it is known").loss.items;
+        let said = self.masters.state.impact_of_losing(members[0]).expect("it is known").loss.items;
         assert!(said.iter().any(|i| i.handle == handle), "the masters do not report {handle} as lost");
-        self.stats.lost += 1;
+        self.stats.lost_chunks += 1;
     }
 
     /// The data that all replicas of a chunk serve, up to the end of the file. A replica that lags behind may
     /// still be replaced. Then the new replicas are read.
-    pub(super) fn read_all(&mut self, handle: ChunkHandle, left: u64) -> Vec<u8> {
-        for _ in 0..MEMBERS_CHANGE_MAX {
+    pub(super) fn read_replicas(&mut self, handle: ChunkHandle, left: u64) -> Vec<u8> {
+        for _ in 0..REPLICA_CHANGES_MAX {
             self.run();
             let (members, code) = (self.config(handle).members, self.config(handle).code());
             let live: Vec<_> = members.iter().copied().filter(|m| !self.is_store_lost(*m)).collect();
@@ -178,7 +183,7 @@ impl World {
 
     fn check_chunk(&mut self, handle: ChunkHandle) {
         let left = self.length_in_file(handle, self.now);
-        let first = self.read_all(handle, left);
+        let first = self.read_replicas(handle, left);
         assert!(left == u64::MAX || first.len() as u64 == left, "{handle} has less than its file");
         let acked = self.acked_in(handle);
         for pair in acked.windows(2) {

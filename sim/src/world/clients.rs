@@ -15,7 +15,7 @@ use rand::RngExt;
 use std::ops::Range;
 
 /// Probability that a message of a writer arrives late.
-const LATE_CHANCE: f64 = 0.01;
+const LATE_WRITE_CHANCE: f64 = 0.01;
 /// Time within which a client retries if the chunk has too many clients to keep all their replies.
 const RETRY_WINDOW: Span = Span::from_ms(1000);
 /// Overwrites begin below this offset. The range is small, so that most bytes are overwritten many times.
@@ -23,23 +23,23 @@ const OVERWRITE_OFFSET_MAX: u64 = 100_000;
 
 /// A read of one byte whose write was acknowledged before the read began.
 pub(super) struct PendingRead {
-    at: u64,
-    byte: u8,
+    offset: u64,
+    expected_byte: u8,
     handle: ChunkHandle,
-    member: StoreId,
+    replica: StoreId,
 }
 
 impl World {
-    pub(super) fn client(&mut self, c: usize) {
+    pub(super) fn step_writer(&mut self, c: usize) {
         const RETRY_TIMEOUT: Span = Span::from_ms(80);
         if self.writers[c].pending.is_none() {
-            if self.writers[c].left == 0 {
+            if self.writers[c].writes_left == 0 {
                 return;
             }
             if self.now < self.writers[c].idle_until {
                 return;
             }
-            self.writers[c].left -= 1;
+            self.writers[c].writes_left -= 1;
             self.writers[c].seq += 1;
             let len = match (self.rng.random_range(0..4), self.plan.options.small) {
                 (0, _) => self.rng.random_range(1..200),
@@ -54,7 +54,7 @@ impl World {
                 let n = self.rng.random_range(0..self.handles.len());
                 self.writers[c].config = self.cached_configs[n].clone();
             }
-            let filled = self.first_write(c);
+            let filled = self.first_write_length(c);
             let mut data = vec![0u8; filled.unwrap_or(len)];
             self.rng.fill(&mut data[..]);
             let offset = (!self.plan.options.append)
@@ -66,7 +66,7 @@ impl World {
                 self.retry_write(c);
             }
         }
-        self.schedule(self.now + RETRY_TIMEOUT, Event::Client { client: c });
+        self.schedule(self.now + RETRY_TIMEOUT, Event::WriterStep { client: c });
     }
 
     /// Begins a write under the writer's current request number.
@@ -77,14 +77,14 @@ impl World {
             request: RequestId { client, seq },
             offset,
             data,
-            push_left: vec![],
+            unstaged_pieces: vec![],
             pushed: inline,
             primary_only: false,
             sent_at: self.now,
             begun_at: self.now,
             known_snapshot: self.writers[c].known_snapshot,
         });
-        self.send(c);
+        self.send_write(c);
     }
 
     /// Asks the masters for the configuration of the chunk, and repeats the request.
@@ -103,10 +103,10 @@ impl World {
         {
             pending.primary_only = true;
         }
-        self.send(c);
+        self.send_write(c);
     }
 
-    fn send(&mut self, c: usize) {
+    fn send_write(&mut self, c: usize) {
         let config = self.writers[c].config.clone();
         let now = self.now;
         let pending =
@@ -117,7 +117,7 @@ impl World {
         if !pushed {
             let chain: Vec<StoreId> =
                 if primary_only { vec![config.primary] } else { config.members.clone() };
-            pending.push_left = (0..data.len().div_ceil(PIECE_BYTES_MAX) as u16).collect();
+            pending.unstaged_pieces = (0..data.len().div_ceil(PIECE_BYTES_MAX) as u16).collect();
             for index in 0..data.len().div_ceil(PIECE_BYTES_MAX) {
                 let at = index * PIECE_BYTES_MAX;
                 let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));
@@ -134,7 +134,10 @@ impl World {
             return;
         }
         let inline_now = small
-            && self.writers[c].pending.as_ref().is_some_and(|w| w.push_left.is_empty() && !w.primary_only);
+            && self.writers[c]
+                .pending
+                .as_ref()
+                .is_some_and(|w| w.unstaged_pieces.is_empty() && !w.primary_only);
         let inline = inline_now.then(|| Piece::of(&data));
         let payload = if inline_now { data.clone() } else { Bytes::new() };
         let create = Some(config.clone());
@@ -151,12 +154,12 @@ impl World {
     }
 
     fn send_to_store(&mut self, c: usize, to: StoreId, epoch: Epoch, msg: ClientChunk, data: Bytes) {
-        let n = self.index(to);
+        let n = self.store_index(to);
         // Answers contain the number of the write. A write that was sent twice is also answered twice.
         let request = self.writers[c].seq;
         let snapshot = self.writers[c].known_snapshot;
         let input = Input::Client { conn: c as u64, request, epoch, snapshot, msg, data };
-        if self.plan.options.late_writes && self.rng.random_bool(LATE_CHANCE) {
+        if self.plan.options.late_writes && self.rng.random_bool(LATE_WRITE_CHANCE) {
             // The connection was blocked. In the meantime, the client has repeated the request and continued.
             let late = Span(self.rng.random_range(LATE_DELAY_NS));
             return self.schedule(self.now + late, self.input_event(n, input));
@@ -170,11 +173,11 @@ impl World {
         };
         match msg {
             ClientChunkReply::Staged => {
-                pending.push_left.pop();
-                if pending.push_left.is_empty() && !pending.pushed {
+                pending.unstaged_pieces.pop();
+                if pending.unstaged_pieces.is_empty() && !pending.pushed {
                     pending.pushed = true;
                     pending.primary_only = true;
-                    self.send(c);
+                    self.send_write(c);
                 }
             }
             // The answer is lost. The client retries, and must get the same answer.
@@ -192,7 +195,7 @@ impl World {
                 self.trace.push(format!("{} acked {} at {offset} {serial}", self.now.0, pending.request));
                 let handle = self.writers[c].config.handle;
                 let acked = AckedWrite {
-                    client: c,
+                    writer_index: c,
                     id: pending.request.client,
                     handle,
                     offset,
@@ -218,12 +221,12 @@ impl World {
                     // The chunk is sealed, or is being sealed.
                     Code::Sealed => is_append,
                     Code::BeyondEnd => true,
-                    Code::NoSuchChunk => self.is_dropped(handle),
+                    Code::NoSuchChunk => self.is_truncated_away(handle),
                     _ => false,
                 };
                 // A real client does not see the answer to an attempt that it has given up. The new primary may
                 // have admitted the write that the old one refuses.
-                let is_awaited = store == self.index(self.writers[c].config.primary);
+                let is_awaited = store == self.store_index(self.writers[c].config.primary);
                 if refusal.code == Code::ClientEnded && is_awaited {
                     self.on_fenced(c);
                     self.abandon_write(c);
@@ -241,8 +244,8 @@ impl World {
     fn abandon_write(&mut self, c: usize) {
         let handle = self.writers[c].config.handle;
         let write = self.writers[c].pending.take().expect("it is refused");
-        if self.is_dropped(handle) && self.length_in_file(handle, write.begun_at) > 0 {
-            self.unknown.push((handle, self.range_of(handle, &write)));
+        if self.is_truncated_away(handle) && self.length_in_file(handle, write.begun_at) > 0 {
+            self.uncertain_writes.push((handle, self.range_of(handle, &write)));
         }
         self.begin_next_write(c);
     }
@@ -250,13 +253,14 @@ impl World {
     fn begin_next_write(&mut self, c: usize) {
         self.writers[c].idle_until = self.next_write_time();
         let delay = self.link_delay();
-        self.schedule(self.writers[c].idle_until + delay, Event::Client { client: c });
+        self.schedule(self.writers[c].idle_until + delay, Event::WriterStep { client: c });
     }
 
     /// The bytes of a chunk that writes without an answer may have changed: those that were given up after a truncation,
     /// and those that can never be repeated because the chunk is lost.
-    pub(super) fn unknown_ranges(&self, handle: ChunkHandle) -> Vec<Range<usize>> {
-        let given_up = self.unknown.iter().filter(|(of, _)| *of == handle).map(|(_, range)| range.clone());
+    pub(super) fn uncertain_ranges(&self, handle: ChunkHandle) -> Vec<Range<usize>> {
+        let given_up =
+            self.uncertain_writes.iter().filter(|(of, _)| *of == handle).map(|(_, range)| range.clone());
         let stranded =
             self.writers.iter().filter(|writer| writer.config.handle == handle && self.is_lost(handle));
         given_up
@@ -295,16 +299,21 @@ impl World {
         let config = self.cached_configs[n].clone();
         let member = config.members[self.rng.random_range(0..config.members.len())];
         self.next_read += 1;
-        self.reads.insert(self.next_read, PendingRead { at, byte, handle, member });
+        self.reads
+            .insert(self.next_read, PendingRead { offset: at, expected_byte: byte, handle, replica: member });
         let conn = self.next_read;
         let msg = ClientChunk::Read { handle, offset: at, len: 1, stale: false };
         let input =
             Input::Client { conn, request: 0, epoch: config.epoch, snapshot: 0, msg, data: Bytes::new() };
-        self.send_input(self.index(member), input);
+        self.send_input(self.store_index(member), input);
     }
 
     pub(super) fn on_read_reply(&mut self, conn: u64, msg: ClientChunkReply, data: Vec<Bytes>) {
-        let Some(PendingRead { at, byte, handle, member }) = self.reads.remove(&conn) else { return };
+        let Some(PendingRead { offset: at, expected_byte: byte, handle, replica: member }) =
+            self.reads.remove(&conn)
+        else {
+            return;
+        };
         if self.length_in_file(handle, self.now) <= at {
             return;
         }

@@ -16,14 +16,14 @@ pub(super) struct ChunkClone {
     /// The original chunk, as the client saw it in the live tree or in a snapshot.
     source: ChunkHandle,
     /// How much of the chunk belonged to its file, which may have been truncated.
-    left: u64,
-    to: ChunkConfig,
+    source_length: u64,
+    target: ChunkConfig,
     /// Earliest time whose data the clone may have: when the clone, or its source snapshot, was requested.
-    since: Time,
+    earliest_state_at: Time,
     /// Latest time whose data the clone may have: when the clone, or its source snapshot, was finished.
-    until: Option<Time>,
+    latest_state_at: Option<Time>,
     /// Whether the clone was added to its file.
-    done: bool,
+    has_succeeded: bool,
     /// Whether the operation has ended, successfully or not.
     is_finished: bool,
 }
@@ -56,11 +56,18 @@ impl World {
         let begin = Mutation::BeginClone { of: source, snapshot: number, file: attr.file, at: 0 };
         // This is refused if a replica is down.
         let MasterReply::Clone { of, to } = self.mutate(begin) else { return };
-        let begun =
-            ChunkClone { source, left, to: to.clone(), since, until, done: false, is_finished: false };
+        let begun = ChunkClone {
+            source,
+            source_length: left,
+            target: to.clone(),
+            earliest_state_at: since,
+            latest_state_at: until,
+            has_succeeded: false,
+            is_finished: false,
+        };
         self.clones.push(begun);
         let (handle, number) = (of.handle, clone);
-        let n = self.index(of.primary);
+        let n = self.store_index(of.primary);
         let msg = ClientChunk::Fork { handle, to };
         let (conn, epoch, data) = (FIRST_CLONE_CONN + number, of.epoch, Bytes::new());
         let input = Input::Client { conn, request: number, epoch, snapshot: 0, msg, data };
@@ -81,7 +88,7 @@ impl World {
         match msg {
             ClientChunkReply::Forked { length } => {
                 // Like `client/src/layout/clones.rs`: a truncated file may have less data than its chunk.
-                let left = self.clones[number as usize].left;
+                let left = self.clones[number as usize].source_length;
                 self.end_clone(number, Some(length).filter(|length| left == u64::MAX || *length == left))
             }
             ClientChunkReply::Refused(_) => self.end_clone(number, None),
@@ -103,11 +110,11 @@ impl World {
         if clone.is_finished {
             return;
         }
-        let reply = self.mutate(Mutation::EndClone { to: clone.to.handle, length });
+        let reply = self.mutate(Mutation::EndClone { to: clone.target.handle, length });
         let now = self.now;
         let clone = &mut self.clones[number as usize];
-        (clone.is_finished, clone.done) = (true, matches!(reply, MasterReply::Chunk(_)));
-        clone.until.get_or_insert(now);
+        (clone.is_finished, clone.has_succeeded) = (true, matches!(reply, MasterReply::Chunk(_)));
+        clone.latest_state_at.get_or_insert(now);
     }
 
     /// An existing snapshot: its number, and when it was requested and finished.
@@ -116,13 +123,13 @@ impl World {
             return None;
         }
         let there: Vec<_> =
-            self.taken.iter().filter_map(|t| Some((t.number, t.requested_at, t.finished_at?))).collect();
+            self.snapshots.iter().filter_map(|t| Some((t.number, t.requested_at, t.finished_at?))).collect();
         (!there.is_empty()).then(|| there[self.rng.random_range(0..there.len())])
     }
 
     /// All chunks that were created as clones and added to files.
-    pub(super) fn cloned(&self) -> Vec<ChunkHandle> {
-        self.clones.iter().filter(|c| c.done).map(|c| c.to.handle).collect()
+    pub(super) fn cloned_chunks(&self) -> Vec<ChunkHandle> {
+        self.clones.iter().filter(|c| c.has_succeeded).map(|c| c.target.handle).collect()
     }
 
     pub(super) fn clones_are_over(&self) -> bool {
@@ -133,20 +140,20 @@ impl World {
     /// the snapshot.
     pub fn check_clones(&mut self) {
         for clone in self.clones.clone() {
-            let (of, to) = (clone.source, clone.to.handle);
-            if !clone.done || self.is_lost(to) {
+            let (of, to) = (clone.source, clone.target.handle);
+            if !clone.has_succeeded || self.is_lost(to) {
                 continue;
             }
-            let until = clone.until.expect("a finished clone has an end");
+            let until = clone.latest_state_at.expect("a finished clone has an end");
             let what = format!("the clone {to} of {of}");
-            let bytes = self.read_all(to, u64::MAX);
-            let lefts = self.lengths_in_file(of, clone.since, until);
+            let bytes = self.read_replicas(to, u64::MAX);
+            let lefts = self.lengths_in_file(of, clone.earliest_state_at, until);
             let first = lefts.iter().find_map(|left| self.serials_matching(of, &bytes, *left));
             let upto =
                 first.unwrap_or_else(|| panic!("{what}: the original never had these {} bytes", bytes.len()));
             for a in self.acked.iter().filter(|a| a.handle == of) {
                 let what = format!("{what} and the write {}", a.serial);
-                if a.acked_at < clone.since {
+                if a.acked_at < clone.earliest_state_at {
                     assert!(
                         a.serial <= upto.1,
                         "{what}: it was acknowledged before the request, and is missing"
@@ -156,35 +163,39 @@ impl World {
                     assert!(a.serial > upto.0, "{what}: it was begun after the answer, and is included");
                 }
             }
-            self.stats.clones = self.stats.clones.max(self.cloned().len() as u64);
+            self.stats.clones = self.stats.clones.max(self.cloned_chunks().len() as u64);
         }
     }
 
     /// Checks that writes to a clone do not change the original.
     pub fn write_to_clones(&mut self) {
         for clone in self.clones.clone() {
-            let (of, to) = (clone.source, clone.to.handle);
-            if !clone.done || self.is_without_file(of) || self.is_lost(to) || self.plan.options.append {
+            let (of, to) = (clone.source, clone.target.handle);
+            if !clone.has_succeeded
+                || self.is_without_file(of)
+                || self.is_lost(to)
+                || self.plan.options.append
+            {
                 continue;
             }
             let left = self.length_in_file(of, self.now);
-            let (other, mut model) = (self.read_all(of, left), self.read_all(to, u64::MAX));
+            let (other, mut model) = (self.read_replicas(of, left), self.read_replicas(to, u64::MAX));
             let len = model.len().min(FINAL_WRITE_BYTES);
             let mut data = vec![0; len];
             self.rng.fill(&mut data[..]);
             let offset = self.rng.random_range(0..=model.len() - len);
             model[offset..offset + len].copy_from_slice(&data);
             let config = self.config(to);
-            self.writers[0] = Writer { config, pending: None, left: 0, ..self.writers[0].clone() };
+            self.writers[0] = Writer { config, pending: None, writes_left: 0, ..self.writers[0].clone() };
             self.writers[0].seq += 1;
-            if self.masters.state.locks().fences().stopping(self.writers[0].id).is_some() {
+            if self.masters.state.locks().fences().covering(self.writers[0].id).is_some() {
                 self.on_fenced(0);
             }
             self.begin_write(0, Some(offset as u64), data.into());
-            self.schedule_soon(Event::Client { client: 0 });
+            self.schedule_soon(Event::WriterStep { client: 0 });
             self.run_until("a write to a clone", |world| world.writers[0].pending.is_none());
-            assert!(self.read_all(to, u64::MAX) == model, "{to} does not have what was written to it");
-            assert!(self.read_all(of, left) == other, "{of} has what was written to its clone {to}");
+            assert!(self.read_replicas(to, u64::MAX) == model, "{to} does not have what was written to it");
+            assert!(self.read_replicas(of, left) == other, "{of} has what was written to its clone {to}");
         }
     }
 }

@@ -10,7 +10,7 @@ use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Stores report a corrupt copy every 500 ms. After this long without a report, the copy was replaced.
-const REPORTED_WITHIN: Span = Span::from_ms(5000);
+const REPORT_EXPIRY: Span = Span::from_ms(5000);
 
 /// When stores last reported their copies of a chunk as corrupt, as the leading master remembers it.
 #[derive(Default)]
@@ -22,9 +22,9 @@ impl CorruptCopies {
     }
 
     /// The stores that report their copies of a chunk as corrupt now.
-    pub fn of(&self, now: Time, handle: ChunkHandle) -> BTreeSet<StoreId> {
+    pub fn reporting_stores(&self, now: Time, handle: ChunkHandle) -> BTreeSet<StoreId> {
         let of_chunk = self.0.range((handle, StoreId(0))..=(handle, StoreId(u32::MAX)));
-        of_chunk.filter(|(_, at)| now.since(**at) < REPORTED_WITHIN).map(|((_, store), _)| *store).collect()
+        of_chunk.filter(|(_, at)| now.since(**at) < REPORT_EXPIRY).map(|((_, store), _)| *store).collect()
     }
 }
 
@@ -57,21 +57,21 @@ impl World {
         self.trace.push(format!("{} damage {handle} on {store}: {run:?}, {block}", self.now.0));
         let (segment, offset) = (run.segment, block * BLOCK_BYTES as u64);
         let disk = &mut self.servers[store].disk;
-        disk.flip(FileRef::Extents(segment), offset, bit);
+        disk.flip_bit(FileRef::Extents(segment), offset, bit);
         let bytes = disk.read(FileRef::Extents(segment), offset, BLOCK_BYTES as u32);
         self.damages.push(DamagedBlock { store, handle, segment, offset, bytes, reports: 0 });
     }
 
     /// A store reports its copy of a chunk as corrupt.
     pub(super) fn on_damage_reported(&mut self, handle: ChunkHandle, store: StoreId) {
-        let store = self.index(store);
+        let store = self.store_index(store);
         let of_copy = self.damages.iter_mut().filter(|d| (d.handle, d.store) == (handle, store));
         of_copy.for_each(|damage| damage.reports += 1);
     }
 
     /// Checks that a rejoining replica reuses no block that its store has reported as corrupt.
     pub(super) fn check_new_replica(&self, handle: ChunkHandle, store: StoreId) {
-        let store = self.index(store);
+        let store = self.store_index(store);
         let Server { node: Some(node), disk, .. } = &self.servers[store] else { return };
         let blocks = node.blocks_of(handle);
         let is_used = |damage: &&DamagedBlock| {

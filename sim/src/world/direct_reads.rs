@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 /// Time between two requests for a place on disk.
 const LOCATE_EVERY: Span = Span(7_000_000);
 /// How often each place is read, and the longest time until then, in nanoseconds.
-const READS: usize = 4;
+const READS_PER_LOCATION: usize = 4;
 const READ_DELAY_NS_MAX: u64 = 400_000_000;
 /// Number of bytes compared, enough to tell any two writes apart.
 const COMPARED_BYTES: u64 = 8;
@@ -34,14 +34,14 @@ pub(super) struct ValidityTable {
 pub(super) struct DataLocation {
     handle: ChunkHandle,
     session: SessionId,
-    stamp: u64,
-    from: u64,
+    token: u64,
+    offset: u64,
     len: u32,
     places: Vec<SegmentRange>,
 }
 
 impl ValidityTable {
-    pub fn post(&mut self, post: ValidityUpdate) {
+    pub fn apply(&mut self, post: ValidityUpdate) {
         match post {
             ValidityUpdate::Head(head) => self.head = head,
             ValidityUpdate::Slot { slot, token: stamp } => drop(self.slots.insert(slot, stamp)),
@@ -51,7 +51,7 @@ impl ValidityTable {
     fn confirms(&self, location: &DataLocation, now: Time) -> bool {
         self.head.session == location.session
             && now < self.head.until
-            && self.slots.get(&slot_of(location.handle)) == Some(&location.stamp)
+            && self.slots.get(&slot_of(location.handle)) == Some(&location.token)
     }
 }
 
@@ -61,13 +61,13 @@ impl World {
         let n = self.rng.random_range(0..self.handles.len());
         let (handle, config) = (self.handles[n], self.cached_configs[n].clone());
         let member = config.members[self.rng.random_range(0..config.members.len())];
-        let store = self.index(member);
+        let store = self.store_index(member);
         let ends = self.acked.iter().filter(|a| a.handle == handle).map(|a| a.offset + a.data.len() as u64);
         let end = ends.max().unwrap_or(1);
         let offset = self.rng.random_range(0..end);
         let conn = FIRST_LOCATE_CONN + self.next_read;
         self.next_read += 1;
-        self.locating.insert(conn, (handle, offset));
+        self.pending_locates.insert(conn, (handle, offset));
         let msg = ClientChunk::Locate { handle, offset, len: LOCATED_BYTES_MAX };
         let epoch = config.epoch;
         let input = Input::Client { conn, request: 0, epoch, snapshot: 0, msg, data: Bytes::new() };
@@ -75,11 +75,11 @@ impl World {
     }
 
     pub(super) fn on_located(&mut self, store: usize, incarnation: u64, conn: u64, msg: ClientChunkReply) {
-        let Some((handle, from)) = self.locating.remove(&conn) else { return };
+        let Some((handle, from)) = self.pending_locates.remove(&conn) else { return };
         let ClientChunkReply::Located { session, token: stamp, len, places } = msg else { return };
         assert!(places.iter().all(SegmentRange::is_sound), "{places:?}");
-        let location = DataLocation { handle, session, stamp, from, len, places };
-        for _ in 0..READS {
+        let location = DataLocation { handle, session, token: stamp, offset: from, len, places };
+        for _ in 0..READS_PER_LOCATION {
             let at = self.now + Span(self.rng.random_range(1..READ_DELAY_NS_MAX));
             self.schedule(at, Event::DirectRead { store, incarnation, location: Box::new(location.clone()) });
         }
@@ -90,15 +90,16 @@ impl World {
         let now = self.local_time(store);
         let server = &self.servers[store];
         // The outcome of writes to a chunk that is about to be deleted is unknown.
-        let is_of_use = server.validity_table.confirms(&location, now) && !self.is_dropped(location.handle);
+        let is_of_use =
+            server.validity_table.confirms(&location, now) && !self.is_truncated_away(location.handle);
         if server.incarnation != incarnation || server.node.is_none() || !is_of_use {
             return;
         }
         let inside = |a: &&AckedWrite| {
             a.handle == location.handle
                 && a.data.len() as u64 >= COMPARED_BYTES
-                && a.offset >= location.from
-                && a.offset + a.data.len() as u64 <= location.from + u64::from(location.len)
+                && a.offset >= location.offset
+                && a.offset + a.data.len() as u64 <= location.offset + u64::from(location.len)
         };
         let recent: Vec<&AckedWrite> = self.acked.iter().rev().filter(inside).take(RECENT_WRITES).collect();
         if recent.is_empty() {

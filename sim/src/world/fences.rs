@@ -2,33 +2,34 @@
 //! know that, and goes on until a store refuses it.
 
 use super::World;
-use common::fence::{WriterIds, stops};
+use common::fence::{WriterIds, fence_covers};
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{ClientId, LockRange, Lockable, Time};
 use master_core::Command;
-use master_core::leader::HolderEnd;
+use master_core::leader::EvictionStep;
 
 #[derive(Default)]
 pub(super) struct Fencing {
-    families: u64,
+    holder_count: u64,
     /// Fences of crashed workers whose successors wait for the stores.
-    awaited: Vec<ClientId>,
+    awaited_fences: Vec<ClientId>,
     /// Fences that all stores enforce, each with the time at which that was confirmed.
-    confirmed: Vec<(ClientId, Time)>,
+    enforced_fences: Vec<(ClientId, Time)>,
 }
 
 impl World {
     /// Gives a writer a fresh range of client ids, and registers it as a lock holder.
     pub(super) fn begin_locks(&mut self, writer: usize) {
-        self.fencing.families += 1;
-        let ids = WriterIds::first(self.fencing.families);
+        self.fencing.holder_count += 1;
+        let ids = WriterIds::first(self.fencing.holder_count);
         let begin = Mutation::BeginLocks { holder: ids.holder(), name: String::new() };
         assert_eq!(self.mutate(begin), MasterReply::Done);
         self.writers[writer].id = ids.id(0);
         // Each holder locks another byte of the file to which its writer began to write.
         let Some(chunk) = self.masters.state.chunk(self.handles[writer % self.handles.len()]) else { return };
         let (holder, of) = (ids.holder(), Lockable { file: chunk.file, flock: false });
-        let range = LockRange { first: self.fencing.families, last: self.fencing.families, exclusive: true };
+        let range =
+            LockRange { first: self.fencing.holder_count, last: self.fencing.holder_count, exclusive: true };
         self.mutate(Mutation::Claim { holder, of, range, patient: false });
         self.mutate(Mutation::Unclaim { holder, of, keep: [range].into_iter().collect(), recalled: false });
     }
@@ -37,7 +38,7 @@ impl World {
     pub(super) fn fence(&mut self, writer: usize, crashed: bool) {
         let ids = WriterIds::of(self.writers[writer].id);
         let fence = if crashed {
-            self.fencing.awaited.push(ids.fence());
+            self.fencing.awaited_fences.push(ids.fence());
             Mutation::Fence { last: ids.fence() }
         } else {
             Mutation::Evict { holder: ids.holder() }
@@ -49,7 +50,7 @@ impl World {
     pub(super) fn on_fenced(&mut self, writer: usize) {
         let id = self.writers[writer].id;
         let locks = self.masters.state.locks();
-        assert!(locks.fences().stopping(id).is_some(), "{id} is refused, but not fenced");
+        assert!(locks.fences().covering(id).is_some(), "{id} is refused, but not fenced");
         let ids = WriterIds::of(id);
         match locks.require_holder(ids.holder()) {
             Ok(()) => self.writers[writer].id = ids.next().id(0),
@@ -65,18 +66,18 @@ impl World {
             state
                 .locks()
                 .fences()
-                .stopping(*last)
-                .is_some_and(|fence| leader.leases.all_enforce(state, fence))
+                .covering(*last)
+                .is_some_and(|fence| leader.leases.all_enforce_fence(state, fence))
         };
         self.fencing
-            .confirmed
-            .extend(self.fencing.awaited.extract_if(.., is_enforced).map(|last| (last, self.now)));
-        for (holder, step) in leader.holders_to_end(self.now, state) {
-            if step == HolderEnd::Release {
+            .enforced_fences
+            .extend(self.fencing.awaited_fences.extract_if(.., is_enforced).map(|last| (last, self.now)));
+        for (holder, step) in leader.holders_to_evict(self.now, state) {
+            if step == EvictionStep::Release {
                 self.check_nothing_uncommitted(holder);
                 self.trace.push(format!("{} release {holder:?}", self.now.0));
                 self.apply(Command::EndLocks { holder });
-                self.fencing.confirmed.push((holder, self.now));
+                self.fencing.enforced_fences.push((holder, self.now));
             }
         }
     }
@@ -92,8 +93,9 @@ impl World {
         let is_locked =
             |handle| state.chunk(handle).is_some_and(|chunk| claimed.iter().any(|of| of.file == chunk.file));
         for server in self.servers.iter().filter(|server| server.incarnation == 1 && self.is_up(server.id)) {
-            let uncommitted = server.node.iter().flat_map(|node| node.uncommitted_fenced());
-            let late = uncommitted.filter(|(id, handle)| stops(holder, *id) && is_locked(*handle)).count();
+            let uncommitted = server.node.iter().flat_map(|node| node.pending_fenced_writers());
+            let late =
+                uncommitted.filter(|(id, handle)| fence_covers(holder, *id) && is_locked(*handle)).count();
             assert_eq!(
                 late, 0,
                 "{} has uncommitted writes of {holder:?}, whose locks are released",
@@ -104,9 +106,9 @@ impl World {
 
     /// Checks I13: no fenced write is ordered after a write that began after the fence was confirmed.
     pub(super) fn check_fences(&self) {
-        for &(fence, confirmed) in &self.fencing.confirmed {
+        for &(fence, confirmed) in &self.fencing.enforced_fences {
             let later = || self.acked.iter().filter(|write| write.begun_at > confirmed);
-            for fenced in self.acked.iter().filter(|write| stops(fence, write.id)) {
+            for fenced in self.acked.iter().filter(|write| fence_covers(fence, write.id)) {
                 let overtaken =
                     later().find(|next| next.handle == fenced.handle && next.serial <= fenced.serial);
                 assert!(

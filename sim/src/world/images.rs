@@ -3,19 +3,19 @@
 use super::{Event, World, open, register};
 use crate::disk::MemDisk;
 use chunkserver_core::Stats;
-use chunkserver_core::position::Comparison;
+use chunkserver_core::position::PositionCheck;
 use common::wire::chunk_master::StoreRequest;
 use common::{SessionId, Span};
 use master_core::{Decision, LogCommand, Reply};
 
 /// Pause before it is checked again whether a store can be set back.
-const TRY_AGAIN: Span = Span::from_ms(20);
+const RETRY_INTERVAL: Span = Span::from_ms(20);
 
 /// A point-in-time copy of a disk.
 pub(super) struct DiskImage {
     disk: MemDisk,
     /// The end position of the store's log in the image.
-    position: u64,
+    log_position: u64,
 }
 
 impl World {
@@ -26,22 +26,22 @@ impl World {
         disk.power_lost(&mut self.rng);
         let recovered =
             open(server.config.clone(), &mut disk).unwrap_or_else(|e| panic!("{}: {e}", server.id));
-        let image = Box::new(DiskImage { disk, position: Stats::of(&recovered.store).log_position });
+        let image = Box::new(DiskImage { disk, log_position: Stats::of(&recovered.store).log_position });
         self.faults_left += 1;
-        self.schedule(self.now + after, Event::SetBack { store, image });
+        self.schedule(self.now + after, Event::RollBackDisk { store, image });
     }
 
     /// Kills a store, and starts it from the image.
-    pub(super) fn set_back(&mut self, n: usize, image: Box<DiskImage>) {
+    pub(super) fn roll_back_disk(&mut self, n: usize, image: Box<DiskImage>) {
         if !self.servers[n].lost {
-            if !self.may_set_back(n, &image) {
-                return self.schedule(self.now + TRY_AGAIN, Event::SetBack { store: n, image });
+            if !self.may_roll_back(n, &image) {
+                return self.schedule(self.now + RETRY_INTERVAL, Event::RollBackDisk { store: n, image });
             }
             self.kill(n, false, false);
-            self.trace.push(format!("{} set {n} back to {}", self.now.0, image.position));
-            (self.servers[n].disk, self.servers[n].is_set_back) = (image.disk, true);
+            self.trace.push(format!("{} set {n} back to {}", self.now.0, image.log_position));
+            (self.servers[n].disk, self.servers[n].is_rolled_back) = (image.disk, true);
             self.restart(n);
-            self.servers[n].is_set_back = false;
+            self.servers[n].is_rolled_back = false;
         }
         self.faults_left -= 1;
     }
@@ -49,11 +49,11 @@ impl World {
     /// Whether a rollback now is within the fault model. Losing only writes after the last reported position
     /// is allowed only if no other store fails. The masters must also be reachable, because a simulated
     /// store, unlike a real one, answers its peers before its first lease.
-    fn may_set_back(&self, n: usize, image: &DiskImage) -> bool {
+    fn may_roll_back(&self, n: usize, image: &DiskImage) -> bool {
         let Some(position) = self.log_position(n) else { return false };
-        let recorded = self.masters.state.position_of(uuid(n));
+        let recorded = self.masters.state.log_position_of(uuid(n));
         let is_alone = self.plan.options.positions_unreported;
-        (is_alone || image.position < recorded || image.position >= position)
+        (is_alone || image.log_position < recorded || image.log_position >= position)
             && self.has_leader()
             && !self.is_cut_off_from_masters(n)
     }
@@ -72,12 +72,16 @@ impl World {
         };
         let server = &mut self.servers[n];
         let comparison = server.recorded.compare(position, &Ok(reply));
-        if comparison == Comparison::Complete {
+        if comparison == PositionCheck::Complete {
             return true;
         }
-        assert!(server.is_set_back, "{} is refused with its own disk: {position}, {comparison:?}", server.id);
-        self.stats.refused += 1;
-        self.lose(n, false, Span(0));
+        assert!(
+            server.is_rolled_back,
+            "{} is refused with its own disk: {position}, {comparison:?}",
+            server.id
+        );
+        self.stats.refused_stores += 1;
+        self.lose_store(n, false, Span(0));
         false
     }
 
@@ -92,7 +96,7 @@ impl World {
                 let nodes = config
                     .members
                     .iter()
-                    .filter_map(|store| world.servers[world.index(*store)].node.as_ref());
+                    .filter_map(|store| world.servers[world.store_index(*store)].node.as_ref());
                 let views: Vec<_> = nodes.map(|node| node.chunk_view(config.handle)).collect();
                 let committed = views.iter().flatten().map(|view| view.committed).max().unwrap_or_default();
                 views
@@ -112,7 +116,7 @@ impl World {
         if let Some(request) = server.recorded.report(server.id, session, position)
             && let Ok(Decision::Propose(command)) = state.decide(&request)
             && let Reply::Store(reply) =
-                state.apply(&LogCommand { stamp_ns: 0, wall_ns: 0, salt: 0, command })
+                state.apply(&LogCommand { log_time_ns: 0, wall_ns: 0, salt: 0, command })
         {
             server.recorded.on_reply(position, &reply);
         }

@@ -29,7 +29,7 @@ impl World {
             return;
         }
         let sent = self.local_time(n);
-        let confirmed = self.servers[n].done.clone();
+        let confirmed = self.servers[n].done_removals.clone();
         let snapshot = self.servers[n].node.as_ref().map_or(0, |node| node.snapshot());
         let fences = self.servers[n].fences.clone();
         let event = Event::Heartbeat { store: n, incarnation, session, sent, confirmed, snapshot, fences };
@@ -50,7 +50,7 @@ impl World {
 
     /// A renewal has taken effect. The next heartbeat reports it.
     pub(super) fn on_renewed(&mut self, n: usize, renewed: Renewed) {
-        (self.servers[n].done, self.servers[n].truncation_cursor) =
+        (self.servers[n].done_removals, self.servers[n].truncation_cursor) =
             (renewed.removals, renewed.truncation_cursor);
         if renewed.session == self.servers[n].session {
             self.servers[n].fences = renewed.fences;

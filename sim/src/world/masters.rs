@@ -13,10 +13,10 @@ use common::wire::chunk_master::{ReplicaRemoval, StoreHeartbeat, StoreReply, Sto
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{ChunkHandle, ClientId, Code, Epoch, Refusal, RequestId, SessionId, Span, StoreId, Time};
 use master_core::leader::{
-    Conversions, CorruptionReport, Heartbeat, Judgement, Leadership, NextRepair, Renewed, RepairTimes,
+    Conversions, CorruptionReport, Heartbeat, Judgement, Leadership, NextRepair, RenewedLease, RepairTimes,
     Repairs, ReplicaReport,
 };
-use master_core::{Answer, Command, Decision, FailureReport, LogCommand, Metadata, Reply};
+use master_core::{Answer, Command, Decision, FailureKind, LogCommand, Metadata, Reply};
 use rand::RngExt;
 
 /// Time after which a request to the masters is given up, and pause before it is repeated.
@@ -29,12 +29,12 @@ const MOVE_CHANCE: f64 = 0.002;
 const ABORT_CHANCE: f64 = 0.01;
 /// Copies are aborted at random for this long after the last fault, in milliseconds. Like all faults, that has to end: on a busy
 /// link, a chunk with many extents can take longer to copy than any attempt is allowed to last.
-const DISTURBED_FOR_MS: u64 = 20_000;
+const ABORT_PERIOD_MS: u64 = 20_000;
 /// Probability that a round of repairs replaces all stores that are down. Otherwise the masters wait for `DEAD_MS`
 /// first, which is longer than most runs.
-const DEAD_AT_ONCE: f64 = 0.3;
+const EARLY_REPAIR_CHANCE: f64 = 0.3;
 /// Pause before a chunk that could not be repaired is considered again.
-const REPAIR_AGAIN: Span = Span::from_ms(5);
+const REPAIR_RETRY_DELAY: Span = Span::from_ms(5);
 /// The client that creates the files.
 const MASTER_CLIENT: ClientId = ClientId(0xface);
 
@@ -42,8 +42,8 @@ const MASTER_CLIENT: ClientId = ClientId(0xface);
 #[derive(Default)]
 pub(super) struct Masters {
     pub state: Metadata,
-    requests: u64,
-    pub away_until: Time,
+    request_count: u64,
+    pub leaderless_until: Time,
     /// The leader's state that is not in the log.
     pub leader: Leadership,
     corrupt: CorruptCopies,
@@ -57,7 +57,7 @@ impl Masters {
     /// The first leader began long before the simulation.
     pub fn new() -> Masters {
         let mut leader = Leadership::default();
-        leader.begin_if_new(1, Time(0), 0);
+        leader.enter_term(1, Time(0), 0);
         Masters { leader, ..Masters::default() }
     }
 }
@@ -65,15 +65,15 @@ impl Masters {
 impl World {
     pub(super) fn apply(&mut self, command: Command) -> Reply {
         let salt = self.rng.random();
-        let entry = LogCommand { stamp_ns: self.now.0, wall_ns: 0, salt, command };
+        let entry = LogCommand { log_time_ns: self.now.0, wall_ns: 0, salt, command };
         let reply = self.count_jobs(&entry.command, |world| world.masters.state.apply(&entry));
         self.masters.state.check();
         reply
     }
 
     pub(super) fn mutate(&mut self, mutation: Mutation) -> MasterReply {
-        self.masters.requests += 1;
-        let seq = self.masters.requests;
+        self.masters.request_count += 1;
+        let seq = self.masters.request_count;
         let request = RequestId { client: MASTER_CLIENT, seq };
         match self.apply(Command::Mutate { request, lowest: seq, mutation }) {
             Reply::Client(reply) => reply,
@@ -99,14 +99,15 @@ impl World {
     }
 
     pub(super) fn has_leader(&self) -> bool {
-        self.now >= self.masters.away_until
+        self.now >= self.masters.leaderless_until
     }
 
     /// Leaves the masters without a leader for some time. The next leader starts without any heartbeats.
     pub(super) fn election(&mut self, ms: u64) {
-        self.masters.away_until = self.masters.away_until.max(self.now + Span::from_ms(ms));
-        let Masters { state, away_until, leader, repairs, conversions, .. } = &mut self.masters;
-        leader.begin_if_new(leader.term() + 1, *away_until, state.clock_ns());
+        self.masters.leaderless_until = self.masters.leaderless_until.max(self.now + Span::from_ms(ms));
+        let Masters { state, leaderless_until: away_until, leader, repairs, conversions, .. } =
+            &mut self.masters;
+        leader.enter_term(leader.term() + 1, *away_until, state.clock_ns());
         (*repairs, *conversions) = Default::default();
     }
 
@@ -121,9 +122,9 @@ impl World {
     }
 
     /// Adds the time for which a new primary must wait for removed replicas.
-    fn with_wait(&self, mut config: ChunkConfig) -> ChunkConfig {
+    fn with_lease_wait(&self, mut config: ChunkConfig) -> ChunkConfig {
         let Masters { state, leader, .. } = &self.masters;
-        config.wait_ms = leader.leases.wait_ms(self.now, state, config.handle);
+        config.wait_ms = leader.leases.removal_wait_ms(self.now, state, config.handle);
         config
     }
 
@@ -151,7 +152,7 @@ impl World {
         if leader.suspicions.on_registered(self.now, state, id) {
             self.apply(Command::Suspect { store: id, suspected: true });
         }
-        (self.servers[n].session, self.servers[n].done) = (session, vec![]);
+        (self.servers[n].session, self.servers[n].done_removals) = (session, vec![]);
         self.servers[n].fences = EnforcedFences::default();
         self.step(n, Input::Registered { session, next_chunk });
         if self.plan.options.inventories {
@@ -186,18 +187,18 @@ impl World {
         };
         let heartbeat = Heartbeat {
             beat,
-            heard: self.servers[n].truncation_cursor,
+            truncation_cursor: self.servers[n].truncation_cursor,
             access: None,
-            knows_strips: true,
+            supports_strips: true,
             fences: Some(fences),
         };
-        if let Some(command) = heartbeat.confirmation() {
+        if let Some(command) = heartbeat.removal_confirmation() {
             // This is refused if the lease has ended. Then it is not renewed, either.
             self.apply(command);
         }
         let Masters { state, leader, .. } = &mut self.masters;
-        let Some(Renewed { renewal, heard, truncated, jobs, fences }) =
-            leader.renew(state, self.now, &heartbeat)
+        let Some(RenewedLease { renewal, truncation_cursor: heard, truncated, jobs, fences }) =
+            leader.renew_lease(state, self.now, &heartbeat)
         else {
             return self.schedule_soon(Event::LeaseExpired { store: n, incarnation, session });
         };
@@ -220,15 +221,15 @@ impl World {
         if !self.has_leader() || self.is_cut_off_from_masters(n) {
             return self.schedule(self.now + RETRY_INTERVAL, again);
         }
-        let reply = match self.answer(self.servers[n].id, session, ask) {
-            StoreReply::Config(config) => StoreReply::Config(self.with_wait(config)),
+        let reply = match self.answer_query(self.servers[n].id, session, ask) {
+            StoreReply::Config(config) => StoreReply::Config(self.with_lease_wait(config)),
             reply => reply,
         };
         let input = ask.answer(reply, Span(0));
         if self.rng.random_bool(REPLY_LOSS_CHANCE) {
             return self.schedule(self.now + RETRY_INTERVAL, again);
         }
-        let answer = |input| Event::Step { store: n, incarnation, input: Box::new(input) };
+        let answer = |input| Event::StoreInput { store: n, incarnation, input: Box::new(input) };
         if self.plan.options.late_answers && self.rng.random_bool(LATE_REPLY_CHANCE) {
             let late = self.now + Span(self.rng.random_range(LATE_DELAY_NS));
             return if late.since(since) > REQUEST_TIMEOUT {
@@ -243,11 +244,11 @@ impl World {
     /// Handles a request that has already timed out at the store, and discards the reply.
     pub(super) fn on_abandoned_request(&mut self, n: usize, session: SessionId, ask: MasterQuery) {
         if self.has_leader() {
-            self.answer(self.servers[n].id, session, ask);
+            self.answer_query(self.servers[n].id, session, ask);
         }
     }
 
-    fn answer(&mut self, store: StoreId, session: SessionId, ask: MasterQuery) -> StoreReply {
+    fn answer_query(&mut self, store: StoreId, session: SessionId, ask: MasterQuery) -> StoreReply {
         let Masters { state, leader, .. } = &mut self.masters;
         let decision = match ask.request(store, session) {
             StoreRequest::Job { store, handle, epoch, report } => {
@@ -271,7 +272,7 @@ impl World {
                     && config.members.contains(&replica)
                 {
                     self.check_new_replica(ask.handle, replica);
-                    self.count_swap(&before, config, replica);
+                    self.count_disk_move(&before, config, replica);
                 }
                 reply
             }
@@ -280,7 +281,7 @@ impl World {
 
     /// Checks and counts moves between two disks of a server: the new replica must replace the old one at
     /// once, unless that is the primary.
-    fn count_swap(&mut self, before: &[StoreId], after: &ChunkConfig, joined: StoreId) {
+    fn count_disk_move(&mut self, before: &[StoreId], after: &ChunkConfig, joined: StoreId) {
         let is_beside =
             |other: &StoreId| *other != joined && self.server_of(*other) == self.server_of(joined);
         if self.plan.options.second_disks > 0 {
@@ -288,7 +289,7 @@ impl World {
                 !after.members.iter().any(|other| is_beside(other) && *other != after.primary),
                 "{after:?} has two replicas on the server of {joined}"
             );
-            self.stats.within_servers += u64::from(before.iter().any(is_beside));
+            self.stats.intra_server_moves += u64::from(before.iter().any(is_beside));
         }
     }
 
@@ -316,10 +317,10 @@ impl World {
     /// store may have received it since.
     fn on_missing_strip(&mut self, strip: ChunkHandle, store: StoreId) -> StoreReply {
         let Masters { state, leader, .. } = &mut self.masters;
-        let report = CorruptionReport { store, handle: strip, epoch: Epoch(0), by_itself: true };
+        let report = CorruptionReport { store, handle: strip, epoch: Epoch(0), is_self_reported: true };
         let decision = leader.on_corruption(self.now, state, report, &Default::default());
         let is_used = matches!(decision, Ok(Decision::Propose(_)));
-        let node = self.servers[self.index(store)].node.as_ref();
+        let node = self.servers[self.store_index(store)].node.as_ref();
         let lacks_it = node.is_some_and(|node| node.blocks_of(strip).is_empty());
         assert!(
             !(is_used && lacks_it) || self.plan.options.positions_unreported,
@@ -334,8 +335,8 @@ impl World {
         self.on_damage_reported(handle, store);
         let Masters { state, leader, corrupt, .. } = &mut self.masters;
         corrupt.on_report(self.now, handle, store);
-        let corrupt = corrupt.of(self.now, handle);
-        let report = CorruptionReport { store, handle, epoch, by_itself: true };
+        let corrupt = corrupt.reporting_stores(self.now, handle);
+        let report = CorruptionReport { store, handle, epoch, is_self_reported: true };
         let decision = leader.on_corruption(self.now, state, report, &corrupt);
         match self.carry_out(decision) {
             // The chunk is being moved away from the store, which keeps its replica until that is done.
@@ -348,13 +349,14 @@ impl World {
 
     fn on_failure_report(&mut self, query: MasterQuery, reporter: StoreId) -> StoreReply {
         let (epoch, suspect, what) = match query.kind {
-            QueryKind::Silent { epoch, suspect } => (epoch, suspect, FailureReport::Silent),
-            QueryKind::Slow { epoch, suspect } => (epoch, suspect, FailureReport::Slow),
+            QueryKind::Silent { epoch, suspect } => (epoch, suspect, FailureKind::Silent),
+            QueryKind::Slow { epoch, suspect } => (epoch, suspect, FailureKind::Slow),
             other => unreachable!("{other:?} is decided by the state"),
         };
-        let report = ReplicaReport { reporter, handle: query.handle, epoch, suspects: vec![suspect], what };
+        let report =
+            ReplicaReport { reporter, handle: query.handle, epoch, suspects: vec![suspect], failure: what };
         let Masters { state, leader, .. } = &mut self.masters;
-        let Judgement { suspect, decision } = leader.judge(self.now, state, &report);
+        let Judgement { new_suspects: suspect, decision } = leader.judge(self.now, state, &report);
         for store in suspect {
             self.apply(Command::Suspect { store, suspected: true });
         }
@@ -377,22 +379,22 @@ impl World {
         if !self.has_leader() {
             return;
         }
-        self.keep_state();
+        self.back_up_metadata();
         let Masters { state, leader, .. } = &mut self.masters;
         for (store, session) in leader.leases.expired(self.now, state) {
             self.trace.push(format!("{} lapse {store}", self.now.0));
             self.apply(Command::StoreDown { store, session });
         }
         let Masters { state, leader, .. } = &mut self.masters;
-        for store in leader.suspicions.ended(self.now, state) {
+        for store in leader.suspicions.stores_to_clear(self.now, state) {
             self.apply(Command::Suspect { store, suspected: false });
         }
         self.confirm_fences();
         if self.plan.options.deletions > 0 {
-            self.expire();
+            self.expire_unused();
         }
         if self.uses_erasure_coding() {
-            self.convert();
+            self.run_conversions();
         }
         self.repair();
         self.disturb_repairs();
@@ -400,7 +402,7 @@ impl World {
 
     /// One round of repairs, as the leader decides.
     fn repair(&mut self) {
-        let is_dead_at_once = self.rng.random_bool(DEAD_AT_ONCE);
+        let is_dead_at_once = self.rng.random_bool(EARLY_REPAIR_CHANCE);
         let Masters { state, repairs, .. } = &mut self.masters;
         repairs.times = RepairTimes {
             dead_after: if is_dead_at_once { Span(0) } else { Span::from_ms(DEAD_MS) },
@@ -410,11 +412,11 @@ impl World {
                 RepairTimes::default().strips_dead_after
             },
             search_every: Span(0),
-            again: REPAIR_AGAIN,
-            retry_when_busy: REPAIR_AGAIN,
+            retry_delay: REPAIR_RETRY_DELAY,
+            retry_when_busy: REPAIR_RETRY_DELAY,
             ..RepairTimes::default()
         };
-        repairs.find(self.now, self.now.0, state);
+        repairs.begin_round(self.now, self.now.0, state);
         repairs.list(self.now, state);
         let late = repairs.end_late_attempts(self.now, state);
         late.into_iter().for_each(|command| _ = self.apply(command));
@@ -422,7 +424,7 @@ impl World {
             let salt = self.rng.random();
             let Masters { state, repairs, .. } = &mut self.masters;
             match repairs.next(self.now, state, salt) {
-                NextRepair::Nothing => return,
+                NextRepair::RoundOver => return,
                 NextRepair::Skip => {}
                 NextRepair::Propose(chunk, command) => {
                     self.trace.push(format!("{} repair {command:?}", self.now.0));
@@ -437,13 +439,13 @@ impl World {
 
     /// Occasionally aborts a copy or move, or starts a move, at random.
     fn disturb_repairs(&mut self) {
-        let goes_on = self.ms() < self.plan.options.span_ms + DISTURBED_FOR_MS;
+        let goes_on = self.elapsed_ms() < self.plan.options.span_ms + ABORT_PERIOD_MS;
         for (handle, repair) in self.masters.state.repairs().collect::<Vec<_>>() {
             if self.rng.random_bool(ABORT_CHANCE) && goes_on {
                 self.apply(Command::EndRepair { handle, attempt: repair.attempt });
             }
         }
-        for (handle, _) in self.masters.state.moving().collect::<Vec<_>>() {
+        for (handle, _) in self.masters.state.moving_chunks().collect::<Vec<_>>() {
             if self.masters.state.repair(handle).is_none() && self.rng.random_bool(ABORT_CHANCE) {
                 self.apply(Command::EndMove { handle });
             }
@@ -452,7 +454,7 @@ impl World {
             return;
         }
         let forks: Vec<ChunkHandle> = self.masters.state.forks().collect();
-        for handle in self.handles.clone().into_iter().chain(forks).chain(self.cloned()) {
+        for handle in self.handles.clone().into_iter().chain(forks).chain(self.cloned_chunks()) {
             let is_healthy =
                 !self.is_deleted(handle) && !self.is_lost(handle) && !self.masters.state.needs_repair(handle);
             if is_healthy && self.rng.random_bool(MOVE_CHANCE) {

@@ -2,7 +2,7 @@
 //! else.
 //!
 //! To add a fault, add it to `FaultKind` and its number to `Options`, create it in `Plan::new`, draw the number in
-//! `Options::draw`, and use it in `varied` and one more scenario in `scenarios.rs`. `World::inject` carries it out. A new
+//! `Options::randomize`, and use it in `varied` and one more scenario in `scenarios.rs`. `World::inject` carries it out. A new
 //! scenario also needs a line in `sim/tests/simulator/world.rs`.
 
 use common::ErasureCode;
@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// How many times a plan may double the delays of disks or messages.
-const DOUBLED_MAX: u32 = 8;
-/// Maximum number of times that `Options::draw` halves `span_ms`.
-const SPANS_HALVED: u32 = 6;
+const DELAY_DOUBLINGS_MAX: u32 = 8;
+/// Maximum number of times that `Options::randomize` halves `span_ms`.
+const SPAN_HALVINGS_MAX: u32 = 6;
 
 /// Least time for the faults of a run in which chunks are converted, in milliseconds.
-const CODED_SPAN_MS: u64 = 1500;
+const CODED_SPAN_MS_MIN: u64 = 1500;
 
 /// Size of the cluster, and number of faults of each kind.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -260,14 +260,14 @@ pub struct Plan {
 
 impl Options {
     /// Draws the options of one run, with the values in `self` as upper bounds.
-    fn draw(mut self, seed: u64) -> Options {
+    fn randomize(mut self, seed: u64) -> Options {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x000d_1ce5);
         // One run in five is harsh. The rest are cheap, with upper bounds halved up to four times.
         let halved = rng.random_range(0..5);
         self.varied = false;
         self.replicas = rng.random_range(1..=self.replicas + 2).min(self.replicas);
         self.stores = rng.random_range(self.replicas as u32..=self.stores);
-        self.span_ms >>= rng.random_range(0..=SPANS_HALVED);
+        self.span_ms >>= rng.random_range(0..=SPAN_HALVINGS_MAX);
         for size in [&mut self.chunks, &mut self.writers, &mut self.writes] {
             *size = rng.random_range(1..=(*size >> halved).max(1));
         }
@@ -320,7 +320,7 @@ impl Options {
         let can_code = self.replicas > 1 && self.stores >= 4 && rng.random_bool(0.3);
         self.policies = if can_code { rng.random_range(0..=self.policies) } else { 0 };
         if self.policies > 0 {
-            self.span_ms = self.span_ms.max(CODED_SPAN_MS);
+            self.span_ms = self.span_ms.max(CODED_SPAN_MS_MIN);
         }
         self.fences = if rng.random_bool(0.3) { rng.random_range(0..=self.fences) } else { 0 };
         self.second_disks = rng.random_range(self.second_disks.min(1)..=self.second_disks).min(self.stores);
@@ -336,7 +336,7 @@ impl Options {
 impl Plan {
     /// The plan of a scenario and a seed.
     pub fn new(scenario: &str, options: Options, seed: u64) -> Plan {
-        let mut options = if options.varied { options.draw(seed) } else { options };
+        let mut options = if options.varied { options.randomize(seed) } else { options };
         let servers = options.stores as usize;
         options.stores += options.second_disks;
         if std::mem::take(&mut options.varied_writes) {
@@ -527,8 +527,8 @@ impl Plan {
         if o.second_disks > o.stores / 2 {
             return Err("each second disk needs a first one".into());
         }
-        if o.slow_disks > DOUBLED_MAX || o.slow_links > DOUBLED_MAX {
-            return Err(format!("a delay can be doubled {DOUBLED_MAX} times at most"));
+        if o.slow_disks > DELAY_DOUBLINGS_MAX || o.slow_links > DELAY_DOUBLINGS_MAX {
+            return Err(format!("a delay can be doubled {DELAY_DOUBLINGS_MAX} times at most"));
         }
         let lost = |fault: &Fault| match &fault.what {
             FaultKind::Lose { store, .. } | FaultKind::SetBack { store, .. } => vec![*store],

@@ -46,7 +46,7 @@ impl World {
         let conn = FIRST_RANGE_READ_CONN + self.next_read;
         self.range_reads.insert(conn, RangeRead { handle, store, range, begun_at: self.now });
         self.send_input(
-            self.index(store),
+            self.store_index(store),
             Input::Client { conn, request: 0, epoch, snapshot: 0, msg, data: Bytes::new() },
         );
     }
@@ -81,7 +81,7 @@ impl World {
         let writers = self.writers.iter().filter(|writer| writer.config.handle == handle);
         let under_way = writers.filter_map(|writer| Some(self.range_of(handle, writer.pending.as_ref()?)));
         let later = since.iter().map(|acked| acked.offset as usize..acked.end() as usize);
-        for open in under_way.chain(later).chain(self.unknown_ranges(handle)) {
+        for open in under_way.chain(later).chain(self.uncertain_ranges(handle)) {
             let part = within(open.start as u64).min(length)..within(open.end as u64).min(length);
             got[part.clone()].copy_from_slice(&expected[part]);
         }

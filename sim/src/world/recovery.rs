@@ -5,7 +5,7 @@ use super::masters::Masters;
 use super::{Event, World};
 use common::{ChunkHandle, Span, StoreId, Time};
 use master_core::Metadata;
-use master_core::recovery::Survey;
+use master_core::recovery::StoreSurvey;
 
 /// Delay before the recovery surveys the stores. By then, all messages of the lost masters have arrived.
 const RECOVERY_DELAY: Span = Span::from_ms(6000);
@@ -14,7 +14,7 @@ const RETRY_INTERVAL: Span = Span::from_ms(50);
 
 impl World {
     /// Keeps the present state of the masters for a later recovery.
-    pub(super) fn keep_state(&mut self) {
+    pub(super) fn back_up_metadata(&mut self) {
         if self.plan.options.recoveries > 0 {
             let Masters { state, history, .. } = &mut self.masters;
             history.push((self.now, state.clone()));
@@ -23,11 +23,11 @@ impl World {
 
     /// Destroys all masters and these stores. Only the masters' state of `behind_ms` ago survives.
     pub(super) fn lose_masters(&mut self, behind_ms: u64, stores: &[usize]) {
-        if self.masters.away_until == Time::NEVER {
+        if self.masters.leaderless_until == Time::NEVER {
             // The masters are lost already.
             return;
         }
-        self.masters.away_until = Time::NEVER;
+        self.masters.leaderless_until = Time::NEVER;
         for n in stores {
             self.kill(*n, false, false);
             self.servers[*n].lost = true;
@@ -37,7 +37,7 @@ impl World {
         if let Some((_, state)) = history.filter(|_| behind_ms > 0) {
             self.masters.state = state.clone();
         }
-        self.schedule(self.now + RECOVERY_DELAY, Event::Recover);
+        self.schedule(self.now + RECOVERY_DELAY, Event::RecoverMasters);
     }
 
     /// Recovers a new master from the old state, as soon as all surviving stores can report their chunks.
@@ -45,28 +45,29 @@ impl World {
         let answers = |n: &usize| {
             let server = &self.servers[*n];
             server.lost
-                || server.node.is_some() && server.paused.is_none() && !self.is_cut_off_from_masters(*n)
+                || server.node.is_some() && server.paused_until.is_none() && !self.is_cut_off_from_masters(*n)
         };
         if !(0..self.servers.len()).all(|n| answers(&n)) {
-            return self.schedule(self.now + RETRY_INTERVAL, Event::Recover);
+            return self.schedule(self.now + RETRY_INTERVAL, Event::RecoverMasters);
         }
         let lost: Vec<StoreId> = self.servers.iter().filter(|s| s.lost).map(|s| s.id).collect();
         let survey = self.survey();
-        let Masters { state, away_until, leader, repairs, conversions, history, .. } = &mut self.masters;
+        let Masters { state, leaderless_until: away_until, leader, repairs, conversions, history, .. } =
+            &mut self.masters;
         let done = state.recover(survey, &lost, 0).expect("the lost stores are known");
         state.check();
         *away_until = self.now;
-        leader.begin_if_new(leader.term() + 1, self.now, state.clock_ns());
+        leader.enter_term(leader.term() + 1, self.now, state.clock_ns());
         (*repairs, *conversions, *history) = Default::default();
         self.trace.push(format!("{} recovered {done:?}", self.now.0));
     }
 
     /// Collects the replicas and strips of all surviving stores.
-    fn survey(&self) -> Survey {
-        let mut survey = Survey::default();
+    fn survey(&self) -> StoreSurvey {
+        let mut survey = StoreSurvey::default();
         for (n, server) in self.servers.iter().enumerate() {
             let Some(node) = &server.node else { continue };
-            survey.store(server.id, self.registration(n, Some(server.id)), None);
+            survey.add_store(server.id, self.registration(n, Some(server.id)), None);
             node.chunks_after(ChunkHandle::HOLE).for_each(|copy| survey.add_copy(server.id, copy));
             for strip in node.strips_after(ChunkHandle::HOLE) {
                 let removal = strip.removal(node.tombstone(strip.strip));

@@ -4,7 +4,7 @@
 use super::{AckedWrite, World};
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{ChunkHandle, Time};
-use master_core::{Command, ExpiredBefore};
+use master_core::{Command, ExpiryCutoffs};
 use std::collections::BTreeMap;
 
 /// A snapshot of the root directory.
@@ -28,13 +28,13 @@ impl World {
         let mutation = Mutation::Snapshot { path: b"/".to_vec(), name: name.clone() };
         let MasterReply::Snapshots(list) = self.mutate(mutation) else { panic!("no snapshot") };
         let number = list[0].number;
-        self.taken.push(SnapshotRecord { number, name, requested_at: self.now, finished_at: None });
+        self.snapshots.push(SnapshotRecord { number, name, requested_at: self.now, finished_at: None });
     }
 
     /// Deletes the oldest snapshot. Does nothing if the masters have no leader.
     pub(super) fn delete_snapshot(&mut self) {
-        if self.has_leader() && !self.taken.is_empty() {
-            let name = self.taken.remove(0).name;
+        if self.has_leader() && !self.snapshots.is_empty() {
+            let name = self.snapshots.remove(0).name;
             let deleted = self.mutate(Mutation::DeleteSnapshot { path: b"/".to_vec(), name });
             assert_eq!(deleted, MasterReply::Done);
         }
@@ -43,7 +43,7 @@ impl World {
     /// Records which snapshots all stores know by now.
     pub(super) fn finish_snapshots(&mut self) {
         let (now, masters) = (self.now, &self.masters);
-        for taken in self.taken.iter_mut().filter(|taken| taken.finished_at.is_none()) {
+        for taken in self.snapshots.iter_mut().filter(|taken| taken.finished_at.is_none()) {
             if masters.leader.leases.all_know_snapshot(&masters.state, taken.number) {
                 taken.finished_at = Some(now);
                 self.trace.push(format!("{} snapshot {} is taken", now.0, taken.number));
@@ -55,18 +55,18 @@ impl World {
     /// nothing that was begun after it was taken. If it contains a write, it must also contain all earlier
     /// writes of the same client.
     pub fn check_snapshots(&mut self) {
-        for taken in self.taken.clone() {
+        for taken in self.snapshots.clone() {
             let mut upto = BTreeMap::new();
             for handle in self.handles.clone() {
                 let left = self.length_in_file(handle, taken.requested_at);
                 if left == 0 {
                     continue;
                 }
-                let fork = self.masters.state.as_of(taken.number, handle);
+                let fork = self.masters.state.chunk_as_of(taken.number, handle);
                 if self.is_lost(fork) {
                     continue;
                 }
-                let bytes = self.read_all(fork, left);
+                let bytes = self.read_replicas(fork, left);
                 let serials = self.serials_matching(handle, &bytes, left).unwrap_or_else(|| {
                     panic!("snapshot {}: {handle} never had these {} bytes", taken.number, bytes.len())
                 });
@@ -84,7 +84,8 @@ impl World {
                 {
                     assert!(!surely(a), "{what}: it was begun after the snapshot, and is included");
                 }
-                let same = self.acked.iter().filter(|b| b.client == a.client && b.acked_at < a.begun_at);
+                let same =
+                    self.acked.iter().filter(|b| b.writer_index == a.writer_index && b.acked_at < a.begun_at);
                 let mut before = same.filter(|b| upto.contains_key(&b.handle));
                 assert!(
                     !surely(a) || before.all(within),
@@ -102,7 +103,7 @@ impl World {
         bytes: &[u8],
         left: u64,
     ) -> Option<(u64, u64)> {
-        let unknown = self.unknown_ranges(handle);
+        let unknown = self.uncertain_ranges(handle);
         let longest = unknown.iter().map(|range| range.end).max().unwrap_or(0);
         let is_so = |model: &[u8]| {
             let fits = match left {
@@ -125,17 +126,18 @@ impl World {
     }
 
     /// Deletes unused data at the masters, in steps.
-    pub(super) fn expire(&mut self) {
-        self.apply(Command::Expire { before: ExpiredBefore::default(), budget: 1000 });
+    pub(super) fn expire_unused(&mut self) {
+        self.apply(Command::Expire { before: ExpiryCutoffs::default(), budget: 1000 });
     }
 
     /// Deletes all snapshots, and checks that the stores also delete the chunks that only snapshots needed.
     pub fn delete_snapshots(&mut self) {
-        while !self.taken.is_empty() {
+        while !self.snapshots.is_empty() {
             self.delete_snapshot();
         }
-        self.expire();
-        let live = self.handles.iter().filter(|h| !self.is_dropped(**h)).count() + self.cloned().len();
+        self.expire_unused();
+        let live =
+            self.handles.iter().filter(|h| !self.is_truncated_away(**h)).count() + self.cloned_chunks().len();
         let live = live as u64;
         // Stop the readers by hiding the acknowledged writes. A store without tombstones keeps a placeholder
         // for each read of a deleted chunk until the masters reply, so with late replies its chunk count

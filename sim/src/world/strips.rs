@@ -11,7 +11,7 @@ use common::wire::erasure::ErasurePolicy;
 use common::wire::strips::{JobFailure, JobReport};
 use common::{ChunkHandle, ErasureCode, Span, StoreId, Time};
 use master_core::leader::ConversionLimits;
-use master_core::{Command, Job, JobPlan};
+use master_core::{CodingJob, Command, JobPlan};
 use rand::RngExt;
 
 /// Probability that a writer pauses after a write, and the longest pause.
@@ -22,8 +22,8 @@ const IDLE_MS_MAX: u64 = 1500;
 const FILL_CHANCE: f64 = 0.8;
 const LONG_FILL_CHANCE: f64 = 0.02;
 /// Probabilities that the writers of a chunk resume early when a strip is complete, and when the switch is requested.
-const WOKEN_BY_STRIP: f64 = 0.04;
-const WOKEN_BY_SWITCH: f64 = 0.3;
+const WAKE_AT_STRIP_CHANCE: f64 = 0.04;
+const WAKE_AT_SWITCH_CHANCE: f64 = 0.3;
 /// Probabilities that a request about a job is slow, and that it fails at the store but reaches the masters later.
 const SLOW_CHANCE: f64 = 0.05;
 const SLOW_SWITCH_CHANCE: f64 = 0.2;
@@ -31,13 +31,13 @@ const SLOW_ABORT_CHANCE: f64 = 0.7;
 const ABORT_CHANCE: f64 = 0.5;
 /// New conversions start only for this long after the last fault, since a conversion that saves no space
 /// would be retried for ever.
-const CONVERTED_FOR_MS: u64 = 1000;
+const CONVERSION_PERIOD_MS: u64 = 1000;
 const LIMITS: ConversionLimits = ConversionLimits {
     // Simulated writers do not report chunk lengths to the masters.
-    bytes_min: 0,
+    chunk_bytes_min: 0,
     search_every: Span::from_ms(20),
     backoff_min: Span::from_ms(200),
-    attempt: Span::from_ms(10_000),
+    job_timeout: Span::from_ms(10_000),
 };
 
 impl World {
@@ -56,8 +56,8 @@ impl World {
     }
 
     /// One round of conversions, as the leader decides.
-    pub(super) fn convert(&mut self) {
-        let (now, goes_on) = (self.now, self.ms() < self.plan.options.span_ms + CONVERTED_FOR_MS);
+    pub(super) fn run_conversions(&mut self) {
+        let (now, goes_on) = (self.now, self.elapsed_ms() < self.plan.options.span_ms + CONVERSION_PERIOD_MS);
         let Masters { state, leader, repairs, conversions, .. } = &mut self.masters;
         let news = leader.take_store_observations(now, state);
         repairs.on_store_observations(&news);
@@ -68,7 +68,7 @@ impl World {
         }
         if goes_on {
             self.masters.conversions.search(now, 0, &self.masters.state);
-            while let Some(command) = self.masters.conversions.next(now, 0, &self.masters.state) {
+            while let Some(command) = self.masters.conversions.next_job(now, 0, &self.masters.state) {
                 self.apply(command);
             }
         }
@@ -84,20 +84,20 @@ impl World {
         let (job, epoch) = (state.jobs().get(&handle).cloned(), state.chunk(handle).map(|chunk| chunk.epoch));
         let reply = apply(self);
         let has_switched = self.masters.state.chunk(handle).map(|chunk| chunk.epoch) != epoch;
-        if let (Command::Recoded { .. }, Some(Job::Building { plan, .. }), true) =
+        if let (Command::Recoded { .. }, Some(CodingJob::Building { plan, .. }), true) =
             (command, job, has_switched)
         {
             match plan {
-                JobPlan::Encode { .. } => self.stats.coded += 1,
-                JobPlan::Rebuild { .. } => self.stats.rebuilt += 1,
-                JobPlan::Decode { .. } => self.stats.decoded += 1,
+                JobPlan::Encode { .. } => self.stats.coded_chunks += 1,
+                JobPlan::Rebuild { .. } => self.stats.rebuilt_strips += 1,
+                JobPlan::Decode { .. } => self.stats.decoded_chunks += 1,
             }
         }
         reply
     }
 
     /// The length of a writer's first write, if that fills the beginning of its chunk.
-    pub(super) fn first_write(&mut self, client: usize) -> Option<usize> {
+    pub(super) fn first_write_length(&mut self, client: usize) -> Option<usize> {
         let fills =
             self.uses_erasure_coding() && self.writers[client].seq == 1 && self.rng.random_bool(FILL_CHANCE);
         let is_long = fills && self.rng.random_bool(LONG_FILL_CHANCE);
@@ -107,7 +107,7 @@ impl World {
     /// The time at which a writer that has completed a write begins its next one.
     pub(super) fn next_write_time(&mut self) -> Time {
         let rests = self.uses_erasure_coding()
-            && self.ms() < self.plan.options.span_ms
+            && self.elapsed_ms() < self.plan.options.span_ms
             && self.rng.random_bool(IDLE_CHANCE);
         if rests { self.now + Span::from_ms(self.rng.random_range(0..IDLE_MS_MAX)) } else { self.now }
     }
@@ -122,10 +122,10 @@ impl World {
             } => {
                 panic!("{} gives up the job of {}: {why:?}", self.servers[n].id, ask.handle)
             }
-            QueryKind::Job { report: JobReport::Built, .. } => (WOKEN_BY_STRIP, SLOW_CHANCE),
+            QueryKind::Job { report: JobReport::Built, .. } => (WAKE_AT_STRIP_CHANCE, SLOW_CHANCE),
             // Delay the failure report often, so that a switch request in flight can overtake it.
             QueryKind::Job { report: JobReport::GaveUp(_), .. } => (0.0, SLOW_ABORT_CHANCE),
-            QueryKind::Switch { .. } => (WOKEN_BY_SWITCH, SLOW_SWITCH_CHANCE),
+            QueryKind::Switch { .. } => (WAKE_AT_SWITCH_CHANCE, SLOW_SWITCH_CHANCE),
             QueryKind::Job { .. } | QueryKind::Uncode { .. } | QueryKind::ConfirmCoded => (0.0, SLOW_CHANCE),
             _ => return false,
         };
@@ -135,7 +135,7 @@ impl World {
             for client in 0..self.writers.len() {
                 if self.writers[client].config.handle == ask.handle {
                     self.writers[client].idle_until = at;
-                    self.schedule(at, Event::Client { client });
+                    self.schedule(at, Event::WriterStep { client });
                 }
             }
         }
@@ -190,7 +190,7 @@ impl World {
 
     /// The bytes of a strip on the disk of a store, or `None` if the store is lost.
     fn strip_on(&self, store: StoreId, strip: ChunkHandle) -> Option<Vec<u8>> {
-        let server = self.servers.get(self.index(store))?;
+        let server = self.servers.get(self.store_index(store))?;
         let read = server.node.as_ref()?.blocks_of(strip).into_iter().map(|blocks| {
             let offset = u64::from(blocks.block) * BLOCK_BYTES as u64;
             server.disk.read(FileRef::Extents(blocks.segment), offset, blocks.count * BLOCK_BYTES as u32)
@@ -213,12 +213,12 @@ impl World {
                 let Some(node) = &server.node else { return true };
                 let strips = node.strips_after(ChunkHandle::HOLE).map(|held| held.strip);
                 let replicas = node.chunks_after(ChunkHandle::HOLE).map(|held| held.config.handle);
-                strips.chain(replicas).all(|copy| world.may_stay(server.id, copy))
+                strips.chain(replicas).all(|copy| world.may_keep_copy(server.id, copy))
             })
         });
     }
 
-    fn may_stay(&self, store: StoreId, copy: ChunkHandle) -> bool {
+    fn may_keep_copy(&self, store: StoreId, copy: ChunkHandle) -> bool {
         let Ok(config) = self.masters.state.config(copy.chunk()) else { return false };
         let is_used = match copy.position() {
             Some(position) => config.code().is_some() && config.members.get(position) == Some(&store),

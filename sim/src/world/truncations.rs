@@ -27,18 +27,18 @@ const STALE_CONFIG_CHANCE: f64 = 0.5;
 
 /// What a client does with the file of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum TruncationKind {
     Truncate,
     Empty,
     /// Seals the chunk as for a truncation, but then completes the file's upload.
-    Complete,
+    CompleteUpload,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Truncation {
     handle: ChunkHandle,
     file: FileId,
-    purpose: Purpose,
+    purpose: TruncationKind,
     /// The configuration that the client knows.
     config: ChunkConfig,
     /// Set once the masters have truncated the file.
@@ -60,7 +60,7 @@ struct AppliedTruncation {
 
 impl World {
     /// Truncates or empties the file of a chunk. Does nothing if the masters have no leader.
-    pub(super) fn begin_truncation(&mut self, chunk: usize, purpose: Purpose) {
+    pub(super) fn begin_truncation(&mut self, chunk: usize, purpose: TruncationKind) {
         let handle = self.handles[chunk % self.handles.len()];
         if !self.has_leader() || self.is_without_file(handle) {
             return;
@@ -81,7 +81,7 @@ impl World {
             is_finished: false,
         };
         self.truncations.push(truncation);
-        if purpose == Purpose::Empty {
+        if purpose == TruncationKind::Empty {
             // Punching a sealed chunk looks the same to its primary.
             let punches = number % 2 == 1 && is_sealed;
             let mutation = if punches {
@@ -138,7 +138,7 @@ impl World {
         };
         let (conn, request) = (FIRST_TRUNCATE_CONN + number as u64, applied.is_some() as u64);
         let input = Input::Client { conn, request, epoch, snapshot, msg, data: Bytes::new() };
-        self.send_input(self.index(primary), input);
+        self.send_input(self.store_index(primary), input);
         self.schedule(self.now + RETRY_TIMEOUT, Event::TruncationTimeout { number });
     }
 
@@ -182,7 +182,7 @@ impl World {
         if !self.has_leader() {
             return;
         }
-        if self.truncations[number].purpose == Purpose::Complete {
+        if self.truncations[number].purpose == TruncationKind::CompleteUpload {
             return self.move_to_next_file(number);
         }
         let left = if self.rng.random_bool(TO_ZERO_CHANCE) { 0 } else { self.rng.random_range(0..=length) };
@@ -196,7 +196,7 @@ impl World {
     fn move_to_next_file(&mut self, number: usize) {
         let Truncation { handle, file, .. } = self.truncations[number];
         self.end_truncation(number);
-        if !self.is_dropped(handle)
+        if !self.is_truncated_away(handle)
             && let Some(next) = self.complete_upload(handle, file)
         {
             self.truncations.iter_mut().filter(|t| t.handle == handle).for_each(|t| t.file = next);
@@ -250,7 +250,7 @@ impl World {
     }
 
     /// Whether the chunk does not belong to its file any more. Snapshots may still contain it.
-    pub(super) fn is_dropped(&self, handle: ChunkHandle) -> bool {
+    pub(super) fn is_truncated_away(&self, handle: ChunkHandle) -> bool {
         self.length_in_file(handle, self.now) == 0
     }
 

@@ -9,9 +9,9 @@ use master_core::Requester;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// With `Plan::forgets`, the masters forget clients that have changed nothing for this long.
+/// With `Plan::expires_clients`, the masters forget clients that have changed nothing for this long.
 pub const CLIENT_EXPIRY: Span = Span::from_ms(7000);
-/// With `Plan::forgets`, clients retry a change only for this long, so that the last retry arrives before
+/// With `Plan::expires_clients`, clients retry a change only for this long, so that the last retry arrives before
 /// they are forgotten.
 const RETRY_WINDOW: Span = Span::from_ms(3500);
 
@@ -31,25 +31,28 @@ pub struct Client {
 
 impl Client {
     pub fn new(world: &Rc<World>) -> Client {
-        let id = ClientId(world.tasks.number().into());
+        let id = ClientId(world.tasks.unique_id().into());
         Client { world: world.clone(), requests: RefCell::new(RequestCounter::new(id)) }
     }
 
     /// Sends a change to the masters with retries. The change takes effect at most once.
     pub async fn mutate(&self, mutation: Mutation, limit: Span) -> Result<MasterReply, NoReply> {
-        let (world, change) = (&self.world, self.world.tasks.number());
+        let (world, change) = (&self.world, self.world.tasks.unique_id());
         let deadline = world.tasks.monotonic_now() + limit;
-        let mut attempts =
-            if world.plan.forgets { Attempts::within(RETRY_WINDOW) } else { Attempts::of_change() };
+        let mut attempts = if world.plan.expires_clients {
+            Attempts::with_dedup_window(RETRY_WINDOW)
+        } else {
+            Attempts::of_change()
+        };
         loop {
             let request = self.begin(change);
-            let lowest = self.requests.borrow().ticket(request).lowest;
+            let lowest = self.requests.borrow().ticket(request).lowest_unanswered;
             let asked = MasterRequest::Mutate { request, lowest, mutation: mutation.clone() };
             let reply = world.send_request(Requester::Other, asked, &mut attempts, deadline).await;
             self.requests.borrow_mut().end(request);
             match reply {
                 Some(MasterReply::Refused { code: Code::Forgotten, .. }) => {
-                    let new = ClientId(world.tasks.number().into());
+                    let new = ClientId(world.tasks.unique_id().into());
                     self.requests.borrow_mut().change_client_id(request.client, new);
                 }
                 Some(reply) => return Ok(reply),
@@ -61,7 +64,7 @@ impl Client {
 
     fn begin(&self, change: u64) -> RequestId {
         let request = self.requests.borrow_mut().begin();
-        self.world.changes.borrow_mut().insert(request, change);
+        self.world.change_of_request.borrow_mut().insert(request, change);
         request
     }
 }

@@ -9,15 +9,15 @@ use common::wire::client_master::{Attr, ExpectedKind, FileKind, MasterReply, Mas
 use common::wire::delegation::{DELEGATION_SILENT_MS, DelegationReply, DelegationRequest, Place};
 use common::wire::path::{Route, inode_path};
 use common::{ChunkHandle, ClientId, Code, FileId, RequestId, Span, StoreId, Time};
-use master_core::leader::{DelegationLeases, Poll};
-use master_core::recovery::Survey;
-use master_core::{Command, DelegationConflict, ExpiredBefore, LogCommand, Metadata, Reply, Requester};
+use master_core::leader::{DelegationLeases, PollOutcome};
+use master_core::recovery::StoreSurvey;
+use master_core::{Command, DelegationConflict, ExpiryCutoffs, LogCommand, Metadata, Reply, Requester};
 use std::collections::BTreeMap;
 
 const STORES: usize = 3;
-const LOG_SPEED: u64 = 20;
+const LOG_CLOCK_SPEEDUP: u64 = 20;
 /// Longest time that a request waits for the return of a delegation.
-const RETURN_WAIT: Span = Span::from_ms(1000);
+const RECALL_TIMEOUT: Span = Span::from_ms(1000);
 
 #[derive(Default)]
 pub struct Masters {
@@ -25,10 +25,10 @@ pub struct Masters {
     leases: DelegationLeases,
     /// Increases with each leader.
     term: u64,
-    began: Time,
+    term_began: Time,
     /// There is no leader before this time.
-    away_until: Time,
-    pub holders: BTreeMap<ClientId, Progress>,
+    leaderless_until: Time,
+    pub holders: BTreeMap<ClientId, HolderProgress>,
     /// The state before the latest entries, if these have only delegated directories.
     before_delegated: Option<Metadata>,
     was_recovered: bool,
@@ -36,22 +36,22 @@ pub struct Masters {
 
 /// The simulator's records of a client with delegations.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Progress {
+pub struct HolderProgress {
     /// The last batch that was carried out.
-    batch: u64,
+    last_batch: u64,
     /// How many changes the masters have got.
-    pub changes: u64,
+    pub applied_changes: u64,
     /// Number of changes that a sync has confirmed to a program as durable.
-    pub synced: u64,
-    heard: Time,
+    pub synced_changes: u64,
+    last_contact: Time,
     pub is_over: bool,
 }
 
 /// The stores' reports of their chunks after a loss of the masters. The bytes of files are simulated elsewhere.
-fn all_copies(state: &Metadata) -> Survey {
-    let mut survey = Survey::default();
+fn all_copies(state: &Metadata) -> StoreSurvey {
+    let mut survey = StoreSurvey::default();
     for (id, store) in state.all_stores() {
-        survey.store(id, store.register.clone(), None);
+        survey.add_store(id, store.register.clone(), None);
     }
     for config in (1..state.next_chunk().0).filter_map(|n| state.config(ChunkHandle(n)).ok()) {
         for member in config.members.clone() {
@@ -76,7 +76,8 @@ impl World {
         let now = self.tasks.now();
         let salt = self.tasks.random(0..u64::MAX);
         // The log's time passes faster, so that a directory is soon delegated again after a recall.
-        let entry = LogCommand { stamp_ns: now.0 * LOG_SPEED, wall_ns: now.0 as i64, salt, command };
+        let entry =
+            LogCommand { log_time_ns: now.0 * LOG_CLOCK_SPEEDUP, wall_ns: now.0 as i64, salt, command };
         let masters = &mut *self.masters.borrow_mut();
         let delegate = |command: &Command| {
             let Command::Mutate { mutation, .. } = command else { return false };
@@ -111,7 +112,7 @@ impl World {
         }
         for holder in before {
             let is_there = self.masters.borrow().state.is_delegation_holder(holder);
-            if !is_there && !self.progress(holder, |known| known.is_over) {
+            if !is_there && !self.with_progress(holder, |known| known.is_over) {
                 self.on_holder_ended(holder);
             }
         }
@@ -127,22 +128,22 @@ impl World {
 
     /// Forgets the clients that have changed nothing since then.
     pub fn forget_clients(&self, since: Time) {
-        let before = ExpiredBefore { clients_ns: since.0 * LOG_SPEED, ..ExpiredBefore::default() };
+        let before = ExpiryCutoffs { clients_ns: since.0 * LOG_CLOCK_SPEEDUP, ..ExpiryCutoffs::default() };
         self.apply(Command::Expire { before, budget: 100 });
     }
 
     pub fn election(&self, ms: u64) {
         let mut masters = self.masters.borrow_mut();
         masters.term += 1;
-        masters.away_until = self.tasks.now() + Span::from_ms(ms);
-        masters.began = masters.away_until;
+        masters.leaderless_until = self.tasks.now() + Span::from_ms(ms);
+        masters.term_began = masters.leaderless_until;
         let term = masters.term;
-        masters.leases.begin_if_new(term);
+        masters.leases.enter_term(term);
     }
 
     fn term(&self) -> Option<u64> {
         let masters = self.masters.borrow();
-        (self.tasks.now() >= masters.away_until).then_some(masters.term)
+        (self.tasks.now() >= masters.leaderless_until).then_some(masters.term)
     }
 
     pub async fn serve(&self, by: Requester, request: MasterRequest) -> MasterReply {
@@ -151,13 +152,13 @@ impl World {
             MasterRequest::Mutate { request, lowest, mutation } => {
                 self.mutate(term, request, lowest, mutation).await
             }
-            MasterRequest::DelegationRecalls { holder } => self.recalls(term, holder).await,
+            MasterRequest::DelegationRecalls { holder } => self.poll_recalls(term, holder).await,
             request => self.read(term, by, request).await,
         }
     }
 
     async fn read(&self, term: u64, by: Requester, request: MasterRequest) -> MasterReply {
-        let until = self.tasks.now() + RETURN_WAIT;
+        let until = self.tasks.now() + RECALL_TIMEOUT;
         loop {
             if self.term() != Some(term) {
                 return unavailable("another leader");
@@ -175,7 +176,7 @@ impl World {
     }
 
     async fn mutate(&self, term: u64, request: RequestId, lowest: u64, mutation: Mutation) -> MasterReply {
-        let until = self.tasks.now() + RETURN_WAIT;
+        let until = self.tasks.now() + RECALL_TIMEOUT;
         let is_delegation = matches!(mutation, Mutation::Delegation(_));
         loop {
             let conflict = {
@@ -195,7 +196,7 @@ impl World {
             if is_lost && (self.term().is_some() || self.tasks.chance(0.5)) {
                 return unavailable("another leader");
             }
-            let reply = self.change(request, lowest, &mutation);
+            let reply = self.apply_change(request, lowest, &mutation);
             if is_lost {
                 return unavailable("another leader");
             }
@@ -207,23 +208,25 @@ impl World {
             }
             if let Mutation::Delegation(about) = &mutation {
                 let (holder, masters) = (about.holder(), &mut *self.masters.borrow_mut());
-                masters.leases.returned(holder, |at| masters.state.delegated_to(at) == Some(holder));
+                masters.leases.on_returned(holder, |at| masters.state.delegated_to(at) == Some(holder));
             }
             return reply;
         }
     }
 
-    async fn recalls(&self, term: u64, holder: ClientId) -> MasterReply {
+    async fn poll_recalls(&self, term: u64, holder: ClientId) -> MasterReply {
         let (heard, until) = (self.tasks.now(), self.tasks.now() + Span::from_ms(LOCK_WAIT_MS));
         if !self.masters.borrow().state.is_delegation_holder(holder) {
             return MasterReply::refused(Code::ClientEnded, holder);
         }
         let poll = self.masters.borrow_mut().leases.on_poll(holder, heard);
         match poll {
-            Poll::Refused(why) if !self.plan.renews_always => return unavailable(why),
+            PollOutcome::Refused(why) if !self.plan.answers_late_polls => return unavailable(why),
             // Masters of earlier builds reply to such a poll, but do not renew the lease.
-            Poll::Refused(_) => {}
-            Poll::First | Poll::Renewed => self.progress(holder, |known| known.heard = heard),
+            PollOutcome::Refused(_) => {}
+            PollOutcome::First | PollOutcome::Renewed => {
+                self.with_progress(holder, |known| known.last_contact = heard)
+            }
         }
         loop {
             if self.term() != Some(term) {
@@ -251,10 +254,10 @@ impl World {
                 if masters.leases.recall(conflict, now) {
                     self.add_trace(|| format!("recall {conflict:?}"));
                 }
-                masters.leases.is_over(conflict.holder, now, masters.began)
+                masters.leases.is_expired(conflict.holder, now, masters.term_began)
             };
             if is_over {
-                self.end_silent(conflict);
+                self.end_silent_holder(conflict);
             } else if now >= until {
                 return false;
             }
@@ -262,8 +265,8 @@ impl World {
         }
     }
 
-    fn end_silent(&self, conflict: DelegationConflict) {
-        let silent = self.tasks.now().since(self.progress(conflict.holder, |known| known.heard));
+    fn end_silent_holder(&self, conflict: DelegationConflict) {
+        let silent = self.tasks.now().since(self.with_progress(conflict.holder, |known| known.last_contact));
         if silent <= Span::from_ms(DELEGATION_SILENT_MS) {
             panic!("a mount that the masters heard {} ms ago does not return {conflict:?}", silent.ms_up());
         }
@@ -271,19 +274,26 @@ impl World {
         self.on_holder_ended(conflict.holder);
     }
 
-    pub fn progress<T>(&self, holder: ClientId, change: impl FnOnce(&mut Progress) -> T) -> T {
+    pub fn with_progress<T>(&self, holder: ClientId, change: impl FnOnce(&mut HolderProgress) -> T) -> T {
         change(self.masters.borrow_mut().holders.entry(holder).or_default())
     }
 
     /// Ends a mount's delegations. Its unsent changes are lost, and so removed from the reference.
     fn on_holder_ended(&self, holder: ClientId) {
-        let known =
-            self.progress(holder, |known| std::mem::replace(known, Progress { is_over: true, ..*known }));
-        let lost = self.model.borrow().last_change_of(holder).saturating_sub(known.changes);
+        let known = self.with_progress(holder, |known| {
+            std::mem::replace(known, HolderProgress { is_over: true, ..*known })
+        });
+        let lost = self.model.borrow().last_change_of(holder).saturating_sub(known.applied_changes);
         self.add_trace(|| format!("{holder:?} ends, {lost} changes are lost"));
-        assert!(known.synced <= known.changes, "changes are lost that had been sent: {known:?}");
+        assert!(
+            known.synced_changes <= known.applied_changes,
+            "changes are lost that had been sent: {known:?}"
+        );
         if lost > 0 {
-            let model = self.model.borrow().without(|by, number| by != holder || number <= known.changes);
+            let model = self
+                .model
+                .borrow()
+                .filter_changes(|by, number| by != holder || number <= known.applied_changes);
             *self.model.borrow_mut() = model;
         }
         self.check_names();
@@ -291,7 +301,7 @@ impl World {
 
     // --- changes -----------------------------------------------------------------------------------
 
-    fn change(&self, request: RequestId, lowest: u64, mutation: &Mutation) -> MasterReply {
+    fn apply_change(&self, request: RequestId, lowest: u64, mutation: &Mutation) -> MasterReply {
         let (was_answered, had) = {
             let state = &self.masters.borrow().state;
             let holder = match mutation {
@@ -312,7 +322,7 @@ impl World {
         if was_answered || matches!(code, Some(Code::Delegated | Code::OutsideWindow | Code::Forgotten)) {
             return reply;
         }
-        let is_first = self.applied.borrow_mut().insert(self.changes.borrow()[&request]);
+        let is_first = self.applied_changes.borrow_mut().insert(self.change_of_request.borrow()[&request]);
         assert!(is_first, "a change is carried out twice: {mutation:?}");
         match mutation {
             Mutation::Delegation(DelegationRequest::Batch { holder, number, changes }) if had => {
@@ -321,10 +331,11 @@ impl World {
                     "a batch of a mount with delegations is refused: {reply:?}, {}",
                     describe(changes)
                 );
-                let is_new = self.progress(*holder, |known| {
-                    let is_new = *number > known.batch;
+                let is_new = self.with_progress(*holder, |known| {
+                    let is_new = *number > known.last_batch;
                     if is_new {
-                        (known.batch, known.changes) = (*number, known.changes + changes.len() as u64);
+                        (known.last_batch, known.applied_changes) =
+                            (*number, known.applied_changes + changes.len() as u64);
                     }
                     is_new
                 });
@@ -385,7 +396,7 @@ impl World {
     /// Whether the masters lack changes of this client.
     fn lacks_changes(&self, by: Requester) -> bool {
         let Requester::Holder(holder) = by else { return false };
-        self.model.borrow().last_change_of(holder) > self.progress(holder, |known| known.changes)
+        self.model.borrow().last_change_of(holder) > self.with_progress(holder, |known| known.applied_changes)
     }
 
     fn check_answer(&self, by: Requester, request: &MasterRequest, reply: &MasterReply) {
@@ -430,16 +441,17 @@ impl World {
             return;
         };
         assert_eq!((attr.kind, attr.mode), (node.kind, node.mode), "old attributes of {}", attr.file);
-        self.check_bytes(attr);
+        self.check_length(attr);
     }
 
     /// Checks that the masters' namespace equals the reference, apart from the mounts' unsent changes.
     pub fn check_names(&self) {
         let progress = self.masters.borrow().holders.clone();
-        let has =
-            |holder: ClientId, number| progress.get(&holder).is_some_and(|known| number <= known.changes);
-        let model = self.model.borrow().without(has);
-        self.compare(&model, FileId::ROOT);
+        let has = |holder: ClientId, number| {
+            progress.get(&holder).is_some_and(|known| number <= known.applied_changes)
+        };
+        let model = self.model.borrow().filter_changes(has);
+        self.compare_tree(&model, FileId::ROOT);
     }
 
     /// Checks that the masters have all changes within a tree before they remove it or take a snapshot of it.
@@ -452,11 +464,11 @@ impl World {
         };
         let has_conflict = self.masters.borrow().state.mutation_conflict(by, mutation).is_some();
         if let Some(root) = root.filter(|root| !has_conflict && model.directory(*root).is_some()) {
-            self.compare(&model, root);
+            self.compare_tree(&model, root);
         }
     }
 
-    fn compare(&self, model: &Model, directory: FileId) {
+    fn compare_tree(&self, model: &Model, directory: FileId) {
         let known = model.directory(directory).expect("the caller has seen it");
         let listed = self.masters.borrow().state.list(&inode_path(directory), &[], 1000);
         let Ok(MasterReply::Entries { entries, .. }) = listed else { panic!("{directory}: {listed:?}") };
@@ -467,7 +479,7 @@ impl World {
             let (attr, node) = (&entry.attr, model.node(entry.attr.file).expect("just compared"));
             assert_eq!((attr.kind, attr.mode), (node.kind, node.mode), "attributes of {}", attr.file);
             if attr.kind == FileKind::Directory {
-                self.compare(model, attr.file);
+                self.compare_tree(model, attr.file);
             }
         }
     }

@@ -23,18 +23,22 @@ pub enum Op {
     Link { inode: FileId, place: Place },
 }
 
-fn text(place: &Place) -> String {
+fn place_text(place: &Place) -> String {
     format!("{}/{}", place.directory, String::from_utf8_lossy(&place.name))
 }
 
 impl fmt::Debug for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Op::Make { place, inode, kind, .. } => write!(f, "make {} ({inode}, {kind:?})", text(place)),
-            Op::Remove { place, recursive: false } => write!(f, "remove {}", text(place)),
-            Op::Remove { place, recursive: true } => write!(f, "remove {} with its content", text(place)),
-            Op::Rename { from, to, .. } => write!(f, "rename {} to {}", text(from), text(to)),
-            Op::Link { inode, place } => write!(f, "link {inode} to {}", text(place)),
+            Op::Make { place, inode, kind, .. } => {
+                write!(f, "make {} ({inode}, {kind:?})", place_text(place))
+            }
+            Op::Remove { place, recursive: false } => write!(f, "remove {}", place_text(place)),
+            Op::Remove { place, recursive: true } => {
+                write!(f, "remove {} with its content", place_text(place))
+            }
+            Op::Rename { from, to, .. } => write!(f, "rename {} to {}", place_text(from), place_text(to)),
+            Op::Link { inode, place } => write!(f, "link {inode} to {}", place_text(place)),
             Op::SetMode { inode, mode } => write!(f, "mode {mode:o} for {inode}"),
         }
     }
@@ -42,34 +46,36 @@ impl fmt::Debug for Op {
 
 pub fn describe(changes: &[Change]) -> String {
     let one = |change: &Change| match &change.kind {
-        ChangeKind::Make { inode, place, .. } => format!("make {} ({inode})", text(place)),
-        ChangeKind::Name { file, place, length, .. } => format!("name {} ({file}, {length} B)", text(place)),
+        ChangeKind::Make { inode, place, .. } => format!("make {} ({inode})", place_text(place)),
+        ChangeKind::Name { file, place, length, .. } => {
+            format!("name {} ({file}, {length} B)", place_text(place))
+        }
         ChangeKind::SetAttr { inode, .. } => format!("attributes of {inode}"),
-        ChangeKind::Rename { from, to } => format!("rename {} to {}", text(from), text(to)),
-        ChangeKind::Unlink { place } => format!("remove {}", text(place)),
-        ChangeKind::Link { file, place } => format!("link {file} to {}", text(place)),
+        ChangeKind::Rename { from, to } => format!("rename {} to {}", place_text(from), place_text(to)),
+        ChangeKind::Unlink { place } => format!("remove {}", place_text(place)),
+        ChangeKind::Link { file, place } => format!("link {file} to {}", place_text(place)),
         ChangeKind::Discard { file } => format!("discard {file}"),
     };
     changes.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
 /// The change of a mount that has a delegation: the mount's id, and the number of the change.
-pub type Delayed = Option<(ClientId, u64)>;
+pub type DelayedChangeId = Option<(ClientId, u64)>;
 
 /// Placeholder number for a change that was merged into the pending creation of its file.
-pub const MERGED: u64 = 0;
+pub const MERGED_CHANGE: u64 = 0;
 
 #[derive(Clone, Debug)]
 pub struct Model {
     nodes: BTreeMap<FileId, Node>,
     /// All changes, in the order in which they took effect.
-    past: Vec<(Delayed, Op)>,
+    history: Vec<(DelayedChangeId, Op)>,
 }
 
 impl Default for Model {
     fn default() -> Model {
         let root = Node { kind: FileKind::Directory, mode: 0o755, entries: BTreeMap::new() };
-        Model { nodes: BTreeMap::from([(FileId::ROOT, root)]), past: vec![] }
+        Model { nodes: BTreeMap::from([(FileId::ROOT, root)]), history: vec![] }
     }
 }
 
@@ -86,11 +92,11 @@ impl Model {
         self.directory(place.directory)?.entries.get(&place.name).copied()
     }
 
-    pub fn apply(&mut self, by: Delayed, op: Op) -> Result<(), Code> {
+    pub fn apply(&mut self, by: DelayedChangeId, op: Op) -> Result<(), Code> {
         self.change(&op)?;
         let by = match (&op, by) {
-            (Op::SetMode { inode, .. }, Some((_, MERGED))) => {
-                let made = self.past.iter().rev().find_map(|(by, op)| match op {
+            (Op::SetMode { inode, .. }, Some((_, MERGED_CHANGE))) => {
+                let made = self.history.iter().rev().find_map(|(by, op)| match op {
                     Op::Make { inode: new, .. } if new == inode => Some(*by),
                     _ => None,
                 });
@@ -98,13 +104,13 @@ impl Model {
             }
             _ => by,
         };
-        self.past.push((by, op));
+        self.history.push((by, op));
         Ok(())
     }
 
     /// The number of the last change of a mount.
     pub fn last_change_of(&self, holder: ClientId) -> u64 {
-        let own = self.past.iter().rev().filter_map(|(by, _)| *by).filter(|(id, _)| *id == holder);
+        let own = self.history.iter().rev().filter_map(|(by, _)| *by).filter(|(id, _)| *id == holder);
         own.map(|(_, number)| number).max().unwrap_or(0)
     }
 
@@ -182,20 +188,20 @@ impl Model {
     ///
     /// # Panics
     /// A later change depends on an omitted change.
-    pub fn without(&self, has: impl Fn(ClientId, u64) -> bool) -> Model {
+    pub fn filter_changes(&self, has: impl Fn(ClientId, u64) -> bool) -> Model {
         let mut model = Model::default();
-        for (by, op) in &self.past {
+        for (by, op) in &self.history {
             if by.is_none_or(|(holder, number)| has(holder, number)) {
                 if let Err(code) = model.change(op) {
                     panic!("{op:?} by {by:?} needs a change that the masters do not have: {code:?}");
                 }
-                model.past.push((*by, op.clone()));
+                model.history.push((*by, op.clone()));
             }
         }
         model
     }
 
-    pub fn len(&self) -> usize {
-        self.past.len()
+    pub fn change_count(&self) -> usize {
+        self.history.len()
     }
 }

@@ -1,7 +1,7 @@
 //! A simulated mount: the real write-behind queue, inside a model of `mount/src/pending/sender.rs`.
 
 use super::client::{Client, NoReply};
-use super::scheduler::Process;
+use super::scheduler::ProcessId;
 use super::{StoreError, World};
 use client_core::write_behind::{
     AfterFailure, Change, DelegationReply, DelegationRequest, RESERVED_NUMBERS_MAX, ReservedFile, WriteBehind,
@@ -15,10 +15,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 /// A program's timeout for the masters. Only a hang of the stores lasts longer.
-const LIMIT: Span = Span::from_ms(30_000);
+const REQUEST_TIMEOUT: Span = Span::from_ms(30_000);
 /// A batch without an answer is sent again as a new request after this time.
-const BATCH_LIMIT: Span = Span::from_ms(1000);
-const REFUSED_FOR: Span = Span::from_ms(2000);
+const BATCH_TIMEOUT: Span = Span::from_ms(1000);
+const REFUSAL_BACKOFF: Span = Span::from_ms(2000);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpError {
@@ -33,30 +33,30 @@ pub type Outcome<T> = Result<T, OpError>;
 
 pub struct Mount {
     pub world: Rc<World>,
-    pub process: Process,
+    pub process: ProcessId,
     pub core: RefCell<WriteBehind>,
     pub holder: Cell<ClientId>,
     client: Client,
     /// Reader-writer lock: the number of operations at the masters, or -1 during a delegation request.
-    lock: Cell<i32>,
+    lock_count: Cell<i32>,
     exclusive_waiters: Cell<u32>,
-    refused: RefCell<BTreeMap<FileId, Time>>,
+    refused_at: RefCell<BTreeMap<FileId, Time>>,
     reserved: RefCell<VecDeque<ReservedFile>>,
     is_reserving: Cell<bool>,
-    waiting: Cell<u32>,
-    pub is_lost: Cell<bool>,
+    flush_waiters: Cell<u32>,
+    pub has_lost_changes: Cell<bool>,
     /// How many programs have a file open.
     pub open: RefCell<BTreeMap<FileId, u32>>,
     /// New files of which only this mount knows the length.
-    pub pinned: RefCell<BTreeSet<FileId>>,
+    pub unsent_files: RefCell<BTreeSet<FileId>>,
     /// Speed of this machine's clock, in thousandths of real time.
-    rate: u64,
+    clock_permille: u64,
 }
 
 /// Resets a counter when an operation ends, also if its process crashes.
-pub struct Guard<'a>(&'a Cell<i32>, i32);
+pub struct LockGuard<'a>(&'a Cell<i32>, i32);
 
-impl Drop for Guard<'_> {
+impl Drop for LockGuard<'_> {
     fn drop(&mut self) {
         self.0.set(self.0.get() - self.1);
     }
@@ -67,32 +67,32 @@ impl Mount {
         let tasks = &world.tasks;
         let mount = Rc::new(Mount {
             world: world.clone(),
-            process: tasks.number(),
+            process: tasks.unique_id(),
             core: RefCell::default(),
             holder: Cell::new(ClientId(0)),
             client: Client::new(world),
-            lock: Cell::new(0),
+            lock_count: Cell::new(0),
             exclusive_waiters: Cell::new(0),
-            refused: RefCell::default(),
+            refused_at: RefCell::default(),
             reserved: RefCell::default(),
             is_reserving: Cell::new(false),
-            waiting: Cell::new(0),
-            is_lost: Cell::new(false),
+            flush_waiters: Cell::new(0),
+            has_lost_changes: Cell::new(false),
             open: RefCell::default(),
-            pinned: RefCell::default(),
-            rate: tasks.random(955..1001),
+            unsent_files: RefCell::default(),
+            clock_permille: tasks.random(955..1001),
         });
-        tasks.spawn(mount.process, mount.clone().renew());
+        tasks.spawn(mount.process, mount.clone().renew_lease());
         tasks.spawn(mount.process, mount.clone().send_changes());
         mount
     }
 
     pub fn now(&self) -> Time {
-        Time(self.world.tasks.now().0 / 1000 * self.rate)
+        Time(self.world.tasks.now().0 / 1000 * self.clock_permille)
     }
 
-    fn limit(&self) -> Span {
-        Span(LIMIT.0 + self.world.plan.delay().0)
+    fn request_timeout(&self) -> Span {
+        Span(REQUEST_TIMEOUT.0 + self.world.plan.hang_duration().0)
     }
 
     pub fn now_ns(&self) -> i64 {
@@ -101,8 +101,8 @@ impl Mount {
 
     // --- requests ----------------------------------------------------------------------------------
 
-    async fn delegation(&self, request: DelegationRequest) -> Outcome<Option<DelegationReply>> {
-        match self.client.mutate(Mutation::Delegation(request), BATCH_LIMIT).await {
+    async fn call_delegation(&self, request: DelegationRequest) -> Outcome<Option<DelegationReply>> {
+        match self.client.mutate(Mutation::Delegation(request), BATCH_TIMEOUT).await {
             Ok(MasterReply::Delegation(reply)) => Ok(Some(reply)),
             Ok(MasterReply::Refused { code, .. }) => Err(OpError::Refused(code)),
             Ok(_) => Ok(None),
@@ -112,7 +112,7 @@ impl Mount {
 
     /// A request about names to the masters. Only for programs, which wait for the answer.
     pub async fn send_request(&self, request: MasterRequest) -> Outcome<MasterReply> {
-        match self.world.query(Requester::Holder(self.holder.get()), request, self.limit()).await {
+        match self.world.query(Requester::Holder(self.holder.get()), request, self.request_timeout()).await {
             Some(MasterReply::Refused { code, .. }) => Err(OpError::Refused(code)),
             Some(reply) => Ok(reply),
             None => panic!("the masters do not answer a program"),
@@ -121,7 +121,7 @@ impl Mount {
 
     /// A change of names at the masters.
     pub async fn change(&self, mutation: Mutation) -> Outcome<MasterReply> {
-        match self.client.mutate(mutation.clone(), self.limit()).await {
+        match self.client.mutate(mutation.clone(), self.request_timeout()).await {
             Ok(MasterReply::Refused { code, .. }) => Err(OpError::Refused(code)),
             Ok(reply) => Ok(reply),
             Err(NoReply::RetryWindowOver) => Err(OpError::Unknown),
@@ -132,16 +132,16 @@ impl Mount {
     // --- background tasks --------------------------------------------------------------------------
 
     async fn send_changes(self: Rc<Self>) {
-        while !self.is_lost.get() {
+        while !self.has_lost_changes.get() {
             let returned = self.core.borrow().to_return();
             if !returned.is_empty() {
                 self.return_directories(returned).await;
                 continue;
             }
-            let urgent = self.waiting.get() > 0 || self.core.borrow().has_to_return();
+            let urgent = self.flush_waiters.get() > 0 || self.core.borrow().has_to_return();
             let batch = self.core.borrow_mut().next_batch(urgent, self.now());
             match batch {
-                Some((number, changes)) => self.send(number, changes).await,
+                Some((number, changes)) => self.send_batch(number, changes).await,
                 None => self.world.poll_delay(5).await,
             }
             if self.core.borrow().numbers_left() < 100 && !self.is_reserving.get() {
@@ -151,16 +151,16 @@ impl Mount {
         }
     }
 
-    async fn send(&self, number: u64, changes: Vec<Change>) {
+    async fn send_batch(&self, number: u64, changes: Vec<Change>) {
         let holder = self.holder.get();
         let request = DelegationRequest::Batch { holder, number, changes };
-        match self.delegation(request).await {
+        match self.call_delegation(request).await {
             Ok(_) => {
                 for named in self.core.borrow_mut().answered() {
-                    self.pinned.borrow_mut().remove(&named.file);
+                    self.unsent_files.borrow_mut().remove(&named.file);
                 }
             }
-            Err(OpError::Refused(Code::ClientEnded)) => self.lose(holder),
+            Err(OpError::Refused(Code::ClientEnded)) => self.lose_delegations(holder),
             Err(_) => self.world.tasks.sleep_ms(50).await,
         }
     }
@@ -168,16 +168,16 @@ impl Mount {
     async fn return_directories(&self, directories: Vec<FileId>) {
         let holder = self.holder.get();
         let request = DelegationRequest::Return { holder, directories: directories.clone(), recalled: true };
-        match self.delegation(request).await {
+        match self.call_delegation(request).await {
             Ok(_) => self.core.borrow_mut().returned(&directories),
-            Err(OpError::Refused(Code::ClientEnded)) => self.lose(holder),
+            Err(OpError::Refused(Code::ClientEnded)) => self.lose_delegations(holder),
             Err(_) => self.world.tasks.sleep_ms(50).await,
         }
     }
 
-    async fn renew(self: Rc<Self>) {
-        self.begin().await;
-        while !self.is_lost.get() {
+    async fn renew_lease(self: Rc<Self>) {
+        self.register_holder().await;
+        while !self.has_lost_changes.get() {
             let sent = self.now();
             let asked = MasterRequest::DelegationRecalls { holder: self.holder.get() };
             match self.world.query(Requester::Other, asked, Span::from_ms(5000)).await {
@@ -189,19 +189,19 @@ impl Mount {
                     }
                 }
                 Some(MasterReply::Refused { code: Code::ClientEnded, .. }) => {
-                    self.lose(self.holder.get());
-                    self.begin().await;
+                    self.lose_delegations(self.holder.get());
+                    self.register_holder().await;
                 }
                 _ => self.world.tasks.sleep_ms(50).await,
             }
         }
     }
 
-    async fn begin(&self) {
-        while !self.is_lost.get() {
-            let holder = ClientId(self.world.tasks.number().into());
+    async fn register_holder(&self) {
+        while !self.has_lost_changes.get() {
+            let holder = ClientId(self.world.tasks.unique_id().into());
             let request = DelegationRequest::Begin { holder, name: "mount".into() };
-            if self.delegation(request).await.is_ok() {
+            if self.call_delegation(request).await.is_ok() {
                 self.world.add_trace(|| format!("mount {} is {holder:?}", self.process));
                 return self.holder.set(holder);
             }
@@ -210,26 +210,26 @@ impl Mount {
     }
 
     /// Handles a failed flush of a closed file. Returns whether to retry it.
-    pub fn failed(&self, file: FileId, why: StoreError) -> bool {
+    pub fn on_flush_failed(&self, file: FileId, why: StoreError) -> bool {
         let after = self.core.borrow_mut().failed(file, why == StoreError::Refused);
         if after == AfterFailure::Lost {
             assert_eq!(why, StoreError::Refused, "{file} is lost, although no store has refused it");
             self.world.add_trace(|| format!("mount {} loses its changes: {file} is refused", self.process));
             self.core.borrow_mut().lose();
-            self.is_lost.set(true);
+            self.has_lost_changes.set(true);
         }
         after == AfterFailure::SendAgain
     }
 
     /// Discards the delegations that the masters have ended. Ignores late replies about an earlier holder.
-    fn lose(&self, holder: ClientId) {
+    fn lose_delegations(&self, holder: ClientId) {
         if holder != self.holder.get() {
             return;
         }
         let has_lost = self.core.borrow_mut().lose();
         self.world
             .add_trace(|| format!("mount {} loses its delegations, and changes: {has_lost}", self.process));
-        self.is_lost.set(self.is_lost.get() || has_lost);
+        self.has_lost_changes.set(self.has_lost_changes.get() || has_lost);
         self.reserved.borrow_mut().clear();
     }
 
@@ -238,7 +238,7 @@ impl Mount {
             (self.holder.get(), RESERVED_NUMBERS_MAX, self.core.borrow().losses());
         let request =
             DelegationRequest::Reserve { holder, numbers, files: 0, like: FileId::ROOT, near: String::new() };
-        let reserved = self.delegation(request).await;
+        let reserved = self.call_delegation(request).await;
         let is_same = self.core.borrow().losses() == losses;
         if let Ok(Some(DelegationReply::Reserved { first, .. })) = reserved
             && is_same
@@ -255,7 +255,8 @@ impl Mount {
         }
         let (holder, like) = (self.holder.get(), FileId::ROOT);
         let request = DelegationRequest::Reserve { holder, numbers: 0, files: 16, like, near: String::new() };
-        let Ok(Some(DelegationReply::Reserved { files, chunk_bytes, .. })) = self.delegation(request).await
+        let Ok(Some(DelegationReply::Reserved { files, chunk_bytes, .. })) =
+            self.call_delegation(request).await
         else {
             return None;
         };
@@ -266,14 +267,14 @@ impl Mount {
 
     // --- waits -------------------------------------------------------------------------------------
 
-    pub fn check(&self) -> Outcome<()> {
-        if self.is_lost.get() { Err(OpError::Lost) } else { Ok(()) }
+    pub fn check_not_lost(&self) -> Outcome<()> {
+        if self.has_lost_changes.get() { Err(OpError::Lost) } else { Ok(()) }
     }
 
     async fn wait(&self, is_over: impl Fn(&WriteBehind, Time) -> bool) -> Outcome<()> {
-        let until = self.world.tasks.monotonic_now() + self.limit();
+        let until = self.world.tasks.monotonic_now() + self.request_timeout();
         loop {
-            self.check()?;
+            self.check_not_lost()?;
             if is_over(&self.core.borrow(), self.now()) {
                 return Ok(());
             }
@@ -281,9 +282,9 @@ impl Mount {
                 self.world.tasks.monotonic_now() < until,
                 "a program waits for ever for its changes to be sent"
             );
-            self.waiting.set(self.waiting.get() + 1);
+            self.flush_waiters.set(self.flush_waiters.get() + 1);
             self.world.poll_delay(2).await;
-            self.waiting.set(self.waiting.get() - 1);
+            self.flush_waiters.set(self.flush_waiters.get() - 1);
         }
     }
 
@@ -291,7 +292,9 @@ impl Mount {
         let (last, losses) = (self.core.borrow().last_change(), self.core.borrow().losses());
         self.wait(|core, _| core.losses() != losses || core.is_sent(last)).await?;
         if self.core.borrow().losses() == losses {
-            self.world.progress(self.holder.get(), |known| known.synced = known.synced.max(last));
+            self.world.with_progress(self.holder.get(), |known| {
+                known.synced_changes = known.synced_changes.max(last)
+            });
         }
         Ok(())
     }
@@ -301,33 +304,33 @@ impl Mount {
         if inodes.iter().any(|inode| self.core.borrow().is_pending(*inode)) {
             self.send_all().await
         } else {
-            self.check()
+            self.check_not_lost()
         }
     }
 
     // --- delegations -------------------------------------------------------------------------------
 
     /// Takes the lock in shared mode, for a change at the masters. This excludes requests for delegations.
-    pub async fn lock_shared(&self) -> Guard<'_> {
-        while self.lock.get() < 0 || self.exclusive_waiters.get() > 0 {
+    pub async fn lock_shared(&self) -> LockGuard<'_> {
+        while self.lock_count.get() < 0 || self.exclusive_waiters.get() > 0 {
             self.world.poll_delay(1).await;
         }
-        self.lock.set(self.lock.get() + 1);
-        Guard(&self.lock, 1)
+        self.lock_count.set(self.lock_count.get() + 1);
+        LockGuard(&self.lock_count, 1)
     }
 
-    async fn lock_exclusive(&self) -> Guard<'_> {
+    async fn lock_exclusive(&self) -> LockGuard<'_> {
         self.exclusive_waiters.set(self.exclusive_waiters.get() + 1);
-        while self.lock.get() != 0 {
+        while self.lock_count.get() != 0 {
             self.world.poll_delay(1).await;
         }
         self.exclusive_waiters.set(self.exclusive_waiters.get() - 1);
-        self.lock.set(-1);
-        Guard(&self.lock, -1)
+        self.lock_count.set(-1);
+        LockGuard(&self.lock_count, -1)
     }
 
     pub async fn may_change(&self, directory: FileId) -> Outcome<bool> {
-        self.check()?;
+        self.check_not_lost()?;
         if self.core.borrow().is_full(self.now()) {
             self.wait(|core, now| !core.is_full(now)).await?;
         }
@@ -339,8 +342,8 @@ impl Mount {
 
     async fn get_delegation(&self, directory: FileId) {
         let was_refused = || {
-            let at = self.refused.borrow().get(&directory).copied();
-            at.is_some_and(|at| self.now().since(at) < REFUSED_FOR)
+            let at = self.refused_at.borrow().get(&directory).copied();
+            at.is_some_and(|at| self.now().since(at) < REFUSAL_BACKOFF)
         };
         if was_refused() {
             return;
@@ -364,7 +367,7 @@ impl Mount {
 
     async fn request_delegation(&self, directory: FileId) {
         let holder = self.holder.get();
-        let granted = self.delegation(DelegationRequest::Delegate { holder, directory }).await;
+        let granted = self.call_delegation(DelegationRequest::Delegate { holder, directory }).await;
         if let Ok(Some(DelegationReply::Delegated { attr, policy })) = granted {
             let listed = MasterRequest::List { path: inode_path(directory), after: vec![], limit: 1000 };
             if let Ok(MasterReply::Entries { entries, .. }) = self.send_request(listed).await {
@@ -373,15 +376,15 @@ impl Mount {
             }
         }
         self.core.borrow_mut().end_request(directory);
-        self.refused.borrow_mut().insert(directory, self.now());
+        self.refused_at.borrow_mut().insert(directory, self.now());
     }
 
     /// Sends everything, and ends the delegations.
-    pub async fn end(&self) -> Outcome<()> {
+    pub async fn unmount(&self) -> Outcome<()> {
         self.send_all().await?;
         let left = self.reserved.take();
         left.into_iter().for_each(|left| self.core.borrow_mut().discard(left.file, self.now()));
         self.send_all().await?;
-        self.delegation(DelegationRequest::End { holder: self.holder.get() }).await.map(drop)
+        self.call_delegation(DelegationRequest::End { holder: self.holder.get() }).await.map(drop)
     }
 }

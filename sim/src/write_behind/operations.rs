@@ -1,8 +1,8 @@
 //! Operations of programs on a mount, modelled on `mount/src/pending/write_behind.rs`. An operation that the
 //! core cannot handle locally goes to the masters, after the pending changes are flushed.
 
-use super::model::{MERGED, Op};
-use super::mount::{Guard, Mount, OpError, Outcome};
+use super::model::{MERGED_CHANGE, Op};
+use super::mount::{LockGuard, Mount, OpError, Outcome};
 use client_core::write_behind::{AttrChange, Found, Local, NewNode, Place};
 use common::wire::client_master::{
     Attr, ExpectedKind, FileKind, MasterReply, MasterRequest, Mutation, Owner, SetTime,
@@ -19,7 +19,7 @@ struct RemoteChange<'a> {
     mount: &'a Mount,
     names: Vec<Place>,
     inodes: Vec<FileId>,
-    _lock: Guard<'a>,
+    _lock: LockGuard<'a>,
 }
 
 impl Drop for RemoteChange<'_> {
@@ -51,10 +51,10 @@ impl Mount {
     /// Checks a local operation against the reference. `None` if the operation must go to the masters.
     fn check_local<T>(&self, outcome: Local<T>, op: impl FnOnce(&T) -> Op) -> Option<Outcome<T>> {
         let number = self.core.borrow().last_change();
-        self.check_numbered(outcome, number, op)
+        self.check_local_change(outcome, number, op)
     }
 
-    fn check_numbered<T>(
+    fn check_local_change<T>(
         &self,
         outcome: Local<T>,
         number: u64,
@@ -81,7 +81,7 @@ impl Mount {
     /// Checks that the mount still holds its delegations, without which it must not answer locally.
     fn assert_is_holder(&self) {
         let holder = self.holder.get();
-        let is_over = self.world.progress(holder, |known| known.is_over);
+        let is_over = self.world.with_progress(holder, |known| known.is_over);
         assert!(!is_over, "{holder:?} answers a program, but has lost its delegations");
     }
 
@@ -140,7 +140,7 @@ impl Mount {
             }
             if let Some(outcome) = self.check_local(outcome, op) {
                 let file = outcome?.file;
-                self.pinned.borrow_mut().insert(file);
+                self.unsent_files.borrow_mut().insert(file);
                 made = Some(file);
             }
         }
@@ -206,14 +206,14 @@ impl Mount {
                 if is_known { Some(self.stat(inode).await?) } else { None }
             }
         };
-        self.check()?;
+        self.check_not_lost()?;
         let change = AttrChange { mode: Some(mode), ..AttrChange::default() };
         let (now, ns) = (self.now(), self.now_ns());
         let before = self.core.borrow().last_change();
         let changed = self.core.borrow_mut().set_attr(inode, change, known, now, ns);
         let last = self.core.borrow().last_change();
-        let number = if last == before { MERGED } else { last };
-        if let Some(changed) = self.check_numbered(changed, number, |_| Op::SetMode { inode, mode }) {
+        let number = if last == before { MERGED_CHANGE } else { last };
+        if let Some(changed) = self.check_local_change(changed, number, |_| Op::SetMode { inode, mode }) {
             return changed.map(drop);
         }
         let _change = self.begin_remote_change(&[], &[inode]).await?;
@@ -233,7 +233,7 @@ impl Mount {
     }
 
     pub async fn look_up(&self, place: &Place) -> Outcome<Option<FileId>> {
-        self.check()?;
+        self.check_not_lost()?;
         let found = self.core.borrow_mut().look_up(place.directory, &place.name, self.now());
         let expected = self.world.model.borrow().look_up(place);
         let here = match &found {
@@ -250,10 +250,10 @@ impl Mount {
             Found::Attr(attr) => {
                 let mode = self.world.model.borrow().node(attr.file).expect("just compared").mode;
                 assert_eq!(attr.mode, mode, "{place:?}: old attributes");
-                let is_own =
-                    self.open.borrow().contains_key(&attr.file) || self.pinned.borrow().contains(&attr.file);
+                let is_own = self.open.borrow().contains_key(&attr.file)
+                    || self.unsent_files.borrow().contains(&attr.file);
                 if attr.kind == FileKind::File && !is_own {
-                    self.world.check_bytes(&attr);
+                    self.world.check_length(&attr);
                 }
                 Ok(Some(attr.file))
             }
@@ -311,7 +311,7 @@ impl Mount {
         if self.core.borrow().lacks_chunk(file) {
             self.flush_for(&[file]).await?;
         }
-        self.check()?;
+        self.check_not_lost()?;
         let end = {
             let mut files = self.world.files.borrow_mut();
             let data = files.entry(file).or_default();
@@ -325,7 +325,7 @@ impl Mount {
     /// A program closes one of several descriptors of a handle, as a shell does after a redirection.
     pub fn close_duplicate(self: &Rc<Self>, file: FileId) {
         if self.core.borrow_mut().closes_later(file) {
-            self.world.tasks.spawn(self.process, self.clone().finish(file));
+            self.world.tasks.spawn(self.process, self.clone().flush_closed(file));
         }
     }
 
@@ -337,31 +337,31 @@ impl Mount {
             *count -= 1;
             *count == 0
         };
-        let length = self.world.written(file);
+        let length = self.world.written_length(file);
         if is_last {
             self.open.borrow_mut().remove(&file);
             let may_wait = !self.core.borrow().is_full(self.now());
             if may_wait && self.core.borrow_mut().closes_later(file) {
                 self.core.borrow_mut().writer_released(file);
-                self.world.closed(file, length);
-                self.world.tasks.spawn(self.process, self.clone().finish(file));
+                self.world.record_close(file, length);
+                self.world.tasks.spawn(self.process, self.clone().flush_closed(file));
                 return Ok(());
             }
         }
-        self.world.store(file).await.map_err(|_| OpError::Unknown)?;
+        self.world.flush_file(file).await.map_err(|_| OpError::Unknown)?;
         self.send_all().await?;
         self.core.borrow_mut().writer_released(file);
-        self.world.closed(file, length);
+        self.world.record_close(file, length);
         Ok(())
     }
 
-    async fn finish(self: Rc<Self>, file: FileId) {
-        while let Err(why) = self.world.store(file).await {
-            if !self.failed(file, why) {
+    async fn flush_closed(self: Rc<Self>, file: FileId) {
+        while let Err(why) = self.world.flush_file(file).await {
+            if !self.on_flush_failed(file, why) {
                 return;
             }
         }
-        let length = self.world.written(file);
+        let length = self.world.written_length(file);
         self.core.borrow_mut().durable(file, length);
     }
 }

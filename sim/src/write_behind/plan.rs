@@ -10,21 +10,21 @@ const WORKLOAD_END: Time = Time(12_000_000_000);
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// How likely a mount crashes.
-    pub crashes: f64,
+    pub crash_chance: f64,
     /// Probability that stores take up to four seconds to write a file's data.
-    pub slow_stores: f64,
+    pub slow_store_chance: f64,
     /// Probability that stores refuse a file's data permanently.
-    pub refusals: f64,
+    pub refusal_chance: f64,
     /// Whether the masters forget clients that have changed nothing for a few seconds.
-    pub forgets: bool,
+    pub expires_clients: bool,
     /// Whether machines are suspended.
-    pub suspends: bool,
+    pub suspends_hosts: bool,
     /// Whether the masters are of an earlier build, which answers a mount however late it returns a directory.
-    pub renews_always: bool,
+    pub answers_late_polls: bool,
     /// The period in which stores accept no data.
-    pub hang: Range<Time>,
+    pub store_hang: Range<Time>,
     /// Programs begin no operation after this time.
-    pub work: Time,
+    pub workload_end: Time,
 }
 
 impl Plan {
@@ -41,23 +41,27 @@ impl Plan {
         };
         let end = begin + Span::from_ms(seconds * 1000);
         Plan {
-            crashes: if harsh { 1.0 } else { 0.3 },
-            slow_stores: if harsh { 0.3 } else { 0.05 },
-            refusals: if tasks.chance(0.1) { 0.02 } else { 0.0 },
-            forgets: tasks.chance(0.25),
-            suspends: tasks.chance(0.5),
-            renews_always: tasks.chance(0.5),
-            hang: begin..end,
-            work: WORKLOAD_END.max(if seconds > 0 { end + Span::from_ms(3000) } else { WORKLOAD_END }),
+            crash_chance: if harsh { 1.0 } else { 0.3 },
+            slow_store_chance: if harsh { 0.3 } else { 0.05 },
+            refusal_chance: if tasks.chance(0.1) { 0.02 } else { 0.0 },
+            expires_clients: tasks.chance(0.25),
+            suspends_hosts: tasks.chance(0.5),
+            answers_late_polls: tasks.chance(0.5),
+            store_hang: begin..end,
+            workload_end: WORKLOAD_END.max(if seconds > 0 {
+                end + Span::from_ms(3000)
+            } else {
+                WORKLOAD_END
+            }),
         }
     }
 
-    pub fn hangs(&self, now: Time) -> bool {
-        self.hang.contains(&now)
+    pub fn stores_hang_at(&self, now: Time) -> bool {
+        self.store_hang.contains(&now)
     }
 
     /// The duration of the stores' hang, by which all timeouts are extended.
-    pub fn delay(&self) -> Span {
-        self.hang.end.since(self.hang.start)
+    pub fn hang_duration(&self) -> Span {
+        self.store_hang.end.since(self.store_hang.start)
     }
 }

@@ -21,12 +21,12 @@ const NAMES: [&[u8]; 6] = [b"a", b"b", b"c", b"d", b"e", b"f"];
 /// Maximum number of directories that a program works in.
 const DIRECTORIES_MAX: usize = 6;
 
-struct Plan {
+struct Workload {
     /// Directories that all mounts use. `own` has one more for each mount.
-    shared: Vec<FileId>,
-    own: Vec<FileId>,
+    shared_dirs: Vec<FileId>,
+    private_dirs: Vec<FileId>,
     /// Programs, mounts and clients that have not ended.
-    left: Cell<u32>,
+    running_tasks: Cell<u32>,
 }
 
 /// A client like the `cairn` commands.
@@ -40,13 +40,13 @@ impl PlainClient {
         PlainClient { world: world.clone(), client: Client::new(world) }
     }
 
-    fn limit(&self) -> Span {
-        Span(OPERATION_TIMEOUT.0 + self.world.plan.delay().0)
+    fn request_timeout(&self) -> Span {
+        Span(OPERATION_TIMEOUT.0 + self.world.plan.hang_duration().0)
     }
 
     /// Makes a change. Returns nothing if its outcome is unknown.
     async fn change(&self, mutation: Mutation) -> Option<MasterReply> {
-        match self.client.mutate(mutation.clone(), self.limit()).await {
+        match self.client.mutate(mutation.clone(), self.request_timeout()).await {
             Ok(reply) => Some(reply),
             Err(NoReply::RetryWindowOver) => None,
             Err(NoReply::TimedOut) => panic!("the masters do not carry out {mutation:?}"),
@@ -61,27 +61,31 @@ impl PlainClient {
         }
     }
 
-    async fn look(&self, request: MasterRequest) {
-        let reply = self.world.query(Requester::Other, request.clone(), self.limit()).await;
+    async fn query(&self, request: MasterRequest) {
+        let reply = self.world.query(Requester::Other, request.clone(), self.request_timeout()).await;
         assert!(reply.is_some(), "the masters do not answer {request:?}");
     }
 
-    async fn work(self, plan: Rc<Plan>) {
+    async fn work(self, plan: Rc<Workload>) {
         let tasks = &self.world.tasks;
         let pause = [100, 1500, 6000][tasks.random(0..3) as usize];
-        while tasks.now() < self.world.plan.work {
+        while tasks.now() < self.world.plan.workload_end {
             tasks.sleep_ms(tasks.random(5..pause)).await;
-            let directory = any(&self.world, &[&plan.shared[..], &plan.own[..], &[FileId::ROOT]].concat());
-            let path = entry_path(directory, name(&self.world));
+            let directory = pick_directory(
+                &self.world,
+                &[&plan.shared_dirs[..], &plan.private_dirs[..], &[FileId::ROOT]].concat(),
+            );
+            let path = entry_path(directory, random_name(&self.world));
             match tasks.random(0..8) {
-                0 | 1 => self.look(MasterRequest::Lookup { path }).await,
+                0 | 1 => self.query(MasterRequest::Lookup { path }).await,
                 2 => {
                     let path = inode_path(directory);
-                    self.look(MasterRequest::List { path, after: vec![], limit: 1000 }).await;
+                    self.query(MasterRequest::List { path, after: vec![], limit: 1000 }).await;
                 }
                 3 => drop(self.mkdir(path).await),
                 4 => {
-                    let to = entry_path(any(&self.world, &plan.shared), name(&self.world));
+                    let to =
+                        entry_path(pick_directory(&self.world, &plan.shared_dirs), random_name(&self.world));
                     self.change(Mutation::Rename { from: path, to, replace: true }).await;
                 }
                 5 | 6 => {
@@ -95,101 +99,101 @@ impl PlainClient {
                 }
             }
         }
-        plan.left.set(plan.left.get() - 1);
+        plan.running_tasks.set(plan.running_tasks.get() - 1);
     }
 }
 
-fn any(world: &World, directories: &[FileId]) -> FileId {
+fn pick_directory(world: &World, directories: &[FileId]) -> FileId {
     directories[world.tasks.random(0..directories.len() as u64) as usize]
 }
 
-fn name(world: &World) -> &'static [u8] {
+fn random_name(world: &World) -> &'static [u8] {
     NAMES[world.tasks.random(0..NAMES.len() as u64) as usize]
 }
 
 struct Program {
     mount: Rc<Mount>,
-    known: Vec<FileId>,
+    directories: Vec<FileId>,
     /// A file that the program has open.
-    open: Option<FileId>,
+    open_file: Option<FileId>,
 }
 
 impl Program {
-    async fn work(mut self, plan: Rc<Plan>) {
+    async fn work(mut self, plan: Rc<Workload>) {
         let world = self.mount.world.clone();
         // Some programs work without a pause.
         let pause = [2, 20, 200][world.tasks.random(0..3) as usize];
-        while world.tasks.now() < world.plan.work {
+        while world.tasks.now() < world.plan.workload_end {
             world.poll_delay(world.tasks.random(0..pause)).await;
             if self.step(&plan).await == Err(OpError::Lost) {
                 break;
             }
         }
-        if let Some(file) = self.open.take() {
+        if let Some(file) = self.open_file.take() {
             // After a loss, the program gets an error here, too.
             let _ = self.mount.close(file).await;
         }
-        plan.left.set(plan.left.get() - 1);
+        plan.running_tasks.set(plan.running_tasks.get() - 1);
     }
 
     /// Looks up names in one directory, also while other programs wait for stores that hang.
-    async fn look(self, plan: Rc<Plan>) {
+    async fn repeat_lookups(self, plan: Rc<Workload>) {
         let world = self.mount.world.clone();
         let mount = &self.mount;
-        while world.tasks.now() < world.plan.work && !mount.is_lost.get() {
+        while world.tasks.now() < world.plan.workload_end && !mount.has_lost_changes.get() {
             world.tasks.sleep_ms(world.tasks.random(1..50)).await;
-            let place = Place { directory: self.known[0], name: name(&world).to_vec() };
+            let place = Place { directory: self.directories[0], name: random_name(&world).to_vec() };
             let found = mount.core.borrow_mut().look_up(place.directory, &place.name, mount.now());
             if matches!(found, Found::Attr(_) | Found::Absent) {
                 // The mount answers this without waiting, and compares it with the reference.
                 let _ = mount.look_up(&place).await;
             }
         }
-        plan.left.set(plan.left.get() - 1);
+        plan.running_tasks.set(plan.running_tasks.get() - 1);
     }
 
-    fn place(&self, plan: &Plan) -> Place {
+    fn random_place(&self, plan: &Workload) -> Place {
         let world = &self.mount.world;
         let directory = match world.tasks.random(0..10) {
-            0..7 => any(world, &self.known),
-            7..9 => any(world, &plan.shared),
+            0..7 => pick_directory(world, &self.directories),
+            7..9 => pick_directory(world, &plan.shared_dirs),
             _ => FileId::ROOT,
         };
-        Place { directory, name: name(world).to_vec() }
+        Place { directory, name: random_name(world).to_vec() }
     }
 
-    fn learn(&mut self, directory: FileId) {
-        if self.known.len() == DIRECTORIES_MAX {
+    fn add_directory(&mut self, directory: FileId) {
+        if self.directories.len() == DIRECTORIES_MAX {
             // Keep the first directory, which is the mount's own.
-            self.known.remove(1);
+            self.directories.remove(1);
         }
-        self.known.push(directory);
+        self.directories.push(directory);
     }
 
-    async fn step(&mut self, plan: &Plan) -> Outcome<()> {
-        let (mount, place) = (self.mount.clone(), self.place(plan));
+    async fn step(&mut self, plan: &Workload) -> Outcome<()> {
+        let (mount, place) = (self.mount.clone(), self.random_place(plan));
         let world = &mount.world;
         match world.tasks.random(0..20) {
-            0..5 => match self.open {
+            0..5 => match self.open_file {
                 Some(file) => {
                     mount.write(file, world.tasks.random(1..1000)).await?;
                     if world.tasks.chance(0.7) {
-                        self.open = None;
+                        self.open_file = None;
                         mount.close(file).await?;
                     } else if world.tasks.chance(0.3) {
                         mount.close_duplicate(file);
                     }
                 }
-                None => self.open = Some(mount.create(&place).await?),
+                None => self.open_file = Some(mount.create(&place).await?),
             },
             5..7 => {
                 let made = mount.mkdir(&place).await?;
-                self.learn(made);
+                self.add_directory(made);
             }
             7 => drop(mount.symlink(&place).await?),
             8..10 => mount.unlink(&place, false).await?,
             10..12 => mount.unlink(&place, true).await?,
-            12..14 => mount.rename(&place, &self.place(plan), world.tasks.chance(0.8)).await?,
+            12..14 => mount.rename(&place, &self.random_place(plan), world.tasks.chance(0.8)).await?,
             14 => mount.list(place.directory).await?,
             15 => mount.send_all().await?,
             kind => {
@@ -199,13 +203,16 @@ impl Program {
                     16 => {
                         mount.chmod(inode, place.directory, world.tasks.random(0o400..0o1000) as u32).await?
                     }
-                    17 if !is_directory && self.open.is_none() && operations::has_chunk(world, inode) => {
+                    17 if !is_directory
+                        && self.open_file.is_none()
+                        && operations::has_chunk(world, inode) =>
+                    {
                         mount.open(inode).await?;
-                        self.open = Some(inode);
+                        self.open_file = Some(inode);
                     }
-                    _ if is_directory => self.learn(inode),
-                    18 => mount.link(inode, &self.place(plan)).await?,
-                    _ => mount.link(inode, &Place { name: name(world).to_vec(), ..place }).await?,
+                    _ if is_directory => self.add_directory(inode),
+                    18 => mount.link(inode, &self.random_place(plan)).await?,
+                    _ => mount.link(inode, &Place { name: random_name(world).to_vec(), ..place }).await?,
                 }
             }
         }
@@ -214,27 +221,32 @@ impl Program {
 }
 
 /// Runs a mount with its programs. After a crash, or a loss of changes, it is mounted again.
-async fn keep_mounted(world: Rc<World>, plan: Rc<Plan>, own: FileId) {
+async fn keep_mounted(world: Rc<World>, plan: Rc<Workload>, own: FileId) {
     let tasks = &world.tasks;
-    while tasks.now() < world.plan.work {
+    while tasks.now() < world.plan.workload_end {
         let mount = Mount::start(&world);
-        let looks = world.plan.delay() > Span(0);
+        let looks = world.plan.hang_duration() > Span(0);
         let left = Cell::new(2 + u32::from(looks));
-        let programs = Rc::new(Plan { shared: plan.shared.clone(), own: plan.own.clone(), left });
+        let programs = Rc::new(Workload {
+            shared_dirs: plan.shared_dirs.clone(),
+            private_dirs: plan.private_dirs.clone(),
+            running_tasks: left,
+        });
         world.add_trace(|| format!("mount {} starts", mount.process));
-        let program = || Program { mount: mount.clone(), known: vec![own, plan.shared[0]], open: None };
+        let program =
+            || Program { mount: mount.clone(), directories: vec![own, plan.shared_dirs[0]], open_file: None };
         for _ in 0..2 {
             tasks.spawn(mount.process, program().work(programs.clone()));
         }
         if looks {
-            tasks.spawn(mount.process, program().look(programs.clone()));
+            tasks.spawn(mount.process, program().repeat_lookups(programs.clone()));
         }
-        let work = world.plan.work;
+        let work = world.plan.workload_end;
         let crash =
-            if tasks.chance(world.plan.crashes) { Time(tasks.random(0..work.0)) } else { Time::NEVER };
+            if tasks.chance(world.plan.crash_chance) { Time(tasks.random(0..work.0)) } else { Time::NEVER };
         let mut pause = Time(tasks.random(0..2 * work.0));
         let mut is_lost = false;
-        while programs.left.get() > 0 {
+        while programs.running_tasks.get() > 0 {
             world.poll_delay(20).await;
             if tasks.now() >= crash && tasks.now() < work {
                 world.add_trace(|| format!("mount {} crashes", mount.process));
@@ -245,7 +257,7 @@ async fn keep_mounted(world: Rc<World>, plan: Rc<Plan>, own: FileId) {
             if tasks.now() >= pause {
                 let ms = tasks.random(100..5000);
                 let until = tasks.now() + Span::from_ms(ms);
-                if world.plan.suspends {
+                if world.plan.suspends_hosts {
                     let until = tasks.now() + Span::from_ms(4 * ms);
                     world.add_trace(|| {
                         format!("the machine of mount {} is suspended for {} ms", mount.process, 4 * ms)
@@ -263,22 +275,22 @@ async fn keep_mounted(world: Rc<World>, plan: Rc<Plan>, own: FileId) {
                 pause = Time::NEVER;
             }
         }
-        if !is_lost && !mount.is_lost.get() {
+        if !is_lost && !mount.has_lost_changes.get() {
             // Without an answer, the masters end the delegations when somebody needs them.
-            let _ = mount.end().await;
+            let _ = mount.unmount().await;
         }
         tasks.crash(mount.process);
         tasks.sleep_ms(tasks.random(1..1000)).await;
     }
-    plan.left.set(plan.left.get() - 1);
+    plan.running_tasks.set(plan.running_tasks.get() - 1);
 }
 
 /// Elections, a recovery of the masters, and times in which many messages are lost.
-async fn disturb(world: Rc<World>) {
+async fn inject_faults(world: Rc<World>) {
     let tasks = &world.tasks;
-    while tasks.now() < world.plan.work {
+    while tasks.now() < world.plan.workload_end {
         tasks.sleep_ms(tasks.random(500..8000)).await;
-        if world.plan.hangs(tasks.now()) {
+        if world.plan.stores_hang_at(tasks.now()) {
             // Each new leader would give mounts ten more minutes to return their directories.
             continue;
         }
@@ -294,22 +306,22 @@ async fn disturb(world: Rc<World>) {
                 world.lose_masters(ms);
             }
         } else {
-            world.losses.set(0.1);
+            world.loss_chance.set(0.1);
             tasks.sleep_ms(tasks.random(100..2000)).await;
-            world.losses.set(0.002);
+            world.loss_chance.set(0.002);
         }
     }
 }
 
 /// The masters forget clients that have changed nothing for a while.
 async fn forget_clients(world: Rc<World>) {
-    while world.plan.forgets && world.tasks.now() < world.plan.work {
+    while world.plan.expires_clients && world.tasks.now() < world.plan.workload_end {
         world.tasks.sleep_ms(200).await;
         world.forget_clients(Time(world.tasks.now().0.saturating_sub(CLIENT_EXPIRY.0)));
     }
 }
 
-async fn begin(world: Rc<World>, left: Rc<Cell<bool>>) {
+async fn run_workload(world: Rc<World>, left: Rc<Cell<bool>>) {
     let other = PlainClient::new(&world);
     let mut made = vec![];
     for name in ["s0", "s1", "m0", "m1", "m2"] {
@@ -317,14 +329,18 @@ async fn begin(world: Rc<World>, left: Rc<Cell<bool>>) {
     }
     let mounts = world.tasks.random(2..4) as usize;
     let (shared, own) = (made[..2].to_vec(), made[2..2 + mounts].to_vec());
-    let plan = Rc::new(Plan { shared, own: own.clone(), left: Cell::new(1 + mounts as u32) });
+    let plan = Rc::new(Workload {
+        shared_dirs: shared,
+        private_dirs: own.clone(),
+        running_tasks: Cell::new(1 + mounts as u32),
+    });
     for own in own {
         world.tasks.spawn(0, keep_mounted(world.clone(), plan.clone(), own));
     }
     world.tasks.spawn(0, other.work(plan.clone()));
-    world.tasks.spawn(0, disturb(world.clone()));
+    world.tasks.spawn(0, inject_faults(world.clone()));
     world.tasks.spawn(0, forget_clients(world.clone()));
-    while plan.left.get() > 0 {
+    while plan.running_tasks.get() > 0 {
         world.tasks.sleep_ms(50).await;
     }
     left.set(false);
@@ -334,7 +350,7 @@ async fn begin(world: Rc<World>, left: Rc<Cell<bool>>) {
 pub fn run(world: &Rc<World>) {
     world.bootstrap();
     let runs = Rc::new(Cell::new(true));
-    world.tasks.spawn(0, begin(world.clone(), runs.clone()));
-    world.tasks.run(world.plan.work + FINISH_TIMEOUT);
+    world.tasks.spawn(0, run_workload(world.clone(), runs.clone()));
+    world.tasks.run(world.plan.workload_end + FINISH_TIMEOUT);
     assert!(!runs.get(), "a program waits for ever");
 }

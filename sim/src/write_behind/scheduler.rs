@@ -11,14 +11,14 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-type Work = Pin<Box<dyn Future<Output = ()>>>;
+type TaskFuture = Pin<Box<dyn Future<Output = ()>>>;
 pub type TaskId = u64;
 /// A process. Its tasks end together when it crashes, and stand still together when it is paused.
-pub type Process = u64;
+pub type ProcessId = u64;
 
 struct Task {
-    process: Process,
-    work: Work,
+    process: ProcessId,
+    work: TaskFuture,
     /// Number of the task's next step. Queue entries for earlier steps are stale.
     step: u64,
 }
@@ -26,17 +26,17 @@ struct Task {
 pub struct Scheduler {
     now: Cell<Time>,
     rng: RefCell<StdRng>,
-    next: Cell<u64>,
+    next_id: Cell<u64>,
     current: Cell<TaskId>,
-    process: Cell<Process>,
+    process: Cell<ProcessId>,
     /// When the running task is to be resumed.
     resume_at: Cell<Time>,
-    new: RefCell<Vec<(TaskId, Process, Work)>>,
+    new: RefCell<Vec<(TaskId, ProcessId, TaskFuture)>>,
     woken: RefCell<Vec<TaskId>>,
-    crashed: RefCell<Vec<Process>>,
-    paused: RefCell<BTreeMap<Process, Time>>,
+    crashed: RefCell<Vec<ProcessId>>,
+    paused: RefCell<BTreeMap<ProcessId, Time>>,
     /// Total time for which each process's machine was suspended.
-    suspended: RefCell<BTreeMap<Process, Span>>,
+    suspended: RefCell<BTreeMap<ProcessId, Span>>,
 }
 
 impl Scheduler {
@@ -44,7 +44,7 @@ impl Scheduler {
         Scheduler {
             now: Cell::new(Time(0)),
             rng: RefCell::new(StdRng::seed_from_u64(seed)),
-            next: Cell::new(1),
+            next_id: Cell::new(1),
             current: Cell::new(0),
             process: Cell::new(0),
             resume_at: Cell::new(Time::NEVER),
@@ -69,8 +69,8 @@ impl Scheduler {
     }
 
     /// Returns a unique, increasing number.
-    pub fn number(&self) -> u64 {
-        self.next.replace(self.next.get() + 1)
+    pub fn unique_id(&self) -> u64 {
+        self.next_id.replace(self.next_id.get() + 1)
     }
 
     pub fn current(&self) -> TaskId {
@@ -78,12 +78,12 @@ impl Scheduler {
     }
 
     /// The process of the running task.
-    pub fn process(&self) -> Process {
+    pub fn process(&self) -> ProcessId {
         self.process.get()
     }
 
-    pub fn spawn(&self, process: Process, work: impl Future<Output = ()> + 'static) {
-        self.new.borrow_mut().push((self.number(), process, Box::pin(work)));
+    pub fn spawn(&self, process: ProcessId, work: impl Future<Output = ()> + 'static) {
+        self.new.borrow_mut().push((self.unique_id(), process, Box::pin(work)));
     }
 
     /// Resumes a task that is blocked in `wait`.
@@ -92,16 +92,16 @@ impl Scheduler {
     }
 
     /// Ends all tasks of a process at their next step.
-    pub fn crash(&self, process: Process) {
+    pub fn crash(&self, process: ProcessId) {
         self.crashed.borrow_mut().push(process);
     }
 
-    pub fn pause(&self, process: Process, until: Time) {
+    pub fn pause(&self, process: ProcessId, until: Time) {
         self.paused.borrow_mut().insert(process, until);
     }
 
     /// Suspends the machine of a process. Unlike a pause, this also stops its monotonic clock.
-    pub fn suspend(&self, process: Process, until: Time) {
+    pub fn suspend(&self, process: ProcessId, until: Time) {
         self.pause(process, until);
         let mut suspended = self.suspended.borrow_mut();
         let all = suspended.entry(process).or_default();

@@ -1,6 +1,6 @@
 //! Invariants of data placement. These checks share no code with the planner: they try all stores, one by one.
 
-use super::cluster::{Cluster, Condition};
+use super::cluster::{Cluster, DiskCondition};
 use common::limits::{CHUNK_BYTES_MAX, has_space};
 use common::wire::erasure::ErasurePolicy;
 use common::{ChunkHandle, ErasureCode, Span, StoreId};
@@ -25,19 +25,19 @@ impl<'a> Placement<'a> {
         Placement { cluster, handle, code: config.code(), stores: config.members }
     }
 
-    fn with(&self, from: Option<StoreId>, to: StoreId) -> Placement<'a> {
+    fn with_move(&self, from: Option<StoreId>, to: StoreId) -> Placement<'a> {
         let stores = self.stores.iter().copied().filter(|id| Some(*id) != from).chain([to]).collect();
         Placement { stores, ..self.clone() }
     }
 
-    fn live(&self) -> impl Iterator<Item = StoreId> {
+    fn live_stores(&self) -> impl Iterator<Item = StoreId> {
         self.stores.iter().copied().filter(|id| is_up(self.cluster, *id))
     }
 
     /// The fewest servers or racks whose loss makes the chunk unreadable.
     fn losses_until_unreadable<K: Ord>(&self, place: impl Fn(StoreId) -> K) -> usize {
         let mut groups = BTreeMap::<K, usize>::new();
-        self.live().for_each(|id| *groups.entry(place(id)).or_default() += 1);
+        self.live_stores().for_each(|id| *groups.entry(place(id)).or_default() += 1);
         let (mut sizes, mut lost): (Vec<usize>, usize) = (groups.into_values().collect(), 0);
         sizes.sort_unstable();
         while sizes.iter().sum::<usize>() >= self.code.map_or(1, ErasureCode::data) {
@@ -47,11 +47,11 @@ impl<'a> Placement<'a> {
         lost
     }
 
-    fn fatal_servers(&self) -> usize {
+    fn fatal_server_losses(&self) -> usize {
         self.losses_until_unreadable(|id| self.cluster.disk(id).register.server_uuid)
     }
 
-    fn fatal_racks(&self) -> usize {
+    fn fatal_rack_losses(&self) -> usize {
         self.losses_until_unreadable(|id| self.rack(id))
     }
 
@@ -75,47 +75,48 @@ impl<'a> Placement<'a> {
 
     /// The lower bound on `fatal_racks` for a move that a policy demands: the chunk must still survive the
     /// loss of one rack, if it did before and enough racks remain.
-    fn fatal_racks_min(&self) -> usize {
+    fn fatal_rack_losses_min(&self) -> usize {
         let is_used = |id: &StoreId| !self.must_leave(*id) && !self.cluster.state.is_declared_lost(*id);
         let racks: BTreeSet<&str> =
             self.cluster.disks().map(|(id, _)| id).filter(is_used).map(|id| self.rack(id)).collect();
-        self.fatal_racks().min(racks.len()).min(2)
+        self.fatal_rack_losses().min(racks.len()).min(2)
     }
 
     fn is_degraded(&self) -> bool {
-        self.live().count() < self.code.map_or(self.cluster.file(self.handle).replicas, ErasureCode::strips)
+        self.live_stores().count()
+            < self.code.map_or(self.cluster.file(self.handle).replicas, ErasureCode::strips)
     }
 
     fn needs_repair_or_move(&self) -> bool {
         self.is_degraded() || self.stores.iter().any(|id| self.must_leave(*id))
     }
 
-    fn bytes(&self) -> u64 {
+    fn bytes_per_store(&self) -> u64 {
         let length = self.cluster.length(self.handle);
         self.code.map_or(length, |code| code.strip_bytes(length as u32).into())
     }
 }
 
 fn is_up(cluster: &Cluster, id: StoreId) -> bool {
-    cluster.disk(id).condition == Condition::Up
+    cluster.disk(id).condition == DiskCondition::Up
 }
 
 /// Whether a disk with `used` bytes stays below the level at which the trash is purged early.
-fn is_uncrowded(cluster: &Cluster, id: StoreId, used: u64) -> bool {
+fn has_headroom(cluster: &Cluster, id: StoreId, used: u64) -> bool {
     let capacity = cluster.disk(id).register.capacity;
     used <= capacity / 1000 * 900 && used + 2 * CHUNK_BYTES_MAX <= capacity
 }
 
 /// Checks the safety of a command: it must not reduce a chunk's fault tolerance unless a policy demands that.
 /// Only a repair or a conversion to strips may fill a disk to the level at which the trash is purged early.
-pub fn step(cluster: &Cluster, command: &Command) {
+pub fn check_command(cluster: &Cluster, command: &Command) {
     let (Command::Copy { handle, .. } | Command::Recode { handle, .. }) = command else { return };
     let before = Placement::of(cluster, *handle);
     let (from, after) = match command {
-        Command::Copy { target, replaces, .. } => (*replaces, before.with(*replaces, *target)),
+        Command::Copy { target, replaces, .. } => (*replaces, before.with_move(*replaces, *target)),
         Command::Recode { plan: JobPlan::Rebuild { position, store }, .. } => {
             let from = Some(before.stores[usize::from(*position)]);
-            (from, before.with(from, *store))
+            (from, before.with_move(from, *store))
         }
         Command::Recode { plan: JobPlan::Encode { code, stores, .. }, .. } => {
             (None, Placement { stores: stores.clone(), code: Some(*code), ..before.clone() })
@@ -129,24 +130,25 @@ pub fn step(cluster: &Cluster, command: &Command) {
         (cluster.file(*handle).replicas, before.code.is_some() && after.code.is_none());
     let asked = if is_decoded { replicas } else { usize::MAX };
     let is_asked = before.code != after.code || from.is_some_and(|from| before.must_leave(from));
-    let racks_min = if is_asked { before.fatal_racks_min().min(asked) } else { before.fatal_racks() };
-    let is_marked = cluster.state.moving().any(|(marked, _)| marked == *handle);
+    let racks_min =
+        if is_asked { before.fatal_rack_losses_min().min(asked) } else { before.fatal_rack_losses() };
+    let is_marked = cluster.state.moving_chunks().any(|(marked, _)| marked == *handle);
     assert!(
-        after.fatal_servers() >= before.fatal_servers().min(asked),
+        after.fatal_server_losses() >= before.fatal_server_losses().min(asked),
         "{handle} would survive fewer lost servers"
     );
-    assert!(after.fatal_racks() >= racks_min || is_marked, "{handle} would survive fewer lost racks");
+    assert!(after.fatal_rack_losses() >= racks_min || is_marked, "{handle} would survive fewer lost racks");
     if is_decoded || from.is_some_and(|from| is_up(cluster, from)) && !is_marked {
-        let incoming = cluster.incoming();
+        let incoming = cluster.incoming_bytes();
         for id in after.stores.iter().filter(|id| is_decoded || !before.stores.contains(id)) {
-            let used = cluster.disk(*id).used() + incoming.get(id).unwrap_or(&0) + after.bytes();
-            assert!(is_uncrowded(cluster, *id, used), "{handle} would make {id} crowded");
+            let used = cluster.disk(*id).used() + incoming.get(id).unwrap_or(&0) + after.bytes_per_store();
+            assert!(has_headroom(cluster, *id, used), "{handle} would make {id} crowded");
         }
     }
 }
 
 /// Checks a settled cluster: no useful move is left, nothing moves, and the health report is accurate.
-pub fn at_rest(cluster: &mut Cluster, directories: &[String]) {
+pub fn check_settled(cluster: &mut Cluster, directories: &[String]) {
     // Earlier state machine versions choose target stores themselves, so some moves wait until that choice
     // matches the planner's.
     if cluster.state.rules() < RULES {
@@ -154,11 +156,12 @@ pub fn at_rest(cluster: &mut Cluster, directories: &[String]) {
     }
     cluster.sleep(STALL_REPORT_DELAY);
     for chunk in cluster.files().map(|handle| Placement::of(cluster, handle)) {
-        no_step_is_left(&chunk);
-        no_strips_are_left(&chunk);
+        check_no_move_left(&chunk);
+        check_no_strips_left(&chunk);
     }
     let down = cluster.disks().filter(|(id, _)| !is_up(cluster, *id)).map(|(id, _)| (id, 0)).collect();
-    let view = LeaderView { down, repairs: cluster.waiting.clone(), ..LeaderView::default() };
+    let view =
+        LeaderView { down_ms: down, repairs: cluster.pending_repairs.clone(), ..LeaderView::default() };
     let codes: Vec<String> =
         cluster.state.health().report(&view).problems.into_iter().map(|problem| problem.code).collect();
     let has = |wanted: &[&str]| codes.iter().any(|code| wanted.contains(&code.as_str()));
@@ -184,14 +187,14 @@ pub fn at_rest(cluster: &mut Cluster, directories: &[String]) {
 }
 
 /// Checks that no repair or move is left that would clearly improve this chunk's placement.
-fn no_step_is_left(chunk: &Placement) {
-    let (cluster, handle, bytes) = (chunk.cluster, chunk.handle, chunk.bytes());
+fn check_no_move_left(chunk: &Placement) {
+    let (cluster, handle, bytes) = (chunk.cluster, chunk.handle, chunk.bytes_per_store());
     let server = |id: StoreId| cluster.disk(id).register.server_uuid;
     let dead: Vec<StoreId> = chunk.stores.iter().copied().filter(|id| !is_up(cluster, *id)).collect();
     let is_candidate =
         |id: &StoreId| is_up(cluster, *id) && !chunk.is_drained(*id) && !chunk.stores.contains(id);
-    for (to, disk) in cluster.disks().filter(|(id, _)| is_candidate(id) && chunk.fatal_servers() > 0) {
-        let neighbours: Vec<StoreId> = chunk.live().filter(|id| server(*id) == server(to)).collect();
+    for (to, disk) in cluster.disks().filter(|(id, _)| is_candidate(id) && chunk.fatal_server_losses() > 0) {
+        let neighbours: Vec<StoreId> = chunk.live_stores().filter(|id| server(*id) == server(to)).collect();
         let can_repair = neighbours.is_empty() && has_space(disk.register.capacity, disk.used(), bytes);
         assert!(
             !chunk.is_degraded() || !can_repair,
@@ -202,12 +205,13 @@ fn no_step_is_left(chunk: &Placement) {
         if is_last
             || !dead.is_empty()
             || !chunk.is_in_label(to)
-            || !is_uncrowded(cluster, to, disk.used() + bytes)
+            || !has_headroom(cluster, to, disk.used() + bytes)
         {
             continue;
         }
         for from in chunk.stores.iter().copied().filter(|from| neighbours.iter().all(|id| id == from)) {
-            let (racks, after) = (chunk.fatal_racks(), chunk.with(Some(from), to).fatal_racks());
+            let (racks, after) =
+                (chunk.fatal_rack_losses(), chunk.with_move(Some(from), to).fatal_rack_losses());
             assert!(
                 !chunk.must_leave(from) || after < racks,
                 "{handle} stays on {from}, and {to} could take it"
@@ -230,12 +234,12 @@ fn no_step_is_left(chunk: &Placement) {
 }
 
 /// Checks that a chunk whose erasure policy is off is replicated again, if there is a rack per replica.
-fn no_strips_are_left(chunk: &Placement) {
+fn check_no_strips_left(chunk: &Placement) {
     let (cluster, file) = (chunk.cluster, chunk.cluster.file(chunk.handle));
     let policy = erasure_report(&cluster.state, file.path.as_bytes()).expect("the file exists").policy;
-    if chunk.code.is_some() && chunk.fatal_servers() > 0 && policy == Some(ErasurePolicy::Off) {
+    if chunk.code.is_some() && chunk.fatal_server_losses() > 0 && policy == Some(ErasurePolicy::Off) {
         let has_free_space =
-            |id: StoreId| is_uncrowded(cluster, id, cluster.disk(id).used() + cluster.length(chunk.handle));
+            |id: StoreId| has_headroom(cluster, id, cluster.disk(id).used() + cluster.length(chunk.handle));
         let open = cluster
             .disks()
             .map(|(id, _)| id)
@@ -248,14 +252,14 @@ fn no_strips_are_left(chunk: &Placement) {
 /// Whether all chunks have their replicas, on disks that stay and are not crowded.
 pub fn is_healthy(cluster: &Cluster) -> bool {
     let has_free_space =
-        cluster.disks().all(|(id, disk)| is_uncrowded(cluster, id, disk.used() + CHUNK_BYTES_MAX));
+        cluster.disks().all(|(id, disk)| has_headroom(cluster, id, disk.used() + CHUNK_BYTES_MAX));
     has_free_space
         && cluster.state.rules() == RULES
         && !cluster.files().any(|handle| Placement::of(cluster, handle).needs_repair_or_move())
 }
 
 /// Checks that rebalancing has moved little more data than the added disk received.
-pub fn few_bytes_have_moved(cluster: &Cluster, added: StoreId, moved: u64) {
+pub fn check_moved_bytes(cluster: &Cluster, added: StoreId, moved: u64) {
     let kept = cluster.disk(added).used();
     assert!(
         moved <= kept + kept / 2 + 2 * CHUNK_BYTES_MAX,

@@ -9,7 +9,7 @@ use common::wire::strips::JobReport;
 use common::{ChunkHandle, ClientId, Epoch, RequestId, Span, StoreId, Time};
 use master_core::leader::{Conversions, NextRepair, Repairs, StoreObservations};
 use master_core::{
-    Command, CrowdedSearch, ExpiredBefore, Job, JobPlan, LogCommand, Metadata, Reply, claimed_before,
+    CodingJob, Command, ExpiryCutoffs, JobPlan, LogCommand, Metadata, ReclaimSearch, Reply, report_cutoff_ns,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -23,14 +23,14 @@ const REPORT_EVERY: Span = Span::from_ms(2000);
 /// All strips of a store that has been down for so long are rebuilt.
 const STRIPS_DEAD_AFTER: Span = Span::from_ms(40_000);
 /// The cluster is at rest if the leader has proposed nothing for so long.
-const QUIET: Span = Span::from_ms(12_000);
+const QUIET_PERIOD: Span = Span::from_ms(12_000);
 /// Time limit for the cluster to settle.
 const SETTLES_WITHIN: Span = Span::from_ms(900_000);
 /// The chance that a copy or a part of a job ends in a round.
 const COMPLETION_CHANCE: f64 = 0.6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Condition {
+pub enum DiskCondition {
     Up,
     Off,
     Failed,
@@ -38,7 +38,7 @@ pub enum Condition {
 
 pub struct Disk {
     pub register: Register,
-    pub condition: Condition,
+    pub condition: DiskCondition,
     pub label: &'static str,
     /// The length of each replica or strip on the disk, and the epoch in which it was made.
     copies: BTreeMap<ChunkHandle, (u64, Epoch)>,
@@ -67,12 +67,12 @@ pub struct File {
 
 pub struct Cluster {
     pub state: Metadata,
-    pub done: Stats,
+    pub stats: Stats,
     pub trace: Vec<String>,
     /// The bytes of all copies and rebuilds that have begun.
     pub moved_bytes: u64,
     /// The pending repairs, as the leader lists them for administrators.
-    pub waiting: Vec<RepairItem>,
+    pub pending_repairs: Vec<RepairItem>,
     repairs: Repairs,
     conversions: Conversions,
     disks: BTreeMap<StoreId, Disk>,
@@ -80,15 +80,15 @@ pub struct Cluster {
     /// The policy of each directory.
     policies: BTreeMap<String, Policy>,
     cold_labels: BTreeMap<String, &'static str>,
-    crowded: CrowdedSearch,
+    crowded: ReclaimSearch,
     rng: StdRng,
     now: Time,
-    reported: Time,
+    usage_reported_at: Time,
     /// When the leader last proposed something.
-    proposed: Time,
-    requests: u64,
+    last_proposal_at: Time,
+    request_count: u64,
     /// The last repair attempt whose target the state machine chose, as versions without the planner do.
-    last_unplanned: u64,
+    last_unplanned_repair: u64,
 }
 
 impl Cluster {
@@ -98,23 +98,23 @@ impl Cluster {
         let now = Time(0) + TICK;
         Cluster {
             state: Metadata::new(),
-            done: Stats::default(),
+            stats: Stats::default(),
             trace: vec![],
             moved_bytes: 0,
-            waiting: vec![],
+            pending_repairs: vec![],
             repairs,
             conversions: Conversions::default(),
             disks: BTreeMap::new(),
             files: BTreeMap::new(),
             policies: BTreeMap::new(),
             cold_labels: BTreeMap::new(),
-            crowded: CrowdedSearch::default(),
+            crowded: ReclaimSearch::default(),
             rng: StdRng::seed_from_u64(!seed),
             now,
-            reported: now,
-            proposed: now,
-            requests: 0,
-            last_unplanned: 0,
+            usage_reported_at: now,
+            last_proposal_at: now,
+            request_count: 0,
+            last_unplanned_repair: 0,
         }
     }
 
@@ -123,13 +123,18 @@ impl Cluster {
     }
 
     pub fn apply(&mut self, command: Command) -> Reply {
-        self.state.apply(&LogCommand { stamp_ns: self.now.0, wall_ns: 0, salt: self.rng.random(), command })
+        self.state.apply(&LogCommand {
+            log_time_ns: self.now.0,
+            wall_ns: 0,
+            salt: self.rng.random(),
+            command,
+        })
     }
 
     pub fn mutate(&mut self, mutation: Mutation) -> Reply {
-        self.requests += 1;
-        let request = RequestId { client: ClientId(1), seq: self.requests };
-        self.apply(Command::Mutate { request, lowest: self.requests, mutation })
+        self.request_count += 1;
+        let request = RequestId { client: ClientId(1), seq: self.request_count };
+        self.apply(Command::Mutate { request, lowest: self.request_count, mutation })
     }
 
     pub fn mkdir(&mut self, path: &str) {
@@ -166,12 +171,12 @@ impl Cluster {
         self.add_trace(format!("{store} of {server} in {} has {} MiB", register.rack, capacity >> 20));
         self.disks.insert(
             store,
-            Disk { register, condition: Condition::Up, label: "", copies: BTreeMap::new(), used: 0 },
+            Disk { register, condition: DiskCondition::Up, label: "", copies: BTreeMap::new(), used: 0 },
         );
         store
     }
 
-    pub fn set_condition(&mut self, store: StoreId, condition: Condition) {
+    pub fn set_condition(&mut self, store: StoreId, condition: DiskCondition) {
         self.add_trace(format!("{store} is {condition:?}"));
         let disk = self.disks.get_mut(&store).expect("it exists");
         disk.condition = condition;
@@ -202,7 +207,7 @@ impl Cluster {
 
     /// Sets a directory's cold label, which applies to all its files at once. Needs a version with tiers.
     pub fn set_cold_label(&mut self, directory: String, label: &'static str) {
-        let policy = Some(ColdPolicy { label: label.into(), after_ms: 0 });
+        let policy = Some(ColdPolicy { label: label.into(), unchanged_ms: 0 });
         let reply = self.mutate(Mutation::SetColdPolicy { path: directory.clone().into(), policy });
         if reply == Reply::Client(MasterReply::Done) {
             self.add_trace(format!("{directory}: cold label {label:?}"));
@@ -244,8 +249,8 @@ impl Cluster {
 
     /// Stores a file, unless the masters refuse it. Writers are slow, so the masters know the use of the stores.
     pub fn add_file(&mut self, directory: &str, length: u64) -> bool {
-        self.report_use();
-        let path = format!("{directory}/{}", self.requests);
+        self.report_usage();
+        let path = format!("{directory}/{}", self.request_count);
         let (owner, near) = (Owner::default(), String::new());
         let create = Mutation::Create {
             path: path.clone().into(),
@@ -257,7 +262,7 @@ impl Cluster {
             near,
         };
         let Reply::Client(MasterReply::AttrAndChunk { chunk: Some(chunk), .. }) = self.mutate(create) else {
-            self.done.refusals += 1;
+            self.stats.refused_creates += 1;
             return false;
         };
         let (handle, epoch) = (chunk.config.handle, chunk.config.epoch);
@@ -268,7 +273,7 @@ impl Cluster {
             .iter()
             .for_each(|id| self.disks.get_mut(id).expect("it exists").put(handle, length, epoch));
         self.files.insert(handle, self.new_file(directory, path));
-        self.report_use();
+        self.report_usage();
         true
     }
 
@@ -279,12 +284,12 @@ impl Cluster {
 
     /// Purges trash as the leader does, for directories over their quota and for nearly full stores.
     pub fn reclaim(&mut self) {
-        let claimed_ns = claimed_before(self.now.0, u64::MAX);
+        let claimed_ns = report_cutoff_ns(self.now.0, u64::MAX);
         let for_stores = self.crowded.run_round(&self.state, claimed_ns).reclaim;
         for reclaim in self.state.reclaim_for_quotas(claimed_ns).into_iter().chain(for_stores) {
             self.apply(Command::Reclaim(reclaim));
         }
-        self.apply(Command::Expire { before: ExpiredBefore::default(), budget: 1000 });
+        self.apply(Command::Expire { before: ExpiryCutoffs::default(), budget: 1000 });
         self.files.retain(|handle, _| self.state.chunk(*handle).is_some());
     }
 
@@ -292,19 +297,19 @@ impl Cluster {
     pub fn delete(&mut self, handle: ChunkHandle) {
         self.move_to_trash(handle);
         self.files.remove(&handle);
-        let before = ExpiredBefore { trash_ns: u64::MAX, open_ns: u64::MAX, ..ExpiredBefore::default() };
+        let before = ExpiryCutoffs { trash_ns: u64::MAX, orphans_ns: u64::MAX, ..ExpiryCutoffs::default() };
         self.apply(Command::Expire { before, budget: 16 });
         assert!(self.state.chunk(handle).is_none(), "{handle} outlives its file");
     }
 
     /// The bytes that attempts and jobs have yet to add to each disk.
-    pub fn incoming(&self) -> BTreeMap<StoreId, u64> {
+    pub fn incoming_bytes(&self) -> BTreeMap<StoreId, u64> {
         let mut bytes = BTreeMap::<StoreId, u64>::new();
         for (handle, repair) in self.state.repairs() {
             *bytes.entry(repair.target).or_default() += self.length(handle);
         }
         for (handle, job) in self.state.jobs() {
-            let Job::Building { plan, .. } = job else { continue };
+            let CodingJob::Building { plan, .. } = job else { continue };
             for (store, _) in plan.targets(*handle) {
                 *bytes.entry(store).or_default() += self.built_bytes(*handle, plan);
             }
@@ -326,10 +331,10 @@ impl Cluster {
         code.map_or(self.length(handle), |code| code.strip_bytes(self.length(handle) as u32).into())
     }
 
-    fn report_use(&mut self) {
-        self.reported = self.now;
-        let incoming = self.incoming();
-        let up = self.disks().filter(|(_, disk)| disk.condition == Condition::Up);
+    fn report_usage(&mut self) {
+        self.usage_reported_at = self.now;
+        let incoming = self.incoming_bytes();
+        let up = self.disks().filter(|(_, disk)| disk.condition == DiskCondition::Up);
         let used = |(id, disk): (StoreId, &Disk)| {
             (id, disk.register.capacity, disk.used + incoming.get(&id).unwrap_or(&0))
         };
@@ -345,33 +350,35 @@ impl Cluster {
 
     /// Skips ahead in time, and checks that the leader proposes nothing.
     pub fn sleep(&mut self, time: Span) {
-        let proposed = self.proposed;
+        let proposed = self.last_proposal_at;
         self.now = self.now + time;
-        self.run_for(QUIET);
-        assert_eq!(self.proposed, proposed, "something moves in a quiet cluster");
+        self.run_for(QUIET_PERIOD);
+        assert_eq!(self.last_proposal_at, proposed, "something moves in a quiet cluster");
     }
 
     /// Runs until nothing moves any more.
     pub fn settle(&mut self) {
         let began = self.now;
-        while self.now < (began + STRIPS_DEAD_AFTER).max(self.proposed) + QUIET || self.is_busy() {
+        while self.now < (began + STRIPS_DEAD_AFTER).max(self.last_proposal_at) + QUIET_PERIOD
+            || self.is_busy()
+        {
             assert!(self.now < began + SETTLES_WITHIN, "the cluster does not come to rest");
             self.tick();
         }
     }
 
     fn is_busy(&self) -> bool {
-        let is_building = |job: &Job| matches!(job, Job::Building { .. });
+        let is_building = |job: &CodingJob| matches!(job, CodingJob::Building { .. });
         self.state.repairs().next().is_some()
-            || self.state.moving().next().is_some()
+            || self.state.moving_chunks().next().is_some()
             || self.state.jobs().values().any(is_building)
     }
 
     fn tick(&mut self) {
-        self.now =
-            self.now + if self.is_busy() || self.now < self.proposed + IDLE_TICK { TICK } else { IDLE_TICK };
-        if self.now >= self.reported + REPORT_EVERY {
-            self.report_use();
+        self.now = self.now
+            + if self.is_busy() || self.now < self.last_proposal_at + IDLE_TICK { TICK } else { IDLE_TICK };
+        if self.now >= self.usage_reported_at + REPORT_EVERY {
+            self.report_usage();
         }
         // Stores receive jobs in heartbeat replies, so no job ends in the round in which it begins.
         let jobs = self.state.jobs().keys().copied().collect();
@@ -384,19 +391,19 @@ impl Cluster {
     fn leader_tick(&mut self) {
         let now = self.now;
         let strip_capable =
-            self.disks().filter(|(_, disk)| disk.condition == Condition::Up).map(|(id, _)| id).collect();
+            self.disks().filter(|(_, disk)| disk.condition == DiskCondition::Up).map(|(id, _)| id).collect();
         let news = StoreObservations { strip_capable, ..StoreObservations::default() };
         self.repairs.on_store_observations(&news);
-        self.repairs.find(now, now.0, &self.state);
+        self.repairs.begin_round(now, now.0, &self.state);
         if let Some((items, _)) = self.repairs.list(now, &self.state) {
-            self.waiting = items;
+            self.pending_repairs = items;
         }
         for command in self.repairs.end_late_attempts(now, &self.state) {
             self.propose(command);
         }
         loop {
             match self.repairs.next(now, &self.state, self.rng.random()) {
-                NextRepair::Nothing => break,
+                NextRepair::RoundOver => break,
                 NextRepair::Skip => {}
                 NextRepair::Propose(chunk, command) => {
                     self.add_trace(format!("{:?}", chunk.0));
@@ -410,19 +417,20 @@ impl Cluster {
             self.propose(command);
         }
         self.conversions.search(now, i64::MAX, &self.state);
-        while let Some(command) = self.conversions.next(now, i64::MAX, &self.state) {
+        while let Some(command) = self.conversions.next_job(now, i64::MAX, &self.state) {
             self.propose(command);
         }
     }
 
     fn propose(&mut self, command: Command) -> Reply {
         self.add_trace(format!("{command:?}"));
-        self.proposed = self.now;
-        checks::step(self, &command);
+        self.last_proposal_at = self.now;
+        checks::check_command(self, &command);
         match &command {
             Command::Copy { handle, target, replaces, .. } => {
                 let server = |id: &StoreId| self.disks[id].register.server_uuid;
-                self.done.within_servers += u64::from(replaces.as_ref().map(server) == Some(server(target)));
+                self.stats.intra_server_moves +=
+                    u64::from(replaces.as_ref().map(server) == Some(server(target)));
                 self.moved_bytes += self.length(*handle);
             }
             Command::Recode { handle, plan, .. } => self.moved_bytes += self.built_bytes(*handle, plan),
@@ -431,7 +439,8 @@ impl Cluster {
         let is_unplanned = matches!(command, Command::BeginRepair { .. });
         let reply = self.apply(command);
         if is_unplanned {
-            self.last_unplanned = self.state.repairs().map(|(_, repair)| repair.attempt).max().unwrap_or(0);
+            self.last_unplanned_repair =
+                self.state.repairs().map(|(_, repair)| repair.attempt).max().unwrap_or(0);
         }
         assert!(
             !matches!(reply, Reply::Store(StoreReply::Refused { .. })),
@@ -440,14 +449,14 @@ impl Cluster {
         reply
     }
 
-    fn store(&mut self, id: StoreId, copy: ChunkHandle, bytes: u64) {
+    fn store_copy(&mut self, id: StoreId, copy: ChunkHandle, bytes: u64) {
         let epoch = self.state.chunk(copy.chunk()).expect("it exists").epoch;
         self.disks.get_mut(&id).expect("it exists").put(copy, bytes, epoch);
     }
 
     /// Checks that a disk is not over capacity. Earlier state machine versions are exempt, since they ignore
     /// copies in progress.
-    fn check_use(&self, id: StoreId) {
+    fn check_capacity(&self, id: StoreId) {
         let may_overflow = self.state.rules() < master_core::RULES;
         assert!(self.disk(id).used <= self.disk(id).register.capacity || may_overflow, "{id} overflows");
     }
@@ -460,11 +469,11 @@ impl Cluster {
                 self.apply(Command::Join { handle, epoch, replica, attempt });
                 let stays = self.state.chunk(handle).is_some_and(|chunk| chunk.primary == primary);
                 assert!(stays, "nobody tells {replica} that it has joined {handle}");
-                self.store(replica, handle, self.length(handle));
-                if attempt > self.last_unplanned {
-                    self.check_use(replica);
+                self.store_copy(replica, handle, self.length(handle));
+                if attempt > self.last_unplanned_repair {
+                    self.check_capacity(replica);
                 }
-                self.done.copies += 1;
+                self.stats.copies += 1;
             }
         }
     }
@@ -475,18 +484,18 @@ impl Cluster {
             let report = |store, report| Command::Recoded { handle, epoch: chunk.epoch, store, report };
             match job {
                 _ if !known.contains(&handle) || !self.rng.random_bool(COMPLETION_CHANCE) => {}
-                Job::Settling { .. } => _ = self.apply(report(chunk.primary, JobReport::TakenOver)),
-                Job::Building { plan, .. } => {
+                CodingJob::Settling { .. } => _ = self.apply(report(chunk.primary, JobReport::TakenOver)),
+                CodingJob::Building { plan, .. } => {
                     let (targets, bytes) = (plan.targets(handle), self.built_bytes(handle, &plan));
                     targets.iter().for_each(|(store, _)| _ = self.apply(report(*store, JobReport::Built)));
                     if matches!(plan, JobPlan::Encode { .. }) {
                         self.apply(report(chunk.primary, JobReport::Switch { length: chunk.length as u32 }));
                     }
                     for (store, copy) in targets {
-                        self.store(store, copy, bytes);
-                        self.check_use(store);
+                        self.store_copy(store, copy, bytes);
+                        self.check_capacity(store);
                     }
-                    self.done.jobs += 1;
+                    self.stats.erasure_jobs += 1;
                 }
             }
         }

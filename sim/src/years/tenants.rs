@@ -14,7 +14,7 @@ const ROUNDS: usize = 12;
 const CAPACITY_MIN: u64 = 1 << 30;
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Stores delete chunks, and report their use, within this time.
-const REPORTED_WITHIN: Span = Span::from_ms(5000);
+const USAGE_REPORT_DELAY: Span = Span::from_ms(5000);
 
 pub fn run(cluster: &mut Cluster, rng: &mut StdRng) {
     cluster.apply(Command::Rules { number: RULES });
@@ -32,24 +32,26 @@ pub fn run(cluster: &mut Cluster, rng: &mut StdRng) {
             quota: Quota { entries: None, bytes: Some(quota) },
         });
     }
-    let kept = fill(cluster, rng, &tenants[0], quota)[0];
+    let kept = fill_quota(cluster, rng, &tenants[0], quota)[0];
     cluster.move_to_trash(kept);
     for _ in 0..ROUNDS {
-        let busy =
-            tenants[1..].iter().flat_map(|tenant| fill(cluster, rng, tenant, quota)).collect::<Vec<_>>();
-        accounts_add_up(cluster);
+        let busy = tenants[1..]
+            .iter()
+            .flat_map(|tenant| fill_quota(cluster, rng, tenant, quota))
+            .collect::<Vec<_>>();
+        check_accounts(cluster);
         busy.into_iter().for_each(|handle| cluster.move_to_trash(handle));
         cluster.run_for(Span::from_ms(ORPHAN_UNEXTENDED_FULL_MS + 1));
         cluster.reclaim();
-        cluster.run_for(REPORTED_WITHIN);
+        cluster.run_for(USAGE_REPORT_DELAY);
         assert!(cluster.state.chunk(kept).is_some(), "others have pushed out the trash of {}", tenants[0]);
-        accounts_add_up(cluster);
+        check_accounts(cluster);
     }
     cluster.state.check();
 }
 
 /// Stores files in an empty directory, as many as its quota allows.
-fn fill(cluster: &mut Cluster, rng: &mut StdRng, tenant: &str, quota: u64) -> Vec<ChunkHandle> {
+fn fill_quota(cluster: &mut Cluster, rng: &mut StdRng, tenant: &str, quota: u64) -> Vec<ChunkHandle> {
     let (mut files, mut bytes) = (vec![], 0);
     while bytes + FILE_BYTES_MAX < quota {
         let length = rng.random_range(FILE_BYTES_MAX / 4..=FILE_BYTES_MAX);
@@ -60,7 +62,7 @@ fn fill(cluster: &mut Cluster, rng: &mut StdRng, tenant: &str, quota: u64) -> Ve
     files
 }
 
-fn accounts_add_up(cluster: &Cluster) {
+fn check_accounts(cluster: &Cluster) {
     let page = cluster.state.accounts(None, FileId(0), u32::MAX, cluster.state.clock_ns());
     let all = page.cluster.expect("the first page has them");
     let of_quotas: u64 = page.quotas.iter().map(|quota| quota.accounts.files + quota.accounts.trash).sum();

@@ -55,7 +55,10 @@ impl One {
                         // After a restart, the primary takes the chunk over in a new epoch.
                         self.epoch = self.epoch.next();
                         let answer = Ok(self.chunk());
-                        inputs.insert(0, Input::Master { handle: ask.handle, number: ask.number, answer });
+                        inputs.insert(
+                            0,
+                            Input::MasterAnswer { handle: ask.handle, number: ask.number, answer },
+                        );
                     }
                     _ => {}
                 }
@@ -111,7 +114,7 @@ fn a_full_chunk_remembers_its_clients_and_admits_no_others() {
     );
 
     // After a restart, the store does not know how long clients have been idle.
-    let (ms, now) = (one.config.answers_ms, one.now + Span::from_ms(one.config.answers_ms));
+    let (ms, now) = (one.config.reply_cache_ms, one.now + Span::from_ms(one.config.reply_cache_ms));
     let mut one = One::open(2, one.disk, now);
     one.time_passes(ms / 2);
     assert_eq!(one.write(3, 1, None), Ok(3), "a client repeats its request after the restart");
@@ -128,7 +131,7 @@ fn a_full_chunk_remembers_its_clients_and_admits_no_others() {
 #[test]
 fn a_full_chunk_takes_writes_again_as_soon_as_it_may_forget_clients() {
     let mut one = One::open(1, empty_disk(&small_store(77, 1)), Time(Span::from_ms(1_000_000).0));
-    let (ms, first) = (one.config.answers_ms, 100);
+    let (ms, first) = (one.config.reply_cache_ms, 100);
     for client in 1..=LAST {
         if client == first + 1 {
             one.time_passes(ms / 2);

@@ -14,13 +14,13 @@ fn every_mount_sees_each_finished_change() {
             Ok(done) => all = all + done,
             Err(failure) => {
                 failure.trace.iter().for_each(|line| eprintln!("{line}"));
-                panic!("SEED={seed}: {}", failure.what);
+                panic!("SEED={seed}: {}", failure.message);
             }
         }
     }
     println!("{all:?}");
     if seeds.end - seeds.start >= SEEDS {
-        let (cached, drops) = (all.by_kernel + all.by_mount, all.drops);
+        let (cached, drops) = (all.kernel_hits + all.mount_hits, all.invalidations);
         assert!(cached > all.reads / 4 && drops > all.changes / 4, "the caches are hardly used: {all:?}");
     }
 }

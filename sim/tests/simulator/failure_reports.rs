@@ -109,7 +109,7 @@ fn run_reconfigured(
                     let MasterQuery { handle, number, .. } = ask;
                     let answer = known.clone().filter(|config| config.handle == handle);
                     let answer = answer.ok_or(Code::Frozen.into());
-                    inputs.push(Input::Master { handle, number, answer });
+                    inputs.push(Input::MasterAnswer { handle, number, answer });
                 }
                 Output::Peer { to, msg, .. } => {
                     let answer = member(to, msg).map(|msg| Input::Peer {

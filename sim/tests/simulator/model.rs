@@ -9,7 +9,7 @@ const ONE_WRITER: Bounds = Bounds {
     writes: 1,
     crashes: 0,
     answers_lost: 0,
-    disk: false,
+    disk_steps: false,
     repair: false,
     states_max: 20_000_000,
 };
@@ -21,11 +21,11 @@ fn all_states(name: &str, bounds: Bounds) {
             "{name}: {} states, {} steps between them, {} ends, at most {} steps deep; {:.1} s",
             f.states,
             f.steps,
-            f.ends,
+            f.final_states,
             f.depth,
             began.elapsed().as_secs_f64()
         ),
-        Err(wrong) => panic!("{name}: {}\n{}", wrong.what, wrong.path.join("\n")),
+        Err(wrong) => panic!("{name}: {}\n{}", wrong.message, wrong.path.join("\n")),
     }
 }
 
@@ -36,7 +36,7 @@ fn two_writers() {
 
 #[test]
 fn one_writer_on_slow_disks() {
-    all_states("one writer, slow disks", Bounds { disk: true, ..ONE_WRITER });
+    all_states("one writer, slow disks", Bounds { disk_steps: true, ..ONE_WRITER });
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_crash_between_two_appends() {
 #[test]
 #[ignore = "second tier: it takes a minute"]
 fn a_crash_and_slow_disks() {
-    all_states("one writer, a crash, slow disks", Bounds { crashes: 1, disk: true, ..ONE_WRITER });
+    all_states("one writer, a crash, slow disks", Bounds { crashes: 1, disk_steps: true, ..ONE_WRITER });
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn known_mistakes_are_found() {
     use common::Mutant::*;
     use common::mutant::switch;
     let crash = Bounds { crashes: 1, answers_lost: 1, ..ONE_WRITER };
-    let disk = Bounds { crashes: 1, disk: true, ..ONE_WRITER };
+    let disk = Bounds { crashes: 1, disk_steps: true, ..ONE_WRITER };
     let known = [
         (CommitAtFastest, crash),
         (NoAnswers, crash),
@@ -93,6 +93,6 @@ fn known_mistakes_are_found() {
         let wrong = check(&bounds).err();
         switch::set(None);
         let wrong = wrong.unwrap_or_else(|| panic!("{mutant:?} is not found"));
-        println!("{mutant:?} is found after {} steps: {}", wrong.path.len(), wrong.what);
+        println!("{mutant:?} is found after {} steps: {}", wrong.path.len(), wrong.message);
     }
 }

@@ -183,25 +183,25 @@ fn find(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
     let found = match plan_for(mutant).filter(|_| runs == RUNS) {
         Some(plan) => {
             let plan: Plan = serde_json::from_str(plan).unwrap();
-            run(&plan).err().map(|failure| (plan.scenario, plan.seed, 1, failure.what))
+            run(&plan).err().map(|failure| (plan.scenario, plan.seed, 1, failure.message))
         }
         None if is_about_delays(mutant) => (0..runs).find_map(|seed| {
             let failure = write_behind::run(seed).err()?;
-            Some(("delayed changes".into(), seed, seed + 1, failure.what))
+            Some(("delayed changes".into(), seed, seed + 1, failure.message))
         }),
         None if is_about_caches(mutant) => (0..runs).find_map(|n| {
             let seed = made_for(mutant).map_or(0, |(_, first)| first) + n;
             let failure = coherence::run(seed).err()?;
-            Some(("cached names".into(), seed, n + 1, failure.what))
+            Some(("cached names".into(), seed, n + 1, failure.message))
         }),
         None if is_about_lengths(mutant) => (0..runs).find_map(|seed| {
             let failure = lengths::run(seed).err()?;
-            Some(("lengths".into(), seed, seed + 1, failure.what))
+            Some(("lengths".into(), seed, seed + 1, failure.message))
         }),
         None if is_about_places(mutant) => (0..runs).find_map(|n| {
             let seed = made_for(mutant).map_or(0, |(_, first)| first) + n;
             let failure = years::run(seed).err()?;
-            Some(("years".into(), seed, n + 1, failure.what))
+            Some(("years".into(), seed, n + 1, failure.message))
         }),
         None => search(mutant, runs),
     };
@@ -232,7 +232,7 @@ fn search(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
         if let Ok(file) = std::env::var("SAVE") {
             std::fs::write(file, serde_json::to_string_pretty(&shrink(&plan)).unwrap() + "\n").unwrap();
         }
-        Some((name.to_string(), seed, n + 1, failure.what))
+        Some((name.to_string(), seed, n + 1, failure.message))
     })
 }
 

@@ -117,10 +117,10 @@ impl One {
                 // The masters know each chunk as it was created. After a restart, they start a new epoch.
                 Output::Master(ask) if self.deleted.contains(&ask.handle.0) => {
                     let answer = Err(Refusal::new(Code::NoSuchChunk, ask.handle));
-                    self.step(Input::Master { handle: ask.handle, number: ask.number, answer });
+                    self.step(Input::MasterAnswer { handle: ask.handle, number: ask.number, answer });
                 }
                 Output::Master(MasterQuery { handle, number, kind: QueryKind::Fork { epoch } }) => {
-                    self.step(Input::Fork { handle, number, epoch, to: None, snapshot: 0 })
+                    self.step(Input::ForkAnswer { handle, number, epoch, to: None, snapshot: 0 })
                 }
                 Output::Master(ask) => {
                     let now = self.node.chunk_view(ask.handle).map_or(chunk(ask.handle.0), |v| v.config);
@@ -132,11 +132,11 @@ impl One {
                     if let QueryKind::Corrupt { .. } = ask.kind {
                         // This is the only replica, so the masters keep it.
                         let answer = Err(Code::Frozen.into());
-                        self.step(Input::Master { handle: ask.handle, number: ask.number, answer });
+                        self.step(Input::MasterAnswer { handle: ask.handle, number: ask.number, answer });
                         continue;
                     }
                     let answer = Ok(ChunkConfig { epoch, ..self.at_masters(ask.handle.0) });
-                    self.step(Input::Master { handle: ask.handle, number: ask.number, answer });
+                    self.step(Input::MasterAnswer { handle: ask.handle, number: ask.number, answer });
                 }
                 Output::Peer { msg: Peer::ApplyRefused { code, .. }, .. } => self.refused.push(code),
                 Output::Failed(why) => panic!("{why}"),
@@ -644,7 +644,7 @@ fn case_c_a_torn_last_batch_was_never_acknowledged() {
     one.send_write(1, Some(6000), &bytes(9, 3000));
     while one.disk_one() {}
     // The last batch is damaged and nothing follows it, so it counts as torn.
-    one.disk.flip(FileRef::Log(0), head + 70, 3);
+    one.disk.flip_bit(FileRef::Log(0), head + 70, 3);
     let mut again = One::open(config(2), one.disk).expect("a torn tail is no damage");
     assert!(again.read_all(1).unwrap() == before);
 }
@@ -654,7 +654,7 @@ fn case_d_corruption_before_the_last_batch_is_refused() {
     let one = with_log();
     for byte in [20, 70, 4096 + 100] {
         let mut disk = one.disk.clone();
-        disk.flip(FileRef::Log(0), byte, 1);
+        disk.flip_bit(FileRef::Log(0), byte, 1);
         let Err(error) = One::open(config(2), disk) else { panic!("corruption at {byte} was not found") };
         assert!(matches!(error, RecoverError::LogCorrupt { case: 'D', .. }), "{error}");
     }
@@ -670,7 +670,7 @@ fn case_e_a_last_batch_whose_data_is_missing_is_dropped() {
     let found = (0..one.disk.len(FileRef::Extents(0)))
         .step_by(4096)
         .find(|at| one.disk.read(FileRef::Extents(0), *at, 4096)[..100] == data[..100]);
-    one.disk.flip(FileRef::Extents(0), found.expect("the data is in the segment") + 5, 0);
+    one.disk.flip_bit(FileRef::Extents(0), found.expect("the data is in the segment") + 5, 0);
     // The commit point may be logged after the batch. The store drops only a batch that nothing follows.
     let mut again = match One::open(config(2), one.disk) {
         Ok(one) => one,
@@ -728,11 +728,11 @@ fn cases_g_and_h_checkpoints() {
     let (newest, older) = (FileRef::Checkpoint(0), FileRef::Checkpoint(1));
     // Case H: the newest checkpoint is corrupt, the other one is good, and the log still reaches back to it.
     let mut disk = one.disk.clone();
-    disk.flip(newest, 40, 2);
+    disk.flip_bit(newest, 40, 2);
     let mut again = One::open(config(2), disk.clone()).expect("case H");
     assert!(again.read_all(1).unwrap() == all);
     // Case G: both are corrupt.
-    disk.flip(older, 40, 2);
+    disk.flip_bit(older, 40, 2);
     assert!(matches!(One::open(config(2), disk), Err(RecoverError::NoCheckpoint)));
 }
 
@@ -771,7 +771,7 @@ fn case_f_a_log_that_was_recycled_past_the_checkpoint_is_refused() {
         fill(&mut one, ring * (14 + step as u64 % 2) / 16);
         let refused = [0, 1].map(|slot| {
             let mut disk = one.disk.clone();
-            disk.flip(FileRef::Checkpoint(slot), 40, 2);
+            disk.flip_bit(FileRef::Checkpoint(slot), 40, 2);
             One::open(config(2), disk).err()
         });
         // The store opens with the newer checkpoint. The older one is not usable any more.
@@ -824,7 +824,7 @@ fn a_flipped_bit_in_data_or_checksum_table_is_never_served() {
     let (mut found, mut harmless) = (0, 0);
     for _ in 0..300 {
         let mut rotten = disk.clone();
-        rotten.flip(FileRef::Extents(0), rng.random_range(0..len), rng.random_range(0..8));
+        rotten.flip_bit(FileRef::Extents(0), rng.random_range(0..len), rng.random_range(0..8));
         let mut again = One::open(config(3), rotten).expect("the log is good");
         match again.read_all(1) {
             Ok(all) => {
@@ -938,7 +938,7 @@ fn garbage_is_freed() {
 /// Makes chunks below `next` old: the masters report this handle several times, with enough time between, and
 /// checkpoints follow.
 fn grow_old(one: &mut One, next: u64) {
-    let age = Span::from_ms(config(1).horizon_ms);
+    let age = Span::from_ms(config(1).tombstone_horizon_ms);
     for _ in 0..3 {
         one.renew(next, vec![]);
         one.now = one.now + age;

@@ -20,12 +20,18 @@ fn check(scenario: &str, default: u64) {
                 for line in &failure.trace[failure.trace.len().saturating_sub(60)..] {
                     eprintln!("{line}");
                 }
-                panic!("SEED={seed} in {scenario}: {}", failure.what);
+                panic!("SEED={seed} in {scenario}: {}", failure.message);
             }
         }
     }
-    let RunStats { repairs, lost, direct_reads: here, defragmented_bytes: gathered, compacted_bytes, .. } =
-        all;
+    let RunStats {
+        repairs,
+        lost_chunks: lost,
+        direct_reads: here,
+        defragmented_bytes: gathered,
+        compacted_bytes,
+        ..
+    } = all;
     println!(
         "{repairs} attempts to make a replica, {lost} chunks lost and said to be, {here} reads off disks, \
          {gathered} bytes gathered, {compacted_bytes} compacted"
@@ -37,14 +43,14 @@ fn check(scenario: &str, default: u64) {
     if many {
         assert!(here > 0 || !is_calm, "no client has read a store's disk directly");
         assert!(
-            all.within_servers > 0 || options.second_disks == 0,
+            all.intra_server_moves > 0 || options.second_disks == 0,
             "no replica has moved within its server"
         );
         assert!(all.uploads > 0 || options.uploads == 0, "no upload was ever completed");
         let refuses = options.set_backs > 0 && !options.positions_unreported;
-        assert!(all.refused > 0 || !refuses, "no store was ever refused");
+        assert!(all.refused_stores > 0 || !refuses, "no store was ever refused");
         assert!(repairs > 0 || !options.positions_unreported, "no incomplete replica was ever replaced");
-        let jobs = [all.coded, all.decoded, all.rebuilt];
+        let jobs = [all.coded_chunks, all.decoded_chunks, all.rebuilt_strips];
         assert!(!jobs.contains(&0) || options.policies == 0, "a kind of job never succeeded: {jobs:?}");
         assert!(gathered > 0 || !options.small, "nothing was ever defragmented");
         assert!(compacted_bytes > 0 || options.checkpoints < 60, "nothing was ever compacted");
@@ -200,7 +206,7 @@ fn plans_that_failed_once() {
         let plan: Plan = serde_json::from_str(text).unwrap();
         plan.check().unwrap();
         if let Err(failure) = run(&plan) {
-            panic!("{} {}: {}", plan.scenario, plan.seed, failure.what);
+            panic!("{} {}: {}", plan.scenario, plan.seed, failure.message);
         }
     }
 }

@@ -14,7 +14,7 @@ fn lives_that_failed_once() {
         (16476, "a drain moves a strip into a rack that has another, just after a third one has gone down"),
         (17215, "a store overflows, because a copy that was given up counts as one that needs no space"),
     ] {
-        run(seed).unwrap_or_else(|failure| panic!("{fault}: {}", failure.what));
+        run(seed).unwrap_or_else(|failure| panic!("{fault}: {}", failure.message));
     }
 }
 
@@ -27,14 +27,14 @@ fn chunks_get_to_their_places_safely_and_stay_there() {
             Ok(done) => all = all + done,
             Err(failure) => {
                 failure.trace.iter().for_each(|line| eprintln!("{line}"));
-                panic!("SEED={seed}: {}", failure.what);
+                panic!("SEED={seed}: {}", failure.message);
             }
         }
     }
     println!("{all:?}");
     if seeds.end - seeds.start >= SEEDS {
         assert!(
-            all.within_servers > 0 && all.jobs > 0 && all.refusals > 0,
+            all.intra_server_moves > 0 && all.erasure_jobs > 0 && all.refused_creates > 0,
             "some kind of event is lacking: {all:?}"
         );
     }

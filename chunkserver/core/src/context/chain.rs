@@ -13,7 +13,7 @@ use common::{ChunkHandle, Code, Refusal, RequestId, StoreId};
 impl Context {
     /// A fragment arrives from a client or from the previous store of the chain. Writes it into free blocks,
     /// and forwards it at once, without waiting for the disk.
-    pub fn push(&mut self, fragment: PushedFragment, data: Bytes, upstream: Upstream) {
+    pub fn on_push(&mut self, fragment: PushedFragment, data: Bytes, upstream: Upstream) {
         let PushedFragment { request, handle, index, total, ref chain, ref piece } = fragment;
         if (REPLICATION_MAX as usize..STRIPS_MAX).contains(&chain.len()) {
             // A chain this long lists the stores of an erasure-coded chunk. After this refusal, the client
@@ -23,7 +23,7 @@ impl Context {
         let fits = piece_len(total, index) == Some(piece.len)
             && data.len() == piece.len as usize
             && total as usize <= WRITE_BYTES_MAX
-            && self.staged.total(request).is_none_or(|t| t == total)
+            && self.staged.total_bytes(request).is_none_or(|t| t == total)
             && chain.len() < REPLICATION_MAX as usize
             && !chain.contains(&self.id);
         if !fits {

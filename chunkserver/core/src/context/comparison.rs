@@ -37,51 +37,53 @@ pub(crate) enum Completeness {
 struct PendingComparison {
     nonce: u64,
     began: Time,
-    awaited: Vec<StoreId>,
+    awaited_stores: Vec<StoreId>,
     has_answer: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Comparisons {
-    open: BTreeMap<ChunkHandle, PendingComparison>,
+    pending: BTreeMap<ChunkHandle, PendingComparison>,
     /// Stores whose last request timed out, and when: they are down, or run an older build. They still get
     /// requests, but reads do not wait for them.
-    silent: BTreeMap<StoreId, Time>,
+    silent_since: BTreeMap<StoreId, Time>,
 }
 
 impl Comparisons {
     /// Whether reads of this chunk wait for an answer. A store that was just started may have outdated addresses, so
     /// failed connections alone do not end the wait.
     fn awaits_answer(&self, handle: ChunkHandle, unreachable: &BTreeSet<StoreId>) -> bool {
-        let Some(comparison) = self.open.get(&handle) else { return false };
-        let is_away = |peer| match self.silent.get(peer) {
+        let Some(comparison) = self.pending.get(&handle) else { return false };
+        let is_away = |peer| match self.silent_since.get(peer) {
             Some(since) => comparison.has_answer || comparison.began < *since + SILENT_PEER_TTL,
             None => comparison.has_answer && unreachable.contains(peer),
         };
-        !comparison.awaited.iter().all(is_away)
+        !comparison.awaited_stores.iter().all(is_away)
     }
 }
 
 impl Context {
     /// Asks these replicas for their last record, unless that is in progress. Returns whether reads must wait for an
     /// answer.
-    pub fn compare(&mut self, handle: ChunkHandle, awaited: Vec<StoreId>) -> bool {
-        if !awaited.is_empty() && !self.comparisons.open.contains_key(&handle) {
+    pub fn compare_replicas(&mut self, handle: ChunkHandle, awaited: Vec<StoreId>) -> bool {
+        if !awaited.is_empty() && !self.comparisons.pending.contains_key(&handle) {
             let (nonce, began) = (self.store.next_nonce(), self.now);
-            self.comparisons
-                .open
-                .insert(handle, PendingComparison { nonce, began, awaited, has_answer: false });
+            self.comparisons.pending.insert(
+                handle,
+                PendingComparison { nonce, began, awaited_stores: awaited, has_answer: false },
+            );
             self.request_last_record(handle);
         }
         self.comparisons.awaits_answer(handle, &self.peers.unreachable)
     }
 
     fn request_last_record(&mut self, handle: ChunkHandle) {
-        let PendingComparison { nonce, awaited, .. } = self.comparisons.open[&handle].clone();
+        let PendingComparison { nonce, awaited_stores: awaited, .. } =
+            self.comparisons.pending[&handle].clone();
         for to in awaited {
             self.send(to, Peer::AskCommit { handle, epoch: ASK_LAST_RECORD, nonce });
         }
-        self.timers.set(self.now + RETRY_INTERVAL, Timer::Compare(handle));
+        self.timers.set(self.now + RETRY_INTERVAL, Timer::RetryComparison(handle));
     }
 
     /// Another replica has answered, and `is_ahead` if it has a later record than this store. Returns the result if that
@@ -93,23 +95,25 @@ impl Context {
         nonce: u64,
         is_ahead: bool,
     ) -> Option<Completeness> {
-        self.comparisons.silent.remove(&from);
-        let comparison = self.comparisons.open.get_mut(&handle).filter(|q| q.nonce == nonce)?;
-        comparison.awaited.retain(|peer| *peer != from);
+        self.comparisons.silent_since.remove(&from);
+        let comparison = self.comparisons.pending.get_mut(&handle).filter(|q| q.nonce == nonce)?;
+        comparison.awaited_stores.retain(|peer| *peer != from);
         comparison.has_answer = true;
         if !is_ahead && self.comparisons.awaits_answer(handle, &self.peers.unreachable) {
             return None;
         }
-        self.comparisons.open.remove(&handle);
+        self.comparisons.pending.remove(&handle);
         Some(if is_ahead { Completeness::PossiblyBehind } else { Completeness::Complete })
     }
 
     /// Retries the request, or ends the comparison without the missing replies and returns its result.
     pub fn on_comparison_timer(&mut self, handle: ChunkHandle) -> Option<Completeness> {
-        let comparison = self.comparisons.open.get(&handle)?;
+        let comparison = self.comparisons.pending.get(&handle)?;
         let is_over = self.now >= comparison.began + Span::from_ms(APPLY_TIMEOUT_MS);
         if is_over {
-            self.comparisons.silent.extend(comparison.awaited.iter().map(|peer| (*peer, self.now)));
+            self.comparisons
+                .silent_since
+                .extend(comparison.awaited_stores.iter().map(|peer| (*peer, self.now)));
         }
         let is_complete =
             comparison.has_answer && !self.comparisons.awaits_answer(handle, &self.peers.unreachable);
@@ -117,7 +121,7 @@ impl Context {
             self.request_last_record(handle);
             return None;
         }
-        self.comparisons.open.remove(&handle);
+        self.comparisons.pending.remove(&handle);
         Some(if is_complete { Completeness::Complete } else { Completeness::Unchecked })
     }
 }
@@ -130,9 +134,10 @@ mod tests {
     fn a_store_waits_again_for_replicas_that_were_down_a_while_ago() {
         let (handle, peers, gave_up) = (ChunkHandle(1), [StoreId(2), StoreId(3)], Time(1));
         let waits = |began, has_answer| {
-            let comparison = PendingComparison { nonce: 1, began, awaited: peers.to_vec(), has_answer };
+            let comparison =
+                PendingComparison { nonce: 1, began, awaited_stores: peers.to_vec(), has_answer };
             let silent = peers.map(|peer| (peer, gave_up)).into();
-            Comparisons { open: [(handle, comparison)].into(), silent }
+            Comparisons { pending: [(handle, comparison)].into(), silent_since: silent }
                 .awaits_answer(handle, &BTreeSet::new())
         };
         assert!(!waits(gave_up, false), "the only live replica serves reads");

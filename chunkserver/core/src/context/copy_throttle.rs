@@ -24,11 +24,11 @@ pub(crate) enum LatencyKind {
 pub(crate) const SMALL_READ_BYTES: u32 = 64 * 1024;
 
 /// The rate is adjusted this often if there are enough measurements, in milliseconds.
-const PERIOD_MS: u64 = 200;
+const ADJUST_PERIOD_MS: u64 = 200;
 /// Minimum number of measurements in a period. Fewer may be chance.
 const SAMPLES_MIN: usize = 4;
 /// Clients count as idle if fewer than `SAMPLES_MIN` measurements arrive in this many milliseconds.
-const IDLE_MS: u64 = 1000;
+const CLIENTS_IDLE_MS: u64 = 1000;
 /// Maximum number of measurements in a period. More would not make the result more precise.
 const SAMPLES_MAX: usize = 64;
 /// Each period moves the baseline latency by one eighth of its distance to the new measurement.
@@ -38,25 +38,25 @@ const BASELINE_SMOOTHING: u64 = 8;
 const PROBE_INTERVAL_MS: u64 = 30_000;
 const PROBE_PERIODS: u32 = 5;
 /// Copies slow down while latencies exceed this percentage of the baseline. The percentage is capped at
-/// `GROWTH_MAX` in each period, and then averaged with weight `1 / GROWTH_SMOOTHING`.
-const GROWTH_PERCENT: u64 = 200;
-const GROWTH_SMOOTHING: u64 = 4;
-const GROWTH_MAX: u64 = 800;
+/// `SLOWDOWN_PERCENT_MAX` in each period, and then averaged with weight `1 / GROWTH_SMOOTHING`.
+const SLOWDOWN_TARGET_PERCENT: u64 = 200;
+const SLOWDOWN_SMOOTHING: u64 = 4;
+const SLOWDOWN_PERCENT_MAX: u64 = 800;
 /// Rate at which copies begin while clients are active, in bytes per second.
-const FIRST_RATE: u64 = 32 << 20;
+const INITIAL_BYTES_PER_S: u64 = 32 << 20;
 /// Above this rate, in bytes per second, there is no limit.
-const UNLIMITED_RATE: u64 = 2 << 30;
+const UNLIMITED_BYTES_PER_S: u64 = 2 << 30;
 
 /// Measurements of one kind of latency.
 #[derive(Clone, Debug, Default)]
-struct Gauge {
+struct LatencyGauge {
     /// The measurements of this period, in nanoseconds.
     samples: Vec<u64>,
     /// The latency without copies, in nanoseconds. 0 means that it is not known yet.
     baseline_ns: u64,
 }
 
-impl Gauge {
+impl LatencyGauge {
     /// Ends the period. Returns its third quartile as a percentage of the latency without copies.
     fn end_period(&mut self, learn: bool) -> Option<u64> {
         let mut samples = std::mem::take(&mut self.samples);
@@ -81,17 +81,17 @@ pub(crate) struct CopyThrottle {
     /// Bytes per second. `None` means that there is no limit.
     rate: Option<u64>,
     /// When the next fragment may be copied.
-    next: Time,
-    copied: bool,
-    period: Time,
+    next_copy_at: Time,
+    has_copied: bool,
+    period_start: Time,
     /// The baseline probe, which measures latencies without copies: its remaining periods, the rate to
     /// restore afterwards, and when the last probe began.
-    probe_periods: u32,
+    probe_periods_left: u32,
     saved_rate: u64,
     probed_at: Time,
-    gauges: [Gauge; 3],
+    gauges: [LatencyGauge; 3],
     /// Moving average of the worst latency, as a percentage of its baseline.
-    growth: u64,
+    slowdown_percent: u64,
 }
 
 impl CopyThrottle {
@@ -109,10 +109,10 @@ impl CopyThrottle {
     /// Reserves time to copy this many bytes. Returns when the copy may start.
     pub fn reserve(&mut self, now: Time, bytes: u64) -> Time {
         self.end_period(now);
-        self.copied = true;
+        self.has_copied = true;
         let Some(rate) = self.rate else { return now };
-        let at = self.next.max(now);
-        self.next = at + Span(bytes.saturating_mul(1_000_000_000) / rate);
+        let at = self.next_copy_at.max(now);
+        self.next_copy_at = at + Span(bytes.saturating_mul(1_000_000_000) / rate);
         at
     }
 
@@ -122,23 +122,23 @@ impl CopyThrottle {
     }
 
     fn end_period(&mut self, now: Time) {
-        let elapsed = now.since(self.period);
+        let elapsed = now.since(self.period_start);
         let measured = self.gauges.iter().any(|g| g.samples.len() >= SAMPLES_MIN);
-        if elapsed < Span::from_ms(if measured { PERIOD_MS } else { IDLE_MS }) {
+        if elapsed < Span::from_ms(if measured { ADJUST_PERIOD_MS } else { CLIENTS_IDLE_MS }) {
             return;
         }
-        self.period = now;
-        let copied = std::mem::take(&mut self.copied);
+        self.period_start = now;
+        let copied = std::mem::take(&mut self.has_copied);
         // Skip the first period of a probe: earlier copies still affect its latencies.
-        let learn = !copied || (1..PROBE_PERIODS).contains(&self.probe_periods);
+        let learn = !copied || (1..PROBE_PERIODS).contains(&self.probe_periods_left);
         let worst = self.gauges.iter_mut().filter_map(|gauge| gauge.end_period(learn)).max();
-        if let Some(growth) = worst.filter(|_| self.probe_periods == 0) {
-            let (before, now) = (self.growth, growth.min(GROWTH_MAX));
-            self.growth = before - before / GROWTH_SMOOTHING + now / GROWTH_SMOOTHING;
+        if let Some(growth) = worst.filter(|_| self.probe_periods_left == 0) {
+            let (before, now) = (self.slowdown_percent, growth.min(SLOWDOWN_PERCENT_MAX));
+            self.slowdown_percent = before - before / SLOWDOWN_SMOOTHING + now / SLOWDOWN_SMOOTHING;
         }
-        if self.probe_periods > 0 {
-            self.probe_periods -= 1;
-            if self.probe_periods == 0 {
+        if self.probe_periods_left > 0 {
+            self.probe_periods_left -= 1;
+            if self.probe_periods_left == 0 {
                 self.rate = Some(self.saved_rate);
             }
             return;
@@ -148,13 +148,13 @@ impl CopyThrottle {
             (None, rate) => rate.map(|r| r.saturating_mul(2)),
             (Some(_), None) if !copied => None,
             (Some(_), None) => {
-                self.begin_probe(now, FIRST_RATE);
+                self.begin_probe(now, INITIAL_BYTES_PER_S);
                 return;
             }
-            (Some(_), Some(rate)) if self.growth > GROWTH_PERCENT => Some(rate / 10 * 8),
+            (Some(_), Some(rate)) if self.slowdown_percent > SLOWDOWN_TARGET_PERCENT => Some(rate / 10 * 8),
             (Some(_), Some(rate)) => Some(rate / 10 * 11),
         };
-        self.rate = self.rate.map(|r| r.max(COPY_MIN_BYTES_PER_S)).filter(|r| *r < UNLIMITED_RATE);
+        self.rate = self.rate.map(|r| r.max(COPY_MIN_BYTES_PER_S)).filter(|r| *r < UNLIMITED_BYTES_PER_S);
         let limited =
             self.rate.filter(|_| copied && now.since(self.probed_at) >= Span::from_ms(PROBE_INTERVAL_MS));
         if let Some(rate) = limited {
@@ -163,7 +163,7 @@ impl CopyThrottle {
     }
 
     fn begin_probe(&mut self, now: Time, saved_rate: u64) {
-        (self.probe_periods, self.saved_rate, self.probed_at) = (PROBE_PERIODS, saved_rate, now);
+        (self.probe_periods_left, self.saved_rate, self.probed_at) = (PROBE_PERIODS, saved_rate, now);
         self.rate = Some(COPY_MIN_BYTES_PER_S);
     }
 }

@@ -12,9 +12,9 @@ const EXPIRY_BUCKETS: u64 = 20;
 /// Clients of a chunk that can be forgotten together: those that have written nothing after the write `until`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExpiryBucket {
-    until: Serial,
+    last_write: Serial,
     /// When the bucket's first write was known to be committed.
-    since: Time,
+    created_at: Time,
     /// When none of these clients can retry any more.
     due: Time,
 }
@@ -25,16 +25,16 @@ pub(super) type IdleClients = BTreeMap<ChunkHandle, VecDeque<ExpiryBucket>>;
 impl Context {
     /// Sets a timer to forget the clients of a chunk that write nothing after the committed write `until`.
     pub fn schedule_client_expiry(&mut self, handle: ChunkHandle, until: Serial) {
-        let (now, answers_ms) = (self.now, self.store.config().answers_ms);
+        let (now, answers_ms) = (self.now, self.store.config().reply_cache_ms);
         let due = now + Span::from_ms(answers_ms);
         let sets = self.idle_clients.entry(handle).or_default();
         match sets.back_mut() {
-            Some(last) if last.until >= until => {}
-            Some(last) if now.since(last.since) < Span::from_ms(answers_ms / EXPIRY_BUCKETS) => {
-                (last.until, last.due) = (until, due);
+            Some(last) if last.last_write >= until => {}
+            Some(last) if now.since(last.created_at) < Span::from_ms(answers_ms / EXPIRY_BUCKETS) => {
+                (last.last_write, last.due) = (until, due);
             }
             _ => {
-                sets.push_back(ExpiryBucket { until, since: now, due });
+                sets.push_back(ExpiryBucket { last_write: until, created_at: now, due });
                 self.timers.set(due, Timer::ExpireClients(handle));
             }
         }
@@ -49,6 +49,6 @@ impl Context {
             Some(first) => self.timers.set(first.due, Timer::ExpireClients(handle)),
             None => drop(self.idle_clients.remove(&handle)),
         }
-        last.map(|set| set.until)
+        last.map(|set| set.last_write)
     }
 }

@@ -15,14 +15,14 @@ use std::collections::BTreeMap;
 
 /// A client that waits for the answer to a write.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Writer {
+pub(crate) struct WriteWaiter {
     reply_to: ReplyTo,
     needs_report: bool,
 }
 
-impl Writer {
+impl WriteWaiter {
     /// The sender of a write to the chunk with this configuration and length. Only earlier builds leave out `create`.
-    pub fn of(request: &ClientRequest, config: &ChunkConfig, length: u64) -> Writer {
+    pub fn of(request: &ClientRequest, config: &ChunkConfig, length: u64) -> WriteWaiter {
         let needs_report = match request.msg {
             // The masters seal the chunks of uploads and write-behind mounts without telling the primary. So
             // any write to existing bytes may overwrite a sealed chunk.
@@ -31,7 +31,7 @@ impl Writer {
             }
             _ => false,
         };
-        Writer { reply_to: request.reply_to, needs_report }
+        WriteWaiter { reply_to: request.reply_to, needs_report }
     }
 
     pub fn reply_to(self) -> ReplyTo {
@@ -43,9 +43,9 @@ impl Writer {
 #[derive(Clone, Debug, Default)]
 pub(super) struct DeferredReplies {
     /// Replies that wait for the report in flight.
-    reported: Vec<(ReplyTo, ClientChunkReply)>,
+    for_sent_report: Vec<(ReplyTo, ClientChunkReply)>,
     /// Replies to writes that were committed after that report was sent. They need the next report.
-    postponed: Vec<(ReplyTo, ClientChunkReply)>,
+    for_next_report: Vec<(ReplyTo, ClientChunkReply)>,
 }
 
 /// The chunks with an overwrite report in flight.
@@ -53,15 +53,15 @@ pub(super) type Overwrites = BTreeMap<ChunkHandle, DeferredReplies>;
 
 impl Context {
     /// Answers a committed write: at once, or after a report to the masters.
-    pub fn answer_write(&mut self, handle: ChunkHandle, writer: Writer, written: ClientChunkReply) {
-        let Writer { reply_to, needs_report } = writer;
+    pub fn answer_write(&mut self, handle: ChunkHandle, writer: WriteWaiter, written: ClientChunkReply) {
+        let WriteWaiter { reply_to, needs_report } = writer;
         if !needs_report {
             return self.reply(reply_to, written);
         }
         match self.overwrites.get_mut(&handle) {
             None => self.report_overwrites(handle, vec![(reply_to, written)]),
-            Some(held) if held.postponed.len() < CHUNK_WAITING_MAX => {
-                held.postponed.push((reply_to, written))
+            Some(held) if held.for_next_report.len() < CHUNK_WAITING_MAX => {
+                held.for_next_report.push((reply_to, written))
             }
             Some(_) => self.make_client_retry(handle, reply_to),
         }
@@ -69,7 +69,11 @@ impl Context {
 
     /// The masters have responded to a report, or have not done so in time.
     pub fn on_overwrites_reported(&mut self, handle: ChunkHandle, is_done: bool) {
-        let Some(DeferredReplies { reported, postponed }) = self.overwrites.remove(&handle) else { return };
+        let Some(DeferredReplies { for_sent_report: reported, for_next_report: postponed }) =
+            self.overwrites.remove(&handle)
+        else {
+            return;
+        };
         for (reply_to, written) in reported {
             if is_done { self.reply(reply_to, written) } else { self.make_client_retry(handle, reply_to) }
         }
@@ -80,7 +84,8 @@ impl Context {
 
     fn report_overwrites(&mut self, handle: ChunkHandle, reported: Vec<(ReplyTo, ClientChunkReply)>) {
         self.send_query(handle, QueryKind::Overwritten);
-        self.overwrites.insert(handle, DeferredReplies { reported, postponed: vec![] });
+        self.overwrites
+            .insert(handle, DeferredReplies { for_sent_report: reported, for_next_report: vec![] });
     }
 
     /// Makes the client retry. After `Reconfiguring`, clients of all builds retry without assuming that the

@@ -8,7 +8,7 @@ pub(crate) struct QueryNumbers {
     /// a chunk with an unanswered request is removed.
     last_retired: u32,
     /// Requests with numbers up to this one were made before the present lease.
-    before_lease: u32,
+    last_before_lease: u32,
 }
 
 impl QueryNumbers {
@@ -19,18 +19,18 @@ impl QueryNumbers {
     }
 
     /// A chunk is removed while a request about it is in progress.
-    pub fn on_abandoned(&mut self) {
+    pub fn on_query_abandoned(&mut self) {
         self.last_retired = self.last_retired.wrapping_add(1);
     }
 
     /// The store has a new lease. Further requests get other numbers than those in progress.
     pub fn on_new_lease(&mut self) {
-        self.before_lease = self.current().get();
-        self.last_retired = self.before_lease;
+        self.last_before_lease = self.current().get();
+        self.last_retired = self.last_before_lease;
     }
 
     /// Whether the request with this number was made before the present lease.
     pub fn is_of_earlier_lease(&self, number: NonZeroU32) -> bool {
-        number.get() <= self.before_lease
+        number.get() <= self.last_before_lease
     }
 }

@@ -29,7 +29,7 @@ pub(crate) enum ReadFor {
     Fetch { to: StoreId, epoch: Epoch, op: WriteOp, index: u16 },
     Locate(Box<ClientRequest>),
     Gather { number: u64, position: usize },
-    Built { handle: ChunkHandle, number: u64 },
+    ReadBack { handle: ChunkHandle, number: u64 },
 }
 
 /// The reads that wait for the disk, by the number of their job.
@@ -39,8 +39,8 @@ impl Context {
     /// Reads these parts of a chunk. If all of them are in memory, the data is sent at once.
     pub fn read(&mut self, handle: ChunkHandle, parts: Vec<Part>, reader: ReadFor) {
         let job = self.store.read(parts, &mut self.out);
-        match self.store.finish_ready(job) {
-            Some(result) => self.deliver(handle, reader, result),
+        match self.store.take_finished_read(job) {
+            Some(result) => self.deliver_read(handle, reader, result),
             None => drop(self.reads.insert(job, (handle, reader))),
         }
     }
@@ -54,18 +54,18 @@ impl Context {
     /// The disk has completed a read.
     pub fn on_read(&mut self, job: u64, result: ReadResult) {
         let (handle, reader) = self.reads.remove(&job).expect("a read is done once");
-        self.deliver(handle, reader, result);
+        self.deliver_read(handle, reader, result);
     }
 
-    fn deliver(&mut self, handle: ChunkHandle, reader: ReadFor, result: ReadResult) {
+    fn deliver_read(&mut self, handle: ChunkHandle, reader: ReadFor, result: ReadResult) {
         if matches!(result, Err(Code::Corrupt)) {
             self.counters.corrupt_reads += 1;
-            self.defer(Task::Corrupt(handle));
+            self.defer(Task::ReportCorrupt(handle));
         }
         match reader {
-            ReadFor::Scrub => self.defer(Task::Scrubbed(result)),
+            ReadFor::Scrub => self.defer(Task::ScrubRead(result)),
             ReadFor::Gather { number, position } => self.defer(Task::RangeRead { number, position, result }),
-            ReadFor::Built { handle, number } => self.defer(Task::ReadBack { handle, number, result }),
+            ReadFor::ReadBack { handle, number } => self.defer(Task::ReadBack { handle, number, result }),
             ReadFor::Move(index) => self.defer(Task::MoveRead(index, result)),
             ReadFor::Locate(request) => self.defer(Task::PagesLoaded(request)),
             ReadFor::Client { to: ReplyTo(conn, request), began, len } => {

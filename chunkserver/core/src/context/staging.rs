@@ -43,8 +43,8 @@ pub struct StagedPiece {
 
 #[derive(Clone, Debug)]
 pub struct StagedWrite {
-    total: u32,
-    since: Time,
+    total_bytes: u32,
+    staged_at: Time,
     /// Blocks for the whole write, if there were enough free ones in a row.
     contiguous_blocks: Option<Blocks>,
     /// The chunk whose `Write` waits until the fragments are written.
@@ -68,7 +68,7 @@ pub fn piece_len(total: u32, index: u16) -> Option<u32> {
 
 impl StagedWrite {
     fn has_all_pieces(&self) -> bool {
-        self.pieces.len() == self.total.div_ceil(PIECE_BYTES_MAX as u32) as usize
+        self.pieces.len() == self.total_bytes.div_ceil(PIECE_BYTES_MAX as u32) as usize
     }
 
     fn is_complete(&self) -> bool {
@@ -87,8 +87,8 @@ impl StagedPieces {
     }
 
     /// Total length of the write, if any fragment of it is staged.
-    pub fn total(&self, request: RequestId) -> Option<u32> {
-        self.writes.get(&request).map(|w| w.total)
+    pub fn total_bytes(&self, request: RequestId) -> Option<u32> {
+        self.writes.get(&request).map(|w| w.total_bytes)
     }
 
     /// Adds a fragment, and allocates its blocks.
@@ -104,7 +104,13 @@ impl StagedPieces {
         let awaited_store = fragment.chain.first().copied();
         let write = self.writes.entry(request).or_insert_with(|| {
             let contiguous_blocks = store.allocate_contiguous(total);
-            StagedWrite { total, since: now, contiguous_blocks, waiting_chunk: None, pieces: BTreeMap::new() }
+            StagedWrite {
+                total_bytes: total,
+                staged_at: now,
+                contiguous_blocks,
+                waiting_chunk: None,
+                pieces: BTreeMap::new(),
+            }
         });
         let blocks = match write.contiguous_blocks {
             Some(all) => {
@@ -112,7 +118,7 @@ impl StagedPieces {
                 let count = piece.len.div_ceil(common::limits::BLOCK_BYTES as u32);
                 Blocks { segment: all.segment, block: all.block + first, count }
             }
-            None => match store.take(piece.len, SpaceClass::Normal) {
+            None => match store.allocate(piece.len, SpaceClass::Normal) {
                 Ok(blocks) => blocks,
                 Err(e) => {
                     if write.pieces.is_empty() {
@@ -142,14 +148,15 @@ impl StagedPieces {
 
     /// The length of a write if all its fragments are written here.
     pub fn complete_len(&self, request: RequestId) -> Option<u32> {
-        self.writes.get(&request).filter(|w| w.is_complete()).map(|w| w.total)
+        self.writes.get(&request).filter(|w| w.is_complete()).map(|w| w.total_bytes)
     }
 
     /// A `Write` of this length waits until its fragments are written. Returns false if some are not here.
     /// The client sends a `Write` only after the whole chain has confirmed the data, so missing fragments
     /// were never forwarded and will not arrive.
     pub fn register_waiter(&mut self, request: RequestId, len: u32, handle: ChunkHandle) -> bool {
-        let Some(write) = self.writes.get_mut(&request).filter(|w| w.total == len && w.has_all_pieces())
+        let Some(write) =
+            self.writes.get_mut(&request).filter(|w| w.total_bytes == len && w.has_all_pieces())
         else {
             return false;
         };
@@ -164,7 +171,7 @@ impl StagedPieces {
 
     /// The write goes into the log. Returns where its data is, and removes it from the staged data. All
     /// fragments must be written.
-    pub fn claim(&mut self, request: RequestId) -> RecordPlace {
+    pub fn take_write(&mut self, request: RequestId) -> RecordPlace {
         let write = self.writes.remove(&request).expect("the write is staged");
         assert!(write.is_complete(), "{request} is not complete");
         let mut runs: Vec<Run> = vec![];
@@ -221,7 +228,7 @@ impl StagedPieces {
     /// data that is still being written stay, since their blocks cannot be reused yet.
     pub fn expire(&mut self, now: Time) -> Vec<Blocks> {
         let old = |w: &StagedWrite| {
-            w.since + Span::from_ms(STAGED_MS) <= now && w.pieces.values().all(|p| p.written)
+            w.staged_at + Span::from_ms(STAGED_MS) <= now && w.pieces.values().all(|p| p.written)
         };
         let mut blocks = vec![];
         for (_, write) in self.writes.extract_if(.., |_, write| old(write)) {

@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 /// Length of the measurement window, in milliseconds.
 const WINDOW_MS: u64 = 1000;
 /// A replica lags only if writes wait for it alone during this percentage of a window.
-const SHARE_PERCENT: u64 = 50;
+const WAIT_PERCENT_MIN: u64 = 50;
 /// Minimum mean duration of the waits for a replica to count as slow, in milliseconds.
-const MEAN_MS: u64 = 20;
+const MEAN_WAIT_MS_MIN: u64 = 20;
 
 /// How long writes have waited for one replica alone.
 #[derive(Clone, Copy, Debug, Default)]
 struct StragglerWaits {
-    began: Time,
+    window_start: Time,
     /// End of the time counted so far, so that overlapping waits of several chunks count once.
     counted_until: Time,
     total_ns: u64,
@@ -25,7 +25,7 @@ struct StragglerWaits {
     /// Whether the replica delayed writes in the last window.
     was_lagging: bool,
     /// Whether the replica delayed writes in both of the last two windows.
-    slow: bool,
+    is_slow: bool,
 }
 
 /// The replicas for which this store's primaries have waited.
@@ -35,24 +35,24 @@ pub(crate) struct Stragglers(BTreeMap<StoreId, StragglerWaits>);
 impl Stragglers {
     /// Writes have waited for a replica alone, from `since` until now. Returns whether it is slow.
     pub fn record_wait(&mut self, member: StoreId, since: Time, now: Time) -> bool {
-        let first = StragglerWaits { began: since, counted_until: since, ..StragglerWaits::default() };
+        let first = StragglerWaits { window_start: since, counted_until: since, ..StragglerWaits::default() };
         let waits = self.0.entry(member).or_insert(first);
         if now.since(waits.counted_until) > Span::from_ms(WINDOW_MS) && since > waits.counted_until {
             // No write has waited for this replica in the last window, so start over.
-            *waits = StragglerWaits { began: since, ..StragglerWaits::default() };
+            *waits = StragglerWaits { window_start: since, ..StragglerWaits::default() };
         }
         waits.total_ns += now.since(since.max(waits.counted_until)).0;
         waits.counted_until = waits.counted_until.max(now);
         waits.count += 1;
-        let window = now.since(waits.began);
+        let window = now.since(waits.window_start);
         if window >= Span::from_ms(WINDOW_MS) {
             let share = waits.total_ns * 100 / window.0;
             let mean = waits.total_ns / waits.count;
-            let holds_up = share >= SHARE_PERCENT && mean >= Span::from_ms(MEAN_MS).0;
-            waits.slow = holds_up && waits.was_lagging;
-            (waits.was_lagging, waits.began, waits.total_ns, waits.count) = (holds_up, now, 0, 0);
+            let holds_up = share >= WAIT_PERCENT_MIN && mean >= Span::from_ms(MEAN_WAIT_MS_MIN).0;
+            waits.is_slow = holds_up && waits.was_lagging;
+            (waits.was_lagging, waits.window_start, waits.total_ns, waits.count) = (holds_up, now, 0, 0);
         }
-        waits.slow
+        waits.is_slow
     }
 }
 

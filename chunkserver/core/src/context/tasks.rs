@@ -15,22 +15,33 @@ use common::{ChunkHandle, Epoch};
 pub(crate) enum Task {
     /// Handle the waiting requests of this chunk again, as if they had just arrived. A handler must not refuse them after
     /// it has asked for this.
-    Resume(ChunkHandle),
+    ResumeRequests(ChunkHandle),
     /// Add a fork to the chunks. The log has its record already, and its blocks are counted.
-    AddFork { state: Box<ChunkState>, has_unsaved_checksums: bool },
-    Remove(ReplicaRemoval),
+    AddFork {
+        state: Box<ChunkState>,
+        has_unsaved_checksums: bool,
+    },
+    RemoveReplica(ReplicaRemoval),
     /// The chunk has a new configuration in this epoch. Abort any incoming copy for an older epoch, and check
     /// whether the chunk was truncated.
-    Configured(ChunkHandle, Epoch),
+    ConfigChanged(ChunkHandle, Epoch),
     /// A read has found that the data of this chunk does not match its checksums.
-    Corrupt(ChunkHandle),
-    Scrubbed(ReadResult),
+    ReportCorrupt(ChunkHandle),
+    ScrubRead(ReadResult),
     /// The read of the data with this index in the mover's batch is complete.
     MoveRead(usize, ReadResult),
     /// The checksums for this `Locate` are in memory.
     PagesLoaded(Box<ClientRequest>),
     /// A local read for a gather is complete (`strips/gather.rs`).
-    RangeRead { number: u64, position: usize, result: ReadResult },
+    RangeRead {
+        number: u64,
+        position: usize,
+        result: ReadResult,
+    },
     /// A fragment of a new strip or replica has been read back for verification.
-    ReadBack { handle: ChunkHandle, number: u64, result: ReadResult },
+    ReadBack {
+        handle: ChunkHandle,
+        number: u64,
+        result: ReadResult,
+    },
 }

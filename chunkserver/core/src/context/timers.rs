@@ -14,31 +14,31 @@ pub(crate) enum Timer {
     FenceWait(ChunkHandle),
     RetryQuery(ChunkHandle),
     /// The primary has not answered a read's request for the commit point.
-    Read(ChunkHandle),
+    ReadTimeout(ChunkHandle),
     /// Other replicas have not reported their last record.
-    Compare(ChunkHandle),
+    RetryComparison(ChunkHandle),
     /// The primary has not answered a copy's request for data.
-    Copy(ChunkHandle),
+    RetryCopy(ChunkHandle),
     /// The copy throttle now allows the reply to a delayed request for data.
     SendCopy(ChunkHandle),
     /// Writes have been paused too long for a joining replica.
     PauseTimeout(ChunkHandle),
     /// A fork takes its next step, or repeats the last one.
-    Fork(ChunkHandle),
+    ForkStep(ChunkHandle),
     /// Writes are sent again to the replicas that had no space for them.
     Retransmit(ChunkHandle),
     /// The masters should have removed a corrupt copy by now.
-    Corrupt(ChunkHandle),
+    ReportCorrupt(ChunkHandle),
     /// Some clients have been idle for so long that their cached replies can be evicted.
     ExpireClients(ChunkHandle),
     /// The mover or the compaction may take its next step.
-    Move,
+    MoverStep,
     /// The masters have not answered the request to switch the chunk from replicas to strips.
-    Switch(ChunkHandle),
+    RetrySwitch(ChunkHandle),
     /// The erasure-coding job of this chunk takes its next step on this store.
-    Job(ChunkHandle),
+    JobStep(ChunkHandle),
     /// The gather (read of a strip range) with this number has timed out.
-    Gather(u64),
+    GatherTimeout(u64),
 }
 
 impl Timer {
@@ -51,15 +51,15 @@ impl Timer {
             AckTimeout(_)
                 | IdleCommit(_)
                 | RetryQuery(_)
-                | Compare(_)
+                | RetryComparison(_)
                 | FenceWait(_)
-                | Fork(_)
+                | ForkStep(_)
                 | Retransmit(_)
                 | ExpireClients(_)
-                | Move
-                | Switch(_)
-                | Job(_)
-                | Gather(_)
+                | MoverStep
+                | RetrySwitch(_)
+                | JobStep(_)
+                | GatherTimeout(_)
         )
     }
 }
@@ -100,12 +100,12 @@ impl Timers {
         self.repeating.contains_key(&timer)
     }
 
-    pub fn first(&self) -> Option<Time> {
+    pub fn next_deadline(&self) -> Option<Time> {
         self.set.first().map(|(at, _)| *at)
     }
 
     /// Removes and returns a timer that is due.
-    pub fn due(&mut self, now: Time) -> Option<Timer> {
+    pub fn pop_due(&mut self, now: Time) -> Option<Timer> {
         let (at, timer) = self.set.first().copied().filter(|(at, _)| *at <= now)?;
         self.set.remove(&(at, timer));
         self.repeating.remove(&timer);
@@ -120,14 +120,14 @@ mod tests {
     #[test]
     fn a_repeating_timer_is_set_once_at_the_earliest_time() {
         let mut timers = Timers::default();
-        let (again, read) = (Timer::RetryQuery(ChunkHandle(1)), Timer::Read(ChunkHandle(1)));
+        let (again, read) = (Timer::RetryQuery(ChunkHandle(1)), Timer::ReadTimeout(ChunkHandle(1)));
         for at in [5, 3, 4] {
             timers.set(Time(at), again);
             timers.set(Time(at), read);
         }
         assert!(timers.is_set(again));
-        assert_eq!((timers.first(), timers.due(Time(2))), (Some(Time(3)), None));
-        let fired: Vec<Timer> = std::iter::from_fn(|| timers.due(Time(9))).collect();
+        assert_eq!((timers.next_deadline(), timers.pop_due(Time(2))), (Some(Time(3)), None));
+        let fired: Vec<Timer> = std::iter::from_fn(|| timers.pop_due(Time(9))).collect();
         assert_eq!(fired, [again, read, read, read]);
         assert!(!timers.is_set(again));
     }

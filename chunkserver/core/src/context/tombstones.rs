@@ -20,11 +20,11 @@ pub(crate) struct Tombstones {
     next_horizon: ChunkHandle,
     /// A sample of the masters' next chunk handle, with its time. The handle becomes `next_horizon` once the
     /// sample is old enough.
-    reported: Option<(Time, ChunkHandle)>,
+    next_chunk_sample: Option<(Time, ChunkHandle)>,
     /// Chunks whose tombstones have changed since the last `prune`. `since` is the number of records that had
     /// been queued for the log at that time.
     recently_raised: BTreeSet<ChunkHandle>,
-    since: u64,
+    queued_at_prune: u64,
 }
 
 impl Tombstones {
@@ -62,14 +62,14 @@ impl Tombstones {
 
     /// The masters report that the next chunk will have this handle or a higher one. Chunks below the handle
     /// that they reported `age` ago count as old.
-    pub fn next_chunk(&mut self, now: Time, next: ChunkHandle, age: Span) {
-        match self.reported {
+    pub fn on_next_chunk(&mut self, now: Time, next: ChunkHandle, age: Span) {
+        match self.next_chunk_sample {
             Some((then, _)) if now.since(then) < age => {}
             Some((_, next_then)) => {
                 self.next_horizon = self.next_horizon.max(next_then);
-                self.reported = Some((now, next));
+                self.next_chunk_sample = Some((now, next));
             }
-            None => self.reported = Some((now, next)),
+            None => self.next_chunk_sample = Some((now, next)),
         }
     }
 
@@ -82,7 +82,7 @@ impl Tombstones {
     /// `in_batches` of them are in batches. A tombstone stays as long as an older record could be replayed
     /// after this checkpoint, since that record would contradict a state without it.
     pub fn prune(&mut self, queued: u64, in_batches: u64, is_here: impl Fn(ChunkHandle) -> bool) {
-        if in_batches < self.since {
+        if in_batches < self.queued_at_prune {
             return;
         }
         let next_horizon = self.next_horizon;
@@ -94,7 +94,7 @@ impl Tombstones {
                 || is_here(handle.chunk())
         });
         self.horizon = next_horizon;
-        self.since = queued;
+        self.queued_at_prune = queued;
     }
 
     pub fn horizon(&self) -> ChunkHandle {
@@ -125,10 +125,10 @@ mod tests {
     #[test]
     fn old_tombstones_are_dropped_at_the_second_checkpoint() {
         let mut tombstones = tombstones(&[1, 2, 5, 9]);
-        tombstones.next_chunk(Time(0), ChunkHandle(6), AGE);
+        tombstones.on_next_chunk(Time(0), ChunkHandle(6), AGE);
         tombstones.prune(10, 10, |_| false);
         assert_eq!((left(&tombstones), tombstones.horizon()), (vec![1, 2, 5, 9], ChunkHandle(0)), "too new");
-        tombstones.next_chunk(Time(0) + AGE, ChunkHandle(20), AGE);
+        tombstones.on_next_chunk(Time(0) + AGE, ChunkHandle(20), AGE);
         tombstones.prune(20, 20, |handle| handle.0 == 2);
         assert_eq!((left(&tombstones), tombstones.horizon()), (vec![2, 9], ChunkHandle(6)), "2 is here");
         assert!(tombstones.is_below_horizon(ChunkHandle(5)) && !tombstones.is_below_horizon(ChunkHandle(6)));
@@ -137,8 +137,8 @@ mod tests {
     #[test]
     fn a_tombstone_stays_while_an_older_record_could_be_replayed() {
         let mut tombstones = tombstones(&[1]);
-        tombstones.next_chunk(Time(0), ChunkHandle(6), AGE);
-        tombstones.next_chunk(Time(0) + AGE, ChunkHandle(6), AGE);
+        tombstones.on_next_chunk(Time(0), ChunkHandle(6), AGE);
+        tombstones.on_next_chunk(Time(0) + AGE, ChunkHandle(6), AGE);
         tombstones.prune(10, 3, |_| false);
         tombstones.prune(12, 9, |_| false);
         assert_eq!(left(&tombstones), [1], "one of the records before it is still queued");

@@ -7,15 +7,15 @@ use common::{ChunkHandle, Mutant, SessionId};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct YoungChunks {
     /// The present lease, and the first handle that the masters have given out during it.
-    since: Option<(SessionId, ChunkHandle)>,
+    first_of_lease: Option<(SessionId, ChunkHandle)>,
     need_confirmation: bool,
 }
 
 impl YoungChunks {
     /// The masters have granted a lease, and give new chunks this handle or a higher one.
     pub fn on_new_lease(&mut self, session: SessionId, next_chunk: ChunkHandle) {
-        let earlier = self.since.filter(|_| Mutant::YoungForEver.on());
-        self.since = Some((session, earlier.map_or(next_chunk, |(_, first)| first)));
+        let earlier = self.first_of_lease.filter(|_| Mutant::YoungForEver.on());
+        self.first_of_lease = Some((session, earlier.map_or(next_chunk, |(_, first)| first)));
     }
 
     /// Disables the shortcut: from now on, young chunks need the masters' confirmation, too.
@@ -26,7 +26,7 @@ impl YoungChunks {
     /// The current lease, if the masters created the chunk during it. Such a chunk counts as confirmed when
     /// its first write creates it here.
     pub fn lease_of(&self, handle: ChunkHandle) -> Option<SessionId> {
-        let (session, first) = self.since?;
+        let (session, first) = self.first_of_lease?;
         (handle >= first && !self.need_confirmation).then_some(session)
     }
 }

@@ -62,23 +62,23 @@ struct IncomingCopy {
     runs: Vec<Run>,
     writing: Option<PendingWrite>,
     /// This round copies what was written after this record.
-    since: Serial,
+    changed_since: Serial,
     /// The last committed record when the round began.
-    round: Option<LogPoint>,
+    round_start: Option<LogPoint>,
     rounds: u32,
     round_bytes: u64,
     /// When the throttle allows the next request, and the size of the last reply. The next request is charged
     /// this size and not the maximum, because most chunks are small.
-    allowed_at: Option<Time>,
-    last_bytes: u64,
+    throttled_until: Option<Time>,
+    last_reply_bytes: u64,
     /// The number of the open request, or 0 if there is none, and when it is repeated.
     nonce: u64,
     retry_at: Time,
     /// The offset in the chunk at which the next request of the round starts.
-    from: u32,
+    next_offset: u32,
     /// This is the last round: the primary accepts no writes.
     is_last_round: bool,
-    answers: Option<Vec<Answers>>,
+    reply_cache: Option<Vec<Answers>>,
     /// Whether the copy's record has been added to the log, and whether it is durable.
     installed: bool,
     durable: bool,
@@ -86,28 +86,29 @@ struct IncomingCopy {
 
 impl IncomingCopy {
     /// Sends the next request, or repeats the open one.
-    fn request(&mut self, chunks: &Chunks, cx: &mut Context) {
+    fn send_request(&mut self, chunks: &Chunks, cx: &mut Context) {
         let (copy, handle) = (self.id, self.id.handle);
         if self.writing.is_some() {
             return;
         }
-        if self.answers.is_none() && !self.is_last_round {
-            let allowed_at =
-                *self.allowed_at.get_or_insert_with(|| cx.copy_throttle.reserve(cx.now, self.last_bytes));
+        if self.reply_cache.is_none() && !self.is_last_round {
+            let allowed_at = *self
+                .throttled_until
+                .get_or_insert_with(|| cx.copy_throttle.reserve(cx.now, self.last_reply_bytes));
             if allowed_at > cx.now {
                 self.retry_at = allowed_at;
-                return cx.timers.set(allowed_at, Timer::Copy(handle));
+                return cx.timers.set(allowed_at, Timer::RetryCopy(handle));
             }
         }
         if self.nonce == 0 {
             self.nonce = cx.store.next_nonce();
         }
-        let IncomingCopy { nonce, since, from, is_last_round, .. } = *self;
-        let msg = match &self.answers {
+        let IncomingCopy { nonce, changed_since: since, next_offset: from, is_last_round, .. } = *self;
+        let msg = match &self.reply_cache {
             // Once the copy is installed, the primary may send uncommitted records, too (`survivor.rs`).
             _ if self.durable => Peer::Copied {
                 copy,
-                point: chunks.get(handle).map_or(self.state.last, |chunk| chunk.durable_point()),
+                point: chunks.get(handle).map_or(self.state.last_committed, |chunk| chunk.durable_point()),
             },
             _ if self.installed => return,
             Some(answers) => Peer::CopyAnswers {
@@ -118,23 +119,23 @@ impl IncomingCopy {
             None => Peer::Copy { copy, nonce, since, from, is_last_round },
         };
         self.retry_at = cx.now + Span::from_ms(if is_last_round { RETRY_LAST_ROUND_MS } else { RETRY_MS });
-        cx.timers.set(self.retry_at, Timer::Copy(handle));
+        cx.timers.set(self.retry_at, Timer::RetryCopy(handle));
         cx.send(self.state.config.primary, msg);
     }
 
     fn end_round(&mut self, point: LogPoint, length: u32) {
         if self.is_last_round {
             // Nothing was written during the round, so the copy is complete.
-            self.state.last = point;
+            self.state.last_committed = point;
             self.state.length = length;
-            self.answers = Some(vec![]);
+            self.reply_cache = Some(vec![]);
         } else {
-            let began = self.round.take().filter(|_| !Mutant::SinceRoundEnd.on());
-            self.since = began.unwrap_or(point).1;
+            let began = self.round_start.take().filter(|_| !Mutant::SinceRoundEnd.on());
+            self.changed_since = began.unwrap_or(point).1;
             self.rounds += 1;
             self.is_last_round = self.round_bytes <= LAST_ROUND_BYTES || self.rounds >= ROUNDS_MAX;
             self.round_bytes = 0;
-            self.from = 0;
+            self.next_offset = 0;
         }
     }
 
@@ -161,7 +162,7 @@ impl IncomingCopy {
         cx.lists.corrupt.remove(&handle);
         let mut held = std::mem::take(&mut self.allocated);
         held.extend(chunks.get(handle).iter().flat_map(|old| old.state.blocks()));
-        let free = cx.store.exchange(held, self.state.blocks());
+        let free = cx.store.exchange_references(held, self.state.blocks());
         cx.store.record(&record, OnDurable::Installed(self.id, free));
         chunks.replace(Chunk::new(self.state.clone()), cx).chunk.expire_clients_if_many(cx);
         true
@@ -239,7 +240,7 @@ impl IncomingCopies {
                 return upkeep.mover.stop();
             }
             if old.state.extents.count() <= BASE_EXTENTS_MAX && !cx.lists.is_corrupt(handle) {
-                (state.extents, state.last) = (old.state.extents.clone(), old.state.last);
+                (state.extents, state.last_committed) = (old.state.extents.clone(), old.state.last_committed);
                 cx.lists.copy_bases.insert(handle);
                 upkeep.scrub.read_soon(handle);
             }
@@ -255,21 +256,21 @@ impl IncomingCopies {
             allocated: vec![],
             runs: vec![],
             writing: None,
-            since,
-            round: None,
+            changed_since: since,
+            round_start: None,
             rounds: 0,
             round_bytes: 0,
-            allowed_at: None,
-            last_bytes: BLOCK_BYTES as u64,
+            throttled_until: None,
+            last_reply_bytes: BLOCK_BYTES as u64,
             nonce: 0,
             retry_at: cx.now,
-            from: 0,
+            next_offset: 0,
             is_last_round: false,
-            answers: None,
+            reply_cache: None,
             installed: false,
             durable: false,
         };
-        self.0.entry(handle).or_insert(incoming).request(chunks, cx);
+        self.0.entry(handle).or_insert(incoming).send_request(chunks, cx);
     }
 
     /// Ends a copy, finished or not. Frees the blocks that it allocated, unless its record is in the log.
@@ -286,7 +287,7 @@ impl IncomingCopies {
 
     /// Ends a copy for an older epoch. Either this store is a replica now, or that attempt can no longer
     /// succeed.
-    pub fn end_before(&mut self, handle: ChunkHandle, epoch: Epoch, chunks: &mut Chunks, cx: &mut Context) {
+    pub fn end_if_older(&mut self, handle: ChunkHandle, epoch: Epoch, chunks: &mut Chunks, cx: &mut Context) {
         if self.0.get(&handle).is_some_and(|incoming| incoming.id.epoch < epoch) {
             self.end(handle, chunks, cx);
         }
@@ -310,7 +311,7 @@ impl IncomingCopies {
     /// Repeats a request that has had no answer for too long.
     pub fn on_timer(&mut self, handle: ChunkHandle, chunks: &Chunks, cx: &mut Context) {
         if let Some(incoming) = self.0.get_mut(&handle).filter(|incoming| incoming.retry_at <= cx.now) {
-            incoming.request(chunks, cx);
+            incoming.send_request(chunks, cx);
         }
     }
 
@@ -319,7 +320,7 @@ impl IncomingCopies {
     }
 
     /// The copy that waits for the response to this request.
-    fn awaiting(&mut self, request: CopyRequestId) -> Option<&mut IncomingCopy> {
+    fn awaiting_reply(&mut self, request: CopyRequestId) -> Option<&mut IncomingCopy> {
         let CopyRequestId { peer, copy, nonce } = request;
         self.get_mut(copy).filter(|incoming| incoming.state.config.primary == peer && incoming.nonce == nonce)
     }
@@ -328,23 +329,24 @@ impl IncomingCopies {
     pub fn on_data(&mut self, request: CopyRequestId, reply: CopyData, chunks: &Chunks, cx: &mut Context) {
         let CopyData { piece, data, committed, length } = reply;
         let wants_data =
-            |incoming: &&mut IncomingCopy| incoming.writing.is_none() && incoming.answers.is_none();
-        let Some(incoming) = self.awaiting(request).filter(wants_data) else { return };
+            |incoming: &&mut IncomingCopy| incoming.writing.is_none() && incoming.reply_cache.is_none();
+        let Some(incoming) = self.awaiting_reply(request).filter(wants_data) else { return };
         // The request is answered. A second answer to it is ignored.
         incoming.nonce = 0;
-        incoming.allowed_at = None;
-        incoming.last_bytes = piece.as_ref().map_or(0, |(_, piece)| piece.len as u64).max(BLOCK_BYTES as u64);
-        if incoming.is_last_round && incoming.round.is_some_and(|point| point != committed) {
+        incoming.throttled_until = None;
+        incoming.last_reply_bytes =
+            piece.as_ref().map_or(0, |(_, piece)| piece.len as u64).max(BLOCK_BYTES as u64);
+        if incoming.is_last_round && incoming.round_start.is_some_and(|point| point != committed) {
             // The primary's pause ended, and it accepted writes. Start the last round again.
-            (incoming.round, incoming.from) = (None, 0);
-            return incoming.request(chunks, cx);
+            (incoming.round_start, incoming.next_offset) = (None, 0);
+            return incoming.send_request(chunks, cx);
         }
-        incoming.round.get_or_insert(committed);
+        incoming.round_start.get_or_insert(committed);
         let Some((at, piece)) = piece else {
             incoming.end_round(committed, length);
-            return incoming.request(chunks, cx);
+            return incoming.send_request(chunks, cx);
         };
-        let Ok(blocks) = cx.store.take(piece.len, SpaceClass::Normal) else {
+        let Ok(blocks) = cx.store.allocate(piece.len, SpaceClass::Normal) else {
             // There is no space now, perhaps because the next segment is still being allocated. The request
             // is repeated. If the disk is full, this goes on until the masters end the attempt and choose
             // another store.
@@ -371,9 +373,9 @@ impl IncomingCopies {
         cx.store.crcs.set(run.segment, run.block, &run.crcs);
         // Blocks that this replaces are freed when the copy is installed.
         incoming.state.extents.put(offset, &RecordPlace::Runs(vec![run.clone()]), committed);
-        incoming.from = offset + run.len;
+        incoming.next_offset = offset + run.len;
         incoming.runs.push(run);
-        incoming.request(chunks, cx);
+        incoming.send_request(chunks, cx);
     }
 
     /// Receives a page of the chunk's reply cache, the last part of a copy.
@@ -385,13 +387,15 @@ impl IncomingCopies {
         chunks: &mut Chunks,
         cx: &mut Context,
     ) {
-        let Some(incoming) = self.awaiting(request).filter(|incoming| !incoming.installed) else { return };
+        let Some(incoming) = self.awaiting_reply(request).filter(|incoming| !incoming.installed) else {
+            return;
+        };
         incoming.nonce = 0;
-        let Some(mut answers) = incoming.answers.take() else { return };
+        let Some(mut answers) = incoming.reply_cache.take() else { return };
         answers.extend(part);
         if has_more {
-            incoming.answers = Some(answers);
-            incoming.request(chunks, cx);
+            incoming.reply_cache = Some(answers);
+            incoming.send_request(chunks, cx);
         } else if !incoming.install(answers, chunks, cx) {
             // The copy starts again when the masters repeat the instruction.
             self.end(request.copy.handle, chunks, cx);
@@ -402,7 +406,7 @@ impl IncomingCopies {
     pub fn on_installed(&mut self, copy: CopyId, chunks: &Chunks, cx: &mut Context) {
         if let Some(incoming) = self.get_mut(copy) {
             incoming.durable = true;
-            incoming.request(chunks, cx);
+            incoming.send_request(chunks, cx);
         }
     }
 }

@@ -12,14 +12,14 @@ impl Node {
     pub(super) fn on_client_request(&mut self, request: ClientRequest) {
         let cx = &mut self.cx;
         let target = match request.msg {
-            _ if cx.store.failed().is_some() => return cx.refuse(&request, Code::DiskFailed),
+            _ if cx.store.failure().is_some() => return cx.refuse(&request, Code::DiskFailed),
             _ if cx.current_lease().is_none() => return cx.refuse(&request, Code::NotInSession),
             _ if !request.has_valid_range() || request.handle().is_strip() => {
                 return cx.refuse(&request, Code::BadArgument);
             }
             ClientChunk::Push { request: id, handle, index, total, chain, piece } => {
                 let fragment = PushedFragment { request: id, handle, index, total, chain, piece };
-                return cx.push(fragment, request.data, Upstream::Client(request.reply_to));
+                return cx.on_push(fragment, request.data, Upstream::Client(request.reply_to));
             }
             ClientChunk::Fork { ref to, .. } => self.chunks.fork_target(to.handle, cx),
             _ => ForkTarget::default(),
@@ -34,7 +34,7 @@ impl Node {
             ClientChunk::ReadStrip { .. } => replica.refuse_strip_read(request, cx),
             ClientChunk::Stat { .. } => replica.stat(request, cx),
             ClientChunk::Locate { .. } => replica.locate(request, cx),
-            ClientChunk::Write { .. } => replica.as_primary(request, cx, Primary::admit),
+            ClientChunk::Write { .. } => replica.as_primary(request, cx, Primary::admit_write),
             ClientChunk::Seal { .. } => replica.as_primary(request, cx, Primary::seal),
             ClientChunk::Truncated { .. } => replica.as_primary(request, cx, Primary::on_truncated_by_client),
             ClientChunk::Fork { .. } => replica.as_primary(request, cx, |primary, chunk, request, cx| {
@@ -57,7 +57,7 @@ impl Node {
         {
             let mut replica = self.chunks.create_for_write(config.clone(), cx);
             replica.lead_new_chunk(cx.now);
-            return replica.as_primary(request, cx, Primary::admit);
+            return replica.as_primary(request, cx, Primary::admit_write);
         }
         if cx.tombstones.is_deleted(handle) || handle == ChunkHandle::HOLE {
             return cx.refuse(&request, Code::NoSuchChunk);

@@ -20,12 +20,12 @@ impl Node {
 
     /// The fenced clients whose writes this store has admitted as primary but not committed, each with the
     /// chunk.
-    pub fn uncommitted_fenced(&self) -> Vec<(ClientId, ChunkHandle)> {
+    pub fn pending_fenced_writers(&self) -> Vec<(ClientId, ChunkHandle)> {
         let busy = self.cx.lists.busy.iter().filter_map(|handle| self.chunks.get(*handle));
         let writers = busy.flat_map(|chunk| {
             chunk.state.tail.iter().map(|record| (record.op.request.client, chunk.handle()))
         });
-        let fenced = writers.filter(|(id, _)| self.cx.lease.fences().stopping(*id).is_some());
+        let fenced = writers.filter(|(id, _)| self.cx.lease.fences().covering(*id).is_some());
         fenced.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
@@ -35,7 +35,7 @@ impl Node {
         // The store may have created older chunks and lost its records of them in a power failure, while the
         // other replicas still have theirs. So it becomes the primary of an older chunk only through a
         // takeover, even if it has nothing of the chunk.
-        self.cx.first_chunk.get_or_insert(next_chunk);
+        self.cx.first_new_chunk.get_or_insert(next_chunk);
         self.cx.young_chunks.on_new_lease(session, next_chunk);
         self.cx.query_numbers.on_new_lease();
         self.cx.lease.begin(session);
@@ -47,7 +47,7 @@ impl Node {
     }
 
     pub(super) fn on_removal_durable(&mut self, removal: ReplicaRemoval) {
-        let steps = self.cx.lease.on_durable(removal);
+        let steps = self.cx.lease.on_removal_durable(removal);
         self.renew(steps);
     }
 
@@ -56,10 +56,10 @@ impl Node {
             match step {
                 RenewalStep::Snapshot(number) => self.cx.observe_snapshot(number),
                 RenewalStep::Truncate(chunks) => self.on_truncated(chunks),
-                RenewalStep::Remove(removals) => {
-                    removals.into_iter().for_each(|order| self.remove(order, OnDurable::Removal(order)))
-                }
-                RenewalStep::Copy(repairs, jobs) => {
+                RenewalStep::Remove(removals) => removals
+                    .into_iter()
+                    .for_each(|order| self.remove_replica(order, OnDurable::Removal(order))),
+                RenewalStep::RepairsAndJobs(repairs, jobs) => {
                     self.incoming.on_repairs(repairs, &mut self.upkeep, &mut self.chunks, &mut self.cx);
                     self.strips.on_jobs(jobs, &mut self.chunks, &mut self.cx);
                 }
@@ -69,15 +69,15 @@ impl Node {
     }
 
     fn on_renewed(&mut self, mut renewed: Renewed, next_chunk: ChunkHandle) {
-        renewed.fences.uncommitted = self.uncommitted_fenced();
-        let age = Span::from_ms(self.cx.store.config().horizon_ms);
-        self.cx.tombstones.next_chunk(self.cx.now, next_chunk, age);
+        renewed.fences.uncommitted_writes = self.pending_fenced_writers();
+        let age = Span::from_ms(self.cx.store.config().tombstone_horizon_ms);
+        self.cx.tombstones.on_next_chunk(self.cx.now, next_chunk, age);
         let (session, until) = (renewed.session, renewed.until);
         let generation = session.generation();
         if self.generation.replace(generation).is_some_and(|before| before < generation) {
             // The masters were recovered from an older state, and may not know chunks that they created
             // before. The store must not create any of these at a client's request.
-            self.cx.first_chunk = Some(next_chunk);
+            self.cx.first_new_chunk = Some(next_chunk);
         }
         self.is_self_fenced = false;
         self.cx.out.push(Output::Validity(ValidityUpdate::Head(Head { session, until })));

@@ -38,7 +38,7 @@ impl Node {
                 // This store has nothing of the chunk, so it creates an empty one, whatever the epoch. When the
                 // configuration is durable, it reports its records to the primary, which may wait for that in a takeover.
                 let is_first_primary =
-                    config.primary == cx.id && config.epoch.number() == 1 && cx.is_new(handle);
+                    config.primary == cx.id && config.epoch.number() == 1 && cx.is_new_chunk(handle);
                 let ticket = OnDurable::Config(handle, config.epoch);
                 let mut replica = self.chunks.create(config, ticket, cx);
                 replica.chunk.set_confirmed(cx.current_lease());
@@ -70,11 +70,11 @@ impl Node {
             return replica.on_master_answer(Err(Refusal::new(Code::Reconfiguring, handle)), cx);
         }
         let waiting = replica.chunk.take_waiting();
-        let is_member = self.strips.confirm(config, cx);
+        let is_member = self.strips.confirm_config(config, cx);
         if replica.chunk.is_placeholder() {
             self.chunks.remove(handle, cx);
         } else if !replica.chunk.state.removed {
-            self.remove(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None);
+            self.remove_replica(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None);
         }
         for request in waiting {
             if is_member {
@@ -87,7 +87,7 @@ impl Node {
 
     /// The chunk no longer belongs to a file. Refuses waiting writes, but retries waiting reads, which may be
     /// for a snapshot.
-    pub(super) fn on_without_file(&mut self, handle: ChunkHandle, number: NonZeroU32) {
+    pub(super) fn on_chunk_without_file(&mut self, handle: ChunkHandle, number: NonZeroU32) {
         let Some(mut replica) = self.chunks.open(handle) else { return };
         let reads = replica.chunk.take_waiting_reads();
         self.on_master_answer(handle, number, Err(Refusal::new(Code::NoSuchChunk, handle)));
@@ -121,10 +121,10 @@ impl Node {
     }
 
     /// Removes a replica or strip, and ends a copy to this store that cannot succeed any more.
-    pub(super) fn remove(&mut self, order: ReplicaRemoval, ticket: OnDurable) {
+    pub(super) fn remove_replica(&mut self, order: ReplicaRemoval, ticket: OnDurable) {
         let Node { chunks, cx, incoming, strips, .. } = self;
         strips.on_removal(order, cx);
-        incoming.end_before(order.handle, order.epoch, chunks, cx);
+        incoming.end_if_older(order.handle, order.epoch, chunks, cx);
         // Abort an incoming copy, which may build on the discarded data. If only a placeholder is removed,
         // the copy continues: otherwise clients that mistake this store for a replica could prevent it from
         // becoming one.
@@ -141,9 +141,10 @@ impl Node {
         {
             // An outdated replica is only useful as the base of an incremental copy, so discard a corrupt
             // one.
-            return self.remove(ReplicaRemoval { handle, epoch: tombstone, discard: true }, OnDurable::None);
+            return self
+                .remove_replica(ReplicaRemoval { handle, epoch: tombstone, discard: true }, OnDurable::None);
         }
         self.incoming.on_corrupt_base(handle, &mut self.chunks, &mut self.cx);
-        self.with_replica(handle, |replica, cx| replica.found_corrupt(cx));
+        self.with_replica(handle, |replica, cx| replica.mark_corrupt(cx));
     }
 }

@@ -27,14 +27,14 @@ impl Node {
         match msg {
             Peer::Forward { request, handle, index, total, chain, piece } => {
                 let fragment = PushedFragment { request, handle, index, total, chain, piece };
-                cx.push(fragment, data, Upstream::Store(from))
+                cx.on_push(fragment, data, Upstream::Store(from))
             }
             Peer::PieceStaged { request, index, refused } => {
                 cx.on_piece_staged(from, request, index, refused)
             }
             Peer::Apply { handle, epoch, op, after, inline, committed, create } => {
                 let write = QueuedApply { op, from, inline: inline.map(|piece| (piece, data)) };
-                self.on_apply(handle, Apply { write, epoch, after, committed }, create)
+                self.on_apply(handle, Apply { write, epoch, prev_origin: after, committed }, create)
             }
             Peer::Applied { handle, epoch, serial } => self.with_primary(handle, |primary, chunk, cx| {
                 primary.on_applied(chunk, from, epoch, serial, cx)
@@ -74,7 +74,11 @@ impl Node {
                 self.with_primary(handle, |primary, chunk, cx| primary.on_adopted(chunk, from, epoch, cx))
             }
             Peer::Copy { copy, nonce, since, from: at, is_last_round } => {
-                let request = CopyRequest { id: CopyRequestId { peer: from, copy, nonce }, since, from: at };
+                let request = CopyRequest {
+                    id: CopyRequestId { peer: from, copy, nonce },
+                    changed_since: since,
+                    from: at,
+                };
                 self.outgoing.on_request(request, is_last_round, chunks, cx)
             }
             Peer::CopyData { copy, nonce, piece, committed, length } => {
@@ -205,6 +209,6 @@ impl Node {
         }
         // Acknowledgements to a primary on that store may be lost, too.
         let follows = |chunk: &&Replica| chunk.config().primary == peer && !chunk.state.tail.is_empty();
-        self.cx.lists.acks.extend(self.chunks.dirty().filter(follows).map(|chunk| chunk.handle()));
+        self.cx.lists.acks_due.extend(self.chunks.dirty().filter(follows).map(|chunk| chunk.handle()));
     }
 }

@@ -14,7 +14,7 @@ impl Node {
         self.is_self_fenced = true;
         let unwritten = self.cx.staged.abort_unwritten();
         self.cx.break_chains(unwritten);
-        let awaited = self.chunks.iter().filter(|chunk| chunk.is_awaited()).map(|chunk| chunk.handle());
+        let awaited = self.chunks.iter().filter(|chunk| chunk.has_waiters()).map(|chunk| chunk.handle());
         for handle in awaited.chain(self.cx.lists.busy.iter().copied()).collect::<BTreeSet<_>>() {
             self.with_replica(handle, |replica, cx| {
                 let primary = replica.chunk.config().primary;

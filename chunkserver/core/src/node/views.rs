@@ -40,9 +40,9 @@ pub struct Stats {
     /// Everything that the store has acknowledged is before this position of its log.
     pub log_position: u64,
     pub staged_bytes: u64,
-    pub snapshot: u64,
+    pub last_snapshot: u64,
     /// Number of chunks that are being copied to this store.
-    pub copies: u64,
+    pub incoming_copies: u64,
     /// Bytes copied to this store since its process started.
     pub copied_bytes: u64,
     /// Current limit for copies to and from this store, in bytes per second. It protects the latency of
@@ -58,22 +58,23 @@ pub struct Stats {
     pub scrubbed_bytes: u64,
     /// How much of the scrub's present pass is done, in thousandths.
     pub scrub_per_mille: u16,
-    pub corrupt: u64,
+    pub corrupt_reads: u64,
     pub tombstones: u64,
     /// Writes that were committed since the process started: as primary, and as secondary.
-    pub writes: [u64; 2],
+    pub writes_by_role: [u64; 2],
     /// Bytes of the writes committed since the process started.
     pub written_bytes: u64,
     /// Numbers of records in the batches of the log.
-    pub batches: Histogram,
+    pub batch_sizes: Histogram,
 }
 
 impl Stats {
     /// The statistics that are known before the store has registered.
     pub fn of(store: &Store) -> Stats {
         let (usable_bytes, segments_left) = store.remaining_space();
-        let (used_bytes, log_bytes, batches) = (store.used_bytes(), store.log.used(), store.log.batches);
-        let (log_position, stranded_bytes) = (store.log.acknowledged(), store.stranded_bytes());
+        let (used_bytes, log_bytes, batches) =
+            (store.used_bytes(), store.log.used_bytes(), store.log.batch_sizes);
+        let (log_position, stranded_bytes) = (store.log.acked_position(), store.stranded_bytes());
         Stats {
             used_bytes,
             usable_bytes,
@@ -81,7 +82,7 @@ impl Stats {
             segments_left,
             log_bytes,
             log_position,
-            batches,
+            batch_sizes: batches,
             ..Stats::default()
         }
     }
@@ -110,14 +111,14 @@ impl Node {
     pub fn chunks_after(&self, after: ChunkHandle) -> impl Iterator<Item = ReportedChunk> {
         let later = self.chunks.range((Bound::Excluded(after), Bound::Unbounded));
         let later = later.take_while(|chunk| !chunk.handle().is_strip());
-        later.filter(|chunk| !chunk.is_placeholder()).map(|chunk| chunk.state.reported())
+        later.filter(|chunk| !chunk.is_placeholder()).map(|chunk| chunk.state.to_report())
     }
 
     /// Like `chunks_after`, for strips, whose handles follow those of all chunks.
     pub fn strips_after(&self, after: ChunkHandle) -> impl Iterator<Item = ReportedStrip> {
         let later =
             self.chunks.range((Bound::Excluded(after.max(ChunkHandle::HOLE.strip(0))), Bound::Unbounded));
-        later.filter_map(|chunk| chunk.state.reported_strip())
+        later.filter_map(|chunk| chunk.state.to_strip_report())
     }
 
     /// The lowest epoch in which the store accepts this replica or strip.
@@ -127,13 +128,13 @@ impl Node {
 
     /// Number of the latest snapshot that the store knows of. Each message to another store carries it.
     pub fn snapshot(&self) -> u64 {
-        self.cx.snapshot
+        self.cx.last_snapshot
     }
 
     /// The last replica that alone delayed the chunk's writes, and since when. `None` if this store is not
     /// the chunk's primary, or there was no such replica.
-    pub fn last_waited_for(&self, handle: ChunkHandle) -> Option<(StoreId, Time)> {
-        self.chunks.get(handle)?.primary()?.last_waited_for()
+    pub fn last_straggler(&self, handle: ChunkHandle) -> Option<(StoreId, Time)> {
+        self.chunks.get(handle)?.primary()?.last_straggler()
     }
 
     pub fn stats(&self) -> Stats {
@@ -146,18 +147,18 @@ impl Node {
             usable_bytes: store.usable_bytes + freeing,
             chunks: self.chunks.len() as u64,
             staged_bytes: cx.staged.bytes() as u64,
-            snapshot: cx.snapshot,
-            copies: (self.incoming.count() + self.strips.builds()) as u64,
+            last_snapshot: cx.last_snapshot,
+            incoming_copies: (self.incoming.count() + self.strips.builds()) as u64,
             copied_bytes: cx.counters.copied_bytes,
             copy_rate: cx.copy_throttle.rate().unwrap_or(0),
             defragmented_bytes: cx.counters.defragmented_bytes,
             compacted_bytes: cx.counters.compacted_bytes,
             scrubs: scrub.passes,
-            scrubbed_bytes: scrub.bytes,
+            scrubbed_bytes: scrub.scrubbed_bytes,
             scrub_per_mille: scrub.progress(&self.chunks, cx),
-            corrupt: cx.counters.corrupt_reads,
+            corrupt_reads: cx.counters.corrupt_reads,
             tombstones: cx.tombstones.all().len() as u64,
-            writes: cx.counters.writes,
+            writes_by_role: cx.counters.writes,
             written_bytes: cx.counters.written_bytes,
             ..store
         }
@@ -165,7 +166,7 @@ impl Node {
 
     /// Whether the disk has failed. The store does not use it any more.
     pub fn has_failed(&self) -> bool {
-        self.cx.store.failed().is_some()
+        self.cx.store.failure().is_some()
     }
 
     /// Whether neither the log nor a checkpoint is being written.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// The state of a chunk on disk. Anybody may read it, but only `Changes::state_mut` can change it.
+/// The state of a chunk on disk. Anybody may read it, but only `ChangeTracker::state_mut` can change it.
 #[derive(Clone, Debug)]
 pub(crate) struct TrackedState(Arc<ChunkState>);
 
@@ -32,14 +32,14 @@ pub(crate) type Replicas = BTreeMap<ChunkHandle, Box<Replica>>;
 /// The chunks that the current checkpoint has still to write, as of its position in the log.
 #[derive(Clone, Debug)]
 struct FrozenChunks {
-    left: Remaining,
+    left: ChunksLeft,
     /// For chunks that have changed since the checkpoint's log position, their state at that position. `None`
     /// if a chunk did not exist then.
-    before: BTreeMap<ChunkHandle, Option<Arc<ChunkState>>>,
+    old_states: BTreeMap<ChunkHandle, Option<Arc<ChunkState>>>,
 }
 
 #[derive(Clone, Debug)]
-enum Remaining {
+enum ChunksLeft {
     /// All chunks from this one on. There may be millions, too many to list in one step.
     From(ChunkHandle),
     Listed(BTreeSet<ChunkHandle>),
@@ -49,11 +49,11 @@ impl FrozenChunks {
     /// A chunk changes, is created or is removed. Keeps its previous state if the checkpoint still needs it.
     fn preserve(&mut self, handle: ChunkHandle, before: Option<&Arc<ChunkState>>) {
         let is_left = match &self.left {
-            Remaining::From(from) => handle >= *from,
-            Remaining::Listed(handles) => handles.contains(&handle),
+            ChunksLeft::From(from) => handle >= *from,
+            ChunksLeft::Listed(handles) => handles.contains(&handle),
         };
         if is_left && !Mutant::CutMoves.on() {
-            self.before.entry(handle).or_insert_with(|| before.cloned());
+            self.old_states.entry(handle).or_insert_with(|| before.cloned());
         }
     }
 }
@@ -67,19 +67,19 @@ fn stays_dirty(state: &ChunkState) -> bool {
 /// The dirty sets for all replicas of a store. `Chunks` owns them, and lends them with each replica that it
 /// opens.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Changes {
+pub(crate) struct ChangeTracker {
     /// Chunks whose validity tokens no longer hold. It can contain duplicates.
-    invalidated: Vec<ChunkHandle>,
+    stale_tokens: Vec<ChunkHandle>,
     /// For each checkpoint file, the chunks whose current state it does not contain, and those that it
     /// contains although they are gone.
     dirty: [BTreeSet<ChunkHandle>; 2],
     frozen: Option<FrozenChunks>,
 }
 
-impl Changes {
+impl ChangeTracker {
     /// Builds the dirty sets after recovery.
-    pub fn recovered(replicas: &mut Replicas) -> Changes {
-        let mut changes = Changes::default();
+    pub fn recovered(replicas: &mut Replicas) -> ChangeTracker {
+        let mut changes = ChangeTracker::default();
         for (handle, replica) in replicas.iter_mut().filter(|(_, replica)| stays_dirty(&replica.state)) {
             replica.chunk.is_dirty = true;
             changes.mark_dirty(*handle);
@@ -90,13 +90,13 @@ impl Changes {
     /// Invalidates the chunk's validity token, because its state, confirmation, completeness or role has
     /// changed.
     pub(super) fn invalidate_token(&mut self, handle: ChunkHandle) {
-        if self.invalidated.last() != Some(&handle) {
-            self.invalidated.push(handle);
+        if self.stale_tokens.last() != Some(&handle) {
+            self.stale_tokens.push(handle);
         }
     }
 
-    pub fn take_invalidated(&mut self) -> impl Iterator<Item = ChunkHandle> {
-        self.invalidated.drain(..)
+    pub fn take_stale_tokens(&mut self) -> impl Iterator<Item = ChunkHandle> {
+        self.stale_tokens.drain(..)
     }
 
     /// Marks the chunk as dirty for both checkpoint files.
@@ -154,23 +154,23 @@ impl Changes {
                 self.dirty[file].insert(*handle);
             }
         }
-        let left = if is_whole { Remaining::From(ChunkHandle(0)) } else { Remaining::Listed(handles) };
-        self.frozen = Some(FrozenChunks { left, before: BTreeMap::new() });
+        let left = if is_whole { ChunksLeft::From(ChunkHandle(0)) } else { ChunksLeft::Listed(handles) };
+        self.frozen = Some(FrozenChunks { left, old_states: BTreeMap::new() });
     }
 
     /// The next chunk of the current checkpoint, with its state at the position of the checkpoint; `None` if
     /// it did not exist then.
     pub fn next_frozen(&mut self, replicas: &Replicas) -> Option<(ChunkHandle, Option<Arc<ChunkState>>)> {
-        let FrozenChunks { left, before } = self.frozen.as_mut()?;
+        let FrozenChunks { left, old_states: before } = self.frozen.as_mut()?;
         let next = match left {
-            Remaining::Listed(handles) => handles.pop_first(),
-            Remaining::From(from) => {
+            ChunksLeft::Listed(handles) => handles.pop_first(),
+            ChunksLeft::From(from) => {
                 let here = replicas.range(*from..).next().map(|(handle, _)| *handle);
                 let next = here.into_iter().chain(before.first_key_value().map(|(handle, _)| *handle)).min();
                 match next.and_then(|handle| handle.0.checked_add(1)) {
                     Some(after) => *from = ChunkHandle(after),
                     // No chunk comes after the highest handle, which only a faulty or hostile server uses.
-                    None => *left = Remaining::Listed(BTreeSet::new()),
+                    None => *left = ChunksLeft::Listed(BTreeSet::new()),
                 }
                 next
             }

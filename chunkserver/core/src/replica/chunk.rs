@@ -2,8 +2,8 @@
 
 use crate::context::{ClientRequest, Completeness, Context, Task};
 use crate::io::QueryKind;
-use crate::replica::changes::{Changes, TrackedState};
-use crate::replica::fetch::Fetch;
+use crate::replica::changes::{ChangeTracker, TrackedState};
+use crate::replica::fetch::RecordFetch;
 use crate::replica::reads::PendingRead;
 use crate::replica::secondary::QueuedApply;
 use crate::store::state::ChunkState;
@@ -18,17 +18,17 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 /// A chunk on this store. Its private fields and its state decide whether it may be read, so they change only through
-/// methods that tell `Changes`.
+/// methods that tell `ChangeTracker`.
 #[derive(Clone, Debug)]
 pub(crate) struct Chunk {
     pub state: TrackedState,
-    /// `Changes` has noted that neither checkpoint file contains the current state.
+    /// `ChangeTracker` has noted that neither checkpoint file contains the current state.
     pub(super) is_dirty: bool,
     /// Some data was written back from the log to extents, and no checkpoint contains its checksums yet.
     pub has_unsaved_checksums: bool,
     /// The lease under which the masters confirmed the configuration. The store serves reads only if this is
     /// its current lease.
-    confirmed: Option<SessionId>,
+    confirmed_in: Option<SessionId>,
     /// Whether the replica has all writes that were acknowledged before this process started.
     completeness: Completeness,
     /// All records up to this one are durable on this store.
@@ -36,14 +36,14 @@ pub(crate) struct Chunk {
     /// The highest commit point that is in the log or on its way there.
     pub(super) logged_commit: Serial,
     /// Writes from the primary that are not in the log yet.
-    pub(super) queue: VecDeque<QueuedApply>,
-    pub(super) fetch: Option<Box<Fetch>>,
+    pub(super) apply_queue: VecDeque<QueuedApply>,
+    pub(super) fetch: Option<Box<RecordFetch>>,
     /// Number of the request to the masters that is in progress. A chunk has only one at a time.
     pub(super) open_query: Option<NonZeroU32>,
     /// Requests of clients that wait, for example for the masters or for the end of a takeover.
     pub(super) waiting: Vec<ClientRequest>,
     /// Reads that wait for the primary's commit point.
-    pub(super) reads: Vec<PendingRead>,
+    pub(super) pending_reads: Vec<PendingRead>,
 }
 
 impl Chunk {
@@ -55,13 +55,13 @@ impl Chunk {
             state: state.into(),
             is_dirty: false,
             has_unsaved_checksums: false,
-            confirmed: None,
+            confirmed_in: None,
             completeness: Completeness::Unchecked,
-            queue: VecDeque::new(),
+            apply_queue: VecDeque::new(),
             fetch: None,
             open_query: None,
             waiting: vec![],
-            reads: vec![],
+            pending_reads: vec![],
         }
     }
 
@@ -73,7 +73,7 @@ impl Chunk {
     }
 
     /// Takes over the waiting requests and the open query of the chunk that this one replaces.
-    pub fn inherit(&mut self, old: Chunk) {
+    pub fn inherit_requests(&mut self, old: Chunk) {
         (self.waiting, self.open_query) = (old.waiting, old.open_query);
     }
 
@@ -90,7 +90,7 @@ impl Chunk {
     }
 
     /// The replicas other than `me`.
-    pub fn others(&self, me: StoreId) -> impl Iterator<Item = StoreId> {
+    pub fn other_replicas(&self, me: StoreId) -> impl Iterator<Item = StoreId> {
         self.config().members.iter().copied().filter(move |member| *member != me)
     }
 
@@ -99,7 +99,7 @@ impl Chunk {
     }
 
     /// Whether `primary` is the chunk's primary in this epoch, and that is the current one.
-    pub fn follows(&self, primary: StoreId, epoch: Epoch) -> bool {
+    pub fn has_primary(&self, primary: StoreId, epoch: Epoch) -> bool {
         self.epoch() == epoch && self.config().primary == primary
     }
 
@@ -110,13 +110,13 @@ impl Chunk {
     }
 
     /// Whether a client that names this epoch must get a newer configuration. Epoch 0 stands for any.
-    pub fn is_stale(&self, epoch: Epoch) -> bool {
+    pub fn is_stale_epoch(&self, epoch: Epoch) -> bool {
         self.is_removed_at(epoch) || (epoch.0 != 0 && epoch < self.epoch())
     }
 
     /// Whether the masters have confirmed the configuration under this lease.
     pub fn is_confirmed(&self, session: SessionId) -> bool {
-        self.confirmed.is_some_and(|confirmed| confirmed == session || Mutant::ConfirmOnce.on())
+        self.confirmed_in.is_some_and(|confirmed| confirmed == session || Mutant::ConfirmOnce.on())
     }
 
     pub fn completeness(&self) -> Completeness {
@@ -128,19 +128,19 @@ impl Chunk {
     }
 
     /// Whether a primary waits for this store's disk, or a client for the chunk.
-    pub fn is_awaited(&self) -> bool {
-        self.durable < self.state.last_point().1 || !self.queue.is_empty() || !self.waiting.is_empty()
+    pub fn has_waiters(&self) -> bool {
+        self.durable < self.state.last_point().1 || !self.apply_queue.is_empty() || !self.waiting.is_empty()
     }
 
     pub fn durable_point(&self) -> LogPoint {
-        self.state.tail_record(self.durable).map_or(self.state.last, |r| (r.op.origin, r.op.serial))
+        self.state.tail_record(self.durable).map_or(self.state.last_committed, |r| (r.op.origin, r.op.serial))
     }
 }
 
 /// A chunk that is open for a handler. Opening it is no change, so reads leave validity tokens alone.
 pub(crate) struct ChunkMut<'a> {
     chunk: &'a mut Chunk,
-    changes: &'a mut Changes,
+    changes: &'a mut ChangeTracker,
 }
 
 impl Deref for ChunkMut<'_> {
@@ -158,7 +158,7 @@ impl DerefMut for ChunkMut<'_> {
 }
 
 impl<'a> ChunkMut<'a> {
-    pub(super) fn new(chunk: &'a mut Chunk, changes: &'a mut Changes) -> ChunkMut<'a> {
+    pub(super) fn new(chunk: &'a mut Chunk, changes: &'a mut ChangeTracker) -> ChunkMut<'a> {
         ChunkMut { chunk, changes }
     }
 
@@ -174,7 +174,7 @@ impl<'a> ChunkMut<'a> {
 
     pub fn set_confirmed(&mut self, session: Option<SessionId>) {
         self.invalidate_token();
-        self.chunk.confirmed = session;
+        self.chunk.confirmed_in = session;
     }
 
     pub(super) fn set_completeness(&mut self, completeness: Completeness) {
@@ -187,11 +187,11 @@ impl<'a> ChunkMut<'a> {
         if self.waiting.is_empty() {
             self.waiting = vec![];
         }
-        if self.reads.is_empty() {
-            self.reads = vec![];
+        if self.pending_reads.is_empty() {
+            self.pending_reads = vec![];
         }
-        if self.queue.is_empty() {
-            self.queue = VecDeque::new();
+        if self.apply_queue.is_empty() {
+            self.apply_queue = VecDeque::new();
         }
     }
 
@@ -212,7 +212,7 @@ impl<'a> ChunkMut<'a> {
     /// Schedules the waiting requests to be handled again after the current handler.
     pub fn resume(&self, cx: &mut Context) {
         if !self.waiting.is_empty() {
-            cx.defer(Task::Resume(self.handle()));
+            cx.defer(Task::ResumeRequests(self.handle()));
         }
     }
 

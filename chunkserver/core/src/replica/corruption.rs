@@ -24,7 +24,7 @@ impl Chunk {
 
 impl ChunkMut<'_> {
     /// Marks the replica for replacement because it lacks a committed record.
-    pub(super) fn found_incomplete(&mut self, cx: &mut Context) {
+    pub(super) fn mark_incomplete(&mut self, cx: &mut Context) {
         self.set_completeness(Completeness::Incomplete);
         self.mark_for_replacement(cx);
     }
@@ -33,7 +33,7 @@ impl ChunkMut<'_> {
         if cx.lists.corrupt.insert(self.handle()) {
             cx.lists.corrupt_before_restart.remove(&self.handle());
             self.log_corruption_marker(cx);
-            cx.timer_in(REPORT_INTERVAL_MS, Timer::Corrupt(self.handle()));
+            cx.timer_in(REPORT_INTERVAL_MS, Timer::ReportCorrupt(self.handle()));
         }
     }
 
@@ -47,7 +47,7 @@ impl ChunkMut<'_> {
 
 impl ReplicaMut<'_> {
     /// Marks and reports the replica after a read has found a checksum mismatch.
-    pub fn found_corrupt(&mut self, cx: &mut Context) {
+    pub fn mark_corrupt(&mut self, cx: &mut Context) {
         self.chunk.mark_for_replacement(cx);
         self.report_corrupt(cx);
     }
@@ -55,7 +55,7 @@ impl ReplicaMut<'_> {
     /// Reports a corrupt copy again, unless it was removed.
     pub fn report_corrupt_again(&mut self, cx: &mut Context) {
         if cx.lists.corrupt.contains(&self.chunk.handle()) {
-            cx.timer_in(REPORT_INTERVAL_MS, Timer::Corrupt(self.chunk.handle()));
+            cx.timer_in(REPORT_INTERVAL_MS, Timer::ReportCorrupt(self.chunk.handle()));
             self.report_corrupt(cx);
         }
     }

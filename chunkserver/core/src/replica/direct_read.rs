@@ -21,7 +21,7 @@ const CRC_BYTES: usize = 5;
 impl ReplicaMut<'_> {
     /// A client on this host asks where data is.
     pub fn locate(&mut self, request: ClientRequest, cx: &mut Context) {
-        let Some(request) = self.may_serve(request, cx) else { return };
+        let Some(request) = self.admit_read(request, cx) else { return };
         let Some(extents) = self.stable_extents(&request) else { return cx.refuse(&request, Code::Busy) };
         let missing = extents.iter().flat_map(|e| cx.store.missing_pages(e)).collect::<Vec<_>>();
         if missing.is_empty() {
@@ -33,7 +33,7 @@ impl ReplicaMut<'_> {
 
     /// Continues a `Locate` after its checksum pages were loaded. The chunk may have changed in the meantime.
     pub fn on_pages_loaded(&mut self, request: ClientRequest, cx: &mut Context) {
-        let Some(request) = self.may_serve(request, cx) else { return };
+        let Some(request) = self.admit_read(request, cx) else { return };
         let extents = self.stable_extents(&request);
         match extents.filter(|all| all.iter().all(|e| cx.store.missing_pages(e).is_empty())) {
             Some(extents) => self.send_locations(&request, extents, cx),
@@ -50,7 +50,7 @@ impl ReplicaMut<'_> {
             return None;
         }
         let to = (offset + u64::from(len)).min(u64::from(state.length));
-        if to > state.kept_length().into() {
+        if to > state.stored_length().into() {
             return None;
         }
         let extents = state.extents.range(offset as u32, (to as u32).max(offset as u32));

@@ -24,7 +24,7 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 4;
 
 /// A record whose data is being fetched.
 #[derive(Clone, Debug)]
-pub(super) struct Fetch {
+pub(super) struct RecordFetch {
     from: StoreId,
     serial: Serial,
     index: u16,
@@ -58,7 +58,8 @@ impl ChunkMut<'_> {
     pub(super) fn start_fetch(&mut self, from: StoreId, serial: Serial, cx: &mut Context) {
         self.end_fetch(cx);
         let (op, blocks, crcs, sent_at) = (None, None, vec![], cx.now);
-        let fetch = Fetch { from, serial, index: 0, op, blocks, writing: false, crcs, sent_at, retries: 0 };
+        let fetch =
+            RecordFetch { from, serial, index: 0, op, blocks, writing: false, crcs, sent_at, retries: 0 };
         self.fetch = Some(Box::new(fetch));
         cx.lists.fetching.insert(self.handle());
         self.request_fragment(cx);
@@ -74,7 +75,8 @@ impl ChunkMut<'_> {
 
     /// Repeats the request if nothing has come for too long.
     pub(super) fn retry_fetch_if_late(&mut self, cx: &mut Context) {
-        let is_late = |f: &&mut Box<Fetch>| cx.now >= f.sent_at + Span::from_ms(FETCH_RETRY_MS << f.retries);
+        let is_late =
+            |f: &&mut Box<RecordFetch>| cx.now >= f.sent_at + Span::from_ms(FETCH_RETRY_MS << f.retries);
         if let Some(fetch) = self.fetch.as_mut().filter(is_late) {
             fetch.retries = (fetch.retries + 1).min(BACKOFF_DOUBLINGS_MAX);
             self.request_fragment(cx);
@@ -137,7 +139,7 @@ impl ReplicaMut<'_> {
         if index == 0 && op.len as usize <= INLINE_BYTES_MAX {
             return self.complete_fetch(op, RecordPlace::Inline { data: Inline(data), crcs: piece.crcs }, cx);
         }
-        let all = match fetch.blocks.map_or_else(|| cx.store.take(op.len, SpaceClass::Reserved), Ok) {
+        let all = match fetch.blocks.map_or_else(|| cx.store.allocate(op.len, SpaceClass::Reserved), Ok) {
             Ok(blocks) => blocks,
             Err(code) => {
                 chunk.end_fetch(cx);
@@ -155,7 +157,8 @@ impl ReplicaMut<'_> {
 
     /// A fetched fragment is on disk. Requests the next one, or completes the record.
     pub fn on_fetched_written(&mut self, serial: Serial, index: u16, blocks: Blocks, cx: &mut Context) {
-        let stands = |f: &&mut Box<Fetch>| (f.serial, f.index, f.blocks) == (serial, index, Some(blocks));
+        let stands =
+            |f: &&mut Box<RecordFetch>| (f.serial, f.index, f.blocks) == (serial, index, Some(blocks));
         let fetch = self.chunk.fetch.as_mut().filter(stands);
         let Some((fetch, op)) = fetch.and_then(|f| f.op.clone().map(|op| (f, op))) else {
             // The fetch has ended while the data was being written.
@@ -179,7 +182,7 @@ impl ReplicaMut<'_> {
         if op.serial != chunk.state.last_point().1.next() {
             return cx.store.free(blocks_of(&place));
         }
-        chunk.queue.pop_front_if(|front| front.op.serial == op.serial);
+        chunk.apply_queue.pop_front_if(|front| front.op.serial == op.serial);
         chunk.append(op, place, cx);
         chunk.append_queued(cx);
         if let Some(primary) = self.primary {

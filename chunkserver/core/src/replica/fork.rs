@@ -21,7 +21,7 @@ pub(crate) struct ForkTarget {
 impl ChunkMut<'_> {
     /// Creates a fork of a chunk without uncommitted writes. If it exists already, only confirms it again.
     pub(super) fn make_fork(&mut self, config: ChunkConfig, target: ForkTarget, cx: &mut Context) {
-        let (handle, point) = (self.handle(), self.state.last);
+        let (handle, point) = (self.handle(), self.state.last_committed);
         let ticket = OnDurable::Forked { of: handle, epoch: self.epoch(), to: config.handle };
         // A replay of the log must find the chunk in the same state.
         self.logged_commit = point.1;
@@ -32,7 +32,7 @@ impl ChunkMut<'_> {
         let state = Box::new(self.state.fork(config.clone()));
         for blocks in state.blocks() {
             for block in blocks.block..blocks.block + blocks.count {
-                cx.store.alloc.share(blocks.segment, block);
+                cx.store.alloc.add_reference(blocks.segment, block);
             }
         }
         cx.store.record(&Record::Fork { handle, point, config }, ticket);
@@ -52,7 +52,7 @@ impl ReplicaMut<'_> {
         cx: &mut Context,
     ) {
         let (chunk, to) = (&mut self.chunk, config.handle);
-        let follows = chunk.follows(from, epoch) && !chunk.state.removed;
+        let follows = chunk.has_primary(from, epoch) && !chunk.state.removed;
         if !follows || config.members != chunk.config().members || cx.tombstones.contains(to) {
             return;
         }
@@ -62,7 +62,7 @@ impl ReplicaMut<'_> {
         }
         chunk.commit_up_to(point.1, cx);
         let is_drained =
-            chunk.state.last == point && chunk.state.tail.is_empty() || Mutant::ForkWithTail.on();
+            chunk.state.last_committed == point && chunk.state.tail.is_empty() || Mutant::ForkWithTail.on();
         // If this replica has not committed everything yet, the primary repeats its request.
         if is_drained && config.sealed == Some(chunk.state.length as u64) {
             chunk.make_fork(config, target, cx);

@@ -20,7 +20,7 @@ impl ChunkMut<'_> {
         if cx.lists.is_corrupt(self.handle()) {
             self.log_corruption_marker(cx);
         }
-        cx.defer(Task::Configured(self.handle(), self.epoch()));
+        cx.defer(Task::ConfigChanged(self.handle(), self.epoch()));
         if is_new_epoch {
             self.discard_queued_applies(cx);
         }
@@ -64,7 +64,7 @@ impl ChunkMut<'_> {
             // A record is committed only after all replicas have acknowledged it. So this store has lost it:
             // its disk has not kept what was flushed, or recovery took damage to the last batch of the log
             // for a write that was never complete.
-            self.found_incomplete(cx);
+            self.mark_incomplete(cx);
         }
         // Only records that are durable on this store can count as committed here.
         let serial = serial.min(self.durable);
@@ -78,7 +78,7 @@ impl ChunkMut<'_> {
         }
         let freed = self.state_mut().commit(serial);
         for (segment, block) in freed.shared {
-            cx.store.alloc.share(segment, block);
+            cx.store.alloc.add_reference(segment, block);
         }
         self.expire_clients_if_many(cx);
         let overdue = serial.0 - self.logged_commit.0 >= COMMIT_LOGGED_EVERY;
@@ -107,7 +107,7 @@ impl ChunkMut<'_> {
     /// Evicts the cached replies of clients that have written nothing after the write `until`.
     pub fn expire_clients(&mut self, until: Option<Serial>, cx: &mut Context) {
         if let Some(until) = until {
-            self.state_mut().forget(until);
+            self.state_mut().forget_clients(until);
         }
         self.expire_clients_if_many(cx);
     }
@@ -124,7 +124,7 @@ impl ReplicaMut<'_> {
         chunk.durable = chunk.durable.max(serial);
         match self.primary {
             Some(primary) => primary.on_write_durable(chunk, cx),
-            None => drop(cx.lists.acks.insert(chunk.handle())),
+            None => drop(cx.lists.acks_due.insert(chunk.handle())),
         }
     }
 }

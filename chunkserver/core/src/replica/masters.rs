@@ -27,7 +27,7 @@ impl ReplicaMut<'_> {
             Ok(config) if config.epoch != known => Err(Refusal::new(Code::StaleEpoch, handle)),
             Ok(config) => Ok(config.sealed),
         };
-        let truncating = self.primary.as_mut().map(|primary| primary.on_length(handle, &sealed, cx));
+        let truncating = self.primary.as_mut().map(|primary| primary.on_length_answer(handle, &sealed, cx));
         // A response from before the known epoch does not say whether this store is a replica now. In that case the
         // waiting requests are resumed, and ask the masters again.
         let is_removed =
@@ -35,7 +35,7 @@ impl ReplicaMut<'_> {
         match answer {
             Err(refusal) => self.on_refusal(refusal, has_resumed, cx),
             Ok(ChunkConfig { epoch, .. }) if is_removed => {
-                cx.defer(Task::Remove(ReplicaRemoval { handle, epoch, discard: false }))
+                cx.defer(Task::RemoveReplica(ReplicaRemoval { handle, epoch, discard: false }))
             }
             Ok(config) => {
                 self.on_config(config, cx);
@@ -75,7 +75,7 @@ impl ReplicaMut<'_> {
             if let Some(primary) = self.primary {
                 primary.on_fork_refused();
                 primary.on_fence_wait(chunk, config.wait_ms, cx);
-                sealing = config.sealed.map_or(vec![], |_| primary.take_sealing());
+                sealing = config.sealed.map_or(vec![], |_| primary.take_seal_waiters());
             }
             // Reply to waiting seal requests even if the sealed length is unchanged: the current epoch may
             // have begun with the chunk already sealed.
@@ -104,7 +104,7 @@ impl ReplicaMut<'_> {
     }
 
     /// From this epoch on, the store is no replica of the chunk. Ends all that is in progress.
-    pub fn leave(&mut self, epoch: Epoch, cx: &mut Context) {
+    pub fn on_removed(&mut self, epoch: Epoch, cx: &mut Context) {
         let (handle, is_deleted) = (self.chunk.handle(), epoch == Epoch::DELETED);
         // Clients take `StaleEpoch` as proof that a write had no effect. But the next primary may still
         // commit admitted writes, so their clients get `Reconfiguring`.

@@ -18,41 +18,41 @@ mod writes;
 pub(crate) use joining::CopyRequest;
 pub(crate) use writes::cached_reply;
 
-use crate::context::{Context, Writer, refused};
+use crate::context::{Context, WriteWaiter, refused};
 use crate::replica::{Chunk, ReplicaMut};
 use common::{Code, Mutant, RequestId, Serial, StoreId, Time};
 use followers::Followers;
-use pauses::Pauses;
+use pauses::WritePauses;
 use std::collections::BTreeMap;
 use takeover::TakeoverPhase;
-use truncations::Truncations;
+use truncations::LengthRequests;
 
 /// The state of a chunk's primary. It exists only in memory: after a restart, a takeover replaces it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Primary {
     phase: TakeoverPhase,
     followers: Followers,
-    pauses: Pauses,
+    pauses: WritePauses,
     /// Nothing is committed before this time, since a removed replica may still serve reads of an older
     /// epoch.
-    safe_after: Time,
+    commit_not_before: Time,
     /// The requests of clients that wait for each write.
-    replies: BTreeMap<RequestId, Vec<Writer>>,
+    write_waiters: BTreeMap<RequestId, Vec<WriteWaiter>>,
     /// The last record that was adopted in the takeover. Some of the adopted records may have been
     /// acknowledged to clients before, and the primary cannot tell which. So until all of them are committed,
     /// it serves no reads and answers no request for the commit point.
-    recovered_upto: Serial,
+    adopted_upto: Serial,
     /// When the chunk last made progress: a commit, a step of a takeover, or the first write after a pause.
-    progress: Time,
+    progress_at: Time,
     /// The replica that was last reported to the masters as unresponsive.
     last_suspect: Option<StoreId>,
     /// The last request of a copy that was answered with data, and when.
     last_copy_sent: Option<joining::SentCopyData>,
     /// According to the masters, snapshots up to this number need no fork of the chunk. `None` forces a query
     /// before the next write.
-    snapshot: Option<u64>,
+    checked_snapshot: Option<u64>,
     /// Requests for the chunk's length after a truncation.
-    truncations: Truncations,
+    truncations: LengthRequests,
     /// According to the masters, no file contains the chunk any more, so no writes are admitted. A snapshot
     /// may still need the chunk.
     is_deleted: bool,
@@ -65,7 +65,13 @@ pub(crate) struct Primary {
 impl Primary {
     fn new(members: &[StoreId], now: Time, safe_after: Time) -> Primary {
         let followers = Followers::new(members);
-        Primary { followers, safe_after, progress: now, snapshot: Some(0), ..Primary::default() }
+        Primary {
+            followers,
+            commit_not_before: safe_after,
+            progress_at: now,
+            checked_snapshot: Some(0),
+            ..Primary::default()
+        }
     }
 
     /// Whether the takeover is complete.
@@ -76,7 +82,7 @@ impl Primary {
     /// Whether the primary knows every acknowledged write. It does not know them before it has committed the records that it
     /// adopted in the takeover.
     pub fn is_authoritative(&self, chunk: &Chunk) -> bool {
-        self.is_serving() && (chunk.state.committed() >= self.recovered_upto || Mutant::ReadUnresolved.on())
+        self.is_serving() && (chunk.state.committed() >= self.adopted_upto || Mutant::ReadUnresolved.on())
     }
 
     pub fn is_deleted(&self) -> bool {
@@ -98,9 +104,9 @@ impl ReplicaMut<'_> {
         let Some(primary) = self.primary.take() else { return };
         cx.lists.busy.remove(&self.chunk.handle());
         self.chunk.invalidate_token();
-        let Pauses { sealing, forking, .. } = primary.pauses;
+        let WritePauses { seal_waiters: sealing, forking, .. } = primary.pauses;
         let cloning = forking.into_iter().flat_map(|forking| forking.into_clients());
-        let writing = primary.replies.into_values().flatten().map(Writer::reply_to);
+        let writing = primary.write_waiters.into_values().flatten().map(WriteWaiter::reply_to);
         let clients = writing.chain(sealing).chain(primary.truncations.into_clients()).chain(cloning);
         cx.reply_all(clients, refused(code, self.chunk.handle()));
     }

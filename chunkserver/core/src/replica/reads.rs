@@ -23,7 +23,7 @@ pub(super) struct PendingRead {
 impl ReplicaMut<'_> {
     pub fn read(&mut self, request: ClientRequest, cx: &mut Context) {
         let ClientChunk::Read { stale, .. } = request.msg else { unreachable!() };
-        let Some(request) = self.may_serve(request, cx) else { return };
+        let Some(request) = self.admit_read(request, cx) else { return };
         if self.has_all_acked_writes() || stale || Mutant::ReadWithoutAsking.on() {
             self.chunk.read_now(&request, cx);
         } else if self.chunk.config().primary == cx.id {
@@ -36,14 +36,14 @@ impl ReplicaMut<'_> {
     /// A replica has no strip. But the chunk may have been coded without this store's knowledge, so it asks the masters as
     /// for a read.
     pub fn refuse_strip_read(&mut self, request: ClientRequest, cx: &mut Context) {
-        if let Some(request) = self.may_serve(request, cx) {
+        if let Some(request) = self.admit_read(request, cx) {
             cx.refuse(&request, Code::BadArgument);
         }
     }
 
     /// Returns the exact length of the chunk and its state on this store.
     pub fn stat(&mut self, request: ClientRequest, cx: &mut Context) {
-        let Some(request) = self.may_serve(request, cx) else { return };
+        let Some(request) = self.admit_read(request, cx) else { return };
         if self.chunk.config().primary != cx.id || self.has_all_acked_writes() {
             self.chunk.stat_now(&request, cx)
         } else {
@@ -59,7 +59,7 @@ impl ReplicaMut<'_> {
 
     /// Returns the request if this store may serve reads of the chunk. Otherwise refuses it, or parks it
     /// until the masters have confirmed the configuration and the replica is compared with the others.
-    pub(super) fn may_serve(&mut self, request: ClientRequest, cx: &mut Context) -> Option<ClientRequest> {
+    pub(super) fn admit_read(&mut self, request: ClientRequest, cx: &mut Context) -> Option<ClientRequest> {
         let handle = self.chunk.handle();
         let must_compare = self.chunk.completeness() == Completeness::Unchecked
             && cx.predates_process(handle)
@@ -67,7 +67,7 @@ impl ReplicaMut<'_> {
             && !Mutant::ReadUncompared.on();
         let chunk = &mut self.chunk;
         match cx.current_lease() {
-            _ if chunk.is_stale(request.epoch) => cx.refuse(&request, Code::StaleEpoch),
+            _ if chunk.is_stale_epoch(request.epoch) => cx.refuse(&request, Code::StaleEpoch),
             None => cx.refuse(&request, Code::NotInSession),
             Some(session)
                 if chunk.is_placeholder()
@@ -80,7 +80,9 @@ impl ReplicaMut<'_> {
                 let why = format!("{handle} on {} lacks acknowledged writes, and is being replaced", cx.id);
                 cx.reply(request.reply_to, ClientChunkReply::Refused(Refusal::new(Code::Reconfiguring, why)));
             }
-            _ if must_compare && cx.compare(handle, chunk.others(cx.id).collect()) => chunk.park(request, cx),
+            _ if must_compare && cx.compare_replicas(handle, chunk.other_replicas(cx.id).collect()) => {
+                chunk.park(request, cx)
+            }
             _ => return Some(request),
         }
         None
@@ -109,7 +111,7 @@ impl ReplicaMut<'_> {
         match self.primary {
             // The other replica knows a later epoch, in which this store may be the primary.
             _ if chunk.epoch() < epoch => chunk.query_masters(QueryKind::Confirm, cx),
-            _ if !chunk.follows(cx.id, epoch) => {}
+            _ if !chunk.has_primary(cx.id, epoch) => {}
             Some(primary) if primary.is_authoritative(chunk) => {
                 let (handle, committed) = (chunk.handle(), chunk.state.committed());
                 cx.send(from, Peer::Commit { handle, epoch, committed, nonce });
@@ -144,12 +146,12 @@ impl ReplicaMut<'_> {
 impl ChunkMut<'_> {
     fn await_commit(&mut self, request: ClientRequest, cx: &mut Context) {
         let nonce = cx.store.next_nonce();
-        if self.reads.len() >= CHUNK_WAITING_MAX {
+        if self.pending_reads.len() >= CHUNK_WAITING_MAX {
             return cx.refuse(&request, Code::Busy);
         }
-        self.reads.push(PendingRead { nonce, request });
+        self.pending_reads.push(PendingRead { nonce, request });
         self.request_commit_point(self.config().primary, self.epoch(), nonce, cx);
-        cx.timer_in(COMMIT_POINT_TIMEOUT_MS, Timer::Read(self.handle()));
+        cx.timer_in(COMMIT_POINT_TIMEOUT_MS, Timer::ReadTimeout(self.handle()));
     }
 
     /// The primary has sent its commit point. Reads that wait for this response, or for an earlier one,
@@ -159,7 +161,8 @@ impl ChunkMut<'_> {
             return self.fail_reads(Code::Reconfiguring, cx);
         }
         let answered: Vec<_>;
-        (answered, self.reads) = std::mem::take(&mut self.reads).into_iter().partition(|r| r.nonce <= nonce);
+        (answered, self.pending_reads) =
+            std::mem::take(&mut self.pending_reads).into_iter().partition(|r| r.nonce <= nonce);
         if self.completeness() == Completeness::PossiblyBehind && !answered.is_empty() {
             self.set_completeness(Completeness::Complete);
         }
@@ -168,7 +171,7 @@ impl ChunkMut<'_> {
 
     /// Refuses the reads that wait for the commit point.
     pub fn fail_reads(&mut self, code: Code, cx: &mut Context) {
-        std::mem::take(&mut self.reads).iter().for_each(|read| cx.refuse(&read.request, code));
+        std::mem::take(&mut self.pending_reads).iter().for_each(|read| cx.refuse(&read.request, code));
     }
 
     /// The comparison with the other replicas (`comparison.rs`) has ended.
@@ -194,7 +197,7 @@ impl Chunk {
         if from >= to {
             return cx.reply(request.reply_to, ClientChunkReply::Data { pieces: vec![] });
         }
-        if to > self.state.kept_length() {
+        if to > self.state.stored_length() {
             // The file was truncated, and the reader still has the old length.
             return cx.refuse(request, Code::BeyondEnd);
         }
@@ -204,7 +207,7 @@ impl Chunk {
 
     fn stat_now(&self, request: &ClientRequest, cx: &mut Context) {
         let msg = ClientChunkReply::Stat {
-            length: self.state.kept_length().into(),
+            length: self.state.stored_length().into(),
             epoch: self.epoch(),
             committed: self.state.committed(),
             applied: self.durable,

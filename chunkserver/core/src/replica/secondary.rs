@@ -28,7 +28,7 @@ pub(crate) struct Apply {
     pub write: QueuedApply,
     pub epoch: Epoch,
     /// The origin of the preceding record, for the log matching check.
-    pub after: Origin,
+    pub prev_origin: Origin,
     /// The primary's commit point.
     pub committed: Serial,
 }
@@ -50,17 +50,17 @@ impl Chunk {
 impl ChunkMut<'_> {
     pub fn on_apply(&mut self, apply: Apply, cx: &mut Context) {
         let from = apply.write.from;
-        if let Err(code) = self.accept(apply, cx) {
+        if let Err(code) = self.accept_apply(apply, cx) {
             self.refuse_apply(from, code, cx);
         }
     }
 
-    fn accept(
+    fn accept_apply(
         &mut self,
-        Apply { write, epoch, after, committed }: Apply,
+        Apply { write, epoch, prev_origin: after, committed }: Apply,
         cx: &mut Context,
     ) -> Result<(), Code> {
-        if !self.follows(write.from, epoch) {
+        if !self.has_primary(write.from, epoch) {
             return Err(if epoch > self.epoch() { Code::UnknownEpoch } else { Code::StaleEpoch });
         }
         // As in Raft, each record names the one before it, and a store with a different one refuses.
@@ -68,7 +68,7 @@ impl ChunkMut<'_> {
         // difference would stay undetected.
         let serial = write.op.serial;
         let before =
-            self.queue.back().map_or(self.state.last_point(), |last| (last.op.origin, last.op.serial));
+            self.apply_queue.back().map_or(self.state.last_point(), |last| (last.op.origin, last.op.serial));
         if serial.0 == before.1.0 + 1 && after != before.0 && !Mutant::LedAsNew.on() {
             return Err(Code::Reconfiguring);
         }
@@ -79,10 +79,10 @@ impl ChunkMut<'_> {
             if serial > self.state.committed() && !self.state.tail_record(serial).is_some_and(same) {
                 return Err(Code::Reconfiguring);
             }
-            cx.lists.acks.insert(self.handle());
+            cx.lists.acks_due.insert(self.handle());
             return Ok(());
         }
-        let expected = last.0 + 1 + self.queue.len() as u64;
+        let expected = last.0 + 1 + self.apply_queue.len() as u64;
         if serial.0 < expected {
             // The primary has sent a queued write again. If its data is being fetched, the request may be
             // lost. If the data or the space for it was missing, it may be available now.
@@ -96,7 +96,7 @@ impl ChunkMut<'_> {
         if serial.0 > expected {
             return Err(Code::Gap);
         }
-        if self.queue.len() >= CHUNK_WINDOW {
+        if self.apply_queue.len() >= CHUNK_WINDOW {
             return Err(Code::Busy);
         }
         if write.inline.is_some() {
@@ -104,24 +104,26 @@ impl ChunkMut<'_> {
             // the write must be refused now.
             cx.store.check_space(write.op.len, SpaceClass::Reserved)?;
         }
-        self.queue.push_back(write);
+        self.apply_queue.push_back(write);
         self.append_queued(cx);
         Ok(())
     }
 
     /// Adds the queued writes to the log in order, up to the first one whose data is missing.
     pub fn append_queued(&mut self, cx: &mut Context) {
-        while let Some(QueuedApply { op, from, inline }) = self.queue.front() {
+        while let Some(QueuedApply { op, from, inline }) = self.apply_queue.front() {
             let place = match inline {
                 Some((piece, data)) => {
                     RecordPlace::Inline { data: Inline(data.clone()), crcs: piece.crcs.clone() }
                 }
                 None if self.is_fetching() => return,
-                None if cx.staged.complete_len(op.request) == Some(op.len) => cx.staged.claim(op.request),
+                None if cx.staged.complete_len(op.request) == Some(op.len) => {
+                    cx.staged.take_write(op.request)
+                }
                 None if cx.staged.register_waiter(op.request, op.len, self.handle()) => return,
                 None => return self.start_fetch(*from, op.serial, cx),
             };
-            let op = self.queue.pop_front().expect("there is a front").op;
+            let op = self.apply_queue.pop_front().expect("there is a front").op;
             self.append(op, place, cx);
         }
     }
@@ -129,7 +131,7 @@ impl ChunkMut<'_> {
     /// Drops the writes of a primary that are not in the log yet.
     pub fn discard_queued_applies(&mut self, cx: &mut Context) {
         self.end_fetch(cx);
-        self.queue = VecDeque::new();
+        self.apply_queue = VecDeque::new();
     }
 
     /// The primary has sent its commit point, in response to a request if `nonce` is not 0.
@@ -141,7 +143,7 @@ impl ChunkMut<'_> {
         nonce: u64,
         cx: &mut Context,
     ) {
-        if !self.follows(from, epoch) {
+        if !self.has_primary(from, epoch) {
             return;
         }
         self.commit_up_to(committed, cx);
@@ -165,7 +167,7 @@ impl ChunkMut<'_> {
         committed: Serial,
         cx: &mut Context,
     ) {
-        if self.follows(from, epoch) {
+        if self.has_primary(from, epoch) {
             self.discard_queued_applies(cx);
             self.commit_up_to(committed, cx);
             self.truncate_tail(keep, OnDurable::TailTruncated(self.handle(), epoch), cx);

@@ -5,7 +5,7 @@ use common::limits::{DEAD_MS, DISK_HUNG_MS, DISK_LATE_MS};
 use common::{Span, Time};
 
 /// A store that has failed to accept connections for this long gets no renewal, in milliseconds.
-const NOT_ACCEPTING_MS: u64 = 1000;
+const ACCEPT_FAILURE_MS_MAX: u64 = 1000;
 
 /// The state of a store's disk and of its data port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Health {
         if self.oldest_disk_op_ms > DISK_HUNG_MS {
             return Err(Unhealthy::DiskStalled);
         }
-        if self.not_accepting_ms > NOT_ACCEPTING_MS {
+        if self.not_accepting_ms > ACCEPT_FAILURE_MS_MAX {
             return Err(Unhealthy::NotAccepting);
         }
         Ok(())
@@ -54,9 +54,9 @@ mod tests {
     #[test]
     fn a_store_that_would_keep_clients_waiting_gets_no_renewal() {
         let health = |oldest_disk_op_ms, not_accepting_ms| Health { oldest_disk_op_ms, not_accepting_ms };
-        assert_eq!(health(DISK_HUNG_MS, NOT_ACCEPTING_MS).may_renew(), Ok(()));
+        assert_eq!(health(DISK_HUNG_MS, ACCEPT_FAILURE_MS_MAX).may_renew(), Ok(()));
         assert_eq!(health(DISK_HUNG_MS + 1, 0).may_renew(), Err(Unhealthy::DiskStalled));
-        assert_eq!(health(0, NOT_ACCEPTING_MS + 1).may_renew(), Err(Unhealthy::NotAccepting));
+        assert_eq!(health(0, ACCEPT_FAILURE_MS_MAX + 1).may_renew(), Err(Unhealthy::NotAccepting));
         assert!(health(DISK_LATE_MS, 0).is_disk_late() && !health(DISK_LATE_MS - 1, 0).is_disk_late());
     }
 }

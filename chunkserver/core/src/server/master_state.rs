@@ -14,19 +14,19 @@ pub struct MasterState {
     /// The handle that the next chunk would have received.
     pub next_chunk: ChunkHandle,
     /// The last entry of the masters' log that was applied.
-    pub entry: Option<LogEntry>,
+    pub last_entry: Option<LogEntry>,
 }
 
 impl MasterState {
     /// Adopts the state in a response of the masters. Returns false, and changes nothing, if that state is
     /// older.
-    pub fn accept(&mut self, session: SessionId, next_chunk: ChunkHandle) -> bool {
+    pub fn try_advance(&mut self, session: SessionId, next_chunk: ChunkHandle) -> bool {
         let is_recovered = session.generation() > self.session.generation();
         let is_newer = is_recovered || (session >= self.session && next_chunk >= self.next_chunk);
         if is_newer {
             // Recovered masters start a new log.
-            let entry = self.entry.filter(|_| !is_recovered);
-            *self = MasterState { session, next_chunk, entry };
+            let entry = self.last_entry.filter(|_| !is_recovered);
+            *self = MasterState { session, next_chunk, last_entry: entry };
         }
         is_newer
     }
@@ -43,19 +43,19 @@ mod tests {
         };
         let mut newest = MasterState::default();
         for (session, next) in [state(0, 3, 10), state(0, 3, 10), state(0, 3, 17), state(0, 8, 17)] {
-            assert!(newest.accept(session, next), "{session} {next} after {newest:?}");
+            assert!(newest.try_advance(session, next), "{session} {next} after {newest:?}");
         }
         let entry = Some(LogEntry { index: 70, salt: 5 });
-        newest.entry = entry;
+        newest.last_entry = entry;
         let known = newest;
         for (session, next) in [state(0, 8, 16), state(0, 7, 17), state(0, 90, 16)] {
-            assert!(!newest.accept(session, next) && newest == known, "{session} {next}");
+            assert!(!newest.try_advance(session, next) && newest == known, "{session} {next}");
         }
-        assert_eq!(known.entry, entry);
+        assert_eq!(known.last_entry, entry);
         let (session, next) = state(1, 0, 5);
-        assert!(newest.accept(session, next), "they were recovered");
-        assert_eq!(newest.entry, None, "recovered masters have a new log");
+        assert!(newest.try_advance(session, next), "they were recovered");
+        assert_eq!(newest.last_entry, None, "recovered masters have a new log");
         let (session, next) = state(0, 90, 17);
-        assert!(!newest.accept(session, next), "a master from before the recovery");
+        assert!(!newest.try_advance(session, next), "a master from before the recovery");
     }
 }

@@ -11,7 +11,7 @@ use common::{Code, Mutant, Refusal, SessionId, StoreId};
 
 /// A store whose log grows reports its position this often, in milliseconds. Each report is a change of the masters'
 /// state.
-pub const POSITION_EVERY_MS: u64 = 1000;
+pub const POSITION_REPORT_MS: u64 = 1000;
 
 /// The position that the masters have recorded for a store, as far as the store knows.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,7 +19,7 @@ pub struct RecordedPosition(u64);
 
 /// The result of the comparison before a registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Comparison {
+pub enum PositionCheck {
     /// The store's log reaches the position that the masters have recorded, so the store may register.
     Complete,
     /// The store lacks records that it has acknowledged: its log had reached this position.
@@ -31,17 +31,17 @@ pub enum Comparison {
 impl RecordedPosition {
     /// Compares the position of the store's log with the answer to `StoreRequest::AskPosition`. An error contains the
     /// refusal if all masters refuse the request.
-    pub fn compare(&mut self, position: u64, answer: &Result<StoreReply, Option<Refusal>>) -> Comparison {
+    pub fn compare(&mut self, position: u64, answer: &Result<StoreReply, Option<Refusal>>) -> PositionCheck {
         self.0 = match answer {
             Ok(StoreReply::Position(recorded)) => *recorded,
             // Masters of earlier builds record nothing.
             Err(Some(refusal)) if refusal.code == Code::BadBody => 0,
-            _ => return Comparison::Unanswered,
+            _ => return PositionCheck::Unanswered,
         };
         if position < self.0 && !Mutant::OldImageServes.on() {
-            Comparison::Behind(self.0)
+            PositionCheck::Behind(self.0)
         } else {
-            Comparison::Complete
+            PositionCheck::Complete
         }
     }
 
@@ -71,12 +71,12 @@ mod tests {
     #[test]
     fn a_store_registers_only_if_its_log_is_long_enough_or_the_masters_record_nothing() {
         let compare = |position, answer| RecordedPosition::default().compare(position, &answer);
-        assert_eq!(compare(4096, Ok(StoreReply::Position(8192))), Comparison::Behind(8192));
-        assert_eq!(compare(8192, Ok(StoreReply::Position(8192))), Comparison::Complete);
-        assert_eq!(compare(8192, Ok(StoreReply::Position(4096))), Comparison::Complete);
-        assert_eq!(compare(0, Err(Some(Code::BadBody.into()))), Comparison::Complete);
+        assert_eq!(compare(4096, Ok(StoreReply::Position(8192))), PositionCheck::Behind(8192));
+        assert_eq!(compare(8192, Ok(StoreReply::Position(8192))), PositionCheck::Complete);
+        assert_eq!(compare(8192, Ok(StoreReply::Position(4096))), PositionCheck::Complete);
+        assert_eq!(compare(0, Err(Some(Code::BadBody.into()))), PositionCheck::Complete);
         for answer in [Err(None), Err(Some(Code::WrongCluster.into())), Ok(refused(Code::NoRight))] {
-            assert_eq!(compare(8192, answer), Comparison::Unanswered);
+            assert_eq!(compare(8192, answer), PositionCheck::Unanswered);
         }
     }
 

@@ -8,10 +8,10 @@ use common::{ChunkHandle, Code, Refusal, SessionId, Span, StoreId, Time};
 /// Pause before masters that refuse this server are asked again.
 const REFUSED_PAUSE: Span = Span::from_ms(1000);
 /// Pause before another registration while the masters think that the store's previous process is alive.
-const IN_USE_PAUSE: Span = Span::from_ms(100);
+const STORE_IN_USE_PAUSE: Span = Span::from_ms(100);
 /// How long a store retries a registration that is refused as in use. The lease of a dead previous process
 /// would have expired long before.
-const IN_USE_LIMIT: Span = Span::from_ms(5 * SESSION_MS);
+const STORE_IN_USE_TIMEOUT: Span = Span::from_ms(5 * SESSION_MS);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Registration {
@@ -25,7 +25,7 @@ pub struct Registration {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextStep {
     /// The masters have given the store this lease, and will give the next chunk this handle or a higher one.
-    Begin(StoreId, SessionId, ChunkHandle),
+    BeginLease(StoreId, SessionId, ChunkHandle),
     /// The masters are being recovered, and request the list of the store's chunks after this handle.
     ReportChunks(Option<ChunkHandle>),
     /// Register again after this pause.
@@ -42,7 +42,7 @@ pub enum RetryReason {
     /// No leading master has answered.
     NoAnswer,
     /// The masters consider the store's previous process alive.
-    InUse {
+    StoreInUse {
         refusal: Refusal,
         /// Whether this is the first such answer in a row.
         is_new: bool,
@@ -50,7 +50,7 @@ pub enum RetryReason {
     /// The cluster is closed, and the chunkserver has no certificate.
     NoCertificate,
     /// The connection is from before the masters had certificates, so another one is needed.
-    OldConnection(Refusal),
+    PlainConnection(Refusal),
     /// The masters have another protocol version, or belong to another cluster.
     WrongMasters(Refusal),
     /// The masters' generation (number of recoveries) is lower than the one that the store has seen.
@@ -67,7 +67,7 @@ impl Registration {
                     return NextStep::Retry(RetryReason::OldMasters(generation), REFUSED_PAUSE);
                 }
                 self.in_use_since = None;
-                return NextStep::Begin(store, session, next_chunk);
+                return NextStep::BeginLease(store, session, next_chunk);
             }
             Ok(StoreReply::RequestChunks { after }) => return NextStep::ReportChunks(after),
             Ok(StoreReply::Refused { refusal, .. }) => (refusal, true),
@@ -84,7 +84,7 @@ impl Registration {
             Code::StoreInUse => self.on_in_use(now, refusal),
             // A store must register by TLS once there are certificates.
             Code::NoRight if self.has_certificate => {
-                NextStep::Retry(RetryReason::OldConnection(refusal), REFUSED_PAUSE)
+                NextStep::Retry(RetryReason::PlainConnection(refusal), REFUSED_PAUSE)
             }
             Code::WrongStore => NextStep::AdoptMovedDisk(refusal),
             _ => NextStep::GiveUp(refusal),
@@ -95,10 +95,10 @@ impl Registration {
     /// one on another host. They refuse the store until the lease of that process has ended.
     fn on_in_use(&mut self, now: Time, refusal: Refusal) -> NextStep {
         let is_new = self.in_use_since.is_none();
-        if now.since(*self.in_use_since.get_or_insert(now)) >= IN_USE_LIMIT {
+        if now.since(*self.in_use_since.get_or_insert(now)) >= STORE_IN_USE_TIMEOUT {
             return NextStep::GiveUp(refusal);
         }
-        NextStep::Retry(RetryReason::InUse { refusal, is_new }, IN_USE_PAUSE)
+        NextStep::Retry(RetryReason::StoreInUse { refusal, is_new }, STORE_IN_USE_PAUSE)
     }
 }
 
@@ -129,19 +129,22 @@ mod tests {
     #[test]
     fn a_store_waits_for_the_end_of_the_lease_that_its_previous_process_had() {
         let mut registration = Registration::default();
-        let in_use = |is_new| RetryReason::InUse { refusal: Code::StoreInUse.into(), is_new };
+        let in_use = |is_new| RetryReason::StoreInUse { refusal: Code::StoreInUse.into(), is_new };
         let mut answered = |ms, answer| registration.on_answer(at(ms), answer);
-        assert_eq!(answered(0, refused(Code::StoreInUse)), NextStep::Retry(in_use(true), IN_USE_PAUSE));
+        assert_eq!(answered(0, refused(Code::StoreInUse)), NextStep::Retry(in_use(true), STORE_IN_USE_PAUSE));
         assert_eq!(
             answered(SESSION_MS, refused(Code::StoreInUse)),
-            NextStep::Retry(in_use(false), IN_USE_PAUSE)
+            NextStep::Retry(in_use(false), STORE_IN_USE_PAUSE)
         );
         let session = SessionId::first(0);
-        let begun = NextStep::Begin(StoreId(3), session, ChunkHandle(9));
+        let begun = NextStep::BeginLease(StoreId(3), session, ChunkHandle(9));
         assert_eq!(answered(SESSION_MS + 100, registered(session)), begun);
         // Later, another process really uses the store.
         let later = 20 * SESSION_MS;
-        assert_eq!(answered(later, refused(Code::StoreInUse)), NextStep::Retry(in_use(true), IN_USE_PAUSE));
+        assert_eq!(
+            answered(later, refused(Code::StoreInUse)),
+            NextStep::Retry(in_use(true), STORE_IN_USE_PAUSE)
+        );
         let given_up = answered(later + 5 * SESSION_MS, refused(Code::StoreInUse));
         assert_eq!(given_up, NextStep::GiveUp(Code::StoreInUse.into()));
     }
@@ -152,7 +155,7 @@ mod tests {
         let old = registration.on_answer(at(0), registered(SessionId::first(1)));
         assert_eq!(old, NextStep::Retry(RetryReason::OldMasters(1), REFUSED_PAUSE));
         let begun = registration.on_answer(at(0), registered(SessionId::first(2)));
-        assert!(matches!(begun, NextStep::Begin(..)));
+        assert!(matches!(begun, NextStep::BeginLease(..)));
     }
 
     #[test]
@@ -168,7 +171,7 @@ mod tests {
         }
         let no_right = Refusal::from(Code::NoRight);
         assert_eq!(next(false, refused(Code::NoRight)), NextStep::GiveUp(no_right.clone()));
-        let reconnects = NextStep::Retry(RetryReason::OldConnection(no_right), REFUSED_PAUSE);
+        let reconnects = NextStep::Retry(RetryReason::PlainConnection(no_right), REFUSED_PAUSE);
         assert_eq!(next(true, refused(Code::NoRight)), reconnects);
         let version = Refusal::from(Code::UnknownVersion);
         let other_masters = NextStep::Retry(RetryReason::WrongMasters(version.clone()), REFUSED_PAUSE);

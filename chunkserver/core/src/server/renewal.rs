@@ -78,18 +78,18 @@ pub(crate) enum RenewalStep {
     Snapshot(u64),
     /// Files were truncated within these chunks, or, with `None`, within any.
     Truncate(Option<Vec<ChunkHandle>>),
-    /// Carry out these removals, and report each with `Lease::on_durable`.
+    /// Carry out these removals, and report each with `Lease::on_removal_durable`.
     Remove(Vec<ReplicaRemoval>),
     /// The complete lists of repairs and erasure-coding jobs for this store. Any others in progress are
     /// aborted.
-    Copy(Vec<RepairInstruction>, Vec<JobPart>),
+    RepairsAndJobs(Vec<RepairInstruction>, Vec<JobPart>),
     /// The lease is extended. The next chunk that the masters create has this handle or a higher one.
     Extend(Renewed, ChunkHandle),
 }
 
 /// The part of an answer that takes effect when all removals are durable.
 #[derive(Clone, Debug)]
-struct Extension {
+struct LeaseExtension {
     until: Time,
     repairs: Vec<RepairInstruction>,
     jobs: Vec<JobPart>,
@@ -108,19 +108,19 @@ pub(crate) struct Lease {
     /// lease, until the new one is renewed for the first time.
     held: Option<(SessionId, Time)>,
     /// Send time of the latest heartbeat whose reply was accepted. Replies to older heartbeats are ignored.
-    answered: Time,
+    last_heartbeat_at: Time,
     /// The last snapshot that the masters have named.
-    snapshot: u64,
+    last_snapshot: u64,
     /// All fences received, and the number of the last one under this lease. The number restarts with each
     /// lease, since masters restored from a backup reuse numbers.
     fences: Fences,
     last_fence: u64,
     /// Removals that are not durable yet.
-    pending: BTreeSet<ReplicaRemoval>,
+    pending_removals: BTreeSet<ReplicaRemoval>,
     /// Removals that are durable, and that no `Renewed` has named yet.
-    durable: Vec<ReplicaRemoval>,
-    /// The lease extension that takes effect once `pending` is empty.
-    extension: Option<Box<Extension>>,
+    durable_removals: Vec<ReplicaRemoval>,
+    /// The lease extension that takes effect once `pending_removals` is empty.
+    extension: Option<Box<LeaseExtension>>,
 }
 
 impl Lease {
@@ -145,7 +145,7 @@ impl Lease {
         if session > self.session {
             self.session = session;
             self.last_fence = 0;
-            (self.is_over, self.answered, self.extension) = (false, Time(0), None);
+            (self.is_over, self.last_heartbeat_at, self.extension) = (false, Time(0), None);
         }
     }
 
@@ -158,19 +158,19 @@ impl Lease {
         let HeartbeatAnswer { session, sent, renewal, truncated, truncation_cursor, jobs, fences } = answer;
         // A reply proves that the store has registered for this lease.
         self.begin(session);
-        if session < self.session || self.is_over || sent < self.answered {
+        if session < self.session || self.is_over || sent < self.last_heartbeat_at {
             return vec![];
         }
-        self.answered = sent;
+        self.last_heartbeat_at = sent;
         let Renewal { session_ms, removals, repairs, snapshot, next_chunk, .. } = renewal;
         for fence in &fences {
-            self.fences.add(fence.last);
+            self.fences.add(fence.last_id);
             self.last_fence = self.last_fence.max(fence.number);
         }
         // Send the next heartbeat at once if somebody waits for it: a client for the confirmation of a
         // snapshot or fence, a primary for that of a removal, or the masters, who withhold the extension
         // while they have more removals to send.
-        let is_awaited = snapshot > self.snapshot
+        let is_awaited = snapshot > self.last_snapshot
             || !fences.is_empty()
             || removals.iter().any(|removal| !removal.discard)
             || session_ms == 0 && !removals.is_empty();
@@ -181,35 +181,42 @@ impl Lease {
         };
         let length = Span(Span::from_ms(session_ms).0 / 100 * (100 - DRIFT_PERCENT));
         let until = sent + length;
-        self.extension =
-            Some(Box::new(Extension { until, repairs, jobs, next_chunk, truncation_cursor, next_heartbeat }));
-        self.snapshot = snapshot.max(self.snapshot);
+        self.extension = Some(Box::new(LeaseExtension {
+            until,
+            repairs,
+            jobs,
+            next_chunk,
+            truncation_cursor,
+            next_heartbeat,
+        }));
+        self.last_snapshot = snapshot.max(self.last_snapshot);
         let mut steps = vec![RenewalStep::Snapshot(snapshot)];
         if truncated.as_ref().is_none_or(|chunks| !chunks.is_empty()) {
             steps.push(RenewalStep::Truncate(truncated));
         }
         if !removals.is_empty() {
-            self.pending.extend(&removals);
+            self.pending_removals.extend(&removals);
             steps.push(RenewalStep::Remove(removals));
         }
         steps.extend(self.extend());
         steps
     }
 
-    pub fn on_durable(&mut self, removal: ReplicaRemoval) -> Vec<RenewalStep> {
+    pub fn on_removal_durable(&mut self, removal: ReplicaRemoval) -> Vec<RenewalStep> {
         // The masters repeat a removal until it is confirmed, so it may have been carried out twice.
-        if self.pending.remove(&removal) {
-            self.durable.push(removal);
+        if self.pending_removals.remove(&removal) {
+            self.durable_removals.push(removal);
         }
         self.extend()
     }
 
     /// Applies the pending extension, if there is one and all removals are durable.
     fn extend(&mut self) -> Vec<RenewalStep> {
-        let Some(extension) = self.extension.take_if(|_| self.pending.is_empty()) else {
+        let Some(extension) = self.extension.take_if(|_| self.pending_removals.is_empty()) else {
             return vec![];
         };
-        let Extension { until, repairs, jobs, next_chunk, truncation_cursor, next_heartbeat } = *extension;
+        let LeaseExtension { until, repairs, jobs, next_chunk, truncation_cursor, next_heartbeat } =
+            *extension;
         // A renewal never shortens a lease: while the masters still have removals to send, they do not extend
         // it, but what they granted before remains valid.
         let until = match self.held {
@@ -217,12 +224,12 @@ impl Lease {
             _ => until,
         };
         self.held = Some((self.session, until));
-        let mut removals = std::mem::take(&mut self.durable);
+        let mut removals = std::mem::take(&mut self.durable_removals);
         removals.truncate(REMOVALS_MAX);
-        // `Node::on_renewed` fills in `uncommitted`.
-        let fences = EnforcedFences { number: self.last_fence, uncommitted: vec![] };
+        // `Node::on_renewed` fills in `uncommitted_writes`.
+        let fences = EnforcedFences { last_number: self.last_fence, uncommitted_writes: vec![] };
         let renewed =
             Renewed { session: self.session, until, removals, truncation_cursor, fences, next_heartbeat };
-        vec![RenewalStep::Copy(repairs, jobs), RenewalStep::Extend(renewed, next_chunk)]
+        vec![RenewalStep::RepairsAndJobs(repairs, jobs), RenewalStep::Extend(renewed, next_chunk)]
     }
 }

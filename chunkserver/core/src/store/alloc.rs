@@ -58,21 +58,21 @@ pub struct Alloc {
     /// Allocated segments without data.
     empty: BTreeSet<u32>,
     /// Segments that have given their space back to the file system.
-    released: BTreeSet<u32>,
+    released_segments: BTreeSet<u32>,
     free_blocks: u64,
     /// Free blocks in runs that have space for the largest write.
     long_run_blocks: u64,
     /// Free blocks in runs that are too short for a full fragment.
-    short_blocks: u64,
+    short_run_blocks: u64,
     /// Free blocks in holes (`is_hole`).
     hole_blocks: u64,
-    victims: BTreeSet<Window>,
+    victim_windows: BTreeSet<Window>,
     /// Where the last allocation ended. The next search starts there.
     cursor: (u32, u32),
     /// Where the next search for a short run starts.
     short_cursor: (u32, u32),
     /// Blocks to which several extents refer: the number of references beyond the first.
-    shared: BTreeMap<(u32, u32), u32>,
+    extra_references: BTreeMap<(u32, u32), u32>,
 }
 
 impl Alloc {
@@ -92,7 +92,7 @@ impl Alloc {
     }
 
     /// The blocks of a segment that can hold data.
-    pub(crate) fn data_of(&self, segment: u32) -> Blocks {
+    pub(crate) fn data_area(&self, segment: u32) -> Blocks {
         Blocks { segment, block: self.head_blocks(), count: self.data_blocks() }
     }
 
@@ -108,15 +108,15 @@ impl Alloc {
 
     /// Replaces the set of windows that compaction is emptying.
     pub(crate) fn set_victims(&mut self, victims: BTreeSet<Window>) {
-        self.victims = victims;
+        self.victim_windows = victims;
     }
 
     pub(crate) fn has_victims(&self) -> bool {
-        !self.victims.is_empty()
+        !self.victim_windows.is_empty()
     }
 
     pub(crate) fn is_victim(&self, window: Window) -> bool {
-        self.victims.contains(&window)
+        self.victim_windows.contains(&window)
     }
 
     fn touches_victim(&self, at: Blocks) -> bool {
@@ -129,37 +129,37 @@ impl Alloc {
 
     /// The segment to allocate next: a released one if there is any, or else a new one.
     pub fn next_segment(&self) -> u32 {
-        self.released.first().copied().unwrap_or(self.segments())
+        self.released_segments.first().copied().unwrap_or(self.segments())
     }
 
     /// A segment has been allocated. It contains no data.
     pub fn add_segment(&mut self, segment: u32) {
-        if !self.released.remove(&segment) {
+        if !self.released_segments.remove(&segment) {
             assert_eq!(segment, self.segments(), "segments are added in order");
             self.free.push(BTreeMap::new());
         }
-        self.insert(segment, self.head_blocks(), self.data_blocks());
+        self.insert_run(segment, self.head_blocks(), self.data_blocks());
     }
 
     /// Whether a segment is allocated and contains no data.
-    pub fn is_empty(&self, segment: u32) -> bool {
+    pub fn is_segment_empty(&self, segment: u32) -> bool {
         self.empty.contains(&segment)
     }
 
-    pub fn last_empty(&self) -> Option<u32> {
+    pub fn last_empty_segment(&self) -> Option<u32> {
         self.empty.last().copied()
     }
 
     /// Marks an empty segment as released, so that nothing is allocated in it.
     pub fn mark_released(&mut self, segment: u32) {
-        assert!(self.is_empty(segment), "segment {segment} contains data");
-        self.remove(segment, self.head_blocks());
-        self.released.insert(segment);
+        assert!(self.is_segment_empty(segment), "segment {segment} contains data");
+        self.remove_run(segment, self.head_blocks());
+        self.released_segments.insert(segment);
     }
 
     /// Whether a segment exists and has not been released to the file system.
     pub fn is_present(&self, segment: u32) -> bool {
-        segment < self.segments() && !self.released.contains(&segment)
+        segment < self.segments() && !self.released_segments.contains(&segment)
     }
 
     /// Number of segments, including released ones.
@@ -168,8 +168,8 @@ impl Alloc {
     }
 
     /// Number of segments without the released ones.
-    pub fn present(&self) -> u32 {
-        self.segments() - self.released.len() as u32
+    pub fn present_segments(&self) -> u32 {
+        self.segments() - self.released_segments.len() as u32
     }
 
     /// Free bytes in allocated segments.
@@ -184,25 +184,25 @@ impl Alloc {
     }
 
     /// Adds a free run.
-    fn insert(&mut self, segment: u32, block: u32, count: u32) {
+    fn insert_run(&mut self, segment: u32, block: u32, count: u32) {
         self.free[segment as usize].insert(block, count);
-        self.count(Blocks { segment, block, count }, 1);
+        self.update_counters(Blocks { segment, block, count }, 1);
         if count == self.data_blocks() {
             self.empty.insert(segment);
         }
     }
 
     /// Removes a free run, and returns its length.
-    fn remove(&mut self, segment: u32, block: u32) -> Option<u32> {
+    fn remove_run(&mut self, segment: u32, block: u32) -> Option<u32> {
         let count = self.free[segment as usize].remove(&block)?;
-        self.count(Blocks { segment, block, count }, -1);
+        self.update_counters(Blocks { segment, block, count }, -1);
         if count == self.data_blocks() {
             self.empty.remove(&segment);
         }
         Some(count)
     }
 
-    fn count(&mut self, run: Blocks, sign: i64) {
+    fn update_counters(&mut self, run: Blocks, sign: i64) {
         let count = run.count;
         let add = |blocks: &mut u64| {
             let sum = blocks.checked_add_signed(sign * i64::from(count));
@@ -213,7 +213,7 @@ impl Alloc {
             add(&mut self.long_run_blocks);
         }
         if count < PIECE_BLOCKS {
-            add(&mut self.short_blocks);
+            add(&mut self.short_run_blocks);
         }
         if self.is_hole(run) {
             add(&mut self.hole_blocks);
@@ -222,7 +222,7 @@ impl Alloc {
 
     pub fn used_bytes(&self) -> u64 {
         let head = self.head_blocks() as u64 * BLOCK_BYTES as u64;
-        self.present() as u64 * (self.segment_bytes - head) - self.free_bytes()
+        self.present_segments() as u64 * (self.segment_bytes - head) - self.free_bytes()
     }
 
     /// Allocates `count` consecutive blocks, right behind the last allocation if possible. Short writes use
@@ -231,9 +231,9 @@ impl Alloc {
     pub fn take(&mut self, count: u32, is_full: bool) -> Option<Blocks> {
         let mut found = self.take_outside_victims(count, is_full);
         if found.is_none() && self.has_victims() {
-            let victims = std::mem::take(&mut self.victims);
+            let victims = std::mem::take(&mut self.victim_windows);
             found = self.take_outside_victims(count, is_full);
-            self.victims = victims;
+            self.victim_windows = victims;
         }
         found
     }
@@ -250,13 +250,13 @@ impl Alloc {
     fn take_outside_victims(&mut self, count: u32, is_full: bool) -> Option<Blocks> {
         let (short, there_are) = if is_full {
             // The store is full, so keep the runs that can hold a whole fragment for large writes.
-            (PIECE_BLOCKS, self.short_blocks >= u64::from(count))
+            (PIECE_BLOCKS, self.short_run_blocks >= u64::from(count))
         } else {
             (LONG_RUN_BLOCKS, self.is_scattered())
         };
         if count < short
             && there_are
-            && let Some(at) = self.take_short(count, short)
+            && let Some(at) = self.take_from_short_run(count, short)
         {
             return Some(at);
         }
@@ -272,7 +272,7 @@ impl Alloc {
             let is_spared = |block: u32| self.touches_victim(Blocks { segment: seg, block, count });
             let fits = self.free[seg as usize].range(from..).find(|(b, c)| **c >= count && !is_spared(**b));
             if let Some(first) = fits.map(|(b, _)| *b) {
-                return Some(self.carve(seg, first, count));
+                return Some(self.take_at(seg, first, count));
             }
         }
         None
@@ -289,18 +289,18 @@ impl Alloc {
         if first + len < at.block + at.count {
             return false;
         }
-        self.remove(at.segment, first);
+        self.remove_run(at.segment, first);
         if at.block > first {
-            self.insert(at.segment, first, at.block - first);
+            self.insert_run(at.segment, first, at.block - first);
         }
         let end = at.block + at.count;
         if first + len > end {
-            self.insert(at.segment, end, first + len - end);
+            self.insert_run(at.segment, end, first + len - end);
         }
         true
     }
 
-    fn carve(&mut self, segment: u32, block: u32, count: u32) -> Blocks {
+    fn take_at(&mut self, segment: u32, block: u32, count: u32) -> Blocks {
         let at = Blocks { segment, block, count };
         assert!(self.allocate_at(at), "a free run was found there");
         self.cursor = (segment, block + count);
@@ -308,13 +308,13 @@ impl Alloc {
     }
 
     fn is_scattered(&self) -> bool {
-        let all = self.present() as u64 * (self.segment_bytes / BLOCK_BYTES as u64);
+        let all = self.present_segments() as u64 * (self.segment_bytes / BLOCK_BYTES as u64);
         (self.free_blocks - self.long_run_blocks) * SCATTERED_DIVISOR > all
     }
 
     /// Allocates blocks in a run of fewer than `short` blocks. It continues where the last search ended and
     /// examines few runs, since there may be millions that are too short.
-    fn take_short(&mut self, count: u32, short: u32) -> Option<Blocks> {
+    fn take_from_short_run(&mut self, count: u32, short: u32) -> Option<Blocks> {
         let (mut segment, mut from) = self.short_cursor;
         let mut found = None;
         let mut left = SCANNED_RUNS_MAX;
@@ -360,12 +360,12 @@ impl Alloc {
 
     /// Number of extents that refer to this block, which must be in use.
     pub fn references(&self, segment: u32, block: u32) -> u32 {
-        self.shared.get(&(segment, block)).map_or(1, |more| more + 1)
+        self.extra_references.get(&(segment, block)).map_or(1, |more| more + 1)
     }
 
     /// Increments the reference count of a block.
-    pub fn share(&mut self, segment: u32, block: u32) {
-        *self.shared.entry((segment, block)).or_insert(0) += 1;
+    pub fn add_reference(&mut self, segment: u32, block: u32) {
+        *self.extra_references.entry((segment, block)).or_insert(0) += 1;
     }
 
     /// Removes a reference from each of these blocks, and frees those without another one.
@@ -373,13 +373,13 @@ impl Alloc {
         let mut from = at.block;
         let end = at.block + at.count;
         for block in at.block..end {
-            if self.shared.is_empty() {
+            if self.extra_references.is_empty() {
                 break;
             }
-            if let Some(more) = self.shared.get_mut(&(at.segment, block)) {
+            if let Some(more) = self.extra_references.get_mut(&(at.segment, block)) {
                 *more -= 1;
                 if *more == 0 {
-                    self.shared.remove(&(at.segment, block));
+                    self.extra_references.remove(&(at.segment, block));
                 }
                 self.free_run(at.segment, from, block);
                 from = block + 1;
@@ -397,13 +397,13 @@ impl Alloc {
         let before = free.range(..end).next_back().map(|(b, c)| (*b, b + c));
         assert!(before.is_none_or(|(_, e)| e <= from), "blocks {segment}:{from}-{end} are free already");
         if let Some((b, _)) = before.filter(|(_, e)| *e == from) {
-            self.remove(segment, b);
+            self.remove_run(segment, b);
             from = b;
         }
-        if let Some(after) = self.remove(segment, end) {
+        if let Some(after) = self.remove_run(segment, end) {
             end += after;
         }
-        self.insert(segment, from, end - from);
+        self.insert_run(segment, from, end - from);
     }
 }
 
@@ -447,8 +447,8 @@ mod tests {
                 let runs = || alloc.free.iter().flat_map(|runs| runs.values());
                 let sum = |least: u32| runs().filter(|c| **c >= least).map(|c| u64::from(*c)).sum::<u64>();
                 assert_eq!((alloc.free_blocks, alloc.long_run_blocks), (sum(1), sum(LONG_RUN_BLOCKS)));
-                assert_eq!(alloc.short_blocks, sum(1) - sum(PIECE_BLOCKS));
-                let holes = alloc.free_within(alloc.data_of(0)).filter(|run| alloc.is_hole(*run));
+                assert_eq!(alloc.short_run_blocks, sum(1) - sum(PIECE_BLOCKS));
+                let holes = alloc.free_within(alloc.data_area(0)).filter(|run| alloc.is_hole(*run));
                 assert_eq!(alloc.hole_blocks, holes.map(|run| u64::from(run.count)).sum::<u64>());
                 assert!(alloc.long_run_bytes() == 0 || alloc.clone().take(LONG_RUN_BLOCKS, which % 2 == 0).is_some());
             }
@@ -460,14 +460,17 @@ mod tests {
         let mut alloc = alloc();
         alloc.add_segment(1);
         let (all, a) = (alloc.free_bytes(), alloc.take(10, false).unwrap());
-        assert_eq!((alloc.next_segment(), alloc.last_empty()), (2, Some(1)));
+        assert_eq!((alloc.next_segment(), alloc.last_empty_segment()), (2, Some(1)));
         alloc.mark_released(1);
-        assert_eq!((alloc.next_segment(), alloc.last_empty(), alloc.present()), (1, None, 1));
+        assert_eq!(
+            (alloc.next_segment(), alloc.last_empty_segment(), alloc.present_segments()),
+            (1, None, 1)
+        );
         assert_eq!((alloc.used_bytes(), alloc.free_bytes()), (10 * 4096, all / 2 - 10 * 4096));
         assert_eq!(alloc.take((all / 2 / 4096) as u32, false), None);
         alloc.add_segment(1);
         alloc.free(a);
-        assert_eq!((alloc.free_bytes(), alloc.segments(), alloc.last_empty()), (all, 2, Some(1)));
+        assert_eq!((alloc.free_bytes(), alloc.segments(), alloc.last_empty_segment()), (all, 2, Some(1)));
     }
 
     #[test]
@@ -475,7 +478,7 @@ mod tests {
         let mut alloc = alloc();
         let all = alloc.free_bytes();
         let a = alloc.take(1, false).unwrap();
-        alloc.share(a.segment, a.block);
+        alloc.add_reference(a.segment, a.block);
         alloc.free(a);
         assert!(alloc.free_bytes() < all);
         alloc.free(a);

@@ -28,13 +28,13 @@ impl ChunkState {
         Some(&self.answers[at])
     }
 
-    fn count(&self) -> usize {
+    fn reply_count(&self) -> usize {
         self.answers.iter().map(|a| a.answers.len()).sum()
     }
 
     /// Whether the answer to a new write can be kept for as long as its client may retry.
     pub(crate) fn can_cache_reply(&self, request: RequestId, lowest: u64) -> bool {
-        if self.count() + self.tail.len() < CHUNK_ANSWERS_KEPT {
+        if self.reply_count() + self.tail.len() < CHUNK_ANSWERS_KEPT {
             return true;
         }
         // The new answer can replace one that this client no longer needs.
@@ -67,7 +67,7 @@ impl ChunkState {
         // A primary admits at most `CHUNK_ANSWERS_KEPT` replies. Log replay can exceed that, since the log
         // also has writes of clients that expired later. At twice the limit, evict the client that has been
         // idle longest.
-        let are_too_many = self.count() > 2 * CHUNK_ANSWERS_KEPT;
+        let are_too_many = self.reply_count() > 2 * CHUNK_ANSWERS_KEPT;
         if are_too_many || Mutant::ForgetClients.on() && self.answers.len() > CHUNK_CLIENTS_MAX {
             let idle = (0..self.answers.len()).min_by_key(|at| last_write(&self.answers[*at]));
             self.answers.remove(idle.expect("there are clients"));
@@ -76,7 +76,7 @@ impl ChunkState {
 
     /// Forgets clients that have written nothing after the write `until`. The latest clients stay however
     /// long ago they wrote, unless their answers take up half of the space.
-    pub(crate) fn forget(&mut self, until: Serial) {
+    pub(crate) fn forget_clients(&mut self, until: Serial) {
         let mut clients: Vec<(Serial, usize)> =
             self.answers.iter().map(|a| (last_write(a), a.answers.len())).collect();
         clients.sort_unstable_by(|a, b| b.cmp(a));

@@ -31,7 +31,7 @@ pub(crate) struct CheckpointFile {
 impl CheckpointFile {
     /// The state of the file after a checkpoint that ends at block `blocks`. `before` is `None` for a full
     /// checkpoint.
-    pub fn after(before: Option<CheckpointFile>, sequence: u64, blocks: u32) -> CheckpointFile {
+    pub fn after_checkpoint(before: Option<CheckpointFile>, sequence: u64, blocks: u32) -> CheckpointFile {
         CheckpointFile { sequence, full_blocks: before.map_or(blocks, |b| b.full_blocks), blocks }
     }
 
@@ -58,7 +58,13 @@ pub fn checkpoint_block(sequence: u64, index: u32, last: bool, entries: &[Vec<u8
     let mut body = vec![];
     encode_records(entries, &mut body);
     assert!(body.len() <= CHECKPOINT_BLOCK_BYTES - CHECKPOINT_HEAD_BYTES);
-    let head = CheckpointHead { sequence, index, len: body.len() as u32, last, crc: crc32c(&body) };
+    let head = CheckpointHead {
+        sequence,
+        block_index: index,
+        len: body.len() as u32,
+        is_last: last,
+        crc: crc32c(&body),
+    };
     let mut out = head.encode().to_vec();
     out.extend_from_slice(&body);
     out.resize(CHECKPOINT_BLOCK_BYTES, 0);
@@ -79,7 +85,7 @@ pub(super) struct LoadedCheckpoint {
     pub chunks: BTreeMap<ChunkHandle, ChunkState>,
     pub tombstones: BTreeMap<ChunkHandle, Epoch>,
     pub horizon: ChunkHandle,
-    pub pages: PageVersions,
+    pub page_versions: PageVersions,
     /// The chunk to which the next extents and uncommitted writes belong.
     current_chunk: ChunkHandle,
 }
@@ -104,7 +110,7 @@ impl LoadedCheckpoint {
                 .chunks
                 .get_mut(&handle)
                 .is_some_and(|chunk| chunk.label.replace(Box::new(label)).is_none()),
-            CheckpointEntry::Gone(handle) => {
+            CheckpointEntry::ChunkRemoved(handle) => {
                 self.chunks.remove(&handle);
                 true
             }
@@ -116,28 +122,28 @@ impl LoadedCheckpoint {
                 self.horizon = horizon;
                 true
             }
-            CheckpointEntry::Head { .. } | CheckpointEntry::Written { .. } => false,
+            CheckpointEntry::Head { .. } | CheckpointEntry::WrittenBy { .. } => false,
         }
     }
 }
 
 /// A decoded checkpoint block whose checksum matches.
-struct Block {
+struct CheckpointBlock {
     head: CheckpointHead,
     entries: Vec<CheckpointEntry>,
-    pages: PageVersions,
+    page_versions: PageVersions,
 }
 
 struct CheckpointStart {
     position: u64,
     segments: u32,
     incarnation: u64,
-    since: Option<u64>,
+    base_sequence: Option<u64>,
 }
 
-impl Block {
+impl CheckpointBlock {
     /// If a checkpoint begins with this block: its head, and the other entries of the block.
-    fn begin(self, tag: u64) -> Result<Option<(CheckpointStart, Vec<CheckpointEntry>)>, RecoverError> {
+    fn split_start(self, tag: u64) -> Result<Option<(CheckpointStart, Vec<CheckpointEntry>)>, RecoverError> {
         let mut entries = self.entries.into_iter().peekable();
         let Some(CheckpointEntry::Head { position, store_tag, segments, .. }) = entries.next() else {
             return Ok(None);
@@ -145,12 +151,15 @@ impl Block {
         if store_tag != tag {
             return Err(RecoverError::OtherStore);
         }
-        let written = entries.next_if(|entry| matches!(entry, CheckpointEntry::Written { .. }));
+        let written = entries.next_if(|entry| matches!(entry, CheckpointEntry::WrittenBy { .. }));
         let (incarnation, since) = match written {
-            Some(CheckpointEntry::Written { incarnation, since }) => (incarnation, since),
+            Some(CheckpointEntry::WrittenBy { incarnation, since }) => (incarnation, since),
             _ => (0, None),
         };
-        Ok(Some((CheckpointStart { position, segments, incarnation, since }, entries.collect())))
+        Ok(Some((
+            CheckpointStart { position, segments, incarnation, base_sequence: since },
+            entries.collect(),
+        )))
     }
 }
 
@@ -174,11 +183,11 @@ impl Reader<'_, '_> {
             let Some(mut first) = self.block(slot, index)? else {
                 return Ok(loaded.ok_or(0));
             };
-            let (mut head, mut pages) = (first.head, std::mem::take(&mut first.pages));
-            let Some((begin, mut entries)) = first.begin(self.config.tag)? else {
+            let (mut head, mut pages) = (first.head, std::mem::take(&mut first.page_versions));
+            let Some((begin, mut entries)) = first.split_start(self.config.tag)? else {
                 return Ok(loaded.ok_or(0));
             };
-            let (CheckpointStart { position, segments, incarnation, since }, sequence) =
+            let (CheckpointStart { position, segments, incarnation, base_sequence: since }, sequence) =
                 (begin, head.sequence);
             let next = match (loaded.take(), since) {
                 (None, None) => {
@@ -193,7 +202,7 @@ impl Reader<'_, '_> {
                         chunks,
                         tombstones,
                         horizon,
-                        pages: PageVersions::default(),
+                        page_versions: PageVersions::default(),
                         current_chunk,
                     }
                 }
@@ -220,29 +229,29 @@ impl Reader<'_, '_> {
                     return Ok(Err(count));
                 }
                 index += 1;
-                if head.last {
-                    next.pages = pages;
+                if head.is_last {
+                    next.page_versions = pages;
                     break;
                 }
                 let Some(block) = self.block(slot, index)?.filter(|b| b.head.sequence == sequence) else {
                     return Ok(Err(count));
                 };
-                (head, entries, pages) = (block.head, block.entries, block.pages);
+                (head, entries, pages) = (block.head, block.entries, block.page_versions);
             }
         }
         Ok(loaded.ok_or(0))
     }
 
     /// The block with this number in a file, if it is valid.
-    fn block(&mut self, slot: u32, index: u32) -> Result<Option<Block>, RecoverError> {
+    fn block(&mut self, slot: u32, index: u32) -> Result<Option<CheckpointBlock>, RecoverError> {
         let offset = index as u64 * CHECKPOINT_BLOCK_BYTES as u64;
-        let block = self.bytes(FileRef::Checkpoint(slot), offset, CHECKPOINT_BLOCK_BYTES as u32)?;
-        let Some(head) = CheckpointHead::decode(&block).filter(|head| head.index == index) else {
+        let block = self.read_bytes(FileRef::Checkpoint(slot), offset, CHECKPOINT_BLOCK_BYTES as u32)?;
+        let Some(head) = CheckpointHead::decode(&block).filter(|head| head.block_index == index) else {
             return Ok(None);
         };
         let body = &block[CHECKPOINT_HEAD_BYTES..CHECKPOINT_HEAD_BYTES + head.len as usize];
         let entries = (crc32c(body) == head.crc).then(|| decode_records(body)).flatten();
         let pages = PageVersions::of_block(&block, body.len()).unwrap_or_default();
-        Ok(entries.map(|entries| Block { head, entries, pages }))
+        Ok(entries.map(|entries| CheckpointBlock { head, entries, page_versions: pages }))
     }
 }

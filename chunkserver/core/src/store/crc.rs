@@ -15,16 +15,16 @@ pub type PageKey = (u32, u32);
 #[derive(Clone)]
 struct DirtyPage {
     crcs: Vec<u32>,
-    known: Vec<bool>,
+    is_set: Vec<bool>,
     /// Version of the page on disk that contains these checksums, once a checkpoint has written it.
-    written: u64,
+    written_version: u64,
 }
 
 /// Omits the slots without a new checksum.
 impl std::fmt::Debug for DirtyPage {
     fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
-        write!(f, "written {} ", self.written)?;
-        f.debug_map().entries(self.crcs.iter().enumerate().filter(|(slot, _)| self.known[*slot])).finish()
+        write!(f, "written {} ", self.written_version)?;
+        f.debug_map().entries(self.crcs.iter().enumerate().filter(|(slot, _)| self.is_set[*slot])).finish()
     }
 }
 
@@ -32,12 +32,12 @@ impl std::fmt::Debug for DirtyPage {
 #[derive(Clone, Debug, Default)]
 pub struct CrcTable {
     /// Checksums set since the last checkpoint began.
-    fresh: BTreeMap<PageKey, DirtyPage>,
+    dirty: BTreeMap<PageKey, DirtyPage>,
     /// Checksums that the checkpoint in progress is writing.
     frozen: BTreeMap<PageKey, DirtyPage>,
     cache: BTreeMap<PageKey, (Page, u64)>,
     lru: BTreeSet<(u64, PageKey)>,
-    tick: u64,
+    lru_clock: u64,
     pub(crate) versions: PageVersions,
 }
 
@@ -52,21 +52,21 @@ impl CrcTable {
     pub fn set(&mut self, segment: u32, block: u32, crcs: &[u32]) {
         for (i, crc) in crcs.iter().enumerate() {
             let (key, slot) = page_of(segment, block + i as u32);
-            let dirty = self.fresh.entry(key).or_insert_with(|| DirtyPage {
+            let dirty = self.dirty.entry(key).or_insert_with(|| DirtyPage {
                 crcs: vec![0; PAGE_CRCS],
-                known: vec![false; PAGE_CRCS],
-                written: 0,
+                is_set: vec![false; PAGE_CRCS],
+                written_version: 0,
             });
             dirty.crcs[slot] = *crc;
-            dirty.known[slot] = true;
+            dirty.is_set[slot] = true;
         }
     }
 
     /// The checksum of a block, or else the page that must be read first.
     pub fn get(&mut self, segment: u32, block: u32) -> Result<u32, PageKey> {
         let (key, slot) = page_of(segment, block);
-        for dirty in [self.fresh.get(&key), self.frozen.get(&key)].into_iter().flatten() {
-            if dirty.known[slot] {
+        for dirty in [self.dirty.get(&key), self.frozen.get(&key)].into_iter().flatten() {
+            if dirty.is_set[slot] {
                 return Ok(dirty.crcs[slot]);
             }
         }
@@ -76,20 +76,20 @@ impl CrcTable {
 
     fn touch(&mut self, key: PageKey) {
         if let Some((_, used)) = self.cache.get_mut(&key) {
-            self.tick += 1;
+            self.lru_clock += 1;
             self.lru.remove(&(*used, key));
-            self.lru.insert((self.tick, key));
-            *used = self.tick;
+            self.lru.insert((self.lru_clock, key));
+            *used = self.lru_clock;
         }
     }
 
     /// Adds a page to the cache after it was read or written.
     pub fn cache_page(&mut self, key: PageKey, page: Page) {
-        self.tick += 1;
-        if let Some((_, used)) = self.cache.insert(key, (page, self.tick)) {
+        self.lru_clock += 1;
+        if let Some((_, used)) = self.cache.insert(key, (page, self.lru_clock)) {
             self.lru.remove(&(used, key));
         }
-        self.lru.insert((self.tick, key));
+        self.lru.insert((self.lru_clock, key));
         while self.cache.len() > CACHED_PAGES_MAX {
             let (_, oldest) = self.lru.pop_first().expect("each cached page is in `by_use`");
             self.cache.remove(&oldest);
@@ -99,22 +99,22 @@ impl CrcTable {
     /// Starts a checkpoint, which writes all checksums set until now. Returns their pages.
     pub fn freeze(&mut self) -> Vec<PageKey> {
         assert!(self.frozen.is_empty(), "one checkpoint at a time");
-        self.frozen = std::mem::take(&mut self.fresh);
+        self.frozen = std::mem::take(&mut self.dirty);
         self.frozen.keys().copied().collect()
     }
 
-    pub fn cached(&self, key: PageKey) -> Option<&Page> {
+    pub fn cached_page(&self, key: PageKey) -> Option<&Page> {
         self.cache.get(&key).map(|(page, _)| page)
     }
 
     /// Combines a frozen page with its version on disk into the next version.
-    pub fn merged(&mut self, key: PageKey, base: &Page) -> Page {
+    pub fn merge_frozen(&mut self, key: PageKey, base: &Page) -> Page {
         let dirty = self.frozen.get_mut(&key).expect("the checkpoint writes frozen pages only");
         let mut page = base.clone();
         page.version += 1;
-        dirty.written = page.version;
+        dirty.written_version = page.version;
         self.versions.on_write(key, page.version);
-        for (slot, known) in dirty.known.iter().enumerate() {
+        for (slot, known) in dirty.is_set.iter().enumerate() {
             if *known {
                 page.crcs[slot] = dirty.crcs[slot];
             }
@@ -127,7 +127,7 @@ impl CrcTable {
     pub fn thaw(&mut self) -> Vec<PageKey> {
         let thawed = std::mem::take(&mut self.frozen);
         for (key, dirty) in &thawed {
-            let old = |(page, _): &(Page, u64)| page.version < dirty.written;
+            let old = |(page, _): &(Page, u64)| page.version < dirty.written_version;
             if self.cache.get(key).is_some_and(old) {
                 let (_, used) = self.cache.remove(key).expect("just seen");
                 self.lru.remove(&(used, *key));
@@ -142,9 +142,9 @@ impl CrcTable {
     }
 
     /// The segment contains no data any more, so no checkpoint needs to write its checksums.
-    pub fn forget(&mut self, segment: u32) {
-        self.versions.forget(segment);
-        self.fresh.retain(|(of, _), _| *of != segment);
+    pub fn forget_segment(&mut self, segment: u32) {
+        self.versions.forget_segment(segment);
+        self.dirty.retain(|(of, _), _| *of != segment);
         self.cache.retain(|(of, _), _| *of != segment);
         self.lru.retain(|(_, (of, _))| *of != segment);
     }

@@ -359,10 +359,10 @@ pub const CHECKPOINT_HEAD_BYTES: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointHead {
     pub sequence: u64,
-    pub index: u32,
+    pub block_index: u32,
     /// Bytes of the entries in the block.
     pub len: u32,
-    pub last: bool,
+    pub is_last: bool,
     /// CRC-32C of the entries.
     pub crc: u32,
 }
@@ -372,9 +372,9 @@ impl CheckpointHead {
         let mut out = [0; CHECKPOINT_HEAD_BYTES];
         out[0..4].copy_from_slice(&CHECKPOINT_MAGIC.to_le_bytes());
         out[4..12].copy_from_slice(&self.sequence.to_le_bytes());
-        out[12..16].copy_from_slice(&self.index.to_le_bytes());
+        out[12..16].copy_from_slice(&self.block_index.to_le_bytes());
         out[16..20].copy_from_slice(&self.len.to_le_bytes());
-        out[20..24].copy_from_slice(&(self.last as u32).to_le_bytes());
+        out[20..24].copy_from_slice(&(self.is_last as u32).to_le_bytes());
         out[24..28].copy_from_slice(&self.crc.to_le_bytes());
         let crc = crc32c(&out[..28]);
         out[28..].copy_from_slice(&crc.to_le_bytes());
@@ -391,9 +391,9 @@ impl CheckpointHead {
             && u32_at(20) < 2;
         good.then(|| CheckpointHead {
             sequence: u64::from_le_bytes(bytes[4..12].try_into().expect("8 bytes")),
-            index: u32_at(12),
+            block_index: u32_at(12),
             len: u32_at(16),
-            last: u32_at(20) == 1,
+            is_last: u32_at(20) == 1,
             crc: u32_at(24),
         })
     }
@@ -423,7 +423,7 @@ pub enum CheckpointEntry {
     /// The tombstone horizon: below this handle, tombstones of absent chunks may be missing.
     Horizon(ChunkHandle),
     /// The second entry: who wrote the checkpoint, and whether it is a full one.
-    Written {
+    WrittenBy {
         /// Incarnation of the store. Changes apply only to a checkpoint of the same incarnation.
         incarnation: u64,
         /// If present, this checkpoint contains only what changed since the one with this sequence number,
@@ -431,7 +431,7 @@ pub enum CheckpointEntry {
         since: Option<u64>,
     },
     /// The store does not hold this chunk any more.
-    Gone(ChunkHandle),
+    ChunkRemoved(ChunkHandle),
     /// The last `Chunk` is a strip with this label. Only directories of format 3 contain it.
     Label(Label),
 }
@@ -443,7 +443,7 @@ pub struct ChunkDump {
     pub removed: bool,
     /// Length of the committed data in bytes.
     pub length: u32,
-    pub last: LogPoint,
+    pub last_committed: LogPoint,
     /// Answers to clients, for retries.
     pub answers: Vec<Answers>,
 }
@@ -455,11 +455,11 @@ pub struct ExtentDump {
     pub offset: u32,
     pub len: u32,
     /// Bytes of the run that precede the extent.
-    pub skip: u32,
-    pub run: u32,
+    pub run_offset: u32,
+    pub run_len: u32,
     /// Segment and first block, or the data with its checksums if it is only in the log.
     pub place: Result<(u32, u32), (Vec<u8>, Vec<u32>)>,
-    pub last: LogPoint,
+    pub last_write: LogPoint,
 }
 
 #[cfg(test)]

@@ -43,8 +43,8 @@ pub struct Extent {
     /// Length in bytes. Never 0.
     pub len: u32,
     /// Bytes of the run that precede the extent.
-    pub skip: u32,
-    pub run: u32,
+    pub run_offset: u32,
+    pub run_len: u32,
     /// Where the data of the run is.
     pub location: Location,
     /// The last write to this extent. It decides whether a returning replica lacks the data.
@@ -60,28 +60,29 @@ impl Extent {
     pub fn blocks(&self) -> Option<Blocks> {
         match self.location {
             Location::Disk { segment, block } => {
-                Some(Blocks { segment, block, count: self.run.div_ceil(BLOCK) })
+                Some(Blocks { segment, block, count: self.run_len.div_ceil(BLOCK) })
             }
             Location::Memory(_) => None,
         }
     }
 
     /// The first `len` bytes of this extent, without the blocks that they do not need.
-    fn head(&self, len: u32) -> Extent {
-        let run = self.run.min((self.skip + len).next_multiple_of(BLOCK));
-        let run = if matches!(self.location, Location::Memory(_)) { self.run } else { run };
-        Extent { len, run, ..self.clone() }
+    fn prefix(&self, len: u32) -> Extent {
+        let run = self.run_len.min((self.run_offset + len).next_multiple_of(BLOCK));
+        let run = if matches!(self.location, Location::Memory(_)) { self.run_len } else { run };
+        Extent { len, run_len: run, ..self.clone() }
     }
 
     /// The extent without its first `cut` bytes.
-    fn rest(&self, cut: u32) -> Extent {
-        let skip = self.skip + cut;
-        let mut rest = Extent { offset: self.offset + cut, len: self.len - cut, skip, ..self.clone() };
+    fn without_prefix(&self, cut: u32) -> Extent {
+        let skip = self.run_offset + cut;
+        let mut rest =
+            Extent { offset: self.offset + cut, len: self.len - cut, run_offset: skip, ..self.clone() };
         if let Location::Disk { segment, block } = self.location {
             let blocks = skip / BLOCK;
             rest.location = Location::Disk { segment, block: block + blocks };
-            rest.skip -= blocks * BLOCK;
-            rest.run -= blocks * BLOCK;
+            rest.run_offset -= blocks * BLOCK;
+            rest.run_len -= blocks * BLOCK;
         }
         rest
     }
@@ -94,12 +95,12 @@ impl Extent {
             return false;
         };
         self.end() == next.offset
-            && self.skip + self.len == self.run
-            && self.run.is_multiple_of(BLOCK)
-            && next.skip == 0
+            && self.run_offset + self.len == self.run_len
+            && self.run_len.is_multiple_of(BLOCK)
+            && next.run_offset == 0
             && self.len + next.len <= MERGED_BYTES_MAX
             && segment == s
-            && block + self.run / BLOCK == *b
+            && block + self.run_len / BLOCK == *b
     }
 
     pub fn dump(&self) -> ExtentDump {
@@ -110,10 +111,10 @@ impl Extent {
         ExtentDump {
             offset: self.offset,
             len: self.len,
-            skip: self.skip,
-            run: self.run,
+            run_offset: self.run_offset,
+            run_len: self.run_len,
             place,
-            last: self.last,
+            last_write: self.last,
         }
     }
 
@@ -125,17 +126,17 @@ impl Extent {
         Extent {
             offset: dump.offset,
             len: dump.len,
-            skip: dump.skip,
-            run: dump.run,
+            run_offset: dump.run_offset,
+            run_len: dump.run_len,
             location,
-            last: dump.last,
+            last: dump.last_write,
         }
     }
 }
 
 /// The blocks that are affected when a new extent covers others.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Freed {
+pub struct FreedBlocks {
     /// Blocks to which no extent of this chunk refers any more.
     pub free: Vec<Blocks>,
     /// Blocks in the middle of which an extent was split. Both halves refer to them.
@@ -144,14 +145,14 @@ pub struct Freed {
 
 /// Maximum number of extents in a leaf. A write moves the extents of the leaves that it touches, not all of a
 /// chunk.
-const LEAF_MAX: usize = 128;
+const LEAF_EXTENTS_MAX: usize = 128;
 
 /// The extents of a chunk, by offset, without overlap. Gaps between them read as zeros.
 #[derive(Clone, Debug, Default)]
 pub struct Extents {
     /// The extents in order, in leaves. No leaf is empty, and most chunks have only one.
     leaves: Vec<Vec<Extent>>,
-    inline: usize,
+    inline_count: usize,
 }
 
 impl PartialEq for Extents {
@@ -174,13 +175,13 @@ impl Extents {
     /// Appends extents from a checkpoint. Returns false if they are out of order or overlap.
     pub fn restore(&mut self, list: Vec<ExtentDump>) -> bool {
         for extent in list.into_iter().map(Extent::restore) {
-            let sound =
-                extent.len > 0 && extent.skip.checked_add(extent.len).is_some_and(|end| end <= extent.run);
+            let sound = extent.len > 0
+                && extent.run_offset.checked_add(extent.len).is_some_and(|end| end <= extent.run_len);
             if !sound || self.leaves.last().is_some_and(|leaf| end_of(leaf) > extent.offset) {
                 return false;
             }
-            self.inline += count_inline(std::slice::from_ref(&extent));
-            match self.leaves.last_mut().filter(|leaf| leaf.len() < LEAF_MAX) {
+            self.inline_count += count_inline(std::slice::from_ref(&extent));
+            match self.leaves.last_mut().filter(|leaf| leaf.len() < LEAF_EXTENTS_MAX) {
                 Some(leaf) => leaf.push(extent),
                 None => self.leaves.push(vec![extent]),
             }
@@ -190,7 +191,7 @@ impl Extents {
 
     /// Whether some extents are not written back yet.
     pub fn has_inline(&self) -> bool {
-        self.inline > 0
+        self.inline_count > 0
     }
 
     pub fn count(&self) -> usize {
@@ -214,8 +215,8 @@ impl Extents {
         let inside = self.iter_from(from).take_while(|e| e.offset < to);
         inside
             .map(|e| {
-                let e = if e.offset < from { e.rest(from - e.offset) } else { e.clone() };
-                if e.end() > to { e.head(to - e.offset) } else { e }
+                let e = if e.offset < from { e.without_prefix(from - e.offset) } else { e.clone() };
+                if e.end() > to { e.prefix(to - e.offset) } else { e }
             })
             .collect()
     }
@@ -253,37 +254,41 @@ impl Extents {
     pub fn trim(&mut self, length: u32) -> Vec<Blocks> {
         let Some(end) = self.end_after_trim(length) else { return vec![] };
         let first = self.leaves.partition_point(|leaf| end_of(leaf) < end);
-        let (mut kept, mut freed) = (vec![], Freed::default());
+        let (mut kept, mut freed) = (vec![], FreedBlocks::default());
         for old in self.leaves.drain(first..).flatten() {
             let head = if old.end() <= end {
                 Some(old.clone())
             } else {
-                (old.offset < end).then(|| old.head(end - old.offset))
+                (old.offset < end).then(|| old.prefix(end - old.offset))
             };
             collect_freed(&old, head.as_ref(), None, &mut freed);
             kept.extend(head);
         }
         self.leaves.push(kept);
-        self.inline = self.leaves.iter().map(|leaf| count_inline(leaf)).sum();
+        self.inline_count = self.leaves.iter().map(|leaf| count_inline(leaf)).sum();
         freed.free
     }
 
     /// Adds the data of a write, which replaces what was there.
-    pub fn put(&mut self, offset: u32, place: &RecordPlace, last: LogPoint) -> Freed {
-        let mut freed = Freed::default();
+    pub fn put(&mut self, offset: u32, place: &RecordPlace, last: LogPoint) -> FreedBlocks {
+        let mut freed = FreedBlocks::default();
         let mut at = offset;
         match place {
             RecordPlace::Inline { data, crcs } => {
                 let len = data.0.len() as u32;
                 let inline = InlineRun { data: data.0.clone(), crcs: crcs.clone() };
                 let location = Location::Memory(Arc::new(inline));
-                self.put_one(Extent { offset, len, skip: 0, run: len, location, last }, &mut freed);
+                self.put_extent(
+                    Extent { offset, len, run_offset: 0, run_len: len, location, last },
+                    &mut freed,
+                );
             }
             RecordPlace::Runs(runs) => {
                 for run in runs {
                     let location = Location::Disk { segment: run.segment, block: run.block };
-                    let extent = Extent { offset: at, len: run.len, skip: 0, run: run.len, location, last };
-                    self.put_one(extent, &mut freed);
+                    let extent =
+                        Extent { offset: at, len: run.len, run_offset: 0, run_len: run.len, location, last };
+                    self.put_extent(extent, &mut freed);
                     at += run.len;
                 }
             }
@@ -292,7 +297,7 @@ impl Extents {
     }
 
     /// Adds an extent, which replaces what was there.
-    pub fn put_one(&mut self, new: Extent, freed: &mut Freed) {
+    pub fn put_extent(&mut self, new: Extent, freed: &mut FreedBlocks) {
         // Include leaves that only touch the new extent, since their last or first extent may be merged with
         // it.
         let mut from = self.leaves.partition_point(|leaf| end_of(leaf) < new.offset);
@@ -308,29 +313,29 @@ impl Extents {
             [leaf] => std::mem::take(leaf),
             several => several.concat(),
         };
-        self.inline -= count_inline(&leaf);
+        self.inline_count -= count_inline(&leaf);
         insert_into_leaf(&mut leaf, new, freed);
-        self.inline += count_inline(&leaf);
-        if leaf.len() <= LEAF_MAX {
+        self.inline_count += count_inline(&leaf);
+        if leaf.len() <= LEAF_EXTENTS_MAX {
             if self.leaves.is_empty() {
                 // Most chunks have only one leaf.
                 self.leaves.reserve_exact(1);
             }
             self.leaves.splice(from..to, [leaf]);
         } else {
-            let each = leaf.len().div_ceil(leaf.len().div_ceil(LEAF_MAX));
+            let each = leaf.len().div_ceil(leaf.len().div_ceil(LEAF_EXTENTS_MAX));
             self.leaves.splice(from..to, leaf.chunks(each).map(<[Extent]>::to_vec));
         }
     }
 }
 
-fn insert_into_leaf(extents: &mut Vec<Extent>, new: Extent, freed: &mut Freed) {
+fn insert_into_leaf(extents: &mut Vec<Extent>, new: Extent, freed: &mut FreedBlocks) {
     let first = extents.partition_point(|e| e.end() <= new.offset);
     let last = first + extents[first..].iter().take_while(|e| e.offset < new.end()).count();
     let mut parts = vec![];
     for old in &extents[first..last] {
-        let left = (old.offset < new.offset).then(|| old.head(new.offset - old.offset));
-        let right = (old.end() > new.end()).then(|| old.rest(new.end() - old.offset));
+        let left = (old.offset < new.offset).then(|| old.prefix(new.offset - old.offset));
+        let right = (old.end() > new.end()).then(|| old.without_prefix(new.end() - old.offset));
         collect_freed(old, left.as_ref(), right.as_ref(), freed);
         parts.extend(left);
         parts.extend(right);
@@ -348,7 +353,7 @@ fn merge_around(extents: &mut Vec<Extent>, from: usize, mut to: usize) {
             let next = extents.remove(i + 1);
             let this = &mut extents[i];
             this.len += next.len;
-            this.run += next.run;
+            this.run_len += next.run_len;
             this.last = this.last.max(next.last);
             to -= 1;
         } else {
@@ -358,7 +363,7 @@ fn merge_around(extents: &mut Vec<Extent>, from: usize, mut to: usize) {
 }
 
 /// Notes which blocks of `old` are free after a split, and which block both halves share.
-fn collect_freed(old: &Extent, left: Option<&Extent>, right: Option<&Extent>, freed: &mut Freed) {
+fn collect_freed(old: &Extent, left: Option<&Extent>, right: Option<&Extent>, freed: &mut FreedBlocks) {
     let Some(all) = old.blocks() else { return };
     let end_of = |b: Blocks| b.block + b.count;
     let from = left.and_then(|e| e.blocks()).map_or(all.block, end_of);

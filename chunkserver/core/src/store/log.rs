@@ -15,7 +15,7 @@ const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 const LAZY_FLUSH_MS: u64 = 20;
 
 #[derive(Clone, Debug)]
-struct Queued<T> {
+struct QueuedRecord<T> {
     record: Vec<u8>,
     has_extents: bool,
     ticket: T,
@@ -28,23 +28,23 @@ struct Queued<T> {
 pub struct Log<T> {
     segment_bytes: u64,
     segments: u64,
-    tag: u64,
+    store_tag: u64,
     incarnation: u64,
     /// Position of the next batch.
     head: u64,
     /// Position of the last checkpoint, where replay would start. Everything before it may be overwritten.
     tail: u64,
-    queue: VecDeque<Queued<T>>,
+    queue: VecDeque<QueuedRecord<T>>,
     queue_bytes: usize,
-    queued: u64,
+    queued_total: u64,
     /// Number of queued records that must be written at once.
-    urgent: usize,
+    urgent_count: usize,
     /// Tickets of the batch that is being written, and whether it has an urgent record.
     in_flight: Option<(Vec<T>, bool)>,
     /// The end of the last durable batch with an urgent record, or that recovery has found.
-    acknowledged: u64,
+    acked_position: u64,
     /// Numbers of records in the batches so far.
-    pub batches: Histogram,
+    pub batch_sizes: Histogram,
 }
 
 /// A batch to be written.
@@ -75,23 +75,23 @@ impl<T> Log<T> {
         Log {
             segment_bytes,
             segments,
-            tag,
+            store_tag: tag,
             incarnation,
             head,
             tail,
             queue,
             queue_bytes,
-            queued,
-            urgent,
+            queued_total: queued,
+            urgent_count: urgent,
             in_flight,
-            acknowledged: head,
-            batches: Histogram::default(),
+            acked_position: head,
+            batch_sizes: Histogram::default(),
         }
     }
 
     /// Queues a record. Its ticket is returned when it is durable.
     pub fn push(&mut self, record: &Record, ticket: T) {
-        self.urgent += 1;
+        self.urgent_count += 1;
         self.enqueue(record, ticket, None);
     }
 
@@ -105,8 +105,8 @@ impl<T> Log<T> {
         let record = common::wire::to_vec(record);
         assert!(record.len() + 4 + BATCH_HEADER_BYTES <= self.batch_bytes_max(), "record too long");
         self.queue_bytes += record.len();
-        self.queued += 1;
-        self.queue.push_back(Queued { record, has_extents, ticket, lazy_until });
+        self.queued_total += 1;
+        self.queue.push_back(QueuedRecord { record, has_extents, ticket, lazy_until });
     }
 
     /// Maximum size of a batch in bytes. A batch lies in one segment.
@@ -120,13 +120,13 @@ impl<T> Log<T> {
     }
 
     /// Everything that the store has acknowledged is before this position, and recovery gets at least so far.
-    pub fn acknowledged(&self) -> u64 {
-        self.acknowledged
+    pub fn acked_position(&self) -> u64 {
+        self.acked_position
     }
 
     /// Number of records that were ever queued, and how many of them are in batches, and so before the head.
-    pub fn records(&self) -> (u64, u64) {
-        (self.queued, self.queued - self.queue.len() as u64)
+    pub fn record_counts(&self) -> (u64, u64) {
+        (self.queued_total, self.queued_total - self.queue.len() as u64)
     }
 
     /// Position of the last checkpoint.
@@ -135,7 +135,7 @@ impl<T> Log<T> {
     }
 
     /// Bytes of the log since the last checkpoint.
-    pub fn used(&self) -> u64 {
+    pub fn used_bytes(&self) -> u64 {
         self.head - self.tail
     }
 
@@ -144,7 +144,7 @@ impl<T> Log<T> {
     /// admitted. If the ring were full, those primaries would have to wait for a checkpoint, and would take
     /// this store for dead.
     pub fn is_backlogged(&self) -> bool {
-        self.queue_bytes > QUEUE_BYTES_MAX || self.used() > self.capacity() / 2
+        self.queue_bytes > QUEUE_BYTES_MAX || self.used_bytes() > self.capacity() / 2
     }
 
     /// Size of the ring in bytes.
@@ -164,7 +164,7 @@ impl<T> Log<T> {
     }
 
     /// Tickets of the records that are in no batch yet.
-    pub fn waiting(&self) -> impl Iterator<Item = &T> {
+    pub fn queued_tickets(&self) -> impl Iterator<Item = &T> {
         self.queue.iter().map(|queued| &queued.ticket)
     }
 
@@ -175,23 +175,26 @@ impl<T> Log<T> {
 
     /// The deadline of the first lazy record, if no urgent record is queued and no batch is being written.
     /// With a full ring, the deadline can be in the past, and the end of the checkpoint triggers the batch.
-    fn due(&self) -> Option<Time> {
-        let idle = self.in_flight.is_none() && self.urgent == 0;
+    fn lazy_deadline(&self) -> Option<Time> {
+        let idle = self.in_flight.is_none() && self.urgent_count == 0;
         self.queue.front().filter(|_| idle)?.lazy_until
     }
 
     /// When to call `next_batch`, if that time is still in the future.
     pub fn next_due(&self, now: Time) -> Option<Time> {
-        self.due().filter(|due| *due > now)
+        self.lazy_deadline().filter(|due| *due > now)
     }
 
     /// The next batch, if none is being written, one is due, and the ring has space.
     pub fn next_batch(&mut self, now: Time) -> Option<BatchWrite> {
-        if self.in_flight.is_some() || self.queue.is_empty() || self.due().is_some_and(|due| now < due) {
+        if self.in_flight.is_some()
+            || self.queue.is_empty()
+            || self.lazy_deadline().is_some_and(|due| now < due)
+        {
             return None;
         }
         let (mut body_len, most) = (0, self.batch_bytes_max());
-        let fits = |next: &&Queued<T>| {
+        let fits = |next: &&QueuedRecord<T>| {
             body_len += next.record.len() + 4;
             BATCH_HEADER_BYTES + body_len <= most
         };
@@ -200,7 +203,7 @@ impl<T> Log<T> {
         let header = BatchHeader {
             incarnation: self.incarnation,
             position: 0,
-            store_tag: self.tag,
+            store_tag: self.store_tag,
             body_len: next().map(|q| q.record.len() as u32 + 4).sum(),
             body_crc: 0,
             previous_end: self.head,
@@ -215,7 +218,7 @@ impl<T> Log<T> {
             return None;
         }
         let urgent = next().filter(|q| q.lazy_until.is_none()).count();
-        self.urgent -= urgent;
+        self.urgent_count -= urgent;
         let (records, tickets): (Vec<_>, Vec<_>) =
             self.queue.drain(..count).map(|q| (q.record, q.ticket)).unzip();
         self.queue_bytes -= records.iter().map(Vec::len).sum::<usize>();
@@ -229,7 +232,7 @@ impl<T> Log<T> {
         assert_eq!(body.len(), header.body_len as usize, "the length was computed before");
         let header = BatchHeader { position, body_crc: crc32c(body), ..header };
         self.head = position + len;
-        self.batches.add_size(tickets.len() as u64);
+        self.batch_sizes.add_size(tickets.len() as u64);
         self.in_flight = Some((tickets, urgent > 0));
         data[skip..body_at].copy_from_slice(&header.encode());
         data.resize(skip + len as usize, 0);
@@ -243,10 +246,10 @@ impl<T> Log<T> {
     }
 
     /// The current batch is durable. Returns its tickets.
-    pub fn durable(&mut self) -> Vec<T> {
+    pub fn on_batch_durable(&mut self) -> Vec<T> {
         let (tickets, is_awaited) = self.in_flight.take().expect("a batch is being written");
         if is_awaited {
-            self.acknowledged = self.head;
+            self.acked_position = self.head;
         }
         tickets
     }
@@ -269,11 +272,11 @@ mod tests {
         let mut log = Log::new(segment, 2, 7, 1, 0, 0);
         let mut durable = vec![];
         let mut pushed = 0;
-        while log.used() + 4096 <= log.capacity() {
+        while log.used_bytes() + 4096 <= log.capacity() {
             log.push(&Record::Committed { handle: ChunkHandle(1), serial: Serial(pushed) }, pushed);
             pushed += 1;
             assert!(log.next_batch(Time(0)).is_some());
-            durable.extend(log.durable());
+            durable.extend(log.on_batch_durable());
         }
         log.push_later(
             &Record::Committed { handle: ChunkHandle(1), serial: Serial(pushed) },
@@ -294,7 +297,7 @@ mod tests {
         }
         log.truncate(segment);
         assert!(log.next_batch(Time(0)).is_some());
-        durable.extend(log.durable());
+        durable.extend(log.on_batch_durable());
         assert_eq!((durable, log.queue_bytes), ((0..pushed + 100).collect(), 0));
     }
 
@@ -306,18 +309,18 @@ mod tests {
         let at = |ms| Time(0) + Span::from_ms(ms);
         log.push_later(&record(1), 1, at(0));
         assert!(log.next_batch(at(LAZY_FLUSH_MS - 1)).is_none());
-        assert_eq!(log.due(), Some(at(LAZY_FLUSH_MS)));
+        assert_eq!(log.lazy_deadline(), Some(at(LAZY_FLUSH_MS)));
         log.push_later(&record(2), 2, at(5));
         log.push(&record(3), 3);
         log.push_later(&record(4), 4, at(6));
-        assert_eq!(log.due(), None, "an urgent record is due at once");
+        assert_eq!(log.lazy_deadline(), None, "an urgent record is due at once");
         assert!(log.next_batch(at(6)).is_some());
         log.push_later(&record(5), 5, at(7));
-        assert_eq!(log.due(), None, "a batch is being written");
-        assert_eq!(log.durable(), [1, 2, 3, 4]);
-        assert_eq!(log.due(), Some(at(7 + LAZY_FLUSH_MS)));
+        assert_eq!(log.lazy_deadline(), None, "a batch is being written");
+        assert_eq!(log.on_batch_durable(), [1, 2, 3, 4]);
+        assert_eq!(log.lazy_deadline(), Some(at(7 + LAZY_FLUSH_MS)));
         assert!(log.next_batch(at(7 + LAZY_FLUSH_MS)).is_some());
-        assert_eq!(log.durable(), [5]);
-        assert!(log.is_idle() && log.due().is_none());
+        assert_eq!(log.on_batch_durable(), [5]);
+        assert!(log.is_idle() && log.lazy_deadline().is_none());
     }
 }

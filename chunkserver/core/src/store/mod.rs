@@ -44,7 +44,7 @@ const ALLOCATE_RETRY: Span = Span::from_ms(5000);
 
 /// Bits of the counter in the ids of reads and requests. They last for four months at 100,000 per second. The other
 /// 24 bits hold the incarnation, enough for 16 million starts.
-const JOB_BITS: u32 = 40;
+const NONCE_COUNTER_BITS: u32 = 40;
 
 /// Configuration of a store. The sizes are fixed when the directory is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,12 +65,12 @@ pub struct StoreConfig {
     pub scrub_period_s: u64,
     /// Chunks that are older than this, in milliseconds, are created on this store only if the masters
     /// confirm them.
-    pub horizon_ms: u64,
+    pub tombstone_horizon_ms: u64,
     /// Empty extent segments give their space back to the file system when there has been more than enough
     /// free space for this long, in milliseconds.
-    pub release_ms: u64,
+    pub segment_release_ms: u64,
     /// The answers to a client are remembered for this long after its last write, in milliseconds.
-    pub answers_ms: u64,
+    pub reply_cache_ms: u64,
 }
 
 impl Default for StoreConfig {
@@ -84,9 +84,9 @@ impl Default for StoreConfig {
             extent_segment_bytes: EXTENT_SEGMENT_BYTES,
             segments_max: u32::MAX,
             scrub_period_s: SCRUB_PERIOD_S,
-            horizon_ms: HORIZON_MS,
-            release_ms: RELEASE_MS,
-            answers_ms: CHUNK_ANSWERS_MS,
+            tombstone_horizon_ms: HORIZON_MS,
+            segment_release_ms: RELEASE_MS,
+            reply_cache_ms: CHUNK_ANSWERS_MS,
         }
     }
 }
@@ -138,7 +138,7 @@ pub enum SpaceClass {
     /// The first write to a chunk may use half of the reserve. The writer may just have emptied the file, so
     /// a refusal would leave neither the old content nor the new. Half is enough, since the masters place no
     /// more chunks on a full store.
-    First,
+    FirstWrite,
     /// Data that a primary has already admitted, or that is only moved within the store, may use the whole
     /// reserve.
     Reserved,
@@ -171,7 +171,7 @@ pub enum CheckpointDone {
 }
 
 #[derive(Clone, Debug)]
-enum Op {
+enum PendingOp {
     /// Part of making the current log batch durable: the write of the batch, or the flush of an extent
     /// segment that it refers to.
     Batch,
@@ -213,7 +213,7 @@ pub struct Store {
     pub alloc: Alloc,
     pub crcs: CrcTable,
     next_token: Token,
-    ops: BTreeMap<Token, (FileRef, Op)>,
+    ops: BTreeMap<Token, (FileRef, PendingOp)>,
     next_job: u64,
     reads: BTreeMap<u64, ReadJob>,
     page_waiters: PageWaiters,
@@ -223,9 +223,9 @@ pub struct Store {
     /// Extent segments with completed but unflushed writes, each with the lowest token that a flush must have
     /// to cover these writes.
     unflushed_segments: BTreeMap<u32, Token>,
-    batch_ops: usize,
+    batch_ops_left: usize,
     /// When the current log batch was submitted, if it contains writes, and whether it refers to extents.
-    flushing: Option<(Time, bool)>,
+    flush_start: Option<(Time, bool)>,
     /// An extent segment is being allocated or released.
     resizing: bool,
     /// Since when the store has had enough free space to release a segment.
@@ -233,13 +233,13 @@ pub struct Store {
     /// When the file system last refused a new segment; `None` if there has been space since then.
     disk_full_at: Option<Time>,
     /// Number of further segments for which the file system had space when it was last asked.
-    segments_on_disk: u32,
-    failed: Option<String>,
+    allocatable_segments: u32,
+    failure: Option<String>,
 }
 
 impl Store {
     pub fn new(config: StoreConfig, log: Log<OnDurable>, alloc: Alloc, crcs: CrcTable) -> Store {
-        let next_job = config.incarnation << JOB_BITS;
+        let next_job = config.incarnation << NONCE_COUNTER_BITS;
         Store {
             config,
             log,
@@ -253,13 +253,13 @@ impl Store {
             stale_pages: BTreeSet::new(),
             deferred_frees: VecDeque::new(),
             unflushed_segments: BTreeMap::new(),
-            batch_ops: 0,
-            flushing: None,
+            batch_ops_left: 0,
+            flush_start: None,
             resizing: false,
             surplus_since: None,
             disk_full_at: None,
-            segments_on_disk: u32::MAX,
-            failed: None,
+            allocatable_segments: u32::MAX,
+            failure: None,
         }
     }
 
@@ -268,18 +268,18 @@ impl Store {
     }
 
     /// Why the store is out of service, if it is.
-    pub fn failed(&self) -> Option<&str> {
-        self.failed.as_deref()
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
     }
 
     /// Marks the store as failed. Only the first reason is kept.
     pub fn fail(&mut self, why: String) {
-        self.failed.get_or_insert(why);
+        self.failure.get_or_insert(why);
     }
 
     /// Whether no further extent segment can be allocated.
     pub fn is_full(&self) -> bool {
-        self.disk_full_at.is_some() || self.alloc.present() >= self.config.segments_max
+        self.disk_full_at.is_some() || self.alloc.present_segments() >= self.config.segments_max
     }
 
     /// Appends a record to the log.
@@ -302,7 +302,7 @@ impl Store {
     /// Free bytes in the existing segments for new writes of any length, and how many more segments are
     /// allowed.
     pub fn remaining_space(&self) -> (u64, u32) {
-        let left = self.config.segments_max.saturating_sub(self.alloc.present());
+        let left = self.config.segments_max.saturating_sub(self.alloc.present_segments());
         (self.alloc.long_run_bytes().min(self.unreserved_bytes()), left)
     }
 
@@ -313,20 +313,23 @@ impl Store {
 
     /// Free bytes for new data in runs of any length, and in the segments that can still be allocated.
     pub(crate) fn all_free_bytes(&self) -> u64 {
-        let further = if self.is_full() { 0 } else { self.remaining_space().1.min(self.segments_on_disk) };
+        let further =
+            if self.is_full() { 0 } else { self.remaining_space().1.min(self.allocatable_segments) };
         self.unreserved_bytes()
             .saturating_add(self.config.extent_segment_bytes.saturating_mul(further.into()))
     }
 
     /// The file system has space for this many further segments.
-    pub(crate) fn set_segments_on_disk(&mut self, segments: u32) {
-        self.segments_on_disk = segments;
+    pub(crate) fn set_allocatable_segments(&mut self, segments: u32) {
+        self.allocatable_segments = segments;
     }
 
     /// How many more segments the store would release if they were empty. This is 0 until half of
-    /// `release_ms` has passed, which leaves compaction the other half to empty them.
+    /// `segment_release_ms` has passed, which leaves compaction the other half to empty them.
     pub(crate) fn surplus_segments(&self, now: Time) -> u32 {
-        if self.surplus_since.is_none_or(|since| now.since(since) < Span::from_ms(self.config.release_ms / 2))
+        if self
+            .surplus_since
+            .is_none_or(|since| now.since(since) < Span::from_ms(self.config.segment_release_ms / 2))
         {
             return 0;
         }
@@ -343,7 +346,7 @@ impl Store {
     fn fits(&self, bytes: u32, class: SpaceClass) -> bool {
         let kept = match class {
             SpaceClass::Normal => self.reserve_bytes(),
-            SpaceClass::First => self.reserve_bytes() / 2,
+            SpaceClass::FirstWrite => self.reserve_bytes() / 2,
             SpaceClass::Reserved => 0,
         };
         self.alloc.free_bytes() >= kept + bytes as u64
@@ -360,7 +363,7 @@ impl Store {
     }
 
     /// Allocates a run of blocks for `bytes`.
-    pub fn take(&mut self, bytes: u32, class: SpaceClass) -> Result<Blocks, Code> {
+    pub fn allocate(&mut self, bytes: u32, class: SpaceClass) -> Result<Blocks, Code> {
         let none = self.no_space_code();
         if !self.fits(bytes, class) {
             return Err(none);
@@ -375,7 +378,7 @@ impl Store {
         if self.alloc.would_leave_hole(bytes.div_ceil(BLOCK_BYTES as u32)) {
             return None;
         }
-        self.take(bytes, SpaceClass::Normal).ok()
+        self.allocate(bytes, SpaceClass::Normal).ok()
     }
 
     /// Allocates just these blocks. Returns false if some are in use, or belong to the reserve.
@@ -384,8 +387,8 @@ impl Store {
     }
 
     /// The chunks whose `Install` record waits for a batch. A checkpoint would lie before that record.
-    pub(crate) fn installing(&self) -> impl Iterator<Item = ChunkHandle> {
-        self.log.waiting().filter_map(|ticket| match ticket {
+    pub(crate) fn pending_installs(&self) -> impl Iterator<Item = ChunkHandle> {
+        self.log.queued_tickets().filter_map(|ticket| match ticket {
             OnDurable::Installed(CopyId { handle, .. }, _) | OnDurable::Built(handle, ..) => Some(*handle),
             _ => None,
         })
@@ -393,7 +396,7 @@ impl Store {
 
     /// Replaces the references to the blocks `held` by references to `wanted`. Additional references are
     /// counted at once. Returns the references to give up when the change is durable.
-    pub fn exchange(&mut self, held: Vec<Blocks>, wanted: Vec<Blocks>) -> Vec<Blocks> {
+    pub fn exchange_references(&mut self, held: Vec<Blocks>, wanted: Vec<Blocks>) -> Vec<Blocks> {
         let mut balance: BTreeMap<(u32, u32), i64> = BTreeMap::new();
         let mut count = |list: Vec<Blocks>, by: i64| {
             for b in list {
@@ -407,7 +410,7 @@ impl Store {
         let mut free = vec![];
         for ((segment, block), n) in balance {
             for _ in 0..-n {
-                self.alloc.share(segment, block);
+                self.alloc.add_reference(segment, block);
             }
             for _ in 0..n {
                 free.push(Blocks { segment, block, count: 1 });
@@ -439,7 +442,7 @@ impl Store {
 
     /// Whether the log contains anything that the last checkpoint lacks.
     pub fn has_unsaved_log(&self) -> bool {
-        self.log.used() > 0 || !self.log.is_idle()
+        self.log.used_bytes() > 0 || !self.log.is_idle()
     }
 
     /// A new number for a request or read. No two processes of this store use the same one, so a late answer
@@ -458,7 +461,7 @@ impl Store {
     pub fn write_piece(&mut self, at: Blocks, data: Bytes, ticket: OnWritten, out: &mut Outbox) {
         let offset = at.block as u64 * BLOCK_BYTES as u64;
         let kind = DiskKind::Write { offset, data, durable: false };
-        self.submit(FileRef::Extents(at.segment), kind, Op::Piece(ticket), out);
+        self.submit(FileRef::Extents(at.segment), kind, PendingOp::Piece(ticket), out);
     }
 
     /// Starts to read these parts. `StoreEvent::Read` returns the result under the number of this job.
@@ -486,13 +489,13 @@ impl Store {
             pending += 1;
             self.load_page(key, job, out);
         }
-        self.reads.insert(job, ReadJob { parts, pending, failed: None });
+        self.reads.insert(job, ReadJob { parts, pending_ops: pending, error: None });
         job
     }
 
     /// Takes the result of a read if none of its disk operations are pending. A read from memory needs none.
-    pub fn finish_ready(&mut self, job: u64) -> Option<ReadResult> {
-        if self.reads.get(&job)?.pending > 0 {
+    pub fn take_finished_read(&mut self, job: u64) -> Option<ReadResult> {
+        if self.reads.get(&job)?.pending_ops > 0 {
             return None;
         }
         let read = self.reads.remove(&job)?;
@@ -515,7 +518,7 @@ impl Store {
         self.next_job += 1;
         pages.sort_unstable();
         pages.dedup();
-        self.reads.insert(job, ReadJob { parts: vec![], pending: pages.len(), failed: None });
+        self.reads.insert(job, ReadJob { parts: vec![], pending_ops: pages.len(), error: None });
         for key in pages {
             self.load_page(key, job, out);
         }
@@ -528,7 +531,7 @@ impl Store {
         let Location::Disk { segment, block } = extent.location else { return None };
         let blocks = block..block + blocks_of(extent);
         let crcs = blocks.map(|b| self.crcs.get(segment, b).ok()).collect::<Option<Vec<_>>>()?;
-        let Extent { offset, len, skip, run, .. } = *extent;
+        let Extent { offset, len, run_offset: skip, run_len: run, .. } = *extent;
         Some(SegmentRange { offset, len, segment, block, skip, run, crcs })
     }
 
@@ -569,21 +572,21 @@ impl Store {
     /// For the checkpoint: writes a block of a file.
     pub fn checkpoint_write(&mut self, file: FileRef, offset: u64, data: Bytes, out: &mut Outbox) {
         let kind = DiskKind::Write { offset, data, durable: false };
-        self.submit(file, kind, Op::CheckpointWrite, out);
+        self.submit(file, kind, PendingOp::CheckpointWrite, out);
     }
 
     /// For the checkpoint: flushes a file.
     pub fn checkpoint_sync(&mut self, file: FileRef, out: &mut Outbox) {
-        self.submit(file, DiskKind::Sync, Op::CheckpointSync, out);
+        self.submit(file, DiskKind::Sync, PendingOp::CheckpointSync, out);
     }
 
     /// For the checkpoint: flushes the extent segments that need it. Returns the number of flushes.
     pub fn checkpoint_sync_extents(&mut self, out: &mut Outbox) -> usize {
-        self.sync_extents(Op::CheckpointSync, out)
+        self.sync_extents(PendingOp::CheckpointSync, out)
     }
 
     /// Flushes each extent segment with writes that may not be durable. Returns the number of flushes.
-    fn sync_extents(&mut self, op: Op, out: &mut Outbox) -> usize {
+    fn sync_extents(&mut self, op: PendingOp, out: &mut Outbox) -> usize {
         let segments: Vec<u32> = self.unflushed_segments.keys().copied().collect();
         let skipped = (Mutant::OneSegmentSynced.on() && segments.len() > 1) as usize;
         for segment in &segments[skipped..] {
@@ -593,11 +596,16 @@ impl Store {
     }
 
     fn submit_read(&mut self, segment: u32, read: DiskRead, of: ReadPurpose, out: &mut Outbox) {
-        let (offset, len) = read.next();
-        self.submit(FileRef::Extents(segment), DiskKind::Read { offset, len }, Op::Read(read, of), out);
+        let (offset, len) = read.next_range();
+        self.submit(
+            FileRef::Extents(segment),
+            DiskKind::Read { offset, len },
+            PendingOp::Read(read, of),
+            out,
+        );
     }
 
-    fn submit(&mut self, file: FileRef, kind: DiskKind, op: Op, out: &mut Outbox) {
+    fn submit(&mut self, file: FileRef, kind: DiskKind, op: PendingOp, out: &mut Outbox) {
         let token = self.next_token;
         self.next_token += 1;
         self.ops.insert(token, (file, op));
@@ -605,24 +613,24 @@ impl Store {
     }
 
     /// Starts what is due: the next log batch, and the allocation or release of an extent segment.
-    pub fn settle(&mut self, now: Time, out: &mut Outbox) {
-        if self.failed.is_some() {
+    pub fn start_due_ops(&mut self, now: Time, out: &mut Outbox) {
+        if self.failure.is_some() {
             return;
         }
         if let Some(batch) = self.log.next_batch(now) {
             let durable = !Mutant::AckBeforeFlush.on();
             let kind = DiskKind::Write { offset: batch.offset, data: batch.data, durable };
             let writes = self.log.in_flight_tickets().iter().any(|t| matches!(t, OnDurable::Write(..)));
-            self.flushing = writes.then_some((now, batch.has_extents));
-            self.submit(batch.file, kind, Op::Batch, out);
-            self.batch_ops = 1;
+            self.flush_start = writes.then_some((now, batch.has_extents));
+            self.submit(batch.file, kind, PendingOp::Batch, out);
+            self.batch_ops_left = 1;
             if batch.has_extents && !Mutant::NoFlushOfExtents.on() {
-                self.batch_ops += self.sync_extents(Op::Batch, out);
+                self.batch_ops_left += self.sync_extents(PendingOp::Batch, out);
             }
         }
         let len = self.config.extent_segment_bytes;
         let is_due = self.disk_full_at.is_none_or(|since| now >= since + ALLOCATE_RETRY);
-        let may_grow = is_due && self.alloc.present() < self.config.segments_max;
+        let may_grow = is_due && self.alloc.present_segments() < self.config.segments_max;
         // Free runs that are too short for a large write do not count, however many there are.
         let is_short = self.alloc.long_run_bytes() < self.reserve_bytes() + len / PREALLOCATE_DIVISOR;
         if !is_short {
@@ -632,43 +640,44 @@ impl Store {
         if !self.resizing && may_grow && is_short {
             self.resizing = true;
             let segment = FileRef::Extents(self.alloc.next_segment());
-            self.submit(segment, DiskKind::Allocate { len }, Op::Allocate, out);
+            self.submit(segment, DiskKind::Allocate { len }, PendingOp::Allocate, out);
         }
-        self.release(now, out);
+        self.release_segment(now, out);
     }
 
-    /// Releases an empty segment to the file system once the store has had surplus space for `release_ms`.
-    fn release(&mut self, now: Time, out: &mut Outbox) {
+    /// Releases an empty segment to the file system once the store has had surplus space for `segment_release_ms`.
+    fn release_segment(&mut self, now: Time, out: &mut Outbox) {
         // At least one segment's worth of space stays free. A new segment is allocated only below half of
         // that, so the store does not allocate and release in turn.
         let len = self.config.extent_segment_bytes;
         let since = (self.alloc.long_run_bytes() >= self.reserve_bytes() + 2 * len)
             .then(|| self.surplus_since.unwrap_or(now));
         self.surplus_since = since;
-        let is_due = since.is_some_and(|since| now.since(since) >= Span::from_ms(self.config.release_ms));
+        let is_due =
+            since.is_some_and(|since| now.since(since) >= Span::from_ms(self.config.segment_release_ms));
         let is_used = |segment: &u32| self.resizing || self.crcs.is_writing(*segment);
-        if let Some(segment) = self.alloc.last_empty().filter(|segment| is_due && !is_used(segment)) {
+        if let Some(segment) = self.alloc.last_empty_segment().filter(|segment| is_due && !is_used(segment)) {
             self.alloc.mark_released(segment);
             // Discard the segment's dirty checksums: writing their pages would need new space, and a full
             // disk has none.
-            self.crcs.forget(segment);
+            self.crcs.forget_segment(segment);
             self.resizing = true;
-            self.submit(FileRef::Extents(segment), DiskKind::Release, Op::Release, out);
+            self.submit(FileRef::Extents(segment), DiskKind::Release, PendingOp::Release, out);
         }
     }
 
     /// Takes the result of a disk operation, and returns the events for the node.
-    pub fn done(&mut self, now: Time, done: DiskDone, out: &mut Outbox) -> Vec<StoreEvent> {
+    pub fn on_disk_done(&mut self, now: Time, done: DiskDone, out: &mut Outbox) -> Vec<StoreEvent> {
         let (file, op) = self.ops.remove(&done.token).expect("an operation is done once");
-        if let Op::Allocate | Op::Release = op {
+        if let PendingOp::Allocate | PendingOp::Release = op {
             self.resizing = false;
             match (op, file, done.result) {
-                (Op::Allocate, FileRef::Extents(segment), Ok(_)) => {
+                (PendingOp::Allocate, FileRef::Extents(segment), Ok(_)) => {
                     self.alloc.add_segment(segment);
                     self.disk_full_at = None;
                 }
                 // A full file system is not a failure of the store.
-                (Op::Allocate, ..) => self.disk_full_at = Some(now),
+                (PendingOp::Allocate, ..) => self.disk_full_at = Some(now),
                 // The result of a release does not matter, since the segment is allocated again before it is
                 // used.
                 _ => {}
@@ -676,7 +685,7 @@ impl Store {
             return vec![];
         }
         let op = match (op, file) {
-            (Op::Read(read, of), FileRef::Extents(segment)) => {
+            (PendingOp::Read(read, of), FileRef::Extents(segment)) => {
                 return self.on_read(segment, read, of, done.result, out);
             }
             (op, _) => op,
@@ -685,16 +694,16 @@ impl Store {
             // Never repeat a failed write or flush, because it is unknown what is durable.
             self.fail(why);
         }
-        if self.failed.is_some() {
+        if self.failure.is_some() {
             return vec![];
         }
         match (file, &op) {
-            (FileRef::Extents(segment), Op::Piece(_) | Op::CheckpointWrite) => {
+            (FileRef::Extents(segment), PendingOp::Piece(_) | PendingOp::CheckpointWrite) => {
                 self.unflushed_segments.insert(segment, self.next_token);
             }
             // The flush was submitted after the last write to the segment had completed, so it covers all of
             // them.
-            (FileRef::Extents(segment), Op::Batch | Op::CheckpointSync)
+            (FileRef::Extents(segment), PendingOp::Batch | PendingOp::CheckpointSync)
                 if self.unflushed_segments.get(&segment).is_some_and(|last| *last <= done.token) =>
             {
                 self.unflushed_segments.remove(&segment);
@@ -702,18 +711,22 @@ impl Store {
             _ => {}
         }
         match op {
-            Op::Batch => {
-                self.batch_ops -= 1;
-                if self.batch_ops > 0 {
+            PendingOp::Batch => {
+                self.batch_ops_left -= 1;
+                if self.batch_ops_left > 0 {
                     return vec![];
                 }
-                let flushed = self.flushing.take().map(|(at, bulk)| StoreEvent::Flushed(now.since(at), bulk));
-                flushed.into_iter().chain(self.log.durable().into_iter().map(StoreEvent::Durable)).collect()
+                let flushed =
+                    self.flush_start.take().map(|(at, bulk)| StoreEvent::Flushed(now.since(at), bulk));
+                flushed
+                    .into_iter()
+                    .chain(self.log.on_batch_durable().into_iter().map(StoreEvent::Durable))
+                    .collect()
             }
-            Op::Piece(ticket) => vec![StoreEvent::Written(ticket)],
-            Op::CheckpointWrite => vec![StoreEvent::Checkpoint(CheckpointDone::Wrote)],
-            Op::CheckpointSync => vec![StoreEvent::Checkpoint(CheckpointDone::Synced)],
-            Op::Read(..) | Op::Allocate | Op::Release => unreachable!("handled above"),
+            PendingOp::Piece(ticket) => vec![StoreEvent::Written(ticket)],
+            PendingOp::CheckpointWrite => vec![StoreEvent::Checkpoint(CheckpointDone::Wrote)],
+            PendingOp::CheckpointSync => vec![StoreEvent::Checkpoint(CheckpointDone::Synced)],
+            PendingOp::Read(..) | PendingOp::Allocate | PendingOp::Release => unreachable!("handled above"),
         }
     }
 
@@ -726,10 +739,10 @@ impl Store {
         result: Result<Bytes, String>,
         out: &mut Outbox,
     ) -> Vec<StoreEvent> {
-        if self.failed.is_some() {
+        if self.failure.is_some() {
             return vec![];
         }
-        let Some(data) = read.take(result) else {
+        let Some(data) = read.on_result(result) else {
             self.submit_read(segment, read, of, out);
             return vec![];
         };
@@ -756,7 +769,7 @@ impl Store {
                 let mut events = vec![];
                 for job in waiters {
                     if let Some(read) = self.reads.get_mut(&job).filter(|_| !good) {
-                        read.failed = Some(Code::Corrupt);
+                        read.error = Some(Code::Corrupt);
                     }
                     events.extend(self.on_read_op_done(job));
                 }
@@ -771,9 +784,9 @@ impl Store {
 
     fn on_read_op_done(&mut self, job: u64) -> Vec<StoreEvent> {
         if let Some(read) = self.reads.get_mut(&job) {
-            read.pending -= 1;
+            read.pending_ops -= 1;
         }
-        self.finish_ready(job).map(|result| StoreEvent::Read(job, result)).into_iter().collect()
+        self.take_finished_read(job).map(|result| StoreEvent::Read(job, result)).into_iter().collect()
     }
 }
 
@@ -790,11 +803,11 @@ pub struct Recovered {
     /// The tombstone horizon: below this handle, tombstones of absent chunks may have been dropped.
     pub horizon: ChunkHandle,
     /// Sequence number of the checkpoint that was used.
-    pub checkpoint: u64,
+    pub checkpoint_sequence: u64,
     /// Allocated blocks to which only the older checkpoint refers. They are kept until the next checkpoint is
     /// written, since recovery may need the older one until then.
     pub pinned_blocks: Vec<Blocks>,
-    pub replayed: u64,
+    pub replayed_records: u64,
 }
 
 #[cfg(test)]

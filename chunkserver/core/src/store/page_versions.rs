@@ -32,7 +32,7 @@ impl PageVersions {
     }
 
     /// A segment gives its space back, and its pages will begin again with version 0.
-    pub(super) fn forget(&mut self, segment: u32) {
+    pub(super) fn forget_segment(&mut self, segment: u32) {
         self.0.retain(|((of, _), _)| *of != segment);
     }
 
@@ -74,7 +74,7 @@ impl PageVersions {
         for (key @ (segment, number), version) in self.0.into_iter().filter(|(key, _)| needed.contains(key)) {
             let offset = u64::from(number) * PAGE_PAIR_BYTES;
             // Ignore a damaged page here: it affects only its own blocks, and reads will detect it.
-            let pair = reader.bytes(FileRef::Extents(segment), offset, PAGE_PAIR_BYTES as u32).ok();
+            let pair = reader.read_bytes(FileRef::Extents(segment), offset, PAGE_PAIR_BYTES as u32).ok();
             if pair
                 .and_then(|pair| Page::version_of_intact(&pair, number))
                 .is_some_and(|found| found < version)

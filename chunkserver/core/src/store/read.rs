@@ -52,8 +52,8 @@ pub enum Part {
 pub struct ReadJob {
     /// The parts of the range, by offset.
     pub parts: Vec<Part>,
-    pub pending: usize,
-    pub failed: Option<Code>,
+    pub pending_ops: usize,
+    pub error: Option<Code>,
 }
 
 /// Splits a range into these extents and the gaps between them.
@@ -75,13 +75,13 @@ pub fn parts_of(extents: Vec<Extent>, from: u32, to: u32) -> Vec<Part> {
 
 /// Number of blocks to read for an extent, from the first block of its run on.
 pub fn blocks_of(extent: &Extent) -> u32 {
-    (extent.skip + extent.len).div_ceil(BLOCK)
+    (extent.run_offset + extent.len).div_ceil(BLOCK)
 }
 
 impl ReadJob {
     /// All parts have been read: verifies them. `crc` returns the checksum of a block.
     pub fn finish(self, mut crc: impl FnMut(u32, u32) -> u32) -> ReadResult {
-        if let Some(code) = self.failed {
+        if let Some(code) = self.error {
             return Err(code);
         }
         let mut read = PieceCoalescer::default();
@@ -109,13 +109,13 @@ impl ReadJob {
 struct PieceCoalescer {
     pieces: Vec<Piece>,
     data: Vec<Bytes>,
-    small: Vec<(Piece, Bytes)>,
+    small_pieces: Vec<(Piece, Bytes)>,
 }
 
 impl PieceCoalescer {
     fn add(&mut self, piece: Piece, bytes: Bytes) {
         if bytes.len() < BLOCK_BYTES {
-            return self.small.push((piece, bytes));
+            return self.small_pieces.push((piece, bytes));
         }
         self.flush();
         self.pieces.push(piece);
@@ -123,7 +123,7 @@ impl PieceCoalescer {
     }
 
     fn flush(&mut self) {
-        let small = std::mem::take(&mut self.small);
+        let small = std::mem::take(&mut self.small_pieces);
         if small.len() < 2 {
             let (pieces, data): (Vec<_>, Vec<_>) = small.into_iter().unzip();
             self.pieces.extend(pieces);
@@ -147,7 +147,7 @@ fn run_of(
         Location::Disk { segment, block } => {
             let data = on_disk.expect("every part was read");
             let blocks = blocks_of(extent);
-            let whole = data.slice(..data.len().min(extent.run as usize).min((blocks * BLOCK) as usize));
+            let whole = data.slice(..data.len().min(extent.run_len as usize).min((blocks * BLOCK) as usize));
             (whole, (0..blocks).map(|i| crc(*segment, block + i)).collect())
         }
     }
@@ -155,7 +155,7 @@ fn run_of(
 
 /// Verifies the checksum blocks that an extent touches, and extracts its bytes from the run.
 fn verify_and_slice(extent: &Extent, run: Bytes, crcs: &[u32]) -> Result<(Piece, Bytes), Code> {
-    let (from, to) = (extent.skip as usize, (extent.skip + extent.len) as usize);
+    let (from, to) = (extent.run_offset as usize, (extent.run_offset + extent.len) as usize);
     let (first, last) = (from / BLOCK_BYTES, to.div_ceil(BLOCK_BYTES));
     if run.len() < to || crcs.len() < last {
         return Err(Code::Corrupt);

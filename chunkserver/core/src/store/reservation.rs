@@ -22,7 +22,7 @@ impl Reservation {
                 self.0 = store.allocate_contiguous(bytes_left.min(WRITE_BYTES_MAX as u32));
             }
         }
-        let Some(run) = self.0 else { return store.take(bytes, SpaceClass::Normal) };
+        let Some(run) = self.0 else { return store.allocate(bytes, SpaceClass::Normal) };
         let rest = Blocks { block: run.block + count, count: run.count - count, ..run };
         self.0 = (rest.count > 0).then_some(rest);
         Ok(Blocks { count, ..run })

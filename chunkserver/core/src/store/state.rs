@@ -3,7 +3,7 @@
 
 use crate::store::alloc::Blocks;
 use crate::store::format::{CheckpointEntry, ChunkDump, RecordPlace, Run};
-use crate::store::index::{Extents, Freed};
+use crate::store::index::{Extents, FreedBlocks};
 use bytes::Bytes;
 use common::Serial;
 use common::wire::chunk_chunk::{Answers, LogPoint, Peer, WriteOp};
@@ -13,7 +13,7 @@ use common::wire::{ChunkConfig, Piece};
 use std::collections::VecDeque;
 
 /// Approximate size of the extents in one entry of a checkpoint, in bytes.
-const DUMP_BYTES: usize = 256 * 1024;
+const DUMP_ENTRY_BYTES: usize = 256 * 1024;
 
 /// A write that is in the log, but not known to be committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct ChunkState {
     pub removed: bool,
     /// Length of the committed data in bytes.
     pub length: u32,
-    pub last: LogPoint,
+    pub last_committed: LogPoint,
     /// Where the committed data is.
     pub extents: Extents,
     /// Cached replies to committed writes, by client (`answers.rs`).
@@ -48,7 +48,7 @@ impl ChunkState {
             config,
             removed: false,
             length: 0,
-            last: LogPoint::default(),
+            last_committed: LogPoint::default(),
             extents: Extents::default(),
             answers: vec![],
             tail: VecDeque::new(),
@@ -60,7 +60,7 @@ impl ChunkState {
     pub(crate) fn fork(&self, config: ChunkConfig) -> ChunkState {
         ChunkState {
             length: self.length,
-            last: self.last,
+            last_committed: self.last_committed,
             extents: self.extents.clone(),
             ..ChunkState::new(config)
         }
@@ -68,12 +68,12 @@ impl ChunkState {
 
     /// All records up to this one are known to be committed.
     pub fn committed(&self) -> Serial {
-        self.last.1
+        self.last_committed.1
     }
 
     /// The last record, committed or not.
     pub fn last_point(&self) -> LogPoint {
-        self.tail.back().map_or(self.last, |r| (r.op.origin, r.op.serial))
+        self.tail.back().map_or(self.last_committed, |r| (r.op.origin, r.op.serial))
     }
 
     /// The length of the chunk in bytes once all its records are committed.
@@ -83,7 +83,7 @@ impl ChunkState {
     }
 
     /// The length of the committed data that this store still has. Writes are never empty, so this equals `length` unless the chunk was trimmed (`upkeep/trim.rs`).
-    pub fn kept_length(&self) -> u32 {
+    pub fn stored_length(&self) -> u32 {
         self.length.min(self.extents.end())
     }
 
@@ -94,15 +94,15 @@ impl ChunkState {
     }
 
     /// This copy, as it is reported to masters that are being recovered.
-    pub fn reported(&self) -> ReportedChunk {
+    pub fn to_report(&self) -> ReportedChunk {
         // The fork of a trimmed chunk may not know its length yet.
-        let (length, is_trimmed) = (self.kept_length().into(), self.kept_length() < self.length);
+        let (length, is_trimmed) = (self.stored_length().into(), self.stored_length() < self.length);
         let sealed = self.config.sealed.map(|sealed| if is_trimmed { sealed.min(length) } else { sealed });
         ReportedChunk { config: ChunkConfig { sealed, ..self.config.clone() }, removed: self.removed, length }
     }
 
-    /// Like `reported`, for a strip. `None` for a replica.
-    pub fn reported_strip(&self) -> Option<ReportedStrip> {
+    /// Like `to_report`, for a strip. `None` for a replica.
+    pub fn to_strip_report(&self) -> Option<ReportedStrip> {
         let (Label { code, length, epoch: label, .. }, config) = (self.label.as_deref()?, &self.config);
         let (strip, built) = (config.handle, config.epoch);
         Some(ReportedStrip { strip, built, code: *code, label: *label, length: *length })
@@ -116,12 +116,12 @@ impl ChunkState {
 
     /// Messages with the uncommitted records from `first` on, and their data. `create` is the configuration
     /// for a store that may not have the chunk yet.
-    pub(crate) fn applies(
+    pub(crate) fn apply_messages(
         &self,
         first: Serial,
         create: Option<&ChunkConfig>,
     ) -> impl Iterator<Item = (Peer, Vec<Bytes>)> {
-        let before = std::iter::once(self.last.0).chain(self.tail.iter().map(|r| r.op.origin));
+        let before = std::iter::once(self.last_committed.0).chain(self.tail.iter().map(|r| r.op.origin));
         let records = self.tail.iter().zip(before).filter(move |(r, _)| r.op.serial >= first);
         records.map(move |(TailRecord { op, place }, after)| {
             let (inline, data) = match place {
@@ -145,15 +145,15 @@ impl ChunkState {
 
     /// Commits the records up to `serial`. Returns the blocks that no extent needs any more, and those that
     /// two extents now share. The former may be reused only when the new commit point is durable.
-    pub fn commit(&mut self, serial: Serial) -> Freed {
-        let mut freed = Freed::default();
+    pub fn commit(&mut self, serial: Serial) -> FreedBlocks {
+        let mut freed = FreedBlocks::default();
         while self.tail.front().is_some_and(|r| r.op.serial <= serial) {
             let TailRecord { op, place } = self.tail.pop_front().expect("it is not empty");
             let more = self.extents.put(op.offset as u32, &place, (op.origin, op.serial));
             freed.free.extend(more.free);
             freed.shared.extend(more.shared);
             self.length = self.length.max((op.offset + op.len as u64) as u32);
-            self.last = (op.origin, op.serial);
+            self.last_committed = (op.origin, op.serial);
             self.cache_reply(&op);
         }
         if self.tail.is_empty() {
@@ -185,7 +185,7 @@ impl ChunkState {
             config: self.config.clone(),
             removed: self.removed,
             length: self.length,
-            last: self.last,
+            last_committed: self.last_committed,
             answers: self.answers.clone(),
         })];
         entries.extend(self.label.as_deref().cloned().map(CheckpointEntry::Label));
@@ -194,7 +194,7 @@ impl ChunkState {
         for extent in self.extents.iter().map(|e| e.dump()) {
             bytes += 64 + extent.place.as_ref().map_or_else(|(data, _)| data.len(), |_| 0);
             part.push(extent);
-            if bytes > DUMP_BYTES {
+            if bytes > DUMP_ENTRY_BYTES {
                 entries.push(CheckpointEntry::Extents(std::mem::take(&mut part)));
                 bytes = 0;
             }
@@ -230,7 +230,7 @@ impl ChunkState {
         let mut state = ChunkState {
             removed: dump.removed,
             length: dump.length,
-            last: dump.last,
+            last_committed: dump.last_committed,
             ..ChunkState::new(dump.config)
         };
         state.set_answers(dump.answers);

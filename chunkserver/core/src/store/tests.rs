@@ -14,12 +14,12 @@ fn store(segments_max: u32) -> Store {
 /// Lets the file system allocate the requested segments, or refuse them.
 fn settle(store: &mut Store, now: Time, has_space: bool) {
     let mut out = vec![];
-    store.settle(now, &mut out);
+    store.start_due_ops(now, &mut out);
     for output in out {
         let Output::Disk(DiskOp { token, kind, .. }) = output else { panic!("{output:?}") };
         assert!(matches!(kind, DiskKind::Allocate { .. }), "{kind:?}");
         let result = if has_space { Ok(Bytes::new()) } else { Err("no room".into()) };
-        store.done(now, DiskDone { token, result }, &mut vec![]);
+        store.on_disk_done(now, DiskDone { token, result }, &mut vec![]);
     }
 }
 
@@ -30,19 +30,19 @@ fn long_writes_can_use_all_segments() {
     let mut store = store(200);
     let refused = loop {
         settle(&mut store, Time(0), true);
-        match store.take(WRITE_BYTES_MAX as u32, SpaceClass::Normal) {
+        match store.allocate(WRITE_BYTES_MAX as u32, SpaceClass::Normal) {
             Ok(_) => {}
             Err(code) => break code,
         }
     };
     assert_eq!((refused, store.alloc.segments()), (Code::DiskFull, 200));
-    assert!(store.take(BLOCK_BYTES as u32, SpaceClass::Normal).is_ok(), "a short one still fits");
+    assert!(store.allocate(BLOCK_BYTES as u32, SpaceClass::Normal).is_ok(), "a short one still fits");
 }
 
 #[test]
 fn a_full_disk_is_tried_again_later() {
     let mut store = store(2);
-    let take = |store: &mut Store| store.take(WRITE_BYTES_MAX as u32, SpaceClass::Normal);
+    let take = |store: &mut Store| store.allocate(WRITE_BYTES_MAX as u32, SpaceClass::Normal);
     settle(&mut store, Time(0), false);
     assert_eq!(take(&mut store), Err(Code::DiskFull));
     settle(&mut store, Time(0) + ALLOCATE_RETRY, false);
@@ -62,7 +62,7 @@ fn deleted_data_makes_space_on_a_full_disk() {
     let mut held = vec![];
     loop {
         settle(&mut store, Time(0), false);
-        match store.take(WRITE_BYTES_MAX as u32, SpaceClass::Normal) {
+        match store.allocate(WRITE_BYTES_MAX as u32, SpaceClass::Normal) {
             Ok(blocks) => held.push(blocks),
             Err(code) => break assert_eq!(code, Code::DiskFull),
         }
@@ -80,7 +80,7 @@ fn short_writes_reuse_the_blocks_that_they_free() {
     let mut store = store(200);
     let take = |store: &mut Store, bytes: usize| {
         settle(store, Time(0), true);
-        store.take(bytes as u32, SpaceClass::Normal).expect("the disk is not full")
+        store.allocate(bytes as u32, SpaceClass::Normal).expect("the disk is not full")
     };
     // 128 MiB, of which a random block is overwritten each time.
     let mut held: Vec<Blocks> = (0..32_768).map(|_| take(&mut store, BLOCK_BYTES)).collect();

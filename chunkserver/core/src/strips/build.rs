@@ -6,7 +6,7 @@
 //! redundancy back and can be written to. A strip is never built like that, since only its whole checksum proves it right.
 
 use super::gather::{GatherFor, Gathered, Sources, StripRange};
-use super::{JobContext, POLL_MS};
+use super::{JOB_POLL_MS, JobContext};
 use crate::context::{Context, ReadFor, Task, Timer};
 use crate::replica::Chunk;
 use crate::store::alloc::Blocks;
@@ -60,14 +60,14 @@ pub(super) struct Build {
     label: Option<Label>,
     step: Step,
     /// Number of bytes read back so far, and the running checksum of the current strip.
-    verified: u32,
+    verified_bytes: u32,
     crc: Crc64,
     /// The position of the strip that is built again on its own store, because it is damaged.
-    replaced: Option<usize>,
+    replaced_strip: Option<usize>,
     /// The source strip to avoid. A strip can be wrong although its block checksums match, so each mismatch
     /// with the label makes the build avoid another one.
-    suspected: Option<usize>,
-    mismatches: usize,
+    suspect_strip: Option<usize>,
+    crc_mismatches: usize,
     /// The offsets of the lost blocks so far.
     lost_blocks: Vec<u32>,
 }
@@ -88,11 +88,11 @@ impl Build {
             is_urgent,
             label: None,
             step: Step::AskLabel { at: cx.now, attempts: 0 },
-            verified: 0,
+            verified_bytes: 0,
             crc: Crc64::default(),
-            replaced,
-            suspected: None,
-            mismatches: 0,
+            replaced_strip: replaced,
+            suspect_strip: None,
+            crc_mismatches: 0,
             lost_blocks: vec![],
         }
     }
@@ -112,12 +112,12 @@ impl Build {
     /// The range that follows the verified bytes, and how many of its bytes are stored: a replica has no padding.
     fn next_range(&self, label: &Label) -> (StripRange, u32) {
         let (handle, strip_bytes) = (self.id().0, label.strip_bytes());
-        let position = handle.position().unwrap_or((self.verified / strip_bytes) as usize);
-        let offset = self.verified % strip_bytes;
+        let position = handle.position().unwrap_or((self.verified_bytes / strip_bytes) as usize);
+        let offset = self.verified_bytes % strip_bytes;
         let len = (strip_bytes - offset).min(PIECE_BYTES_MAX as u32);
         let range =
             StripRange { code: label.code, strip: handle.strip(position), label: label.epoch, offset, len };
-        (range, len.min(self.state.length - self.verified))
+        (range, len.min(self.state.length - self.verified_bytes))
     }
 
     /// Sends the request or report of the current step, or sets a timer for it.
@@ -125,7 +125,7 @@ impl Build {
         let (handle, epoch) = self.id();
         match self.step {
             Step::AskLabel { at, .. } | Step::Fetch(at) if env.cx.now < at => {
-                env.cx.timers.set(at, Timer::Job(handle.chunk()))
+                env.cx.timers.set(at, Timer::JobStep(handle.chunk()))
             }
             Step::AskLabel { attempts, .. } => {
                 let store = match &self.source {
@@ -137,7 +137,7 @@ impl Build {
                     }
                 };
                 self.step =
-                    Step::AskLabel { at: env.cx.now + Span::from_ms(POLL_MS), attempts: attempts + 1 };
+                    Step::AskLabel { at: env.cx.now + Span::from_ms(JOB_POLL_MS), attempts: attempts + 1 };
                 env.send(store, StripMessage::AskLabel { handle: handle.chunk(), label: self.label_epoch() });
                 self.advance(env);
             }
@@ -145,9 +145,9 @@ impl Build {
                 let label = self.label.as_ref().expect("the label comes first");
                 let sources = match &self.source {
                     BuildSource::Primary(primary) if *primary == env.cx.id => Sources::own_replica(label),
-                    BuildSource::Primary(primary) => Sources::Only(*primary),
+                    BuildSource::Primary(primary) => Sources::OneStore(*primary),
                     BuildSource::Strips(coded) => {
-                        let suspected = self.replaced.into_iter().chain(self.suspected).collect();
+                        let suspected = self.replaced_strip.into_iter().chain(self.suspect_strip).collect();
                         Sources::Stores { stores: coded.stores.clone(), suspected }
                     }
                 };
@@ -155,7 +155,7 @@ impl Build {
                 self.step =
                     Step::Fetching(env.gathers.begin(range, sources, GatherFor::Build, env.chunks, env.cx));
             }
-            Step::Ended(report) => env.reports.job(handle.chunk(), epoch, report, env.cx),
+            Step::Ended(report) => env.reports.report_job(handle.chunk(), epoch, report, env.cx),
             Step::Fetching(_) | Step::Writing(_) | Step::ReadingBack(_) | Step::Installing => {}
         }
     }
@@ -180,7 +180,7 @@ impl Build {
             return;
         }
         // A replica continues with the sequence numbers of the chunk, so that no old copy passes for a current one.
-        self.state.last = label.last;
+        self.state.last_committed = label.last;
         self.state.length = if position.is_some() { label.strip_bytes() } else { label.length };
         self.state.label = position.map(|_| Box::new(label.clone()));
         if !Mutant::AnswersDropped.on() {
@@ -200,7 +200,7 @@ impl Build {
         let is_left_out = is_lost && !self.id().0.is_strip() && self.lost_blocks.len() < LOST_BLOCKS_MAX;
         let read =
             if is_left_out { Ok(lost_block(len)) } else { result.map(|parts| parts.into_range(range)) };
-        let left = self.state.length - self.verified;
+        let left = self.state.length - self.verified_bytes;
         let fetched = read.and_then(|read| Ok((read, self.reservation.take(len, left, &mut env.cx.store)?)));
         let ((mut piece, mut data), blocks) = match (fetched, &self.source) {
             (Ok(fetched), _) => fetched,
@@ -209,12 +209,12 @@ impl Build {
             (Err(Code::DiskFull), _) => return self.give_up(JobFailure::NoSpace, env),
             (Err(_), _) => {
                 // Retry. If a source store stays unreachable, the masters abort the job.
-                self.step = Step::Fetch(env.cx.now + Span::from_ms(POLL_MS));
+                self.step = Step::Fetch(env.cx.now + Span::from_ms(JOB_POLL_MS));
                 return self.advance(env);
             }
         };
         if is_left_out {
-            self.lost_blocks.push(self.verified);
+            self.lost_blocks.push(self.verified_bytes);
         } else if len < range.len {
             data.truncate(len as usize);
             piece = Piece::of(&data);
@@ -236,9 +236,9 @@ impl Build {
             return false;
         }
         let run = self.runs.last().expect("it was added before the write").clone();
-        let (from, to) = (self.verified, self.verified + run.len);
+        let (from, to) = (self.verified_bytes, self.verified_bytes + run.len);
         cx.store.crcs.set(run.segment, run.block, &run.crcs);
-        self.state.extents.put(from, &RecordPlace::Runs(vec![run]), self.state.last);
+        self.state.extents.put(from, &RecordPlace::Runs(vec![run]), self.state.last_committed);
         self.read_back(from, to, cx);
         true
     }
@@ -249,7 +249,7 @@ impl Build {
         // Read under no chunk's handle, so that a mismatch does not mark the strip or replica being replaced
         // as corrupt.
         let parts = parts_of(self.state.extents.range(from, to), from, to);
-        cx.read(ChunkHandle::HOLE, parts, ReadFor::Built { handle, number });
+        cx.read(ChunkHandle::HOLE, parts, ReadFor::ReadBack { handle, number });
     }
 
     pub fn on_read_back(&mut self, number: u64, read: ReadResult, env: &mut JobContext) {
@@ -262,16 +262,16 @@ impl Build {
         let position = range.strip.position().expect("it is a strip");
         let data = match read {
             Ok((_, data)) => data,
-            Err(Code::Busy) => return self.read_back(self.verified, self.verified + len, env.cx),
-            Err(Code::Corrupt) if self.lost_blocks.last() == Some(&self.verified) => vec![],
+            Err(Code::Busy) => return self.read_back(self.verified_bytes, self.verified_bytes + len, env.cx),
+            Err(Code::Corrupt) if self.lost_blocks.last() == Some(&self.verified_bytes) => vec![],
             Err(_) => return self.restart(position, env),
         };
         data.iter().for_each(|part| self.crc.add(part));
-        self.verified += len;
-        let (is_all, in_strip) = (self.verified == self.state.length, range.offset + len);
+        self.verified_bytes += len;
+        let (is_all, in_strip) = (self.verified_bytes == self.state.length, range.offset + len);
         if is_all || in_strip == label.strip_bytes() {
             self.crc.add(&vec![0; (label.strip_bytes() - in_strip) as usize]);
-            let is_whole = self.lost_blocks.last().is_none_or(|at| *at < self.verified - in_strip);
+            let is_whole = self.lost_blocks.last().is_none_or(|at| *at < self.verified_bytes - in_strip);
             if std::mem::take(&mut self.crc).value() != label.crcs[position] && is_whole {
                 return self.restart(position, env);
             }
@@ -284,10 +284,10 @@ impl Build {
     fn restart(&mut self, position: usize, env: &mut JobContext) {
         let strips = self.label.as_ref().expect("the label comes first").code.strips();
         self.free_blocks(env.cx);
-        (self.state.extents, self.verified, self.crc, self.lost_blocks) = Default::default();
-        self.suspected = Some((position + self.mismatches) % strips);
-        self.mismatches += 1;
-        if self.mismatches <= strips && matches!(self.source, BuildSource::Strips(_)) {
+        (self.state.extents, self.verified_bytes, self.crc, self.lost_blocks) = Default::default();
+        self.suspect_strip = Some((position + self.crc_mismatches) % strips);
+        self.crc_mismatches += 1;
+        if self.crc_mismatches <= strips && matches!(self.source, BuildSource::Strips(_)) {
             return self.fetch(0, env);
         }
         self.give_up(JobFailure::BadData, env);
@@ -328,7 +328,7 @@ impl Build {
         if !self.lost_blocks.is_empty() {
             // Report the lost blocks at once, as all new replicas do. The masters would remove a replica that
             // seems to be the only corrupt one.
-            cx.defer(Task::Corrupt(handle));
+            cx.defer(Task::ReportCorrupt(handle));
         }
         self.step = Step::Installing;
     }

@@ -10,7 +10,7 @@
 
 use super::codec;
 use super::gather::{GatherFor, Gathered, Sources, StripRange};
-use super::{JobContext, POLL_MS};
+use super::{JOB_POLL_MS, JobContext};
 use crate::context::{Context, Timer};
 use crate::store::index::Extent;
 use crate::store::state::ChunkState;
@@ -26,7 +26,7 @@ use common::{ChunkHandle, Epoch, ErasureCode, Mutant, Span, StoreId, Time};
 pub(super) struct PrimaryJob {
     pub witness: StoreId,
     /// Whether all strips have been reported to the masters as built.
-    pub are_built: bool,
+    pub are_strips_built: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ enum Phase {
 #[derive(Clone, Copy, Debug)]
 enum RowRead {
     /// The copy throttle allows the read at this time.
-    At(Time),
+    DueAt(Time),
     /// The gather with this number is reading the row.
     Reading(u64),
 }
@@ -111,8 +111,8 @@ impl Conversion {
                 self.advance(env);
             }
             Phase::Computing { label, offset, row, .. } => match *row {
-                RowRead::At(at) if cx.now < at => cx.timers.set(at, Timer::Job(self.handle)),
-                RowRead::At(_) => {
+                RowRead::DueAt(at) if cx.now < at => cx.timers.set(at, Timer::JobStep(self.handle)),
+                RowRead::DueAt(_) => {
                     let (code, strip_bytes, offset) = (self.code, label.strip_bytes(), *offset);
                     let len = (strip_bytes - offset).min(PIECE_BYTES_MAX as u32);
                     // Request a parity strip, which makes the gather read all data of the row.
@@ -135,24 +135,28 @@ impl Conversion {
                     witness,
                     Peer::Strips(StripMessage::AskLabel { handle: self.handle, label: self.epoch }),
                 );
-                cx.timer_in(POLL_MS, Timer::Job(self.handle));
+                cx.timer_in(JOB_POLL_MS, Timer::JobStep(self.handle));
             }
-            Phase::Ready(label) if self.primary_job.is_some_and(|primary_job| primary_job.are_built) => {
+            Phase::Ready(label)
+                if self.primary_job.is_some_and(|primary_job| primary_job.are_strips_built) =>
+            {
                 if !replica.request_switch(label, cx) {
                     self.wait(env);
                 }
             }
             Phase::Ready(_) => {}
-            Phase::Failed(why) => env.reports.job(self.handle, self.epoch, JobReport::GaveUp(*why), cx),
+            Phase::Failed(why) => {
+                env.reports.report_job(self.handle, self.epoch, JobReport::GaveUp(*why), cx)
+            }
         }
     }
 
-    /// Polls again after `POLL_MS`. A primary first starts its takeover, if needed.
+    /// Polls again after `JOB_POLL_MS`. A primary first starts its takeover, if needed.
     fn wait(&self, env: &mut JobContext) {
         if self.primary_job.is_some() {
             super::take_over(self.handle, self.epoch, env);
         }
-        env.cx.timer_in(POLL_MS, Timer::Job(self.handle));
+        env.cx.timer_in(JOB_POLL_MS, Timer::JobStep(self.handle));
     }
 
     /// The first phase for a replica whose records are all committed.
@@ -169,12 +173,12 @@ impl Conversion {
             _ if encoded_len(&state.answers) > PIECE_BYTES_MAX => return Phase::Failed(JobFailure::Written),
             _ => {}
         }
-        let label = Label { code, length, epoch: self.epoch, last: state.last, crcs: vec![] };
+        let label = Label { code, length, epoch: self.epoch, last: state.last_committed, crcs: vec![] };
         Phase::Computing {
             label,
             crcs: vec![Crc64::default(); code.strips()],
             offset: 0,
-            row: RowRead::At(cx.now),
+            row: RowRead::DueAt(cx.now),
         }
     }
 
@@ -189,7 +193,7 @@ impl Conversion {
                 self.phase = Phase::Failed(JobFailure::Damaged)
             } else {
                 // Retry, since the disk may only be slow.
-                *row = RowRead::At(env.cx.now + Span::from_ms(POLL_MS))
+                *row = RowRead::DueAt(env.cx.now + Span::from_ms(JOB_POLL_MS))
             }
             return self.advance(env);
         };
@@ -201,7 +205,7 @@ impl Conversion {
             self.phase = Phase::Failed(JobFailure::BadData);
         } else if *offset < label.strip_bytes() {
             let bytes = u64::from(range.len) * self.code.data() as u64;
-            *row = RowRead::At(env.cx.copy_throttle.reserve(env.cx.now, bytes));
+            *row = RowRead::DueAt(env.cx.copy_throttle.reserve(env.cx.now, bytes));
         } else {
             let label = Label { crcs: crcs.iter().map(Crc64::value).collect(), ..label.clone() };
             self.phase =

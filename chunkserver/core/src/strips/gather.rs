@@ -36,7 +36,7 @@ pub(super) enum Sources {
     /// On these stores. The positions in `suspected` are read only if the others do not suffice.
     Stores { stores: Vec<StoreId>, suspected: Vec<usize> },
     /// Only from the given store, which has or computes the strip. Nothing is decoded.
-    Only(StoreId),
+    OneStore(StoreId),
     /// The data strips are parts of the first `length` bytes of this store's replica. A write or truncation invalidates this source.
     OwnReplica { strip_bytes: u32, length: u32, last: LogPoint },
 }
@@ -75,20 +75,20 @@ pub(super) struct Gathered {
     pub range: StripRange,
     pub purpose: GatherFor,
     /// Fails with `Corrupt` if damage has left too few strips, and otherwise with `Unavailable`.
-    pub result: Result<Parts, Code>,
+    pub result: Result<RowParts, Code>,
     /// Whether the range is one block that nothing can bring back: too many strips are damaged there, or lost for good.
     pub is_lost: bool,
 }
 
 /// The data of the requested strip, or of enough other strips to decode it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Parts {
+pub(super) struct RowParts {
     pub row: Row,
     /// The checksums with which the wanted range was read.
     piece: Option<Piece>,
 }
 
-impl Parts {
+impl RowParts {
     /// The wanted range, with its checksums.
     pub fn into_range(mut self, range: StripRange) -> (Piece, Bytes) {
         let position = position_of(range.strip);
@@ -110,16 +110,16 @@ fn position_of(strip: ChunkHandle) -> usize {
 struct Gather {
     /// The number that `begin` returned. Each retry with a shorter range sends a new number, so that late
     /// replies are ignored.
-    first_number: u64,
+    first_nonce: u64,
     range: StripRange,
     sources: Sources,
     purpose: GatherFor,
     /// The strip positions not requested yet, in order of preference.
-    untried: VecDeque<usize>,
+    untried_strips: VecDeque<usize>,
     /// The strip positions with a request in flight, and the deadline for each reply.
     in_flight: BTreeMap<usize, Time>,
-    parts: Parts,
-    damaged: usize,
+    parts: RowParts,
+    damaged_strips: usize,
     deadline: Time,
 }
 
@@ -127,7 +127,7 @@ impl Gather {
     fn store_of(&self, position: usize, me: StoreId) -> StoreId {
         match &self.sources {
             Sources::Stores { stores, .. } => stores[position],
-            Sources::Only(store) => *store,
+            Sources::OneStore(store) => *store,
             Sources::OwnReplica { .. } => me,
         }
     }
@@ -146,7 +146,7 @@ impl Gather {
 
     /// Whether a shorter range may avoid damaged blocks.
     fn may_be_halved(&self) -> bool {
-        self.damaged > 0
+        self.damaged_strips > 0
             && self.range.len > BLOCK_BYTES as u32
             && matches!(self.sources, Sources::Stores { .. })
     }
@@ -156,13 +156,13 @@ impl Gather {
         let Sources::Stores { stores, .. } = &self.sources else { return false };
         let lost = stores.iter().filter(|store| cx.peers.lost.contains(store)).count();
         self.range.len == BLOCK_BYTES as u32
-            && self.damaged > 0
-            && self.damaged + lost > self.range.code.parity()
+            && self.damaged_strips > 0
+            && self.damaged_strips + lost > self.range.code.parity()
     }
 
     /// Whether the strips that have not failed can still suffice.
     fn can_still_decode(&self) -> bool {
-        let open = || self.in_flight.keys().chain(&self.untried);
+        let open = || self.in_flight.keys().chain(&self.untried_strips);
         open().any(|position| *position == position_of(self.range.strip))
             || self.parts.row.len() + open().count() >= self.range.code.data()
     }
@@ -171,10 +171,10 @@ impl Gather {
 /// The gathers of a store: in progress, and completed but not yet delivered.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Gathers {
-    open: BTreeMap<u64, Gather>,
+    pending: BTreeMap<u64, Gather>,
     ended: VecDeque<Gathered>,
     /// Stores that missed a deadline and have not replied since. Requests to them are hedged at once.
-    silent: BTreeSet<StoreId>,
+    silent_stores: BTreeSet<StoreId>,
 }
 
 impl Gathers {
@@ -187,11 +187,11 @@ impl Gathers {
         chunks: &Chunks,
         cx: &mut Context,
     ) -> u64 {
-        self.attempt(None, range, sources, purpose, chunks, cx)
+        self.begin_attempt(None, range, sources, purpose, chunks, cx)
     }
 
     /// Starts an attempt, and returns its number. For a retry, `first_number` is the number of the first attempt.
-    fn attempt(
+    fn begin_attempt(
         &mut self,
         first_number: Option<u64>,
         range: StripRange,
@@ -215,13 +215,22 @@ impl Gathers {
                 all.into()
             }
             Sources::OwnReplica { .. } if wanted >= code.data() => (0..code.data()).collect(),
-            Sources::OwnReplica { .. } | Sources::Only(_) => [wanted].into(),
+            Sources::OwnReplica { .. } | Sources::OneStore(_) => [wanted].into(),
         };
         let (in_flight, parts, damaged) = Default::default();
         let deadline = cx.now + GATHER_TIMEOUT;
-        let gather =
-            Gather { first_number, range, sources, purpose, untried, in_flight, parts, damaged, deadline };
-        self.open.insert(number, gather);
+        let gather = Gather {
+            first_nonce: first_number,
+            range,
+            sources,
+            purpose,
+            untried_strips: untried,
+            in_flight,
+            parts,
+            damaged_strips: damaged,
+            deadline,
+        };
+        self.pending.insert(number, gather);
         self.advance(number, chunks, cx);
         number
     }
@@ -231,15 +240,15 @@ impl Gathers {
     }
 
     fn is_silent(&self, store: StoreId, cx: &Context) -> bool {
-        self.silent.contains(&store) || cx.peers.unreachable.contains(&store)
+        self.silent_stores.contains(&store) || cx.peers.unreachable.contains(&store)
     }
 
     /// Requests as many more strips as are needed now, or completes the gather.
     fn advance(&mut self, number: u64, chunks: &Chunks, cx: &mut Context) {
-        let Some(mut gather) = self.open.remove(&number) else { return };
+        let Some(mut gather) = self.pending.remove(&number) else { return };
         while !gather.is_complete()
             && !gather.expects_enough(cx.now)
-            && let Some(position) = gather.untried.pop_front()
+            && let Some(position) = gather.untried_strips.pop_front()
         {
             let store = gather.store_of(position, cx.id);
             let expected = match store == cx.id {
@@ -266,16 +275,18 @@ impl Gathers {
         let is_halved = !is_complete && gather.may_be_halved() && !gather.expects_enough(cx.now);
         if !is_complete && !is_halved && gather.can_still_decode() && cx.now < gather.deadline {
             let next = gather.in_flight.values().copied().filter(|at| *at > cx.now).min();
-            cx.timers.set(next.unwrap_or(gather.deadline).min(gather.deadline), Timer::Gather(number));
-            self.open.insert(number, gather);
+            cx.timers.set(next.unwrap_or(gather.deadline).min(gather.deadline), Timer::GatherTimeout(number));
+            self.pending.insert(number, gather);
             return;
         }
-        cx.timers.cancel(Timer::Gather(number));
+        cx.timers.cancel(Timer::GatherTimeout(number));
         let is_lost = !is_complete && gather.is_lost(cx);
-        let Gather { first_number, range, sources, purpose, parts, damaged, .. } = gather;
+        let Gather {
+            first_nonce: first_number, range, sources, purpose, parts, damaged_strips: damaged, ..
+        } = gather;
         if is_halved {
             let range = StripRange { len: (range.len / 2).next_multiple_of(BLOCK_BYTES as u32), ..range };
-            self.attempt(Some(first_number), range, sources, purpose, chunks, cx);
+            self.begin_attempt(Some(first_number), range, sources, purpose, chunks, cx);
             return;
         }
         let why = if damaged > 0 { Code::Corrupt } else { Code::Unavailable };
@@ -285,10 +296,10 @@ impl Gathers {
 
     /// An answer is late, or the time of the request is over.
     pub fn on_timer(&mut self, number: u64, chunks: &Chunks, cx: &mut Context) {
-        if let Some(gather) = self.open.get(&number) {
+        if let Some(gather) = self.pending.get(&number) {
             let late = gather.in_flight.iter().filter(|(_, deadline)| **deadline <= cx.now);
             let late = late.map(|(position, _)| gather.store_of(*position, cx.id));
-            self.silent.extend(late.filter(|store| *store != cx.id));
+            self.silent_stores.extend(late.filter(|store| *store != cx.id));
         }
         self.advance(number, chunks, cx);
     }
@@ -303,12 +314,12 @@ impl Gathers {
         chunks: &Chunks,
         cx: &mut Context,
     ) {
-        self.silent.remove(&from);
+        self.silent_stores.remove(&from);
         let is_awaited =
             |g: &&mut Gather| g.in_flight.contains_key(&position) && g.store_of(position, cx.id) == from;
-        let Some(gather) = self.open.get_mut(&number).filter(is_awaited) else { return };
+        let Some(gather) = self.pending.get_mut(&number).filter(is_awaited) else { return };
         gather.in_flight.remove(&position);
-        gather.damaged += usize::from(matches!(read, Err(Code::Corrupt)));
+        gather.damaged_strips += usize::from(matches!(read, Err(Code::Corrupt)));
         if let Some((piece, data)) = read.ok().filter(|(_, data)| data.len() == gather.range.len as usize) {
             gather.parts.row.insert(position, data);
             if position == position_of(gather.range.strip) {
@@ -321,7 +332,7 @@ impl Gathers {
     /// The connection to a store has broken, so its answers will not come.
     pub fn on_connection_lost(&mut self, store: StoreId, chunks: &Chunks, cx: &mut Context) {
         let mut lost = vec![];
-        for (number, gather) in &self.open {
+        for (number, gather) in &self.pending {
             let of_store =
                 gather.in_flight.keys().filter(|position| gather.store_of(**position, cx.id) == store);
             lost.extend(of_store.map(|position| (*number, *position)));
@@ -344,8 +355,8 @@ fn read_local(number: u64, position: usize, gather: &Gather, chunks: &Chunks, cx
     let found = match gather.sources {
         Sources::OwnReplica { strip_bytes, length, last } => {
             let replica = chunks.get(strip.chunk()).filter(|replica| {
-                (replica.epoch(), replica.state.last) == (label, last)
-                    && replica.state.kept_length() >= length
+                (replica.epoch(), replica.state.last_committed) == (label, last)
+                    && replica.state.stored_length() >= length
             });
             replica.map(|replica| (&*replica.state, position as u32 * strip_bytes + offset, length))
         }

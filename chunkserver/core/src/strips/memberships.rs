@@ -67,7 +67,7 @@ impl Memberships {
     }
 
     /// Invalidates the chunk's cached configuration if it is older than `epoch`.
-    pub fn end_before(&mut self, handle: ChunkHandle, epoch: Epoch) {
+    pub fn invalidate_if_older(&mut self, handle: ChunkHandle, epoch: Epoch) {
         if self.configs.get(&handle).is_some_and(|config| config.epoch < epoch) {
             self.configs.remove(&handle);
         }

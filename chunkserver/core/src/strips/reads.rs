@@ -32,7 +32,7 @@ struct Read {
     reply_to: ReplyTo,
     config: CodedConfig,
     /// The bytes of the chunk that are still missing.
-    left: Range<u32>,
+    unread: Range<u32>,
     pieces: Vec<Piece>,
     data: Vec<Bytes>,
 }
@@ -51,13 +51,13 @@ fn answer_strip_read(reply_to: ReplyTo, Gathered { range, result, .. }: Gathered
 }
 
 #[derive(Clone, Debug)]
-enum Waiting {
+enum WaitingRead {
     Chunk(Read),
     OwnStrip(ReplyTo),
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct ClientReads(BTreeMap<u64, Waiting>);
+pub(super) struct ClientReads(BTreeMap<u64, WaitingRead>);
 
 impl ClientReads {
     pub fn begin(
@@ -73,7 +73,7 @@ impl ClientReads {
         }
         let within = |at: u64| at.min(config.coded_length.into()) as u32;
         let left = within(offset)..within(offset.saturating_add(len.into()));
-        let read = Read { reply_to, config: config.clone(), left, pieces: vec![], data: vec![] };
+        let read = Read { reply_to, config: config.clone(), unread: left, pieces: vec![], data: vec![] };
         self.advance(cx.store.next_nonce(), read, gathers, chunks, cx);
     }
 
@@ -99,13 +99,13 @@ impl ClientReads {
             return cx.reply(reply_to, refused(Code::Corrupt, handle));
         }
         let number = cx.store.next_nonce();
-        gathers.begin(range, Sources::Only(cx.id), GatherFor::Client(number), chunks, cx);
-        self.0.insert(number, Waiting::OwnStrip(reply_to));
+        gathers.begin(range, Sources::OneStore(cx.id), GatherFor::Client(number), chunks, cx);
+        self.0.insert(number, WaitingRead::OwnStrip(reply_to));
     }
 
     /// Requests the next range, or answers the client.
     fn advance(&mut self, number: u64, read: Read, gathers: &mut Gathers, chunks: &Chunks, cx: &mut Context) {
-        if read.left.is_empty() || Mutant::StripReadShort.on() && !read.data.is_empty() {
+        if read.unread.is_empty() || Mutant::StripReadShort.on() && !read.data.is_empty() {
             let Read { reply_to: ReplyTo(conn, request), pieces, data, .. } = read;
             return cx.out.push(Output::Reply {
                 conn,
@@ -116,14 +116,14 @@ impl ClientReads {
         }
         let CodedConfig { handle, code, label, coded_length, ref stores, .. } = read.config;
         let strip_bytes = code.strip_bytes(coded_length);
-        let (position, at) = (read.left.start / strip_bytes, read.left.start % strip_bytes);
+        let (position, at) = (read.unread.start / strip_bytes, read.unread.start % strip_bytes);
         let offset = at / BLOCK * BLOCK;
-        let end = (at + read.left.len() as u32).next_multiple_of(BLOCK).min(strip_bytes);
+        let end = (at + read.unread.len() as u32).next_multiple_of(BLOCK).min(strip_bytes);
         let len = (end - offset).min(PIECE_BYTES_MAX as u32);
         let range = StripRange { code, strip: handle.strip(position as usize), label, offset, len };
         let sources = Sources::Stores { stores: stores.clone(), suspected: vec![] };
         gathers.begin(range, sources, GatherFor::Client(number), chunks, cx);
-        self.0.insert(number, Waiting::Chunk(read));
+        self.0.insert(number, WaitingRead::Chunk(read));
     }
 
     pub fn on_gathered(
@@ -135,8 +135,8 @@ impl ClientReads {
         cx: &mut Context,
     ) {
         let mut read = match self.0.remove(&number).expect("a read waits for one range") {
-            Waiting::Chunk(read) => read,
-            Waiting::OwnStrip(reply_to) => return answer_strip_read(reply_to, gathered, cx),
+            WaitingRead::Chunk(read) => read,
+            WaitingRead::OwnStrip(reply_to) => return answer_strip_read(reply_to, gathered, cx),
         };
         let Gathered { range, result, .. } = gathered;
         let (piece, data) = match result {
@@ -150,9 +150,9 @@ impl ClientReads {
                 return cx.reply(read.reply_to, ClientChunkReply::Refused(Refusal::new(Code::Frozen, why)));
             }
         };
-        let skip = (read.left.start % BLOCK) as usize;
-        let wanted = data.slice(skip..data.len().min(skip + read.left.len()));
-        read.left.start += wanted.len() as u32;
+        let skip = (read.unread.start % BLOCK) as usize;
+        let wanted = data.slice(skip..data.len().min(skip + read.unread.len()));
+        read.unread.start += wanted.len() as u32;
         // Whole blocks keep their stored checksums, so that they stay protected end to end.
         read.pieces.push(if wanted.len() == data.len() { piece } else { Piece::of(&wanted) });
         read.data.push(wanted);

@@ -18,12 +18,12 @@ pub(super) struct Reports(BTreeMap<ReportKey, Time>);
 
 impl Reports {
     /// Reports the result of this store's part in the job of this epoch.
-    pub fn job(&mut self, handle: ChunkHandle, epoch: Epoch, report: JobReport, cx: &mut Context) {
+    pub fn report_job(&mut self, handle: ChunkHandle, epoch: Epoch, report: JobReport, cx: &mut Context) {
         self.send((handle, Some((epoch, report))), cx);
     }
 
     /// Reports a missing strip. The masters rebuild it like a corrupt one.
-    pub fn missing(&mut self, strip: ChunkHandle, cx: &mut Context) {
+    pub fn report_missing(&mut self, strip: ChunkHandle, cx: &mut Context) {
         self.send((strip, None), cx);
     }
 

@@ -25,7 +25,7 @@ use crate::store::state::ChunkState;
 use crate::store::{CheckpointDone, OnDurable};
 use crate::upkeep::defrag::Defrag;
 use crate::upkeep::mover::Mover;
-use crate::upkeep::write_back::{OPS_MAX, WriteBack};
+use crate::upkeep::write_back::{DISK_OPS_MAX, WriteBack};
 use common::limits::BLOCK_BYTES;
 use common::{ChunkHandle, Epoch, Mutant, Span, Time};
 use std::collections::VecDeque;
@@ -36,9 +36,9 @@ const TRIGGER_LOG_EIGHTHS: u64 = 2;
 /// If nothing was logged for this long, in milliseconds, write everything back: clients on this host cannot
 /// read the store's files directly while data is in the log. Do not start sooner, since until then new small
 /// files are read from memory.
-const QUIET_MS: u64 = 5000;
+const IDLE_CHECKPOINT_MS: u64 = 5000;
 /// Minimum number of bytes in the log for a checkpoint after a quiet period.
-const QUIET_BYTES: u64 = 1024 * 1024;
+const IDLE_LOG_BYTES_MIN: u64 = 1024 * 1024;
 /// A checkpoint that frees space writes back at full speed if less than 1/32 of the ring is in use. Otherwise
 /// the write-back is paced for the sake of clients, and can take seconds.
 const UNPACED_LOG_DIVISOR: u64 = 32;
@@ -56,15 +56,15 @@ enum CheckpointPhase {
     },
     /// Data is moved to other blocks.
     Moving,
-    Pages {
+    WritingPages {
         todo: Vec<PageKey>,
         left: usize,
     },
-    PagesSync,
-    Index {
+    SyncingPages,
+    WritingIndex {
         done: bool,
     },
-    IndexSync,
+    SyncingIndex,
 }
 
 /// The current checkpoint, and what is known of earlier ones.
@@ -74,24 +74,24 @@ pub(crate) struct Checkpoint {
     /// A checkpoint was requested. The value says whether it defragments.
     requested: Option<bool>,
     /// The log's head, and when it last moved.
-    quiet: (u64, Time),
+    last_log_change: (u64, Time),
     /// The log's head when the last checkpoint after a quiet time began.
-    last_quiet_head: u64,
+    last_idle_head: u64,
     pub write_back: WriteBack,
     /// Sequence number of the last durable checkpoint.
     sequence: u64,
-    pending: usize,
+    pending_ops: usize,
     /// The content of each of the two checkpoint files, if this process has written it.
-    written: [Option<CheckpointFile>; 2],
+    written_files: [Option<CheckpointFile>; 2],
     /// The frozen content: the log position, the entries to write before those of the next chunk, the
     /// tombstones.
-    position: u64,
+    log_position: u64,
     entries: VecDeque<Vec<u8>>,
     tombstones: VecDeque<(ChunkHandle, Epoch)>,
     horizon: Option<ChunkHandle>,
     /// The file state on which an incremental checkpoint builds (`None` for a full one), and the next block
     /// to write.
-    after: Option<CheckpointFile>,
+    base: Option<CheckpointFile>,
     next_block: u32,
 }
 
@@ -101,7 +101,7 @@ impl Checkpoint {
     }
 
     /// The file for the next checkpoint.
-    fn file(&self) -> usize {
+    fn next_file(&self) -> usize {
         ((self.sequence + 1) % 2) as usize
     }
 
@@ -112,7 +112,7 @@ impl Checkpoint {
             let is_real = |state: &Arc<ChunkState>| state.config.epoch.number() > 0;
             match state.filter(is_real) {
                 Some(state) => state.dump().iter().for_each(|entry| self.push(entry)),
-                None if self.after.is_some() => self.push(&CheckpointEntry::Gone(handle)),
+                None if self.base.is_some() => self.push(&CheckpointEntry::ChunkRemoved(handle)),
                 None => {}
             }
         }
@@ -143,8 +143,8 @@ impl Checkpoint {
 
     /// Starts a write-back, and a checkpoint with it, if that is due. Returns whether it did.
     fn begin(&mut self, mover: &mut Mover, chunks: &Chunks, cx: &mut Context) -> bool {
-        let is_quiet = self.is_quiet(&mover.defrag, cx);
-        let is_long = cx.store.log.used() > cx.store.log.capacity() / 8 * TRIGGER_LOG_EIGHTHS;
+        let is_quiet = self.is_due_when_idle(&mover.defrag, cx);
+        let is_long = cx.store.log.used_bytes() > cx.store.log.capacity() / 8 * TRIGGER_LOG_EIGHTHS;
         let compacts = !is_long
             && self.requested.is_none()
             && mover.compaction.advance(mover.holds_blocks(), chunks, cx);
@@ -168,7 +168,7 @@ impl Checkpoint {
             if self.requested.take().unwrap_or(may_defragment) {
                 mover.begin_defragmentation(chunks, cx)
             } else {
-                mover.defrag.skip(cx.now)
+                mover.defrag.postpone(cx.now)
             }
             if compacts {
                 mover.begin_compaction();
@@ -186,7 +186,7 @@ impl Checkpoint {
 
     /// Starts a checkpoint when one is due, and continues the current one.
     pub fn drive(&mut self, mover: &mut Mover, chunks: &mut Chunks, cx: &mut Context) {
-        if cx.store.failed().is_some() {
+        if cx.store.failure().is_some() {
             return;
         }
         loop {
@@ -218,60 +218,60 @@ impl Checkpoint {
                     self.write_back.set_chunks(inline);
                     self.phase = CheckpointPhase::WritingBack { with_checkpoint: true, paced };
                 }
-                CheckpointPhase::Pages { todo, left } => {
+                CheckpointPhase::WritingPages { todo, left } => {
                     if *left == 0 && Mutant::PagesUnsynced.on() {
-                        self.phase = CheckpointPhase::Index { done: false };
+                        self.phase = CheckpointPhase::WritingIndex { done: false };
                         continue;
                     }
                     if *left == 0 {
-                        self.pending = cx.store.checkpoint_sync_extents(&mut cx.out);
-                        self.phase = match self.pending {
-                            0 => CheckpointPhase::Index { done: false },
-                            _ => CheckpointPhase::PagesSync,
+                        self.pending_ops = cx.store.checkpoint_sync_extents(&mut cx.out);
+                        self.phase = match self.pending_ops {
+                            0 => CheckpointPhase::WritingIndex { done: false },
+                            _ => CheckpointPhase::SyncingPages,
                         };
                         continue;
                     }
-                    if self.pending >= OPS_MAX {
+                    if self.pending_ops >= DISK_OPS_MAX {
                         return;
                     }
                     let Some(key) = todo.pop() else { return };
-                    self.pending += 1;
-                    match cx.store.crcs.cached(key).cloned() {
+                    self.pending_ops += 1;
+                    match cx.store.crcs.cached_page(key).cloned() {
                         Some(page) => self.write_page(key, &page, cx),
                         None => cx.store.checkpoint_read_page(key, &mut cx.out),
                     }
                 }
-                CheckpointPhase::Index { done } => {
-                    if self.pending > 0 {
+                CheckpointPhase::WritingIndex { done } => {
+                    if self.pending_ops > 0 {
                         return;
                     }
                     if *done {
-                        self.phase = CheckpointPhase::IndexSync;
-                        self.pending = 1;
-                        let file = FileRef::Checkpoint(self.file() as u32);
+                        self.phase = CheckpointPhase::SyncingIndex;
+                        self.pending_ops = 1;
+                        let file = FileRef::Checkpoint(self.next_file() as u32);
                         cx.store.checkpoint_sync(file, &mut cx.out);
                         return;
                     }
                     self.write_index_block(chunks, cx);
                 }
-                CheckpointPhase::PagesSync | CheckpointPhase::IndexSync => return,
+                CheckpointPhase::SyncingPages | CheckpointPhase::SyncingIndex => return,
             }
         }
     }
 
     /// Whether clients have not written for a while, and there is enough to write back or to defragment. Data
     /// in extents can be read directly by clients on this host, takes no memory, and need not be replayed.
-    fn is_quiet(&mut self, defrag: &Defrag, cx: &Context) -> bool {
+    fn is_due_when_idle(&mut self, defrag: &Defrag, cx: &Context) -> bool {
         let head = cx.store.log.head();
-        if self.quiet.0 != head {
-            self.quiet = (head, cx.now);
+        if self.last_log_change.0 != head {
+            self.last_log_change = (head, cx.now);
         }
-        if cx.now.since(self.quiet.1) < Span::from_ms(QUIET_MS) {
+        if cx.now.since(self.last_log_change.1) < Span::from_ms(IDLE_CHECKPOINT_MS) {
             return false;
         }
-        let is_first = self.last_quiet_head != head && cx.store.log.used() > QUIET_BYTES;
+        let is_first = self.last_idle_head != head && cx.store.log.used_bytes() > IDLE_LOG_BYTES_MIN;
         if is_first {
-            self.last_quiet_head = head;
+            self.last_idle_head = head;
         }
         is_first || defrag.is_due(cx.now)
     }
@@ -279,36 +279,36 @@ impl Checkpoint {
     /// Step 2: freezes the content of the checkpoint.
     fn freeze_content(&mut self, mover: &Mover, chunks: &mut Chunks, cx: &mut Context) {
         let todo = cx.store.crcs.freeze();
-        let (queued, in_batches) = cx.store.log.records();
+        let (queued, in_batches) = cx.store.log.record_counts();
         cx.tombstones.prune(queued, in_batches, |handle| chunks.contains(handle));
-        let file = self.file();
+        let file = self.next_file();
         // Vacated blocks may be reused only when no checkpoint refers to them: the log does not record moves,
         // and recovery can fall back to any earlier checkpoint in a file. So after moves, replace the file
         // with a full checkpoint.
-        let after = self.written[file].filter(|w| !w.needs_rewrite() && !mover.holds_blocks());
+        let after = self.written_files[file].filter(|w| !w.needs_rewrite() && !mover.holds_blocks());
         chunks.freeze(file, after.is_none());
-        self.position = cx.store.log.head();
+        self.log_position = cx.store.log.head();
         self.push(&CheckpointEntry::Head {
             version: FormatVersion::V1,
-            position: self.position,
+            position: self.log_position,
             store_tag: cx.store.config().tag,
             segments: cx.store.alloc.segments(),
         });
         let (incarnation, since) = (cx.store.config().incarnation, after.map(|w| w.sequence));
-        self.push(&CheckpointEntry::Written { incarnation, since });
+        self.push(&CheckpointEntry::WrittenBy { incarnation, since });
         let corrupt = cx.lists.corrupt.iter().chain(&cx.lists.corrupt_before_restart);
         let notes = corrupt.filter_map(|&handle| Some((handle, chunks.get(handle)?.corruption_marker()?)));
         self.tombstones = cx.tombstones.all().chain(notes).collect();
         self.horizon = Some(cx.tombstones.horizon());
-        self.after = after;
+        self.base = after;
         self.next_block = after.map_or(0, |w| w.blocks());
-        self.pending = 0;
-        self.phase = CheckpointPhase::Pages { left: todo.len(), todo };
+        self.pending_ops = 0;
+        self.phase = CheckpointPhase::WritingPages { left: todo.len(), todo };
     }
 
     /// Step 3: writes a page over the older of its two copies.
     fn write_page(&mut self, key: PageKey, base: &Page, cx: &mut Context) {
-        let page = cx.store.crcs.merged(key, base);
+        let page = cx.store.crcs.merge_frozen(key, base);
         let twin = page.version % 2 * BLOCK_BYTES as u64;
         let offset = key.1 as u64 * PAGE_PAIR_BYTES + twin;
         let data = page.encode().into();
@@ -319,38 +319,39 @@ impl Checkpoint {
     pub fn on_done(&mut self, done: CheckpointDone, mover: &mut Mover, cx: &mut Context) {
         match (done, &mut self.phase) {
             (CheckpointDone::PageRead(key, Some(page)), _) => self.write_page(key, &page, cx),
-            (CheckpointDone::PageRead(key, None), CheckpointPhase::Pages { left, .. }) => {
+            (CheckpointDone::PageRead(key, None), CheckpointPhase::WritingPages { left, .. }) => {
                 // Both copies are damaged, so the checksums of old blocks are lost. Reads of these blocks fail
                 // as corrupt, and repair replaces the chunk. Replace both copies: an old one that can be read
                 // again later would count instead of the new one.
                 *left += 1;
-                self.pending += 1;
+                self.pending_ops += 1;
                 // Recovery refuses a page whose version has decreased, so choose a version above all earlier
                 // ones.
                 let version = (cx.store.config().incarnation << 32) + 2 * self.sequence;
                 self.write_page(key, &Page { version, ..Page::empty(key.1) }, cx);
-                let first = cx.store.crcs.cached(key).cloned().expect("it was just written");
+                let first = cx.store.crcs.cached_page(key).cloned().expect("it was just written");
                 self.write_page(key, &first, cx);
             }
-            (CheckpointDone::Wrote, CheckpointPhase::Pages { left, .. }) => {
+            (CheckpointDone::Wrote, CheckpointPhase::WritingPages { left, .. }) => {
                 *left -= 1;
-                self.pending -= 1;
+                self.pending_ops -= 1;
             }
-            (CheckpointDone::Wrote, _) => self.pending -= 1,
-            (CheckpointDone::Synced, CheckpointPhase::PagesSync) => {
-                self.pending -= 1;
-                if self.pending == 0 {
-                    self.phase = CheckpointPhase::Index { done: false };
+            (CheckpointDone::Wrote, _) => self.pending_ops -= 1,
+            (CheckpointDone::Synced, CheckpointPhase::SyncingPages) => {
+                self.pending_ops -= 1;
+                if self.pending_ops == 0 {
+                    self.phase = CheckpointPhase::WritingIndex { done: false };
                 }
             }
-            (CheckpointDone::Synced, CheckpointPhase::IndexSync) => {
+            (CheckpointDone::Synced, CheckpointPhase::SyncingIndex) => {
                 // Step 6: the checkpoint is durable, and recovery would use it.
-                self.pending = 0;
-                let (file, sequence) = (self.file(), self.sequence + 1);
-                let Checkpoint { after, next_block, .. } = *self;
-                self.written[file] = Some(CheckpointFile::after(after, sequence, next_block));
+                self.pending_ops = 0;
+                let (file, sequence) = (self.next_file(), self.sequence + 1);
+                let Checkpoint { base: after, next_block, .. } = *self;
+                self.written_files[file] =
+                    Some(CheckpointFile::after_checkpoint(after, sequence, next_block));
                 self.sequence = sequence;
-                cx.store.on_checkpoint_durable(self.position);
+                cx.store.on_checkpoint_durable(self.log_position);
                 let frees_trimmed = mover.trims.on_checkpoint_durable();
                 let frees_victims = mover.compaction.has_pinned_blocks();
                 let free = mover.on_checkpoint_durable(cx.now);
@@ -388,13 +389,13 @@ impl Checkpoint {
         }
         let index = self.next_block;
         self.next_block += 1;
-        self.pending = 1;
-        self.phase = CheckpointPhase::Index { done: last };
+        self.pending_ops = 1;
+        self.phase = CheckpointPhase::WritingIndex { done: last };
         let mut block = checkpoint_block(self.sequence + 1, index, last, &entries);
         if last {
             cx.store.crcs.versions.add_to(&mut block, bytes);
         }
-        let file = FileRef::Checkpoint(self.file() as u32);
+        let file = FileRef::Checkpoint(self.next_file() as u32);
         let offset = index as u64 * CHECKPOINT_BLOCK_BYTES as u64;
         cx.store.checkpoint_write(file, offset, block.into(), &mut cx.out);
     }
@@ -402,7 +403,7 @@ impl Checkpoint {
 
 /// Whether these chunks may have much data to write back.
 fn has_large_backlog(inline: &VecDeque<ChunkHandle>, cx: &Context) -> bool {
-    !inline.is_empty() && cx.store.log.used() > cx.store.log.capacity() / UNPACED_LOG_DIVISOR
+    !inline.is_empty() && cx.store.log.used_bytes() > cx.store.log.capacity() / UNPACED_LOG_DIVISOR
 }
 
 /// The chunks with data that must be written back. Only chunks that have changed can have such data, or

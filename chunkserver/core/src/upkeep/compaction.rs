@@ -20,7 +20,7 @@ use crate::store::alloc::Blocks;
 use crate::upkeep::mover::RETRY_PAUSE;
 use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
 use common::{Span, Time};
-use holders::Holders;
+use holders::VictimRuns;
 use std::collections::{BTreeSet, VecDeque};
 use survey::{Goal, Plan, Survey};
 
@@ -37,7 +37,7 @@ const BUSY_BYTES_PER_S: u64 = 1 << 20;
 const SAMPLE_INTERVAL: Span = Span::from_ms(1000);
 /// A round is postponed while used space shrinks by more than 1/32 of the stranded bytes between two samples,
 /// since it would move data that is about to be deleted. It waits at most `DELETION_WAIT_MAX`.
-const DELETED_DIVISOR: u64 = 32;
+const DELETED_SHARE_DIVISOR: u64 = 32;
 const DELETION_WAIT_MAX: Span = Span::from_ms(20_000);
 /// Pause between two steps of a survey or scan.
 const STEP_PAUSE: Span = Span::from_ms(1);
@@ -51,7 +51,7 @@ const BATCH_BLOCKS_MAX: u32 = (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
 struct UsageSample {
     at: Time,
     /// Since when compaction has had something to gain.
-    since: Time,
+    worthwhile_since: Time,
     used_bytes: u64,
     written_bytes: u64,
 }
@@ -65,7 +65,7 @@ struct FailedRound {
 
 impl FailedRound {
     /// Whether a round for this goal would only fail again: little time has passed, and little has changed.
-    fn would_repeat(&self, goal: Goal, now: Time) -> bool {
+    fn would_fail_again(&self, goal: Goal, now: Time) -> bool {
         let is_same = match (self.goal, goal) {
             (Goal::JoinHoles { stranded: before, .. }, Goal::JoinHoles { stranded, .. }) => {
                 before.abs_diff(stranded) < (before / 8).max(WRITE_BYTES_MAX as u64)
@@ -82,9 +82,9 @@ struct Round {
     goal: Goal,
     /// Where the data goes, in this order. Other writes may have allocated some of these blocks since the survey.
     destinations: VecDeque<Blocks>,
-    holders: Holders,
-    live: u64,
-    moved: u64,
+    victim_runs: VictimRuns,
+    live_blocks: u64,
+    moved_blocks: u64,
 }
 
 impl Round {
@@ -103,10 +103,11 @@ impl Round {
         let free = self.next_target(cx)?;
         // Do not move these chunks: the log has, or will get, a record with all their extents, whose replay
         // would restore the old locations.
-        let pinned: BTreeSet<_> = cx.store.installing().chain(cx.lists.copy_bases.iter().copied()).collect();
+        let pinned: BTreeSet<_> =
+            cx.store.pending_installs().chain(cx.lists.copy_bases.iter().copied()).collect();
         let (mut runs, mut count) = (vec![], 0);
         while count < free.count
-            && let Some(run) = self.holders.next_run(free.count - count, &pinned, chunks, &cx.store.alloc)
+            && let Some(run) = self.victim_runs.next_run(free.count - count, &pinned, chunks, &cx.store.alloc)
         {
             count += run.bytes().div_ceil(BLOCK_BYTES as u32);
             runs.push(run);
@@ -129,9 +130,9 @@ enum Phase {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Compaction {
     phase: Phase,
-    next: Time,
+    next_step_at: Time,
     /// The latest sample. `None` while there is nothing to gain.
-    sample: Option<UsageSample>,
+    last_usage: Option<UsageSample>,
     /// The last unsuccessful round for each kind of goal.
     failed_rounds: Vec<FailedRound>,
     /// Bytes that the current checkpoint has vacated, and bytes that the previous checkpoint vacated.
@@ -145,8 +146,8 @@ impl Compaction {
     /// Begins a round whatever it gains, unless one is in progress.
     pub fn force(&mut self, cx: &Context) {
         if !self.is_running() {
-            self.phase = Phase::Surveying(Box::new(Survey::new(Goal::Any, &cx.store)));
-            self.next = cx.now;
+            self.phase = Phase::Surveying(Box::new(Survey::new(Goal::AnyWindow, &cx.store)));
+            self.next_step_at = cx.now;
         }
     }
 
@@ -172,7 +173,7 @@ impl Compaction {
     pub(super) fn on_checkpoint_durable(&mut self, now: Time) {
         self.pinned_bytes = std::mem::take(&mut self.vacated_bytes);
         if std::mem::take(&mut self.is_interrupted) {
-            self.next = now + SAMPLE_INTERVAL;
+            self.next_step_at = now + SAMPLE_INTERVAL;
         }
     }
 
@@ -183,7 +184,7 @@ impl Compaction {
     /// Takes the next step between two checkpoints, and returns whether another checkpoint is needed.
     /// `holds_blocks` says whether vacated blocks still wait for one.
     pub(super) fn advance(&mut self, holds_blocks: bool, chunks: &Chunks, cx: &mut Context) -> bool {
-        if cx.now >= self.next {
+        if cx.now >= self.next_step_at {
             self.phase = match std::mem::take(&mut self.phase) {
                 Phase::Idle => {
                     let survey = self.choose_goal(cx).map(|goal| Box::new(Survey::new(goal, &cx.store)));
@@ -191,8 +192,8 @@ impl Compaction {
                 }
                 Phase::Surveying(survey) => self.survey(survey, cx),
                 Phase::Scanning(mut round) => {
-                    self.next = cx.now + STEP_PAUSE;
-                    if round.holders.scan(chunks, &cx.store.alloc) {
+                    self.next_step_at = cx.now + STEP_PAUSE;
+                    if round.victim_runs.scan(chunks, &cx.store.alloc) {
                         Phase::Moving(round)
                     } else {
                         Phase::Scanning(round)
@@ -200,7 +201,7 @@ impl Compaction {
                 }
                 Phase::Freeing if !holds_blocks => {
                     cx.store.alloc.set_victims(BTreeSet::new());
-                    self.next = cx.now + ROUND_PAUSE;
+                    self.next_step_at = cx.now + ROUND_PAUSE;
                     Phase::Idle
                 }
                 phase @ (Phase::Moving(_) | Phase::Freeing) => {
@@ -209,8 +210,8 @@ impl Compaction {
                 }
             };
         }
-        if self.next > cx.now {
-            cx.timers.set(self.next, Timer::Move);
+        if self.next_step_at > cx.now {
+            cx.timers.set(self.next_step_at, Timer::MoverStep);
         }
         false
     }
@@ -226,16 +227,21 @@ impl Compaction {
         let surplus = store.surplus_segments(now);
         let empty_segments = (surplus > 0).then_some(Goal::EmptySegments(surplus));
         if join_holes(STRANDED_DIVISOR).or(empty_segments).is_none() {
-            self.sample = None;
+            self.last_usage = None;
             return None;
         }
         let (used_bytes, written_bytes) = (store.used_bytes(), cx.counters.written_bytes);
-        let since = self.sample.map_or(now, |sample| sample.since);
-        let before = self.sample.replace(UsageSample { at: now, since, used_bytes, written_bytes });
-        self.next = now + SAMPLE_INTERVAL;
+        let since = self.last_usage.map_or(now, |sample| sample.worthwhile_since);
+        let before = self.last_usage.replace(UsageSample {
+            at: now,
+            worthwhile_since: since,
+            used_bytes,
+            written_bytes,
+        });
+        self.next_step_at = now + SAMPLE_INTERVAL;
         let before = before?;
         let deleted = before.used_bytes.saturating_sub(used_bytes);
-        if deleted > stranded / DELETED_DIVISOR && now.since(since) < DELETION_WAIT_MAX {
+        if deleted > stranded / DELETED_SHARE_DIVISOR && now.since(since) < DELETION_WAIT_MAX {
             return None;
         }
         let elapsed_ms = now.since(before.at).0 / Span::from_ms(1).0;
@@ -244,25 +250,32 @@ impl Compaction {
         } else {
             [join_holes(STRANDED_DIVISOR), empty_segments]
         };
-        let is_promising = |goal: &Goal| !self.failed_rounds.iter().any(|last| last.would_repeat(*goal, now));
+        let is_promising =
+            |goal: &Goal| !self.failed_rounds.iter().any(|last| last.would_fail_again(*goal, now));
         let goal = goals.into_iter().flatten().find(is_promising)?;
-        self.next = now + STEP_PAUSE;
+        self.next_step_at = now + STEP_PAUSE;
         Some(goal)
     }
 
     fn survey(&mut self, mut survey: Box<Survey>, cx: &mut Context) -> Phase {
-        self.next = cx.now + STEP_PAUSE;
+        self.next_step_at = cx.now + STEP_PAUSE;
         if !survey.advance(&cx.store.alloc) {
             return Phase::Surveying(survey);
         }
         let goal = survey.goal();
-        let Some(Plan { victims, destinations, live }) = survey.plan() else {
+        let Some(Plan { victims, destinations, live_blocks: live }) = survey.plan() else {
             self.record_failed_round(goal, cx.now);
-            self.next = cx.now + SAMPLE_INTERVAL;
+            self.next_step_at = cx.now + SAMPLE_INTERVAL;
             return Phase::Idle;
         };
         cx.store.alloc.set_victims(victims);
-        Phase::Scanning(Round { goal, destinations, holders: Holders::default(), live, moved: 0 })
+        Phase::Scanning(Round {
+            goal,
+            destinations,
+            victim_runs: VictimRuns::default(),
+            live_blocks: live,
+            moved_blocks: 0,
+        })
     }
 
     fn record_failed_round(&mut self, goal: Goal, at: Time) {
@@ -275,7 +288,7 @@ impl Compaction {
         let Phase::Moving(round) = &mut self.phase else { return None };
         let runs = round.next_runs(chunks, cx);
         if runs.is_none() {
-            let Round { goal, live, moved, .. } = *round;
+            let Round { goal, live_blocks: live, moved_blocks: moved, .. } = *round;
             if moved * 2 < live {
                 self.record_failed_round(goal, cx.now);
             }
@@ -290,7 +303,7 @@ impl Compaction {
         cx.counters.compacted_bytes += bytes;
         self.vacated_bytes += bytes;
         if let Phase::Moving(round) = &mut self.phase {
-            round.moved += u64::from(blocks);
+            round.moved_blocks += u64::from(blocks);
         }
     }
 }

@@ -18,26 +18,26 @@ use common::{ChunkHandle, Span, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Minimum number of adjacent extents that are worth moving together.
-const EXTENTS_MIN: usize = 8;
+const MERGED_EXTENTS_MIN: usize = 8;
 /// Examine only chunks whose extents are shorter than this on average, in bytes.
-const MEAN_BYTES: u64 = (PIECE_BYTES_MAX / EXTENTS_MIN) as u64;
+const MEAN_EXTENT_BYTES_MAX: u64 = (PIECE_BYTES_MAX / MERGED_EXTENTS_MIN) as u64;
 /// Extents of at least this many bytes stay where they are.
-const LONG_BYTES: u32 = (PIECE_BYTES_MAX / 2) as u32;
+const LONG_EXTENT_BYTES: u32 = (PIECE_BYTES_MAX / 2) as u32;
 /// The write load counts as light if checkpoints are at least this many milliseconds apart. Under a heavier
 /// load, data would be fragmented again as fast as it is moved.
-const LIGHT_LOAD_MS: u64 = 20_000;
+const LIGHT_LOAD_INTERVAL_MS: u64 = 20_000;
 
 /// Adjacent extents of a chunk, which become one.
 #[derive(Clone, Debug)]
-pub(super) struct Fragments {
+pub(super) struct AdjacentExtents {
     handle: ChunkHandle,
-    old: Vec<Extent>,
+    extents: Vec<Extent>,
 }
 
-impl Fragments {
+impl AdjacentExtents {
     fn range(&self) -> (u32, u32) {
-        let last = self.old.last().expect("at least PLACES_MIN extents are moved");
-        (self.old[0].offset, last.offset + last.len)
+        let last = self.extents.last().expect("at least PLACES_MIN extents are moved");
+        (self.extents[0].offset, last.offset + last.len)
     }
 
     pub fn bytes(&self) -> u32 {
@@ -48,7 +48,7 @@ impl Fragments {
     /// The chunk, and the parts to read for the move.
     pub fn parts(&self) -> (ChunkHandle, Vec<Part>) {
         let (from, to) = self.range();
-        (self.handle, parts_of(self.old.clone(), from, to))
+        (self.handle, parts_of(self.extents.clone(), from, to))
     }
 
     /// Makes the index refer to the copy of the data in `target`, and returns the old blocks. `None` if the data was
@@ -56,8 +56,8 @@ impl Fragments {
     pub fn move_to(&self, target: Blocks, crcs: &[u32], chunks: &mut Chunks) -> Option<Vec<Blocks>> {
         let (from, to) = self.range();
         let mut replica =
-            chunks.open(self.handle).filter(|r| r.chunk.state.extents.range(from, to) == self.old)?;
-        let last = self.old.iter().map(|e| e.last).max().expect("at least PLACES_MIN extents are moved");
+            chunks.open(self.handle).filter(|r| r.chunk.state.extents.range(from, to) == self.extents)?;
+        let last = self.extents.iter().map(|e| e.last).max().expect("at least PLACES_MIN extents are moved");
         let run = Run { segment: target.segment, block: target.block, len: to - from, crcs: crcs.to_vec() };
         let freed = replica.chunk.state_mut().extents.put(from, &RecordPlace::Runs(vec![run]), last);
         assert!(freed.shared.is_empty(), "whole extents are replaced");
@@ -71,11 +71,11 @@ pub(crate) struct Defrag {
     /// Chunks that may be fragmented.
     fragmented: BTreeSet<ChunkHandle>,
     /// The chunks that this checkpoint must still examine, and the position in the first one.
-    chunks: VecDeque<ChunkHandle>,
-    from: u32,
+    chunks_left: VecDeque<ChunkHandle>,
+    next_offset: u32,
     /// From this time on, the next pause in writes is used to defragment. `None` if there is nothing to do.
     due: Option<Time>,
-    last: Option<Time>,
+    last_checkpoint_at: Option<Time>,
 }
 
 impl Defrag {
@@ -98,17 +98,17 @@ impl Defrag {
     }
 
     /// This checkpoint does not defragment. The next pause in writes is used for it.
-    pub fn skip(&mut self, now: Time) {
+    pub fn postpone(&mut self, now: Time) {
         self.due = Some(now);
     }
 
     /// Whether clients write so little that a checkpoint can defragment.
     pub fn is_load_light(&self, now: Time) -> bool {
-        self.last.is_some_and(|last| now.since(last) >= Span::from_ms(LIGHT_LOAD_MS))
+        self.last_checkpoint_at.is_some_and(|last| now.since(last) >= Span::from_ms(LIGHT_LOAD_INTERVAL_MS))
     }
 
     pub(super) fn on_checkpoint_durable(&mut self, now: Time) {
-        self.last = Some(now);
+        self.last_checkpoint_at = Some(now);
     }
 }
 
@@ -117,7 +117,7 @@ fn mean_extent_bytes(state: &ChunkState) -> u64 {
 }
 
 fn is_fragmented(state: &ChunkState) -> bool {
-    state.extents.count() >= EXTENTS_MIN && mean_extent_bytes(state) < MEAN_BYTES
+    state.extents.count() >= MERGED_EXTENTS_MIN && mean_extent_bytes(state) < MEAN_EXTENT_BYTES_MAX
 }
 
 /// The next adjacent extents, from this byte of the chunk on, that are worth moving.
@@ -128,7 +128,7 @@ fn next_fragmented(extents: &Extents, from: u32, alloc: &Alloc) -> Option<Vec<Ex
         let joins = found.last().is_none_or(follows)
             && (extent.offset + extent.len - found.first().unwrap_or(extent).offset) as usize
                 <= PIECE_BYTES_MAX;
-        let is_short = extent.len < LONG_BYTES && matches!(extent.location, Location::Disk { .. });
+        let is_short = extent.len < LONG_EXTENT_BYTES && matches!(extent.location, Location::Disk { .. });
         if !joins || !is_short {
             if is_worth_moving(&found, alloc) {
                 return Some(found);
@@ -145,7 +145,7 @@ fn next_fragmented(extents: &Extents, from: u32, alloc: &Alloc) -> Option<Vec<Ex
 /// Whether there are enough extents, and moving them frees most of their blocks. Blocks that snapshots or
 /// clones share are not freed.
 fn is_worth_moving(extents: &[Extent], alloc: &Alloc) -> bool {
-    if extents.len() < EXTENTS_MIN {
+    if extents.len() < MERGED_EXTENTS_MIN {
         return false;
     }
     let mut blocks: BTreeMap<(u32, u32), u32> = BTreeMap::new();
@@ -168,32 +168,35 @@ impl Defrag {
             chunk.is_some()
         });
         order.sort_unstable();
-        self.chunks = order.into_iter().map(|(_, handle)| handle).collect();
-        self.from = 0;
+        self.chunks_left = order.into_iter().map(|(_, handle)| handle).collect();
+        self.next_offset = 0;
         self.due = None;
-        !self.chunks.is_empty()
+        !self.chunks_left.is_empty()
     }
 
     /// The next extents of the present chunk that are worth moving.
-    pub(super) fn next_fragments(&mut self, chunks: &Chunks, alloc: &Alloc) -> Option<Fragments> {
-        let handle = *self.chunks.front()?;
+    pub(super) fn next_extents(&mut self, chunks: &Chunks, alloc: &Alloc) -> Option<AdjacentExtents> {
+        let handle = *self.chunks_left.front()?;
         // Leave the old copy of a former replica as it is, since a new copy may be built on it.
         let chunk = chunks.get(handle).filter(|c| !c.state.removed)?;
-        let fragments = Fragments { handle, old: next_fragmented(&chunk.state.extents, self.from, alloc)? };
-        self.from = fragments.range().1;
+        let fragments = AdjacentExtents {
+            handle,
+            extents: next_fragmented(&chunk.state.extents, self.next_offset, alloc)?,
+        };
+        self.next_offset = fragments.range().1;
         Some(fragments)
     }
 
     /// Goes on to the next chunk. Returns false if there is none.
     pub(super) fn next_chunk(&mut self) -> bool {
-        self.chunks.pop_front();
-        self.from = 0;
-        !self.chunks.is_empty()
+        self.chunks_left.pop_front();
+        self.next_offset = 0;
+        !self.chunks_left.is_empty()
     }
 
     /// Ends defragmentation for this checkpoint. It resumes in the first pause in writes after `due`.
     pub(super) fn end(&mut self, due: Option<Time>) {
-        self.chunks.clear();
+        self.chunks_left.clear();
         self.due = due;
     }
 }

@@ -24,7 +24,7 @@ use common::{ChunkHandle, Code, Epoch, Serial, Span, StoreId, Time};
 use std::collections::BTreeMap;
 
 /// Length of a round, and the pause after a request that the masters have not answered.
-const ROUND: Span = Span::from_ms(500);
+const ROUND_TIME: Span = Span::from_ms(500);
 /// Pause between two pages, which limits the load on the masters.
 const PAGE_PAUSE: Span = Span::from_ms(100);
 /// After this many rounds without progress, a page is left to the next inventory.
@@ -45,7 +45,7 @@ pub(crate) struct ReplyId {
 
 /// The state of a replica's comparison in the current round.
 #[derive(Clone, Debug)]
-enum Finding {
+enum ComparisonState {
     /// These replicas have not answered yet. None of the others is ahead.
     Awaiting(Vec<StoreId>),
     /// Another replica is ahead.
@@ -56,14 +56,14 @@ enum Finding {
 #[derive(Clone, Debug)]
 struct UnverifiedReplica {
     config: ChunkConfig,
-    finding: Finding,
+    state: ComparisonState,
 }
 
 impl UnverifiedReplica {
     /// Whether the replica needs another round. Each replica has all acknowledged writes, so one reply is
     /// enough if the other stores are down.
     fn is_unresolved(&self) -> bool {
-        !matches!(&self.finding, Finding::Awaiting(silent) if silent.len() + 1 < self.config.members.len())
+        !matches!(&self.state, ComparisonState::Awaiting(silent) if silent.len() + 1 < self.config.members.len())
     }
 }
 
@@ -71,7 +71,7 @@ impl UnverifiedReplica {
 #[derive(Clone, Debug)]
 struct Round {
     nonce: u64,
-    until: Time,
+    deadline: Time,
     next_page: Option<ChunkHandle>,
     unverified: BTreeMap<ChunkHandle, UnverifiedReplica>,
     missing_strips: usize,
@@ -90,7 +90,7 @@ enum Step {
 /// The page that is being checked.
 #[derive(Clone, Copy, Debug, Default)]
 struct Page {
-    after: ChunkHandle,
+    after_chunk: ChunkHandle,
     /// The lowest number of unresolved replicas and strips after any round, and the rounds since without
     /// progress.
     min_unresolved: Option<usize>,
@@ -116,7 +116,7 @@ impl Inventory {
     /// When `drive` has something to do.
     pub fn due(&self) -> Option<Time> {
         match &self.step {
-            Step::RequestAt(at) | Step::Checking(Round { until: at, .. }) => Some(*at),
+            Step::RequestAt(at) | Step::Checking(Round { deadline: at, .. }) => Some(*at),
             Step::NotBegun | Step::Requested => None,
         }
     }
@@ -125,13 +125,15 @@ impl Inventory {
     pub fn drive(&mut self, cx: &mut Context) {
         match &self.step {
             Step::RequestAt(at) if cx.now < *at => {}
-            Step::RequestAt(_) if cx.current_lease().is_none() => self.step = Step::RequestAt(cx.now + ROUND),
+            Step::RequestAt(_) if cx.current_lease().is_none() => {
+                self.step = Step::RequestAt(cx.now + ROUND_TIME)
+            }
             Step::RequestAt(_) => {
                 self.step = Step::Requested;
-                cx.send_query(self.page.after, QueryKind::ListCopies);
+                cx.send_query(self.page.after_chunk, QueryKind::ListCopies);
             }
             Step::Checking(round)
-                if cx.now >= round.until || round.unverified.len() + round.missing_strips == 0 =>
+                if cx.now >= round.deadline || round.unverified.len() + round.missing_strips == 0 =>
             {
                 let open = round.missing_strips
                     + round.unverified.values().filter(|replica| replica.is_unresolved()).count();
@@ -154,7 +156,7 @@ impl Inventory {
             return Span(0);
         }
         self.is_incomplete |= open > 0;
-        self.page = Page { after: next_page.unwrap_or(ChunkHandle::HOLE), ..Page::default() };
+        self.page = Page { after_chunk: next_page.unwrap_or(ChunkHandle::HOLE), ..Page::default() };
         if next_page.is_some() {
             return PAGE_PAUSE;
         }
@@ -170,13 +172,13 @@ impl Inventory {
         chunks: &Chunks,
         cx: &mut Context,
     ) {
-        if !matches!(self.step, Step::Requested) || after != self.page.after {
+        if !matches!(self.step, Step::Requested) || after != self.page.after_chunk {
             return;
         }
         let CopyList { copies, next: next_page } = match list {
             Ok(list) => list,
             Err(code) => {
-                let pause = if code == Code::BadBody { Span::from_ms(RETRY_S * 1000) } else { ROUND };
+                let pause = if code == Code::BadBody { Span::from_ms(RETRY_S * 1000) } else { ROUND_TIME };
                 self.step = Step::RequestAt(cx.now + pause);
                 return;
             }
@@ -195,8 +197,10 @@ impl Inventory {
                     for to in &others {
                         cx.send(*to, Peer::AskCommit { handle, epoch: ASK_LAST_RECORD, nonce });
                     }
-                    unverified
-                        .insert(handle, UnverifiedReplica { config, finding: Finding::Awaiting(others) });
+                    unverified.insert(
+                        handle,
+                        UnverifiedReplica { config, state: ComparisonState::Awaiting(others) },
+                    );
                 }
                 ListedCopy::Replica(_) => {}
             }
@@ -206,8 +210,8 @@ impl Inventory {
         for strip in missing.iter().cycle().skip(skipped).take(STRIPS_REPORTED_MAX.min(missing.len())) {
             cx.send_query(*strip, QueryKind::StripMissing);
         }
-        let (until, missing_strips) = (cx.now + ROUND, missing.len());
-        self.step = Step::Checking(Round { nonce, until, next_page, unverified, missing_strips });
+        let (until, missing_strips) = (cx.now + ROUND_TIME, missing.len());
+        self.step = Step::Checking(Round { nonce, deadline: until, next_page, unverified, missing_strips });
     }
 
     /// Applies a reply of the current round to its unverified replica. `resolve` returns whether the replica
@@ -236,13 +240,13 @@ impl Inventory {
         cx: &mut Context,
     ) {
         self.on_answer(answer, cx, |replica, cx| {
-            let Finding::Awaiting(silent) = &mut replica.finding else { return false };
+            let ComparisonState::Awaiting(silent) = &mut replica.state else { return false };
             let ChunkConfig { handle, epoch, primary, .. } = replica.config;
             if last.unwrap_or_default() <= own_last_record(handle, chunks) {
                 silent.retain(|store| *store != answer.from);
                 return silent.is_empty();
             }
-            replica.finding = Finding::Behind;
+            replica.state = ComparisonState::Behind;
             if primary != cx.id {
                 cx.send(primary, Peer::AskCommit { handle, epoch, nonce: answer.nonce });
             } else if cx.current_lease().is_some() {

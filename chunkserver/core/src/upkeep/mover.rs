@@ -12,7 +12,7 @@ use crate::store::alloc::Blocks;
 use crate::store::read::{Part, ReadResult, join_pieces};
 use crate::store::{OnWritten, SpaceClass};
 use crate::upkeep::compaction::{Compaction, LiveRun};
-use crate::upkeep::defrag::{Defrag, Fragments};
+use crate::upkeep::defrag::{AdjacentExtents, Defrag};
 use crate::upkeep::trim::Trims;
 use bytes::Bytes;
 use common::limits::BLOCK_BYTES;
@@ -20,47 +20,47 @@ use common::{ChunkHandle, Mutant, Span, Time};
 
 /// Maximum number of bytes that one checkpoint moves: about four times what the log contains when a
 /// checkpoint starts.
-pub(super) const BYTES_MAX: u64 = 256 << 20;
+pub(super) const MOVED_BYTES_MAX: u64 = 256 << 20;
 /// Defragmentation uses at most a quarter of the free space, since the data exists twice for a while.
 const FREE_SPACE_DIVISOR: u64 = 4;
 /// Maximum rate in bytes per second. It protects clients that read the store's files directly, which
 /// `CopyThrottle` does not see.
-const BYTES_PER_S: u64 = 64 << 20;
+const MOVED_BYTES_PER_S: u64 = 64 << 20;
 /// Pause after moves have run out of time or space. Also the longest time that pinned blocks wait for a
 /// checkpoint.
 pub(super) const RETRY_PAUSE: Span = Span::from_ms(60_000);
 /// Moves end when this many eighths of the log's ring are in use. The rest must last until the index is written, or
 /// new writes would be refused. Compaction ends sooner, since it also runs while clients write much.
-const DEFRAG_EIGHTHS: u64 = 3;
-const COMPACTION_EIGHTHS: u64 = 2;
+const DEFRAG_LOG_EIGHTHS: u64 = 3;
+const COMPACTION_LOG_EIGHTHS: u64 = 2;
 
 /// Why a checkpoint moves data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Purpose {
+enum MovePurpose {
     Defragment,
     Compact,
 }
 
 /// Data to move, with the extents that refer to it.
 #[derive(Clone, Debug)]
-enum Source {
-    Fragments(Fragments),
+enum MoveSource {
+    Extents(AdjacentExtents),
     Run(LiveRun),
 }
 
-impl Source {
+impl MoveSource {
     /// The chunk to mark as corrupt if the read fails, and the parts to read.
     fn parts(&self) -> (ChunkHandle, Vec<Part>) {
         match self {
-            Source::Fragments(fragments) => fragments.parts(),
-            Source::Run(run) => run.parts(),
+            MoveSource::Extents(fragments) => fragments.parts(),
+            MoveSource::Run(run) => run.parts(),
         }
     }
 
     fn bytes(&self) -> u32 {
         match self {
-            Source::Fragments(fragments) => fragments.bytes(),
-            Source::Run(run) => run.bytes(),
+            MoveSource::Extents(fragments) => fragments.bytes(),
+            MoveSource::Run(run) => run.bytes(),
         }
     }
 }
@@ -68,7 +68,7 @@ impl Source {
 /// Data that is being moved, and the blocks for it.
 #[derive(Clone, Debug)]
 struct Relocation {
-    source: Source,
+    source: MoveSource,
     target: Blocks,
     /// The checksums of the data, once it has been read and verified.
     crcs: Option<Vec<u32>>,
@@ -107,19 +107,19 @@ pub(crate) struct Mover {
     pub compaction: Compaction,
     pub trims: Trims,
     /// Why this checkpoint moves data. `None` if it does not, or has finished that.
-    purpose: Option<Purpose>,
+    purpose: Option<MovePurpose>,
     /// The data that is being read or written.
     batch: Option<Batch>,
     /// Data that has been written, and to which the index does not refer yet.
-    written: Vec<Relocation>,
+    unindexed: Vec<Relocation>,
     /// Number of bytes that this checkpoint may still move.
     budget_bytes: u64,
-    next: Time,
+    next_read_at: Time,
     /// Blocks that this checkpoint vacates, blocks to which only the older checkpoint refers, and since when
     /// there are any of the latter.
     vacated: Vec<Blocks>,
     pinned_blocks: Vec<Blocks>,
-    held_since: Option<Time>,
+    pinned_since: Option<Time>,
 }
 
 impl Mover {
@@ -127,7 +127,7 @@ impl Mover {
     pub fn recovered(pinned_blocks: Vec<Blocks>, chunks: &Chunks) -> Mover {
         let held_since = (!pinned_blocks.is_empty()).then_some(Time(0));
         let (defrag, trims) = (Defrag::recovered(chunks), Trims::recovered(chunks));
-        Mover { defrag, trims, pinned_blocks, held_since, ..Mover::default() }
+        Mover { defrag, trims, pinned_blocks, pinned_since: held_since, ..Mover::default() }
     }
 
     /// Trims truncated chunks, if that is due. Their blocks wait for checkpoints like those of moved data.
@@ -147,12 +147,12 @@ impl Mover {
 
     /// Whether the mover needs a checkpoint even if nothing was logged.
     pub fn has_work(&self) -> bool {
-        self.has_moves() || self.held_since.is_some() || self.trims.needs_checkpoint()
+        self.has_moves() || self.pinned_since.is_some() || self.trims.needs_checkpoint()
     }
 
     /// Whether pinned blocks have waited so long that a checkpoint must start even while clients write.
     pub fn is_overdue(&self, now: Time) -> bool {
-        self.held_since.is_some_and(|since| now.since(since) >= RETRY_PAUSE)
+        self.pinned_since.is_some_and(|since| now.since(since) >= RETRY_PAUSE)
     }
 
     /// Stops further moves, so that the checkpoint ends soon and no other follows at once.
@@ -167,7 +167,7 @@ impl Mover {
         if Mutant::MovedBlocksFreed.on() {
             free.append(&mut self.pinned_blocks);
         }
-        self.held_since = (!self.pinned_blocks.is_empty()).then_some(now);
+        self.pinned_since = (!self.pinned_blocks.is_empty()).then_some(now);
         self.defrag.on_checkpoint_durable(now);
         self.compaction.on_checkpoint_durable(now);
         free
@@ -175,30 +175,30 @@ impl Mover {
 
     /// Makes the checkpoint that is starting defragment chunks.
     pub fn begin_defragmentation(&mut self, chunks: &Chunks, cx: &Context) {
-        self.purpose = self.defrag.begin(chunks).then_some(Purpose::Defragment);
-        self.budget_bytes = BYTES_MAX.min(cx.store.alloc.long_run_bytes() / FREE_SPACE_DIVISOR);
+        self.purpose = self.defrag.begin(chunks).then_some(MovePurpose::Defragment);
+        self.budget_bytes = MOVED_BYTES_MAX.min(cx.store.alloc.long_run_bytes() / FREE_SPACE_DIVISOR);
     }
 
     /// Makes the checkpoint that is starting move data for compaction.
     pub fn begin_compaction(&mut self) {
-        self.purpose = self.compaction.has_moves().then_some(Purpose::Compact);
-        self.budget_bytes = BYTES_MAX;
+        self.purpose = self.compaction.has_moves().then_some(MovePurpose::Compact);
+        self.budget_bytes = MOVED_BYTES_MAX;
     }
 
     /// Moves the next data. Returns true if nothing is left, so that the checkpoint can continue.
     pub fn drive(&mut self, chunks: &mut Chunks, cx: &mut Context) -> bool {
         while self.batch.is_none() {
             let Some(purpose) = self.purpose else { return true };
-            if purpose == Purpose::Compact {
+            if purpose == MovePurpose::Compact {
                 self.update_index(chunks, cx);
             }
-            if self.next > cx.now && self.budget_bytes > 0 {
-                cx.timers.set(self.next, Timer::Move);
+            if self.next_read_at > cx.now && self.budget_bytes > 0 {
+                cx.timers.set(self.next_read_at, Timer::MoverStep);
                 return false;
             }
             match purpose {
-                Purpose::Defragment => self.defragment(chunks, cx),
-                Purpose::Compact => self.compact(chunks, cx),
+                MovePurpose::Defragment => self.defragment(chunks, cx),
+                MovePurpose::Compact => self.compact(chunks, cx),
             }
         }
         false
@@ -208,11 +208,11 @@ impl Mover {
     /// since each change invalidates the locations that direct readers have cached.
     fn defragment(&mut self, chunks: &mut Chunks, cx: &mut Context) {
         let mut due = None;
-        if let Some(fragments) = self.defrag.next_fragments(chunks, &cx.store.alloc) {
+        if let Some(fragments) = self.defrag.next_extents(chunks, &cx.store.alloc) {
             let bytes = fragments.bytes().next_multiple_of(BLOCK_BYTES as u32);
-            let has_time = self.budget_bytes >= bytes as u64 && log_is_within(DEFRAG_EIGHTHS, cx);
-            if let Some(Ok(target)) = has_time.then(|| cx.store.take(bytes, SpaceClass::Normal)) {
-                return self.begin_batch(vec![Source::Fragments(fragments)], target, cx);
+            let has_time = self.budget_bytes >= bytes as u64 && log_is_within(DEFRAG_LOG_EIGHTHS, cx);
+            if let Some(Ok(target)) = has_time.then(|| cx.store.allocate(bytes, SpaceClass::Normal)) {
+                return self.begin_batch(vec![MoveSource::Extents(fragments)], target, cx);
             }
             due = Some(cx.now + RETRY_PAUSE);
         } else if self.defrag.next_chunk() {
@@ -227,19 +227,21 @@ impl Mover {
     /// Starts the next batch of moves out of the victim windows. If this checkpoint's budget is used up, the
     /// next one continues.
     fn compact(&mut self, chunks: &Chunks, cx: &mut Context) {
-        let has_time = self.budget_bytes > 0 && log_is_within(COMPACTION_EIGHTHS, cx);
+        let has_time = self.budget_bytes > 0 && log_is_within(COMPACTION_LOG_EIGHTHS, cx);
         match has_time.then(|| self.compaction.next_runs(chunks, cx)).flatten() {
-            Some((runs, target)) => self.begin_batch(runs.into_iter().map(Source::Run).collect(), target, cx),
+            Some((runs, target)) => {
+                self.begin_batch(runs.into_iter().map(MoveSource::Run).collect(), target, cx)
+            }
             None => self.purpose = None,
         }
     }
 
     /// Reads data for the blocks `target`, which are allocated. Each source begins with a block of its own.
-    fn begin_batch(&mut self, sources: Vec<Source>, target: Blocks, cx: &mut Context) {
+    fn begin_batch(&mut self, sources: Vec<MoveSource>, target: Blocks, cx: &mut Context) {
         let bytes = u64::from(target.count) * BLOCK_BYTES as u64;
         self.budget_bytes = self.budget_bytes.saturating_sub(bytes);
-        let least = cx.now + Span(bytes * 1_000_000_000 / BYTES_PER_S);
-        self.next = cx.copy_throttle.reserve(cx.now, bytes).max(least);
+        let least = cx.now + Span(bytes * 1_000_000_000 / MOVED_BYTES_PER_S);
+        self.next_read_at = cx.copy_throttle.reserve(cx.now, bytes).max(least);
         let (mut relocations, mut block) = (vec![], target.block);
         for (index, source) in sources.into_iter().enumerate() {
             let (handle, parts) = source.parts();
@@ -275,15 +277,15 @@ impl Mover {
     /// The data is in its new place.
     pub fn on_written(&mut self) {
         let batch = self.batch.take().expect("data is being moved");
-        self.written.extend(batch.relocations);
+        self.unindexed.extend(batch.relocations);
     }
 
     /// Makes the index refer to the new places, except where the data has changed in the meantime.
     fn update_index(&mut self, chunks: &mut Chunks, cx: &mut Context) {
-        for Relocation { source, target, crcs } in std::mem::take(&mut self.written) {
+        for Relocation { source, target, crcs } in std::mem::take(&mut self.unindexed) {
             let left = crcs.as_ref().and_then(|crcs| match &source {
-                Source::Fragments(fragments) => fragments.move_to(target, crcs, chunks),
-                Source::Run(run) => run.move_to(target, chunks, cx),
+                MoveSource::Extents(fragments) => fragments.move_to(target, crcs, chunks),
+                MoveSource::Run(run) => run.move_to(target, chunks, cx),
             });
             let (Some(crcs), Some(left)) = (crcs, left) else {
                 cx.store.free(vec![target]);
@@ -292,15 +294,15 @@ impl Mover {
             cx.store.crcs.set(target.segment, target.block, &crcs);
             self.vacated.extend(left);
             match source {
-                Source::Fragments(fragments) => {
+                MoveSource::Extents(fragments) => {
                     cx.counters.defragmented_bytes += u64::from(fragments.bytes())
                 }
-                Source::Run(_) => self.compaction.on_moved(target.count, cx),
+                MoveSource::Run(_) => self.compaction.on_moved(target.count, cx),
             }
         }
     }
 }
 
 fn log_is_within(eighths: u64, cx: &Context) -> bool {
-    cx.store.log.used() <= cx.store.log.capacity() / 8 * eighths
+    cx.store.log.used_bytes() <= cx.store.log.capacity() / 8 * eighths
 }

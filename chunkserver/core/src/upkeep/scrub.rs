@@ -34,69 +34,69 @@ struct StripChecksum {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scrub {
     /// The next byte to read.
-    at: (ChunkHandle, u32),
-    steps: u64,
+    cursor: (ChunkHandle, u32),
+    steps_in_pass: u64,
     /// Chunks to read before all others, and the next byte of each.
-    urgent: BTreeMap<ChunkHandle, u32>,
+    urgent_chunks: BTreeMap<ChunkHandle, u32>,
     /// The strip that is being read, and the checksum of its bytes so far.
     strip: Option<StripChecksum>,
     reading: bool,
     reading_bytes: u32,
-    next: Time,
+    next_read_at: Time,
     /// How often all data has been read since the start.
     pub passes: u64,
     /// Bytes that were read since the start.
-    pub bytes: u64,
+    pub scrubbed_bytes: u64,
 }
 
 impl Scrub {
     /// The state after recovery. The replicas that were marked as corrupt are read first.
     pub fn recovered(noted: &BTreeSet<ChunkHandle>) -> Scrub {
         let urgent = noted.iter().map(|handle| (*handle, 0)).collect();
-        Scrub { urgent, ..Scrub::default() }
+        Scrub { urgent_chunks: urgent, ..Scrub::default() }
     }
 
     /// When the next read is due, unless one is in progress.
     pub fn due(&self) -> Option<Time> {
-        (!self.reading).then_some(self.next)
+        (!self.reading).then_some(self.next_read_at)
     }
 
     /// Reads this chunk before others, since its data may be older than the last complete scrub.
     pub fn read_soon(&mut self, handle: ChunkHandle) {
-        self.urgent.entry(handle).or_insert(0);
+        self.urgent_chunks.entry(handle).or_insert(0);
     }
 
     /// Estimates the progress of a pass of `steps` steps, in thousandths. Chunks come and go meanwhile, so
     /// the result is capped at 999.
-    fn per_mille(&self, steps: u64) -> u16 {
-        (self.steps * 1000 / steps.max(1)).min(999) as u16
+    fn progress_per_mille(&self, steps: u64) -> u16 {
+        (self.steps_in_pass * 1000 / steps.max(1)).min(999) as u16
     }
 
     fn end_pass(&mut self) {
         self.passes += 1;
-        (self.at, self.steps) = Default::default();
+        (self.cursor, self.steps_in_pass) = Default::default();
     }
 
     /// The chunk was read up to this byte, or to its end.
     fn advance(&mut self, handle: ChunkHandle, upto: Option<u32>) {
-        self.steps += u64::from(!self.urgent.contains_key(&handle));
-        match (self.urgent.get_mut(&handle), upto) {
+        self.steps_in_pass += u64::from(!self.urgent_chunks.contains_key(&handle));
+        match (self.urgent_chunks.get_mut(&handle), upto) {
             (Some(at), Some(upto)) => *at = upto,
-            (Some(_), None) => drop(self.urgent.remove(&handle)),
-            (None, Some(upto)) => self.at = (handle, upto),
-            (None, None) => self.at = (ChunkHandle(handle.0.saturating_add(1)), 0),
+            (Some(_), None) => drop(self.urgent_chunks.remove(&handle)),
+            (None, Some(upto)) => self.cursor = (handle, upto),
+            (None, None) => self.cursor = (ChunkHandle(handle.0.saturating_add(1)), 0),
         }
     }
 
     /// Reads the next fragment if it is due.
     pub fn drive(&mut self, chunks: &mut Chunks, cx: &mut Context) {
-        if self.reading || cx.now < self.next || cx.store.failed().is_some() {
+        if self.reading || cx.now < self.next_read_at || cx.store.failure().is_some() {
             return;
         }
         let next = self.next_to_read(chunks);
         let pause = cx.store.config().scrub_period_s.saturating_mul(1000) / steps_of_pass(chunks, cx).max(1);
-        let longest = if self.urgent.is_empty() { PAUSE_MS_MAX } else { PAUSE_URGENT_MS };
-        self.next = cx.now + Span::from_ms(pause.clamp(PAUSE_MS_MIN, longest));
+        let longest = if self.urgent_chunks.is_empty() { PAUSE_MS_MAX } else { PAUSE_URGENT_MS };
+        self.next_read_at = cx.now + Span::from_ms(pause.clamp(PAUSE_MS_MIN, longest));
         let Some((handle, from)) = next else { return self.end_pass() };
         let mut replica = chunks.open(handle).expect("it was just found");
         if from == 0 {
@@ -104,7 +104,7 @@ impl Scrub {
         }
         let extents = &replica.chunk.state.extents;
         let Some((at, end)) = extents.next_changed_range(from, Serial(0), PIECE_BYTES_MAX as u32) else {
-            if self.urgent.contains_key(&handle) {
+            if self.urgent_chunks.contains_key(&handle) {
                 cx.lists.corrupt_before_restart.remove(&handle);
             }
             return self.advance(handle, None);
@@ -121,18 +121,18 @@ impl Scrub {
 
     /// How much of the present pass is done, in thousandths.
     pub fn progress(&self, chunks: &Chunks, cx: &Context) -> u16 {
-        self.per_mille(steps_of_pass(chunks, cx))
+        self.progress_per_mille(steps_of_pass(chunks, cx))
     }
 
     /// The chunk to read, and from which byte on. `None` if all were read.
     fn next_to_read(&mut self, chunks: &Chunks) -> Option<(ChunkHandle, u32)> {
-        while let Some((&handle, &from)) = self.urgent.first_key_value() {
+        while let Some((&handle, &from)) = self.urgent_chunks.first_key_value() {
             if chunks.contains(handle) {
                 return Some((handle, from));
             }
-            self.urgent.pop_first();
+            self.urgent_chunks.pop_first();
         }
-        let (at, from) = self.at;
+        let (at, from) = self.cursor;
         let handle = chunks.range(at..).next()?.handle();
         Some((handle, if handle == at { from } else { 0 }))
     }
@@ -140,7 +140,7 @@ impl Scrub {
     /// Accounts for a completed read, and compares a fully read strip with the checksum in its label.
     pub fn on_read(&mut self, read: ReadResult, chunks: &Chunks, cx: &mut Context) {
         self.reading = false;
-        self.bytes += u64::from(self.reading_bytes);
+        self.scrubbed_bytes += u64::from(self.reading_bytes);
         let (Some(mut sum), Ok((_, data))) = (self.strip.take(), read) else { return };
         data.iter().for_each(|part| sum.crc.add(part));
         sum.bytes += self.reading_bytes;
@@ -155,7 +155,7 @@ impl Scrub {
             self.strip = Some(sum);
         } else if label.crcs.get(position) != Some(&sum.crc.value()) {
             cx.counters.corrupt_reads += 1;
-            cx.defer(Task::Corrupt(handle));
+            cx.defer(Task::ReportCorrupt(handle));
         }
     }
 }
@@ -173,16 +173,16 @@ mod tests {
     #[test]
     fn progress_counts_the_steps_of_the_present_pass() {
         let mut scrub = Scrub::default();
-        assert_eq!(scrub.per_mille(0), 0, "the store is empty");
+        assert_eq!(scrub.progress_per_mille(0), 0, "the store is empty");
         scrub.advance(ChunkHandle(1), Some(100));
         scrub.advance(ChunkHandle(1), None);
-        assert_eq!(scrub.per_mille(8), 250);
+        assert_eq!(scrub.progress_per_mille(8), 250);
         scrub.read_soon(ChunkHandle(9));
         scrub.advance(ChunkHandle(9), Some(100));
         scrub.advance(ChunkHandle(9), None);
-        assert_eq!(scrub.per_mille(8), 250, "the pass reads that chunk again");
-        assert_eq!(scrub.per_mille(1), 999, "chunks were deleted");
+        assert_eq!(scrub.progress_per_mille(8), 250, "the pass reads that chunk again");
+        assert_eq!(scrub.progress_per_mille(1), 999, "chunks were deleted");
         scrub.end_pass();
-        assert_eq!(scrub.per_mille(8), 0);
+        assert_eq!(scrub.progress_per_mille(8), 0);
     }
 }

@@ -31,12 +31,12 @@ impl Masters {
     pub fn answer(&self, MasterQuery { handle, number, kind: what }: MasterQuery) -> Input {
         if let QueryKind::Fork { epoch } = what {
             let to = self.forks.get(&handle).cloned();
-            return Input::Fork { handle, number, epoch, to, snapshot: self.snapshot };
+            return Input::ForkAnswer { handle, number, epoch, to, snapshot: self.snapshot };
         }
         if what == QueryKind::Overwritten {
             return Input::OverwritesReported { handle, is_done: true };
         }
         let config = self.chunks.get(&handle).filter(|_| !self.deleted.contains(&handle)).cloned();
-        Input::Master { handle, number, answer: config.ok_or(Refusal::new(Code::NoSuchChunk, handle)) }
+        Input::MasterAnswer { handle, number, answer: config.ok_or(Refusal::new(Code::NoSuchChunk, handle)) }
     }
 }

@@ -148,14 +148,14 @@ pub fn query(handle: ChunkHandle, what: &QueryKind) -> String {
 /// The masters' answer to a query.
 pub fn from_masters(input: &Input) -> String {
     match input {
-        Input::Master { answer: Ok(new), .. } => config(new),
-        Input::Master { handle, answer: Err(refusal), .. } => {
+        Input::MasterAnswer { answer: Ok(new), .. } => config(new),
+        Input::MasterAnswer { handle, answer: Err(refusal), .. } => {
             format!("{}refused: {}", of(*handle), refusal.code.name())
         }
-        Input::Fork { to: Some(new), snapshot, .. } => {
+        Input::ForkAnswer { to: Some(new), snapshot, .. } => {
             format!("snapshot {snapshot} needs it: clone it into {}", chunk(new.handle))
         }
-        Input::Fork { to: None, .. } => "no snapshot needs it".to_owned(),
+        Input::ForkAnswer { to: None, .. } => "no snapshot needs it".to_owned(),
         Input::OverwritesReported { is_done: true, .. } => "the file has new times".to_owned(),
         other => panic!("the masters do not send {other:?}"),
     }
@@ -207,7 +207,7 @@ fn log_record(record: &Record) -> String {
         }
         Record::Install { dump, .. } => {
             let CheckpointEntry::Chunk(chunk) = &dump[0] else { panic!("a copy begins with its chunk") };
-            let (length, last, replies) = (chunk.length, chunk.last.1, replies(&chunk.answers));
+            let (length, last, replies) = (chunk.length, chunk.last_committed.1, replies(&chunk.answers));
             format!("{}whole copy: {length} bytes up to {last}, {replies}", of(chunk.config.handle))
         }
         Record::Fork { handle, config, .. } => format!("{}cloned into {}", of(*handle), chunk(config.handle)),

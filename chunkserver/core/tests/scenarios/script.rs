@@ -174,7 +174,7 @@ impl Script {
                 }
             }
             ["silent"] => group.fail_queries(MasterQuery::unanswered),
-            ["unknown"] => group.fail_queries(MasterQuery::unknown),
+            ["unknown"] => group.fail_queries(MasterQuery::unsupported),
             ["answer", "late"] => group.answer_late(),
             ["answer", ..] => {
                 if !group.answer(handle) {

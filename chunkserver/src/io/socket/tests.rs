@@ -3,7 +3,7 @@
 use crate::io::buffers::AlignedBuf;
 use crate::io::disk::Engine;
 use crate::io::socket::{Listener, Sock};
-use crate::shard::reader::Reader;
+use crate::shard::reader::FrameReader;
 use bytes::Bytes;
 use common::limits::PIECE_BYTES_MAX;
 use common::wire::client_chunk::ClientChunk;
@@ -47,10 +47,10 @@ async fn pair(engine: Engine, caller: &Credential, server: &Credential) -> io::R
     let (listener, addr) = listen(engine);
     let serve = async {
         let sock = Sock::new(listener.accept().await?, engine)?;
-        assert!(sock.accept(server).await?, "the caller uses TLS");
+        assert!(sock.accept_tls(server).await?, "the caller uses TLS");
         Ok(sock)
     };
-    let call = Sock::connect_as(addr, caller, Expected::Server(ServerId(1)), LIMIT, engine);
+    let call = Sock::connect_tls(addr, caller, Expected::Server(ServerId(1)), LIMIT, engine);
     let (caller, served): (_, io::Result<Sock>) = tokio::join!(call, serve);
     Ok((caller?, served?))
 }
@@ -95,7 +95,7 @@ fn data_arrives_whole_and_in_order_whatever_the_sizes_of_its_parts() {
                 let mut at = 0;
                 for len in LENGTHS.into_iter().rev().cycle() {
                     let len = len.min(data.len() - at);
-                    sock.wait().await;
+                    sock.wait_readable().await;
                     let (got, buf) = sock.recv(AlignedBuf::new(len + 3), 3, 3 + len, all).await;
                     let got = got.unwrap();
                     assert!(if all { got == len } else { (1..=len).contains(&got) }, "{got} of {len}");
@@ -140,9 +140,9 @@ fn a_silent_process_that_has_taken_the_local_name_of_a_server_does_not_keep_call
             let _silent = common_net::local_socket::Listener::new(addr).unwrap();
             let serve = async {
                 let sock = Sock::new(listener.accept().await.unwrap(), engine).unwrap();
-                sock.accept(&server).await.unwrap()
+                sock.accept_tls(&server).await.unwrap()
             };
-            let call = Sock::connect_as(addr, &client, Expected::Server(ServerId(1)), LIMIT, engine);
+            let call = Sock::connect_tls(addr, &client, Expected::Server(ServerId(1)), LIMIT, engine);
             let (called, served) = tokio::join!(call, serve);
             assert!(called.is_ok() && served);
         });
@@ -159,7 +159,7 @@ fn a_caller_without_tls_is_recognized_and_its_data_stays() {
             let caller = Sock::connect(addr, LIMIT, engine).await.unwrap();
             caller.send_all(vec![Bytes::from_static(b"CRN")]).await.unwrap();
             let served = Sock::new(listener.accept().await.unwrap(), engine).unwrap();
-            assert!(!served.accept(&server).await.unwrap() && !served.is_tls());
+            assert!(!served.accept_tls(&server).await.unwrap() && !served.is_tls());
             let (got, buf) = served.recv(AlignedBuf::new(3), 0, 3, true).await;
             assert_eq!((got.unwrap(), &buf[..3]), (3, &b"CRN"[..]));
         });
@@ -193,7 +193,7 @@ fn a_store_that_passes_data_on_by_tls_uses_little_cpu_time() {
     let head: Bytes = wire::frame(CLUSTER, 1, 0, &msg, data.len()).into();
     let dial = async |addr, with: Option<&Credential>| match with {
         Some(with) => {
-            Sock::connect_as(addr, with, Expected::Server(ServerId(1)), LIMIT, Engine::Uring).await.unwrap()
+            Sock::connect_tls(addr, with, Expected::Server(ServerId(1)), LIMIT, Engine::Uring).await.unwrap()
         }
         None => Sock::connect(addr, LIMIT, Engine::Uring).await.unwrap(),
     };
@@ -201,7 +201,7 @@ fn a_store_that_passes_data_on_by_tls_uses_little_cpu_time() {
         let listener = Listener::new(port, Engine::Uring).unwrap();
         let sock = Sock::new(listener.accept().await.unwrap(), Engine::Uring).unwrap();
         if let Some(with) = with {
-            assert!(sock.accept(with).await.unwrap());
+            assert!(sock.accept_tls(with).await.unwrap());
         }
         sock
     };
@@ -212,7 +212,7 @@ fn a_store_that_passes_data_on_by_tls_uses_little_cpu_time() {
         std::thread::scope(|scope| {
             scope.spawn(move || {
                 tokio_uring::start(async {
-                    let mut reader = Reader::new(accept(second, with).await);
+                    let mut reader = FrameReader::new(accept(second, with).await);
                     for _ in 0..BYTES / PIECE_BYTES_MAX {
                         assert_eq!(reader.frame().await.unwrap().unwrap().payload.len(), PIECE_BYTES_MAX);
                     }
@@ -227,7 +227,7 @@ fn a_store_that_passes_data_on_by_tls_uses_little_cpu_time() {
                 })
             });
             tokio_uring::start(async {
-                let mut reader = Reader::new(accept(first, with).await);
+                let mut reader = FrameReader::new(accept(first, with).await);
                 let next = dial(second_addr, with).await;
                 let (began, before) = (Instant::now(), cpu_time());
                 for _ in 0..BYTES / PIECE_BYTES_MAX {

@@ -1,6 +1,6 @@
 //! Audits an erasure-coded chunk: the checksums of each strip, and whether the parity matches the data.
 
-use super::{ComparedChunk, Comparison, Locations, ReadThrottle};
+use super::{ChunkVerdict, ComparedChunk, ReadThrottle, StoreLocations};
 use crate::admin::strips::strip_bytes;
 use crate::support::output::{print_as, printable};
 use bytes::Bytes;
@@ -16,11 +16,11 @@ use serde_json::json;
 pub(super) struct WrongParity {
     config: ChunkConfig,
     /// Offset of the range in the strips, in bytes.
-    at: u64,
+    strip_offset: u64,
     /// The stores whose parity strips do not match the data strips.
-    stores: Vec<StoreId>,
+    parity_stores: Vec<StoreId>,
     /// The stores whose strips (data or parity) are wrong. Empty if too many are wrong to identify them.
-    wrong: Vec<StoreId>,
+    corrupt_stores: Vec<StoreId>,
 }
 
 /// Whether the rebuild of a wrong strip has started.
@@ -37,24 +37,26 @@ impl WrongParity {
     /// Requests the rebuild of one wrong strip. This changes the chunk's epoch, so further strips must wait
     /// for the next audit. The rebuilt strip must match the checksum recorded when the chunk was encoded.
     pub async fn request_rebuild(&self, client: &Client) -> Result<RebuildStatus, Error> {
-        let Some(store) = self.wrong.first().copied() else { return Ok(RebuildStatus::NotRequested) };
+        let Some(store) = self.corrupt_stores.first().copied() else {
+            return Ok(RebuildStatus::NotRequested);
+        };
         match client.condemn(self.config.handle, self.config.epoch, store).await {
             Err(error) if error.code() == Some(Code::Busy) => Ok(RebuildStatus::Postponed),
             done => done.map(|()| RebuildStatus::Begun(store)),
         }
     }
 
-    pub fn print(&self, path: &[u8], places: &Locations, rebuild: RebuildStatus, json: bool) {
-        let (path, handle, at) = (printable(path), self.config.handle, self.at);
-        let wrong = places.list(&self.wrong);
+    pub fn print(&self, path: &[u8], places: &StoreLocations, rebuild: RebuildStatus, json: bool) {
+        let (path, handle, at) = (printable(path), self.config.handle, self.strip_offset);
+        let wrong = places.format_stores(&self.corrupt_stores);
         let verdict = match rebuild {
             RebuildStatus::Begun(store) => {
-                format!("the strip on {} is wrong, and is rebuilt", places.list(&[store]))
+                format!("the strip on {} is wrong, and is rebuilt", places.format_stores(&[store]))
             }
             RebuildStatus::Postponed => format!(
                 "the strip on {wrong} is wrong, but other rebuilds come first: audit this file again with --repair"
             ),
-            RebuildStatus::NotRequested if self.wrong.is_empty() => {
+            RebuildStatus::NotRequested if self.corrupt_stores.is_empty() => {
                 "several strips are wrong in one block: the scrub finds them, and Cairn then rebuilds them"
                     .into()
             }
@@ -64,20 +66,20 @@ impl WrongParity {
             format!("{path}: the strips of {handle} disagree, first at byte {at} of the strips\n  {verdict}");
         let ids = |stores: &[StoreId]| stores.iter().map(|store| store.0).collect::<Vec<_>>();
         let made_anew = if let RebuildStatus::Begun(store) = rebuild { Some(store.0) } else { None };
-        let object = json!({"path": path, "handle": handle.to_string(), "at": at, "parity": ids(&self.stores),
-            "wrong": ids(&self.wrong), "made_anew": made_anew});
+        let object = json!({"path": path, "handle": handle.to_string(), "at": at, "parity": ids(&self.parity_stores),
+            "wrong": ids(&self.corrupt_stores), "made_anew": made_anew});
         print_as(json, &object, text);
     }
 }
 
 /// Checks all strips, range by range. Stops at the first error, because the rebuild of a damaged strip begins
 /// a new epoch, in which the other stores refuse these reads.
-pub(super) async fn check_once(
+pub(super) async fn check_strips(
     client: &Client,
     code: ErasureCode,
     config: &ChunkConfig,
     throttle: &ReadThrottle,
-) -> Result<Comparison, Error> {
+) -> Result<ChunkVerdict, Error> {
     // Query all stores, because a store that has lost its strip does not know the chunk's length.
     let views = config.members.iter().map(|store| Box::pin(client.replica(config, *store)));
     let (view, _) = select_ok(views).await?;
@@ -105,13 +107,18 @@ pub(super) async fn check_once(
         if !stores.is_empty() {
             let positions = wrong_strips(code, &row).unwrap_or_default();
             let wrong = stores_where(config, |position| positions.contains(&position));
-            return Ok(Comparison::WrongParity(WrongParity { config: config.clone(), at, stores, wrong }));
+            return Ok(ChunkVerdict::WrongParity(WrongParity {
+                config: config.clone(),
+                strip_offset: at,
+                parity_stores: stores,
+                corrupt_stores: wrong,
+            }));
         }
     }
     let (handle, intact_count) = (config.handle, code.strips() - damaged.len());
     let bytes = if damaged.is_empty() { view.length } else { 0 };
     let chunk = ComparedChunk { handle, bytes, is_coded: true, damaged, intact_count, difference: None };
-    Ok(Comparison::Done(chunk))
+    Ok(ChunkVerdict::Compared(chunk))
 }
 
 fn stores_where(config: &ChunkConfig, is_meant: impl Fn(usize) -> bool) -> Vec<StoreId> {

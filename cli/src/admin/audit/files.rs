@@ -9,20 +9,20 @@ use std::collections::HashSet;
 
 /// Sort key of a path in the audit's order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct PathOrder {
+struct PathSortKey {
     is_in_snapshot: bool,
     names: Vec<Vec<u8>>,
 }
 
-impl PathOrder {
-    fn of(path: &[u8]) -> PathOrder {
+impl PathSortKey {
+    fn of(path: &[u8]) -> PathSortKey {
         let names: Vec<_> =
             path.split(|b| *b == b'/').filter(|name| !name.is_empty()).map(<[u8]>::to_vec).collect();
-        PathOrder { is_in_snapshot: names.iter().any(|name| name == SNAPSHOT_DIR), names }
+        PathSortKey { is_in_snapshot: names.iter().any(|name| name == SNAPSHOT_DIR), names }
     }
 
     /// Whether this path equals `other` or is an ancestor of it.
-    fn is_prefix_of(&self, other: &PathOrder) -> bool {
+    fn is_prefix_of(&self, other: &PathSortKey) -> bool {
         self.is_in_snapshot == other.is_in_snapshot && other.names.starts_with(&self.names)
     }
 }
@@ -34,24 +34,24 @@ pub(super) struct AuditedFile {
 }
 
 /// Iterates over the files that remain to be audited.
-pub(super) struct Files<'a> {
+pub(super) struct FileWalk<'a> {
     client: &'a Client,
-    from: PathOrder,
+    resume_from: PathSortKey,
     /// Stack of the entries still to visit.
     entries: Vec<(Vec<u8>, Attr)>,
     /// Stack of the snapshot paths to visit after `entries`.
     snapshots: Vec<Vec<u8>>,
     /// Chunks already visited. Tracked only with snapshots, which share most of their chunks.
-    seen: Option<HashSet<ChunkHandle>>,
+    seen_chunks: Option<HashSet<ChunkHandle>>,
 }
 
-impl<'a> Files<'a> {
-    pub async fn below(client: &'a Client, root: &[u8], from: Option<&[u8]>) -> Result<Files<'a>, Error> {
+impl<'a> FileWalk<'a> {
+    pub async fn below(client: &'a Client, root: &[u8], from: Option<&[u8]>) -> Result<FileWalk<'a>, Error> {
         let entries = vec![(root.to_vec(), client.lookup(root).await?)];
-        let (root, mut snapshots) = (PathOrder::of(root), vec![]);
+        let (root, mut snapshots) = (PathSortKey::of(root), vec![]);
         if !root.is_in_snapshot {
             for snapshot in client.snapshots().await? {
-                let of = PathOrder::of(&snapshot.path);
+                let of = PathSortKey::of(&snapshot.path);
                 let top = join(&join(&snapshot.path, SNAPSHOT_DIR), &snapshot.name);
                 if root.is_prefix_of(&of) {
                     snapshots.push(top);
@@ -61,9 +61,15 @@ impl<'a> Files<'a> {
                 }
             }
         }
-        snapshots.sort_by_cached_key(|path| std::cmp::Reverse(PathOrder::of(path)));
+        snapshots.sort_by_cached_key(|path| std::cmp::Reverse(PathSortKey::of(path)));
         let seen = (root.is_in_snapshot || !snapshots.is_empty()).then(HashSet::new);
-        Ok(Files { client, from: from.map(PathOrder::of).unwrap_or_default(), entries, snapshots, seen })
+        Ok(FileWalk {
+            client,
+            resume_from: from.map(PathSortKey::of).unwrap_or_default(),
+            entries,
+            snapshots,
+            seen_chunks: seen,
+        })
     }
 
     /// Returns the next file. Skips files in snapshots whose chunks have all been visited.
@@ -91,18 +97,20 @@ impl<'a> Files<'a> {
     }
 
     async fn visit(&mut self, path: Vec<u8>, attr: &Attr) -> Result<Option<AuditedFile>, Error> {
-        let place = PathOrder::of(&path);
-        if attr.kind == FileKind::Directory && (place >= self.from || place.is_prefix_of(&self.from)) {
+        let place = PathSortKey::of(&path);
+        if attr.kind == FileKind::Directory
+            && (place >= self.resume_from || place.is_prefix_of(&self.resume_from))
+        {
             let entries = self.client.list(&path).await?.into_iter().rev();
             self.entries.extend(entries.map(|entry| (join(&path, &entry.name), entry.attr)));
         }
-        if attr.kind != FileKind::File || place < self.from {
+        if attr.kind != FileKind::File || place < self.resume_from {
             return Ok(None);
         }
         // Use the layout as last reported: the exact one needs the last chunk's primary, which may be lost.
         let layout = self.client.reported_layout(attr.file).await?;
         let handles = layout.chunks().iter().map(|chunk| chunk.config.handle);
-        let is_new = |handle: &ChunkHandle| self.seen.as_mut().is_none_or(|seen| seen.insert(*handle));
+        let is_new = |handle: &ChunkHandle| self.seen_chunks.as_mut().is_none_or(|seen| seen.insert(*handle));
         let chunks: Vec<_> = handles.filter(is_new).collect();
         Ok((!place.is_in_snapshot || !chunks.is_empty()).then_some(AuditedFile { path, chunks }))
     }

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Hex strings of at least this length may be keys. Ids and the UUIDs of data directories are shorter.
-const KEY_DIGITS: usize = 40;
-const REMOVED: &str = "(removed)";
+const KEY_DIGITS_MIN: usize = 40;
+const REDACTED_TEXT: &str = "(removed)";
 
 /// Redacts file names, except for the servers' local directories.
 #[derive(Default)]
-pub struct NameCleaner {
+pub struct PathRedactor {
     /// Local directories, whose paths are not redacted.
-    pub local: Vec<String>,
-    pub ids: BTreeMap<String, String>,
+    pub local_dirs: Vec<String>,
+    pub file_ids: BTreeMap<String, String>,
 }
 
 /// Removes long hexadecimal texts, which can be private keys, and the secrets of join tokens.
@@ -23,12 +23,12 @@ pub fn without_secrets(text: &str) -> String {
         let end = rest[start..].find(|c: char| !is_digit(c)).map_or(rest.len(), |len| start + len);
         out.push_str(&rest[..start]);
         let (digits, after) = (&rest[start..end], &rest[end..]);
-        if digits.len() < KEY_DIGITS {
+        if digits.len() < KEY_DIGITS_MIN {
             out.push_str(digits);
             rest = after;
             continue;
         }
-        out.push_str(REMOVED);
+        out.push_str(REDACTED_TEXT);
         // In a join token, the secret follows the public key of the authority.
         rest = after.strip_prefix('/').map_or(after, |secret| secret.trim_start_matches(is_digit));
     }
@@ -94,18 +94,18 @@ fn without_byte_lists(line: &str) -> String {
     out
 }
 
-impl NameCleaner {
+impl PathRedactor {
     /// Redacts all paths. A quoted path is replaced by its file id, if known. An unquoted path may contain
     /// spaces, so the rest of its line is removed.
-    pub fn clean(&self, text: &str) -> String {
-        text.lines().map(|line| self.clean_line(&without_byte_lists(line)) + "\n").collect()
+    pub fn redact(&self, text: &str) -> String {
+        text.lines().map(|line| self.redact_line(&without_byte_lists(line)) + "\n").collect()
     }
 
-    fn clean_line(&self, line: &str) -> String {
+    fn redact_line(&self, line: &str) -> String {
         // Audit events contain arbitrary user-chosen names, so redact everything from the first possible name
         // on.
         if let Some(at) = line.find(" audit: ").and_then(|at| Some(at + line[at..].find(['/', '@', '"'])?)) {
-            return self.clean_line(&line[..at]) + REMOVED;
+            return self.redact_line(&line[..at]) + REDACTED_TEXT;
         }
         let (mut out, mut at) = (String::new(), 0);
         while let Some(start) = next_path(line, at) {
@@ -113,12 +113,12 @@ impl NameCleaner {
             let is_quoted = line[..start].ends_with('"');
             let end = if is_quoted { quote_end(line, start) } else { line.len() };
             let path = &line[start..end];
-            if let Some(dir) = self.local.iter().find(|dir| is_within(path, dir)) {
+            if let Some(dir) = self.local_dirs.iter().find(|dir| is_within(path, dir)) {
                 out += dir;
                 at = start + dir.len();
                 continue;
             }
-            out += self.ids.get(path).map_or(REMOVED, String::as_str);
+            out += self.file_ids.get(path).map_or(REDACTED_TEXT, String::as_str);
             at = end;
         }
         out + &line[at..]
@@ -138,14 +138,14 @@ mod tests {
 
     #[test]
     fn odd_names_in_events_and_problems_are_removed() {
-        let cleaner = NameCleaner { local: vec!["/etc/cairn".into()], ..NameCleaner::default() };
+        let cleaner = PathRedactor { local_dirs: vec!["/etc/cairn".into()], ..PathRedactor::default() };
         for name in ["/ secret", "/'secret'", "/etc/cairn/secret", "\"dir/secret\""] {
             assert_eq!(
-                cleaner.clean(&format!("INFO audit: ann deleted {name}")),
+                cleaner.redact(&format!("INFO audit: ann deleted {name}")),
                 "INFO audit: ann deleted (removed)\n"
             );
         }
-        assert_eq!(cleaner.clean(r#"["/ secret (f3): 90 %", "/"]"#), "[\"(removed)\", \"/\"]\n");
+        assert_eq!(cleaner.redact(r#"["/ secret (f3): 90 %", "/"]"#), "[\"(removed)\", \"/\"]\n");
     }
 
     #[test]
@@ -165,11 +165,11 @@ mod tests {
 
     #[test]
     fn names_are_removed_and_local_directories_stay() {
-        let names = NameCleaner {
-            local: vec!["/srv/disk1/cairn".into()],
-            ids: [("/plans/big one".to_owned(), "f7".to_owned())].into(),
+        let names = PathRedactor {
+            local_dirs: vec!["/srv/disk1/cairn".into()],
+            file_ids: [("/plans/big one".to_owned(), "f7".to_owned())].into(),
         };
-        let cleaned = |text: &str| names.clean(text).trim_end().to_owned();
+        let cleaned = |text: &str| names.redact(text).trim_end().to_owned();
         for (text, expected) in [
             ("opened path=/srv/disk1/cairn in 3 ms", "opened path=/srv/disk1/cairn in 3 ms"),
             ("opened /srv/disk1/cairn/log.0: fine", "opened /srv/disk1/cairn/log.0: fine"),

@@ -7,18 +7,18 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 /// Locked memory that the kernel may count for the io_uring of one store, in bytes.
-const RING_BYTES: u64 = 128 * 1024;
+const IO_URING_BYTES: u64 = 128 * 1024;
 /// A disk cannot make a write durable faster than this.
 const PLAUSIBLE_FLUSH_MIN: Duration = Duration::from_micros(5);
 /// A disk that usually takes longer than this for a small write is a hard disk, or has no power-loss protection.
 const SLOW_FLUSH: Duration = Duration::from_millis(5);
 /// Space that a master needs at least, in bytes.
-const MASTER_BYTES_MIN: u64 = 1 << 30;
+const MASTER_FREE_BYTES_MIN: u64 = 1 << 30;
 /// Smaller differences between clocks are ignored, in nanoseconds.
 const CLOCK_SKEW_NS_MAX: i64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
+pub enum Severity {
     /// Nothing needs to be done.
     Ok,
     /// Cairn works, but is slower or less safe than it could be.
@@ -27,43 +27,43 @@ pub enum Level {
     Error,
 }
 
-impl Level {
+impl Severity {
     pub fn text(self) -> &'static str {
         match self {
-            Level::Ok => "ok",
-            Level::Warning => "warning",
-            Level::Error => "error",
+            Severity::Ok => "ok",
+            Severity::Warning => "warning",
+            Severity::Error => "error",
         }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    pub level: Level,
+    pub level: Severity,
     pub check: &'static str,
     /// The checked directory, address or file; empty for the whole machine.
     pub about: String,
-    pub found: String,
+    pub observed: String,
     /// The remedy; empty if nothing needs to be done.
     pub remedy: String,
 }
 
 impl Finding {
     /// A finding about the whole machine.
-    pub fn new(level: Level, check: &'static str, found: impl Into<String>, remedy: &str) -> Finding {
-        Finding { level, check, about: String::new(), found: found.into(), remedy: remedy.into() }
+    pub fn new(level: Severity, check: &'static str, found: impl Into<String>, remedy: &str) -> Finding {
+        Finding { level, check, about: String::new(), observed: found.into(), remedy: remedy.into() }
     }
 
     pub fn ok(check: &'static str, found: impl Into<String>) -> Finding {
-        Finding::new(Level::Ok, check, found, "")
+        Finding::new(Severity::Ok, check, found, "")
     }
 
     pub fn warning(check: &'static str, found: impl Into<String>, remedy: &str) -> Finding {
-        Finding::new(Level::Warning, check, found, remedy)
+        Finding::new(Severity::Warning, check, found, remedy)
     }
 
     pub fn error(check: &'static str, found: impl Into<String>, remedy: &str) -> Finding {
-        Finding::new(Level::Error, check, found, remedy)
+        Finding::new(Severity::Error, check, found, remedy)
     }
 
     /// Sets the directory, address or file that the finding refers to.
@@ -74,20 +74,20 @@ impl Finding {
 
 /// The kind of server that a directory or port belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum ServerRole {
     Master,
     Chunkserver,
 }
 
 /// The first two numbers of a kernel's release, such as `6.1.0-30-amd64`.
-fn version(release: &str) -> Option<(u32, u32)> {
+fn kernel_version(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
 pub fn kernel(release: &str) -> Finding {
     let found = format!("Linux {release}");
-    match version(release) {
+    match kernel_version(release) {
         None => Finding::warning("kernel", found, "Cairn needs Linux 6.0 or later for full speed"),
         Some(version) if version < (5, 3) => {
             Finding::error("kernel", found, "chunkservers need Linux 5.3 or later: install a newer kernel")
@@ -131,7 +131,7 @@ pub fn open_files(limit: u64, ports: u64) -> Finding {
 
 /// Rates the `limit` on locked memory, in bytes. `None` means unlimited.
 pub fn locked_memory(limit: Option<u64>, stores: u64) -> Finding {
-    let needed = stores.max(1) * RING_BYTES;
+    let needed = stores.max(1) * IO_URING_BYTES;
     match limit {
         None => Finding::ok("LimitMEMLOCK", "unlimited"),
         Some(limit) if limit >= needed => Finding::ok("LimitMEMLOCK", format_bytes(limit)),
@@ -146,27 +146,27 @@ pub fn locked_memory(limit: Option<u64>, stores: u64) -> Finding {
 /// Rates a file system by its type (`f_type` of statfs(2)).
 pub fn file_system(kind: u64) -> Finding {
     let (level, name, remedy) = match kind {
-        0xef53 => (Level::Ok, "ext4", ""),
-        0x5846_5342 => (Level::Ok, "XFS", ""),
+        0xef53 => (Severity::Ok, "ext4", ""),
+        0x5846_5342 => (Severity::Ok, "XFS", ""),
         0x9123_683e => (
-            Level::Warning,
+            Severity::Warning,
             "btrfs, which is not tested with power failures",
             "use ext4 or XFS, or mount SSDs with `-o ssd`",
         ),
         0x0102_1994 | 0x8584_58f6 => (
-            Level::Error,
+            Severity::Error,
             "in memory: a restart of the machine deletes all data",
             "use a directory on a disk",
         ),
         0x794c_7630 => (
-            Level::Error,
+            Severity::Error,
             "overlayfs: the data disappears with the container",
             "mount a directory of the host, or a volume, at this path",
         ),
         0x6969 | 0x6573_5546 | 0xff53_4d42 | 0xfe53_4d42 => {
-            (Level::Error, "a network or FUSE file system", "use a local disk with ext4 or XFS")
+            (Severity::Error, "a network or FUSE file system", "use a local disk with ext4 or XFS")
         }
-        _ => (Level::Warning, "a file system that is not tested", "use ext4 or XFS"),
+        _ => (Severity::Warning, "a file system that is not tested", "use ext4 or XFS"),
     };
     Finding::new(level, "file system", name, remedy)
 }
@@ -189,52 +189,54 @@ impl WriteTimes {
     }
 }
 
-pub fn write_latency(role: Role, times: &WriteTimes) -> Finding {
+pub fn write_latency(role: ServerRole, times: &WriteTimes) -> Finding {
     let (p50, p99) = (times.percentile(50), times.percentile(99));
     let ms = |time: Duration| time.as_secs_f64() * 1000.0;
     let count = times.sorted.len();
     let found = format!("{count} durable writes of 4 KiB: p50 {:.2} ms, p99 {:.2} ms", ms(p50), ms(p99));
     let (level, remedy) = if count == 0 {
-        (Level::Error, "the disk has completed no write: check it, and its cables")
+        (Severity::Error, "the disk has completed no write: check it, and its cables")
     } else if p99 > Duration::from_millis(DISK_LATE_MS) {
         (
-            Level::Error,
+            Severity::Error,
             "Cairn avoids disks that are this slow: stop other programs that write to it, or replace it",
         )
     } else if p50 < PLAUSIBLE_FLUSH_MIN {
         (
-            Level::Warning,
+            Severity::Warning,
             "no disk is this fast, so a power failure could delete acknowledged data: look for a layer that ignores \
              flushes",
         )
-    } else if role == Role::Master && p50 > SLOW_FLUSH {
-        (Level::Warning, "each change of metadata waits for this disk: use an SSD")
+    } else if role == ServerRole::Master && p50 > SLOW_FLUSH {
+        (Severity::Warning, "each change of metadata waits for this disk: use an SSD")
     } else {
-        (Level::Ok, "")
+        (Severity::Ok, "")
     };
     Finding::new(level, "disk", found, remedy)
 }
 
 /// Rates the free space of a file system. Sizes are in bytes.
-pub fn space(role: Role, free: u64, total: u64) -> Finding {
+pub fn free_space(role: ServerRole, free: u64, total: u64) -> Finding {
     let found = format!("{} of {} free", format_bytes(free), format_bytes(total));
     let used_permille = u128::from(total.saturating_sub(free)) * 1000 / u128::from(total.max(1));
     let (level, remedy) = match role {
-        Role::Master if free < MASTER_BYTES_MIN => (Level::Error, "a master needs at least 1 GiB: make room"),
-        Role::Chunkserver if used_permille >= u128::from(FULL_PERMILLE) => {
-            (Level::Error, "a store on this disk gets no new data: make room, or use another disk")
+        ServerRole::Master if free < MASTER_FREE_BYTES_MIN => {
+            (Severity::Error, "a master needs at least 1 GiB: make room")
         }
-        Role::Chunkserver if used_permille >= 800 => {
-            (Level::Warning, "keep 20 % free, so that Cairn can restore replicas after a failure")
+        ServerRole::Chunkserver if used_permille >= u128::from(FULL_PERMILLE) => {
+            (Severity::Error, "a store on this disk gets no new data: make room, or use another disk")
         }
-        _ => (Level::Ok, ""),
+        ServerRole::Chunkserver if used_permille >= 800 => {
+            (Severity::Warning, "keep 20 % free, so that Cairn can restore replicas after a failure")
+        }
+        _ => (Severity::Ok, ""),
     };
     Finding::new(level, "space", found, remedy)
 }
 
 /// Rates the skew of a master's clock. `before` and `after` are the local times of request and reply, and
 /// `theirs` is the master's time in the reply, all in nanoseconds since 1970.
-pub fn clock(before: i64, after: i64, theirs: i64) -> Finding {
+pub fn clock_skew(before: i64, after: i64, theirs: i64) -> Finding {
     let behind = if theirs < before { before - theirs } else { (after - theirs).min(0) };
     if behind.abs() < CLOCK_SKEW_NS_MAX {
         return Finding::ok("clock", "the same as here");
@@ -246,7 +248,7 @@ pub fn clock(before: i64, after: i64, theirs: i64) -> Finding {
 }
 
 /// Rates the result of connecting to another server.
-pub fn port(refused: Option<&std::io::Error>) -> Finding {
+pub fn remote_port(refused: Option<&std::io::Error>) -> Finding {
     match refused {
         None => Finding::ok("port", "reachable"),
         Some(error) if error.kind() == ErrorKind::ConnectionRefused => Finding::warning(
@@ -300,8 +302,8 @@ mod tests {
     use std::io::Error;
 
     /// A level other than `Ok` always comes with a remedy.
-    fn level(finding: Finding) -> Level {
-        assert_eq!(finding.level == Level::Ok, finding.remedy.is_empty(), "{finding:?}");
+    fn level(finding: Finding) -> Severity {
+        assert_eq!(finding.level == Severity::Ok, finding.remedy.is_empty(), "{finding:?}");
         finding.level
     }
 
@@ -312,13 +314,13 @@ mod tests {
     #[test]
     fn old_kernels_are_named() {
         for (release, expected) in [
-            ("6.18.0-rc1", Level::Ok),
-            ("6.0", Level::Ok),
-            ("10.1.0", Level::Ok),
-            ("5.19.17-generic", Level::Warning),
-            ("5.2.0", Level::Error),
-            ("4.18.0-553.el8_10.x86_64", Level::Error),
-            ("unknown", Level::Warning),
+            ("6.18.0-rc1", Severity::Ok),
+            ("6.0", Severity::Ok),
+            ("10.1.0", Severity::Ok),
+            ("5.19.17-generic", Severity::Warning),
+            ("5.2.0", Severity::Error),
+            ("4.18.0-553.el8_10.x86_64", Severity::Error),
+            ("unknown", Severity::Warning),
         ] {
             assert_eq!(level(kernel(release)), expected, "{release}");
         }
@@ -326,10 +328,10 @@ mod tests {
 
     #[test]
     fn a_refused_ring_has_the_remedy_for_its_reason() {
-        assert_eq!(level(io_uring(None)), Level::Ok);
+        assert_eq!(level(io_uring(None)), Severity::Ok);
         let remedy = |errno| {
             let finding = io_uring(Some(&Error::from_raw_os_error(errno)));
-            assert_eq!(level(finding.clone()), Level::Warning);
+            assert_eq!(level(finding.clone()), Severity::Warning);
             finding.remedy
         };
         assert!(remedy(libc::EPERM).contains("io_uring_disabled"));
@@ -340,21 +342,21 @@ mod tests {
 
     #[test]
     fn limits_grow_with_the_server() {
-        assert_eq!(level(open_files(1024, 1)), Level::Warning);
-        assert_eq!(level(open_files(16_384, 1)), Level::Ok);
-        assert_eq!(level(open_files(16_384, 2)), Level::Warning);
-        assert_eq!(level(locked_memory(None, 100)), Level::Ok);
-        assert_eq!(level(locked_memory(Some(64 << 10), 0)), Level::Warning);
-        assert_eq!(level(locked_memory(Some(8 << 20), 64)), Level::Ok);
-        assert_eq!(level(locked_memory(Some(8 << 20), 65)), Level::Warning);
+        assert_eq!(level(open_files(1024, 1)), Severity::Warning);
+        assert_eq!(level(open_files(16_384, 1)), Severity::Ok);
+        assert_eq!(level(open_files(16_384, 2)), Severity::Warning);
+        assert_eq!(level(locked_memory(None, 100)), Severity::Ok);
+        assert_eq!(level(locked_memory(Some(64 << 10), 0)), Severity::Warning);
+        assert_eq!(level(locked_memory(Some(8 << 20), 64)), Severity::Ok);
+        assert_eq!(level(locked_memory(Some(8 << 20), 65)), Severity::Warning);
     }
 
     #[test]
     fn data_must_lie_on_a_disk() {
-        assert_eq!(level(file_system(0xef53)), Level::Ok);
-        assert_eq!(level(file_system(0x9123_683e)), Level::Warning);
-        assert_eq!(level(file_system(0x0102_1994)), Level::Error);
-        assert_eq!(level(file_system(1)), Level::Warning);
+        assert_eq!(level(file_system(0xef53)), Severity::Ok);
+        assert_eq!(level(file_system(0x9123_683e)), Severity::Warning);
+        assert_eq!(level(file_system(0x0102_1994)), Severity::Error);
+        assert_eq!(level(file_system(1)), Severity::Warning);
     }
 
     #[test]
@@ -363,56 +365,56 @@ mod tests {
         fast.push(500);
         hard_disk.push(20);
         assert_eq!(
-            level(write_latency(Role::Master, &times(&fast))),
-            Level::Ok,
+            level(write_latency(ServerRole::Master, &times(&fast))),
+            Severity::Ok,
             "one slow write of 200 is no problem"
         );
-        assert_eq!(level(write_latency(Role::Master, &times(&hard_disk))), Level::Warning);
-        assert_eq!(level(write_latency(Role::Chunkserver, &times(&hard_disk))), Level::Ok);
+        assert_eq!(level(write_latency(ServerRole::Master, &times(&hard_disk))), Severity::Warning);
+        assert_eq!(level(write_latency(ServerRole::Chunkserver, &times(&hard_disk))), Severity::Ok);
         fast.extend([500, 500]);
-        assert_eq!(level(write_latency(Role::Chunkserver, &times(&fast))), Level::Error);
+        assert_eq!(level(write_latency(ServerRole::Chunkserver, &times(&fast))), Severity::Error);
         assert_eq!(
-            level(write_latency(Role::Chunkserver, &times(&[0; 200]))),
-            Level::Warning,
+            level(write_latency(ServerRole::Chunkserver, &times(&[0; 200]))),
+            Severity::Warning,
             "flushes are ignored"
         );
-        assert_eq!(level(write_latency(Role::Chunkserver, &times(&[]))), Level::Error);
-        let found = write_latency(Role::Chunkserver, &times(&(1..=100).collect::<Vec<_>>())).found;
+        assert_eq!(level(write_latency(ServerRole::Chunkserver, &times(&[]))), Severity::Error);
+        let found = write_latency(ServerRole::Chunkserver, &times(&(1..=100).collect::<Vec<_>>())).observed;
         assert_eq!(found, "100 durable writes of 4 KiB: p50 50.00 ms, p99 99.00 ms");
     }
 
     #[test]
     fn servers_need_space() {
         let gib = 1 << 30;
-        assert_eq!(level(space(Role::Master, gib - 1, 100 * gib)), Level::Error);
-        assert_eq!(level(space(Role::Master, gib, 100 * gib)), Level::Ok);
-        assert_eq!(level(space(Role::Chunkserver, 5 * gib, 100 * gib)), Level::Error);
-        assert_eq!(level(space(Role::Chunkserver, 20 * gib, 100 * gib)), Level::Warning);
-        assert_eq!(level(space(Role::Chunkserver, 21 * gib, 100 * gib)), Level::Ok);
-        assert_eq!(level(space(Role::Chunkserver, 0, 0)), Level::Ok, "the size is unknown");
+        assert_eq!(level(free_space(ServerRole::Master, gib - 1, 100 * gib)), Severity::Error);
+        assert_eq!(level(free_space(ServerRole::Master, gib, 100 * gib)), Severity::Ok);
+        assert_eq!(level(free_space(ServerRole::Chunkserver, 5 * gib, 100 * gib)), Severity::Error);
+        assert_eq!(level(free_space(ServerRole::Chunkserver, 20 * gib, 100 * gib)), Severity::Warning);
+        assert_eq!(level(free_space(ServerRole::Chunkserver, 21 * gib, 100 * gib)), Severity::Ok);
+        assert_eq!(level(free_space(ServerRole::Chunkserver, 0, 0)), Severity::Ok, "the size is unknown");
     }
 
     #[test]
     fn a_slow_answer_does_not_look_like_a_wrong_clock() {
         let second = 1_000_000_000;
-        assert_eq!(level(clock(10 * second, 15 * second, 12 * second)), Level::Ok);
-        assert_eq!(level(clock(10 * second, 10 * second, 10 * second + second / 2)), Level::Ok);
-        let ahead = clock(10 * second, 11 * second, 14 * second);
-        let behind = clock(10 * second, 11 * second, 7 * second);
-        assert_eq!((level(ahead.clone()), level(behind.clone())), (Level::Warning, Level::Warning));
-        assert_eq!(ahead.found, "3.0 s ahead of this machine's");
-        assert_eq!(behind.found, "3.0 s behind this machine's");
+        assert_eq!(level(clock_skew(10 * second, 15 * second, 12 * second)), Severity::Ok);
+        assert_eq!(level(clock_skew(10 * second, 10 * second, 10 * second + second / 2)), Severity::Ok);
+        let ahead = clock_skew(10 * second, 11 * second, 14 * second);
+        let behind = clock_skew(10 * second, 11 * second, 7 * second);
+        assert_eq!((level(ahead.clone()), level(behind.clone())), (Severity::Warning, Severity::Warning));
+        assert_eq!(ahead.observed, "3.0 s ahead of this machine's");
+        assert_eq!(behind.observed, "3.0 s behind this machine's");
     }
 
     #[test]
     fn a_stopped_server_is_told_from_a_firewall() {
-        assert_eq!(level(port(None)), Level::Ok);
-        assert_eq!(level(port(Some(&Error::from(ErrorKind::ConnectionRefused)))), Level::Warning);
-        assert_eq!(level(port(Some(&Error::from(ErrorKind::TimedOut)))), Level::Error);
-        assert_eq!(level(listen_port(None)), Level::Ok);
-        assert_eq!(level(listen_port(Some(&Error::from(ErrorKind::AddrInUse)))), Level::Ok);
-        assert_eq!(level(listen_port(Some(&Error::from(ErrorKind::AddrNotAvailable)))), Level::Error);
-        assert_eq!(level(large_frames(&client::Probe::Arrived)), Level::Ok);
-        assert_eq!(level(large_frames(&client::Probe::Lost("late".into()))), Level::Error);
+        assert_eq!(level(remote_port(None)), Severity::Ok);
+        assert_eq!(level(remote_port(Some(&Error::from(ErrorKind::ConnectionRefused)))), Severity::Warning);
+        assert_eq!(level(remote_port(Some(&Error::from(ErrorKind::TimedOut)))), Severity::Error);
+        assert_eq!(level(listen_port(None)), Severity::Ok);
+        assert_eq!(level(listen_port(Some(&Error::from(ErrorKind::AddrInUse)))), Severity::Ok);
+        assert_eq!(level(listen_port(Some(&Error::from(ErrorKind::AddrNotAvailable)))), Severity::Error);
+        assert_eq!(level(large_frames(&client::Probe::Arrived)), Severity::Ok);
+        assert_eq!(level(large_frames(&client::Probe::Lost("late".into()))), Severity::Error);
     }
 }

@@ -1,13 +1,13 @@
 //! Files with an S3 key, in the form that a shell reads, or in that of the credentials file of AWS.
 
 use anyhow::{Context, ensure};
-use ops::shell::word;
+use ops::shell::shell_quote;
 use rand::distr::{Alphanumeric, SampleString};
 use std::io::Read;
 use std::path::Path;
 
-const ID: &str = "AWS_ACCESS_KEY_ID";
-const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
+const KEY_ID_VAR: &str = "AWS_ACCESS_KEY_ID";
+const SECRET_VAR: &str = "AWS_SECRET_ACCESS_KEY";
 /// At most this many bytes of a key file are read.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
@@ -29,18 +29,19 @@ impl KeyPair {
     }
 
     pub fn parse(text: &str) -> anyhow::Result<KeyPair> {
-        let profile = profile(text)?;
+        let profile = profile_lines(text)?;
         let value = |name: &str| {
-            let value =
-                profile.as_ref().map_or_else(|| value_of(text, name), |lines| setting_of(lines, name));
+            let value = profile
+                .as_ref()
+                .map_or_else(|| shell_variable(text, name), |lines| profile_value(lines, name));
             value.with_context(|| format!("needs a line {name}=VALUE"))
         };
-        Ok(KeyPair { id: value(ID)?, secret: value(SECRET)? })
+        Ok(KeyPair { id: value(KEY_ID_VAR)?, secret: value(SECRET_VAR)? })
     }
 
     /// The key pair as `export` lines for a shell.
-    pub fn text(&self) -> String {
-        export_line(ID, &self.id) + &export_line(SECRET, &self.secret)
+    pub fn to_exports(&self) -> String {
+        export_line(KEY_ID_VAR, &self.id) + &export_line(SECRET_VAR, &self.secret)
     }
 }
 
@@ -53,11 +54,11 @@ pub fn read(path: &Path) -> anyhow::Result<String> {
 }
 
 pub fn export_line(name: &str, value: &str) -> String {
-    format!("export {name}={}\n", word(value))
+    format!("export {name}={}\n", shell_quote(value))
 }
 
 /// The lines of the only profile with a key, or else of `default`. `None` if this is no credentials file.
-fn profile(text: &str) -> anyhow::Result<Option<Vec<&str>>> {
+fn profile_lines(text: &str) -> anyhow::Result<Option<Vec<&str>>> {
     let mut profiles: Vec<(&str, Vec<&str>)> = vec![];
     for line in text.lines().map(str::trim) {
         let name = line.strip_prefix('[').and_then(|line| line.split_once(']')).map(|(name, _)| name);
@@ -68,7 +69,7 @@ fn profile(text: &str) -> anyhow::Result<Option<Vec<&str>>> {
             (None, None) => {}
         }
     }
-    profiles.retain(|(_, lines)| setting_of(lines, ID).is_some());
+    profiles.retain(|(_, lines)| profile_value(lines, KEY_ID_VAR).is_some());
     if profiles.len() > 1 {
         profiles.retain(|(name, _)| *name == "default");
         ensure!(
@@ -80,14 +81,14 @@ fn profile(text: &str) -> anyhow::Result<Option<Vec<&str>>> {
 }
 
 /// The value of `name = value` in a profile.
-fn setting_of(lines: &[&str], name: &str) -> Option<String> {
+fn profile_value(lines: &[&str], name: &str) -> Option<String> {
     let mut settings = lines.iter().filter_map(|line| line.split_once('='));
     let (_, value) = settings.rfind(|(known, _)| known.trim().eq_ignore_ascii_case(name))?;
     Some(value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
 /// The value last assigned to the variable `name`. `None` if it needs shell expansion.
-pub fn value_of(text: &str, name: &str) -> Option<String> {
+pub fn shell_variable(text: &str, name: &str) -> Option<String> {
     let (_, value) = text.lines().flat_map(assignments).rfind(|(known, _)| *known == name)?;
     value.filter(|value| !value.is_empty())
 }
@@ -134,8 +135,8 @@ mod tests {
             format!("[{name}]\naws_access_key_id = {id}\naws_secret_access_key=s/+=\n")
         };
         for text in [
-            format!("export {ID}=id {SECRET}='s/+=' # {ID}=old"),
-            format!("export {ID}=id; export {SECRET}=s/+="),
+            format!("export {KEY_ID_VAR}=id {SECRET_VAR}='s/+=' # {KEY_ID_VAR}=old"),
+            format!("export {KEY_ID_VAR}=id; export {SECRET_VAR}=s/+="),
             profile("only", "id") + "[other]\nregion = here",
             profile("a", "other") + &profile("default", "id") + &profile("b", "other"),
         ] {
@@ -143,17 +144,20 @@ mod tests {
             assert_eq!((&*pair.id, &*pair.secret), ("id", "s/+="), "{text}");
         }
         assert!(KeyPair::parse(&(profile("a", "1") + &profile("b", "2"))).is_err());
-        assert!(KeyPair::parse(&format!("[default]\naws_access_key_id = 1\n[b]\n{SECRET}=2")).is_err());
+        assert!(KeyPair::parse(&format!("[default]\naws_access_key_id = 1\n[b]\n{SECRET_VAR}=2")).is_err());
     }
 
     #[test]
     fn values_are_read_as_a_shell_reads_them_or_not_at_all() {
         for value in ["plain", "a/b+c=", "it's $x \"y\" \\", "http://[::1]:9000"] {
-            assert_eq!(value_of(&export_line("A", value), "A").as_deref(), Some(value));
+            assert_eq!(shell_variable(&export_line("A", value), "A").as_deref(), Some(value));
         }
-        assert_eq!(value_of("A=1\r\n  export  A=\"2\" # note\r\nAB=3\n#A=4", "A").as_deref(), Some("2"));
+        assert_eq!(
+            shell_variable("A=1\r\n  export  A=\"2\" # note\r\nAB=3\n#A=4", "A").as_deref(),
+            Some("2")
+        );
         for bad in ["", "A=", "A=$B", "A=\"$B\"", "A=`b`", "A='open", "A=x\\"] {
-            assert_eq!(value_of(bad, "A"), None, "{bad}");
+            assert_eq!(shell_variable(bad, "A"), None, "{bad}");
         }
     }
 }

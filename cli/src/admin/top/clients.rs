@@ -4,7 +4,7 @@ use super::truncate;
 use common::wire::figures::clients::ClientLoad;
 use serde_json::{Value, json};
 
-pub fn lines(clients: &[ClientLoad]) -> Vec<String> {
+pub fn format_table(clients: &[ClientLoad]) -> Vec<String> {
     let line = |[name, from, program]: [&str; 3], [masters, stores, read, written]: [&str; 4]| {
         let (name, program) = (truncate(name, 16), truncate(program, 24));
         format!("{name:<16} {masters:>9} {stores:>8} {read:>7} {written:>7}  {program:<24} {from}")
@@ -17,7 +17,10 @@ pub fn lines(clients: &[ClientLoad]) -> Vec<String> {
             format!("{:.1}", read / 1e6),
             format!("{:.1}", written / 1e6),
         ];
-        line([client.shown_name(), &client.place(), &client.program()], rates.each_ref().map(String::as_str))
+        line(
+            [client.shown_name(), &client.addr_and_host(), &client.program()],
+            rates.each_ref().map(String::as_str),
+        )
     };
     let head = line(["client", "from", "program"], ["masters/s", "stores/s", "rd MB/s", "wr MB/s"]);
     std::iter::once(head).chain(clients.iter().map(row)).collect()

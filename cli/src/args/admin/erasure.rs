@@ -5,15 +5,17 @@ use common::ErasureCode;
 
 /// How the cold files below a directory are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Erasure {
+pub enum ErasureArg {
     Off,
     Code(ErasureCode),
 }
 
-pub fn erasure(text: &str) -> Result<Erasure, String> {
+pub fn erasure(text: &str) -> Result<ErasureArg, String> {
     match text.to_ascii_lowercase().as_str() {
-        "off" => Ok(Erasure::Off),
-        code => code.parse().map(Erasure::Code).map_err(|codes| format!("{codes}, and `off` means replicas")),
+        "off" => Ok(ErasureArg::Off),
+        code => {
+            code.parse().map(ErasureArg::Code).map_err(|codes| format!("{codes}, and `off` means replicas"))
+        }
     }
 }
 

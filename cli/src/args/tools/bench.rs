@@ -48,21 +48,21 @@ pub enum BenchCommand {
         #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u32).range(1..=RECORD_BYTES_MAX))]
         bytes: u32,
         #[command(flatten)]
-        load: Load,
+        load: LoadOptions,
     },
     /// Random reads, then random writes
     Random {
         #[command(flatten)]
-        blocks: Blocks,
+        blocks: BlockOptions,
         #[command(flatten)]
-        load: Load,
+        load: LoadOptions,
     },
     /// Random reads (80 %) and writes (20 %)
     Mixed {
         #[command(flatten)]
-        blocks: Blocks,
+        blocks: BlockOptions,
         #[command(flatten)]
-        load: Load,
+        load: LoadOptions,
     },
     /// Create, read and delete small files
     Small {
@@ -70,12 +70,12 @@ pub enum BenchCommand {
         #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=RECORD_BYTES_MAX))]
         bytes: u32,
         #[command(flatten)]
-        load: Load,
+        load: LoadOptions,
     },
     /// Create, look up, rename and delete empty files
     Meta {
         #[command(flatten)]
-        load: Load,
+        load: LoadOptions,
     },
     /// Put, get and list objects through an S3 gateway and with the client library, in turn
     ///
@@ -178,7 +178,7 @@ const RECORD_BYTES_MAX: i64 = common::limits::WRITE_BYTES_MAX as i64;
 
 /// How the load comes.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Load {
+pub struct LoadOptions {
     /// Concurrent clients, each with its own connections
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
     clients: u32,
@@ -193,7 +193,7 @@ pub struct Load {
 
 /// Where operations are done.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Blocks {
+pub struct BlockOptions {
     /// Total MiB of files
     #[arg(long, default_value_t = 256)]
     mib: u64,
@@ -210,7 +210,7 @@ fn rate(text: &str) -> Result<f64, String> {
     if rate > 0.0 && rate <= RATE_MAX { Ok(rate) } else { Err(format!("above 0, and at most {RATE_MAX}")) }
 }
 
-impl Load {
+impl LoadOptions {
     fn plan(self) -> LoadPlan {
         LoadPlan { clients: self.clients, seconds: self.seconds, rate: self.rate }
     }

@@ -5,7 +5,7 @@ use crate::mount::options::split;
 use std::path::Path;
 
 /// The options that mount(8) does not pass to its helpers.
-const OMITTED: [&str; 2] = ["suid", "dev"];
+const OMITTED_OPTIONS: [&str; 2] = ["suid", "dev"];
 
 /// The options of mount(8) that take a value: the letter, if there is one, and the name.
 const OPTIONS_WITH_VALUE: [(Option<char>, &str); 12] = [
@@ -64,7 +64,7 @@ fn option_with_value(word: &str) -> Option<(&'static str, Option<&str>)> {
 }
 
 /// The options of the first line of an fstab with this source and mount point.
-fn options_in<'a>(fstab: &'a str, source: &str, point: &Path) -> Option<&'a str> {
+fn fstab_options<'a>(fstab: &'a str, source: &str, point: &Path) -> Option<&'a str> {
     let is_point = |path: &Path| path == point || path.canonicalize().is_ok_and(|path| path == point);
     fstab.lines().find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -74,12 +74,12 @@ fn options_in<'a>(fstab: &'a str, source: &str, point: &Path) -> Option<&'a str>
     })
 }
 
-/// The `OMITTED` options that occur in `options`, unless mount(8) has passed their negation.
+/// The `OMITTED_OPTIONS` that occur in `options`, unless mount(8) has passed their negation.
 fn requested_options(options: &[String], passed: &[String]) -> Vec<&'static str> {
     let has = |options: &[String], option: &str| {
         options.iter().flat_map(|list| split(list)).any(|word| word == option)
     };
-    OMITTED
+    OMITTED_OPTIONS
         .into_iter()
         .filter(|option| has(options, option) && !has(passed, &format!("no{option}")))
         .collect()
@@ -96,7 +96,7 @@ pub fn options(source: &str, point: &Path, passed: &[String]) -> Vec<&'static st
     let mut call = MountCommandLine::parse(words);
     if call.operands < 2 {
         let fstab = std::fs::read(call.fstab.as_deref().unwrap_or("/etc/fstab")).unwrap_or_default();
-        call.options.extend(options_in(&String::from_utf8_lossy(&fstab), source, point).map(String::from));
+        call.options.extend(fstab_options(&String::from_utf8_lossy(&fstab), source, point).map(String::from));
     }
     requested_options(&call.options, passed)
 }
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn the_line_of_fstab_is_the_one_with_both_source_and_mount_point() {
         let fstab = "#c:/ /a\\040b cairn old\nc:/ /other cairn dev 0 0\nd:/ /a\\040b cairn dev\nc:/ /a\\040b/ cairn suid";
-        assert_eq!(options_in(fstab, "c:/", Path::new("/a b")), Some("suid"));
-        assert_eq!(options_in(fstab, "c:/", Path::new("/a")), None);
+        assert_eq!(fstab_options(fstab, "c:/", Path::new("/a b")), Some("suid"));
+        assert_eq!(fstab_options(fstab, "c:/", Path::new("/a")), None);
     }
 }

@@ -47,8 +47,8 @@ pub fn down(dir: &Path) -> anyhow::Result<()> {
 
 /// A warning if stopping the servers in `dir` would disrupt the rest of the cluster.
 async fn outage_warning(dir: &Path) -> Option<String> {
-    let client = host::client(dir)?;
-    let own: Vec<u64> = host::masters(dir).iter().map(|config| config.id).collect();
+    let client = host::admin_client(dir)?;
+    let own: Vec<u64> = host::master_configs(dir).iter().map(|config| config.id).collect();
     let answers = client.statuses().await;
     if let Some(warning) = quorum_warning(&answers, &own) {
         return Some(warning);
@@ -58,7 +58,7 @@ async fn outage_warning(dir: &Path) -> Option<String> {
     }
     let stores = tokio::time::timeout(STATUS_TIMEOUT, client.stores()).await.ok()?.ok()?;
     let chunkservers = cluster::names(dir).ok()?.into_iter().filter(|name| name.starts_with("cs"));
-    blocked_writes_warning(&stores, &chunkservers.flat_map(|name| host::stores(dir, &name)).collect())
+    blocked_writes_warning(&stores, &chunkservers.flat_map(|name| host::store_ids(dir, &name)).collect())
 }
 
 /// A warning if the running masters (`answers`) lose their quorum without this host's masters (`own`).

@@ -7,7 +7,7 @@ use ops::cluster::CLIENT_FILE;
 use std::path::{Path, PathBuf};
 
 /// The directory of the cluster to stop: `--dir`, else that of `--cluster`, else the default.
-pub fn local_dir(dir: Option<PathBuf>, cluster: Option<String>) -> PathBuf {
+pub fn dir_to_stop(dir: Option<PathBuf>, cluster: Option<String>) -> PathBuf {
     let named = dir.or(cluster.map(PathBuf::from)).unwrap_or(DEFAULT_DIR.into());
     match named.parent() {
         Some(parent) if named.is_file() => Path::new(".").join(parent),
@@ -20,7 +20,7 @@ pub fn dir_to_start(args: &Up, cluster: Option<&str>) -> anyhow::Result<PathBuf>
     match (&args.named_dir, cluster.filter(|named| !named.is_empty())) {
         (Some(dir), _) => Ok(dir.clone()),
         (None, None) => Ok(DEFAULT_DIR.into()),
-        (None, Some(named)) => match dir_of(named) {
+        (None, Some(named)) => match cluster_dir_of(named) {
             Some(dir) => Ok(dir),
             // With a join token, the default directory cannot become a new cluster by mistake.
             None if args.join.is_some() || is_cluster_in(DEFAULT_DIR.as_ref(), named) => {
@@ -35,7 +35,7 @@ pub fn dir_to_start(args: &Up, cluster: Option<&str>) -> anyhow::Result<PathBuf>
 }
 
 /// The cluster directory for a `--cluster` value. `None` for addresses and other clients' credential files.
-fn dir_of(named: &str) -> Option<PathBuf> {
+fn cluster_dir_of(named: &str) -> Option<PathBuf> {
     let path = Path::new(named);
     let parent = Path::new(".").join(path.parent().unwrap_or(Path::new("")));
     let has_servers = || ops::cluster::names(&parent).is_ok_and(|names| !names.is_empty());
@@ -68,7 +68,7 @@ mod tests {
     fn only_directories_and_their_own_files_can_be_started() {
         let home = tempfile::tempdir().unwrap();
         let at = |name: &str| home.path().join(name);
-        let dir_of = |name: &str| dir_of(at(name).to_str().unwrap());
+        let dir_of = |name: &str| cluster_dir_of(at(name).to_str().unwrap());
         std::fs::create_dir_all(at("c/m1")).unwrap();
         let text = "cluster = \"0000000000000001\"\nmasters = [\"10.0.0.1:7000\"]\n";
         for file in ["c/m1/config.toml", "c/cluster.toml", "web.toml"] {
@@ -79,7 +79,7 @@ mod tests {
             assert_eq!(dir_of(named), Some(at(dir)));
         }
         assert_eq!((dir_of("web.toml"), dir_of("missing.toml")), (None, None));
-        assert_eq!(super::dir_of("10.0.0.1:7000, m2:7000"), None);
+        assert_eq!(super::cluster_dir_of("10.0.0.1:7000, m2:7000"), None);
         assert!(is_cluster_in(&at("c"), at("web.toml").to_str().unwrap()));
         assert!(is_cluster_in(&at("c"), "10.0.0.1:7000") && !is_cluster_in(&at("c"), "10.0.0.2:7000"));
     }

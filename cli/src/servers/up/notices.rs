@@ -1,13 +1,13 @@
 //! What `cairn up` and `cairn down` tell the user about the cluster.
 
 use super::STATUS_TIMEOUT;
-use crate::servers::host::{self, chunkserver_config, is_reachable};
+use crate::servers::host::{self, chunkserver_config, has_external_address};
 use crate::servers::spec::DEFAULT_MASTERS;
 use crate::support::output::{eprint_line, print_line};
 use client::Client;
 use common::limits::REPLICATION_DEFAULT;
 use ops::cluster;
-use ops::shell::word;
+use ops::shell::shell_quote;
 use std::io::IsTerminal;
 use std::path::Path;
 use std::time::Duration;
@@ -25,13 +25,13 @@ pub fn warn_of_mounts(dir: &Path) {
         eprint_line(format_args!(
             "cairn: still mounted on {}: `umount {}`, since programs there wait for the servers",
             point.display(),
-            word(&point)
+            shell_quote(&point)
         ));
     }
 }
 
 pub fn print_dashboard_url(dir: &Path) {
-    if let Some(addr) = host::masters(dir).into_iter().find_map(|config| config.http) {
+    if let Some(addr) = host::master_configs(dir).into_iter().find_map(|config| config.http) {
         print_line(format_args!("  watch it: http://{addr}/"));
     }
 }
@@ -63,7 +63,7 @@ pub fn warn_of_few_replicas(replicas: Option<u8>, others_join: bool) {
 pub async fn print_join_hint(dir: &Path, client: &Client) {
     let is_closed = client::read_client_file(&dir.join(cluster::CLIENT_FILE))
         .is_ok_and(|file| file.certificate.is_some());
-    if !is_closed || !is_reachable(dir) {
+    if !is_closed || !has_external_address(dir) {
         return;
     }
     let masters = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await;

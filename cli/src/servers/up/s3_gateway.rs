@@ -3,7 +3,7 @@
 use crate::admin::s3_keys::env_file::{self, KeyPair};
 use crate::admin::s3_keys::{ensure_certificate, unrestricted_key};
 use crate::args::s3::DEFAULT_ADDRESS;
-use crate::servers::s3::{READY_PREFIX, cannot_listen};
+use crate::servers::s3::{READY_PREFIX, listen_error};
 use crate::support::output::{eprint_line, print_line};
 use anyhow::{Context, bail};
 use client::Client;
@@ -12,7 +12,7 @@ use common::{FileId, Principal};
 use common_net::Credential;
 use ops::cluster::{self, Ports};
 use ops::files::write_private;
-use ops::shell::word;
+use ops::shell::shell_quote;
 use std::fs::{DirBuilder, OpenOptions};
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -26,10 +26,10 @@ use tokio::process::{Child, Command};
 pub const NO_GATEWAY_MESSAGE: &str = "the S3 gateway does not run";
 /// The file with environment variables for S3 clients. Later starts read the gateway's address from it.
 const ENV_FILE: &str = "gateway/env";
-const CREDENTIAL: &str = "gateway/credential.toml";
+const CREDENTIAL_FILE: &str = "gateway/credential.toml";
 /// The gateway's log contains object names, so it is not called `log.txt`, which `cairn admin diag` collects.
-pub const LOG: &str = "gateway/s3.log";
-const ENDPOINT: &str = "AWS_ENDPOINT_URL";
+pub const LOG_FILE: &str = "gateway/s3.log";
+const ENDPOINT_VAR: &str = "AWS_ENDPOINT_URL";
 /// Gateways accept any region, but many clients need one.
 const REGION: &str = "us-east-1";
 /// Time limit for the process to become ready.
@@ -48,12 +48,12 @@ pub struct Gateway {
 
 /// The address that the gateway of this cluster had before.
 fn saved_address(dir: &Path) -> Option<SocketAddr> {
-    let endpoint = env_file::value_of(&env_file::read(&dir.join(ENV_FILE)).ok()?, ENDPOINT)?;
+    let endpoint = env_file::shell_variable(&env_file::read(&dir.join(ENV_FILE)).ok()?, ENDPOINT_VAR)?;
     endpoint.strip_prefix("http://")?.parse().ok()
 }
 
 /// The gateway's address; `None` if no gateway is wanted. Port 0 reuses the port of the previous start.
-fn address(dir: &Path, arg: S3Arg) -> Option<SocketAddr> {
+fn listen_address(dir: &Path, arg: S3Arg) -> Option<SocketAddr> {
     match (arg, saved_address(dir)) {
         (Some(Some(addr)), Some(earlier)) if addr.port() == 0 && addr.ip() == earlier.ip() => Some(earlier),
         (Some(Some(addr)), _) => Some(addr),
@@ -62,19 +62,19 @@ fn address(dir: &Path, arg: S3Arg) -> Option<SocketAddr> {
     }
 }
 
-fn check_free(addr: SocketAddr) -> anyhow::Result<()> {
-    TcpListener::bind(addr).map(drop).map_err(|error| cannot_listen(addr, &error, "--s3"))
+fn check_port_free(addr: SocketAddr) -> anyhow::Result<()> {
+    TcpListener::bind(addr).map(drop).map_err(|error| listen_error(addr, &error, "--s3"))
 }
 
 /// Refuses `--s3` with an address that cannot be used, before anything is started.
-pub fn check(dir: &Path, arg: S3Arg) -> anyhow::Result<()> {
-    address(dir, arg).filter(|_| arg.is_some()).map_or(Ok(()), check_free)
+pub fn check_address(dir: &Path, arg: S3Arg) -> anyhow::Result<()> {
+    listen_address(dir, arg).filter(|_| arg.is_some()).map_or(Ok(()), check_port_free)
 }
 
 /// Prints how to use the gateway, if the cluster has one.
 pub fn print_usage(dir: &Path) {
     if let Some(addr) = saved_address(dir) {
-        let (env, endpoint) = (word(dir.join(ENV_FILE)), word(format!("http://{addr}")));
+        let (env, endpoint) = (shell_quote(dir.join(ENV_FILE)), shell_quote(format!("http://{addr}")));
         print_line(format_args!(
             "  S3 on http://{addr}: . {env} && aws --endpoint-url {endpoint} s3 mb s3://data"
         ));
@@ -87,10 +87,10 @@ impl Gateway {
     ///
     /// The gateway dies with the calling thread, so that thread must live as long as the cluster.
     pub async fn start(dir: &Path, arg: S3Arg, client: Option<&Client>) -> anyhow::Result<Option<Gateway>> {
-        let Some(addr) = address(dir, arg) else { return Ok(None) };
+        let Some(addr) = listen_address(dir, arg) else { return Ok(None) };
         let started = async {
             let client = client.context("a gateway needs a master on this host, and a cluster that is up")?;
-            Gateway::spawn(dir, prepare(dir, addr, client).await?).await
+            Gateway::spawn(dir, prepare_files(dir, addr, client).await?).await
         };
         match started.await {
             Ok(gateway) => Ok(Some(gateway)),
@@ -103,11 +103,11 @@ impl Gateway {
     }
 
     async fn spawn(dir: &Path, addr: SocketAddr) -> anyhow::Result<Gateway> {
-        let log = dir.join(LOG);
+        let log = dir.join(LOG_FILE);
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(&log);
         let mut child = Command::new(std::env::current_exe()?)
             .arg("--cluster")
-            .arg(dir.join(CREDENTIAL))
+            .arg(dir.join(CREDENTIAL_FILE))
             .args(["s3", "--listen", &addr.to_string(), "--die-with-parent", &std::process::id().to_string()])
             // The gateway must not report readiness to systemd on behalf of `cairn up`.
             .env_remove("NOTIFY_SOCKET")
@@ -150,13 +150,13 @@ impl Gateway {
 
 /// Writes the gateway's files, and returns its address. Refused credentials are replaced by new ones, so that
 /// a removed S3 key does not return with the same secret.
-async fn prepare(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::Result<SocketAddr> {
+async fn prepare_files(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::Result<SocketAddr> {
     ensure_certificate(client)?;
     if addr.port() == 0 {
         addr = Ports::any_free(addr.ip())?;
     }
-    check_free(addr)?;
-    let (env, credential) = (dir.join(ENV_FILE), dir.join(CREDENTIAL));
+    check_port_free(addr)?;
+    let (env, credential) = (dir.join(ENV_FILE), dir.join(CREDENTIAL_FILE));
     let home = env.parent().expect("it is in a directory");
     let made = DirBuilder::new().recursive(true).mode(0o700).create(home);
     made.with_context(|| format!("make {}", home.display()))?;
@@ -180,8 +180,8 @@ async fn prepare(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::R
         }
     };
     let endpoint = format!("http://{addr}");
-    let others = [(ENDPOINT, endpoint.as_str()), ("AWS_REGION", REGION), ("AWS_DEFAULT_REGION", REGION)];
-    let text = others.map(|(name, value)| env_file::export_line(name, value)).concat() + &pair.text();
+    let others = [(ENDPOINT_VAR, endpoint.as_str()), ("AWS_REGION", REGION), ("AWS_DEFAULT_REGION", REGION)];
+    let text = others.map(|(name, value)| env_file::export_line(name, value)).concat() + &pair.to_exports();
     // Write only after a change, so that the cluster can start on a full disk.
     if env_file::read(&env).ok().as_ref() != Some(&text) {
         write_private(&env, &text)?;

@@ -1,6 +1,6 @@
 //! Waits until the servers started by `cairn up` are ready, and fails early if they never can be.
 
-use crate::servers::host::{self, is_reachable};
+use crate::servers::host::{self, has_external_address};
 use crate::support::find_cluster::is_listening;
 use crate::support::output::eprint_line;
 use anyhow::{anyhow, bail, ensure};
@@ -47,7 +47,7 @@ pub async fn wait_until_healthy(cluster: &mut Cluster) -> anyhow::Result<Option<
     if cluster::is_new(cluster.dir()) {
         return cluster.wait_until_healthy().await.map(Some);
     }
-    let (own, is_reachable) = (host::masters(cluster.dir()), is_reachable(cluster.dir()));
+    let (own, is_reachable) = (host::master_configs(cluster.dir()), has_external_address(cluster.dir()));
     let (client, ended) = (Client::new(cluster.client_config()?)?, RefCell::new(BTreeSet::new()));
     let healthy = cluster.wait_until_running_are_healthy(|name, error| {
         print_error(&error);
@@ -126,7 +126,7 @@ impl NewServers {
         let is_newcomer = |name: &String| {
             let has_run = dir.join(name).join("log.txt").exists();
             if name.starts_with("cs") {
-                host::stores(dir, name).is_empty() && (!has_run || is_reachable(dir))
+                host::store_ids(dir, name).is_empty() && (!has_run || has_external_address(dir))
             } else {
                 !has_run
             }
@@ -138,9 +138,9 @@ impl NewServers {
     /// Waits until the new chunkservers are registered and the new masters are Raft members. Otherwise prints
     /// which server failed, and returns `false`.
     pub async fn wait(mut self, cluster: &mut Cluster) -> anyhow::Result<bool> {
-        let (began, client) = (Instant::now(), host::client(cluster.dir()));
+        let (began, client) = (Instant::now(), host::admin_client(cluster.dir()));
         while !self.0.is_empty() {
-            while let Some((_, error)) = cluster.ended() {
+            while let Some((_, error)) = cluster.take_exit_error() {
                 print_error(&error);
             }
             ensure!(!cluster.processes.is_empty(), "no server runs");
@@ -150,7 +150,7 @@ impl NewServers {
             };
             self.0.retain(|name| {
                 if name.starts_with("cs") {
-                    host::stores(cluster.dir(), name).is_empty()
+                    host::store_ids(cluster.dir(), name).is_empty()
                 } else {
                     !status.as_ref().is_some_and(|status| has_joined_raft(status, name))
                 }

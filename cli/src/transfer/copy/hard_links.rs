@@ -10,7 +10,7 @@ pub struct HardLinks {
     /// For each source file, the path of its copy and whether the copy is complete.
     copies: HashMap<FileId, (Vec<u8>, bool)>,
     /// Hard links to create once the copies are complete.
-    waiting: Vec<(FileId, Vec<u8>)>,
+    deferred_links: Vec<(FileId, Vec<u8>)>,
 }
 
 impl HardLinks {
@@ -18,7 +18,7 @@ impl HardLinks {
     pub fn defer_if_seen(&mut self, original: &Attr, to: &[u8]) -> bool {
         let is_known = self.copies.contains_key(&original.file);
         if is_known {
-            self.waiting.push((original.file, to.into()));
+            self.deferred_links.push((original.file, to.into()));
         } else if original.links > 1 {
             self.copies.insert(original.file, (to.into(), false));
         }
@@ -30,8 +30,11 @@ impl HardLinks {
     }
 
     /// Takes the queued hard links as (target, link path). The target is `None` if its copy failed.
-    pub fn take_waiting(&mut self) -> Vec<(Option<Vec<u8>>, Vec<u8>)> {
+    pub fn take_deferred(&mut self) -> Vec<(Option<Vec<u8>>, Vec<u8>)> {
         let copy = |file| self.copies.get(&file).filter(|(_, is_complete)| *is_complete);
-        self.waiting.drain(..).map(|(file, to)| (copy(file).map(|(path, _)| path.clone()), to)).collect()
+        self.deferred_links
+            .drain(..)
+            .map(|(file, to)| (copy(file).map(|(path, _)| path.clone()), to))
+            .collect()
     }
 }

@@ -1,15 +1,15 @@
 //! `snapshot restore`: copies files from a snapshot back to their places.
 
-use super::{Copier, Keep, attributes, check_quota};
+use super::{Copier, Preserve, attributes, check_quota};
 use crate::support::failures::refusal;
 use crate::support::output::printable;
-use crate::support::paths::{follow, join, parent, resolve};
+use crate::support::paths::{follow_path, join, parent, resolve};
 use crate::transfer::{CopyOptions, make_directory, until_interrupted};
 use anyhow::{Context, bail};
 use client::{Attr, Client, FileKind};
 use common::Code;
 use common::wire::path::inode_path;
-use ops::shell::word;
+use ops::shell::shell_quote;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
@@ -21,7 +21,7 @@ pub async fn restore(
     paths: &[OsString],
     json: bool,
 ) -> anyhow::Result<()> {
-    let (dir, _) = follow(&client, dir).await?;
+    let (dir, _) = follow_path(&client, dir).await?;
     let snapshot = Snapshot::find(&client, dir, name.as_bytes()).await?;
     let mut targets = if paths.is_empty() { vec![snapshot.dir.clone()] } else { vec![] };
     for path in paths {
@@ -30,10 +30,13 @@ pub async fn restore(
     // Look up all paths first, so that a wrong path fails before anything is changed.
     let mut originals = vec![];
     for target in &targets {
-        originals.push(snapshot.original(&client, target).await?);
+        originals.push(snapshot.lookup_original(&client, target).await?);
     }
-    let mut copier =
-        Copier::new(client.clone(), CopyOptions { recursive: true, update: false }, Keep::Snapshot);
+    let mut copier = Copier::new(
+        client.clone(),
+        CopyOptions { recursive: true, skip_unchanged: false },
+        Preserve::ForRestore,
+    );
     let all = async {
         for (target, (source, attr)) in targets.into_iter().zip(originals) {
             let done = async {
@@ -69,7 +72,7 @@ impl Snapshot {
     }
 
     /// The path and attributes of the snapshot's version of a live path.
-    async fn original(&self, client: &Client, path: &[u8]) -> anyhow::Result<(Vec<u8>, Attr)> {
+    async fn lookup_original(&self, client: &Client, path: &[u8]) -> anyhow::Result<(Vec<u8>, Attr)> {
         let source = match path.strip_prefix(&join(&self.dir, b"")[..]) {
             _ if path == self.dir => self.path.clone(),
             Some(names) => join(&self.path, names),
@@ -77,7 +80,7 @@ impl Snapshot {
                 "{} is not in {}; name the whole path, such as {}",
                 printable(path),
                 printable(&self.dir),
-                word(OsStr::from_bytes(&join(&self.dir, b"FILE")))
+                shell_quote(OsStr::from_bytes(&join(&self.dir, b"FILE")))
             ),
         };
         let attr = client.lookup(&source).await.with_context(|| format!("restore {}", printable(path)))?;
@@ -89,7 +92,7 @@ impl Snapshot {
         let above = std::iter::successors(Some(parent(path)), |at| Some(parent(at)));
         let above: Vec<&[u8]> = above.take_while(|at| at.len() > self.dir.len()).collect();
         for dir in above.into_iter().rev() {
-            let (_, attr) = self.original(&copier.client, dir).await?;
+            let (_, attr) = self.lookup_original(&copier.client, dir).await?;
             if make_directory(&copier.client, dir, attr.mode).await.with_context(|| printable(dir))? {
                 attributes::preserve(&copier.client, &attr, dir).await?;
                 copier.directories.push((dir.into(), attr));
@@ -100,7 +103,7 @@ impl Snapshot {
 }
 
 /// Prepares `to` for being restored. Returns `false` if the file has not changed since the snapshot.
-pub(super) async fn prepare(client: &Client, original: &Attr, to: &[u8]) -> client::Result<bool> {
+pub(super) async fn prepare_target(client: &Client, original: &Attr, to: &[u8]) -> client::Result<bool> {
     let now = match client.lookup(to).await {
         Err(error) if error.code() == Some(Code::NotFound) => return Ok(true),
         now => now?,

@@ -59,7 +59,7 @@ fn two_servers_cannot_share_a_directory() {
     let out = Command::new(cairn())
         .arg("chunkserver")
         .arg("--config")
-        .arg(c.cluster.config_of("cs1"))
+        .arg(c.cluster.config_path("cs1"))
         .output()
         .unwrap();
     assert_eq!(out.status.code(), Some(1));
@@ -68,8 +68,12 @@ fn two_servers_cannot_share_a_directory() {
         "{}",
         String::from_utf8_lossy(&out.stderr)
     );
-    let out =
-        Command::new(cairn()).arg("master").arg("--config").arg(c.cluster.config_of("m1")).output().unwrap();
+    let out = Command::new(cairn())
+        .arg("master")
+        .arg("--config")
+        .arg(c.cluster.config_path("m1"))
+        .output()
+        .unwrap();
     assert!(String::from_utf8_lossy(&out.stderr).contains("another master serves"));
     let second = Cluster::open(c.cluster.dir(), &Spec::small(1, 3), &cairn()).err().unwrap();
     assert!(second.to_string().contains("running"));

@@ -183,7 +183,7 @@ fn a_repetition_in_another_directory_names_the_file_of_the_first_one() {
         // It would wait for ever.
         let mut command = Command::new("timeout");
         command.arg("60").arg(cairn()).args(["admin", "security", "permissive", "--config"]);
-        command.arg(c.cluster.config_of("m1")).current_dir(&dir).env_remove("CAIRN_CLUSTER");
+        command.arg(c.cluster.config_path("m1")).current_dir(&dir).env_remove("CAIRN_CLUSTER");
         let out = command.env("XDG_CONFIG_HOME", dir.join("config")).output().unwrap();
         let said = String::from_utf8([out.stdout, out.stderr].concat()).unwrap();
         (out.status.code(), said, dir.join("admin.toml").exists())

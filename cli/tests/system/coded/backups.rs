@@ -28,7 +28,7 @@ async fn involve_all_stores(client: &Client) {
         let path = format!("/first/{n}");
         client.write(&path, &seeded(MIB, n)).await.unwrap();
         stores.extend(erasure::chunks(client, path.as_bytes()).await.unwrap().remove(0).members);
-        erasure::code_at_once(client, b"/first").await.unwrap();
+        erasure::encode_now(client, b"/first").await.unwrap();
         stores.extend(erasure::wait_until_coded(client, path.as_bytes()).await.unwrap().remove(0).members);
         if stores.len() == 7 {
             return;
@@ -61,7 +61,7 @@ fn recover_from_backup(taken: Taken) {
     let workers =
         c.cluster.chunkservers().unwrap().into_iter().map(|name| c.cluster.worker_pid(&name).unwrap());
     let paused: Vec<u32> = workers.filter(|_| taken == Taken::During).collect();
-    c.runtime.block_on(erasure::code_at_once(&c.client, b"/archive")).unwrap();
+    c.runtime.block_on(erasure::encode_now(&c.client, b"/archive")).unwrap();
     paused.iter().for_each(|pid| signal(*pid, "STOP").unwrap());
     if taken == Taken::During {
         until("no job begins", || c.runtime.block_on(c.client.erasure(b"/")).unwrap().jobs > 0);

@@ -14,9 +14,9 @@ fn cluster_with(servers: u32, data: &[u8]) -> TestCluster {
     let c = TestCluster::start_prepared(&cairn(), Spec::small(1, servers), |cluster| {
         for name in cluster.chunkservers().unwrap() {
             std::fs::create_dir(cluster.dir().join(&name).join("slow")).unwrap();
-            let text = std::fs::read_to_string(cluster.config_of(&name)).unwrap();
+            let text = std::fs::read_to_string(cluster.config_path(&name)).unwrap();
             let disks = "data = ['data', 'slow']\nlabels = { data = 'ssd', slow = 'hdd' }";
-            std::fs::write(cluster.config_of(&name), text.replace(r#"data = ["data"]"#, disks)).unwrap();
+            std::fs::write(cluster.config_path(&name), text.replace(r#"data = ["data"]"#, disks)).unwrap();
         }
     });
     within(HANG, || {

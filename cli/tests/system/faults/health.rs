@@ -18,7 +18,7 @@ fn terminate(c: &mut TestCluster, names: &[&str]) {
         ops::cluster::signal(c.cluster.pid(name).unwrap(), "TERM").unwrap();
     }
     for _ in names {
-        within(HANG, || ensure(c.cluster.exited().is_some(), || format!("{names:?} do not stop")));
+        within(HANG, || ensure(c.cluster.take_exited().is_some(), || format!("{names:?} do not stop")));
     }
 }
 
@@ -157,7 +157,7 @@ fn only_store(c: &TestCluster, path: &str) -> StoreId {
 fn add_disk(c: &mut TestCluster, disk: &LoopDisk) -> StoreId {
     let data = disk.path().join("data");
     std::fs::create_dir(&data).unwrap();
-    let config = c.cluster.config_of("cs3");
+    let config = c.cluster.config_path("cs3");
     let text = std::fs::read_to_string(&config).unwrap();
     c.cluster.kill("cs3").unwrap();
     std::fs::write(&config, text.replace("data = [\"data\"", &format!("data = [\"data\", {data:?}")))
@@ -175,7 +175,7 @@ fn add_disk(c: &mut TestCluster, disk: &LoopDisk) -> StoreId {
 /// Restarts `cs3` after a disk has failed. It cannot read which store was there.
 fn restart_without(c: &mut TestCluster, disk: &LoopDisk, store: StoreId) {
     c.cluster.kill("cs3").unwrap();
-    disk.pull().unwrap();
+    disk.unplug().unwrap();
     c.cluster.start("cs3").unwrap();
     until("the server does not continue without the disk", || {
         let stores = c.runtime.block_on(c.client.stores()).unwrap();
@@ -244,7 +244,7 @@ fn health_reports_what_is_wrong_and_what_to_do() {
 
     // A server that goes on tries its failed disk again only after up to a minute.
     c.cluster.kill("cs3").unwrap();
-    on_disk.iter().for_each(|(disk, _)| disk.plug().unwrap());
+    on_disk.iter().for_each(|(disk, _)| disk.remount().unwrap());
     for name in ["cs1", "cs2", "cs3", &master] {
         c.cluster.start(name).unwrap();
     }

@@ -174,7 +174,7 @@ fn masters_find_each_other_after_all_their_addresses_have_changed() {
     };
     c.cluster.kill("cs1").unwrap();
     for name in c.cluster.names().unwrap() {
-        change(&c.cluster.config_of(&name), &old, &new);
+        change(&c.cluster.config_path(&name), &old, &new);
     }
     change(&c.cluster.dir().join("cluster.toml"), &old, &new);
     c.cluster.start_all().unwrap();
@@ -188,7 +188,7 @@ fn masters_find_each_other_after_all_their_addresses_have_changed() {
     // Move one master alone.
     let moved = free_addr();
     c.cluster.kill("m3").unwrap();
-    change(&c.cluster.config_of("m3"), &new[2..], std::slice::from_ref(&moved));
+    change(&c.cluster.config_path("m3"), &new[2..], std::slice::from_ref(&moved));
     c.cluster.start("m3").unwrap();
     until("the new address is refused", || {
         c.cairn(&["admin", "master", "move", "3", &moved]).status.success()

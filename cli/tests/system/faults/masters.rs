@@ -107,7 +107,7 @@ fn a_new_state_machine_version_is_used_when_all_masters_support_it() {
     // A cluster with certificates begins with a version that earlier builds lack.
     let spec = Spec { security: Security::Open, ..Spec::small(3, 1) };
     let mut cluster = Cluster::open(&dir.path().join("c"), &spec, &cairn()).unwrap();
-    let config = cluster.config_of("m3");
+    let config = cluster.config_path("m3");
     let all = std::fs::read_to_string(&config).unwrap();
     std::fs::write(&config, format!("rules = 0\n{all}")).unwrap();
     cluster.start_all().unwrap();
@@ -233,7 +233,7 @@ fn a_master_that_lost_its_disk_does_not_vote() {
     c.cluster.start("m1").unwrap();
     c.cluster.start("m3").unwrap();
     within(Duration::from_secs(20), || {
-        ensure(c.cluster.exited().as_deref() == Some("m1"), || "it continues without its data".into())
+        ensure(c.cluster.take_exited().as_deref() == Some("m1"), || "it continues without its data".into())
     });
     c.cluster.start("m2").unwrap();
     assert_eq!(c.ok(&["ls", "/"]), b"acknowledged/\n");

@@ -130,10 +130,10 @@ fn problems_that_last_are_reported_until_their_cause_has_ended() {
             until("a store does not return", || all_up(&c));
             reported(&c).is_empty()
         });
-        disk.pull().unwrap();
+        disk.unplug().unwrap();
         until("the server does not end without a disk", || {
             append(&c, "/pulled");
-            c.cluster.exited().is_some()
+            c.cluster.take_exited().is_some()
         });
     } else {
         c.cluster.kill("cs3").unwrap();
@@ -153,7 +153,7 @@ fn problems_that_last_are_reported_until_their_cause_has_ended() {
         found.len() == 2 && found.get("REPAIR_STALLED").is_some_and(is_stalled)
     });
     assert!(found.contains_key(down), "{found:?}");
-    disk.iter().for_each(|disk| disk.plug().unwrap());
+    disk.iter().for_each(|disk| disk.remount().unwrap());
     c.cluster.start("cs3").unwrap();
     problems(&c, BTreeMap::is_empty);
 

@@ -6,7 +6,7 @@ use crate::support::files::{seeded, tree};
 use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
 use crate::support::wait::{ensure, until, within};
 use crate::tools::stalls::repeat_after_stall;
-use client::{StopCost, StopWish};
+use client::{StopAction, StopCost};
 use common::{Code, Principal, ServerId, StoreId};
 use ops::cluster::Spec;
 use std::process::Command;
@@ -17,7 +17,7 @@ impl TestCluster {
     pub fn stop(&mut self, name: &str) {
         ops::cluster::signal(self.cluster.pid(name).unwrap(), "TERM").unwrap();
         within(HANG, || {
-            ensure(self.cluster.exited().as_deref() == Some(name), || format!("{name} does not stop"))
+            ensure(self.cluster.take_exited().as_deref() == Some(name), || format!("{name} does not stop"))
         });
     }
 
@@ -49,7 +49,7 @@ fn of_servers_that_ask_at_once_only_one_may_stop() {
     wait_for_replicas(&c);
     let masters = [1, 2, 3].map(Principal::Master);
     for servers in [masters, [1, 2, 3].map(|id| Principal::Server(ServerId(id)))] {
-        let begin = StopWish::Begin { ms: 600_000, accepts: StopCost::Nothing };
+        let begin = StopAction::Begin { ms: 600_000, accepts: StopCost::Nothing };
         // On a busy machine, a server can seem silent for a moment.
         let mut allowed = vec![];
         until("no server may stop", || {
@@ -89,7 +89,7 @@ fn a_writer_goes_on_while_one_of_two_replicas_is_in_maintenance() {
     c.ok(&["admin", "policy", "/", "--replication", "2"]);
     c.ok(&["append", "/log", "one"]);
     let has_replica = |id: &u32| {
-        let asked = c.client.plan_stop(Principal::Server(ServerId(*id)), StopWish::Ask);
+        let asked = c.client.plan_stop(Principal::Server(ServerId(*id)), StopAction::Check);
         c.runtime.block_on(asked).unwrap().chunks > 0
     };
     let server = format!("cs{}", (1..=3).find(has_replica).unwrap());
@@ -196,7 +196,7 @@ fn chunks_survive_stores_that_are_declared_lost() {
     // A store that returns nevertheless gets this reason, and serves nothing.
     let name = name_of(&c, victims[0]);
     c.cluster.start(&name).unwrap();
-    within(HANG, || ensure(c.cluster.exited().as_deref() == Some(&name), || format!("{name} goes on")));
+    within(HANG, || ensure(c.cluster.take_exited().as_deref() == Some(&name), || format!("{name} goes on")));
     let log = std::fs::read_to_string(c.cluster.dir().join(&name).join("log.txt")).unwrap();
     assert!(log.contains(Code::GivenUp.text()), "{log}");
 }
@@ -376,7 +376,7 @@ fn a_moved_store_waits(c: &mut TestCluster) -> Result<(), String> {
             let has_waited = log.contains("the masters refuse this store for now: waiting");
             return Ok(if has_waited { Ok(()) } else { Err(format!("it was not refused: {log}")) });
         }
-        assert_eq!(c.cluster.exited(), None);
+        assert_eq!(c.cluster.take_exited(), None);
         Err(log.to_string())
     })
 }

@@ -108,7 +108,7 @@ fn restore_an_old_copy_of_a_follower() -> Result<(), String> {
     until("the master does not get the lost entries", || has_all(&c));
     c.ok(&["mkdir", "/after"]);
     until("a master has stopped", || has_all(&c));
-    assert_eq!(c.cluster.exited(), None);
+    assert_eq!(c.cluster.take_exited(), None);
     ensure(leader_of(&c.runtime, &c.client) == leader, || "the leader has stopped leading".into())
 }
 

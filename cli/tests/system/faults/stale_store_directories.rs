@@ -49,7 +49,7 @@ fn assert_refused(c: &mut TestCluster, name: &str) {
     let before = c.log(name).len();
     c.cluster.start(name).unwrap();
     until("the store neither ends nor serves", || {
-        c.cluster.exited().is_some() || c.log(name)[before..].contains("in session")
+        c.cluster.take_exited().is_some() || c.log(name)[before..].contains("in session")
     });
     let said = &c.log(name)[before..];
     assert!(said.contains(LACKS) && said.contains("start with an empty one"), "{said}");

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 /// A cluster of three chunkservers. The last one also uses these directories.
 fn with_more_disks(dir: &Path, more: &[&Path]) -> Cluster {
     let cluster = Cluster::open(&dir.join("c"), &Spec::small(1, 3), &cairn()).unwrap();
-    let config = cluster.config_of("cs3");
+    let config = cluster.config_path("cs3");
     let text = std::fs::read_to_string(&config).unwrap();
     let first = "data = [\"data\"";
     assert!(text.contains(first), "{text}");
@@ -72,7 +72,7 @@ fn a_server_continues_without_a_failed_and_an_unmounted_disk() {
     let at_other = chunks.iter().find(|chunk| chunk.members.contains(&other)).unwrap().clone();
     let at_failed = chunks.iter().position(|chunk| chunk.members.contains(&failed)).unwrap();
 
-    disk.pull().unwrap();
+    disk.unplug().unwrap();
     let (mut longest, mut n) = (Duration::ZERO, 0);
     loop {
         // Write to the failed disk, and measure how soon the other one answers meanwhile.
@@ -118,7 +118,7 @@ fn a_server_continues_without_a_failed_and_an_unmounted_disk() {
 
     // A disk that returns is used again without a restart of the server.
     std::fs::create_dir(&missing).unwrap();
-    disk.plug().unwrap();
+    disk.remount().unwrap();
     until("the disks do not come back", || up() == 5);
     assert_eq!(cluster.worker_pid("cs3"), Some(worker), "the server was restarted");
     let servers: std::collections::BTreeSet<_> = stores().iter().map(|s| s.server).collect();
@@ -309,8 +309,8 @@ fn a_disk_that_another_process_has_mounted_works_again_after_it_was_pulled() {
     let file = disk.path().join("file");
     std::fs::write(&file, "synced").unwrap();
     std::fs::File::open(&file).unwrap().sync_all().unwrap();
-    disk.pull().unwrap();
-    disk.plug().unwrap();
+    disk.unplug().unwrap();
+    disk.remount().unwrap();
     assert_eq!(std::fs::read(&file).unwrap(), b"synced");
     std::fs::write(&file, "changed").unwrap();
     drop(other.stdin.take());

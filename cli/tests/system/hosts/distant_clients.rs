@@ -6,7 +6,7 @@ use crate::support::mounted_cluster::MountedCluster;
 use crate::support::needs::{Need, require};
 use crate::support::wait::until;
 use ops::cluster::Spec;
-use ops::net::tool;
+use ops::net::run_tool;
 use std::fs;
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
@@ -18,7 +18,7 @@ const FILE_BYTES: usize = 10_000_000;
 struct Link(Child);
 
 fn ip(typed: &str) -> anyhow::Result<()> {
-    tool("ip", &typed.split(' ').collect::<Vec<_>>())
+    run_tool("ip", &typed.split(' ').collect::<Vec<_>>())
 }
 
 impl Link {

@@ -66,13 +66,13 @@ fn a_watch_reports_the_pause_of_a_pulled_cable_and_fails_if_data_is_destroyed() 
             hosts.ok(1, "cairn mkdir '/<i>' && cairn touch /deleted && cairn rm /deleted");
 
             let watches = [2, 3].map(|host| Watch::begin(&hosts, host));
-            hosts.net.pull("host1").unwrap();
+            hosts.net.disconnect("host1").unwrap();
             for watch in &watches {
                 ["pause     operations wait", "pause     ended after", "(STORE_DOWN)"]
                     .iter()
                     .for_each(|text| watch.wait_for(text));
             }
-            hosts.net.plug("host1").unwrap();
+            hosts.net.reconnect("host1").unwrap();
             watches[0].wait_for("no longer reports STORE_DOWN");
             for (result, report) in watches.map(Watch::end) {
                 assert!(

@@ -379,7 +379,9 @@ fn a_chunkserver_whose_certificate_is_refused_joins_again_by_the_same_command() 
     let file = c.cluster.dir().join("cs2/data/credential.toml");
     let join = |c: &TestCluster, token: &str| {
         let mut command = Command::new(cairn());
-        command.args(["chunkserver", "--init", "--join", token, "--config"]).arg(c.cluster.config_of("cs2"));
+        command
+            .args(["chunkserver", "--init", "--join", token, "--config"])
+            .arg(c.cluster.config_path("cs2"));
         let out = command.output().unwrap();
         (out.status.success(), text(&out), fs::read_to_string(&file).unwrap())
     };

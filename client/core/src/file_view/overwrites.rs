@@ -14,23 +14,23 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 /// A buffered write reaches the mount within this time, so older reads may be forgotten.
-const READ_HISTORY: Span = Span::from_ms(50);
+const PAGE_READ_TTL: Span = Span::from_ms(50);
 /// The thread id in requests from threads that are invisible to the mount.
 const UNKNOWN_THREAD: u32 = 0;
 
 /// The overwrites of one file that are in progress, and the page reads that may have overtaken a write.
 #[derive(Debug, Default)]
 pub(super) struct Overwrites {
-    last_number: u64,
+    last_write_id: u64,
     /// The writes in progress, oldest first.
-    running: Vec<RunningWrite>,
+    running_writes: Vec<RunningWrite>,
     /// The reads since the last buffered write. The kernel sends one buffered write at a time.
-    reads: VecDeque<PageRead>,
+    page_reads: VecDeque<PageRead>,
 }
 
 #[derive(Debug)]
 struct RunningWrite {
-    number: u64,
+    id: u64,
     range: Range<u64>,
     /// `None` for a write of zeros.
     data: Option<Bytes>,
@@ -41,8 +41,8 @@ struct PageRead {
     range: Range<u64>,
     thread: u32,
     began: Time,
-    /// The value of `Pages::mark` after this read.
-    mark: u64,
+    /// The value of `Pages::fill_count` after this read.
+    fill_count: u64,
     is_written_back: bool,
 }
 
@@ -50,11 +50,11 @@ struct PageRead {
 /// write, and then `FileView::end_overwrite`.
 #[derive(Debug)]
 pub struct Overwrite {
-    number: u64,
+    id: u64,
     /// The range in which cached pages may be stale.
     range: Range<u64>,
-    /// The `Pages::mark` up to which the pages in `range` have been invalidated.
-    invalidated: u64,
+    /// The `Pages::fill_count` up to which the pages in `range` have been invalidated.
+    invalidated_fills: u64,
 }
 
 /// A buffered write that a read may have overtaken, so that its pages must be invalidated.
@@ -72,19 +72,26 @@ fn overlap(one: &Range<u64>, other: &Range<u64>) -> Option<Range<u64>> {
 
 impl Overwrites {
     pub fn add_read(&mut self, now: Time, range: Range<u64>, thread: u32, mark: u64) {
-        self.reads.drain(..self.reads.partition_point(|read| now.since(read.began) > READ_HISTORY));
-        self.reads.push_back(PageRead { range, thread, began: now, mark, is_written_back: false });
+        self.page_reads
+            .drain(..self.page_reads.partition_point(|read| now.since(read.began) > PAGE_READ_TTL));
+        self.page_reads.push_back(PageRead {
+            range,
+            thread,
+            began: now,
+            fill_count: mark,
+            is_written_back: false,
+        });
     }
 
     /// Forgets the recorded reads. Call this only when no buffered write is in flight.
     pub fn forget_reads(&mut self) {
-        self.reads = VecDeque::new();
+        self.page_reads = VecDeque::new();
     }
 
     fn begin(&mut self, range: Range<u64>, data: Option<Bytes>) -> u64 {
-        self.last_number += 1;
-        self.running.push(RunningWrite { number: self.last_number, range, data });
-        self.last_number
+        self.last_write_id += 1;
+        self.running_writes.push(RunningWrite { id: self.last_write_id, range, data });
+        self.last_write_id
     }
 }
 
@@ -99,18 +106,18 @@ impl FileView {
     pub fn begin_overwrite(&mut self, range: Range<u64>, data: Option<Bytes>) -> Option<Overwrite> {
         let number =
             (range.start < self.visible_length).then(|| self.overwrites.begin(range.clone(), data))?;
-        Some(Overwrite { number, range, invalidated: self.pages.invalidated_mark() })
+        Some(Overwrite { id: number, range, invalidated_fills: self.pages.invalidated_fills() })
     }
 
     /// Checks whether a page read may have overtaken a buffered write that has just become visible. Reads by
     /// the writing thread itself cannot have.
     pub fn check_buffered(&mut self, offset: u64, data: &[u8], thread: u32) -> Option<Overtaken> {
-        let (range, invalidated) = (offset..offset + data.len() as u64, self.pages.invalidated_mark());
+        let (range, invalidated) = (offset..offset + data.len() as u64, self.pages.invalidated_fills());
         let (mut stale, mut must_repeat) = (range.end..range.start, false);
-        for read in self.overwrites.reads.drain(..) {
+        for read in self.overwrites.page_reads.drain(..) {
             if let Some(both) = overlap(&read.range, &range)
                 && (read.thread != thread || thread == UNKNOWN_THREAD)
-                && (read.mark > invalidated || read.is_written_back)
+                && (read.fill_count > invalidated || read.is_written_back)
             {
                 stale = stale.start.min(both.start)..stale.end.max(both.end);
                 must_repeat |= read.is_written_back;
@@ -120,27 +127,27 @@ impl FileView {
             return None;
         }
         let number = self.overwrites.begin(range, Some(Bytes::copy_from_slice(data)));
-        Some(Overtaken { write: Overwrite { number, range: stale, invalidated: 0 }, must_repeat })
+        Some(Overtaken { write: Overwrite { id: number, range: stale, invalidated_fills: 0 }, must_repeat })
     }
 
     /// The range of pages that the caller must now invalidate for this write, if any.
     pub fn must_drop_for(&self, write: &mut Overwrite) -> Option<Range<u64>> {
-        let mark = self.pages.mark();
-        (std::mem::replace(&mut write.invalidated, mark) < mark).then(|| write.range.clone())
+        let mark = self.pages.fill_count();
+        (std::mem::replace(&mut write.invalidated_fills, mark) < mark).then(|| write.range.clone())
     }
 
     /// Unregisters a write, once no cached page is older than the write.
     pub fn end_overwrite(&mut self, write: &Overwrite) {
-        self.overwrites.running.retain(|running| running.number != write.number);
+        self.overwrites.running_writes.retain(|running| running.id != write.id);
     }
 
     /// Patches the writes in progress into pages that the kernel writes back, and returns the bytes to store.
     pub fn written_back<'a>(&mut self, offset: u64, pages: &'a [u8]) -> Cow<'a, [u8]> {
         let (range, mut pages) = (offset..offset + pages.len() as u64, Cow::Borrowed(pages));
-        for read in &mut self.overwrites.reads {
+        for read in &mut self.overwrites.page_reads {
             read.is_written_back |= overlap(&read.range, &range).is_some();
         }
-        for RunningWrite { range: written, data, .. } in &self.overwrites.running {
+        for RunningWrite { range: written, data, .. } in &self.overwrites.running_writes {
             let Some(Range { start, end }) = overlap(written, &range) else { continue };
             let old = &mut pages.to_mut()[(start - offset) as usize..(end - offset) as usize];
             match data {

@@ -16,9 +16,9 @@ pub struct Version {
 /// Counts page fills and invalidations. A page is in the kernel's cache, and locked, before its request
 /// reaches the mount. So an invalidation removes the pages of all earlier requests.
 #[derive(Debug, Default)]
-pub(super) struct Pages {
+pub(super) struct KernelPages {
     /// How many requests have filled pages: in total, and before the last full invalidation.
-    filled: u64,
+    fills: u64,
     invalidated: u64,
     /// How many requests came before the latest invalidation of the file's last page.
     last_page_invalidated: u64,
@@ -26,18 +26,18 @@ pub(super) struct Pages {
     version: Option<Version>,
 }
 
-impl Pages {
-    pub fn fill(&mut self) {
-        self.filled += 1;
+impl KernelPages {
+    pub fn record_fill(&mut self) {
+        self.fills += 1;
     }
 
     pub fn has_any(&self) -> bool {
-        self.filled > self.invalidated
+        self.fills > self.invalidated
     }
 
     /// Whether the kernel may have the page with the end of the file.
     pub fn may_have_last_page(&self) -> bool {
-        self.filled > self.invalidated.max(self.last_page_invalidated)
+        self.fills > self.invalidated.max(self.last_page_invalidated)
     }
 
     pub fn last_page_invalidated(&mut self, mark: u64) {
@@ -46,11 +46,11 @@ impl Pages {
 
     /// The current fill count. Take it when an invalidation begins, and pass it to `invalidated` or
     /// `last_page_invalidated` afterwards.
-    pub fn mark(&self) -> u64 {
-        self.filled
+    pub fn fill_count(&self) -> u64 {
+        self.fills
     }
 
-    pub fn invalidated_mark(&self) -> u64 {
+    pub fn invalidated_fills(&self) -> u64 {
         self.invalidated
     }
 

@@ -30,9 +30,9 @@ pub enum Action {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Stage {
+enum RefreshStage {
     New,
-    /// Holds the `Pages::mark` from the start of the invalidation.
+    /// Holds the `Pages::fill_count` from the start of the invalidation.
     InvalidatingPages(u64),
     ReadingByte,
     ByteUnavailable,
@@ -46,8 +46,8 @@ enum Stage {
 #[derive(Debug)]
 pub struct KernelRefresh {
     /// The attributes and version that a program must see after it opens or locks the file.
-    current: Option<(Measured, Option<Version>)>,
-    stage: Stage,
+    target: Option<(Measured, Option<Version>)>,
+    stage: RefreshStage,
     /// The length to give the kernel. Valid while `truncations` equals `FileView::truncations`.
     length: u64,
     truncations: u64,
@@ -56,84 +56,84 @@ pub struct KernelRefresh {
 impl KernelRefresh {
     /// A refresh of the length alone, before the reply to `stat`.
     pub fn of_length() -> KernelRefresh {
-        KernelRefresh { current: None, stage: Stage::New, length: 0, truncations: 0 }
+        KernelRefresh { target: None, stage: RefreshStage::New, length: 0, truncations: 0 }
     }
 
     /// A refresh before the reply to `open` or a lock. Afterwards, programs read at least this version.
     pub fn of_version(found: Measured, version: Option<Version>) -> KernelRefresh {
-        KernelRefresh { current: Some((found, version)), ..KernelRefresh::of_length() }
+        KernelRefresh { target: Some((found, version)), ..KernelRefresh::of_length() }
     }
 
     /// Records that the last byte could not be read: the stores do not reply, or the file was truncated. The
     /// kernel gets the length with its next request.
     pub fn lacks_byte(&mut self) {
-        self.stage = Stage::ByteUnavailable;
+        self.stage = RefreshStage::ByteUnavailable;
     }
 }
 
 impl FileView {
     /// Returns the next action of a refresh. The previous action must be complete.
     pub fn advance(&mut self, now: Time, refresh: &mut KernelRefresh) -> Option<Action> {
-        let has_acted = !matches!(refresh.stage, Stage::New);
+        let has_acted = !matches!(refresh.stage, RefreshStage::New);
         let action = self.next_action(refresh);
         if has_acted || action.is_some() {
-            self.rights.on_notification(now);
+            self.permissions.on_notification(now);
         }
         action
     }
 
     fn next_action(&mut self, refresh: &mut KernelRefresh) -> Option<Action> {
         match refresh.stage {
-            Stage::New => {
+            RefreshStage::New => {
                 (refresh.length, refresh.truncations) = (self.length, self.truncations);
                 let is_outdated =
-                    refresh.current.is_some_and(|(_, version)| !self.pages.match_version(version));
+                    refresh.target.is_some_and(|(_, version)| !self.pages.match_version(version));
                 if !self.has_pages() || !is_outdated && self.visible_length == self.length {
-                    return self.after_pages(refresh, false);
+                    return self.raise_length(refresh, false);
                 }
-                if let Some((_, version)) = refresh.current.filter(|_| Mutant::OldPagesKept.on()) {
+                if let Some((_, version)) = refresh.target.filter(|_| Mutant::OldPagesKept.on()) {
                     self.pages.set_version(version);
-                    return self.after_pages(refresh, false);
+                    return self.raise_length(refresh, false);
                 }
-                (refresh.stage, self.cached) =
-                    (Stage::InvalidatingPages(self.pages.mark()), CachedAttrs::Nothing);
+                (refresh.stage, self.cached_attrs) =
+                    (RefreshStage::InvalidatingPages(self.pages.fill_count()), CachedAttrs::Nothing);
                 Some(Action::DropPages)
             }
-            Stage::InvalidatingPages(mark) => {
+            RefreshStage::InvalidatingPages(mark) => {
                 self.pages.invalidated(mark);
-                self.after_pages(refresh, true)
+                self.raise_length(refresh, true)
             }
-            Stage::ReadingByte if self.may_store_byte(refresh) => {
+            RefreshStage::ReadingByte if self.may_store_byte(refresh) => {
                 // Replies carry the new length from here on: the old length would undo the stored byte.
                 self.visible_length = self.visible_length.max(refresh.length);
-                (refresh.stage, self.is_storing_byte, self.cached) =
-                    (Stage::StoringByte, true, CachedAttrs::Nothing);
+                (refresh.stage, self.is_storing_byte, self.cached_attrs) =
+                    (RefreshStage::StoringByte, true, CachedAttrs::Nothing);
                 Some(Action::StoreByte(refresh.length - 1))
             }
-            Stage::StoringByte => {
+            RefreshStage::StoringByte => {
                 self.is_storing_byte = false;
                 if refresh.truncations == self.truncations {
                     self.kernel_length_min = self.kernel_length_min.max(refresh.length);
                 }
-                self.after_length(refresh)
+                self.finish_refresh(refresh)
             }
-            Stage::ReadingByte | Stage::ByteUnavailable => self.after_length(refresh),
-            Stage::Done => None,
+            RefreshStage::ReadingByte | RefreshStage::ByteUnavailable => self.finish_refresh(refresh),
+            RefreshStage::Done => None,
         }
     }
 
-    fn after_pages(&mut self, refresh: &mut KernelRefresh, has_notified: bool) -> Option<Action> {
-        if let Some((_, version)) = refresh.current {
+    fn raise_length(&mut self, refresh: &mut KernelRefresh, has_notified: bool) -> Option<Action> {
+        if let Some((_, version)) = refresh.target {
             self.pages.set_version(version);
         }
         // Store the byte for `stat`, too, after a notification (the kernel then ignores the reply) or if the
         // file has writers (once they may have seen the length, storing the byte is unsafe).
-        let is_needed = refresh.current.is_some() || has_notified || self.writers > 0;
+        let is_needed = refresh.target.is_some() || has_notified || self.writers > 0;
         if is_needed && self.may_store_byte(refresh) && !Mutant::EndNotStored.on() {
-            refresh.stage = Stage::ReadingByte;
+            refresh.stage = RefreshStage::ReadingByte;
             return Some(Action::ReadByte(refresh.length - 1));
         }
-        self.after_length(refresh)
+        self.finish_refresh(refresh)
     }
 
     /// Whether the kernel may lack the length, and no local program can have changed the last byte.
@@ -145,16 +145,18 @@ impl FileView {
         refresh.truncations == self.truncations && refresh.length > self.kernel_length_min && is_untouched
     }
 
-    fn after_length(&mut self, refresh: &mut KernelRefresh) -> Option<Action> {
-        refresh.stage = Stage::Done;
+    fn finish_refresh(&mut self, refresh: &mut KernelRefresh) -> Option<Action> {
+        refresh.stage = RefreshStage::Done;
         if refresh.truncations == self.truncations {
             self.visible_length = self.visible_length.max(refresh.length);
         }
-        let (found, _) = refresh.current?;
-        if [CachedAttrs::Nothing, CachedAttrs::One(found.length, found.times)].contains(&self.cached) {
+        let (found, _) = refresh.target?;
+        if [CachedAttrs::Nothing, CachedAttrs::LengthAndTimes(found.length, found.times)]
+            .contains(&self.cached_attrs)
+        {
             return None;
         }
-        self.cached = CachedAttrs::Nothing;
+        self.cached_attrs = CachedAttrs::Nothing;
         Some(Action::DropAttributes)
     }
 }

@@ -7,7 +7,7 @@ use common::Time;
 pub type Rights = (u32, u32, u32);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Delivery {
+enum ReplyDelivery {
     /// A notification may have made the kernel ignore the reply.
     MaybeIgnored,
     InFlight,
@@ -20,7 +20,7 @@ enum Delivery {
 #[derive(Debug, Default)]
 pub(super) struct KernelPermissions {
     rights: Option<Rights>,
-    delivery: Delivery,
+    delivery: ReplyDelivery,
     /// When a notification last began or ended.
     notified_at: Time,
 }
@@ -29,27 +29,27 @@ impl KernelPermissions {
     /// Records a reply to a request that the kernel sent before `asked`.
     pub fn on_answer(&mut self, rights: Rights, asked: Time) {
         if self.rights.replace(rights).is_some_and(|last| last != rights)
-            || self.delivery == Delivery::MaybeIgnored
+            || self.delivery == ReplyDelivery::MaybeIgnored
         {
             self.delivery =
-                if asked > self.notified_at { Delivery::InFlight } else { Delivery::MaybeIgnored };
+                if asked > self.notified_at { ReplyDelivery::InFlight } else { ReplyDelivery::MaybeIgnored };
         }
     }
 
     pub fn on_request(&mut self) {
-        if self.delivery == Delivery::InFlight {
-            self.delivery = Delivery::Accepted;
+        if self.delivery == ReplyDelivery::InFlight {
+            self.delivery = ReplyDelivery::Accepted;
         }
     }
 
     pub fn on_notification(&mut self, now: Time) {
         self.notified_at = now;
-        if self.delivery == Delivery::InFlight {
-            self.delivery = Delivery::MaybeIgnored;
+        if self.delivery == ReplyDelivery::InFlight {
+            self.delivery = ReplyDelivery::MaybeIgnored;
         }
     }
 
     pub fn are_known(&self, rights: Rights) -> bool {
-        self.rights.is_none_or(|last| last == rights) && self.delivery == Delivery::Accepted
+        self.rights.is_none_or(|last| last == rights) && self.delivery == ReplyDelivery::Accepted
     }
 }

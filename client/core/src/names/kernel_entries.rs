@@ -15,8 +15,8 @@ const SCHEDULING_DELAY_MAX: Span = Span::from_ms(2000);
 #[derive(Clone, Copy, Debug)]
 struct KernelReply {
     number: u64,
-    at: Time,
-    until: Time,
+    sent_at: Time,
+    expiry: Time,
 }
 
 /// The latest reply about each name and inode that the kernel may still cache.
@@ -35,13 +35,13 @@ impl KernelCacheEntries {
     fn next_reply(&mut self, now: Time, until: Time) -> Option<KernelReply> {
         self.last_reply += 1;
         if self.names.len() + self.inodes.len() >= PRUNE_ENTRIES_MIN.max(2 * self.size_after_pruning) {
-            self.names.retain(|_, reply| reply.until + SCHEDULING_DELAY_MAX > now);
-            self.inodes.retain(|_, (_, reply)| reply.until + SCHEDULING_DELAY_MAX > now);
+            self.names.retain(|_, reply| reply.expiry + SCHEDULING_DELAY_MAX > now);
+            self.inodes.retain(|_, (_, reply)| reply.expiry + SCHEDULING_DELAY_MAX > now);
             let inodes = &self.inodes;
             self.by_directory.retain(|(_, inode)| inodes.contains_key(inode));
             self.size_after_pruning = self.names.len() + self.inodes.len();
         }
-        (until > now).then_some(KernelReply { number: self.last_reply, at: now, until })
+        (until > now).then_some(KernelReply { number: self.last_reply, sent_at: now, expiry: until })
     }
 
     pub fn add_name(&mut self, now: Time, place: NameIn, until: Time) {
@@ -66,8 +66,8 @@ impl KernelCacheEntries {
     }
 
     /// Until when the kernel may use a name.
-    pub fn until(&self, now: Time, place: &NameIn) -> Option<Time> {
-        self.names.get(place).map(|reply| reply.until).filter(|until| *until > now)
+    pub fn name_expiry(&self, now: Time, place: &NameIn) -> Option<Time> {
+        self.names.get(place).map(|reply| reply.expiry).filter(|until| *until > now)
     }
 
     /// Builds an invalidation for those of the names and inodes that the kernel still caches.
@@ -83,15 +83,15 @@ impl KernelCacheEntries {
             last_reply: self.last_reply,
         };
         for place in names {
-            if let Some(reply) = self.names.get(&place).filter(|reply| reply.until > now) {
-                stale.until = stale.until.max(reply.until);
+            if let Some(reply) = self.names.get(&place).filter(|reply| reply.expiry > now) {
+                stale.until = stale.until.max(reply.expiry);
                 stale.names.push(place);
             }
         }
         for inode in inodes {
-            if let Some((_, reply)) = self.inodes.get(&inode).filter(|(_, reply)| reply.until > now) {
-                stale.until = stale.until.max(reply.until);
-                stale.inodes.push((inode, reply.at + REPLY_DELIVERY_MAX));
+            if let Some((_, reply)) = self.inodes.get(&inode).filter(|(_, reply)| reply.expiry > now) {
+                stale.until = stale.until.max(reply.expiry);
+                stale.inodes.push((inode, reply.sent_at + REPLY_DELIVERY_MAX));
             }
         }
         stale
@@ -114,8 +114,8 @@ impl KernelCacheEntries {
 
     fn add_inode(&self, stale: &mut KernelInvalidation, inode: FileId) {
         if let Some((_, reply)) = self.inodes.get(&inode) {
-            stale.until = stale.until.max(reply.until);
-            stale.inodes.push((inode, reply.at + REPLY_DELIVERY_MAX));
+            stale.until = stale.until.max(reply.expiry);
+            stale.inodes.push((inode, reply.sent_at + REPLY_DELIVERY_MAX));
         }
     }
 
@@ -123,8 +123,8 @@ impl KernelCacheEntries {
     /// are cached with the directory.
     pub fn add_directory(&self, stale: &mut KernelInvalidation, directory: FileId) {
         for (place, reply) in self.names.range((directory, vec![])..(FileId(directory.0 + 1), vec![])) {
-            stale.until = stale.until.max(reply.until);
-            stale.expire_from = stale.expire_from.max(reply.at + REPLY_DELIVERY_MAX);
+            stale.until = stale.until.max(reply.expiry);
+            stale.expire_from = stale.expire_from.max(reply.sent_at + REPLY_DELIVERY_MAX);
             stale.expired.push(place.clone());
         }
         for (_, inode) in self.by_directory.range((directory, FileId(0))..=(directory, FileId(u64::MAX))) {

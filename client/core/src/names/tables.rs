@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// With more names or inodes than this (about 50 MB), the cache is cleared.
-const NODES_MAX: usize = 200_000;
+const CACHE_ENTRIES_MAX: usize = 200_000;
 /// The size of the cache is checked after this many insertions.
 const SIZE_CHECK_INTERVAL: usize = 1024;
-/// Maximum size of `Tables::changes`. On overflow, its latest time is assumed for all names and inodes.
-const CHANGES_MAX: usize = 4096;
+/// Maximum size of `CacheTables::change_times`. On overflow, its latest time is assumed for all names and inodes.
+const CHANGE_TIMES_MAX: usize = 4096;
 
 /// An inode as the masters have reported it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct CachedInode {
 }
 
 impl CachedInode {
-    pub fn listed(entry: EntryPlus, read_ns: u64) -> CachedInode {
+    pub fn from_listing(entry: EntryPlus, read_ns: u64) -> CachedInode {
         let EntryPlus { name: _, attr, chunk, has_xattrs } = entry;
         CachedInode { attr, chunk, lacks_xattrs: !has_xattrs, read_ns }
     }
@@ -45,20 +45,20 @@ pub enum NameLookup {
 
 #[derive(Debug)]
 pub(super) struct Directory {
-    /// The lease attempt (`Names::attempt`) under which the directory is registered with the masters.
-    pub attempt: u64,
+    /// The lease attempt (`Names::lease_attempt`) under which the directory is registered with the masters.
+    pub lease_attempt: u64,
     /// The generation of this table. Cached attributes are valid only while they carry the same generation.
     generation: u64,
     names: BTreeMap<Vec<u8>, NameLookup>,
     /// How far the directory was listed. In that range, a name without an entry does not exist.
-    listed: Option<Listed>,
+    listed: Option<ListedRange>,
     /// The number of cache misses since the directory was last listed.
     misses: usize,
     pub last_used: Time,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Listed {
+enum ListedRange {
     UpTo(Vec<u8>),
     All,
 }
@@ -67,8 +67,8 @@ impl Directory {
     fn is_listed(&self, name: &[u8]) -> bool {
         match &self.listed {
             None => false,
-            Some(Listed::UpTo(last)) => name <= &last[..],
-            Some(Listed::All) => true,
+            Some(ListedRange::UpTo(last)) => name <= &last[..],
+            Some(ListedRange::All) => true,
         }
     }
 
@@ -89,34 +89,34 @@ impl Directory {
 }
 
 #[derive(Debug)]
-struct Node {
+struct InodeEntry {
     /// The registered directory with which the attributes are cached, and the generation of its table.
     directory: FileId,
     generation: u64,
-    known: CachedInode,
+    inode: CachedInode,
     /// When the cached link count expires.
-    until: Time,
+    expiry: Time,
 }
 
 /// The cached directories and inodes. The caller checks that the lease is valid.
 #[derive(Debug, Default)]
-pub(super) struct Tables {
+pub(super) struct CacheTables {
     pub directories: BTreeMap<FileId, Directory>,
-    nodes: BTreeMap<FileId, Node>,
-    last: u64,
+    inodes: BTreeMap<FileId, InodeEntry>,
+    last_generation: u64,
     /// For each changed name or inode, the earliest log time at which a reply includes the change.
-    changes: BTreeMap<(FileId, Option<Vec<u8>>), u64>,
-    /// The log time assumed for names and inodes that are missing from `changes`.
-    changed_ns: u64,
-    added: usize,
+    change_times: BTreeMap<(FileId, Option<Vec<u8>>), u64>,
+    /// The log time assumed for names and inodes that are missing from `change_times`.
+    default_change_ns: u64,
+    added_since_check: usize,
 }
 
-impl Tables {
+impl CacheTables {
     // --- answers ---------------------------------------------------------------------------------
 
     /// Looks a name up, if the directory is registered under this lease attempt.
     pub fn look_up(&mut self, now: Time, attempt: u64, directory: FileId, name: &[u8]) -> NameLookup {
-        match self.directories.get_mut(&directory).filter(|known| known.attempt == attempt) {
+        match self.directories.get_mut(&directory).filter(|known| known.lease_attempt == attempt) {
             Some(known) => {
                 known.last_used = now;
                 known.look_up(name)
@@ -126,18 +126,18 @@ impl Tables {
     }
 
     /// A cached inode, the directory with which it is cached, and its expiry time.
-    pub fn node(&mut self, now: Time, attempt: u64, inode: FileId) -> Option<(&CachedInode, FileId, Time)> {
-        let node = self.nodes.get(&inode).filter(|node| now < node.until)?;
+    pub fn inode(&mut self, now: Time, attempt: u64, inode: FileId) -> Option<(&CachedInode, FileId, Time)> {
+        let node = self.inodes.get(&inode).filter(|node| now < node.expiry)?;
         let home = self.directories.get_mut(&node.directory)?;
-        if home.attempt != attempt || home.generation != node.generation {
+        if home.lease_attempt != attempt || home.generation != node.generation {
             return None;
         }
         home.last_used = now;
-        Some((&node.known, node.directory, node.until))
+        Some((&node.inode, node.directory, node.expiry))
     }
 
     pub fn is_listed(&self, directory: FileId) -> bool {
-        self.directories.get(&directory).is_some_and(|known| known.listed == Some(Listed::All))
+        self.directories.get(&directory).is_some_and(|known| known.listed == Some(ListedRange::All))
     }
 
     /// Up to `limit` names that follow `after`, and whether there are more. `None` unless all are cached.
@@ -149,7 +149,7 @@ impl Tables {
         limit: usize,
     ) -> Option<Page<FileId>> {
         let known = self.directories.get(&directory)?;
-        if known.attempt != attempt || known.listed != Some(Listed::All) {
+        if known.lease_attempt != attempt || known.listed != Some(ListedRange::All) {
             return None;
         }
         let mut page = vec![];
@@ -181,21 +181,28 @@ impl Tables {
 
     /// The table of a directory that is registered under this attempt.
     fn directory(&mut self, now: Time, attempt: u64, directory: FileId) -> &mut Directory {
-        if self.directories.get(&directory).is_some_and(|known| known.attempt != attempt) {
+        if self.directories.get(&directory).is_some_and(|known| known.lease_attempt != attempt) {
             // The table dates from an earlier lease, and may have missed invalidations.
             self.directories.remove(&directory);
         }
         self.directories.entry(directory).or_insert_with(|| {
-            self.last += 1;
+            self.last_generation += 1;
             let (names, listed) = (BTreeMap::new(), None);
-            Directory { attempt, generation: self.last, names, listed, misses: 0, last_used: now }
+            Directory {
+                lease_attempt: attempt,
+                generation: self.last_generation,
+                names,
+                listed,
+                misses: 0,
+                last_used: now,
+            }
         })
     }
 
     /// Whether an answer that was read at this log time contains the last change.
     fn is_fresh(&self, directory: FileId, name: Option<&[u8]>, read_ns: u64) -> bool {
-        let changed = self.changes.get(&(directory, name.map(<[u8]>::to_vec)));
-        Mutant::LateAnswerKept.on() || read_ns >= changed.copied().unwrap_or(self.changed_ns)
+        let changed = self.change_times.get(&(directory, name.map(<[u8]>::to_vec)));
+        Mutant::LateAnswerKept.on() || read_ns >= changed.copied().unwrap_or(self.default_change_ns)
     }
 
     pub fn add_name(
@@ -214,12 +221,13 @@ impl Tables {
         }
     }
 
-    pub fn add_node(&mut self, now: Time, attempt: u64, home: FileId, known: CachedInode, until: Time) {
+    pub fn add_inode(&mut self, now: Time, attempt: u64, home: FileId, known: CachedInode, until: Time) {
         let inode = known.attr.file;
-        let is_newer = self.nodes.get(&inode).is_none_or(|node| node.known.read_ns <= known.read_ns);
+        let is_newer = self.inodes.get(&inode).is_none_or(|node| node.inode.read_ns <= known.read_ns);
         if is_newer && self.is_fresh(inode, None, known.read_ns) {
             let generation = self.directory(now, attempt, home).generation;
-            self.nodes.insert(inode, Node { directory: home, generation, known, until });
+            self.inodes
+                .insert(inode, InodeEntry { directory: home, generation, inode: known, expiry: until });
             self.enforce_size_limit(1);
         }
     }
@@ -233,7 +241,7 @@ impl Tables {
         page: ListingPage,
         linked_until: Time,
     ) {
-        let ListingPage { after, entries, has_more, read_ns, may } = page;
+        let ListingPage { after, entries, has_more, read_ns, may_cache: may } = page;
         if !may.name {
             return;
         }
@@ -246,10 +254,10 @@ impl Tables {
         let first = if after.is_empty() { Bound::Unbounded } else { Bound::Excluded(after.to_vec()) };
         let range = (first, end.clone());
         // Names that have changed since the page was read keep their current state in the cache.
-        let changed = self.changes.range((directory, Some(vec![]))..(FileId(directory.0 + 1), None));
+        let changed = self.change_times.range((directory, Some(vec![]))..(FileId(directory.0 + 1), None));
         let changed = changed.filter(|((_, name), at)| **at > read_ns && name.is_some());
         let changed: Vec<Vec<u8>> = changed.filter_map(|((_, name), _)| name.clone()).collect();
-        if self.changed_ns > read_ns {
+        if self.default_change_ns > read_ns {
             return;
         }
         let known = self.directory(now, attempt, directory);
@@ -260,9 +268,9 @@ impl Tables {
         old.iter().for_each(|name| _ = known.names.remove(name));
         let is_contiguous = after.is_empty() || known.is_listed(after);
         match end {
-            Bound::Unbounded if is_contiguous => known.listed = Some(Listed::All),
+            Bound::Unbounded if is_contiguous => known.listed = Some(ListedRange::All),
             Bound::Included(last) if is_contiguous && !known.is_listed(&last) => {
-                known.listed = Some(Listed::UpTo(last))
+                known.listed = Some(ListedRange::UpTo(last))
             }
             _ => {}
         }
@@ -275,18 +283,18 @@ impl Tables {
         for (_, known) in entries.iter().filter(|(_, known)| has_home(&known.attr)) {
             if let Some(home) = may.attr {
                 let until = if known.attr.links > 1 { linked_until } else { Time::NEVER };
-                self.add_node(now, attempt, home, known.clone(), until);
+                self.add_inode(now, attempt, home, known.clone(), until);
             }
         }
         self.enforce_size_limit(entries.len());
     }
 
     fn enforce_size_limit(&mut self, added: usize) {
-        self.added += added;
-        if self.added >= SIZE_CHECK_INTERVAL {
-            self.added = 0;
+        self.added_since_check += added;
+        if self.added_since_check >= SIZE_CHECK_INTERVAL {
+            self.added_since_check = 0;
             let names: usize = self.directories.values().map(|known| known.names.len()).sum();
-            if names.max(self.nodes.len()) > NODES_MAX {
+            if names.max(self.inodes.len()) > CACHE_ENTRIES_MAX {
                 self.forget_names();
             }
         }
@@ -302,19 +310,20 @@ impl Tables {
                     known.set(name, NameLookup::Unknown);
                 }
             }
-            None => _ = self.nodes.remove(&at),
+            None => _ = self.inodes.remove(&at),
         }
-        if self.changes.len() >= CHANGES_MAX {
-            self.changed_ns = self.changes.values().copied().max().unwrap_or(0).max(self.changed_ns);
-            self.changes.clear();
+        if self.change_times.len() >= CHANGE_TIMES_MAX {
+            self.default_change_ns =
+                self.change_times.values().copied().max().unwrap_or(0).max(self.default_change_ns);
+            self.change_times.clear();
         }
-        let last = self.changes.entry((at, name.map(<[u8]>::to_vec))).or_insert(self.changed_ns);
+        let last = self.change_times.entry((at, name.map(<[u8]>::to_vec))).or_insert(self.default_change_ns);
         *last = from_ns.max(*last);
     }
 
     /// Records the seal of a file's last chunk. Any later change of the file invalidates the entry first.
-    pub fn sealed(&mut self, file: FileId, handle: ChunkHandle, length: u64) {
-        let Some(CachedInode { attr, chunk, .. }) = self.nodes.get_mut(&file).map(|node| &mut node.known)
+    pub fn on_sealed(&mut self, file: FileId, handle: ChunkHandle, length: u64) {
+        let Some(CachedInode { attr, chunk, .. }) = self.inodes.get_mut(&file).map(|node| &mut node.inode)
         else {
             return;
         };
@@ -328,23 +337,23 @@ impl Tables {
     /// Forgets a directory, and the attributes that belong to it.
     pub fn forget(&mut self, inode: FileId) {
         self.directories.remove(&inode);
-        self.nodes.remove(&inode);
+        self.inodes.remove(&inode);
     }
 
     /// Evicts all entries of a hot directory except its subdirectories, which path resolution needs.
     pub fn keep_subdirectories(&mut self, directory: FileId) {
         let Some(known) = self.directories.get_mut(&directory) else { return };
-        self.last += 1;
-        (known.generation, known.listed) = (self.last, None);
+        self.last_generation += 1;
+        (known.generation, known.listed) = (self.last_generation, None);
         let is_directory = |inode: &FileId| {
-            self.nodes.get(inode).is_some_and(|node| node.known.attr.kind == FileKind::Directory)
+            self.inodes.get(inode).is_some_and(|node| node.inode.attr.kind == FileKind::Directory)
         };
         known.names.retain(|_, entry| matches!(entry, NameLookup::Found(inode) if is_directory(inode)));
     }
 
     /// Forgets all names and inodes. The directories stay registered.
     pub fn forget_names(&mut self) {
-        self.nodes.clear();
+        self.inodes.clear();
         for known in self.directories.values_mut() {
             known.names.clear();
             (known.listed, known.misses) = (None, 0);
@@ -353,6 +362,6 @@ impl Tables {
 
     /// Clears everything, even the log times of changes: the masters may have been restored from a backup.
     pub fn forget_all(&mut self) {
-        *self = Tables { last: self.last, ..Tables::default() };
+        *self = CacheTables { last_generation: self.last_generation, ..CacheTables::default() };
     }
 }

@@ -32,13 +32,13 @@ fn known(file: FileId, read_ns: u64) -> CachedInode {
 }
 
 /// A mount that has a lease from 0 to 380 ms, and the name `a` in its cache.
-fn names() -> Names {
-    let mut names = Names::new(MOUNT);
+fn names() -> CachedNames {
+    let mut names = CachedNames::new(MOUNT);
     names.begin_lookup(at(0));
     let begin = names.next_request(at(0)).unwrap();
     let lease = CacheLease { mount: MOUNT, term: 1, number: 1 };
-    let left_ns = LEASE.0;
-    names.on_reply(
+    let left_ns = LEASE_DURATION.0;
+    names.on_lease_reply(
         at(9),
         at(0),
         &begin,
@@ -49,7 +49,7 @@ fn names() -> Names {
 }
 
 /// The masters have answered a lookup with what was there at this log time.
-fn answer(names: &mut Names, ms: u64, name: &[u8], file: Option<FileId>, read_ns: u64) {
+fn answer(names: &mut CachedNames, ms: u64, name: &[u8], file: Option<FileId>, read_ns: u64) {
     let pending = names.begin_lookup(at(ms));
     let known = file.map(|file| known(file, read_ns));
     names.on_lookup_reply(
@@ -57,12 +57,12 @@ fn answer(names: &mut Names, ms: u64, name: &[u8], file: Option<FileId>, read_ns
         &pending,
         DIRECTORY,
         Some(name),
-        LookupReply { inode: known, read_ns, may: MAY },
+        LookupReply { inode: known, read_ns, may_cache: MAY },
     );
 }
 
 /// The kernel gets an answer, and may use it for this time.
-fn on_kernel_reply(names: &mut Names, ms: u64, name: &[u8]) -> KernelTimes {
+fn on_kernel_reply(names: &mut CachedNames, ms: u64, name: &[u8]) -> KernelTimes {
     match names.look_up(at(ms), DIRECTORY, name) {
         NameLookup::Found(inode) => names.on_kernel_reply(at(ms), Some((DIRECTORY, name)), Some(inode), 5),
         NameLookup::Absent => names.on_kernel_reply(at(ms), Some((DIRECTORY, name)), None, 0),
@@ -70,7 +70,7 @@ fn on_kernel_reply(names: &mut Names, ms: u64, name: &[u8]) -> KernelTimes {
     }
 }
 
-fn poll(names: &mut Names, ms: u64) -> CachePoll {
+fn poll(names: &mut CachedNames, ms: u64) -> CachePoll {
     match names.next_request(at(ms)) {
         Some(CacheRequest::Poll(poll)) => poll,
         other => panic!("{other:?}"),
@@ -78,13 +78,14 @@ fn poll(names: &mut Names, ms: u64) -> CachePoll {
 }
 
 /// Delivers an invalidation that the masters sent at log time 6.
-fn receive(names: &mut Names, ms: u64, drop: CacheDrop) -> Vec<KernelInvalidation> {
+fn receive(names: &mut CachedNames, ms: u64, drop: CacheDrop) -> Vec<KernelInvalidation> {
     let request = CacheRequest::Poll(poll(names, ms));
-    let reply = CacheReply::Renewed { left_ns: LEASE.0, known_ns: 6, directories: 100, drops: vec![drop] };
-    names.on_reply(at(ms), at(ms), &request, &reply)
+    let reply =
+        CacheReply::Renewed { left_ns: LEASE_DURATION.0, known_ns: 6, directories: 100, drops: vec![drop] };
+    names.on_lease_reply(at(ms), at(ms), &request, &reply)
 }
 
-fn drop_name(names: &mut Names, ms: u64, number: u64, name: &[u8]) -> Vec<KernelInvalidation> {
+fn drop_name(names: &mut CachedNames, ms: u64, number: u64, name: &[u8]) -> Vec<KernelInvalidation> {
     let (directory, name, inode) = (DIRECTORY, Some(name.to_vec()), Some(FILE));
     let drop =
         CacheDrop { number, sent_ns: 6, directory, name, inode, is_all: false, is_hot: false, own: None };
@@ -145,7 +146,7 @@ fn names_that_a_program_here_changes_are_answered_by_the_masters() {
     assert_eq!(names.look_up(at(21), DIRECTORY, b"a"), NameLookup::Unknown);
     let after = vec![SeenAfter { place: (DIRECTORY, Some(b"a".to_vec())), found: None, may: MAY }];
     let seen = ChangeSeen { changed: Some(vec![(FILE, None)]), after };
-    names.end_change(at(30), change, Some(ChangeOutcome { seen, read_ns: 7 }));
+    names.end_change(at(30), change, Some(ChangeOutcome { effects: seen, read_ns: 7 }));
     assert_eq!(names.look_up(at(31), DIRECTORY, b"a"), NameLookup::Absent);
     let change = names.begin_change(at(40), vec![(DIRECTORY, b"a".to_vec())], vec![]);
     names.end_change(at(50), change, None);
@@ -158,8 +159,9 @@ fn a_mount_that_no_program_uses_listens_until_its_lease_is_over() {
     let mut names = names();
     for ms in [300, 600, 900] {
         let request = CacheRequest::Poll(poll(&mut names, ms));
-        let reply = CacheReply::Renewed { left_ns: LEASE.0, known_ns: 6, directories: 100, drops: vec![] };
-        names.on_reply(at(ms + 1), at(ms), &request, &reply);
+        let reply =
+            CacheReply::Renewed { left_ns: LEASE_DURATION.0, known_ns: 6, directories: 100, drops: vec![] };
+        names.on_lease_reply(at(ms + 1), at(ms), &request, &reply);
     }
     assert!(poll(&mut names, 1009).renews && !poll(&mut names, 1010).renews);
     assert_eq!(names.next_request(at(1280)), None);
@@ -171,15 +173,15 @@ fn a_mount_that_no_program_uses_listens_until_its_lease_is_over() {
 #[test]
 fn what_a_listing_lacks_does_not_exist() {
     let mut names = names();
-    let page = |names: &mut Names, after: &[u8], entries: &[(&[u8], u64)], more, read_ns| {
+    let page = |names: &mut CachedNames, after: &[u8], entries: &[(&[u8], u64)], more, read_ns| {
         let pending = names.begin_lookup(at(20));
         let entries: Vec<(Vec<u8>, CachedInode)> =
             entries.iter().map(|(name, file)| (name.to_vec(), known(FileId(*file), read_ns))).collect();
-        let page = ListingPage { after, entries: &entries, has_more: more, read_ns, may: MAY };
-        names.on_page(at(20), &pending, DIRECTORY, page);
+        let page = ListingPage { after, entries: &entries, has_more: more, read_ns, may_cache: MAY };
+        names.on_listing_page(at(20), &pending, DIRECTORY, page);
     };
     let look_up =
-        |names: &mut Names| [b"a", b"b", b"d", b"e"].map(|name| names.look_up(at(21), DIRECTORY, name));
+        |names: &mut CachedNames| [b"a", b"b", b"d", b"e"].map(|name| names.look_up(at(21), DIRECTORY, name));
     let (unknown, nowhere) = (NameLookup::Unknown, NameLookup::Absent);
     page(&mut names, b"", &[(b"b", 10), (b"c", 11)], true, 6);
     assert_eq!(look_up(&mut names), [nowhere, NameLookup::Found(FileId(10)), unknown, unknown]);
@@ -209,7 +211,7 @@ fn a_directory_that_another_client_gets_is_dropped_with_everything_in_it() {
         &pending,
         DIRECTORY,
         Some(b"a"),
-        LookupReply { inode: None, read_ns: 9, may: MAY },
+        LookupReply { inode: None, read_ns: 9, may_cache: MAY },
     );
     assert_eq!(
         names.look_up(at(23), DIRECTORY, b"a"),
@@ -239,7 +241,7 @@ fn an_answer_that_was_on_its_way_when_a_directory_became_hot_is_not_cached() {
         &pending,
         DIRECTORY,
         Some(b"job"),
-        LookupReply { inode: None, read_ns: 5, may: MAY },
+        LookupReply { inode: None, read_ns: 5, may_cache: MAY },
     );
     assert_eq!(
         names.look_up(at(23), DIRECTORY, b"job"),
@@ -270,8 +272,8 @@ fn a_drop_under_an_earlier_lease_confirms_none_of_the_present_one() {
     names.begin_lookup(at(900));
     let begin = names.next_request(at(900)).unwrap();
     let lease = CacheLease { mount: MOUNT, term: 1, number: 2 };
-    let reply = CacheReply::Begun { lease, left_ns: LEASE.0, known_ns: 6, forget: Some(vec![]) };
-    names.on_reply(at(901), at(900), &begin, &reply);
+    let reply = CacheReply::Begun { lease, left_ns: LEASE_DURATION.0, known_ns: 6, forget: Some(vec![]) };
+    names.on_lease_reply(at(901), at(900), &begin, &reply);
     drop_name(&mut names, 910, 1, b"a");
     names.on_invalidated(&old);
     assert_eq!(poll(&mut names, 911).unfinished, [1]);
@@ -282,8 +284,8 @@ fn a_name_that_is_too_long_is_not_absent_from_a_listed_directory() {
     let mut names = names();
     let pending = names.begin_lookup(at(20));
     let entries = &[(b"a".to_vec(), known(FILE, 5))];
-    let page = ListingPage { after: b"", entries, has_more: false, read_ns: 5, may: MAY };
-    names.on_page(at(20), &pending, DIRECTORY, page);
+    let page = ListingPage { after: b"", entries, has_more: false, read_ns: 5, may_cache: MAY };
+    names.on_listing_page(at(20), &pending, DIRECTORY, page);
     assert_eq!(names.look_up(at(20), DIRECTORY, &[b'x'; 255]), NameLookup::Absent);
     assert_eq!(names.look_up(at(20), DIRECTORY, &[b'x'; 256]), NameLookup::Unknown);
 }
@@ -294,7 +296,7 @@ fn there_are_bounds() {
     for n in 0..300_000_u64 {
         answer(&mut names, 20, &n.to_le_bytes(), None, 6);
     }
-    let look_up = |names: &mut Names, n: u64| names.look_up(at(20), DIRECTORY, &n.to_le_bytes());
+    let look_up = |names: &mut CachedNames, n: u64| names.look_up(at(20), DIRECTORY, &n.to_le_bytes());
     assert_eq!(
         (look_up(&mut names, 0), look_up(&mut names, 299_999)),
         (NameLookup::Unknown, NameLookup::Absent)

@@ -35,7 +35,7 @@ impl WriteBehind {
         {
             return Local::NotHere;
         }
-        let Some(inode) = self.take_number() else { return Local::NotHere };
+        let Some(inode) = self.take_inode_number() else { return Local::NotHere };
         let time_ns = self.monotonic_time_ns(now_ns, &[place.directory]);
         let is_directory = node == NewNode::Directory;
         let parent = self.tables.node(place.directory).expect("it is delegated");
@@ -138,9 +138,11 @@ impl WriteBehind {
         if let Some(known) = known.filter(|_| !node.is_current) {
             node.attr = known;
         }
-        apply(&mut node.attr, &change, time_ns);
+        apply_attr_change(&mut node.attr, &change, time_ns);
         let attr = node.attr.clone();
-        if let Some(AttrChange { mode, uid, gid, atime, mtime }) = self.queue.merge(inode, change, time_ns) {
+        if let Some(AttrChange { mode, uid, gid, atime, mtime }) =
+            self.queue.merge_attrs(inode, change, time_ns)
+        {
             let mode = mode.map(|mode| mode & 0o7777);
             let kind = ChangeKind::SetAttr { inode, mode, uid, gid, atime, mtime };
             // The masters take the change only while the directory is delegated.
@@ -248,7 +250,7 @@ impl WriteBehind {
         let is_directory = node.attr.kind == FileKind::Directory;
         // The masters check that no directory is moved into itself, and that the target's quota has space.
         let moves_tree = is_directory && from.directory != to.directory;
-        let quota = |place: &Place| self.tables.directory(place.directory).map(|known| known.quota);
+        let quota = |place: &Place| self.tables.directory(place.directory).map(|known| known.quota_root);
         if moves_tree || quota(&from) != quota(&to) || !is_directory && node.attr.links != 1 {
             return Local::NotHere;
         }
@@ -299,7 +301,7 @@ pub(super) fn new_attr(file: FileId, mode: u32, owner: Owner, time_ns: i64, chun
 }
 
 /// Changes attributes as the masters do.
-fn apply(attr: &mut Attr, change: &AttrChange, time_ns: i64) {
+fn apply_attr_change(attr: &mut Attr, change: &AttrChange, time_ns: i64) {
     attr.mode = change.mode.map_or(attr.mode, |mode| mode & 0o7777);
     (attr.uid, attr.gid) = (change.uid.unwrap_or(attr.uid), change.gid.unwrap_or(attr.gid));
     attr.ctime_ns = time_ns;

@@ -11,49 +11,49 @@ use std::collections::{BTreeMap, VecDeque};
 /// How long a batch collects further changes, unless a caller waits for the flush.
 const BATCH_DELAY: Span = Span::from_ms(20);
 /// A new file that is still open after this time is sent to the masters without waiting for its `close`.
-const OPEN_WAIT: Span = Span::from_ms(100);
+const OPEN_FILE_DELAY: Span = Span::from_ms(100);
 /// Programs wait while the oldest change is older than this.
-const AGE_MAX: Span = Span::from_ms(1000);
+const UNSENT_AGE_MAX: Span = Span::from_ms(1000);
 
 #[derive(Debug, Default)]
-pub(super) struct Queue {
+pub(super) struct ChangeQueue {
     changes: VecDeque<(Time, Change)>,
     /// The number of changes that the masters have acknowledged.
     sent: u64,
     /// How many of `changes`, from the first on, are in the batch that is being sent.
     in_flight: usize,
-    batch: u64,
+    last_batch: u64,
     /// For each inode that queued changes affect, the number of the last such change.
     last_change_of: BTreeMap<FileId, u64>,
     /// New inodes that the masters do not know.
-    uncreated: BTreeMap<FileId, UnsentInode>,
-    /// The total length of the files in `uncreated`.
-    bytes: u64,
+    unsent_inodes: BTreeMap<FileId, UnsentInode>,
+    /// The total length of the files in `unsent_inodes`.
+    unsent_bytes: u64,
 }
 
 #[derive(Debug)]
 struct UnsentInode {
     /// The number of the change that creates the inode.
-    change: u64,
+    creating_change: u64,
     /// The state of the file's data, if the file has a chunk.
-    bytes: Option<DataState>,
+    data_state: Option<DataState>,
     /// The highest offset written, capped at `UNSENT_BYTES_MAX`.
     length: u64,
     /// Whether the inode inherits the group of its (setgid) directory, whatever group the change names.
     inherits_group: bool,
     /// The number of the last queued `SetAttr` for the inode.
-    attributes: Option<u64>,
+    attr_change: Option<u64>,
     /// The number of closes whose data is still being flushed. A program can reopen the file meanwhile.
     pending_closes: u32,
     /// The greatest length at any close. The file cannot have shrunk: its name is sent before a truncation.
     closed_length: u64,
     writers: u32,
     /// The number of the queued change that unlinks the inode again.
-    removal: Option<u64>,
+    unlink_change: Option<u64>,
     /// Whether stores have refused data of the file, which is harmless if the file is removed.
-    is_refused: bool,
+    is_data_refused: bool,
     /// Whether the change that names the file was sent with the final length.
-    is_complete: bool,
+    has_final_length: bool,
 }
 
 /// How far the data of a new file has been flushed.
@@ -77,12 +77,12 @@ pub struct Named {
     pub is_sealed: bool,
 }
 
-impl Queue {
+impl ChangeQueue {
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
 
-    pub fn last(&self) -> u64 {
+    pub fn last_change(&self) -> u64 {
         self.sent + self.changes.len() as u64
     }
 
@@ -91,11 +91,11 @@ impl Queue {
     }
 
     pub fn push(&mut self, change: Change, affected: &[FileId], now: Time) {
-        let number = self.last() + 1;
+        let number = self.last_change() + 1;
         if let ChangeKind::SetAttr { inode, .. } = &change.kind
-            && let Some(new) = self.uncreated.get_mut(inode)
+            && let Some(new) = self.unsent_inodes.get_mut(inode)
         {
-            new.attributes = Some(number);
+            new.attr_change = Some(number);
         }
         self.changes.push_back((now, change));
         for inode in affected {
@@ -105,28 +105,28 @@ impl Queue {
 
     /// Records that the most recently queued change creates this inode.
     pub fn set_created(&mut self, inode: FileId, bytes: Option<DataState>, inherits_group: bool) {
-        let change = self.last();
+        let change = self.last_change();
         let new = UnsentInode {
-            change,
-            bytes,
+            creating_change: change,
+            data_state: bytes,
             length: 0,
             inherits_group,
-            attributes: None,
+            attr_change: None,
             pending_closes: 0,
             closed_length: 0,
             writers: 1,
-            removal: None,
-            is_refused: false,
-            is_complete: false,
+            unlink_change: None,
+            is_data_refused: false,
+            has_final_length: false,
         };
-        self.uncreated.insert(inode, new);
+        self.unsent_inodes.insert(inode, new);
     }
 
     /// Records that the most recently queued change unlinks this inode.
     pub fn set_removed(&mut self, inode: FileId) {
-        let last = self.last();
-        if let Some(new) = self.uncreated.get_mut(&inode) {
-            new.removal = Some(last);
+        let last = self.last_change();
+        if let Some(new) = self.unsent_inodes.get_mut(&inode) {
+            new.unlink_change = Some(last);
         }
     }
 
@@ -135,54 +135,56 @@ impl Queue {
     }
 
     pub fn is_uncreated(&self, inode: FileId) -> bool {
-        self.uncreated.contains_key(&inode)
+        self.unsent_inodes.contains_key(&inode)
     }
 
     pub fn lacks_chunk(&self, inode: FileId) -> bool {
-        self.uncreated.get(&inode).is_some_and(|new| new.bytes.is_none())
+        self.unsent_inodes.get(&inode).is_some_and(|new| new.data_state.is_none())
     }
 
     /// Whether the change that creates a file is still queued, and can be amended.
     pub fn has_unsent_name(&self, file: FileId) -> bool {
-        self.uncreated.get(&file).is_some_and(|new| new.bytes.is_some() && !self.is_in_flight(new.change))
+        self.unsent_inodes
+            .get(&file)
+            .is_some_and(|new| new.data_state.is_some() && !self.is_in_flight(new.creating_change))
     }
 
     pub fn count_writer(&mut self, file: FileId, by: i32) {
-        if let Some(new) = self.uncreated.get_mut(&file) {
+        if let Some(new) = self.unsent_inodes.get_mut(&file) {
             new.writers = new.writers.saturating_add_signed(by);
         }
     }
 
     pub fn begin_close(&mut self, file: FileId) {
-        if let Some(new) = self.uncreated.get_mut(&file) {
-            new.bytes = Some(DataState::Closing);
+        if let Some(new) = self.unsent_inodes.get_mut(&file) {
+            new.data_state = Some(DataState::Closing);
             new.pending_closes += 1;
         }
     }
 
     /// Whether the change that names a new file waits for bytes that are being sent.
     pub fn awaits_bytes(&self, file: FileId) -> bool {
-        self.uncreated.get(&file).is_some_and(|new| new.pending_closes > 0 && new.removal.is_none())
+        self.unsent_inodes.get(&file).is_some_and(|new| new.pending_closes > 0 && new.unlink_change.is_none())
     }
 
     pub fn set_refused(&mut self, file: FileId) {
-        if let Some(new) = self.uncreated.get_mut(&file) {
-            new.is_refused = true;
+        if let Some(new) = self.unsent_inodes.get_mut(&file) {
+            new.is_data_refused = true;
         }
     }
 
     pub fn has_open_bytes(&self, file: FileId) -> bool {
-        self.uncreated.get(&file).is_some_and(|new| new.bytes == Some(DataState::Open))
+        self.unsent_inodes.get(&file).is_some_and(|new| new.data_state == Some(DataState::Open))
     }
 
     /// Records that the data of one `close` is durable, up to `length`. Closes can complete in any order.
-    pub fn close_is_durable(&mut self, file: FileId, length: u64) {
-        let Some(new) = self.uncreated.get_mut(&file) else { return };
+    pub fn on_close_durable(&mut self, file: FileId, length: u64) {
+        let Some(new) = self.unsent_inodes.get_mut(&file) else { return };
         new.closed_length = new.closed_length.max(length);
         new.pending_closes = new.pending_closes.saturating_sub(1);
         // The state is `Open` instead if a program has reopened the file.
-        if new.pending_closes == 0 && new.bytes == Some(DataState::Closing) {
-            new.bytes = Some(DataState::Durable { length: new.closed_length });
+        if new.pending_closes == 0 && new.data_state == Some(DataState::Closing) {
+            new.data_state = Some(DataState::Durable { length: new.closed_length });
         }
     }
 
@@ -191,13 +193,13 @@ impl Queue {
     }
 
     pub fn set_data_state(&mut self, file: FileId, bytes: DataState) {
-        if let Some(new) = self.uncreated.get_mut(&file).filter(|new| new.bytes.is_some()) {
-            new.bytes = Some(bytes);
+        if let Some(new) = self.unsent_inodes.get_mut(&file).filter(|new| new.data_state.is_some()) {
+            new.data_state = Some(bytes);
         }
     }
 
-    fn creation(&mut self, inode: FileId) -> Option<&mut Change> {
-        self.queued_change(self.uncreated.get(&inode)?.change)
+    fn queued_creation(&mut self, inode: FileId) -> Option<&mut Change> {
+        self.queued_change(self.unsent_inodes.get(&inode)?.creating_change)
     }
 
     fn queued_change(&mut self, change: u64) -> Option<&mut Change> {
@@ -210,8 +212,9 @@ impl Queue {
 
     /// Merges new attributes into the change that names a new file, if that change is still queued. Returns
     /// the attributes that need a separate change.
-    pub fn merge(&mut self, inode: FileId, set: AttrChange, time_ns: i64) -> Option<AttrChange> {
-        let Some(Change { kind: ChangeKind::Name { atime_ns, mtime_ns, .. }, .. }) = self.creation(inode)
+    pub fn merge_attrs(&mut self, inode: FileId, set: AttrChange, time_ns: i64) -> Option<AttrChange> {
+        let Some(Change { kind: ChangeKind::Name { atime_ns, mtime_ns, .. }, .. }) =
+            self.queued_creation(inode)
         else {
             return Some(set);
         };
@@ -221,7 +224,7 @@ impl Queue {
             }
         }
         self.set_ctime(inode, time_ns);
-        let UnsentInode { inherits_group, attributes, .. } = self.uncreated[&inode];
+        let UnsentInode { inherits_group, attr_change: attributes, .. } = self.unsent_inodes[&inode];
         if let Some(Change { kind: ChangeKind::SetAttr { mode, uid, gid, .. }, .. }) =
             attributes.and_then(|change| self.queued_change(change))
         {
@@ -233,7 +236,7 @@ impl Queue {
             // The masters would ignore a group in the creation, so send it separately, with its mode.
             return Some(AttrChange { atime: SetTime::Keep, mtime: SetTime::Keep, ..set });
         }
-        if let Some(Change { kind: ChangeKind::Name { mode, owner, .. }, .. }) = self.creation(inode) {
+        if let Some(Change { kind: ChangeKind::Name { mode, owner, .. }, .. }) = self.queued_creation(inode) {
             *mode = set.mode.map_or(*mode, |mode| mode & 0o7777);
             (owner.uid, owner.gid) = (set.uid.unwrap_or(owner.uid), set.gid.unwrap_or(owner.gid));
         }
@@ -241,12 +244,12 @@ impl Queue {
     }
 
     /// Updates the length, mtime and ctime of a new file after a write up to offset `end`.
-    pub fn written(&mut self, file: FileId, end: u64, time_ns: i64) {
-        if let Some(new) = self.uncreated.get_mut(&file) {
+    pub fn on_written(&mut self, file: FileId, end: u64, time_ns: i64) {
+        if let Some(new) = self.unsent_inodes.get_mut(&file) {
             let more = end.min(UNSENT_BYTES_MAX).saturating_sub(new.length);
-            (new.length, self.bytes) = (new.length + more, self.bytes + more);
+            (new.length, self.unsent_bytes) = (new.length + more, self.unsent_bytes + more);
         }
-        if let Some(Change { kind: ChangeKind::Name { mtime_ns, .. }, .. }) = self.creation(file) {
+        if let Some(Change { kind: ChangeKind::Name { mtime_ns, .. }, .. }) = self.queued_creation(file) {
             *mtime_ns = time_ns;
             self.set_ctime(file, time_ns);
         }
@@ -254,17 +257,17 @@ impl Queue {
 
     /// Sets the change time of a new file whose creation is still queued.
     fn set_ctime(&mut self, file: FileId, time_ns: i64) {
-        if let Some(Change { kind: ChangeKind::Name { ctime_ns, .. }, .. }) = self.creation(file) {
+        if let Some(Change { kind: ChangeKind::Name { ctime_ns, .. }, .. }) = self.queued_creation(file) {
             *ctime_ns = time_ns;
         }
-        let attributes = self.uncreated.get(&file).and_then(|new| new.attributes);
+        let attributes = self.unsent_inodes.get(&file).and_then(|new| new.attr_change);
         if let Some(change) = attributes.and_then(|change| self.queued_change(change)) {
             // The masters use the time of a `SetAttr` as the inode's ctime.
             change.time_ns = time_ns;
         }
     }
 
-    pub fn unsent(&self, now: Time) -> (usize, Span) {
+    pub fn backlog(&self, now: Time) -> (usize, Span) {
         let oldest = self.changes.front().map_or(now, |(at, _)| *at);
         (self.changes.len(), now.since(oldest))
     }
@@ -272,8 +275,8 @@ impl Queue {
     pub fn is_full(&self, now: Time) -> bool {
         let oldest = self.changes.front().map(|(at, _)| *at);
         self.changes.len() >= UNSENT_CHANGES_MAX
-            || self.bytes >= UNSENT_BYTES_MAX
-            || oldest.is_some_and(|at| now.since(at) > AGE_MAX)
+            || self.unsent_bytes >= UNSENT_BYTES_MAX
+            || oldest.is_some_and(|at| now.since(at) > UNSENT_AGE_MAX)
     }
 
     pub fn next_batch(&mut self, urgent: bool, now: Time) -> Option<(u64, Vec<Change>)> {
@@ -286,11 +289,11 @@ impl Queue {
             if self.in_flight == 0 {
                 return None;
             }
-            self.batch += 1;
+            self.last_batch += 1;
             self.fill_lengths();
         }
         let changes = self.changes.iter().take(self.in_flight).map(|(_, change)| change.clone());
-        Some((self.batch, changes.collect()))
+        Some((self.last_batch, changes.collect()))
     }
 
     /// How many changes fit into the next batch. A closed file is named only when its data is durable. The
@@ -307,17 +310,19 @@ impl Queue {
                 return if ready == 0 && !is_flushing { count - 1 } else { ready };
             }
             let new = match &change.kind {
-                ChangeKind::Name { file, .. } => self.uncreated.get(file),
+                ChangeKind::Name { file, .. } => self.unsent_inodes.get(file),
                 _ => None,
             };
             if let Some(new) = new {
                 let lacks_bytes = new.pending_closes > 0 && !Mutant::NameBeforeBytes.on();
-                let is_young = !urgent && now.since(*at) < OPEN_WAIT;
-                match new.removal {
-                    None if lacks_bytes || new.bytes == Some(DataState::Open) && is_young => return ready,
+                let is_young = !urgent && now.since(*at) < OPEN_FILE_DELAY;
+                match new.unlink_change {
+                    None if lacks_bytes || new.data_state == Some(DataState::Open) && is_young => {
+                        return ready;
+                    }
                     Some(removal) if lacks_bytes && !Mutant::RemovedNameAlone.on() => {
                         until = until.max((removal - self.sent) as usize);
-                        is_flushing |= !new.is_refused;
+                        is_flushing |= !new.is_data_refused;
                     }
                     _ => {}
                 }
@@ -332,12 +337,12 @@ impl Queue {
     fn fill_lengths(&mut self) {
         for (_, change) in self.changes.iter_mut().take(self.in_flight) {
             if let ChangeKind::Name { file, length, mode, .. } = &mut change.kind
-                && let Some(new) = self.uncreated.get_mut(file)
+                && let Some(new) = self.unsent_inodes.get_mut(file)
             {
                 // Nobody needs the length of a removed file.
-                new.is_complete = new.removal.is_some();
-                if let Some(DataState::Durable { length: durable }) = new.bytes {
-                    (*length, new.is_complete) = (durable, true);
+                new.has_final_length = new.unlink_change.is_some();
+                if let Some(DataState::Durable { length: durable }) = new.data_state {
+                    (*length, new.has_final_length) = (durable, true);
                     // Seal only without writers: the primary, unaware of the seal, would accept more data.
                     if new.writers == 0 || Mutant::SealedUnderWriter.on() {
                         *mode |= NAME_SEALS;
@@ -347,7 +352,7 @@ impl Queue {
         }
     }
 
-    pub fn answered(&mut self) -> Vec<Named> {
+    pub fn on_batch_answered(&mut self) -> Vec<Named> {
         let done: Vec<(Time, Change)> = self.changes.drain(..self.in_flight).collect();
         self.sent += std::mem::take(&mut self.in_flight) as u64;
         let sent = self.sent;
@@ -356,12 +361,12 @@ impl Queue {
         for (_, change) in done {
             match change.kind {
                 ChangeKind::Name { file, mode, .. } => {
-                    let new = self.uncreated.remove(&file);
-                    self.bytes -= new.as_ref().map_or(0, |new| new.length);
-                    let is_complete = new.is_some_and(|new| new.is_complete);
+                    let new = self.unsent_inodes.remove(&file);
+                    self.unsent_bytes -= new.as_ref().map_or(0, |new| new.length);
+                    let is_complete = new.is_some_and(|new| new.has_final_length);
                     named.push(Named { file, is_open: !is_complete, is_sealed: mode & NAME_SEALS != 0 });
                 }
-                ChangeKind::Make { inode, .. } => drop(self.uncreated.remove(&inode)),
+                ChangeKind::Make { inode, .. } => drop(self.unsent_inodes.remove(&inode)),
                 _ => {}
             }
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// A recall also returns all directories that no program has used for this long.
-const IDLE_AFTER: Span = Span::from_ms(1000);
+const DIRECTORY_IDLE_AFTER: Span = Span::from_ms(1000);
 
 /// With more inodes than this, directories that no program uses are returned.
 const NODES_SOFT_LIMIT: usize = 200_000;
@@ -22,11 +22,11 @@ pub const EARLY_ENTRIES_MAX: u64 = 256;
 pub type Page<T> = (Vec<(Vec<u8>, T)>, bool);
 
 #[derive(Debug, Default)]
-pub(super) struct Tables {
+pub(super) struct DelegatedTables {
     directories: BTreeMap<FileId, Directory>,
-    nodes: BTreeMap<FileId, Node>,
+    nodes: BTreeMap<FileId, LocalInode>,
     /// Directories whose delegation is requested, with the time of any recall that overtook the reply.
-    requested: BTreeMap<FileId, Option<Time>>,
+    requested_dirs: BTreeMap<FileId, Option<Time>>,
     /// The recall times of directories that have no table, because the reply that granted the delegation was
     /// lost, or the directory was removed locally.
     recalled_without_table: BTreeMap<FileId, Time>,
@@ -38,24 +38,24 @@ pub(super) struct Directory {
     entries: BTreeMap<Vec<u8>, Option<FileId>>,
     pub policy: Policy,
     /// The nearest directory with a quota.
-    pub quota: Option<FileId>,
+    pub quota_root: Option<FileId>,
     /// Whether the delegation must be returned.
     is_recalled: bool,
     /// When the masters first recalled the directory for another client.
     recalled_at: Option<Time>,
-    pub since: Time,
+    pub delegated_at: Time,
     last_used: Time,
 }
 
 #[derive(Debug)]
-pub(super) struct Node {
+pub(super) struct LocalInode {
     /// The parent directory. A delegated directory whose parent is unknown here refers to itself.
     pub directory: FileId,
     pub attr: Attr,
     /// Whether `attr` is certainly current. A file older than the delegation may be open on another client.
     pub is_current: bool,
     /// Whether `attr` is from the masters' listing, and only other clients' writes can have changed it.
-    pub is_as_listed: bool,
+    pub matches_listing: bool,
 }
 
 pub(super) enum Entry {
@@ -64,13 +64,13 @@ pub(super) enum Entry {
     Unknown,
 }
 
-impl Tables {
+impl DelegatedTables {
     pub fn directory(&self, directory: FileId) -> Option<&Directory> {
         self.directories.get(&directory)
     }
 
     /// Returns the directory and marks it as used, unless it was recalled.
-    pub fn usable(&mut self, directory: FileId, now: Time) -> Option<&mut Directory> {
+    pub fn use_directory(&mut self, directory: FileId, now: Time) -> Option<&mut Directory> {
         let known = self.directories.get_mut(&directory).filter(|known| !known.is_recalled)?;
         known.last_used = now;
         Some(known)
@@ -80,15 +80,15 @@ impl Tables {
     pub fn begin_request(&mut self, directory: FileId) -> bool {
         let is_free = !self.directories.contains_key(&directory)
             && !self.recalled_without_table.contains_key(&directory)
-            && !self.requested.contains_key(&directory);
+            && !self.requested_dirs.contains_key(&directory);
         if is_free {
-            self.requested.insert(directory, None);
+            self.requested_dirs.insert(directory, None);
         }
         is_free
     }
 
     pub fn end_request(&mut self, directory: FileId) {
-        if let Some(recalled_at) = self.requested.remove(&directory).flatten() {
+        if let Some(recalled_at) = self.requested_dirs.remove(&directory).flatten() {
             self.recalled_without_table.insert(directory, recalled_at);
         }
     }
@@ -102,7 +102,7 @@ impl Tables {
         now: Time,
     ) {
         let directory = attr.file;
-        let Some(recalled_at) = self.requested.remove(&directory) else { return };
+        let Some(recalled_at) = self.requested_dirs.remove(&directory) else { return };
         let mut names = BTreeMap::new();
         for (name, attr) in entries {
             names.insert(name, Some(attr.file));
@@ -113,10 +113,10 @@ impl Tables {
             Directory {
                 entries: names,
                 policy,
-                quota,
+                quota_root: quota,
                 is_recalled: recalled_at.is_some(),
                 recalled_at,
-                since: now,
+                delegated_at: now,
                 last_used: now,
             },
         );
@@ -124,7 +124,7 @@ impl Tables {
         let known = self.nodes.get(&directory).map(|node| (node.directory, node.attr.ctime_ns));
         let (parent, ctime_ns) = known.unwrap_or((directory, attr.ctime_ns));
         let ctime_ns = ctime_ns.max(attr.ctime_ns);
-        self.nodes.insert(directory, Node::current(parent, Attr { ctime_ns, ..attr }));
+        self.nodes.insert(directory, LocalInode::current(parent, Attr { ctime_ns, ..attr }));
     }
 
     /// Adds an inode from the masters' listing of a directory.
@@ -137,21 +137,24 @@ impl Tables {
                 // Another client may have a file open, or work in a directory.
                 let is_current = !is_file && attr.kind != FileKind::Directory;
                 let is_as_listed = is_file && attr.links == 1;
-                self.nodes.insert(attr.file, Node { directory, attr, is_current, is_as_listed });
+                self.nodes.insert(
+                    attr.file,
+                    LocalInode { directory, attr, is_current, matches_listing: is_as_listed },
+                );
             }
         }
     }
 
     /// Adds a locally created directory, which counts as delegated since no other client knows it.
     pub fn add_child_directory(&mut self, parent: FileId, directory: FileId, now: Time) {
-        let Directory { policy, quota, .. } = &self.directories[&parent];
+        let Directory { policy, quota_root: quota, .. } = &self.directories[&parent];
         let new = Directory {
             entries: BTreeMap::new(),
             policy: policy.clone(),
-            quota: *quota,
+            quota_root: *quota,
             is_recalled: false,
             recalled_at: None,
-            since: now,
+            delegated_at: now,
             last_used: now,
         };
         self.directories.insert(directory, new);
@@ -174,7 +177,7 @@ impl Tables {
         }
     }
 
-    pub fn recalled(&mut self, recalls: &DirectoryRecalls, now: Time) {
+    pub fn on_recalls(&mut self, recalls: &DirectoryRecalls, now: Time) {
         let want = |directory: &FileId, recalled_at: &mut Option<Time>| {
             if recalls.all || recalls.directories.contains(directory) {
                 recalled_at.get_or_insert(now);
@@ -182,11 +185,12 @@ impl Tables {
         };
         for (directory, known) in &mut self.directories {
             want(directory, &mut known.recalled_at);
-            known.is_recalled |= known.recalled_at.is_some() || now.since(known.last_used) > IDLE_AFTER;
+            known.is_recalled |=
+                known.recalled_at.is_some() || now.since(known.last_used) > DIRECTORY_IDLE_AFTER;
         }
-        self.requested.iter_mut().for_each(|(directory, recalled_at)| want(directory, recalled_at));
+        self.requested_dirs.iter_mut().for_each(|(directory, recalled_at)| want(directory, recalled_at));
         let is_unknown = |directory: &&FileId| {
-            !self.directories.contains_key(directory) && !self.requested.contains_key(directory)
+            !self.directories.contains_key(directory) && !self.requested_dirs.contains_key(directory)
         };
         for directory in recalls.directories.iter().filter(is_unknown) {
             self.recalled_without_table.entry(*directory).or_insert(now);
@@ -200,13 +204,13 @@ impl Tables {
     }
 
     /// Whether another client needs a directory.
-    pub fn is_wanted(&self, directory: FileId) -> bool {
+    pub fn is_wanted_back(&self, directory: FileId) -> bool {
         self.directories.get(&directory).is_none_or(|known| known.recalled_at.is_some())
     }
 
     pub fn trim(&mut self, now: Time) {
         if self.nodes.len() > NODES_SOFT_LIMIT {
-            self.recalled(&DirectoryRecalls::default(), now);
+            self.on_recalls(&DirectoryRecalls::default(), now);
         }
         let is_too_large =
             self.nodes.len() > NODES_HARD_LIMIT && !self.directories.values().any(|d| d.is_recalled);
@@ -215,19 +219,19 @@ impl Tables {
         }
     }
 
-    pub fn returning(&self) -> impl Iterator<Item = FileId> + '_ {
+    pub fn recalled_dirs(&self) -> impl Iterator<Item = FileId> + '_ {
         let recalled = self.directories.iter().filter(|(_, known)| known.is_recalled);
         recalled.map(|(directory, _)| *directory).chain(self.recalled_without_table.keys().copied())
     }
 
-    pub fn node(&self, inode: FileId) -> Option<&Node> {
+    pub fn node(&self, inode: FileId) -> Option<&LocalInode> {
         self.nodes.get(&inode)
     }
 
     /// Returns an inode for a local change, after which it no longer matches the masters' listing.
-    pub fn node_mut(&mut self, inode: FileId) -> Option<&mut Node> {
+    pub fn node_mut(&mut self, inode: FileId) -> Option<&mut LocalInode> {
         let node = self.nodes.get_mut(&inode)?;
-        node.is_as_listed = false;
+        node.matches_listing = false;
         Some(node)
     }
 
@@ -279,7 +283,7 @@ impl Tables {
         self.update_counts(place.directory, 1, attr.kind == FileKind::Directory, time_ns);
         let known = self.directories.get_mut(&place.directory).expect("it is delegated");
         known.entries.insert(place.name.clone(), Some(attr.file));
-        self.nodes.insert(attr.file, Node::current(place.directory, attr));
+        self.nodes.insert(attr.file, LocalInode::current(place.directory, attr));
     }
 
     pub fn remove_entry(&mut self, place: &Place, time_ns: i64) {
@@ -327,7 +331,7 @@ impl Tables {
         self.forget_attr(directory);
     }
 
-    pub fn linked(&mut self, inode: FileId) {
+    pub fn on_linked(&mut self, inode: FileId) {
         if let Some(node) = self.node_mut(inode) {
             // Zero means unknown: this mount does not learn when the link count returns to 1.
             (node.is_current, node.attr.links) = (false, 0);

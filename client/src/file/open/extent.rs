@@ -1,6 +1,6 @@
 //! Operations on the size and the holes of an open file: truncate, extend, seek, zero and clone.
 
-use super::{OpenFile, State};
+use super::{FileState, OpenFile};
 use crate::layout::clones::may_clone;
 use crate::layout::has_chunk_changed;
 use crate::support::error::check_writable;
@@ -24,7 +24,7 @@ impl OpenFile {
         self.end_announcement(&mut state).await;
         let layout = state.layout.take();
         state.appender = None;
-        state.made = None;
+        state.emptied_at = None;
         self.client.forget_mtime(self.file).await;
         state.bump_version();
         // The file usually has the same chunks as when it was opened a moment ago.
@@ -32,7 +32,7 @@ impl OpenFile {
             _ if length > 0 => None,
             known if again => self.empty_if_small(known).await?,
             Some(layout) if layout.chunks().len() <= 1 => {
-                self.client.inner.layouts.empty(self.file, layout.chunks(), false).await?
+                self.client.inner.layouts.empty_file(self.file, layout.chunks(), false).await?
             }
             _ => None,
         };
@@ -42,7 +42,7 @@ impl OpenFile {
         };
         // The truncation's mtime supersedes that of earlier writes only now. Had it failed, these writes
         // would still need their report.
-        (state.written, state.overwrote, state.made) = (None, false, Some(Instant::now()));
+        (state.written_at, state.has_overwrites, state.emptied_at) = (None, false, Some(Instant::now()));
         state.layout = seen.layout.clone().map(Arc::new);
         state.bump_version();
         Ok(seen)
@@ -124,7 +124,7 @@ impl OpenFile {
             };
             let whole: Vec<ChunkInfo> = layout.chunks().iter().filter(is_whole).cloned().collect();
             (state.layout, state.appender) = (None, None);
-            let punched = self.client.inner.layouts.punch(self.file, &whole).await;
+            let punched = self.client.inner.layouts.punch_holes(self.file, &whole).await;
             // Lookups from before the punch are stale.
             state.bump_version();
             punched?;
@@ -195,7 +195,7 @@ impl OpenFile {
     }
 
     /// Ends the file at `at` with a sealed chunk, adding a hole if needed. `false` if the file is longer.
-    async fn seal_at(&self, state: &mut State, at: u64) -> Result<bool> {
+    async fn seal_at(&self, state: &mut FileState, at: u64) -> Result<bool> {
         let deadline = self.client.inner.masters.deadline();
         loop {
             let layout = self.layout(state).await?;
@@ -210,7 +210,7 @@ impl OpenFile {
                 self.client.inner.layouts.extend(self.file, &layout, at).await.map(Some)
             };
             match done {
-                Ok(Some(hole)) => state.add_part(hole),
+                Ok(Some(hole)) => state.push_chunk(hole),
                 // Another client was faster: look at the file again.
                 Err(e) if !has_chunk_changed(&e) || Instant::now() >= deadline => return Err(e),
                 _ => state.layout = None,

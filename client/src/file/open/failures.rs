@@ -15,10 +15,10 @@ impl KnownErrors {
 }
 
 #[derive(Default)]
-pub(super) struct WriteErrors(Mutex<State>);
+pub(super) struct WriteErrors(Mutex<ErrorState>);
 
 #[derive(Default)]
-struct State {
+struct ErrorState {
     count: u64,
     last: Option<Error>,
     is_delivered: bool,
@@ -36,7 +36,7 @@ impl WriteErrors {
     }
 
     /// Returns the last error and marks it as delivered, unless `known` covers it.
-    pub fn since(&self, known: KnownErrors) -> Result<()> {
+    pub fn check_since(&self, known: KnownErrors) -> Result<()> {
         let mut state = self.0.lock().expect("never poisoned");
         match &state.last {
             Some(error) if known.0 < state.count => {
@@ -48,7 +48,7 @@ impl WriteErrors {
         }
     }
 
-    /// Like `since`, without marking the error as delivered.
+    /// Like `check_since`, without marking the error as delivered.
     pub fn peek(&self, known: KnownErrors) -> Option<Error> {
         let state = self.0.lock().expect("never poisoned");
         state.last.clone().filter(|_| known.0 < state.count)
@@ -60,21 +60,21 @@ impl WriteErrors {
     }
 
     /// The cursor after all delivered errors. A new handle starts here, and so gets any undelivered error.
-    pub fn delivered(&self) -> KnownErrors {
+    pub fn delivered_cursor(&self) -> KnownErrors {
         let state = self.0.lock().expect("never poisoned");
         KnownErrors(state.count - u64::from(state.last.is_some() && !state.is_delivered))
     }
 
     /// The cursor after the errors that `take` has returned.
-    pub fn taken(&self) -> KnownErrors {
+    pub fn taken_cursor(&self) -> KnownErrors {
         self.0.lock().expect("never poisoned").returned_by_sync
     }
 
     /// Returns the last error once.
     pub fn take(&self) -> Result<()> {
-        let taken = self.since(self.taken());
+        let taken = self.check_since(self.taken_cursor());
         if taken.is_err() {
-            let delivered = self.delivered();
+            let delivered = self.delivered_cursor();
             self.0.lock().expect("never poisoned").returned_by_sync = delivered;
         }
         taken
@@ -93,24 +93,24 @@ mod tests {
     #[test]
     fn each_user_is_told_of_an_error_once() {
         let failures = WriteErrors::default();
-        let (mut one, other) = (failures.delivered(), failures.delivered());
+        let (mut one, other) = (failures.delivered_cursor(), failures.delivered_cursor());
         failures.add(error(Code::QuotaExceeded));
         failures.add(error(Code::NoServers));
-        let new = failures.delivered();
+        let new = failures.delivered_cursor();
         assert_eq!(
-            failures.since(one).unwrap_err().code(),
+            failures.check_since(one).unwrap_err().code(),
             Some(Code::QuotaExceeded),
             "the first is the cause"
         );
-        one = failures.delivered();
-        failures.since(one).unwrap();
-        failures.since(other).unwrap_err();
-        failures.since(new).unwrap_err();
-        failures.since(failures.delivered()).unwrap();
+        one = failures.delivered_cursor();
+        failures.check_since(one).unwrap();
+        failures.check_since(other).unwrap_err();
+        failures.check_since(new).unwrap_err();
+        failures.check_since(failures.delivered_cursor()).unwrap();
         failures.take().unwrap_err();
         failures.take().unwrap();
         failures.add(error(Code::NoServers));
-        assert_eq!(failures.since(one).unwrap_err().code(), Some(Code::NoServers));
-        failures.since(KnownErrors::ALL).unwrap();
+        assert_eq!(failures.check_since(one).unwrap_err().code(), Some(Code::NoServers));
+        failures.check_since(KnownErrors::ALL).unwrap();
     }
 }

@@ -2,7 +2,7 @@
 //! cluster or an exhausted quota from `write`, not from `close`, which most programs do not check. A refused
 //! write also changes nothing.
 
-use super::{OpenFile, State};
+use super::{FileState, OpenFile};
 use crate::Result;
 use crate::layout::has_chunk_changed;
 use crate::support::backoff::FIRST_PAUSE;
@@ -11,7 +11,7 @@ use common::ChunkHandle;
 use std::ops::Range;
 use std::time::Instant;
 
-impl State {
+impl FileState {
     /// Whether a write up to offset `end` needs another chunk, which must exist before data is buffered.
     pub(super) fn needs_new_chunk(&self, end: u64) -> bool {
         let Some(layout) = self.layout.as_ref().filter(|_| self.buffer.is_empty()) else { return false };
@@ -44,7 +44,7 @@ impl OpenFile {
         check_writable(self.file)?;
         let mut state = self.state.lock().await;
         if !state.buffer.is_empty() && (offset != state.buffer_end() || state.space_at(offset).is_none()) {
-            self.send(&mut state).await?;
+            self.send_buffer(&mut state).await?;
         }
         if state.buffer.is_empty() {
             self.allocate_chunks(&mut state, offset..offset.saturating_add(len as u64)).await?;
@@ -58,7 +58,7 @@ impl OpenFile {
     ///
     /// # Errors
     /// There is no space. The file has the same contents and length as before.
-    pub(super) async fn allocate_chunks(&self, state: &mut State, range: Range<u64>) -> Result<()> {
+    pub(super) async fn allocate_chunks(&self, state: &mut FileState, range: Range<u64>) -> Result<()> {
         let (deadline, mut at) = (self.client.inner.masters.deadline(), range.start);
         while at < range.end {
             match self.chunk_for_write(state, at).await {

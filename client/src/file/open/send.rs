@@ -1,6 +1,6 @@
 //! Sends the buffered data of an open file to its chunks, and waits for the writes in flight.
 
-use super::{OpenFile, State, UNIT_BYTES};
+use super::{BYTES_PER_PERMIT, FileState, OpenFile};
 use crate::chunk::write::locks_lost_refusal;
 use crate::layout::has_chunk_changed;
 use crate::support::backoff::FIRST_PAUSE;
@@ -21,7 +21,7 @@ use tokio::sync::oneshot::error::RecvError;
 use tokio::time::timeout;
 
 pub(super) struct WriteOutcome {
-    took: Duration,
+    latency: Duration,
     cancel: Arc<AtomicBool>,
     range: Range<u64>,
     data: Bytes,
@@ -29,31 +29,31 @@ pub(super) struct WriteOutcome {
 }
 
 impl OpenFile {
-    /// Flushes the buffer and waits for all writes in flight. Their first error is recorded in `failures`.
+    /// Flushes the buffer and waits for all writes in flight. Their first error is recorded in `write_errors`.
     ///
     /// # Errors
     /// Writes are still in flight after the request timeout.
-    pub(super) async fn drain(&self, state: &mut State) -> Result<()> {
+    pub(super) async fn drain(&self, state: &mut FileState) -> Result<()> {
         // Keep the data in the buffer until it can be sent, so that a timeout does not lose it.
         while state.must_wait(&(state.buffer_offset..state.buffer_end())) {
-            self.wait_for_one_in_time(state).await?;
+            self.wait_for_write_or_timeout(state).await?;
         }
-        // `send` records its error in `failures`.
-        let _ = self.send(state).await;
-        while !state.ranges.is_empty() {
-            self.wait_for_one_in_time(state).await?;
+        // `send` records its error in `write_errors`.
+        let _ = self.send_buffer(state).await;
+        while !state.in_flight_ranges.is_empty() {
+            self.wait_for_write_or_timeout(state).await?;
         }
         Ok(())
     }
 
-    /// Sends the buffer. An error also goes into `failures`, since the data may be from earlier calls.
-    pub(super) async fn send(&self, state: &mut State) -> Result<()> {
+    /// Sends the buffer. An error also goes into `write_errors`, since the data may be from earlier calls.
+    pub(super) async fn send_buffer(&self, state: &mut FileState) -> Result<()> {
         let data = state.buffer.split().freeze();
-        self.client.inner.budget.buffered_bytes.fetch_sub(data.len(), Ordering::Relaxed);
+        self.client.inner.write_budget.buffered_bytes.fetch_sub(data.len(), Ordering::Relaxed);
         let (at, cancel) = (state.buffer_offset, state.buffer_cancel.clone());
         let sent = self.send_bytes(state, at, data, cancel).await;
         if let Err(e) = &sent {
-            self.failures.add(e.clone());
+            self.write_errors.add(e.clone());
         }
         sent
     }
@@ -61,7 +61,7 @@ impl OpenFile {
     /// Sends each part of the data to its chunk, unless `cancel` is set. Missing chunks are added.
     async fn send_bytes(
         &self,
-        state: &mut State,
+        state: &mut FileState,
         mut at: u64,
         mut data: Bytes,
         cancel: Arc<AtomicBool>,
@@ -74,7 +74,7 @@ impl OpenFile {
             // Wait before choosing the chunk, since writes in flight can change the layout.
             let most = at..at + data.len().min(WRITE_BYTES_MAX) as u64;
             while state.must_wait(&most) {
-                self.wait_for_one(state).await;
+                self.wait_for_write(state).await;
             }
             let place = match self.chunk_for_write(state, at).await {
                 // Another client has truncated the file or written to it: look at it again.
@@ -97,12 +97,13 @@ impl OpenFile {
                 let start = layout.chunks().last().expect("it has a chunk to write to").start;
                 layout.set_last_length(range.end - start);
             }
-            let units = part.len().div_ceil(UNIT_BYTES) as u32;
-            let room = self.client.inner.budget.in_flight.clone().acquire_many_owned(units).await;
+            let units = part.len().div_ceil(BYTES_PER_PERMIT) as u32;
+            let room =
+                self.client.inner.write_budget.in_flight_permits.clone().acquire_many_owned(units).await;
             let room = room.expect("it is never closed");
-            state.ranges.push(range.clone());
+            state.in_flight_ranges.push(range.clone());
             let (io, mut config, cancel) = (self.client.inner.io.clone(), config, cancel.clone());
-            let (persistent, ended) = (self.persistent.clone(), self.write_ended.clone());
+            let (persistent, ended) = (self.persist_guards.clone(), self.write_ended.clone());
             let (sender, done) = oneshot::channel();
             state.in_flight.push(done);
             let is_small = part.len() <= INLINE_BYTES_MAX;
@@ -119,8 +120,13 @@ impl OpenFile {
                 // The data is needed again only if the write failed.
                 let data = if written.is_ok() { Bytes::new() } else { part };
                 // If the file was closed without a `sync`, nobody waits for the result.
-                let _ =
-                    sender.send(WriteOutcome { took, cancel, range, data, outcome: written.map(|_| config) });
+                let _ = sender.send(WriteOutcome {
+                    latency: took,
+                    cancel,
+                    range,
+                    data,
+                    outcome: written.map(|_| config),
+                });
                 ended.notify_waiters();
             };
             // Sending a large write takes time, so another thread does it.
@@ -134,7 +140,7 @@ impl OpenFile {
     /// the layout had to be changed first: call again. Refused if another client has changed the layout.
     pub(super) async fn chunk_for_write(
         &self,
-        state: &mut State,
+        state: &mut FileState,
         at: u64,
     ) -> Result<Option<(ChunkConfig, u64, u64)>> {
         let layout = self.layout(state).await?;
@@ -153,8 +159,8 @@ impl OpenFile {
             }
             self.client.inner.layouts.fill_hole(self.file, at, true).await?;
         } else if let Some(chunk) = open {
-            while !state.ranges.is_empty() {
-                self.wait_for_one(state).await;
+            while !state.in_flight_ranges.is_empty() {
+                self.wait_for_write(state).await;
             }
             self.client.inner.io.seal(chunk.config.handle).await?;
         } else {
@@ -168,7 +174,7 @@ impl OpenFile {
             if part.config.handle != ChunkHandle::HOLE {
                 state.chunk_bytes = layouts.chunk_bytes(file, part.index, state.chunk_bytes).await;
             }
-            state.add_part(part);
+            state.push_chunk(part);
             return Ok(None);
         }
         state.layout = None;
@@ -176,10 +182,10 @@ impl OpenFile {
     }
 
     /// Waits for one write to end, up to the request timeout.
-    async fn wait_for_one_in_time(&self, state: &mut State) -> Result<()> {
+    async fn wait_for_write_or_timeout(&self, state: &mut FileState) -> Result<()> {
         let limit = self.client.time_limit();
         match timeout(limit, state.in_flight.next()).await {
-            Ok(done) => self.on_done(state, done).await,
+            Ok(done) => self.on_write_ended(state, done).await,
             Err(_) => {
                 let (action, ms) = (format!("write to {}", self.file), limit.as_millis() as u64);
                 return Err(Error::Unknown { action, ms, last: "no store has taken the data".into() });
@@ -188,32 +194,36 @@ impl OpenFile {
         Ok(())
     }
 
-    async fn wait_for_one(&self, state: &mut State) {
+    async fn wait_for_write(&self, state: &mut FileState) {
         let done = state.in_flight.next().await;
-        self.on_done(state, done).await;
+        self.on_write_ended(state, done).await;
     }
 
     /// Handles the writes that have already ended, without waiting for more.
-    pub(super) async fn reap_ended_writes(&self, state: &mut State) {
+    pub(super) async fn reap_ended_writes(&self, state: &mut FileState) {
         while let Some(Some(done)) = state.in_flight.next().now_or_never() {
-            self.on_done(state, Some(done)).await;
+            self.on_write_ended(state, Some(done)).await;
         }
     }
 
     /// Handles the outcome of a write. If the chunk has changed meanwhile, resends the data by the new
     /// layout.
-    async fn on_done(&self, state: &mut State, done: Option<std::result::Result<WriteOutcome, RecvError>>) {
+    async fn on_write_ended(
+        &self,
+        state: &mut FileState,
+        done: Option<std::result::Result<WriteOutcome, RecvError>>,
+    ) {
         let done = done.expect("each range has a write in flight");
-        let WriteOutcome { took, cancel, range, data, outcome } =
+        let WriteOutcome { latency: took, cancel, range, data, outcome } =
             done.expect("a write that has begun tells how it ended");
-        let known = state.ranges.iter().position(|r| *r == range);
-        state.ranges.swap_remove(known.expect("it was under way"));
+        let known = state.in_flight_ranges.iter().position(|r| *r == range);
+        state.in_flight_ranges.swap_remove(known.expect("it was under way"));
         state.window.record_latency(took.as_millis() as u64);
         state.bump_version();
         match outcome {
             Ok(config) => {
                 // The chunk may have been sealed since the write began.
-                state.overwrote |= config.sealed.is_some();
+                state.has_overwrites |= config.sealed.is_some();
                 // If the chunk is gone, another client has truncated the file. Then the layout may have counted
                 // this write as a part of the chunk that is there now.
                 if !state.layout.as_mut().is_none_or(|layout| Arc::make_mut(layout).set_config(config)) {
@@ -223,13 +233,13 @@ impl OpenFile {
             Err(e) if has_chunk_changed(&e) => {
                 state.layout = None;
                 if let Err(e) = Box::pin(self.send_bytes(state, range.start, data, cancel)).await {
-                    self.failures.add(e);
+                    self.write_errors.add(e);
                 }
             }
             Err(e) => {
                 // The file may be shorter than its layout says.
                 state.layout = None;
-                self.failures.add(e);
+                self.write_errors.add(e);
             }
         }
     }

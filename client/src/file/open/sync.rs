@@ -1,8 +1,8 @@
 //! Waits until the writes to an open file are durable, returns their errors, and reports them to the masters.
 
-use super::{OpenFile, State};
+use super::{FileState, OpenFile};
 use crate::file::open::KnownErrors;
-use crate::metadata::length_reports::{Receipt, nanos};
+use crate::metadata::length_reports::{ReportReceipt, unix_nanos};
 use crate::{Changes, Error, Result, begin};
 use common::wire::ChunkConfig;
 use common::wire::client_master::WriteReport;
@@ -24,7 +24,7 @@ impl OpenFile {
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
         self.report_overwrites(&mut state).await;
-        self.failures.take()
+        self.write_errors.take()
     }
 
     /// Like `sync`, for one of several handles, which has seen the errors up to `known`.
@@ -36,7 +36,7 @@ impl OpenFile {
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
         self.report_overwrites(&mut state).await;
-        self.failures.since(known)
+        self.write_errors.check_since(known)
     }
 
     /// Like `sync_for`, for a file with `PersistentWrites`. Returns `false` if writes are still in flight
@@ -45,40 +45,40 @@ impl OpenFile {
     pub async fn sync_persistently(&self, known: KnownErrors) -> Result<bool> {
         let mut state = self.state.lock().await;
         match self.drain(&mut state).await {
-            Ok(()) => self.failures.since(known).map(|()| true),
+            Ok(()) => self.write_errors.check_since(known).map(|()| true),
             Err(_) => Ok(false),
         }
     }
 
     /// Returns the last write error after `known`, without waiting for writes in flight.
     pub(crate) fn errors_since(&self, known: KnownErrors) -> Result<()> {
-        self.failures.since(known)
+        self.write_errors.check_since(known)
     }
 
     /// The error cursor for a handle that was just opened, or has just got an error.
     #[doc(hidden)]
     pub fn known_errors(&self) -> KnownErrors {
-        self.failures.delivered()
+        self.write_errors.delivered_cursor()
     }
 
     /// The last write error after `known`, without marking it as delivered.
     #[doc(hidden)]
     pub fn untold_error(&self, known: KnownErrors) -> Option<Error> {
-        self.failures.peek(known)
+        self.write_errors.peek(known)
     }
 
     /// Records an error of the previous worker process. Returns the cursor for handles that have seen it.
     #[doc(hidden)]
     pub fn inherit_error(&self, error: Error) -> KnownErrors {
-        self.failures.add(error);
-        let _ = self.failures.since(KnownErrors::default());
-        self.failures.delivered()
+        self.write_errors.add(error);
+        let _ = self.write_errors.check_since(KnownErrors::default());
+        self.write_errors.delivered_cursor()
     }
 
     /// Records a deferred error of an operation that has already returned success. `sync` returns the error.
     #[doc(hidden)]
     pub async fn fails(&self, error: Error) {
-        self.failures.add(error);
+        self.write_errors.add(error);
     }
 
     /// Like `write_through`, and clients that open the file afterwards do not use stale cached data.
@@ -91,17 +91,17 @@ impl OpenFile {
             self.drain(&mut state).await?;
             self.report_overwrites(&mut state).await;
         }
-        self.failures.since(known)
+        self.write_errors.check_since(known)
     }
 
     /// Whether there were writes that other clients notice only by the file's time.
-    fn has_unreported_overwrites(&self, state: &State) -> bool {
-        state.overwrote && !self.client.inner.reports.is_overwriting(self.file)
+    fn has_unreported_overwrites(&self, state: &FileState) -> bool {
+        state.has_overwrites && !self.client.inner.reports.is_overwriting(self.file)
     }
 
-    /// Reports overwritten data to the masters. An error is recorded in `failures`.
-    async fn report_overwrites(&self, state: &mut State) {
-        if !state.overwrote {
+    /// Reports overwritten data to the masters. An error is recorded in `write_errors`.
+    async fn report_overwrites(&self, state: &mut FileState) {
+        if !state.has_overwrites {
             return;
         }
         // A second `sync` in quick succession suggests that many more follow. Skip their reports while the
@@ -111,7 +111,7 @@ impl OpenFile {
         if (!is_often || self.has_unreported_overwrites(state))
             && let Err(error) = self.report_writes(state).await
         {
-            self.failures.add(error);
+            self.write_errors.add(error);
         }
     }
 
@@ -120,27 +120,27 @@ impl OpenFile {
     ///
     /// # Errors
     /// The masters refuse the announcement, or do not answer. The data must not be written then.
-    pub(super) async fn begin_overwrite(&self, state: &mut State, chunk: &ChunkConfig) -> Result<()> {
+    pub(super) async fn begin_overwrite(&self, state: &mut FileState, chunk: &ChunkConfig) -> Result<()> {
         if chunk.sealed.is_none() && !state.keeps_mtime && self.is_private.get().is_some_and(|is| is()) {
             return Ok(());
         }
         // Only a report with an mtime ends an announcement. So a write that keeps the mtime is not announced,
         // and `sync` raises the ctime instead.
         if let Some(written) = state.time_written() {
-            Box::pin(self.client.inner.reports.announce_overwrites(self.file, nanos(written))).await?;
+            Box::pin(self.client.inner.reports.announce_overwrites(self.file, unix_nanos(written))).await?;
         }
-        state.overwrote = true;
+        state.has_overwrites = true;
         Ok(())
     }
 
     /// Reports announced writes before their time is forgotten. Otherwise the masters would change the file's times once
     /// more, when the announcement runs out.
-    pub(super) async fn end_announcement(&self, state: &mut State) {
+    pub(super) async fn end_announcement(&self, state: &mut FileState) {
         if self.client.inner.reports.is_overwriting(self.file)
             && self.drain(state).await.is_ok()
             && let Err(error) = self.report_writes(state).await
         {
-            self.failures.add(error);
+            self.write_errors.add(error);
         }
     }
 
@@ -150,7 +150,7 @@ impl OpenFile {
         let mut state = self.state.lock().await;
         self.end_announcement(&mut state).await;
         state.had_object_metadata = state.has_object_metadata();
-        (state.keeps_mtime, state.made) = (true, None);
+        (state.keeps_mtime, state.emptied_at) = (true, None);
         // The state stays locked, so that the time of a later write is not forgotten, too.
         self.client.forget_mtime(self.file).await;
     }
@@ -195,13 +195,13 @@ impl OpenFile {
         }
     }
 
-    async fn report_writes(&self, state: &mut State) -> Result<()> {
-        if state.written.is_none() {
+    async fn report_writes(&self, state: &mut FileState) -> Result<()> {
+        if state.written_at.is_none() {
             return Ok(());
         }
         // Keep the state locked until the report is made, so no caller sees a clean file or an old mtime.
         let (receipt, has_time) = (self.queue_report(state).await?, !state.keeps_mtime);
-        let (written, overwrote) = (state.written.take(), std::mem::take(&mut state.overwrote));
+        let (written, overwrote) = (state.written_at.take(), std::mem::take(&mut state.has_overwrites));
         let reported = match (overwrote, has_time) {
             (true, true) => self.client.send_reports().await,
             // Other clients learn only from the change time that their cached data is out of date.
@@ -215,18 +215,18 @@ impl OpenFile {
         };
         if overwrote && reported.is_err() {
             // Other clients may still use stale data, so the next `fsync` reports this again.
-            (state.written, state.overwrote) = (written, true);
+            (state.written_at, state.has_overwrites) = (written, true);
         }
-        // Also record a refusal in `failures`: the writer must get it, and may not be this caller.
-        reported.and_then(|()| receipt.check().inspect_err(|refusal| self.failures.add(refusal.clone())))
+        // Also record a refusal in `write_errors`: the writer must get it, and may not be this caller.
+        reported.and_then(|()| receipt.check().inspect_err(|refusal| self.write_errors.add(refusal.clone())))
     }
 
     /// Queues a report of what was written, with the new modification time unless the file keeps its time.
-    pub(super) async fn queue_report(&self, state: &mut State) -> Result<Receipt> {
+    pub(super) async fn queue_report(&self, state: &mut FileState) -> Result<ReportReceipt> {
         let layout = self.layout(state).await?;
         let open = layout.chunks().last().filter(|c| c.config.sealed.is_none());
         let open = open.map(|chunk| (chunk.config.handle, chunk.length));
-        let mtime_ns = state.time_written().map(nanos);
+        let mtime_ns = state.time_written().map(unix_nanos);
         Ok(self.client.inner.reports.queue(WriteReport { file: self.file, open, mtime_ns }).await)
     }
 }

@@ -1,7 +1,7 @@
 //! Periodically flushes files that programs keep open. Without `fsync` or `close`, only a full buffer would
 //! be sent, so a log could stay in the client's memory for days.
 
-use super::{OpenFile, Shared, State};
+use super::{FileState, OpenFile, Shared};
 use crate::{Changes, Client};
 use common::wire::path::inode_path;
 use std::collections::BTreeMap;
@@ -20,49 +20,49 @@ pub(super) type FlushKey = (Instant, u64);
 
 /// Schedules the flushes of all dirty open files of a client, with a single task.
 #[derive(Default)]
-pub(crate) struct Timer(Mutex<Schedule>);
+pub(crate) struct FlushTimer(Mutex<FlushSchedule>);
 
 #[derive(Default)]
-struct Schedule {
-    due: BTreeMap<FlushKey, Weak<Shared>>,
-    count: u64,
+struct FlushSchedule {
+    files_by_due: BTreeMap<FlushKey, Weak<Shared>>,
+    last_key_number: u64,
     /// Whether the timer task runs. The task ends when no flush is scheduled.
     is_running: bool,
 }
 
-impl Timer {
-    fn files(&self) -> MutexGuard<'_, Schedule> {
+impl FlushTimer {
+    fn schedule(&self) -> MutexGuard<'_, FlushSchedule> {
         self.0.lock().expect("never poisoned")
     }
 
     pub(super) fn remove(&self, due: FlushKey) {
-        self.files().due.remove(&due);
+        self.schedule().files_by_due.remove(&due);
     }
 
     /// Flushes the files that are due, each in its own task, since a flush can hang on a dead server.
-    fn send(&self, by: Instant) {
+    fn flush_due_files(&self, by: Instant) {
         let due = {
-            let mut files = self.files();
-            let later = files.due.split_off(&(by, u64::MAX));
-            std::mem::replace(&mut files.due, later)
+            let mut files = self.schedule();
+            let later = files.files_by_due.split_off(&(by, u64::MAX));
+            std::mem::replace(&mut files.files_by_due, later)
         };
         for file in due.into_values().filter_map(|file| file.upgrade()) {
-            tokio::spawn(OpenFile(file).send_due());
+            tokio::spawn(OpenFile(file).flush_on_timer());
         }
     }
 
     /// Whether any flush is still scheduled. If not, marks the timer task as stopped.
     fn keep_running(&self) -> bool {
-        let mut files = self.files();
-        files.is_running = !files.due.is_empty();
+        let mut files = self.schedule();
+        files.is_running = !files.files_by_due.is_empty();
         files.is_running
     }
 }
 
 /// The timer task: flushes files when they are due, until none is left or the client is dropped.
-async fn run(timer: Weak<Timer>) {
+async fn run(timer: Weak<FlushTimer>) {
     while let Some(timer) = timer.upgrade().filter(|timer| timer.keep_running()) {
-        timer.send(Instant::now());
+        timer.flush_due_files(Instant::now());
         drop(timer);
         tokio::time::sleep(TICK).await;
     }
@@ -78,43 +78,43 @@ impl Client {
 
     /// Starts to flush all open files, and returns before that is done.
     pub fn send_open_files(&self) {
-        self.inner.timer.send(Instant::now() + FLUSH_DELAY);
+        self.inner.flush_timer.flush_due_files(Instant::now() + FLUSH_DELAY);
     }
 }
 
 impl OpenFile {
     /// Schedules a flush, unless one is scheduled. Returns `false` if the timer task must be started, and
     /// this thread has no runtime.
-    pub(super) fn start_timer(&self, state: &mut State) -> bool {
-        state.due.is_some() || self.schedule_flush(state, FLUSH_DELAY)
+    pub(super) fn start_timer(&self, state: &mut FileState) -> bool {
+        state.flush_due.is_some() || self.schedule_flush(state, FLUSH_DELAY)
     }
 
-    fn schedule_flush(&self, state: &mut State, wait: Duration) -> bool {
-        let mut files = self.client.inner.timer.files();
+    fn schedule_flush(&self, state: &mut FileState, wait: Duration) -> bool {
+        let mut files = self.client.inner.flush_timer.schedule();
         if !files.is_running {
             let Ok(runtime) = Handle::try_current() else { return false };
-            runtime.spawn(run(Arc::downgrade(&self.client.inner.timer)));
+            runtime.spawn(run(Arc::downgrade(&self.client.inner.flush_timer)));
             files.is_running = true;
         }
-        files.count += 1;
-        let due = (Instant::now() + wait, files.count);
-        files.due.insert(due, Arc::downgrade(&self.0));
-        state.due = Some(due);
+        files.last_key_number += 1;
+        let due = (Instant::now() + wait, files.last_key_number);
+        files.files_by_due.insert(due, Arc::downgrade(&self.0));
+        state.flush_due = Some(due);
         true
     }
 
     /// Flushes the file. Once the stores have all data, also reports the length and mtime to the masters.
-    async fn send_due(self) {
+    async fn flush_on_timer(self) {
         let mut state = self.state.lock().await;
-        state.due = None;
+        state.flush_due = None;
         if !self.send_without_waiting(&mut state).await {
             self.schedule_flush(&mut state, RETRY_PAUSE);
             return;
         }
-        if state.written.is_none() {
+        if state.written_at.is_none() {
             return;
         }
-        let (version, needs_change) = (state.version, state.overwrote && state.keeps_mtime);
+        let (version, needs_change) = (state.version, state.has_overwrites && state.keeps_mtime);
         let queued = self.queue_report(&mut state).await;
         // A program can go on writing while the masters do not answer.
         drop(state);
@@ -128,22 +128,22 @@ impl OpenFile {
         if let Ok(receipt) = queued
             && let Err(refusal) = receipt.check()
         {
-            self.failures.add(refusal);
+            self.write_errors.add(refusal);
         }
         let mut state = self.state.lock().await;
         if reported.is_ok() && state.version == version {
-            (state.written, state.overwrote) = (None, false);
-        } else if state.due.is_none() {
+            (state.written_at, state.has_overwrites) = (None, false);
+        } else if state.flush_due.is_none() {
             self.schedule_flush(&mut state, RETRY_PAUSE);
         }
     }
 
     /// Sends buffered data if no other write has to end first. Returns whether the stores have everything.
-    async fn send_without_waiting(&self, state: &mut State) -> bool {
+    async fn send_without_waiting(&self, state: &mut FileState) -> bool {
         self.reap_ended_writes(state).await;
         if !state.must_wait(&(state.buffer_offset..state.buffer_end())) {
             // `fsync` and `close` return the error.
-            let _ = self.send(state).await;
+            let _ = self.send_buffer(state).await;
         }
         state.is_flushed()
     }

@@ -1,6 +1,6 @@
 //! Takes the data that programs write to an open file, and collects it in a buffer.
 
-use super::{Gathered, OpenFile, State, overlap};
+use super::{FileState, Gathered, OpenFile, overlap};
 use crate::Result;
 use crate::chunk::write::locks_lost_refusal;
 use crate::file::appender::Appender;
@@ -33,7 +33,7 @@ impl OpenFile {
         }
         let (at, len) = (state.buffer_offset, state.buffer.len());
         let room = (WRITE_BYTES_MAX as u64 - at % WRITE_BYTES_MAX as u64) as usize - len;
-        let all = &self.client.inner.budget.buffered_bytes;
+        let all = &self.client.inner.write_budget.buffered_bytes;
         let full = all.load(Ordering::Relaxed) + data.len() > BUFFERED_BYTES_MAX;
         let follows = offset == at + len as u64 && !state.buffer_cancel.load(Ordering::Acquire);
         // Leave two cases to the slow path, which can return a short count: a write beyond its chunk, and a
@@ -58,7 +58,7 @@ impl OpenFile {
     #[doc(hidden)]
     pub async fn send_gathered(&self) -> Result<()> {
         let mut state = self.state.lock().await;
-        self.send(&mut state).await
+        self.send_buffer(&mut state).await
     }
 
     /// Writes at an offset. Returns when the data is buffered, not when it is durable.
@@ -71,7 +71,7 @@ impl OpenFile {
             return Ok(());
         }
         if !state.buffer.is_empty() && offset != state.buffer_end() {
-            self.send(&mut state).await?;
+            self.send_buffer(&mut state).await?;
         }
         // Allocate first: a write without space must leave the data and object metadata intact.
         if state.buffer.is_empty() {
@@ -82,7 +82,7 @@ impl OpenFile {
         let mut at = offset;
         while !data.is_empty() {
             if !state.buffer.is_empty() && state.buffer_cancel.load(Ordering::Acquire) {
-                self.send(&mut state).await?;
+                self.send_buffer(&mut state).await?;
             }
             if cancel.load(Ordering::Acquire) {
                 return Err(locks_lost_refusal().into());
@@ -96,11 +96,11 @@ impl OpenFile {
                 - state.buffer.len();
             let (now, later) = data.split_at(data.len().min(room));
             state.buffer.extend_from_slice(now);
-            let buffer = &self.client.inner.budget.buffered_bytes;
+            let buffer = &self.client.inner.write_budget.buffered_bytes;
             let all = buffer.fetch_add(now.len(), Ordering::Relaxed) + now.len();
             (data, at) = (later, at + now.len() as u64);
             if now.len() == room || all > BUFFERED_BYTES_MAX {
-                self.send(&mut state).await?;
+                self.send_buffer(&mut state).await?;
             }
         }
         Ok(())
@@ -118,8 +118,8 @@ impl OpenFile {
             {
                 let mut state = self.state.lock().await;
                 self.reap_ended_writes(&mut state).await;
-                if !state.ranges.iter().any(|sent| overlap(sent, &range)) {
-                    return self.failures.since(known);
+                if !state.in_flight_ranges.iter().any(|sent| overlap(sent, &range)) {
+                    return self.write_errors.check_since(known);
                 }
             }
             ended.await;
@@ -137,7 +137,7 @@ impl OpenFile {
             self.allocate_chunks(&mut state, end..end + 1).await?;
         }
         self.begin_write(&mut state).await?;
-        let time_before = (state.written, state.keeps_mtime);
+        let time_before = (state.written_at, state.keeps_mtime);
         self.mark_written(&mut state);
         let deadline = self.client.inner.masters.deadline();
         // An open last chunk needs no refresh: if it is no longer the last, it refuses the record.
@@ -158,7 +158,7 @@ impl OpenFile {
                     state.layout = None;
                     if e.code().is_some() {
                         // A refused record is not in the file.
-                        (state.written, state.keeps_mtime) = time_before;
+                        (state.written_at, state.keeps_mtime) = time_before;
                     }
                     return Err(e);
                 }
@@ -166,7 +166,7 @@ impl OpenFile {
             }
         };
         let last = state.layout.as_ref().and_then(|layout| layout.chunks().last());
-        let start = last.filter(|last| appender.is_at(&last.config)).map(|last| last.start);
+        let start = last.filter(|last| appender.has_chunk_config(&last.config)).map(|last| last.start);
         match start.zip(state.layout.as_mut()) {
             Some((start, layout)) => {
                 Arc::make_mut(layout).set_last_length(offset + record.len() as u64 - start)
@@ -179,7 +179,7 @@ impl OpenFile {
     }
 
     /// Clears the file's content tag and object metadata at the masters, if it has any.
-    pub(super) async fn begin_write(&self, state: &mut State) -> Result<()> {
+    pub(super) async fn begin_write(&self, state: &mut FileState) -> Result<()> {
         if state.has_object_metadata() {
             Box::pin(self.client.inner.reports.begin_write(self.file)).await?;
         }
@@ -187,11 +187,11 @@ impl OpenFile {
         Ok(())
     }
 
-    pub(super) fn mark_written(&self, state: &mut State) {
+    pub(super) fn mark_written(&self, state: &mut FileState) {
         state.bump_version();
-        state.written = Some(SystemTime::now());
-        state.keeps_mtime = state.made.is_some_and(|made| made.elapsed() < MTIME_GRACE);
-        self.has_bytes.store(true, Ordering::Relaxed);
+        state.written_at = Some(SystemTime::now());
+        state.keeps_mtime = state.emptied_at.is_some_and(|made| made.elapsed() < MTIME_GRACE);
+        self.was_written.store(true, Ordering::Relaxed);
         self.start_timer(state);
     }
 

@@ -1,7 +1,7 @@
 //! The calling side of a connection, which carries many requests at a time.
 
-use crate::connection::dial::{Established, Introduction, dial};
-use crate::connection::distances::{Distance, Distances, Stopwatch, within};
+use crate::connection::dial::{EstablishedConn, Introduction, dial};
+use crate::connection::distances::{DialTimer, Distances, SharedRtt, growing_timeout};
 use crate::connection::out::{FrameWriter, QueuedFrame};
 use crate::connection::stream::ReadHalf;
 use crate::{Credential, Credentials, Expected, Frame, NetError, Patience, Progress, ReadFrame, read_frame};
@@ -29,28 +29,28 @@ fn timeout_error(addr: &str, limit: Duration) -> NetError {
 pub type Payload = Vec<Bytes>;
 /// In-flight requests by number, each with its reply channel and an optional `Progress` to update on the
 /// reply.
-type Pending = Mutex<Option<HashMap<u64, (oneshot::Sender<Frame>, Option<Progress>)>>>;
+type PendingRequests = Mutex<Option<HashMap<u64, (oneshot::Sender<Frame>, Option<Progress>)>>>;
 
 struct ConnState {
     addr: String,
     cluster: ClusterId,
     identity: PeerIdentity,
-    is_near: bool,
+    is_local: bool,
     /// The credential that the caller had when it connected.
     credential: Option<Arc<Credential>>,
     next_request: AtomicU64,
     /// `None` once the connection is gone.
-    pending: Pending,
+    pending: PendingRequests,
     last_refusal: Mutex<Option<Refusal>>,
     /// The latest snapshot number seen on any connection of this caller.
-    snapshot: Arc<AtomicU64>,
+    last_snapshot: Arc<AtomicU64>,
     /// When data last arrived.
     last_received: Progress,
     /// When the connection last went from idle to having a request in flight.
     busy_since: Progress,
     /// `None` if the caller is a server, since only clients measure round trips.
-    distance: Option<Distance>,
-    out: FrameWriter,
+    rtt: Option<SharedRtt>,
+    writer: FrameWriter,
 }
 
 /// A connection. Clones share it, and it closes when the last one is dropped.
@@ -84,7 +84,7 @@ impl Conn {
     ) -> BoxFuture<'a, Result<Conn, NetError>> {
         Box::pin(async move {
             let credential = who.credentials.get();
-            let watch = Stopwatch::default();
+            let watch = DialTimer::default();
             let dialled = tokio::time::timeout(limit, dial(addr, who, expected, &watch)).await;
             Ok(Conn::start(dialled.map_err(|_| timeout_error(addr, limit))??, addr, who, credential, None))
         })
@@ -107,36 +107,36 @@ impl Conn {
                 Box::pin(async move { dial(&addr, &who, expected, &watch).await })
             };
             let limit = || distances.to(addr).for_reply(floor);
-            let Some(dialled) = within(limit, &mut attempt).await else {
+            let Some(dialled) = growing_timeout(limit, &mut attempt).await else {
                 watch.finish_in_background(attempt);
                 return Err(timeout_error(addr, limit()));
             };
-            Ok(Conn::start(dialled?, addr, who, credential, watch.distance()))
+            Ok(Conn::start(dialled?, addr, who, credential, watch.rtt()))
         })
     }
 
     fn start(
-        dialled: Established,
+        dialled: EstablishedConn,
         addr: &str,
         who: &Introduction,
         credential: Option<Arc<Credential>>,
-        distance: Option<Distance>,
+        distance: Option<SharedRtt>,
     ) -> Conn {
-        let Established { read, write, last_received, cluster, identity, is_near } = dialled;
+        let EstablishedConn { read, write, last_received, cluster, identity, is_local: is_near } = dialled;
         let shared = Arc::new(ConnState {
             addr: addr.into(),
             cluster,
             identity,
-            is_near,
+            is_local: is_near,
             credential,
             next_request: AtomicU64::new(1),
             pending: Mutex::new(Some(HashMap::new())),
             last_refusal: Mutex::new(None),
-            snapshot: who.snapshot.clone(),
+            last_snapshot: who.snapshot.clone(),
             last_received,
             busy_since: Progress::default(),
-            distance,
-            out: FrameWriter::new(write),
+            rtt: distance,
+            writer: FrameWriter::new(write),
         });
         let (queue, rest) = mpsc::channel(QUEUE_FRAMES);
         let reader = tokio::spawn(read_loop(read, shared.clone()));
@@ -146,7 +146,7 @@ impl Conn {
 
     /// The round trip to the server, if the connection measures it.
     pub fn round_trip(&self) -> RoundTrip {
-        self.shared.distance.as_ref().map(Distance::get).unwrap_or_default()
+        self.shared.rtt.as_ref().map(SharedRtt::get).unwrap_or_default()
     }
 
     /// The cluster on the other side.
@@ -177,7 +177,7 @@ impl Conn {
 
     /// Whether this is a direct, unencrypted unix socket connection to a server on this host.
     pub fn is_near(&self) -> bool {
-        self.shared.is_near
+        self.shared.is_local
     }
 
     /// The address of the other side.
@@ -259,7 +259,7 @@ impl Conn {
 
     /// Waits for space in the send queue.
     pub(crate) async fn reserve(&self) -> Result<mpsc::Permit<'_, QueuedFrame>, NetError> {
-        self.queue.reserve().await.map_err(|_| self.closed())
+        self.queue.reserve().await.map_err(|_| self.closed_error())
     }
 
     pub(crate) fn enqueue(
@@ -282,12 +282,12 @@ impl Conn {
                 pending.insert(request, (tx, progress));
                 pending.len() == 1 || tokio::task::try_id().is_none()
             }
-            None => return Err(self.closed()),
+            None => return Err(self.closed_error()),
         };
         let len = payload.iter().map(|p| p.len()).sum();
         let frame = message.frame(self.shared.cluster, request, epoch, len);
-        let head = wire::with_snapshot(frame, self.shared.snapshot.load(Ordering::Acquire));
-        self.shared.out.put(slot, QueuedFrame { head: head.into(), payload }, alone);
+        let head = wire::with_snapshot(frame, self.shared.last_snapshot.load(Ordering::Acquire));
+        self.shared.writer.put(slot, QueuedFrame { head: head.into(), payload }, alone);
         Ok(rx)
     }
 
@@ -304,7 +304,7 @@ impl Conn {
         let limit = self.round_trip().for_transfer(limit);
         let answer =
             tokio::time::timeout(limit, answer).await.map_err(|_| timeout_error(self.addr(), limit))?;
-        answer.map_err(|_| self.closed())
+        answer.map_err(|_| self.closed_error())
     }
 
     /// Like `answer`, but waits as long as there is progress, within the limits of `patience`.
@@ -319,7 +319,7 @@ impl Conn {
         let patience = Patience { quiet, most };
         let answer =
             progress.wait(patience, answer).await.ok_or_else(|| timeout_error(self.addr(), quiet))?;
-        self.decode(answer.map_err(|_| self.closed())?)
+        self.decode(answer.map_err(|_| self.closed_error())?)
     }
 
     fn decode<R: Message>(&self, frame: Frame) -> Result<(R, Frame), NetError> {
@@ -340,7 +340,7 @@ impl Conn {
         NetError::Refused { addr: self.addr().into(), refusal }
     }
 
-    pub(crate) fn closed(&self) -> NetError {
+    pub(crate) fn closed_error(&self) -> NetError {
         let addr = self.shared.addr.clone();
         match self.shared.last_refusal.lock().expect("never poisoned").clone() {
             Some(refusal) => NetError::Refused { addr, refusal },
@@ -351,7 +351,7 @@ impl Conn {
 
 async fn read_loop(mut read: BufReader<ReadHalf>, shared: Arc<ConnState>) {
     while let ReadFrame::Frame(frame) = read_frame(&mut read).await {
-        shared.snapshot.fetch_max(frame.header.snapshot, Ordering::AcqRel);
+        shared.last_snapshot.fetch_max(frame.header.snapshot, Ordering::AcqRel);
         if frame.header.request == 0 && frame.header.kind == Kind::Refused {
             // Request number 0 is not a reply: it carries the peer's reason for closing the connection.
             *shared.last_refusal.lock().expect("never poisoned") = wire::decode(&frame.body).ok();
@@ -361,7 +361,7 @@ async fn read_loop(mut read: BufReader<ReadHalf>, shared: Arc<ConnState>) {
             Some(pending) => {
                 let waiter = pending.remove(&frame.header.request);
                 // The request was sent no earlier than `busy_since`, which cannot change while this lock is held.
-                if let Some(distance) = shared.distance.as_ref().filter(|_| waiter.is_some()) {
+                if let Some(distance) = shared.rtt.as_ref().filter(|_| waiter.is_some()) {
                     distance.on_answer(shared.busy_since.quiet());
                 }
                 waiter
@@ -386,14 +386,14 @@ async fn write_loop(
     reader: tokio::task::JoinHandle<()>,
 ) {
     while let Some(first) = queue.recv().await {
-        let done = shared.out.write(first, &mut queue).await;
+        let done = shared.writer.write(first, &mut queue).await;
         if done.is_err() || shared.pending.lock().expect("never poisoned").is_none() {
             break;
         }
     }
     reader.abort();
     shared.pending.lock().expect("never poisoned").take();
-    shared.out.shutdown().await;
+    shared.writer.shutdown().await;
 }
 
 #[cfg(test)]

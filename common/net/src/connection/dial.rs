@@ -1,7 +1,7 @@
 //! Connects to a server and introduces the caller; by TLS, if the caller has a credential.
 
 use crate::connection::connect::{connect, connect_by_tcp};
-use crate::connection::distances::Stopwatch;
+use crate::connection::distances::DialTimer;
 use crate::connection::local_socket;
 use crate::connection::stream::{self, ReadHalf, WriteHalf};
 use crate::{Credential, Credentials, Expected, NetError, Progress, ReadFrame, Tls, TlsError, read_frame};
@@ -37,7 +37,7 @@ pub struct Introduction {
 }
 
 /// A connection whose server has answered the greeting.
-pub(crate) struct Established {
+pub(crate) struct EstablishedConn {
     pub read: BufReader<ReadHalf>,
     pub write: WriteHalf,
     /// When data last arrived.
@@ -46,7 +46,7 @@ pub(crate) struct Established {
     /// The server, by its certificate.
     pub identity: PeerIdentity,
     /// Whether the connection is an unencrypted unix socket.
-    pub is_near: bool,
+    pub is_local: bool,
 }
 
 fn refused(addr: &str, refusal: impl Into<Refusal>) -> NetError {
@@ -62,8 +62,8 @@ pub(crate) async fn dial(
     addr: &str,
     who: &Introduction,
     expected: Expected,
-    stopwatch: &Stopwatch,
-) -> Result<Established, NetError> {
+    stopwatch: &DialTimer,
+) -> Result<EstablishedConn, NetError> {
     let dialled = dial_by_credential(addr, who, expected, stopwatch).await?;
     if who.caller == Caller::Client && matches!(expected, Expected::Master) {
         // Discard unsent data on close. Otherwise the kernel would keep sending a dead process's mutations,
@@ -78,8 +78,8 @@ async fn dial_by_credential(
     addr: &str,
     who: &Introduction,
     expected: Expected,
-    stopwatch: &Stopwatch,
-) -> Result<Established, NetError> {
+    stopwatch: &DialTimer,
+) -> Result<EstablishedConn, NetError> {
     let Some(credential) = who.credentials.get() else {
         return dial_plain(addr, who, stopwatch).await;
     };
@@ -105,7 +105,11 @@ fn may_fall_back_to_plain(caller: &Caller, error: &NetError) -> bool {
     has_answered_plain || matches!(caller, Caller::Master(_))
 }
 
-async fn dial_plain(addr: &str, who: &Introduction, stopwatch: &Stopwatch) -> Result<Established, NetError> {
+async fn dial_plain(
+    addr: &str,
+    who: &Introduction,
+    stopwatch: &DialTimer,
+) -> Result<EstablishedConn, NetError> {
     let began = Instant::now();
     let stream = connect(addr).await.map_err(dial_error(addr))?;
     stopwatch.on_handshake(began);
@@ -117,8 +121,8 @@ async fn dial_by_tls(
     who: &Introduction,
     credential: &Credential,
     expected: Expected,
-    stopwatch: &Stopwatch,
-) -> Result<Established, NetError> {
+    stopwatch: &DialTimer,
+) -> Result<EstablishedConn, NetError> {
     let addrs: Vec<_> = tokio::net::lookup_host(addr).await.map_err(dial_error(addr))?.collect();
     let unix = addrs.iter().find_map(|addr| local_socket::connect_any_user(*addr));
     let tcp = async {
@@ -148,11 +152,11 @@ struct Connecting<'a> {
     read: BufReader<ReadHalf>,
     write: WriteHalf,
     last_received: Progress,
-    stopwatch: &'a Stopwatch,
+    stopwatch: &'a DialTimer,
 }
 
 impl<'a> Connecting<'a> {
-    fn new(addr: &'a str, stream: TcpStream, stopwatch: &'a Stopwatch) -> Result<Connecting<'a>, NetError> {
+    fn new(addr: &'a str, stream: TcpStream, stopwatch: &'a DialTimer) -> Result<Connecting<'a>, NetError> {
         let (mut read, write) = stream::split(stream).map_err(dial_error(addr))?;
         let last_received = Progress::default();
         read.record_arrivals(last_received.clone());
@@ -171,7 +175,7 @@ impl<'a> Connecting<'a> {
         who: &Introduction,
         credential: &Credential,
         expected: Expected,
-    ) -> Result<Established, NetError> {
+    ) -> Result<EstablishedConn, NetError> {
         let cluster = credential.cluster();
         let (tls, received) = self.handshake(credential, expected).await?;
         let identity = tls.identity(cluster);
@@ -194,11 +198,11 @@ impl<'a> Connecting<'a> {
             (TlsError::Refused(why), _) => refused(addr, Refusal::new(Code::WrongCluster, why)),
             (error, _) => dial_error(addr)(io::Error::other(error)),
         };
-        let mut tls = Tls::calling(credential, expected).map_err(fail)?;
+        let mut tls = Tls::client(credential, expected).map_err(fail)?;
         let (mut received, mut send) = (vec![], vec![]);
         let began = Instant::now();
         loop {
-            let step = tls.shake(&mut received, &mut send);
+            let step = tls.step_handshake(&mut received, &mut send);
             // Send even after an error: the TLS alert gives the server the reason.
             self.write.write_all(&send).await.map_err(dial_error(addr))?;
             send.clear();
@@ -228,11 +232,11 @@ impl<'a> Connecting<'a> {
         who: &Introduction,
         cluster: ClusterId,
         identity: PeerIdentity,
-    ) -> Result<Established, NetError> {
+    ) -> Result<EstablishedConn, NetError> {
         let Connecting { addr, read, write, stopwatch, .. } = &mut self;
         let addr = *addr;
         let by_tls = identity != PeerIdentity::Open;
-        let process = if by_tls { local_socket::other_process(read.get_ref().socket()) } else { 0 };
+        let process = if by_tls { local_socket::peer_fingerprint(read.get_ref().socket()) } else { 0 };
         let hello = wire::frame(cluster, process, 0, &Hello::new(who.caller.clone()), 0);
         let began = Instant::now();
         let sent = match write.write_all(&hello).await {
@@ -267,8 +271,8 @@ impl<'a> Connecting<'a> {
         if process != 0 && frame.header.request == process {
             stream::disable_tls(read, write).map_err(dial_error(addr))?;
         }
-        let is_near = !read.get_ref().is_secured() && local_socket::is_near(read.get_ref().socket());
+        let is_near = !read.get_ref().is_encrypted() && local_socket::is_unix_socket(read.get_ref().socket());
         let Connecting { read, write, last_received, .. } = self;
-        Ok(Established { read, write, last_received, cluster: ok.cluster, identity, is_near })
+        Ok(EstablishedConn { read, write, last_received, cluster: ok.cluster, identity, is_local: is_near })
     }
 }

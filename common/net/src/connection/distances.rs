@@ -7,22 +7,22 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Beyond this many addresses, the estimates of addresses without a connection are evicted.
-const ADDRS_KEPT: usize = 2 * common::limits::STORES_MAX;
+const ADDRS_MAX: usize = 2 * common::limits::STORES_MAX;
 /// How long a timed-out connection attempt continues in the background to measure the round-trip time.
 const BACKGROUND_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The round trips of one client, by the addresses of the servers. Clones share them.
 #[derive(Clone, Default)]
-pub struct Distances(Arc<Mutex<HashMap<String, Distance>>>);
+pub struct Distances(Arc<Mutex<HashMap<String, SharedRtt>>>);
 
 /// The round trip to one address. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Distance(Arc<Mutex<RoundTrip>>);
+pub(crate) struct SharedRtt(Arc<Mutex<RoundTrip>>);
 
 /// Times the steps of one attempt to connect. The default records nothing.
 #[derive(Default)]
-pub(crate) struct Stopwatch {
-    distance: Option<Distance>,
+pub(crate) struct DialTimer {
+    rtt: Option<SharedRtt>,
     is_connected: AtomicBool,
 }
 
@@ -30,27 +30,27 @@ impl Distances {
     /// The round-trip estimate for an address. Until its first reply, the estimate for the nearest server is
     /// a lower bound.
     pub fn to(&self, addr: &str) -> RoundTrip {
-        let own = self.0.lock().expect("never poisoned").get(addr).map(Distance::get).unwrap_or_default();
+        let own = self.0.lock().expect("never poisoned").get(addr).map(SharedRtt::get).unwrap_or_default();
         if own.is_measured() { own } else { own.or(self.nearest()) }
     }
 
     /// The round trip to the nearest server that has answered.
     pub fn nearest(&self) -> RoundTrip {
         let all = self.0.lock().expect("never poisoned");
-        let measured = all.values().map(Distance::get).filter(|round_trip| round_trip.is_measured());
+        let measured = all.values().map(SharedRtt::get).filter(|round_trip| round_trip.is_measured());
         measured.min_by_key(|round_trip| round_trip.time()).unwrap_or_default()
     }
 
-    pub(crate) fn stopwatch(&self, addr: &str) -> Stopwatch {
+    pub(crate) fn stopwatch(&self, addr: &str) -> DialTimer {
         let mut all = self.0.lock().expect("never poisoned");
-        if all.len() >= ADDRS_KEPT {
+        if all.len() >= ADDRS_MAX {
             all.retain(|_, distance| Arc::strong_count(&distance.0) > 1);
         }
-        Stopwatch { distance: Some(all.entry(addr.into()).or_default().clone()), ..Stopwatch::default() }
+        DialTimer { rtt: Some(all.entry(addr.into()).or_default().clone()), ..DialTimer::default() }
     }
 }
 
-impl Distance {
+impl SharedRtt {
     pub fn get(&self) -> RoundTrip {
         *self.0.lock().expect("never poisoned")
     }
@@ -60,22 +60,22 @@ impl Distance {
     }
 }
 
-impl Stopwatch {
-    pub fn distance(&self) -> Option<Distance> {
-        self.distance.clone()
+impl DialTimer {
+    pub fn rtt(&self) -> Option<SharedRtt> {
+        self.rtt.clone()
     }
 
     /// Records the completion of a TCP handshake that started at `began`.
     pub fn on_handshake(&self, began: Instant) {
         self.is_connected.store(true, Ordering::Relaxed);
-        if let Some(distance) = &self.distance {
+        if let Some(distance) = &self.rtt {
             distance.0.lock().expect("never poisoned").on_handshake(began.elapsed());
         }
     }
 
     /// Records a reply to a message that was sent at `sent`.
     pub fn on_answer(&self, sent: Instant) {
-        if let Some(distance) = &self.distance {
+        if let Some(distance) = &self.rtt {
             distance.on_answer(sent.elapsed());
         }
     }
@@ -85,15 +85,15 @@ impl Stopwatch {
     /// is cancelled to spare it a useless TLS handshake.
     pub fn finish_in_background(&self, attempt: impl Future + Send + 'static) {
         let is_known =
-            |distance: &Distance| self.is_connected.load(Ordering::Relaxed) && distance.get().is_measured();
-        if !self.distance.as_ref().is_none_or(is_known) {
+            |distance: &SharedRtt| self.is_connected.load(Ordering::Relaxed) && distance.get().is_measured();
+        if !self.rtt.as_ref().is_none_or(is_known) {
             tokio::spawn(async { drop(tokio::time::timeout(BACKGROUND_DIAL_TIMEOUT, attempt).await) });
         }
     }
 }
 
 /// Runs `work` with a timeout that may grow in the meantime. Returns `None` on timeout.
-pub async fn within<T>(limit: impl Fn() -> Duration, work: impl Future<Output = T>) -> Option<T> {
+pub async fn growing_timeout<T>(limit: impl Fn() -> Duration, work: impl Future<Output = T>) -> Option<T> {
     let began = Instant::now();
     let mut work = std::pin::pin!(work);
     loop {

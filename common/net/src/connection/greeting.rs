@@ -76,7 +76,7 @@ async fn handshake(
     write: &mut WriteHalf,
     credential: &Credential,
 ) -> io::Result<(Tls, Vec<u8>)> {
-    let mut tls = Tls::serving(credential).map_err(io::Error::other)?;
+    let mut tls = Tls::server(credential).map_err(io::Error::other)?;
     let mut received = vec![];
     loop {
         let arrived = read.fill_buf().await?;
@@ -90,11 +90,11 @@ async fn handshake(
         let hung_up = move || matches!(socket.peek(&mut [0]), Ok(0));
         match serve_handshake(tls, received, hung_up).await {
             Ok(step) => {
-                write.write_all(&step.send).await?;
+                write.write_all(&step.to_send).await?;
                 if step.is_complete {
-                    return Ok((step.tls, step.rest));
+                    return Ok((step.tls, step.unconsumed));
                 }
-                (tls, received) = (step.tls, step.rest);
+                (tls, received) = (step.tls, step.unconsumed);
             }
             Err((error, reason)) => {
                 write.write_all(&reason).await?;

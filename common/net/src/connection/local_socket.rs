@@ -18,7 +18,7 @@ const SEND_BUFFER_BYTES: usize = 1024 * 1024;
 
 /// The abstract name for the server at an address. Like addresses, abstract names belong to a network
 /// namespace.
-pub(crate) fn name(addr: SocketAddr) -> String {
+pub(crate) fn abstract_name(addr: SocketAddr) -> String {
     format!("cairn/{addr}")
 }
 
@@ -30,7 +30,8 @@ impl Listener {
     /// by TCP.
     pub fn new(addr: SocketAddr) -> Option<Listener> {
         let listen = || {
-            let listener = net::UnixListener::bind_addr(&net::SocketAddr::from_abstract_name(name(addr))?)?;
+            let listener =
+                net::UnixListener::bind_addr(&net::SocketAddr::from_abstract_name(abstract_name(addr))?)?;
             listener.set_nonblocking(true)?;
             tokio::net::UnixListener::from_std(listener)
         };
@@ -90,12 +91,12 @@ fn connect_if(addr: SocketAddr, is_trusted: impl Fn(&TcpStream) -> bool) -> Opti
 fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
-    rustix::net::connect(&socket, &SocketAddrUnix::new_abstract_name(name(addr).as_bytes())?)?;
+    rustix::net::connect(&socket, &SocketAddrUnix::new_abstract_name(abstract_name(addr).as_bytes())?)?;
     into_stream(socket)
 }
 
 /// Whether a connection uses a unix socket, so that its other end is in this network namespace.
-pub fn is_near(socket: impl AsFd) -> bool {
+pub fn is_unix_socket(socket: impl AsFd) -> bool {
     sockopt::socket_domain(socket).is_ok_and(|domain| domain == AddressFamily::UNIX)
 }
 
@@ -124,9 +125,9 @@ fn process_fingerprint(pid: u32, name: Option<SocketAddrAny>) -> u64 {
 /// The fingerprint of the process at the other end of a unix socket; 0 for TCP. A caller sends it in the
 /// `Header.request` of its `Hello`, and the server echoes it if `is_this_process`. That proves that no relay
 /// is between them, so both continue without TLS.
-pub fn other_process(socket: impl AsFd) -> u64 {
+pub fn peer_fingerprint(socket: impl AsFd) -> u64 {
     let process = || process_fingerprint(peer_pid(&socket), getpeername(&socket).ok().flatten());
-    if is_near(&socket) { process() } else { 0 }
+    if is_unix_socket(&socket) { process() } else { 0 }
 }
 
 /// Whether the fingerprint `named` is this process's, which means that the caller is connected directly.
@@ -168,8 +169,8 @@ mod tests {
             assert!(Listener::new(addr).is_none(), "it is taken");
             let mut ours = connect(dialled).expect("it listens");
             let mut theirs = listener.accept().await.expect("a connection");
-            assert!(is_near(&ours) && is_near(&theirs));
-            let process = other_process(&ours);
+            assert!(is_unix_socket(&ours) && is_unix_socket(&theirs));
+            let process = peer_fingerprint(&ours);
             assert!(is_this_process(&theirs, process));
             assert_eq!(process >> 32, u64::from(std::process::id()), "it names the process");
             ours.write_all(b"hello").expect("there is space");
@@ -210,7 +211,7 @@ mod tests {
         let addr = port.local_addr().expect("an address");
         for (user, trusted) in [(0, true), (NOBODY, false)] {
             let mut squatter = Command::new("perl");
-            squatter.args(["-e", SCRIPT, &name(addr)]).uid(user).current_dir("/");
+            squatter.args(["-e", SCRIPT, &abstract_name(addr)]).uid(user).current_dir("/");
             let mut squatter =
                 squatter.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("perl is there");
             let told = squatter.stdout.as_mut().expect("a pipe").read_exact(&mut [0]);

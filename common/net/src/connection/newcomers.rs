@@ -14,7 +14,7 @@ const SLOTS_MIN: usize = 4;
 const EVICTION_GRACE: Duration = Duration::from_millis(250);
 
 /// A pool of slots for unauthenticated connections. When it is full, the oldest connection is evicted.
-pub struct Newcomers {
+pub struct HandshakeSlots {
     capacity: usize,
     /// The arrival time and eviction signal of each connection, oldest first.
     occupants: Mutex<VecDeque<(Instant, Arc<Notify>)>>,
@@ -22,20 +22,20 @@ pub struct Newcomers {
 }
 
 /// The slot of an unauthenticated connection, which is released on drop.
-pub struct Place {
-    newcomers: Arc<Newcomers>,
+pub struct HandshakeSlot {
+    pool: Arc<HandshakeSlots>,
     evict: Arc<Notify>,
 }
 
-impl Newcomers {
+impl HandshakeSlots {
     /// A pool sized for a server that allows `members` authenticated connections.
-    pub fn beside(members: usize) -> Arc<Newcomers> {
+    pub fn sized_for(members: usize) -> Arc<HandshakeSlots> {
         let capacity = members.div_ceil(MEMBERS_PER_SLOT).max(SLOTS_MIN);
-        Arc::new(Newcomers { capacity, occupants: Mutex::default(), slot_freed: Notify::new() })
+        Arc::new(HandshakeSlots { capacity, occupants: Mutex::default(), slot_freed: Notify::new() })
     }
 
     /// Waits for a free slot, or until the oldest connection can be evicted.
-    pub async fn place(self: &Arc<Self>) -> Place {
+    pub async fn acquire(self: &Arc<Self>) -> HandshakeSlot {
         loop {
             let now = Instant::now();
             let until = {
@@ -50,7 +50,7 @@ impl Newcomers {
                         }
                         let evict = Arc::new(Notify::new());
                         occupants.push_back((now, evict.clone()));
-                        return Place { newcomers: self.clone(), evict };
+                        return HandshakeSlot { pool: self.clone(), evict };
                     }
                 }
             };
@@ -60,17 +60,17 @@ impl Newcomers {
     }
 }
 
-impl Place {
+impl HandshakeSlot {
     /// Completes when the connection is evicted because another caller needs its slot.
-    pub async fn ended(&self) {
+    pub async fn evicted(&self) {
         self.evict.notified().await;
     }
 }
 
-impl Drop for Place {
+impl Drop for HandshakeSlot {
     fn drop(&mut self) {
-        let mut occupants = self.newcomers.occupants.lock().expect("never poisoned");
+        let mut occupants = self.pool.occupants.lock().expect("never poisoned");
         occupants.retain(|(_, evict)| !Arc::ptr_eq(evict, &self.evict));
-        self.newcomers.slot_freed.notify_one();
+        self.pool.slot_freed.notify_one();
     }
 }

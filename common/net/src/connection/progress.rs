@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 /// The time of the last progress. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Progress(Arc<Moved>);
+pub struct Progress(Arc<LastProgress>);
 
 #[derive(Debug)]
-struct Moved {
-    began: Instant,
+struct LastProgress {
+    origin: Instant,
     /// Microseconds from `began` to the last progress.
-    last: AtomicU64,
+    offset_us: AtomicU64,
 }
 
 /// An idle timeout and a total timeout.
@@ -28,18 +28,21 @@ pub struct Patience {
 
 impl Default for Progress {
     fn default() -> Self {
-        Progress(Arc::new(Moved { began: Instant::now(), last: AtomicU64::new(0) }))
+        Progress(Arc::new(LastProgress { origin: Instant::now(), offset_us: AtomicU64::new(0) }))
     }
 }
 
 impl Progress {
     pub fn record(&self) {
-        self.0.last.fetch_max(self.0.began.elapsed().as_micros() as u64, Ordering::Relaxed);
+        self.0.offset_us.fetch_max(self.0.origin.elapsed().as_micros() as u64, Ordering::Relaxed);
     }
 
     /// Time since the last progress.
     pub fn quiet(&self) -> Duration {
-        self.0.began.elapsed().saturating_sub(Duration::from_micros(self.0.last.load(Ordering::Relaxed)))
+        self.0
+            .origin
+            .elapsed()
+            .saturating_sub(Duration::from_micros(self.0.offset_us.load(Ordering::Relaxed)))
     }
 
     /// Whether there are other clones.

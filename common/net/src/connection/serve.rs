@@ -5,7 +5,7 @@ use crate::connection::local_socket;
 use crate::connection::out::{FrameWriter, QueuedFrame};
 use crate::connection::stream::{self, ReadHalf, WriteHalf};
 use crate::connection::untaken::{BacklogHandle, ReplyBacklogs};
-use crate::{Credentials, Frame, Newcomers, Payload, Place, ReadFrame, read_frame_if};
+use crate::{Credentials, Frame, HandshakeSlot, HandshakeSlots, Payload, ReadFrame, read_frame_if};
 use common::limits::CONNS_MAX;
 use common::wire::frame::Kind;
 use common::wire::{self, Message};
@@ -50,7 +50,7 @@ impl Reply {
     }
 
     /// Sets the header's snapshot number: the latest that the sender knows of.
-    pub fn after(self, snapshot: u64) -> Reply {
+    pub fn with_snapshot(self, snapshot: u64) -> Reply {
         Reply { snapshot, ..self }
     }
 }
@@ -139,14 +139,14 @@ pub(crate) async fn serve_up_to(
     }
     let here = listener.local_addr().ok().and_then(local_socket::Listener::new);
     let limits = Limits {
-        newcomers: Newcomers::beside(conns),
-        members: Arc::new(Semaphore::new(conns)),
+        handshake_slots: HandshakeSlots::sized_for(conns),
+        member_slots: Arc::new(Semaphore::new(conns)),
         backlog: Arc::default(),
     };
     loop {
         match local_socket::accept_any(&listener, &here).await.and_then(stream::split) {
             Ok((read, write)) => {
-                let place = limits.newcomers.place().await;
+                let place = limits.handshake_slots.acquire().await;
                 let (credentials, handler, limits) = (credentials.clone(), handler.clone(), limits.clone());
                 tokio::spawn(async move {
                     serve_connection(read, write, cluster, &credentials, handler, place, &limits).await
@@ -165,8 +165,8 @@ pub(crate) async fn serve_up_to(
 /// Resource limits shared by all connections of a server.
 #[derive(Clone)]
 struct Limits {
-    newcomers: Arc<Newcomers>,
-    members: Arc<Semaphore>,
+    handshake_slots: Arc<HandshakeSlots>,
+    member_slots: Arc<Semaphore>,
     backlog: Arc<ReplyBacklogs>,
 }
 
@@ -174,7 +174,7 @@ struct Limits {
 #[derive(Clone)]
 struct ReplyQueue {
     cluster: ClusterId,
-    out: Arc<FrameWriter>,
+    writer: Arc<FrameWriter>,
     queue: mpsc::Sender<QueuedFrame>,
     in_flight: Arc<Semaphore>,
     backlog: Arc<BacklogHandle>,
@@ -190,7 +190,7 @@ impl ReplyQueue {
         let alone = !more && self.in_flight.available_permits() == IN_FLIGHT_MAX - 1;
         // If the connection is closed, the reply is discarded.
         if let Ok(slot) = self.queue.reserve().await {
-            self.out.put(slot, QueuedFrame { head, payload }, alone);
+            self.writer.put(slot, QueuedFrame { head, payload }, alone);
         }
     }
 
@@ -208,13 +208,13 @@ async fn serve_connection(
     cluster: ClusterId,
     credentials: &Credentials,
     handler: Arc<dyn AnyHandler>,
-    place: Place,
+    place: HandshakeSlot,
     limits: &Limits,
 ) {
     let mut read = BufReader::with_capacity(32 * 1024, read);
     let greeted = tokio::select! {
         greeted = tokio::time::timeout(HELLO_TIMEOUT, greet(&mut read, &mut write, cluster, credentials)) => greeted,
-        () = place.ended() => return,
+        () = place.evicted() => return,
     };
     let peer = match greeted {
         Ok(Ok(peer)) => peer,
@@ -228,8 +228,8 @@ async fn serve_connection(
         (Some(place), None)
     } else {
         let permit = tokio::select! {
-            permit = limits.members.clone().acquire_owned() => permit,
-            () = place.ended() => return,
+            permit = limits.member_slots.clone().acquire_owned() => permit,
+            () = place.evicted() => return,
         };
         drop(place);
         (None, permit.ok())
@@ -240,14 +240,14 @@ async fn serve_connection(
     let mut writer = tokio::spawn(write_answers(out.clone(), queued));
     let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
     let backlog = BacklogHandle::new(&limits.backlog);
-    let answers = ReplyQueue { cluster, out, queue, in_flight, backlog: backlog.clone() };
+    let answers = ReplyQueue { cluster, writer: out, queue, in_flight, backlog: backlog.clone() };
     let served = async {
         answer_requests(&mut read, &peer, answers, &*handler).await;
         let _ = (&mut writer).await;
     };
     let anonymous_evicted = async {
         match place {
-            Some(place) => drop(tokio::time::timeout(ANONYMOUS_CONN_TIMEOUT, place.ended()).await),
+            Some(place) => drop(tokio::time::timeout(ANONYMOUS_CONN_TIMEOUT, place.evicted()).await),
             None => std::future::pending().await,
         }
     };

@@ -4,7 +4,7 @@
 
 use crate::Progress;
 use crate::tls::Tls;
-use crate::tls::sealed::{Incoming, Outgoing, SharedTls};
+use crate::tls::sealed::{Decryptor, Encryptor, SharedTls};
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 use std::io::{self, IoSlice, Read};
 use std::net::{Shutdown, TcpStream};
@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader, Interest, ReadBuf};
 pub(crate) struct ReadHalf {
     socket: Socket,
     /// Exists if the connection uses TLS.
-    tls: Option<Box<Incoming>>,
+    tls: Option<Box<Decryptor>>,
 }
 
 /// The writing direction. When it is dropped, the other side learns that no more data follows.
@@ -27,7 +27,7 @@ pub(crate) struct WriteHalf {
     /// registered only once.
     writable: Option<AsyncFd<Arc<TcpStream>>>,
     /// Exists if the connection uses TLS.
-    tls: Option<Box<Outgoing>>,
+    tls: Option<Box<Encryptor>>,
 }
 
 #[expect(deprecated, reason = "the replacement is unsafe for types that do not own their descriptor")]
@@ -45,8 +45,8 @@ pub(crate) fn split(stream: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
 /// Switches both directions to TLS. `received` holds any bytes that arrived after the handshake.
 pub(crate) fn enable_tls(read: &mut ReadHalf, write: &mut WriteHalf, tls: Tls, received: Vec<u8>) {
     let tls: SharedTls = Arc::new(Mutex::new(tls));
-    read.tls = Some(Box::new(Incoming::new(tls.clone(), received)));
-    write.tls = Some(Box::new(Outgoing::new(tls)));
+    read.tls = Some(Box::new(Decryptor::new(tls.clone(), received)));
+    write.tls = Some(Box::new(Encryptor::new(tls)));
 }
 
 /// Switches both directions back to plaintext. Fails if any data is buffered, since nothing may be sent
@@ -98,7 +98,7 @@ impl ReadHalf {
         self.socket.last_received = Some(last_received);
     }
 
-    pub fn is_secured(&self) -> bool {
+    pub fn is_encrypted(&self) -> bool {
         self.tls.is_some()
     }
 
@@ -124,7 +124,7 @@ fn send_without_sigpipe(stream: &TcpStream, parts: &[IoSlice]) -> io::Result<usi
 }
 
 /// Writes as much as the socket takes, without waiting. With TLS, the socket may take the rest later.
-fn write(stream: &TcpStream, tls: &mut Option<Box<Outgoing>>, parts: &[IoSlice]) -> io::Result<usize> {
+fn write(stream: &TcpStream, tls: &mut Option<Box<Encryptor>>, parts: &[IoSlice]) -> io::Result<usize> {
     match tls {
         None => send_without_sigpipe(stream, parts),
         Some(tls) => tls.write(parts, |records| send_without_sigpipe(stream, &[IoSlice::new(records)])),

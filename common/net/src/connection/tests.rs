@@ -88,7 +88,7 @@ async fn returns_payload(conn: &Conn, payload: &'static [u8]) {
 
 /// Listens under the abstract name of a server.
 fn take_name(addr: SocketAddr) -> net::UnixListener {
-    let name = net::SocketAddr::from_abstract_name(local_socket::name(addr)).expect("it is short");
+    let name = net::SocketAddr::from_abstract_name(local_socket::abstract_name(addr)).expect("it is short");
     net::UnixListener::bind_addr(&name).expect("it is free")
 }
 
@@ -256,7 +256,7 @@ async fn a_hung_process_under_the_name_of_a_server_is_avoided() {
 /// directions.
 fn relay(from: SocketAddr, to: SocketAddr) -> JoinHandle<Vec<u8>> {
     let listener = take_name(from);
-    let to = net::SocketAddr::from_abstract_name(local_socket::name(to)).expect("it is short");
+    let to = net::SocketAddr::from_abstract_name(local_socket::abstract_name(to)).expect("it is short");
     std::thread::spawn(move || {
         let caller = listener.accept().expect("somebody comes").0;
         let server = net::UnixStream::connect_addr(&to).expect("it listens");

@@ -19,7 +19,7 @@ pub(crate) struct ReplyBacklogs(Mutex<Backlogs>);
 #[derive(Default)]
 struct Backlogs {
     bytes: usize,
-    last_number: u64,
+    last_conn_id: u64,
     /// By connection number. Evicted connections are removed.
     conns: HashMap<u64, Backlog>,
 }
@@ -74,8 +74,8 @@ impl Backlogs {
 
 /// A connection's handle for accounting its queued replies.
 pub(crate) struct BacklogHandle {
-    all: Arc<ReplyBacklogs>,
-    number: u64,
+    backlogs: Arc<ReplyBacklogs>,
+    conn_id: u64,
     signals: Arc<Signals>,
 }
 
@@ -84,24 +84,24 @@ impl BacklogHandle {
         let signals = Arc::<Signals>::default();
         let backlog = Backlog { bytes: 0, last_read_at: Instant::now(), signals: signals.clone() };
         let mut backlogs = all.0.lock().expect("never poisoned");
-        backlogs.last_number += 1;
-        let number = backlogs.last_number;
+        backlogs.last_conn_id += 1;
+        let number = backlogs.last_conn_id;
         backlogs.conns.insert(number, backlog);
         drop(backlogs);
-        Arc::new(BacklogHandle { all: all.clone(), number, signals })
+        Arc::new(BacklogHandle { backlogs: all.clone(), conn_id: number, signals })
     }
 
     /// Charges `bytes` to the connection until the returned buffer is dropped.
     pub fn charge(self: &Arc<Self>, head: Vec<u8>, bytes: usize) -> Bytes {
-        self.all.0.lock().expect("never poisoned").add(self.number, bytes);
+        self.backlogs.0.lock().expect("never poisoned").add(self.conn_id, bytes);
         Bytes::from_owner(ChargedReply { head, bytes, conn: self.clone() })
     }
 
     /// Waits until at most `CONN_ANSWERS_BYTES_MAX` bytes of replies are queued.
     pub async fn below_limit(&self) {
         let is_over_limit = || {
-            let backlogs = self.all.0.lock().expect("never poisoned");
-            backlogs.conns.get(&self.number).is_some_and(|backlog| backlog.bytes > CONN_ANSWERS_BYTES_MAX)
+            let backlogs = self.backlogs.0.lock().expect("never poisoned");
+            backlogs.conns.get(&self.conn_id).is_some_and(|backlog| backlog.bytes > CONN_ANSWERS_BYTES_MAX)
         };
         while is_over_limit() {
             self.signals.drained.notified().await;
@@ -116,7 +116,7 @@ impl BacklogHandle {
 
 impl Drop for BacklogHandle {
     fn drop(&mut self) {
-        self.all.0.lock().expect("never poisoned").evict(self.number);
+        self.backlogs.0.lock().expect("never poisoned").evict(self.conn_id);
     }
 }
 
@@ -135,7 +135,7 @@ impl AsRef<[u8]> for ChargedReply {
 
 impl Drop for ChargedReply {
     fn drop(&mut self) {
-        self.conn.all.0.lock().expect("never poisoned").release(self.conn.number, self.bytes);
+        self.conn.backlogs.0.lock().expect("never poisoned").release(self.conn.conn_id, self.bytes);
     }
 }
 

@@ -42,7 +42,7 @@ impl Authority {
         let pair = KeyPair::try_from(secret.0.as_slice()).map_err(|error| error.to_string())?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
-        params.distinguished_name.push(DnType::CommonName, name(&public));
+        params.distinguished_name.push(DnType::CommonName, issuer_name(&public));
         Ok(Authority { secret: secret.clone(), public, issuer: Issuer::new(params, pair) })
     }
 
@@ -89,7 +89,7 @@ impl Authority {
 }
 
 /// The name of an authority in the certificates that it has signed.
-fn name(key: &PublicKey) -> String {
+fn issuer_name(key: &PublicKey) -> String {
     key.to_string()[..16].into()
 }
 
@@ -98,7 +98,7 @@ fn name(key: &PublicKey) -> String {
 pub(crate) fn trust_anchor(key: &PublicKey) -> TrustAnchor<'static> {
     // A set with one attribute: common name (2.5.4.3), as UTF-8 text.
     let mut subject = vec![0x31, 25, 0x30, 23, 0x06, 3, 0x55, 0x04, 0x03, 0x0c, 16];
-    subject.extend(name(key).bytes());
+    subject.extend(issuer_name(key).bytes());
     // The algorithm Ed25519 (1.3.101.112), and the key as a bit string.
     let mut info = vec![0x30, 5, 0x06, 3, 0x2b, 0x65, 0x70, 0x03, 33, 0];
     info.extend(key.0);

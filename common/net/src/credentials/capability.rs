@@ -6,7 +6,7 @@ use common::{ChunkHandle, ClientNumber, Epoch, Secret, StoreId};
 use ring::hmac;
 
 /// The bit in byte 0 of a capability that allows writing.
-const WRITE: u8 = 128;
+const WRITE_BIT: u8 = 128;
 
 /// The HMAC key for one store's capabilities. It is derived one-way from the masters' secret, so no store can
 /// forge a capability for another store.
@@ -17,13 +17,13 @@ pub struct StoreKey {
 
 impl StoreKey {
     /// Derives a store's key from the masters' secret.
-    pub fn of(secret: &Secret, store: StoreId) -> StoreKey {
+    pub fn derive(secret: &Secret, store: StoreId) -> StoreKey {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
-        StoreKey::received(Secret(hmac::sign(&secret, &store.0.to_le_bytes()).as_ref().to_vec()))
+        StoreKey::from_secret(Secret(hmac::sign(&secret, &store.0.to_le_bytes()).as_ref().to_vec()))
     }
 
     /// The key as a store receives it from the masters (`AccessList::keys`).
-    pub fn received(secret: Secret) -> StoreKey {
+    pub fn from_secret(secret: Secret) -> StoreKey {
         let mac = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
         StoreKey { secret, mac }
     }
@@ -35,7 +35,7 @@ impl StoreKey {
 
     /// Signs a capability to read, or also write, one chunk in one epoch. `number` identifies the masters'
     /// secret. `epoch` must not be 0, which stores treat as any epoch.
-    pub fn make(
+    pub fn sign(
         &self,
         number: u8,
         client: ClientNumber,
@@ -43,7 +43,7 @@ impl StoreKey {
         epoch: Epoch,
         write: bool,
     ) -> Capability {
-        let kind = number % WRITE + if write { WRITE } else { 0 };
+        let kind = number % WRITE_BIT + if write { WRITE_BIT } else { 0 };
         let mut text = [0; 21];
         text[0] = kind;
         text[1..5].copy_from_slice(&client.0.to_le_bytes());
@@ -63,8 +63,8 @@ impl StoreKey {
         epoch: Epoch,
         capability: &Capability,
     ) -> bool {
-        let number = number_of(capability);
-        let expected = self.make(number, client, handle, epoch, allows_writing(capability));
+        let number = secret_number(capability);
+        let expected = self.sign(number, client, handle, epoch, allows_writing(capability));
         // Compare in constant time, so that timing does not leak the expected tag.
         let differs = expected.0.iter().zip(&capability.0).fold(0, |differs, (a, b)| differs | (a ^ b));
         epoch.0 != 0 && differs == 0
@@ -72,13 +72,13 @@ impl StoreKey {
 }
 
 /// The number of the masters' secret by which a capability was made.
-pub fn number_of(capability: &Capability) -> u8 {
-    capability.0[0] % WRITE
+pub fn secret_number(capability: &Capability) -> u8 {
+    capability.0[0] % WRITE_BIT
 }
 
 /// Whether a capability allows writing, if it is genuine.
 pub fn allows_writing(capability: &Capability) -> bool {
-    capability.0[0] >= WRITE
+    capability.0[0] >= WRITE_BIT
 }
 
 #[cfg(test)]
@@ -89,27 +89,33 @@ mod tests {
     fn a_capability_is_for_one_client_chunk_store_epoch_right_and_secret() {
         let (secret, other) = (Secret(vec![1; 32]), Secret(vec![2; 32]));
         let (client, handle, epoch) = (ClientNumber(3), ChunkHandle(4), Epoch(5));
-        let key = StoreKey::of(&secret, StoreId(2));
-        let at_the_store = StoreKey::received(key.secret());
+        let key = StoreKey::derive(&secret, StoreId(2));
+        let at_the_store = StoreKey::from_secret(key.secret());
         for write in [false, true] {
-            let made = key.make(7, client, handle, epoch, write);
-            assert_eq!((number_of(&made), allows_writing(&made)), (7, write));
+            let made = key.sign(7, client, handle, epoch, write);
+            assert_eq!((secret_number(&made), allows_writing(&made)), (7, write));
             assert!(at_the_store.check(client, handle, epoch, &made));
             assert!(!key.check(ClientNumber(4), handle, epoch, &made), "another client");
             assert!(!key.check(client, ChunkHandle(5), epoch, &made), "another chunk");
             assert!(!key.check(client, handle, Epoch(6), &made), "another epoch");
-            assert!(!StoreKey::of(&secret, StoreId(3)).check(client, handle, epoch, &made), "another store");
-            assert!(!StoreKey::of(&other, StoreId(2)).check(client, handle, epoch, &made), "another secret");
+            assert!(
+                !StoreKey::derive(&secret, StoreId(3)).check(client, handle, epoch, &made),
+                "another store"
+            );
+            assert!(
+                !StoreKey::derive(&other, StoreId(2)).check(client, handle, epoch, &made),
+                "another secret"
+            );
             for byte in 0..16 {
                 // In byte 0, this changes the number and the right.
-                for bit in [1, WRITE] {
+                for bit in [1, WRITE_BIT] {
                     let mut changed = made;
                     changed.0[byte] ^= bit;
                     assert!(!key.check(client, handle, epoch, &changed), "byte {byte}, bit {bit}");
                 }
             }
         }
-        let any = key.make(7, client, handle, Epoch(0), true);
+        let any = key.sign(7, client, handle, Epoch(0), true);
         assert!(!key.check(client, handle, Epoch(0), &any), "epoch 0 means any epoch");
     }
 }

@@ -101,8 +101,8 @@ pub struct Credential {
     member: Option<(Principal, PublicKey)>,
     /// The authority that has signed the owner's certificate.
     signer: Option<PublicKey>,
-    pub(crate) calling: Arc<ClientConfig>,
-    pub(crate) serving: Option<Arc<ServerConfig>>,
+    pub(crate) client_config: Arc<ClientConfig>,
+    pub(crate) server_config: Option<Arc<ServerConfig>>,
 }
 
 impl fmt::Debug for Credential {
@@ -188,8 +188,8 @@ impl Credential {
             authorities,
             member: Some((principal, key)),
             signer,
-            calling: Arc::new(without_sessions(calling)),
-            serving: Some(Arc::new(serving)),
+            client_config: Arc::new(without_sessions(calling)),
+            server_config: Some(Arc::new(serving)),
         })))
     }
 
@@ -201,8 +201,8 @@ impl Credential {
             authorities: vec![authority],
             member: None,
             signer: None,
-            calling: Arc::new(without_sessions(calling)),
-            serving: None,
+            client_config: Arc::new(without_sessions(calling)),
+            server_config: None,
         })
     }
 
@@ -262,17 +262,17 @@ pub enum Plain {
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct CredentialState {
     credential: Option<Arc<Credential>>,
     plain: Plain,
 }
 
 /// The credential of a process: empty in an open cluster. It can be replaced while connections exist.
 #[derive(Clone, Debug, Default)]
-pub struct Credentials(Arc<RwLock<Held>>);
+pub struct Credentials(Arc<RwLock<CredentialState>>);
 
 impl Credentials {
-    fn state(&self) -> RwLockReadGuard<'_, Held> {
+    fn state(&self) -> RwLockReadGuard<'_, CredentialState> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -311,7 +311,7 @@ impl Credentials {
 
 impl From<Option<Arc<Credential>>> for Credentials {
     fn from(credential: Option<Arc<Credential>>) -> Credentials {
-        Credentials(Arc::new(RwLock::new(Held { credential, plain: Plain::default() })))
+        Credentials(Arc::new(RwLock::new(CredentialState { credential, plain: Plain::default() })))
     }
 }
 

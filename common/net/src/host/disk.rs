@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// The type of btrfs (`statfs`, `f_type`).
-const BTRFS: u64 = 0x9123_683e;
+const BTRFS_MAGIC: u64 = 0x9123_683e;
 
 /// Disables copy-on-write for new files in this directory.
 ///
@@ -18,7 +18,7 @@ const BTRFS: u64 = 0x9123_683e;
 /// The system's error. Files in this directory can be written all the same.
 pub fn overwrite_in_place(dir: &Path) -> io::Result<()> {
     let dir = File::open(dir)?;
-    if fstatfs(&dir)?.f_type as u64 != BTRFS {
+    if fstatfs(&dir)?.f_type as u64 != BTRFS_MAGIC {
         return Ok(());
     }
     let flags = ioctl_getflags(&dir)?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 /// Resolves `path` relative to the directory of the file `config`, so that a server and its data can be moved
 /// together. Earlier builds resolved it relative to the working directory; that location is used if it alone
 /// contains the marker `file`.
-pub fn beside(config: &Path, path: &Path, file: &str) -> PathBuf {
+pub fn resolve_dir(config: &Path, path: &Path, file: &str) -> PathBuf {
     let own = config.parent().unwrap_or(Path::new("")).join(path);
     if !own.join(file).exists() && path.join(file).exists() { path.to_owned() } else { own }
 }
@@ -19,7 +19,7 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("cairn-paths-{}", std::process::id()));
         std::fs::create_dir_all(dir.join("data")).unwrap();
         let config = dir.join("config.toml");
-        let beside = |config: &Path, path: &str| beside(config, Path::new(path), "lib.rs");
+        let beside = |config: &Path, path: &str| resolve_dir(config, Path::new(path), "lib.rs");
         assert_eq!(beside(&config, "data"), dir.join("data"));
         assert_eq!(beside(&config, "/srv/data"), Path::new("/srv/data"));
         assert_eq!(beside(&config, "not-there-yet"), dir.join("not-there-yet"));
@@ -28,7 +28,7 @@ mod tests {
         // does not.
         assert_eq!(beside(&config, "src"), Path::new("src"));
         assert_eq!(
-            super::beside(&config, Path::new("src"), "identity"),
+            super::resolve_dir(&config, Path::new("src"), "identity"),
             dir.join("src"),
             "`src` contains no server"
         );

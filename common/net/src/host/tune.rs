@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 /// In order of preference. BBR, a common default, paces by timers and fills only half of a fast local link.
-const CONGESTION: [&[u8]; 2] = [b"cubic", b"reno"];
+const CONGESTION_ALGORITHMS: [&[u8]; 2] = [b"cubic", b"reno"];
 
 /// Idle time before the first TCP keepalive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
@@ -25,7 +25,7 @@ const TCP_USER_TIMEOUT: Duration = Duration::from_secs(60);
 pub fn tune(socket: SockRef<'_>) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     // Keep the default if the system lacks or forbids both algorithms.
-    let _ = CONGESTION.iter().any(|name| socket.set_tcp_congestion(name).is_ok());
+    let _ = CONGESTION_ALGORITHMS.iter().any(|name| socket.set_tcp_congestion(name).is_ok());
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE_IDLE)
         .with_interval(KEEPALIVE_INTERVAL)

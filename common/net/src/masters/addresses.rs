@@ -22,7 +22,7 @@ pub(super) struct Addresses {
     /// `members` (initially `configured`), plus the leader hints received since.
     known: Mutex<Vec<String>>,
     /// Counts the searches, so that each begins at another master.
-    searches: AtomicUsize,
+    search_count: AtomicUsize,
 }
 
 impl Addresses {
@@ -57,7 +57,7 @@ impl Addresses {
     /// The order of a search: `first`, which is remembered, then the known addresses, then other configured ones.
     pub fn search_order(&self, first: Option<&str>) -> Vec<String> {
         let mut addrs = self.known().clone();
-        let next = self.searches.fetch_add(1, Ordering::Relaxed) % addrs.len().max(1);
+        let next = self.search_count.fetch_add(1, Ordering::Relaxed) % addrs.len().max(1);
         addrs.rotate_left(next);
         if let Some(first) = first {
             self.add_leader_hint(first);

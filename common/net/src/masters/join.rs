@@ -21,13 +21,13 @@ const ADDRS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for asking one master whether it accepts a certificate.
 const CERTIFY_TIMEOUT: Duration = Duration::from_secs(2);
-/// For how long, and at what interval, `standing` retries while no master gives a definite answer.
+/// For how long, and at what interval, `certificate_status` retries while no master gives a definite answer.
 const RETRY_PERIOD: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Whether the masters accept a member's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum CertificateStatus {
     Accepted,
     /// No master has given a definite answer.
     Unknown,
@@ -37,12 +37,15 @@ pub enum Standing {
 
 /// Asks all of these masters whether they accept a certificate. One of them may be a server of another cluster by now,
 /// so a refusal counts only if no other master accepts it.
-pub fn standing<'a>(credential: &'a Arc<Credential>, masters: &'a [String]) -> BoxFuture<'a, Standing> {
-    Box::pin(poll_standing(credential, masters))
+pub fn certificate_status<'a>(
+    credential: &'a Arc<Credential>,
+    masters: &'a [String],
+) -> BoxFuture<'a, CertificateStatus> {
+    Box::pin(poll_status(credential, masters))
 }
 
-async fn poll_standing(credential: &Arc<Credential>, addrs: &[String]) -> Standing {
-    let Some(who) = credential.principal() else { return Standing::Unknown };
+async fn poll_status(credential: &Arc<Credential>, addrs: &[String]) -> CertificateStatus {
+    let Some(who) = credential.principal() else { return CertificateStatus::Unknown };
     let (cluster, credentials) = (credential.cluster(), Some(credential.clone()).into());
     let who = Introduction { caller: caller(who), cluster, credentials, snapshot: Arc::default() };
     let masters = Masters::new_as(who, vec![]);
@@ -52,29 +55,29 @@ async fn poll_standing(credential: &Arc<Credential>, addrs: &[String]) -> Standi
         Ok(conn.call::<_, MasterReply>(&request, 0, vec![], CERTIFY_TIMEOUT).await?.0)
     };
     let judge = |answer| match answer {
-        Ok(MasterReply::Access(AccessReply::Certificate { .. })) => Standing::Accepted,
+        Ok(MasterReply::Access(AccessReply::Certificate { .. })) => CertificateStatus::Accepted,
         Ok(MasterReply::Refused { code: code @ Code::CredentialRemoved, about, .. }) => {
-            Standing::Refused(Refusal { code, about })
+            CertificateStatus::Refused(Refusal { code, about })
         }
         Err(NetError::Refused { refusal, .. })
             if matches!(refusal.code, Code::CredentialRemoved | Code::WrongCluster) =>
         {
-            Standing::Refused(refusal)
+            CertificateStatus::Refused(refusal)
         }
-        _ => Standing::Unknown,
+        _ => CertificateStatus::Unknown,
     };
-    let rank = |answer: &Standing| match answer {
-        Standing::Accepted => 0,
-        Standing::Refused(_) => 1,
-        Standing::Unknown => 2,
+    let rank = |answer: &CertificateStatus| match answer {
+        CertificateStatus::Accepted => 0,
+        CertificateStatus::Refused(_) => 1,
+        CertificateStatus::Unknown => 2,
     };
     let end = Instant::now() + RETRY_PERIOD;
     loop {
         let answers = join_all(addrs.iter().map(ask)).await.into_iter().map(judge);
         match answers.min_by_key(rank) {
             // The masters may be electing a leader.
-            Some(Standing::Unknown) if Instant::now() < end => tokio::time::sleep(RETRY_DELAY).await,
-            found => return found.unwrap_or(Standing::Unknown),
+            Some(CertificateStatus::Unknown) if Instant::now() < end => tokio::time::sleep(RETRY_DELAY).await,
+            found => return found.unwrap_or(CertificateStatus::Unknown),
         }
     }
 }
@@ -94,7 +97,7 @@ pub enum JoinError {
     #[error("{0}")]
     File(String),
     /// The masters refuse to admit the host.
-    #[error("the masters do not admit this host: {}", reason(.0))]
+    #[error("the masters do not admit this host: {}", refusal_text(.0))]
     Refused(Refusal),
     /// The master's certificate is not of the cluster and authority that the token names.
     #[error(
@@ -115,7 +118,7 @@ pub enum JoinError {
 }
 
 /// The general text of `NoRight` speaks of a credential file, which this host does not have yet.
-fn reason(refusal: &Refusal) -> String {
+fn refusal_text(refusal: &Refusal) -> String {
     if refusal.about.is_empty() { refusal.to_string() } else { refusal.about.clone() }
 }
 

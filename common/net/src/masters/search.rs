@@ -12,7 +12,7 @@ use std::time::Duration;
 /// leader.
 const ASSUME_LEADER_AFTER: Duration = Duration::from_millis(100);
 /// During a search, each further master is asked this much later than the one before it.
-const STAGGER: Duration = Duration::from_millis(20);
+const PROBE_STAGGER: Duration = Duration::from_millis(20);
 /// Initial and maximum backoff between requests to the same master during a search. Jitter shortens each
 /// pause by up to half.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
@@ -21,7 +21,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(80);
 pub(super) const TRY_CONFIGURED_AFTER: Duration = DIAL_TIMEOUT;
 
 /// Why a search stops polling a master.
-enum Abort {
+enum AbortReason {
     /// The master refuses permanently.
     Refused(Refusal),
     /// The master that a leader hint points to runs an earlier build, which does not support the request.
@@ -55,7 +55,7 @@ struct Search<'a> {
     /// The result of the last attempt.
     last_error: Mutex<String>,
     /// The last permanent refusal, while other masters are still being polled.
-    refused: Mutex<Option<String>>,
+    last_refusal: Mutex<Option<String>>,
 }
 
 impl Masters {
@@ -82,7 +82,7 @@ impl Masters {
             probing: Mutex::default(),
             last_reply: Progress::default(),
             last_error: Mutex::new("no master was reached".into()),
-            refused: Mutex::default(),
+            last_refusal: Mutex::default(),
         };
         let find_leader = async {
             let _turn = tokio::select! {
@@ -93,8 +93,10 @@ impl Masters {
             let mut addrs = self.addrs.search_order(first);
             search.last_reply.record();
             addrs.retain(|addr| Some(addr.as_str()) != search.silent_leader);
-            let mut asked: FuturesUnordered<_> =
-                (0..).zip(&addrs).map(|(n, addr)| self.poll_master(&search, addr, STAGGER * n)).collect();
+            let mut asked: FuturesUnordered<_> = (0..)
+                .zip(&addrs)
+                .map(|(n, addr)| self.poll_master(&search, addr, PROBE_STAGGER * n))
+                .collect();
             let mut refused = None;
             while let Some(found) = asked.next().await {
                 match found {
@@ -110,9 +112,9 @@ impl Masters {
                     }
                     // One address may be wrong, or belong to another cluster by now. The others can still be
                     // right.
-                    Err(Abort::Refused(refusal)) => refused = Some(refusal),
-                    Err(Abort::Unsupported(refusal)) => return Attempt::Refused(refusal),
-                    Err(Abort::Cancelled) => return Attempt::Cancelled,
+                    Err(AbortReason::Refused(refusal)) => refused = Some(refusal),
+                    Err(AbortReason::Unsupported(refusal)) => return Attempt::Refused(refusal),
+                    Err(AbortReason::Cancelled) => return Attempt::Cancelled,
                 }
             }
             match refused {
@@ -126,7 +128,7 @@ impl Masters {
             Ok(asked) => asked,
             Err(_) => {
                 // A refusal is a more useful error than a connection failure.
-                let refused = search.refused.lock().expect("never poisoned").take();
+                let refused = search.last_refusal.lock().expect("never poisoned").take();
                 Attempt::Retry(
                     refused.unwrap_or_else(|| search.last_error.lock().expect("never poisoned").clone()),
                 )
@@ -141,7 +143,7 @@ impl Masters {
         search: &Search<'_>,
         addr: &str,
         after: Duration,
-    ) -> Result<(Conn, Box<dyn AnyReply>), Abort> {
+    ) -> Result<(Conn, Box<dyn AnyReply>), AbortReason> {
         tokio::time::sleep(after).await;
         let mut kept = None;
         let mut pause = BACKOFF_MIN;
@@ -166,8 +168,8 @@ impl Masters {
                 // master that named it.
                 match self.probe(search, &hint, None).await {
                     Ok(ProbeResult::Answered(conn, answer)) => return Ok((conn, answer)),
-                    Err(Abort::Refused(refusal)) if refusal.code == Code::BadBody => {
-                        return Err(Abort::Unsupported(refusal));
+                    Err(AbortReason::Refused(refusal)) if refusal.code == Code::BadBody => {
+                        return Err(AbortReason::Unsupported(refusal));
                     }
                     _ => {}
                 }
@@ -179,7 +181,12 @@ impl Masters {
 
     /// Asks one master once, unless another part of this search is asking it already. It uses the connection
     /// `kept` if there is one.
-    async fn probe(&self, search: &Search<'_>, addr: &str, kept: Option<Conn>) -> Result<ProbeResult, Abort> {
+    async fn probe(
+        &self,
+        search: &Search<'_>,
+        addr: &str,
+        kept: Option<Conn>,
+    ) -> Result<ProbeResult, AbortReason> {
         {
             let mut probing = search.probing.lock().expect("never poisoned");
             if probing.iter().any(|other| other == addr) {
@@ -188,7 +195,7 @@ impl Masters {
             probing.push(addr.into());
         }
         let answer = match self.reuse_or_dial(addr, kept).await {
-            Ok(_) if !(search.request.may_send)() => return Err(Abort::Cancelled),
+            Ok(_) if !(search.request.may_send)() => return Err(AbortReason::Cancelled),
             Ok(conn) => self.call(search, conn).await,
             Err(e) => Err(e),
         };
@@ -214,11 +221,12 @@ impl Masters {
                         | Code::BadBody
                 ) =>
             {
-                *search.refused.lock().expect("never poisoned") = Some(format!("{addr} refuses: {refusal}"));
+                *search.last_refusal.lock().expect("never poisoned") =
+                    Some(format!("{addr} refuses: {refusal}"));
                 // Allow another visit if a leader hint names this master: it may only be replacing its
                 // certificate.
                 search.probing.lock().expect("never poisoned").retain(|other| *other != addr);
-                return Err(Abort::Refused(refusal));
+                return Err(AbortReason::Refused(refusal));
             }
             Err(e) => (e.to_string(), ProbeResult::Retry { conn: None, leader: None }),
         };

@@ -15,9 +15,9 @@ static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
 /// A connection after a step of its handshake.
 pub struct HandshakeStep {
     pub tls: Tls,
-    pub send: Vec<u8>,
+    pub to_send: Vec<u8>,
     /// Received bytes that were not consumed: an incomplete record.
-    pub rest: Vec<u8>,
+    pub unconsumed: Vec<u8>,
     pub is_complete: bool,
 }
 
@@ -48,10 +48,10 @@ fn step_on_pool(
                 return Err(broken("the caller has hung up"));
             }
             let mut send = vec![];
-            match tls.shake(&mut received, &mut send) {
+            match tls.step_handshake(&mut received, &mut send) {
                 Ok((taken, is_complete)) => {
                     received.drain(..taken);
-                    Ok(HandshakeStep { tls, send, rest: received, is_complete })
+                    Ok(HandshakeStep { tls, to_send: send, unconsumed: received, is_complete })
                 }
                 Err(error) => Err((error, send)),
             }
@@ -70,22 +70,22 @@ mod tests {
     async fn a_handshake_is_computed_only_for_a_caller_that_waits() {
         let (file, _) = Authority::new().credential(ClusterId(1), &[], Principal::Master(1));
         let master = Credential::of(&file).unwrap().unwrap();
-        let serving = || Tls::serving(&master).unwrap();
-        let mut caller = Tls::calling(&master, Expected::Master).unwrap();
+        let serving = || Tls::server(&master).unwrap();
+        let mut caller = Tls::client(&master, Expected::Master).unwrap();
         let mut hello = vec![];
-        caller.shake(&mut [], &mut hello).unwrap();
+        caller.step_handshake(&mut [], &mut hello).unwrap();
 
         let gone = serve_handshake(serving(), hello.clone(), || true).await;
         assert_eq!(gone.err(), Some((TlsError::Broken("the caller has hung up".into()), vec![])));
 
         let mut first = serve_handshake(serving(), hello, || false).await.ok().unwrap();
-        assert!(!first.is_complete && first.rest.is_empty());
+        assert!(!first.is_complete && first.unconsumed.is_empty());
         let mut finish = vec![];
-        assert!(caller.shake(&mut first.send, &mut finish).unwrap().1);
+        assert!(caller.step_handshake(&mut first.to_send, &mut finish).unwrap().1);
         finish.push(TLS_DATA);
         let last = serve_handshake(first.tls, finish, || false).await.ok().unwrap();
         assert!(last.is_complete);
-        assert_eq!((last.send, last.rest), (vec![], vec![TLS_DATA]));
+        assert_eq!((last.to_send, last.unconsumed), (vec![], vec![TLS_DATA]));
 
         let error =
             serve_handshake(serving(), b"CRN, which is no TLS".to_vec(), || false).await.err().unwrap();

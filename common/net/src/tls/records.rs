@@ -29,7 +29,7 @@ pub(crate) struct Key {
     key: LessSafeKey,
     iv: [u8; NONCE_LEN],
     /// Number of records processed with this key: the next sequence number.
-    records: u64,
+    sequence: u64,
 }
 
 impl Key {
@@ -38,15 +38,15 @@ impl Key {
         let ConnectionTrafficSecrets::Aes128Gcm { key, iv } = secrets else { return Err(unusable()) };
         let key = UnboundKey::new(&AES_128_GCM, key.as_ref()).map_err(|_| unusable())?;
         let iv = iv.as_ref().try_into().map_err(|_| unusable())?;
-        Ok(Key { key: LessSafeKey::new(key), iv, records })
+        Ok(Key { key: LessSafeKey::new(key), iv, sequence: records })
     }
 
     /// The nonce for the next record: the IV combined with the sequence number.
     fn nonce(&mut self) -> Nonce {
         let mut nonce = self.iv;
         let number = &mut nonce[NONCE_LEN - 8..];
-        number.iter_mut().zip(self.records.to_be_bytes()).for_each(|(byte, with)| *byte ^= with);
-        self.records += 1;
+        number.iter_mut().zip(self.sequence.to_be_bytes()).for_each(|(byte, with)| *byte ^= with);
+        self.sequence += 1;
         Nonce::assume_unique_for_key(nonce)
     }
 
@@ -68,8 +68,8 @@ impl Key {
 
 /// The TLS record layer for both directions of a connection.
 pub(crate) struct Records {
-    pub sending: Key,
-    receiving: Key,
+    pub send_key: Key,
+    receive_key: Key,
     /// Calculates the next key for sending if the argument is true, otherwise for receiving.
     next_key: Box<dyn FnMut(bool) -> Result<Key, Error> + Send>,
     /// With one key, more records than this would be unsafe.
@@ -86,8 +86,8 @@ impl Records {
     ) -> Result<Records, Error> {
         let suite = rustls.negotiated_cipher_suite().tls13().expect("a cluster speaks only TLS 1.3");
         Ok(Records {
-            sending: Key::new(keys.tx.0, keys.tx.1)?,
-            receiving: Key::new(keys.rx.0, keys.rx.1)?,
+            send_key: Key::new(keys.tx.0, keys.tx.1)?,
+            receive_key: Key::new(keys.rx.0, keys.rx.1)?,
             records_max: suite.common.confidentiality_limit,
             next_key: Box::new(move |sends| {
                 let (records, secrets) =
@@ -101,7 +101,7 @@ impl Records {
     /// Encrypts all of `data` into `out`, and returns the number of bytes to send.
     pub fn seal(&mut self, data: &[u8], out: &mut [u8]) -> Result<usize, TlsError> {
         let records = data.len().div_ceil(RECORD_BYTES) as u64;
-        let is_used_up = self.sending.records > 0 && self.sending.records + records >= self.records_max;
+        let is_used_up = self.send_key.sequence > 0 && self.send_key.sequence + records >= self.records_max;
         let update: &[u8] = if is_used_up || self.key_update_requested { &KEY_UPDATE } else { &[] };
         let needed = sealed_len(update.len()) + sealed_len(data.len());
         if out.len() < needed {
@@ -109,12 +109,12 @@ impl Records {
         }
         let mut at = 0;
         if !update.is_empty() {
-            at = self.sending.seal(HANDSHAKE, update, out);
-            self.sending = (self.next_key)(true).map_err(|error| TlsError::Broken(error.to_string()))?;
+            at = self.send_key.seal(HANDSHAKE, update, out);
+            self.send_key = (self.next_key)(true).map_err(|error| TlsError::Broken(error.to_string()))?;
             self.key_update_requested = false;
         }
         for part in data.chunks(RECORD_BYTES) {
-            at += self.sending.seal(DATA, part, &mut out[at..]);
+            at += self.send_key.seal(DATA, part, &mut out[at..]);
         }
         Ok(at)
     }
@@ -129,8 +129,8 @@ impl Records {
             return invalid("something that is no TLS record");
         }
         let Some(sealed) = rest.get_mut(..len) else { return Ok(None) };
-        let nonce = self.receiving.nonce();
-        let opened = self.receiving.key.open_in_place(nonce, Aad::from(*head), sealed);
+        let nonce = self.receive_key.nonce();
+        let opened = self.receive_key.key.open_in_place(nonce, Aad::from(*head), sealed);
         let padded: &[u8] = opened.map_err(|_| Error::DecryptError)?;
         // Strip the zero padding that may follow the content type.
         let end = padded.iter().rposition(|&byte| byte != 0);
@@ -140,7 +140,7 @@ impl Records {
             (ALERT, [_, why]) => return Err(Error::AlertReceived((*why).into())),
             (HANDSHAKE, [update @ .., asks @ (0 | 1)]) if *update == KEY_UPDATE[..4] => {
                 self.key_update_requested |= *asks == 1;
-                self.receiving = (self.next_key)(false)?;
+                self.receive_key = (self.next_key)(false)?;
                 &[]
             }
             // Cairn uses no other messages after the handshake, and never splits one.

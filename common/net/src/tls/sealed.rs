@@ -30,24 +30,24 @@ fn to_io_error(error: TlsError) -> io::Error {
 }
 
 /// Decrypts the incoming stream.
-pub(crate) struct Incoming {
+pub(crate) struct Decryptor {
     tls: SharedTls,
     /// The beginning of a record whose end has not arrived yet. After the handshake, it can also contain whole
     /// records.
-    partial: Vec<u8>,
+    partial_record: Vec<u8>,
     /// Whether there may be data that can be read without the socket.
     may_have_buffered: bool,
 }
 
-impl Incoming {
+impl Decryptor {
     /// `received` holds any bytes that arrived after the handshake.
-    pub fn new(tls: SharedTls, received: Vec<u8>) -> Incoming {
-        Incoming { tls, partial: received, may_have_buffered: true }
+    pub fn new(tls: SharedTls, received: Vec<u8>) -> Decryptor {
+        Decryptor { tls, partial_record: received, may_have_buffered: true }
     }
 
     /// Whether everything that has arrived was read.
     pub fn is_empty(&self) -> bool {
-        self.partial.is_empty() && !self.may_have_buffered
+        self.partial_record.is_empty() && !self.may_have_buffered
     }
 
     /// Reads from `socket` until there is data.
@@ -58,18 +58,18 @@ impl Incoming {
         buf: &mut ReadBuf,
     ) -> Poll<io::Result<()>> {
         BUFFER.with_borrow_mut(|records| {
-            let mut filled = self.partial.len();
-            records[..filled].copy_from_slice(&self.partial);
+            let mut filled = self.partial_record.len();
+            records[..filled].copy_from_slice(&self.partial_record);
             let done = loop {
                 if self.may_have_buffered {
                     let room = buf.initialize_unfilled();
                     let mut tls = self.tls.lock().expect("never poisoned");
                     let opened = tls.open(&mut records[..filled], room).map_err(to_io_error)?;
-                    self.may_have_buffered = opened.given == room.len();
-                    records.copy_within(opened.taken..filled, 0);
-                    filled -= opened.taken;
-                    if opened.given > 0 {
-                        buf.advance(opened.given);
+                    self.may_have_buffered = opened.produced == room.len();
+                    records.copy_within(opened.consumed..filled, 0);
+                    filled -= opened.consumed;
+                    if opened.produced > 0 {
+                        buf.advance(opened.produced);
                         break Poll::Ready(Ok(()));
                     }
                 }
@@ -83,7 +83,7 @@ impl Incoming {
                     done => break done,
                 }
             };
-            self.partial = records[..filled].to_vec();
+            self.partial_record = records[..filled].to_vec();
             done
         })
     }
@@ -91,16 +91,16 @@ impl Incoming {
 
 /// Encrypts the outgoing stream. Records must be sent exactly once and in order, so any that the socket does
 /// not accept are buffered here.
-pub(crate) struct Outgoing {
+pub(crate) struct Encryptor {
     tls: SharedTls,
     unsent: Vec<u8>,
     /// Number of bytes of `unsent` that were sent.
     sent: usize,
 }
 
-impl Outgoing {
-    pub fn new(tls: SharedTls) -> Outgoing {
-        Outgoing { tls, unsent: vec![], sent: 0 }
+impl Encryptor {
+    pub fn new(tls: SharedTls) -> Encryptor {
+        Encryptor { tls, unsent: vec![], sent: 0 }
     }
 
     /// Whether encrypted data waits for space in the socket.

@@ -26,7 +26,7 @@ struct End {
 
 impl End {
     fn shake(&mut self, other: &mut End) -> Result<bool, TlsError> {
-        let result = self.tls.shake(&mut self.received, &mut other.received);
+        let result = self.tls.step_handshake(&mut self.received, &mut other.received);
         let (taken, complete) = result?;
         self.received.drain(..taken);
         Ok(complete)
@@ -49,9 +49,9 @@ impl End {
         let (mut all, mut into) = (vec![], vec![0; size]);
         loop {
             let opened = self.tls.open(&mut self.received, &mut into)?;
-            self.received.drain(..opened.taken);
-            all.extend(&into[..opened.given]);
-            if opened == Opened::default() {
+            self.received.drain(..opened.consumed);
+            all.extend(&into[..opened.produced]);
+            if opened == Decrypted::default() {
                 return Ok(all);
             }
         }
@@ -60,8 +60,8 @@ impl End {
 
 /// Completes a handshake, and has the caller read once: only that shows whether the server accepts it.
 fn connect(caller: &Credential, expected: Expected, server: &Credential) -> Result<(End, End), TlsError> {
-    let mut caller = End { tls: Tls::calling(caller, expected)?, received: vec![] };
-    let mut server = End { tls: Tls::serving(server)?, received: vec![] };
+    let mut caller = End { tls: Tls::client(caller, expected)?, received: vec![] };
+    let mut server = End { tls: Tls::server(server)?, received: vec![] };
     assert!(!caller.shake(&mut server)?);
     assert!(!server.shake(&mut caller)?);
     assert!(caller.shake(&mut server)?);
@@ -114,7 +114,7 @@ fn any_cut_of_the_ciphertext_gives_the_same_data() {
     ] {
         for size in [1, 1000, RECORD_BYTES - 1, RECORD_BYTES, 2 * RECORD_BYTES, 100_000] {
             let mut network = End {
-                tls: Tls::serving(&member(&authority, Principal::Master(1))).unwrap(),
+                tls: Tls::server(&member(&authority, Principal::Master(1))).unwrap(),
                 received: vec![],
             };
             caller.send(&plain, &mut network);
@@ -125,7 +125,7 @@ fn any_cut_of_the_ciphertext_gives_the_same_data() {
                 server.received.extend(piece);
                 all.extend(server.read(size).unwrap());
             }
-            assert!(server.received.is_empty() && !server.tls.has_data());
+            assert!(server.received.is_empty() && !server.tls.has_plaintext());
             assert!(all.strip_suffix(b"x") == Some(&plain), "cut {cut}, buffer {size}");
         }
     }
@@ -153,8 +153,8 @@ fn rustls_itself_can_be_the_other_side() {
     let authority = Authority::new();
     let [client, master] = [1, 2].map(|id| with_short_lived_keys(&authority, Principal::Master(id)));
     let name = ServerName::try_from(Principal::Master(2).name(CLUSTER)).unwrap();
-    let mut caller = ClientConnection::new(client.calling.clone(), name).unwrap();
-    let mut server = End { tls: Tls::serving(&master).unwrap(), received: vec![] };
+    let mut caller = ClientConnection::new(client.client_config.clone(), name).unwrap();
+    let mut server = End { tls: Tls::server(&master).unwrap(), received: vec![] };
     // Lets rustls receive what our side sends.
     let deliver = |caller: &mut ClientConnection, mut sealed: &[u8]| {
         while !sealed.is_empty() {
@@ -166,7 +166,7 @@ fn rustls_itself_can_be_the_other_side() {
     while !is_complete {
         caller.write_tls(&mut server.received).unwrap();
         let mut answer = vec![];
-        let (taken, complete) = server.tls.shake(&mut server.received, &mut answer).unwrap();
+        let (taken, complete) = server.tls.step_handshake(&mut server.received, &mut answer).unwrap();
         server.received.drain(..taken);
         deliver(&mut caller, &answer);
         is_complete = complete;
@@ -229,7 +229,7 @@ fn a_split_handshake_message_closes_the_connection() {
     let (mut caller, mut server) = connect(&master, Expected::Master, &master).unwrap();
     let mut send = |server: &mut End, message: &[u8]| {
         let mut record = vec![0; sealed_len(message.len())];
-        caller.tls.records.as_mut().unwrap().sending.seal(22, message, &mut record);
+        caller.tls.records.as_mut().unwrap().send_key.seal(22, message, &mut record);
         server.received.extend(record);
     };
     // The beginning of a `KeyUpdate`.
@@ -291,15 +291,15 @@ fn bytes_that_were_changed_or_are_no_tls_close_the_connection() {
 
     for serves in [false, true] {
         let mut side = if serves {
-            Tls::serving(&master).unwrap()
+            Tls::server(&master).unwrap()
         } else {
-            Tls::calling(&master, Expected::Master).unwrap()
+            Tls::client(&master, Expected::Master).unwrap()
         };
         let mut plain = *b"CRN and the rest of a frame";
-        assert!(matches!(side.shake(&mut plain, &mut vec![]), Err(TlsError::Broken(_))));
+        assert!(matches!(side.step_handshake(&mut plain, &mut vec![]), Err(TlsError::Broken(_))));
         assert!(matches!(side.seal(b"secret", &mut [0; 100]), Err(TlsError::Broken(_))));
     }
-    let unfinished = Tls::calling(&master, Expected::Master).unwrap().seal(b"secret", &mut [0; 100]);
+    let unfinished = Tls::client(&master, Expected::Master).unwrap().seal(b"secret", &mut [0; 100]);
     assert!(matches!(unfinished, Err(TlsError::Broken(_))));
 }
 
@@ -327,7 +327,7 @@ fn speed() {
             let opened = server.tls.open(&mut sealed[..len], &mut into).unwrap();
             seal += sent - began;
             open += now() - sent;
-            assert_eq!(opened, Opened { taken: len, given: PIECE });
+            assert_eq!(opened, Decrypted { consumed: len, produced: PIECE });
         }
         println!("CPU-seconds per GiB: seal {:.3}, open {:.3}", seal.as_secs_f64(), open.as_secs_f64());
     }

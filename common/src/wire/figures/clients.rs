@@ -4,7 +4,7 @@ use crate::Principal;
 use bincode::{Decode, Encode};
 
 /// Interval at which an active client reports its load, in milliseconds.
-pub const ACTIVITY_MS: u64 = 2000;
+pub const ACTIVITY_REPORT_MS: u64 = 2000;
 /// Length of the window over which the leader sums a client's load.
 pub const CLIENT_LOAD_SECONDS: u64 = 6;
 /// Most clients in a `MasterReply::Clients`.
@@ -12,7 +12,7 @@ pub const LISTED_CLIENTS_MAX: usize = 1000;
 
 /// Requests and bytes within some time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Counts {
+pub struct IoCounts {
     /// Requests to the masters.
     pub master_requests: u64,
     /// Requests to stores.
@@ -23,9 +23,9 @@ pub struct Counts {
     pub written_bytes: u64,
 }
 
-impl Counts {
-    fn zip_with(self, other: Counts, combine: fn(u64, u64) -> u64) -> Counts {
-        Counts {
+impl IoCounts {
+    fn zip_with(self, other: IoCounts, combine: fn(u64, u64) -> u64) -> IoCounts {
+        IoCounts {
             master_requests: combine(self.master_requests, other.master_requests),
             store_requests: combine(self.store_requests, other.store_requests),
             read_bytes: combine(self.read_bytes, other.read_bytes),
@@ -33,12 +33,12 @@ impl Counts {
         }
     }
 
-    pub fn plus(self, other: Counts) -> Counts {
+    pub fn plus(self, other: IoCounts) -> IoCounts {
         self.zip_with(other, u64::saturating_add)
     }
 
     /// The increase of each counter since `earlier`.
-    pub fn since(self, earlier: Counts) -> Counts {
+    pub fn since(self, earlier: IoCounts) -> IoCounts {
         self.zip_with(earlier, u64::saturating_sub)
     }
 
@@ -48,7 +48,7 @@ impl Counts {
     }
 
     /// A score for ranking clients by load, in which 64 KiB count as one request.
-    pub fn weight(self) -> u64 {
+    pub fn load_score(self) -> u64 {
         self.master_requests.saturating_add(self.store_requests).saturating_add(self.bytes() >> 16)
     }
 }
@@ -69,7 +69,7 @@ pub struct Process {
 pub struct Activity {
     pub process: Process,
     /// The load since the previous report. The leader ignores `master_requests`, since it counts them itself.
-    pub counts: Counts,
+    pub counts: IoCounts,
 }
 
 /// The load of a process that is connected to the leader. Callers that have sent no `Activity` (short
@@ -86,7 +86,7 @@ pub struct ClientLoad {
     /// Number of open connections; 0 if the client has just disconnected.
     pub connections: u32,
     /// The load within the last `CLIENT_LOAD_SECONDS`.
-    pub counts: Counts,
+    pub counts: IoCounts,
 }
 
 impl ClientLoad {
@@ -96,7 +96,7 @@ impl ClientLoad {
     }
 
     /// The client's address and host name, for display.
-    pub fn place(&self) -> String {
+    pub fn addr_and_host(&self) -> String {
         self.process.as_ref().map_or(self.addr.clone(), |process| format!("{} ({})", self.addr, process.host))
     }
 
@@ -111,7 +111,7 @@ impl ClientLoad {
 
     /// Master requests, store requests, bytes read and bytes written, each per second.
     pub fn rates(&self) -> [f64; 4] {
-        let Counts { master_requests, store_requests, read_bytes, written_bytes } = self.counts;
+        let IoCounts { master_requests, store_requests, read_bytes, written_bytes } = self.counts;
         [master_requests, store_requests, read_bytes, written_bytes]
             .map(|n| n as f64 / CLIENT_LOAD_SECONDS as f64)
     }

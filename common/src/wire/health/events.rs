@@ -13,9 +13,9 @@ const TEXT_BYTES_MAX: usize = 500;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum EventKind {
     /// A problem has begun, or has become more serious.
-    Began(Severity),
+    ProblemBegan(Severity),
     /// The problem with the same code and object has ended.
-    Ended,
+    ProblemEnded,
     /// Another master leads, a store was added, the masters were restored, or they delete trash early.
     Cluster,
     /// Somebody has changed a setting, or destroyed a snapshot or the trash.
@@ -30,8 +30,8 @@ impl EventKind {
     /// The kind in one word.
     pub fn text(self) -> &'static str {
         match self {
-            EventKind::Began(severity) => severity.text(),
-            EventKind::Ended => "ended",
+            EventKind::ProblemBegan(severity) => severity.text(),
+            EventKind::ProblemEnded => "ended",
             EventKind::Cluster => "cluster",
             EventKind::Change => "change",
             EventKind::Access => "access",
@@ -42,7 +42,7 @@ impl EventKind {
 
 /// The description of an event. The leader writes the texts, which contain no control characters.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Note {
+pub struct EventNote {
     pub kind: EventKind,
     /// The code of a problem, or one like `SNAPSHOT_DELETED`.
     pub code: String,
@@ -51,29 +51,36 @@ pub struct Note {
     /// The name of the client or server whose request caused the event. It is empty if no request did.
     pub actor: String,
     /// The actor's address. Only administrators receive it.
-    pub from: String,
+    pub actor_addr: String,
     /// The event as a sentence, without the actor's address.
     pub text: String,
 }
 
-impl Note {
+impl EventNote {
     /// A note without an actor.
-    pub fn new(kind: EventKind, code: &str, object: &str, text: &str) -> Note {
+    pub fn new(kind: EventKind, code: &str, object: &str, text: &str) -> EventNote {
         let (actor, from) = Default::default();
-        Note { kind, code: code.into(), object: one_line(object), actor, from, text: one_line(text) }
+        EventNote {
+            kind,
+            code: code.into(),
+            object: one_line(object),
+            actor,
+            actor_addr: from,
+            text: one_line(text),
+        }
     }
 
     /// Adds the actor and its address, and prefixes the sentence with the actor's name.
-    pub fn by(self, actor: &str, from: &str) -> Note {
+    pub fn with_actor(self, actor: &str, from: &str) -> EventNote {
         let (actor, from) = (one_line(actor), one_line(from));
-        Note { text: format!("{actor} {}", self.text), actor, from, ..self }
+        EventNote { text: format!("{actor} {}", self.text), actor, actor_addr: from, ..self }
     }
 }
 
-impl fmt::Display for Note {
+impl fmt::Display for EventNote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.kind, self.from.as_str()) {
-            (EventKind::Began(_), _) => write!(f, "{} ({})", self.text, self.code),
+        match (self.kind, self.actor_addr.as_str()) {
+            (EventKind::ProblemBegan(_), _) => write!(f, "{} ({})", self.text, self.code),
             (_, "") => f.write_str(&self.text),
             (_, from) => write!(f, "{} (from {from})", self.text),
         }
@@ -103,7 +110,7 @@ pub struct Event {
     pub number: u64,
     /// The time by the leader's clock, in nanoseconds since 1970.
     pub wall_ns: i64,
-    pub note: Note,
+    pub note: EventNote,
 }
 
 /// Which events a caller asks for.
@@ -114,7 +121,7 @@ pub struct EventQuery {
     /// Only events from this time on, in nanoseconds since 1970.
     pub since_ns: i64,
     /// Return only this many of the latest events.
-    pub last: Option<u32>,
+    pub newest_max: Option<u32>,
 }
 
 /// The answer to an `EventQuery`.
@@ -123,8 +130,8 @@ pub struct EventPage {
     /// The oldest first.
     pub events: Vec<Event>,
     /// The `after` of the next query.
-    pub until: u64,
-    /// Whether more events are available after `until`.
+    pub next_after: u64,
+    /// Whether more events are available after `next_after`.
     pub has_more: bool,
 }
 
@@ -134,8 +141,8 @@ mod tests {
 
     #[test]
     fn a_name_cannot_begin_a_line_or_make_it_long() {
-        let note =
-            Note::new(EventKind::Change, "X", "", "deleted /a\nb\u{1b}[2J\u{202e}é").by("e\rve", "::1");
+        let note = EventNote::new(EventKind::Change, "X", "", "deleted /a\nb\u{1b}[2J\u{202e}é")
+            .with_actor("e\rve", "::1");
         assert_eq!(note.to_string(), r"e\rve deleted /a\nb\u{1b}[2J\u{202e}é (from ::1)");
         assert!(one_line(&"é".repeat(9000)).len() < TEXT_BYTES_MAX + 16);
     }

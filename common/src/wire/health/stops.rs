@@ -5,9 +5,9 @@ use bincode::{Decode, Encode};
 
 /// The action of a `MasterRequest::Stop`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum StopWish {
+pub enum StopAction {
     /// Only check what stopping the server would cost.
-    Ask,
+    Check,
     /// Begin maintenance if the cost is at most `accepts`. From then on, checks of other servers count this
     /// server as down.
     Begin {
@@ -40,11 +40,11 @@ pub struct StopVerdict {
     /// Whether the server is in service. A master must also have caught up.
     pub is_up: bool,
     /// Remaining maintenance time in milliseconds; 0 if the server is not in maintenance.
-    pub left_ms: u64,
+    pub maintenance_ms: u64,
     /// Number of chunks with a replica on this server.
     pub chunks: u64,
     /// Number of chunks that would be unwritable or unreadable without this server.
-    pub at_risk: u64,
+    pub chunks_at_risk: u64,
     /// What stopping the server would cost.
     pub cost: StopCost,
     /// The reason for `cost`; empty if the stop costs nothing.

@@ -27,7 +27,7 @@ impl Metadata {
             self.access.servers.contains_key(id) || self.access.removed_servers.contains_key(id)
         };
         match all.into_iter().flatten().find(known) {
-            Some(server) if self.access.is_founded() => {
+            Some(server) if self.access.has_authority() => {
                 refuse(Code::NoRight, format!("{server} needs its credential file"))
             }
             _ => Ok(()),
@@ -44,7 +44,7 @@ impl Metadata {
             return refuse(Code::NotFound, "a chunkserver with this id");
         };
         require(!self.access.removed_servers.contains_key(&id), Code::CredentialRemoved, id)?;
-        match self.access.member_with(&key) {
+        match self.access.member_with_key(&key) {
             Some(known) if known == Principal::Server(id) => return Ok(id),
             Some(known) => return refuse(Code::Exists, format!("{known} has this key")),
             None if self.access.servers.contains_key(&id) => {

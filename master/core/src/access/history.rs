@@ -13,7 +13,7 @@
 //! It can still overwrite and truncate files, also those in the trash, since programs use files that they have deleted.
 
 use super::{Access, refuse};
-use crate::{Answer, Limits, Metadata};
+use crate::{Answer, ClientScope, Metadata};
 use common::wire::client_master::{Mutation, NameChange};
 use common::wire::objects::{Source, UPLOADS};
 use common::wire::path::Route;
@@ -25,7 +25,7 @@ use imbl::OrdMap;
 pub(crate) struct HistoryKeepers {
     clients: OrdMap<ClientNumber, ()>,
     /// Whether a change by one of `clients` is being applied. False between log entries.
-    is_acting: bool,
+    is_change_by_keeper: bool,
 }
 
 impl HistoryKeepers {
@@ -46,8 +46,8 @@ impl HistoryKeepers {
     }
 
     /// Whether the change that is being applied must use the trash.
-    pub fn is_acting(&self) -> bool {
-        self.is_acting
+    pub fn is_change_by_keeper(&self) -> bool {
+        self.is_change_by_keeper
     }
 }
 
@@ -63,7 +63,7 @@ struct DeletionRisk {
 impl DeletionRisk {
     /// The exposure of a trash entry: it may be restored to any directory with a trash, even if the trash is
     /// off in `/`.
-    const DELETED: DeletionRisk =
+    const OF_TRASH_ENTRY: DeletionRisk =
         DeletionRisk { has_no_trash: false, is_below_no_trash: true, is_in_uploads: false };
 }
 
@@ -76,15 +76,15 @@ impl Access {
 impl Metadata {
     /// Applies a change of a client. If the client must keep history, the change deletes nothing for good.
     pub(super) fn acting_as<T>(&mut self, client: ClientNumber, change: impl FnOnce(&mut Self) -> T) -> T {
-        self.access.history_keepers.is_acting = self.access.history_keepers.contains(client);
+        self.access.history_keepers.is_change_by_keeper = self.access.history_keepers.contains(client);
         let done = change(self);
-        self.access.history_keepers.is_acting = false;
+        self.access.history_keepers.is_change_by_keeper = false;
         done
     }
 
     /// Refuses a change by which a `--keep-history` client would destroy snapshots or trash, directly or
     /// through other clients.
-    pub(super) fn guard_history(&self, by: &Limits, mutation: &Mutation) -> Answer<()> {
+    pub(super) fn guard_history(&self, by: &ClientScope, mutation: &Mutation) -> Answer<()> {
         if !self.access.history_keepers.contains(by.client) {
             return Ok(());
         }
@@ -137,7 +137,7 @@ impl Metadata {
             Mutation::Exchange { a, b } | Mutation::ByUser { change: NameChange::Exchange { a, b }, .. } => {
                 renames(a, b).and_then(|()| renames(b, a))
             }
-            Mutation::Undelete { to, .. } if moves(Some(DeletionRisk::DELETED), to).is_err() => {
+            Mutation::Undelete { to, .. } if moves(Some(DeletionRisk::OF_TRASH_ENTRY), to).is_err() => {
                 cannot("restore anything to where deletes are final", "name a directory whose trash is on")
             }
             Mutation::PutObject(put) => {
@@ -155,18 +155,18 @@ impl Metadata {
 
     /// How the last name of a path, existing or not, could be deleted permanently. `None` if the path is
     /// invalid or leaves the client's directory, for which the change is refused anyway.
-    fn deletion_risk(&self, by: &Limits, path: &[u8]) -> Option<DeletionRisk> {
+    fn deletion_risk(&self, by: &ClientScope, path: &[u8]) -> Option<DeletionRisk> {
         let Route { from, names } = Route::of(path).ok()?;
         let directories = &names[..names.len().saturating_sub(1)];
         let found = directories.iter().try_fold(from, |at, name| self.tree.child(at, name).ok_or(at));
         let (Ok(deepest) | Err(deepest)) = found;
         let uploads = UPLOADS.as_bytes();
         let is_uploads = |(child, parent): (FileId, FileId)| self.tree.child(parent, uploads) == Some(child);
-        let mut upwards = self.tree.upwards(deepest).zip(self.tree.above(deepest));
+        let mut upwards = self.tree.upwards(deepest).zip(self.tree.ancestors(deepest));
         let is_off = |at: FileId| self.tree.policies().get(&at).is_some_and(|own| own.trash == Some(false));
         self.is_within(by.root, deepest).then(|| DeletionRisk {
             has_no_trash: self.tree.policy_of(deepest).trash == Some(false),
-            is_below_no_trash: is_off(deepest) || self.tree.above(deepest).any(is_off),
+            is_below_no_trash: is_off(deepest) || self.tree.ancestors(deepest).any(is_off),
             is_in_uploads: names.contains(&uploads) || upwards.any(is_uploads),
         })
     }

@@ -1,6 +1,6 @@
 //! Admits new members: by a join token, or on behalf of an administrator.
 
-use super::{Access, ClientRecord, MemberRecord, Token, check_name, refuse};
+use super::{Access, ClientRecord, JoinToken, MemberRecord, check_name, refuse};
 use crate::{Answer, Metadata, require};
 use common::wire::access::{Applicant, CLIENTS_MAX, Rights, Role};
 use common::wire::client_master::MasterReply;
@@ -43,9 +43,9 @@ impl Access {
         let too_old = || refuse(Code::NoRight, format!("the join token is unknown or too old; {again}"));
         // Anybody can send a wrong token, so check it before the costly search among all members.
         let Some(token) = self.tokens.get(token) else { return too_old() };
-        let known = self.member_with(&applicant.key);
+        let known = self.member_with_key(&applicant.key);
         // An expired token is still good for the retry of a member that it has admitted.
-        if now_ns >= token.until_ns && known.is_none() {
+        if now_ns >= token.expires_ns && known.is_none() {
             return too_old();
         }
         if let Some(known) = known.filter(|_| applicant.role.rights().is_none()) {
@@ -53,7 +53,7 @@ impl Access {
         }
         match applicant.role {
             Role::Server { .. } => Ok(None),
-            Role::Master { .. } if (self.masters.len() as u64) < token.masters_below => Ok(None),
+            Role::Master { .. } if (self.masters.len() as u64) < token.masters_max => Ok(None),
             Role::Master { .. } => refuse(
                 Code::NoRight,
                 "the join token admits no further master; `cairn admin token --master` makes one that does",
@@ -74,14 +74,14 @@ impl Access {
     }
 
     pub(super) fn make_token(&mut self, hash: [u8; 32], masters: bool, now: u64) -> Answer<MasterReply> {
-        let valid = self.tokens.iter().filter(|(_, token)| now < token.until_ns);
+        let valid = self.tokens.iter().filter(|(_, token)| now < token.expires_ns);
         self.tokens = valid.map(|(hash, token)| (*hash, token.clone())).collect();
         if self.tokens.len() >= TOKENS_MAX && !self.tokens.contains_key(&hash) {
             return refuse(Code::Busy, "too many join tokens were made within an hour");
         }
         let more = MASTERS_DEFAULT.max(self.masters.len() as u64 + 1);
         let token =
-            Token { masters_below: if masters { more } else { 0 }, until_ns: now + TOKEN_LIFETIME_NS };
+            JoinToken { masters_max: if masters { more } else { 0 }, expires_ns: now + TOKEN_LIFETIME_NS };
         // A repeated request leaves the token as it is.
         self.tokens.entry(hash).or_insert(token);
         Ok(MasterReply::Done)
@@ -90,10 +90,14 @@ impl Access {
 
 impl Metadata {
     /// Assigns a number to a new member. A known key keeps its number.
-    pub(super) fn admit(&mut self, applicant: &Applicant, token: Option<&[u8; 32]>) -> Answer<Principal> {
+    pub(super) fn admit_member(
+        &mut self,
+        applicant: &Applicant,
+        token: Option<&[u8; 32]>,
+    ) -> Answer<Principal> {
         let Applicant { key, role, name } = applicant;
         let (key, name) = (*key, name.clone());
-        if let Some(known) = self.access.member_with(&key) {
+        if let Some(known) = self.access.member_with_key(&key) {
             return check_role(known, role).map(|()| known);
         }
         if let Some(token) = token {
@@ -102,7 +106,7 @@ impl Metadata {
         check_name(&name)?;
         match role {
             Role::Master { id } => {
-                let is_used = |id: &u64| self.access.used_masters.contains_key(id);
+                let is_used = |id: &u64| self.access.used_master_ids.contains_key(id);
                 let lowest = || (1..).find(|id| !is_used(id)).expect("there are more numbers than masters");
                 let id = id.unwrap_or_else(lowest);
                 if id == 0 || is_used(&id) {
@@ -157,7 +161,7 @@ impl Metadata {
             return refuse(Code::Busy, "the cluster has its most clients; remove some");
         }
         let id = ClientNumber(self.access.next_client);
-        self.access.put_client(id, ClientRecord { key, name, rights, until_ns: self.log_time_after(ms) });
+        self.access.put_client(id, ClientRecord { key, name, rights, expires_ns: self.log_time_after(ms) });
         Ok(id)
     }
 

@@ -13,7 +13,7 @@ impl Metadata {
     /// # Errors
     /// `NotInSession`: the store belongs to another chunkserver. `NotPrimary`: only the chunk's primary may
     /// send this request.
-    pub fn may_store(&self, server: ServerId, request: &StoreRequest) -> Answer<()> {
+    pub fn authorize_store_request(&self, server: ServerId, request: &StoreRequest) -> Answer<()> {
         match request {
             // Ownership of the store is checked when the log entry is applied.
             StoreRequest::Register(_) => Ok(()),
@@ -25,13 +25,13 @@ impl Metadata {
             | StoreRequest::ReportChunks { uuid, .. }
             | StoreRequest::ReportStrips { uuid, .. }
             | StoreRequest::ReportAccess { uuid, .. } => match self.stores.by_uuid(*uuid) {
-                Some((id, _)) => self.stores.require_own(server, id),
+                Some((id, _)) => self.stores.require_owner(server, id),
                 None => Err(Code::NoSuchStore.into()),
             },
             StoreRequest::Heartbeat(beat)
             | StoreRequest::HeartbeatSince { beat, heard: _, late: _ }
             | StoreRequest::HeartbeatAccess { beat, heard: _, access: _, knows: _, late: _ } => {
-                self.stores.require_own(server, beat.store)
+                self.stores.require_owner(server, beat.store)
             }
             StoreRequest::OutOfService { store, .. }
             | StoreRequest::Confirm { store, .. }
@@ -50,10 +50,10 @@ impl Metadata {
             | StoreRequest::Figures { store, .. }
             | StoreRequest::SlowRequests { store, .. }
             | StoreRequest::RecordPosition { store, .. }
-            | StoreRequest::CheckLog { store, .. } => self.stores.require_own(server, *store),
+            | StoreRequest::CheckLog { store, .. } => self.stores.require_owner(server, *store),
             StoreRequest::Join { store, handle, epoch, .. }
             | StoreRequest::Forked { store, handle, epoch, .. } => {
-                self.stores.require_own(server, *store)?;
+                self.stores.require_owner(server, *store)?;
                 self.require_primary(*store, *handle, *epoch)
             }
         }

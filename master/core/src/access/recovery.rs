@@ -14,7 +14,7 @@ pub struct RecoveredMaster {
     pub key: PublicKey,
     /// The lost master whose certificate the new master presents until the rotation ends. The backup lacks
     /// the private key to sign a new certificate.
-    pub shown_as: Option<u64>,
+    pub certified_as: Option<u64>,
 }
 
 impl Access {
@@ -36,11 +36,11 @@ impl Metadata {
         for who in servers.chain(clients).collect::<Vec<_>>() {
             self.remove_member(who);
         }
-        (self.access.authorities, self.access.renewed) = (vec![new], OrdMap::new());
+        (self.access.authorities, self.access.renewed_members) = (vec![new], OrdMap::new());
     }
 
     /// Trusts these authorities alone. Their private keys are lost, unless the state has them.
-    pub fn trust(&mut self, authorities: &[PublicKey]) {
+    pub fn trust_authorities(&mut self, authorities: &[PublicKey]) {
         let known = std::mem::take(&mut self.access.authorities);
         let key = |public: &PublicKey| known.iter().find(|known| known.public == *public).cloned();
         let lost = |public: &PublicKey| AuthorityKey { public: *public, private: Secret::default() };
@@ -51,18 +51,18 @@ impl Metadata {
     /// Leaves `master` as the only master, and discards all join tokens. `new` begins a rotation, after which
     /// no member trusts a lost master.
     pub fn recover_masters(&mut self, master: RecoveredMaster, new: Option<AuthorityKey>) {
-        let RecoveredMaster { id, key, shown_as } = master;
+        let RecoveredMaster { id, key, certified_as: shown_as } = master;
         (self.access.masters, self.access.tokens) = (OrdMap::new(), OrdMap::new());
         self.access.put_master(id, MemberRecord { key, name: String::new() });
         // The lost master's identity stays valid until the end of the rotation, which gives the new master
         // its own key.
-        self.access.earlier_keys = shown_as.into_iter().map(|lost| (lost, key)).collect();
-        self.access.used_masters.extend(shown_as.map(|lost| (lost, ())));
+        self.access.old_master_keys = shown_as.into_iter().map(|lost| (lost, key)).collect();
+        self.access.used_master_ids.extend(shown_as.map(|lost| (lost, ())));
         // Rotate even if a rotation was in progress: the lost masters have the private key of that authority,
         // too.
         if let Some(new) = new {
             self.access.authorities.insert(0, new);
-            self.access.renewed = OrdMap::new();
+            self.access.renewed_members = OrdMap::new();
         }
         // The lost masters know the capability secrets.
         self.access.secrets.clear();
@@ -73,7 +73,7 @@ impl Metadata {
 
     /// Repeats the removals of members that are newer than this state, according to the access list that a
     /// store reports.
-    pub(crate) fn recover_removals(&mut self, list: &AccessList) {
+    pub(crate) fn repeat_member_removals(&mut self, list: &AccessList) {
         if list.version <= self.access.version {
             return;
         }
@@ -100,7 +100,7 @@ impl Metadata {
             version: _,
             authorities,
             masters: _,
-            used_masters: _,
+            used_master_ids: _,
             servers: _,
             clients: _,
             next_client: _,
@@ -108,12 +108,12 @@ impl Metadata {
             is_permissive: _,
             secrets,
             removed_servers: _,
-            renewed: _,
-            earlier_keys: _,
+            renewed_members: _,
+            old_master_keys: _,
             s3_keys: _,
             gateways: _,
             history_keepers: _,
-            roots: _,
+            client_roots: _,
         } = &mut self.access;
         authorities.iter_mut().for_each(|authority| authority.private = Secret::default());
         *tokens = OrdMap::new();

@@ -24,12 +24,12 @@ pub(crate) struct S3KeyRecord {
     /// `admin` is always false.
     pub rights: Rights,
     /// Log time at which the key expires.
-    pub until_ns: Option<u64>,
+    pub expires_ns: Option<u64>,
 }
 
 impl S3KeyRecord {
     pub(super) fn is_expired(&self, now_ns: u64) -> bool {
-        self.until_ns.is_some_and(|until| until <= now_ns)
+        self.expires_ns.is_some_and(|until| until <= now_ns)
     }
 }
 
@@ -56,7 +56,7 @@ impl Metadata {
     ///
     /// # Errors
     /// `CredentialRemoved`: the key was removed or has expired, or this number is not that of an S3 key.
-    pub fn limits_of_s3_key(&self, key: ClientNumber) -> Answer<Rights> {
+    pub fn rights_of_s3_key(&self, key: ClientNumber) -> Answer<Rights> {
         match self.access.s3_keys.get(&key) {
             Some(known) if !known.is_expired(self.clock_ns) => Ok(known.rights),
             _ => refuse(Code::CredentialRemoved, key),
@@ -75,7 +75,7 @@ impl Metadata {
         after: Option<ClientNumber>,
         now_ns: u64,
     ) -> Answer<impl Iterator<Item = S3Key>> {
-        self.access.recognizes(caller, now_ns)?;
+        self.access.check_member(caller, now_ns)?;
         let root = match caller {
             PeerIdentity::Member { who: Principal::Client(client), .. } => {
                 self.access.root_of_gateway(*client)
@@ -115,7 +115,7 @@ impl Metadata {
             id: key.id.clone(),
             root: key.rights.root,
             write: key.rights.write,
-            ms: key.until_ns.map(|until| until.saturating_sub(now_ns) / 1_000_000),
+            ms: key.expires_ns.map(|until| until.saturating_sub(now_ns) / 1_000_000),
         })
     }
 
@@ -144,7 +144,7 @@ impl Metadata {
         let client = ClientNumber(self.access.next_client);
         self.access.next_client = client.0.saturating_add(1);
         let until_ns = self.log_time_after(ms);
-        self.access.s3_keys.insert(client, S3KeyRecord { name, id, secret, rights, until_ns });
+        self.access.s3_keys.insert(client, S3KeyRecord { name, id, secret, rights, expires_ns: until_ns });
         self.access.count_roots();
         added(client)
     }
@@ -153,7 +153,7 @@ impl Metadata {
         let keys = std::mem::take(&mut self.access.s3_keys);
         self.access.count_roots();
         for key in keys.values().filter(|key| key.rights.root != FileId::ROOT) {
-            self.forget_root(key.rights.root);
+            self.forget_client_root(key.rights.root);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The latest answers to each client, so that a change takes effect once, however often it is requested.
 
-use crate::{Limits, LogCommand, Metadata, Requester};
+use crate::{ClientScope, LogCommand, Metadata, Requester};
 use bincode::{Decode, Encode};
 use common::limits::CLIENT_ANSWERS_MAX;
 use common::wire::client_master::{MasterReply, Mutation};
@@ -9,26 +9,26 @@ use common::{ClientId, Code, Feature, RequestId};
 use imbl::OrdMap;
 use std::sync::Arc;
 
-/// Value of `ClientAnswers::lowest` for a client that abandoned its requests before the masters saw any of
+/// Value of `ClientAnswers::lowest_seq` for a client that abandoned its requests before the masters saw any of
 /// them. The client continues under a new id.
-const FENCED: u64 = u64::MAX;
+const FENCED_SEQ: u64 = u64::MAX;
 
 /// The replies that are kept for a client, to answer its retries.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(crate) struct ClientAnswers {
     /// Requests below this number were answered, and the answers are forgotten.
-    lowest: u64,
+    lowest_seq: u64,
     /// Answers from `lowest` on, by number.
     answers: Vec<(u64, Arc<MasterReply>)>,
     /// Log time of the client's last request.
-    pub(crate) seen_ns: u64,
+    pub(crate) last_request_ns: u64,
 }
 
 /// The clients whose answers are remembered.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Clients(OrdMap<ClientId, ClientAnswers>);
+pub(crate) struct AnswerCache(OrdMap<ClientId, ClientAnswers>);
 
-impl Clients {
+impl AnswerCache {
     pub fn all(&self) -> &OrdMap<ClientId, ClientAnswers> {
         &self.0
     }
@@ -39,7 +39,7 @@ impl Clients {
 
     /// Forgets the answers that granted delegations, after all delegations have ended. Otherwise a retry
     /// would seem to grant one again.
-    pub fn forget_granted(&mut self) {
+    pub fn forget_delegation_grants(&mut self) {
         let is_grant = |answer: &MasterReply| {
             let delegated = matches!(
                 answer,
@@ -59,8 +59,8 @@ impl Clients {
     }
 
     /// Removes clients whose last change was before this log time, at most `budget`.
-    pub fn end_idle(&mut self, before_ns: u64, budget: u32) {
-        let idle = self.0.iter().filter(|(_, c)| c.seen_ns < before_ns).map(|(id, _)| *id);
+    pub fn remove_idle_clients(&mut self, before_ns: u64, budget: u32) {
+        let idle = self.0.iter().filter(|(_, c)| c.last_request_ns < before_ns).map(|(id, _)| *id);
         for id in idle.take(budget as usize).collect::<Vec<_>>() {
             self.0.remove(&id);
         }
@@ -76,15 +76,15 @@ impl Metadata {
         request: RequestId,
         lowest: u64,
         mutation: &Mutation,
-        by: Option<&Limits>,
+        by: Option<&ClientScope>,
     ) -> MasterReply {
         let (whole, mutation) = (mutation, mutation.unconditional());
         let mut client = match self.clients.0.get(&request.client) {
-            Some(client) if client.lowest == FENCED && self.rules.has(Feature::Objects) => {
+            Some(client) if client.lowest_seq == FENCED_SEQ && self.rules.has(Feature::Objects) => {
                 return MasterReply::refused(Code::Forgotten, request);
             }
             Some(client) => client.clone(),
-            None if lowest == 1 => ClientAnswers { lowest: 1, answers: vec![], seen_ns: 0 },
+            None if lowest == 1 => ClientAnswers { lowest_seq: 1, answers: vec![], last_request_ns: 0 },
             // Earlier versions use the same code as for lock delegations that have ended.
             None if !self.rules.has(Feature::ForgottenClients) => {
                 return MasterReply::refused(Code::ClientEnded, request);
@@ -94,20 +94,24 @@ impl Metadata {
                 // of a new client.
                 let is_fence = matches!(mutation, Mutation::DeleteObjects(all) if all.deletions.is_empty());
                 if is_fence && self.rules.has(Feature::Objects) {
-                    let fenced = ClientAnswers { lowest: FENCED, answers: vec![], seen_ns: self.clock_ns };
+                    let fenced = ClientAnswers {
+                        lowest_seq: FENCED_SEQ,
+                        answers: vec![],
+                        last_request_ns: self.clock_ns,
+                    };
                     self.clients.0.insert(request.client, fenced);
                 }
                 return MasterReply::refused(Code::Forgotten, request);
             }
         };
-        if request.seq < client.lowest {
+        if request.seq < client.lowest_seq {
             return MasterReply::refused(Code::OutsideWindow, request);
         }
         if let Ok(at) = client.answers.binary_search_by_key(&request.seq, |(seq, _)| *seq) {
             return (*client.answers[at].1).clone();
         }
-        client.lowest = client.lowest.max(lowest.min(request.seq));
-        if request.seq - client.lowest >= CLIENT_ANSWERS_MAX {
+        client.lowest_seq = client.lowest_seq.max(lowest.min(request.seq));
+        if request.seq - client.lowest_seq >= CLIENT_ANSWERS_MAX {
             return MasterReply::refused(Code::OutsideWindow, request);
         }
         if let Some(conflict) = self.mutation_conflict(Requester::Client(request.client), mutation) {
@@ -125,11 +129,11 @@ impl Metadata {
             (Ok(()), Some(by)) => self.mutate_within(entry, mutation, by),
             (Ok(()), None) => self.mutate(entry, mutation, None),
         };
-        let floor = client.lowest;
+        let floor = client.lowest_seq;
         client.answers.retain(|(seq, _)| *seq >= floor);
         let at = client.answers.partition_point(|(seq, _)| *seq < request.seq);
         client.answers.insert(at, (request.seq, Arc::new(reply.clone())));
-        client.seen_ns = self.clock_ns;
+        client.last_request_ns = self.clock_ns;
         self.clients.0.insert(request.client, client);
         reply
     }
@@ -141,7 +145,7 @@ impl Metadata {
     }
 
     /// Whether a client is remembered under this id: for its changes, its locks or its delegations.
-    pub fn remembers(&self, id: ClientId) -> bool {
+    pub fn remembers_client(&self, id: ClientId) -> bool {
         self.clients.0.contains_key(&id) || self.locks.is_holder(id) || self.is_delegation_holder(id)
     }
 

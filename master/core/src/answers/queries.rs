@@ -1,7 +1,7 @@
 //! Answers to the requests that only read the state.
 
-use crate::requests::Rewrites;
-use crate::{Answer, Limits, Metadata, require};
+use crate::requests::PathRewrites;
+use crate::{Answer, ClientScope, Metadata, require};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_master::{MasterReply, MasterRequest, ORPHANS_MAX};
@@ -15,15 +15,15 @@ impl Metadata {
     /// # Errors
     /// The request is refused. `Unexpected` means that it is a mutation, or needs data that only the leader
     /// has.
-    pub fn answer(&self, by: Option<&Limits>, mut request: MasterRequest) -> Answer<MasterReply> {
-        let mut replaced = Rewrites::default();
+    pub fn answer(&self, by: Option<&ClientScope>, mut request: MasterRequest) -> Answer<MasterReply> {
+        let mut replaced = PathRewrites::default();
         if let Some(by) = by {
             self.confine_request(by, &mut request, &mut replaced)?;
         }
-        self.read(by, request).map_err(|refusal| replaced.restore(refusal))
+        self.run_query(by, request).map_err(|refusal| replaced.restore(refusal))
     }
 
-    fn read(&self, by: Option<&Limits>, request: MasterRequest) -> Answer<MasterReply> {
+    fn run_query(&self, by: Option<&ClientScope>, request: MasterRequest) -> Answer<MasterReply> {
         let entries = |limit: u32| limit.clamp(1, LIST_PAGE_MAX) as usize;
         match request {
             MasterRequest::Stat { path } => self.stat(&path).map(MasterReply::Attr),
@@ -33,7 +33,7 @@ impl Metadata {
             MasterRequest::ListPlus { path, after, limit } => self.list_plus(&path, &after, limit),
             MasterRequest::Layout { file, from, limit } => self.layout(file, from, limit),
             MasterRequest::Config { handle, snapshot } => {
-                self.config_unless_lost(self.as_of(snapshot, handle)).map(MasterReply::Config)
+                self.config_unless_lost(self.chunk_as_of(snapshot, handle)).map(MasterReply::Config)
             }
             MasterRequest::Policy { path } => self.tree.policy_at(&path).map(MasterReply::Policy),
             MasterRequest::Usage { path } => self.usage_of(&path).map(MasterReply::Usage),

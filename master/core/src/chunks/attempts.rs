@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// An attempt to add a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Repair {
+pub struct RepairAttempt {
     /// The store that makes the copy.
     pub target: StoreId,
     /// The number of the attempt. It is never used again.
@@ -17,13 +17,13 @@ pub struct Repair {
     /// The chunk's epoch when the attempt began. A new epoch ends the attempt.
     pub epoch: Epoch,
     /// When the attempt began, in the log's time.
-    pub since_ns: u64,
+    pub began_ns: u64,
 }
 
 /// The repairs and moves, as they are saved in a Raft snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AttemptTables {
-    pub repairs: OrdMap<ChunkHandle, Repair>,
+    pub repairs: OrdMap<ChunkHandle, RepairAttempt>,
     /// Chunks that are being moved, and the store that each leaves.
     pub moves: OrdMap<ChunkHandle, StoreId>,
     pub next_attempt: u64,
@@ -46,11 +46,11 @@ impl RepairAttempts {
     pub fn begin(&mut self, handle: ChunkHandle, target: StoreId, epoch: Epoch, since_ns: u64) {
         let attempt = self.tables.next_attempt;
         self.tables.next_attempt += 1;
-        self.tables.repairs.insert(handle, Repair { target, attempt, epoch, since_ns });
+        self.tables.repairs.insert(handle, RepairAttempt { target, attempt, epoch, began_ns: since_ns });
     }
 
     /// Ends an attempt, and returns it, if it is in progress.
-    pub fn end(&mut self, handle: ChunkHandle, attempt: u64) -> Option<Repair> {
+    pub fn end(&mut self, handle: ChunkHandle, attempt: u64) -> Option<RepairAttempt> {
         self.tables.repairs.get(&handle).filter(|repair| repair.attempt == attempt)?;
         self.tables.repairs.remove(&handle)
     }
@@ -85,16 +85,16 @@ impl RepairAttempts {
 }
 
 impl Metadata {
-    pub fn repairs(&self) -> impl Iterator<Item = (ChunkHandle, Repair)> {
+    pub fn repairs(&self) -> impl Iterator<Item = (ChunkHandle, RepairAttempt)> {
         self.repairs.tables.repairs.iter().map(|(handle, repair)| (*handle, *repair))
     }
 
-    pub fn repair(&self, handle: ChunkHandle) -> Option<Repair> {
+    pub fn repair(&self, handle: ChunkHandle) -> Option<RepairAttempt> {
         self.repairs.tables.repairs.get(&handle).copied()
     }
 
     /// The chunks that are being moved, and the store that each one leaves.
-    pub fn moving(&self) -> impl Iterator<Item = (ChunkHandle, StoreId)> {
+    pub fn moving_chunks(&self) -> impl Iterator<Item = (ChunkHandle, StoreId)> {
         self.repairs.tables.moves.iter().map(|(handle, from)| (*handle, *from))
     }
 }

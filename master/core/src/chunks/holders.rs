@@ -3,7 +3,7 @@
 use common::{ErasureCode, StoreId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Holders<'a> {
+pub enum ChunkStores<'a> {
     /// Each store has the whole chunk.
     Replicas {
         /// In chain order.
@@ -19,38 +19,38 @@ pub enum Holders<'a> {
     },
 }
 
-impl<'a> Holders<'a> {
+impl<'a> ChunkStores<'a> {
     /// The stores, whether they have replicas or strips.
     pub fn stores(self) -> &'a [StoreId] {
-        let (Holders::Replicas { stores, .. } | Holders::Strips { stores, .. }) = self;
+        let (ChunkStores::Replicas { stores, .. } | ChunkStores::Strips { stores, .. }) = self;
         stores
     }
 
     /// The stores that have the whole chunk: none if it is coded.
     pub fn replicas(self) -> &'a [StoreId] {
-        if let Holders::Replicas { stores, .. } = self { stores } else { &[] }
+        if let ChunkStores::Replicas { stores, .. } = self { stores } else { &[] }
     }
 
     /// Whether the chunk has as many stores as it should, whatever their state.
     pub fn is_complete(self) -> bool {
-        !matches!(self, Holders::Replicas { stores, want } if stores.len() != want)
+        !matches!(self, ChunkStores::Replicas { stores, want } if stores.len() != want)
     }
 
     /// How many losses among the live stores make the chunk unreadable. For replicas that is their number, so `4+2` with all
     /// its strips counts like three replicas.
-    pub fn live(self, is_live: impl Fn(StoreId) -> bool) -> usize {
+    pub fn redundancy(self, is_live: impl Fn(StoreId) -> bool) -> usize {
         let live = self.stores().iter().filter(|store| is_live(**store)).count();
         match self {
-            Holders::Replicas { .. } => live,
-            Holders::Strips { code, .. } => (live + 1).saturating_sub(code.data()),
+            ChunkStores::Replicas { .. } => live,
+            ChunkStores::Strips { code, .. } => (live + 1).saturating_sub(code.data()),
         }
     }
 
     /// The value of `live` for a fully redundant chunk.
-    pub fn want(self) -> usize {
+    pub fn full_redundancy(self) -> usize {
         match self {
-            Holders::Replicas { want, .. } => want,
-            Holders::Strips { code, .. } => code.parity() + 1,
+            ChunkStores::Replicas { want, .. } => want,
+            ChunkStores::Strips { code, .. } => code.parity() + 1,
         }
     }
 }

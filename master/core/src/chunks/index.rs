@@ -11,10 +11,10 @@ use imbl::OrdMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const RUN_MAX: usize = 256;
+const RUN_HANDLES_MAX: usize = 256;
 
-/// `Chunk::set` and `Chunk::want`, which name the stores of a chunk together (`Chunks::holders_of`).
-pub(crate) type SetAndWant = (u32, u8);
+/// `Chunk::replica_set` and `Chunk::replication`, which name the stores of a chunk together (`Chunks::holders_of`).
+pub(crate) type ReplicaSetKey = (u32, u8);
 
 /// The key of a run of handles: replica set, wanted replicas, and the base handle of its offsets. Runs of one
 /// set do not overlap.
@@ -22,16 +22,16 @@ type RunKey = (u32, u8, u64);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ChunkIndex {
-    counts: OrdMap<SetAndWant, u64>,
+    counts: OrdMap<ReplicaSetKey, u64>,
     runs: OrdMap<RunKey, Arc<Vec<u32>>>,
 }
 
-fn key_of(chunk: &Chunk) -> SetAndWant {
-    (chunk.set, chunk.want)
+fn key_of(chunk: &Chunk) -> ReplicaSetKey {
+    (chunk.replica_set, chunk.replication)
 }
 
 /// The lowest base from which a 4-byte offset can reach `handle`.
-fn first_base(handle: ChunkHandle) -> u64 {
+fn lowest_run_base(handle: ChunkHandle) -> u64 {
     handle.0 & !u64::from(u32::MAX)
 }
 
@@ -39,14 +39,14 @@ impl ChunkIndex {
     /// The index of these chunks, which come by increasing handle.
     pub fn of<'a>(chunks: impl Iterator<Item = (ChunkHandle, &'a Chunk)>) -> ChunkIndex {
         let mut index = ChunkIndex::default();
-        let mut counts: BTreeMap<SetAndWant, u64> = BTreeMap::new();
+        let mut counts: BTreeMap<ReplicaSetKey, u64> = BTreeMap::new();
         // The last run of each set, to which its next chunk is added.
-        let mut last: BTreeMap<SetAndWant, (u64, Vec<u32>)> = BTreeMap::new();
+        let mut last: BTreeMap<ReplicaSetKey, (u64, Vec<u32>)> = BTreeMap::new();
         for (handle, chunk) in chunks {
             let key = key_of(chunk);
             *counts.entry(key).or_default() += 1;
-            let (base, run) = last.entry(key).or_insert_with(|| (first_base(handle), vec![]));
-            if run.len() == RUN_MAX || first_base(handle) > *base {
+            let (base, run) = last.entry(key).or_insert_with(|| (lowest_run_base(handle), vec![]));
+            if run.len() == RUN_HANDLES_MAX || lowest_run_base(handle) > *base {
                 index.runs.insert((key.0, key.1, *base), Arc::new(std::mem::take(run)));
                 *base = handle.0;
             }
@@ -80,30 +80,30 @@ impl ChunkIndex {
     }
 
     /// The last run of a set that begins at this handle or before it.
-    fn run_before(&self, of: SetAndWant, handle: ChunkHandle) -> Option<RunKey> {
+    fn run_before(&self, of: ReplicaSetKey, handle: ChunkHandle) -> Option<RunKey> {
         let (set, want) = of;
         let run = self.runs.get_prev(&(set, want, handle.0)).map(|(key, _)| *key);
         run.filter(|run| (run.0, run.1) == (set, want))
     }
 
-    fn insert(&mut self, of: SetAndWant, handle: ChunkHandle) {
+    fn insert(&mut self, of: ReplicaSetKey, handle: ChunkHandle) {
         let (set, want) = of;
-        let first = first_base(handle);
+        let first = lowest_run_base(handle);
         let found = self.run_before(of, handle).filter(|run| run.2 >= first);
         let key = found.unwrap_or((set, want, first));
         let run = Arc::make_mut(self.runs.entry(key).or_default());
         let offset = (handle.0 - key.2) as u32;
         let at = run.partition_point(|other| *other < offset);
-        if run.len() < RUN_MAX {
+        if run.len() < RUN_HANDLES_MAX {
             run.insert(at, offset);
             return;
         }
-        if at == RUN_MAX {
+        if at == RUN_HANDLES_MAX {
             // New chunks have the highest handles. So the runs before them stay full.
             self.runs.insert((set, want, handle.0), Arc::new(vec![0]));
             return;
         }
-        let upper = run.split_off(RUN_MAX / 2);
+        let upper = run.split_off(RUN_HANDLES_MAX / 2);
         run.shrink_to_fit();
         let begin = upper[0];
         let upper = upper.into_iter().map(|offset| offset - begin).collect();
@@ -111,7 +111,7 @@ impl ChunkIndex {
         self.insert(of, handle);
     }
 
-    fn remove(&mut self, of: SetAndWant, handle: ChunkHandle) {
+    fn remove(&mut self, of: ReplicaSetKey, handle: ChunkHandle) {
         let key = self.run_before(of, handle).expect("each chunk is in a run");
         let run = Arc::make_mut(self.runs.get_mut(&key).expect("the run was just found"));
         let at = run.binary_search(&((handle.0 - key.2) as u32)).expect("each chunk is in a run");
@@ -122,18 +122,18 @@ impl ChunkIndex {
         let left = run.len();
         if left == 0 {
             self.runs.remove(&key);
-        } else if left <= RUN_MAX / 4 {
-            self.merge(key, left);
+        } else if left <= RUN_HANDLES_MAX / 4 {
+            self.merge_runs(key, left);
         }
     }
 
     /// Merges a short run with the next one if the result is at most half full. Otherwise each long-lived
     /// chunk could end up in a run of its own.
-    fn merge(&mut self, key: RunKey, len: usize) {
+    fn merge_runs(&mut self, key: RunKey, len: usize) {
         let Some((next, more)) = self.runs.get_next(&(key.0, key.1, key.2 + 1)) else { return };
         let is_near = (next.0, next.1) == (key.0, key.1)
-            && first_base(ChunkHandle(next.2)) == first_base(ChunkHandle(key.2));
-        if !is_near || len + more.len() > RUN_MAX / 2 {
+            && lowest_run_base(ChunkHandle(next.2)) == lowest_run_base(ChunkHandle(key.2));
+        if !is_near || len + more.len() > RUN_HANDLES_MAX / 2 {
             return;
         }
         let (next, more) = (*next, more.clone());
@@ -144,12 +144,12 @@ impl ChunkIndex {
     }
 
     /// The replica sets in use, the wanted number of replicas, and the number of such chunks.
-    pub fn counts(&self) -> impl Iterator<Item = (SetAndWant, u64)> {
+    pub fn counts(&self) -> impl Iterator<Item = (ReplicaSetKey, u64)> {
         self.counts.iter().map(|(key, count)| (*key, *count))
     }
 
     /// The chunks of a replica set with handles above `after`, in order.
-    pub fn after(&self, of: SetAndWant, after: ChunkHandle) -> impl Iterator<Item = ChunkHandle> {
+    pub fn chunks_after(&self, of: ReplicaSetKey, after: ChunkHandle) -> impl Iterator<Item = ChunkHandle> {
         let first = self.run_before(of, after).unwrap_or((of.0, of.1, after.0));
         let runs = self.runs.range(first..=(of.0, of.1, u64::MAX));
         let all = runs.flat_map(|(key, run)| {
@@ -162,8 +162,8 @@ impl ChunkIndex {
     /// Whether this is the index of these chunks. It reads all of them.
     pub fn is_index_of<'a>(&self, chunks: impl Iterator<Item = (ChunkHandle, &'a Chunk)>) -> bool {
         let fresh = ChunkIndex::of(chunks);
-        let all = |index: &ChunkIndex| -> Vec<(SetAndWant, ChunkHandle)> {
-            let of = |key| index.after(key, ChunkHandle::HOLE).map(move |handle| (key, handle));
+        let all = |index: &ChunkIndex| -> Vec<(ReplicaSetKey, ChunkHandle)> {
+            let of = |key| index.chunks_after(key, ChunkHandle::HOLE).map(move |handle| (key, handle));
             index.counts().flat_map(|(key, _)| of(key)).collect()
         };
         // Runs can be divided in different ways, but none is empty or too long.
@@ -171,7 +171,7 @@ impl ChunkIndex {
         self.counts == fresh.counts
             && all(self) == all(&fresh)
             && lengths.iter().sum::<usize>() as u64 == self.counts.values().sum::<u64>()
-            && lengths.iter().all(|len| (1..=RUN_MAX).contains(len))
+            && lengths.iter().all(|len| (1..=RUN_HANDLES_MAX).contains(len))
     }
 }
 
@@ -182,7 +182,7 @@ mod tests {
 
     fn chunk(set: u32, want: u8) -> Chunk {
         let (epoch, file, primary) = (Epoch::first(0), FileId(2), StoreId(1));
-        Chunk { epoch, length: 0, file, set, primary, want, sealed: false }
+        Chunk { epoch, length: 0, file, replica_set: set, primary, replication: want, sealed: false }
     }
 
     /// Chunks are created, change their set, and are deleted, as in a cluster: most new ones have the highest
@@ -229,7 +229,10 @@ mod tests {
                 assert!(index.is_index_of(chunks()), "seed {seed}");
                 let after = ChunkHandle(far + 300);
                 let expected = chunks().filter(|(handle, c)| *handle > after && key_of(c) == (1, 3));
-                assert!(index.after((1, 3), after).eq(expected.map(|(handle, _)| handle)), "seed {seed}");
+                assert!(
+                    index.chunks_after((1, 3), after).eq(expected.map(|(handle, _)| handle)),
+                    "seed {seed}"
+                );
             }
         }
     }

@@ -5,7 +5,7 @@ use bincode::{Decode, Encode};
 use common::{ChunkHandle, Epoch, StoreId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Job {
+pub enum CodingJob {
     /// Stores build strips or replicas. A new epoch ends this.
     Building {
         /// The epoch in which the job began.
@@ -23,24 +23,24 @@ pub enum Job {
     },
 }
 
-impl Job {
+impl CodingJob {
     /// The store on which this job rebuilds a strip.
-    pub(crate) fn rebuilder(&self) -> Option<StoreId> {
+    pub(crate) fn rebuild_target(&self) -> Option<StoreId> {
         match self {
-            Job::Building { plan: JobPlan::Rebuild { store, .. }, .. } => Some(*store),
+            CodingJob::Building { plan: JobPlan::Rebuild { store, .. }, .. } => Some(*store),
             _ => None,
         }
     }
 }
 
 impl Metadata {
-    pub fn jobs(&self) -> &imbl::OrdMap<ChunkHandle, Job> {
+    pub fn jobs(&self) -> &imbl::OrdMap<ChunkHandle, CodingJob> {
         &self.jobs
     }
 
     /// Cancels a job that is still building, and orders the deletion of its output.
     pub(crate) fn abandon_job(&mut self, handle: ChunkHandle) {
-        let Some(Job::Building { epoch, plan, .. }) = self.jobs.get(&handle).cloned() else { return };
+        let Some(CodingJob::Building { epoch, plan, .. }) = self.jobs.get(&handle).cloned() else { return };
         self.jobs.remove(&handle);
         for (store, built) in plan.targets(handle) {
             // A strip that was being rebuilt in place is still in use, and must not be deleted.

@@ -1,7 +1,7 @@
 //! Chooses the stores of new chunks and replicas: a pure function of the stores, the policy, the client and a
 //! random number. All replicas of a chunk are on different servers, and in different racks if possible.
 
-use crate::stores::RECENT_ONE;
+use crate::stores::PLACEMENT_WEIGHT;
 use crate::{Metadata, StoreRecord};
 use common::limits::has_space;
 use common::{Feature, ServerId, StoreId};
@@ -30,24 +30,24 @@ pub struct PlacementRequest<'a> {
     /// Only stores within this label are allowed.
     pub label: &'a str,
     /// The client's rack. The primary is placed there if possible.
-    pub near: &'a str,
+    pub client_rack: &'a str,
     /// A random number that breaks ties.
     pub salt: u64,
 }
 
 /// Compares candidates. The order of the fields is the policy, and the lowest score wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Score {
+struct PlacementScore {
     suspected: bool,
     /// The store, or one that is already chosen, would share chunks with more than `SCATTER_WIDTH` others.
     widens_scatter: bool,
     /// The store has recently got far more chunks than the average. Otherwise a new server among full ones would get a replica
     /// of each new chunk.
-    many_recent: bool,
-    above_average: bool,
-    recent: u32,
-    permille: u64,
-    tie: u64,
+    has_many_new_chunks: bool,
+    is_fuller_than_average: bool,
+    recent_chunks: u32,
+    used_permille: u64,
+    tie_breaker: u64,
 }
 
 /// How much of a store's space a new chunk may count on.
@@ -69,17 +69,17 @@ pub fn place(state: &Metadata, request: &PlacementRequest) -> Vec<StoreId> {
 pub(crate) fn place_within(state: &Metadata, request: &PlacementRequest, room: UsableSpace) -> Vec<StoreId> {
     let stores = |is_drained: bool| {
         let all = state.all_stores().filter(move |(id, _)| state.stores.is_drained(*id) == is_drained);
-        all.filter(|(id, store)| can_take(state, *id, store, request, room))
+        all.filter(|(id, store)| can_take_chunk(state, *id, store, request, room))
     };
     let mut chosen = vec![];
-    choose(state, request, &stores(false).collect::<Vec<_>>(), &mut chosen);
+    choose_stores(state, request, &stores(false).collect::<Vec<_>>(), &mut chosen);
     if chosen.len() < request.replicas && state.rules.has(Feature::DrainsFillIn) {
         // Skip drained servers that are empty already: an administrator may remove them at any moment.
         let has_chunks = |server: ServerId| {
             let is_there = |id: &StoreId| state.store(*id).is_some_and(|store| store.server == server);
             state.chunks.sets().any(|(holders, _)| holders.stores().iter().any(is_there))
         };
-        choose(
+        choose_stores(
             state,
             request,
             &stores(true).filter(|(_, s)| has_chunks(s.server)).collect::<Vec<_>>(),
@@ -87,37 +87,39 @@ pub(crate) fn place_within(state: &Metadata, request: &PlacementRequest, room: U
         );
     }
     // The primary is the replica that is closest to the client. The sort is stable.
-    chosen.sort_by_key(|(_, s)| (s.suspected, request.near.is_empty() || s.register.rack != request.near));
+    chosen.sort_by_key(|(_, s)| {
+        (s.suspected, request.client_rack.is_empty() || s.register.rack != request.client_rack)
+    });
     chosen.into_iter().map(|(id, _)| id).collect()
 }
 
 /// Adds the best of the candidates to the stores that are chosen already.
-fn choose<'a>(
+fn choose_stores<'a>(
     state: &Metadata,
     request: &PlacementRequest,
     candidates: &[(StoreId, &'a StoreRecord)],
     chosen: &mut Vec<(StoreId, &'a StoreRecord)>,
 ) {
-    let total: u64 = candidates.iter().map(|(_, s)| s.permille()).sum();
+    let total: u64 = candidates.iter().map(|(_, s)| s.used_permille()).sum();
     let average = total / candidates.len().max(1) as u64;
-    let recent: u64 = candidates.iter().map(|(_, s)| u64::from(s.recent(state.clock_ns))).sum();
+    let recent: u64 = candidates.iter().map(|(_, s)| u64::from(s.recent_chunks(state.clock_ns))).sum();
     let recent_max =
-        (RECENT_FACTOR_MAX * recent / candidates.len().max(1) as u64).max(2 * u64::from(RECENT_ONE));
+        (RECENT_FACTOR_MAX * recent / candidates.len().max(1) as u64).max(2 * u64::from(PLACEMENT_WEIGHT));
     while chosen.len() < request.replicas {
         let servers: BTreeSet<ServerId> = chosen.iter().map(|(_, s)| s.server).collect();
         let racks: BTreeSet<&str> = chosen.iter().map(|(_, s)| s.register.rack.as_str()).collect();
         let left = || candidates.iter().filter(|(_, s)| !servers.contains(&s.server));
         let other_rack = left().any(|(_, s)| !racks.contains(s.register.rack.as_str()));
         let allowed = left().filter(|(_, s)| !other_rack || !racks.contains(s.register.rack.as_str()));
-        let score = |id: StoreId, store: &StoreRecord| Score {
+        let score = |id: StoreId, store: &StoreRecord| PlacementScore {
             suspected: store.suspected,
             widens_scatter: chosen.iter().any(|(c, _)| state.widens_scatter(*c, id)),
-            many_recent: state.rules.has(Feature::ManyRecent)
-                && u64::from(store.recent(state.clock_ns)) > recent_max,
-            above_average: store.permille() > average + AVERAGE_SLACK_PERMILLE,
-            recent: store.recent(state.clock_ns),
-            permille: store.permille(),
-            tie: mix(request.salt, id),
+            has_many_new_chunks: state.rules.has(Feature::ManyRecent)
+                && u64::from(store.recent_chunks(state.clock_ns)) > recent_max,
+            is_fuller_than_average: store.used_permille() > average + AVERAGE_SLACK_PERMILLE,
+            recent_chunks: store.recent_chunks(state.clock_ns),
+            used_permille: store.used_permille(),
+            tie_breaker: tie_breaker(request.salt, id),
         };
         match allowed.min_by_key(|(id, s)| score(*id, s)) {
             Some((id, store)) => chosen.push((*id, store)),
@@ -129,7 +131,7 @@ fn choose<'a>(
 /// The store that `Command::BeginRepair` chooses for one more replica beside `members`: preferably one with an old copy, even if it is busy;
 /// otherwise one that is not busy. It is never on the server of another replica, and if possible in a rack
 /// without any of the replicas that stay.
-pub(crate) fn place_one(
+pub(crate) fn place_replica(
     state: &Metadata,
     request: &PlacementRequest,
     members: &[StoreId],
@@ -142,7 +144,7 @@ pub(crate) fn place_one(
     let racks: BTreeSet<&str> = staying.iter().filter_map(of).map(|s| s.register.rack.as_str()).collect();
     let taken = |s: &StoreRecord| racks.contains(s.register.rack.as_str());
     let free = |id: StoreId, s: &StoreRecord| {
-        can_take(state, id, s, request, UsableSpace::Ordinary)
+        can_take_chunk(state, id, s, request, UsableSpace::Ordinary)
             && !state.stores.is_drained(id)
             && !servers.contains(&s.server)
     };
@@ -150,25 +152,25 @@ pub(crate) fn place_one(
     let other_rack = left().any(|(_, s)| !taken(s));
     let allowed = left().filter(|(_, s)| !other_rack || !taken(s));
     let allowed = allowed.filter(|(id, _)| old_copies.contains(id) || !busy.contains(id));
-    let (count, sum) = left().fold((0, 0), |(n, sum), (_, s)| (n + 1, sum + s.permille()));
+    let (count, sum) = left().fold((0, 0), |(n, sum), (_, s)| (n + 1, sum + s.used_permille()));
     let average = sum / u64::max(count, 1);
     let score = |id: StoreId, store: &StoreRecord| {
         let widens = staying.iter().any(|m| state.widens_scatter(*m, id));
-        let above = store.permille() > average + AVERAGE_SLACK_PERMILLE;
+        let above = store.used_permille() > average + AVERAGE_SLACK_PERMILLE;
         (
             store.suspected,
             !old_copies.contains(&id),
             widens,
             above,
-            store.recent(state.clock_ns),
-            store.permille(),
-            mix(request.salt, id),
+            store.recent_chunks(state.clock_ns),
+            store.used_permille(),
+            tie_breaker(request.salt, id),
         )
     };
     allowed.min_by_key(|(id, s)| score(*id, s)).map(|(id, _)| id)
 }
 
-fn can_take(
+fn can_take_chunk(
     state: &Metadata,
     id: StoreId,
     store: &StoreRecord,
@@ -183,7 +185,7 @@ fn can_take(
     store.session().is_some() && fits && state.stores.is_in_label(id, request.label)
 }
 
-pub(crate) fn mix(salt: u64, id: StoreId) -> u64 {
+pub(crate) fn tie_breaker(salt: u64, id: StoreId) -> u64 {
     let x = (salt ^ (id.0 as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x ^ (x >> 29)
 }

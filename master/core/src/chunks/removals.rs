@@ -27,11 +27,11 @@ pub struct Removals {
     by_chunk: OrdMap<(ChunkHandle, StoreId), SessionId>,
 }
 
-fn of_store(store: StoreId) -> RangeInclusive<(StoreId, ChunkHandle)> {
+fn keys_of_store(store: StoreId) -> RangeInclusive<(StoreId, ChunkHandle)> {
     (store, ChunkHandle(0))..=(store, ChunkHandle(u64::MAX))
 }
 
-pub(crate) fn of_chunk(handle: ChunkHandle) -> RangeInclusive<(ChunkHandle, StoreId)> {
+pub(crate) fn keys_of_chunk(handle: ChunkHandle) -> RangeInclusive<(ChunkHandle, StoreId)> {
     (handle, StoreId(0))..=(handle, StoreId(u32::MAX))
 }
 
@@ -42,7 +42,7 @@ fn with_strips_of<V: Clone>(
 ) -> impl Iterator<Item = (&(ChunkHandle, StoreId), &V)> {
     let has_strips = map.get_max().is_some_and(|((last, _), _)| last.is_strip());
     let copies = std::iter::once(handle).chain(handle.strips().take_while(move |_| has_strips));
-    copies.flat_map(|copy| map.range(of_chunk(copy)))
+    copies.flat_map(|copy| map.range(keys_of_chunk(copy)))
 }
 
 impl Removals {
@@ -58,7 +58,7 @@ impl Removals {
 
     /// Instructs `id` that it is no replica of `handle` from `epoch` on. The instruction stays until the
     /// store confirms it or its lease ends.
-    pub(crate) fn instruct(&mut self, stores: &Stores, id: StoreId, handle: ChunkHandle, epoch: Epoch) {
+    pub(crate) fn order_removal(&mut self, stores: &Stores, id: StoreId, handle: ChunkHandle, epoch: Epoch) {
         if stores.is_declared_lost(id) {
             return;
         }
@@ -85,7 +85,7 @@ impl Removals {
         let store = stores.get(&id).ok_or(Code::NoSuchStore)?;
         require(store.session() == Some(session), Code::NotInSession, id)?;
         for ReplicaRemoval { handle, epoch, discard } in removals {
-            if *discard && self.deletion(id, *handle).is_some_and(|since| since <= *epoch) {
+            if *discard && self.deletion_epoch(id, *handle).is_some_and(|since| since <= *epoch) {
                 self.cancel_deletion(id, *handle);
             }
             if self.tables.unconfirmed.get(&(id, *handle)).is_some_and(|(since, _)| since <= epoch) {
@@ -98,7 +98,8 @@ impl Removals {
     /// Treats all removals from a store as confirmed, because the lease under which it could serve those
     /// chunks has ended.
     pub(crate) fn confirm_all(&mut self, id: StoreId) {
-        let handles: Vec<_> = self.tables.unconfirmed.range(of_store(id)).map(|(key, _)| key.1).collect();
+        let handles: Vec<_> =
+            self.tables.unconfirmed.range(keys_of_store(id)).map(|(key, _)| key.1).collect();
         handles.into_iter().for_each(|handle| self.mark_confirmed(id, handle));
     }
 
@@ -112,7 +113,7 @@ impl Removals {
     }
 
     /// Stores that were removed from a chunk and may still serve it, and the leases under which they may.
-    pub fn removed_from(&self, handle: ChunkHandle) -> Vec<(StoreId, SessionId)> {
+    pub fn unconfirmed_stores(&self, handle: ChunkHandle) -> Vec<(StoreId, SessionId)> {
         let with_strips = !Mutant::StripsStillServe.on();
         let removed =
             with_strips_of(&self.by_chunk, handle).filter(|((copy, _), _)| with_strips || !copy.is_strip());
@@ -127,7 +128,7 @@ impl Removals {
         self.tables.deletions.remove(&(store, handle));
     }
 
-    pub(crate) fn deletion(&self, store: StoreId, handle: ChunkHandle) -> Option<Epoch> {
+    pub(crate) fn deletion_epoch(&self, store: StoreId, handle: ChunkHandle) -> Option<Epoch> {
         self.tables.deletions.get(&(store, handle)).copied()
     }
 
@@ -136,7 +137,7 @@ impl Removals {
         &self,
         stores: impl IntoIterator<Item = StoreId>,
     ) -> impl Iterator<Item = (StoreId, ChunkHandle)> {
-        stores.into_iter().flat_map(|id| self.tables.deletions.range(of_store(id)).map(|(key, _)| *key))
+        stores.into_iter().flat_map(|id| self.tables.deletions.range(keys_of_store(id)).map(|(key, _)| *key))
     }
 
     /// Drops instructions to delete copies on lost stores, since these will never confirm them. At most
@@ -148,7 +149,7 @@ impl Removals {
 
     /// Stores that may have an old copy of a chunk, but are not its replicas.
     pub fn old_copies_of(&self, handle: ChunkHandle) -> Vec<StoreId> {
-        self.tables.old_copies.range(of_chunk(handle)).map(|((_, store), ())| *store).collect()
+        self.tables.old_copies.range(keys_of_chunk(handle)).map(|((_, store), ())| *store).collect()
     }
 
     /// The old copies and old strips of a chunk, each as store and handle.
@@ -175,11 +176,12 @@ impl Metadata {
     pub fn removals_for(&self, store: StoreId, limit: usize) -> (Vec<ReplicaRemoval>, bool) {
         let RemovalTables { unconfirmed, deletions, .. } = &self.removals.tables;
         let instruction = |handle, epoch, discard| ReplicaRemoval { handle, epoch, discard };
-        let mut removals =
-            unconfirmed.range(of_store(store)).map(|(key, (epoch, _))| instruction(key.1, *epoch, false));
+        let mut removals = unconfirmed
+            .range(keys_of_store(store))
+            .map(|(key, (epoch, _))| instruction(key.1, *epoch, false));
         let mut instructions: Vec<ReplicaRemoval> = removals.by_ref().take(limit).collect();
         let all = removals.next().is_none();
-        let deletions = deletions.range(of_store(store)).take(limit - instructions.len());
+        let deletions = deletions.range(keys_of_store(store)).take(limit - instructions.len());
         instructions.extend(deletions.map(|(key, epoch)| instruction(key.1, *epoch, true)));
         (instructions, all)
     }

@@ -1,9 +1,9 @@
 //! The table of all chunks, their replica sets, and the indexes that follow from them.
 
-use super::holders::Holders;
-use super::index::{ChunkIndex, SetAndWant};
+use super::holders::ChunkStores;
+use super::index::{ChunkIndex, ReplicaSetKey};
 use super::placement::SCATTER_WIDTH;
-use crate::tree::packed::Packed;
+use crate::tree::packed::PackedMap;
 use crate::{Answer, Metadata};
 use bincode::{Decode, Encode};
 use common::wire::client_master::ReplicaCount;
@@ -21,11 +21,11 @@ pub struct Chunk {
     pub length: u64,
     pub file: FileId,
     /// The id of the chunk's list of stores (`Chunks::holders`).
-    pub set: u32,
+    pub replica_set: u32,
     /// The replica that orders the writes.
     pub primary: StoreId,
     /// The configured number of replicas. Higher values stand for an erasure code (`Chunk::code`).
-    pub want: u8,
+    pub replication: u8,
     /// Whether the length is final.
     pub sealed: bool,
 }
@@ -33,7 +33,7 @@ pub struct Chunk {
 impl Chunk {
     /// The code, if the chunk has strips instead of replicas. Then it is sealed.
     pub fn code(&self) -> Option<ErasureCode> {
-        ErasureCode::from_number(self.want)
+        ErasureCode::from_number(self.replication)
     }
 }
 
@@ -41,7 +41,7 @@ impl Chunk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Coding {
     /// The epoch with which the strips are labelled, to distinguish them from strips of another conversion.
-    pub label: Epoch,
+    pub label_epoch: Epoch,
     /// The chunk's length in bytes when it was coded.
     pub length: u32,
     /// The configured number of replicas, for a conversion back to replicas.
@@ -51,13 +51,13 @@ pub(crate) struct Coding {
 /// The chunk tables, as they are saved in a Raft snapshot.
 #[derive(Clone, Debug)]
 pub(crate) struct ChunkTables {
-    pub chunks: Packed<ChunkHandle, Chunk>,
+    pub chunks: PackedMap<ChunkHandle, Chunk>,
     /// Replica sets by number, so that a chunk refers to its replicas with 4 bytes.
     pub sets: OrdMap<u32, Vec<StoreId>>,
     /// The store lists of coded chunks. They are numbered apart from `sets`, and do not count towards the
     /// scatter width.
     pub strip_sets: OrdMap<u32, Vec<StoreId>>,
-    pub codings: Packed<ChunkHandle, Coding>,
+    pub codings: PackedMap<ChunkHandle, Coding>,
     pub next_chunk: u64,
     pub next_set: u32,
 }
@@ -66,23 +66,23 @@ impl ChunkTables {
     pub fn new() -> ChunkTables {
         let (sets, strip_sets) = Default::default();
         ChunkTables {
-            chunks: Packed::new(),
+            chunks: PackedMap::new(),
             sets,
             strip_sets,
-            codings: Packed::new(),
+            codings: PackedMap::new(),
             next_chunk: 1,
             next_set: 1,
         }
     }
 
     /// Whether the other tables have all that the chunks refer to.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_consistent(&self) -> bool {
         self.chunks.iter().all(|(handle, chunk)| match chunk.code() {
             Some(code) => {
-                self.strip_sets.get(&chunk.set).is_some_and(|stores| stores.len() == code.strips())
+                self.strip_sets.get(&chunk.replica_set).is_some_and(|stores| stores.len() == code.strips())
                     && self.codings.contains_key(&handle)
             }
-            None => self.sets.contains_key(&chunk.set),
+            None => self.sets.contains_key(&chunk.replica_set),
         }) && self
             .codings
             .iter()
@@ -91,7 +91,12 @@ impl ChunkTables {
 }
 
 /// Adds a coded chunk to the totals, or takes it away.
-fn count(totals: &mut CodedTotals, code: ErasureCode, coding: Coding, change: fn(u64, u64) -> u64) {
+fn update_coded_totals(
+    totals: &mut CodedTotals,
+    code: ErasureCode,
+    coding: Coding,
+    change: fn(u64, u64) -> u64,
+) {
     let bytes = u64::from(coding.length);
     totals.chunks = change(totals.chunks, 1);
     totals.bytes = change(totals.bytes, bytes);
@@ -105,13 +110,13 @@ pub(crate) struct Chunks {
     index: ChunkIndex,
     set_ids: OrdMap<Vec<StoreId>, u32>,
     strip_set_ids: OrdMap<Vec<StoreId>, u32>,
-    coded: CodedTotals,
+    coded_totals: CodedTotals,
     /// Pairs of stores that belong to the same replica set (`placement::SCATTER_WIDTH`).
-    partners: OrdMap<(StoreId, StoreId), ()>,
+    copyset_pairs: OrdMap<(StoreId, StoreId), ()>,
 }
 
 impl std::ops::Deref for Chunks {
-    type Target = Packed<ChunkHandle, Chunk>;
+    type Target = PackedMap<ChunkHandle, Chunk>;
 
     fn deref(&self) -> &Self::Target {
         &self.tables.chunks
@@ -124,15 +129,21 @@ impl Chunks {
         let strip_set_ids = tables.strip_sets.iter().map(|(id, stores)| (stores.clone(), *id)).collect();
         let mut coded = CodedTotals::default();
         for (handle, coding) in tables.codings.iter() {
-            count(
+            update_coded_totals(
                 &mut coded,
                 tables.chunks[&handle].code().expect("the tables are sound"),
                 *coding,
                 u64::wrapping_add,
             );
         }
-        let mut chunks =
-            Chunks { tables, index, set_ids: OrdMap::new(), strip_set_ids, coded, partners: OrdMap::new() };
+        let mut chunks = Chunks {
+            tables,
+            index,
+            set_ids: OrdMap::new(),
+            strip_set_ids,
+            coded_totals: coded,
+            copyset_pairs: OrdMap::new(),
+        };
         sets.into_iter().for_each(|(id, members)| chunks.index_set(id, members));
         chunks
     }
@@ -150,32 +161,32 @@ impl Chunks {
     }
 
     pub fn after(&self, handle: ChunkHandle) -> impl Iterator<Item = (ChunkHandle, &Chunk)> {
-        self.from(ChunkHandle(handle.0.saturating_add(1)))
+        self.iter_from(ChunkHandle(handle.0.saturating_add(1)))
     }
 
-    pub fn holders(&self, chunk: &Chunk) -> Holders<'_> {
-        self.holders_of((chunk.set, chunk.want))
+    pub fn holders(&self, chunk: &Chunk) -> ChunkStores<'_> {
+        self.holders_of((chunk.replica_set, chunk.replication))
     }
 
     /// The stores of all chunks with this index key.
-    pub fn holders_of(&self, key: SetAndWant) -> Holders<'_> {
+    pub fn holders_of(&self, key: ReplicaSetKey) -> ChunkStores<'_> {
         let (set, want) = key;
         match ErasureCode::from_number(want) {
-            Some(code) => Holders::Strips { stores: &self.tables.strip_sets[&set], code },
-            None => Holders::Replicas { stores: &self.tables.sets[&set], want: want.into() },
+            Some(code) => ChunkStores::Strips { stores: &self.tables.strip_sets[&set], code },
+            None => ChunkStores::Replicas { stores: &self.tables.sets[&set], want: want.into() },
         }
     }
 
     /// The stores of a chunk that exists, each with the handle of its replica or strip.
     pub fn copies(&self, handle: ChunkHandle) -> Vec<(StoreId, ChunkHandle)> {
         match self.holders(&self[&handle]) {
-            Holders::Replicas { stores, .. } => stores.iter().map(|store| (*store, handle)).collect(),
-            Holders::Strips { stores, .. } => stores.iter().copied().zip(handle.strips()).collect(),
+            ChunkStores::Replicas { stores, .. } => stores.iter().map(|store| (*store, handle)).collect(),
+            ChunkStores::Strips { stores, .. } => stores.iter().copied().zip(handle.strips()).collect(),
         }
     }
 
     /// The sets in use, and the number of chunks with each.
-    pub fn sets(&self) -> impl Iterator<Item = (Holders<'_>, u64)> {
+    pub fn sets(&self) -> impl Iterator<Item = (ChunkStores<'_>, u64)> {
         self.index.counts().map(|(of, chunks)| (self.holders_of(of), chunks))
     }
 
@@ -184,21 +195,25 @@ impl Chunks {
     }
 
     pub fn coded_totals(&self) -> CodedTotals {
-        self.coded
+        self.coded_totals
     }
 
     pub fn replica_counts(&self, is_live: impl Fn(StoreId) -> bool) -> Vec<ReplicaCount> {
         let mut counts: BTreeMap<(usize, usize), u64> = BTreeMap::new();
         for (holders, chunks) in self.sets() {
-            *counts.entry((holders.live(&is_live).min(holders.want()), holders.want())).or_default() +=
-                chunks;
+            *counts
+                .entry((
+                    holders.redundancy(&is_live).min(holders.full_redundancy()),
+                    holders.full_redundancy(),
+                ))
+                .or_default() += chunks;
         }
         let count = |((live, want), chunks)| ReplicaCount { want: want as u8, live: live as u8, chunks };
         counts.into_iter().map(count).collect()
     }
 
     /// A handle that no chunk has had before.
-    pub fn take_handle(&mut self) -> ChunkHandle {
+    pub fn allocate_handle(&mut self) -> ChunkHandle {
         self.tables.next_chunk += 1;
         ChunkHandle::new(0, self.tables.next_chunk - 1)
     }
@@ -211,7 +226,7 @@ impl Chunks {
     pub fn put(&mut self, handle: ChunkHandle, chunk: Chunk) {
         let before = self.tables.chunks.insert(handle, chunk.clone());
         self.index.replace(handle, before.as_ref(), Some(&chunk));
-        if let Some(before) = before.filter(|before| before.want != chunk.want) {
+        if let Some(before) = before.filter(|before| before.replication != chunk.replication) {
             self.forget_coding(handle, &before);
         }
     }
@@ -228,17 +243,17 @@ impl Chunks {
         assert_eq!(stores.len(), code.strips(), "{handle} needs a store for each strip");
         let set = *self.strip_set_ids.entry(stores.clone()).or_insert(self.tables.strip_sets.len() as u32);
         self.tables.strip_sets.insert(set, stores);
-        self.put(handle, Chunk { set, want: code.number(), ..chunk });
+        self.put(handle, Chunk { replica_set: set, replication: code.number(), ..chunk });
         if let Some(before) = self.tables.codings.insert(handle, coding) {
-            count(&mut self.coded, code, before, u64::wrapping_sub);
+            update_coded_totals(&mut self.coded_totals, code, before, u64::wrapping_sub);
         }
-        count(&mut self.coded, code, coding, u64::wrapping_add);
+        update_coded_totals(&mut self.coded_totals, code, coding, u64::wrapping_add);
     }
 
     fn forget_coding(&mut self, handle: ChunkHandle, chunk: &Chunk) {
         if let Some(code) = chunk.code() {
             let coding = self.tables.codings.remove(&handle).expect("each coded chunk has one");
-            count(&mut self.coded, code, coding, u64::wrapping_sub);
+            update_coded_totals(&mut self.coded_totals, code, coding, u64::wrapping_sub);
         }
     }
 
@@ -256,7 +271,7 @@ impl Chunks {
     }
 
     /// The number of a replica set, which may be new.
-    pub fn intern(&mut self, members: Vec<StoreId>) -> u32 {
+    pub fn intern_set(&mut self, members: Vec<StoreId>) -> u32 {
         if let Some(id) = self.set_ids.get(&members) {
             return *id;
         }
@@ -269,7 +284,7 @@ impl Chunks {
 
     fn index_set(&mut self, id: u32, members: Vec<StoreId>) {
         for a in &members {
-            self.partners.extend(members.iter().filter(|b| *b != a).map(|b| ((*a, *b), ())));
+            self.copyset_pairs.extend(members.iter().filter(|b| *b != a).map(|b| ((*a, *b), ())));
         }
         self.set_ids.insert(members, id);
     }
@@ -277,12 +292,12 @@ impl Chunks {
 
 impl Metadata {
     pub(crate) fn widens_scatter(&self, a: StoreId, b: StoreId) -> bool {
-        !self.chunks.partners.contains_key(&(a, b))
-            && (self.scatter(a) >= SCATTER_WIDTH || self.scatter(b) >= SCATTER_WIDTH)
+        !self.chunks.copyset_pairs.contains_key(&(a, b))
+            && (self.scatter_width(a) >= SCATTER_WIDTH || self.scatter_width(b) >= SCATTER_WIDTH)
     }
 
     /// The number of other stores with which `store` shares chunks.
-    pub fn scatter(&self, store: StoreId) -> usize {
-        self.chunks.partners.range((store, StoreId(0))..=(store, StoreId(u32::MAX))).count()
+    pub fn scatter_width(&self, store: StoreId) -> usize {
+        self.chunks.copyset_pairs.range((store, StoreId(0))..=(store, StoreId(u32::MAX))).count()
     }
 }

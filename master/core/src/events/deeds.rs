@@ -5,7 +5,7 @@ use common::units::{format_age, format_bytes, printable};
 use common::wire::access::{AccessRequest, Applicant, Role};
 use common::wire::client_master::{MasterChange, MasterRequest, Mutation, Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
-use common::wire::health::events::{EventKind, Note};
+use common::wire::health::events::{EventKind, EventNote};
 use common::{FileId, Principal, Refusal};
 use std::fmt::Display;
 
@@ -29,13 +29,13 @@ pub struct AuditedAction {
     object: String,
     /// `verb` and `rest` form the event's sentence, without its subject.
     verb: Verb,
-    rest: String,
+    complement: String,
     path: Option<Vec<u8>>,
 }
 
 fn action(code: &'static str, object: impl Display, verb: Verb, rest: impl Display) -> AuditedAction {
     let (object, rest) = (object.to_string(), rest.to_string());
-    AuditedAction { kind: EventKind::Change, code, object, verb, rest, path: None }
+    AuditedAction { kind: EventKind::Change, code, object, verb, complement: rest, path: None }
 }
 
 /// Formats a path with a leading `/` or `@`, so that `cairn admin diag` recognizes it in a log.
@@ -45,7 +45,7 @@ fn path_text(path: &[u8]) -> String {
 }
 
 /// Describes a change to a directory's setting. A `value` of `None` removes the setting.
-fn setting(code: &'static str, name: &str, path: &[u8], value: Option<String>) -> AuditedAction {
+fn setting_action(code: &'static str, name: &str, path: &[u8], value: Option<String>) -> AuditedAction {
     let directory = path_text(path);
     let action = match value {
         Some(value) => action(code, &directory, SET, format!("the {name} of {directory} to {value}")),
@@ -55,7 +55,7 @@ fn setting(code: &'static str, name: &str, path: &[u8], value: Option<String>) -
 }
 
 /// Describes the start of a server's maintenance, or its end if `ms` is 0.
-fn maintenance(who: Principal, ms: u64) -> AuditedAction {
+fn maintenance_action(who: Principal, ms: u64) -> AuditedAction {
     match ms {
         0 => action("MAINTENANCE", who, END, format!("the maintenance of {who}")),
         ms => action("MAINTENANCE", who, BEGIN, format!("a maintenance of {who} for {}", format_age(ms))),
@@ -71,19 +71,19 @@ impl AuditedAction {
     pub fn of(state: &Metadata, request: &MasterRequest) -> Option<AuditedAction> {
         let described = describe(request);
         let is_member = matches!(request, MasterRequest::Access(AccessRequest::Join { applicant, .. })
-            if state.access.member_with(&applicant.key).is_some());
+            if state.access.member_with_key(&applicant.key).is_some());
         if !described.is_event || is_member {
             return None;
         }
         let action = match request {
-            MasterRequest::Mutate { mutation, .. } => of_mutation(mutation.unconditional()),
-            MasterRequest::Access(request) => of_access(state, request),
+            MasterRequest::Mutate { mutation, .. } => mutation_action(mutation.unconditional()),
+            MasterRequest::Access(request) => access_action(state, request),
             MasterRequest::AddMaster { id, addr } => {
-                Some(of_masters(&MasterChange::Add { id: *id, addr: addr.clone() }))
+                Some(masters_action(&MasterChange::Add { id: *id, addr: addr.clone() }))
             }
-            MasterRequest::RemoveMaster { id } => Some(of_masters(&MasterChange::Remove { id: *id })),
-            MasterRequest::TransferLeader { id } => Some(of_masters(&MasterChange::Lead { id: *id })),
-            MasterRequest::ChangeMasters { change, .. } => Some(of_masters(change)),
+            MasterRequest::RemoveMaster { id } => Some(masters_action(&MasterChange::Remove { id: *id })),
+            MasterRequest::TransferLeader { id } => Some(masters_action(&MasterChange::Lead { id: *id })),
+            MasterRequest::ChangeMasters { change, .. } => Some(masters_action(change)),
             MasterRequest::Backup { .. } => Some(action("BACKUP", "", BEGIN, "a backup of the metadata")),
             MasterRequest::Condemn { handle, store, .. } => {
                 Some(action("COPY_REPLACED", handle, REPLACE, format!("the copy of {handle} on {store}")))
@@ -91,7 +91,8 @@ impl AuditedAction {
             _ => None,
         };
         let action = action.unwrap_or_else(|| self::action("OTHER", "", MAKE, "a change for administrators"));
-        let is_about_access = matches!(described.need, Need::Control | Need::Join | Need::Server);
+        let is_about_access =
+            matches!(described.needed_right, Need::ChangeMembers | Need::Join | Need::Server);
         Some(if is_about_access { AuditedAction { kind: EventKind::Access, ..action } } else { action })
     }
 
@@ -100,28 +101,35 @@ impl AuditedAction {
     }
 
     /// The event for the completed action. The caller fills in the actor.
-    pub fn done(&self) -> Note {
-        Note::new(self.kind, self.code, &self.object, &format!("{} {}", self.verb[0], self.rest))
+    pub fn done_note(&self) -> EventNote {
+        EventNote::new(self.kind, self.code, &self.object, &format!("{} {}", self.verb[0], self.complement))
     }
 
     /// The event for an action that is requested, but not done yet. The caller fills in the actor.
-    pub fn asked(&self) -> Note {
-        Note::new(self.kind, self.code, &self.object, &format!("asked to {} {}", self.verb[1], self.rest))
+    pub fn requested_note(&self) -> EventNote {
+        EventNote::new(
+            self.kind,
+            self.code,
+            &self.object,
+            &format!("asked to {} {}", self.verb[1], self.complement),
+        )
     }
 
     /// The event for a request that was refused for lack of rights. Without an action, the text gives only
     /// the reason.
-    pub fn refused(action: Option<&AuditedAction>, why: &Refusal) -> Note {
+    pub fn refusal_note(action: Option<&AuditedAction>, why: &Refusal) -> EventNote {
         let text = match action {
-            Some(AuditedAction { verb, rest, .. }) => format!("was not allowed to {} {rest}", verb[1]),
+            Some(AuditedAction { verb, complement: rest, .. }) => {
+                format!("was not allowed to {} {rest}", verb[1])
+            }
             None if why.about.is_empty() => format!("was refused: {}", why.code.text()),
             None => format!("was refused: {why}"),
         };
-        Note::new(EventKind::Refusal, "REFUSED", action.map_or("", |action| &action.object), &text)
+        EventNote::new(EventKind::Refusal, "REFUSED", action.map_or("", |action| &action.object), &text)
     }
 }
 
-fn of_mutation(mutation: &Mutation) -> Option<AuditedAction> {
+fn mutation_action(mutation: &Mutation) -> Option<AuditedAction> {
     let switch = |is_on: bool| if is_on { BEGIN } else { END };
     Some(match mutation {
         Mutation::DeleteSnapshot { path, name } => {
@@ -140,7 +148,7 @@ fn of_mutation(mutation: &Mutation) -> Option<AuditedAction> {
                 bytes.map(format_bytes),
                 entries.map(|entries| format!("{entries} entries")),
             ]);
-            setting("QUOTA_SET", "quota", path, limits)
+            setting_action("QUOTA_SET", "quota", path, limits)
         }
         Mutation::SetPolicy {
             path,
@@ -152,21 +160,21 @@ fn of_mutation(mutation: &Mutation) -> Option<AuditedAction> {
                 label.as_ref().map(|label| format!("label {label:?}")),
                 trash.map(|is_on| format!("trash {}", if is_on { "on" } else { "off" })),
             ]);
-            setting("POLICY_SET", "policy", path, fields)
+            setting_action("POLICY_SET", "policy", path, fields)
         }
         Mutation::SetErasure { path, policy } => {
             let value = policy.map(|policy| match policy {
                 ErasurePolicy::Off => "off".into(),
                 ErasurePolicy::On { code, after_ms } => format!("{code} after {}", format_age(after_ms)),
             });
-            setting("POLICY_SET", "erasure code", path, value)
+            setting_action("POLICY_SET", "erasure code", path, value)
         }
         Mutation::SetColdPolicy { path, policy } => {
             let value = policy.as_ref().map(|cold| match cold.label.as_str() {
                 "" => "off".into(),
-                label => format!("{label:?} after {}", format_age(cold.after_ms)),
+                label => format!("{label:?} after {}", format_age(cold.unchanged_ms)),
             });
-            setting("POLICY_SET", "cold label", path, value)
+            setting_action("POLICY_SET", "cold label", path, value)
         }
         Mutation::AdoptPolicy { files, .. } => action(
             "POLICY_APPLIED",
@@ -177,8 +185,8 @@ fn of_mutation(mutation: &Mutation) -> Option<AuditedAction> {
         Mutation::Drain { server, on } => {
             action("DRAIN", server, switch(*on), format!("the drain of {server}"))
         }
-        Mutation::Maintain { server, ms } => maintenance(Principal::Server(*server), *ms),
-        Mutation::MaintainMaster { id, ms } => maintenance(Principal::Master(*id), *ms),
+        Mutation::Maintain { server, ms } => maintenance_action(Principal::Server(*server), *ms),
+        Mutation::MaintainMaster { id, ms } => maintenance_action(Principal::Master(*id), *ms),
         Mutation::AcceptSize { voters: Some(_) } => {
             action("SIZE", "", ["accepted", "accept"], "the size of the cluster")
         }
@@ -196,7 +204,7 @@ fn of_mutation(mutation: &Mutation) -> Option<AuditedAction> {
     })
 }
 
-fn of_masters(change: &MasterChange) -> AuditedAction {
+fn masters_action(change: &MasterChange) -> AuditedAction {
     let (id, verb, rest) = match change {
         MasterChange::Add { id, addr } => (id, ADD, format!("m{id} at {addr} to the masters")),
         MasterChange::Remove { id } => (id, REMOVE, format!("m{id} from the masters")),
@@ -206,19 +214,20 @@ fn of_masters(change: &MasterChange) -> AuditedAction {
     action("MASTERS_CHANGED", Principal::Master(*id), verb, rest)
 }
 
-fn of_access(state: &Metadata, request: &AccessRequest) -> Option<AuditedAction> {
+fn access_action(state: &Metadata, request: &AccessRequest) -> Option<AuditedAction> {
     const JOIN: Verb = ["joined", "join"];
     let rotation = |verb, rest| action("ROTATION", "", verb, rest);
     Some(match request {
         AccessRequest::Join { applicant, .. } => {
-            action("JOINED", &applicant.name, JOIN, format!("as {}", role(applicant, "")))
+            action("JOINED", &applicant.name, JOIN, format!("as {}", role_phrase(applicant, "")))
         }
         AccessRequest::Enroll { name, .. } => {
             action("JOINED", name, JOIN, format!("as a chunkserver on {name}, without a token"))
         }
         AccessRequest::Admit { applicant } => {
-            let within = applicant.role.rights().map_or(String::new(), |rights| within(state, rights.root));
-            action("MEMBER_ADDED", &applicant.name, ADD, role(applicant, &within))
+            let within =
+                applicant.role.rights().map_or(String::new(), |rights| root_phrase(state, rights.root));
+            action("MEMBER_ADDED", &applicant.name, ADD, role_phrase(applicant, &within))
         }
         AccessRequest::AddS3Key(key) => {
             let can = if key.write { "writes" } else { "reads" };
@@ -226,7 +235,7 @@ fn of_access(state: &Metadata, request: &AccessRequest) -> Option<AuditedAction>
                 "MEMBER_ADDED",
                 &key.name,
                 ADD,
-                format!("the S3 key {}, which {can}{}", key.name, within(state, key.root)),
+                format!("the S3 key {}, which {can}{}", key.name, root_phrase(state, key.root)),
             )
         }
         AccessRequest::Remove { who } => {
@@ -252,7 +261,7 @@ fn of_access(state: &Metadata, request: &AccessRequest) -> Option<AuditedAction>
 }
 
 /// The phrase " in PATH" for a member that is limited to a directory, or an empty string.
-fn within(state: &Metadata, root: FileId) -> String {
+fn root_phrase(state: &Metadata, root: FileId) -> String {
     if root == ROOT {
         return String::new();
     }
@@ -260,7 +269,7 @@ fn within(state: &Metadata, root: FileId) -> String {
     format!(" in {}", path.map_or_else(|| format!("@{root}"), |(_, path)| path_text(&path)))
 }
 
-fn role(Applicant { role, name, .. }: &Applicant, within: &str) -> String {
+fn role_phrase(Applicant { role, name, .. }: &Applicant, within: &str) -> String {
     let host = if name.is_empty() { String::new() } else { format!(" on {name}") };
     match role {
         Role::Master { .. } => format!("a master{host}"),

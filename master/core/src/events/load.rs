@@ -1,6 +1,6 @@
 //! The load of the cluster in each minute of the last day.
 
-use common::wire::figures::{DAY_MINUTES, Minute};
+use common::wire::figures::{MINUTES_PER_DAY, MinuteLoad};
 use imbl::OrdMap;
 
 /// The number of a minute since 1970.
@@ -10,40 +10,40 @@ fn minute_of(wall_ns: i64) -> i64 {
 
 /// The load by the number of the minute in which it was recorded.
 #[derive(Clone, Debug, Default)]
-pub struct LoadHistory(OrdMap<i64, Minute>);
+pub struct LoadHistory(OrdMap<i64, MinuteLoad>);
 
 impl LoadHistory {
     /// Whether the minute that contains `wall_ns` has a record.
-    pub fn has(&self, wall_ns: i64) -> bool {
+    pub fn has_minute(&self, wall_ns: i64) -> bool {
         self.0.contains_key(&minute_of(wall_ns))
     }
 
     /// The records of the day before this time, each with its age in minutes.
-    pub fn before(&self, wall_ns: i64) -> Vec<(u32, Minute)> {
+    pub fn day_before(&self, wall_ns: i64) -> Vec<(u32, MinuteLoad)> {
         let now = minute_of(wall_ns);
-        let day = self.0.range(now - i64::from(DAY_MINUTES) + 1..=now);
+        let day = self.0.range(now - i64::from(MINUTES_PER_DAY) + 1..=now);
         day.map(|(minute, load)| ((now - minute) as u32, *load)).collect()
     }
 
     /// Adds a record, and drops those that are a day or more away: also future ones, since the clock may have
     /// been set back.
-    pub(crate) fn add(&mut self, wall_ns: i64, load: Minute) {
+    pub(crate) fn add(&mut self, wall_ns: i64, load: MinuteLoad) {
         let now = minute_of(wall_ns);
         self.0.insert(now, load);
         let ends =
-            |all: &OrdMap<i64, Minute>| [all.get_min(), all.get_max()].map(|end| end.map(|(at, _)| *at));
+            |all: &OrdMap<i64, MinuteLoad>| [all.get_min(), all.get_max()].map(|end| end.map(|(at, _)| *at));
         while let Some(other) =
-            ends(&self.0).into_iter().flatten().find(|at| at.abs_diff(now) >= DAY_MINUTES.into())
+            ends(&self.0).into_iter().flatten().find(|at| at.abs_diff(now) >= MINUTES_PER_DAY.into())
         {
             self.0.remove(&other);
         }
     }
 
-    pub(crate) fn all(&self) -> &OrdMap<i64, Minute> {
+    pub(crate) fn all(&self) -> &OrdMap<i64, MinuteLoad> {
         &self.0
     }
 
-    pub(crate) fn restore(&mut self, list: Vec<(i64, Minute)>) {
+    pub(crate) fn restore(&mut self, list: Vec<(i64, MinuteLoad)>) {
         self.0.extend(list);
     }
 }

@@ -8,19 +8,19 @@ use common::wire::{encoded_len, from_slice, to_vec};
 
 /// Maximum size of an encoded part. The rest of a Raft message is reserved for the part's length.
 pub const PART_BYTES_MAX: usize = Kind::Raft.payload_bytes_max() - 64;
-const PART_ROWS: usize = 64;
+const PART_ROWS_MAX: usize = 64;
 /// Maximum size of a fragment, and of the rows of a part with more than one row.
-const PART_BYTES: usize = 1024 * 1024;
+const PART_BYTES_TARGET: usize = 1024 * 1024;
 
 pub(super) fn parts<'a, K: Encode, V: Encode + Clone + 'a, E>(
     rows: impl Iterator<Item = (K, &'a V)>,
     part: fn(Vec<(K, V)>) -> Part,
     out: &mut impl FnMut(Part) -> Result<(), E>,
 ) -> Result<(), E> {
-    owned_parts(rows.map(|(key, value)| (key, value.clone())), part, out)
+    emit_rows(rows.map(|(key, value)| (key, value.clone())), part, out)
 }
 
-pub(super) fn owned_parts<R: Encode, E>(
+pub(super) fn emit_rows<R: Encode, E>(
     rows: impl Iterator<Item = R>,
     part: fn(Vec<R>) -> Part,
     out: &mut impl FnMut(Part) -> Result<(), E>,
@@ -28,7 +28,7 @@ pub(super) fn owned_parts<R: Encode, E>(
     let (mut list, mut bytes) = (vec![], 0);
     for row in rows {
         let len = encoded_len(&row);
-        if list.len() == PART_ROWS || !list.is_empty() && bytes + len > PART_BYTES {
+        if list.len() == PART_ROWS_MAX || !list.is_empty() && bytes + len > PART_BYTES_TARGET {
             out(part(std::mem::take(&mut list)))?;
             bytes = 0;
         }
@@ -42,8 +42,8 @@ pub(super) fn owned_parts<R: Encode, E>(
 /// parts of any length.
 pub fn bounded_parts(part: Vec<u8>) -> impl Iterator<Item = Vec<u8>> {
     let (whole, long) = if part.len() <= PART_BYTES_MAX { (Some(part), vec![]) } else { (None, part) };
-    let fragments = (0..long.len()).step_by(PART_BYTES).map(move |from| {
-        let to = long.len().min(from + PART_BYTES);
+    let fragments = (0..long.len()).step_by(PART_BYTES_TARGET).map(move |from| {
+        let to = long.len().min(from + PART_BYTES_TARGET);
         to_vec(&Part::Fragment { bytes: long[from..to].to_vec(), is_last: to == long.len() })
     });
     whole.into_iter().chain(fragments)

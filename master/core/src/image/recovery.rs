@@ -4,11 +4,11 @@
 //! before its replicas have recorded it.
 //!
 //! Files that were restored from the trash since are in it again. If a chunk of a snapshot was written to since, the
-//! snapshot shows the new data, and the old data is in `FOUND`.
+//! snapshot shows the new data, and the old data is in `LOST_FOUND`.
 
 use super::surveyed_strips::{ReadableStrips, SurveyedStrips};
 use crate::access::MemberRecord;
-use crate::{Answer, Chunk, Command, Job, LogCommand, Metadata};
+use crate::{Answer, Chunk, CodingJob, Command, LogCommand, Metadata};
 use common::limits::MIN_REPLICAS;
 use common::wire::ChunkConfig;
 use common::wire::access::AccessList;
@@ -22,7 +22,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The directory for chunks that no file refers to, because their files are newer than the recovered state.
-pub const FOUND: &str = "/lost+found";
+pub const LOST_FOUND: &str = "/lost+found";
 /// Upper bounds on how many ids the lost masters assigned after the recovered state. New ids skip that many.
 /// Ids of files and snapshots have fewer bits to spare.
 const IDS_SKIPPED: u64 = 1 << 32;
@@ -39,26 +39,26 @@ struct ReportedCopies {
     config: Option<ChunkConfig>,
     length: u64,
     /// The stores with a copy, and whether each still considers itself a replica.
-    at: BTreeMap<StoreId, bool>,
+    is_replica_by_store: BTreeMap<StoreId, bool>,
     strips: SurveyedStrips,
 }
 
 impl ReportedCopies {
     /// The stores whose copies contain all writes acknowledged up to the latest reported configuration.
-    fn members(&self) -> Vec<StoreId> {
+    fn replicas(&self) -> Vec<StoreId> {
         let members = self.config.iter().flat_map(|config| &config.members);
-        members.filter(|member| self.at.get(member) == Some(&true)).copied().collect()
+        members.filter(|member| self.is_replica_by_store.get(member) == Some(&true)).copied().collect()
     }
 
     /// Like `members`, given that the masters know the replicas `known` in `epoch`. If that epoch is later
     /// than any reported one, other stores are left out: they may lack writes acknowledged in it.
-    fn current_members(&self, epoch: Epoch, known: &[StoreId]) -> Vec<StoreId> {
-        let mut members = self.members();
+    fn current_replicas(&self, epoch: Epoch, known: &[StoreId]) -> Vec<StoreId> {
+        let mut members = self.replicas();
         let is_older = self.config.as_ref().is_some_and(|config| config.epoch < epoch);
         if is_older && !Mutant::OutdatedRecovered.on() {
             members.retain(|member| known.contains(member));
         }
-        if self.epoch() < self.strips.latest() && !Mutant::OldReplicaRecovered.on() {
+        if self.epoch() < self.strips.latest_label() && !Mutant::OldReplicaRecovered.on() {
             members.clear();
         }
         members
@@ -66,7 +66,9 @@ impl ReportedCopies {
 
     /// Enough strips to read the chunk, unless its replicas are newer than the strips.
     fn latest_strips(&self) -> Option<ReadableStrips> {
-        self.strips.readable().filter(|strips| self.members().is_empty() || self.epoch() < Some(strips.label))
+        self.strips
+            .readable()
+            .filter(|strips| self.replicas().is_empty() || self.epoch() < Some(strips.label))
     }
 
     /// The latest epoch that a replica has recorded.
@@ -76,22 +78,22 @@ impl ReportedCopies {
 
     /// All stores, each with the handle of its copy or strip.
     fn all(&self, handle: ChunkHandle) -> impl Iterator<Item = (StoreId, ChunkHandle)> {
-        self.at.keys().map(move |store| (*store, handle)).chain(self.strips.all())
+        self.is_replica_by_store.keys().map(move |store| (*store, handle)).chain(self.strips.all())
     }
 }
 
 /// The inputs for deciding whether surviving data may be outdated, and whether to use it anyway.
 #[derive(Clone, Copy, Debug)]
-struct Losses {
+struct StoreLosses {
     /// The number of lost stores, also those that are newer than the recovered state.
-    stores: usize,
+    lost_stores: usize,
     accepts_outdated: bool,
 }
 
-impl Losses {
+impl StoreLosses {
     /// Whether the lost stores alone could have acknowledged a write to a chunk that wants this many replicas.
     fn may_hide_writes(self, want: u8) -> bool {
-        self.stores >= MIN_REPLICAS.min(want.into())
+        self.lost_stores >= MIN_REPLICAS.min(want.into())
     }
 }
 
@@ -102,9 +104,9 @@ fn choose_primary(members: &[StoreId], preferred: StoreId) -> StoreId {
 
 /// The chunks, strips and access lists that the stores report for a recovery.
 #[derive(Clone, Debug, Default)]
-pub struct Survey {
+pub struct StoreSurvey {
     /// The latest access list that each chunkserver has received.
-    access: BTreeMap<Option<ServerId>, AccessList>,
+    access_lists: BTreeMap<Option<ServerId>, AccessList>,
     stores: BTreeMap<StoreId, (Register, Option<CertifiedServer>)>,
     chunks: BTreeMap<ChunkHandle, ReportedCopies>,
     accepts_outdated: bool,
@@ -114,20 +116,20 @@ pub struct Survey {
     newer_stores: BTreeSet<StoreId>,
 }
 
-impl Survey {
+impl StoreSurvey {
     /// Allows an outdated copy to replace a chunk whose current copies are all lost.
     pub fn accept_outdated(&mut self) {
         self.accepts_outdated = true;
     }
 
     /// Adds a store, whose copies follow. `by` is its chunkserver, if that has a certificate.
-    pub fn store(&mut self, id: StoreId, register: Register, by: Option<CertifiedServer>) {
+    pub fn add_store(&mut self, id: StoreId, register: Register, by: Option<CertifiedServer>) {
         self.stores.insert(id, (register, by));
     }
 
     /// Adds the access list that the chunkserver `by` last received from the masters.
     pub fn add_access(&mut self, by: Option<ServerId>, list: AccessList) {
-        let known = self.access.entry(by).or_default();
+        let known = self.access_lists.entry(by).or_default();
         if list.version > known.version {
             *known = list;
         }
@@ -138,19 +140,19 @@ impl Survey {
     fn latest_access(&self) -> AccessList {
         let is_removed = |by: &Option<ServerId>| {
             let Some(server) = by else { return false };
-            let others = self.access.iter().filter(|(other, _)| *other != by);
+            let others = self.access_lists.iter().filter(|(other, _)| *other != by);
             let (all, against) = others.fold((0, 0), |(all, against), (_, list)| {
                 (all + 1, against + usize::from(list.removed.contains(server)))
             });
             against > all / 2
         };
-        let counted = self.access.iter().filter(|(by, _)| !is_removed(by)).map(|(_, list)| list);
+        let counted = self.access_lists.iter().filter(|(by, _)| !is_removed(by)).map(|(_, list)| list);
         counted.max_by_key(|list| list.version).cloned().unwrap_or_default()
     }
 
     pub fn add_copy(&mut self, by: StoreId, copy: ReportedChunk) {
         let copies = self.chunks.entry(copy.config.handle).or_default();
-        copies.at.insert(by, !copy.removed);
+        copies.is_replica_by_store.insert(by, !copy.removed);
         if copy.removed {
             return;
         }
@@ -164,7 +166,7 @@ impl Survey {
     }
 
     /// Adds what a store with strips remembers of the cluster. `state` is the one that is being recovered.
-    pub fn add_remembered(&mut self, cluster: RememberedCluster, state: &Metadata) {
+    pub fn add_remembered_cluster(&mut self, cluster: RememberedCluster, state: &Metadata) {
         self.generation = self.generation.max(cluster.generation);
         self.add_newer_stores(cluster.stores, state);
     }
@@ -184,7 +186,7 @@ impl Survey {
     }
 
     /// All stores that have a replica of a chunk, as far as is known, and the new ones that may have strips.
-    pub fn members(&self) -> BTreeSet<StoreId> {
+    pub fn referenced_stores(&self) -> BTreeSet<StoreId> {
         let configs = self.chunks.values().filter_map(|copies| copies.config.as_ref());
         configs
             .flat_map(|config| config.members.iter().copied())
@@ -195,42 +197,42 @@ impl Survey {
 
 /// A multipart upload that a recovery has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FoundUpload {
+pub struct RescuedUpload {
     /// The path of the object, had the upload been completed.
-    pub object: Vec<u8>,
-    /// The directory with the upload's parts. It is in `FOUND`, unless the move failed.
-    pub parts: Vec<u8>,
+    pub object_path: Vec<u8>,
+    /// The directory with the upload's parts. It is in `LOST_FOUND`, unless the move failed.
+    pub parts_dir: Vec<u8>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveryReport {
     /// Chunks whose replicas differ from those in the recovered state.
-    pub moved: u64,
-    /// Chunks that no file referred to. Each is a file in `FOUND` now.
-    pub found: u64,
+    pub moved_chunks: u64,
+    /// Chunks that no file referred to. Each is a file in `LOST_FOUND` now.
+    pub adopted_chunks: u64,
     /// Unreferenced chunks for which no file could be created. They stay on their stores.
-    pub left: u64,
-    /// Files that had no name yet, and have data. They are in `FOUND` now.
-    pub unnamed: u64,
+    pub unadopted_chunks: u64,
+    /// Files that had no name yet, and have data. They are in `LOST_FOUND` now.
+    pub unnamed_files: u64,
     /// The paths of the trash entries from which the recovery has removed files, since their data was freed.
-    pub purged: Vec<Vec<u8>>,
-    /// Lost chunks that belong only to snapshots or deleted files, so that `missing` cannot name them.
+    pub purged_files: Vec<Vec<u8>>,
+    /// Lost chunks that belong only to snapshots or deleted files, so that `unreadable_files` cannot name them.
     pub lost_in_history: u64,
     /// Multipart uploads that had parts. They may have been completed since.
-    pub uploads: Vec<FoundUpload>,
+    pub uploads: Vec<RescuedUpload>,
     /// Files with a chunk that cannot be read: deleted since, or lost with their stores.
-    pub missing: Vec<Vec<u8>>,
+    pub unreadable_files: Vec<Vec<u8>>,
     /// Files with a chunk of which only outdated copies are left. They are used if the survey accepts them.
-    /// Otherwise the files are in `missing`, too.
-    pub outdated: Vec<Vec<u8>>,
+    /// Otherwise the files are in `unreadable_files`, too.
+    pub outdated_files: Vec<Vec<u8>>,
     /// Chunks that may have had later writes on lost stores: those with a single copy, which the recovered
     /// state considers current, or with strips that may have been replaced.
-    pub uncertain: u64,
-    /// Files whose last chunk was sealed after the recovered state. They may have had more chunks, which are in `FOUND` then.
-    pub maybe_longer: Vec<Vec<u8>>,
+    pub uncertain_chunks: u64,
+    /// Files whose last chunk was sealed after the recovered state. They may have had more chunks, which are in `LOST_FOUND` then.
+    pub maybe_longer_files: Vec<Vec<u8>>,
     /// Files with a chunk that was truncated after the recovered state. Its stores may have discarded the
     /// truncated data.
-    pub truncated: Vec<Vec<u8>>,
+    pub truncated_files: Vec<Vec<u8>>,
 }
 
 impl Metadata {
@@ -238,9 +240,10 @@ impl Metadata {
     ///
     /// # Errors
     /// A lost store is unknown.
-    pub fn recover(&mut self, survey: Survey, lost: &[StoreId], wall_ns: i64) -> Answer<Recovered> {
+    pub fn recover(&mut self, survey: StoreSurvey, lost: &[StoreId], wall_ns: i64) -> Answer<RecoveryReport> {
         let access = survey.latest_access();
-        let Survey { access: _, stores, mut chunks, accepts_outdated, generation, newer_stores } = survey;
+        let StoreSurvey { access_lists: _, stores, mut chunks, accepts_outdated, generation, newer_stores } =
+            survey;
         let unknown = newer_stores.iter().filter(|id| !stores.contains_key(id)).count();
         // Add the chunkservers that were admitted after the recovered state.
         let by = stores.values().filter_map(|(_, by)| *by);
@@ -248,13 +251,13 @@ impl Metadata {
         for (server, key) in by.filter(|(server, _)| *server >= next).collect::<BTreeSet<_>>() {
             self.put_server(server, MemberRecord { key, name: String::new() });
         }
-        self.recover_removals(&access);
+        self.repeat_member_removals(&access);
         self.access.version = self.access.version.max(access.version);
         // The state may predate an earlier recovery, whose generation the stores have recorded.
         let configs = chunks.values().filter_map(|copies| copies.config.as_ref());
         let last =
             configs.map(|config| config.epoch.generation()).fold(generation.max(self.generation), u16::max);
-        if chunks.values().any(|copies| copies.strips.latest().is_some()) {
+        if chunks.values().any(|copies| copies.strips.latest_label().is_some()) {
             // Earlier builds could not read the next Raft snapshot, so they must not become masters.
             self.rules = Rules(self.rules.0.max(Feature::Erasure.version()));
         }
@@ -265,8 +268,9 @@ impl Metadata {
         for store in lost {
             self.stores.declare_lost(*store)?;
         }
-        let losses = Losses { stores: self.stores.declared_lost().count() + unknown, accepts_outdated };
-        let mut done = Recovered { uploads: self.rescue_uploads(wall_ns), ..Recovered::default() };
+        let losses =
+            StoreLosses { lost_stores: self.stores.declared_lost().count() + unknown, accepts_outdated };
+        let mut done = RecoveryReport { uploads: self.rescue_uploads(wall_ns), ..RecoveryReport::default() };
         let mut unnamed = BTreeSet::new();
         let mut freed = BTreeSet::new();
         // A chunk that no store reports was freed, unless it may have been on a lost store.
@@ -278,19 +282,20 @@ impl Metadata {
             }
             self.recover_chunk(handle, &copies, losses, &mut done);
             let file = self.chunks[&handle].file;
-            if (copies.length > 0 || copies.strips.latest().is_some()) && self.unnamed.is_upload(file) {
+            if (copies.length > 0 || copies.strips.latest_label().is_some()) && self.unnamed.is_upload(file) {
                 unnamed.insert(file);
             }
         }
         // Unfinished puts may have been published after the recovered state. Without a name, they would be
         // deleted within an hour.
-        done.unnamed =
+        done.unnamed_files =
             unnamed.into_iter().filter(|file| self.link_into_lost_found(*file, wall_ns).is_ok()).count()
                 as u64;
-        done.purged = self.purge_freed_files(&freed, wall_ns);
+        done.purged_files = self.purge_freed_files(&freed, wall_ns);
         done.lost_in_history = self.lost_chunks_outside_live_files();
         for (handle, copies) in chunks {
-            let is_deleted = |(store, copy)| self.removals.deletion(store, copy) == Some(Epoch::DELETED);
+            let is_deleted =
+                |(store, copy)| self.removals.deletion_epoch(store, copy) == Some(Epoch::DELETED);
             let strips = copies.latest_strips();
             // The number of replicas that the chunk wanted is not known.
             let is_outdated = losses.may_hide_writes(1)
@@ -298,19 +303,25 @@ impl Metadata {
                     .as_ref()
                     .is_some_and(|strips| copies.strips.were_replaced(strips.label, self, handle));
             let is_readable =
-                (!copies.members().is_empty() || strips.is_some()) && (!is_outdated || accepts_outdated);
+                (!copies.replicas().is_empty() || strips.is_some()) && (!is_outdated || accepts_outdated);
             if copies.all(handle).any(is_deleted) {
                 for (store, copy) in copies.all(handle) {
                     self.removals.order_deletion(store, copy, Epoch::DELETED);
                 }
             } else if is_readable && self.adopt_unreferenced_chunk(handle, &copies, wall_ns).is_ok() {
-                done.found += 1;
-                done.outdated.extend(self.tree.path_of(self.chunks[&handle].file).filter(|_| is_outdated));
+                done.adopted_chunks += 1;
+                done.outdated_files
+                    .extend(self.tree.path_of(self.chunks[&handle].file).filter(|_| is_outdated));
             } else {
-                done.left += 1;
+                done.unadopted_chunks += 1;
             }
         }
-        for files in [&mut done.missing, &mut done.outdated, &mut done.maybe_longer, &mut done.truncated] {
+        for files in [
+            &mut done.unreadable_files,
+            &mut done.outdated_files,
+            &mut done.maybe_longer_files,
+            &mut done.truncated_files,
+        ] {
             // A file can be listed for several chunks.
             files.sort();
             files.dedup();
@@ -327,7 +338,7 @@ impl Metadata {
         self.chunks.skip_handles(last_chunk, begun * IDS_SKIPPED);
         self.next_file += begun * FILE_IDS_SKIPPED;
         let mut members = 0;
-        if self.access.is_founded() {
+        if self.access.has_authority() {
             // Skip member numbers, so that no certificate from the lost masters is valid for another member.
             members = begun as u32 * MEMBER_IDS_SKIPPED;
             self.access.version += begun * IDS_SKIPPED;
@@ -337,21 +348,21 @@ impl Metadata {
         self.stores.keys().for_each(|id| self.removals.confirm_all(*id));
         self.repairs.begin_generation(begun * IDS_SKIPPED);
         // Forks that were completed after this state hold unique data. Like other unknown chunks, they become
-        // files in `FOUND`.
+        // files in `LOST_FOUND`.
         self.snapshots.begin_generation(begun * SNAPSHOT_IDS_SKIPPED);
         self.clones.clear();
         for holder in self.locks.holders().collect::<Vec<_>>() {
-            self.locks.end(holder);
+            self.locks.remove_holder(holder);
         }
         // End all directory delegations: the holders may have other directories by now, and use them until
         // they learn of the end.
         if !Mutant::DelegationsRecovered.on() {
             for holder in self.delegation_holders().collect::<Vec<_>>() {
-                self.delegations.end(holder);
+                self.delegations.remove_holder(holder);
             }
         }
-        self.clients.forget_granted();
-        self.trash.renew(self.clock_ns);
+        self.clients.forget_delegation_grants();
+        self.trash.restart_retention(self.clock_ns);
     }
 
     /// Gives a chunk the replicas or strips that the stores report.
@@ -359,47 +370,47 @@ impl Metadata {
         &mut self,
         handle: ChunkHandle,
         copies: &ReportedCopies,
-        losses: Losses,
-        done: &mut Recovered,
+        losses: StoreLosses,
+        done: &mut RecoveryReport,
     ) {
         let accepts_outdated = losses.accepts_outdated;
         let mut chunk = self.chunks[&handle].clone();
         let before = self.chunks.holders(&chunk).replicas().to_vec();
-        chunk.want = self.chunks.coding(handle).map_or(chunk.want, |coding| coding.replicas);
-        let mut members = copies.current_members(chunk.epoch, &before);
+        chunk.replication = self.chunks.coding(handle).map_or(chunk.replication, |coding| coding.replicas);
+        let mut members = copies.current_replicas(chunk.epoch, &before);
         let readable = copies.strips.readable().filter(|_| members.is_empty());
-        let may_hide_writes = losses.may_hide_writes(chunk.want);
+        let may_hide_writes = losses.may_hide_writes(chunk.replication);
         let are_current = readable.as_ref().is_some_and(|strips| {
             copies.strips.are_current(strips.label, copies.epoch(), self, handle)
                 && !(may_hide_writes && copies.strips.were_replaced(strips.label, self, handle))
         });
         // If both strips and replicas are outdated, the newer ones win.
         let strips = readable.filter(|strips| {
-            are_current || copies.members().is_empty() || copies.epoch() < Some(strips.label)
+            are_current || copies.replicas().is_empty() || copies.epoch() < Some(strips.label)
         });
         if strips.is_some() && !are_current {
-            done.outdated.extend(self.tree.path_of(chunk.file));
+            done.outdated_files.extend(self.tree.path_of(chunk.file));
         }
         self.jobs.remove(&handle);
         if let Some(strips) = strips.filter(|_| are_current || accepts_outdated) {
             // The lost stores may have had replicas with later writes: after a failed conversion, or after a
             // conversion back to replicas whose completion the strips' stores missed.
-            done.uncertain += u64::from(may_hide_writes);
+            done.uncertain_chunks += u64::from(may_hide_writes);
             let (length, was_sealed) = (strips.length, chunk.sealed);
             // Only report the truncation, and keep the lengths: strips are also shorter if the chunk ends
             // with a hole.
             let were_longer = self.chunks.coding(handle).map_or(chunk.length, |known| known.length.into());
             if was_sealed && u64::from(length) < were_longer.min(chunk.length) {
-                done.truncated.extend(self.tree.path_of(chunk.file));
+                done.truncated_files.extend(self.tree.path_of(chunk.file));
             }
             strips.adopt(self, handle, chunk);
             if !was_sealed {
-                done.maybe_longer.extend(self.tree.path_of(self.chunks[&handle].file));
+                done.maybe_longer_files.extend(self.tree.path_of(self.chunks[&handle].file));
                 self.set_length(handle, length.into(), true);
             }
             return self.mark_old_copies(handle, copies);
         }
-        let has_outdated = !copies.members().is_empty();
+        let has_outdated = !copies.replicas().is_empty();
         let was_written = chunk.length > 0
             || chunk.sealed
             || chunk.epoch.number() > 1
@@ -407,27 +418,27 @@ impl Metadata {
         // The file ends where the outdated copy ends. A sealed chunk keeps its length, since others can follow.
         let mut is_truncated = false;
         if members.is_empty() && has_outdated {
-            done.outdated.extend(self.tree.path_of(chunk.file));
+            done.outdated_files.extend(self.tree.path_of(chunk.file));
             if accepts_outdated {
-                members = copies.members();
+                members = copies.replicas();
                 is_truncated = !chunk.sealed;
             }
         }
-        done.uncertain += u64::from(may_hide_writes && self.may_lack_writes(copies, &members));
+        done.uncertain_chunks += u64::from(may_hide_writes && self.may_lack_writes(copies, &members));
         // Skip the first epoch, in which a store that lacks the chunk would create it empty.
         chunk.epoch = Epoch::first(self.generation).next();
         if members.is_empty() {
             let (gone, here) = before.iter().copied().partition(|member| self.is_declared_lost(*member));
             members = here;
             if was_written || members.is_empty() {
-                done.missing.extend(self.tree.path_of(chunk.file));
+                done.unreadable_files.extend(self.tree.path_of(chunk.file));
                 members = gone;
             } else {
                 // Nothing was written to the chunk yet, so its stores may create it. If stores are lost, nobody
                 // knows whether that is still so, and the file is listed.
                 chunk.epoch = Epoch::first(self.generation);
                 if self.stores.declared_lost().next().is_some() {
-                    done.missing.extend(self.tree.path_of(chunk.file));
+                    done.unreadable_files.extend(self.tree.path_of(chunk.file));
                 }
             }
             if members.is_empty() {
@@ -435,22 +446,22 @@ impl Metadata {
             }
         }
         let config = copies.config.as_ref();
-        done.moved += u64::from(config.is_some() && members != before);
+        done.moved_chunks += u64::from(config.is_some() && members != before);
         let leads = config.map_or(chunk.primary, |config| config.primary);
         chunk.primary = choose_primary(&members, leads);
-        chunk.set = self.chunks.intern(members.clone());
+        chunk.replica_set = self.chunks.intern_set(members.clone());
         let was_sealed = chunk.sealed;
         self.chunks.put(handle, chunk);
         if is_truncated {
             self.set_length(handle, copies.length, false);
         }
         if let Some(length) = config.and_then(|config| config.sealed).filter(|_| !was_sealed) {
-            done.maybe_longer.extend(self.tree.path_of(self.chunks[&handle].file));
+            done.maybe_longer_files.extend(self.tree.path_of(self.chunks[&handle].file));
             self.set_length(handle, length, true);
         }
         let sealed = config.and_then(|config| config.sealed);
         if let Some(length) = sealed.filter(|length| *length < self.chunks[&handle].length) {
-            done.truncated.extend(self.tree.path_of(self.chunks[&handle].file));
+            done.truncated_files.extend(self.tree.path_of(self.chunks[&handle].file));
             self.repeat_truncation(handle, length);
         }
         self.mark_old_copies(handle, copies);
@@ -468,7 +479,7 @@ impl Metadata {
         }
         let mut inode = self.tree.inodes()[&file].clone();
         let body = inode.file_mut();
-        body.keep(at + 1, Some(length));
+        body.truncate_parts(at + 1, Some(length));
         if at + 1 < parts.len() {
             body.push(ChunkHandle::HOLE, parts[at].length - length);
             parts[at + 1..].iter().for_each(|part| body.push(part.handle, part.length));
@@ -493,8 +504,8 @@ impl Metadata {
         }
         if self.chunks[&handle].code().is_some() {
             self.discard_old_copies(handle);
-        } else if !is_lost && copies.strips.latest().is_some() {
-            self.jobs.insert(handle, Job::Settling { label: None });
+        } else if !is_lost && copies.strips.latest_label().is_some() {
+            self.jobs.insert(handle, CodingJob::Settling { label: None });
         }
     }
 
@@ -506,14 +517,14 @@ impl Metadata {
     }
 
     /// Carries out a change in the recovered state.
-    fn change(&mut self, mutation: &Mutation, wall_ns: i64) -> MasterReply {
+    fn mutate_in_recovery(&mut self, mutation: &Mutation, wall_ns: i64) -> MasterReply {
         let command = Command::Rules { number: self.rules.0 };
-        self.mutate(&LogCommand { stamp_ns: self.clock_ns, wall_ns, salt: 0, command }, mutation, None)
+        self.mutate(&LogCommand { log_time_ns: self.clock_ns, wall_ns, salt: 0, command }, mutation, None)
     }
 
-    /// Moves all uploads with parts to `FOUND`. Their parts may be the only copy of an object that was completed since,
+    /// Moves all uploads with parts to `LOST_FOUND`. Their parts may be the only copy of an object that was completed since,
     /// and gateways delete old uploads.
-    fn rescue_uploads(&mut self, wall_ns: i64) -> Vec<FoundUpload> {
+    fn rescue_uploads(&mut self, wall_ns: i64) -> Vec<RescuedUpload> {
         let of_buckets =
             self.tree.dentries().iter().filter(|((_, name), _)| name.bytes() == UPLOADS.as_bytes());
         let of_buckets: Vec<_> = of_buckets.map(|((bucket, _), uploads)| (*bucket, *uploads)).collect();
@@ -528,22 +539,22 @@ impl Metadata {
                 let mut xattrs = self.tree.extras().get(&id).into_iter().flat_map(|extra| &extra.xattrs);
                 let key = xattrs.find(|(name, _)| name == UPLOAD_KEY_XATTR).map(|(_, key)| &key[..]);
                 let object = [path, key.unwrap_or_default()].join(&b'/');
-                let to = format!("{FOUND}/upload-{id}").into_bytes();
+                let to = format!("{LOST_FOUND}/upload-{id}").into_bytes();
                 let rename =
                     Mutation::Rename { from: entry_path(uploads, &name), to: to.clone(), replace: false };
                 let is_moved = self.parent_of(&to, true, wall_ns).is_ok()
-                    && !matches!(self.change(&rename, wall_ns), MasterReply::Refused { .. });
+                    && !matches!(self.mutate_in_recovery(&rename, wall_ns), MasterReply::Refused { .. });
                 let parts = if is_moved { to } else { [path, UPLOADS.as_bytes(), &name].join(&b'/') };
-                found.push(FoundUpload { object, parts });
+                found.push(RescuedUpload { object_path: object, parts_dir: parts });
             }
         }
         found
     }
 
     fn link_into_lost_found(&mut self, file: FileId, wall_ns: i64) -> Answer<()> {
-        let to = format!("{FOUND}/{file}").into_bytes();
+        let to = format!("{LOST_FOUND}/{file}").into_bytes();
         self.parent_of(&to, true, wall_ns)?;
-        match self.change(&Mutation::Link { from: inode_path(file), to }, wall_ns) {
+        match self.mutate_in_recovery(&Mutation::Link { from: inode_path(file), to }, wall_ns) {
             MasterReply::Refused { code, about, .. } => Err(Refusal::new(code, about)),
             _ => Ok(()),
         }
@@ -557,7 +568,7 @@ impl Metadata {
         wall_ns: i64,
     ) -> Answer<()> {
         let mutation = Mutation::Create {
-            path: format!("{FOUND}/{handle}").into(),
+            path: format!("{LOST_FOUND}/{handle}").into(),
             mode: 0o600,
             owner: Owner::default(),
             exclusive: true,
@@ -565,15 +576,22 @@ impl Metadata {
             chunk: false,
             near: String::new(),
         };
-        let file = match self.change(&mutation, wall_ns) {
+        let file = match self.mutate_in_recovery(&mutation, wall_ns) {
             MasterReply::AttrAndChunk { attr, .. } => attr.file,
             MasterReply::Refused { code, about, .. } => return Err(Refusal::new(code, about)),
             other => panic!("unexpected reply to `Create`: {other:?}"),
         };
         let want = self.file_policies[&self.tree.inodes()[&file].policy].replication.unwrap_or(1);
-        let (epoch, members) = (Epoch::first(self.generation).next(), copies.members());
-        let mut chunk =
-            Chunk { epoch, length: copies.length, file, primary: StoreId(0), set: 0, want, sealed: false };
+        let (epoch, members) = (Epoch::first(self.generation).next(), copies.replicas());
+        let mut chunk = Chunk {
+            epoch,
+            length: copies.length,
+            file,
+            primary: StoreId(0),
+            replica_set: 0,
+            replication: want,
+            sealed: false,
+        };
         let sealed = match copies.latest_strips() {
             Some(strips) => {
                 let length = strips.length.into();
@@ -582,8 +600,8 @@ impl Metadata {
             }
             None => {
                 let config = copies.config.as_ref().expect("it has replicas");
-                (chunk.primary, chunk.set) =
-                    (choose_primary(&members, config.primary), self.chunks.intern(members));
+                (chunk.primary, chunk.replica_set) =
+                    (choose_primary(&members, config.primary), self.chunks.intern_set(members));
                 self.chunks.put(handle, chunk);
                 config.sealed
             }
@@ -592,7 +610,7 @@ impl Metadata {
         if let Some(length) = sealed {
             self.set_length(handle, length, true);
         }
-        if copies.strips.latest().is_some() {
+        if copies.strips.latest_label().is_some() {
             self.mark_old_copies(handle, copies);
         }
         Ok(())

@@ -9,7 +9,7 @@
 //! marked the strips as removed.
 
 use crate::chunks::table::Coding;
-use crate::{Chunk, Job, Metadata};
+use crate::{Chunk, CodingJob, Metadata};
 use common::wire::chunk_master::ReplicaRemoval;
 use common::wire::strips::ReportedStrip;
 use common::{ChunkHandle, Epoch, ErasureCode, StoreId};
@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct SurveyedStrips {
     strips: Vec<(StoreId, ReportedStrip)>,
     /// The epochs in which strips were removed from their stores.
-    removed: BTreeMap<(StoreId, ChunkHandle), Epoch>,
+    removal_epochs: BTreeMap<(StoreId, ChunkHandle), Epoch>,
 }
 
 /// Enough strips with one label to read a chunk.
@@ -40,7 +40,7 @@ impl SurveyedStrips {
     }
 
     pub fn add_removal(&mut self, store: StoreId, removal: ReplicaRemoval) {
-        self.removed.insert((store, removal.handle), removal.epoch);
+        self.removal_epochs.insert((store, removal.handle), removal.epoch);
     }
 
     /// The stores, each with the handle of its strip.
@@ -50,7 +50,7 @@ impl SurveyedStrips {
 
     /// The latest label (epoch of coding) of any strip. All replicas had recorded that epoch, so a replica of
     /// an earlier epoch is outdated.
-    pub fn latest(&self) -> Option<Epoch> {
+    pub fn latest_label(&self) -> Option<Epoch> {
         self.strips.iter().map(|(_, strip)| strip.label).max()
     }
 
@@ -84,9 +84,10 @@ impl SurveyedStrips {
         let of_label = || self.strips.iter().filter(|(_, strip)| strip.label == label);
         // A job that builds a strip ends with a switch to that strip, in the next epoch.
         let by_jobs = of_label().map(|(_, strip)| strip.built.next());
-        let coding = state.chunks.coding(handle).filter(|coding| coding.label == label);
+        let coding = state.chunks.coding(handle).filter(|coding| coding.label_epoch == label);
         let coded_until = by_jobs.chain(coding.map(|_| state.chunks[&handle].epoch)).max();
-        of_label().any(|(store, strip)| self.removed.get(&(*store, strip.strip)).copied() > coded_until)
+        of_label()
+            .any(|(store, strip)| self.removal_epochs.get(&(*store, strip.strip)).copied() > coded_until)
     }
 
     /// Whether nothing else shows that the chunk was written to after these strips were computed. `replicas` is the latest epoch
@@ -99,18 +100,18 @@ impl SurveyedStrips {
         handle: ChunkHandle,
     ) -> bool {
         let chunk = &state.chunks[&handle];
-        if state.chunks.coding(handle).is_some_and(|coding| coding.label == label) {
+        if state.chunks.coding(handle).is_some_and(|coding| coding.label_epoch == label) {
             // The masters used these strips in `chunk.epoch`, so only data from that epoch on can supersede
             // them.
-            return self.latest().is_some_and(|latest| latest == label || latest < chunk.epoch)
+            return self.latest_label().is_some_and(|latest| latest == label || latest < chunk.epoch)
                 && replicas < Some(chunk.epoch);
         }
         let is_named = match state.jobs.get(&handle) {
-            Some(Job::Building { epoch, .. }) => *epoch == label,
-            Some(Job::Settling { label: before }) => *before == Some(label),
+            Some(CodingJob::Building { epoch, .. }) => *epoch == label,
+            Some(CodingJob::Settling { label: before }) => *before == Some(label),
             None => false,
         };
-        self.latest() == Some(label) && replicas <= Some(label) && (chunk.epoch < label || is_named)
+        self.latest_label() == Some(label) && replicas <= Some(label) && (chunk.epoch < label || is_named)
     }
 }
 
@@ -124,7 +125,7 @@ impl ReadableStrips {
             .into_iter()
             .map(|store| store.unwrap_or_else(|| state.stores.placeholder_store(state.generation)));
         let stores = stores.collect();
-        let coding = Coding { label, length, replicas: chunk.want };
+        let coding = Coding { label_epoch: label, length, replicas: chunk.replication };
         state.chunks.put_coded(handle, chunk, code, stores, coding);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::ROOT;
-use crate::image::backup::{self, Description};
+use crate::image::backup::{self, BackupHeader};
 use common::limits::{
     CHUNK_BYTES_MAX, CLAIM_RANGES_MAX, LINKS_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_BYTES_MAX,
 };
@@ -46,9 +46,9 @@ fn add_largest_rows(state: &mut Metadata) {
     let large = file(state, 32_768);
     // Short names make the most attributes.
     let names = (0..XATTR_BYTES_MAX as u32 / 2).map(|n| (n as u16).to_be_bytes().to_vec());
-    let extra = Arc::new(Extra {
+    let extra = Arc::new(RareAttrs {
         atime_ns: Some(i64::MAX),
-        names: (0..LINKS_MAX).map(|n| (FileId(n.into()), 1)).collect(),
+        links_by_dir: (0..LINKS_MAX).map(|n| (FileId(n.into()), 1)).collect(),
         xattrs: names.map(|name| (name, vec![])).collect(),
     });
     let mut ranges = LockRanges::default();
@@ -59,9 +59,9 @@ fn add_largest_rows(state: &mut Metadata) {
     for n in 0..ROWS {
         let id = add(state, ROOT, format!("{n:0NAME_BYTES_MAX$}").as_bytes(), large.clone());
         state.tree.restore_extra(id, Some(extra.clone()));
-        state.trash.put((n + 1, id), Trashed { path: vec![b'x'; PATH_BYTES_MAX], deleted_ns: 0 });
-        locks.holders.insert(ClientId(n.into()), Holder { name: "m".repeat(NAME_BYTES_MAX), claims: 1 });
-        let claim = Claim { ranges: ranges.clone(), wide: false };
+        state.trash.put((n + 1, id), TrashRecord { path: vec![b'x'; PATH_BYTES_MAX], deleted_ns: 0 });
+        locks.holders.insert(ClientId(n.into()), Holder { name: "m".repeat(NAME_BYTES_MAX), claim_count: 1 });
+        let claim = Claim { ranges: ranges.clone(), is_widened: false };
         locks.claims.insert((Lockable { file: id, flock: false }, ClientId(n.into())), claim);
     }
     state.locks = Locks::restore(locks);
@@ -142,17 +142,17 @@ fn a_long_part_of_an_earlier_build_is_read_from_a_backup_and_sent_in_fragments()
     );
 
     parts.push(long);
-    let description = Description {
+    let description = BackupHeader {
         cluster: ClusterId(1),
-        wall_ns: 0,
+        taken_ns: 0,
         term: 1,
-        index: 1,
+        log_index: 1,
         masters: vec![],
         build: "0".into(),
     };
     let (mut bytes, mut chain) = (backup::MAGIC.to_vec(), 0);
     for record in [to_vec(&description)].iter().chain(&parts).chain(&[vec![]]) {
-        chain = backup::next(chain, record);
+        chain = backup::chained_crc(chain, record);
         bytes.extend_from_slice(&[(record.len() as u32).to_le_bytes(), chain.to_le_bytes()].concat());
         bytes.extend_from_slice(record);
     }

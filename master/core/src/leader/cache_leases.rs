@@ -9,7 +9,7 @@
 mod changes;
 
 use super::hot_directories::HotDirectories;
-use crate::{Found, Metadata, PlaceKind};
+use crate::{CacheEffect, CacheableLookup, Metadata};
 use changes::PendingChange;
 use common::limits::CACHE_MS;
 use common::wire::cache::{
@@ -19,7 +19,7 @@ use common::wire::cache::{
 use common::{ClientId, FileId, Mutant, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-const LEASE: Span = Span::from_ms(CACHE_MS);
+const LEASE_TIME: Span = Span::from_ms(CACHE_MS);
 /// A lease with less time left could expire while the mount's long poll is pending.
 const RENEWAL_MARGIN: Span = Span::from_ms(CACHE_POLL_MS + CACHE_ANSWER_MS);
 /// If a mount takes longer than this to confirm an invalidation, the directory becomes hot.
@@ -31,42 +31,42 @@ const RETRY_DELAY: Span = Span::from_ms(20);
 #[derive(Clone, Copy, Debug)]
 pub struct CacheBounds {
     /// Maximum number of pairs of a mount and a directory. Each takes about 50 bytes.
-    pub pairs: usize,
-    pub directories: usize,
+    pub registrations_max: usize,
+    pub directories_max: usize,
     /// After this many invalidations within a second, a directory is hot: mounts stop caching its files.
     pub hot_invalidations: u32,
-    /// How long a directory stays hot the first time. The time doubles with each repeat, up to `hot_max`.
-    pub hot: Span,
-    pub hot_max: Span,
+    /// How long a directory stays hot the first time. The time doubles with each repeat, up to `hot_time_max`.
+    pub hot_time_min: Span,
+    pub hot_time_max: Span,
     /// A mount that makes changes wait for its lease to expire this often within `slow_within` is denied a
     /// lease.
-    pub slow_waits: usize,
+    pub expiry_waits_max: usize,
     /// The window for `slow_waits`, and the time for which a slow mount gets no lease.
-    pub slow_within: Span,
+    pub expiry_wait_window: Span,
 }
 
 impl Default for CacheBounds {
     fn default() -> CacheBounds {
         CacheBounds {
-            pairs: 4_000_000,
-            directories: 8192,
+            registrations_max: 4_000_000,
+            directories_max: 8192,
             hot_invalidations: 16,
-            hot: Span::from_ms(10_000),
-            hot_max: Span::from_ms(600_000),
-            slow_waits: 3,
-            slow_within: Span::from_ms(60_000),
+            hot_time_min: Span::from_ms(10_000),
+            hot_time_max: Span::from_ms(600_000),
+            expiry_waits_max: 3,
+            expiry_wait_window: Span::from_ms(60_000),
         }
     }
 }
 
 /// The mount that requests a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Author {
+pub struct ChangeAuthor {
     pub mount: ClientId,
     /// The mount's lease when it sent the request. A mount invalidates its own cache for its own changes.
     pub lease: Option<CacheLease>,
     /// The mount's own number for the change.
-    pub number: u64,
+    pub change_number: u64,
 }
 
 /// The cache leases of all mounts, and the changes that wait for invalidations.
@@ -75,25 +75,25 @@ pub struct CacheLeases {
     term: u64,
     bounds: CacheBounds,
     /// The last number assigned. Leases and changes share this counter.
-    last: u64,
+    last_number: u64,
     leases: BTreeMap<u64, Lease>,
     /// The present lease of each mount.
-    mounts: BTreeMap<ClientId, u64>,
+    lease_by_mount: BTreeMap<ClientId, u64>,
     /// The leases of clients that are limited to a directory.
-    limited: BTreeSet<(FileId, u64)>,
+    leases_by_root: BTreeSet<(FileId, u64)>,
     /// Pairs of a directory and the number of a lease under which it is cached.
-    cached: BTreeSet<(FileId, u64)>,
+    leases_by_dir: BTreeSet<(FileId, u64)>,
     changes: BTreeMap<u64, PendingChange>,
     /// Pairs of a directory and the number of a pending change that modifies it.
-    changing: BTreeSet<(FileId, u64)>,
+    changes_by_dir: BTreeSet<(FileId, u64)>,
     /// Pairs of a directory and a pending change whose path only traverses it. Near the root, that is nearly
     /// every change.
-    traversing: BTreeSet<(FileId, u64)>,
-    hot: HotDirectories,
+    traversals_by_dir: BTreeSet<(FileId, u64)>,
+    hot_dirs: HotDirectories,
     /// For each mount, the times at which a change had to wait for its lease to expire.
-    slow: BTreeMap<ClientId, Vec<Time>>,
+    expiry_waits: BTreeMap<ClientId, Vec<Time>>,
     /// The leases with invalidations that the caller has yet to deliver.
-    to_wake: BTreeSet<u64>,
+    leases_to_wake: BTreeSet<u64>,
     /// Whether all leases are to end, because this master offers its leadership to another one.
     is_handing_over: bool,
 }
@@ -110,7 +110,7 @@ struct Lease {
     /// The directory to which the client is limited.
     root: Option<FileId>,
     /// Whether the lease may not be renewed, because something was moved out of `root`.
-    has_to_end: bool,
+    is_renewal_denied: bool,
     /// The number of the mount's last poll.
     last_poll: u64,
     /// The number of the last invalidation under this lease.
@@ -124,24 +124,24 @@ impl CacheLeases {
         CacheLeases {
             term,
             bounds,
-            last: 0,
+            last_number: 0,
             leases: BTreeMap::new(),
-            mounts: BTreeMap::new(),
-            limited: BTreeSet::new(),
-            cached: BTreeSet::new(),
+            lease_by_mount: BTreeMap::new(),
+            leases_by_root: BTreeSet::new(),
+            leases_by_dir: BTreeSet::new(),
             changes: BTreeMap::new(),
-            changing: BTreeSet::new(),
-            traversing: BTreeSet::new(),
-            hot: HotDirectories::new(bounds.hot_invalidations, bounds.hot, bounds.hot_max),
-            slow: BTreeMap::new(),
-            to_wake: BTreeSet::new(),
+            changes_by_dir: BTreeSet::new(),
+            traversals_by_dir: BTreeSet::new(),
+            hot_dirs: HotDirectories::new(bounds.hot_invalidations, bounds.hot_time_min, bounds.hot_time_max),
+            expiry_waits: BTreeMap::new(),
+            leases_to_wake: BTreeSet::new(),
             is_handing_over: false,
         }
     }
 
-    fn number(&mut self) -> u64 {
-        self.last += 1;
-        self.last
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
     }
 
     // --- leases ----------------------------------------------------------------------------------
@@ -157,7 +157,7 @@ impl CacheLeases {
         request: &CacheBegin,
     ) -> CacheReply {
         let mount = request.mount;
-        let known = self.mounts.get(&mount).map(|number| (*number, &self.leases[number]));
+        let known = self.lease_by_mount.get(&mount).map(|number| (*number, &self.leases[number]));
         let number = match (request.lease, known) {
             (Some(id), Some((number, lease))) if lease.id == id && lease.until > now => number,
             (Some(_), _) => return no_lease(Span::default()),
@@ -170,13 +170,13 @@ impl CacheLeases {
                 }
                 let is_left = |root| {
                     let mut places = self.changes_in(root).flat_map(|change| change.places.keys());
-                    places.any(|place| place.kind == PlaceKind::MovedOut && place.directory == root)
+                    places.any(|place| place.kind == CacheEffect::MovedOut && place.directory == root)
                 };
                 if root.is_some_and(is_left) {
                     return no_lease(RETRY_DELAY);
                 }
                 let pause = self.lease_denied_for(now, mount);
-                if pause > Span::default() || acked + LEASE <= now {
+                if pause > Span::default() || acked + LEASE_TIME <= now {
                     return no_lease(pause.max(RETRY_DELAY));
                 }
                 self.expire_leases(now);
@@ -195,7 +195,7 @@ impl CacheLeases {
             // If the directory is hot, the mount may hold entries that it may no longer cache.
             let may = !is_changing
                 && may_see(directory)
-                && !self.hot.is_hot(*directory, now)
+                && !self.hot_dirs.is_hot(*directory, now)
                 && state.delegated_to(*directory).is_none()
                 && state.tree.is_live(*directory)
                 && self.register(now, number, *directory, false);
@@ -209,7 +209,7 @@ impl CacheLeases {
     }
 
     fn add_lease(&mut self, mount: ClientId, root: Option<FileId>, attempt: u64) -> u64 {
-        let number = self.number();
+        let number = self.next_number();
         let id = CacheLease { mount, term: self.term, number };
         let (directories, unconfirmed) = (BTreeMap::new(), BTreeMap::new());
         let (until, has_to_end) = (Time(0), false);
@@ -219,22 +219,26 @@ impl CacheLeases {
             until,
             directories,
             root,
-            has_to_end,
+            is_renewal_denied: has_to_end,
             last_poll: 0,
             last_invalidation: 0,
             unconfirmed,
         };
         self.leases.insert(number, new);
-        self.limited.extend(root.map(|root| (root, number)));
-        self.mounts.insert(mount, number);
+        self.leases_by_root.extend(root.map(|root| (root, number)));
+        self.lease_by_mount.insert(mount, number);
         number
     }
 
     /// How long a mount must wait before it can get a lease. Zero if it can get one now.
     fn lease_denied_for(&mut self, now: Time, mount: ClientId) -> Span {
-        let CacheBounds { slow_waits, slow_within, .. } = self.bounds;
-        self.slow.retain(|_, waits| waits.last().is_some_and(|at| now.since(*at) < slow_within));
-        match self.slow.get(&mount).and_then(|waits| waits.last().filter(|_| waits.len() >= slow_waits)) {
+        let CacheBounds { expiry_waits_max: slow_waits, expiry_wait_window: slow_within, .. } = self.bounds;
+        self.expiry_waits.retain(|_, waits| waits.last().is_some_and(|at| now.since(*at) < slow_within));
+        match self
+            .expiry_waits
+            .get(&mount)
+            .and_then(|waits| waits.last().filter(|_| waits.len() >= slow_waits))
+        {
             Some(last) => (*last + slow_within).since(now),
             None if self.is_handing_over => RETRY_DELAY,
             None => Span::default(),
@@ -245,32 +249,33 @@ impl CacheLeases {
     /// changes wait no longer than that.
     fn extend(&mut self, now: Time, acked: Time, number: u64) {
         if self.lease_denied_for(now, self.leases[&number].id.mount) > Span::default()
-            || self.leases[&number].has_to_end
+            || self.leases[&number].is_renewal_denied
         {
             return;
         }
         let lease = self.leases.get_mut(&number).expect("the caller found it");
-        let unconfirmed = lease.unconfirmed.values().map(|(_, since)| *since + LEASE).min();
+        let unconfirmed = lease.unconfirmed.values().map(|(_, since)| *since + LEASE_TIME).min();
         let limit = unconfirmed.filter(|_| !Mutant::StuckRenewed.on()).unwrap_or(Time::NEVER);
-        lease.until = lease.until.max((acked + LEASE).min(limit));
+        lease.until = lease.until.max((acked + LEASE_TIME).min(limit));
     }
 
     fn end(&mut self, number: u64) {
         let Some(lease) = self.leases.remove(&number) else { return };
         for directory in lease.directories.into_keys() {
-            self.cached.remove(&(directory, number));
+            self.leases_by_dir.remove(&(directory, number));
         }
         if let Some(root) = lease.root {
-            self.limited.remove(&(root, number));
+            self.leases_by_root.remove(&(root, number));
         }
-        if self.mounts.get(&lease.id.mount) == Some(&number) {
-            self.mounts.remove(&lease.id.mount);
+        if self.lease_by_mount.get(&lease.id.mount) == Some(&number) {
+            self.lease_by_mount.remove(&lease.id.mount);
         }
     }
 
     /// The number of the lease, if it is still valid. Removes the lease if it has expired.
     fn valid_lease_number(&mut self, now: Time, id: CacheLease) -> Option<u64> {
-        let number = self.mounts.get(&id.mount).copied().filter(|number| self.leases[number].id == id)?;
+        let number =
+            self.lease_by_mount.get(&id.mount).copied().filter(|number| self.leases[number].id == id)?;
         if self.leases[&number].until > now {
             return Some(number);
         }
@@ -300,10 +305,10 @@ impl CacheLeases {
                 self.unregister(invalidation.directory, number);
             }
             if invalidation.is_hot {
-                self.hot.on_confirmed(invalidation.directory, number, now + LEASE);
+                self.hot_dirs.on_hot_confirmed(invalidation.directory, number, now + LEASE_TIME);
             }
             if now.since(since) > SLOW_INVALIDATION {
-                self.hot.count_invalidations(invalidation.directory, now, u32::MAX);
+                self.hot_dirs.count_invalidations(invalidation.directory, now, u32::MAX);
             }
         }
         has_confirmed
@@ -311,16 +316,16 @@ impl CacheLeases {
 
     fn unregister(&mut self, directory: FileId, number: u64) {
         self.leases.get_mut(&number).and_then(|lease| lease.directories.remove(&directory));
-        self.cached.remove(&(directory, number));
+        self.leases_by_dir.remove(&(directory, number));
     }
 
     /// Records that a change has waited from `since` until the mount's lease expired.
     fn record_slow_mount(&mut self, now: Time, since: Time, mount: ClientId, directory: FileId) {
-        self.hot.count_invalidations(directory, now, u32::MAX);
-        let waits = self.slow.entry(mount).or_default();
+        self.hot_dirs.count_invalidations(directory, now, u32::MAX);
+        let waits = self.expiry_waits.entry(mount).or_default();
         // Overlapping waits for several invalidations count once.
         if waits.last().is_none_or(|last| *last <= since) {
-            waits.retain(|at| now.since(*at) < self.bounds.slow_within);
+            waits.retain(|at| now.since(*at) < self.bounds.expiry_wait_window);
             waits.push(now);
         }
     }
@@ -328,7 +333,7 @@ impl CacheLeases {
     /// The reply to a long poll, or `None` to keep it pending. A reply is due if there are invalidations, if
     /// it renews a lease that is about to expire, or if the poll times out (`is_last`). `acked` is as for
     /// `begin`.
-    pub fn answer(
+    pub fn answer_poll(
         &mut self,
         arrived: Time,
         now: Time,
@@ -367,7 +372,7 @@ impl CacheLeases {
     }
 
     /// Cancels `hand_over`: leases are granted and renewed again.
-    pub fn stay(&mut self) {
+    pub fn cancel_hand_over(&mut self) {
         self.is_handing_over = false;
     }
 
@@ -382,16 +387,16 @@ impl CacheLeases {
 
     /// The number of directories that each mount may register.
     fn directories_per_mount(&self) -> usize {
-        self.bounds.directories.min(self.bounds.pairs / self.leases.len().max(1))
+        self.bounds.directories_max.min(self.bounds.registrations_max / self.leases.len().max(1))
     }
 
     /// Records that a directory is cached under a lease. Returns false if that would exceed the bounds.
     fn register(&mut self, now: Time, number: u64, directory: FileId, only_paths: bool) -> bool {
         let directories_per_mount = self.directories_per_mount();
-        if self.cached.len() >= self.bounds.pairs {
+        if self.leases_by_dir.len() >= self.bounds.registrations_max {
             self.expire_leases(now);
         }
-        let is_full = self.cached.len() >= self.bounds.pairs;
+        let is_full = self.leases_by_dir.len() >= self.bounds.registrations_max;
         let lease = self.leases.get_mut(&number).expect("the caller found it");
         let count = lease.directories.len();
         match lease.directories.get_mut(&directory) {
@@ -399,11 +404,11 @@ impl CacheLeases {
             None if is_full || count >= directories_per_mount => return false,
             None => {
                 lease.directories.insert(directory, only_paths);
-                self.cached.insert((directory, number));
+                self.leases_by_dir.insert((directory, number));
             }
         }
         if !only_paths {
-            self.hot.on_registered(directory, number);
+            self.hot_dirs.on_registered(directory, number);
             // The mount may have applied a hot-directory invalidation before this request. Its late
             // confirmation must not mark the directory as uncached.
             let unconfirmed = lease
@@ -422,7 +427,7 @@ impl CacheLeases {
         now: Time,
         lease: Option<CacheLease>,
         state: &Metadata,
-        found: &Found,
+        found: &CacheableLookup,
     ) -> MayCache {
         let Some((id, number)) = lease.and_then(|id| Some((id, self.valid_lease_number(now, id)?))) else {
             return MayCache::default();
@@ -430,24 +435,26 @@ impl CacheLeases {
         let is_delegated = |directory: FileId| state.delegated_to(directory).is_some();
         let mut may = MayCache::default();
         if let Some((directory, name)) = &found.name {
-            let is_hot = self.hot.is_hot(*directory, now);
+            let is_hot = self.hot_dirs.is_hot(*directory, now);
             let is_changing = self.is_changing(id, *directory, |place| place.name.as_ref() == Some(name));
             may.name = !is_changing
                 && !is_delegated(*directory)
                 && (!is_hot || found.is_directory)
                 && self.register(now, number, *directory, is_hot);
         }
-        if let Some((inode, home)) = found.inode.zip(found.home).filter(|(_, home)| !is_delegated(*home)) {
-            may.is_hot = self.hot.is_hot(home, now);
+        if let Some((inode, home)) =
+            found.inode.zip(found.attr_directory).filter(|(_, home)| !is_delegated(*home))
+        {
+            may.is_hot = self.hot_dirs.is_hot(home, now);
             let is_changing = self.is_changing(id, home, |place| match (found.is_directory, may.is_hot) {
                 (true, false) => true,
-                (true, true) => place.kind == PlaceKind::ChangedForPaths && place.inode == Some(inode),
+                (true, true) => place.kind == CacheEffect::ChangedForPaths && place.inode == Some(inode),
                 (false, _) => place.inode == Some(inode),
             });
             if is_changing && found.is_directory {
                 // Count this towards the directory becoming hot: under constant changes, its attributes could
                 // hardly ever be cached.
-                self.hot.count_invalidations(home, now, 1);
+                self.hot_dirs.count_invalidations(home, now, 1);
             }
             let may_attr = !is_changing && (found.is_directory || !may.is_hot);
             may.attr = (may_attr && self.register(now, number, home, may.is_hot)).then_some(home);
@@ -458,12 +465,12 @@ impl CacheLeases {
     /// Whether a directory changes so often that mounts cache only the entries needed to resolve paths
     /// through it.
     pub fn is_hot(&self, directory: FileId, now: Time) -> bool {
-        self.hot.is_hot(directory, now)
+        self.hot_dirs.is_hot(directory, now)
     }
 
     /// Decides whether a mount may cache a listing from the current `state`: the names, and the attributes of
     /// everything but subdirectories.
-    pub fn may_cache_all(
+    pub fn may_cache_listing(
         &mut self,
         now: Time,
         lease: Option<CacheLease>,
@@ -474,7 +481,7 @@ impl CacheLeases {
             return MayCache::default();
         };
         let may = !self.is_changing(id, directory, |_| true)
-            && !self.hot.is_hot(directory, now)
+            && !self.hot_dirs.is_hot(directory, now)
             && state.delegated_to(directory).is_none()
             && state.tree.is_live(directory)
             && self.register(now, number, directory, false);

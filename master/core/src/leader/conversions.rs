@@ -6,10 +6,10 @@
 
 use super::StoreObservations;
 use crate::chunks::table::Coding;
-use crate::planner::forms::{FillLimit, Shortage};
+use crate::planner::forms::{FillLimit, StoreShortage};
 use crate::planner::{KnownStores, Planner, StoreView, Traffic};
 use crate::strips::policy;
-use crate::{Chunk, Command, Holders, Job, JobPlan, Metadata};
+use crate::{Chunk, ChunkStores, CodingJob, Command, JobPlan, Metadata};
 use common::erasure::CODED_BYTES_MIN;
 use common::limits::REPAIR_ATTEMPT_MS;
 use common::wire::erasure::{ErasurePolicy, WaitingChunks};
@@ -17,38 +17,38 @@ use common::wire::strips::{JobFailure, JobReport};
 use common::{ChunkHandle, Epoch, ErasureCode, FileId, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-const SEARCHED_MAX: usize = 16_384;
+const SEARCHED_CHUNKS_MAX: usize = 16_384;
 /// Maximum number of chunks that are remembered as due. The others are found again later.
 const QUEUE_MAX: usize = 4096;
 /// Maximum number of chunks that are considered in one round.
-const CONSIDERED_MAX: usize = 64;
+const ROUND_CHUNKS_MAX: usize = 64;
 /// Conversions may run one job for every two stores, but at least this many.
-const JOBS_MIN: usize = 4;
+const JOBS_LIMIT_MIN: usize = 4;
 /// Maximum backoff after a failed job. The backoff starts at the delay of the erasure policy, and doubles
 /// while the cause is likely to last.
 const BACKOFF_MAX: Span = Span::from_ms(3_600_000);
 /// A coded chunk is coded again once truncation has removed at least 1/n of it.
-const TRUNCATED_DIVISOR: u64 = 4;
+const RECODE_TRUNCATION_DIVISOR: u64 = 4;
 
 /// The limits of conversions. The simulator uses lower ones than the masters.
 #[derive(Clone, Copy, Debug)]
 pub struct ConversionLimits {
     /// Shorter chunks keep their replicas. In bytes.
-    pub bytes_min: u64,
+    pub chunk_bytes_min: u64,
     pub search_every: Span,
     /// Least time between two jobs of a chunk, if the second one converts it.
     pub backoff_min: Span,
     /// A job that takes longer is ended.
-    pub attempt: Span,
+    pub job_timeout: Span,
 }
 
 impl Default for ConversionLimits {
     fn default() -> Self {
         ConversionLimits {
-            bytes_min: CODED_BYTES_MIN,
+            chunk_bytes_min: CODED_BYTES_MIN,
             search_every: Span::from_ms(500),
             backoff_min: Span::from_ms(2000),
-            attempt: Span::from_ms(REPAIR_ATTEMPT_MS),
+            job_timeout: Span::from_ms(REPAIR_ATTEMPT_MS),
         }
     }
 }
@@ -60,11 +60,11 @@ enum WaitReason {
     QueuedForReplicas,
     NoSpaceForReplicas,
     RecentlyChanged,
-    Repair,
-    Upgrade,
+    RepairFirst,
+    NeedsUpgrade,
     FewReplicas(ErasureCode),
     ManyReplicas(ErasureCode),
-    NoPlacement(ErasureCode, Shortage),
+    NoPlacement(ErasureCode, StoreShortage),
     /// The chunk's last job is too recent. Contains the failure, if the job failed.
     Backoff(Option<JobFailure>),
 }
@@ -72,20 +72,20 @@ enum WaitReason {
 impl WaitReason {
     fn text(self) -> String {
         match self {
-            WaitReason::Queued | WaitReason::NoPlacement(_, Shortage::Busy) => "other chunks are coded first".into(),
+            WaitReason::Queued | WaitReason::NoPlacement(_, StoreShortage::Busy) => "other chunks are coded first".into(),
             WaitReason::QueuedForReplicas => "they get replicas again in turn, if stores have space for them".into(),
             WaitReason::NoSpaceForReplicas => {
                 "their replicas need enough servers and racks that could take them without becoming nearly full".into()
             }
             WaitReason::ManyReplicas(code) => format!("{code} survives fewer losses than their replicas"),
             WaitReason::RecentlyChanged => "their files have changed recently".into(),
-            WaitReason::Repair => "repairs go first".into(),
-            WaitReason::Upgrade => "a chunkserver with a replica needs an upgrade".into(),
+            WaitReason::RepairFirst => "repairs go first".into(),
+            WaitReason::NeedsUpgrade => "a chunkserver with a replica needs an upgrade".into(),
             WaitReason::FewReplicas(code) => format!("{code} needs more space than their replicas, or as much"),
-            WaitReason::NoPlacement(code, Shortage::Servers) => {
+            WaitReason::NoPlacement(code, StoreShortage::Servers) => {
                 format!("{code} needs {} servers that are up, with space and a current build", code.strips())
             }
-            WaitReason::NoPlacement(code, Shortage::Racks) => {
+            WaitReason::NoPlacement(code, StoreShortage::Racks) => {
                 format!(
                     "{code} needs {} servers of which at most {} share a rack",
                     code.strips(),
@@ -119,30 +119,30 @@ impl WaitReason {
 #[derive(Clone, Copy, Debug, Default)]
 struct LastJob {
     /// When the job was last seen running, or failed.
-    at: Time,
+    seen_at: Time,
     failure: Option<JobFailure>,
     /// How many jobs in a row have failed for a cause that is likely to last.
     failures: u32,
     /// The time of the file's last data change when the job began. A later change may remove the cause of a
     /// failure.
-    changed_ns: i64,
+    data_changed_ns: i64,
 }
 
 impl LastJob {
     /// The number of failures that count for the backoff: none if the file's data has changed since.
     fn failures(&self, changed_ns: i64) -> u32 {
-        if self.failure.is_some() && self.changed_ns == changed_ns { self.failures } else { 0 }
+        if self.failure.is_some() && self.data_changed_ns == changed_ns { self.failures } else { 0 }
     }
 
     /// Whether the chunk is still in its backoff, which starts at `pause`.
     fn is_backing_off(&self, now: Time, pause: Span, changed_ns: i64) -> bool {
         let doubled = pause.0.saturating_mul(1 << self.failures(changed_ns).saturating_sub(1).min(32));
-        now.since(self.at) < Span(doubled).min(BACKOFF_MAX)
+        now.since(self.seen_at) < Span(doubled).min(BACKOFF_MAX)
     }
 }
 
 /// The policy of each directory that a search has met. Files without a name have none.
-type Policies = BTreeMap<FileId, Option<ErasurePolicy>>;
+type PolicyCache = BTreeMap<FileId, Option<ErasurePolicy>>;
 
 /// The leader's knowledge about conversions. It is not in the log, and a new leader starts without it.
 #[derive(Clone, Debug, Default)]
@@ -151,7 +151,7 @@ pub struct Conversions {
     /// The stores that support erasure coding.
     stores: KnownStores,
     /// Stores whose build does not discard truncated data.
-    untrimmed: BTreeSet<StoreId>,
+    stores_without_trim: BTreeSet<StoreId>,
     traffic: Traffic,
     /// The last chunk that was examined, and when.
     last_searched: ChunkHandle,
@@ -160,12 +160,12 @@ pub struct Conversions {
     is_paused: bool,
     queue: BTreeSet<ChunkHandle>,
     /// The queue is served round-robin, starting after this chunk.
-    last_taken: ChunkHandle,
+    last_dequeued: ChunkHandle,
     /// How many chunks may still be considered in this round.
-    budget_left: usize,
+    round_chunks_left: usize,
     last_jobs: BTreeMap<ChunkHandle, LastJob>,
     /// The jobs in progress, and when this leader first saw them.
-    began: BTreeMap<(ChunkHandle, Epoch), Time>,
+    job_starts: BTreeMap<(ChunkHandle, Epoch), Time>,
     /// Numbers and bytes of the waiting chunks: so far in this pass over all chunks, and in the last one.
     waiting_this_pass: BTreeMap<WaitReason, (u64, u64)>,
     waiting_last_pass: Option<BTreeMap<WaitReason, (u64, u64)>>,
@@ -174,36 +174,36 @@ pub struct Conversions {
 impl Conversions {
     /// Begins a round with the stores' capabilities and the jobs that have failed since the last round.
     pub fn on_store_observations(&mut self, now: Time, state: &Metadata, observed: StoreObservations) {
-        (self.stores.strip_capable, self.untrimmed, self.budget_left) =
-            (observed.strip_capable, observed.untrimmed, CONSIDERED_MAX);
+        (self.stores.strip_capable, self.stores_without_trim, self.round_chunks_left) =
+            (observed.strip_capable, observed.stores_without_trim, ROUND_CHUNKS_MAX);
         self.traffic.observe(now, state);
         for handle in state.jobs.keys() {
-            self.last_jobs.entry(*handle).or_default().at = now;
+            self.last_jobs.entry(*handle).or_default().seen_at = now;
         }
-        observed.failures.into_iter().for_each(|(handle, why)| self.on_failure(now, handle, why));
+        observed.failed_jobs.into_iter().for_each(|(handle, why)| self.on_failure(now, handle, why));
     }
 
     fn on_failure(&mut self, now: Time, handle: ChunkHandle, why: JobFailure) {
         let last_job = self.last_jobs.entry(handle).or_default();
         let failures =
             if matches!(why, JobFailure::Written | JobFailure::Late) { 0 } else { last_job.failures + 1 };
-        *last_job = LastJob { at: now, failure: Some(why), failures, ..*last_job };
+        *last_job = LastJob { seen_at: now, failure: Some(why), failures, ..*last_job };
     }
 
     /// Commands that end the jobs that have taken too long, or one of whose stores is down.
     pub fn end_late_jobs(&mut self, now: Time, state: &Metadata) -> Vec<Command> {
-        let (mut before, mut commands) = (std::mem::take(&mut self.began), vec![]);
+        let (mut before, mut commands) = (std::mem::take(&mut self.job_starts), vec![]);
         for (&handle, job) in &state.jobs {
-            let Job::Building { epoch, plan, .. } = job else { continue };
+            let CodingJob::Building { epoch, plan, .. } = job else { continue };
             let began = before.remove(&(handle, *epoch)).unwrap_or(now);
-            self.began.insert((handle, *epoch), began);
+            self.job_starts.insert((handle, *epoch), began);
             let chunk = &state.chunks[&handle];
             let mut needed = plan
                 .targets(handle)
                 .into_iter()
                 .map(|(store, _)| store)
                 .chain(state.chunks.holders(chunk).replicas().iter().copied());
-            if now.since(began) > self.limits.attempt || needed.any(|store| !state.stores.is_up(store)) {
+            if now.since(began) > self.limits.job_timeout || needed.any(|store| !state.stores.is_up(store)) {
                 let report = JobReport::GaveUp(JobFailure::Late);
                 self.on_failure(now, handle, JobFailure::Late);
                 commands.push(Command::Recoded { handle, epoch: *epoch, store: chunk.primary, report });
@@ -214,38 +214,38 @@ impl Conversions {
 
     /// Examines the next chunks, if that is due. `wall_ns` is the time by which files get their change times.
     pub fn search(&mut self, now: Time, wall_ns: i64, state: &Metadata) {
-        self.stores.wall_ns = wall_ns;
+        self.stores.now_wall_ns = wall_ns;
         if self.searched_at.is_some_and(|last| now.since(last) < self.limits.search_every) {
             return;
         }
-        let limit = if state.erasure_policies.is_empty() { 0 } else { SEARCHED_MAX };
-        let is_at_risk = |(holders, _): (Holders, u64)| {
-            holders.want() > 1 && holders.live(|id| state.stores.is_up(id)) == 1
+        let limit = if state.erasure_policies.is_empty() { 0 } else { SEARCHED_CHUNKS_MAX };
+        let is_at_risk = |(holders, _): (ChunkStores, u64)| {
+            holders.full_redundancy() > 1 && holders.redundancy(|id| state.stores.is_up(id)) == 1
         };
         self.is_paused = limit > 0 && state.chunks.sets().any(is_at_risk);
-        let mut policies = Policies::new();
+        let mut policies = PolicyCache::new();
         let mut lacks = BTreeMap::new();
         let mut examined = 0;
         let mut stores = None;
         for (handle, chunk) in state.chunks.after(self.last_searched).take(limit) {
             self.last_searched = handle;
             examined += 1;
-            let Some(goal) = self.goal(now, wall_ns, state, handle, chunk, &mut policies) else {
+            let Some(goal) = self.wanted_code(now, wall_ns, state, handle, chunk, &mut policies) else {
                 continue;
             };
             let can_place = |code: Option<ErasureCode>| {
-                let stores = stores.get_or_insert_with(|| self.view(state));
+                let stores = stores.get_or_insert_with(|| self.store_view(state));
                 let lack = || stores_for(Planner::new(state, stores), handle, code).err();
                 // Chunks of similar length share one cached placement result.
                 let kind = (
                     code,
                     state.wanted_label(handle, chunk, wall_ns),
-                    chunk.want,
+                    chunk.replication,
                     chunk.length.next_power_of_two(),
                 );
                 match (*lacks.entry(kind).or_insert_with(lack), code) {
-                    (None | Some(Shortage::Busy), None) => Ok(WaitReason::QueuedForReplicas),
-                    (None | Some(Shortage::Busy), Some(_)) => Ok(WaitReason::Queued),
+                    (None | Some(StoreShortage::Busy), None) => Ok(WaitReason::QueuedForReplicas),
+                    (None | Some(StoreShortage::Busy), Some(_)) => Ok(WaitReason::Queued),
                     (Some(_), None) => Err(WaitReason::NoSpaceForReplicas),
                     (Some(lack), Some(code)) => Err(WaitReason::NoPlacement(code, lack)),
                 }
@@ -261,30 +261,30 @@ impl Conversions {
             (*chunks, *bytes) = (*chunks + 1, *bytes + chunk.length);
         }
         self.searched_at = Some(now);
-        if examined < SEARCHED_MAX {
+        if examined < SEARCHED_CHUNKS_MAX {
             self.last_searched = ChunkHandle::HOLE;
             self.waiting_last_pass = Some(std::mem::take(&mut self.waiting_this_pass));
             // Keep failures for longer than the longest backoff.
-            self.last_jobs.retain(|_, last_job| now.since(last_job.at).0 < 2 * BACKOFF_MAX.0);
+            self.last_jobs.retain(|_, last_job| now.since(last_job.seen_at).0 < 2 * BACKOFF_MAX.0);
         }
     }
 
-    fn view(&self, state: &Metadata) -> StoreView {
+    fn store_view(&self, state: &Metadata) -> StoreView {
         StoreView::new(state, &self.stores, &self.traffic)
     }
 
     /// The code that a chunk should get now, or `None` for replicas; or why it has to wait. Returns `None` if the chunk is
     /// stored as it should be.
-    fn goal(
+    fn wanted_code(
         &self,
         now: Time,
         wall_ns: i64,
         state: &Metadata,
         handle: ChunkHandle,
         chunk: &Chunk,
-        policies: &mut Policies,
+        policies: &mut PolicyCache,
     ) -> Option<Result<Option<ErasureCode>, WaitReason>> {
-        if chunk.code().is_none() && chunk.length < self.limits.bytes_min {
+        if chunk.code().is_none() && chunk.length < self.limits.chunk_bytes_min {
             return None;
         }
         let holders = state.chunks.holders(chunk);
@@ -293,12 +293,12 @@ impl Conversions {
             self.last_jobs.get(&handle).filter(|last_job| last_job.is_backing_off(now, pause, changed_ns))
         };
         let (code, after_ms) = match (policy, holders) {
-            (ErasurePolicy::On { code, after_ms }, Holders::Replicas { .. }) => (code, after_ms),
-            (_, Holders::Strips { .. })
+            (ErasurePolicy::On { code, after_ms }, ChunkStores::Replicas { .. }) => (code, after_ms),
+            (_, ChunkStores::Strips { .. })
                 if policy == ErasurePolicy::Off || self.is_truncated(state, handle, chunk) =>
             {
                 return Some(match recent(self.limits.backoff_min).and_then(|last_job| last_job.failure) {
-                    _ if holders.live(|id| state.stores.is_up(id)) == 0 => Err(WaitReason::Repair),
+                    _ if holders.redundancy(|id| state.stores.is_up(id)) == 0 => Err(WaitReason::RepairFirst),
                     Some(why) => Err(WaitReason::Backoff(Some(why))),
                     None => Ok(None),
                 });
@@ -309,19 +309,21 @@ impl Conversions {
         let is_healthy =
             holders.stores().iter().all(|id| state.stores.is_up(*id)) && !state.needs_repair(handle);
         // Replicas that code different lengths of a truncated chunk would seem to differ.
-        let trims = |id: &StoreId| !self.untrimmed.contains(id);
+        let trims = |id: &StoreId| !self.stores_without_trim.contains(id);
         let can_code =
             |id: &StoreId| self.stores.strip_capable.contains(id) && trims(id) == trims(&chunk.primary);
         Some(match recent(pause) {
-            _ if !policy::saves_space(code, holders.want()) => Err(WaitReason::FewReplicas(code)),
-            _ if holders.want() > code.parity() + 1 => Err(WaitReason::ManyReplicas(code)),
-            _ if matches!(state.jobs.get(&handle), Some(Job::Building { .. })) => Err(WaitReason::Queued),
+            _ if !policy::saves_space(code, holders.full_redundancy()) => Err(WaitReason::FewReplicas(code)),
+            _ if holders.full_redundancy() > code.parity() + 1 => Err(WaitReason::ManyReplicas(code)),
+            _ if matches!(state.jobs.get(&handle), Some(CodingJob::Building { .. })) => {
+                Err(WaitReason::Queued)
+            }
             _ if i128::from(wall_ns) - i128::from(changed_ns) < i128::from(after_ms) * 1_000_000 => {
                 Err(WaitReason::RecentlyChanged)
             }
             Some(last_job) => Err(WaitReason::Backoff(last_job.failure)),
-            None if self.is_paused || !is_healthy => Err(WaitReason::Repair),
-            None if !holders.stores().iter().all(can_code) => Err(WaitReason::Upgrade),
+            None if self.is_paused || !is_healthy => Err(WaitReason::RepairFirst),
+            None if !holders.stores().iter().all(can_code) => Err(WaitReason::NeedsUpgrade),
             None => Ok(Some(code)),
         })
     }
@@ -331,32 +333,35 @@ impl Conversions {
     fn is_truncated(&self, state: &Metadata, handle: ChunkHandle, chunk: &Chunk) -> bool {
         state.chunks.coding(handle).is_some_and(|Coding { length, .. }| {
             let removed = u64::from(length).saturating_sub(chunk.length);
-            removed >= self.limits.bytes_min.max(u64::from(length) / TRUNCATED_DIVISOR)
-                && self.untrimmed.is_empty()
+            removed >= self.limits.chunk_bytes_min.max(u64::from(length) / RECODE_TRUNCATION_DIVISOR)
+                && self.stores_without_trim.is_empty()
         })
     }
 
     /// The next job to begin.
-    pub fn next(&mut self, now: Time, wall_ns: i64, state: &Metadata) -> Option<Command> {
-        self.stores.wall_ns = wall_ns;
+    pub fn next_job(&mut self, now: Time, wall_ns: i64, state: &Metadata) -> Option<Command> {
+        self.stores.now_wall_ns = wall_ns;
         // The caller may just have begun a job, which can end before the next round.
-        if self.budget_left < CONSIDERED_MAX {
+        if self.round_chunks_left < ROUND_CHUNKS_MAX {
             self.traffic.observe(now, state);
         }
         // A job that waits for a takeover uses no disk, and never ends if its replicas are lost.
-        let building = state.jobs.values().filter(|job| matches!(job, Job::Building { .. })).count();
+        let building = state.jobs.values().filter(|job| matches!(job, CodingJob::Building { .. })).count();
         let mut view = None;
-        while self.budget_left > 0 && building < JOBS_MIN.max(self.stores.strip_capable.len() / 2) {
-            let handle = *self.queue.range(self.last_taken..).next().or(self.queue.first())?;
+        while self.round_chunks_left > 0 && building < JOBS_LIMIT_MIN.max(self.stores.strip_capable.len() / 2)
+        {
+            let handle = *self.queue.range(self.last_dequeued..).next().or(self.queue.first())?;
             self.queue.remove(&handle);
-            (self.last_taken, self.budget_left) = (handle, self.budget_left - 1);
+            (self.last_dequeued, self.round_chunks_left) = (handle, self.round_chunks_left - 1);
             let Some(chunk) = state.chunk(handle).filter(|_| !state.jobs.contains_key(&handle)) else {
                 continue;
             };
-            let Some(Ok(code)) = self.goal(now, wall_ns, state, handle, chunk, &mut Policies::new()) else {
+            let Some(Ok(code)) =
+                self.wanted_code(now, wall_ns, state, handle, chunk, &mut PolicyCache::new())
+            else {
                 continue;
             };
-            let view = view.get_or_insert_with(|| self.view(state));
+            let view = view.get_or_insert_with(|| self.store_view(state));
             let Ok(stores) = stores_for(Planner::new(state, view), handle, code) else { continue };
             let witness =
                 state.chunks.holders(chunk).replicas().iter().copied().find(|id| *id != chunk.primary);
@@ -366,10 +371,13 @@ impl Conversions {
             };
             if let Some(plan) = plan {
                 let changed_ns =
-                    policy_of(state, handle, chunk, &mut Policies::new()).map_or(0, |(_, ns)| ns);
+                    policy_of(state, handle, chunk, &mut PolicyCache::new()).map_or(0, |(_, ns)| ns);
                 let failures =
                     self.last_jobs.get(&handle).map_or(0, |last_job| last_job.failures(changed_ns));
-                self.last_jobs.insert(handle, LastJob { at: now, failure: None, failures, changed_ns });
+                self.last_jobs.insert(
+                    handle,
+                    LastJob { seen_at: now, failure: None, failures, data_changed_ns: changed_ns },
+                );
                 return Some(Command::Recode { handle, epoch: chunk.epoch, plan });
             }
         }
@@ -377,7 +385,7 @@ impl Conversions {
     }
 
     /// The chunks that are not stored as their policy says, most bytes first. `None` until all chunks have been examined.
-    pub fn waiting(&self) -> Option<Vec<WaitingChunks>> {
+    pub fn waiting_chunks(&self) -> Option<Vec<WaitingChunks>> {
         let item = |(wait, (chunks, bytes)): (&WaitReason, &(u64, u64))| WaitingChunks {
             why: wait.text(),
             chunks: *chunks,
@@ -394,10 +402,10 @@ fn stores_for(
     planner: Planner,
     handle: ChunkHandle,
     code: Option<ErasureCode>,
-) -> Result<Vec<StoreId>, Shortage> {
+) -> Result<Vec<StoreId>, StoreShortage> {
     match code {
         Some(code) => planner.stores_for_strips(handle, code),
-        None => planner.stores_for_replicas(handle, FillLimit::Spare),
+        None => planner.stores_for_replicas(handle, FillLimit::Uncrowded),
     }
 }
 
@@ -408,14 +416,14 @@ fn policy_of(
     state: &Metadata,
     handle: ChunkHandle,
     chunk: &Chunk,
-    policies: &mut Policies,
+    policies: &mut PolicyCache,
 ) -> Option<(ErasurePolicy, i64)> {
-    let tree = state.tree_with(handle, chunk)?;
+    let tree = state.tree_of_chunk(handle, chunk)?;
     let changed_ns = tree.data_time_ns(chunk.file)?;
     let Some(inode) = state.tree.inodes().get(&chunk.file) else {
-        return Some((policy::of(state, tree, chunk.file)?, changed_ns));
+        return Some((policy::of_inode(state, tree, chunk.file)?, changed_ns));
     };
     let of_directory =
-        || policy::of(state, &state.tree, chunk.file).filter(|_| state.tree.is_live(chunk.file));
+        || policy::of_inode(state, &state.tree, chunk.file).filter(|_| state.tree.is_live(chunk.file));
     Some(((*policies.entry(inode.parent).or_insert_with(of_directory))?, changed_ns))
 }

@@ -25,16 +25,18 @@ impl Metadata {
             // epoch.
             StoreRequest::Takeover { store, handle, epoch } => {
                 let command = Command::Reconfigure { handle, epoch, remove: vec![], primary: Some(store) };
-                self.if_primary(store, handle, epoch, || Decision::Propose(command))
+                self.decide_if_primary(store, handle, epoch, || Decision::Propose(command))
             }
             // Usually no snapshot needs the chunk, and no log entry is necessary.
-            StoreRequest::Fork { store, handle, epoch } => self.if_primary(store, handle, epoch, || {
-                if self.is_fork_due(handle) {
-                    Decision::Propose(Command::Fork { handle, epoch })
-                } else {
-                    Decision::Answer(StoreReply::Fork { to: None, snapshot: self.last_snapshot() })
-                }
-            }),
+            StoreRequest::Fork { store, handle, epoch } => {
+                self.decide_if_primary(store, handle, epoch, || {
+                    if self.is_fork_due(handle) {
+                        Decision::Propose(Command::Fork { handle, epoch })
+                    } else {
+                        Decision::Answer(StoreReply::Fork { to: None, snapshot: self.last_snapshot() })
+                    }
+                })
+            }
             StoreRequest::Forked { handle, epoch, to, length, .. } => {
                 Ok(Decision::Propose(Command::Forked { handle, epoch, to, length }))
             }
@@ -55,7 +57,7 @@ impl Metadata {
                 Ok(Decision::Propose(Command::Join { handle, epoch, replica, attempt }))
             }
             StoreRequest::AskPosition { uuid } => {
-                Ok(Decision::Answer(StoreReply::Position(self.position_of(uuid))))
+                Ok(Decision::Answer(StoreReply::Position(self.log_position_of(uuid))))
             }
             StoreRequest::RecordPosition { store, session, position } => {
                 self.stores.may_record_position(self.rules, store, session)?;
@@ -69,7 +71,7 @@ impl Metadata {
     }
 
     /// If the store is not the chunk's primary in this epoch, the answer is the current configuration.
-    fn if_primary(
+    fn decide_if_primary(
         &self,
         store: StoreId,
         handle: ChunkHandle,

@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 
 /// A client that has not returned a recalled directory after this time gets no more renewals, and loses its
 /// delegations.
-const RETURN_LIMIT: Span = Span::from_ms(DELEGATION_RETURN_MS);
+const RECALL_TIMEOUT: Span = Span::from_ms(DELEGATION_RETURN_MS);
 /// An unanswered recall is repeated after this time.
 const RECALL_RETRY: Span = Span::from_ms(LOCK_WAIT_MS);
 /// A client that is silent for this long loses its delegations even if no other client needs them.
-const IDLE_LIMIT: Span = Span::from_ms(30 * 60_000);
+const IDLE_TIMEOUT: Span = Span::from_ms(30 * 60_000);
 
 /// How to answer a client's poll for recalls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Poll {
+pub enum PollOutcome {
     /// Refuse, so that the client does not take the reply for a renewal of its delegations.
     Refused(&'static str),
     /// Reply at once: the client cannot use its delegations before the first reply.
@@ -39,23 +39,23 @@ struct Lease {
     renewed_at: Time,
     /// The directories that other clients need, and since when.
     recalled: BTreeMap<FileId, Time>,
-    all: bool,
+    recalls_all: bool,
     /// Whether the client's delegations are being revoked.
-    ends: bool,
+    is_revoked: bool,
     /// When the recalls were last sent to the client.
     recalls_sent_at: Option<Time>,
 }
 
 impl Lease {
     /// The time of the oldest pending recall.
-    fn since(&self) -> Option<Time> {
+    fn oldest_recall(&self) -> Option<Time> {
         self.recalled.values().min().copied()
     }
 }
 
 impl DelegationLeases {
     /// Forgets what this master knew in an earlier term. Another leader may have decided otherwise since.
-    pub fn begin_if_new(&mut self, term: u64) {
+    pub fn enter_term(&mut self, term: u64) {
         if self.term != term {
             *self = DelegationLeases { term, leases: BTreeMap::new() };
         }
@@ -66,25 +66,26 @@ impl DelegationLeases {
     }
 
     /// Handles a client's poll for recalls, which renews its delegations.
-    pub fn on_poll(&mut self, holder: ClientId, at: Time) -> Poll {
+    pub fn on_poll(&mut self, holder: ClientId, at: Time) -> PollOutcome {
         let is_first = !self.leases.contains_key(&holder);
         let lease = self.leases.entry(holder).or_default();
-        if lease.ends {
-            return Poll::Refused("its delegations are being ended");
+        if lease.is_revoked {
+            return PollOutcome::Refused("its delegations are being ended");
         }
-        if lease.since().is_some_and(|since| at.since(since) > RETURN_LIMIT) {
-            return Poll::Refused("it has not returned a directory in time");
+        if lease.oldest_recall().is_some_and(|since| at.since(since) > RECALL_TIMEOUT) {
+            return PollOutcome::Refused("it has not returned a directory in time");
         }
         lease.renewed_at = lease.renewed_at.max(at);
-        if is_first { Poll::First } else { Poll::Renewed }
+        if is_first { PollOutcome::First } else { PollOutcome::Renewed }
     }
 
     /// Recalls a directory that another client needs. Returns whether the recall is new.
     pub fn recall(&mut self, conflict: DelegationConflict, now: Time) -> bool {
         let lease = self.leases.entry(conflict.holder).or_default();
-        let is_new = !lease.recalled.contains_key(&conflict.directory) || conflict.all && !lease.all;
+        let is_new =
+            !lease.recalled.contains_key(&conflict.directory) || conflict.recalls_all && !lease.recalls_all;
         lease.recalled.entry(conflict.directory).or_insert(now);
-        lease.all |= conflict.all;
+        lease.recalls_all |= conflict.recalls_all;
         if is_new {
             lease.recalls_sent_at = None;
         }
@@ -100,15 +101,15 @@ impl DelegationLeases {
             return DirectoryRecalls::default();
         }
         lease.recalls_sent_at = Some(now);
-        DirectoryRecalls { directories: lease.recalled.keys().copied().collect(), all: lease.all }
+        DirectoryRecalls { directories: lease.recalled.keys().copied().collect(), all: lease.recalls_all }
     }
 
     /// Clears the recalls of returned directories. `has` says whether the client still holds a directory.
-    pub fn returned(&mut self, holder: ClientId, has: impl Fn(FileId) -> bool) {
+    pub fn on_returned(&mut self, holder: ClientId, has: impl Fn(FileId) -> bool) {
         if let Some(lease) = self.leases.get_mut(&holder) {
             lease.recalled.retain(|directory, _| has(*directory));
             if lease.recalled.is_empty() {
-                (lease.recalls_sent_at, lease.all) = (None, false);
+                (lease.recalls_sent_at, lease.recalls_all) = (None, false);
             }
         }
     }
@@ -116,28 +117,28 @@ impl DelegationLeases {
     /// Whether a client's delegations can be revoked because it was silent for too long. Silence counts from
     /// `began`, the start of this term, at the earliest: the previous leader may have renewed the lease until
     /// then.
-    pub fn is_over(&self, holder: ClientId, now: Time, began: Time) -> bool {
+    pub fn is_expired(&self, holder: ClientId, now: Time, began: Time) -> bool {
         let lease = self.leases.get(&holder);
         let renewed_at = lease.map_or(began, |lease| lease.renewed_at.max(began));
         let limit = if lease.is_some_and(|lease| !lease.recalled.is_empty()) {
             Span::from_ms(DELEGATION_SILENT_MS)
         } else {
-            IDLE_LIMIT
+            IDLE_TIMEOUT
         };
-        self.ends(holder) || now.since(renewed_at) > limit
+        self.is_revoked(holder) || now.since(renewed_at) > limit
     }
 
     /// Marks a client's delegations as being revoked, so that no later poll renews them.
-    pub fn end(&mut self, holder: ClientId) {
-        self.leases.entry(holder).or_default().ends = true;
+    pub fn revoke(&mut self, holder: ClientId) {
+        self.leases.entry(holder).or_default().is_revoked = true;
     }
 
-    pub fn ends(&self, holder: ClientId) -> bool {
-        self.leases.get(&holder).is_some_and(|lease| lease.ends)
+    pub fn is_revoked(&self, holder: ClientId) -> bool {
+        self.leases.get(&holder).is_some_and(|lease| lease.is_revoked)
     }
 
     /// Forgets clients that do not exist any more.
-    pub fn keep(&mut self, exists: impl Fn(ClientId) -> bool) {
+    pub fn retain_holders(&mut self, exists: impl Fn(ClientId) -> bool) {
         self.leases.retain(|holder, _| exists(*holder));
     }
 }
@@ -153,20 +154,23 @@ mod tests {
     }
 
     fn wants(directory: u64) -> DelegationConflict {
-        DelegationConflict { holder: HOLDER, directory: FileId(directory), all: false }
+        DelegationConflict { holder: HOLDER, directory: FileId(directory), recalls_all: false }
     }
 
     #[test]
     fn a_silent_client_keeps_its_directories_until_another_one_needs_them() {
         let mut leases = DelegationLeases::default();
-        assert_eq!([900, 1000].map(|ms| leases.on_poll(HOLDER, at(ms))), [Poll::First, Poll::Renewed]);
-        assert!(!leases.is_over(HOLDER, at(60_000), at(0)), "nobody needs them");
+        assert_eq!(
+            [900, 1000].map(|ms| leases.on_poll(HOLDER, at(ms))),
+            [PollOutcome::First, PollOutcome::Renewed]
+        );
+        assert!(!leases.is_expired(HOLDER, at(60_000), at(0)), "nobody needs them");
         assert!(leases.recall(wants(3), at(60_000)) && !leases.recall(wants(3), at(60_001)));
-        assert!(leases.is_over(HOLDER, at(60_000), at(0)));
-        assert!(!leases.is_over(HOLDER, at(60_000), at(58_000)), "an earlier leader may have heard of it");
-        assert!(leases.is_over(HOLDER, at(60_000), at(57_000)));
-        assert!(!leases.is_over(ClientId(8), at(60_000), at(0)));
-        assert!(leases.is_over(ClientId(8), at(31 * 60_000), at(0)));
+        assert!(leases.is_expired(HOLDER, at(60_000), at(0)));
+        assert!(!leases.is_expired(HOLDER, at(60_000), at(58_000)), "an earlier leader may have heard of it");
+        assert!(leases.is_expired(HOLDER, at(60_000), at(57_000)));
+        assert!(!leases.is_expired(ClientId(8), at(60_000), at(0)));
+        assert!(leases.is_expired(ClientId(8), at(31 * 60_000), at(0)));
     }
 
     #[test]
@@ -179,21 +183,21 @@ mod tests {
         leases.recall(wants(4), at(3));
         assert_eq!(leases.recalls(HOLDER, at(3)).directories, [FileId(3), FileId(4)]);
         assert!(!leases.recalls(HOLDER, at(3 + LOCK_WAIT_MS)).is_empty(), "its answer was lost");
-        leases.returned(HOLDER, |directory| directory == FileId(4));
+        leases.on_returned(HOLDER, |directory| directory == FileId(4));
         assert_eq!(leases.recalls(HOLDER, at(5000)).directories, [FileId(4)]);
-        leases.returned(HOLDER, |_| false);
+        leases.on_returned(HOLDER, |_| false);
         assert!(leases.recalls(HOLDER, at(9000)).is_empty());
     }
 
     #[test]
     fn a_master_that_leads_again_forgets_which_delegations_it_was_ending() {
         let mut leases = DelegationLeases::default();
-        leases.begin_if_new(1);
-        leases.end(HOLDER);
-        leases.begin_if_new(1);
-        assert!(leases.ends(HOLDER) && leases.is_over(HOLDER, at(0), at(0)));
-        leases.begin_if_new(3);
-        assert!(!leases.ends(HOLDER) && !leases.is_over(HOLDER, at(0), at(0)));
+        leases.enter_term(1);
+        leases.revoke(HOLDER);
+        leases.enter_term(1);
+        assert!(leases.is_revoked(HOLDER) && leases.is_expired(HOLDER, at(0), at(0)));
+        leases.enter_term(3);
+        assert!(!leases.is_revoked(HOLDER) && !leases.is_expired(HOLDER, at(0), at(0)));
     }
 
     #[test]
@@ -202,17 +206,21 @@ mod tests {
         leases.recall(wants(3), at(0));
         let mut renewed = 0;
         for ms in (0..700_000).step_by(500) {
-            if leases.on_poll(HOLDER, at(ms)) == Poll::Renewed {
+            if leases.on_poll(HOLDER, at(ms)) == PollOutcome::Renewed {
                 renewed = ms;
             }
             // Other clients may change the directories only after the holder's lease has expired.
-            let is_over = leases.is_over(HOLDER, at(ms), at(0));
+            let is_over = leases.is_expired(HOLDER, at(ms), at(0));
             assert!(!is_over || ms - renewed > DELEGATION_SILENT_MS, "renewed at {renewed}, over at {ms}");
         }
         assert_eq!(renewed, 600_000);
-        assert!(!leases.is_over(HOLDER, at(602_000), at(0)));
-        assert!(leases.is_over(HOLDER, at(602_200), at(0)));
-        leases.returned(HOLDER, |_| false);
-        assert_eq!(leases.on_poll(HOLDER, at(602_100)), Poll::Renewed, "it has returned everything in time");
+        assert!(!leases.is_expired(HOLDER, at(602_000), at(0)));
+        assert!(leases.is_expired(HOLDER, at(602_200), at(0)));
+        leases.on_returned(HOLDER, |_| false);
+        assert_eq!(
+            leases.on_poll(HOLDER, at(602_100)),
+            PollOutcome::Renewed,
+            "it has returned everything in time"
+        );
     }
 }

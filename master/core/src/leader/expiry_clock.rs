@@ -6,9 +6,9 @@
 use common::limits::ORPHAN_UNEXTENDED_FULL_MS;
 
 /// The time within which a client must report that it still uses a file, in nanoseconds.
-const REPORT_NS: u64 = ORPHAN_UNEXTENDED_FULL_MS * 1_000_000;
+const KEEP_ALIVE_NS: u64 = ORPHAN_UNEXTENDED_FULL_MS * 1_000_000;
 /// Shorter outages are ignored, because they leave clients enough time to report.
-const OUTAGE_MIN_NS: u64 = REPORT_NS / 2;
+const OUTAGE_MIN_NS: u64 = KEEP_ALIVE_NS / 2;
 
 /// A clock that follows the log's time, but stops during and after an outage.
 #[derive(Clone, Debug, Default)]
@@ -23,7 +23,7 @@ impl ExpiryClock {
     /// Records that the leader has a quorum at this time.
     pub fn on_quorum(&mut self, now_ns: u64) {
         if self.outage_start(now_ns).is_some() {
-            self.stopped_ns = self.time_ns(now_ns)..now_ns + REPORT_NS;
+            self.stopped_ns = self.time_ns(now_ns)..now_ns + KEEP_ALIVE_NS;
         }
         self.last_quorum_ns = Some(now_ns);
     }

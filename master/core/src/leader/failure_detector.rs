@@ -7,7 +7,7 @@ use common::{Span, StoreId, Time};
 use std::collections::BTreeMap;
 
 /// Reports about a live store are believed when they have continued for this long.
-const CONFIRMED_AFTER: Span = Span::from_ms(2000);
+const FAILURE_CONFIRMED_AFTER: Span = Span::from_ms(2000);
 /// The shorter confirmation time for reports about a slow or already suspected store. After this time, a
 /// primary that alone reports two live stores also counts as faulty itself.
 const CONFIRMED_EARLY_AFTER: Span = Span::from_ms(1000);
@@ -18,11 +18,11 @@ const REPORT_TIMEOUT: Span = Span::from_ms(1500);
 const SLOW_DISK_REPORT_TIMEOUT: Span = Span::from_ms(500);
 /// A slow store may take itself out of service only if at most 1/n of all stores are down or slow, itself
 /// included. A single store always may.
-const SELF_FENCED_SHARE: usize = 8;
-/// How long a store is suspected at first. The period doubles, up to `DOUBLINGS_MAX` times, if the store
+const SELF_FENCED_DIVISOR: usize = 8;
+/// How long a store is suspected at first. The period doubles, up to `SUSPICION_DOUBLINGS_MAX` times, if the store
 /// fails again within one period after the suspicion has ended.
 const SUSPECTED_FOR: Span = Span::from_ms(10_000);
-const DOUBLINGS_MAX: u32 = 6;
+const SUSPICION_DOUBLINGS_MAX: u32 = 6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreLiveness {
@@ -31,12 +31,12 @@ pub enum StoreLiveness {
     /// The store has no lease, or no recent heartbeat.
     Unreachable,
     /// The store has no lease, but will probably get one soon.
-    Expected,
+    AwaitingLease,
 }
 
 /// The kind of failure that a primary reports about its secondaries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FailureReport {
+pub enum FailureKind {
     /// Replicas do not answer.
     Silent,
     /// A replica is so slow that writes wait for it.
@@ -60,19 +60,19 @@ pub struct FailureDetector {
     reports: BTreeMap<(StoreId, StoreId), (Time, Time)>,
     suspects: BTreeMap<StoreId, Suspect>,
     /// Stores with slow disks, and when each last reported that.
-    late: BTreeMap<StoreId, Time>,
+    slow_disks: BTreeMap<StoreId, Time>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Suspect {
     /// When the store was last found faulty.
-    at: Time,
+    failed_at: Time,
     /// How often the period of suspicion was doubled.
     doublings: u32,
 }
 
 impl Suspect {
-    fn length(&self) -> Span {
+    fn suspicion_time(&self) -> Span {
         Span(SUSPECTED_FOR.0 << self.doublings)
     }
 }
@@ -89,7 +89,7 @@ impl FailureDetector {
 
     /// Records that a store reports a corrupt copy. Returns whether it has done so for long enough.
     pub fn is_corruption_confirmed(&mut self, now: Time, store: StoreId) -> bool {
-        self.record_report(now, store, store) >= CONFIRMED_AFTER
+        self.record_report(now, store, store) >= FAILURE_CONFIRMED_AFTER
     }
 
     /// Judges a primary's report about replicas of a chunk.
@@ -98,7 +98,7 @@ impl FailureDetector {
         now: Time,
         reporter: StoreId,
         suspects: &[StoreId],
-        what: FailureReport,
+        what: FailureKind,
         members: &[StoreId],
         liveness: impl Fn(StoreId) -> StoreLiveness,
     ) -> Verdict {
@@ -108,12 +108,12 @@ impl FailureDetector {
             let reported_for = self.record_report(now, reporter, member);
             longest = longest.max(reported_for);
             // The primary has already watched a slow replica for some time.
-            let soon = what == FailureReport::Slow || self.is_suspected(now, member);
-            let believed = if soon { CONFIRMED_EARLY_AFTER } else { CONFIRMED_AFTER };
+            let soon = what == FailureKind::Slow || self.is_suspected(now, member);
+            let believed = if soon { CONFIRMED_EARLY_AFTER } else { FAILURE_CONFIRMED_AFTER };
             let gone = match liveness(member) {
                 StoreLiveness::Live => reported_for > believed,
                 StoreLiveness::Unreachable => true,
-                StoreLiveness::Expected => false,
+                StoreLiveness::AwaitingLease => false,
             };
             verdict.remove.extend(gone.then_some(member));
         }
@@ -126,7 +126,7 @@ impl FailureDetector {
         let others = members.iter().filter(|m| **m != reporter && live(m)).count();
         if denied && is_reporter_faulty && others >= MIN_REPLICAS {
             verdict = Verdict { remove: vec![reporter], suspect: vec![reporter] };
-        } else if longest > CONFIRMED_AFTER || what == FailureReport::Slow {
+        } else if longest > FAILURE_CONFIRMED_AFTER || what == FailureKind::Slow {
             verdict.suspect = verdict.remove.clone();
         }
         for store in &verdict.suspect {
@@ -146,10 +146,10 @@ impl FailureDetector {
         stores: usize,
         down: usize,
     ) -> bool {
-        self.late.retain(|_, last| now.since(*last) < SLOW_DISK_REPORT_TIMEOUT);
-        self.late.insert(store, now);
-        let away = down + self.late.len();
-        let others_do_better = away <= (stores / SELF_FENCED_SHARE).max(1) && stores - away >= MIN_REPLICAS;
+        self.slow_disks.retain(|_, last| now.since(*last) < SLOW_DISK_REPORT_TIMEOUT);
+        self.slow_disks.insert(store, now);
+        let away = down + self.slow_disks.len();
+        let others_do_better = away <= (stores / SELF_FENCED_DIVISOR).max(1) && stores - away >= MIN_REPLICAS;
         let self_fence = late >= Span::from_ms(SELF_FENCE_MS) && others_do_better;
         if self_fence {
             self.suspect(now, store);
@@ -158,25 +158,27 @@ impl FailureDetector {
     }
 
     fn suspect(&mut self, now: Time, store: StoreId) {
-        let suspicion = self.suspects.entry(store).or_insert(Suspect { at: now, doublings: 0 });
-        let (since, length) = (now.since(suspicion.at), suspicion.length());
+        let suspicion = self.suspects.entry(store).or_insert(Suspect { failed_at: now, doublings: 0 });
+        let (since, length) = (now.since(suspicion.failed_at), suspicion.suspicion_time());
         if since > Span(2 * length.0) {
             suspicion.doublings = 0;
         } else if since > length {
-            suspicion.doublings = (suspicion.doublings + 1).min(DOUBLINGS_MAX);
+            suspicion.doublings = (suspicion.doublings + 1).min(SUSPICION_DOUBLINGS_MAX);
         }
-        suspicion.at = now;
+        suspicion.failed_at = now;
     }
 
     pub fn is_suspected(&self, now: Time, store: StoreId) -> bool {
-        self.suspects.get(&store).is_some_and(|suspicion| now.since(suspicion.at) < suspicion.length())
+        self.suspects
+            .get(&store)
+            .is_some_and(|suspicion| now.since(suspicion.failed_at) < suspicion.suspicion_time())
     }
 
     /// Whether a store has been suspected for long enough. A suspicion from an earlier term counts from the
     /// first call.
     pub fn is_suspicion_over(&mut self, now: Time, store: StoreId) -> bool {
-        let suspicion = self.suspects.entry(store).or_insert(Suspect { at: now, doublings: 0 });
-        now.since(suspicion.at) > suspicion.length()
+        let suspicion = self.suspects.entry(store).or_insert(Suspect { failed_at: now, doublings: 0 });
+        now.since(suspicion.failed_at) > suspicion.suspicion_time()
     }
 
     /// The stores that only this primary reports at present.
@@ -206,7 +208,7 @@ mod tests {
         let liveness = |id| if gone.contains(&id) { StoreLiveness::Unreachable } else { StoreLiveness::Live };
         (0..100u64).find_map(|n| {
             let (now, of) = (Time(Span::from_ms(n * 100).0), accused[n as usize % accused.len()]);
-            let verdict = suspicion.judge(now, A, &[of], FailureReport::Silent, &[A, B, C], liveness);
+            let verdict = suspicion.judge(now, A, &[of], FailureKind::Silent, &[A, B, C], liveness);
             (!verdict.remove.is_empty()).then_some((n * 100, verdict))
         })
     }
@@ -235,8 +237,8 @@ mod tests {
         let liveness = |_| StoreLiveness::Live;
         let done = (0..100u64).find_map(|n| {
             let now = Time(Span::from_ms(n * 100).0);
-            suspicion.judge(now, D, &[B, C], FailureReport::Silent, &[D, B, C], liveness);
-            let verdict = suspicion.judge(now, A, &[B, C], FailureReport::Silent, &[A, B, C], liveness);
+            suspicion.judge(now, D, &[B, C], FailureKind::Silent, &[D, B, C], liveness);
+            let verdict = suspicion.judge(now, A, &[B, C], FailureKind::Silent, &[A, B, C], liveness);
             (!verdict.remove.is_empty()).then_some((n * 100, verdict.remove))
         });
         assert_eq!(done, Some((2100, vec![B, C])));
@@ -248,9 +250,9 @@ mod tests {
         let live = |_| StoreLiveness::Live;
         let mut report = |ms, accused: &[StoreId]| {
             // Another store confirms it, so that the reporter is not blamed.
-            suspicion.judge(Time(Span::from_ms(ms).0), D, accused, FailureReport::Silent, &[D, B, C], live);
+            suspicion.judge(Time(Span::from_ms(ms).0), D, accused, FailureKind::Silent, &[D, B, C], live);
             suspicion
-                .judge(Time(Span::from_ms(ms).0), A, accused, FailureReport::Silent, &[A, B, C], live)
+                .judge(Time(Span::from_ms(ms).0), A, accused, FailureKind::Silent, &[A, B, C], live)
                 .remove
         };
         assert!((0..21).all(|n| report(n * 100, &[B]).is_empty()));
@@ -264,8 +266,8 @@ mod tests {
         let done = (0..100u64).find_map(|n| {
             let now = Time(Span::from_ms(n * 100).0);
             suspicion.is_corruption_confirmed(now, A);
-            suspicion.judge(now, A, &[D], FailureReport::Silent, &[A, C, D], liveness);
-            let verdict = suspicion.judge(now, A, &[B], FailureReport::Silent, &[A, B, C], liveness);
+            suspicion.judge(now, A, &[D], FailureKind::Silent, &[A, C, D], liveness);
+            let verdict = suspicion.judge(now, A, &[B], FailureKind::Silent, &[A, B, C], liveness);
             (!verdict.remove.is_empty()).then_some((n * 100, verdict.remove))
         });
         assert_eq!(done, Some((2100, vec![B])));
@@ -280,7 +282,7 @@ mod tests {
             let removed = (0..100).find(|_| {
                 now = Time(now.0 + Span::from_ms(100).0);
                 let slow =
-                    suspicion.judge(now, A, &[B], FailureReport::Slow, &[A, B, C], |_| StoreLiveness::Live);
+                    suspicion.judge(now, A, &[B], FailureKind::Slow, &[A, B, C], |_| StoreLiveness::Live);
                 slow == Verdict { remove: vec![B], suspect: vec![B] }
             });
             assert!(removed.is_some_and(|n| (9..=12).contains(&n)), "{removed:?} after {began:?}");
@@ -317,7 +319,7 @@ mod tests {
                 Time(Span::from_ms(s * 1600).0),
                 A,
                 &[B],
-                FailureReport::Silent,
+                FailureKind::Silent,
                 &[A, B, C],
                 |_| StoreLiveness::Live,
             );
@@ -330,9 +332,9 @@ mod tests {
         let mut suspicion = FailureDetector::default();
         for n in 0..15u64 {
             let now = Time(Span::from_ms(n * 100).0);
-            suspicion.judge(now, A, &[C], FailureReport::Silent, &[A, C, D], |_| StoreLiveness::Live);
+            suspicion.judge(now, A, &[C], FailureKind::Silent, &[A, C, D], |_| StoreLiveness::Live);
             let verdict =
-                suspicion.judge(now, A, &[B], FailureReport::Silent, &[A, B], |_| StoreLiveness::Live);
+                suspicion.judge(now, A, &[B], FailureKind::Silent, &[A, B], |_| StoreLiveness::Live);
             assert_eq!(verdict, Verdict::default());
         }
     }

@@ -7,11 +7,11 @@ mod next_failure;
 mod quotas;
 
 use crate::chunks::attempts::RepairAttempts;
-use crate::chunks::index::SetAndWant;
+use crate::chunks::index::ReplicaSetKey;
 use crate::chunks::table::Chunks;
-use crate::planner::{COPIES_FIRST, OLD_COPY_DOWN, REPLICA_DOWN};
+use crate::planner::{BUSY_TEXT, OLD_COPY_DOWN_TEXT, REPLICA_DOWN_TEXT};
 use crate::tree::Tree;
-use crate::{Access, Holders, Metadata, ROOT, Stores};
+use crate::{Access, ChunkStores, Metadata, ROOT, Stores};
 use common::limits::{MIN_REPLICAS, REPLICATION_DEFAULT};
 use common::wire::client_master::{Policy, RepairItem, ReplicaCount, Space};
 use common::wire::health::{HealthReport, PROBLEM_ITEMS_MAX, Problem, Severity};
@@ -28,17 +28,17 @@ use std::fmt::Display;
 const PERSISTENT_AFTER_MS: u64 = 60_000;
 /// A store that is down for less than this many milliseconds may just be restarting, so its version still
 /// counts.
-const RESTART_MS: u64 = 60_000;
+const RESTART_GRACE_MS: u64 = 60_000;
 /// The repair of a chunk is stalled after this time, in milliseconds.
-const STALLED_MS: u64 = 15 * 60_000;
+const REPAIR_STALLED_MS: u64 = 15 * 60_000;
 /// Mixed versions are reported after this many milliseconds, by which an upgrade should be complete.
 const MIXED_VERSIONS_MS: u64 = 24 * 3_600_000;
 /// A scrub is late after one and a half periods, but at least this many milliseconds. A very short period
 /// only asks for continuous scrubbing.
 const SCRUB_LATE_MIN_MS: u64 = 7 * 24 * 3_600_000;
 /// Corrupt copies are reported for this time, in milliseconds.
-pub const CORRUPTION_MS: u64 = 24 * 3_600_000;
-/// A store with this many corrupt copies within `CORRUPTION_MS` needs a new disk.
+pub const CORRUPTION_WINDOW_MS: u64 = 24 * 3_600_000;
+/// A store with this many corrupt copies within `CORRUPTION_WINDOW_MS` needs a new disk.
 const CORRUPT_COPIES_MAX: u64 = 3;
 /// Space is low if less than this part of it is free, in percent.
 const SPACE_LOW_PERCENT: u128 = 15;
@@ -50,15 +50,15 @@ pub struct LeaderView {
     /// The log's time.
     pub now_ns: u64,
     /// How long this master has been the leader.
-    pub led_ms: u64,
+    pub term_age_ms: u64,
     /// How long each store that is not live has been down, including stores that are declared lost.
-    pub down: BTreeMap<StoreId, u64>,
+    pub down_ms: BTreeMap<StoreId, u64>,
     /// Stores that went out of service by themselves, because their disk had failed or was stalled.
     pub out_of_service: BTreeSet<StoreId>,
     /// How long each suspected store has been suspected.
-    pub suspected: BTreeMap<StoreId, u64>,
-    /// For each store with corrupt copies within `CORRUPTION_MS`: their number, and the age of the first.
-    pub corrupt: BTreeMap<StoreId, (u64, u64)>,
+    pub suspected_ms: BTreeMap<StoreId, u64>,
+    /// For each store with corrupt copies within `CORRUPTION_WINDOW_MS`: their number, and the age of the first.
+    pub corrupt_counts: BTreeMap<StoreId, (u64, u64)>,
     /// Copies that their stores still report as corrupt, and for how long they have done so.
     pub still_corrupt: BTreeMap<(StoreId, ChunkHandle), u64>,
     /// Chunks whose replicas were found to differ during erasure coding, and how long ago.
@@ -71,7 +71,7 @@ pub struct LeaderView {
     /// Chunks that wait for repair.
     pub repairs: Vec<RepairItem>,
     /// How long the stores in service have had different builds (`HealthCheck::has_mixed_versions`).
-    pub mixed_ms: Option<u64>,
+    pub mixed_versions_ms: Option<u64>,
     /// How long little space has been left (`HealthCheck::is_space_low`).
     pub low_space_ms: Option<u64>,
     /// How long replicas have had to share racks (`HealthCheck::has_few_racks`).
@@ -88,29 +88,29 @@ pub struct MasterView {
     /// Why the master does not take part, although a process responds at its address.
     pub refusal: Option<String>,
     /// How long the master's state has been known to differ from the leader's.
-    pub differs_ms: Option<u64>,
+    pub diverged_ms: Option<u64>,
     /// How long the master's disk has been known to be full.
-    pub full_ms: Option<u64>,
+    pub disk_full_ms: Option<u64>,
     /// If the master's clock is skewed: the seconds by which it is ahead of the leader's, and how long that
     /// has been known.
-    pub clock: Option<(i64, u64)>,
+    pub clock_skew: Option<(i64, u64)>,
 }
 
 #[derive(Default)]
 struct AffectedChunks {
     chunks: u64,
-    ms: u64,
+    age_ms: u64,
     /// Examples of affected files.
     files: Vec<String>,
     /// The stores of these chunks that are not live.
-    down: BTreeSet<StoreId>,
+    down_stores: BTreeSet<StoreId>,
     /// Whether any of the chunks is erasure-coded.
     has_strips: bool,
 }
 
 impl AffectedChunks {
     fn problem(self, code: &str, remedy: String) -> Option<Problem> {
-        let AffectedChunks { chunks, ms, files, has_strips, .. } = self;
+        let AffectedChunks { chunks, age_ms: ms, files, has_strips, .. } = self;
         let strips = " A coded chunk counts as one replica more than the strips that it can still lose.";
         let remedy = remedy + if has_strips { strips } else { "" };
         (chunks > 0).then(|| problem(code, Severity::Critical, chunks, ms, files, remedy))
@@ -118,7 +118,7 @@ impl AffectedChunks {
 }
 
 /// A shortage of servers that prevents placing any new chunk.
-struct FewServers {
+struct ServerShortage {
     /// The minimum number of replicas of a new chunk.
     needed: u64,
     /// The number of servers that could take a replica.
@@ -217,7 +217,7 @@ impl Metadata {
 impl HealthCheck<'_> {
     /// Chunks whose stores are all declared lost, and their data with them.
     pub fn lost_chunks(&self) -> u64 {
-        let lost = |holders: &Holders| holders.live(|m| !self.stores.is_declared_lost(m)) == 0;
+        let lost = |holders: &ChunkStores| holders.redundancy(|m| !self.stores.is_declared_lost(m)) == 0;
         self.chunks.sets().filter(|(holders, _)| lost(holders)).map(|(.., chunks)| chunks).sum()
     }
 
@@ -227,23 +227,23 @@ impl HealthCheck<'_> {
         let (space, is_full) = self.space_for_files();
         let mut problems = self.chunk_problems(view);
         problems.extend(self.stalled_repair(view));
-        problems.extend(self.corruption(view));
+        problems.extend(self.corruption_problem(view));
         problems.extend(self.lasting_corruption(view));
         problems.extend(self.different_replicas(view));
         problems.extend(master_problems(view));
         problems.extend(self.store_problems(view));
         problems.extend(match self.too_few_servers() {
-            Some(few) => few_servers(few, view),
+            Some(few) => few_servers_problem(few, view),
             None => space_problem(&space, is_full, view),
         });
-        problems.extend(self.full_labels(view));
+        problems.extend(self.label_space_problem(view));
         problems.extend(quotas::low_quotas(self.state, view));
         problems.extend(self.late_scrubs(view));
         problems.extend(self.mixed_versions(view));
-        problems.extend(self.few_racks(view));
+        problems.extend(self.few_racks_problem(view));
         problems.extend(self.cost_of_next_failure(view));
         problems.sort_by_key(|problem| Reverse(problem.severity));
-        let counts = self.chunks.replica_counts(|store| !view.down.contains_key(&store));
+        let counts = self.chunks.replica_counts(|store| !view.down_ms.contains_key(&store));
         let chunks = counts.into_iter().map(|c| (c.want, c.live, c.chunks)).collect();
         HealthReport { problems, chunks, usable_free: space.free }
     }
@@ -265,22 +265,22 @@ impl HealthCheck<'_> {
     }
 
     /// The shortage of servers, if there are too few for any new chunk.
-    fn too_few_servers(&self) -> Option<FewServers> {
+    fn too_few_servers(&self) -> Option<ServerShortage> {
         let (policy, wanted) = self.root_policy();
         let (needed, usable) = (wanted.min(MIN_REPLICAS as u64), self.stores.servers_for(&policy));
-        (usable < needed).then(|| FewServers { needed, usable, label: policy.label.unwrap_or_default() })
+        (usable < needed).then(|| ServerShortage { needed, usable, label: policy.label.unwrap_or_default() })
     }
 
     /// Whether little space is left, or none, or no new chunk can be placed because there are too few servers.
     pub fn is_space_low(&self) -> bool {
         self.too_few_servers().is_some()
-            || is_low(&self.space_for_files().0)
-            || self.low_labels().next().is_some()
+            || is_low_space(&self.space_for_files().0)
+            || self.labels_low_on_space().next().is_some()
     }
 
     /// The policies for new or cold files whose label is low on space, each with that space. The root
     /// directory's label is left out.
-    fn low_labels(&self) -> impl Iterator<Item = (Policy, Space)> {
+    fn labels_low_on_space(&self) -> impl Iterator<Item = (Policy, Space)> {
         let labelled =
             self.tree.policies().iter().filter(|(at, own)| own.label.is_some() && self.tree.is_live(**at));
         let main_label = self.root_policy().0.label;
@@ -297,13 +297,13 @@ impl HealthCheck<'_> {
         let differs = move |policy: &Policy| {
             policy.label.as_deref().unwrap_or("") != main_label.as_deref().unwrap_or("")
         };
-        policies.into_iter().filter(differs).map(with_space).filter(|(_, space)| is_low(space))
+        policies.into_iter().filter(differs).map(with_space).filter(|(_, space)| is_low_space(space))
     }
 
     /// Directories whose label has little or no space left.
-    fn full_labels(&self, view: &LeaderView) -> Option<Problem> {
+    fn label_space_problem(&self, view: &LeaderView) -> Option<Problem> {
         let (mut items, mut is_full) = (vec![], false);
-        for (policy, Space { free, total }) in self.low_labels() {
+        for (policy, Space { free, total }) in self.labels_low_on_space() {
             let least = policy.replication.unwrap_or(REPLICATION_DEFAULT).min(MIN_REPLICAS as u8);
             // Cold files stay where they are if their label is full.
             let is_for_new_files = self.tree.policies().values().any(|own| own.label == policy.label);
@@ -331,34 +331,35 @@ impl HealthCheck<'_> {
         for (of, chunks) in self.chunks.index().counts() {
             let holders = self.chunks.holders_of(of);
             let down: Vec<StoreId> =
-                holders.stores().iter().copied().filter(|m| view.down.contains_key(m)).collect();
+                holders.stores().iter().copied().filter(|m| view.down_ms.contains_key(m)).collect();
             // The problem began when the last of these stores went down. If none is down, replicas were
             // removed from the chunk.
-            let ms = down.iter().map(|m| view.down[m]).min().unwrap_or(view.led_ms);
-            let affected = match holders.live(|m| !down.contains(&m)) {
-                0 if holders.live(|m| !self.stores.is_declared_lost(m)) == 0 => &mut lost,
+            let ms = down.iter().map(|m| view.down_ms[m]).min().unwrap_or(view.term_age_ms);
+            let affected = match holders.redundancy(|m| !down.contains(&m)) {
+                0 if holders.redundancy(|m| !self.stores.is_declared_lost(m)) == 0 => &mut lost,
                 0 => &mut unavailable,
-                1 if holders.want() > 1 => &mut single,
+                1 if holders.full_redundancy() > 1 => &mut single,
                 _ => continue,
             };
             affected.chunks += chunks;
-            affected.ms = affected.ms.max(ms);
-            affected.down.extend(down);
-            affected.has_strips |= matches!(holders, Holders::Strips { .. });
+            affected.age_ms = affected.age_ms.max(ms);
+            affected.down_stores.extend(down);
+            affected.has_strips |= matches!(holders, ChunkStores::Strips { .. });
             self.add_example_files(of, &mut affected.files);
         }
-        let lost_store = lost.down.first().map_or(String::new(), StoreId::to_string);
+        let lost_store = lost.down_stores.first().map_or(String::new(), StoreId::to_string);
         let restore = format!(
             "Restore these files from a backup, or delete them, and empty the trash: `cairn admin empty-trash`. `cairn admin accept-loss {lost_store}` lists the files that were on that store. Snapshots keep lost chunks until they are deleted."
         );
         let may_return = |id: &&StoreId| !self.stores.is_declared_lost(**id);
         let start = format!(
             "{}. These files cannot be read until then. If a disk is lost, `cairn admin accept-loss {}` shows what that means.",
-            capitalized(&self.restart_instructions(&unavailable.down, view)),
-            sole_id_or(unavailable.down.iter().filter(may_return), "STORE")
+            capitalized(&self.restart_instructions(&unavailable.down_stores, view)),
+            sole_id_or(unavailable.down_stores.iter().filter(may_return), "STORE")
         );
-        let steps = self.restart_instructions(&single.down, view);
-        let or_wait = if single.down.iter().filter(may_return).copied().any(self.has_failed_disk(view)) {
+        let steps = self.restart_instructions(&single.down_stores, view);
+        let or_wait = if single.down_stores.iter().filter(may_return).copied().any(self.has_failed_disk(view))
+        {
             " A disk that is broken need not return: the repair goes on without it."
         } else {
             ""
@@ -385,8 +386,8 @@ impl HealthCheck<'_> {
     }
 
     /// Adds example paths of files that have chunks on this replica set.
-    fn add_example_files(&self, of: SetAndWant, files: &mut Vec<String>) {
-        for handle in self.chunks.index().after(of, ChunkHandle::HOLE).take(PROBLEM_ITEMS_MAX) {
+    fn add_example_files(&self, of: ReplicaSetKey, files: &mut Vec<String>) {
+        for handle in self.chunks.index().chunks_after(of, ChunkHandle::HOLE).take(PROBLEM_ITEMS_MAX) {
             if files.len() >= PROBLEM_ITEMS_MAX {
                 return;
             }
@@ -399,7 +400,7 @@ impl HealthCheck<'_> {
 
     /// Distinguishes stores that are away because of their disk from those whose chunkserver does not run.
     fn has_failed_disk(&self, view: &LeaderView) -> impl Fn(StoreId) -> bool {
-        let live = self.stores.iter().filter(|(id, _)| !view.down.contains_key(id));
+        let live = self.stores.iter().filter(|(id, _)| !view.down_ms.contains_key(id));
         let serving: BTreeSet<ServerId> = live.map(|(_, store)| store.server).collect();
         // If the chunkserver still serves other stores, blame the disk: after a restart without it, the
         // server cannot report which store is missing.
@@ -441,7 +442,7 @@ impl HealthCheck<'_> {
     }
 
     /// The server for `cairn admin drain` if these stores are on a single one.
-    fn only_server(&self, stores: impl Iterator<Item = StoreId>) -> String {
+    fn server_argument(&self, stores: impl Iterator<Item = StoreId>) -> String {
         sole_id_or(stores.filter_map(|id| self.stores.get(&id)).map(|store| store.server), "SERVER")
     }
 
@@ -458,12 +459,12 @@ impl HealthCheck<'_> {
     /// Chunks that should have got other replicas long ago, although a live one could be copied.
     fn stalled_repair(&self, view: &LeaderView) -> Option<Problem> {
         // A chunk with a replica on every server waits because the cluster is small, which is another problem.
-        let (servers, wanted) = (self.servers_in_use(), self.most_replicas());
+        let (servers, wanted) = (self.servers_in_use(), self.highest_replication());
         let is_stalled = |item: &&RepairItem| {
             let is_everywhere = servers < wanted && u64::from(item.live) >= servers;
-            let continues = ["", COPIES_FIRST, REPLICA_DOWN, OLD_COPY_DOWN].contains(&&*item.why);
+            let continues = ["", BUSY_TEXT, REPLICA_DOWN_TEXT, OLD_COPY_DOWN_TEXT].contains(&&*item.why);
             let waits = item.target.is_none() && !continues && !is_everywhere;
-            waits && item.ms >= STALLED_MS && item.live > 0
+            waits && item.ms >= REPAIR_STALLED_MS && item.live > 0
         };
         let mut stalled: Vec<&RepairItem> = view.repairs.iter().filter(is_stalled).collect();
         stalled.sort_by_key(|item| Reverse(item.ms));
@@ -476,11 +477,11 @@ impl HealthCheck<'_> {
         problem_of("REPAIR_STALLED", Severity::Warning, items, remedy)
     }
 
-    fn corruption(&self, view: &LeaderView) -> Option<Problem> {
-        let most = view.corrupt.values().map(|(copies, _)| *copies).max()?;
+    fn corruption_problem(&self, view: &LeaderView) -> Option<Problem> {
+        let most = view.corrupt_counts.values().map(|(copies, _)| *copies).max()?;
         let (severity, remedy) = if most >= CORRUPT_COPIES_MAX {
-            let bad = view.corrupt.iter().filter(|(_, (copies, _))| *copies >= CORRUPT_COPIES_MAX);
-            let server = self.only_server(bad.map(|(id, _)| *id));
+            let bad = view.corrupt_counts.iter().filter(|(_, (copies, _))| *copies >= CORRUPT_COPIES_MAX);
+            let server = self.server_argument(bad.map(|(id, _)| *id));
             let remedy = format!(
                 "A disk has damaged several chunks within a day. Cairn replaces the copies. Replace the disk: `cairn admin drain {server}` moves the data of its server away first."
             );
@@ -491,7 +492,7 @@ impl HealthCheck<'_> {
                 "Nothing, unless CORRUPTION_STAYS is reported, too: Cairn replaces the damaged copies. Replace the disk if there are more.".into(),
             )
         };
-        let mut stores: Vec<_> = view.corrupt.iter().collect();
+        let mut stores: Vec<_> = view.corrupt_counts.iter().collect();
         stores.sort_by_key(|(_, (copies, _))| Reverse(*copies));
         let items = self.with_store_names(stores.into_iter().map(|(id, (_, ms))| (*id, *ms)));
         problem_of("CORRUPTION", severity, items, remedy)
@@ -548,10 +549,10 @@ impl HealthCheck<'_> {
             |id: StoreId| self.chunks.sets().any(|(holders, _)| holders.stores().contains(&id));
         let is_expected = |id: StoreId| {
             self.stores.is_declared_lost(id)
-                || self.stores.is_maintained(id, view.now_ns)
+                || self.stores.is_in_maintenance(id, view.now_ns)
                 || self.stores.is_drained(id) && !holds_chunks(id)
         };
-        let missed = view.down.iter().filter(|(id, _)| !is_expected(**id));
+        let missed = view.down_ms.iter().filter(|(id, _)| !is_expected(**id));
         let has_failed_disk = self.has_failed_disk(view);
         let (failed, down): (Vec<_>, Vec<_>) =
             missed.map(|(id, ms)| (*id, *ms)).partition(|(id, _)| has_failed_disk(*id));
@@ -559,9 +560,9 @@ impl HealthCheck<'_> {
             |id: StoreId| self.stores.get(&id).is_some_and(|store| self.is_revoked(store.server));
         let (revoked, down): (Vec<_>, Vec<_>) = down.into_iter().partition(|(id, _)| is_revoked(*id));
         let slow = view
-            .suspected
+            .suspected_ms
             .iter()
-            .filter(|(id, ms)| **ms >= PERSISTENT_AFTER_MS && !view.down.contains_key(*id));
+            .filter(|(id, ms)| **ms >= PERSISTENT_AFTER_MS && !view.down_ms.contains_key(*id));
         let slow: Vec<_> = slow.map(|(id, ms)| (*id, *ms)).collect();
         let only_store = |stores: &[(StoreId, u64)]| sole_id_or(stores.iter().map(|(id, _)| *id), "STORE");
         let replace = format!(
@@ -581,7 +582,7 @@ impl HealthCheck<'_> {
         );
         let check = format!(
             "Check the disk and the network of the server. If it stays slow, `cairn admin drain {}` moves its data away.",
-            self.only_server(slow.iter().map(|(id, _)| *id))
+            self.server_argument(slow.iter().map(|(id, _)| *id))
         );
         let problems = [
             problem_of("DISK_FAILED", Severity::Warning, self.with_store_names(failed.into_iter()), replace),
@@ -602,8 +603,8 @@ impl HealthCheck<'_> {
 
     /// The stores in service, by chunkserver version. `down` says how long stores have been down. Restarting
     /// stores count, too, so that a restart does not hide an unfinished upgrade.
-    fn versions(&self, down: &BTreeMap<StoreId, u64>) -> BTreeMap<&str, Vec<StoreId>> {
-        let is_used = |id: &StoreId| down.get(id).is_none_or(|ms| *ms < RESTART_MS);
+    fn stores_by_version(&self, down: &BTreeMap<StoreId, u64>) -> BTreeMap<&str, Vec<StoreId>> {
+        let is_used = |id: &StoreId| down.get(id).is_none_or(|ms| *ms < RESTART_GRACE_MS);
         let mut versions: BTreeMap<&str, Vec<StoreId>> = BTreeMap::new();
         for (id, details) in self.stores.tables().details.iter().filter(|(id, _)| is_used(id)) {
             versions.entry(&details.version).or_default().push(*id);
@@ -613,12 +614,12 @@ impl HealthCheck<'_> {
 
     /// Whether the stores in service have different builds. `down` has the ages of those that are not live.
     pub fn has_mixed_versions(&self, down: &BTreeMap<StoreId, u64>) -> bool {
-        self.versions(down).len() > 1
+        self.stores_by_version(down).len() > 1
     }
 
     fn mixed_versions(&self, view: &LeaderView) -> Option<Problem> {
-        let ms = view.mixed_ms.filter(|ms| *ms >= MIXED_VERSIONS_MS)?;
-        let versions = self.versions(&view.down);
+        let ms = view.mixed_versions_ms.filter(|ms| *ms >= MIXED_VERSIONS_MS)?;
+        let versions = self.stores_by_version(&view.down_ms);
         let (most, _) = versions.iter().max_by_key(|(_, stores)| stores.len())?;
         let others = versions.iter().filter(|(version, _)| *version != most);
         let item = |version: &str, id: StoreId| (format!("{}: {version}", self.name_of_store(id)), ms);
@@ -648,7 +649,7 @@ impl HealthCheck<'_> {
         self.too_few_racks().is_some()
     }
 
-    fn few_racks(&self, view: &LeaderView) -> Option<Problem> {
+    fn few_racks_problem(&self, view: &LeaderView) -> Option<Problem> {
         let racks = self.too_few_racks()?;
         let (_, wanted) = self.root_policy();
         let count = racks.len() as u64;
@@ -691,8 +692,8 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
     let start = format!(
         "{start} If its disk is lost, remove it with `cairn admin master remove {silent_id}`, and let another one join with `cairn admin token --master`. If it has another address now, `cairn admin master move {silent_id} ADDRESS` tells the others.{then}"
     );
-    let (differ, different_id) = list(|master| master.differs_ms);
-    let (full, _) = list(|master| master.full_ms);
+    let (differ, different_id) = list(|master| master.diverged_ms);
+    let (full, _) = list(|master| master.disk_full_ms);
     let (full_severity, refused) = if full.len() > view.masters.len() / 2 {
         (Severity::Critical, "No file can be created, or soon none.")
     } else {
@@ -702,7 +703,7 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
         "Free some space on the disks of these masters, or move their data to larger ones. {refused}"
     );
     let next =
-        view.masters.iter().find(|(_, master)| master.differs_ms.is_some() && master.silent_ms.is_none());
+        view.masters.iter().find(|(_, master)| master.diverged_ms.is_some() && master.silent_ms.is_none());
     let replace = match next {
         Some((id, _)) if differ.len() > view.masters.len() / 2 => format!(
             "Most masters differ from the leader, so the leader is the damaged one. Make another master the leader: `cairn admin master transfer {id}`. The report then names the damaged one, and how to replace it."
@@ -712,7 +713,7 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
         ),
     };
     let clock = |(id, master): (&u64, &MasterView)| {
-        let (ahead_s, ms) = master.clock?;
+        let (ahead_s, ms) = master.clock_skew?;
         let direction = if ahead_s < 0 { "behind" } else { "ahead of" };
         Some((format!("m{id} at {}: {} s {direction} the leader", master.addr, ahead_s.unsigned_abs()), ms))
     };
@@ -728,13 +729,13 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
     problems.into_iter().flatten()
 }
 
-fn is_low(space: &Space) -> bool {
+fn is_low_space(space: &Space) -> bool {
     space.free == 0 || u128::from(space.free) * 100 < u128::from(space.total) * SPACE_LOW_PERCENT
 }
 
-fn few_servers(few: FewServers, view: &LeaderView) -> Option<Problem> {
+fn few_servers_problem(few: ServerShortage, view: &LeaderView) -> Option<Problem> {
     let ms = view.low_space_ms.unwrap_or(0);
-    let FewServers { needed, usable, label } = few;
+    let ServerShortage { needed, usable, label } = few;
     let (racks, or_change) = if label.is_empty() {
         (String::new(), "")
     } else {
@@ -752,7 +753,7 @@ fn few_servers(few: FewServers, view: &LeaderView) -> Option<Problem> {
 }
 
 fn space_problem(space: &Space, is_full: bool, view: &LeaderView) -> Option<Problem> {
-    if !is_low(space) {
+    if !is_low_space(space) {
         return None;
     }
     let (code, severity) =

@@ -5,7 +5,7 @@ use common::{FileId, Span, Time};
 use std::collections::BTreeMap;
 
 /// The window in which invalidations are counted.
-const WINDOW: Span = Span::from_ms(1000);
+const INVALIDATION_WINDOW: Span = Span::from_ms(1000);
 /// When this many directories are tracked, the counters of those that are not hot are discarded.
 const DIRECTORIES_MAX: usize = 4096;
 
@@ -14,18 +14,18 @@ const DIRECTORIES_MAX: usize = 4096;
 pub(super) struct HotDirectories {
     invalidations_max: u32,
     /// The shortest and the longest time for which a directory is hot.
-    shortest: Span,
-    longest: Span,
+    hot_time_min: Span,
+    hot_time_max: Span,
     directories: BTreeMap<FileId, DirectoryActivity>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct DirectoryActivity {
     invalidations: u32,
-    since: Time,
-    until: Time,
+    window_start: Time,
+    hot_until: Time,
     /// How long the directory was hot the last time.
-    length: Span,
+    hot_time: Span,
     /// The leases whose mounts have confirmed that the directory is hot, and the time from which their
     /// kernels, too, cache only path entries.
     paths_only_from: BTreeMap<u64, Time>,
@@ -33,33 +33,39 @@ struct DirectoryActivity {
 
 impl HotDirectories {
     pub fn new(invalidations_max: u32, shortest: Span, longest: Span) -> HotDirectories {
-        HotDirectories { invalidations_max, shortest, longest, directories: BTreeMap::new() }
+        HotDirectories {
+            invalidations_max,
+            hot_time_min: shortest,
+            hot_time_max: longest,
+            directories: BTreeMap::new(),
+        }
     }
 
     pub fn is_hot(&self, directory: FileId, now: Time) -> bool {
-        self.directories.get(&directory).is_some_and(|heat| heat.until > now)
+        self.directories.get(&directory).is_some_and(|heat| heat.hot_until > now)
     }
 
     /// Counts invalidations in a directory, and marks it as hot at the threshold.
     pub fn count_invalidations(&mut self, directory: FileId, now: Time, invalidations: u32) {
         if self.directories.len() >= DIRECTORIES_MAX {
-            self.directories.retain(|_, heat| heat.until > now);
+            self.directories.retain(|_, heat| heat.hot_until > now);
         }
         let heat = self.directories.entry(directory).or_default();
-        if now.since(heat.since) > WINDOW {
-            (heat.invalidations, heat.since) = (0, now);
+        if now.since(heat.window_start) > INVALIDATION_WINDOW {
+            (heat.invalidations, heat.window_start) = (0, now);
         }
         heat.invalidations = heat.invalidations.saturating_add(invalidations);
-        if heat.invalidations >= self.invalidations_max && heat.until <= now {
-            let is_again = heat.length > Span::default() && now.since(heat.until) < heat.length;
-            heat.length = if is_again { Span(heat.length.0 * 2).min(self.longest) } else { self.shortest };
-            heat.until = now + heat.length;
+        if heat.invalidations >= self.invalidations_max && heat.hot_until <= now {
+            let is_again = heat.hot_time > Span::default() && now.since(heat.hot_until) < heat.hot_time;
+            heat.hot_time =
+                if is_again { Span(heat.hot_time.0 * 2).min(self.hot_time_max) } else { self.hot_time_min };
+            heat.hot_until = now + heat.hot_time;
         }
     }
 
     /// Records that a mount caches only the path entries of a hot directory. Its kernel does so from the time
     /// `from`.
-    pub fn on_confirmed(&mut self, directory: FileId, lease: u64, from: Time) {
+    pub fn on_hot_confirmed(&mut self, directory: FileId, lease: u64, from: Time) {
         if let Some(heat) = self.directories.get_mut(&directory) {
             heat.paths_only_from.entry(lease).or_insert(from);
         }
@@ -72,7 +78,7 @@ impl HotDirectories {
         }
     }
 
-    pub fn has_only_paths(&self, directory: FileId, lease: u64, now: Time) -> bool {
+    pub fn caches_only_paths(&self, directory: FileId, lease: u64, now: Time) -> bool {
         let from = self.directories.get(&directory).and_then(|heat| heat.paths_only_from.get(&lease));
         from.is_some_and(|from| *from <= now)
     }

@@ -3,23 +3,23 @@
 
 use super::Heartbeat;
 use crate::{Metadata, StoreLiveness};
-use common::fence::{EnforcedFences, Fence, stops};
+use common::fence::{EnforcedFences, Fence, fence_covers};
 use common::limits::SESSION_MS;
 use common::{ChunkHandle, SessionId, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A store with a heartbeat within this time counts as live.
-const LIVE_WITHIN: Span = Span::from_ms(600);
+const HEARTBEAT_TIMEOUT: Span = Span::from_ms(600);
 /// For this time after a change of leader, or a start of the whole cluster, replicas on stores without a lease are not
 /// removed. The stores are probably about to register.
-const GRACE: Span = Span::from_ms(3000);
+const REGISTRATION_GRACE: Span = Span::from_ms(3000);
 
 /// Identifies the access list that a store enforces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KnownAccess {
+pub struct AccessListVersion {
     pub version: u64,
     /// The latest format of access lists that the store supports.
-    pub form: u16,
+    pub format: u16,
 }
 
 /// The contents of a store's last heartbeat.
@@ -29,41 +29,46 @@ struct ReportedState {
     /// The latest snapshot that the store knows.
     snapshot: u64,
     /// `None` for older builds, which have no access list.
-    access: Option<KnownAccess>,
-    strips: bool,
+    access: Option<AccessListVersion>,
+    supports_strips: bool,
     /// `None` for older builds, which do not support fences.
     fences: Option<EnforcedFences>,
 }
 
 #[derive(Clone, Debug)]
-pub struct Leases {
+pub struct StoreLeases {
     /// When this master began to lead. All leases count as renewed then.
-    began: Time,
+    term_start: Time,
     /// Whether this leader has examined all leases before.
     has_checked_expiry: bool,
     /// The lease and the time of each store's last heartbeat.
     last_contact: BTreeMap<StoreId, (SessionId, Time)>,
-    known: BTreeMap<StoreId, ReportedState>,
+    reported: BTreeMap<StoreId, ReportedState>,
 }
 
-fn with_lease(state: &Metadata) -> impl Iterator<Item = (StoreId, SessionId)> {
+fn stores_with_lease(state: &Metadata) -> impl Iterator<Item = (StoreId, SessionId)> {
     state.all_stores().filter_map(|(id, store)| Some((id, store.session()?)))
 }
 
-impl Leases {
-    pub(super) fn new(began: Time) -> Leases {
-        Leases { began, has_checked_expiry: false, last_contact: BTreeMap::new(), known: BTreeMap::new() }
+impl StoreLeases {
+    pub(super) fn new(began: Time) -> StoreLeases {
+        StoreLeases {
+            term_start: began,
+            has_checked_expiry: false,
+            last_contact: BTreeMap::new(),
+            reported: BTreeMap::new(),
+        }
     }
 
     /// How long this master has led in its term.
-    pub fn led_for(&self, now: Time) -> Span {
-        now.since(self.began)
+    pub fn term_age(&self, now: Time) -> Span {
+        now.since(self.term_start)
     }
 
     /// Clamps a time of last contact to the start of this term, because the previous leader may have had
     /// contact until then.
     pub(super) fn not_before_election(&self, last_contact: Time) -> Time {
-        self.began.max(last_contact)
+        self.term_start.max(last_contact)
     }
 
     /// Records a message from a store, unless it is a late one from an earlier lease. Returns whether the
@@ -86,28 +91,28 @@ impl Leases {
 
     /// Records the snapshot, access list, fences and capabilities that a heartbeat reports.
     pub(super) fn record_reported_state(&mut self, heartbeat: &Heartbeat) {
-        let Heartbeat { beat, access, knows_strips, fences, .. } = heartbeat;
+        let Heartbeat { beat, access, supports_strips: knows_strips, fences, .. } = heartbeat;
         let known = ReportedState {
             session: beat.session,
             snapshot: beat.snapshot,
             access: *access,
-            strips: *knows_strips,
+            supports_strips: *knows_strips,
             fences: fences.clone(),
         };
-        self.known.insert(beat.store, known);
+        self.reported.insert(beat.store, known);
     }
 
     /// The time since a store's last heartbeat under this lease.
     pub fn silent_for(&self, now: Time, store: StoreId, session: SessionId) -> Span {
         let last_contact = self.last_contact.get(&store).filter(|(of, _)| *of == session).map(|(_, at)| *at);
-        now.since(last_contact.unwrap_or(self.began))
+        now.since(last_contact.unwrap_or(self.term_start))
     }
 
     /// Whether a store can be expected to answer.
     pub fn liveness(&self, now: Time, state: &Metadata, store: StoreId) -> StoreLiveness {
         match state.store(store).and_then(|s| s.session()) {
-            Some(session) if self.silent_for(now, store, session) < LIVE_WITHIN => StoreLiveness::Live,
-            None if self.led_for(now) <= GRACE => StoreLiveness::Expected,
+            Some(session) if self.silent_for(now, store, session) < HEARTBEAT_TIMEOUT => StoreLiveness::Live,
+            None if self.term_age(now) <= REGISTRATION_GRACE => StoreLiveness::AwaitingLease,
             _ => StoreLiveness::Unreachable,
         }
     }
@@ -116,8 +121,8 @@ impl Leases {
     pub fn expired(&mut self, now: Time, state: &Metadata) -> Vec<(StoreId, SessionId)> {
         // A lease that appears after the first check starts now: its store has just registered, and may not
         // have the reply yet.
-        let since = if self.has_checked_expiry { now } else { self.began };
-        for (store, session) in with_lease(state) {
+        let since = if self.has_checked_expiry { now } else { self.term_start };
+        for (store, session) in stores_with_lease(state) {
             if self.last_contact.get(&store).is_none_or(|(of, _)| *of != session) {
                 self.last_contact.insert(store, (session, since));
             }
@@ -126,12 +131,12 @@ impl Leases {
         let is_over = |(store, session): &(StoreId, SessionId)| {
             self.silent_for(now, *store, *session) > Span::from_ms(SESSION_MS)
         };
-        with_lease(state).filter(is_over).collect()
+        stores_with_lease(state).filter(is_over).collect()
     }
 
     /// For how long stores that were removed from a chunk may still serve it, in milliseconds.
-    pub fn wait_ms(&self, now: Time, state: &Metadata, handle: ChunkHandle) -> u64 {
-        let removed = state.removals.removed_from(handle).into_iter();
+    pub fn removal_wait_ms(&self, now: Time, state: &Metadata, handle: ChunkHandle) -> u64 {
+        let removed = state.removals.unconfirmed_stores(handle).into_iter();
         let left = removed.map(|(store, session)| {
             let silent = self.silent_for(now, store, session);
             Span(Span::from_ms(SESSION_MS).0.saturating_sub(silent.0)).ms_up()
@@ -139,67 +144,69 @@ impl Leases {
         left.max().unwrap_or(0)
     }
 
-    fn known(&self, store: StoreId, session: SessionId) -> Option<&ReportedState> {
-        self.known.get(&store).filter(|known| known.session == session)
+    fn reported(&self, store: StoreId, session: SessionId) -> Option<&ReportedState> {
+        self.reported.get(&store).filter(|known| known.session == session)
     }
 
     /// The stores with a lease that support erasure coding.
     pub fn stores_supporting_strips(&self, state: &Metadata) -> BTreeSet<StoreId> {
         let knows = |(id, session): &(StoreId, SessionId)| {
-            self.known(*id, *session).is_some_and(|known| known.strips)
+            self.reported(*id, *session).is_some_and(|known| known.supports_strips)
         };
-        with_lease(state).filter(knows).map(|(id, _)| id).collect()
+        stores_with_lease(state).filter(knows).map(|(id, _)| id).collect()
     }
 
     /// The stores with a lease whose build does not trim truncated chunks. Such a build knows no fences either.
     pub fn stores_keeping_truncated_data(&self, state: &Metadata) -> BTreeSet<StoreId> {
         let is_earlier = |(id, session): &(StoreId, SessionId)| {
-            self.known(*id, *session).is_some_and(|known| known.fences.is_none())
+            self.reported(*id, *session).is_some_and(|known| known.fences.is_none())
         };
-        with_lease(state).filter(is_earlier).map(|(id, _)| id).collect()
+        stores_with_lease(state).filter(is_earlier).map(|(id, _)| id).collect()
     }
 
     /// Whether every store with a lease has confirmed a snapshot.
     pub fn all_know_snapshot(&self, state: &Metadata, number: u64) -> bool {
-        with_lease(state).all(|(id, session)| self.known(id, session).is_some_and(|k| k.snapshot >= number))
+        stores_with_lease(state)
+            .all(|(id, session)| self.reported(id, session).is_some_and(|k| k.snapshot >= number))
     }
 
     /// Whether every store with a lease enforces a fence. Other stores learn of the fence before they serve
     /// again. Builds without fences are not waited for.
-    pub fn all_enforce(&self, state: &Metadata, fence: Fence) -> bool {
+    pub fn all_enforce_fence(&self, state: &Metadata, fence: Fence) -> bool {
         let enforces =
-            |known: &ReportedState| known.fences.as_ref().is_none_or(|own| own.number >= fence.number);
-        with_lease(state).all(|(id, session)| self.known(id, session).is_some_and(enforces))
+            |known: &ReportedState| known.fences.as_ref().is_none_or(|own| own.last_number >= fence.number);
+        stores_with_lease(state).all(|(id, session)| self.reported(id, session).is_some_and(enforces))
     }
 
     /// The chunks with writes that a store with a lease has admitted before this fence, and has not committed yet.
-    pub(super) fn uncommitted<'a>(
+    pub(super) fn uncommitted_chunks<'a>(
         &'a self,
         state: &'a Metadata,
         fence: Fence,
     ) -> impl Iterator<Item = ChunkHandle> + 'a {
-        let reports = with_lease(state).filter_map(|(id, session)| self.known(id, session)?.fences.as_ref());
-        let writes = reports.flat_map(|report| &report.uncommitted);
-        writes.filter(move |(id, _)| stops(fence.last, *id)).map(|(_, handle)| *handle)
+        let reports =
+            stores_with_lease(state).filter_map(|(id, session)| self.reported(id, session)?.fences.as_ref());
+        let writes = reports.flat_map(|report| &report.uncommitted_writes);
+        writes.filter(move |(id, _)| fence_covers(fence.last_id, *id)).map(|(_, handle)| *handle)
     }
 
     /// The stores with a lease whose access list is older than `version`. The flag marks older builds, which
     /// never get a list.
     pub fn stores_lacking_access_list(&self, state: &Metadata, version: u64) -> Vec<(StoreId, bool)> {
-        let lacking = |(id, session)| match self.known(id, session).map(|known| known.access) {
+        let lacking = |(id, session)| match self.reported(id, session).map(|known| known.access) {
             Some(Some(known)) if known.version >= version => None,
             Some(None) => Some((id, true)),
             _ => Some((id, false)),
         };
-        with_lease(state).filter_map(lacking).collect()
+        stores_with_lease(state).filter_map(lacking).collect()
     }
 
     /// The stores with a lease that are not known to support this format of the access list.
     pub fn stores_lacking_access_format(&self, state: &Metadata, form: u16) -> Vec<StoreId> {
         let enforces = |id, session| {
-            let access = self.known(id, session).and_then(|known| known.access);
-            access.is_some_and(|known| known.form >= form)
+            let access = self.reported(id, session).and_then(|known| known.access);
+            access.is_some_and(|known| known.format >= form)
         };
-        with_lease(state).filter(|(id, session)| !enforces(*id, *session)).map(|(id, _)| id).collect()
+        stores_with_lease(state).filter(|(id, session)| !enforces(*id, *session)).map(|(id, _)| id).collect()
     }
 }

@@ -18,7 +18,7 @@ pub struct WantedRange {
     pub holder: ClientId,
     pub range: LockRange,
     /// Whether the client waits until the range is free. Nobody has to queue behind clients that do not.
-    pub patient: bool,
+    pub is_blocking: bool,
 }
 
 /// Whether a client can lock a range now.
@@ -45,12 +45,12 @@ pub struct LockQueues {
 struct Waiter {
     wanted: WantedRange,
     pending_requests: usize,
-    answered: Time,
+    answered_at: Time,
 }
 
 impl Waiter {
     fn is_waiting(&self, now: Time) -> bool {
-        self.pending_requests > 0 || now.since(self.answered) < WAITER_GRACE
+        self.pending_requests > 0 || now.since(self.answered_at) < WAITER_GRACE
     }
 }
 
@@ -64,7 +64,7 @@ impl LockQueues {
         waiting.retain(|waiter| waiter.is_waiting(now));
         match waiting.iter_mut().find(|waiter| waiter.wanted == wanted) {
             Some(waiter) => waiter.pending_requests += 1,
-            None => waiting.push(Waiter { wanted, pending_requests: 1, answered: now }),
+            None => waiting.push(Waiter { wanted, pending_requests: 1, answered_at: now }),
         }
     }
 
@@ -73,14 +73,14 @@ impl LockQueues {
         let waiting = self.waiting.get_mut(&of).into_iter().flatten();
         for waiter in waiting.filter(|waiter| waiter.wanted == wanted) {
             waiter.pending_requests -= 1;
-            waiter.answered = now;
+            waiter.answered_at = now;
         }
     }
 
     /// Dequeues a client that has claimed its range.
     pub fn on_claimed(&mut self, now: Time, of: Lockable, holder: ClientId, range: LockRange) {
         let Some(waiting) = self.waiting.get_mut(&of) else { return };
-        let claimed = WantedRange { holder, range, patient: true };
+        let claimed = WantedRange { holder, range, is_blocking: true };
         waiting.retain(|waiter| {
             waiter.pending_requests > 0 || waiter.wanted != claimed && waiter.is_waiting(now)
         });
@@ -91,26 +91,32 @@ impl LockQueues {
 
     /// Determines whether a client can lock a range now. Recalls a conflicting delegation that may be wider
     /// than its holder needs.
-    pub fn look(&mut self, now: Time, state: &Metadata, of: Lockable, wanted: &WantedRange) -> RangeState {
+    pub fn check_range(
+        &mut self,
+        now: Time,
+        state: &Metadata,
+        of: Lockable,
+        wanted: &WantedRange,
+    ) -> RangeState {
         match state.locks.conflict(of, wanted.holder, &wanted.range) {
-            Some(other) if other.wide => {
+            Some(other) if other.is_widened => {
                 self.recalls.add(other.holder, of);
                 RangeState::Recalled(other.holder)
             }
             Some(other) => RangeState::Locked(other.range),
-            None if wanted.patient && !self.is_first(now, of, wanted) => RangeState::Queued,
+            None if wanted.is_blocking && !self.is_first_waiter(now, of, wanted) => RangeState::Queued,
             None => RangeState::Free,
         }
     }
 
     /// Whether no client that has waited longer wants a conflicting range.
-    fn is_first(&self, now: Time, of: Lockable, wanted: &WantedRange) -> bool {
+    fn is_first_waiter(&self, now: Time, of: Lockable, wanted: &WantedRange) -> bool {
         let waiting = self.waiting.get(&of).into_iter().flatten();
         let mut before = waiting.take_while(|waiter| waiter.wanted != *wanted);
         !before.any(|waiter| {
             let other = waiter.wanted;
             let conflicts = other.holder != wanted.holder && other.range.conflicts(&wanted.range);
-            other.patient && conflicts && waiter.is_waiting(now)
+            other.is_blocking && conflicts && waiter.is_waiting(now)
         })
     }
 }

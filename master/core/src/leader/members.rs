@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A master that lacks more log entries than this cannot take over: there would be no leader while it catches
 /// up.
-const BEHIND_MAX: u64 = 1000;
+const LAG_ENTRIES_MAX: u64 = 1000;
 
 /// Smaller differences between the clocks of masters are ignored.
-const CLOCK_OFF_NS: i64 = 5_000_000_000;
+const CLOCK_SKEW_WARN_NS: i64 = 5_000_000_000;
 
 /// By how many seconds another master's clock is ahead of the leader's, if that is worth a warning.
-pub fn clock_is_off(leader_ns: i64, other_ns: i64) -> Option<i64> {
+pub fn excess_clock_skew_s(leader_ns: i64, other_ns: i64) -> Option<i64> {
     let ahead = other_ns.saturating_sub(leader_ns);
-    (ahead.saturating_abs() >= CLOCK_OFF_NS).then_some(ahead / 1_000_000_000)
+    (ahead.saturating_abs() >= CLOCK_SKEW_WARN_NS).then_some(ahead / 1_000_000_000)
 }
 
 /// Which master answers at the recorded address of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reached {
+pub enum Responder {
     Itself,
     Another,
     /// Nobody answered in time.
@@ -26,28 +26,28 @@ pub enum Reached {
 
 /// After this many unanswered requests in a row, the recorded address is considered wrong. A machine that is
 /// only busy answers one of them.
-const UNANSWERED_MAX: u32 = 5;
+const UNANSWERED_PROBES_MAX: u32 = 5;
 
 /// Watches whether the recorded address of the leader still leads to it.
 #[derive(Debug, Default)]
-pub struct OwnAddress {
+pub struct OwnAddressWatch {
     /// Requests since the last answer.
-    unanswered: u32,
+    unanswered_probes: u32,
 }
 
-impl OwnAddress {
+impl OwnAddressWatch {
     /// Records which master answered a probe. Returns whether the leader must replace its recorded address by
     /// its configured one.
-    pub fn has_moved(&mut self, reached: Reached) -> bool {
-        self.unanswered = if reached == Reached::Nobody { self.unanswered + 1 } else { 0 };
-        reached == Reached::Another || self.unanswered >= UNANSWERED_MAX
+    pub fn has_moved(&mut self, reached: Responder) -> bool {
+        self.unanswered_probes = if reached == Responder::Nobody { self.unanswered_probes + 1 } else { 0 };
+        reached == Responder::Another || self.unanswered_probes >= UNANSWERED_PROBES_MAX
     }
 }
 
 /// The latest state machine version that all masters support, and the id of a master that limits it. `others`
 /// lists each other master's id, whether it votes, and its version if it answered. The version is `None`
 /// while a voter is silent. Silent non-voters are ignored, since they may never have been started.
-pub fn rules_of_all(own_id: u64, own_rules: u16, others: &[(u64, bool, Option<u16>)]) -> (Option<u16>, u64) {
+pub fn common_rules(own_id: u64, own_rules: u16, others: &[(u64, bool, Option<u16>)]) -> (Option<u16>, u64) {
     let count = others.iter().filter(|(_, votes, known)| *votes || known.is_some());
     let known = count.map(|(id, _, known)| (*known, *id)).chain([(Some(own_rules), own_id)]);
     known.min().expect("this master is among them")
@@ -60,13 +60,13 @@ pub struct Member {
     pub votes: bool,
     /// Whether the master has responded to this leader recently.
     pub live: bool,
-    pub behind: u64,
+    pub lag_entries: u64,
 }
 
 impl Member {
     /// Whether the master follows the leader's log closely enough to vote or to lead.
     pub fn has_caught_up(&self) -> bool {
-        self.live && self.behind <= BEHIND_MAX
+        self.live && self.lag_entries <= LAG_ENTRIES_MAX
     }
 }
 
@@ -103,14 +103,14 @@ impl Members {
         if !member.live {
             return Err(format!("master {id} does not answer at {}", member.addr));
         }
-        if member.behind > BEHIND_MAX {
-            return Err(format!("master {id} still lacks {} entries; try again later", member.behind));
+        if member.lag_entries > LAG_ENTRIES_MAX {
+            return Err(format!("master {id} still lacks {} entries; try again later", member.lag_entries));
         }
         Ok(())
     }
 
     /// Whether this member does not vote, and so can leave without a change of voters.
-    pub fn can_be_dropped(&self, id: u64) -> bool {
+    pub fn is_non_voter(&self, id: u64) -> bool {
         self.all.get(&id).is_some_and(|member| !member.votes)
     }
 
@@ -123,13 +123,13 @@ impl Members {
                 "master {id} is a member already, at {at}; `cairn admin master move {id} {addr}` changes its address"
             ));
         }
-        self.is_free(id, addr)?;
+        self.check_address_free(id, addr)?;
         if self.all.get(&id).is_some_and(|member| member.votes) {
             return Ok(());
         }
         let voters = self.all.iter().filter(|(_, member)| member.votes);
         let live = voters.clone().filter(|(_, member)| member.live).count() + 1;
-        self.leaves_majority(live, voters.count() + 1, force)
+        self.check_majority(live, voters.count() + 1, force)
     }
 
     /// The masters that become voters now, out of those that have joined with a token. With two voters the
@@ -152,24 +152,24 @@ impl Members {
         if voters == 0 {
             return Err(format!("master {id} is the only one that votes; add another one first"));
         }
-        self.leaves_majority(live, voters, force)
+        self.check_majority(live, voters, force)
     }
 
     /// Checks that a master can get this address. A retry finds the address already set, and passes.
     pub fn can_move(&self, id: u64, addr: &str) -> Result<(), String> {
         self.get(id)?;
-        self.is_free(id, addr)
+        self.check_address_free(id, addr)
     }
 
     /// Whether no other member has this address.
-    fn is_free(&self, id: u64, addr: &str) -> Result<(), String> {
+    fn check_address_free(&self, id: u64, addr: &str) -> Result<(), String> {
         match self.all.iter().find(|(other, member)| **other != id && member.addr == addr) {
             Some((other, _)) => Err(format!("{addr} is the address of master {other}")),
             None => Ok(()),
         }
     }
 
-    fn leaves_majority(&self, live: usize, voters: usize, force: bool) -> Result<(), String> {
+    fn check_majority(&self, live: usize, voters: usize, force: bool) -> Result<(), String> {
         if force || live > voters / 2 {
             return Ok(());
         }
@@ -188,19 +188,21 @@ mod tests {
 
     /// Three voters, of which the first is the leader, and a master that does not vote.
     fn members() -> Members {
-        let member = |id: u64| Member { addr: format!("h{id}:1"), votes: id < 4, live: true, behind: 0 };
+        let member = |id: u64| Member { addr: format!("h{id}:1"), votes: id < 4, live: true, lag_entries: 0 };
         Members { leader: 1, all: (1..=4).map(|id| (id, member(id))).collect() }
     }
 
     #[test]
     fn the_recorded_address_of_the_leader_stays_while_one_of_a_few_questions_is_answered() {
-        let mut own = OwnAddress::default();
-        for reached in [Reached::Nobody, Reached::Nobody, Reached::Nobody, Reached::Nobody, Reached::Itself] {
+        let mut own = OwnAddressWatch::default();
+        for reached in
+            [Responder::Nobody, Responder::Nobody, Responder::Nobody, Responder::Nobody, Responder::Itself]
+        {
             assert!(!own.has_moved(reached), "after {reached:?}");
         }
-        assert!((1..UNANSWERED_MAX).all(|_| !own.has_moved(Reached::Nobody)));
-        assert!(own.has_moved(Reached::Nobody));
-        assert!(OwnAddress::default().has_moved(Reached::Another), "another answers there");
+        assert!((1..UNANSWERED_PROBES_MAX).all(|_| !own.has_moved(Responder::Nobody)));
+        assert!(own.has_moved(Responder::Nobody));
+        assert!(OwnAddressWatch::default().has_moved(Responder::Another), "another answers there");
     }
 
     #[test]
@@ -214,7 +216,7 @@ mod tests {
         refused(&members, 1, "leads already");
         refused(&members, 77, "no master 77; the masters are 1, 2, 3, 4");
         refused(&members, 4, "does not vote");
-        members.all.get_mut(&2).expect("it is there").behind = BEHIND_MAX + 1;
+        members.all.get_mut(&2).expect("it is there").lag_entries = LAG_ENTRIES_MAX + 1;
         refused(&members, 2, "lacks 1001 entries");
         members.all.get_mut(&3).expect("it is there").live = false;
         refused(&members, 3, "does not answer at h3:1");
@@ -249,9 +251,9 @@ mod tests {
         members.all.get_mut(&2).expect("it is there").votes = false;
         members.all.get_mut(&3).expect("it is there").votes = false;
         assert_eq!(promoted(&members, &[1, 2, 3]), [2, 3]);
-        members.all.get_mut(&3).expect("it is there").behind = BEHIND_MAX + 1;
+        members.all.get_mut(&3).expect("it is there").lag_entries = LAG_ENTRIES_MAX + 1;
         assert_eq!(promoted(&members, &[1, 2, 3]), []);
-        members.all.get_mut(&3).expect("it is there").behind = 0;
+        members.all.get_mut(&3).expect("it is there").lag_entries = 0;
         members.all.get_mut(&2).expect("it is there").live = false;
         assert_eq!(promoted(&members, &[1, 2, 3]), [], "the second one is away");
     }
@@ -259,27 +261,27 @@ mod tests {
     #[test]
     fn clocks_may_differ_by_a_few_seconds() {
         const HOUR: i64 = 3_600_000_000_000;
-        assert_eq!(clock_is_off(HOUR, HOUR + 4_000_000_000), None);
-        assert_eq!(clock_is_off(HOUR, 2 * HOUR), Some(3600));
-        assert_eq!(clock_is_off(2 * HOUR, HOUR), Some(-3600));
+        assert_eq!(excess_clock_skew_s(HOUR, HOUR + 4_000_000_000), None);
+        assert_eq!(excess_clock_skew_s(HOUR, 2 * HOUR), Some(3600));
+        assert_eq!(excess_clock_skew_s(2 * HOUR, HOUR), Some(-3600));
     }
 
     #[test]
     fn rules_wait_for_voters_and_for_those_that_answer() {
-        assert_eq!(rules_of_all(1, 3, &[]), (Some(3), 1));
-        assert_eq!(rules_of_all(1, 3, &[(2, true, Some(2)), (3, true, Some(3))]), (Some(2), 2));
+        assert_eq!(common_rules(1, 3, &[]), (Some(3), 1));
+        assert_eq!(common_rules(1, 3, &[(2, true, Some(2)), (3, true, Some(3))]), (Some(2), 2));
         assert_eq!(
-            rules_of_all(1, 3, &[(2, true, None), (3, true, Some(3))]),
+            common_rules(1, 3, &[(2, true, None), (3, true, Some(3))]),
             (None, 2),
             "a voter may come back"
         );
         assert_eq!(
-            rules_of_all(1, 3, &[(2, true, Some(3)), (9, false, None)]),
+            common_rules(1, 3, &[(2, true, Some(3)), (9, false, None)]),
             (Some(3), 1),
             "a master without a vote may never have been started"
         );
         assert_eq!(
-            rules_of_all(1, 3, &[(2, true, Some(3)), (9, false, Some(0))]),
+            common_rules(1, 3, &[(2, true, Some(3)), (9, false, Some(0))]),
             (Some(0), 9),
             "it answers, so it counts"
         );

@@ -1,7 +1,7 @@
 //! Turns the reports on the cluster's health into events: when a problem begins, and when it ends.
 
 use crate::events::ProblemKey;
-use common::wire::health::events::{EventKind, Note};
+use common::wire::health::events::{EventKind, EventNote};
 use common::wire::health::{HealthReport, Problem, Severity};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +12,9 @@ const REPLICAS_MISSING: &str = "REPLICAS_MISSING";
 #[derive(Clone, Debug, Default)]
 struct ProblemSet {
     /// The note for the beginning of each problem.
-    problems: BTreeMap<ProblemKey, (Severity, Note)>,
+    problems: BTreeMap<ProblemKey, (Severity, EventNote)>,
     /// The codes of which the report has not named all objects.
-    incomplete: BTreeSet<String>,
+    incomplete_codes: BTreeSet<String>,
 }
 
 impl ProblemSet {
@@ -23,7 +23,7 @@ impl ProblemSet {
         for problem in &report.problems {
             let Problem { code, severity, items, count, .. } = problem;
             let Some(predicate) = item_suffix(code) else {
-                found.add(*severity, code, "", &sentence(problem));
+                found.add(*severity, code, "", &problem_text(problem));
                 continue;
             };
             for item in items {
@@ -37,7 +37,7 @@ impl ProblemSet {
                 found.add(*severity, code, object.unwrap_or(item), &format!("{item}{predicate}"));
             }
             if *count > items.len() as u64 {
-                found.incomplete.insert(code.clone());
+                found.incomplete_codes.insert(code.clone());
                 found.add(
                     *severity,
                     code,
@@ -52,19 +52,19 @@ impl ProblemSet {
                 Severity::Warning,
                 REPLICAS_MISSING,
                 "",
-                &format!("{} too few live replicas", chunks_have(lacking)),
+                &format!("{} too few live replicas", chunks_have_text(lacking)),
             );
         }
         found
     }
 
     fn add(&mut self, severity: Severity, code: &str, object: &str, text: &str) {
-        let note = Note::new(EventKind::Began(severity), code, object, text);
+        let note = EventNote::new(EventKind::ProblemBegan(severity), code, object, text);
         self.problems.insert((note.code.clone(), note.object.clone()), (severity, note));
     }
 
-    fn lacks(&self, key: &ProblemKey) -> bool {
-        !self.problems.contains_key(key) && !self.incomplete.contains(&key.0)
+    fn rules_out(&self, key: &ProblemKey) -> bool {
+        !self.problems.contains_key(key) && !self.incomplete_codes.contains(&key.0)
     }
 }
 
@@ -84,16 +84,16 @@ fn item_suffix(code: &str) -> Option<&'static str> {
     })
 }
 
-fn chunks_have(count: u64) -> String {
+fn chunks_have_text(count: u64) -> String {
     if count == 1 { "1 chunk has".into() } else { format!("{count} chunks have") }
 }
 
-fn sentence(Problem { code, items, count, .. }: &Problem) -> String {
+fn problem_text(Problem { code, items, count, .. }: &Problem) -> String {
     let what = match code.as_str() {
-        "ONE_REPLICA" => format!("{} a single live replica", chunks_have(*count)),
-        "DATA_UNAVAILABLE" => format!("{} no live replica", chunks_have(*count)),
-        "DATA_LOST" => format!("{} lost all replicas", chunks_have(*count)),
-        "REPAIR_STALLED" => format!("{} waited long for a repair", chunks_have(*count)),
+        "ONE_REPLICA" => format!("{} a single live replica", chunks_have_text(*count)),
+        "DATA_UNAVAILABLE" => format!("{} no live replica", chunks_have_text(*count)),
+        "DATA_LOST" => format!("{} lost all replicas", chunks_have_text(*count)),
+        "REPAIR_STALLED" => format!("{} waited long for a repair", chunks_have_text(*count)),
         "CORRUPTION_STAYS" => "damaged copies cannot be replaced".into(),
         "REPLICAS_DIFFER" => "replicas have different data".into(),
         "SPACE_FULL" => "no new chunk can be stored".into(),
@@ -115,48 +115,50 @@ fn sentence(Problem { code, items, count, .. }: &Problem) -> String {
 /// a quick restart of a server is no event.
 #[derive(Clone, Debug, Default)]
 pub struct ProblemWatch {
-    last: Option<ProblemSet>,
+    last_report: Option<ProblemSet>,
     /// The problems whose beginning is an event already.
-    open: BTreeMap<ProblemKey, Severity>,
+    open_problems: BTreeMap<ProblemKey, Severity>,
     /// The open problems that this leader has observed itself.
-    seen: BTreeSet<ProblemKey>,
+    seen_problems: BTreeSet<ProblemKey>,
 }
 
 impl ProblemWatch {
     /// Adopts the open problems from the replicated state. In versions without events, this is not called,
     /// and the watch uses its own record.
-    pub fn set_open(&mut self, open: impl Iterator<Item = (ProblemKey, Severity)>) {
-        self.open = open.collect();
+    pub fn set_open_problems(&mut self, open: impl Iterator<Item = (ProblemKey, Severity)>) {
+        self.open_problems = open.collect();
     }
 
     /// The events for the problems that begin or end with this report.
-    pub fn on_report(&mut self, report: &HealthReport) -> Vec<Note> {
+    pub fn on_report(&mut self, report: &HealthReport) -> Vec<EventNote> {
         let (now, mut notes) = (ProblemSet::of(report), vec![]);
-        if let Some(last) = &self.last {
+        if let Some(last) = &self.last_report {
             for (key, (severity, note)) in
                 now.problems.iter().filter(|(key, _)| last.problems.contains_key(*key))
             {
-                if self.open.get(key).is_none_or(|known| known < severity) {
-                    self.open.insert(key.clone(), *severity);
+                if self.open_problems.get(key).is_none_or(|known| known < severity) {
+                    self.open_problems.insert(key.clone(), *severity);
                     notes.push(note.clone());
                 }
             }
             // Put the problems of single servers before their cluster-wide consequences.
             notes.sort_by_key(|note| note.object.is_empty());
-            for (key, _) in self.open.extract_if(.., |key, _| now.lacks(key) && last.lacks(key)) {
-                notes.push(end_note(&key, self.seen.contains(&key)));
+            for (key, _) in
+                self.open_problems.extract_if(.., |key, _| now.rules_out(key) && last.rules_out(key))
+            {
+                notes.push(end_note(&key, self.seen_problems.contains(&key)));
             }
         }
-        self.seen.extend(now.problems.keys().cloned());
-        self.seen.retain(|key| self.open.contains_key(key));
-        self.last = Some(now);
+        self.seen_problems.extend(now.problems.keys().cloned());
+        self.seen_problems.retain(|key| self.open_problems.contains_key(key));
+        self.last_report = Some(now);
         notes
     }
 }
 
 /// The event for the end of a problem. A new leader that never saw the problem only says so, and does not
 /// claim that it is over.
-fn end_note(key: &ProblemKey, was_seen: bool) -> Note {
+fn end_note(key: &ProblemKey, was_seen: bool) -> EventNote {
     let (code, object) = key;
     let of = if object.is_empty() { String::new() } else { format!(" for {object}") };
     let text = match (code.as_str(), was_seen) {
@@ -164,5 +166,5 @@ fn end_note(key: &ProblemKey, was_seen: bool) -> Note {
         (_, true) => format!("health no longer reports {code}{of}"),
         (_, false) => format!("the new leader does not see {code}{of}"),
     };
-    Note::new(EventKind::Ended, code, object, &text)
+    EventNote::new(EventKind::ProblemEnded, code, object, &text)
 }

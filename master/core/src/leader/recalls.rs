@@ -29,7 +29,7 @@ impl<T: Ord> Recalls<T> {
     }
 
     /// Drops the recalls of all clients that have no delegations any more.
-    pub fn keep(&mut self, is_holder: impl Fn(ClientId) -> bool) {
+    pub fn retain_holders(&mut self, is_holder: impl Fn(ClientId) -> bool) {
         self.0.retain(|holder, _| is_holder(*holder));
     }
 }
@@ -38,38 +38,42 @@ impl Leadership {
     /// Renews the lease of a client with lock delegations.
     pub fn on_holder_contact(&mut self, holder: ClientId, at: Time) {
         let at = self.leases.not_before_election(at);
-        let heard = self.holders.entry(holder).or_insert(at);
+        let heard = self.lock_holder_contacts.entry(holder).or_insert(at);
         *heard = at.max(*heard);
     }
 
     /// The clients with delegations that were silent for too long.
     pub fn silent_holders(&mut self, now: Time, state: &Metadata) -> Vec<ClientId> {
-        self.holders.retain(|holder, _| state.locks.is_holder(*holder));
-        let silent_for = |holder: &ClientId| match self.holders.get(holder) {
+        self.lock_holder_contacts.retain(|holder, _| state.locks.is_holder(*holder));
+        let silent_for = |holder: &ClientId| match self.lock_holder_contacts.get(holder) {
             Some(heard) => now.since(*heard),
-            None => self.leases.led_for(now),
+            None => self.leases.term_age(now),
         };
         state.locks.holders().filter(|holder| silent_for(holder) > Span::from_ms(LOCK_LEASE_MS)).collect()
     }
 
     /// The clients that lose their locks, and the next step for each.
-    pub fn holders_to_end(&mut self, now: Time, state: &Metadata) -> Vec<(ClientId, HolderEnd)> {
+    pub fn holders_to_evict(&mut self, now: Time, state: &Metadata) -> Vec<(ClientId, EvictionStep)> {
         let fences = state.locks.fences();
         let mut silent = self.silent_holders(now, state);
-        silent.retain(|holder| fences.stopping(*holder).is_none());
+        silent.retain(|holder| fences.covering(*holder).is_none());
         let of_silent = |holder| {
             let needs_fence = state.has(Feature::Fences) && !state.locks.claimed_by(holder).is_empty();
-            (holder, if needs_fence { HolderEnd::Fence } else { HolderEnd::Release })
+            (holder, if needs_fence { EvictionStep::Fence } else { EvictionStep::Release })
         };
         let of_fenced = |holder| {
-            let fence = fences.stopping(holder)?;
-            let is_enforced = self.leases.all_enforce(state, fence) || Mutant::FenceUnconfirmed.on();
+            let fence = fences.covering(holder)?;
+            let is_enforced = self.leases.all_enforce_fence(state, fence) || Mutant::FenceUnconfirmed.on();
             // Wait for the fenced client's uncommitted writes: the next lock holder would not see them, yet
             // they can still take effect.
-            let mut written = self.leases.uncommitted(state, fence).filter_map(|handle| state.chunk(handle));
+            let mut written =
+                self.leases.uncommitted_chunks(state, fence).filter_map(|handle| state.chunk(handle));
             let is_writing = written.any(|chunk| state.locks.has_claimed(holder, chunk.file))
                 && !Mutant::FencedWriteUnawaited.on();
-            Some((holder, if is_enforced && !is_writing { HolderEnd::Release } else { HolderEnd::Wait }))
+            Some((
+                holder,
+                if is_enforced && !is_writing { EvictionStep::Release } else { EvictionStep::Wait },
+            ))
         };
         silent.into_iter().map(of_silent).chain(state.locks.holders().filter_map(of_fenced)).collect()
     }
@@ -77,7 +81,7 @@ impl Leadership {
 
 /// The next step for a client that loses its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HolderEnd {
+pub enum EvictionStep {
     /// Propose `Command::Fence`.
     Fence,
     /// Wait, because the client's writes can still take effect.

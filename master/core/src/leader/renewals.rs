@@ -1,6 +1,6 @@
 //! Renewal of a store's lease: how the leading master answers a heartbeat.
 
-use super::{KnownAccess, Leadership};
+use super::{AccessListVersion, Leadership};
 use crate::strips::jobs;
 use crate::{Command, Metadata};
 use common::fence::{EnforcedFences, Fence};
@@ -15,19 +15,19 @@ pub struct Heartbeat {
     /// The fields that all builds send.
     pub beat: StoreHeartbeat,
     /// The store's position in the list of recent truncations.
-    pub heard: TruncationCursor,
+    pub truncation_cursor: TruncationCursor,
     /// The access list that the store enforces.
-    pub access: Option<KnownAccess>,
-    pub knows_strips: bool,
+    pub access: Option<AccessListVersion>,
+    pub supports_strips: bool,
     pub fences: Option<EnforcedFences>,
 }
 
 /// A renewed lease, with what the store has to know before it uses it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Renewed {
+pub struct RenewedLease {
     pub renewal: Renewal,
     /// The store's new position in the list of recent truncations.
-    pub heard: TruncationCursor,
+    pub truncation_cursor: TruncationCursor,
     /// Truncated chunks of which the store has a replica, or was the primary. `None` means that it may be any of them.
     pub truncated: Option<Vec<ChunkHandle>>,
     /// The store's tasks in erasure coding jobs.
@@ -39,7 +39,7 @@ pub struct Renewed {
 impl Heartbeat {
     /// The command that logs the removals confirmed by this heartbeat. It must be applied before the reply,
     /// which would otherwise repeat them.
-    pub fn confirmation(&self) -> Option<Command> {
+    pub fn removal_confirmation(&self) -> Option<Command> {
         let StoreHeartbeat { store, session, ref confirmed, .. } = self.beat;
         (!confirmed.is_empty()).then(|| Command::Confirmed { store, session, removals: confirmed.clone() })
     }
@@ -51,14 +51,19 @@ impl Leadership {
     ///
     /// The state must not change during the call. A removal that is applied later is missing from the reply,
     /// so it must see this heartbeat and wait for the renewed lease to expire.
-    pub fn renew(&mut self, state: &Metadata, received: Time, heartbeat: &Heartbeat) -> Option<Renewed> {
+    pub fn renew_lease(
+        &mut self,
+        state: &Metadata,
+        received: Time,
+        heartbeat: &Heartbeat,
+    ) -> Option<RenewedLease> {
         let StoreHeartbeat { store, session, table, .. } = heartbeat.beat;
         if !self.leases.on_store_contact(state, store, session, received) {
             return None;
         }
         self.leases.record_reported_state(heartbeat);
         let (removals, are_all) = state.removals_for(store, REMOVALS_MAX);
-        let (heard, truncated) = state.truncations_for(store, self.term, heartbeat.heard);
+        let (heard, truncated) = state.truncations_for(store, self.term, heartbeat.truncation_cursor);
         let renewal = Renewal {
             // The lease is extended only by the reply that carries the last removals.
             session_ms: if are_all { SESSION_MS } else { 0 },
@@ -69,8 +74,9 @@ impl Leadership {
             snapshot: state.last_snapshot(),
             next_chunk: state.next_chunk(),
         };
-        let jobs = if heartbeat.knows_strips { jobs::parts_of(state, store) } else { vec![] };
-        let fences = heartbeat.fences.iter().flat_map(|own| state.locks.fences().after(own.number)).collect();
-        Some(Renewed { renewal, heard, truncated, jobs, fences })
+        let jobs = if heartbeat.supports_strips { jobs::tasks_of(state, store) } else { vec![] };
+        let fences =
+            heartbeat.fences.iter().flat_map(|own| state.locks.fences().after(own.last_number)).collect();
+        Some(RenewedLease { renewal, truncation_cursor: heard, truncated, jobs, fences })
     }
 }

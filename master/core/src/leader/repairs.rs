@@ -5,17 +5,17 @@
 //! nothing more to do.
 
 use super::StoreObservations;
-use crate::planner::{Flaw, KnownStores, Plan, Planner, Reason, RepairCursor, StoreView, Traffic};
-use crate::{Chunk, Command, Metadata, Repair, Reply};
+use crate::planner::{BlockReason, Flaw, KnownStores, Plan, Planner, RepairCursor, StoreView, Traffic};
+use crate::{Chunk, Command, Metadata, RepairAttempt, Reply};
 use common::limits::{COPIES_TO_STORE_MAX, DEAD_MS, REPAIR_ATTEMPT_MS};
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{REPAIR_ITEMS_MAX, RepairItem};
 use common::{ChunkHandle, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-const FOUND_MAX: usize = 4096;
+const FOUND_CHUNKS_MAX: usize = 4096;
 /// How often the chunks in need of repair are listed, if there are many.
-const LIST_EVERY: Span = Span::from_ms(1000);
+const LIST_FLAWS_EVERY: Span = Span::from_ms(1000);
 /// Maximum number of chunks that are remembered as in need of repair. The others are found again later.
 const QUEUE_MAX: usize = 65_536;
 /// Maximum number of attempts in progress: this many per store in service, which is half of what a single
@@ -24,10 +24,10 @@ const ATTEMPTS_PER_STORE: usize = COPIES_TO_STORE_MAX / 2;
 const ATTEMPTS_LIMIT_MIN: usize = 64;
 /// Maximum number of chunks that are considered in one round, and of commands that it proposes. These
 /// limits leave time for the other background tasks.
-const CONSIDERED_MAX: usize = 1024;
+const ROUND_CHUNKS_MAX: usize = 1024;
 const PROPOSALS_MAX: usize = 64;
 /// Number of chunks that the walk over all chunks examines at a time.
-const WALKED_MAX: usize = 4096;
+const WALK_CHUNKS_MAX: usize = 4096;
 /// Bounds the work of one step of the walk: chunks found times stores, since planning each chunk examines all
 /// stores.
 const WALK_WORK_MAX: usize = 1 << 16;
@@ -42,12 +42,12 @@ pub struct RepairTimes {
     /// Like `dead_after`, for strips whose chunk would survive another loss.
     pub strips_dead_after: Span,
     /// An attempt that takes longer is ended. So is a move that no store has begun to copy within this time.
-    pub attempt: Span,
+    pub attempt_timeout: Span,
     /// The pause after a search that found nothing, since each search examines all replica sets. A change of
     /// the dead stores ends the pause.
     pub search_every: Span,
     /// A chunk that could not be repaired is considered again after this time.
-    pub again: Span,
+    pub retry_delay: Span,
     /// The shorter retry delay for a chunk that only waits for other copies: most chunks are small, and
     /// copied quickly.
     pub retry_when_busy: Span,
@@ -58,9 +58,9 @@ impl Default for RepairTimes {
         RepairTimes {
             dead_after: Span::from_ms(DEAD_MS),
             strips_dead_after: Span::from_ms(600_000),
-            attempt: Span::from_ms(REPAIR_ATTEMPT_MS),
+            attempt_timeout: Span::from_ms(REPAIR_ATTEMPT_MS),
             search_every: Span::from_ms(200),
-            again: Span::from_ms(1000),
+            retry_delay: Span::from_ms(1000),
             retry_when_busy: Span::from_ms(50),
         }
     }
@@ -72,23 +72,23 @@ pub struct Repairs {
     pub times: RepairTimes,
     cursor: RepairCursor,
     /// When the last search ended, if it has found nothing.
-    found_nothing: Option<Time>,
+    empty_search_at: Option<Time>,
     /// Stores that are down, and since when this leader has known it.
     down_since: BTreeMap<StoreId, Time>,
     stores: WatchedStores,
     /// The chunks with urgent flaws.
     queue: BTreeSet<QueuedChunk>,
-    walk: Walk,
+    walk: ChunkWalk,
     /// Chunks that are marked to be moved, but that no store copies yet, and since when.
     idle_moves: BTreeMap<ChunkHandle, Time>,
     /// The attempts in progress, and when this leader first saw them.
-    began: BTreeMap<(ChunkHandle, u64), Time>,
+    attempt_starts: BTreeMap<(ChunkHandle, u64), Time>,
     /// Chunks that could not be repaired, and when to consider them again.
     retry_at: BTreeMap<ChunkHandle, Time>,
     /// The flawed chunks, for `cairn admin repair`.
     flawed: BTreeMap<ChunkHandle, FlawedChunk>,
     /// When `flawed` was last rechecked and listed.
-    listed: Option<Time>,
+    listed_at: Option<Time>,
     round: RoundBudget,
 }
 
@@ -101,7 +101,7 @@ struct WatchedStores {
     /// The stores that would count as dead without their maintenance.
     in_maintenance: BTreeSet<StoreId>,
     /// The chunks with blocked writers. For these, the stores in maintenance do count as dead.
-    awaited: BTreeSet<ChunkHandle>,
+    blocked_chunks: BTreeSet<ChunkHandle>,
 }
 
 impl WatchedStores {
@@ -112,7 +112,7 @@ impl WatchedStores {
     }
 
     fn plan(&mut self, state: &Metadata, handle: ChunkHandle, salt: u64) -> Plan {
-        if !self.awaited.contains(&handle) {
+        if !self.blocked_chunks.contains(&handle) {
             return self.planner(state).plan(handle, salt);
         }
         let known = KnownStores { dead: &self.known.dead | &self.in_maintenance, ..self.known.clone() };
@@ -122,9 +122,9 @@ impl WatchedStores {
 
 /// The background scan of all chunks for flaws that are not urgent.
 #[derive(Clone, Debug, Default)]
-struct Walk {
+struct ChunkWalk {
     /// The last chunk that was examined.
-    at: ChunkHandle,
+    cursor: ChunkHandle,
     /// When the next batch of chunks is examined.
     due: Time,
     /// The scan starts no copies before this time, since urgent repairs need the disks.
@@ -149,7 +149,7 @@ struct FlawedChunk {
     since: Time,
     flaw: Flaw,
     /// Why the repair is blocked; empty if it is not.
-    why: &'static str,
+    blocked_reason: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -159,7 +159,7 @@ pub enum NextRepair {
     /// A chunk needs nothing now, or has to wait. Ask for the next one.
     Skip,
     /// The round is over.
-    Nothing,
+    RoundOver,
 }
 
 /// Maximum number of attempts in progress, with this many stores in service.
@@ -171,10 +171,10 @@ impl Repairs {
     /// Begins a round: finds the next chunks in need of repair, and determines which stores count as dead. Those are
     /// the ones that have been down for a while without being in maintenance, and those that are declared lost.
     /// `clock_ns` is the log's time.
-    pub fn find(&mut self, now: Time, clock_ns: u64, state: &Metadata) {
+    pub fn begin_round(&mut self, now: Time, clock_ns: u64, state: &Metadata) {
         let in_service = state.all_stores().filter(|(_, store)| store.session().is_some()).count();
         self.round = RoundBudget {
-            chunks_left: CONSIDERED_MAX,
+            chunks_left: ROUND_CHUNKS_MAX,
             proposals_left: PROPOSALS_MAX,
             attempts_max: attempts_max(in_service),
         };
@@ -186,7 +186,7 @@ impl Repairs {
         }
         let down_for = |span: Span| -> BTreeSet<StoreId> {
             let is_over = |(id, since): &(&StoreId, &Time)| {
-                now.since(**since) > span && !state.stores.is_maintained(**id, clock_ns)
+                now.since(**since) > span && !state.stores.is_in_maintenance(**id, clock_ns)
             };
             self.down_since
                 .iter()
@@ -203,18 +203,19 @@ impl Repairs {
         let long_down =
             self.down_since.iter().filter(|(_, since)| now.since(**since) > self.times.dead_after);
         self.stores.in_maintenance = long_down.map(|(id, _)| *id).filter(|id| !dead.contains(id)).collect();
-        self.enqueue_awaited(state);
+        self.enqueue_blocked(state);
         if dead != self.stores.known.dead {
             // Restart the search, since other chunks may be more urgent now.
-            (self.cursor, self.found_nothing) = (RepairCursor::default(), None);
+            (self.cursor, self.empty_search_at) = (RepairCursor::default(), None);
             self.stores.known.dead = dead;
         }
-        if self.found_nothing.is_none_or(|at| now.since(at) >= self.times.search_every) {
+        if self.empty_search_at.is_none_or(|at| now.since(at) >= self.times.search_every) {
             self.search(now, state);
         }
         if self.walk.found.is_empty() && now >= self.walk.due.max(self.walk.paused_until) {
-            let most = WALK_WORK_MAX / state.stores.len().max(WALK_WORK_MAX / CONSIDERED_MAX);
-            (self.walk.found, self.walk.at) = self.stores.planner(state).walk(self.walk.at, WALKED_MAX, most);
+            let most = WALK_WORK_MAX / state.stores.len().max(WALK_WORK_MAX / ROUND_CHUNKS_MAX);
+            (self.walk.found, self.walk.cursor) =
+                self.stores.planner(state).walk_chunks(self.walk.cursor, WALK_CHUNKS_MAX, most);
             self.walk.found.reverse();
             self.walk.due = now + WALK_EVERY;
         }
@@ -222,8 +223,8 @@ impl Repairs {
 
     /// Queues the chunks whose writers are blocked by a store in maintenance. A maintenance avoids copies,
     /// but must not stall writes.
-    fn enqueue_awaited(&mut self, state: &Metadata) {
-        let WatchedStores { in_maintenance, awaited, .. } = &mut self.stores;
+    fn enqueue_blocked(&mut self, state: &Metadata) {
+        let WatchedStores { in_maintenance, blocked_chunks: awaited, .. } = &mut self.stores;
         let is_in_maintenance = |chunk: &Chunk| {
             state.chunks.holders(chunk).replicas().iter().any(|id| in_maintenance.contains(id))
         };
@@ -236,8 +237,8 @@ impl Repairs {
     }
 
     fn search(&mut self, now: Time, state: &Metadata) {
-        let (found, next) = self.stores.planner(state).find(self.cursor, FOUND_MAX);
-        self.found_nothing = found.is_empty().then_some(now);
+        let (found, next) = self.stores.planner(state).find_urgent_flaws(self.cursor, FOUND_CHUNKS_MAX);
+        self.empty_search_at = found.is_empty().then_some(now);
         let mut is_full = false;
         for (flaw, handle) in found {
             self.record_flaw(now, flaw, handle);
@@ -254,23 +255,23 @@ impl Repairs {
     fn record_flaw(&mut self, now: Time, flaw: Flaw, handle: ChunkHandle) {
         if let Some(waiting) = self.flawed.get_mut(&handle) {
             waiting.flaw = flaw;
-        } else if self.flawed.len() < if flaw.can_wait() { FOUND_MAX } else { QUEUE_MAX } {
-            self.flawed.insert(handle, FlawedChunk { since: now, flaw, why: "" });
+        } else if self.flawed.len() < if flaw.can_wait() { FOUND_CHUNKS_MAX } else { QUEUE_MAX } {
+            self.flawed.insert(handle, FlawedChunk { since: now, flaw, blocked_reason: "" });
         }
     }
 
     /// Sets the wall clock time, which decides which files are cold.
     pub fn set_wall_clock(&mut self, wall_ns: i64) {
-        self.stores.known.wall_ns = wall_ns;
+        self.stores.known.now_wall_ns = wall_ns;
     }
 
     /// Updates which stores support strips, which rebuilds are paused, and which chunks have blocked writers.
     pub fn on_store_observations(&mut self, observed: &StoreObservations) {
         let known = &mut self.stores.known;
         known.strip_capable.clone_from(&observed.strip_capable);
-        known.paused.clone_from(&observed.paused);
-        known.damaged.clone_from(&observed.damaged);
-        self.stores.awaited.clone_from(&observed.awaited);
+        known.paused_rebuilds.clone_from(&observed.paused_rebuilds);
+        known.damaged_chunks.clone_from(&observed.damaged_chunks);
+        self.stores.blocked_chunks.clone_from(&observed.blocked_chunks);
     }
 
     /// Queues a chunk, evicting a less urgent one if the queue is full. Returns whether the chunk is queued.
@@ -287,23 +288,23 @@ impl Repairs {
 
     /// Forgets repaired chunks, and lists the rest for administrators. The count omits chunks that are safe
     /// but cannot move. A long list blocks the caller for tens of milliseconds, so it is built at most once
-    /// per `LIST_EVERY`; other calls return `None`.
+    /// per `LIST_FLAWS_EVERY`; other calls return `None`.
     pub fn list(&mut self, now: Time, state: &Metadata) -> Option<(Vec<RepairItem>, u64)> {
-        let is_recent = self.listed.is_some_and(|at| now.since(at) < LIST_EVERY);
-        if is_recent && self.flawed.len() >= FOUND_MAX {
+        let is_recent = self.listed_at.is_some_and(|at| now.since(at) < LIST_FLAWS_EVERY);
+        if is_recent && self.flawed.len() >= FOUND_CHUNKS_MAX {
             return None;
         }
-        self.listed = Some(now);
+        self.listed_at = Some(now);
         if !self.flawed.is_empty() {
             let planner = self.stores.planner(state);
             self.flawed.retain(|handle, waiting| {
-                let is_built = state.jobs.get(handle).is_some_and(|job| job.rebuilder().is_some());
+                let is_built = state.jobs.get(handle).is_some_and(|job| job.rebuild_target().is_some());
                 let stays = |flaw| match flaw {
                     // The scan finds these chunks again once they can move. Until then, the health report
                     // shows crowded racks.
                     Flaw::Unbalanced => false,
                     Flaw::Crowded | Flaw::WrongLabel => {
-                        waiting.flaw == Flaw::WrongLabel && !waiting.why.is_empty()
+                        waiting.flaw == Flaw::WrongLabel && !waiting.blocked_reason.is_empty()
                     }
                     _ => true,
                 };
@@ -314,9 +315,10 @@ impl Repairs {
     }
 
     fn items(&self, now: Time, state: &Metadata) -> (Vec<RepairItem>, u64) {
-        let live_of = |chunk: &Chunk| state.chunks.holders(chunk).live(|id| state.stores.is_up(id));
+        let live_of = |chunk: &Chunk| state.chunks.holders(chunk).redundancy(|id| state.stores.is_up(id));
         let live = |handle| state.chunk(handle).map_or(0, live_of) as u8;
-        let count = self.flawed.values().filter(|w| !w.flaw.can_wait() || w.why.is_empty()).count() as u64;
+        let count =
+            self.flawed.values().filter(|w| !w.flaw.can_wait() || w.blocked_reason.is_empty()).count() as u64;
         let mut waiting: Vec<_> =
             self.flawed.iter().map(|(handle, w)| (w.flaw.can_wait(), live(*handle), *handle)).collect();
         waiting.sort_unstable();
@@ -324,10 +326,13 @@ impl Repairs {
         let item = |(_, live, handle): (bool, u8, ChunkHandle)| RepairItem {
             handle,
             live,
-            want: state.chunk(handle).map_or(0, |chunk| state.chunks.holders(chunk).want() as u8),
-            target: state.repair(handle).map(|r| r.target).or_else(|| state.jobs.get(&handle)?.rebuilder()),
+            want: state.chunk(handle).map_or(0, |chunk| state.chunks.holders(chunk).full_redundancy() as u8),
+            target: state
+                .repair(handle)
+                .map(|r| r.target)
+                .or_else(|| state.jobs.get(&handle)?.rebuild_target()),
             ms: now.since(self.flawed[&handle].since).0 / 1_000_000,
-            why: self.flawed[&handle].why.into(),
+            why: self.flawed[&handle].blocked_reason.into(),
         };
         (waiting.into_iter().map(item).collect(), count)
     }
@@ -337,19 +342,21 @@ impl Repairs {
     pub fn end_late_attempts(&mut self, now: Time, state: &Metadata) -> Vec<Command> {
         let attempts: BTreeSet<(ChunkHandle, u64)> =
             state.repairs().map(|(handle, repair)| (handle, repair.attempt)).collect();
-        self.began.retain(|attempt, _| attempts.contains(attempt));
-        let is_over = |(handle, repair): &(ChunkHandle, Repair)| {
-            let began = *self.began.entry((*handle, repair.attempt)).or_insert(now);
+        self.attempt_starts.retain(|attempt, _| attempts.contains(attempt));
+        let is_over = |(handle, repair): &(ChunkHandle, RepairAttempt)| {
+            let began = *self.attempt_starts.entry((*handle, repair.attempt)).or_insert(now);
             let has_source = state.chunk(*handle).is_some_and(|chunk| state.stores.is_up(chunk.primary));
-            !has_source || !state.stores.is_up(repair.target) || now.since(began) > self.times.attempt
+            !has_source || !state.stores.is_up(repair.target) || now.since(began) > self.times.attempt_timeout
         };
         let over = state.repairs().filter(is_over);
         let mut commands: Vec<Command> =
             over.map(|(handle, repair)| Command::EndRepair { handle, attempt: repair.attempt }).collect();
-        let idle = state.moving().map(|(handle, _)| handle).filter(|handle| state.repair(*handle).is_none());
+        let idle =
+            state.moving_chunks().map(|(handle, _)| handle).filter(|handle| state.repair(*handle).is_none());
         let since = |handle| (handle, self.idle_moves.get(&handle).copied().unwrap_or(now));
         self.idle_moves = idle.map(since).collect();
-        let late = self.idle_moves.iter().filter(|(_, since)| now.since(**since) > self.times.attempt);
+        let late =
+            self.idle_moves.iter().filter(|(_, since)| now.since(**since) > self.times.attempt_timeout);
         commands.extend(late.map(|(handle, _)| Command::EndMove { handle: *handle }));
         commands
     }
@@ -362,29 +369,29 @@ impl Repairs {
         }
         let RoundBudget { chunks_left, proposals_left, attempts_max } = self.round;
         if proposals_left == 0 || state.repairs.tables().repairs.len() >= attempts_max {
-            return NextRepair::Nothing;
+            return NextRepair::RoundOver;
         }
         let urgent = if chunks_left > 0 { self.queue.pop_first() } else { None };
         // A quarter of the concurrent attempts is reserved for urgent flaws.
         let has_capacity =
             now >= self.walk.paused_until && state.repairs.tables().repairs.len() < attempts_max / 4 * 3;
         let Some((_, handle)) = urgent.or_else(|| self.walk.found.pop_if(|_| has_capacity)) else {
-            return NextRepair::Nothing;
+            return NextRepair::RoundOver;
         };
         self.round.chunks_left = chunks_left.saturating_sub(1);
         let (flaw, command) = match self.stores.plan(state, handle, salt) {
-            Plan::Fine => {
+            Plan::NoFlaw => {
                 self.flawed.remove(&handle);
                 return NextRepair::Skip;
             }
             Plan::Step(flaw, step) => (flaw, step.command(state, handle, flaw)),
             Plan::Blocked(flaw, reason) => (flaw, Err(reason)),
         };
-        if !matches!(command, Err(reason) if reason != Reason::Busy) {
+        if !matches!(command, Err(reason) if reason != BlockReason::Busy) {
             if flaw.can_wait() || urgent.is_none() {
                 self.walk.due = now
             } else {
-                self.walk.paused_until = now + self.times.again
+                self.walk.paused_until = now + self.times.retry_delay
             }
         }
         match command {
@@ -394,14 +401,15 @@ impl Repairs {
                 return NextRepair::Propose((flaw, handle), command);
             }
             Err(reason) if urgent.is_some() => {
-                let pause = if reason.is_transient() { self.times.retry_when_busy } else { self.times.again };
+                let pause =
+                    if reason.is_transient() { self.times.retry_when_busy } else { self.times.retry_delay };
                 self.postpone(handle, now + pause, reason.text());
             }
             Err(reason) if flaw == Flaw::WrongLabel && !reason.is_transient() => {
                 self.record_flaw(now, flaw, handle);
                 self.postpone(handle, now, reason.text());
             }
-            Err(Reason::InProgress | Reason::Busy) => {}
+            Err(BlockReason::InProgress | BlockReason::Busy) => {}
             Err(_) if flaw >= Flaw::Crowded && flaw != Flaw::Unreadable => _ = self.flawed.remove(&handle),
             // The search finds this urgent flaw, too, and records its reason then.
             Err(_) => {}
@@ -414,14 +422,14 @@ impl Repairs {
         self.stores.view = None;
         match reply {
             Reply::Store(StoreReply::Refused { refusal, .. }) => {
-                self.postpone(chunk.1, now + self.times.again, refusal.code.text());
+                self.postpone(chunk.1, now + self.times.retry_delay, refusal.code.text());
             }
             // Dead replicas were removed. Requeue the chunk for its new replica, since the search may reach
             // it again only after millions of other chunks.
             Reply::Store(StoreReply::Config(_)) => _ = self.queue.insert(chunk),
             _ => {
                 if let Some(waiting) = self.flawed.get_mut(&chunk.1) {
-                    waiting.why = "";
+                    waiting.blocked_reason = "";
                 }
             }
         }
@@ -431,7 +439,7 @@ impl Repairs {
     fn postpone(&mut self, handle: ChunkHandle, until: Time, why: &'static str) {
         self.retry_at.insert(handle, until);
         if let Some(waiting) = self.flawed.get_mut(&handle) {
-            waiting.why = why;
+            waiting.blocked_reason = why;
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use super::Leadership;
 use crate::planner::{Planner, StoreView};
-use crate::{Answer, Command, Decision, FailureReport, Metadata, StoreLiveness, require};
+use crate::{Answer, Command, Decision, FailureKind, Metadata, StoreLiveness, require};
 use common::limits::MIN_REPLICAS;
 use common::wire::chunk_master::StoreReply;
 use common::{ChunkHandle, Code, Epoch, Feature, Refusal, StoreId, Time};
@@ -18,7 +18,7 @@ pub struct ReplicaReport {
     pub epoch: Epoch,
     /// The replicas that seem to fail.
     pub suspects: Vec<StoreId>,
-    pub what: FailureReport,
+    pub failure: FailureKind,
 }
 
 /// A report that a store's replica or strip is corrupt.
@@ -28,20 +28,20 @@ pub struct CorruptionReport {
     pub handle: ChunkHandle,
     pub epoch: Epoch,
     /// Whether the report comes from the store itself, and not from an audit.
-    pub by_itself: bool,
+    pub is_self_reported: bool,
 }
 
 /// The leader's reaction to a report.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Judgement {
     /// Stores that have to be marked as suspected in the log, before the decision is carried out.
-    pub suspect: Vec<StoreId>,
+    pub new_suspects: Vec<StoreId>,
     /// The reply to the primary, or the command that produces it. After a refusal, the primary retries.
     pub decision: Answer<Decision>,
 }
 
 /// Maximum number of blocked chunks recorded per round of repairs. Writers report the others again.
-const AWAITED_MAX: usize = 64;
+const BLOCKED_CHUNKS_MAX: usize = 64;
 
 /// The chunks whose writers wait, because a replica is down and too few others are live.
 #[derive(Clone, Debug, Default)]
@@ -49,7 +49,7 @@ pub(super) struct BlockedChunks(BTreeSet<ChunkHandle>);
 
 impl BlockedChunks {
     fn add(&mut self, handle: ChunkHandle) {
-        if self.0.len() < AWAITED_MAX {
+        if self.0.len() < BLOCKED_CHUNKS_MAX {
             self.0.insert(handle);
         }
     }
@@ -68,7 +68,7 @@ impl Leadership {
             Ok(config) if (config.epoch, config.primary, config.code()) == (epoch, reporter, None) => config,
             _ => {
                 let decision = state.config_for_store(handle).map(Decision::Answer);
-                return Judgement { suspect: vec![], decision };
+                return Judgement { new_suspects: vec![], decision };
             }
         };
         let leases = &self.leases;
@@ -80,11 +80,11 @@ impl Leadership {
             }
             // Avoid log entries without effect: the primary repeats its report until the replica works again.
             remove => state
-                .may_remove(handle, &remove)
-                .inspect_err(|_| self.awaited.add(handle))
+                .may_remove_replicas(handle, &remove)
+                .inspect_err(|_| self.blocked_chunks.add(handle))
                 .map(|()| Decision::Propose(Command::Reconfigure { handle, epoch, remove, primary: None })),
         };
-        Judgement { suspect: verdict.suspect, decision }
+        Judgement { new_suspects: verdict.suspect, decision }
     }
 
     /// Handles a client's report that a primary is unreachable. If the leader misses its heartbeats, too,
@@ -104,8 +104,8 @@ impl Leadership {
         if config.epoch != epoch || !is_gone {
             return Ok(Decision::Answer(StoreReply::Config(config)));
         }
-        if state.may_remove(handle, &[config.primary]).is_err() {
-            self.awaited.add(handle);
+        if state.may_remove_replicas(handle, &[config.primary]).is_err() {
+            self.blocked_chunks.add(handle);
         }
         Ok(Decision::Propose(Command::Reconfigure {
             handle,
@@ -129,7 +129,7 @@ impl Leadership {
         report: CorruptionReport,
         corrupt: &BTreeSet<StoreId>,
     ) -> Answer<Decision> {
-        let CorruptionReport { store, handle, epoch, by_itself } = report;
+        let CorruptionReport { store, handle, epoch, is_self_reported: by_itself } = report;
         if handle.is_strip() {
             return self.on_damaged_strip(state, store, handle);
         }
@@ -147,7 +147,7 @@ impl Leadership {
             config.members.iter().copied().filter(|m| *m != store && is_live(m)).collect();
         // If all replicas are corrupt, the reported one may have the only good copy of some bytes.
         let sound: Vec<StoreId> = live.iter().copied().filter(|id| !corrupt.contains(id)).collect();
-        let want = state.chunk(handle).map_or(0, |chunk| chunk.want as usize);
+        let want = state.chunk(handle).map_or(0, |chunk| chunk.replication as usize);
         let is_enough = live.len() >= MIN_REPLICAS.min(want);
         require(!sound.is_empty() && (is_enough || by_itself), Code::Frozen, handle)?;
         require(!by_itself || self.suspicions.is_corruption_confirmed(now, store), Code::Busy, handle)?;

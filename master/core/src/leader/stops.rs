@@ -10,19 +10,19 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 /// Maximum number of servers named in an explanation.
-const NAMED_MAX: usize = 5;
+const NAMED_SERVERS_MAX: usize = 5;
 
 /// The cluster at one moment, as its leader sees it.
-pub struct Stops {
+pub struct StopCheck {
     state: Metadata,
-    live: BTreeSet<StoreId>,
+    live_stores: BTreeSet<StoreId>,
     masters: Members,
     now_ns: u64,
 }
 
 /// The phrase that lists these servers as unavailable.
 fn describe_unavailable(servers: impl Iterator<Item = impl Display>) -> String {
-    let names: Vec<String> = servers.take(NAMED_MAX).map(|server| server.to_string()).collect();
+    let names: Vec<String> = servers.take(NAMED_SERVERS_MAX).map(|server| server.to_string()).collect();
     format!(
         "{} {} down, catching up or in maintenance",
         names.join(", "),
@@ -30,10 +30,10 @@ fn describe_unavailable(servers: impl Iterator<Item = impl Display>) -> String {
     )
 }
 
-impl Stops {
+impl StopCheck {
     /// `live` has the stores with a recent heartbeat, and `now_ns` is the log's time.
-    pub fn new(state: Metadata, live: BTreeSet<StoreId>, masters: Members, now_ns: u64) -> Stops {
-        Stops { state, live, masters, now_ns }
+    pub fn new(state: Metadata, live: BTreeSet<StoreId>, masters: Members, now_ns: u64) -> StopCheck {
+        StopCheck { state, live_stores: live, masters, now_ns }
     }
 
     /// The masters and chunkservers in maintenance, and the milliseconds that are left of it.
@@ -42,16 +42,17 @@ impl Stops {
         let masters =
             stores.maintained_masters(self.now_ns).filter(|(id, _)| self.masters.all.contains_key(id));
         let masters = masters.map(|(id, until)| (Principal::Master(id), until));
-        let servers = stores.maintained(self.now_ns).map(|(id, until)| (Principal::Server(id), until));
+        let servers =
+            stores.maintained_servers(self.now_ns).map(|(id, until)| (Principal::Server(id), until));
         masters.chain(servers).map(|(who, until)| (who, (until - self.now_ns).div_ceil(1_000_000)))
     }
 
-    fn left_ms(&self, who: Principal) -> u64 {
+    fn maintenance_left_ms(&self, who: Principal) -> u64 {
         self.in_maintenance().find(|(other, _)| *other == who).map_or(0, |(_, ms)| ms)
     }
 
     /// The verdicts on all servers that are in maintenance.
-    pub fn all(&self) -> Answer<Vec<StopVerdict>> {
+    pub fn all_verdicts(&self) -> Answer<Vec<StopVerdict>> {
         self.in_maintenance().map(|(who, _)| self.verdict(who)).collect()
     }
 
@@ -60,8 +61,16 @@ impl Stops {
     /// # Errors
     /// The cluster has no such master or chunkserver.
     pub fn verdict(&self, who: Principal) -> Answer<StopVerdict> {
-        let (left_ms, cost, why) = (self.left_ms(who), StopCost::Nothing, String::new());
-        let free = StopVerdict { who, is_up: false, left_ms, chunks: 0, at_risk: 0, cost, why };
+        let (left_ms, cost, why) = (self.maintenance_left_ms(who), StopCost::Nothing, String::new());
+        let free = StopVerdict {
+            who,
+            is_up: false,
+            maintenance_ms: left_ms,
+            chunks: 0,
+            chunks_at_risk: 0,
+            cost,
+            why,
+        };
         match who {
             Principal::Master(id) => self.master_verdict(id, free),
             Principal::Server(id) => self.chunkserver_verdict(id, free),
@@ -75,7 +84,7 @@ impl Stops {
         let away: Vec<Principal> = voters()
             .filter(|(other, _)| **other != id)
             .map(|(other, master)| (Principal::Master(*other), master))
-            .filter(|(who, master)| !master.has_caught_up() || self.left_ms(*who) > 0)
+            .filter(|(who, master)| !master.has_caught_up() || self.maintenance_left_ms(*who) > 0)
             .map(|(who, _)| who)
             .collect();
         let all = voters().count();
@@ -94,19 +103,22 @@ impl Stops {
     }
 
     fn chunkserver_verdict(&self, server: ServerId, free: StopVerdict) -> Answer<StopVerdict> {
-        let Stops { state, live, now_ns, .. } = self;
+        let StopCheck { state, live_stores: live, now_ns, .. } = self;
         require(state.stores.has_stores(server), Code::NoSuchStore, server)?;
-        let is_reliable = |id| live.contains(&id) && !state.stores.is_maintained(id, *now_ns);
+        let is_reliable = |id| live.contains(&id) && !state.stores.is_in_maintenance(id, *now_ns);
         let absence =
             Planner::new(state, &StoreView::of(state, live.clone())).impact_of_stopping(server, is_reliable);
-        let (chunks, at_risk) = (absence.chunks, absence.at_risk);
+        let (chunks, at_risk) = (absence.chunks, absence.chunks_at_risk);
         let is_up = state.all_stores().any(|(_, store)| store.server == server && store.session().is_some());
         let lack = match at_risk {
             0 => "too few servers would be left for new chunks".into(),
             _ => format!("{at_risk} of its {chunks} chunks would have too few live replicas"),
         };
-        let (cost, why) = if !absence.awaited.is_empty() {
-            (StopCost::Avoidable, format!("{lack}, since {}", describe_unavailable(absence.awaited.iter())))
+        let (cost, why) = if !absence.awaited_servers.is_empty() {
+            (
+                StopCost::Avoidable,
+                format!("{lack}, since {}", describe_unavailable(absence.awaited_servers.iter())),
+            )
         } else if absence.is_avoidable {
             (StopCost::Avoidable, format!("{lack} until their repair, which `cairn admin repair` shows"))
         } else if at_risk > 0 {
@@ -114,6 +126,6 @@ impl Stops {
         } else {
             (StopCost::Nothing, String::new())
         };
-        Ok(StopVerdict { is_up, chunks, at_risk, cost, why, ..free })
+        Ok(StopVerdict { is_up, chunks, chunks_at_risk: at_risk, cost, why, ..free })
     }
 }

@@ -1,10 +1,10 @@
 //! Requests of stores about coded chunks. The leader decides them, since only it knows which stores support erasure coding.
 
 use super::Leadership;
-use crate::planner::forms::{FillLimit, Shortage};
+use crate::planner::forms::{FillLimit, StoreShortage};
 use crate::planner::{Planner, StoreView};
 use crate::strips::jobs;
-use crate::{Answer, Command, Decision, Job, JobPlan, Metadata, require};
+use crate::{Answer, CodingJob, Command, Decision, JobPlan, Metadata, require};
 use common::wire::strips::{JobFailure, JobReport};
 use common::{ChunkHandle, Code, Epoch, Feature, Refusal, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,9 +25,9 @@ pub(super) struct FailedJobs {
     /// The failures since the last round of conversions.
     recent: Vec<(ChunkHandle, JobFailure)>,
     /// The chunks whose strips are not rebuilt, and until when.
-    paused: BTreeMap<ChunkHandle, Time>,
+    paused_until: BTreeMap<ChunkHandle, Time>,
     /// The chunks with too many damaged strips, and until when that is remembered.
-    damaged: BTreeMap<ChunkHandle, Time>,
+    damaged_until: BTreeMap<ChunkHandle, Time>,
 }
 
 impl FailedJobs {
@@ -36,10 +36,10 @@ impl FailedJobs {
             self.recent.push((handle, why));
         }
         if matches!(why, JobFailure::Damaged | JobFailure::BadData | JobFailure::NoSpace) {
-            self.paused.insert(handle, now + REBUILD_PAUSE);
+            self.paused_until.insert(handle, now + REBUILD_PAUSE);
         }
         if why == JobFailure::Damaged {
-            self.damaged.insert(handle, now + DAMAGE_REMEMBERED_FOR);
+            self.damaged_until.insert(handle, now + DAMAGE_REMEMBERED_FOR);
         }
     }
 }
@@ -50,30 +50,30 @@ pub struct StoreObservations {
     /// The stores with a lease that support erasure coding.
     pub strip_capable: BTreeSet<StoreId>,
     /// The stores with a lease whose build keeps truncated data, and would include it in strips.
-    pub untrimmed: BTreeSet<StoreId>,
+    pub stores_without_trim: BTreeSet<StoreId>,
     /// The jobs that have failed since the last round.
-    pub failures: Vec<(ChunkHandle, JobFailure)>,
+    pub failed_jobs: Vec<(ChunkHandle, JobFailure)>,
     /// The chunks whose last job has recently failed for lack of sound strips or of space.
-    pub paused: BTreeSet<ChunkHandle>,
+    pub paused_rebuilds: BTreeSet<ChunkHandle>,
     /// The chunks in which a job has recently found a block that too many strips lack.
-    pub damaged: BTreeSet<ChunkHandle>,
+    pub damaged_chunks: BTreeSet<ChunkHandle>,
     /// The chunks whose writers wait for a replica that is down.
-    pub awaited: BTreeSet<ChunkHandle>,
+    pub blocked_chunks: BTreeSet<ChunkHandle>,
 }
 
 impl Leadership {
     /// Collects the stores' reports since the last call.
     pub fn take_store_observations(&mut self, now: Time, state: &Metadata) -> StoreObservations {
-        let FailedJobs { recent, paused, damaged } = &mut self.failed_jobs;
+        let FailedJobs { recent, paused_until: paused, damaged_until: damaged } = &mut self.failed_jobs;
         paused.retain(|_, until| now < *until);
         damaged.retain(|_, until| now < *until);
         StoreObservations {
             strip_capable: self.leases.stores_supporting_strips(state),
-            untrimmed: self.leases.stores_keeping_truncated_data(state),
-            failures: std::mem::take(recent),
-            paused: paused.keys().copied().collect(),
-            damaged: damaged.keys().copied().collect(),
-            awaited: self.awaited.take(),
+            stores_without_trim: self.leases.stores_keeping_truncated_data(state),
+            failed_jobs: std::mem::take(recent),
+            paused_rebuilds: paused.keys().copied().collect(),
+            damaged_chunks: damaged.keys().copied().collect(),
+            blocked_chunks: self.blocked_chunks.take(),
         }
     }
 
@@ -90,7 +90,7 @@ impl Leadership {
         epoch: Epoch,
         report: JobReport,
     ) -> Answer<Decision> {
-        let is_awaited = jobs::awaits(state, handle, epoch, store, report);
+        let is_awaited = jobs::awaits_report(state, handle, epoch, store, report);
         if let (JobReport::GaveUp(why), true) = (report, is_awaited) {
             self.failed_jobs.add(now, handle, why);
         }
@@ -117,13 +117,17 @@ impl Leadership {
         let chunk = state.chunks.find(handle)?;
         let has_begun = matches!(
             state.jobs.get(&handle),
-            Some(Job::Building { plan: JobPlan::Decode { is_urgent: true, .. }, .. })
+            Some(CodingJob::Building { plan: JobPlan::Decode { is_urgent: true, .. }, .. })
         );
         if (chunk.epoch, chunk.primary) != (epoch, store) || chunk.code().is_none() || has_begun {
             return state.config_for_store(handle).map(Decision::Answer);
         }
         require(state.part_of(handle).is_some(), Code::NoSuchChunk, handle)?;
-        require(state.chunks.holders(chunk).live(|id| state.stores.is_up(id)) > 0, Code::Frozen, handle)?;
+        require(
+            state.chunks.holders(chunk).redundancy(|id| state.stores.is_up(id)) > 0,
+            Code::Frozen,
+            handle,
+        )?;
         let among = |strip_capable| {
             Planner::new(state, &StoreView::of(state, strip_capable))
                 .stores_for_replicas(handle, FillLimit::Ordinary)
@@ -133,8 +137,8 @@ impl Leadership {
             // retry.
             let all = state.all_stores().map(|(id, _)| id).collect();
             let code = match among(all) {
-                Ok(_) | Err(Shortage::Busy) => Code::Busy,
-                Err(Shortage::Servers | Shortage::Racks) => Code::DiskFull,
+                Ok(_) | Err(StoreShortage::Busy) => Code::Busy,
+                Err(StoreShortage::Servers | StoreShortage::Racks) => Code::DiskFull,
             };
             return Err(Refusal::new(
                 code,
@@ -159,10 +163,10 @@ impl Leadership {
         let handle = strip.chunk();
         let epoch = state.chunks.find(handle)?.epoch;
         require(state.chunks.copies(handle).contains(&(store, strip)), Code::StaleEpoch, strip)?;
-        let waits = state.jobs.contains_key(&handle) || self.failed_jobs.paused.contains_key(&handle);
+        let waits = state.jobs.contains_key(&handle) || self.failed_jobs.paused_until.contains_key(&handle);
         // This rebuild would fail again, and delay the repair that gives the chunk replicas (`planner/steps.rs`).
         let is_leaving = |id: &StoreId| state.is_declared_lost(*id) || state.stores.is_drained(*id);
-        let is_futile = self.failed_jobs.damaged.contains_key(&handle)
+        let is_futile = self.failed_jobs.damaged_until.contains_key(&handle)
             && state.chunks.copies(handle).iter().any(|(id, _)| is_leaving(id));
         require(!waits && !is_futile && state.stores.is_up(store), Code::Busy, strip)?;
         let position = strip.position().expect("it is a strip");

@@ -7,14 +7,14 @@ use common::{Code, SessionId, Span, StoreId, Time};
 use std::collections::BTreeMap;
 
 /// A proposal that is not committed within this time is assumed to lack a quorum.
-pub const PROPOSAL_LIMIT: Span = Span::from_ms(3000);
+pub const PROPOSAL_TIMEOUT: Span = Span::from_ms(3000);
 
 /// The stores that are suspected, as this leader knows it, and as it has written it to the log.
 #[derive(Clone, Debug, Default)]
 pub struct Suspicions {
     detector: FailureDetector,
     /// When this leader last proposed to mark a store as suspected (`true`), or to remove the mark.
-    proposed: BTreeMap<(StoreId, bool), Time>,
+    proposed_at: BTreeMap<(StoreId, bool), Time>,
 }
 
 impl Suspicions {
@@ -28,9 +28,9 @@ impl Suspicions {
         members: &[StoreId],
         liveness: impl Fn(StoreId) -> StoreLiveness,
     ) -> Verdict {
-        let ReplicaReport { reporter, ref suspects, what, .. } = *report;
+        let ReplicaReport { reporter, ref suspects, failure: what, .. } = *report;
         let mut verdict = self.detector.judge(now, reporter, suspects, what, members, liveness);
-        verdict.suspect.retain(|store| self.is_due(now, state, *store, true));
+        verdict.suspect.retain(|store| self.is_proposal_due(now, state, *store, true));
         verdict
     }
 
@@ -61,27 +61,27 @@ impl Suspicions {
     /// Handles a registration, which clears the store's suspected mark. Returns whether to mark the store
     /// again, since it may just have taken itself out of service.
     pub fn on_registered(&mut self, now: Time, state: &Metadata, store: StoreId) -> bool {
-        self.proposed.remove(&(store, true));
-        self.detector.is_suspected(now, store) && self.is_due(now, state, store, true)
+        self.proposed_at.remove(&(store, true));
+        self.detector.is_suspected(now, store) && self.is_proposal_due(now, state, store, true)
     }
 
     /// The stores whose mark has to be removed now, because they have been suspected for long enough.
-    pub fn ended(&mut self, now: Time, state: &Metadata) -> Vec<StoreId> {
+    pub fn stores_to_clear(&mut self, now: Time, state: &Metadata) -> Vec<StoreId> {
         let marked = state.all_stores().filter(|(_, store)| store.suspected).map(|(id, _)| id);
         let is_over = |store: &StoreId| {
-            self.detector.is_suspicion_over(now, *store) && self.is_due(now, state, *store, false)
+            self.detector.is_suspicion_over(now, *store) && self.is_proposal_due(now, state, *store, false)
         };
         marked.filter(is_over).collect()
     }
 
     /// Whether to propose setting or clearing a store's suspected mark. Many reports arrive before a proposal
     /// is committed, so it is repeated only after `PROPOSAL_LIMIT`.
-    fn is_due(&mut self, now: Time, state: &Metadata, store: StoreId, suspected: bool) -> bool {
+    fn is_proposal_due(&mut self, now: Time, state: &Metadata, store: StoreId, suspected: bool) -> bool {
         let differs = state.store(store).is_some_and(|s| s.suspected != suspected);
-        let last = self.proposed.get(&(store, suspected));
-        let is_due = differs && last.is_none_or(|last| now.since(*last) > PROPOSAL_LIMIT);
+        let last = self.proposed_at.get(&(store, suspected));
+        let is_due = differs && last.is_none_or(|last| now.since(*last) > PROPOSAL_TIMEOUT);
         if is_due {
-            self.proposed.insert((store, suspected), now);
+            self.proposed_at.insert((store, suspected), now);
         }
         is_due
     }

@@ -1,7 +1,7 @@
 //! POSIX access control lists, which Linux keeps in extended attributes (acl(5)). The kernels of clients check
 //! them. The masters keep a list and the permission bits in agreement, and let new inodes inherit lists.
 
-use crate::tree::inode::Extra;
+use crate::tree::inode::RareAttrs;
 use crate::{Answer, Metadata};
 use common::acl::Acl;
 use common::wire::client_master::ACL_XATTRS;
@@ -12,7 +12,7 @@ const ACCESS_XATTR: &[u8] = ACL_XATTRS[0];
 /// The extended attribute with a directory's default ACL, which new inodes inherit.
 const DEFAULT_XATTR: &[u8] = ACL_XATTRS[1];
 /// Bits for the ACLs that an inode has, as encoded in `Attr::device`.
-pub(crate) fn flags(extra: Option<&Extra>) -> u32 {
+pub(crate) fn presence_bits(extra: Option<&RareAttrs>) -> u32 {
     let has = |name: &[u8]| extra.is_some_and(|extra| extra.xattrs.iter().any(|(known, _)| known == name));
     (0..).zip(ACL_XATTRS).map(|(bit, name)| u32::from(has(name)) << bit).sum()
 }

@@ -57,7 +57,7 @@ impl Metadata {
         let taken = value.map_or(0, |value| name.len() + value.len());
         require_at(taken <= freed || bytes - freed + taken <= XATTR_BYTES_MAX, Code::AttributesTooBig, name)?;
         let [minus, plus] = [freed, taken].map(|bytes| self.attribute_cost(bytes as u64));
-        self.may_change(id, QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) })?;
+        self.check_inode_quotas(id, QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) })?;
         let value = match value {
             Some(value) if !self.apply_acl_xattr(id, name, value)? => None,
             value => value,
@@ -76,7 +76,7 @@ impl Metadata {
         if let Some(label) = &policy.label
             && self.rules.has(Feature::Labels)
         {
-            self.stores.refuse_label(label)?;
+            self.stores.check_label(label)?;
         }
         let own = self.tree.policies().get(&id).filter(|_| self.rules.has(Feature::MergedPolicies)).cloned();
         let policy = match own {

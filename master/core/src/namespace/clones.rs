@@ -17,11 +17,11 @@ use common::{ChunkHandle, Code, Epoch, Feature, FileId, Refusal, StoreId};
 pub(crate) struct PendingClone {
     /// The source chunk and its epoch. The clone fails in a later epoch, which has other replicas or another
     /// primary.
-    of: ChunkHandle,
+    source: ChunkHandle,
     epoch: Epoch,
     /// The target file, and its length: the fork is added at its end.
     pub(crate) file: FileId,
-    at: u64,
+    offset: u64,
     /// The latest snapshot when the clone began. The clone fails if there is a later one, which would include
     /// the fork.
     snapshot: u64,
@@ -38,7 +38,7 @@ impl Metadata {
         file: FileId,
         at: u64,
     ) -> Answer<MasterReply> {
-        let of = self.as_of(snapshot, of);
+        let of = self.chunk_as_of(snapshot, of);
         let chunk = self.chunks.find(of)?;
         let (epoch, primary, members) =
             (chunk.epoch, chunk.primary, self.chunks.holders(chunk).replicas().to_vec());
@@ -46,15 +46,15 @@ impl Metadata {
         let policy = &self.file_policies[&self.tree.inodes()[&file].policy];
         let label = policy.label.as_deref().unwrap_or("");
         let suits = |id: &StoreId| self.stores.contains_key(id) && self.stores.is_in_label(*id, label);
-        // A coded chunk has no replicas, and its `want` fits no policy.
-        let fits_policy = policy.replication == Some(chunk.want) && members.iter().all(suits);
+        // A coded chunk has no replicas, and its `replication` fits no policy.
+        let fits_policy = policy.replication == Some(chunk.replication) && members.iter().all(suits);
         require(fits_policy, Code::BadArgument, "the file's chunks must lie elsewhere")?;
         let are_up = members.iter().all(|id| self.stores.is_up(*id));
         require(self.clones.len() < CLONES_MAX && are_up, Code::Busy, of)?;
-        let to = self.chunks.take_handle();
+        let to = self.chunks.allocate_handle();
         let (snapshot, begun_ns) = (self.last_snapshot(), self.clock_ns);
-        self.clones.insert(to, PendingClone { of, epoch, file, at, snapshot, begun_ns });
-        let to = self.fork_at(to, primary, members);
+        self.clones.insert(to, PendingClone { source: of, epoch, file, offset: at, snapshot, begun_ns });
+        let to = self.place_fork(to, primary, members);
         Ok(MasterReply::Clone { of: self.config(of)?, to })
     }
 
@@ -70,8 +70,8 @@ impl Metadata {
             self.snapshots.discard_fork(to, &mut self.removals);
             return Err(refusal);
         }
-        self.snapshots.take_forking_at(to);
-        let PendingClone { of, file, .. } = clone;
+        self.snapshots.take_fork_stores(to);
+        let PendingClone { source: of, file, .. } = clone;
         let (of, epoch) = (self.chunks[&of].clone(), Epoch::first(self.generation));
         self.remove_empty_last_chunk(file);
         self.chunks.put(to, crate::Chunk { epoch, file, length: 0, sealed: false, ..of });
@@ -88,14 +88,14 @@ impl Metadata {
         let count = parts.len();
         let Some(empty) = parts.last().filter(|p| p.length == 0).map(|p| p.handle) else { return };
         let mut inode = self.tree.inodes()[&file].clone();
-        inode.file_mut().keep(count - 1, None);
+        inode.file_mut().truncate_parts(count - 1, None);
         self.tree.put_file(file, inode);
         self.release_chunk(empty);
     }
 
     /// Checks that the fork of a clone may be added to its file.
     fn check_finished_clone(&self, clone: &PendingClone, length: u64) -> Answer<()> {
-        let PendingClone { of, epoch, file, at, snapshot, .. } = clone;
+        let PendingClone { source: of, epoch, file, offset: at, snapshot, .. } = clone;
         let has_same_epoch = self.chunks.get(of).is_some_and(|chunk| chunk.epoch == *epoch);
         require(has_same_epoch && *snapshot == self.last_snapshot(), Code::StaleEpoch, of)?;
         require(length != 0 && length <= CHUNK_BYTES_MAX, Code::BadArgument, "a chunk has 1 byte to 64 MiB")?;
@@ -108,7 +108,7 @@ impl Metadata {
     /// Checks that a file ends at `at` with a sealed chunk or a hole, and may grow by `length`.
     fn check_clone_target(&self, file: FileId, at: u64, length: u64) -> Answer<()> {
         let body = self.tree.file(file).ok_or(Code::NoSuchFileId)?;
-        if self.tree.inodes()[&file].open || body.length() != at || length > i64::MAX as u64 - at {
+        if self.tree.inodes()[&file].has_open_chunk || body.length() != at || length > i64::MAX as u64 - at {
             let about = format!("the file has {} bytes, not {at}", body.length());
             return Err(Refusal::new(Code::WrongChunkIndex, about));
         }

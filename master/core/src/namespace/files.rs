@@ -40,16 +40,17 @@ impl Metadata {
             Some(id) if self.tree.is_directory(id) => return refuse(Code::IsADirectory, path),
             Some(id) => id,
             None => {
-                let more = if chunk.is_some() { Totals::FILE } else { Totals::of_entries(1) };
+                let more = if chunk.is_some() { Totals::NEW_FILE } else { Totals::of_entries(1) };
                 self.within_quotas(parent, Totals::NOTHING, more, |_| false)?;
-                let inode = Inode::file(permissions(mode), now, 0).owned(owner, &self.tree.inodes()[&parent]);
+                let inode =
+                    Inode::file(permissions(mode), now, 0).with_owner(owner, &self.tree.inodes()[&parent]);
                 let id = self.new_file_with_chunk(inode, self.tree.policy_of(parent), chunk)?;
                 self.tree.link(parent, name, id, now);
                 self.inherit_acl(parent, id);
                 id
             }
         };
-        self.first_chunk(id, chunk)?;
+        self.ensure_first_chunk(id, chunk)?;
         self.attr_and_last_chunk(id)
     }
 
@@ -64,7 +65,7 @@ impl Metadata {
     ) -> Answer<MasterReply> {
         let (policy, route) = (self.tree.policy_at(path)?, route(path)?);
         let destination = Destination::new(&self.tree, route.from, &route.names);
-        self.may_put(&destination, announced.unwrap_or(0))?;
+        self.check_new_put_quotas(&destination, announced.unwrap_or(0))?;
         let id = self.new_file_with_chunk(Inode::file(0o600, now, 0), policy, chunk)?;
         self.unnamed.put(id, self.clock_ns, announced.map_or(UnnamedReason::Upload, |_| UnnamedReason::Put));
         self.charge_put(id, destination, announced.unwrap_or(0));
@@ -91,30 +92,30 @@ impl Metadata {
         let policies = self.file_policies.len();
         inode.policy = self.file_policies.intern(policy);
         let id = self.new_inode(inode);
-        let Err(refusal) = self.first_chunk(id, chunk) else { return Ok(id) };
+        let Err(refusal) = self.ensure_first_chunk(id, chunk) else { return Ok(id) };
         self.tree.remove_inode(id);
         if self.rules.has(Feature::RefusalsChangeNothing) {
             self.next_file = id.0;
-            self.file_policies.forget_new(policies);
+            self.file_policies.undo_intern(policies);
         }
         Err(refusal)
     }
 
     /// Gives a file its first chunk if one is wanted and it has none.
-    fn first_chunk(&mut self, id: FileId, chunk: Option<PlacementHint>) -> Answer<()> {
+    fn ensure_first_chunk(&mut self, id: FileId, chunk: Option<PlacementHint>) -> Answer<()> {
         let Some(chunk) = chunk else { return Ok(()) };
         let Body::File(file) = &self.tree.inodes()[&id].body else { return Err(Code::BadArgument.into()) };
         if !file.parts().is_empty() {
             return Ok(());
         }
-        let demand = QuotaDemand::new(Totals::NOTHING, Totals::CHUNK);
-        let handle = self.next_chunk_of(id, demand, chunk, UsableSpace::Ordinary)?;
+        let demand = QuotaDemand::new(Totals::NOTHING, Totals::NEW_CHUNK);
+        let handle = self.new_chunk_for(id, demand, chunk, UsableSpace::Ordinary)?;
         self.push_part(id, handle, 0);
         Ok(())
     }
 
     /// Creates a chunk for a file if its quotas allow `demand`, but does not add it to the file yet.
-    pub(super) fn next_chunk_of(
+    pub(super) fn new_chunk_for(
         &mut self,
         id: FileId,
         demand: QuotaDemand,
@@ -122,7 +123,7 @@ impl Metadata {
         room: UsableSpace,
     ) -> Answer<ChunkHandle> {
         let policy = self.file_policies[&self.tree.inodes()[&id].policy].clone();
-        self.may_change(id, demand)?;
+        self.check_inode_quotas(id, demand)?;
         self.new_chunk(id, &policy, hint, room)
     }
 
@@ -132,7 +133,7 @@ impl Metadata {
     }
 
     pub(crate) fn may_grow(&self, id: FileId, more: Totals) -> Answer<()> {
-        self.may_change(id, QuotaDemand::new(Totals::NOTHING, more))
+        self.check_inode_quotas(id, QuotaDemand::new(Totals::NOTHING, more))
     }
 
     fn attr_and_last_chunk(&self, id: FileId) -> Answer<MasterReply> {
@@ -158,22 +159,27 @@ impl Metadata {
         let (parent, name) = self.parent_of(path, parents, now)?;
         let old = self.tree.child(parent, &name);
         require_at(old.is_none_or(|old| !self.tree.is_directory(old)), Code::IsADirectory, path)?;
-        let minus = old.map_or(Totals::NOTHING, |old| self.cost(old));
+        let minus = old.map_or(Totals::NOTHING, |old| self.quota_cost(old));
         let keeps = self.rules.has(Feature::KeepAttributes) && mode & KEEP_ATTRIBUTES != 0;
         let rewritten = old.filter(|old| keeps && self.tree.file(*old).is_some());
         let counted_in = rewritten.map_or(parent, |old| self.tree.inodes()[&old].parent);
         let attributes = rewritten.filter(|old| self.tree.has_xattrs(*old)).unwrap_or(file);
         let attributes = self.attribute_cost(self.tree.attribute_bytes(attributes));
-        self.may_name(file, counted_in, minus, Totals { entries: 1, bytes: length.into() } + attributes)?;
+        self.check_name_quotas(
+            file,
+            counted_in,
+            minus,
+            Totals { entries: 1, bytes: length.into() } + attributes,
+        )?;
         self.declare_length(file, length);
         let mut inode = self.tree.inodes()[&file].clone();
         inode.mtime_ns = mtime_ns;
         inode.set_mode(permissions(mode));
-        self.tree.put_inode(file, inode.owned(owner, &self.tree.inodes()[&parent]));
+        self.tree.put_inode(file, inode.with_owner(owner, &self.tree.inodes()[&parent]));
         let mut names = vec![(parent, name.clone())];
         if let Some(old) = rewritten {
             names = self.tree.names_of(old, parent, &name);
-            self.take_attributes(file, old, owner);
+            self.copy_attributes(file, old, owner);
             for (dir, other) in names.iter().filter(|(dir, other)| (*dir, other) != (parent, &name)) {
                 self.tree.unlink(*dir, other, now);
             }
@@ -182,7 +188,7 @@ impl Metadata {
             if self.rules.has(Feature::Replace) {
                 self.delete_entry(parent, &name, path, now)
             } else {
-                self.replace_entry(parent, &name, now)
+                self.discard_entry(parent, &name, now)
             }
         }
         self.forget_unnamed(file);
@@ -218,7 +224,7 @@ impl Metadata {
 
     /// Gives a file the owner, mode and extended attributes of the file that it replaces. As with write(2),
     /// the setuid and setgid bits are cleared unless the writer is root.
-    fn take_attributes(&mut self, file: FileId, old: FileId, writer: Owner) {
+    fn copy_attributes(&mut self, file: FileId, old: FileId, writer: Owner) {
         const SET_ID_BITS: u16 = 0o6000;
         let Inode { uid, gid, .. } = self.tree.inodes()[&old];
         let mode = self.tree.inodes()[&old].mode();
@@ -247,7 +253,7 @@ impl Metadata {
         }
         let about = format_args!("the file has {count} chunks, not {index}");
         require(index as usize == count, Code::WrongChunkIndex, about)?;
-        let (mut minus, mut plus) = (Totals::NOTHING, Totals::CHUNK);
+        let (mut minus, mut plus) = (Totals::NOTHING, Totals::NEW_CHUNK);
         let mut declared = None;
         if let Some(last) = file.parts().last().copied().filter(|p| p.handle != ChunkHandle::HOLE) {
             let chunk = &self.chunks[&last.handle];
@@ -263,7 +269,7 @@ impl Metadata {
                 _ => require_sealed(chunk.sealed)?,
             }
         }
-        let handle = self.next_chunk_of(id, QuotaDemand::new(minus, plus), hint, UsableSpace::Ordinary)?;
+        let handle = self.new_chunk_for(id, QuotaDemand::new(minus, plus), hint, UsableSpace::Ordinary)?;
         if let Some((last, length)) = declared {
             self.set_length(last, length, true);
         }
@@ -280,25 +286,25 @@ impl Metadata {
         };
         let (mtime_ns, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
         if !self.rules.has(Feature::WriterSetsTimes) {
-            return crate::legacy::written_v2(self, report, mtime_ns, now);
+            return crate::legacy::apply_write_report_v2(self, report, mtime_ns, now);
         }
         if let Some((handle, length)) = report.open {
-            let _ = self.grow(handle, length);
+            let _ = self.grow_chunk(handle, length);
         }
         if let Some(at_ns) = report.mtime_ns {
             self.clear_object_metadata_if_tagged(report.file);
-            let (mtime_ns, later) = self.after_write(mtime_ns, ctime_ns, at_ns);
+            let (mtime_ns, later) = self.times_after_write(mtime_ns, ctime_ns, at_ns);
             let was_marked = self.overwriting.on_report(report.file, by, mtime_ns);
             self.tree.touch(report.file, mtime_ns, later.max(ctime_ns.saturating_add(was_marked.into())));
         }
     }
 
     /// Modification and change time of a file after a write at `at_ns`.
-    pub(crate) fn after_write(&self, mtime_ns: i64, ctime_ns: i64, at_ns: i64) -> (i64, i64) {
+    pub(crate) fn times_after_write(&self, mtime_ns: i64, ctime_ns: i64, at_ns: i64) -> (i64, i64) {
         if self.rules.has(Feature::WritesRaiseTimes) {
             return common::time::after_write(mtime_ns, ctime_ns, at_ns);
         }
-        crate::legacy::after_write_v9(mtime_ns, ctime_ns, at_ns)
+        crate::legacy::times_after_write_v9(mtime_ns, ctime_ns, at_ns)
     }
 
     pub(crate) fn report_length(
@@ -308,14 +314,16 @@ impl Metadata {
         now: i64,
     ) -> Answer<MasterReply> {
         // The chunk may survive only in a snapshot, without its file.
-        if let Some(file) = self.grow(handle, length)?.filter(|file| self.tree.inodes().contains_key(file)) {
+        if let Some(file) =
+            self.grow_chunk(handle, length)?.filter(|file| self.tree.inodes().contains_key(file))
+        {
             self.tree.touch(file, now, now);
         }
         Ok(MasterReply::Done)
     }
 
     /// Raises the recorded length of an open chunk to `length`. Returns the chunk's file if the length grew.
-    pub(crate) fn grow(&mut self, handle: ChunkHandle, length: u64) -> Answer<Option<FileId>> {
+    pub(crate) fn grow_chunk(&mut self, handle: ChunkHandle, length: u64) -> Answer<Option<FileId>> {
         let chunk = self.chunks.find(handle)?;
         let file = chunk.file;
         let grows = !chunk.sealed && length > chunk.length && length <= CHUNK_BYTES_MAX;
@@ -350,25 +358,25 @@ impl Metadata {
         let last = keep.checked_sub(1).map(|i| file.parts()[i]);
         let mut inode = self.tree.inodes()[&id].clone();
         let body = inode.file_mut();
-        body.keep(keep, last_length);
+        body.truncate_parts(keep, last_length);
         if let (Some(last_length), Some(last)) =
             (last_length, last.filter(|last| last.handle != ChunkHandle::HOLE))
         {
             self.record_truncation(last.handle);
             // Snapshots taken while the chunk was open read its length from the chunk record, so keep that
             // until the chunk is forked.
-            if !self.is_needed(last.handle) {
+            if !self.snapshot_needs(last.handle) {
                 self.chunks.change(last.handle, |chunk| chunk.length = last_length);
             }
         } else if length > start {
             body.push(ChunkHandle::HOLE, length - start);
         }
-        self.put_shortened(id, inode, dropped.iter().map(|part| part.handle), now);
+        self.put_shortened_file(id, inode, dropped.iter().map(|part| part.handle), now);
         Ok(MasterReply::Attr(self.attr(id)))
     }
 
     /// Stores a file that may have lost data, and releases the chunks that it has lost.
-    pub(crate) fn put_shortened(
+    pub(crate) fn put_shortened_file(
         &mut self,
         id: FileId,
         inode: Inode,
@@ -394,7 +402,7 @@ impl Metadata {
         let missing = length.saturating_sub(file.length());
         if missing > 0 {
             // Only the primary knows how long an open chunk is.
-            require_sealed(!self.tree.inodes()[&id].open)?;
+            require_sealed(!self.tree.inodes()[&id].has_open_chunk)?;
             self.may_grow(id, Totals::of_bytes(missing))?;
             self.push_part(id, ChunkHandle::HOLE, missing);
             self.tree.touch(id, now, now);
@@ -404,7 +412,7 @@ impl Metadata {
     }
 
     /// Removes all data of a file that ends with the chunk `last`, and adds a new chunk if one is wanted.
-    pub(crate) fn empty(
+    pub(crate) fn empty_file(
         &mut self,
         id: FileId,
         last: Option<ChunkHandle>,
@@ -420,25 +428,27 @@ impl Metadata {
         }
         let length = file.length();
         let last = last.filter(|handle| *handle != ChunkHandle::HOLE);
-        require_sealed(last.is_none_or(|handle| self.chunks[&handle].sealed || !self.is_needed(handle)))?;
-        let demand = QuotaDemand::new(Totals::of_bytes(length), Totals::CHUNK);
+        require_sealed(
+            last.is_none_or(|handle| self.chunks[&handle].sealed || !self.snapshot_needs(handle)),
+        )?;
+        let demand = QuotaDemand::new(Totals::of_bytes(length), Totals::NEW_CHUNK);
         // Replacing a file's contents frees at least one chunk, so the new chunk may use the stores' reserve.
         let may_use_reserve = self.rules.has(Feature::EmptyUsesReserve)
             && has.iter().any(|handle| *handle != ChunkHandle::HOLE);
-        let add = |chunk| match self.next_chunk_of(id, demand, chunk, UsableSpace::Ordinary) {
+        let add = |chunk| match self.new_chunk_for(id, demand, chunk, UsableSpace::Ordinary) {
             Err(refusal) if refusal.code == Code::NoServers && may_use_reserve => {
-                self.next_chunk_of(id, demand, chunk, UsableSpace::Reserve)
+                self.new_chunk_for(id, demand, chunk, UsableSpace::Reserve)
             }
             added => added,
         };
         let new = chunk.map(add).transpose()?;
         let mut inode = self.tree.inodes()[&id].clone();
-        inode.file_mut().keep(0, None);
-        inode.open = false;
+        inode.file_mut().truncate_parts(0, None);
+        inode.has_open_chunk = false;
         if let Some(handle) = new {
             inode.push(handle, 0);
         }
-        self.put_shortened(id, inode, has, now);
+        self.put_shortened_file(id, inode, has, now);
         self.attr_and_last_chunk(id)
     }
 }

@@ -51,7 +51,7 @@ impl Metadata {
         let to = (offset / whole * whole + whole).min(start + hole.length);
         let handle = self.new_chunk(id, &policy, hint, UsableSpace::Ordinary)?;
         let mut inode = self.tree.inodes()[&id].clone();
-        inode.file_mut().fill(index, handle, from - start, to - from);
+        inode.file_mut().fill_hole(index, handle, from - start, to - from);
         self.tree.put_inode(id, inode);
         self.clear_object_metadata_if_tagged(id);
         self.tree.on_data_changed(id);
@@ -72,11 +72,11 @@ impl Metadata {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
         let (gap, index) = (offset - file.length(), file.parts().len() + 1);
         // Only the primary knows how long an open chunk is.
-        let is_possible = gap > 0 && offset < i64::MAX as u64 && !self.tree.inodes()[&id].open;
+        let is_possible = gap > 0 && offset < i64::MAX as u64 && !self.tree.inodes()[&id].has_open_chunk;
         let about = "the offset lies beyond the end of the file";
         require(is_possible && self.rules.has(Feature::FillsBeyondEnd), Code::BeyondEnd, about)?;
         let demand = QuotaDemand::new(Totals::NOTHING, Totals::of_bytes(gap + 1));
-        let handle = self.next_chunk_of(id, demand, hint, UsableSpace::Ordinary)?;
+        let handle = self.new_chunk_for(id, demand, hint, UsableSpace::Ordinary)?;
         self.push_part(id, ChunkHandle::HOLE, gap);
         self.push_part(id, handle, 0);
         self.tree.touch(id, now, now);
@@ -95,7 +95,7 @@ impl Metadata {
             file.parts().iter().filter(may_go).map(|part| part.handle).collect();
         let mut inode = self.tree.inodes()[&id].clone();
         inode.file_mut().punch(&gone);
-        self.put_shortened(id, inode, gone, now);
+        self.put_shortened_file(id, inode, gone, now);
         Ok(MasterReply::Done)
     }
 }

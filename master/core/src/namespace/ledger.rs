@@ -21,9 +21,9 @@ pub(crate) mod reclaim;
 
 use crate::Metadata;
 use crate::namespace::quota::credit::Destination;
-use crate::tree::inode::NOWHERE;
+use crate::tree::inode::NO_PARENT;
 use crate::tree::totals::Totals;
-use books::{Account, Booking, Charge, CompactTotals, Ledger, Put};
+use books::{Account, BookedUsage, CompactTotals, Ledger, PendingPut, QuotaCharge};
 use common::{Feature, FileId};
 use std::collections::BTreeSet;
 
@@ -46,76 +46,83 @@ impl Metadata {
     }
 
     /// Charges an inode that has no name to the quotas of this directory.
-    pub(crate) fn charge(&mut self, id: FileId, directory: FileId) {
+    pub(crate) fn charge_to_quotas(&mut self, id: FileId, directory: FileId) {
         let quotas = self.quotas_to_charge(directory);
-        self.ledger.add(id, Charge { quotas, put: None });
+        self.ledger.add(id, QuotaCharge { quotas, put: None });
     }
 
     /// Charges the file of a put, which will have at least `announced` bytes.
     pub(crate) fn charge_put(&mut self, file: FileId, destination: Destination, announced: u64) {
         let quotas = self.quotas_to_charge(destination.directory());
-        self.ledger.add(file, Charge { quotas, put: Some(Box::new(Put { destination, announced })) });
+        self.ledger.add(
+            file,
+            QuotaCharge {
+                quotas,
+                put: Some(Box::new(PendingPut { destination, announced_bytes: announced })),
+            },
+        );
     }
 
     /// Extends the life of a file without a name, because its writer has shown that it is alive.
     pub(crate) fn on_writer_seen(&mut self, file: FileId) {
-        self.unnamed.keep(file, self.clock_ns);
+        self.unnamed.renew(file, self.clock_ns);
         if self.unnamed.is_put(file) {
-            self.ledger.report(file, file, self.clock_ns);
+            self.ledger.report_open(file, file, self.clock_ns);
         }
     }
 
     /// Removes the records of an unnamed inode that is about to get a name.
     pub(crate) fn forget_unnamed(&mut self, id: FileId) {
         self.unnamed.remove(id);
-        self.homes.remove(&id);
+        self.orphan_roots.remove(&id);
         self.ledger.remove(id);
     }
 
     /// Brings the sums up to date with what was changed since the last call.
     pub(crate) fn settle_ledger(&mut self) {
-        let mut touched: BTreeSet<FileId> = self.ledger.take_touched();
-        let resized_tops = self.tree.take_resized_tops();
+        let mut touched: BTreeSet<FileId> = self.ledger.take_dirty();
+        let resized_tops = self.tree.take_resized_orphans();
         if self.ledger.is_empty() {
             return;
         }
-        let changed = self.tree.changed().iter().map(|(id, _)| *id).chain(resized_tops);
+        let changed = self.tree.changed_inodes().iter().map(|(id, _)| *id).chain(resized_tops);
         touched.extend(changed.filter(|id| self.ledger.charge(*id).is_some()));
         while let Some(top) = touched.pop_first() {
             // An open file can leave its deleted tree, when the tree is purged or through another hard link.
             for (file, at_ns) in self.ledger.reports_in(top).collect::<Vec<_>>() {
-                let now = self.tree.inodes().contains_key(&file).then(|| self.tree.top_of(file));
+                let now = self.tree.inodes().contains_key(&file).then(|| self.tree.top_ancestor(file));
                 if now != Some(top) {
                     self.ledger.drop_report(top, file);
-                    now.into_iter().for_each(|now| self.ledger.report(now, file, at_ns));
+                    now.into_iter().for_each(|now| self.ledger.report_open(now, file, at_ns));
                 }
             }
-            if self.tree.inodes().get(&top).is_some_and(|inode| inode.parent == NOWHERE) {
-                self.ledger.book(top, self.booking(top))
+            if self.tree.inodes().get(&top).is_some_and(|inode| inode.parent == NO_PARENT) {
+                self.ledger.set_booking(top, self.compute_booking(top))
             } else {
                 self.ledger.remove(top)
             }
-            touched.extend(self.ledger.take_touched());
+            touched.extend(self.ledger.take_dirty());
         }
     }
 
     /// Computes an unnamed inode's contribution to the sums of its quotas.
-    fn booking(&self, top: FileId) -> Booking {
-        let whole = self.cost(top);
+    fn compute_booking(&self, top: FileId) -> BookedUsage {
+        let whole = self.quota_cost(top);
         if self.unnamed.is_upload(top) {
             let put = self.ledger.charge(top).and_then(|charge| charge.put.as_ref());
-            let bytes = whole.bytes.max(put.map_or(0, |put| put.announced).into());
+            let bytes = whole.bytes.max(put.map_or(0, |put| put.announced_bytes).into());
             let rest = CompactTotals::of(Totals { entries: 0, bytes });
             let is_silent = self.unnamed.is_put(top) && self.ledger.reports_in(top).next().is_none();
-            let account = if is_silent { Account::SilentPut } else { Account::Unfinished };
-            return Booking { account, rest, ..Booking::default() };
+            let account = if is_silent { Account::SilentPut } else { Account::ActivePut };
+            return BookedUsage { account, other_files: rest, ..BookedUsage::default() };
         }
-        let open = self.ledger.reports_in(top).fold(Totals::NOTHING, |sum, (file, _)| sum + self.cost(file));
+        let open =
+            self.ledger.reports_in(top).fold(Totals::NOTHING, |sum, (file, _)| sum + self.quota_cost(file));
         let entry = self.trash.last_trashed(top).and_then(|at| self.trash.quota_of((at, top)));
-        Booking {
-            account: entry.map_or(Account::Deleted, Account::TrashOf),
-            open: CompactTotals::of(open),
-            rest: CompactTotals::of(whole - open),
+        BookedUsage {
+            account: entry.map_or(Account::Deleted, Account::TrashOfQuota),
+            open_files: CompactTotals::of(open),
+            other_files: CompactTotals::of(whole - open),
             attribute_bytes: self.tree.attribute_bytes(top),
         }
     }
@@ -126,9 +133,9 @@ impl Metadata {
         rebuilt.ledger = Ledger::default();
         self.ledger.charges().for_each(|(id, charge)| rebuilt.ledger.add(id, charge.clone()));
         self.ledger
-            .reports()
+            .open_reports()
             .iter()
-            .for_each(|((top, file), at_ns)| rebuilt.ledger.report(*top, *file, *at_ns));
+            .for_each(|((top, file), at_ns)| rebuilt.ledger.report_open(*top, *file, *at_ns));
         rebuilt.settle_ledger();
         assert_eq!(self.ledger, rebuilt.ledger, "the ledger is not settled");
     }

@@ -2,7 +2,7 @@
 
 use crate::namespace::acl;
 use crate::snapshots::PathTarget;
-use crate::tree::inode::{Body, FilePart, NOWHERE};
+use crate::tree::inode::{Body, FilePart, NO_PARENT};
 use crate::tree::name::Name;
 use crate::tree::require_at;
 use crate::{Answer, Metadata, ROOT};
@@ -19,14 +19,14 @@ const ENTRY_BYTES: usize = 256;
 
 impl Metadata {
     pub fn xattrs(&self, path: &[u8]) -> Answer<Vec<(Vec<u8>, Vec<u8>)>> {
-        let PathTarget::Inode(id) = self.find(path)? else { return Ok(vec![]) };
-        let (tree, inner) = self.view(id).expect("just found");
+        let PathTarget::Inode(id) = self.resolve_path(path)? else { return Ok(vec![]) };
+        let (tree, inner) = self.tree_of(id).expect("just found");
         Ok(tree.extras().get(&inner).map_or(vec![], |e| e.xattrs.clone()))
     }
 
     /// Attributes of an inode that exists, in the live tree or in a snapshot.
     pub fn attr(&self, id: FileId) -> Attr {
-        let (tree, inner) = self.view(id).expect("the caller found it");
+        let (tree, inner) = self.tree_of(id).expect("the caller found it");
         let inode = &tree.inodes()[&inner];
         let mut attr = Attr {
             file: id,
@@ -42,11 +42,11 @@ impl Metadata {
             chunk_bytes: CHUNK_BYTES_MAX,
             atime_ns: tree.extras().get(&inner).and_then(|e| e.atime_ns).unwrap_or(inode.mtime_ns),
             ctime_ns: inode.ctime_ns,
-            links: tree.names(inner),
+            links: tree.link_count(inner),
             device: 0,
         };
         if self.rules.has(Feature::Acls) {
-            attr.device = acl::flags(tree.extras().get(&inner).map(|extra| &**extra));
+            attr.device = acl::presence_bits(tree.extras().get(&inner).map(|extra| &**extra));
         }
         match &inode.body {
             Body::File(file) => {
@@ -68,7 +68,7 @@ impl Metadata {
             Body::Directory { entries, directories } => {
                 (attr.kind, attr.count) = (FileKind::Directory, *entries);
                 let is_removed = self.rules.has(Feature::RemovedDirectoryLinks)
-                    && inode.parent == NOWHERE
+                    && inode.parent == NO_PARENT
                     && inner != ROOT;
                 attr.links = if is_removed { 0 } else { (*directories).min(u32::MAX as u64 - 2) as u32 + 2 };
             }
@@ -83,7 +83,7 @@ impl Metadata {
     }
 
     pub fn stat(&self, path: &[u8]) -> Answer<Attr> {
-        Ok(match self.find(path)? {
+        Ok(match self.resolve_path(path)? {
             PathTarget::Inode(id) => self.attr(id),
             PathTarget::Snapshots(root) => self.snapshots_attr(root),
         })
@@ -105,7 +105,7 @@ impl Metadata {
     /// A page of a directory.
     pub fn list(&self, path: &[u8], after: &[u8], limit: u32) -> Answer<MasterReply> {
         let entry = |name: &[u8], attr| Listed { name: name.to_vec(), attr };
-        let (entries, more) = self.page(path, after, limit, entry)?;
+        let (entries, more) = self.directory_page(path, after, limit, entry)?;
         Ok(MasterReply::Entries { entries, more })
     }
 
@@ -113,16 +113,16 @@ impl Metadata {
     pub fn list_plus(&self, path: &[u8], after: &[u8], limit: u32) -> Answer<MasterReply> {
         let entry = |name: &[u8], attr: Attr| {
             let chunk = self.last_chunk(&attr);
-            let has_xattrs = self.view(attr.file).is_some_and(|(tree, inner)| tree.has_xattrs(inner));
+            let has_xattrs = self.tree_of(attr.file).is_some_and(|(tree, inner)| tree.has_xattrs(inner));
             EntryPlus { name: name.to_vec(), attr, chunk, has_xattrs }
         };
-        let (entries, more) = self.page(path, after, limit, entry)?;
+        let (entries, more) = self.directory_page(path, after, limit, entry)?;
         Ok(MasterReply::EntriesPlus { entries, more })
     }
 
     /// Entries of a directory in the order of their names, and whether there are more. The next page begins after the
     /// last name. So if others are created or deleted in between, no entry is left out or listed twice.
-    fn page<T>(
+    fn directory_page<T>(
         &self,
         path: &[u8],
         after: &[u8],
@@ -130,7 +130,7 @@ impl Metadata {
         entry: impl Fn(&[u8], Attr) -> T,
     ) -> Answer<(Vec<T>, bool)> {
         let limit = limit.clamp(1, LIST_PAGE_MAX) as usize;
-        let id = match self.find(path)? {
+        let id = match self.resolve_path(path)? {
             PathTarget::Inode(id) => id,
             PathTarget::Snapshots(root) => {
                 let list = self.snapshots.names_of(root);
@@ -140,7 +140,7 @@ impl Metadata {
                 return Ok((entries, rest.next().is_some()));
             }
         };
-        let (tree, inner) = self.view(id).expect("just found");
+        let (tree, inner) = self.tree_of(id).expect("just found");
         require_at(tree.is_directory(inner), Code::NotADirectory, path)?;
         let rest = tree.dentries().range((inner, Name::new(after))..);
         let rest = rest.take_while(|((parent, _), _)| *parent == inner);
@@ -161,7 +161,7 @@ impl Metadata {
     /// A page of a file's chunks.
     pub fn layout(&self, id: FileId, from: u32, limit: u32) -> Answer<MasterReply> {
         let gone = || Refusal::new(Code::NoSuchFileId, id);
-        let (tree, inner) = self.view(id).ok_or_else(gone)?;
+        let (tree, inner) = self.tree_of(id).ok_or_else(gone)?;
         let file = tree.file(inner).ok_or_else(gone)?;
         let number = id.snapshot_and_file().0;
         let open = self.open_chunk_in(number, &tree.inodes()[&inner]);
@@ -172,8 +172,8 @@ impl Metadata {
         let mut chunks = vec![];
         for (at, part) in file.parts()[from..to].iter().enumerate() {
             let index = from + at;
-            let handle = self.as_of(number, part.handle);
-            let mut info = self.info(&FilePart { handle, ..*part }, index, start)?;
+            let handle = self.chunk_as_of(number, part.handle);
+            let mut info = self.part_info(&FilePart { handle, ..*part }, index, start)?;
             if number > 0 {
                 match open.filter(|_| index + 1 == count) {
                     Some((_, chunk)) => info.length = chunk.length,
@@ -190,10 +190,10 @@ impl Metadata {
     pub(crate) fn chunk_info(&self, id: FileId, index: usize) -> Answer<ChunkInfo> {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
         let start = file.length() - file.parts()[index..].iter().map(|p| p.length).sum::<u64>();
-        self.info(&file.parts()[index], index, start)
+        self.part_info(&file.parts()[index], index, start)
     }
 
-    fn info(&self, part: &FilePart, index: usize, start: u64) -> Answer<ChunkInfo> {
+    fn part_info(&self, part: &FilePart, index: usize, start: u64) -> Answer<ChunkInfo> {
         let config = match part.handle {
             ChunkHandle::HOLE => ChunkConfig {
                 handle: ChunkHandle::HOLE,

@@ -1,10 +1,10 @@
 //! The trash, and the deletion of everything that has expired, in bounded steps.
 
 use crate::namespace::unnamed::UnnamedReason;
-use crate::tree::inode::{Body, NOWHERE};
+use crate::tree::inode::{Body, NO_PARENT};
 use crate::tree::totals::Totals;
 use crate::tree::{Tree, refuse, require_at};
-use crate::{Answer, ExpiredBefore, Limits, Metadata, ROOT, page};
+use crate::{Answer, ClientScope, ExpiryCutoffs, Metadata, ROOT, page};
 use bincode::{Decode, Encode};
 use common::limits::{LINKS_MAX, TRASH_MS};
 use common::wire::client_master::TrashEntry;
@@ -16,21 +16,21 @@ use std::ops::Bound;
 
 /// Maximum number of separately deleted ancestors that are followed to reconstruct a path. `rm -r` on a mount
 /// deletes each directory on its own, so a deep tree has many.
-const DELETIONS_MAX: usize = 100;
+const DELETED_ANCESTORS_MAX: usize = 100;
 
 /// An entry of the trash: the log time of the deletion, and the inode.
 pub(crate) type TrashKey = (u64, FileId);
 
 /// A deleted file or tree, or one of a file's names.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Trashed {
+pub(crate) struct TrashRecord {
     /// The path before the deletion; empty if the entry cannot be restored.
     pub(crate) path: Vec<u8>,
     /// Wall clock at its deletion, nanoseconds since 1970.
     pub(crate) deleted_ns: i64,
 }
 
-impl Trashed {
+impl TrashRecord {
     /// The absolute path before the deletion. A path that starts at an inode is completed with `path_of`, if
     /// possible.
     fn original_path(&self, mut path_of: impl FnMut(FileId) -> Option<Vec<u8>>) -> Vec<u8> {
@@ -51,19 +51,19 @@ impl Trashed {
 pub(crate) struct Trash {
     /// Ordered by the log time of the deletion. Time 0 marks an inode that is to be purged, and cannot be
     /// restored.
-    entries: OrdMap<TrashKey, Trashed>,
+    entries: OrdMap<TrashKey, TrashRecord>,
     by_file: OrdMap<(FileId, u64), ()>,
     /// The nearest directory that had a quota, for the entries that were deleted below one.
     quotas: OrdMap<TrashKey, FileId>,
     by_quota: OrdSet<(FileId, TrashKey)>,
     /// The number of entries for each directory with a quota.
-    counts: OrdMap<FileId, u64>,
-    /// Trash from before this log time cannot be restored. `Metadata::trash_before` says when it is deleted.
+    counts_by_quota: OrdMap<FileId, u64>,
+    /// Trash from before this log time cannot be restored. `Metadata::trash_cutoff_ns` says when it is deleted.
     emptied_ns: u64,
 }
 
 impl Trash {
-    pub fn entries(&self) -> &OrdMap<TrashKey, Trashed> {
+    pub fn entries(&self) -> &OrdMap<TrashKey, TrashRecord> {
         &self.entries
     }
 
@@ -75,7 +75,7 @@ impl Trash {
         self.emptied_ns = self.emptied_ns.max(ns);
     }
 
-    pub fn put(&mut self, key: TrashKey, trashed: Trashed) {
+    pub fn put(&mut self, key: TrashKey, trashed: TrashRecord) {
         self.entries.insert(key, trashed);
         self.by_file.insert((key.1, key.0), ());
     }
@@ -87,8 +87,8 @@ impl Trash {
         let quota = self.quotas.remove(&key)?;
         self.by_quota.remove(&(quota, key));
         match self.count_of(quota) - 1 {
-            0 => self.counts.remove(&quota),
-            count => self.counts.insert(quota, count),
+            0 => self.counts_by_quota.remove(&quota),
+            count => self.counts_by_quota.insert(quota, count),
         };
         Some(quota)
     }
@@ -98,7 +98,7 @@ impl Trash {
         if let Some(quota) = quota {
             self.quotas.insert(key, quota);
             self.by_quota.insert((quota, key));
-            *self.counts.entry(quota).or_default() += 1;
+            *self.counts_by_quota.entry(quota).or_default() += 1;
         }
     }
 
@@ -112,11 +112,11 @@ impl Trash {
 
     /// The directories that have a trash of their own.
     pub fn quotas(&self) -> impl Iterator<Item = FileId> {
-        self.counts.keys().copied()
+        self.counts_by_quota.keys().copied()
     }
 
     pub fn count_of(&self, quota: FileId) -> u64 {
-        self.counts.get(&quota).copied().unwrap_or(0)
+        self.counts_by_quota.get(&quota).copied().unwrap_or(0)
     }
 
     /// The entries in a quota's trash, oldest first.
@@ -137,7 +137,7 @@ impl Trash {
     }
 
     /// Adds an entry, to the trash of this quota if there is one.
-    pub fn add(&mut self, key: TrashKey, trashed: Trashed, quota: Option<FileId>) {
+    pub fn add(&mut self, key: TrashKey, trashed: TrashRecord, quota: Option<FileId>) {
         let (clock_ns, file) = key;
         // One log entry can delete several names of a file, whose keys would collide. Backdate the earlier
         // name, so that the order of deletions is kept.
@@ -155,12 +155,12 @@ impl Trash {
 
     /// Marks an inode for deletion at the next opportunity. It cannot be restored.
     pub fn mark_for_deletion(&mut self, file: FileId) {
-        self.put((0, file), Trashed { path: vec![], deleted_ns: 0 });
+        self.put((0, file), TrashRecord { path: vec![], deleted_ns: 0 });
     }
 
     /// The restorable entries, oldest first, after this entry. That excludes inodes that are marked for
     /// deletion (time 0), and trash from before the trash was last emptied.
-    fn visible(&self, after: TrashKey) -> impl DoubleEndedIterator<Item = (&TrashKey, &Trashed)> {
+    fn restorable(&self, after: TrashKey) -> impl DoubleEndedIterator<Item = (&TrashKey, &TrashRecord)> {
         let from = after.max((self.emptied_ns.max(1) - 1, FileId(u64::MAX)));
         let visible = self.entries.range((Bound::Excluded(from), Bound::Unbounded));
         visible.filter(|(_, t)| !t.path.is_empty())
@@ -168,7 +168,7 @@ impl Trash {
 
     /// Restarts the retention period of all entries after a recovery, since users may have restored them
     /// after the recovered state.
-    pub fn renew(&mut self, clock_ns: u64) {
+    pub fn restart_retention(&mut self, clock_ns: u64) {
         let from = (self.emptied_ns.max(1), FileId(0));
         let visible: Vec<_> =
             self.entries.range(from..).map(|(key, trashed)| (*key, trashed.clone())).collect();
@@ -184,7 +184,7 @@ impl Trash {
     }
 
     /// The oldest entry, if it has expired.
-    fn expired(&self, before: &ExpiredBefore, rules: Rules) -> Option<TrashKey> {
+    fn expired(&self, before: &ExpiryCutoffs, rules: Rules) -> Option<TrashKey> {
         let (key, _) = self.entries.get_min()?;
         let is_emptied_at_once = !rules.has(Feature::TrashGrace) && key.0 < self.emptied_ns;
         (key.0 == 0 || key.0 < before.trash_ns || is_emptied_at_once).then_some(*key)
@@ -193,7 +193,7 @@ impl Trash {
     /// Panics if the trash contradicts itself or the tree.
     pub fn check(&self, tree: &Tree, rules: Rules) {
         for (at, file) in self.entries.keys() {
-            let named = tree.inodes().get(file).is_some_and(|inode| inode.parent != NOWHERE);
+            let named = tree.inodes().get(file).is_some_and(|inode| inode.parent != NO_PARENT);
             assert!(
                 !named || *at > 0 && rules.has(Feature::TrashKeepsNames),
                 "{file} lies in the trash, and has a name"
@@ -207,8 +207,8 @@ impl Trash {
             rebuilt.set_quota(*key, Some(*quota));
         }
         assert_eq!(
-            (&rebuilt.by_quota, &rebuilt.counts),
-            (&self.by_quota, &self.counts),
+            (&rebuilt.by_quota, &rebuilt.counts_by_quota),
+            (&self.by_quota, &self.counts_by_quota),
             "the trash of quotas is wrong"
         );
     }
@@ -225,7 +225,7 @@ impl Metadata {
                 self.unnamed.put(file, self.clock_ns, UnnamedReason::Trashed)
             }
             if !self.ledger.is_empty() && !self.unnamed.is_upload(file) {
-                self.ledger.report(self.tree.top_of(file), file, self.clock_ns);
+                self.ledger.report_open(self.tree.top_ancestor(file), file, self.clock_ns);
             }
         }
     }
@@ -247,9 +247,9 @@ impl Metadata {
             .collect()
     }
 
-    /// The value of `ExpiredBefore::trash_ns` at a time. Trash that was emptied stays until it is older than
-    /// `claimed_ns` (`claimed_before`), since programs may have its files open.
-    pub fn trash_before(&self, now_ns: u64, claimed_ns: u64) -> u64 {
+    /// The value of `ExpiryCutoffs::trash_ns` at a time. Trash that was emptied stays until it is older than
+    /// `claimed_ns` (`report_cutoff_ns`), since programs may have its files open.
+    pub fn trash_cutoff_ns(&self, now_ns: u64, claimed_ns: u64) -> u64 {
         now_ns.saturating_sub(TRASH_MS * 1_000_000).max(self.trash.emptied_ns.min(claimed_ns))
     }
 
@@ -258,7 +258,7 @@ impl Metadata {
     pub(super) fn is_extra_link(&self, key: TrashKey) -> bool {
         let (at, file) = key;
         self.tree.inodes().contains_key(&file)
-            && (self.tree.names(file) > 0 || self.trash.last_trashed(file) > Some(at))
+            && (self.tree.link_count(file) > 0 || self.trash.last_trashed(file) > Some(at))
     }
 
     /// Deletes a file that has no name yet, at once.
@@ -271,9 +271,10 @@ impl Metadata {
     /// names in deleted directories.
     /// Returns the paths of the trash entries that held them.
     pub(crate) fn purge(&mut self, files: &BTreeSet<FileId>, now: i64) -> Vec<Vec<u8>> {
-        let tops: BTreeSet<FileId> = files.iter().flat_map(|file| [*file, self.tree.top_of(*file)]).collect();
+        let tops: BTreeSet<FileId> =
+            files.iter().flat_map(|file| [*file, self.tree.top_ancestor(*file)]).collect();
         let mut known = BTreeMap::new();
-        let entries = self.trash.visible((0, FileId(0))).filter(|((_, top), _)| tops.contains(top));
+        let entries = self.trash.restorable((0, FileId(0))).filter(|((_, top), _)| tops.contains(top));
         let paths = entries.map(|(_, entry)| self.trashed_path(None, entry, &mut known)).collect();
         let directories: BTreeSet<FileId> = files.iter().flat_map(|file| self.tree.parents(*file)).collect();
         for directory in directories {
@@ -296,7 +297,7 @@ impl Metadata {
         self.unnamed.remove(file);
         self.trash.mark_for_deletion(file);
         self.ledger.forget_put(file);
-        self.ledger.touch(file);
+        self.ledger.mark_dirty(file);
     }
 
     /// Expires a trash entry early, if it still exists.
@@ -311,15 +312,20 @@ impl Metadata {
 
     fn take_from_trash(&mut self, key: TrashKey) {
         self.trash.take(key);
-        self.ledger.touch(key.1);
+        self.ledger.mark_dirty(key.1);
     }
 
     /// A page of the trash, oldest first. A limited client gets only what it may see.
-    pub(crate) fn trash_for(&self, by: Option<&Limits>, after: TrashKey, limit: usize) -> Vec<TrashEntry> {
-        let visible = self.trash.visible(after).filter(|(key, t)| self.may_see_trashed(by, **key, t));
+    pub(crate) fn trash_for(
+        &self,
+        by: Option<&ClientScope>,
+        after: TrashKey,
+        limit: usize,
+    ) -> Vec<TrashEntry> {
+        let visible = self.trash.restorable(after).filter(|(key, t)| self.may_see_trashed(by, **key, t));
         // Entries that were in one directory differ only in their names, so its path is looked up once.
         let mut known = BTreeMap::new();
-        let entry = |((log_ns, file), t): (&TrashKey, &Trashed)| TrashEntry {
+        let entry = |((log_ns, file), t): (&TrashKey, &TrashRecord)| TrashEntry {
             file: *file,
             path: self.trashed_path(by, t, &mut known),
             deleted_ns: t.deleted_ns,
@@ -329,11 +335,11 @@ impl Metadata {
     }
 
     /// Whether a client may see an inode; `by` is `None` if it may see the whole tree.
-    fn may_see(&self, by: Option<&Limits>, inode: FileId) -> bool {
+    fn may_see(&self, by: Option<&ClientScope>, inode: FileId) -> bool {
         by.is_none_or(|by| self.is_within(by.root, inode))
     }
 
-    fn may_see_trashed(&self, by: Option<&Limits>, key: TrashKey, trashed: &Trashed) -> bool {
+    fn may_see_trashed(&self, by: Option<&ClientScope>, key: TrashKey, trashed: &TrashRecord) -> bool {
         let directory = || Route::of(&trashed.path).map_or(ROOT, |route| route.from);
         self.may_see(by, key.1) && (by.is_none() || !self.is_extra_link(key) || self.may_see(by, directory()))
     }
@@ -342,18 +348,18 @@ impl Metadata {
     /// directories: for this client, and for one without a limit.
     fn trashed_path(
         &self,
-        by: Option<&Limits>,
-        trashed: &Trashed,
+        by: Option<&ClientScope>,
+        trashed: &TrashRecord,
         known: &mut BTreeMap<(FileId, bool), Option<Vec<u8>>>,
     ) -> Vec<u8> {
-        let mut path_for = |by: Option<&Limits>, from| {
+        let mut path_for = |by: Option<&ClientScope>, from| {
             let path = known.entry((from, by.is_some()));
-            path.or_insert_with(|| self.path_within(by, from, DELETIONS_MAX)).clone()
+            path.or_insert_with(|| self.visible_path(by, from, DELETED_ANCESTORS_MAX)).clone()
         };
         // The path of an object begins at its bucket, of which the client may see only a part.
         if let Some(limits) = by.filter(|_| self.rules.has(Feature::TrashPathsFromAbove))
             && let Ok(route) = Route::of(&trashed.path)
-            && self.tree.above(limits.root).any(|directory| directory == route.from)
+            && self.tree.ancestors(limits.root).any(|directory| directory == route.from)
             && let Some(own) = path_for(by, limits.root)
         {
             let whole = trashed.original_path(|from| path_for(None, from));
@@ -366,7 +372,7 @@ impl Metadata {
 
     /// The current or former path of a directory, if the client may see it. Follows at most `deletions`
     /// deleted ancestors.
-    fn path_within(&self, by: Option<&Limits>, directory: FileId, deletions: usize) -> Option<Vec<u8>> {
+    fn visible_path(&self, by: Option<&ClientScope>, directory: FileId, deletions: usize) -> Option<Vec<u8>> {
         if !self.may_see(by, directory) {
             return None;
         }
@@ -380,22 +386,22 @@ impl Metadata {
                 let deletions = deletions.checked_sub(1)?;
                 let key = (self.trash.last_trashed(top)?, top);
                 let deleted = self.trash.entries.get(&key).filter(|t| !t.path.is_empty())?;
-                Some([deleted.original_path(|from| self.path_within(by, from, deletions)), path].concat())
+                Some([deleted.original_path(|from| self.visible_path(by, from, deletions)), path].concat())
             }
         }
     }
 
     /// The newest entry of the trash that had this path, of those that the client may see.
-    pub(crate) fn newest_trashed(&self, by: Option<&Limits>, path: &[u8]) -> Answer<TrashKey> {
+    pub(crate) fn newest_trashed(&self, by: Option<&ClientScope>, path: &[u8]) -> Answer<TrashKey> {
         let route = Route::of(path)?;
-        let same = |t: &Trashed| {
+        let same = |t: &TrashRecord| {
             let known = Route::of(&t.path);
             // Compare the names first: they usually differ, and finding the path of a directory takes long.
             known.is_ok_and(|known| known.names.last() == route.names.last())
                 && Route::of(&self.trashed_path(by, t, &mut BTreeMap::new()))
                     .is_ok_and(|known| known == route)
         };
-        let mut newest_first = self.trash.visible((0, FileId(0))).rev();
+        let mut newest_first = self.trash.restorable((0, FileId(0))).rev();
         let newest = newest_first.find(|(key, t)| same(t) && self.may_see_trashed(by, **key, t));
         newest.map_or_else(|| refuse(Code::NotInTrash, path), |(key, _)| Ok(*key))
     }
@@ -404,7 +410,7 @@ impl Metadata {
     /// directory.
     pub(crate) fn undelete(
         &mut self,
-        by: Option<&Limits>,
+        by: Option<&ClientScope>,
         path: &[u8],
         to: &[u8],
         now: i64,
@@ -412,8 +418,8 @@ impl Metadata {
         let key = self.newest_trashed(by, path)?;
         let (parent, name) = self.parent_of(to, true, now)?;
         require_at(self.tree.child(parent, &name).is_none(), Code::Exists, to)?;
-        match self.tree.names(key.1) {
-            0 => self.may_name(key.1, parent, Totals::NOTHING, self.cost(key.1))?,
+        match self.tree.link_count(key.1) {
+            0 => self.check_name_quotas(key.1, parent, Totals::NOTHING, self.quota_cost(key.1))?,
             LINKS_MAX.. => return refuse(Code::TooManyLinks, path),
             _ => {}
         }
@@ -427,8 +433,8 @@ impl Metadata {
     }
 
     /// Deletes what is older than the given log times, at most `budget` inodes.
-    pub(crate) fn expire(&mut self, before: &ExpiredBefore, budget: u32, now: i64) {
-        self.clients.end_idle(before.clients_ns, budget);
+    pub(crate) fn expire(&mut self, before: &ExpiryCutoffs, budget: u32, now: i64) {
+        self.clients.remove_idle_clients(before.clients_ns, budget);
         self.sweep_snapshots(budget);
         self.removals.drop_deletions_of_lost_stores(&self.stores, budget);
         self.expire_clones(budget);
@@ -445,33 +451,33 @@ impl Metadata {
     }
 
     /// Whether `expire` would find work, given these log times.
-    pub fn has_expired(&self, before: &ExpiredBefore) -> bool {
+    pub fn has_expired(&self, before: &ExpiryCutoffs) -> bool {
         self.trash.expired(before, self.rules).is_some()
-            || self.snapshots.leftover().is_some()
+            || self.snapshots.leftover_chunk().is_some()
             || self.removals.deletions_on(self.stores.declared_lost()).next().is_some()
             || self.expired_clone().is_some()
             || self.unnamed.expired(before).is_some()
-            || self.clients.all().values().any(|c| c.seen_ns < before.clients_ns)
+            || self.clients.all().values().any(|c| c.last_request_ns < before.clients_ns)
     }
 
     /// Whether deleted files still take space that can become free: in the trash, which is emptied when
     /// stores are crowded; as files that no client seems to have open; or on a store that has to delete them.
     pub fn has_reclaimable_space(&self) -> bool {
-        self.has_reclaimable_space_beside(0)
+        self.has_reclaimable_space_after(0)
     }
 
     /// Like `has_reclaimable_space`, but ignores trash up to this log time
-    /// (`CrowdedFinding::useless_until_ns`).
-    pub fn has_reclaimable_space_beside(&self, useless_until_ns: u64) -> bool {
+    /// (`ReclaimFinding::exhausted_until_ns`).
+    pub fn has_reclaimable_space_after(&self, useless_until_ns: u64) -> bool {
         let in_service = self.stores.keys().copied().filter(|id| self.stores.is_up(*id));
         self.trash.entries.get_min().is_some_and(|(key, _)| key.0 == 0)
             || self.trash.entries.get_max().is_some_and(|(key, _)| key.0 > useless_until_ns)
-            || self.unnamed.has_unextended(self.clock_ns)
+            || self.unnamed.has_unrenewed_orphans(self.clock_ns)
             || self.removals.deletions_on(in_service).next().is_some()
     }
 
     /// The log time before which trash must be purged to relieve crowded stores. It covers at most `budget`
-    /// entries, all older than `claimed_ns` (`claimed_before`). Used before `Feature::Ledger`, when trash can
+    /// entries, all older than `claimed_ns` (`report_cutoff_ns`). Used before `Feature::Ledger`, when trash can
     /// only be purged oldest first.
     pub fn trash_to_delete_early(&self, budget: usize, claimed_ns: u64) -> Option<u64> {
         let mut wanted = self.stores.excess_bytes();
@@ -482,7 +488,7 @@ impl Metadata {
             }
             before = Some(key.0 + 1);
             if !self.is_extra_link(*key) {
-                wanted = wanted.saturating_sub(self.tree.weight(key.1).bytes);
+                wanted = wanted.saturating_sub(self.tree.subtree_totals(key.1).bytes);
             }
         }
         before
@@ -509,8 +515,8 @@ impl Metadata {
             // set it to the modification time of the directory.
             let now = if !self.rules.has(Feature::LimitedClients) { inode.mtime_ns } else { now };
             if !self.tree.unlink(file, &name, now).1 {
-                self.remember_home(child, file);
-                self.charge(child, file);
+                self.record_orphan_root(child, file);
+                self.charge_to_quotas(child, file);
                 self.trash.mark_for_deletion(child);
             }
             return;
@@ -525,7 +531,7 @@ impl Metadata {
         self.quotas.remove(&file);
         self.erasure_policies.remove(&file);
         self.cold_policies.remove(&file);
-        self.forget_home(file);
+        self.forget_orphan_root(file);
     }
 
     pub fn trash_count(&self) -> u64 {

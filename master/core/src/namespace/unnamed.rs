@@ -1,14 +1,14 @@
 //! Files without a name: those that a client is still writing, and those that it may still have open.
 
-use crate::ExpiredBefore;
+use crate::ExpiryCutoffs;
 use bincode::{Decode, Encode};
 use common::FileId;
 use common::limits::{ORPHAN_MS, ORPHAN_UNEXTENDED_FULL_MS, ORPHAN_UNEXTENDED_MS};
 use imbl::OrdMap;
 
-/// The value of `ExpiredBefore::open_ns` at a time. Files that no client has asked to keep go sooner while
+/// The value of `ExpiryCutoffs::orphans_ns` at a time. Files that no client has asked to keep go sooner while
 /// their space is needed.
-pub fn open_before(now_ns: u64, is_space_needed: bool) -> u64 {
+pub fn orphan_cutoff_ns(now_ns: u64, is_space_needed: bool) -> u64 {
     let ms = if is_space_needed {
         ORPHAN_MS - ORPHAN_UNEXTENDED_MS + ORPHAN_UNEXTENDED_FULL_MS
     } else {
@@ -19,7 +19,7 @@ pub fn open_before(now_ns: u64, is_space_needed: bool) -> u64 {
 
 /// The log time before which a file must have been deleted for all mounts to have had time to report it as
 /// open. `led_ms` is the age of this term: mounts could not report without a leader.
-pub fn claimed_before(now_ns: u64, led_ms: u64) -> u64 {
+pub fn report_cutoff_ns(now_ns: u64, led_ms: u64) -> u64 {
     let ms =
         if led_ms > ORPHAN_UNEXTENDED_FULL_MS { ORPHAN_UNEXTENDED_FULL_MS } else { ORPHAN_UNEXTENDED_MS };
     now_ns.saturating_sub(ms * 1_000_000)
@@ -40,38 +40,38 @@ pub(crate) enum UnnamedReason {
 
 /// The files that expire by the same rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Queue {
+enum ExpiryQueue {
     Deleted,
     Uploads,
     Puts,
 }
 
 impl UnnamedReason {
-    fn queue(self) -> Queue {
+    fn queue(self) -> ExpiryQueue {
         match self {
-            UnnamedReason::Open | UnnamedReason::Trashed => Queue::Deleted,
-            UnnamedReason::Upload => Queue::Uploads,
-            UnnamedReason::Put => Queue::Puts,
+            UnnamedReason::Open | UnnamedReason::Trashed => ExpiryQueue::Deleted,
+            UnnamedReason::Upload => ExpiryQueue::Uploads,
+            UnnamedReason::Put => ExpiryQueue::Puts,
         }
     }
 }
 
 /// The time to record for a file that loses its name now: it expires after `ORPHAN_UNEXTENDED_MS`, unless a
 /// client asks to keep it.
-fn unextended_since(now: u64) -> u64 {
+fn backdated_renewal_ns(now: u64) -> u64 {
     now.saturating_sub((ORPHAN_MS - ORPHAN_UNEXTENDED_MS) * 1_000_000)
 }
 
 /// Files without a name that must not be deleted yet. They expire if no client writes to them or asks to keep
 /// them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Unnamed {
+pub(crate) struct UnnamedFiles {
     /// For each file: the log time of its last write or keep-alive, and why it is kept.
     files: OrdMap<FileId, (u64, UnnamedReason)>,
-    by_time: OrdMap<(Queue, u64, FileId), ()>,
+    by_time: OrdMap<(ExpiryQueue, u64, FileId), ()>,
 }
 
-impl Unnamed {
+impl UnnamedFiles {
     pub fn contains(&self, file: FileId) -> bool {
         self.files.contains_key(&file)
     }
@@ -83,7 +83,7 @@ impl Unnamed {
 
     /// Whether a file has no name yet.
     pub fn is_upload(&self, file: FileId) -> bool {
-        self.files.get(&file).is_some_and(|(_, why)| why.queue() != Queue::Deleted)
+        self.files.get(&file).is_some_and(|(_, why)| why.queue() != ExpiryQueue::Deleted)
     }
 
     /// Whether a file belongs to a put whose writer sends renewals.
@@ -98,15 +98,15 @@ impl Unnamed {
 
     /// The puts that were last renewed before this log time, oldest first.
     pub fn puts_before(&self, ns: u64) -> impl Iterator<Item = FileId> {
-        self.before(Queue::Puts, ns)
+        self.renewed_before(ExpiryQueue::Puts, ns)
     }
 
-    fn before(&self, queue: Queue, ns: u64) -> impl Iterator<Item = FileId> {
+    fn renewed_before(&self, queue: ExpiryQueue, ns: u64) -> impl Iterator<Item = FileId> {
         self.by_time.range((queue, 0, FileId(0))..(queue, ns, FileId(0))).map(|((_, _, file), ())| *file)
     }
 
     /// Postpones the expiry of a file, if it is unnamed.
-    pub fn keep(&mut self, file: FileId, now: u64) {
+    pub fn renew(&mut self, file: FileId, now: u64) {
         if let Some((_, why)) = self.files.get(&file).copied() {
             self.put(file, now, why);
         }
@@ -120,17 +120,17 @@ impl Unnamed {
 
     /// Adds a file that has just lost its name, and that no client has asked to keep yet.
     pub fn put_orphan(&mut self, file: FileId, now: u64, why: UnnamedReason) {
-        self.put(file, unextended_since(now), why);
+        self.put(file, backdated_renewal_ns(now), why);
     }
 
     /// Whether there is a file that no client has asked to keep.
-    pub fn has_unextended(&self, now: u64) -> bool {
-        self.unextended(now).next().is_some()
+    pub fn has_unrenewed_orphans(&self, now: u64) -> bool {
+        self.unrenewed_orphans(now).next().is_some()
     }
 
     /// The deleted files that no client has asked to keep.
-    pub fn unextended(&self, now: u64) -> impl Iterator<Item = FileId> {
-        self.before(Queue::Deleted, unextended_since(now) + 1)
+    pub fn unrenewed_orphans(&self, now: u64) -> impl Iterator<Item = FileId> {
+        self.renewed_before(ExpiryQueue::Deleted, backdated_renewal_ns(now) + 1)
     }
 
     /// Removes a file, and returns why it was kept, if it was.
@@ -140,11 +140,11 @@ impl Unnamed {
         Some(why)
     }
 
-    pub fn expired(&self, before: &ExpiredBefore) -> Option<FileId> {
-        let oldest = |queue, ns| self.before(queue, ns).next();
-        oldest(Queue::Uploads, before.uploads_ns)
-            .or_else(|| oldest(Queue::Deleted, before.open_ns))
-            .or_else(|| oldest(Queue::Puts, before.open_ns.max(before.uploads_ns)))
+    pub fn expired(&self, before: &ExpiryCutoffs) -> Option<FileId> {
+        let oldest = |queue, ns| self.renewed_before(queue, ns).next();
+        oldest(ExpiryQueue::Uploads, before.uploads_ns)
+            .or_else(|| oldest(ExpiryQueue::Deleted, before.orphans_ns))
+            .or_else(|| oldest(ExpiryQueue::Puts, before.orphans_ns.max(before.uploads_ns)))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (FileId, &(u64, UnnamedReason))> {

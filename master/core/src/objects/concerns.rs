@@ -6,12 +6,12 @@
 //! Otherwise the sender could disturb other tenants' mounts, and learn their file names.
 
 use super::list::{Listing, split_prefix};
-use crate::requests::keys::{UsedKey, keys_of_deletions, keys_of_put, used};
-use crate::requests::{PathUse, Rewrites};
-use crate::sharing::cached_places::AffectedPlaces;
+use crate::requests::keys::{UsedKey, keys_of_deletions, keys_of_put, used_key};
+use crate::requests::{PathRewrites, PathUse};
+use crate::sharing::cached_places::AffectedEntries;
 use crate::tree::inode::Origin;
 use crate::tree::uploads::is_uploads;
-use crate::{Answer, CachedPlace, DelegationConflict, Limits, Metadata, PlaceKind, Requester};
+use crate::{AffectedEntry, Answer, CacheEffect, ClientScope, DelegationConflict, Metadata, Requester};
 use common::wire::client_master::{MasterRequest, Mutation};
 use common::wire::objects::{BucketRef, ListObjects, StatObject};
 use common::wire::path::{Route, entry_path};
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 impl Metadata {
     /// Refuses a limited client's read of objects outside its directory.
-    pub(crate) fn limit_object_request(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
+    pub(crate) fn limit_object_request(&self, by: &ClientScope, request: &mut MasterRequest) -> Answer<()> {
         match &*request {
             MasterRequest::ListObjects(list) | MasterRequest::ListObjectsPlus(list) => {
                 self.limit_keys(by, &list.bucket, [(split_prefix(&list.prefix).0, PathUse::ReadsDirectory)])
@@ -32,7 +32,7 @@ impl Metadata {
                 self.limit_keys(by, &stat.bucket, [(vec![], PathUse::ReadsDirectory)])
             }
             MasterRequest::StatObject(stat) => {
-                self.limit_keys(by, &stat.bucket, used(&stat.key, PathUse::ReadsDirectory))
+                self.limit_keys(by, &stat.bucket, used_key(&stat.key, PathUse::ReadsDirectory))
             }
             _ => Err(Code::NoRight.into()),
         }
@@ -42,9 +42,9 @@ impl Metadata {
     /// of deletions.
     pub(crate) fn limit_object_change(
         &self,
-        by: &Limits,
+        by: &ClientScope,
         change: &mut Mutation,
-        _: &mut Rewrites,
+        _: &mut PathRewrites,
     ) -> Answer<()> {
         match &*change {
             Mutation::PutObject(put) => self.limit_keys(by, &put.bucket, keys_of_put(put)),
@@ -57,12 +57,12 @@ impl Metadata {
 
     fn limit_keys<'a>(
         &self,
-        by: &Limits,
+        by: &ClientScope,
         bucket: &BucketRef,
         keys: impl IntoIterator<Item = UsedKey<'a>>,
     ) -> Answer<()> {
         let own = BucketRef { path: bucket.path.clone(), s3_key: None };
-        let bucket = self.bucket(Some(by), &own)?;
+        let bucket = self.resolve_bucket(Some(by), &own)?;
         keys.into_iter().try_for_each(|(names, _)| {
             match self.walk_allowed(&bucket, &names, &names.join(&b'/')) {
                 Err(refusal) if refusal.code == Code::NoRight => Err(refusal),
@@ -78,7 +78,7 @@ impl Metadata {
         bucket: &BucketRef,
         keys: impl IntoIterator<Item = UsedKey<'a>>,
     ) -> Option<DelegationConflict> {
-        let resolved = self.bucket(None, bucket).ok()?;
+        let resolved = self.resolve_bucket(None, bucket).ok()?;
         let is_allowed = |(names, _): &UsedKey| {
             names.first().is_some_and(|name| is_uploads(name))
                 || !self
@@ -96,7 +96,7 @@ impl Metadata {
     pub(crate) fn conflict_of_stat(&self, request: &StatObject) -> Option<DelegationConflict> {
         match &request.key[..] {
             [] => self.conflict_at(Requester::Other, &request.bucket.path, PathUse::LooksUp),
-            key => self.conflict_of_keys(&request.bucket, used(key, PathUse::ReadsDirectory)),
+            key => self.conflict_of_keys(&request.bucket, used_key(key, PathUse::ReadsDirectory)),
         }
     }
 
@@ -107,33 +107,35 @@ impl Metadata {
         self.conflict_of_keys(&request.bucket, [top]).or_else(|| {
             match self.listing(None, request, 1).ok()? {
                 Listing::Page(_) => None,
-                Listing::Delegated(directory) => {
-                    Some(DelegationConflict { holder: self.delegated_to(directory)?, directory, all: false })
-                }
+                Listing::Delegated(directory) => Some(DelegationConflict {
+                    holder: self.delegated_to(directory)?,
+                    directory,
+                    recalls_all: false,
+                }),
             }
         })
     }
 }
 
 /// The names that a change removes from implicit directories, which disappear with their last entry.
-type Removed<'a> = BTreeMap<FileId, BTreeSet<&'a [u8]>>;
+type RemovedNames<'a> = BTreeMap<FileId, BTreeSet<&'a [u8]>>;
 
-impl AffectedPlaces<'_> {
+impl AffectedEntries<'_> {
     /// Adds the cache entries for these keys, and for the implicit directories that may be removed with them.
-    pub fn keys<'k>(&mut self, bucket: &BucketRef, keys: impl Iterator<Item = UsedKey<'k>>) {
+    pub fn add_keys<'k>(&mut self, bucket: &BucketRef, keys: impl Iterator<Item = UsedKey<'k>>) {
         let mut keys = keys.peekable();
         let Some(bucket) = keys.peek().and_then(|_| self.add_traversed(&bucket.path)) else { return };
-        let mut removed = Removed::new();
+        let mut removed = RemovedNames::new();
         for (names, how) in keys {
-            self.name(&entry_path(bucket, &names.join(&b'/')));
+            self.add_name(&entry_path(bucket, &names.join(&b'/')));
             if how != PathUse::Creates {
-                self.add_pruned(bucket, &names, &mut removed);
+                self.add_pruned_dirs(bucket, &names, &mut removed);
             }
         }
         for (directory, names) in removed {
-            let of = self.state.entries_in(directory).expect("it has entries");
-            let kind = PlaceKind::Shrinks { by: names.len() as u64, of };
-            self.list.push(CachedPlace { directory, name: None, inode: None, kind });
+            let of = self.state.entry_count(directory).expect("it has entries");
+            let kind = CacheEffect::Shrinks { by: names.len() as u64, of };
+            self.list.push(AffectedEntry { directory, name: None, inode: None, kind });
         }
     }
 
@@ -142,15 +144,15 @@ impl AffectedPlaces<'_> {
         let Route { from, names } = Route::of(path).ok()?;
         names.into_iter().try_fold(from, |directory, name| {
             let inode = self.state.tree.child(directory, name);
-            let (name, kind) = (Some(name.to_vec()), PlaceKind::Traversed);
-            self.list.push(CachedPlace { directory, name, inode, kind });
+            let (name, kind) = (Some(name.to_vec()), CacheEffect::Traversed);
+            self.list.push(AffectedEntry { directory, name, inode, kind });
             inode
         })
     }
 
     /// Adds the implicit directories that become empty if this key is removed. Directories with a quota or
     /// other settings are included, since they can lose those before the change is applied.
-    fn add_pruned<'k>(&mut self, bucket: FileId, names: &[&'k [u8]], removed: &mut Removed<'k>) {
+    fn add_pruned_dirs<'k>(&mut self, bucket: FileId, names: &[&'k [u8]], removed: &mut RemovedNames<'k>) {
         let state = self.state;
         let path_inodes = state.inodes_along(bucket, names);
         if path_inodes.len() <= names.len() {
@@ -162,10 +164,10 @@ impl AffectedPlaces<'_> {
             }
             let gone = removed.entry(*directory).or_default();
             gone.insert(names[depth]);
-            if depth == 0 || Some(gone.len() as u64) < state.entries_in(*directory) {
+            if depth == 0 || Some(gone.len() as u64) < state.entry_count(*directory) {
                 return;
             }
-            self.name(&entry_path(path_inodes[depth - 1], names[depth - 1]));
+            self.add_name(&entry_path(path_inodes[depth - 1], names[depth - 1]));
         }
     }
 }

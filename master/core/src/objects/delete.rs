@@ -1,10 +1,10 @@
 //! Deletes objects, uploads and buckets, and the directories that were only there for them.
 
-use super::place::{Bucket, Intent, KeyPath};
+use super::place::{AccessIntent, Bucket, KeyPath};
 use crate::tree::inode::Origin;
 use crate::tree::uploads::is_uploads;
 use crate::tree::{or_not_found, require_at};
-use crate::{Answer, Limits, Metadata, require_rules};
+use crate::{Answer, ClientScope, Metadata, require_rules};
 use common::wire::objects::{Condition, DeleteObjects, Deletion, UPLOADS};
 use common::wire::path::entry_path;
 use common::{Code, Feature, FileId};
@@ -14,7 +14,7 @@ impl Metadata {
     /// limited to a directory.
     pub(crate) fn delete_objects(
         &mut self,
-        by: Option<&Limits>,
+        by: Option<&ClientScope>,
         request: &DeleteObjects,
         now: i64,
     ) -> Answer<Vec<Option<Code>>> {
@@ -23,7 +23,7 @@ impl Metadata {
         if request.deletions.is_empty() {
             return Ok(vec![]);
         }
-        let bucket = self.bucket(by, &request.bucket)?;
+        let bucket = self.resolve_bucket(by, &request.bucket)?;
         let needs_bucket = request.deletions.iter().any(|deletion| !matches!(deletion, Deletion::Unnamed(_)));
         // `NoRight` is reported per deletion. Otherwise the form of the reply would reveal whether the bucket
         // exists.
@@ -55,7 +55,7 @@ impl Metadata {
         trash: bool,
         now: i64,
     ) -> Answer<()> {
-        let place = self.resolve_key(bucket, key, Intent::Write)?;
+        let place = self.resolve_key(bucket, key, AccessIntent::Write)?;
         let object = self.object_at(&place);
         self.check_object_condition(condition, object, key)?;
         match object {
@@ -66,11 +66,11 @@ impl Metadata {
                     inode.set_origin(Origin::Put);
                     inode.ctime_ns = now;
                 });
-                self.prune(&place, place.names.len(), now);
+                self.prune_empty_dirs(&place, place.names.len(), now);
             }
             Some(_) => {
                 self.remove_key(bucket, &place, trash, now);
-                self.prune(&place, place.names.len() - 1, now);
+                self.prune_empty_dirs(&place, place.names.len() - 1, now);
             }
         }
         Ok(())
@@ -78,26 +78,26 @@ impl Metadata {
 
     fn delete_upload(&mut self, bucket: &Bucket, upload: &[u8], now: i64) -> Answer<()> {
         // Only the gateway knows the key of the upload, and checks that an S3 key may write it.
-        bucket.permits(Intent::Write, &[], upload)?;
+        bucket.permits(AccessIntent::Write, &[], upload)?;
         self.visible_directory(bucket)?;
-        let upload = self.upload(bucket, upload)?;
+        let upload = self.resolve_upload(bucket, upload)?;
         self.remove_upload(&upload, now);
         Ok(())
     }
 
     fn delete_empty_directory(&mut self, bucket: &Bucket, name: &[u8], trash: bool, now: i64) -> Answer<()> {
-        let place = self.resolve_key(bucket, name, Intent::Write)?;
+        let place = self.resolve_key(bucket, name, AccessIntent::Write)?;
         // Require access to the parent, so that no client removes the directory to which it is limited.
         self.walk_allowed(bucket, &place.names[..place.names.len() - 1], name)?;
-        let directory = or_not_found(place.found().filter(|id| self.tree.is_directory(*id)), name)?;
+        let directory = or_not_found(place.inode().filter(|id| self.tree.is_directory(*id)), name)?;
         let uploads = self.tree.child(directory, UPLOADS.as_bytes());
-        let ignored = uploads.filter(|uploads| self.entries_in(*uploads) == Some(0));
-        require_at(self.entries_in(directory) == Some(ignored.is_some().into()), Code::NotEmpty, name)?;
+        let ignored = uploads.filter(|uploads| self.entry_count(*uploads) == Some(0));
+        require_at(self.entry_count(directory) == Some(ignored.is_some().into()), Code::NotEmpty, name)?;
         self.refuse_with_snapshots(directory, name)?;
         // The directory goes into the trash, too, because the paths of its deleted objects are relative to
         // it.
         self.remove_key(bucket, &place, trash, now);
-        self.prune(&place, place.names.len() - 1, now);
+        self.prune_empty_dirs(&place, place.names.len() - 1, now);
         Ok(())
     }
 
@@ -110,22 +110,22 @@ impl Metadata {
         }
         // The path begins at the bucket, since the directories below it may be removed with this key.
         let path = entry_path(place.inodes[0], place.key);
-        self.change_keys(parent, |state| state.delete_entry(parent, name, &path, now));
+        self.change_keeping_origin(parent, |state| state.delete_entry(parent, name, &path, now));
     }
 
     /// Removes a name, bypassing the trash. The file stays for a while for current readers.
     pub(super) fn remove_name(&mut self, parent: FileId, name: &[u8], now: i64) {
-        self.change_keys(parent, |state| state.replace_entry(parent, name, now));
+        self.change_keeping_origin(parent, |state| state.discard_entry(parent, name, now));
     }
 
     /// Removes the empty implicit directory at this depth of a key's path, and the ancestors that become
     /// empty, up to the bucket. Only the highest one is unlinked.
-    pub(super) fn prune(&mut self, place: &KeyPath, depth: usize, now: i64) {
+    pub(super) fn prune_empty_dirs(&mut self, place: &KeyPath, depth: usize, now: i64) {
         let goes = |at: &usize| {
             let directory = place.inodes[*at];
             self.tree.inodes()[&directory].origin() == Origin::Put
-                && self.entries_in(directory) == Some((*at < depth).into())
-                && !self.is_configured(directory)
+                && self.entry_count(directory) == Some((*at < depth).into())
+                && !self.is_pinned_dir(directory)
         };
         if let Some(highest) = (1..=depth).rev().take_while(goes).last() {
             self.remove_name(place.inodes[highest - 1], place.names[highest - 1], now);
@@ -134,12 +134,12 @@ impl Metadata {
 
     /// Whether a directory must not be pruned, because it has settings or snapshots, or is the root of a
     /// client or S3 key.
-    fn is_configured(&self, directory: FileId) -> bool {
+    fn is_pinned_dir(&self, directory: FileId) -> bool {
         self.tree.policies().get(&directory).is_some_and(|policy| *policy != Default::default())
             || self.quotas.contains_key(&directory)
             || self.erasure_policies.contains_key(&directory)
             || self.cold_policies.contains_key(&directory)
-            || self.access.roots.contains_key(&directory)
+            || self.access.client_roots.contains_key(&directory)
             || self.snapshots.values().any(|snapshot| snapshot.head.root == directory)
     }
 }

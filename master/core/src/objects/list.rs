@@ -5,7 +5,7 @@
 use crate::tree::inode::Body;
 use crate::tree::name::Name;
 use crate::tree::uploads::is_uploads;
-use crate::{Answer, Limits, Metadata};
+use crate::{Answer, ClientScope, Metadata};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::objects::{
     KEY_BYTES_MAX, ListObjects, Listed, OBJECT_PAGE_MAX, ObjectPage, OpenItem, is_key_name,
@@ -16,23 +16,23 @@ use std::ops::Bound;
 
 /// Approximate limit on the entries that one listing request visits. Few of them may be keys, and changes
 /// wait meanwhile.
-const VISITS_MAX: usize = 4096;
+const VISITED_ENTRIES_MAX: usize = 4096;
 
 type Entry<'a> = (&'a [u8], FileId);
 
 /// The entries of a directory that a listing has yet to visit.
-struct Cursor<'a> {
+struct DirCursor<'a> {
     /// The length of the directory's key, in bytes.
     key_len: usize,
     /// The remaining entries, in name order.
     entries: Peekable<Box<dyn Iterator<Item = Entry<'a>> + 'a>>,
     /// A stack of directories that are held back until all names that sort before `name/` are listed.
-    deferred: Vec<Entry<'a>>,
+    deferred_dirs: Vec<Entry<'a>>,
 }
 
 /// How a listing treats a directory entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum EntryKind {
     File,
     Directory,
     Hidden,
@@ -53,7 +53,7 @@ pub(super) fn split_prefix(prefix: &[u8]) -> (Vec<&[u8]>, &[u8]) {
 
 impl Metadata {
     /// Answers `ListObjects`. `by` is the client if it is limited to a directory.
-    pub(crate) fn list_objects(&self, by: Option<&Limits>, request: &ListObjects) -> Answer<ObjectPage> {
+    pub(crate) fn list_objects(&self, by: Option<&ClientScope>, request: &ListObjects) -> Answer<ObjectPage> {
         match self.listing(by, request, request.limit.clamp(1, OBJECT_PAGE_MAX) as usize)? {
             Listing::Page(page) => Ok(page),
             Listing::Delegated(directory) => Err(Refusal::new(Code::Delegated, directory)),
@@ -66,7 +66,7 @@ impl Metadata {
         let untagged = (0..).zip(&page.items).filter(|(_, item)| item.info.tag.is_none());
         let files = untagged.map(|(index, item)| (index, item.info.version.file));
         files
-            .filter(|(_, file)| self.inode(*file).is_some_and(|inode| inode.open))
+            .filter(|(_, file)| self.inode(*file).is_some_and(|inode| inode.has_open_chunk))
             .map(|(index, file)| (index, self.attr(file)))
             .filter(|(_, attr)| attr.open.is_some())
             .map(|(index, attr)| OpenItem { index, chunk: self.last_chunk(&attr), attr })
@@ -75,34 +75,34 @@ impl Metadata {
 
     pub(super) fn listing(
         &self,
-        by: Option<&Limits>,
+        by: Option<&ClientScope>,
         request: &ListObjects,
         limit: usize,
     ) -> Answer<Listing> {
         let ListObjects { prefix, after, .. } = request;
-        let bucket = self.bucket(by, &request.bucket)?;
+        let bucket = self.resolve_bucket(by, &request.bucket)?;
         let (names, stem) = split_prefix(prefix);
         let inodes = self.walk_allowed(&bucket, &names, prefix)?;
         let has_keys = prefix.len() <= KEY_BYTES_MAX
             && names.iter().all(|name| is_key_name(name))
             && !bucket.is_reserved(&names)
             && (after < prefix || after.starts_with(prefix));
-        let top = inodes.get(names.len()).copied().filter(|top| has_keys && self.entries_in(*top).is_some());
+        let top = inodes.get(names.len()).copied().filter(|top| has_keys && self.entry_count(*top).is_some());
         let Some(top) = top else { return Ok(Listing::Page(ObjectPage::default())) };
         let mut items = vec![];
         if stem.is_empty() && prefix > after && self.is_directory_key(top) {
-            items.push(self.listed(prefix, top, false));
+            items.push(self.listing_item(prefix, top, false));
         }
         let key_len = prefix.len() - stem.len();
         let rest = after.starts_with(prefix).then(|| &after[key_len..]);
-        Ok(self.fill_page(request, self.cursor(top, key_len, stem, rest), items, limit))
+        Ok(self.fill_page(request, self.dir_cursor(top, key_len, stem, rest), items, limit))
     }
 
     /// Visits entries until the page is full, and one more item is known to follow.
     fn fill_page<'a>(
         &'a self,
         request: &'a ListObjects,
-        top: Cursor<'a>,
+        top: DirCursor<'a>,
         mut items: Vec<Listed>,
         limit: usize,
     ) -> Listing {
@@ -118,44 +118,46 @@ impl Metadata {
             };
             key.truncate(cursor.key_len);
             key.extend_from_slice(name);
-            key.extend((kind == Kind::Directory).then_some(b'/'));
-            let enters = kind == Kind::Directory && !delimited;
+            key.extend((kind == EntryKind::Directory).then_some(b'/'));
+            let enters = kind == EntryKind::Directory && !delimited;
             let is_delegated = enters && self.delegated_to(id).is_some();
             let is_new = key > *after;
-            let is_item = is_new && kind != Kind::Hidden && (!enters || self.is_directory_key(id));
-            if done > *after && (is_delegated || visits > VISITS_MAX || is_item && items.len() == limit) {
+            let is_item = is_new && kind != EntryKind::Hidden && (!enters || self.is_directory_key(id));
+            if done > *after
+                && (is_delegated || visits > VISITED_ENTRIES_MAX || is_item && items.len() == limit)
+            {
                 return Listing::Page(ObjectPage { items, next: Some(done) });
             }
             if is_delegated {
                 return Listing::Delegated(id);
             }
             if is_item {
-                items.push(self.listed(&key, id, kind == Kind::Directory && *delimited));
+                items.push(self.listing_item(&key, id, kind == EntryKind::Directory && *delimited));
             }
             if is_new {
                 done.clone_from(&key);
             }
             if enters {
-                cursors.push(self.cursor(id, key.len(), b"", after.strip_prefix(&key[..])));
+                cursors.push(self.dir_cursor(id, key.len(), b"", after.strip_prefix(&key[..])));
             }
         }
         Listing::Page(ObjectPage { items, next: None })
     }
 
-    fn listed(&self, key: &[u8], id: FileId, is_prefix: bool) -> Listed {
+    fn listing_item(&self, key: &[u8], id: FileId, is_prefix: bool) -> Listed {
         let key = String::from_utf8(key.to_vec()).expect("names of keys are UTF-8");
         Listed { key, is_prefix, info: self.object_info(id) }
     }
 
     /// A cursor over the entries whose names begin with `stem`, skipping keys up to `after`. `after` is
     /// relative to the directory, and must begin with `stem`.
-    fn cursor<'a>(
+    fn dir_cursor<'a>(
         &'a self,
         directory: FileId,
         key_len: usize,
         stem: &'a [u8],
         after: Option<&'a [u8]>,
-    ) -> Cursor<'a> {
+    ) -> DirCursor<'a> {
         let entries = self.entries_from(directory, after.map_or(Bound::Included(stem), Bound::Excluded));
         let entries: Box<dyn Iterator<Item = Entry<'a>>> =
             Box::new(entries.take_while(move |(name, _)| name.starts_with(stem)));
@@ -167,37 +169,41 @@ impl Metadata {
             lengths.filter_map(|len| Some((&after[..len], self.lookup_child(directory, &after[..len])?)));
         // `lookup_child` also leads to the list of snapshots, which is no entry.
         let due = due.filter(|(_, id)| id.snapshot_and_file().0 != FileId::SNAPSHOT_MAX);
-        let deferred = due.filter(|entry| self.kind_of(*entry, key_len) == Kind::Directory).collect();
-        Cursor { key_len, entries: entries.peekable(), deferred }
+        let deferred = due.filter(|entry| self.kind_of(*entry, key_len) == EntryKind::Directory).collect();
+        DirCursor { key_len, entries: entries.peekable(), deferred_dirs: deferred }
     }
 
     /// The next entry in the order of keys.
-    fn next_entry<'a>(&self, cursor: &mut Cursor<'a>, visits: &mut usize) -> Option<(Entry<'a>, Kind)> {
+    fn next_entry<'a>(
+        &self,
+        cursor: &mut DirCursor<'a>,
+        visits: &mut usize,
+    ) -> Option<(Entry<'a>, EntryKind)> {
         loop {
-            let deferred = cursor.deferred.last();
+            let deferred = cursor.deferred_dirs.last();
             let is_first = |(name, _): &Entry| {
                 deferred.is_none_or(|(directory, _)| name.iter().lt(directory.iter().chain(b"/")))
             };
             let Some(entry) = cursor.entries.next_if(is_first) else {
-                return cursor.deferred.pop().map(|entry| (entry, Kind::Directory));
+                return cursor.deferred_dirs.pop().map(|entry| (entry, EntryKind::Directory));
             };
             *visits += 1;
             match self.kind_of(entry, cursor.key_len) {
-                Kind::Directory => cursor.deferred.push(entry),
+                EntryKind::Directory => cursor.deferred_dirs.push(entry),
                 kind => return Some((entry, kind)),
             }
         }
     }
 
     /// `key_len` is the length of the key of the entry's directory.
-    fn kind_of(&self, entry: Entry, key_len: usize) -> Kind {
+    fn kind_of(&self, entry: Entry, key_len: usize) -> EntryKind {
         let (name, id) = entry;
         let len = key_len + name.len();
         let inode = self.inode(id).filter(|_| is_key_name(name) && !is_uploads(name));
         match inode.map(|inode| &inode.body) {
-            Some(Body::File(_)) if len <= KEY_BYTES_MAX => Kind::File,
-            Some(Body::Directory { .. }) if len < KEY_BYTES_MAX => Kind::Directory,
-            _ => Kind::Hidden,
+            Some(Body::File(_)) if len <= KEY_BYTES_MAX => EntryKind::File,
+            Some(Body::Directory { .. }) if len < KEY_BYTES_MAX => EntryKind::Directory,
+            _ => EntryKind::Hidden,
         }
     }
 
@@ -208,7 +214,7 @@ impl Metadata {
         from: Bound<&'a [u8]>,
     ) -> Box<dyn Iterator<Item = Entry<'a>> + 'a> {
         let (number, inner) = directory.snapshot_and_file();
-        let Some((tree, _)) = self.view(directory) else {
+        let Some((tree, _)) = self.tree_of(directory) else {
             let is_due =
                 move |(name, _): &Entry<'a>| std::ops::RangeBounds::contains(&(from, Bound::Unbounded), name);
             return Box::new(self.snapshots.names_of(inner).into_iter().filter(is_due));

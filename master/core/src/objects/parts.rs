@@ -16,10 +16,10 @@ use std::collections::BTreeSet;
 /// Limits on the parts and chunks that one log entry moves, so that applying it takes less than a Raft
 /// heartbeat interval. The largest S3 upload has 10,000 parts, and 5 TiB in up to 92,000 chunks.
 const PARTS_MAX: u64 = 10_000;
-const CHUNKS_MAX: usize = 100_000;
+const MOVED_CHUNKS_MAX: usize = 100_000;
 
 /// Files whose chunks can become one file.
-pub(super) struct Parts {
+pub(super) struct UploadParts {
     files: Vec<FileId>,
     /// The total length of the parts, in bytes.
     pub length: u64,
@@ -29,12 +29,12 @@ pub(super) struct Parts {
 
 impl Metadata {
     /// The directory of an upload, if it can be removed. It can lie outside the directory of an S3 key.
-    pub(super) fn upload<'a>(&self, bucket: &Bucket, upload: &'a [u8]) -> Answer<KeyPath<'a>> {
+    pub(super) fn resolve_upload<'a>(&self, bucket: &Bucket, upload: &'a [u8]) -> Answer<KeyPath<'a>> {
         let names = names_of_upload(upload);
-        let inodes = self.inodes_along(self.walk_allowed(&bucket.for_caller(), &[], b"")?[0], &names);
+        let inodes = self.inodes_along(self.walk_allowed(&bucket.without_s3_key(), &[], b"")?[0], &names);
         let place = KeyPath { key: upload, names, ends_with_slash: true, inodes };
         let is_upload = |id: &FileId| id.snapshot_and_file().0 == 0 && self.tree.is_directory(*id);
-        match place.found().filter(is_upload) {
+        match place.inode().filter(is_upload) {
             Some(directory) => self.refuse_with_snapshots(directory, upload).map(|()| place),
             None => refuse(Code::NoUpload, upload),
         }
@@ -44,15 +44,20 @@ impl Metadata {
     pub(super) fn remove_upload(&mut self, upload: &KeyPath, now: i64) {
         let (parent, name) = upload.entry();
         self.remove_name(parent, name, now);
-        self.prune(upload, upload.names.len() - 1, now);
+        self.prune_empty_dirs(upload, upload.names.len() - 1, now);
     }
 
     /// The parts of an upload, except `left_out`. Refuses unless they match the client's digest and their
     /// chunks can be moved to another file.
-    pub(super) fn movable_parts(&self, upload: &KeyPath, digest: u128, left_out: &[FileId]) -> Answer<Parts> {
-        let directory = upload.found().expect("`upload` found it");
+    pub(super) fn movable_parts(
+        &self,
+        upload: &KeyPath,
+        digest: u128,
+        left_out: &[FileId],
+    ) -> Answer<UploadParts> {
+        let directory = upload.inode().expect("`upload` found it");
         let can_move = |holds: bool, why_not: &str| require(holds, Code::PartsShared, why_not);
-        can_move(self.entries_in(directory) <= Some(PARTS_MAX + LEFT_OUT_MAX as u64), "too many parts")?;
+        can_move(self.entry_count(directory) <= Some(PARTS_MAX + LEFT_OUT_MAX as u64), "too many parts")?;
         let left_out: BTreeSet<&FileId> = left_out.iter().collect();
         let used =
             self.tree.entries(directory).filter(|(id, name)| is_key_name(name) && !left_out.contains(id));
@@ -66,11 +71,12 @@ impl Metadata {
         for id in &files {
             let inode = &self.tree.inodes()[id];
             let Body::File(file) = &inode.body else { unreachable!("only files are used") };
-            let is_as_put = inode.origin() == Origin::Put && !inode.open && !self.is_overwriting(*id);
+            let is_as_put =
+                inode.origin() == Origin::Put && !inode.has_open_chunk && !self.is_overwriting(*id);
             can_move(is_as_put, "a part was changed through a mount")?;
             chunks += file.parts().len();
             length = length.saturating_add(file.length());
-            can_move(chunks <= CHUNKS_MAX && length <= i64::MAX as u64, "too many chunks")?;
+            can_move(chunks <= MOVED_CHUNKS_MAX && length <= i64::MAX as u64, "too many chunks")?;
             let is_needed = snapshot.is_some_and(|snapshot| snapshot.holds_file(*id))
                 || file.parts().iter().any(|part| self.snapshots.is_forking(part.handle));
             can_move(!is_needed || Mutant::NeededPartsMoved.on(), "a snapshot holds a part")?;
@@ -78,11 +84,11 @@ impl Metadata {
             let has_same_policy = file.length() == 0 || *policy.get_or_insert(inode.policy) == inode.policy;
             can_move(has_same_policy, "the parts have different policies")?;
         }
-        Ok(Parts { files, length, policy })
+        Ok(UploadParts { files, length, policy })
     }
 
     /// Moves the chunks of the parts to an empty file.
-    pub(super) fn take_parts(&mut self, parts: &Parts, to: FileId) {
+    pub(super) fn concat_parts(&mut self, parts: &UploadParts, to: FileId) {
         let mut whole = self.tree.inodes()[&to].clone();
         for id in &parts.files {
             let mut inode = self.tree.inodes()[id].clone();
@@ -92,7 +98,7 @@ impl Metadata {
                     self.chunks.change(part.handle, |chunk| chunk.file = to);
                 }
             }
-            inode.file_mut().keep(0, None);
+            inode.file_mut().truncate_parts(0, None);
             self.tree.put_file(*id, inode);
         }
         self.tree.put_file(to, whole);

@@ -5,14 +5,14 @@
 
 use crate::tree::uploads::is_uploads;
 use crate::tree::{refuse, route};
-use crate::{Answer, Limits, Metadata, ROOT};
+use crate::{Answer, ClientScope, Metadata, ROOT};
 use common::wire::client_master::SNAPSHOT_DIR;
 use common::wire::objects::{BucketRef, UPLOADS, names_of_key};
 use common::wire::path::Route;
 use common::{Code, FileId, Refusal};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Intent {
+pub(super) enum AccessIntent {
     Read,
     Write,
 }
@@ -23,8 +23,8 @@ pub(super) struct Bucket<'a> {
     path: &'a [u8],
     /// `None` if the bucket does not exist.
     directory: Option<FileId>,
-    caller: Option<Root>,
-    s3_key: Option<Root>,
+    caller_root: Option<AccessRoot>,
+    s3_key_root: Option<AccessRoot>,
     has_s3_key: bool,
     may_write: bool,
     is_in_snapshot: bool,
@@ -34,7 +34,7 @@ pub(super) struct Bucket<'a> {
 
 /// A directory to which a request is limited.
 #[derive(Clone, Copy)]
-struct Root {
+struct AccessRoot {
     directory: FileId,
     /// Whether the bucket lies within the directory. Otherwise each key must lead through the directory.
     contains_bucket: bool,
@@ -52,7 +52,7 @@ pub(super) struct KeyPath<'a> {
 
 impl KeyPath<'_> {
     /// The inode of the key's last component, if it exists.
-    pub fn found(&self) -> Option<FileId> {
+    pub fn inode(&self) -> Option<FileId> {
         self.inodes.get(self.names.len()).copied()
     }
 
@@ -63,7 +63,7 @@ impl KeyPath<'_> {
     }
 
     /// The first `depth` components of the key, without a trailing `/`.
-    pub fn key_at(&self, depth: usize) -> String {
+    pub fn key_prefix(&self, depth: usize) -> String {
         String::from_utf8_lossy(&self.names[..depth].join(&b'/')).into_owned()
     }
 }
@@ -71,16 +71,18 @@ impl KeyPath<'_> {
 impl Bucket<'_> {
     /// Refuses reserved names, and writes with a read-only S3 key or into a snapshot. `key` is for the
     /// refusal.
-    pub fn permits(&self, intent: Intent, names: &[&[u8]], key: &[u8]) -> Answer<()> {
+    pub fn permits(&self, intent: AccessIntent, names: &[&[u8]], key: &[u8]) -> Answer<()> {
         if self.is_reserved(names) {
             return Err(Refusal::new(Code::BadName, format!("the part {UPLOADS:?} of the key is reserved")));
         }
         match intent {
-            Intent::Write if !self.may_write => Err(Refusal::new(Code::NoRight, "this S3 key may only read")),
-            Intent::Write if self.is_in_snapshot || names.contains(&SNAPSHOT_DIR) => {
+            AccessIntent::Write if !self.may_write => {
+                Err(Refusal::new(Code::NoRight, "this S3 key may only read"))
+            }
+            AccessIntent::Write if self.is_in_snapshot || names.contains(&SNAPSHOT_DIR) => {
                 refuse(Code::ReadOnly, key)
             }
-            Intent::Write | Intent::Read => Ok(()),
+            AccessIntent::Write | AccessIntent::Read => Ok(()),
         }
     }
 
@@ -90,39 +92,43 @@ impl Bucket<'_> {
     }
 
     /// This bucket with only the caller's rights, ignoring the S3 key's.
-    pub fn for_caller(&self) -> Self {
-        Bucket { s3_key: None, has_s3_key: false, ..self.clone() }
+    pub fn without_s3_key(&self) -> Self {
+        Bucket { s3_key_root: None, has_s3_key: false, ..self.clone() }
     }
 
     /// Whether the request may see the last of these inodes, which form a path from the bucket.
     pub fn can_see(&self, inodes: &[FileId]) -> bool {
-        let mut roots = self.caller.iter().chain(&self.s3_key);
+        let mut roots = self.caller_root.iter().chain(&self.s3_key_root);
         roots.all(|root| root.contains_bucket || inodes.contains(&root.directory))
     }
 }
 
 impl Metadata {
     /// Looks up the bucket of a request. A missing bucket is only reported when it is used.
-    pub(super) fn bucket<'a>(&self, by: Option<&Limits>, bucket: &'a BucketRef) -> Answer<Bucket<'a>> {
+    pub(super) fn resolve_bucket<'a>(
+        &self,
+        by: Option<&ClientScope>,
+        bucket: &'a BucketRef,
+    ) -> Answer<Bucket<'a>> {
         let Route { from, names } = route(&bucket.path)?;
-        let rights = bucket.s3_key.map(|key| self.limits_of_s3_key(key)).transpose()?;
+        let rights = bucket.s3_key.map(|key| self.rights_of_s3_key(key)).transpose()?;
         // As in other requests, inodes outside the caller's directory are treated as nonexistent.
         let may_begin = from == ROOT || by.is_none_or(|by| self.is_within(by.root, from));
         let inodes = if may_begin { self.inodes_along(from, &names) } else { vec![] };
-        let root = |directory| Root {
+        let root = |directory| AccessRoot {
             directory,
             contains_bucket: self.is_within(directory, from) || inodes.contains(&directory),
         };
         let is_there = |id: &FileId| match id.snapshot_and_file() {
-            _ if self.entries_in(*id).is_none() => false,
+            _ if self.entry_count(*id).is_none() => false,
             (0 | FileId::SNAPSHOT_MAX, directory) => self.tree.is_live(directory),
             _ => true,
         };
         Ok(Bucket {
             path: &bucket.path,
             directory: inodes.get(names.len()).copied().filter(is_there),
-            caller: by.map(|by| root(by.root)),
-            s3_key: rights.map(|rights| rights.root).filter(|directory| *directory != ROOT).map(root),
+            caller_root: by.map(|by| root(by.root)),
+            s3_key_root: rights.map(|rights| rights.root).filter(|directory| *directory != ROOT).map(root),
             has_s3_key: rights.is_some(),
             may_write: rights.is_none_or(|rights| rights.write),
             is_in_snapshot: from.snapshot_and_file().0 > 0 || names.contains(&SNAPSHOT_DIR),
@@ -132,10 +138,11 @@ impl Metadata {
 
     /// The directory of a bucket. An S3 key that is limited to a subdirectory may see it, too.
     pub(super) fn visible_directory(&self, bucket: &Bucket) -> Answer<FileId> {
-        let both = bucket.directory.zip(bucket.s3_key);
-        let is_above = both.is_some_and(|(at, root)| self.tree.above(root.directory).any(|dir| dir == at));
+        let both = bucket.directory.zip(bucket.s3_key_root);
+        let is_above =
+            both.is_some_and(|(at, root)| self.tree.ancestors(root.directory).any(|dir| dir == at));
         let inodes = if is_above {
-            self.walk_allowed(&bucket.for_caller(), &[], b"")?
+            self.walk_allowed(&bucket.without_s3_key(), &[], b"")?
         } else {
             self.walk_allowed(bucket, &[], b"")?
         };
@@ -147,7 +154,7 @@ impl Metadata {
         &self,
         bucket: &Bucket,
         key: &'k [u8],
-        intent: Intent,
+        intent: AccessIntent,
     ) -> Answer<KeyPath<'k>> {
         let (names, ends_with_slash) = names_of_key(key)?;
         bucket.permits(intent, &names, key)?;
@@ -182,10 +189,10 @@ impl Metadata {
     pub(super) fn lookup_child(&self, directory: FileId, name: &[u8]) -> Option<FileId> {
         match directory.snapshot_and_file() {
             (0, _) if name == SNAPSHOT_DIR => {
-                self.entries_in(directory).map(|_| directory.in_snapshot(FileId::SNAPSHOT_MAX))
+                self.entry_count(directory).map(|_| directory.in_snapshot(FileId::SNAPSHOT_MAX))
             }
             (FileId::SNAPSHOT_MAX, root) => Some(root.in_snapshot(self.snapshots.find(root, name)?)),
-            (number, inner) => Some(self.view(directory)?.0.child(inner, name)?.in_snapshot(number)),
+            (number, inner) => Some(self.tree_of(directory)?.0.child(inner, name)?.in_snapshot(number)),
         }
     }
 }

@@ -1,14 +1,14 @@
 //! Stores an object under a key, and creates the missing directories.
 
 use super::ATTRIBUTE_PREFIX;
-use super::parts::Parts;
-use super::place::{Bucket, Intent, KeyPath};
+use super::parts::UploadParts;
+use super::place::{AccessIntent, Bucket, KeyPath};
 use crate::namespace::quota::admission::{DemandKind, QuotaDemand};
 use crate::tree::inode::{Inode, Origin};
 use crate::tree::totals::Totals;
 use crate::tree::uploads::is_uploads;
 use crate::tree::{or_not_found, refuse, require_at};
-use crate::{Answer, Limits, Metadata, require, require_rules};
+use crate::{Answer, ClientScope, Metadata, require, require_rules};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use common::wire::client_master::Owner;
 use common::wire::objects::{
@@ -23,13 +23,13 @@ const DIRECTORY_MODE: u16 = 0o755;
 const UPLOAD_MODE: u16 = 0o700;
 
 /// The data of a new object, validated.
-enum Data<'a> {
+enum ObjectData<'a> {
     Empty,
     /// A file without a name, and its length.
     File(FileId, u64),
     /// An existing object that is renamed from this key.
     Moved(FileId, KeyPath<'a>),
-    Parts(Parts),
+    Parts(UploadParts),
 }
 
 struct UsageChange {
@@ -43,7 +43,7 @@ struct UsageChange {
     attribute_bytes: u64,
 }
 
-fn bytes_of(attributes: &Attributes) -> u64 {
+fn attributes_len(attributes: &Attributes) -> u64 {
     attributes.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum()
 }
 
@@ -51,14 +51,14 @@ impl Metadata {
     /// Carries out `PutObject`. `by` is the client if it is limited to a directory.
     pub(crate) fn put_object(
         &mut self,
-        by: Option<&Limits>,
+        by: Option<&ClientScope>,
         put: &PutObject,
         now: i64,
     ) -> Answer<ObjectInfo> {
         // Masters of earlier builds could not read the result in a Raft snapshot.
         require_rules(self.rules, Feature::Objects, "objects")?;
-        let bucket = self.bucket(by, &put.bucket)?;
-        let place = self.resolve_key(&bucket, &put.key, Intent::Write)?;
+        let bucket = self.resolve_bucket(by, &put.bucket)?;
+        let place = self.resolve_key(&bucket, &put.key, AccessIntent::Write)?;
         let id = match &put.source {
             Source::Present => self.put_attributes(&place, put, now)?,
             Source::Empty if place.ends_with_slash => self.put_directory(&bucket, &place, put, now)?,
@@ -86,7 +86,7 @@ impl Metadata {
         put: &PutObject,
         now: i64,
     ) -> Answer<FileId> {
-        let there = place.found().filter(|id| self.tree.is_directory(*id));
+        let there = place.inode().filter(|id| self.tree.is_directory(*id));
         // Creating a bucket must fail if its directory exists, even if that directory is not listed as a key.
         let object = if put.condition == Condition::Absent { there } else { self.object_at(place) };
         self.check_object_condition(put.condition, object, place.key)?;
@@ -107,18 +107,18 @@ impl Metadata {
             replaced: Totals::NOTHING,
             added,
             source: None,
-            attribute_bytes: bytes_of(&attributes),
+            attribute_bytes: attributes_len(&attributes),
         };
         self.check_put_quotas(bucket, place, &usage)?;
         let id = self.make_directories(bucket, place, place.names.len(), now);
-        self.tree.change(id, |inode| inode.set_origin(Origin::Key));
+        self.tree.change(id, |inode| inode.set_origin(Origin::DirectoryKey));
         self.set_object_metadata(id, attributes, put.tag);
         Ok(id)
     }
 
     fn put_data(
         &mut self,
-        by: Option<&Limits>,
+        by: Option<&ClientScope>,
         bucket: &Bucket,
         place: &KeyPath,
         put: &PutObject,
@@ -128,11 +128,11 @@ impl Metadata {
         // its own object.
         let upload = match &put.source {
             Source::Parts { upload, .. } | Source::CopiedParts { upload, .. } => {
-                Some(self.upload(bucket, upload)?)
+                Some(self.resolve_upload(bucket, upload)?)
             }
             _ => None,
         };
-        if upload.as_ref().and_then(KeyPath::found).is_some_and(|directory| place.inodes.contains(&directory))
+        if upload.as_ref().and_then(KeyPath::inode).is_some_and(|directory| place.inodes.contains(&directory))
         {
             return Err(Refusal::new(Code::BadArgument, "the key lies in the directory of its own upload"));
         }
@@ -140,20 +140,21 @@ impl Metadata {
         self.check_object_condition(put.condition, self.object_at(place), place.key)?;
         let depth = place.names.len() - 1;
         let missing = self.missing_directories(place, depth)?;
-        let old = place.found();
+        let old = place.inode();
         if old.is_some_and(|old| self.tree.is_directory(old)) {
             return refuse(Code::IsADirectory, &[place.key, b"/"].concat());
         }
         // A symlink or special file is not an object, but `Condition::Absent` must not replace it either.
         require_at(old.is_none() || put.condition != Condition::Absent, Code::Exists, place.key)?;
         let attributes = self.validated_attributes(None, &put.attributes)?;
-        if let Data::Moved(file, from) = &data
+        if let ObjectData::Moved(file, from) = &data
             && from.key == place.key
         {
             return Ok(*file);
         }
         // A moved object keeps the attributes that it has.
-        let attribute_bytes = if matches!(data, Data::Moved(..)) { 0 } else { bytes_of(&attributes) };
+        let attribute_bytes =
+            if matches!(data, ObjectData::Moved(..)) { 0 } else { attributes_len(&attributes) };
         self.check_put_quotas(
             bucket,
             place,
@@ -167,24 +168,24 @@ impl Metadata {
         let parent = self.make_directories(bucket, place, depth, now);
         let name = place.names[depth];
         let (file, parts) = match data {
-            Data::Moved(file, from) => {
+            ObjectData::Moved(file, from) => {
                 self.move_key(file, &from, parent, name, now);
                 return Ok(file);
             }
-            Data::File(file, length) => {
+            ObjectData::File(file, length) => {
                 self.declare_length(file, length);
                 self.forget_unnamed(file);
                 (file, None)
             }
-            Data::Empty => (self.new_file(parent, None, now), None),
-            Data::Parts(parts) => (self.new_file(parent, parts.policy, now), Some(parts)),
+            ObjectData::Empty => (self.new_file(parent, None, now), None),
+            ObjectData::Parts(parts) => (self.new_file(parent, parts.policy, now), Some(parts)),
         };
         self.link_new_inode(file, parent, name, FILE_MODE, now);
         if let Some(upload) = &upload {
             self.remove_upload(upload, now);
         }
         if let Some(parts) = parts {
-            self.take_parts(&parts, file);
+            self.concat_parts(&parts, file);
         }
         self.set_object_metadata(file, attributes, put.tag);
         Ok(file)
@@ -192,56 +193,56 @@ impl Metadata {
 
     fn data_of<'a>(
         &self,
-        by: Option<&Limits>,
+        by: Option<&ClientScope>,
         bucket: &Bucket,
         source: &'a Source,
         upload: Option<&KeyPath>,
-    ) -> Answer<Data<'a>> {
+    ) -> Answer<ObjectData<'a>> {
         match source {
-            Source::Empty | Source::Present => Ok(Data::Empty),
+            Source::Empty | Source::Present => Ok(ObjectData::Empty),
             Source::File { file, length } | Source::CopiedParts { file, length, upload: _ } => {
                 require(self.is_own_upload(by, *file), Code::NoSuchFileId, file)?;
                 let about = format_args!("{file} cannot have {length} bytes");
                 require(self.may_have_length(*file, *length), Code::BadArgument, about)?;
-                Ok(Data::File(*file, *length))
+                Ok(ObjectData::File(*file, *length))
             }
             Source::Moved { from } => {
-                let from = self.resolve_key(bucket, from, Intent::Write)?;
+                let from = self.resolve_key(bucket, from, AccessIntent::Write)?;
                 let file = or_not_found(self.object_at(&from), from.key)?;
                 require_at(!from.ends_with_slash, Code::IsADirectory, from.key)?;
-                Ok(Data::Moved(file, from))
+                Ok(ObjectData::Moved(file, from))
             }
-            Source::Parts { digest, left_out, upload: _ } => {
-                self.movable_parts(upload.expect("the caller found it"), *digest, left_out).map(Data::Parts)
-            }
+            Source::Parts { digest, left_out, upload: _ } => self
+                .movable_parts(upload.expect("the caller found it"), *digest, left_out)
+                .map(ObjectData::Parts),
         }
     }
 
     /// Whether a file has never had a name, so that no snapshot holds it, and the caller may use it.
-    pub(super) fn is_own_upload(&self, by: Option<&Limits>, file: FileId) -> bool {
+    pub(super) fn is_own_upload(&self, by: Option<&ClientScope>, file: FileId) -> bool {
         self.unnamed.is_upload(file) && by.is_none_or(|by| self.is_within(by.root, file))
     }
 
     fn usage_change(
         &self,
-        data: &Data,
+        data: &ObjectData,
         old: Option<FileId>,
         directories: u64,
         upload: Option<&KeyPath>,
     ) -> UsageChange {
         // Removing one of several hard links frees no quota.
-        let weight = |id| if self.tree.names(id) == 1 { self.cost(id) } else { Totals::NOTHING };
+        let weight = |id| if self.tree.link_count(id) == 1 { self.quota_cost(id) } else { Totals::NOTHING };
         let (file, source) = match data {
-            Data::Empty => (Totals::of_entries(1), upload),
-            Data::File(_, length) | Data::Parts(Parts { length, .. }) => {
+            ObjectData::Empty => (Totals::of_entries(1), upload),
+            ObjectData::File(_, length) | ObjectData::Parts(UploadParts { length, .. }) => {
                 (Totals { entries: 1, bytes: (*length).into() }, upload)
             }
-            Data::Moved(file, from) => (weight(*file), Some(from)),
+            ObjectData::Moved(file, from) => (weight(*file), Some(from)),
         };
         UsageChange {
             replaced: old.map_or(Totals::NOTHING, weight),
             added: file + Totals::of_entries(directories),
-            source: source.and_then(|from| Some((from.entry().0, weight(from.found()?)))),
+            source: source.and_then(|from| Some((from.entry().0, weight(from.inode()?)))),
             attribute_bytes: 0,
         }
     }
@@ -257,14 +258,15 @@ impl Metadata {
             let source = usage.source.filter(|(source, _)| self.tree.encloses(directory, *source));
             let minus = usage.replaced + source.map_or(Totals::NOTHING, |(_, weight)| weight);
             let plus = usage.added + self.attribute_cost(usage.attribute_bytes);
-            let kind = DemandKind::Name { directory: deepest };
-            let demand = QuotaDemand { minus, plus, kind, adds_attributes: usage.attribute_bytes > 0 };
+            let kind = DemandKind::NewName { directory: deepest };
+            let demand =
+                QuotaDemand { freed: minus, added: plus, kind, adds_attributes: usage.attribute_bytes > 0 };
             self.check_quota(directory, &demand).map_err(|refusal| {
                 let depth = place.inodes.iter().position(|at| *at == directory);
                 let about = match depth.filter(|depth| bucket.can_see(&place.inodes[..=*depth])) {
                     None => "a directory above".into(),
                     Some(0) => format!("the bucket: {}", refusal.about),
-                    Some(depth) => format!("{}/: {}", place.key_at(depth), refusal.about),
+                    Some(depth) => format!("{}/: {}", place.key_prefix(depth), refusal.about),
                 };
                 Refusal::new(refusal.code, about)
             })?;
@@ -278,8 +280,8 @@ impl Metadata {
         let known = self.tree.extras().get(&id).into_iter().flat_map(|extra| &extra.xattrs);
         let replaced: Attributes =
             known.filter(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)).cloned().collect();
-        let [minus, plus] = [&replaced, attributes].map(|all| self.attribute_cost(bytes_of(all)));
-        self.may_change(id, QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) })
+        let [minus, plus] = [&replaced, attributes].map(|all| self.attribute_cost(attributes_len(all)));
+        self.check_inode_quotas(id, QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) })
             .map_err(|refusal| Refusal::new(refusal.code, "it has no room for this metadata"))
     }
 
@@ -289,7 +291,7 @@ impl Metadata {
         if self.tree.is_directory(place.inodes[there]) {
             Ok((depth - there) as u64)
         } else {
-            Err(Refusal::new(Code::NotADirectory, place.key_at(there)))
+            Err(Refusal::new(Code::NotADirectory, place.key_prefix(there)))
         }
     }
 
@@ -320,18 +322,18 @@ impl Metadata {
         let (mut inode, above) = (self.tree.inodes()[&id].clone(), &self.tree.inodes()[&parent]);
         inode.mtime_ns = now;
         inode.set_mode(mode);
-        let inode = inode.owned(Owner { uid: above.uid, gid: above.gid }, above);
+        let inode = inode.with_owner(Owner { uid: above.uid, gid: above.gid }, above);
         self.tree.put_inode(id, inode);
-        self.change_keys(parent, |state| state.tree.link(parent, name.to_vec(), id, now));
+        self.change_keeping_origin(parent, |state| state.tree.link(parent, name.to_vec(), id, now));
         self.inherit_acl(parent, id);
         self.tree.change(id, |inode| inode.set_origin(Origin::Put));
     }
 
     fn move_key(&mut self, file: FileId, from: &KeyPath, parent: FileId, name: &[u8], now: i64) {
         let (old_parent, old_name) = from.entry();
-        self.change_keys(old_parent, |state| _ = state.tree.unlink(old_parent, old_name, now));
-        self.change_keys(parent, |state| state.tree.link(parent, name.to_vec(), file, now));
-        self.prune(from, from.names.len() - 1, now);
+        self.change_keeping_origin(old_parent, |state| _ = state.tree.unlink(old_parent, old_name, now));
+        self.change_keeping_origin(parent, |state| state.tree.link(parent, name.to_vec(), file, now));
+        self.prune_empty_dirs(from, from.names.len() - 1, now);
     }
 
     /// Validates the attributes of a put, and sorts them. `of` is the inode that gets them, if it exists.
@@ -379,7 +381,7 @@ impl Metadata {
     ) {
         self.tree.touch(id, now, now.max(self.tree.inodes()[&id].ctime_ns.saturating_add(1)));
         if self.tree.is_directory(id) {
-            self.tree.change(id, |inode| inode.set_origin(Origin::Key));
+            self.tree.change(id, |inode| inode.set_origin(Origin::DirectoryKey));
         }
         self.set_object_metadata(id, attributes, tag);
     }

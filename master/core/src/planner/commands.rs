@@ -1,7 +1,7 @@
 //! The log entries that carry out the planner's steps.
 
-use super::{Flaw, Reason, Step};
-use crate::chunks::placement::{PlacementRequest, place_one};
+use super::{BlockReason, Flaw, Step};
+use crate::chunks::placement::{PlacementRequest, place_replica};
 use crate::{Answer, Command, JobPlan, Metadata, require};
 use common::limits::REPLICATION_MAX;
 use common::{ChunkHandle, Code, Feature, StoreId};
@@ -12,17 +12,17 @@ impl Step {
     ///
     /// # Errors
     /// The state machine would refuse the command now. Checking here keeps refused entries out of the log.
-    pub fn command(self, state: &Metadata, handle: ChunkHandle, flaw: Flaw) -> Result<Command, Reason> {
+    pub fn command(self, state: &Metadata, handle: ChunkHandle, flaw: Flaw) -> Result<Command, BlockReason> {
         if let (Flaw::Unbalanced, Step::Copy { target, replaces: Some(from) }) = (flaw, &self)
             && !state.rules.has(Feature::Planner)
             && target_v13(state, handle, *from) != Some(*target)
         {
             // The chunk would go to a store that is no emptier, and move on for ever.
-            return Err(Reason::NoSpace);
+            return Err(BlockReason::NoSpace);
         }
         self.checked_command(state, handle).map_err(|refusal| match refusal.code {
-            Code::Busy => Reason::Busy,
-            code => Reason::Refused(code),
+            Code::Busy => BlockReason::Busy,
+            code => BlockReason::Refused(code),
         })
     }
 
@@ -30,7 +30,9 @@ impl Step {
         let epoch = state.chunks.find(handle)?.epoch;
         Ok(match self {
             Step::Remove(remove) => Command::Reconfigure { handle, epoch, remove, primary: None },
-            Step::Lead(store) => Command::Reconfigure { handle, epoch, remove: vec![], primary: Some(store) },
+            Step::MakePrimary(store) => {
+                Command::Reconfigure { handle, epoch, remove: vec![], primary: Some(store) }
+            }
             Step::Copy { replaces, .. } if !state.rules.has(Feature::Planner) => {
                 copy_v13(state, handle, replaces)?
             }
@@ -55,7 +57,7 @@ fn copy_v13(state: &Metadata, handle: ChunkHandle, replaces: Option<StoreId>) ->
     let (epoch, is_full) =
         (chunk.epoch, state.chunks.holders(chunk).stores().len() >= REPLICATION_MAX.into());
     match replaces {
-        Some(from) if state.stores.is_up(from) && state.staying(handle, chunk).contains(&from) => {
+        Some(from) if state.stores.is_up(from) && state.staying_stores(handle, chunk).contains(&from) => {
             require(!state.needs_repair(handle), Code::NoServers, handle)?;
             require(state.may_move_from(handle, chunk, from), Code::Busy, handle)?;
             Ok(Command::Move { handle, epoch, from })
@@ -77,6 +79,6 @@ fn target_v13(state: &Metadata, handle: ChunkHandle, from: StoreId) -> Option<St
     }
     let others: Vec<StoreId> = members.iter().copied().filter(|id| *id != from).collect();
     let request =
-        PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, near: "", salt: handle.0 };
-    place_one(state, &request, members, &others, &[], &BTreeSet::new())
+        PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, client_rack: "", salt: handle.0 };
+    place_replica(state, &request, members, &others, &[], &BTreeSet::new())
 }

@@ -4,20 +4,20 @@
 //! The choice depends on the chunk's present stores, not on chance. So the chunks of one replica set get the same stores,
 //! there are few lists of strips, and the simultaneous loss of any three stores rarely hits one of them.
 
-use super::targets::{Purpose, REBUILDS_MAX};
+use super::targets::{Purpose, REBUILDS_PER_STORE_MAX};
 pub(crate) use super::view::FillLimit;
 use super::view::{Fit, Store};
-use super::{ChunkPlanner, Planner, Reason, Step};
-use crate::chunks::placement::mix;
+use super::{BlockReason, ChunkPlanner, Planner, Step};
+use crate::chunks::placement::tie_breaker;
 use common::limits::MIN_REPLICAS;
 use common::{ChunkHandle, ErasureCode, Mutant, StoreId};
 
 /// Maximum number of coded chunks that get a replica on a store at a time.
-const DECODES_MAX: usize = 8;
+const DECODES_PER_STORE_MAX: usize = 8;
 
 /// Why no stores can be chosen for a conversion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Shortage {
+pub(crate) enum StoreShortage {
     Servers,
     Racks,
     /// The stores have to finish other jobs first.
@@ -25,24 +25,24 @@ pub(crate) enum Shortage {
 }
 
 /// The stores that may have space for a replica or strip, best first.
-struct Candidates<'a>(Vec<(StoreId, &'a Store, Fit)>);
+struct CandidateStores<'a>(Vec<(StoreId, &'a Store, Fit)>);
 
-impl<'a> Candidates<'a> {
-    fn new(case: ChunkPlanner<'a>, salt: u64, fit: impl Fn(&Store) -> Fit) -> Candidates<'a> {
+impl<'a> CandidateStores<'a> {
+    fn new(case: ChunkPlanner<'a>, salt: u64, fit: impl Fn(&Store) -> Fit) -> CandidateStores<'a> {
         let is_able = |(id, store): &(StoreId, &Store)| {
-            store.is_in_service() && store.knows_strips && case.is_in_label(*id)
+            store.is_in_service() && store.supports_strips && case.is_in_label(*id)
         };
         let strip_capable = case.stores.all().filter(is_able).map(|(id, store)| (id, store, fit(store)));
         let mut stores: Vec<_> = strip_capable.filter(|(.., fit)| *fit != Fit::No).collect();
         stores.sort_by_key(|(id, store, fit)| {
-            (store.is_suspected, *fit, case.stores.is_above_average(store), mix(salt, *id))
+            (store.is_suspected, *fit, case.stores.is_above_average(store), tie_breaker(salt, *id))
         });
-        Candidates(stores)
+        CandidateStores(stores)
     }
 
     /// Chooses up to `count` stores on distinct servers. `rack_limits` are limits on the stores per rack,
     /// tried in order until enough are chosen.
-    fn choose(&self, count: usize, rack_limits: impl IntoIterator<Item = usize>) -> Candidates<'a> {
+    fn choose(&self, count: usize, rack_limits: impl IntoIterator<Item = usize>) -> CandidateStores<'a> {
         let mut chosen: Vec<(StoreId, &Store, Fit)> = vec![];
         for rack_max in rack_limits {
             for candidate @ (_, store, _) in &self.0 {
@@ -53,13 +53,14 @@ impl<'a> Candidates<'a> {
                 }
             }
         }
-        Candidates(chosen)
+        CandidateStores(chosen)
     }
 
     /// The candidates' ids, if all of them have space and are idle.
-    fn ready(self, is_idle: impl Fn(&Store) -> bool) -> Result<Vec<StoreId>, Shortage> {
-        let ready =
-            |(id, store, fit)| if fit == Fit::Yes && is_idle(store) { Ok(id) } else { Err(Shortage::Busy) };
+    fn ids_if_ready(self, is_idle: impl Fn(&Store) -> bool) -> Result<Vec<StoreId>, StoreShortage> {
+        let ready = |(id, store, fit)| {
+            if fit == Fit::Yes && is_idle(store) { Ok(id) } else { Err(StoreShortage::Busy) }
+        };
         self.0.into_iter().map(ready).collect()
     }
 }
@@ -71,76 +72,80 @@ impl Planner<'_> {
         self,
         handle: ChunkHandle,
         code: ErasureCode,
-    ) -> Result<Vec<StoreId>, Shortage> {
-        let case = self.case(handle).expect("the chunk exists");
+    ) -> Result<Vec<StoreId>, StoreShortage> {
+        let case = self.for_chunk(handle).expect("the chunk exists");
         let (bytes, count) = (code.strip_bytes(case.chunk.length as u32).into(), code.strips());
         // Replicas in two racks survive the loss of one, so strips must do that, too.
         let rack_max = if self.stores.racks_in_use(case.label) > 1 { code.parity() } else { count };
-        let mut lack = Shortage::Servers;
+        let mut lack = StoreShortage::Servers;
         for fill in [FillLimit::Ordinary, FillLimit::Reserve] {
             let fit = |store: &Store| if store.is_suspected { Fit::No } else { store.fit(bytes, fill) };
-            let candidates = Candidates::new(case, case.chunk.set.into(), fit);
+            let candidates = CandidateStores::new(case, case.chunk.replica_set.into(), fit);
             let chosen = candidates.choose(count, [rack_max]);
             if chosen.0.len() == count {
-                return chosen.ready(|_| true);
+                return chosen.ids_if_ready(|_| true);
             }
             if candidates.choose(count, [count]).0.len() == count {
-                lack = Shortage::Racks;
+                lack = StoreShortage::Racks;
             }
         }
         Err(lack)
     }
 
-    /// The stores for converting a coded chunk to replicas. With `FillLimit::Spare`, the replicas must be as
+    /// The stores for converting a coded chunk to replicas. With `FillLimit::Uncrowded`, the replicas must be as
     /// redundant as the strips, or as the policy asks. Other limits mean that a writer or repair waits, so
     /// `MIN_REPLICAS` suffice.
     pub(crate) fn stores_for_replicas(
         self,
         handle: ChunkHandle,
         fill: FillLimit,
-    ) -> Result<Vec<StoreId>, Shortage> {
-        replicas_of(self.case(handle).expect("the chunk exists"), fill)
+    ) -> Result<Vec<StoreId>, StoreShortage> {
+        choose_replica_stores(self.for_chunk(handle).expect("the chunk exists"), fill)
     }
 
     /// The store on which to rebuild a damaged strip: the same store if a second copy fits. `None` if the
     /// rebuild must wait.
     pub(crate) fn store_for_damaged_strip(self, handle: ChunkHandle, position: usize) -> Option<StoreId> {
-        let case = self.case(handle)?;
+        let case = self.for_chunk(handle)?;
         let own = case.holders.stores()[position];
-        if self.stores[own].fit(case.bytes(), FillLimit::Ordinary) == Fit::No {
-            match case.replace(Purpose::Repair, |id| id == own, 0) {
+        if self.stores[own].fit(case.bytes_per_store(), FillLimit::Ordinary) == Fit::No {
+            match case.replace_copy(Purpose::Repair, |id| id == own, 0) {
                 Ok(Step::Rebuild { target, .. }) => return Some(target),
-                Err(Reason::Busy) => return None,
+                Err(BlockReason::Busy) => return None,
                 // The store itself knows best whether the strip still fits.
                 _ => {}
             }
         }
-        (self.stores[own].rebuilds < REBUILDS_MAX).then_some(own)
+        (self.stores[own].rebuilds < REBUILDS_PER_STORE_MAX).then_some(own)
     }
 
     /// Whether some store could take the place of a replica.
     pub(crate) fn can_replace(self, handle: ChunkHandle, replica: StoreId) -> bool {
-        let step = self.case(handle).map(|case| case.replace(Purpose::Repair, |id| id == replica, 0));
-        step.is_some_and(|step| step != Err(Reason::Refused(common::Code::NoServers)))
+        let step =
+            self.for_chunk(handle).map(|case| case.replace_copy(Purpose::Repair, |id| id == replica, 0));
+        step.is_some_and(|step| step != Err(BlockReason::Refused(common::Code::NoServers)))
     }
 }
 
-pub(super) fn replicas_of(case: ChunkPlanner, fill: FillLimit) -> Result<Vec<StoreId>, Shortage> {
+pub(super) fn choose_replica_stores(
+    case: ChunkPlanner,
+    fill: FillLimit,
+) -> Result<Vec<StoreId>, StoreShortage> {
     let coding = case.state.chunks.coding(case.handle).expect("it is coded");
     let want = usize::from(coding.replicas);
     // Seed with a store id, not the set number: sets are never deleted, and each conversion back and forth
     // would add two new ones.
     let salt = case.holders.stores()[0].0.into();
-    let chosen =
-        Candidates::new(case, salt, |store| store.fit(coding.length.into(), fill)).choose(want, 1..=want);
-    let is_optional = fill == FillLimit::Spare && !Mutant::DecodedThin.on();
-    if chosen.0.len() < want.min(if is_optional { case.holders.want() } else { MIN_REPLICAS }) {
-        return Err(Shortage::Servers);
+    let chosen = CandidateStores::new(case, salt, |store| store.fit(coding.length.into(), fill))
+        .choose(want, 1..=want);
+    let is_optional = fill == FillLimit::Uncrowded && !Mutant::DecodedThin.on();
+    if chosen.0.len() < want.min(if is_optional { case.holders.full_redundancy() } else { MIN_REPLICAS }) {
+        return Err(StoreShortage::Servers);
     }
     let can_survive_rack = want > 1 && case.stores.racks_in_use(case.label) > 1;
     let share_rack = chosen.0.iter().all(|(_, store, _)| store.rack == chosen.0[0].1.rack);
-    if is_optional && can_survive_rack && share_rack && case.spread(case.members()).fatal_racks > 1 {
-        return Err(Shortage::Racks);
+    if is_optional && can_survive_rack && share_rack && case.spread(case.members()).fatal_rack_losses > 1 {
+        return Err(StoreShortage::Racks);
     }
-    chosen.ready(|store| store.decodes < DECODES_MAX)
+    chosen.ids_if_ready(|store| store.decodes < DECODES_PER_STORE_MAX)
 }

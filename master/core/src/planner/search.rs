@@ -1,9 +1,9 @@
 //! Finds chunks with flaws. Urgent flaws are found per replica set, of which there are far fewer than chunks.
 //! Other flaws depend on each chunk's label and length, and need a slow walk over all chunks.
 
-use super::spread::rack_max;
+use super::spread::copies_per_rack_max;
 use super::{Flaw, Plan, Planner, Spread, flaws_of_set};
-use crate::chunks::index::SetAndWant;
+use crate::chunks::index::ReplicaSetKey;
 use common::ChunkHandle;
 use std::cmp::Reverse;
 
@@ -13,18 +13,22 @@ const PLANNED_SETS_MAX: usize = 128;
 /// The position at which the search for urgent flaws continues: the flaw and the set of the last chunk that was found, and
 /// that chunk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RepairCursor(Option<((Flaw, SetAndWant), ChunkHandle)>);
+pub struct RepairCursor(Option<((Flaw, ReplicaSetKey), ChunkHandle)>);
 
 impl Planner<'_> {
     /// Up to `limit` chunks whose flaws cannot wait, the most urgent first. Also returns where to continue, which is `None`
     /// at the end. This examines all sets, and then only chunks that it returns.
-    pub fn find(self, from: RepairCursor, limit: usize) -> (Vec<(Flaw, ChunkHandle)>, Option<RepairCursor>) {
+    pub fn find_urgent_flaws(
+        self,
+        from: RepairCursor,
+        limit: usize,
+    ) -> (Vec<(Flaw, ChunkHandle)>, Option<RepairCursor>) {
         let (index, (begun, after)) = (self.state.chunks.index(), from.0.unzip());
         let due = index.counts().filter_map(|(of, _)| Some((self.flaw_of_set(of)?, of)));
-        let mut due: Vec<(Flaw, SetAndWant)> = due.filter(|due| Some(*due) >= begun).collect();
+        let mut due: Vec<(Flaw, ReplicaSetKey)> = due.filter(|due| Some(*due) >= begun).collect();
         due.sort_unstable();
         // Add the few chunks that are marked to be moved, since their replica sets may have no flaw.
-        let marked = self.state.moving().filter(|(handle, _)| self.state.repair(*handle).is_none());
+        let marked = self.state.moving_chunks().filter(|(handle, _)| self.state.repair(*handle).is_none());
         let mut found: Vec<_> = marked.filter_map(|(handle, _)| Some((self.flaw(handle)?, handle))).collect();
         let mut planned = 0;
         for set @ (flaw, of) in due {
@@ -37,7 +41,9 @@ impl Planner<'_> {
                     continue;
                 }
             }
-            for handle in index.after(of, after.filter(|_| Some(set) == begun).unwrap_or(ChunkHandle::HOLE)) {
+            for handle in
+                index.chunks_after(of, after.filter(|_| Some(set) == begun).unwrap_or(ChunkHandle::HOLE))
+            {
                 found.push((flaw, handle));
                 if found.len() >= limit {
                     return (found, Some(RepairCursor(Some((set, handle)))));
@@ -47,36 +53,38 @@ impl Planner<'_> {
         (found, None)
     }
 
-    fn flaw_of_set(self, of: SetAndWant) -> Option<Flaw> {
+    fn flaw_of_set(self, of: ReplicaSetKey) -> Option<Flaw> {
         let flaw = flaws_of_set(self.state.chunks.holders_of(of), self.stores).next();
         flaw.or_else(|| self.has_underused_rack(of).then_some(Flaw::Crowded))
     }
 
     /// Whether a replica set is crowded although an underused rack has space. This assumes the label of the
-    /// set's first chunk; `walk` finds chunks with other labels.
-    fn has_underused_rack(self, of: SetAndWant) -> bool {
+    /// set's first chunk; `walk_chunks` finds chunks with other labels.
+    fn has_underused_rack(self, of: ReplicaSetKey) -> bool {
         let holders = self.state.chunks.holders_of(of);
         let spread = Spread::of(holders, holders.stores().iter().map(|id| &self.stores[*id]));
         let in_rack = |rack| holders.stores().iter().filter(|id| self.stores[**id].rack == rack).count();
-        let has_rack = |label| self.stores.open_racks(label).any(|rack| in_rack(rack) < rack_max(holders));
+        let has_rack = |label| {
+            self.stores.racks_with_space(label).any(|rack| in_rack(rack) < copies_per_rack_max(holders))
+        };
         let can_improve = |label| spread.can_improve(|| has_rack(label));
         can_improve("")
             && self
                 .first_chunk_of(of)
-                .and_then(|first| self.case(first))
+                .and_then(|first| self.for_chunk(first))
                 .is_some_and(|case| can_improve(case.label))
     }
 
-    pub(super) fn first_chunk_of(self, of: SetAndWant) -> Option<ChunkHandle> {
-        self.state.chunks.index().after(of, ChunkHandle::HOLE).next()
+    pub(super) fn first_chunk_of(self, of: ReplicaSetKey) -> Option<ChunkHandle> {
+        self.state.chunks.index().chunks_after(of, ChunkHandle::HOLE).next()
     }
 
     /// Whether some store can take a replica or strip of the first chunk of a crowded set.
-    fn can_spread(self, of: SetAndWant) -> bool {
+    fn can_spread(self, of: ReplicaSetKey) -> bool {
         self.first_chunk_of(of).is_some_and(|first| match self.plan(first, 0) {
             Plan::Step(flaw, _) => flaw == Flaw::Crowded,
             Plan::Blocked(flaw, reason) => flaw == Flaw::Crowded && reason.is_transient(),
-            Plan::Fine => false,
+            Plan::NoFlaw => false,
         })
     }
 
@@ -91,9 +99,9 @@ impl Planner<'_> {
         }
     }
 
-    /// Examines up to `limit` chunks after `after`, and returns up to `most` whose flaws `find` may miss. Also returns
+    /// Examines up to `limit` chunks after `after`, and returns up to `most` whose flaws `find_urgent_flaws` may miss. Also returns
     /// where to continue.
-    pub fn walk(
+    pub fn walk_chunks(
         self,
         after: ChunkHandle,
         limit: usize,
@@ -105,7 +113,7 @@ impl Planner<'_> {
                 .file_policies
                 .values()
                 .any(|policy| policy.label.as_ref().is_some_and(|label| !label.is_empty()));
-        let is_uneven = self.stores.all().any(|(id, _)| self.stores.is_much_fuller(id, ""));
+        let is_uneven = self.stores.all().any(|(id, _)| self.stores.needs_rebalance(id, ""));
         // A store may have space for some chunks of a crowded set, but not for its first one.
         let is_crowded = || self.state.chunks.index().counts().any(|(of, _)| self.has_underused_rack(of));
         let limit = if has_labels || is_uneven || is_crowded() { limit } else { 0 };

@@ -1,20 +1,20 @@
 //! How well the replicas or strips of a chunk are spread over servers and racks.
 
 use super::view::Store;
-use crate::Holders;
+use crate::ChunkStores;
 use common::erasure::STRIPS_MAX;
 use std::cmp::Reverse;
 
 /// The most stores that a chunk can have, plus the target of a planned step.
-const GROUPS_MAX: usize = STRIPS_MAX + 1;
+const FAILURE_DOMAINS_MAX: usize = STRIPS_MAX + 1;
 
 /// How a chunk's stores are distributed over servers and racks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Spread {
     /// The fewest servers whose loss makes the chunk unreadable.
-    pub fatal_servers: usize,
+    pub fatal_server_losses: usize,
     /// The fewest racks whose loss makes the chunk unreadable.
-    pub fatal_racks: usize,
+    pub fatal_rack_losses: usize,
     pub crowding: Crowding,
     pub racks: usize,
 }
@@ -31,9 +31,9 @@ pub(super) struct Crowding {
 
 impl Spread {
     /// The spread that a chunk would have on `stores`. `holders` only supplies its erasure code, if any.
-    pub fn of<'a>(holders: Holders, stores: impl Iterator<Item = &'a Store>) -> Spread {
-        let needed = if let Holders::Strips { code, .. } = holders { code.data() } else { 1 };
-        let (mut servers, mut racks) = (Groups::default(), Groups::default());
+    pub fn of<'a>(holders: ChunkStores, stores: impl Iterator<Item = &'a Store>) -> Spread {
+        let needed = if let ChunkStores::Strips { code, .. } = holders { code.data() } else { 1 };
+        let (mut servers, mut racks) = (DomainCounts::default(), DomainCounts::default());
         for store in stores {
             servers.add(store.server.0);
             racks.add(store.rack);
@@ -41,9 +41,12 @@ impl Spread {
         let (servers, racks) = (servers.sizes(), racks.sizes());
         let beyond = |sizes: &[usize], most| sizes.iter().map(|size| size.saturating_sub(most)).sum();
         Spread {
-            fatal_servers: fatal_losses(servers, needed),
-            fatal_racks: fatal_losses(racks, needed),
-            crowding: Crowding { on_servers: beyond(servers, 1), in_racks: beyond(racks, rack_max(holders)) },
+            fatal_server_losses: fatal_losses(servers, needed),
+            fatal_rack_losses: fatal_losses(racks, needed),
+            crowding: Crowding {
+                on_servers: beyond(servers, 1),
+                in_racks: beyond(racks, copies_per_rack_max(holders)),
+            },
             racks: racks.len(),
         }
     }
@@ -56,27 +59,28 @@ impl Spread {
 
     /// Whether the chunk survives all that it would survive with the other spread.
     pub fn is_as_safe_as(self, other: Spread) -> bool {
-        self.fatal_servers >= other.fatal_servers && self.fatal_racks >= other.fatal_racks
+        self.fatal_server_losses >= other.fatal_server_losses
+            && self.fatal_rack_losses >= other.fatal_rack_losses
     }
 }
 
 /// The most replicas or strips of a chunk that a rack should have.
-pub(super) fn rack_max(holders: Holders) -> usize {
-    if let Holders::Strips { code, .. } = holders { code.parity() } else { 1 }
+pub(super) fn copies_per_rack_max(holders: ChunkStores) -> usize {
+    if let ChunkStores::Strips { code, .. } = holders { code.parity() } else { 1 }
 }
 
 /// Counts a chunk's stores per server or per rack. Uses fixed arrays, because each plan builds many counts.
 #[derive(Default)]
-struct Groups {
-    names: [u32; GROUPS_MAX],
-    sizes: [usize; GROUPS_MAX],
+struct DomainCounts {
+    domain_ids: [u32; FAILURE_DOMAINS_MAX],
+    sizes: [usize; FAILURE_DOMAINS_MAX],
     count: usize,
 }
 
-impl Groups {
+impl DomainCounts {
     fn add(&mut self, name: u32) {
-        let at = self.names[..self.count].iter().position(|known| *known == name).unwrap_or(self.count);
-        (self.names[at], self.count) = (name, self.count.max(at + 1));
+        let at = self.domain_ids[..self.count].iter().position(|known| *known == name).unwrap_or(self.count);
+        (self.domain_ids[at], self.count) = (name, self.count.max(at + 1));
         self.sizes[at] += 1;
     }
 

@@ -1,9 +1,9 @@
 //! Computes which chunks would be at risk if one chunkserver stopped, and whether repairs or returning
 //! servers can change that.
 
-use super::{Plan, Planner, Reason};
-use crate::Holders;
-use crate::chunks::index::SetAndWant;
+use super::{BlockReason, Plan, Planner};
+use crate::ChunkStores;
+use crate::chunks::index::ReplicaSetKey;
 use common::limits::MIN_REPLICAS;
 use common::{Code, ServerId, StoreId};
 use std::collections::BTreeSet;
@@ -13,10 +13,10 @@ pub(crate) struct StopImpact {
     /// Number of chunks with a replica or strip on the server.
     pub chunks: u64,
     /// The number of chunks that would have too few live replicas or strips.
-    pub at_risk: u64,
+    pub chunks_at_risk: u64,
     /// Whether waiting for other servers to return, or for a repair, would reduce the risk.
     pub is_avoidable: bool,
-    pub awaited: BTreeSet<ServerId>,
+    pub awaited_servers: BTreeSet<ServerId>,
 }
 
 impl Planner<'_> {
@@ -38,37 +38,39 @@ impl Planner<'_> {
         let takes_new_chunks = state.stores.in_use().any(|(id, _)| is_own(id));
         let mut impact = StopImpact::default();
         if takes_new_chunks && staying.len() < MIN_REPLICAS.min(others.len()) {
-            impact.awaited = &others - &staying;
+            impact.awaited_servers = &others - &staying;
         }
         for (set, chunks) in state.chunks.index().counts() {
             let holders = state.chunks.holders_of(set);
             let Some(own) = holders.stores().iter().find(|id| is_own(**id)) else { continue };
             impact.chunks += chunks;
-            let left = holders.live(stays);
-            if left >= MIN_REPLICAS.min(holders.want()) {
+            let left = holders.redundancy(stays);
+            if left >= MIN_REPLICAS.min(holders.full_redundancy()) {
                 continue;
             }
-            impact.at_risk += chunks;
+            impact.chunks_at_risk += chunks;
             let at_best = match holders {
-                Holders::Replicas { want, .. } => {
+                ChunkStores::Replicas { want, .. } => {
                     others.len().min(want - usize::from(!stores[*own].is_drained))
                 }
-                Holders::Strips { .. } => holders.live(|id| !is_own(id)),
+                ChunkStores::Strips { .. } => holders.redundancy(|id| !is_own(id)),
             };
             let may_return = |id: StoreId| !is_own(id) && !stores[id].is_lost;
             let can_get_more = || staying != others || self.can_be_repaired(set);
-            if left < holders.live(may_return) || !impact.is_avoidable && left < at_best && can_get_more() {
+            if left < holders.redundancy(may_return)
+                || !impact.is_avoidable && left < at_best && can_get_more()
+            {
                 impact.is_avoidable = true;
                 let away = holders.stores().iter().filter(|id| may_return(**id) && !stays(**id));
-                impact.awaited.extend(away.map(|id| stores[*id].server));
+                impact.awaited_servers.extend(away.map(|id| stores[*id].server));
             }
         }
         impact
     }
 
     /// False if the chunks of a set are lost, or no store has space for them.
-    fn can_be_repaired(self, set: SetAndWant) -> bool {
-        use Reason::{FewStrips, NoRack, NoServerForStrip, NoSpace, Refused};
+    fn can_be_repaired(self, set: ReplicaSetKey) -> bool {
+        use BlockReason::{FewStrips, NoRack, NoServerForStrip, NoSpace, Refused};
         !matches!(
             self.first_chunk_of(set).map(|first| self.plan(first, 0)),
             Some(Plan::Blocked(

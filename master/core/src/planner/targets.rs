@@ -1,17 +1,17 @@
 //! Chooses the target store for a replica or strip, and the store that the target replaces.
 
 use super::spread::{Crowding, Spread};
-use super::view::{BALANCED_SHARE, FillLimit, Fit, SIMILAR_SHARE, Store};
-use super::{ChunkPlanner, Reason, Step};
-use crate::Holders;
-use crate::chunks::placement::mix;
+use super::view::{FillLimit, Fit, REBALANCE_GAP_PPM, SIMILAR_USAGE_PPM, Store};
+use super::{BlockReason, ChunkPlanner, Step};
+use crate::ChunkStores;
+use crate::chunks::placement::tie_breaker;
 use common::limits::{COPIES_FROM_STORE_MAX, COPIES_TO_STORE_MAX, MIN_REPLICAS};
 use common::{Code, Mutant, StoreId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// Maximum number of strips that are rebuilt on a store at a time.
-pub(super) const REBUILDS_MAX: usize = 4;
+pub(super) const REBUILDS_PER_STORE_MAX: usize = 4;
 /// The number of a store's concurrent copies that non-urgent moves leave free for repairs.
 const REPAIR_SLOTS: usize = 4;
 
@@ -33,14 +33,14 @@ pub(super) enum Purpose {
 
 /// Compares choices. The order of the fields is the policy, and the lowest rank wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
+struct TargetRank {
     is_outside_label: bool,
     /// The crowding among the stores that stay; then including dead and drained stores, which may return.
     crowding: [Crowding; 2],
     is_suspected: bool,
     fit: Fit,
     /// For the balance: how much emptier the target is.
-    gap: Reverse<u64>,
+    usage_gap: Reverse<u64>,
     /// Another replica has to become the primary first, and writes pause for that.
     replaces_primary: bool,
     lacks_old_copy: bool,
@@ -50,13 +50,13 @@ struct Rank {
     is_busy: bool,
     widens_scatter: bool,
     is_above_average: bool,
-    recent: u32,
-    tie: u64,
+    recent_chunks: u32,
+    tie_breaker: u64,
 }
 
 /// The spread of a chunk with a new store.
 #[derive(Clone, Copy)]
-struct Outcome {
+struct ResultingSpread {
     spreads: Spreads,
     crowding: [Crowding; 2],
 }
@@ -66,51 +66,60 @@ struct Outcome {
 type Spreads = [Spread; 2];
 const PRESENCE_FILTERS: [fn(&Store) -> bool; 2] = [|store| store.is_up, |store| !store.is_dead];
 
-struct Search<'a> {
+struct TargetSearch<'a> {
     case: ChunkPlanner<'a>,
     purpose: Purpose,
     salt: u64,
     bytes: u64,
-    before: Spreads,
+    spreads_before: Spreads,
     old_copies: Vec<StoreId>,
-    best: Option<(Rank, StoreId, Option<StoreId>)>,
+    best: Option<(TargetRank, StoreId, Option<StoreId>)>,
     /// Whether only the rule for racks has excluded some store.
     lacks_rack: bool,
 }
 
 impl ChunkPlanner<'_> {
-    pub(super) fn add(self, salt: u64) -> Result<Step, Reason> {
-        let mut search = Search::new(self, Purpose::Repair, salt);
+    pub(super) fn add_replica(self, salt: u64) -> Result<Step, BlockReason> {
+        let mut search = TargetSearch::new(self, Purpose::Repair, salt);
         search.try_stores(None);
         search.step()
     }
 
     /// The step that replaces one of the replicas or strips that may leave.
-    pub(super) fn replace(
+    pub(super) fn replace_copy(
         self,
         purpose: Purpose,
         may_leave: impl Fn(StoreId) -> bool,
         salt: u64,
-    ) -> Result<Step, Reason> {
-        let mut search = Search::new(self, purpose, salt);
+    ) -> Result<Step, BlockReason> {
+        let mut search = TargetSearch::new(self, purpose, salt);
         self.members().filter(|id| may_leave(*id)).for_each(|id| search.try_stores(Some(id)));
         search.step()
     }
 }
 
-impl<'a> Search<'a> {
-    fn new(case: ChunkPlanner<'a>, purpose: Purpose, salt: u64) -> Search<'a> {
+impl<'a> TargetSearch<'a> {
+    fn new(case: ChunkPlanner<'a>, purpose: Purpose, salt: u64) -> TargetSearch<'a> {
         let before =
             PRESENCE_FILTERS.map(|counts| case.spread(case.members().filter(|id| counts(&case.stores[*id]))));
         let (salt, old_copies) = match case.holders {
-            Holders::Replicas { .. } => (salt, case.state.removals.old_copies_of(case.handle)),
-            Holders::Strips { .. } => (case.chunk.set.into(), vec![]),
+            ChunkStores::Replicas { .. } => (salt, case.state.removals.old_copies_of(case.handle)),
+            ChunkStores::Strips { .. } => (case.chunk.replica_set.into(), vec![]),
         };
-        Search { case, purpose, salt, bytes: case.bytes(), before, old_copies, best: None, lacks_rack: false }
+        TargetSearch {
+            case,
+            purpose,
+            salt,
+            bytes: case.bytes_per_store(),
+            spreads_before: before,
+            old_copies,
+            best: None,
+            lacks_rack: false,
+        }
     }
 
     fn is_coded(&self) -> bool {
-        matches!(self.case.holders, Holders::Strips { .. })
+        matches!(self.case.holders, ChunkStores::Strips { .. })
     }
 
     /// Ranks each store as a replacement for `leaves`, or as an additional replica.
@@ -123,7 +132,7 @@ impl<'a> Search<'a> {
             if self.is_coded() {
                 Some(*id) != leaves && !stores[*id].is_dead
             } else {
-                Some(*id) != leaves || !stores.can_swap() || Mutant::NoMoveWithinServer.on()
+                Some(*id) != leaves || !stores.can_swap_replica() || Mutant::NoMoveWithinServer.on()
             }
         };
         let taken: Vec<_> = case.members().filter(takes_server).map(|id| stores[id].server).collect();
@@ -139,17 +148,17 @@ impl<'a> Search<'a> {
                 others.iter().position(|other| stores[*other].server == store.server),
                 others.iter().position(|other| stores[*other].rack == store.rack),
             );
-            let outcome = *outcomes.entry(shared).or_insert_with(|| self.outcome(&others, id));
+            let outcome = *outcomes.entry(shared).or_insert_with(|| self.resulting_spread(&others, id));
             if !self
-                .before
+                .spreads_before
                 .into_iter()
                 .zip(outcome.spreads)
-                .all(|(before, after)| self.is_safe(before, after))
+                .all(|(before, after)| self.is_spread_allowed(before, after))
             {
                 self.lacks_rack = true;
                 continue;
             }
-            let rank = Rank { fit, ..self.rank(id, leaves, &others, outcome) };
+            let rank = TargetRank { fit, ..self.rank(id, leaves, &others, outcome) };
             if self.best.is_none_or(|(best, ..)| rank < best) {
                 self.best = Some((rank, id, leaves));
             }
@@ -159,7 +168,7 @@ impl<'a> Search<'a> {
     /// Whether a store can take the replica or strip, whatever the other stores of the chunk are.
     fn fit(&self, id: StoreId, store: &Store, leaves: Option<StoreId>) -> Fit {
         let case = self.case;
-        if !store.is_in_service() || self.is_coded() && !store.knows_strips {
+        if !store.is_in_service() || self.is_coded() && !store.supports_strips {
             return Fit::No;
         }
         let is_allowed = match self.purpose {
@@ -175,31 +184,31 @@ impl<'a> Search<'a> {
             Purpose::Spread | Purpose::Label => case.is_in_label(id) && !store.is_suspected,
             // The target must not become the fuller one, or the chunk could move back.
             Purpose::Balance => leaves.map(|from| &case.stores[from]).is_some_and(|from| {
-                from.share_without(0) >= store.share_with(0) + BALANCED_SHARE
-                    && from.share_without(self.bytes) >= store.share_with(self.bytes)
+                from.ppm_without(0) >= store.ppm_with(0) + REBALANCE_GAP_PPM
+                    && from.ppm_without(self.bytes) >= store.ppm_with(self.bytes)
                     && case.is_in_label(id)
                     && !store.is_suspected
             }),
         };
-        if is_allowed { store.fit(self.bytes, FillLimit::Spare) } else { Fit::No }
+        if is_allowed { store.fit(self.bytes, FillLimit::Uncrowded) } else { Fit::No }
     }
 
-    fn outcome(&self, others: &[StoreId], target: StoreId) -> Outcome {
+    fn resulting_spread(&self, others: &[StoreId], target: StoreId) -> ResultingSpread {
         let with = |counts: fn(&Store) -> bool| {
             self.case
                 .spread(others.iter().copied().filter(|id| counts(&self.case.stores[*id])).chain([target]))
         };
         let staying = with(|store| !store.is_dead && !store.is_drained);
         let crowding = [staying.crowding, with(|store| !store.is_lost).crowding];
-        Outcome { spreads: PRESENCE_FILTERS.map(with), crowding }
+        ResultingSpread { spreads: PRESENCE_FILTERS.map(with), crowding }
     }
 
     /// Whether the purpose allows a step that changes the spread in this way.
-    fn is_safe(&self, before: Spread, after: Spread) -> bool {
+    fn is_spread_allowed(&self, before: Spread, after: Spread) -> bool {
         match self.purpose {
             Purpose::Repair => true,
             Purpose::Drain | Purpose::Label => {
-                after.fatal_racks >= before.fatal_racks.min(2)
+                after.fatal_rack_losses >= before.fatal_rack_losses.min(2)
                     || self.case.stores.racks_in_use(self.case.label) < 2
             }
             Purpose::Spread => after.crowding < before.crowding && after.is_as_safe_as(before),
@@ -209,50 +218,56 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn rank(&self, id: StoreId, leaves: Option<StoreId>, others: &[StoreId], outcome: Outcome) -> Rank {
+    fn rank(
+        &self,
+        id: StoreId,
+        leaves: Option<StoreId>,
+        others: &[StoreId],
+        outcome: ResultingSpread,
+    ) -> TargetRank {
         let (case, store, has_replicas) = (self.case, &self.case.stores[id], !self.is_coded());
         let from = leaves.filter(|_| self.purpose == Purpose::Balance).map(|from| &case.stores[from]);
-        let steps = |share: u64| share / SIMILAR_SHARE;
-        let gap = from.map_or(0, |from| steps(from.share_without(0)) - steps(store.share_with(0)));
-        Rank {
+        let steps = |share: u64| share / SIMILAR_USAGE_PPM;
+        let gap = from.map_or(0, |from| steps(from.ppm_without(0)) - steps(store.ppm_with(0)));
+        TargetRank {
             is_outside_label: !case.is_in_label(id),
             crowding: outcome.crowding,
             is_suspected: store.is_suspected,
             fit: Fit::Yes,
-            gap: Reverse(gap),
+            usage_gap: Reverse(gap),
             replaces_primary: has_replicas && leaves == Some(case.chunk.primary),
             lacks_old_copy: !self.old_copies.contains(&id),
             is_busy: has_replicas && self.is_busy(store),
             widens_scatter: has_replicas && others.iter().any(|other| case.state.widens_scatter(*other, id)),
             is_above_average: case.stores.is_above_average(store),
-            recent: if has_replicas { store.recent } else { 0 },
-            tie: mix(self.salt, id),
+            recent_chunks: if has_replicas { store.recent_chunks } else { 0 },
+            tie_breaker: tie_breaker(self.salt, id),
         }
     }
 
     fn is_busy(&self, target: &Store) -> bool {
         let kept = if matches!(self.purpose, Purpose::Label | Purpose::Balance) { REPAIR_SLOTS } else { 0 };
         if self.is_coded() {
-            target.rebuilds >= REBUILDS_MAX
+            target.rebuilds >= REBUILDS_PER_STORE_MAX
         } else {
-            target.copies_to + kept >= COPIES_TO_STORE_MAX
-                || self.case.stores[self.case.chunk.primary].copies_from + kept >= COPIES_FROM_STORE_MAX
+            target.incoming_copies + kept >= COPIES_TO_STORE_MAX
+                || self.case.stores[self.case.chunk.primary].outgoing_copies + kept >= COPIES_FROM_STORE_MAX
         }
     }
 
-    fn step(self) -> Result<Step, Reason> {
+    fn step(self) -> Result<Step, BlockReason> {
         let case = self.case;
         let Some((rank, target, leaves)) = self.best else {
             return Err(match self.purpose {
-                Purpose::Repair if self.is_coded() => Reason::NoServerForStrip,
-                Purpose::Repair => Reason::Refused(Code::NoServers),
-                _ if self.lacks_rack => Reason::NoRack,
-                Purpose::Label => Reason::NoSpaceInLabel,
-                _ => Reason::NoSpace,
+                Purpose::Repair if self.is_coded() => BlockReason::NoServerForStrip,
+                Purpose::Repair => BlockReason::Refused(Code::NoServers),
+                _ if self.lacks_rack => BlockReason::NoRack,
+                Purpose::Label => BlockReason::NoSpaceInLabel,
+                _ => BlockReason::NoSpace,
             });
         };
         if rank.fit == Fit::Perhaps || self.is_busy(&case.stores[target]) {
-            return Err(Reason::Busy);
+            return Err(BlockReason::Busy);
         }
         if self.is_coded() {
             let position = case.members().position(|id| Some(id) == leaves).expect("a strip replaces one");
@@ -260,16 +275,19 @@ impl<'a> Search<'a> {
         }
         // Writes would wait for a suspected store, and the chunk has enough replicas without it.
         let staying = case.members().filter(|id| Some(*id) != leaves && case.stores[*id].is_up).count();
-        match rank.is_suspected && staying >= MIN_REPLICAS.min(case.holders.want()) {
-            true => Err(Reason::Refused(Code::Doubted)),
+        match rank.is_suspected && staying >= MIN_REPLICAS.min(case.holders.full_redundancy()) {
+            true => Err(BlockReason::Refused(Code::Doubted)),
             false
                 if leaves == Some(case.chunk.primary)
-                    && case.holders.want() > 1
-                    && case.stores.can_swap() =>
+                    && case.holders.full_redundancy() > 1
+                    && case.stores.can_swap_replica() =>
             {
                 let others = case.members().filter(|id| Some(*id) != leaves && case.stores[*id].is_up);
                 let drawbacks = |id: &StoreId| (case.stores[*id].is_suspected, case.stores[*id].is_drained);
-                others.min_by_key(drawbacks).map(Step::Lead).ok_or(Reason::Refused(Code::NoServers))
+                others
+                    .min_by_key(drawbacks)
+                    .map(Step::MakePrimary)
+                    .ok_or(BlockReason::Refused(Code::NoServers))
             }
             false => Ok(Step::Copy { target, replaces: leaves }),
         }

@@ -1,7 +1,7 @@
 //! The bytes that are on their way between stores. Stores report their use seconds late, and many moves end within that time.
 //! A planner that went by the reports alone would fill a store beyond its share, and then move chunks back.
 
-use crate::{Chunk, Job, JobPlan, Metadata};
+use crate::{Chunk, CodingJob, JobPlan, Metadata};
 use common::{ChunkHandle, Epoch, Mutant, Span, StoreId, Time};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,13 +12,13 @@ const BUCKET_SPAN: Span = Span::from_ms(1000);
 
 /// By how much the use of a store may differ from its last report, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Flow {
+pub(super) struct ByteFlow {
     pub incoming: u64,
     pub outgoing: u64,
 }
 
 /// The stores of one attempt or job, each with its flow.
-type Transfer = Vec<(StoreId, Flow)>;
+type Transfer = Vec<(StoreId, ByteFlow)>;
 
 /// The attempts and jobs that are in progress, or have just ended.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +26,7 @@ pub struct Traffic {
     /// By chunk, epoch, and the number of the attempt, which is 0 for a job.
     running: BTreeMap<(ChunkHandle, Epoch, u64), Transfer>,
     /// Summed flows of recently finished transfers, in buckets by the time at which the first one finished.
-    ended: VecDeque<(Time, BTreeMap<StoreId, Flow>)>,
+    ended: VecDeque<(Time, BTreeMap<StoreId, ByteFlow>)>,
 }
 
 impl Traffic {
@@ -34,13 +34,15 @@ impl Traffic {
     pub fn of(state: &Metadata) -> Traffic {
         let attempts = state.repairs().map(|(handle, repair)| {
             let bytes = state.chunks[&handle].length;
-            let from = state.repairs.tables().moves.get(&handle).map(|from| leaves(*from, bytes));
-            let transfer = from.into_iter().chain([arrives(repair.target, bytes)]);
+            let from = state.repairs.tables().moves.get(&handle).map(|from| outflow(*from, bytes));
+            let transfer = from.into_iter().chain([inflow(repair.target, bytes)]);
             ((handle, repair.epoch, repair.attempt), transfer.collect())
         });
         let jobs = state.jobs.iter().filter_map(|(handle, job)| match job {
-            Job::Building { epoch, plan, .. } => Some(((*handle, *epoch, 0), of_job(state, *handle, plan))),
-            Job::Settling { .. } => None,
+            CodingJob::Building { epoch, plan, .. } => {
+                Some(((*handle, *epoch, 0), job_transfer(state, *handle, plan)))
+            }
+            CodingJob::Settling { .. } => None,
         });
         Traffic { running: attempts.chain(jobs).collect(), ended: VecDeque::new() }
     }
@@ -53,14 +55,17 @@ impl Traffic {
             if self.ended.back().is_none_or(|(at, _)| now >= *at + BUCKET_SPAN) {
                 self.ended.push_back((now, BTreeMap::new()));
             }
-            add(&mut self.ended.back_mut().expect("it was just added").1, transfer);
+            add_flows(&mut self.ended.back_mut().expect("it was just added").1, transfer);
         }
     }
 
-    pub(super) fn by_store(&self) -> BTreeMap<StoreId, Flow> {
+    pub(super) fn by_store(&self) -> BTreeMap<StoreId, ByteFlow> {
         let mut sums = BTreeMap::new();
-        add(&mut sums, self.running.values().flatten().copied());
-        add(&mut sums, self.ended.iter().flat_map(|(_, flows)| flows).map(|(store, flow)| (*store, *flow)));
+        add_flows(&mut sums, self.running.values().flatten().copied());
+        add_flows(
+            &mut sums,
+            self.ended.iter().flat_map(|(_, flows)| flows).map(|(store, flow)| (*store, *flow)),
+        );
         sums
     }
 }
@@ -70,7 +75,7 @@ pub(super) fn bytes_per_store(state: &Metadata, handle: ChunkHandle, chunk: &Chu
     coded.map_or(chunk.length, u64::from)
 }
 
-fn of_job(state: &Metadata, handle: ChunkHandle, plan: &JobPlan) -> Transfer {
+fn job_transfer(state: &Metadata, handle: ChunkHandle, plan: &JobPlan) -> Transfer {
     let chunk = &state.chunks[&handle];
     let (stores, each) = (state.chunks.holders(chunk).stores(), bytes_per_store(state, handle, chunk));
     let (left, built) = match *plan {
@@ -80,21 +85,21 @@ fn of_job(state: &Metadata, handle: ChunkHandle, plan: &JobPlan) -> Transfer {
             (stores, state.chunks.coding(handle).map_or(0, |coding| coding.length.into()))
         }
     };
-    let targets = plan.targets(handle).into_iter().map(|(store, _)| arrives(store, built));
-    left.iter().map(|store| leaves(*store, each)).chain(targets).collect()
+    let targets = plan.targets(handle).into_iter().map(|(store, _)| inflow(store, built));
+    left.iter().map(|store| outflow(*store, each)).chain(targets).collect()
 }
 
-fn arrives(store: StoreId, incoming: u64) -> (StoreId, Flow) {
-    (store, Flow { incoming, outgoing: 0 })
+fn inflow(store: StoreId, incoming: u64) -> (StoreId, ByteFlow) {
+    (store, ByteFlow { incoming, outgoing: 0 })
 }
 
-fn leaves(store: StoreId, outgoing: u64) -> (StoreId, Flow) {
-    (store, Flow { incoming: 0, outgoing })
+fn outflow(store: StoreId, outgoing: u64) -> (StoreId, ByteFlow) {
+    (store, ByteFlow { incoming: 0, outgoing })
 }
 
-fn add(sums: &mut BTreeMap<StoreId, Flow>, flows: impl IntoIterator<Item = (StoreId, Flow)>) {
+fn add_flows(sums: &mut BTreeMap<StoreId, ByteFlow>, flows: impl IntoIterator<Item = (StoreId, ByteFlow)>) {
     for (store, flow) in flows {
         let sum = sums.entry(store).or_default();
-        *sum = Flow { incoming: sum.incoming + flow.incoming, outgoing: sum.outgoing + flow.outgoing };
+        *sum = ByteFlow { incoming: sum.incoming + flow.incoming, outgoing: sum.outgoing + flow.outgoing };
     }
 }

@@ -2,20 +2,20 @@
 
 use super::traffic::Traffic;
 use crate::stores::labels::allows;
-use crate::{CROWDED_PER_MILLE, Job, JobPlan, Metadata};
+use crate::{CROWDED_PER_MILLE, CodingJob, JobPlan, Metadata};
 use common::limits::{CHUNK_BYTES_MAX, has_space};
 use common::{ChunkHandle, Feature, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Shares of a store's capacity are counted in millionths.
-const FULL_SHARE: u64 = 1_000_000;
+const FULL_PPM: u64 = 1_000_000;
 /// Rebalancing moves chunks only between stores whose utilization differs by at least this much.
-pub(super) const BALANCED_SHARE: u64 = FULL_SHARE / 10;
+pub(super) const REBALANCE_GAP_PPM: u64 = FULL_PPM / 10;
 /// Stores whose utilization differs by less than this count as equally full. Coarse steps keep the number of
 /// distinct replica sets low.
-pub(super) const SIMILAR_SHARE: u64 = FULL_SHARE / 50;
+pub(super) const SIMILAR_USAGE_PPM: u64 = FULL_PPM / 50;
 /// Steps that free space in the end may fill a store up to this share.
-const RESERVE_SHARE: u64 = FULL_SHARE / 100 * 98;
+const RESERVE_LIMIT_PPM: u64 = FULL_PPM / 100 * 98;
 
 /// The facts about stores that only the leader has.
 #[derive(Clone, Debug, Default)]
@@ -27,18 +27,18 @@ pub struct KnownStores {
     pub long_dead: BTreeSet<StoreId>,
     pub strip_capable: BTreeSet<StoreId>,
     /// Chunks whose last coding job has failed recently.
-    pub paused: BTreeSet<ChunkHandle>,
+    pub paused_rebuilds: BTreeSet<ChunkHandle>,
     /// Chunks in which a job has recently found a block that too many strips lack.
-    pub damaged: BTreeSet<ChunkHandle>,
+    pub damaged_chunks: BTreeSet<ChunkHandle>,
     /// The wall clock, in nanoseconds since 1970. With 0, only chunks that have reached their cold label count as cold.
-    pub wall_ns: i64,
+    pub now_wall_ns: i64,
 }
 
 /// How full a step may make a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FillLimit {
     /// Up to the threshold at which trash is deleted early (`CROWDED_PER_MILLE`).
-    Spare,
+    Uncrowded,
     /// Up to the limit for new chunks: for missing replicas, and for blocked writers.
     Ordinary,
     /// Nearly full: for steps that free more space than they take.
@@ -60,7 +60,7 @@ pub struct Store {
     /// Index into `StoreView::racks`.
     pub(super) rack: u32,
     /// Index into the rack's `groups`.
-    group: usize,
+    label_group: usize,
     pub(super) is_up: bool,
     pub(super) is_suspected: bool,
     pub(super) is_drained: bool,
@@ -68,13 +68,13 @@ pub struct Store {
     /// As in `KnownStores`.
     pub(super) is_dead: bool,
     pub(super) is_long_dead: bool,
-    pub(super) knows_strips: bool,
-    /// Chunks that were placed here recently (`StoreRecord::recent`).
-    pub(super) recent: u32,
+    pub(super) supports_strips: bool,
+    /// Chunks that were placed here recently (`StoreRecord::recent_chunks`).
+    pub(super) recent_chunks: u32,
     /// The numbers of running copies to and from this store, and of jobs that build a strip or a replica on
     /// it.
-    pub(super) copies_to: usize,
-    pub(super) copies_from: usize,
+    pub(super) incoming_copies: usize,
+    pub(super) outgoing_copies: usize,
     pub(super) rebuilds: usize,
     pub(super) decodes: usize,
     capacity: u64,
@@ -89,17 +89,17 @@ pub struct Store {
 static FORGOTTEN_STORE: Store = Store {
     server: ServerId(u32::MAX),
     rack: u32::MAX,
-    group: 0,
+    label_group: 0,
     is_up: false,
     is_suspected: false,
     is_drained: false,
     is_lost: true,
     is_dead: true,
     is_long_dead: true,
-    knows_strips: false,
-    recent: 0,
-    copies_to: 0,
-    copies_from: 0,
+    supports_strips: false,
+    recent_chunks: 0,
+    incoming_copies: 0,
+    outgoing_copies: 0,
     rebuilds: 0,
     decodes: 0,
     capacity: 0,
@@ -109,30 +109,30 @@ static FORGOTTEN_STORE: Store = Store {
 };
 
 impl Store {
-    fn share(&self, bytes: u64) -> u64 {
-        ((bytes as f64 * FULL_SHARE as f64 / self.capacity.max(1) as f64) as u64).min(2 * FULL_SHARE)
+    fn to_ppm(&self, bytes: u64) -> u64 {
+        ((bytes as f64 * FULL_PPM as f64 / self.capacity.max(1) as f64) as u64).min(2 * FULL_PPM)
     }
 
     /// A lower bound on the utilization after removing these bytes, in millionths.
-    pub(super) fn share_without(&self, bytes: u64) -> u64 {
-        self.share(self.used_min.saturating_sub(bytes))
+    pub(super) fn ppm_without(&self, bytes: u64) -> u64 {
+        self.to_ppm(self.used_min.saturating_sub(bytes))
     }
 
     /// An upper bound on the utilization after adding these bytes, in millionths.
-    pub(super) fn share_with(&self, bytes: u64) -> u64 {
-        self.share(self.used_max.saturating_add(bytes))
+    pub(super) fn ppm_with(&self, bytes: u64) -> u64 {
+        self.to_ppm(self.used_max.saturating_add(bytes))
     }
 
     pub(super) fn fit(&self, bytes: u64, fill: FillLimit) -> Fit {
         let fits = |used: u64| match fill {
-            FillLimit::Spare => {
+            FillLimit::Uncrowded => {
                 let uncrowded = self.capacity / 1000 * CROWDED_PER_MILLE;
                 // A small store is crowded when two chunks no longer fit. A tiny one always is, so it may be half full.
                 let reserve = (2 * CHUNK_BYTES_MAX).min(self.capacity / 2);
                 used.saturating_add(bytes) <= uncrowded.min(self.capacity - reserve)
             }
             FillLimit::Ordinary => has_space(self.capacity, used, bytes),
-            FillLimit::Reserve => self.share(used.saturating_add(bytes)) <= RESERVE_SHARE,
+            FillLimit::Reserve => self.to_ppm(used.saturating_add(bytes)) <= RESERVE_LIMIT_PPM,
         };
         match (fits(self.used_max), fits(self.used)) {
             (true, _) => Fit::Yes,
@@ -148,36 +148,36 @@ impl Store {
 
     /// Whether the store can be the target of a move that is not urgent.
     fn accepts_moves(&self) -> bool {
-        self.is_in_service() && !self.is_suspected && self.fit(0, FillLimit::Spare) != Fit::No
+        self.is_in_service() && !self.is_suspected && self.fit(0, FillLimit::Uncrowded) != Fit::No
     }
 }
 
 /// A summary of the stores in one rack that have the same label.
 #[derive(Clone, Debug)]
-struct Group {
+struct LabelGroup {
     label: String,
     /// Whether any of the stores is neither drained nor declared lost.
     is_in_use: bool,
     /// The lowest utilization among the stores that accept moves.
-    emptiest: Option<u64>,
+    min_used_ppm: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
 struct Rack {
     name: String,
-    groups: Vec<Group>,
+    groups: Vec<LabelGroup>,
 }
 
 impl Rack {
     /// The index of the group with this label, which may be new.
-    fn group(&mut self, label: &str) -> usize {
+    fn group_index(&mut self, label: &str) -> usize {
         self.groups.iter().position(|group| group.label == label).unwrap_or_else(|| {
-            self.groups.push(Group { label: label.into(), is_in_use: false, emptiest: None });
+            self.groups.push(LabelGroup { label: label.into(), is_in_use: false, min_used_ppm: None });
             self.groups.len() - 1
         })
     }
 
-    fn within<'a>(&'a self, label: &'a str) -> impl Iterator<Item = &'a Group> {
+    fn groups_in_label<'a>(&'a self, label: &'a str) -> impl Iterator<Item = &'a LabelGroup> {
         self.groups.iter().filter(move |group| allows(label, &self.name, &group.label))
     }
 }
@@ -188,14 +188,14 @@ pub struct StoreView {
     stores: Vec<(StoreId, Store)>,
     racks: Vec<Rack>,
     /// The lowest utilization among the stores that accept moves, and the average among those in service.
-    emptiest: u64,
-    average: u64,
+    min_used_ppm: u64,
+    mean_used_ppm: u64,
     /// Whether a single log entry can replace a replica (`Feature::Planner`).
-    can_swap: bool,
-    paused: BTreeSet<ChunkHandle>,
-    damaged: BTreeSet<ChunkHandle>,
-    wall_ns: i64,
-    version: u64,
+    can_swap_replica: bool,
+    paused_rebuilds: BTreeSet<ChunkHandle>,
+    damaged_chunks: BTreeSet<ChunkHandle>,
+    now_wall_ns: i64,
+    table_version: u64,
 }
 
 impl std::ops::Index<StoreId> for StoreView {
@@ -225,7 +225,7 @@ impl StoreView {
             let store = Store {
                 server: record.server,
                 rack: rack as u32,
-                group: racks[rack].group(state.stores.label(id)),
+                label_group: racks[rack].group_index(state.stores.label(id)),
                 is_up,
                 is_suspected: record.suspected,
                 is_drained: state.stores.is_drained(id),
@@ -233,35 +233,35 @@ impl StoreView {
                 // A store that counted as dead may have registered since.
                 is_dead: is_lost || !is_up && known.dead.contains(&id),
                 is_long_dead: is_lost || !is_up && known.long_dead.contains(&id),
-                knows_strips: known.strip_capable.contains(&id),
-                recent: record.recent(state.clock_ns),
+                supports_strips: known.strip_capable.contains(&id),
+                recent_chunks: record.recent_chunks(state.clock_ns),
                 capacity: record.register.capacity,
                 used,
                 used_min: used.saturating_sub(flow.outgoing),
                 used_max: used.saturating_add(flow.incoming),
                 ..FORGOTTEN_STORE
             };
-            let group = &mut racks[rack].groups[store.group];
+            let group = &mut racks[rack].groups[store.label_group];
             group.is_in_use |= !store.is_lost && !store.is_drained;
-            group.emptiest =
-                group.emptiest.into_iter().chain(store.accepts_moves().then(|| store.share_with(0))).min();
+            group.min_used_ppm =
+                group.min_used_ppm.into_iter().chain(store.accepts_moves().then(|| store.ppm_with(0))).min();
             stores.insert(id, store);
         }
-        count_work(state, &mut stores);
+        count_transfers(state, &mut stores);
         let shares = |is_meant: fn(&Store) -> bool| {
-            stores.values().filter(move |store| is_meant(store)).map(|store| store.share_with(0))
+            stores.values().filter(move |store| is_meant(store)).map(|store| store.ppm_with(0))
         };
         let in_service = shares(Store::is_in_service).count().max(1) as u64;
         StoreView {
-            emptiest: shares(Store::accepts_moves).min().unwrap_or(FULL_SHARE),
-            average: shares(Store::is_in_service).sum::<u64>() / in_service,
+            min_used_ppm: shares(Store::accepts_moves).min().unwrap_or(FULL_PPM),
+            mean_used_ppm: shares(Store::is_in_service).sum::<u64>() / in_service,
             stores: stores.into_iter().collect(),
             racks,
-            can_swap: state.rules.has(Feature::Planner),
-            paused: known.paused.clone(),
-            damaged: known.damaged.clone(),
-            wall_ns: known.wall_ns,
-            version: state.stores.tables().version,
+            can_swap_replica: state.rules.has(Feature::Planner),
+            paused_rebuilds: known.paused_rebuilds.clone(),
+            damaged_chunks: known.damaged_chunks.clone(),
+            now_wall_ns: known.now_wall_ns,
+            table_version: state.stores.tables().version,
         }
     }
 
@@ -273,7 +273,7 @@ impl StoreView {
 
     /// Whether no store has come, gone or become suspected since this was made.
     pub fn is_current(&self, state: &Metadata) -> bool {
-        self.version == state.stores.tables().version
+        self.table_version == state.stores.tables().version
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (StoreId, &Store)> {
@@ -281,65 +281,66 @@ impl StoreView {
     }
 
     pub(super) fn is_in_label(&self, id: StoreId, label: &str) -> bool {
-        let is_allowed = |rack: &Rack| allows(label, &rack.name, &rack.groups[self[id].group].label);
+        let is_allowed = |rack: &Rack| allows(label, &rack.name, &rack.groups[self[id].label_group].label);
         label.is_empty() || self.racks.get(self[id].rack as usize).is_some_and(is_allowed)
     }
 
     /// The number of racks that a label allows, also those that are down or full.
     pub(super) fn racks_in_use(&self, label: &str) -> usize {
-        self.racks.iter().filter(|rack| rack.within(label).any(|group| group.is_in_use)).count()
+        self.racks.iter().filter(|rack| rack.groups_in_label(label).any(|group| group.is_in_use)).count()
     }
 
     /// The numbers of the racks in which a label allows a store that is up and has space.
-    pub(super) fn open_racks<'a>(&'a self, label: &'a str) -> impl Iterator<Item = u32> {
-        let accepts_moves = |rack: &Rack| rack.within(label).any(|group| group.emptiest.is_some());
+    pub(super) fn racks_with_space<'a>(&'a self, label: &'a str) -> impl Iterator<Item = u32> {
+        let accepts_moves =
+            |rack: &Rack| rack.groups_in_label(label).any(|group| group.min_used_ppm.is_some());
         (0..).zip(&self.racks).filter_map(move |(number, rack)| accepts_moves(rack).then_some(number))
     }
 
     /// Whether the store `id` is so much fuller than another store within the label that chunks should move.
-    pub(super) fn is_much_fuller(&self, id: StoreId, label: &str) -> bool {
-        let exceeds = |share: u64| self[id].share_without(0) >= share + BALANCED_SHARE;
-        let mut groups = self.racks.iter().flat_map(|rack| rack.within(label));
+    pub(super) fn needs_rebalance(&self, id: StoreId, label: &str) -> bool {
+        let exceeds = |share: u64| self[id].ppm_without(0) >= share + REBALANCE_GAP_PPM;
+        let mut groups = self.racks.iter().flat_map(|rack| rack.groups_in_label(label));
         self[id].is_in_service()
-            && exceeds(self.emptiest)
-            && groups.any(|group| group.emptiest.is_some_and(exceeds))
+            && exceeds(self.min_used_ppm)
+            && groups.any(|group| group.min_used_ppm.is_some_and(exceeds))
     }
 
-    pub(super) fn wall_ns(&self) -> i64 {
-        self.wall_ns
+    pub(super) fn now_wall_ns(&self) -> i64 {
+        self.now_wall_ns
     }
 
     pub(super) fn is_above_average(&self, store: &Store) -> bool {
-        store.share_with(0) > self.average + SIMILAR_SHARE
+        store.ppm_with(0) > self.mean_used_ppm + SIMILAR_USAGE_PPM
     }
 
-    pub(super) fn can_swap(&self) -> bool {
-        self.can_swap
+    pub(super) fn can_swap_replica(&self) -> bool {
+        self.can_swap_replica
     }
 
-    pub(super) fn is_paused(&self, handle: ChunkHandle) -> bool {
-        self.paused.contains(&handle)
+    pub(super) fn is_rebuild_paused(&self, handle: ChunkHandle) -> bool {
+        self.paused_rebuilds.contains(&handle)
     }
 
     pub(super) fn is_damaged(&self, handle: ChunkHandle) -> bool {
-        self.damaged.contains(&handle)
+        self.damaged_chunks.contains(&handle)
     }
 }
 
-fn count_work(state: &Metadata, stores: &mut BTreeMap<StoreId, Store>) {
+fn count_transfers(state: &Metadata, stores: &mut BTreeMap<StoreId, Store>) {
     let mut count = |id: StoreId, counter: fn(&mut Store) -> &mut usize| {
         stores.get_mut(&id).into_iter().for_each(|store| *counter(store) += 1);
     };
     for (handle, repair) in state.repairs() {
-        count(repair.target, |store| &mut store.copies_to);
-        count(state.chunks[&handle].primary, |store| &mut store.copies_from);
+        count(repair.target, |store| &mut store.incoming_copies);
+        count(state.chunks[&handle].primary, |store| &mut store.outgoing_copies);
     }
     for job in state.jobs.values() {
         match job {
-            Job::Building { plan: JobPlan::Rebuild { store, .. }, .. } => {
+            CodingJob::Building { plan: JobPlan::Rebuild { store, .. }, .. } => {
                 count(*store, |store| &mut store.rebuilds)
             }
-            Job::Building { plan: JobPlan::Decode { stores, .. }, .. } => {
+            CodingJob::Building { plan: JobPlan::Decode { stores, .. }, .. } => {
                 stores.iter().for_each(|id| count(*id, |store| &mut store.decodes));
             }
             _ => {}

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 impl Metadata {
     /// The stores of a chunk that stay: those that are neither on a drained server nor being moved.
-    pub fn staying(&self, handle: ChunkHandle, chunk: &Chunk) -> Vec<StoreId> {
+    pub fn staying_stores(&self, handle: ChunkHandle, chunk: &Chunk) -> Vec<StoreId> {
         let from = self.repairs.tables().moves.get(&handle);
         let stays = |m: &StoreId| !self.stores.is_drained(*m) && from != Some(m);
         self.chunks.holders(chunk).stores().iter().copied().filter(stays).collect()
@@ -15,7 +15,7 @@ impl Metadata {
 
     /// The number of chunks with a replica on a server, and of its copies whose deletion is not confirmed
     /// yet.
-    pub fn left_on(&self, server: ServerId) -> (u64, u64) {
+    pub fn copies_left_on(&self, server: ServerId) -> (u64, u64) {
         let stores: BTreeSet<StoreId> =
             self.stores.iter().filter(|(_, s)| s.server == server).map(|(id, _)| *id).collect();
         let is_on_it = |members: &[StoreId]| members.iter().any(|m| stores.contains(m));

@@ -14,7 +14,7 @@ impl Metadata {
 
     /// Whether `remove` is a single dead replica of a frozen chunk that has the maximum number of replicas.
     /// That replica must leave before a new one can join.
-    pub(crate) fn must_leave_first(&self, chunk: &Chunk, remove: &[StoreId]) -> bool {
+    pub(crate) fn must_free_replica_slot(&self, chunk: &Chunk, remove: &[StoreId]) -> bool {
         let is_full = self.chunks.holders(chunk).replicas().len() >= REPLICATION_MAX as usize;
         is_full && remove.len() == 1 && !self.stores.is_up(remove[0]) && self.is_frozen(chunk)
     }

@@ -13,14 +13,14 @@ impl Metadata {
     ///
     /// # Errors
     /// The store is unknown, has a lease, or is a replica of a chunk.
-    pub fn may_forget(&self, store: StoreId) -> Answer<()> {
+    pub fn may_forget_store(&self, store: StoreId) -> Answer<()> {
         let about = format_args!("{store} is in service; drain its server instead");
         require(self.stores.find(store)?.session().is_none(), Code::StoreInUse, about)?;
         // Count by replica set: the leader answers this between heartbeats, and may have millions of chunks.
         let (mut chunks, mut lost) = (0, 0);
         for (holders, count) in self.chunks.sets().filter(|(holders, _)| holders.stores().contains(&store)) {
             chunks += count;
-            let is_alone = holders.live(|m| m != store && !self.is_declared_lost(m)) == 0;
+            let is_alone = holders.redundancy(|m| m != store && !self.is_declared_lost(m)) == 0;
             lost += if is_alone { count } else { 0 };
         }
         let about = match (chunks, lost) {
@@ -38,7 +38,7 @@ impl Metadata {
     /// Whether all replicas of a chunk, or too many of its strips, are on stores that are declared lost.
     pub fn is_lost(&self, handle: ChunkHandle) -> bool {
         let holders = self.chunks.get(&handle).map(|chunk| self.chunks.holders(chunk));
-        holders.is_some_and(|holders| holders.live(|m| !self.is_declared_lost(m)) == 0)
+        holders.is_some_and(|holders| holders.redundancy(|m| !self.is_declared_lost(m)) == 0)
     }
 
     /// The minimum number of live replicas that must remain when others leave a chunk. It is below the usual
@@ -49,12 +49,12 @@ impl Metadata {
         }
         let members = self.chunks.holders(chunk).replicas();
         let remaining = members.iter().filter(|m| !self.is_declared_lost(**m)).count();
-        MIN_REPLICAS.min(chunk.want as usize).min(remaining.max(1))
+        MIN_REPLICAS.min(chunk.replication as usize).min(remaining.max(1))
     }
 
     /// The effect of declaring a store lost, before or after that: how many of its chunks have other live
     /// replicas.
-    pub fn remaining_without(&self, store: StoreId) -> Answer<Remaining> {
+    pub fn impact_of_losing(&self, store: StoreId) -> Answer<Remaining> {
         let known = self.stores.find(store)?;
         let mut loss = Loss { up: known.session().is_some(), ..Loss::default() };
         let (mut unreadable, mut down) = (0, BTreeSet::new());
@@ -67,15 +67,17 @@ impl Metadata {
             loss.chunks += chunks;
             let others = members.iter().copied().filter(|m| *m != store && !self.is_declared_lost(*m));
             let (live, away): (Vec<StoreId>, Vec<StoreId>) = others.partition(|m| self.stores.is_up(*m));
-            match holders.live(|m| live.contains(&m)) {
-                0 if holders.live(|m| live.contains(&m) || away.contains(&m)) > 0 => unreadable += chunks,
+            match holders.redundancy(|m| live.contains(&m)) {
+                0 if holders.redundancy(|m| live.contains(&m) || away.contains(&m)) > 0 => {
+                    unreadable += chunks
+                }
                 0 => {
                     loss.lost += chunks;
                     let item = |handle| {
                         let chunk = &self.chunks[&handle];
                         LossItem { handle, path: self.tree.path_of(chunk.file), length: chunk.length }
                     };
-                    let lost = self.chunks.index().after(of, ChunkHandle::HOLE);
+                    let lost = self.chunks.index().chunks_after(of, ChunkHandle::HOLE);
                     loss.items.extend(lost.take(LOSS_ITEMS_MAX - loss.items.len()).map(item));
                 }
                 1 => loss.single += chunks,

@@ -3,16 +3,16 @@
 //! copy. Such a store is the best place for the next replica, since it has the least to copy. When a chunk
 //! has all its replicas again, its old copies are deleted.
 
-use crate::chunks::index::SetAndWant;
-use crate::chunks::placement::{PlacementRequest, place_one};
-use crate::{Answer, Chunk, Holders, Job, Metadata, require, require_rules};
+use crate::chunks::index::ReplicaSetKey;
+use crate::chunks::placement::{PlacementRequest, place_replica};
+use crate::{Answer, Chunk, ChunkStores, CodingJob, Metadata, require, require_rules};
 use common::limits::{COPIES_FROM_STORE_MAX, MIN_REPLICAS, REPLICATION_MAX};
 use common::wire::chunk_master::{RepairInstruction, StoreReply};
 use common::{ChunkHandle, Code, Epoch, Feature, Refusal, StoreId};
 use std::collections::BTreeSet;
 
 /// Maximum number of chunks with a replica or strip that is marked to be replaced.
-const MARKS_MAX: usize = 2;
+const MARKED_MOVES_MAX: usize = 2;
 
 impl Metadata {
     pub fn repairs_for(&self, store: StoreId) -> Vec<RepairInstruction> {
@@ -28,19 +28,19 @@ impl Metadata {
     pub fn needs_repair(&self, handle: ChunkHandle) -> bool {
         self.chunks.get(&handle).is_some_and(|c| {
             let holders = self.chunks.holders(c);
-            !holders.is_complete() || self.staying(handle, c).len() < holders.stores().len()
+            !holders.is_complete() || self.staying_stores(handle, c).len() < holders.stores().len()
         })
     }
 
     /// The chunks of which a store has a replica or a strip.
     pub fn chunks_on(&self, store: StoreId) -> impl Iterator<Item = ChunkHandle> {
         let sets = self.chunks.index().counts().map(|(of, _)| of);
-        let has_it = move |of: &SetAndWant| self.chunks.holders_of(*of).stores().contains(&store);
-        sets.filter(has_it).flat_map(move |of| self.chunks.index().after(of, ChunkHandle::HOLE))
+        let has_it = move |of: &ReplicaSetKey| self.chunks.holders_of(*of).stores().contains(&store);
+        sets.filter(has_it).flat_map(move |of| self.chunks.index().chunks_after(of, ChunkHandle::HOLE))
     }
 
     /// Removes a corrupt replica from its chunk, if enough others are live, and orders the copy's immediate deletion.
-    pub(crate) fn condemn(
+    pub(crate) fn remove_corrupt_replica(
         &mut self,
         handle: ChunkHandle,
         epoch: Epoch,
@@ -58,7 +58,8 @@ impl Metadata {
 
     /// The label of the chunk's file. If only a snapshot still has the file, the label comes from there.
     pub(crate) fn label_of(&self, handle: ChunkHandle, chunk: &Chunk) -> &str {
-        let kept = || self.snapshots.get(&self.snapshots.kept_for(handle)?)?.tree.inodes().get(&chunk.file);
+        let kept =
+            || self.snapshots.get(&self.snapshots.snapshot_keeping(handle)?)?.tree.inodes().get(&chunk.file);
         let inode = self.tree.inodes().get(&chunk.file).or_else(kept);
         let policy = inode.and_then(|inode| self.file_policies.get(&inode.policy));
         policy.and_then(|policy| policy.label.as_deref()).unwrap_or("")
@@ -69,13 +70,13 @@ impl Metadata {
     pub fn repair_target(&self, handle: ChunkHandle, epoch: Epoch, salt: u64) -> Answer<StoreId> {
         let chunk = self.chunks.find(handle)?;
         // Count only the replicas that stay. The others leave once enough of these are live.
-        let mut staying = self.staying(handle, chunk);
+        let mut staying = self.staying_stores(handle, chunk);
         let members = self.chunks.holders(chunk).replicas();
         if self.is_frozen(chunk) {
             staying.retain(|m| self.stores.is_up(*m));
         }
         let can_grow = (1..REPLICATION_MAX as usize).contains(&members.len());
-        let due = chunk.epoch == epoch && staying.len() < chunk.want as usize && can_grow;
+        let due = chunk.epoch == epoch && staying.len() < chunk.replication as usize && can_grow;
         require(due && self.repair(handle).is_none(), Code::RepairVoid, handle)?;
         let has_same_source =
             |(h, _): &(ChunkHandle, _)| self.chunks.get(h).is_some_and(|c| c.primary == chunk.primary);
@@ -84,20 +85,21 @@ impl Metadata {
         let old_copies: Vec<StoreId> = self.removals.old_copies_of(handle);
         let busy = self.repairs.busy_targets();
         let place = |label, busy: &BTreeSet<StoreId>| {
-            let request = PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, near: "", salt };
-            place_one(self, &request, members, &staying, &old_copies, busy)
+            let request =
+                PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, client_rack: "", salt };
+            place_replica(self, &request, members, &staying, &old_copies, busy)
         };
         // Ignore the label if none of its stores could take the replica, even after their current copies.
         let label = if place(label, &BTreeSet::new()).is_none() { "" } else { label };
         let target = place(label, &busy);
         match target {
-            Some(target) if busy.contains(&target) || self.is_leaving(target, handle) => {
+            Some(target) if busy.contains(&target) || self.has_pending_removal(target, handle) => {
                 Err(Refusal::new(Code::Busy, target))
             }
             // Writes would wait for a suspected store, and the chunk has enough replicas without it.
             Some(target)
                 if self.stores[&target].suspected
-                    && staying.len() >= MIN_REPLICAS.min(chunk.want as usize) =>
+                    && staying.len() >= MIN_REPLICAS.min(chunk.replication as usize) =>
             {
                 Err(Refusal::new(Code::Doubted, target))
             }
@@ -126,8 +128,8 @@ impl Metadata {
 
     /// Whether a store has yet to confirm the removal or deletion of its copy. Until then, it cannot begin a
     /// new copy of the chunk.
-    fn is_leaving(&self, store: StoreId, handle: ChunkHandle) -> bool {
-        self.removals.is_unconfirmed(store, handle) || self.removals.deletion(store, handle).is_some()
+    fn has_pending_removal(&self, store: StoreId, handle: ChunkHandle) -> bool {
+        self.removals.is_unconfirmed(store, handle) || self.removals.deletion_epoch(store, handle).is_some()
     }
 
     /// Checks `Command::Copy`. No two replicas of an epoch may be on one server: a write would count as durable on two
@@ -143,9 +145,9 @@ impl Metadata {
         let chunk = self.chunks.find(handle)?;
         let (members, server) = (self.chunks.holders(chunk).replicas(), self.stores.find(target)?.server);
         let is_wanted = match replaces {
-            Some(replica) if replica == chunk.primary => members.len() == 1 && chunk.want == 1,
+            Some(replica) if replica == chunk.primary => members.len() == 1 && chunk.replication == 1,
             Some(replica) => members.contains(&replica),
-            None => (1..chunk.want.into()).contains(&members.len()),
+            None => (1..chunk.replication.into()).contains(&members.len()),
         };
         let is_apart = |id: &StoreId| {
             *id != target
@@ -153,7 +155,8 @@ impl Metadata {
         };
         let is_due = chunk.epoch == epoch && self.repair(handle).is_none() && self.stores.is_up(target);
         require(is_due && is_wanted && members.iter().all(is_apart), Code::RepairVoid, handle)?;
-        let is_busy = self.repairs.busy_targets().contains(&target) || self.is_leaving(target, handle);
+        let is_busy =
+            self.repairs.busy_targets().contains(&target) || self.has_pending_removal(target, handle);
         require(!is_busy, Code::Busy, target)
     }
 
@@ -182,7 +185,7 @@ impl Metadata {
         self.chunks.holders(chunk).stores().contains(&from)
             && !self.jobs.contains_key(&handle)
             && !self.needs_repair(handle)
-            && self.moving().filter(is_mark).count() < MARKS_MAX
+            && self.moving_chunks().filter(is_mark).count() < MARKED_MOVES_MAX
     }
 
     /// Marks a replica or strip to be replaced.
@@ -211,7 +214,7 @@ impl Metadata {
     /// Adds a replica in a new epoch, and removes the replica that it replaces. The new copy has every
     /// acknowledged write, since the primary pauses writes until this reply. `RepairVoid` is final, and lets
     /// the primary resume.
-    pub(crate) fn join(
+    pub(crate) fn join_replica(
         &mut self,
         handle: ChunkHandle,
         epoch: Epoch,
@@ -243,8 +246,10 @@ impl Metadata {
         }
         require(good, Code::RepairVoid, handle)?;
         chunk.epoch = epoch.next();
-        replaced.into_iter().for_each(|id| self.removals.instruct(&self.stores, id, handle, chunk.epoch));
-        chunk.set = self.chunks.intern(members);
+        replaced
+            .into_iter()
+            .for_each(|id| self.removals.order_removal(&self.stores, id, handle, chunk.epoch));
+        chunk.replica_set = self.chunks.intern_set(members);
         self.chunks.put(handle, chunk);
         self.abandon_job(handle);
         self.removals.forget_old_copy(handle, replica);
@@ -257,10 +262,10 @@ impl Metadata {
         let chunk = &self.chunks[&handle];
         let epoch = chunk.epoch;
         let lacks_some = match self.chunks.holders(chunk) {
-            Holders::Replicas { stores, want } => stores.len() < want,
-            Holders::Strips { stores, .. } => stores.iter().any(|store| self.is_declared_lost(*store)),
+            ChunkStores::Replicas { stores, want } => stores.len() < want,
+            ChunkStores::Strips { stores, .. } => stores.iter().any(|store| self.is_declared_lost(*store)),
         };
-        if lacks_some || matches!(self.jobs.get(&handle), Some(Job::Settling { .. })) {
+        if lacks_some || matches!(self.jobs.get(&handle), Some(CodingJob::Settling { .. })) {
             return;
         }
         // Spare the target of a running repair, which can have begun before the takeover that ends a job.

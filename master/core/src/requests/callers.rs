@@ -16,7 +16,7 @@ pub enum Need {
     Write,
     Admin,
     /// An administrator, also in a permissive cluster: the request decides who belongs to the cluster.
-    Control,
+    ChangeMembers,
     /// A chunkserver.
     Server,
     /// A join token in place of a certificate.
@@ -29,20 +29,20 @@ impl Need {
         match self {
             Need::Certificate | Need::Member | Need::Read => true,
             Need::Write => rights.write,
-            Need::Admin | Need::Control => rights.admin,
+            Need::Admin | Need::ChangeMembers => rights.admin,
             Need::Server | Need::Join => false,
         }
     }
 
     /// The cause and remedy, for the refusal of a member that lacks this right.
-    pub(crate) fn lacking(self) -> &'static str {
+    pub(crate) fn refusal_text(self) -> &'static str {
         match self {
             Need::Certificate | Need::Member => "is no member",
             Need::Read => "is no client; use a credential file that `cairn admin client add NAME` has made",
             Need::Write => {
                 "may only read; an administrator can make a credential file that allows more: `cairn admin client add NAME`"
             }
-            Need::Admin | Need::Control => {
+            Need::Admin | Need::ChangeMembers => {
                 "is no administrator; use the credential file of one, who can make another: `cairn admin client add NAME --admin`"
             }
             Need::Server => "is no chunkserver",
@@ -53,16 +53,16 @@ impl Need {
 
 /// A client, and the directory to which it is limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct ClientScope {
     pub client: ClientNumber,
     pub root: FileId,
 }
 
 /// The paths that were rewritten for a limited client, each as a pair of new and original text.
 #[derive(Default)]
-pub(crate) struct Rewrites(pub Vec<(String, String)>);
+pub(crate) struct PathRewrites(pub Vec<(String, String)>);
 
-impl Rewrites {
+impl PathRewrites {
     /// Puts the client's original path back into a refusal.
     pub fn restore(&self, refusal: Refusal) -> Refusal {
         match self.0.iter().find(|(replaced, _)| *replaced == refusal.about) {
@@ -88,5 +88,5 @@ pub struct DelegationConflict {
     pub holder: ClientId,
     pub directory: FileId,
     /// Whether the request affects a whole tree, so that the holder must return all its directories.
-    pub all: bool,
+    pub recalls_all: bool,
 }

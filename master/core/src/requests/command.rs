@@ -5,8 +5,8 @@ use bincode::{Decode, Encode};
 use common::wire::access::Applicant;
 use common::wire::chunk_master::{Register, ReplicaRemoval, StoreDetails, StoreReply};
 use common::wire::client_master::{MasterReply, Mutation};
-use common::wire::figures::Minute;
-use common::wire::health::events::Note;
+use common::wire::figures::MinuteLoad;
+use common::wire::health::events::EventNote;
 use common::wire::s3_keys::NewS3Key;
 use common::wire::strips::JobReport;
 use common::{
@@ -17,7 +17,7 @@ use common::{
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LogCommand {
     /// Time of the log's clock when the leader proposed the entry, in nanoseconds.
-    pub stamp_ns: u64,
+    pub log_time_ns: u64,
     /// The leader's wall clock, nanoseconds since 1970. Only times that users see depend on it.
     pub wall_ns: i64,
     /// A random number from the leader, so that all masters make the same choices.
@@ -73,7 +73,7 @@ pub enum Command {
     Condemn { handle: ChunkHandle, epoch: Epoch, store: StoreId },
     /// Deletes what has expired, in bounded steps.
     Expire {
-        before: ExpiredBefore,
+        before: ExpiryCutoffs,
         /// Maximum number of inodes to delete.
         budget: u32,
     },
@@ -147,12 +147,12 @@ pub enum Command {
     /// Records an event. Masters accept `Event` and `Load` with `Feature::Events`.
     Event(Box<NewEvent>),
     /// Records the load of the last minute.
-    Load(Minute),
+    Load(MinuteLoad),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct NewEvent {
-    pub note: Note,
+    pub note: EventNote,
     /// The affected path. Limited clients see the event if the path is within their directory.
     pub path: Option<Vec<u8>>,
     /// The `Mutate` or `MutateFor` that the event describes. The event is only recorded if this entry applies
@@ -165,7 +165,7 @@ pub struct NewEvent {
 pub struct Reclaim {
     /// Only files that were deleted or last renewed before this log time are purged. Open deleted files and puts whose last report is
     /// older no longer count towards quotas.
-    pub claimed_ns: u64,
+    pub cutoff_ns: u64,
     /// Entries of the trash: the log time of the deletion, and the inode.
     pub trash: Vec<(u64, FileId)>,
     /// The unnamed files of abandoned puts.
@@ -207,13 +207,13 @@ impl JobPlan {
 
 /// Cutoffs in log time. Anything older has expired.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct ExpiredBefore {
+pub struct ExpiryCutoffs {
     /// Trash that was deleted before this.
     pub trash_ns: u64,
     /// Files that have no name yet, and that nobody has written to since.
     pub uploads_ns: u64,
     /// Files that have lost their name, and that no client has asked to keep since.
-    pub open_ns: u64,
+    pub orphans_ns: u64,
     /// Clients that have changed nothing since.
     pub clients_ns: u64,
 }
@@ -225,7 +225,7 @@ pub enum AccessCommand {
     Found {
         authority: AuthorityKey,
         /// The members whose certificates the authority has signed already.
-        members: Vec<Founder>,
+        members: Vec<InitialMember>,
     },
     /// Gives a new member its number. The answer is a `Certificate` without the certificate itself, which the
     /// leading master signs.
@@ -295,7 +295,7 @@ pub struct AuthorityKey {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Founder {
+pub struct InitialMember {
     /// The member. A client becomes an administrator.
     pub who: Principal,
     pub key: PublicKey,

@@ -8,27 +8,27 @@ use common::wire::objects::{DeleteObjects, Deletion, PutObject, Source, UPLOADS,
 pub(crate) type UsedKey<'a> = (Vec<&'a [u8]>, PathUse);
 
 /// Splits a key into its names. `None` for an invalid key, whose request is refused anyway.
-pub(crate) fn used(key: &[u8], how: PathUse) -> Option<UsedKey<'_>> {
+pub(crate) fn used_key(key: &[u8], how: PathUse) -> Option<UsedKey<'_>> {
     names_of_key(key).ok().map(|(names, _)| (names, how))
 }
 
 pub(crate) fn keys_of_put(put: &PutObject) -> impl Iterator<Item = UsedKey<'_>> {
     let source = match &put.source {
         Source::File { .. } | Source::Empty | Source::Present => None,
-        Source::Moved { from } => used(from, PathUse::Removes),
+        Source::Moved { from } => used_key(from, PathUse::Removes),
         Source::Parts { upload, .. } | Source::CopiedParts { upload, .. } => {
             Some((names_of_upload(upload), PathUse::RemovesTree))
         }
     };
-    used(&put.key, PathUse::Creates).into_iter().chain(source)
+    used_key(&put.key, PathUse::Creates).into_iter().chain(source)
 }
 
 pub(crate) fn keys_of_deletions(request: &DeleteObjects) -> impl Iterator<Item = UsedKey<'_>> {
     request.deletions.iter().filter_map(|deletion| match deletion {
-        Deletion::Key { key, .. } => used(key, PathUse::Removes),
+        Deletion::Key { key, .. } => used_key(key, PathUse::Removes),
         Deletion::Unnamed(_) => None,
         Deletion::Upload(upload) => Some((names_of_upload(upload), PathUse::RemovesTree)),
-        Deletion::EmptyDirectory(name) => used(name, PathUse::RemovesTree),
+        Deletion::EmptyDirectory(name) => used_key(name, PathUse::RemovesTree),
     })
 }
 

@@ -1,8 +1,8 @@
 //! The descriptions of all requests other than mutations. The matches have no wildcard, so a new request does
 //! not compile until it is described.
 
-use super::Answerer::{LongPoll, Names, Process, State};
-use super::{Answerer, Description, FileUse, Limited, PathUse, describe_mutation};
+use super::Answerer::{LongPoll, Process, State, StateAfterRecall};
+use super::{Answerer, Confinement, Description, FileUse, PathUse, describe_mutation};
 use crate::{Metadata, Need};
 use common::Feature;
 use common::wire::access::AccessRequest;
@@ -14,8 +14,8 @@ fn not_for_limited<'a>(need: Need) -> Description<'a> {
 }
 
 /// A request of any client.
-fn reader<'a>(answerer: Answerer) -> Description<'a> {
-    Description::new(Need::Read, answerer).limited(Limited::Within)
+fn for_readers<'a>(answerer: Answerer) -> Description<'a> {
+    Description::new(Need::Read, answerer).limited(Confinement::Within)
 }
 
 fn admin_query<'a>(answerer: Answerer) -> Description<'a> {
@@ -35,55 +35,61 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::Xattrs { path }
         | MasterRequest::Policy { path }
         | MasterRequest::Usage { path }
-        | MasterRequest::Space { path } => reader(Names).path(path, PathUse::LooksUp),
+        | MasterRequest::Space { path } => for_readers(StateAfterRecall).path(path, PathUse::LooksUp),
         MasterRequest::List { path, .. } | MasterRequest::ListPlus { path, .. } => {
-            reader(Names).path(path, PathUse::ReadsDirectory)
+            for_readers(StateAfterRecall).path(path, PathUse::ReadsDirectory)
         }
         // The replies to these requests are filtered for limited clients.
         MasterRequest::Trash { .. }
         | MasterRequest::Snapshots { .. }
         | MasterRequest::Quotas { .. }
-        | MasterRequest::ChangedByOthers { .. } => reader(State),
-        MasterRequest::Accounts { .. } => reader(Process),
-        MasterRequest::Cache(_) => reader(LongPoll),
-        MasterRequest::HealthReport | MasterRequest::Time | MasterRequest::Activity(_) => reader(Process),
-        MasterRequest::Events(_) => reader(Process).since(Feature::Events),
+        | MasterRequest::ChangedByOthers { .. } => for_readers(State),
+        MasterRequest::Accounts { .. } => for_readers(Process),
+        MasterRequest::Cache(_) => for_readers(LongPoll),
+        MasterRequest::HealthReport | MasterRequest::Time | MasterRequest::Activity(_) => {
+            for_readers(Process)
+        }
+        MasterRequest::Events(_) => for_readers(Process).requires(Feature::Events),
 
         // Objects. The `objects` module checks each key against the limits of both the client and the S3 key.
-        MasterRequest::ListObjects(request) | MasterRequest::ListObjectsPlus(request) => reader(Names)
-            .limited(Limited::Request(Metadata::limit_object_request))
-            .conflicts(|state, _| state.conflict_of_listing(request)),
+        MasterRequest::ListObjects(request) | MasterRequest::ListObjectsPlus(request) => {
+            for_readers(StateAfterRecall)
+                .limited(Confinement::Request(Metadata::limit_object_request))
+                .conflicts(|state, _| state.conflict_of_listing(request))
+        }
         MasterRequest::BucketsWithUploads { .. } => {
-            reader(State).limited(Limited::Request(Metadata::limit_object_request))
+            for_readers(State).limited(Confinement::Request(Metadata::limit_object_request))
         }
         MasterRequest::StatObject(request) => {
             let need = if request.to_write { Need::Write } else { Need::Read };
-            Description { need, ..reader(Names) }
-                .limited(Limited::Request(Metadata::limit_object_request))
+            Description { needed_right: need, ..for_readers(StateAfterRecall) }
+                .limited(Confinement::Request(Metadata::limit_object_request))
                 .conflicts(|state, _| state.conflict_of_stat(request))
         }
 
         // The data of files.
         MasterRequest::Layout { file, .. } | MasterRequest::RoomFor { file, .. } => {
-            reader(State).file(*file, FileUse::Reads)
+            for_readers(State).file(*file, FileUse::Reads)
         }
-        MasterRequest::Config { handle, snapshot } => reader(State).chunk(*handle, *snapshot),
-        MasterRequest::PrimarySilent { handle, .. } => {
-            reader(Process).chunk(*handle, 0).limited(Limited::Request(Metadata::limit_silence_report))
+        MasterRequest::Config { handle, snapshot } => for_readers(State).chunk(*handle, *snapshot),
+        MasterRequest::PrimarySilent { handle, .. } => for_readers(Process)
+            .chunk(*handle, 0)
+            .limited(Confinement::Request(Metadata::limit_silence_report)),
+        MasterRequest::Orphans { .. } => {
+            for_readers(State).limited(Confinement::Request(Metadata::limit_orphans))
         }
-        MasterRequest::Orphans { .. } => reader(State).limited(Limited::Request(Metadata::limit_orphans)),
 
         // Locks and delegations. A holder's id needs no access check: it is random, and only its client knows
         // it.
-        MasterRequest::Recalls { .. } => reader(LongPoll),
-        MasterRequest::LockConflict { of, .. } => reader(LongPoll).file(of.file, FileUse::Reads),
-        MasterRequest::DelegationRecalls { .. } => reader(LongPoll),
+        MasterRequest::Recalls { .. } => for_readers(LongPoll),
+        MasterRequest::LockConflict { of, .. } => for_readers(LongPoll).file(of.file, FileUse::Reads),
+        MasterRequest::DelegationRecalls { .. } => for_readers(LongPoll),
 
         // The cluster.
-        MasterRequest::Stores => reader(State),
-        MasterRequest::SpaceExpected | MasterRequest::Health => reader(Process),
+        MasterRequest::Stores => for_readers(State),
+        MasterRequest::SpaceExpected | MasterRequest::Health => for_readers(Process),
         MasterRequest::Status | MasterRequest::Identify | MasterRequest::Version => {
-            not_for_limited(Need::Certificate).limited(Limited::Within)
+            not_for_limited(Need::Certificate).limited(Confinement::Within)
         }
         MasterRequest::SlowRequests | MasterRequest::HasSpace => not_for_limited(Need::Certificate),
         MasterRequest::Stop { who: None, .. } => not_for_limited(Need::Member),
@@ -110,9 +116,9 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         MasterRequest::AddMaster { .. }
         | MasterRequest::RemoveMaster { .. }
         | MasterRequest::ChangeMasters { .. }
-        | MasterRequest::Backup { from: 0, .. } => not_for_limited(Need::Control),
+        | MasterRequest::Backup { from: 0, .. } => not_for_limited(Need::ChangeMembers),
         // A backup is fetched in many requests, and only the first is an event.
-        MasterRequest::Backup { .. } => not_for_limited(Need::Control).event(false),
+        MasterRequest::Backup { .. } => not_for_limited(Need::ChangeMembers).event(false),
     }
 }
 
@@ -129,9 +135,9 @@ fn describe_access(request: &AccessRequest) -> Description<'_> {
         | AccessRequest::FinishRotation
         | AccessRequest::FinishRotationAnyway
         | AccessRequest::ReplaceKey { .. }
-        | AccessRequest::SetSecurity { .. } => not_for_limited(Need::Control),
+        | AccessRequest::SetSecurity { .. } => not_for_limited(Need::ChangeMembers),
         AccessRequest::Close { .. } => not_for_limited(Need::Certificate),
-        AccessRequest::Certify => not_for_limited(Need::Member).limited(Limited::Within),
+        AccessRequest::Certify => not_for_limited(Need::Member).limited(Confinement::Within),
         AccessRequest::HandOver { .. } => not_for_limited(Need::Server),
         AccessRequest::Members { .. }
         | AccessRequest::PlainCallers
@@ -139,6 +145,6 @@ fn describe_access(request: &AccessRequest) -> Description<'_> {
         | AccessRequest::HistoryKeepers
         | AccessRequest::Gateways => admin_query(Process),
         // `s3_keys_for` refuses all but gateways, and leaves out what lies outside their directories.
-        AccessRequest::S3Keys { .. } => reader(Process),
+        AccessRequest::S3Keys { .. } => for_readers(Process),
     }
 }

@@ -10,7 +10,7 @@ use common::{ChunkHandle, Code, FileId};
 
 /// A cache entry of mounts (a name or an inode's attributes) that a change affects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CachedPlace {
+pub struct AffectedEntry {
     /// The directory under which mounts cache the entry. The attributes of a file belong to each directory that names it, and
     /// those of a directory to itself. With a name, the attributes of the directory change as well.
     pub directory: FileId,
@@ -18,12 +18,12 @@ pub struct CachedPlace {
     pub name: Option<Vec<u8>>,
     /// The inode that has the name, or whose attributes change.
     pub inode: Option<FileId>,
-    pub kind: PlaceKind,
+    pub kind: CacheEffect,
 }
 
 /// How a change affects a cache entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PlaceKind {
+pub enum CacheEffect {
     /// The entry stays as it is, but the change's path leads through it.
     Traversed,
     /// The entry changes, but path resolution does not depend on it.
@@ -46,73 +46,76 @@ pub enum PlaceKind {
     },
 }
 
-impl PlaceKind {
+impl CacheEffect {
     /// Whether mounts must invalidate the entry. The other kinds only order changes, or end leases.
     pub fn needs_invalidation(self) -> bool {
-        matches!(self, PlaceKind::Changed | PlaceKind::ChangedForPaths | PlaceKind::Delegated)
+        matches!(self, CacheEffect::Changed | CacheEffect::ChangedForPaths | CacheEffect::Delegated)
     }
 }
 
 /// The cacheable parts of a lookup's result.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct CacheableLookup {
     /// The directory and the last name, if the path has one.
     pub name: Option<(FileId, Vec<u8>)>,
     pub inode: Option<FileId>,
     pub is_directory: bool,
     /// The directory under which the inode's attributes are cached. `None` for a file that has no name, or is
     /// being overwritten.
-    pub home: Option<FileId>,
+    pub attr_directory: Option<FileId>,
 }
 
 /// Collects the cache entries that a change affects.
-pub(crate) struct AffectedPlaces<'a> {
+pub(crate) struct AffectedEntries<'a> {
     pub state: &'a Metadata,
     tree: &'a Tree,
-    pub list: Vec<CachedPlace>,
+    pub list: Vec<AffectedEntry>,
 }
 
-impl AffectedPlaces<'_> {
+impl AffectedEntries<'_> {
     /// Adds a path's last name (or its first missing one) and that inode's attributes as changed, and the
     /// names before it as traversed.
-    pub fn name(&mut self, path: &[u8]) {
+    pub fn add_name(&mut self, path: &[u8]) {
         let Ok(Route { from: mut at, names }) = Route::of(path) else { return };
         for (n, name) in names.iter().enumerate() {
             let inode = self.tree.child(at, name);
             let is_passed = inode.is_some() && n + 1 < names.len();
             let kind = match inode.is_some_and(|inode| self.tree.is_directory(inode)) {
-                _ if is_passed => PlaceKind::Traversed,
-                true => PlaceKind::ChangedForPaths,
-                false => PlaceKind::Changed,
+                _ if is_passed => CacheEffect::Traversed,
+                true => CacheEffect::ChangedForPaths,
+                false => CacheEffect::Changed,
             };
-            self.list.push(CachedPlace { directory: at, name: Some(name.to_vec()), inode, kind });
+            self.list.push(AffectedEntry { directory: at, name: Some(name.to_vec()), inode, kind });
             match inode.filter(|_| is_passed) {
                 Some(inode) => at = inode,
-                None => return self.attr_except(inode, false, Some(at)),
+                None => return self.add_attr_except(inode, false, Some(at)),
             }
         }
     }
 
     /// Adds an inode's attributes. `changes_permissions` says whether its mode or owner changes.
-    pub fn attr(&mut self, inode: Option<FileId>, changes_permissions: bool) {
-        self.attr_except(inode, changes_permissions, None);
+    pub fn add_attr(&mut self, inode: Option<FileId>, changes_permissions: bool) {
+        self.add_attr_except(inode, changes_permissions, None);
     }
 
     /// Adds an inode's attributes under each of its directories except `named`, which is in the list already.
-    fn attr_except(&mut self, inode: Option<FileId>, changes_permissions: bool, named: Option<FileId>) {
+    fn add_attr_except(&mut self, inode: Option<FileId>, changes_permissions: bool, named: Option<FileId>) {
         let Some(inode) = inode.filter(|inode| self.tree.inodes().contains_key(inode)) else { return };
         let is_directory = self.tree.is_directory(inode);
-        let kind =
-            if is_directory && changes_permissions { PlaceKind::ChangedForPaths } else { PlaceKind::Changed };
+        let kind = if is_directory && changes_permissions {
+            CacheEffect::ChangedForPaths
+        } else {
+            CacheEffect::Changed
+        };
         let homes = if is_directory { vec![inode] } else { self.tree.parents(inode) };
         for directory in homes.into_iter().filter(|home| Some(*home) != named) {
-            self.list.push(CachedPlace { directory, name: None, inode: Some(inode), kind });
+            self.list.push(AffectedEntry { directory, name: None, inode: Some(inode), kind });
         }
     }
 
     /// Adds the directories out of which a directory is moved when it gets the path `to`. Moved files need
     /// nothing: each request for their data is checked.
-    fn left(&mut self, moved: Option<FileId>, to: &[u8]) {
+    fn add_moved_out(&mut self, moved: Option<FileId>, to: &[u8]) {
         let Some(moved) = moved.filter(|moved| self.tree.is_directory(*moved)) else { return };
         let Ok(Route { from: mut new, mut names }) = Route::of(to) else { return };
         names.pop();
@@ -121,33 +124,34 @@ impl AffectedPlaces<'_> {
             let Some(next) = self.tree.child(new, name) else { break };
             new = next;
         }
-        let stays: Vec<FileId> = self.state.enclosing(new).collect();
-        let left = self.state.enclosing(moved).skip(1).filter(|at| !stays.contains(at));
-        let place = |directory| CachedPlace { directory, name: None, inode: None, kind: PlaceKind::MovedOut };
+        let stays: Vec<FileId> = self.state.enclosing_dirs(new).collect();
+        let left = self.state.enclosing_dirs(moved).skip(1).filter(|at| !stays.contains(at));
+        let place =
+            |directory| AffectedEntry { directory, name: None, inode: None, kind: CacheEffect::MovedOut };
         self.list.extend(left.map(place));
     }
 
     /// Adds the attributes of the inode at a path as changed, and the path's names as traversed.
-    pub fn attr_at(&mut self, path: &[u8]) {
+    pub fn add_attr_at(&mut self, path: &[u8]) {
         let Ok(Route { from: mut at, names }) = Route::of(path) else { return };
         for name in names {
             let Some(inode) = self.tree.child(at, name) else { return };
-            let (name, kind) = (Some(name.to_vec()), PlaceKind::Traversed);
-            self.list.push(CachedPlace { directory: at, name, inode: Some(inode), kind });
+            let (name, kind) = (Some(name.to_vec()), CacheEffect::Traversed);
+            self.list.push(AffectedEntry { directory: at, name, inode: Some(inode), kind });
             at = inode;
         }
-        self.attr(Some(at), true);
+        self.add_attr(Some(at), true);
     }
 
     /// Adds all hard links of the file with the first changed name, since they can get the new contents, too.
     pub fn add_other_names(&mut self) {
-        let last = self.list.iter().find(|place| place.kind != PlaceKind::Traversed);
+        let last = self.list.iter().find(|place| place.kind != CacheEffect::Traversed);
         if let Some((at, inode)) = last.and_then(|place| Some((place.directory, place.inode?)))
             && self.tree.parents(inode).len() > 1
         {
             for (directory, name) in self.tree.names_of(inode, at, &[]) {
                 let (name, inode) = (Some(name), Some(inode));
-                self.list.push(CachedPlace { directory, name, inode, kind: PlaceKind::Changed });
+                self.list.push(AffectedEntry { directory, name, inode, kind: CacheEffect::Changed });
             }
         }
     }
@@ -156,29 +160,29 @@ impl AffectedPlaces<'_> {
     /// when restored as `to`.
     pub fn add_restored(&mut self, path: &[u8], to: &[u8]) {
         let inode = self.state.newest_trashed(None, path).ok().map(|(_, inode)| inode);
-        self.attr(inode, false);
-        self.left(inode, to);
+        self.add_attr(inode, false);
+        self.add_moved_out(inode, to);
     }
 
     /// Adds the attributes of the file to which a cloned chunk is appended.
     pub fn add_clone_target(&mut self, fork: ChunkHandle) {
-        self.attr(self.state.clones.get(&fork).map(|clone| clone.file), false);
+        self.add_attr(self.state.clones.get(&fork).map(|clone| clone.file), false);
     }
 
     /// Adds the attributes of open files in deleted trees. When the tree is purged, these files lose their
     /// names without an invalidation, and later changes reach no cache. So they are invalidated now, and not
-    /// cached again (`cacheable`).
+    /// cached again (`cacheable_lookup`).
     pub fn add_orphans(&mut self, files: &[FileId]) {
-        self.state.orphans_among(files).into_iter().for_each(|file| self.attr(Some(file), false));
+        self.state.orphans_among(files).into_iter().for_each(|file| self.add_attr(Some(file), false));
     }
 
     pub fn add_delegated(&mut self, directory: FileId) {
-        self.list.push(CachedPlace { directory, name: None, inode: None, kind: PlaceKind::Delegated });
+        self.list.push(AffectedEntry { directory, name: None, inode: None, kind: CacheEffect::Delegated });
     }
 
     /// Adds the attributes of the inodes that a batch changes. The delegated directories themselves are in no
     /// cache.
-    pub fn batch(&mut self, changes: &[Change]) {
+    pub fn add_batch(&mut self, changes: &[Change]) {
         for change in changes {
             let (names, inode) = match &change.kind {
                 ChangeKind::SetAttr { inode, .. } | ChangeKind::Link { file: inode, .. } => {
@@ -188,9 +192,9 @@ impl AffectedPlaces<'_> {
                 ChangeKind::Unlink { place } => ([Some(place), None], None),
                 ChangeKind::Make { .. } | ChangeKind::Name { .. } | ChangeKind::Discard { .. } => continue,
             };
-            self.attr(inode, true);
+            self.add_attr(inode, true);
             for place in names.into_iter().flatten() {
-                self.attr(self.tree.child(place.directory, &place.name), false);
+                self.add_attr(self.tree.child(place.directory, &place.name), false);
             }
         }
     }
@@ -198,56 +202,56 @@ impl AffectedPlaces<'_> {
 
 impl Metadata {
     /// The cache entries that mounts must invalidate before a change is logged.
-    pub fn places(&self, mutation: &Mutation) -> Vec<CachedPlace> {
+    pub fn affected_entries(&self, mutation: &Mutation) -> Vec<AffectedEntry> {
         let change = describe_mutation(mutation);
-        let mut places = AffectedPlaces { state: self, tree: &self.tree, list: vec![] };
+        let mut places = AffectedEntries { state: self, tree: &self.tree, list: vec![] };
         for used in &change.paths {
-            match used.how {
+            match used.usage {
                 PathUse::ReadsPolicy | PathUse::LooksUp | PathUse::ReadsDirectory | PathUse::ReadsTree => {}
-                PathUse::SetsAttributes | PathUse::SetsAcl => places.attr_at(&used.path),
+                PathUse::SetsAttributes | PathUse::SetsAcl => places.add_attr_at(&used.path),
                 // Entries below a removed directory need no invalidation: no path reaches them.
                 PathUse::CreatesIfMissing
                 | PathUse::Creates
                 | PathUse::Removes
                 | PathUse::RemovesTree
-                | PathUse::Moves => places.name(&used.path),
+                | PathUse::Moves => places.add_name(&used.path),
             }
         }
         if let [a, b] = &change.paths[..]
-            && (a.how == PathUse::Moves || b.how == PathUse::Moves)
+            && (a.usage == PathUse::Moves || b.usage == PathUse::Moves)
         {
-            places.left(self.tree.resolve(&a.path).ok(), &b.path);
-            places.left(self.tree.resolve(&b.path).ok(), &a.path);
+            places.add_moved_out(self.tree.resolve(&a.path).ok(), &b.path);
+            places.add_moved_out(self.tree.resolve(&b.path).ok(), &a.path);
         }
         for (file, _) in change.files.iter().filter(|(_, how)| *how == FileUse::Writes) {
-            places.attr(Some(*file), false);
+            places.add_attr(Some(*file), false);
         }
         let chunk = change.chunk.and_then(|(handle, _)| self.chunks.get(&handle));
-        places.attr(chunk.map(|chunk| chunk.file), false);
-        if let Some(add) = &change.more_places {
+        places.add_attr(chunk.map(|chunk| chunk.file), false);
+        if let Some(add) = &change.invalidation_finder {
             add(&mut places);
         }
         places.list
     }
 
     /// The cache entries that `Command::Overwritten` affects.
-    pub fn places_of_chunk(&self, handle: ChunkHandle) -> Vec<CachedPlace> {
-        let mut places = AffectedPlaces { state: self, tree: &self.tree, list: vec![] };
-        places.attr(self.chunks.get(&handle).map(|chunk| chunk.file), false);
+    pub fn entries_affected_by_chunk(&self, handle: ChunkHandle) -> Vec<AffectedEntry> {
+        let mut places = AffectedEntries { state: self, tree: &self.tree, list: vec![] };
+        places.add_attr(self.chunks.get(&handle).map(|chunk| chunk.file), false);
         places.list
     }
 
     /// Whether a dry run shows that a change has no effect, or fails because of its names. Then it needs no
     /// invalidations.
-    pub fn is_harmless(&self, command: &Command) -> bool {
+    pub fn has_no_effect(&self, command: &Command) -> bool {
         if let Command::Mutate { mutation, .. } | Command::MutateFor { mutation, .. } = command
             && matches!(mutation, Mutation::KeepOrphans { .. })
         {
-            // `KeepOrphans` changes no attributes, but ends their caching (`AffectedPlaces::add_orphans`).
+            // `KeepOrphans` changes no attributes, but ends their caching (`AffectedEntries::add_orphans`).
             return false;
         }
         let mut trial = self.clone();
-        let entry = LogCommand { stamp_ns: 0, wall_ns: 0, salt: 0, command: command.clone() };
+        let entry = LogCommand { log_time_ns: 0, wall_ns: 0, salt: 0, command: command.clone() };
         let Reply::Client(reply) = trial.apply(&entry) else { return false };
         match reply {
             MasterReply::Refused { code, .. } => matches!(
@@ -256,12 +260,12 @@ impl Metadata {
             ),
             // A delegation changes no inode, but must clear the directory from all caches.
             MasterReply::Delegation(_) => false,
-            _ => !trial.has_just_changed(),
+            _ => !trial.last_entry_changed_inodes(),
         }
     }
 
     /// The parts of a lookup of this path that a mount could cache. Mounts look up one name at a time.
-    pub fn cacheable(&self, path: &[u8]) -> Option<Found> {
+    pub fn cacheable_lookup(&self, path: &[u8]) -> Option<CacheableLookup> {
         let Route { from, names } = Route::of(path).ok()?;
         let (name, inode) = match names[..] {
             [] => (None, self.tree.inodes().contains_key(&from).then_some(from)),
@@ -278,7 +282,7 @@ impl Metadata {
             (None, Some(inode)) => self.tree.parents(inode).into_iter().find(|at| self.tree.is_live(*at)),
             (_, None) => None,
         };
-        Some(Found { name, inode, is_directory, home })
+        Some(CacheableLookup { name, inode, is_directory, attr_directory: home })
     }
 
     /// The attributes of an inode that exists, and its last chunk as in a lookup.

@@ -1,7 +1,7 @@
 //! Recent changes by clients. When a program opens a file, its mount asks what other clients have changed, so
 //! that its kernel invalidates outdated cache entries.
 
-use crate::{Limits, Metadata};
+use crate::{ClientScope, Metadata};
 use common::limits::CHANGES_KEPT_MS;
 use common::wire::client_master::{CHANGED_FILES_MAX, ChangedFiles};
 use common::{ClientId, FileId};
@@ -17,23 +17,23 @@ pub struct RecentChanges {
     /// In order of time.
     changes: Vector<Change>,
     /// All changes after this log time are included.
-    complete_ns: u64,
+    complete_since_ns: u64,
 }
 
 /// A change of an inode by a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Change {
     at_ns: u64,
-    by: ClientId,
+    client: ClientId,
     file: FileId,
     /// Whether the inode got or lost a name. Otherwise only the inode itself has changed.
-    is_name: bool,
+    is_name_change: bool,
 }
 
 impl RecentChanges {
     /// An empty history, which knows nothing of changes up to this log time.
     pub(crate) fn from(clock_ns: u64) -> RecentChanges {
-        RecentChanges { changes: Vector::new(), complete_ns: clock_ns }
+        RecentChanges { changes: Vector::new(), complete_since_ns: clock_ns }
     }
 
     fn push(&mut self, change: Change) {
@@ -44,7 +44,7 @@ impl RecentChanges {
         }
         self.changes.push_back(change);
         if self.changes.len() > CHANGES_MAX {
-            self.complete_ns = self.changes.pop_front().expect("there are many").at_ns;
+            self.complete_since_ns = self.changes.pop_front().expect("there are many").at_ns;
         }
     }
 }
@@ -54,15 +54,22 @@ impl Metadata {
     /// no cache.
     pub(crate) fn remember_changes(&mut self, by: Option<ClientId>, next: u64) {
         if let Some(by) = by {
-            for (file, is_name) in self.tree.changed().iter().copied().filter(|(file, _)| file.0 < next) {
-                self.recent_changes.push(Change { at_ns: self.clock_ns, by, file, is_name });
+            for (file, is_name) in
+                self.tree.changed_inodes().iter().copied().filter(|(file, _)| file.0 < next)
+            {
+                self.recent_changes.push(Change {
+                    at_ns: self.clock_ns,
+                    client: by,
+                    file,
+                    is_name_change: is_name,
+                });
             }
         }
         self.tree.clear_changed();
     }
 
     /// Whether the last entry has changed any inode that had existed before.
-    pub(crate) fn has_just_changed(&self) -> bool {
+    pub(crate) fn last_entry_changed_inodes(&self) -> bool {
         self.recent_changes.changes.back().is_some_and(|last| last.at_ns == self.clock_ns)
     }
 
@@ -73,25 +80,30 @@ impl Metadata {
         let later = recent.changes.iter().rev().take_while(|change| change.at_ns > since_ns);
         let files: BTreeSet<FileId> = later.map(|change| change.file).collect();
         // The log is shorter than it was if the masters were restored from a backup.
-        let is_known = (recent.complete_ns..=self.clock_ns).contains(&since_ns);
+        let is_known = (recent.complete_since_ns..=self.clock_ns).contains(&since_ns);
         let is_known = is_known && files.len() <= CHANGED_FILES_MAX;
         is_known.then(|| files.into_iter().collect())
     }
 
     /// The inodes that other clients have changed after a log time, but at most `CHANGES_KEPT_MS` ago. `files` is `None`
     /// if there are too many, or not all are remembered. A limited client does not get purged inodes, whose former location is unknown.
-    pub(crate) fn changes_for(&self, by: Option<&Limits>, client: ClientId, since_ns: u64) -> ChangedFiles {
+    pub(crate) fn changes_for(
+        &self,
+        by: Option<&ClientScope>,
+        client: ClientId,
+        since_ns: u64,
+    ) -> ChangedFiles {
         let recent = &self.recent_changes;
         let since_ns = since_ns.max(self.clock_ns.saturating_sub(CHANGES_KEPT_MS * 1_000_000));
         let mut files = BTreeMap::new();
         let later = recent.changes.iter().rev().take_while(|change| change.at_ns > since_ns);
-        for change in later.filter(|change| change.by != client) {
-            *files.entry(change.file).or_default() |= change.is_name;
+        for change in later.filter(|change| change.client != client) {
+            *files.entry(change.file).or_default() |= change.is_name_change;
         }
         if let Some(by) = by {
             files.retain(|file, _| self.is_within(by.root, *file));
         }
-        let is_known = since_ns >= recent.complete_ns && files.len() <= CHANGED_FILES_MAX;
+        let is_known = since_ns >= recent.complete_since_ns && files.len() <= CHANGED_FILES_MAX;
         ChangedFiles { until_ns: self.clock_ns, files: is_known.then(|| files.into_iter().collect()) }
     }
 }
@@ -107,7 +119,7 @@ mod tests {
     fn apply(state: &mut Metadata, client: u128, seq: u64, ms: u64, mutation: Mutation) {
         let request = RequestId { client: ClientId(client), seq };
         let command = Command::Mutate { request, lowest: seq.min(1), mutation };
-        state.apply(&LogCommand { stamp_ns: ms * 1_000_000, wall_ns: 5, salt: 1, command });
+        state.apply(&LogCommand { log_time_ns: ms * 1_000_000, wall_ns: 5, salt: 1, command });
     }
 
     fn mkdir(path: &str) -> Mutation {
@@ -153,7 +165,8 @@ mod tests {
     #[test]
     fn the_answer_says_if_not_all_changes_are_remembered() {
         let mut recent = RecentChanges::from(5);
-        let change = |at_ns| Change { at_ns, by: ClientId(1), file: FileId(at_ns % 2), is_name: false };
+        let change =
+            |at_ns| Change { at_ns, client: ClientId(1), file: FileId(at_ns % 2), is_name_change: false };
         recent.push(change(7));
         recent.push(Change { at_ns: 8, ..change(7) });
         assert_eq!(recent.changes.len(), 1, "equal changes are merged");

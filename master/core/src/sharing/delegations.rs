@@ -18,7 +18,7 @@ mod tests;
 
 use crate::chunks::placement::PlacementHint;
 use crate::tree::Tree;
-use crate::{Answer, Limits, LogCommand, Metadata, Requester, require, require_rules};
+use crate::{Answer, ClientScope, LogCommand, Metadata, Requester, require, require_rules};
 use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::client_master::{Attr, MasterReply, Policy};
@@ -32,9 +32,9 @@ use imbl::OrdMap;
 
 /// A recalled directory is not delegated again for this much log time. Otherwise clients that take turns
 /// would keep recalling it from each other.
-const CONTENDED_NS: u64 = 10_000_000_000;
+const CONTENTION_BACKOFF_NS: u64 = 10_000_000_000;
 /// Maximum number of directories that are remembered as contended.
-const CONTENDED_MAX: usize = 4096;
+const CONTENDED_DIRS_MAX: usize = 4096;
 /// Maximum number of registered clients.
 const HOLDERS_MAX: usize = 4096;
 /// Maximum number of delegations of a client.
@@ -50,10 +50,10 @@ pub(crate) struct DelegationHolder {
     /// The id under which the holder sends its requests.
     client: ClientId,
     /// The number of the last batch that was applied.
-    batch: u64,
+    last_batch: u64,
     /// Reserved inode numbers, in ascending order: the next one, and the end of the range.
-    numbers: Vec<(u64, u64)>,
-    directories: u32,
+    reserved_inodes: Vec<(u64, u64)>,
+    directory_count: u32,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -61,7 +61,7 @@ pub(crate) struct Delegations {
     holders: OrdMap<ClientId, DelegationHolder>,
     directories: OrdMap<FileId, ClientId>,
     /// An index of `directories` by holder.
-    held: OrdMap<(ClientId, FileId), ()>,
+    by_holder: OrdMap<(ClientId, FileId), ()>,
     /// Log time at which a client last had to return a directory.
     contended: OrdMap<FileId, u64>,
 }
@@ -69,22 +69,25 @@ pub(crate) struct Delegations {
 impl Delegations {
     fn put(&mut self, directory: FileId, holder: ClientId) {
         if self.directories.insert(directory, holder).is_none() {
-            self.held.insert((holder, directory), ());
-            self.holders.get_mut(&holder).expect("only registered clients get delegations").directories += 1;
+            self.by_holder.insert((holder, directory), ());
+            self.holders
+                .get_mut(&holder)
+                .expect("only registered clients get delegations")
+                .directory_count += 1;
         }
     }
 
     /// Ends the delegation of a directory that is returned or removed.
     pub(crate) fn take(&mut self, directory: FileId) {
         if let Some(holder) = self.directories.remove(&directory) {
-            self.held.remove(&(holder, directory));
-            self.holders.get_mut(&holder).expect("it has delegations").directories -= 1;
+            self.by_holder.remove(&(holder, directory));
+            self.holders.get_mut(&holder).expect("it has delegations").directory_count -= 1;
         }
     }
 
     fn held_by(&self, holder: ClientId) -> Vec<FileId> {
         let range = (holder, FileId(0))..=(holder, FileId(u64::MAX));
-        self.held.range(range).map(|((_, directory), ())| *directory).collect()
+        self.by_holder.range(range).map(|((_, directory), ())| *directory).collect()
     }
 
     pub(crate) fn holders(&self) -> &OrdMap<ClientId, DelegationHolder> {
@@ -104,7 +107,7 @@ impl Delegations {
     }
 
     pub(crate) fn restore_directories(&mut self, list: Vec<(FileId, ClientId)>) {
-        self.held.extend(list.iter().map(|(directory, holder)| ((*holder, *directory), ())));
+        self.by_holder.extend(list.iter().map(|(directory, holder)| ((*holder, *directory), ())));
         self.directories.extend(list);
     }
 
@@ -112,14 +115,20 @@ impl Delegations {
         self.contended.extend(list);
     }
 
-    fn begin(&mut self, holder: ClientId, client: ClientId, name: &str) -> Answer<MasterReply> {
+    fn add_holder(&mut self, holder: ClientId, client: ClientId, name: &str) -> Answer<MasterReply> {
         require(name.len() <= NAME_BYTES_MAX, Code::BadArgument, "name: at most 255 bytes")?;
         if self.holders.contains_key(&holder) {
             return Err(Refusal::new(Code::Exists, format!("holder {holder} of directories")));
         }
         let about = format_args!("{HOLDERS_MAX} clients delay their changes");
         require(self.holders.len() < HOLDERS_MAX, Code::TooManyLocks, about)?;
-        let known = DelegationHolder { name: name.into(), client, batch: 0, numbers: vec![], directories: 0 };
+        let known = DelegationHolder {
+            name: name.into(),
+            client,
+            last_batch: 0,
+            reserved_inodes: vec![],
+            directory_count: 0,
+        };
         self.holders.insert(holder, known);
         Ok(MasterReply::Done)
     }
@@ -141,7 +150,7 @@ impl Delegations {
             }
             self.take(*directory);
             if let Some(clock_ns) = recalled_ns {
-                if self.contended.len() >= CONTENDED_MAX {
+                if self.contended.len() >= CONTENDED_DIRS_MAX {
                     // Forgetting is harmless: the next recall marks a contended directory again.
                     self.contended = OrdMap::new();
                 }
@@ -152,7 +161,7 @@ impl Delegations {
     }
 
     /// Removes a client and its delegations: it has ended, or was silent for too long.
-    pub(crate) fn end(&mut self, holder: ClientId) {
+    pub(crate) fn remove_holder(&mut self, holder: ClientId) {
         for directory in self.held_by(holder) {
             self.take(directory);
         }
@@ -160,7 +169,7 @@ impl Delegations {
     }
 
     pub(crate) fn check(&self, tree: &Tree) {
-        let Delegations { holders, directories, held, .. } = self;
+        let Delegations { holders, directories, by_holder: held, .. } = self;
         for (directory, holder) in directories {
             assert!(held.contains_key(&(*holder, *directory)), "{directory} is missing in `held`");
             assert!(
@@ -171,13 +180,13 @@ impl Delegations {
         assert_eq!(held.len(), directories.len(), "`held` has delegations that do not exist");
         for (holder, known) in holders {
             let count = self.held_by(*holder).len();
-            assert_eq!(count, known.directories as usize, "{holder}: wrong number of delegations");
+            assert_eq!(count, known.directory_count as usize, "{holder}: wrong number of delegations");
         }
     }
 
     /// Consumes a reserved inode number, and all reserved numbers below it.
-    fn take_number(&mut self, holder: ClientId, inode: FileId) -> Answer<()> {
-        let numbers = &mut self.holders.get_mut(&holder).expect("the caller found it").numbers;
+    fn take_reserved_inode(&mut self, holder: ClientId, inode: FileId) -> Answer<()> {
+        let numbers = &mut self.holders.get_mut(&holder).expect("the caller found it").reserved_inodes;
         numbers.retain(|(_, end)| inode.0 < *end);
         match numbers.first_mut() {
             Some((next, end)) if *next <= inode.0 => {
@@ -191,7 +200,7 @@ impl Delegations {
         }
     }
 
-    fn has_delegation_of(&self, by: Requester, holder: ClientId) -> bool {
+    fn is_same_client(&self, by: Requester, holder: ClientId) -> bool {
         match by {
             Requester::Other => false,
             Requester::Holder(id) => id == holder,
@@ -200,7 +209,7 @@ impl Delegations {
     }
 }
 
-fn ended<T>(holder: ClientId) -> Answer<T> {
+fn refuse_ended_holder<T>(holder: ClientId) -> Answer<T> {
     Err(Refusal::new(Code::ClientEnded, format!("holder {holder} of directories")))
 }
 
@@ -224,11 +233,11 @@ impl Metadata {
     }
 
     /// Carries out a request of a holder. `by` is the client if it is limited to a directory.
-    pub(crate) fn delegation(
+    pub(crate) fn apply_delegation_request(
         &mut self,
         entry: &LogCommand,
         request: &DelegationRequest,
-        by: Option<&Limits>,
+        by: Option<&ClientScope>,
     ) -> Answer<MasterReply> {
         require_rules(self.rules, Feature::Delegations, "it")?;
         let holder = request.holder();
@@ -236,10 +245,10 @@ impl Metadata {
         match (request, self.delegations.holders.get_mut(&holder)) {
             (DelegationRequest::Begin { .. }, _) => {}
             (_, Some(known)) => known.client = client,
-            (_, None) => return ended(holder),
+            (_, None) => return refuse_ended_holder(holder),
         }
         match request {
-            DelegationRequest::Begin { name, .. } => self.delegations.begin(holder, client, name),
+            DelegationRequest::Begin { name, .. } => self.delegations.add_holder(holder, client, name),
             DelegationRequest::Delegate { directory, .. } => {
                 let (attr, policy) =
                     self.delegate(holder, *directory, self.nearest_quota(*directory).is_none())?;
@@ -254,26 +263,26 @@ impl Metadata {
             }
             DelegationRequest::Reserve { numbers, files, like, near, .. } => {
                 let hint = PlacementHint { near, salt: entry.salt };
-                let reply = self.reserve(holder, *numbers, *files, *like, hint, entry.wall_ns)?;
+                let reply = self.reserve_inodes(holder, *numbers, *files, *like, hint, entry.wall_ns)?;
                 if let (Some(by), MasterReply::Delegation(DelegationReply::Reserved { files, .. })) =
                     (by, &reply)
                 {
-                    self.homes.extend(files.iter().map(|(file, _)| (*file, by.root)));
+                    self.orphan_roots.extend(files.iter().map(|(file, _)| (*file, by.root)));
                     // A mount can use reserved files in any directory, so charge them to the quotas of its
                     // root, which always apply.
-                    files.iter().for_each(|(file, _)| self.charge(*file, by.root));
+                    files.iter().for_each(|(file, _)| self.charge_to_quotas(*file, by.root));
                 }
                 Ok(reply)
             }
             DelegationRequest::Batch { number, changes, .. } => {
-                self.batch(holder, by, *number, changes)?;
+                self.apply_batch(holder, by, *number, changes)?;
                 Ok(self.recalls_for_quotas(holder, changes))
             }
             DelegationRequest::Return { directories, recalled, .. } => {
                 self.delegations.release(holder, directories, recalled.then_some(self.clock_ns))
             }
             DelegationRequest::End { .. } => {
-                self.delegations.end(holder);
+                self.delegations.remove_holder(holder);
                 Ok(MasterReply::Done)
             }
         }
@@ -294,7 +303,8 @@ impl Metadata {
             Some(other) => require(other == holder, Code::Delegated, directory)?,
             None => {
                 let contended = self.delegations.contended.get(&directory);
-                let is_calm = contended.is_none_or(|at| self.clock_ns >= at.saturating_add(CONTENDED_NS));
+                let is_calm =
+                    contended.is_none_or(|at| self.clock_ns >= at.saturating_add(CONTENTION_BACKOFF_NS));
                 require(is_calm, Code::Locked, directory)?;
                 let known = &self.delegations.holders[&holder];
                 let can_be_delegated = attr.mode & STICKY == 0
@@ -303,7 +313,7 @@ impl Metadata {
                     && has_headroom
                     && !self.may_use_crowded_store(directory)
                     && self.refuse_with_snapshots(directory, &path).is_ok()
-                    && known.directories < DIRECTORIES_MAX;
+                    && known.directory_count < DIRECTORIES_MAX;
                 require(can_be_delegated, Code::Locked, directory)?;
                 self.delegations.put(directory, holder);
             }
@@ -319,7 +329,7 @@ impl Metadata {
         }
     }
 
-    fn reserve(
+    fn reserve_inodes(
         &mut self,
         holder: ClientId,
         numbers: u32,
@@ -353,7 +363,7 @@ impl Metadata {
         self.next_file += u64::from(numbers);
         if numbers > 0 {
             let known = self.delegations.holders.get_mut(&holder).expect("the caller found it");
-            known.numbers.push((from, self.next_file));
+            known.reserved_inodes.push((from, self.next_file));
         }
         Ok(MasterReply::Delegation(DelegationReply::Reserved {
             first: FileId(from),

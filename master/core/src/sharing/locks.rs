@@ -4,7 +4,7 @@
 //! When another client needs a part, the first one returns what it does not use.
 //!
 //! A client that does not return its claims itself is *fenced* first (`common::fence`). It can do nothing with its claims from
-//! then on, but keeps them until the stores refuse its writes (`Leadership::holders_to_end`).
+//! then on, but keeps them until the stores refuse its writes (`Leadership::holders_to_evict`).
 
 use crate::tree::Tree;
 use crate::{Answer, require};
@@ -19,9 +19,9 @@ use std::sync::Arc;
 
 /// After a recall, no claim is widened to the whole file for this much log time. Otherwise clients that take
 /// turns would keep recalling the file from each other.
-const CONTENDED_NS: u64 = 10_000_000_000;
+const CONTENTION_BACKOFF_NS: u64 = 10_000_000_000;
 /// Maximum number of files that are remembered as contended.
-const CONTENDED_MAX: usize = 4096;
+const CONTENDED_FILES_MAX: usize = 4096;
 /// Maximum number of claims in a page. It is low because finding each file's path is slow.
 const LOCKS_PAGE_MAX: u32 = 256;
 
@@ -30,7 +30,7 @@ const LOCKS_PAGE_MAX: u32 = 256;
 pub struct Holder {
     /// The client's name, for administrators.
     pub name: String,
-    pub(crate) claims: u32,
+    pub(crate) claim_count: u32,
 }
 
 /// One client's lock delegation for a file.
@@ -39,7 +39,7 @@ pub struct Claim {
     /// The claimed ranges; never empty.
     pub(crate) ranges: LockRanges,
     /// Whether the client got the whole file because nobody else had claimed anything.
-    pub(crate) wide: bool,
+    pub(crate) is_widened: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct LockConflict {
     pub holder: ClientId,
     pub range: LockRange,
     /// Whether the client got more than it asked for, and so may not need this range.
-    pub wide: bool,
+    pub is_widened: bool,
 }
 
 type ClaimKey = (Lockable, ClientId);
@@ -67,12 +67,12 @@ pub(crate) struct LockTables {
 #[derive(Clone, Debug, Default)]
 pub struct Locks {
     tables: LockTables,
-    claimed: OrdMap<(ClientId, Lockable), ()>,
+    by_holder: OrdMap<(ClientId, Lockable), ()>,
 }
 
 impl Locks {
     pub(crate) fn restore(tables: LockTables) -> Locks {
-        Locks { claimed: tables.claims.keys().map(|(of, holder)| ((*holder, *of), ())).collect(), tables }
+        Locks { by_holder: tables.claims.keys().map(|(of, holder)| ((*holder, *of), ())).collect(), tables }
     }
 
     pub(crate) fn tables(&self) -> &LockTables {
@@ -83,7 +83,7 @@ impl Locks {
     pub fn conflict(&self, of: Lockable, holder: ClientId, range: &LockRange) -> Option<LockConflict> {
         self.claims_of(of).filter(|(other, _)| *other != holder).find_map(|(holder, claim)| {
             let range = claim.ranges.conflict(range)?;
-            Some(LockConflict { holder, range, wide: claim.wide })
+            Some(LockConflict { holder, range, is_widened: claim.is_widened })
         })
     }
 
@@ -107,14 +107,14 @@ impl Locks {
     }
 
     fn is_fenced(&self, holder: ClientId) -> bool {
-        self.fences().stopping(holder).is_some()
+        self.fences().covering(holder).is_some()
     }
 
     /// Releases all claims of a client at its request. A fenced client may still have writes in flight, so
     /// its claims stay.
-    pub(crate) fn leave(&mut self, holder: ClientId) {
+    pub(crate) fn release_unless_fenced(&mut self, holder: ClientId) {
         if !self.is_fenced(holder) {
-            self.end(holder);
+            self.remove_holder(holder);
         }
     }
 
@@ -124,12 +124,14 @@ impl Locks {
 
     /// The files of which a client has claimed something.
     pub fn claimed_by(&self, holder: ClientId) -> Vec<Lockable> {
-        self.claimed.range(of_holder(holder)).map(|((_, of), ())| *of).collect()
+        self.by_holder.range(keys_of_holder(holder)).map(|((_, of), ())| *of).collect()
     }
 
     /// Whether a client has claimed something of a file.
     pub(crate) fn has_claimed(&self, holder: ClientId, file: common::FileId) -> bool {
-        [false, true].into_iter().any(|flock| self.claimed.contains_key(&(holder, Lockable { file, flock })))
+        [false, true]
+            .into_iter()
+            .any(|flock| self.by_holder.contains_key(&(holder, Lockable { file, flock })))
     }
 
     fn holder(&self, holder: ClientId) -> Answer<&Holder> {
@@ -152,7 +154,7 @@ impl Locks {
             holder: *holder,
             name: self.tables.holders.get(holder).map_or(String::new(), |h| h.name.clone()),
             ranges: claim.ranges.clone(),
-            wide: claim.wide,
+            wide: claim.is_widened,
         };
         let bytes = |item: &LockItem| {
             let path = item.path.as_ref().map_or(0, Vec::len);
@@ -166,12 +168,12 @@ impl Locks {
         MasterReply::Locks { items, more }
     }
 
-    pub(crate) fn begin(&mut self, holder: ClientId, name: &str) -> Answer<MasterReply> {
+    pub(crate) fn add_holder(&mut self, holder: ClientId, name: &str) -> Answer<MasterReply> {
         require(!self.is_holder(holder), Code::Exists, format_args!("holder {holder} of locks"))?;
         if self.tables.holders.len() >= HOLDERS_MAX {
             return Err(Refusal::new(Code::TooManyLocks, format!("{HOLDERS_MAX} hold some")));
         }
-        self.tables.holders.insert(holder, Holder { name: name.to_owned(), claims: 0 });
+        self.tables.holders.insert(holder, Holder { name: name.to_owned(), claim_count: 0 });
         Ok(MasterReply::Done)
     }
 
@@ -182,27 +184,30 @@ impl Locks {
         range: LockRange,
         clock_ns: u64,
     ) -> Answer<MasterReply> {
-        let Holder { claims, .. } = self.holder(holder)?;
+        let Holder { claim_count: claims, .. } = self.holder(holder)?;
         if let Some(other) = self.conflict(of, holder, &range) {
-            return Err(if other.wide { Code::Recalled } else { Code::Locked }.into());
+            return Err(if other.is_widened { Code::Recalled } else { Code::Locked }.into());
         }
         let alone = self.claims_of(of).all(|(other, _)| other == holder);
-        let contended =
-            self.tables.contended.get(&of).is_some_and(|since| clock_ns < since.saturating_add(CONTENDED_NS));
+        let contended = self
+            .tables
+            .contended
+            .get(&of)
+            .is_some_and(|since| clock_ns < since.saturating_add(CONTENTION_BACKOFF_NS));
         let before = self.tables.claims.get(&(of, holder)).cloned();
         if before.is_none() && *claims >= HOLDER_CLAIMS_MAX {
             return Err(Refusal::new(Code::TooManyLocks, format!("in {HOLDER_CLAIMS_MAX} files")));
         }
         let mut claim = before.unwrap_or_default();
         if alone && !contended {
-            claim = Claim { ranges: [LockRange::ALL].into_iter().collect(), wide: true };
+            claim = Claim { ranges: [LockRange::ALL].into_iter().collect(), is_widened: true };
         } else {
             claim.ranges.add(range);
         }
         if claim.ranges.len() > CLAIM_RANGES_MAX {
             return Err(Refusal::new(Code::TooManyLocks, format!("{CLAIM_RANGES_MAX} ranges of a file")));
         }
-        let reply = MasterReply::Claimed { ranges: claim.ranges.clone(), wide: claim.wide };
+        let reply = MasterReply::Claimed { ranges: claim.ranges.clone(), wide: claim.is_widened };
         self.put_claim(of, holder, Some(claim));
         Ok(reply)
     }
@@ -220,10 +225,10 @@ impl Locks {
         let none = LockRanges::default();
         let claimed = self.tables.claims.get(&(of, holder)).map_or(&none, |claim| &claim.ranges);
         require(claimed.cover(keep), Code::BadArgument, "it keeps what it has not claimed")?;
-        let kept = (!keep.is_empty()).then(|| Claim { ranges: keep.clone(), wide: false });
+        let kept = (!keep.is_empty()).then(|| Claim { ranges: keep.clone(), is_widened: false });
         self.put_claim(of, holder, kept);
         if let Some(clock_ns) = recalled_ns {
-            if self.tables.contended.len() >= CONTENDED_MAX {
+            if self.tables.contended.len() >= CONTENDED_FILES_MAX {
                 // Forgetting is harmless: the next recall marks a contended file again.
                 self.tables.contended.clear();
             }
@@ -233,7 +238,7 @@ impl Locks {
     }
 
     /// Removes a client and its claims: it has ended, or was silent for too long.
-    pub(crate) fn end(&mut self, holder: ClientId) {
+    pub(crate) fn remove_holder(&mut self, holder: ClientId) {
         for of in self.claimed_by(holder) {
             self.put_claim(of, holder, None);
         }
@@ -251,11 +256,11 @@ impl Locks {
         }
         let of_holder = self.tables.holders.get_mut(&holder).expect("only registered clients have claims");
         if is_there {
-            of_holder.claims += 1;
-            self.claimed.insert((holder, of), ());
+            of_holder.claim_count += 1;
+            self.by_holder.insert((holder, of), ());
         } else {
-            of_holder.claims -= 1;
-            self.claimed.remove(&(holder, of));
+            of_holder.claim_count -= 1;
+            self.by_holder.remove(&(holder, of));
         }
     }
 
@@ -263,7 +268,7 @@ impl Locks {
         for ((of, holder), claim) in &self.tables.claims {
             assert!(claim.ranges.is_sound() && !claim.ranges.is_empty(), "{of:?}: {:?}", claim.ranges);
             assert!(
-                self.claimed.contains_key(&(*holder, *of)),
+                self.by_holder.contains_key(&(*holder, *of)),
                 "the claim of {holder} to {of:?} is missing in `claimed`"
             );
             for (other, claims) in self.claims_of(*of).filter(|(other, _)| other != holder) {
@@ -271,14 +276,14 @@ impl Locks {
                 assert_eq!(conflict, None, "{of:?} is claimed by {holder} and {other}");
             }
         }
-        assert_eq!(self.tables.claims.len(), self.claimed.len(), "`claimed` has claims that do not exist");
-        for (holder, Holder { claims, .. }) in &self.tables.holders {
+        assert_eq!(self.tables.claims.len(), self.by_holder.len(), "`claimed` has claims that do not exist");
+        for (holder, Holder { claim_count: claims, .. }) in &self.tables.holders {
             assert_eq!(self.claimed_by(*holder).len(), *claims as usize, "{holder}: wrong number of claims");
         }
     }
 }
 
-fn of_holder(holder: ClientId) -> std::ops::RangeInclusive<(ClientId, Lockable)> {
+fn keys_of_holder(holder: ClientId) -> std::ops::RangeInclusive<(ClientId, Lockable)> {
     let of = |file, flock| Lockable { file: common::FileId(file), flock };
     (holder, of(0, false))..=(holder, of(u64::MAX, true))
 }

@@ -9,7 +9,7 @@ use imbl::OrdMap;
 
 /// The files that are being overwritten, whose cached data clients must not trust.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Overwriting {
+pub(crate) struct OverwritePeriods {
     files: OrdMap<FileId, OverwritePeriod>,
     /// An index of `files` by expiry. The keys are unique, because no two log entries have the same time.
     by_expiry: OrdMap<u64, FileId>,
@@ -21,12 +21,12 @@ pub(crate) struct OverwritePeriod {
     /// Log time at which the period ends.
     until_ns: u64,
     /// The writer; `None` if there are several.
-    by: Option<ClientId>,
+    sole_writer: Option<ClientId>,
     /// The modification time, unless a program has set it.
     mtime_ns: Option<i64>,
 }
 
-impl Overwriting {
+impl OverwritePeriods {
     pub fn put(&mut self, file: FileId, period: OverwritePeriod) {
         self.remove(file);
         self.files.insert(file, period);
@@ -47,7 +47,7 @@ impl Overwriting {
     /// whether the file was being overwritten.
     pub fn on_report(&mut self, file: FileId, by: Option<ClientId>, mtime_ns: i64) -> bool {
         let Some(period) = self.remove(file) else { return false };
-        if period.by.is_none() || period.by != by {
+        if period.sole_writer.is_none() || period.sole_writer != by {
             self.put(file, OverwritePeriod { mtime_ns: Some(mtime_ns), ..period });
         }
         true
@@ -67,12 +67,15 @@ impl Metadata {
             return;
         };
         let (before, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
-        let (new, later) = mtime_ns.map_or((before, now), |at_ns| self.after_write(before, ctime_ns, at_ns));
+        let (new, later) =
+            mtime_ns.map_or((before, now), |at_ns| self.times_after_write(before, ctime_ns, at_ns));
         self.clear_object_metadata_if_tagged(file);
         self.tree.touch(file, new, later.max(ctime_ns + 1));
-        let by = by.filter(|_| self.overwriting.all().get(&file).is_none_or(|period| period.by == by));
+        let by =
+            by.filter(|_| self.overwriting.all().get(&file).is_none_or(|period| period.sole_writer == by));
         let until_ns = self.clock_ns + OVERWRITING_MS * 1_000_000;
-        self.overwriting.put(file, OverwritePeriod { until_ns, by, mtime_ns: mtime_ns.map(|_| new) });
+        self.overwriting
+            .put(file, OverwritePeriod { until_ns, sole_writer: by, mtime_ns: mtime_ns.map(|_| new) });
     }
 
     /// Ends the expired overwrite periods. Their last writes may never be reported, so this advances the

@@ -14,7 +14,7 @@ const TRUNCATIONS_MAX: usize = 16_384;
 /// differ between masters.
 #[derive(Clone, Debug, Default)]
 pub struct RecentTruncations {
-    number: u64,
+    total_count: u64,
     /// The latest truncations, oldest first.
     latest: Vector<Truncation>,
 }
@@ -28,7 +28,7 @@ struct Truncation {
 
 impl RecentTruncations {
     fn push(&mut self, truncation: Truncation) {
-        self.number += 1;
+        self.total_count += 1;
         self.latest.push_back(truncation);
         if self.latest.len() > TRUNCATIONS_MAX {
             self.latest.pop_front();
@@ -37,7 +37,7 @@ impl RecentTruncations {
 
     /// The truncations after the first `number` ones. `None` if not all of them are remembered.
     fn since(&self, number: u64) -> Option<impl Iterator<Item = Truncation> + '_> {
-        let more = usize::try_from(self.number.checked_sub(number)?).ok()?;
+        let more = usize::try_from(self.total_count.checked_sub(number)?).ok()?;
         let known = self.latest.len().checked_sub(more)?;
         Some(self.latest.iter().skip(known).copied())
     }
@@ -66,7 +66,7 @@ impl Metadata {
         let handles = since.map(|truncations| {
             truncations.filter(affects_store).map(|truncation| truncation.handle).collect()
         });
-        (TruncationCursor { term, number: self.recent_truncations.number }, handles)
+        (TruncationCursor { term, number: self.recent_truncations.total_count }, handles)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The snapshots, the chunks that only they need, and the forks that replace chunks in them.
 
-use crate::chunks::removals::of_chunk;
+use crate::chunks::removals::keys_of_chunk;
 use crate::chunks::table::Chunks;
 use crate::tree::inode::{Body, FileBody};
 use crate::tree::{Tree, require_at};
@@ -38,15 +38,15 @@ impl Snapshot {
     }
 
     /// Whether the snapshot contains a chunk that the live tree has, or had until now.
-    fn holds_live(&self, handle: ChunkHandle, file: FileId) -> bool {
+    fn holds_live_chunk(&self, handle: ChunkHandle, file: FileId) -> bool {
         handle.counter() < self.head.next_chunk && self.holds_file(file)
     }
 
-    /// Whether the snapshot contains a chunk. Unlike `holds_live`, this handles chunks that left their file
+    /// Whether the snapshot contains a chunk. Unlike `holds_live_chunk`, this handles chunks that left their file
     /// before the snapshot.
-    pub(crate) fn holds(&self, handle: ChunkHandle, file: FileId) -> bool {
+    pub(crate) fn holds_chunk(&self, handle: ChunkHandle, file: FileId) -> bool {
         let part_of = |body: &FileBody| body.parts().iter().any(|p| p.handle == handle);
-        self.holds_live(handle, file) && self.tree.file(file).is_some_and(part_of)
+        self.holds_live_chunk(handle, file) && self.tree.file(file).is_some_and(part_of)
     }
 
     /// Whether an inode is the snapshot's directory, or lies below it.
@@ -60,7 +60,7 @@ impl Snapshot {
 pub(crate) struct PendingFork {
     /// The chunk's epoch when the fork began. A new epoch restarts the fork under a new handle.
     epoch: Epoch,
-    to: ChunkHandle,
+    fork_handle: ChunkHandle,
 }
 
 /// The tables of directory snapshots, as they are saved in a Raft snapshot.
@@ -69,20 +69,20 @@ pub(crate) struct SnapshotTables {
     pub snapshots: OrdMap<u64, Snapshot>,
     pub next_snapshot: u64,
     /// Chunks that only snapshots need, with the number of the latest snapshot that does.
-    pub kept: OrdMap<(u64, ChunkHandle), ()>,
+    pub kept_chunks: OrdMap<(u64, ChunkHandle), ()>,
     /// Maps a chunk and a snapshot number to the fork that replaces the chunk in snapshots up to that number.
     pub forks: OrdMap<(ChunkHandle, u64), ChunkHandle>,
     /// Unfinished forks for snapshots.
-    pub forking: OrdMap<ChunkHandle, PendingFork>,
+    pub pending_forks: OrdMap<ChunkHandle, PendingFork>,
     /// All stores that may hold an unfinished fork, for a snapshot or for a clone.
-    pub forking_at: OrdMap<(ChunkHandle, StoreId), ()>,
+    pub fork_stores: OrdMap<(ChunkHandle, StoreId), ()>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshots {
     tables: SnapshotTables,
     /// The reverse of `forks`.
-    origins: OrdMap<ChunkHandle, (ChunkHandle, u64)>,
+    fork_origins: OrdMap<ChunkHandle, (ChunkHandle, u64)>,
 }
 
 impl std::ops::Deref for Snapshots {
@@ -95,7 +95,7 @@ impl std::ops::Deref for Snapshots {
 
 impl Snapshots {
     pub fn restore(tables: SnapshotTables) -> Snapshots {
-        Snapshots { origins: tables.forks.iter().map(|(key, fork)| (*fork, *key)).collect(), tables }
+        Snapshots { fork_origins: tables.forks.iter().map(|(key, fork)| (*fork, *key)).collect(), tables }
     }
 
     pub fn tables(&self) -> &SnapshotTables {
@@ -121,7 +121,7 @@ impl Snapshots {
     /// Forgets all unfinished forks, and skips this many numbers of snapshots.
     pub fn begin_generation(&mut self, skipped: u64) {
         self.tables.next_snapshot += skipped;
-        (self.tables.forking, self.tables.forking_at) = Default::default();
+        (self.tables.pending_forks, self.tables.fork_stores) = Default::default();
     }
 
     pub fn find(&self, root: FileId, name: &[u8]) -> Option<u64> {
@@ -150,27 +150,27 @@ impl Snapshots {
 
     /// For a fork: the chunk that it replaces, and the latest snapshot in which it does.
     pub fn origin_of(&self, fork: ChunkHandle) -> Option<(ChunkHandle, u64)> {
-        self.origins.get(&fork).copied()
+        self.fork_origins.get(&fork).copied()
     }
 
     /// The latest snapshot that needs this chunk of the live tree itself, because no fork replaces it.
-    pub fn needed_by(&self, handle: ChunkHandle, chunks: &Chunks) -> Option<u64> {
+    pub fn latest_needing(&self, handle: ChunkHandle, chunks: &Chunks) -> Option<u64> {
         let file = chunks.get(&handle)?.file;
         let young = |s: &Snapshot| handle.counter() >= s.head.next_chunk;
         let mut older = self.iter().rev().take_while(|(_, s)| !young(s));
-        let (number, _) = older.find(|(_, s)| s.holds_live(handle, file))?;
+        let (number, _) = older.find(|(_, s)| s.holds_live_chunk(handle, file))?;
         // If a fork replaces the chunk in the latest snapshot, no earlier snapshot needs the chunk either.
         self.fork_for(*number, handle).is_none().then_some(*number)
     }
 
     /// The latest snapshot that needs a chunk, if only snapshots do.
-    pub fn kept_for(&self, handle: ChunkHandle) -> Option<u64> {
-        self.keys().rev().copied().find(|number| self.tables.kept.contains_key(&(*number, handle)))
+    pub fn snapshot_keeping(&self, handle: ChunkHandle) -> Option<u64> {
+        self.keys().rev().copied().find(|number| self.tables.kept_chunks.contains_key(&(*number, handle)))
     }
 
     /// Keeps a chunk for the snapshot that is the latest to need it.
-    pub fn keep(&mut self, number: u64, handle: ChunkHandle, chunks: &Chunks) {
-        self.tables.kept.insert((number, handle), ());
+    pub fn keep_chunk(&mut self, number: u64, handle: ChunkHandle, chunks: &Chunks) {
+        self.tables.kept_chunks.insert((number, handle), ());
         let bytes = chunks.get(&handle).map_or(0, |c| c.length);
         if let Some(Snapshot { head, .. }) = self.tables.snapshots.get_mut(&number) {
             head.kept_chunks = head.kept_chunks.saturating_add(1);
@@ -179,10 +179,12 @@ impl Snapshots {
     }
 
     /// A kept chunk whose snapshot has been deleted, with that snapshot's number.
-    pub fn leftover(&self) -> Option<(u64, ChunkHandle)> {
+    pub fn leftover_chunk(&self) -> Option<(u64, ChunkHandle)> {
         // There are few snapshots, and each is skipped in one step.
         let mut from = 0;
-        while let Some(((number, handle), ())) = self.tables.kept.range((from, ChunkHandle(0))..).next() {
+        while let Some(((number, handle), ())) =
+            self.tables.kept_chunks.range((from, ChunkHandle(0))..).next()
+        {
             if !self.contains_key(number) {
                 return Some((*number, *handle));
             }
@@ -194,67 +196,67 @@ impl Snapshots {
     /// Reassigns a chunk of a deleted snapshot to the next older snapshot that needs it. Returns `false` if
     /// the chunk has to be deleted.
     pub fn pass_to_older_snapshot(&mut self, number: u64, handle: ChunkHandle, chunks: &Chunks) -> bool {
-        self.tables.kept.remove(&(number, handle));
+        self.tables.kept_chunks.remove(&(number, handle));
         let Some(file) = chunks.get(&handle).map(|c| c.file) else { return true };
         let origin = self.origin_of(handle);
         let of = origin.map_or(handle, |(of, _)| of);
-        let heir = self.range(..number).rev().find(|(_, s)| s.holds(of, file)).map(|(n, _)| *n);
+        let heir = self.range(..number).rev().find(|(_, s)| s.holds_chunk(of, file)).map(|(n, _)| *n);
         // The older snapshot does not need this chunk if an older fork serves it.
         let heir = heir.filter(|heir| self.fork_for(*heir, of).is_none_or(|fork| fork == handle));
         let Some(heir) = heir else { return false };
         if let Some(key) = origin {
             self.tables.forks.remove(&key);
             self.tables.forks.insert((of, heir), handle);
-            self.origins.insert(handle, (of, heir));
+            self.fork_origins.insert(handle, (of, heir));
         }
-        self.keep(heir, handle, chunks);
+        self.keep_chunk(heir, handle, chunks);
         true
     }
 
     pub fn is_forking(&self, handle: ChunkHandle) -> bool {
-        self.tables.forking.contains_key(&handle)
+        self.tables.pending_forks.contains_key(&handle)
     }
 
     /// The unfinished fork of a chunk, if it began in this epoch.
-    pub fn fork_in(&self, handle: ChunkHandle, epoch: Epoch) -> Option<ChunkHandle> {
-        self.tables.forking.get(&handle).filter(|fork| fork.epoch == epoch).map(|fork| fork.to)
+    pub fn pending_fork_in(&self, handle: ChunkHandle, epoch: Epoch) -> Option<ChunkHandle> {
+        self.tables.pending_forks.get(&handle).filter(|fork| fork.epoch == epoch).map(|fork| fork.fork_handle)
     }
 
     pub fn begin_fork(&mut self, handle: ChunkHandle, epoch: Epoch, to: ChunkHandle) {
-        self.tables.forking.insert(handle, PendingFork { epoch, to });
+        self.tables.pending_forks.insert(handle, PendingFork { epoch, fork_handle: to });
     }
 
     /// Records that these stores may hold the unfinished fork `to`.
-    pub fn allow_fork(&mut self, to: ChunkHandle, stores: &[StoreId]) {
-        self.tables.forking_at.extend(stores.iter().map(|store| ((to, *store), ())));
+    pub fn add_fork_stores(&mut self, to: ChunkHandle, stores: &[StoreId]) {
+        self.tables.fork_stores.extend(stores.iter().map(|store| ((to, *store), ())));
     }
 
     /// Removes and returns the list of stores that may hold the unfinished fork `to`.
-    pub fn take_forking_at(&mut self, to: ChunkHandle) -> Vec<StoreId> {
+    pub fn take_fork_stores(&mut self, to: ChunkHandle) -> Vec<StoreId> {
         let stores: Vec<StoreId> =
-            self.tables.forking_at.range(of_chunk(to)).map(|(key, ())| key.1).collect();
-        stores.iter().for_each(|store| _ = self.tables.forking_at.remove(&(to, *store)));
+            self.tables.fork_stores.range(keys_of_chunk(to)).map(|(key, ())| key.1).collect();
+        stores.iter().for_each(|store| _ = self.tables.fork_stores.remove(&(to, *store)));
         stores
     }
 
     /// The chunk `to` replaces `handle` in the snapshots up to `number`.
     pub fn complete_fork(&mut self, handle: ChunkHandle, number: u64, to: ChunkHandle, chunks: &Chunks) {
-        self.tables.forking.remove(&handle);
-        self.take_forking_at(to);
+        self.tables.pending_forks.remove(&handle);
+        self.take_fork_stores(to);
         self.tables.forks.insert((handle, number), to);
-        self.origins.insert(to, (handle, number));
-        self.keep(number, to, chunks);
+        self.fork_origins.insert(to, (handle, number));
+        self.keep_chunk(number, to, chunks);
     }
 
     pub fn abandon_fork(&mut self, handle: ChunkHandle, removals: &mut Removals) {
-        if let Some(PendingFork { to, .. }) = self.tables.forking.remove(&handle) {
+        if let Some(PendingFork { fork_handle: to, .. }) = self.tables.pending_forks.remove(&handle) {
             self.discard_fork(to, removals);
         }
     }
 
     /// Orders the deletion of a fork on all stores that may have created it.
     pub fn discard_fork(&mut self, to: ChunkHandle, removals: &mut Removals) {
-        for store in self.take_forking_at(to) {
+        for store in self.take_fork_stores(to) {
             removals.order_deletion(store, to, Epoch::DELETED);
         }
     }
@@ -262,7 +264,7 @@ impl Snapshots {
     /// A chunk is deleted: drops its unfinished fork, or the chunk's entry if it is a fork itself.
     pub fn end_forks_of(&mut self, handle: ChunkHandle, removals: &mut Removals) {
         self.abandon_fork(handle, removals);
-        if let Some((of, number)) = self.origins.remove(&handle) {
+        if let Some((of, number)) = self.fork_origins.remove(&handle) {
             self.tables.forks.remove(&(of, number));
         }
     }
@@ -271,7 +273,7 @@ impl Snapshots {
 impl Metadata {
     /// The chunk with the contents that `handle` had when a snapshot was taken. For number 0, the chunk
     /// itself.
-    pub fn as_of(&self, number: u64, handle: ChunkHandle) -> ChunkHandle {
+    pub fn chunk_as_of(&self, number: u64, handle: ChunkHandle) -> ChunkHandle {
         if number == 0 {
             // The live tree never uses forks.
             return handle;
@@ -281,13 +283,18 @@ impl Metadata {
 
     /// All chunks that replace others in snapshots.
     pub fn forks(&self) -> impl Iterator<Item = ChunkHandle> {
-        self.snapshots.origins.keys().copied()
+        self.snapshots.fork_origins.keys().copied()
     }
 
     /// Panics if snapshots, clones and chunks contradict each other.
     pub(crate) fn check_snapshots(&self) {
-        let Snapshots { tables: SnapshotTables { forks, kept, forking, forking_at, .. }, origins } =
-            &self.snapshots;
+        let Snapshots {
+            tables:
+                SnapshotTables {
+                    forks, kept_chunks: kept, pending_forks: forking, fork_stores: forking_at, ..
+                },
+            fork_origins: origins,
+        } = &self.snapshots;
         for ((of, number), fork) in forks.iter() {
             assert_eq!(origins.get(fork), Some(&(*of, *number)), "{fork} is a fork of {of}");
             assert!(
@@ -308,11 +315,11 @@ impl Metadata {
             for (id, inode) in snapshot.tree.inodes().iter().filter(|(id, _)| snapshot.holds_file(*id)) {
                 let Body::File(file) = &inode.body else { continue };
                 for part in file.parts().iter().filter(|p| p.handle != ChunkHandle::HOLE) {
-                    let handle = self.as_of(*number, part.handle);
+                    let handle = self.chunk_as_of(*number, part.handle);
                     let chunk = self.chunks.get(&handle);
                     let chunk =
                         chunk.unwrap_or_else(|| panic!("snapshot {number} has lost {handle} of {id}"));
-                    // Otherwise `needed_by` would not find the snapshot.
+                    // Otherwise `latest_needing` would not find the snapshot.
                     assert_eq!(chunk.file, id, "{handle} has left a file that snapshot {number} holds");
                 }
             }
@@ -326,7 +333,8 @@ impl Metadata {
         for to in self.clones.keys() {
             assert!(self.chunks.get(to).is_none(), "{to} is both a chunk and an unfinished clone");
         }
-        let named: BTreeSet<_> = forking.values().map(|fork| &fork.to).chain(self.clones.keys()).collect();
+        let named: BTreeSet<_> =
+            forking.values().map(|fork| &fork.fork_handle).chain(self.clones.keys()).collect();
         for (to, _) in forking_at.keys() {
             assert!(named.contains(to), "stores may create {to}, which no snapshot or clone needs");
         }

@@ -8,16 +8,16 @@ use common::{Code, Feature, Refusal, Rules, StoreId};
 use std::collections::BTreeSet;
 
 /// How many racks, and how many labels, a refusal lists.
-const LISTED_MAX: usize = 10;
+const LISTED_NAMES_MAX: usize = 10;
 
 /// Whether a policy's `label` allows a store in `rack` whose own label is `own`.
 pub(crate) fn allows(label: &str, rack: &str, own: &str) -> bool {
     rack.starts_with(label) || own == label
 }
 
-fn list(names: BTreeSet<&str>) -> String {
-    let more = if names.len() > LISTED_MAX { ", ..." } else { "" };
-    names.into_iter().take(LISTED_MAX).collect::<Vec<_>>().join(", ") + more
+fn short_list(names: BTreeSet<&str>) -> String {
+    let more = if names.len() > LISTED_NAMES_MAX { ", ..." } else { "" };
+    names.into_iter().take(LISTED_NAMES_MAX).collect::<Vec<_>>().join(", ") + more
 }
 
 impl Stores {
@@ -44,14 +44,14 @@ impl Stores {
     }
 
     /// Refuses a label that allows no store: no file in the directory could be stored any more.
-    pub(crate) fn refuse_label(&self, label: &str) -> Answer<()> {
+    pub(crate) fn check_label(&self, label: &str) -> Answer<()> {
         let stores = || self.all().filter(|(id, _)| !self.is_declared_lost(*id));
         if label.is_empty() || stores().any(|(id, _)| self.is_in_label(id, label)) {
             return Ok(());
         }
-        let racks = list(stores().map(|(_, store)| store.register.rack.as_str()).collect());
+        let racks = short_list(stores().map(|(_, store)| store.register.rack.as_str()).collect());
         let mut why = format!("no rack begins with {label}; there are {racks}");
-        let own = list(stores().map(|(id, _)| self.label(id)).filter(|own| !own.is_empty()).collect());
+        let own = short_list(stores().map(|(id, _)| self.label(id)).filter(|own| !own.is_empty()).collect());
         if !own.is_empty() {
             why += &format!("; and the stores have the labels {own}");
         }

@@ -1,7 +1,7 @@
 //! The announcements of administrators: servers that are drained or in maintenance, stores that never come back, and
 //! a cluster that is small on purpose. `replicas` draws the consequences for chunks.
 
-use super::{AcceptedSize, StoreRecord, Stores};
+use super::{AcceptedClusterSize, StoreRecord, Stores};
 use crate::{Answer, Metadata, require};
 use common::limits::MAINTENANCE_MS_MAX;
 use common::wire::client_master::MasterReply;
@@ -21,18 +21,23 @@ impl Stores {
 
     /// Announces that a server may be down for this many milliseconds, during which its replicas are not
     /// replaced. 0 ends the maintenance.
-    pub(crate) fn maintain(&mut self, server: ServerId, ms: u64, clock_ns: u64) -> Answer<MasterReply> {
+    pub(crate) fn set_maintenance(
+        &mut self,
+        server: ServerId,
+        ms: u64,
+        clock_ns: u64,
+    ) -> Answer<MasterReply> {
         require(self.has_stores(server), Code::NoSuchStore, server)?;
         require(ms <= MAINTENANCE_MS_MAX, Code::BadArgument, "maintenance takes at most a week")?;
         match ms {
-            0 => self.tables.maintained.remove(&server),
-            ms => self.tables.maintained.insert(server, clock_ns + ms * 1_000_000),
+            0 => self.tables.maintained_servers.remove(&server),
+            ms => self.tables.maintained_servers.insert(server, clock_ns + ms * 1_000_000),
         };
         Ok(MasterReply::Done)
     }
 
     /// Announces that a master may be down for this many milliseconds. 0 ends the maintenance.
-    pub(crate) fn maintain_master(&mut self, id: u64, ms: u64, clock_ns: u64) -> Answer<MasterReply> {
+    pub(crate) fn set_master_maintenance(&mut self, id: u64, ms: u64, clock_ns: u64) -> Answer<MasterReply> {
         require(ms <= MAINTENANCE_MS_MAX, Code::BadArgument, "maintenance takes at most a week")?;
         let others = self.maintained_masters(clock_ns).filter(|(other, _)| *other != id);
         let own = (ms > 0).then_some((id, clock_ns + ms * 1_000_000));
@@ -48,8 +53,8 @@ impl Stores {
 
     /// The servers in maintenance at this time of the log, and when it ends. The state also keeps entries whose time is
     /// over, and those of servers whose stores belong to others now.
-    pub fn maintained(&self, now_ns: u64) -> impl Iterator<Item = (ServerId, u64)> {
-        let all = self.tables.maintained.iter().map(|(server, until)| (*server, *until));
+    pub fn maintained_servers(&self, now_ns: u64) -> impl Iterator<Item = (ServerId, u64)> {
+        let all = self.tables.maintained_servers.iter().map(|(server, until)| (*server, *until));
         all.filter(move |(server, until)| *until > now_ns && self.has_stores(*server))
     }
 
@@ -60,8 +65,8 @@ impl Stores {
     }
 
     /// Whether a store's server is in maintenance at this time of the log.
-    pub fn is_maintained(&self, store: StoreId, now_ns: u64) -> bool {
-        let until = self.get(&store).and_then(|s| self.tables.maintained.get(&s.server));
+    pub fn is_in_maintenance(&self, store: StoreId, now_ns: u64) -> bool {
+        let until = self.get(&store).and_then(|s| self.tables.maintained_servers.get(&s.server));
         until.is_some_and(|until| *until > now_ns)
     }
 
@@ -94,7 +99,7 @@ impl Stores {
         self.all().filter(|(id, _)| !self.is_declared_lost(*id) && !self.is_drained(*id))
     }
 
-    /// Removes a store for good. The caller's earlier check with `may_forget` still holds, because a store
+    /// Removes a store for good. The caller's earlier check with `may_forget_store` still holds, because a store
     /// without a lease cannot become a replica.
     pub(crate) fn forget(&mut self, rules: Rules, store: StoreId) -> Answer<MasterReply> {
         require(rules.has(Feature::StoreDetails), Code::UnknownVersion, "")?;
@@ -103,20 +108,20 @@ impl Stores {
         let server = known.server;
         self.tables.records.remove(&store);
         self.tables.details.remove(&store);
-        self.tables.positions.remove(&store);
+        self.tables.log_positions.remove(&store);
         self.tables.labels.remove(&store);
         // Count the store as lost, so that its pending deletions are discarded.
         self.tables.declared_lost.insert(store, ());
         if !self.has_stores(server) {
             self.tables.draining.remove(&server);
-            self.tables.maintained.remove(&server);
+            self.tables.maintained_servers.remove(&server);
         }
         self.tables.version += 1;
         Ok(MasterReply::Done)
     }
 
     /// Records a size of the cluster as accepted, or with `None` forgets it.
-    pub(crate) fn accept_size(&mut self, size: Option<AcceptedSize>) {
+    pub(crate) fn accept_size(&mut self, size: Option<AcceptedClusterSize>) {
         self.tables.accepted_size = size;
     }
 }

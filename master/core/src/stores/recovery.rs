@@ -37,7 +37,8 @@ impl Stores {
         self.tables.next_store = self.tables.next_store.max(id.0 + 1);
         let server = by.unwrap_or_else(|| self.server_of(register.server_uuid));
         let state = StoreState::Down;
-        let record = StoreRecord { server, register, state, recent: 0, recent_ns: 0, suspected: false };
+        let record =
+            StoreRecord { server, register, state, recent_chunks: 0, last_placed_ns: 0, suspected: false };
         self.tables.records.insert(id, record);
     }
 

@@ -50,7 +50,7 @@ impl Stores {
     ) -> Answer<StoreReply> {
         self.may_record_position(rules, store, session)?;
         let reported = (session, position);
-        let known = self.tables.positions.entry(store).or_insert(reported);
+        let known = self.tables.log_positions.entry(store).or_insert(reported);
         *known = reported.max(*known);
         Ok(StoreReply::Done)
     }
@@ -58,8 +58,8 @@ impl Stores {
 
 impl Metadata {
     /// The position that the store with this uuid has last reported, or 0.
-    pub fn position_of(&self, uuid: u128) -> u64 {
-        let known = self.stores.by_uuid(uuid).and_then(|(id, _)| self.stores.tables.positions.get(&id));
+    pub fn log_position_of(&self, uuid: u128) -> u64 {
+        let known = self.stores.by_uuid(uuid).and_then(|(id, _)| self.stores.tables.log_positions.get(&id));
         known.map_or(0, |(_, position)| *position)
     }
 }

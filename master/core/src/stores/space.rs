@@ -18,7 +18,7 @@ fn usable_bytes(capacity: u64, chunk_bytes: u64) -> u64 {
 }
 
 /// The bytes by which a store is too full. A small store is too full as soon as two chunks no longer fit.
-fn excess(Register { capacity, used, .. }: &Register) -> u64 {
+fn excess_bytes_of(Register { capacity, used, .. }: &Register) -> u64 {
     used.saturating_sub(
         (capacity / 1000 * CROWDED_PER_MILLE).min(capacity.saturating_sub(2 * CHUNK_BYTES_MAX)),
     )
@@ -26,7 +26,7 @@ fn excess(Register { capacity, used, .. }: &Register) -> u64 {
 
 /// The most data that can be stored with this many replicas, each in a different failure domain. `capacities` has
 /// the space of each domain.
-fn storable(capacities: &[u64], replicas: u64) -> u64 {
+fn storable_bytes(capacities: &[u64], replicas: u64) -> u64 {
     let fits = |bytes: u64| {
         let sum: u128 = capacities.iter().map(|capacity| u128::from(*capacity.min(&bytes))).sum();
         sum >= u128::from(bytes) * u128::from(replicas)
@@ -40,9 +40,10 @@ fn storable(capacities: &[u64], replicas: u64) -> u64 {
     low
 }
 
-/// Applies `storable` to the total and the free space.
+/// Applies `storable_bytes` to the total and the free space.
 fn storable_space<K>(places: &BTreeMap<K, Space>, replicas: u64) -> Space {
-    let of = |bytes: fn(&Space) -> u64| storable(&places.values().map(bytes).collect::<Vec<_>>(), replicas);
+    let of =
+        |bytes: fn(&Space) -> u64| storable_bytes(&places.values().map(bytes).collect::<Vec<_>>(), replicas);
     Space { total: of(|space| space.total), free: of(|space| space.free) }
 }
 
@@ -105,7 +106,7 @@ impl Stores {
     /// The stores in service that are too full, each with its excess bytes.
     pub fn crowded(&self) -> impl Iterator<Item = (StoreId, u64)> {
         let in_service = self.all().filter(|(_, store)| store.session().is_some());
-        in_service.map(|(id, store)| (id, excess(&store.register))).filter(|(_, bytes)| *bytes > 0)
+        in_service.map(|(id, store)| (id, excess_bytes_of(&store.register))).filter(|(_, bytes)| *bytes > 0)
     }
 
     /// The sum of the excess bytes of all crowded stores.
@@ -115,21 +116,21 @@ impl Stores {
 
     /// Whether any store that this policy may use is crowded.
     pub(crate) fn is_crowded_for(&self, policy: &Policy) -> bool {
-        self.stores_for(policy).any(|store| excess(&store.register) > 0)
+        self.stores_for(policy).any(|store| excess_bytes_of(&store.register) > 0)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::storable;
+    use super::storable_bytes;
 
     #[test]
     fn the_fullest_racks_limit_what_can_be_stored() {
-        assert_eq!(storable(&[10, 10, 10], 3), 10);
-        assert_eq!(storable(&[100, 10, 0], 3), 0);
-        assert_eq!(storable(&[100, 10, 10], 2), 20);
-        assert_eq!(storable(&[7, 7, 7, 7], 2), 14);
-        assert_eq!(storable(&[5], 1), 5);
-        assert_eq!(storable(&[], 1), 0);
+        assert_eq!(storable_bytes(&[10, 10, 10], 3), 10);
+        assert_eq!(storable_bytes(&[100, 10, 0], 3), 0);
+        assert_eq!(storable_bytes(&[100, 10, 10], 2), 20);
+        assert_eq!(storable_bytes(&[7, 7, 7, 7], 2), 14);
+        assert_eq!(storable_bytes(&[5], 1), 5);
+        assert_eq!(storable_bytes(&[], 1), 0);
     }
 }

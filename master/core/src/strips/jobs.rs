@@ -2,7 +2,7 @@
 //! reported their data as durable. The old copies are deleted only after that entry.
 
 use crate::chunks::table::Coding;
-use crate::{Answer, Chunk, Holders, Job, JobPlan, Metadata, require, require_rules};
+use crate::{Answer, Chunk, ChunkStores, CodingJob, JobPlan, Metadata, require, require_rules};
 use common::limits::{CHUNK_BYTES_MAX, REPLICATION_MAX};
 use common::wire::chunk_master::StoreReply;
 use common::wire::strips::{BuildSource, JobPart, JobReport, JobRole};
@@ -25,31 +25,31 @@ pub(crate) fn begin(
     }
     let (holders, targets) = (state.chunks.holders(chunk), plan.targets(handle));
     let fits = match (plan, holders) {
-        (JobPlan::Encode { code, witness, stores }, Holders::Replicas { stores: replicas, .. }) => {
+        (JobPlan::Encode { code, witness, stores }, ChunkStores::Replicas { stores: replicas, .. }) => {
             stores.len() == code.strips() && replicas.contains(witness) && *witness != chunk.primary
         }
-        (JobPlan::Rebuild { position, .. }, Holders::Strips { code, .. }) => {
+        (JobPlan::Rebuild { position, .. }, ChunkStores::Strips { code, .. }) => {
             usize::from(*position) < code.strips()
         }
-        (JobPlan::Decode { stores, .. }, Holders::Strips { .. }) => {
+        (JobPlan::Decode { stores, .. }, ChunkStores::Strips { .. }) => {
             (1..=REPLICATION_MAX.into()).contains(&stores.len())
         }
         _ => false,
     };
     require(fits, Code::BadArgument, handle)?;
-    let is_settling = matches!(state.jobs.get(&handle), Some(Job::Settling { .. }));
+    let is_settling = matches!(state.jobs.get(&handle), Some(CodingJob::Settling { .. }));
     let are_up = targets.iter().all(|(store, _)| state.stores.is_up(*store));
     require(are_up && !is_settling && state.jobs.len() < JOBS_MAX, Code::Busy, handle)?;
     state.repairs.cancel(handle);
     state.abandon_job(handle);
     state.chunks.change(handle, |chunk| chunk.epoch = epoch.next());
-    state.jobs.insert(handle, Job::Building { epoch: epoch.next(), plan: plan.clone(), built: 0 });
+    state.jobs.insert(handle, CodingJob::Building { epoch: epoch.next(), plan: plan.clone(), built: 0 });
     targets.iter().for_each(|(store, _)| state.stores.on_placed(*store, state.clock_ns));
     state.config_for_store(handle)
 }
 
 /// Whether a job still waits for this report. Stores resend their reports, so it may be a duplicate.
-pub(crate) fn awaits(
+pub(crate) fn awaits_report(
     state: &Metadata,
     handle: ChunkHandle,
     epoch: Epoch,
@@ -59,8 +59,8 @@ pub(crate) fn awaits(
     let is_of_primary =
         state.chunk(handle).is_some_and(|chunk| (chunk.epoch, chunk.primary) == (epoch, store));
     match (state.jobs.get(&handle), report) {
-        (Some(Job::Settling { .. }), JobReport::TakenOver) => is_of_primary,
-        (Some(Job::Building { epoch: began, plan, built }), _) if *began == epoch => {
+        (Some(CodingJob::Settling { .. }), JobReport::TakenOver) => is_of_primary,
+        (Some(CodingJob::Building { epoch: began, plan, built }), _) if *began == epoch => {
             let target = plan.targets(handle).iter().position(|(target, _)| *target == store);
             match report {
                 JobReport::Built => target.is_some_and(|at| built >> at & 1 == 0),
@@ -86,14 +86,14 @@ pub(crate) fn on_report(
     report: JobReport,
 ) -> Answer<StoreReply> {
     let is_current = state.chunks.find(handle)?.epoch == epoch;
-    if !awaits(state, handle, epoch, store, report) {
+    if !awaits_report(state, handle, epoch, store, report) {
         // The job of this epoch has ended, and no other one can begin in it. So the primary may resume writes.
         let is_void =
             is_current && matches!(report, JobReport::Switch { .. }) && !state.jobs.contains_key(&handle);
         require(!is_void, Code::RepairVoid, handle)?;
         return state.config_for_store(handle);
     }
-    let Some(Job::Building { plan, built, .. }) = state.jobs.get_mut(&handle) else {
+    let Some(CodingJob::Building { plan, built, .. }) = state.jobs.get_mut(&handle) else {
         state.jobs.remove(&handle);
         state.discard_old_copies(handle);
         return state.config_for_store(handle);
@@ -117,12 +117,12 @@ pub(crate) fn on_report(
         {
             // The primary admits no writes, so this is the final length.
             state.seal(handle, epoch, length.into())?;
-            let coding = Coding { label: epoch, length, replicas: state.chunks[&handle].want };
-            switch(state, handle, plan, coding);
+            let coding = Coding { label_epoch: epoch, length, replicas: state.chunks[&handle].replication };
+            switch_stores(state, handle, plan, coding);
         }
         (JobReport::Built, plan) if may_switch => {
             let coding = state.chunks.coding(handle).expect("the job began with strips");
-            switch(state, handle, plan, coding);
+            switch_stores(state, handle, plan, coding);
         }
         _ => {
             state.abandon_job(handle);
@@ -137,7 +137,7 @@ fn are_built(built: u16, targets: usize) -> bool {
 }
 
 /// Makes the targets of a job the stores of their chunk, in a new epoch.
-fn switch(state: &mut Metadata, handle: ChunkHandle, plan: JobPlan, coding: Coding) {
+fn switch_stores(state: &mut Metadata, handle: ChunkHandle, plan: JobPlan, coding: Coding) {
     let (before, mut chunk) = (state.chunks.copies(handle), state.chunks[&handle].clone());
     state.jobs.remove(&handle);
     state.repairs.cancel(handle);
@@ -156,16 +156,18 @@ fn switch(state: &mut Metadata, handle: ChunkHandle, plan: JobPlan, coding: Codi
             put_coded(chunk, code, stores);
         }
         JobPlan::Decode { stores, .. } => {
-            let (primary, set) = (stores[0], state.chunks.intern(stores));
-            state.chunks.put(handle, Chunk { primary, set, want: coding.replicas, ..chunk });
+            let (primary, set) = (stores[0], state.chunks.intern_set(stores));
+            state
+                .chunks
+                .put(handle, Chunk { primary, replica_set: set, replication: coding.replicas, ..chunk });
             if !Mutant::StripsDroppedEarly.on() {
-                state.jobs.insert(handle, Job::Settling { label: Some(coding.label) });
+                state.jobs.insert(handle, CodingJob::Settling { label: Some(coding.label_epoch) });
             }
         }
     }
     let now = state.chunks.copies(handle);
     for (store, copy) in before.into_iter().filter(|copy| !now.contains(copy)) {
-        state.removals.instruct(&state.stores, store, copy, epoch);
+        state.removals.order_removal(&state.stores, store, copy, epoch);
     }
     for (store, copy) in now {
         // The job has replaced what the store had under this handle.
@@ -176,12 +178,12 @@ fn switch(state: &mut Metadata, handle: ChunkHandle, plan: JobPlan, coding: Codi
 }
 
 /// A store's tasks in all running jobs.
-pub(crate) fn parts_of(state: &Metadata, store: StoreId) -> Vec<JobPart> {
+pub(crate) fn tasks_of(state: &Metadata, store: StoreId) -> Vec<JobPart> {
     let mut parts = vec![];
     for (&handle, job) in &state.jobs {
         let chunk = &state.chunks[&handle];
         let mut add = |role| parts.push(JobPart { handle, epoch: chunk.epoch, role });
-        let Job::Building { plan, built, .. } = job else {
+        let CodingJob::Building { plan, built, .. } = job else {
             if chunk.primary == store {
                 add(JobRole::TakeOver);
             }
@@ -218,7 +220,7 @@ pub(crate) fn parts_of(state: &Metadata, store: StoreId) -> Vec<JobPart> {
 
 /// Panics if a job does not fit its chunk.
 pub(crate) fn check(state: &Metadata) {
-    assert!(state.chunks.tables().is_sound(), "a chunk lacks its stores or its label");
+    assert!(state.chunks.tables().is_consistent(), "a chunk lacks its stores or its label");
     for (handle, _) in state.chunks.tables().codings.iter() {
         assert!(state.chunks[&handle].sealed, "{handle} is coded, but open");
         for (store, strip) in state.chunks.copies(handle) {
@@ -231,7 +233,7 @@ pub(crate) fn check(state: &Metadata) {
     for (handle, job) in &state.jobs {
         let chunk = state.chunk(*handle).expect("the chunk of a job exists");
         match job {
-            Job::Building { epoch, plan, .. } => {
+            CodingJob::Building { epoch, plan, .. } => {
                 assert_eq!(*epoch, chunk.epoch, "{handle}: a job of an older epoch");
                 assert_eq!(
                     matches!(plan, JobPlan::Encode { .. }),
@@ -239,7 +241,7 @@ pub(crate) fn check(state: &Metadata) {
                     "{handle}: {plan:?}"
                 );
             }
-            Job::Settling { .. } => {
+            CodingJob::Settling { .. } => {
                 assert!(chunk.code().is_none(), "{handle} waits for a takeover, but is coded")
             }
         }

@@ -30,7 +30,7 @@ pub(crate) fn set(state: &mut Metadata, path: &[u8], policy: Option<ErasurePolic
 }
 
 /// The servers in each rack that a label allows, also those that are down.
-fn racks<'a>(state: &'a Metadata, label: &str) -> BTreeMap<&'a str, BTreeSet<ServerId>> {
+fn servers_by_rack<'a>(state: &'a Metadata, label: &str) -> BTreeMap<&'a str, BTreeSet<ServerId>> {
     let mut racks = BTreeMap::<_, BTreeSet<_>>::new();
     for (_, store) in state.stores.in_use().filter(|(id, _)| state.stores.is_in_label(*id, label)) {
         racks.entry(store.register.rack.as_str()).or_default().insert(store.server);
@@ -40,13 +40,14 @@ fn racks<'a>(state: &'a Metadata, label: &str) -> BTreeMap<&'a str, BTreeSet<Ser
 
 /// The maximum number of a chunk's strips per rack. With several racks, strips must survive the loss of one,
 /// as replicas do.
-fn rack_max(state: &Metadata, code: ErasureCode, label: &str) -> usize {
-    if racks(state, label).len() > 1 { code.parity() } else { code.strips() }
+fn strips_per_rack_max(state: &Metadata, code: ErasureCode, label: &str) -> usize {
+    if servers_by_rack(state, label).len() > 1 { code.parity() } else { code.strips() }
 }
 
 /// The number of servers beyond those that a code needs, or a message that says what the cluster lacks.
 fn spare_servers(state: &Metadata, code: ErasureCode, label: &str) -> Result<usize, String> {
-    let (racks, rack_max, strips) = (racks(state, label), rack_max(state, code, label), code.strips());
+    let (racks, rack_max, strips) =
+        (servers_by_rack(state, label), strips_per_rack_max(state, code, label), code.strips());
     let servers = racks.values().flatten().collect::<BTreeSet<_>>().len();
     let within = if label.is_empty() { String::new() } else { format!(" within the label {label}") };
     if servers < strips {
@@ -67,7 +68,7 @@ pub(crate) fn saves_space(code: ErasureCode, replicas: usize) -> bool {
 }
 
 /// The erasure policy of the nearest directory at or above an inode that has one. `tree` may be a snapshot's.
-pub(crate) fn of(state: &Metadata, tree: &Tree, inode: FileId) -> Option<ErasurePolicy> {
+pub(crate) fn of_inode(state: &Metadata, tree: &Tree, inode: FileId) -> Option<ErasurePolicy> {
     tree.upwards(inode).find_map(|directory| state.erasure_policies.get(&directory)).copied()
 }
 
@@ -75,7 +76,7 @@ pub(crate) fn of(state: &Metadata, tree: &Tree, inode: FileId) -> Option<Erasure
 /// conversion.
 pub fn erasure_report(state: &Metadata, path: &[u8]) -> Answer<ErasureReport> {
     let inode = state.tree.resolve(path)?;
-    let policy = of(state, &state.tree, inode);
+    let policy = of_inode(state, &state.tree, inode);
     let spare = match policy {
         Some(ErasurePolicy::On { code, .. }) => {
             spare_servers(state, code, &state.label_when_cold(inode)).unwrap_or(0)

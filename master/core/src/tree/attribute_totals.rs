@@ -1,7 +1,7 @@
 //! The bytes of the extended attributes below each directory.
 
 use super::Tree;
-use super::inode::NOWHERE;
+use super::inode::NO_PARENT;
 use common::FileId;
 use imbl::OrdMap;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ impl AttributeTotals {
     pub fn of(tree: &Tree) -> AttributeTotals {
         let mut own: BTreeMap<FileId, u64> = BTreeMap::new();
         for (id, extra) in tree.extras.iter().filter(|(_, extra)| !extra.xattrs.is_empty()) {
-            if let Some(directory) = tree.above(*id).next() {
+            if let Some(directory) = tree.ancestors(*id).next() {
                 *own.entry(directory).or_default() += extra.xattr_bytes() as u64;
             }
         }
@@ -43,7 +43,7 @@ impl Tree {
 
     /// Updates the sums of a directory, and of all directories above it.
     pub(super) fn update_attribute_totals(&mut self, directory: FileId, minus: u64, plus: u64) {
-        if minus == plus || directory == NOWHERE {
+        if minus == plus || directory == NO_PARENT {
             return;
         }
         let all: Vec<FileId> = self.upwards(directory).collect();
@@ -54,6 +54,6 @@ impl Tree {
                 now => self.attribute_totals.0.insert(*id, now),
             };
         }
-        self.note_resized_top(&all);
+        self.note_resized_orphan(&all);
     }
 }

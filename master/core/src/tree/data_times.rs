@@ -3,7 +3,7 @@
 //! 4 bytes.
 
 use super::Tree;
-use super::packed::Packed;
+use super::packed::PackedMap;
 use common::FileId;
 
 const NS_PER_S: i64 = 1_000_000_000;
@@ -11,7 +11,7 @@ const NS_PER_S: i64 = 1_000_000_000;
 #[derive(Clone, Debug)]
 pub(crate) struct DataTimes {
     /// The second since 1970 in which the data changed.
-    seconds: Packed<FileId, u32>,
+    seconds: PackedMap<FileId, u32>,
     /// Whether new times are recorded, which only age-based policies need. Set at the start of each log
     /// entry.
     is_recording: bool,
@@ -23,7 +23,7 @@ fn second_of(ns: i64) -> u32 {
 
 impl DataTimes {
     pub fn new() -> DataTimes {
-        DataTimes { seconds: Packed::new(), is_recording: false }
+        DataTimes { seconds: PackedMap::new(), is_recording: false }
     }
 
     pub fn forget(&mut self, id: FileId) {

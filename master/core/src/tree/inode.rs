@@ -7,26 +7,26 @@ use common::{ChunkHandle, FileId};
 use std::collections::BTreeSet;
 
 /// The parent of an inode that has no name.
-pub(crate) const NOWHERE: FileId = FileId(0);
+pub(crate) const NO_PARENT: FileId = FileId(0);
 
 /// A bit of `Inode::mode` that is no permission: the access time was set, and equals the modification time.
-/// So the inode needs no `Extra`.
-const TIMES_AGREE: u16 = 0o10000;
+/// So the inode needs no `RareAttrs`.
+const ATIME_IS_MTIME: u16 = 0o10000;
 
-/// The bits of `Inode::mode` for `Origin::Put` and `Origin::Key`.
-const PUT: u16 = 0o20000;
-const KEY: u16 = 0o40000;
+/// The bits of `Inode::mode` for `Origin::Put` and `Origin::DirectoryKey`.
+const ORIGIN_PUT: u16 = 0o20000;
+const ORIGIN_KEY: u16 = 0o40000;
 
 /// Whether an inode was created through the object interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// Created or changed through the file interface.
-    Other,
+    FileApi,
     /// Created by a put, and neither renamed nor given other attributes since. Such a directory is implicit:
     /// only object requests have changed its entries, and it is removed with the last one.
     Put,
     /// A directory that was put as a key with `/` at its end, and stays until that key is deleted.
-    Key,
+    DirectoryKey,
 }
 
 // Masters keep all inodes in memory.
@@ -35,10 +35,10 @@ const _: () = assert!(size_of::<Inode>() == 64);
 /// A file, directory, symlink or special file.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Inode {
-    /// Permission bits, `TIMES_AGREE`, and the `Origin`.
+    /// Permission bits, `ATIME_IS_MTIME`, and the `Origin`.
     mode: u16,
     /// Whether the last chunk of the file is not sealed. The file's length is then as last reported.
-    pub(crate) open: bool,
+    pub(crate) has_open_chunk: bool,
     pub uid: u32,
     pub gid: u32,
     /// Number of the policy that a file was created with; 0 for other inodes.
@@ -48,7 +48,7 @@ pub struct Inode {
     /// Time of the last change of contents or attributes, nanoseconds since 1970.
     pub(crate) ctime_ns: i64,
     /// The owning directory, whose quota counts the inode. If several directories name it, one of them.
-    /// `NOWHERE` without a name.
+    /// `NO_PARENT` without a name.
     pub(crate) parent: FileId,
     pub body: Body,
 }
@@ -75,24 +75,24 @@ pub enum Body {
 
 /// Attributes that few inodes have. They are stored apart, so that the others need no memory for them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Extra {
-    /// The access time, nanoseconds since 1970, if it was set and `TIMES_AGREE` does not stand for it.
+pub(crate) struct RareAttrs {
+    /// The access time, nanoseconds since 1970, if it was set and `ATIME_IS_MTIME` does not stand for it.
     pub atime_ns: Option<i64>,
     /// For an inode with several names: the directories that name it, and how often.
-    pub names: Vec<(FileId, u32)>,
+    pub links_by_dir: Vec<(FileId, u32)>,
     /// Extended attributes, sorted by name.
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-impl Extra {
-    pub fn count_name(&mut self, parent: FileId, by: i32) {
-        match self.names.iter().position(|(at, _)| *at == parent) {
-            None => self.names.push((parent, by as u32)),
+impl RareAttrs {
+    pub fn count_link(&mut self, parent: FileId, by: i32) {
+        match self.links_by_dir.iter().position(|(at, _)| *at == parent) {
+            None => self.links_by_dir.push((parent, by as u32)),
             Some(at) => {
-                let count = &mut self.names[at].1;
+                let count = &mut self.links_by_dir[at].1;
                 *count = count.checked_add_signed(by).expect("names are counted");
                 if *count == 0 {
-                    self.names.remove(at);
+                    self.links_by_dir.remove(at);
                 }
             }
         }
@@ -123,11 +123,11 @@ pub struct FileBody {
 enum Parts {
     None,
     One(FilePart),
-    Many(Box<Many>),
+    Many(Box<PartList>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-struct Many {
+struct PartList {
     parts: Vec<FilePart>,
     length: u64,
 }
@@ -177,7 +177,7 @@ impl FileBody {
             Parts::None => self.parts = Parts::One(part),
             Parts::One(first) => {
                 let length = first.length + length;
-                self.parts = Parts::Many(Box::new(Many { parts: vec![*first, part], length }));
+                self.parts = Parts::Many(Box::new(PartList { parts: vec![*first, part], length }));
             }
             Parts::Many(many) => {
                 many.parts.push(part);
@@ -188,13 +188,13 @@ impl FileBody {
 
     /// Replaces a part of the hole at `index` by a chunk of `length` bytes. `from` is its offset within the
     /// hole.
-    pub(crate) fn fill(&mut self, index: usize, handle: ChunkHandle, from: u64, length: u64) {
+    pub(crate) fn fill_hole(&mut self, index: usize, handle: ChunkHandle, from: u64, length: u64) {
         let mut parts = self.parts().to_vec();
         let hole = parts[index];
         let hole_of = |length| FilePart { handle: ChunkHandle::HOLE, length };
         let pieces = [hole_of(from), FilePart { handle, length }, hole_of(hole.length - from - length)];
         parts.splice(index..=index, pieces.into_iter().filter(|p| p.length > 0));
-        self.set(parts);
+        self.set_parts(parts);
     }
 
     /// Turns these chunks into holes, and merges adjacent holes: mounts estimate the disk use of a file by
@@ -209,25 +209,25 @@ impl FileBody {
                 _ => parts.push(FilePart { handle, ..*part }),
             }
         }
-        self.set(parts);
+        self.set_parts(parts);
     }
 
     /// Keeps the first `count` parts. With `last`, the last of them gets that length.
-    pub(crate) fn keep(&mut self, count: usize, last: Option<u64>) {
+    pub(crate) fn truncate_parts(&mut self, count: usize, last: Option<u64>) {
         let mut parts = self.parts()[..count].to_vec();
         if let (Some(part), Some(length)) = (parts.last_mut(), last) {
             part.length = length;
         }
-        self.set(parts);
+        self.set_parts(parts);
     }
 
-    fn set(&mut self, parts: Vec<FilePart>) {
+    fn set_parts(&mut self, parts: Vec<FilePart>) {
         self.parts = match parts[..] {
             [] => Parts::None,
             [one] => Parts::One(one),
             _ => {
                 let length = parts.iter().map(|p| p.length).sum();
-                Parts::Many(Box::new(Many { parts, length }))
+                Parts::Many(Box::new(PartList { parts, length }))
             }
         };
     }
@@ -262,13 +262,13 @@ impl Inode {
     fn of(body: Body, now: i64) -> Inode {
         Inode {
             mode: 0,
-            open: false,
+            has_open_chunk: false,
             uid: 0,
             gid: 0,
             policy: 0,
             mtime_ns: now,
             ctime_ns: now,
-            parent: NOWHERE,
+            parent: NO_PARENT,
             body,
         }
     }
@@ -283,40 +283,40 @@ impl Inode {
     }
 
     pub(crate) fn origin(&self) -> Origin {
-        match self.mode & (PUT | KEY) {
-            0 => Origin::Other,
-            PUT => Origin::Put,
-            _ => Origin::Key,
+        match self.mode & (ORIGIN_PUT | ORIGIN_KEY) {
+            0 => Origin::FileApi,
+            ORIGIN_PUT => Origin::Put,
+            _ => Origin::DirectoryKey,
         }
     }
 
     pub(crate) fn set_origin(&mut self, origin: Origin) {
         let bits = match origin {
-            Origin::Other => 0,
-            Origin::Put => PUT,
-            Origin::Key => KEY,
+            Origin::FileApi => 0,
+            Origin::Put => ORIGIN_PUT,
+            Origin::DirectoryKey => ORIGIN_KEY,
         };
-        self.mode = self.mode & !(PUT | KEY) | bits;
+        self.mode = self.mode & !(ORIGIN_PUT | ORIGIN_KEY) | bits;
     }
 
     /// After a change of the inode's name, attributes or entries: sets the change time, and ends `Origin::Put`.
     pub(crate) fn on_change(&mut self, now: i64) {
         self.ctime_ns = now;
-        self.mode &= !PUT;
+        self.mode &= !ORIGIN_PUT;
     }
 
     /// Whether the access time was set, and equals the modification time.
-    pub(crate) fn times_agree(&self) -> bool {
-        self.mode & TIMES_AGREE != 0
+    pub(crate) fn atime_is_mtime(&self) -> bool {
+        self.mode & ATIME_IS_MTIME != 0
     }
 
-    pub(crate) fn set_times_agree(&mut self, agree: bool) {
-        self.mode = self.mode & !TIMES_AGREE | if agree { TIMES_AGREE } else { 0 };
+    pub(crate) fn set_atime_is_mtime(&mut self, agree: bool) {
+        self.mode = self.mode & !ATIME_IS_MTIME | if agree { ATIME_IS_MTIME } else { 0 };
     }
 
     /// Sets the owner. In a directory with the set-group-ID bit the inode gets the directory's group, and a
     /// new directory the bit as well.
-    pub(crate) fn owned(mut self, owner: Owner, parent: &Inode) -> Inode {
+    pub(crate) fn with_owner(mut self, owner: Owner, parent: &Inode) -> Inode {
         const SET_GROUP_ID: u16 = 0o2000;
         (self.uid, self.gid) = (owner.uid, owner.gid);
         if parent.mode & SET_GROUP_ID != 0 {
@@ -330,7 +330,7 @@ impl Inode {
 
     /// Adds a chunk or hole at the end.
     pub(crate) fn push(&mut self, handle: ChunkHandle, length: u64) {
-        self.open = handle != ChunkHandle::HOLE;
+        self.has_open_chunk = handle != ChunkHandle::HOLE;
         self.file_mut().push(handle, length);
     }
 
@@ -339,7 +339,7 @@ impl Inode {
         let file = self.file_mut();
         file.set_length(handle, length);
         let last = file.parts().last().is_some_and(|p| p.handle == handle);
-        self.open &= !(sealed && last);
+        self.has_open_chunk &= !(sealed && last);
     }
 
     pub(crate) fn file_mut(&mut self) -> &mut FileBody {

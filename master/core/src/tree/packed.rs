@@ -18,7 +18,7 @@ pub(crate) trait Number: Copy {
 /// The values of 64 keys, without gaps, and a bit for each key that has one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct PackedBlock<V> {
-    bits: u64,
+    occupied: u64,
     values: Vec<V>,
 }
 
@@ -26,7 +26,7 @@ impl<V> PackedBlock<V> {
     /// The index of a key's value, and whether there is one.
     fn slot(&self, key: u64) -> (usize, bool) {
         let bit = 1 << (key % KEYS_PER_BLOCK);
-        ((self.bits & (bit - 1)).count_ones() as usize, self.bits & bit != 0)
+        ((self.occupied & (bit - 1)).count_ones() as usize, self.occupied & bit != 0)
     }
 
     fn get(&self, key: u64) -> Option<&V> {
@@ -36,15 +36,15 @@ impl<V> PackedBlock<V> {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Packed<K, V> {
+pub(crate) struct PackedMap<K, V> {
     blocks: OrdMap<u64, Arc<PackedBlock<V>>>,
     len: usize,
     keys: PhantomData<K>,
 }
 
-impl<K: Number, V: Clone> Packed<K, V> {
+impl<K: Number, V: Clone> PackedMap<K, V> {
     pub fn new() -> Self {
-        Packed { blocks: OrdMap::new(), len: 0, keys: PhantomData }
+        PackedMap { blocks: OrdMap::new(), len: 0, keys: PhantomData }
     }
 
     pub fn len(&self) -> usize {
@@ -68,14 +68,14 @@ impl<K: Number, V: Clone> Packed<K, V> {
 
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let key = key.number();
-        let fresh = || Arc::new(PackedBlock { bits: 0, values: vec![] });
+        let fresh = || Arc::new(PackedBlock { occupied: 0, values: vec![] });
         let block = Arc::make_mut(self.blocks.entry(key / KEYS_PER_BLOCK).or_insert_with(fresh));
         let (at, there) = block.slot(key);
         if there {
             return Some(std::mem::replace(&mut block.values[at], value));
         }
         block.values.insert(at, value);
-        block.bits |= 1 << (key % KEYS_PER_BLOCK);
+        block.occupied |= 1 << (key % KEYS_PER_BLOCK);
         self.len += 1;
         None
     }
@@ -88,11 +88,11 @@ impl<K: Number, V: Clone> Packed<K, V> {
             return None;
         }
         let value = block.values.remove(at);
-        block.bits &= !(1 << (key % KEYS_PER_BLOCK));
+        block.occupied &= !(1 << (key % KEYS_PER_BLOCK));
         if block.values.capacity() > 2 * block.values.len() {
             block.values.shrink_to_fit();
         }
-        if block.bits == 0 {
+        if block.occupied == 0 {
             self.blocks.remove(&(key / KEYS_PER_BLOCK));
         }
         self.len -= 1;
@@ -100,7 +100,7 @@ impl<K: Number, V: Clone> Packed<K, V> {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (K, &V)> {
-        self.from(K::of(0))
+        self.iter_from(K::of(0))
     }
 
     /// The changes that turn `other` into `self`: values to insert, and keys to remove. Blocks that both
@@ -123,18 +123,18 @@ impl<K: Number, V: Clone> Packed<K, V> {
     }
 
     /// The values of this key and all later ones, in order.
-    pub fn from(&self, first: K) -> impl Iterator<Item = (K, &V)> {
+    pub fn iter_from(&self, first: K) -> impl Iterator<Item = (K, &V)> {
         let first = first.number();
         let blocks = self.blocks.range(first / KEYS_PER_BLOCK..);
         let keys = blocks.flat_map(|(number, block)| {
-            let bits = (0..KEYS_PER_BLOCK).filter(|bit| block.bits >> bit & 1 == 1);
+            let bits = (0..KEYS_PER_BLOCK).filter(|bit| block.occupied >> bit & 1 == 1);
             bits.zip(&block.values).map(move |(bit, value)| (number * KEYS_PER_BLOCK + bit, value))
         });
         keys.skip_while(move |(key, _)| *key < first).map(|(key, value)| (K::of(key), value))
     }
 }
 
-impl<K: Number, V: Clone> Extend<(K, V)> for Packed<K, V> {
+impl<K: Number, V: Clone> Extend<(K, V)> for PackedMap<K, V> {
     fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, list: I) {
         for (key, value) in list {
             self.insert(key, value);
@@ -142,7 +142,7 @@ impl<K: Number, V: Clone> Extend<(K, V)> for Packed<K, V> {
     }
 }
 
-impl<K: Number, V: Clone> Index<&K> for Packed<K, V> {
+impl<K: Number, V: Clone> Index<&K> for PackedMap<K, V> {
     type Output = V;
     fn index(&self, key: &K) -> &V {
         self.get(key).expect("the key is there")
@@ -174,7 +174,7 @@ mod tests {
                 x ^= x << 17;
                 x % below
             };
-            let (mut map, mut model) = (Packed::<u64, u64>::new(), BTreeMap::new());
+            let (mut map, mut model) = (PackedMap::<u64, u64>::new(), BTreeMap::new());
             let mut clones = vec![];
             for step in 0..400 {
                 let key = if random(8) == 0 { u64::MAX - random(100) } else { random(300) };
@@ -187,7 +187,7 @@ mod tests {
                 }
                 assert_eq!(map.get(&key), model.get(&key));
                 let from = random(320);
-                let after: Vec<_> = map.from(from).map(|(k, v)| (k, *v)).collect();
+                let after: Vec<_> = map.iter_from(from).map(|(k, v)| (k, *v)).collect();
                 assert_eq!(after, model.range(from..).map(|(k, v)| (*k, *v)).collect::<Vec<_>>());
             }
             clones.push((map.clone(), model));

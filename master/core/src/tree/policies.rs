@@ -34,7 +34,7 @@ impl FilePolicies {
     }
 
     /// Undoes the last `intern`, if it made the table longer than `count`.
-    pub fn forget_new(&mut self, count: usize) {
+    pub fn undo_intern(&mut self, count: usize) {
         if let Some(policy) = self.by_number.remove(&(count as u32)) {
             self.numbers.remove(&policy);
         }

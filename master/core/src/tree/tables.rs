@@ -1,7 +1,7 @@
 //! Access to the tables of a `Tree` from outside this folder: read-only views, and writes of single rows.
 //! These writes update no totals, and record no change for the caches of mounts.
 
-use super::{AttributeTotals, DataTimes, Extra, Inode, Name, Packed, Tags, Totals, Tree, UploadIndex};
+use super::{AttributeTotals, DataTimes, Inode, Name, PackedMap, RareAttrs, Tags, Totals, Tree, UploadIndex};
 use common::FileId;
 use common::wire::client_master::Policy;
 use common::wire::objects::ContentTag;
@@ -9,7 +9,7 @@ use imbl::OrdMap;
 use std::sync::Arc;
 
 impl Tree {
-    pub fn inodes(&self) -> &Packed<FileId, Inode> {
+    pub fn inodes(&self) -> &PackedMap<FileId, Inode> {
         &self.inodes
     }
 
@@ -25,7 +25,7 @@ impl Tree {
         &self.totals
     }
 
-    pub fn extras(&self) -> &OrdMap<FileId, Arc<Extra>> {
+    pub fn extras(&self) -> &OrdMap<FileId, Arc<RareAttrs>> {
         &self.extras
     }
 
@@ -41,16 +41,16 @@ impl Tree {
         &self.uploads
     }
 
-    pub fn changed(&self) -> &[(FileId, bool)] {
-        &self.changed
+    pub fn changed_inodes(&self) -> &[(FileId, bool)] {
+        &self.changed_inodes
     }
 
     pub fn clear_changed(&mut self) {
-        self.changed.clear();
+        self.changed_inodes.clear();
     }
 
-    pub fn take_resized_tops(&mut self) -> Vec<FileId> {
-        std::mem::take(&mut self.resized_tops)
+    pub fn take_resized_orphans(&mut self) -> Vec<FileId> {
+        std::mem::take(&mut self.resized_orphans)
     }
 
     /// Adds an unnamed inode, or replaces an inode by one with the same parent and length.
@@ -102,7 +102,7 @@ impl Tree {
         apply_diff(&mut self.totals, rows);
     }
 
-    pub fn restore_extra(&mut self, id: FileId, extra: Option<Arc<Extra>>) {
+    pub fn restore_extra(&mut self, id: FileId, extra: Option<Arc<RareAttrs>>) {
         apply_diff(&mut self.extras, [(id, extra)]);
     }
 

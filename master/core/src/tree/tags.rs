@@ -1,13 +1,13 @@
 //! The content tags of a tree. Listings need one for each key, so they are kept apart from extended
 //! attributes, which would take several times as much memory.
 
-use crate::tree::packed::Packed;
+use crate::tree::packed::PackedMap;
 use common::FileId;
 use common::wire::objects::{ContentTag, Crc};
 
 /// Digests of the data of files.
 #[derive(Clone, Debug)]
-pub(crate) struct Tags(Packed<FileId, PackedTag>);
+pub(crate) struct Tags(PackedMap<FileId, PackedTag>);
 
 /// A `ContentTag` with less padding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl PackedTag {
 
 impl Tags {
     pub fn new() -> Tags {
-        Tags(Packed::new())
+        Tags(PackedMap::new())
     }
 
     pub fn get(&self, id: FileId) -> Option<ContentTag> {

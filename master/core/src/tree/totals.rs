@@ -18,9 +18,9 @@ pub(crate) struct Totals {
 impl Totals {
     pub const NOTHING: Totals = Totals { entries: 0, bytes: 0 };
     /// A new file that will get data, so at least one byte.
-    pub const FILE: Totals = Totals { entries: 1, bytes: 1 };
+    pub const NEW_FILE: Totals = Totals { entries: 1, bytes: 1 };
     /// A new chunk that will get data, so at least one byte.
-    pub const CHUNK: Totals = Totals { entries: 0, bytes: 1 };
+    pub const NEW_CHUNK: Totals = Totals { entries: 0, bytes: 1 };
 
     pub fn of_entries(entries: u64) -> Totals {
         Totals { entries, bytes: 0 }
@@ -58,7 +58,7 @@ impl Tree {
     }
 
     /// An inode's contribution to the totals of its directory: itself, and everything below it.
-    pub fn weight(&self, id: FileId) -> Totals {
+    pub fn subtree_totals(&self, id: FileId) -> Totals {
         match &self.inodes[&id].body {
             Body::File(file) => Totals { entries: 1, bytes: file.length().into() },
             Body::Directory { .. } => {
@@ -71,8 +71,8 @@ impl Tree {
 
     /// Notes for the ledger that the totals of a deleted tree have changed. `upwards` is an inode with its
     /// ancestors.
-    pub(super) fn note_resized_top(&mut self, upwards: &[FileId]) {
-        self.resized_tops.extend(upwards.last().filter(|top| **top != ROOT));
+    pub(super) fn note_resized_orphan(&mut self, upwards: &[FileId]) {
+        self.resized_orphans.extend(upwards.last().filter(|top| **top != ROOT));
     }
 
     /// Updates the totals of a directory, and of all directories above it.
@@ -81,7 +81,7 @@ impl Tree {
             return;
         }
         let all: Vec<FileId> = self.upwards(directory).collect();
-        self.note_resized_top(&all);
+        self.note_resized_orphan(&all);
         for id in all {
             let before = self.totals_of(id);
             let now = Totals {

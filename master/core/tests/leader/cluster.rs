@@ -4,7 +4,7 @@ use common::wire::ChunkConfig;
 use common::wire::chunk_master::{Register, StoreHeartbeat, StoreReply, TruncationCursor};
 use common::wire::client_master::{MasterReply, Mutation, Owner};
 use common::{ClientId, RequestId, SessionId, Span, StoreId, Time};
-use master_core::leader::{Heartbeat, Leadership, Renewed};
+use master_core::leader::{Heartbeat, Leadership, RenewedLease};
 use master_core::{Command, LogCommand, Metadata, RULES, Reply};
 
 /// A time in milliseconds since the first leader began.
@@ -28,7 +28,7 @@ impl Cluster {
     /// Such a cluster with this state machine version, for tests of old behaviour.
     pub fn at_rules(number: u16, stores: u32) -> Cluster {
         let mut cluster = Cluster { state: Metadata::new(), leader: Leadership::default(), seq: 0 };
-        cluster.leader.begin_if_new(1, ms(0), 0);
+        cluster.leader.enter_term(1, ms(0), 0);
         cluster.apply(Command::Rules { number });
         (1..=stores).for_each(|n| _ = cluster.register(StoreId(n), 1));
         cluster
@@ -36,7 +36,7 @@ impl Cluster {
 
     pub fn apply(&mut self, command: Command) -> Reply {
         let stamp_ns = self.state.clock_ns() + 1000;
-        self.state.apply(&LogCommand { stamp_ns, wall_ns: 5, salt: stamp_ns, command })
+        self.state.apply(&LogCommand { log_time_ns: stamp_ns, wall_ns: 5, salt: stamp_ns, command })
     }
 
     pub fn mutate(&mut self, mutation: Mutation) -> MasterReply {
@@ -82,7 +82,13 @@ impl Cluster {
     }
 
     /// A store's heartbeat is answered. It knows of this snapshot.
-    pub fn renew(&mut self, at: Time, store: StoreId, session: SessionId, snapshot: u64) -> Option<Renewed> {
+    pub fn renew(
+        &mut self,
+        at: Time,
+        store: StoreId,
+        session: SessionId,
+        snapshot: u64,
+    ) -> Option<RenewedLease> {
         let beat = StoreHeartbeat {
             store,
             session,
@@ -94,12 +100,12 @@ impl Cluster {
         };
         let heartbeat = Heartbeat {
             beat,
-            heard: TruncationCursor::default(),
+            truncation_cursor: TruncationCursor::default(),
             access: None,
-            knows_strips: true,
+            supports_strips: true,
             fences: None,
         };
-        self.leader.renew(&self.state, at, &heartbeat)
+        self.leader.renew_lease(&self.state, at, &heartbeat)
     }
 
     pub fn down(&mut self, store: StoreId) {

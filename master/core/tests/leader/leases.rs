@@ -45,7 +45,7 @@ fn a_late_heartbeat_of_an_earlier_lease_ends_no_later_one() {
 fn all_leases_count_as_renewed_when_a_leader_begins() {
     let mut cluster = Cluster::new(3);
     cluster.heard(ms(1000), &[1, 2, 3]);
-    cluster.leader.begin_if_new(2, ms(10_000), 0);
+    cluster.leader.enter_term(2, ms(10_000), 0);
     // The last leader may have renewed a lease after this heartbeat, which was received before the election.
     cluster.heard(ms(9000), &[1]);
     assert_eq!(expired(&mut cluster, ms(10_000)), []);
@@ -53,8 +53,8 @@ fn all_leases_count_as_renewed_when_a_leader_begins() {
     assert_eq!(expired(&mut cluster, ms(12_100)), []);
     assert_eq!(expired(&mut cluster, ms(12_101)), [1, 3]);
     // The same leader does not begin again, and an earlier term cannot return.
-    cluster.leader.begin_if_new(2, ms(12_200), 0);
-    cluster.leader.begin_if_new(1, ms(12_200), 0);
+    cluster.leader.enter_term(2, ms(12_200), 0);
+    cluster.leader.enter_term(1, ms(12_200), 0);
     assert_eq!((expired(&mut cluster, ms(12_200)), cluster.leader.term()), (vec![1, 3], 2));
 }
 
@@ -78,11 +78,12 @@ fn a_new_primary_waits_for_the_lease_of_a_removed_replica() {
     // This renewal does not contain the removal that follows, so it lets the replica serve the chunk.
     assert_eq!(cluster.renew(ms(5500), ONE, session, 0).unwrap().renewal.removals, []);
     cluster.remove(&config, ONE);
-    let wait_ms = |cluster: &Cluster, at| cluster.leader.leases.wait_ms(at, &cluster.state, config.handle);
+    let wait_ms =
+        |cluster: &Cluster, at| cluster.leader.leases.removal_wait_ms(at, &cluster.state, config.handle);
     assert_eq!(wait_ms(&cluster, ms(5600)), SESSION_MS - 100);
     assert_eq!(wait_ms(&cluster, ms(5500 + SESSION_MS)), 0);
     // The next leader does not know when the lease was last renewed.
-    cluster.leader.begin_if_new(2, ms(7000), 0);
+    cluster.leader.enter_term(2, ms(7000), 0);
     assert_eq!(wait_ms(&cluster, ms(7000)), SESSION_MS);
     // With the lease, the wait is over.
     cluster.down(ONE);

@@ -6,7 +6,7 @@ use common::wire::chunk_master::StoreHeartbeat;
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{ClientId, FileId, LockRange, Lockable, StoreId};
 use master_core::Command;
-use master_core::leader::{Heartbeat, HolderEnd, LockQueues, RangeState, WantedRange};
+use master_core::leader::{EvictionStep, Heartbeat, LockQueues, RangeState, WantedRange};
 
 const FILE: Lockable = Lockable { file: FileId::ROOT, flock: false };
 const FIRST: ClientId = ClientId(11);
@@ -24,7 +24,7 @@ fn with_holders() -> Cluster {
 }
 
 fn whole(holder: ClientId) -> WantedRange {
-    WantedRange { holder, range: LockRange::ALL, patient: true }
+    WantedRange { holder, range: LockRange::ALL, is_blocking: true }
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn a_client_with_locks_may_be_silent_for_15_seconds() {
     assert_eq!(silent(20_001), [FIRST, THIRD]);
     assert_eq!(silent(21_001), [FIRST, SECOND, THIRD]);
     // The next leader does not know who was heard of just before it began.
-    cluster.leader.begin_if_new(2, ms(30_000), 0);
+    cluster.leader.enter_term(2, ms(30_000), 0);
     cluster.leader.on_holder_contact(FIRST, ms(29_000));
     assert_eq!(cluster.leader.silent_holders(ms(45_000), &cluster.state), []);
     assert_eq!(cluster.leader.silent_holders(ms(45_001), &cluster.state), [FIRST, SECOND, THIRD]);
@@ -53,7 +53,7 @@ fn a_client_returns_a_file_that_it_has_got_without_need() {
     let claimed = cluster.mutate(Mutation::Claim { holder: FIRST, of: FILE, range, patient: true });
     assert!(matches!(claimed, MasterReply::Claimed { wide: true, .. }), "{claimed:?}");
     let wanted = WantedRange { range: LockRange { first: 50, last: 59, exclusive: true }, ..whole(SECOND) };
-    assert_eq!(queues.look(ms(0), &cluster.state, FILE, &wanted), RangeState::Recalled(FIRST));
+    assert_eq!(queues.check_range(ms(0), &cluster.state, FILE, &wanted), RangeState::Recalled(FIRST));
     assert_eq!(queues.recalls.take(SECOND), []);
     assert_eq!(queues.recalls.take(FIRST), [FILE]);
     assert_eq!(queues.recalls.take(FIRST), [], "it knows");
@@ -64,16 +64,17 @@ fn a_client_returns_a_file_that_it_has_got_without_need() {
         keep: [range].into_iter().collect(),
         recalled: true,
     });
-    assert_eq!(queues.look(ms(0), &cluster.state, FILE, &wanted), RangeState::Free);
-    assert_eq!(queues.look(ms(0), &cluster.state, FILE, &whole(SECOND)), RangeState::Locked(range));
+    assert_eq!(queues.check_range(ms(0), &cluster.state, FILE, &wanted), RangeState::Free);
+    assert_eq!(queues.check_range(ms(0), &cluster.state, FILE, &whole(SECOND)), RangeState::Locked(range));
     assert_eq!(queues.recalls.take(FIRST), []);
 }
 
 #[test]
 fn clients_get_a_lock_in_the_order_of_their_requests() {
     let (cluster, mut queues) = (with_holders(), LockQueues::default());
-    let look =
-        |queues: &mut LockQueues, at, holder| queues.look(ms(at), &cluster.state, FILE, &whole(holder));
+    let look = |queues: &mut LockQueues, at, holder| {
+        queues.check_range(ms(at), &cluster.state, FILE, &whole(holder))
+    };
     queues.on_requested(ms(0), FILE, whole(FIRST));
     queues.on_requested(ms(10), FILE, whole(SECOND));
     assert_eq!(look(&mut queues, 10, SECOND), RangeState::Queued);
@@ -83,8 +84,8 @@ fn clients_get_a_lock_in_the_order_of_their_requests() {
     assert_eq!(look(&mut queues, 399, SECOND), RangeState::Queued);
     assert_eq!(look(&mut queues, 400, SECOND), RangeState::Free);
     // A client that does not wait neither queues nor makes others queue.
-    let hasty = WantedRange { patient: false, ..whole(THIRD) };
-    assert_eq!(queues.look(ms(100), &cluster.state, FILE, &hasty), RangeState::Free);
+    let hasty = WantedRange { is_blocking: false, ..whole(THIRD) };
+    assert_eq!(queues.check_range(ms(100), &cluster.state, FILE, &hasty), RangeState::Free);
 }
 
 #[test]
@@ -95,24 +96,30 @@ fn locks_pass_on_when_the_stores_enforce_the_fence_and_have_committed_writes_to_
     let of = Lockable { file: cluster.state.chunk(locked).unwrap().file, flock: true };
     cluster.mutate(Mutation::BeginLocks { holder, name: String::new() });
     cluster.mutate(Mutation::Claim { holder, of, range: LockRange::ALL, patient: true });
-    let step = |cluster: &mut Cluster| cluster.leader.holders_to_end(ms(15_001), &cluster.state)[0].1;
-    assert_eq!(step(&mut cluster), HolderEnd::Fence);
+    let step = |cluster: &mut Cluster| cluster.leader.holders_to_evict(ms(15_001), &cluster.state)[0].1;
+    assert_eq!(step(&mut cluster), EvictionStep::Fence);
     cluster.apply(Command::Fence { holder });
 
     // The first store is of an earlier build, and the second one is down.
     cluster.renew(ms(15_001), StoreId(1), cluster.session(StoreId(1)), 0).unwrap();
     cluster.down(StoreId(2));
-    assert_eq!(step(&mut cluster), HolderEnd::Wait);
+    assert_eq!(step(&mut cluster), EvictionStep::Wait);
     let (store, session) = (StoreId(3), cluster.session(StoreId(3)));
     for (number, chunk, expected) in
-        [(0, other, HolderEnd::Wait), (1, locked, HolderEnd::Wait), (1, other, HolderEnd::Release)]
+        [(0, other, EvictionStep::Wait), (1, locked, EvictionStep::Wait), (1, other, EvictionStep::Release)]
     {
         let beat =
             StoreHeartbeat { store, session, capacity: 1, used: 0, confirmed: vec![], table: 0, snapshot: 0 };
-        let fences = Some(EnforcedFences { number, uncommitted: vec![(ids.id(0), chunk)] });
-        let heartbeat =
-            Heartbeat { beat, heard: Default::default(), access: None, knows_strips: true, fences };
-        let renewed = cluster.leader.renew(&cluster.state, ms(15_001), &heartbeat).unwrap();
+        let fences =
+            Some(EnforcedFences { last_number: number, uncommitted_writes: vec![(ids.id(0), chunk)] });
+        let heartbeat = Heartbeat {
+            beat,
+            truncation_cursor: Default::default(),
+            access: None,
+            supports_strips: true,
+            fences,
+        };
+        let renewed = cluster.leader.renew_lease(&cluster.state, ms(15_001), &heartbeat).unwrap();
         assert_eq!(renewed.fences.len() as u64, 1 - number);
         assert_eq!(step(&mut cluster), expected);
     }

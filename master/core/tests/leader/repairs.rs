@@ -6,11 +6,11 @@ use common::wire::ChunkConfig;
 use common::wire::client_master::{Mutation, Policy};
 use common::{Span, StoreId};
 use master_core::leader::{NextRepair, Repairs, ReplicaReport};
-use master_core::{Command, FailureReport};
+use master_core::{Command, FailureKind};
 
 /// One round, at this time in milliseconds. The commands are written to the log, whose time is the same.
 fn round(cluster: &mut Cluster, repairs: &mut Repairs, at: u64) -> Vec<Command> {
-    repairs.find(ms(at), Span::from_ms(at).0, &cluster.state);
+    repairs.begin_round(ms(at), Span::from_ms(at).0, &cluster.state);
     repairs.list(ms(at), &cluster.state);
     let mut written = repairs.end_late_attempts(ms(at), &cluster.state);
     for command in written.clone() {
@@ -18,7 +18,7 @@ fn round(cluster: &mut Cluster, repairs: &mut Repairs, at: u64) -> Vec<Command> 
     }
     loop {
         match repairs.next(ms(at), &cluster.state, at) {
-            NextRepair::Nothing => return written,
+            NextRepair::RoundOver => return written,
             NextRepair::Skip => {}
             NextRepair::Propose(chunk, command) => {
                 written.push(command.clone());
@@ -65,7 +65,7 @@ fn a_store_that_returns_in_time_keeps_its_replicas() {
     cluster.down(gone);
     round(&mut cluster, &mut repairs, 0);
     // It registers when it has just counted as dead, before anything was decided about its chunk.
-    repairs.find(ms(DEAD_MS + 50), 0, &cluster.state);
+    repairs.begin_round(ms(DEAD_MS + 50), 0, &cluster.state);
     cluster.register(gone, 2);
     assert_eq!(repairs.next(ms(DEAD_MS + 60), &cluster.state, 1), NextRepair::Skip);
     // When it goes down again, its time begins anew.
@@ -107,11 +107,11 @@ fn a_maintenance_does_not_hold_up_the_repair_for_which_a_writer_waits() {
         if is_primary_gone {
             cluster.leader.on_silent_primary(now, &cluster.state, handle, epoch).unwrap();
         } else {
-            let (suspects, what) = (vec![gone], FailureReport::Silent);
+            let (suspects, what) = (vec![gone], FailureKind::Silent);
             cluster.leader.judge(
                 now,
                 &cluster.state,
-                &ReplicaReport { reporter: primary, handle, epoch, suspects, what },
+                &ReplicaReport { reporter: primary, handle, epoch, suspects, failure: what },
             );
         }
         repairs.on_store_observations(&cluster.leader.take_store_observations(now, &cluster.state));

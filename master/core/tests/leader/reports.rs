@@ -6,7 +6,7 @@ use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{Mutation, Policy};
 use common::{Code, StoreId};
 use master_core::leader::{CorruptionReport, Judgement, ReplicaReport};
-use master_core::{Command, Decision, FailureReport};
+use master_core::{Command, Decision, FailureKind};
 use std::collections::BTreeSet;
 
 /// The primary of a chunk reports another replica of it.
@@ -15,10 +15,10 @@ fn report(
     at: u64,
     config: &ChunkConfig,
     suspect: StoreId,
-    what: FailureReport,
+    what: FailureKind,
 ) -> Judgement {
     let ChunkConfig { handle, epoch, primary: reporter, .. } = *config;
-    let report = ReplicaReport { reporter, handle, epoch, suspects: vec![suspect], what };
+    let report = ReplicaReport { reporter, handle, epoch, suspects: vec![suspect], failure: what };
     cluster.leader.judge(ms(at), &cluster.state, &report)
 }
 
@@ -43,11 +43,11 @@ fn with_chunk() -> (Cluster, ChunkConfig, StoreId) {
 fn a_store_is_not_replaced_in_the_grace_period_after_an_election() {
     let (mut cluster, config, member) = with_chunk();
     cluster.down(member);
-    cluster.leader.begin_if_new(2, ms(10_000), 0);
-    let early = report(&mut cluster, 13_000, &config, member, FailureReport::Silent);
+    cluster.leader.enter_term(2, ms(10_000), 0);
+    let early = report(&mut cluster, 13_000, &config, member, FailureKind::Silent);
     assert_eq!(early.decision.unwrap_err().code, Code::Busy);
-    let late = report(&mut cluster, 13_001, &config, member, FailureReport::Silent);
-    assert_eq!(late, Judgement { suspect: vec![], decision: Ok(removal(&config, member)) });
+    let late = report(&mut cluster, 13_001, &config, member, FailureKind::Silent);
+    assert_eq!(late, Judgement { new_suspects: vec![], decision: Ok(removal(&config, member)) });
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_client_replaces_a_primary_only_if_the_masters_do_not_hear_from_it_either() 
     );
     // After an election, a primary without a lease is about to register.
     cluster.down(config.primary);
-    cluster.leader.begin_if_new(2, ms(10_000), 0);
+    cluster.leader.enter_term(2, ms(10_000), 0);
     assert_eq!(complaint(&mut cluster, 13_000, config.epoch), unchanged);
     assert_eq!(complaint(&mut cluster, 13_001, config.epoch), removal(&config, config.primary));
 }
@@ -76,9 +76,9 @@ fn a_client_replaces_a_primary_only_if_the_masters_do_not_hear_from_it_either() 
 fn a_report_of_an_earlier_epoch_is_answered_with_the_present_one() {
     let (mut cluster, before, member) = with_chunk();
     let now = cluster.remove(&before, member);
-    let judged = report(&mut cluster, 5000, &before, member, FailureReport::Silent);
+    let judged = report(&mut cluster, 5000, &before, member, FailureKind::Silent);
     let answer = Decision::Answer(StoreReply::Config(now));
-    assert_eq!(judged, Judgement { suspect: vec![], decision: Ok(answer) });
+    assert_eq!(judged, Judgement { new_suspects: vec![], decision: Ok(answer) });
 }
 
 /// The primary reports a slow replica every 100 ms, from 0 to `until_ms`, while the masters hear from all stores.
@@ -93,7 +93,7 @@ fn report_slow(
     let mut marked = vec![];
     for at in (0..=until_ms).step_by(100) {
         cluster.heard(ms(at), &[1, 2, 3]);
-        let Judgement { suspect, .. } = report(cluster, at, config, member, FailureReport::Slow);
+        let Judgement { new_suspects: suspect, .. } = report(cluster, at, config, member, FailureKind::Slow);
         for store in suspect {
             assert_eq!(store, member);
             marked.push(at);
@@ -110,8 +110,8 @@ fn a_suspected_store_is_unmarked_only_after_ten_seconds_without_reports() {
     let (mut cluster, config, member) = with_chunk();
     // It is marked once, although it remains faulty for another while.
     assert_eq!(report_slow(&mut cluster, &config, member, 2000, true), [1100]);
-    assert_eq!(cluster.leader.suspicions.ended(ms(12_000), &cluster.state), []);
-    assert_eq!(cluster.leader.suspicions.ended(ms(12_001), &cluster.state), [member]);
+    assert_eq!(cluster.leader.suspicions.stores_to_clear(ms(12_000), &cluster.state), []);
+    assert_eq!(cluster.leader.suspicions.stores_to_clear(ms(12_001), &cluster.state), [member]);
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn a_mark_that_no_majority_has_accepted_is_proposed_again_after_three_seconds() 
     assert_eq!(report_slow(&mut cluster, &config, member, 8000, false), [1100, 4200, 7300]);
     cluster.apply(Command::Suspect { store: member, suspected: true });
     // The same is true for its removal, which is considered every 500 ms.
-    let ended = |at: &u64| !cluster.leader.suspicions.ended(ms(*at), &cluster.state).is_empty();
+    let ended = |at: &u64| !cluster.leader.suspicions.stores_to_clear(ms(*at), &cluster.state).is_empty();
     let unmarked: Vec<u64> = (18_000..=25_500).step_by(500).filter(ended).collect();
     assert_eq!(unmarked, [18_500, 22_000, 25_500]);
 }
@@ -141,7 +141,7 @@ fn a_corrupt_replica_is_replaced_only_while_two_others_are_live() {
     let others: Vec<u32> = config.members.iter().filter(|m| **m != member).map(|m| m.0).collect();
     let (handle, epoch) = (config.handle, config.epoch);
     let found = |cluster: &mut Cluster, at, by_itself| {
-        let report = CorruptionReport { store: member, handle, epoch, by_itself };
+        let report = CorruptionReport { store: member, handle, epoch, is_self_reported: by_itself };
         let found = cluster.leader.on_corruption(ms(at), &cluster.state, report, &BTreeSet::new());
         found.map_err(|refusal| refusal.code)
     };
@@ -172,7 +172,7 @@ fn a_corrupt_replica_that_must_not_leave_is_replaced_by_a_copy_of_another_one() 
             cluster.heard(at, &[1, 2, 3]);
             let epoch = cluster.state.config(handle).unwrap().epoch;
             let corrupt_ones = others.iter().copied().chain([corrupt]).collect();
-            let report = CorruptionReport { store: corrupt, handle, epoch, by_itself: true };
+            let report = CorruptionReport { store: corrupt, handle, epoch, is_self_reported: true };
             let found = cluster.leader.on_corruption(at, &cluster.state, report, &corrupt_ones);
             found.map_err(|refusal| refusal.code)
         });
@@ -209,7 +209,7 @@ fn a_corrupt_replica_stays_without_another_server() {
     let answers = (0..10).map(|n| {
         let at = ms(5000 + 500 * n);
         cluster.heard(at, &[1, 2]);
-        let report = CorruptionReport { store: corrupt, handle, epoch, by_itself: true };
+        let report = CorruptionReport { store: corrupt, handle, epoch, is_self_reported: true };
         cluster.leader.on_corruption(at, &cluster.state, report, &BTreeSet::new())
     });
     assert_eq!(answers.last().unwrap().unwrap_err().code, Code::Frozen);
@@ -224,7 +224,7 @@ fn a_corrupt_replica_stays_while_all_others_are_corrupt_too() {
         let answers = (0..6).map(|n| {
             let at = ms(began + 500 * n);
             cluster.heard(at, &[1, 2, 3]);
-            let report = CorruptionReport { store: corrupt, handle, epoch, by_itself: true };
+            let report = CorruptionReport { store: corrupt, handle, epoch, is_self_reported: true };
             cluster.leader.on_corruption(at, &cluster.state, report, &others)
         });
         answers.last().unwrap().map_err(|refusal| refusal.code)

@@ -6,20 +6,20 @@ use common::wire::health::stops::StopCost::{Avoidable, Nothing, Unavoidable};
 use common::wire::health::stops::StopVerdict;
 use common::{Principal, ServerId, StoreId};
 use master_core::Command;
-use master_core::leader::Stops;
+use master_core::leader::StopCheck;
 use master_core::members::{Member, Members};
 
 /// Each letter is a master: live, behind, down, or one without a vote.
-fn stops(cluster: &Cluster, masters: &str) -> Stops {
+fn stops(cluster: &Cluster, masters: &str) -> StopCheck {
     let member = |letter| Member {
         addr: String::new(),
         votes: letter != 'n',
         live: letter != 'd',
-        behind: if letter == 'b' { 1_000_000 } else { 0 },
+        lag_entries: if letter == 'b' { 1_000_000 } else { 0 },
     };
     let masters = Members { leader: 1, all: (1..).zip(masters.chars().map(member)).collect() };
     let live = cluster.state.all_stores().filter(|(_, store)| store.session().is_some()).map(|(id, _)| id);
-    Stops::new(cluster.state.clone(), live.collect(), masters, cluster.state.clock_ns())
+    StopCheck::new(cluster.state.clone(), live.collect(), masters, cluster.state.clock_ns())
 }
 
 fn server(cluster: &Cluster, store: StoreId) -> ServerId {
@@ -62,9 +62,12 @@ fn a_master_can_be_spared_if_the_others_are_a_majority() {
     cluster.mutate(Mutation::MaintainMaster { id: 3, ms: 60_000 });
     let refused = stops(&cluster, "lll").verdict(Principal::Master(1)).unwrap();
     assert!(refused.cost == Avoidable && refused.why.contains("m3 is down"), "{refused:?}");
-    let [announced] = &stops(&cluster, "lll").all().unwrap()[..] else { panic!() };
-    assert_eq!((announced.who, announced.left_ms, announced.cost), (Principal::Master(3), 60_000, Nothing));
-    assert_eq!(stops(&cluster, "ll").all().unwrap(), [], "it was removed");
+    let [announced] = &stops(&cluster, "lll").all_verdicts().unwrap()[..] else { panic!() };
+    assert_eq!(
+        (announced.who, announced.maintenance_ms, announced.cost),
+        (Principal::Master(3), 60_000, Nothing)
+    );
+    assert_eq!(stops(&cluster, "ll").all_verdicts().unwrap(), [], "it was removed");
 
     let mut parts = vec![];
     let keep = |part| {
@@ -87,7 +90,7 @@ fn a_chunkserver_waits_for_the_others_and_for_repairs() {
     let other = server(&cluster, second);
     cluster.mutate(Mutation::Maintain { server: other, ms: 60_000 });
     let refused = verdict(&cluster, first);
-    assert_eq!((refused.cost, refused.chunks, refused.at_risk), (Avoidable, 1, 1));
+    assert_eq!((refused.cost, refused.chunks, refused.chunks_at_risk), (Avoidable, 1, 1));
     assert!(refused.why.contains(&format!("{other} is down")), "{refused:?}");
     assert_eq!(verdict(&cluster, second).cost, Nothing);
 

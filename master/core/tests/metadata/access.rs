@@ -12,9 +12,9 @@ use common::wire::access::{
 use common::wire::chunk_master::{StoreHeartbeat, StoreReply, StoreRequest, TruncationCursor};
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation, Policy, Quota};
 use common::*;
-use master_core::recovery::Survey;
+use master_core::recovery::StoreSurvey;
 use master_core::{
-    AccessCommand, AuthorityKey, Command, Founder, Metadata, Need, RecoveredMaster, Reply, describe,
+    AccessCommand, AuthorityKey, Command, InitialMember, Metadata, Need, RecoveredMaster, Reply, describe,
 };
 
 const HOUR_NS: u64 = 3600 * 1_000_000_000;
@@ -30,7 +30,7 @@ pub fn authority(n: u8) -> AuthorityKey {
 }
 
 fn found() -> AccessCommand {
-    let founder = |who, n, name: &str| Founder { who, key: key(n), name: name.into() };
+    let founder = |who, n, name: &str| InitialMember { who, key: key(n), name: name.into() };
     let members = vec![
         founder(Principal::Master(1), 11, ""),
         founder(Principal::Server(CS1), 21, ""),
@@ -98,7 +98,7 @@ fn an_open_cluster_stays_as_it_was() {
     let token = AccessCommand::MakeToken { hash: [1; 32], masters: true };
     assert_eq!(code(&tell(&mut d, token)), Some(Code::Unexpected), "nothing but a founding closes it");
     for need in [Need::Certificate, Need::Read, Need::Write, Need::Admin, Need::Server] {
-        assert_eq!(d.state.access().permits(&PeerIdentity::Open, need, 0), Ok(()));
+        assert_eq!(d.state.access().authorize(&PeerIdentity::Open, need, 0), Ok(()));
     }
     // `StoreDetails`, the last part that earlier builds know, has this number.
     assert!(image(&d.state).iter().all(|part| part[0] <= LAST_RELEASED_PART));
@@ -122,7 +122,7 @@ fn entries_can_be_repeated_and_survive_an_image() {
         assert_eq!(admitted(&tell(&mut d, command.clone())), who);
         d.state = d.reread();
         assert_eq!(admitted(&tell(&mut d, command)), who, "the answer was lost");
-        assert_eq!(d.state.access().recognizes(&member(who, 50 + n as u8), 0), Ok(()));
+        assert_eq!(d.state.access().check_member(&member(who, 50 + n as u8), 0), Ok(()));
         assert_eq!(tell(&mut d, AccessCommand::Remove { who }), MasterReply::Done);
         assert_eq!(tell(&mut d, AccessCommand::Remove { who }), MasterReply::Done);
         d.state = d.reread();
@@ -150,10 +150,10 @@ fn entries_can_be_repeated_and_survive_an_image() {
     let rotate = |n| AccessCommand::Rotate { authority: authority(n) };
     tell(&mut d, rotate(100));
     tell(&mut d, rotate(101));
-    assert_eq!(d.state.access().trusted(), [key(100), key(99)], "a repeated rotation is the same one");
+    assert_eq!(d.state.access().trusted_keys(), [key(100), key(99)], "a repeated rotation is the same one");
     tell(&mut d, AccessCommand::FinishRotation);
     d.state = d.reread();
-    assert_eq!(d.state.access().trusted(), [key(100)]);
+    assert_eq!(d.state.access().trusted_keys(), [key(100)]);
 }
 
 #[test]
@@ -183,32 +183,36 @@ fn callers_may_do_what_their_certificate_allows_and_nothing_else() {
     let brief = admitted(&tell(&mut d, admit(44, client(true, true, Some(1000)), None)));
     tell(&mut d, AccessCommand::Remove { who: gone });
     let (now, later) = (d.state.clock_ns(), d.state.clock_ns() + 1_000_000_000);
-    let all = [Certificate, Member, Read, Write, Admin, Control, Server, Join];
+    let all = [Certificate, Member, Read, Write, Admin, ChangeMembers, Server, Join];
     let callers: [(&str, PeerIdentity, &[Need]); 12] = [
         ("without a certificate", PeerIdentity::Stranger, &[Join]),
         ("to a master that has lost its own", PeerIdentity::Open, &[]),
-        ("master", member(Principal::Master(1), 11), &[Certificate, Member, Read, Write, Admin, Control]),
+        (
+            "master",
+            member(Principal::Master(1), 11),
+            &[Certificate, Member, Read, Write, Admin, ChangeMembers],
+        ),
         ("chunkserver", member(Principal::Server(CS1), 21), &[Certificate, Member, Server]),
         (
             "administrator",
             member(Principal::Client(ClientNumber(1)), 31),
-            &[Certificate, Member, Read, Write, Admin, Control],
+            &[Certificate, Member, Read, Write, Admin, ChangeMembers],
         ),
         ("reader", member(reader, 41), &[Certificate, Member, Read]),
         ("writer", member(writer, 42), &[Certificate, Member, Read, Write]),
         ("removed", member(gone, 43), &[]),
-        ("with an end", member(brief, 44), &[Certificate, Member, Read, Write, Admin, Control]),
+        ("with an end", member(brief, 44), &[Certificate, Member, Read, Write, Admin, ChangeMembers]),
         ("forged, of a known member", member(Principal::Master(1), 12), &[]),
         ("forged, of a chunkserver", member(Principal::Server(CS1), 22), &[]),
         ("forged, with a new number", member(Principal::Client(ClientNumber(900)), 31), &[]),
     ];
     for (name, caller, may) in callers {
         for need in all {
-            let permitted = d.state.access().permits(&caller, need, now);
+            let permitted = d.state.access().authorize(&caller, need, now);
             assert_eq!(permitted.is_ok(), may.contains(&need), "{name}, {need:?}: {permitted:?}");
         }
     }
-    assert!(d.state.access().permits(&member(brief, 44), Read, later).is_err(), "its time is over");
+    assert!(d.state.access().authorize(&member(brief, 44), Read, later).is_err(), "its time is over");
 
     // A master whose state is old refuses only what it knows to be wrong.
     assert!(!d.state.is_removed(&member(Principal::Master(9), 19)), "it may have joined since");
@@ -216,7 +220,7 @@ fn callers_may_do_what_their_certificate_allows_and_nothing_else() {
     assert!(!d.state.is_removed(&member(Principal::Master(1), 12)), "it may have a new key since");
 
     let new = Driver::new();
-    let refused = new.state.access().permits(&member(Principal::Server(CS1), 21), Server, 0).unwrap_err();
+    let refused = new.state.access().authorize(&member(Principal::Server(CS1), 21), Server, 0).unwrap_err();
     assert_eq!(refused.code, Code::Unavailable, "the first leader is about to log the authority");
 }
 
@@ -231,9 +235,9 @@ fn requests_need_the_rights_that_the_design_names() {
         (MasterRequest::Identify, Need::Certificate),
         (access(AccessRequest::Certify), Need::Member),
         (access(AccessRequest::Join { secret: Secret::default(), applicant: applicant.clone() }), Need::Join),
-        (access(AccessRequest::Admit { applicant }), Need::Control),
+        (access(AccessRequest::Admit { applicant }), Need::ChangeMembers),
         (access(AccessRequest::HandOver { store: 1, to: CS1 }), Need::Server),
-        (access(AccessRequest::Rotate), Need::Control),
+        (access(AccessRequest::Rotate), Need::ChangeMembers),
         (access(AccessRequest::Members { after: None }), Need::Admin),
         (MasterRequest::Stat { path: path.clone() }, Need::Read),
         (MasterRequest::Recalls { holder }, Need::Read),
@@ -245,12 +249,15 @@ fn requests_need_the_rights_that_the_design_names() {
         (mutate(Mutation::SetPolicy { path: path.clone(), policy: Policy::default() }), Need::Admin),
         (mutate(Mutation::SetQuota { path, quota: Quota::default() }), Need::Admin),
         (mutate(Mutation::DeclareLost { store: StoreId(1) }), Need::Admin),
-        (MasterRequest::Backup { id: 1, from: 0 }, Need::Control),
+        (MasterRequest::Backup { id: 1, from: 0 }, Need::ChangeMembers),
         (MasterRequest::Condemn { handle: ChunkHandle(1), epoch: Epoch(1), store: StoreId(1) }, Need::Admin),
-        (MasterRequest::ChangeMasters { change: MasterChange::Remove { id: 1 }, force: true }, Need::Control),
+        (
+            MasterRequest::ChangeMasters { change: MasterChange::Remove { id: 1 }, force: true },
+            Need::ChangeMembers,
+        ),
     ];
     for (request, need) in cases {
-        assert_eq!(describe(&request).need, need, "{request:?}");
+        assert_eq!(describe(&request).needed_right, need, "{request:?}");
     }
 }
 
@@ -310,10 +317,12 @@ fn a_chunkserver_speaks_only_for_its_own_stores() {
         ]
     };
     for request in requests(primary) {
-        assert_eq!(d.state.may_store(owner(primary), &request), Ok(()), "{request:?}");
-        assert!(d.state.may_store(stranger(primary), &request).is_err(), "{request:?}");
+        assert_eq!(d.state.authorize_store_request(owner(primary), &request), Ok(()), "{request:?}");
+        assert!(d.state.authorize_store_request(stranger(primary), &request).is_err(), "{request:?}");
     }
-    let refused = |request: &StoreRequest| d.state.may_store(owner(other), request).err().map(|why| why.code);
+    let refused = |request: &StoreRequest| {
+        d.state.authorize_store_request(owner(other), request).err().map(|why| why.code)
+    };
     let join = |epoch| StoreRequest::Join { store: other, handle, epoch, replica: other, attempt: 1 };
     assert_eq!(refused(&join(epoch)), Some(Code::NotPrimary));
     assert_eq!(refused(&join(epoch.next())), None, "only the log entry gives a final refusal");
@@ -336,8 +345,9 @@ fn a_store_passes_to_another_chunkserver_only_while_it_has_no_lease() {
     assert_eq!(d.state.store(store).unwrap().server, CS1);
     d.mutate(Mutation::Drain { server: CS1, on: true });
     d.mutate(Mutation::Maintain { server: CS1, ms: 1000 });
-    let announced =
-        |d: &Driver| (d.state.draining().count(), d.state.stores().maintained(d.state.clock_ns()).count());
+    let announced = |d: &Driver| {
+        (d.state.draining().count(), d.state.stores().maintained_servers(d.state.clock_ns()).count())
+    };
     assert_eq!(announced(&d), (1, 1));
     assert_eq!(tell(&mut d, hand_over(CS1, CS2)), MasterReply::Done);
     assert_eq!(d.state.store(store).unwrap().server, CS2);
@@ -408,12 +418,12 @@ fn after_a_recovery_removed_members_stay_removed_and_numbers_are_new() {
     // The masters' state lacks this.
     let later = admitted(&tell(&mut d, admit(51, Role::Server { stores: vec![] }, None)));
     let Principal::Server(later_id) = later else { panic!() };
-    let mut survey = Survey::default();
-    survey.store(StoreId(1), register(0, "r", 0), Some((CS1, key(21))));
-    survey.store(StoreId(2), register(1, "r", 0), Some((later_id, key(51))));
+    let mut survey = StoreSurvey::default();
+    survey.add_store(StoreId(1), register(0, "r", 0), Some((CS1, key(21))));
+    survey.add_store(StoreId(2), register(1, "r", 0), Some((later_id, key(51))));
     old.recover(survey, &[], 7).unwrap();
-    old.recover_masters(RecoveredMaster { id: 2, key: key(12), shown_as: None }, Some(authority(100)));
-    let knows = |who, n| old.access().recognizes(&member(who, n), 0).is_ok();
+    old.recover_masters(RecoveredMaster { id: 2, key: key(12), certified_as: None }, Some(authority(100)));
+    let knows = |who, n| old.access().check_member(&member(who, n), 0).is_ok();
     assert!(knows(Principal::Server(CS1), 21) && knows(later, 51) && knows(Principal::Master(2), 12));
     assert!(!knows(removed, 50) && !knows(Principal::Master(1), 11));
     assert_eq!(old.store(StoreId(2)).unwrap().server, later_id);
@@ -439,31 +449,31 @@ fn after_a_recovery_members_stay_removed_that_only_the_stores_know_to_be_removed
     assert_eq!(latest.clients.len(), 2);
 
     let recover = |lists: &[AccessList]| {
-        let (mut state, mut survey) = (backup.clone(), Survey::default());
+        let (mut state, mut survey) = (backup.clone(), StoreSurvey::default());
         for (n, list) in lists.iter().enumerate() {
             survey.add_access(Some(ServerId(7 - n as u32)), list.clone());
         }
         state.recover(survey, &[], 7).unwrap();
         // The backup has no private key, so the new master shows the certificate of a lost one for now.
         state.recover_masters(
-            RecoveredMaster { id: 7, key: key(11), shown_as: Some(1) },
+            RecoveredMaster { id: 7, key: key(11), certified_as: Some(1) },
             Some(authority(100)),
         );
         state
     };
     let of_backup = backup.access().list_for_stores();
     let state = recover(&[latest.clone(), of_backup.clone()]);
-    let knows = |state: &Metadata, who, n| state.access().recognizes(&member(who, n), 0).is_ok();
+    let knows = |state: &Metadata, who, n| state.access().check_member(&member(who, n), 0).is_ok();
     assert!(knows(&state, kept, 41) && knows(&state, Principal::Server(CS1), 21));
     assert!(!knows(&state, removed, 42) && !knows(&state, Principal::Server(CS2), 22));
     assert!(knows(&state, Principal::Master(1), 11) && knows(&state, Principal::Master(7), 11));
-    assert_eq!(state.access().trusted(), [key(100), key(99)], "a rotation has begun");
+    assert_eq!(state.access().trusted_keys(), [key(100), key(99)], "a rotation has begun");
     let refused = state.access().list_for_stores().removed_masters;
     assert!(refused.is_empty(), "the lost master's certificate is in use: {refused:?}");
     assert!(state.access().version() > latest.version, "stores take the next list");
     let mut again = state;
-    again.recover_masters(RecoveredMaster { id: 8, key: key(12), shown_as: None }, Some(authority(101)));
-    let trusted = again.access().trusted();
+    again.recover_masters(RecoveredMaster { id: 8, key: key(12), certified_as: None }, Some(authority(101)));
+    let trusted = again.access().trusted_keys();
     assert_eq!(trusted, [key(101), key(100), key(99)], "the lost masters had the key of 100, too");
     let state = recover(&[of_backup, AccessList::default()]);
     assert!(knows(&state, removed, 42), "nobody has heard of it");
@@ -567,12 +577,12 @@ fn a_rotation_replaces_the_keys_of_the_masters() {
         d.state = d.reread();
     }
     assert_eq!(code(&tell(&mut d, replace(1, 15))), Some(Code::Exists), "the first one counts");
-    let knows = |d: &Driver, who, n| d.state.access().recognizes(&member(who, n), 0).is_ok();
+    let knows = |d: &Driver, who, n| d.state.access().check_member(&member(who, n), 0).is_ok();
     let first = Principal::Master(1);
     assert!(knows(&d, first, 11) && knows(&d, first, 12), "it has a certificate for the new key only now");
     tell(&mut d, AccessCommand::FinishRotation);
     assert!(!knows(&d, first, 11) && knows(&d, first, 12));
-    assert_eq!(d.state.access().member_with(&key(11)), None, "or it could get a new certificate");
+    assert_eq!(d.state.access().member_with_key(&key(11)), None, "or it could get a new certificate");
     assert!(!knows(&d, second, 13), "it has not replaced its key");
     assert!(knows(&d, third, 14), "its key is new");
 }
@@ -581,9 +591,9 @@ fn a_rotation_replaces_the_keys_of_the_masters() {
 #[test]
 fn a_permissive_cluster_serves_callers_without_a_certificate_but_lets_none_in_for_good() {
     use Need::*;
-    let all = [Certificate, Member, Read, Write, Admin, Control, Server];
+    let all = [Certificate, Member, Read, Write, Admin, ChangeMembers, Server];
     let may = |d: &Driver| {
-        let permits = |need: &Need| d.state.access().permits(&PeerIdentity::Open, *need, 0).is_ok();
+        let permits = |need: &Need| d.state.access().authorize(&PeerIdentity::Open, *need, 0).is_ok();
         all.into_iter().filter(permits).collect::<Vec<_>>()
     };
     let permissive = |on| AccessCommand::SetPermissive { on };
@@ -596,15 +606,17 @@ fn a_permissive_cluster_serves_callers_without_a_certificate_but_lets_none_in_fo
     assert_eq!(may(&d), all, "it has no effect without an authority");
     assert_eq!(code(&tell(&mut d, enroll(1, 21))), Some(Code::Unexpected));
     let members = vec![
-        Founder { who: Principal::Master(1), key: key(11), name: String::new() },
-        Founder { who: Principal::Client(ClientNumber(1)), key: key(31), name: "root".into() },
+        InitialMember { who: Principal::Master(1), key: key(11), name: String::new() },
+        InitialMember { who: Principal::Client(ClientNumber(1)), key: key(31), name: "root".into() },
     ];
     tell(&mut d, AccessCommand::Found { authority: authority(99), members });
     d.state = d.reread();
     assert_eq!(may(&d), [Certificate, Member, Read, Write, Admin, Server]);
-    let refused = d.state.access().permits(&PeerIdentity::Open, Control, 0).unwrap_err();
+    let refused = d.state.access().authorize(&PeerIdentity::Open, ChangeMembers, 0).unwrap_err();
     assert_eq!(refused.code, Code::UnknownVersion, "released clients cannot decode `NoRight`");
-    assert!(d.state.access().permits(&member(Principal::Client(ClientNumber(1)), 31), Control, 0).is_ok());
+    assert!(
+        d.state.access().authorize(&member(Principal::Client(ClientNumber(1)), 31), ChangeMembers, 0).is_ok()
+    );
 
     // Chunkservers keep their numbers, and the first key wins.
     let plain = |d: &mut Driver, n| match d.apply(Command::Register(register(n, "r", 0))) {
@@ -632,7 +644,8 @@ fn a_permissive_cluster_serves_callers_without_a_certificate_but_lets_none_in_fo
     assert_eq!(d.state.access().removed_servers().collect::<Vec<_>>(), [second]);
 
     let mut recovered = d.state.clone();
-    recovered.recover_masters(RecoveredMaster { id: 1, key: key(11), shown_as: None }, Some(authority(100)));
+    recovered
+        .recover_masters(RecoveredMaster { id: 1, key: key(11), certified_as: None }, Some(authority(100)));
     assert!(recovered.access().is_closed(), "an old state must not open a port");
     tell(&mut d, permissive(false));
     assert_eq!(may(&d), []);

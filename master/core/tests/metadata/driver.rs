@@ -51,7 +51,7 @@ impl Driver {
     pub fn apply(&mut self, command: Command) -> Reply {
         self.salt = self.salt.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let stamp_ns = self.log.len() as u64 * 1000 + self.ahead_ns;
-        let entry = LogCommand { stamp_ns, wall_ns: self.wall_ns, salt: self.salt, command };
+        let entry = LogCommand { log_time_ns: stamp_ns, wall_ns: self.wall_ns, salt: self.salt, command };
         self.recorder.add(&entry);
         self.log.push(entry.clone());
         self.state.apply(&entry)
@@ -99,7 +99,7 @@ impl Driver {
             long_dead: dead.clone(),
             dead,
             strip_capable,
-            wall_ns: self.wall_ns,
+            now_wall_ns: self.wall_ns,
             ..KnownStores::default()
         };
         StoreView::new(&self.state, &known, &Traffic::of(&self.state))

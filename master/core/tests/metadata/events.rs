@@ -3,17 +3,17 @@
 use crate::access::limited::world;
 use crate::driver::{Driver, code};
 use common::wire::client_master::{MasterRequest, Mutation, Quota};
-use common::wire::figures::{DAY_MINUTES, Minute};
-use common::wire::health::events::{EVENTS_MAX, EventKind, EventQuery, Note};
+use common::wire::figures::{MINUTES_PER_DAY, MinuteLoad};
+use common::wire::health::events::{EVENTS_MAX, EventKind, EventNote, EventQuery};
 use common::wire::health::{HealthReport, Problem, Severity};
 use common::{ClientId, Code, RequestId};
-use master_core::events::{AuditedAction, Viewer};
+use master_core::events::{AuditedAction, EventViewer};
 use master_core::leader::ProblemWatch;
 use master_core::{Command, Metadata, NewEvent, Reply};
 
-const WARNING: EventKind = EventKind::Began(Severity::Warning);
+const WARNING: EventKind = EventKind::ProblemBegan(Severity::Warning);
 
-fn record(d: &mut Driver, note: Note) {
+fn record(d: &mut Driver, note: EventNote) {
     d.apply(Command::Event(Box::new(NewEvent { note, path: None, change: None })));
 }
 
@@ -24,7 +24,7 @@ fn change(d: &mut Driver, seq: u64, mutation: Mutation) -> Option<Code> {
         AuditedAction::of(&d.state, &MasterRequest::Mutate { request, lowest, mutation: mutation.clone() })
             .unwrap();
     let change = Some(Command::Mutate { request, lowest, mutation });
-    let event = NewEvent { note: deed.done().by("ann", "10.0.0.7"), path: deed.path(), change };
+    let event = NewEvent { note: deed.done_note().with_actor("ann", "10.0.0.7"), path: deed.path(), change };
     let Reply::Client(reply) = d.apply(Command::Event(Box::new(event))) else { panic!() };
     code(&reply)
 }
@@ -33,7 +33,7 @@ fn quota(path: &str) -> Mutation {
     Mutation::SetQuota { path: path.into(), quota: Quota { entries: Some(500), bytes: None } }
 }
 
-fn story(state: &Metadata, viewer: Viewer) -> Vec<String> {
+fn story(state: &Metadata, viewer: EventViewer) -> Vec<String> {
     let (mut lines, mut query) = (vec![], EventQuery::default());
     loop {
         let page = state.events().page(viewer, query);
@@ -41,7 +41,7 @@ fn story(state: &Metadata, viewer: Viewer) -> Vec<String> {
         if !page.has_more {
             return lines;
         }
-        query.after = page.until;
+        query.after = page.next_after;
     }
 }
 
@@ -51,7 +51,7 @@ fn a_change_is_one_event_however_often_it_is_sent_and_a_refused_one_is_none() {
     assert_eq!([1, 1].map(|seq| change(&mut d, seq, quota("/x"))), [None; 2]);
     assert_eq!(change(&mut d, 2, quota("/missing")), Some(Code::NotFound));
     assert_eq!(
-        story(&d.reread(), Viewer::Administrator),
+        story(&d.reread(), EventViewer::Administrator),
         ["ann set the quota of /x to 500 entries (from 10.0.0.7)"]
     );
 }
@@ -62,14 +62,17 @@ fn a_limited_client_sees_only_the_changes_in_its_directory() {
     for (seq, path) in (1..).zip(["/out", "/x/d", "/", "/out/d"]) {
         assert_eq!(change(&mut d, seq, quota(path)), None);
     }
-    record(&mut d, Note::new(WARNING, "ONE_REPLICA", "", "/out/a has one replica"));
-    record(&mut d, Note::new(EventKind::Access, "MEMBER_ADDED", "bob", "added bob"));
+    record(&mut d, EventNote::new(WARNING, "ONE_REPLICA", "", "/out/a has one replica"));
+    record(&mut d, EventNote::new(EventKind::Access, "MEMBER_ADDED", "bob", "added bob"));
     // What moves in later does not bring its past along.
     d.mutate(Mutation::Rename { from: "/out/d".into(), to: "/x/moved".into(), replace: false });
     let state = d.reread();
-    assert_eq!(story(&state, Viewer::Client(Some(limits))), ["ann set the quota of /x/d to 500 entries"]);
     assert_eq!(
-        [Viewer::Client(None), Viewer::Administrator].map(|viewer| story(&state, viewer).len()),
+        story(&state, EventViewer::Client(Some(limits))),
+        ["ann set the quota of /x/d to 500 entries"]
+    );
+    assert_eq!(
+        [EventViewer::Client(None), EventViewer::Administrator].map(|viewer| story(&state, viewer).len()),
         [5, 6]
     );
 }
@@ -77,27 +80,40 @@ fn a_limited_client_sees_only_the_changes_in_its_directory() {
 #[test]
 fn a_flapping_disk_and_a_hostile_client_do_not_push_the_others_out() {
     let mut d = Driver::new();
-    let rare = |n| Note::new(EventKind::Change, "QUOTA_SET", "", "set a quota").by(&format!("user{n}"), "");
+    let rare = |n| {
+        EventNote::new(EventKind::Change, "QUOTA_SET", "", "set a quota").with_actor(&format!("user{n}"), "")
+    };
     (0..3000).for_each(|n| record(&mut d, rare(n)));
     for n in 0..EVENTS_MAX {
-        record(&mut d, Note::new([WARNING, EventKind::Ended][n % 2], "STORE_DOWN", "s3", "flaps"));
         record(
             &mut d,
-            Note::new(EventKind::Change, "SNAPSHOT_DELETED", &format!("/{n}"), "deleted").by("eve", ""),
+            EventNote::new([WARNING, EventKind::ProblemEnded][n % 2], "STORE_DOWN", "s3", "flaps"),
+        );
+        record(
+            &mut d,
+            EventNote::new(EventKind::Change, "SNAPSHOT_DELETED", &format!("/{n}"), "deleted")
+                .with_actor("eve", ""),
         );
     }
     for n in 0..EVENTS_MAX {
         record(
             &mut d,
-            Note::new([WARNING, EventKind::Ended][n % 2], "QUOTA_LOW", &format!("f{}", n / 2), "fills"),
+            EventNote::new(
+                [WARNING, EventKind::ProblemEnded][n % 2],
+                "QUOTA_LOW",
+                &format!("f{}", n / 2),
+                "fills",
+            ),
         );
     }
     record(&mut d, rare(3000));
-    let story = story(&d.reread(), Viewer::Administrator);
+    let story = story(&d.reread(), EventViewer::Administrator);
     assert_eq!(story.len(), EVENTS_MAX);
     assert_eq!(story.iter().filter(|line| line.starts_with("user")).count(), 3001);
-    let last =
-        d.state.events().page(Viewer::Administrator, EventQuery { last: Some(2), ..EventQuery::default() });
+    let last = d
+        .state
+        .events()
+        .page(EventViewer::Administrator, EventQuery { newest_max: Some(2), ..EventQuery::default() });
     assert_eq!(Vec::from_iter(last.events.iter().map(|event| &*event.note.actor)), ["", "user3000"]);
 }
 
@@ -116,7 +132,7 @@ fn a_problem_begins_and_ends_once_also_across_leaders() {
     for reports in terms {
         let mut watch = ProblemWatch::default();
         for items in reports {
-            watch.set_open(d.reread().events().open_problems());
+            watch.set_open_problems(d.reread().events().open_problems());
             for note in watch.on_report(&down(items)) {
                 // A leader that gets no answer proposes it again.
                 [note.clone(), note].into_iter().for_each(|note| record(&mut d, note));
@@ -124,7 +140,7 @@ fn a_problem_begins_and_ends_once_also_across_leaders() {
         }
     }
     assert_eq!(
-        story(&d.state, Viewer::Administrator),
+        story(&d.state, EventViewer::Administrator),
         ["s2 is down (STORE_DOWN)", "health no longer reports STORE_DOWN for s2"]
     );
 }
@@ -150,11 +166,11 @@ fn a_full_quota_is_one_problem_under_any_name() {
 #[test]
 fn the_load_of_a_day_is_kept() {
     let mut d = Driver::new();
-    for minute in [0, 1, 700, i64::from(DAY_MINUTES)] {
+    for minute in [0, 1, 700, i64::from(MINUTES_PER_DAY)] {
         d.wall_ns = minute * 60_000_000_000;
-        d.apply(Command::Load(Minute { reads: minute as u64, ..Minute::default() }));
+        d.apply(Command::Load(MinuteLoad { reads: minute as u64, ..MinuteLoad::default() }));
     }
-    let day = d.reread().load_history().before(d.wall_ns);
+    let day = d.reread().load_history().day_before(d.wall_ns);
     assert_eq!(
         Vec::from_iter(day.iter().map(|(age, load)| (*age, load.reads))),
         [(1439, 1), (740, 700), (0, 1440)]

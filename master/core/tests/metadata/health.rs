@@ -32,7 +32,7 @@ fn chunks_are_counted_by_their_live_replicas_at_once() {
     d.mutate(Mutation::SetPolicy { path: b"/one".into(), policy: one });
     d.mutate(create("/one/a", true));
     assert_eq!(counts(&d.state), [(1, 1, 1), (3, 3, 20)]);
-    assert_eq!(d.state.counts().2, 0);
+    assert_eq!(d.state.inode_and_chunk_counts().2, 0);
     let config = d.state.config(common::ChunkHandle::new(0, 21)).unwrap();
     let others: Vec<StoreId> = (1..=3).map(StoreId).filter(|id| *id != config.primary).collect();
     down(&mut d, others[0]);
@@ -41,7 +41,7 @@ fn chunks_are_counted_by_their_live_replicas_at_once() {
     assert_eq!(counts(&d.state), [(1, 1, 1), (1, 3, 20)]);
     down(&mut d, config.primary);
     assert_eq!(counts(&d.state), [(0, 1, 1), (0, 3, 20)]);
-    assert_eq!((d.state.counts().2, d.state.health().lost_chunks()), (21, 0));
+    assert_eq!((d.state.inode_and_chunk_counts().2, d.state.health().lost_chunks()), (21, 0));
     // Derived values are the same after decoding.
     assert_eq!(counts(&d.reread()), counts(&d.state));
     d.mutate(Mutation::DeclareLost { store: config.primary });
@@ -73,7 +73,7 @@ fn only_live_stores_remain_when_one_is_declared_lost() {
     d.servers(&["r1", "r2", "r3"], |_| 0);
     d.mutate(create("/f", true));
     let without = |d: &Driver| {
-        let remaining = d.state.remaining_without(StoreId(2)).unwrap();
+        let remaining = d.state.impact_of_losing(StoreId(2)).unwrap();
         (remaining.loss.single, remaining.unreadable, remaining.loss.lost, remaining.down)
     };
     assert_eq!(without(&d), (0, 0, 0, vec![]));

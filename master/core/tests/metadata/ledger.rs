@@ -15,7 +15,7 @@ use common::wire::path::inode_path;
 use common::wire::space::Accounts;
 use common::{Code, Feature, FileId, StoreId};
 use master_core::{
-    Command, CrowdedFinding, CrowdedSearch, ExpiredBefore, RULES, claimed_before, open_before,
+    Command, ExpiryCutoffs, RULES, ReclaimFinding, ReclaimSearch, orphan_cutoff_ns, report_cutoff_ns,
 };
 
 const MIB: u64 = 1 << 20;
@@ -29,7 +29,7 @@ const SSD: StoreId = StoreId(4);
 /// A cluster, and a leader that has led for a long time.
 struct Cluster {
     d: Driver,
-    search: CrowdedSearch,
+    search: ReclaimSearch,
 }
 
 impl Cluster {
@@ -38,7 +38,7 @@ impl Cluster {
     }
 
     fn at_rules(rules: u16) -> Cluster {
-        let mut c = Cluster { d: Driver::at_rules(rules), search: CrowdedSearch::default() };
+        let mut c = Cluster { d: Driver::at_rules(rules), search: ReclaimSearch::default() };
         c.d.ahead_ns = 2 * ORPHAN_MS * NS_PER_MS;
         c.d.servers(&["hdd1", "hdd2", "hdd3", "ssd"], |_| 0);
         c.mkdir("/ssd");
@@ -125,18 +125,19 @@ impl Cluster {
     }
 
     /// Lets time pass, and has the leader take one turn.
-    fn wait(&mut self, ms: u64) -> CrowdedFinding {
+    fn wait(&mut self, ms: u64) -> ReclaimFinding {
         self.d.ahead_ns += ms * NS_PER_MS;
         let now_ns = self.d.state.clock_ns() + ms * NS_PER_MS;
-        let claimed_ns = claimed_before(now_ns, u64::MAX);
+        let claimed_ns = report_cutoff_ns(now_ns, u64::MAX);
         let finding = self.search.run_round(&self.d.state, claimed_ns);
         for reclaim in
             [self.d.state.reclaim_for_quotas(claimed_ns), finding.reclaim.clone()].into_iter().flatten()
         {
             self.d.apply(Command::Reclaim(reclaim));
         }
-        let trash_ns = self.d.state.trash_before(now_ns, claimed_ns);
-        let before = ExpiredBefore { trash_ns, open_ns: open_before(now_ns, false), ..Default::default() };
+        let trash_ns = self.d.state.trash_cutoff_ns(now_ns, claimed_ns);
+        let before =
+            ExpiryCutoffs { trash_ns, orphans_ns: orphan_cutoff_ns(now_ns, false), ..Default::default() };
         self.d.apply(Command::Expire { before, budget: 1000 });
         self.d.state.check();
         self.d.state = self.d.reread();

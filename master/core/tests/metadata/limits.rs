@@ -17,7 +17,7 @@ use crate::driver::{Queries, image};
 use changes::Change;
 use common::wire::client_master::{ChangedFiles, MasterReply, MasterRequest, Mutation};
 use common::{ClientId, Code, FileId, Refusal};
-use master_core::{Answer, Limits};
+use master_core::{Answer, ClientScope};
 use source::{Ids, Next, Source};
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -130,7 +130,7 @@ fn shorten(mut steps: Vec<Step>, mut failure: Failure) -> (Vec<Step>, Failure) {
 
 struct Run {
     worlds: [World; 2],
-    by: Limits,
+    by: ClientScope,
     seen: Seen,
     ids: Ids,
     steps: Vec<String>,
@@ -331,7 +331,7 @@ impl Run {
             MasterRequest::Mutate {
                 mutation: Mutation::AddChunk { file, declare: Some(_), .. } | Mutation::Publish { file, .. },
                 ..
-            } if copy.chunks(*file).last().is_some_and(|last| copy.state.is_needed(*last)) => {
+            } if copy.chunks(*file).last().is_some_and(|last| copy.state.snapshot_needs(*last)) => {
                 return None;
             }
             _ => copy.ask(None, request),

@@ -90,7 +90,7 @@ fn a_client_gets_the_whole_file_while_nobody_else_claims_a_part() {
     assert!(!claimed(d.mutate(claim(SECOND, f, theirs))).1);
     d.mutate(keep(SECOND, f, &[], false));
     let later = Command::EndLocks { holder: THIRD };
-    d.state.apply(&LogCommand { stamp_ns: 20_000_000_000, wall_ns: 5, salt: 1, command: later });
+    d.state.apply(&LogCommand { log_time_ns: 20_000_000_000, wall_ns: 5, salt: 1, command: later });
     assert!(claimed(d.mutate(claim(SECOND, f, theirs))).1);
 
     // A client that has ended has no claims, and gets none any more.
@@ -185,7 +185,7 @@ fn a_fenced_client_keeps_its_claims_but_cannot_use_them() {
         d.apply(Command::EndLocks { holder });
         assert_eq!(d.state.locks().claimed_by(holder), []);
         assert!(
-            d.reread().locks().fences().stopping(ids.next().id(7)).is_some(),
+            d.reread().locks().fences().covering(ids.next().id(7)).is_some(),
             "the fence outlives the holder"
         );
     }

@@ -15,7 +15,7 @@ use common::wire::client_master::{
 };
 use common::wire::objects::*;
 use common::*;
-use master_core::{AccessCommand, Answer, AuthorityKey, Command, ExpiredBefore, Founder, Limits};
+use master_core::{AccessCommand, Answer, AuthorityKey, ClientScope, Command, ExpiryCutoffs, InitialMember};
 
 const TAG: ContentTag = ContentTag { md5: [7; 16], parts: 3, crc: Crc::Crc32c(9) };
 
@@ -24,14 +24,14 @@ struct Objects {
     d: Driver,
     bucket: BucketRef,
     /// Set if the client is limited to a directory.
-    by: Option<Limits>,
+    by: Option<ClientScope>,
     trash: bool,
 }
 
 impl Objects {
     fn new() -> Objects {
         let mut d = Driver::new();
-        let founder = |who, n| Founder { who, key: PublicKey([n; 32]), name: String::new() };
+        let founder = |who, n| InitialMember { who, key: PublicKey([n; 32]), name: String::new() };
         let mut members = vec![founder(Principal::Master(1), 101)];
         members.extend((1..=3).map(|n| founder(Principal::Server(ServerId(n)), 110 + n as u8)));
         let authority = AuthorityKey { public: PublicKey([100; 32]), private: Secret(vec![1]) };
@@ -79,7 +79,7 @@ impl Objects {
     /// Deletes the trash, and all files without a name.
     fn expire(&mut self) {
         let all = u64::MAX;
-        let before = ExpiredBefore { trash_ns: all, uploads_ns: all, open_ns: all, clients_ns: 0 };
+        let before = ExpiryCutoffs { trash_ns: all, uploads_ns: all, orphans_ns: all, clients_ns: 0 };
         // Files in deleted directories need a second round.
         for _ in 0..2 {
             self.d.apply(Command::Expire { before, budget: 100_000 });
@@ -377,7 +377,7 @@ fn a_directory_goes_with_its_last_key_unless_somebody_else_uses_it() {
         let there = ["/b", "/b/x", "/b/x/y", "/b/x/y/z"].map(|path| o.attr(path).is_some());
         assert_eq!(there, [true, usage.is_some(), usage.is_some(), false], "case {n}");
         o.expire();
-        assert_eq!(o.d.state.counts().0, if usage.is_some() { 4 } else { 2 }, "case {n}");
+        assert_eq!(o.d.state.inode_and_chunk_counts().0, if usage.is_some() { 4 } else { 2 }, "case {n}");
     }
 }
 
@@ -439,15 +439,15 @@ fn a_replaced_object_stays_for_its_readers_or_goes_into_the_trash() {
     assert!(o.d.state.layout(old, 0, 9).is_ok());
     o.trash = true;
     o.delete("x/a");
-    o.d.apply(Command::Expire { before: ExpiredBefore::default(), budget: 100 });
+    o.d.apply(Command::Expire { before: ExpiryCutoffs::default(), budget: 100 });
     o.other(Mutation::Undelete { path: "/b/x/a".into(), to: "/b/x/a".into() });
     let info = o.stat("x/a").unwrap().info;
     assert_eq!((info.version.length, info.tag), (8, Some(TAG)));
-    let (unnamed, chunks) = (o.unnamed(), o.d.state.counts().1);
+    let (unnamed, chunks) = (o.unnamed(), o.d.state.inode_and_chunk_counts().1);
     o.bucket.path = "/missing".into();
     let files = [unnamed, info.version.file].map(Deletion::Unnamed);
     assert_eq!(o.delete_all(files.into()), Ok(vec![None, None]));
-    assert_eq!((o.d.state.counts().1, o.attr("/b/x/a").is_some()), (chunks - 1, true));
+    assert_eq!((o.d.state.inode_and_chunk_counts().1, o.attr("/b/x/a").is_some()), (chunks - 1, true));
 }
 
 #[test]

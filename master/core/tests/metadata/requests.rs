@@ -18,8 +18,9 @@ fn long_paths_names_and_targets_are_refused_before_they_reach_the_log() {
     let cases: [(Make, usize); 3] =
         [(&symlink, PATH_BYTES_MAX), (&rename, PATH_BYTES_MAX), (&attribute, NAME_BYTES_MAX)];
     for (mutation, max) in cases {
-        assert_eq!(describe_mutation(&mutation(vec![b'x'; max])).flaw, None);
-        let flaw = describe_mutation(&mutation(vec![b'x'; max + 1])).flaw.expect("it is too long");
+        assert_eq!(describe_mutation(&mutation(vec![b'x'; max])).validation_error, None);
+        let flaw =
+            describe_mutation(&mutation(vec![b'x'; max + 1])).validation_error.expect("it is too long");
         assert!(flaw.code == Code::BadName && flaw.about.starts_with("xxx"), "{flaw}");
     }
 }

@@ -88,8 +88,8 @@ fn suspicion_maintenance_and_the_end_of_clients_take_effect() {
     assert!(d.state.store(StoreId(1)).expect("it has registered").suspected);
     assert_eq!(d.mutate(Mutation::Maintain { server: ServerId(1), ms: 1000 }), MasterReply::Done);
     let now = d.state.clock_ns();
-    assert_eq!(d.state.stores().maintained(now).count(), 1);
-    assert_eq!(d.state.stores().maintained(now + 1_000_000_000).count(), 0, "it is over");
+    assert_eq!(d.state.stores().maintained_servers(now).count(), 1);
+    assert_eq!(d.state.stores().maintained_servers(now + 1_000_000_000).count(), 0, "it is over");
     let holder = ClientId(7);
     d.mutate(Mutation::BeginLocks { holder, name: "a".into() });
     assert!(d.state.locks().is_holder(holder));

@@ -7,7 +7,7 @@ use common::wire::client_master::{
 };
 use common::wire::path::inode_path;
 use common::*;
-use master_core::{Command, ExpiredBefore, Reply};
+use master_core::{Command, ExpiryCutoffs, Reply};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -146,7 +146,7 @@ fn refused(d: &mut Driver, command: Command) {
 }
 
 fn expire(d: &mut Driver, budget: u32) {
-    d.apply(Command::Expire { before: ExpiredBefore { trash_ns: u64::MAX, ..Default::default() }, budget });
+    d.apply(Command::Expire { before: ExpiryCutoffs { trash_ns: u64::MAX, ..Default::default() }, budget });
 }
 
 #[test]
@@ -256,7 +256,7 @@ fn snapshots_never_change_whatever_happens_later() {
         expire(&mut d, 10_000);
         d.state.check();
         m.check(&d, seed);
-        let (files, chunks, _) = d.state.counts();
+        let (files, chunks, _) = d.state.inode_and_chunk_counts();
         let live = m.live.values().filter(|w| w.is_some()).count() as u64;
         assert_eq!(
             (files, chunks),

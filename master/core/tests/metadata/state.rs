@@ -5,7 +5,7 @@ use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::{ExpectedKind, MasterReply, MasterRequest, Mutation, Owner, Policy, Quota};
 use common::*;
 use master_core::placement::{PlacementRequest, SCATTER_WIDTH, place};
-use master_core::{CROWDED_PER_MILLE, Command, ExpiredBefore, Metadata, Reply};
+use master_core::{CROWDED_PER_MILLE, Command, ExpiryCutoffs, Metadata, Reply};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
@@ -134,7 +134,7 @@ fn the_same_log_gives_the_same_state_also_from_a_raft_snapshot() {
         }
         if i % 50 == 0 {
             d.apply(Command::Expire {
-                before: ExpiredBefore { trash_ns: u64::MAX, ..Default::default() },
+                before: ExpiryCutoffs { trash_ns: u64::MAX, ..Default::default() },
                 budget: 100,
             });
         }
@@ -149,7 +149,7 @@ fn the_same_log_gives_the_same_state_also_from_a_raft_snapshot() {
     }
     again.check();
     assert_eq!(image(&again), image(&d.state));
-    assert_eq!(again.fixed_digest(), d.state.fixed_digest());
+    assert_eq!(again.checkpoint_digest(), d.state.checkpoint_digest());
 }
 
 #[test]
@@ -256,7 +256,8 @@ fn placement_keeps_its_hard_rules() {
             }
         }
         let replicas = rng.random_range(1..6);
-        let wish = PlacementRequest { replicas, chunk_bytes: 1 << 26, label: "", near: "r1", salt: seed };
+        let wish =
+            PlacementRequest { replicas, chunk_bytes: 1 << 26, label: "", client_rack: "r1", salt: seed };
         let chosen = place(&d.state, &wish);
         let store = |id: &StoreId| d.state.store(*id).unwrap();
         let usable: Vec<_> = d
@@ -264,7 +265,7 @@ fn placement_keeps_its_hard_rules() {
             .all_stores()
             .filter(|(_, s)| {
                 s.session().is_some()
-                    && s.permille() < 950
+                    && s.used_permille() < 950
                     && s.register.capacity - s.register.used >= 2 << 26
             })
             .collect();
@@ -299,7 +300,7 @@ fn the_scatter_of_a_store_is_bounded() {
     for i in 0..3000 {
         d.mutate(create(&format!("/{i}"), true));
     }
-    let widest = (1..=90).map(|n| d.state.scatter(StoreId(n))).max().unwrap();
+    let widest = (1..=90).map(|n| d.state.scatter_width(StoreId(n))).max().unwrap();
     println!("widest scatter {widest} (width {SCATTER_WIDTH})");
     assert!(widest <= SCATTER_WIDTH + 2, "{widest}");
 }
@@ -372,11 +373,11 @@ fn a_removed_replica_is_waited_for_until_its_store_confirms() {
         remove: vec![gone],
         primary: None,
     });
-    assert_eq!(d.state.removals().removed_from(config.handle), vec![(gone, session)]);
+    assert_eq!(d.state.removals().unconfirmed_stores(config.handle), vec![(gone, session)]);
     let (orders, all) = d.state.removals_for(gone, 10);
     assert!(all && orders.len() == 1);
     d.apply(Command::Confirmed { store: gone, session, removals: orders });
-    assert!(d.state.removals().removed_from(config.handle).is_empty());
+    assert!(d.state.removals().unconfirmed_stores(config.handle).is_empty());
     let second = d.state.config(config.handle).unwrap();
     assert_eq!(second.members.len(), 2);
 }
@@ -433,7 +434,7 @@ fn each_store_is_told_to_delete_a_chunk_until_it_confirms() {
     d.mutate(Mutation::Unlink { path: b"/f".to_vec(), recursive: false, only: ExpectedKind::Anything });
     let expire = |d: &mut Driver| {
         d.apply(Command::Expire {
-            before: ExpiredBefore { trash_ns: u64::MAX, ..Default::default() },
+            before: ExpiryCutoffs { trash_ns: u64::MAX, ..Default::default() },
             budget: 10,
         })
     };
@@ -465,7 +466,7 @@ fn removals_come_before_deletions_which_do_not_delay_a_lease() {
     }
     for _ in 0..10 {
         d.apply(Command::Expire {
-            before: ExpiredBefore { trash_ns: u64::MAX, ..Default::default() },
+            before: ExpiryCutoffs { trash_ns: u64::MAX, ..Default::default() },
             budget: 100,
         });
     }
@@ -532,17 +533,17 @@ fn an_emptied_trash_restores_nothing_and_later_deletions_stay() {
         code(&d.mutate(Mutation::Undelete { path: path.into(), to: path.into() }))
     };
     (0..3).for_each(|i| delete(&mut d, &format!("/{i}")));
-    let before = d.state.counts().0;
+    let before = d.state.inode_and_chunk_counts().0;
     d.mutate(Mutation::EmptyTrash { before_ns: u64::MAX });
     delete(&mut d, "/later");
     assert_eq!(undelete(&mut d, "/1"), Some(Code::NotInTrash));
     let listed: Vec<_> = d.state.list_trash((0, FileId(0)), 10).into_iter().map(|t| t.path).collect();
     assert_eq!(listed, [b"/later".to_vec()]);
-    let expired = ExpiredBefore { trash_ns: d.state.trash_before(0, u64::MAX), ..Default::default() };
+    let expired = ExpiryCutoffs { trash_ns: d.state.trash_cutoff_ns(0, u64::MAX), ..Default::default() };
     assert!(d.state.has_expired(&expired));
     d.apply(Command::Expire { before: expired, budget: 100 });
     assert!(!d.state.has_expired(&expired));
-    assert_eq!(d.state.counts().0, before + 1 - 3, "only the three are deleted for good");
+    assert_eq!(d.state.inode_and_chunk_counts().0, before + 1 - 3, "only the three are deleted for good");
     assert_eq!(undelete(&mut d, "/later"), None);
     d.state.check();
 }
@@ -657,14 +658,14 @@ fn a_full_store_makes_the_oldest_trash_go() {
             .collect()
     };
     let trash_ns = d.state.trash_to_delete_early(1, u64::MAX).unwrap();
-    d.apply(Command::Expire { before: ExpiredBefore { trash_ns, ..Default::default() }, budget: 10 });
+    d.apply(Command::Expire { before: ExpiryCutoffs { trash_ns, ..Default::default() }, budget: 10 });
     assert_eq!(names(&d), ["/1", "/2", "/3", "/4"], "the budget allows one file");
     let trash_ns = d.state.trash_to_delete_early(10, u64::MAX).unwrap();
-    d.apply(Command::Expire { before: ExpiredBefore { trash_ns, ..Default::default() }, budget: 10 });
+    d.apply(Command::Expire { before: ExpiryCutoffs { trash_ns, ..Default::default() }, budget: 10 });
     assert_eq!(names(&d), ["/3", "/4"]);
     assert!(d.state.has_reclaimable_space(), "there is trash");
     d.apply(Command::Expire {
-        before: ExpiredBefore { trash_ns: u64::MAX, ..Default::default() },
+        before: ExpiryCutoffs { trash_ns: u64::MAX, ..Default::default() },
         budget: 10,
     });
     assert!(!d.state.has_reclaimable_space(), "no chunk was ever written");

@@ -8,7 +8,7 @@ use common::wire::erasure::ErasurePolicy;
 use common::wire::strips::{JobFailure, JobReport, RememberedCluster, ReportedStrip};
 use common::{ChunkHandle, Code, Epoch, ErasureCode, StoreId, Time};
 use master_core::leader::{Conversions, StoreObservations};
-use master_core::recovery::Survey;
+use master_core::recovery::StoreSurvey;
 use master_core::{Command, Decision, JobPlan, LeaderView, Metadata, Reply};
 use std::collections::BTreeSet;
 
@@ -47,8 +47,8 @@ fn search(state: &Metadata, wall_ns: i64) -> (Vec<Command>, Vec<String>) {
         StoreObservations { strip_capable, ..StoreObservations::default() },
     );
     conversions.search(Time(0), wall_ns, state);
-    let jobs = std::iter::from_fn(|| conversions.next(Time(0), wall_ns, state)).collect();
-    (jobs, conversions.waiting().expect("there are few chunks").into_iter().map(|w| w.why).collect())
+    let jobs = std::iter::from_fn(|| conversions.next_job(Time(0), wall_ns, state)).collect();
+    (jobs, conversions.waiting_chunks().expect("there are few chunks").into_iter().map(|w| w.why).collect())
 }
 
 /// A conversion that has begun.
@@ -183,12 +183,12 @@ fn chunks_that_cannot_be_coded_wait_ever_longer_and_keep_no_other_waiting() {
         let now = Time(second * 1_000_000_000);
         let news = StoreObservations {
             strip_capable: strip_capable.clone(),
-            failures: std::mem::take(&mut failures),
+            failed_jobs: std::mem::take(&mut failures),
             ..StoreObservations::default()
         };
         conversions.on_store_observations(now, &d.state, news);
         conversions.search(now, OLD, &d.state);
-        if let Some(Command::Recode { handle, .. }) = conversions.next(now, OLD, &d.state) {
+        if let Some(Command::Recode { handle, .. }) = conversions.next_job(now, OLD, &d.state) {
             failures.push((handle, JobFailure::NoSaving));
             begun.push(handle);
         }
@@ -216,10 +216,10 @@ fn chunks_get_replicas_again_only_as_far_as_all_of_them_fit() {
 }
 
 /// What the stores report after a conversion, if those in `lost` are lost.
-fn survey(c: &Converting, lost: &[StoreId]) -> Survey {
-    let mut survey = Survey::default();
+fn survey(c: &Converting, lost: &[StoreId]) -> StoreSurvey {
+    let mut survey = StoreSurvey::default();
     for (n, (id, _)) in c.d.state.all_stores().enumerate().filter(|(_, (id, _))| !lost.contains(id)) {
-        survey.store(id, register(n, "r", 0), None);
+        survey.add_store(id, register(n, "r", 0), None);
     }
     let code = ErasureCode::ALL.into_iter().find(|code| code.strips() == c.stores.len()).expect("it exists");
     for (store, strip) in c.stores.iter().zip(c.replicas.handle.strips()).filter(|(id, _)| !lost.contains(id))
@@ -240,7 +240,7 @@ fn a_recovery_prefers_strips_to_the_replica_of_a_store_that_was_away() {
     survey.add_copy(config.members[2], ReportedChunk { config, length: LENGTH.into(), removed: false });
     let done = backup.recover(survey, &[], 0).expect("no store is lost");
     backup.check();
-    assert_eq!((done.missing, done.outdated), (vec![], vec![]));
+    assert_eq!((done.unreadable_files, done.outdated_files), (vec![], vec![]));
     assert_eq!(backup.config(handle).unwrap().members, c.stores);
 }
 
@@ -248,11 +248,11 @@ fn a_recovery_prefers_strips_to_the_replica_of_a_store_that_was_away() {
 fn a_recovery_goes_by_the_generation_and_the_new_stores_that_the_stores_of_strips_remember() {
     let mut c = Converting::new();
     let mut survey = survey(&c, &[]);
-    survey.add_remembered(
+    survey.add_remembered_cluster(
         RememberedCluster { generation: 1, stores: vec![StoreId(1), StoreId(8)] },
         &c.d.state,
     );
-    assert_eq!(survey.members(), [StoreId(8)].into());
+    assert_eq!(survey.referenced_stores(), [StoreId(8)].into());
     c.d.state.recover(survey, &[], 0).expect("no store is lost");
     assert_eq!(c.d.state.config(c.replicas.handle).unwrap().epoch.generation(), 2);
 }
@@ -267,7 +267,11 @@ fn a_recovery_warns_of_strips_if_the_lost_stores_could_have_had_replicas() {
         assert!(c.ask_for_switch().is_ok());
         let survey = survey(&c, &c.stores[..lost]);
         let done = c.d.state.recover(survey, &c.stores[..lost], 0).expect("the stores are known");
-        assert_eq!((done.uncertain, done.missing), (uncertain, vec![]), "{code} without {lost}");
+        assert_eq!(
+            (done.uncertain_chunks, done.unreadable_files),
+            (uncertain, vec![]),
+            "{code} without {lost}"
+        );
     }
 }
 
@@ -280,7 +284,7 @@ fn coded() -> Converting {
 }
 
 /// Like `survey`, with the first strip removed this many epochs after the switch to strips.
-fn survey_with_removal(c: &Converting, lost: &[StoreId], epochs: u64) -> Survey {
+fn survey_with_removal(c: &Converting, lost: &[StoreId], epochs: u64) -> StoreSurvey {
     let (mut survey, epoch) = (survey(c, lost), Epoch(c.epoch.next().0 + epochs));
     let removal = ReplicaRemoval { handle: c.replicas.handle.strip(0), epoch, discard: false };
     survey.add_strip_removal(c.stores[0], removal);
@@ -300,7 +304,11 @@ fn a_recovery_lists_removed_strips_as_outdated_if_their_successors_may_be_lost()
         c.d.state.check();
         let listed = |is_listed: bool| Vec::from_iter(is_listed.then(|| b"/f".to_vec()));
         let is_unreadable = is_outdated && !is_accepted;
-        assert_eq!((done.outdated, done.missing), (listed(is_outdated), listed(is_unreadable)), "{lost:?}");
+        assert_eq!(
+            (done.outdated_files, done.unreadable_files),
+            (listed(is_outdated), listed(is_unreadable)),
+            "{lost:?}"
+        );
         assert_eq!(c.is_coded(), !is_unreadable);
     }
 }
@@ -309,11 +317,11 @@ fn a_recovery_lists_removed_strips_as_outdated_if_their_successors_may_be_lost()
 fn lost_stores_that_are_newer_than_the_backup_may_have_had_the_successors_of_strips() {
     let mut c = coded();
     let mut survey = survey_with_removal(&c, &[], 2);
-    survey.add_remembered(
+    survey.add_remembered_cluster(
         RememberedCluster { generation: 0, stores: vec![StoreId(8), StoreId(9)] },
         &c.d.state,
     );
-    assert_eq!(c.d.state.recover(survey, &[], 0).expect("no known store is lost").outdated, [b"/f"]);
+    assert_eq!(c.d.state.recover(survey, &[], 0).expect("no known store is lost").outdated_files, [b"/f"]);
 }
 
 #[test]
@@ -325,7 +333,7 @@ fn a_strip_that_has_moved_to_another_store_is_not_outdated() {
     let (code, built) = ("4+2".parse().expect("it is a code"), c.epoch.next().next());
     survey.add_strip(spare, ReportedStrip { strip, built, code, label: c.epoch, length: LENGTH });
     let done = c.d.state.recover(survey, &lost, 0).expect("the stores are known");
-    assert_eq!((done.outdated, done.missing), (vec![], vec![]));
+    assert_eq!((done.outdated_files, done.unreadable_files), (vec![], vec![]));
     assert_eq!(c.d.state.config(c.replicas.handle).unwrap().members[0], spare);
 }
 
@@ -339,7 +347,10 @@ fn removed_strips_of_a_chunk_that_is_newer_than_the_backup_are_used_only_on_requ
         }
         let done = backup.recover(survey, &c.stores[4..], 0).expect("the stores are known");
         let used = u64::from(is_accepted);
-        assert_eq!((done.found, done.outdated.len() as u64, done.left), (used, used, 1 - used));
+        assert_eq!(
+            (done.adopted_chunks, done.outdated_files.len() as u64, done.unadopted_chunks),
+            (used, used, 1 - used)
+        );
     }
 }
 

@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 /// caller retries.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// After this time a majority is enough: one master that cannot write its file must not keep everybody out.
-const WAIT_FOR_ALL: Duration = Duration::from_secs(2);
+const ALL_MASTERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long another master has to accept a connection.
-const DIAL_LIMIT: Duration = Duration::from_secs(2);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The trusted authorities at the time when the masters' credentials were last found to be up to date.
@@ -34,15 +34,17 @@ impl CertificateAcceptance {
         let why = "the masters have not followed the rotation yet; their logs say why";
         let late = |_| Refusal::new(Code::Unavailable, why);
         // One request at a time probes the other masters, with a fresh timeout: otherwise no queued request
-        // would last until `WAIT_FOR_ALL`.
+        // would last until `ALL_MASTERS_TIMEOUT`.
         let mut followed = tokio::time::timeout(WAIT_TIMEOUT, self.0.lock()).await.map_err(late)?;
-        tokio::time::timeout(WAIT_TIMEOUT, Self::until_followed(master, &mut followed)).await.map_err(late)?
+        tokio::time::timeout(WAIT_TIMEOUT, Self::wait_for_masters(master, &mut followed))
+            .await
+            .map_err(late)?
     }
 
-    async fn until_followed(master: &Master, followed: &mut Vec<PublicKey>) -> Result<(), Refusal> {
+    async fn wait_for_masters(master: &Master, followed: &mut Vec<PublicKey>) -> Result<(), Refusal> {
         let began = Instant::now();
         loop {
-            let trusted = super::trusted(master);
+            let trusted = super::trusted_authorities(master);
             let Some(own) = master.credentials.get().filter(|_| !trusted.is_empty()) else { return Ok(()) };
             let has_followed = trusted.iter().all(|key| own.trusts(key))
                 && own.signer().is_some_and(|signer| trusted.contains(&signer));
@@ -72,7 +74,7 @@ fn probe_identity(master: &Master) -> Result<Introduction, Refusal> {
     let latest = state.access().authority().ok_or(Code::Unavailable)?;
     let latest = Authority::from_secret(&latest.private).map_err(unusable)?;
     let (file, _) = latest.credential(master.cluster, &[], Principal::Master(master.id));
-    let file = file.renewed(super::names(&state.access().trusted()), None);
+    let file = file.renewed(super::key_strings(&state.access().trusted_keys()), None);
     let credentials = Credential::of(&file).map_err(unusable)?.into();
     Ok(Introduction { credentials, ..master.introduction(Caller::Client) })
 }
@@ -81,12 +83,12 @@ fn probe_identity(master: &Master) -> Result<Introduction, Refusal> {
 async fn rejecting_followers(group: &Members, who: &Introduction) -> Vec<u64> {
     let followers = group.all.iter().filter(|(id, _)| **id != group.leader);
     let tried =
-        join_all(followers.map(|(id, member)| async move { (*id, accepts(member, who).await) })).await;
+        join_all(followers.map(|(id, member)| async move { (*id, accepts_caller(member, who).await) })).await;
     tried.into_iter().filter(|(_, accepts)| !accepts).map(|(id, _)| id).collect()
 }
 
-async fn accepts(master: &Member, who: &Introduction) -> bool {
-    master.live && Conn::dial_as(&master.addr, who, Expected::Master, DIAL_LIMIT).await.is_ok()
+async fn accepts_caller(master: &Member, who: &Introduction) -> bool {
+    master.live && Conn::dial_as(&master.addr, who, Expected::Master, DIAL_TIMEOUT).await.is_ok()
 }
 
 /// Whether the leader may sign although the masters in `rejecting` reject new certificates. A majority must
@@ -95,7 +97,7 @@ async fn accepts(master: &Member, who: &Introduction) -> bool {
 fn may_sign(group: &Members, rejecting: &[u64], waited: Duration) -> bool {
     let voters = || group.all.iter().filter(|(_, member)| member.votes);
     let has_majority = 2 * voters().filter(|(id, _)| !rejecting.contains(id)).count() > voters().count();
-    let is_about_to_follow = |id: &u64| group.all[id].has_caught_up() && waited < WAIT_FOR_ALL;
+    let is_about_to_follow = |id: &u64| group.all[id].has_caught_up() && waited < ALL_MASTERS_TIMEOUT;
     has_majority && !rejecting.iter().any(is_about_to_follow)
 }
 
@@ -105,10 +107,11 @@ mod tests {
 
     #[test]
     fn the_leader_waits_a_while_for_all_masters_that_answer_and_always_for_a_majority() {
-        let member = |id: u64| (id, Member { addr: String::new(), votes: id < 4, live: id != 3, behind: 0 });
+        let member =
+            |id: u64| (id, Member { addr: String::new(), votes: id < 4, live: id != 3, lag_entries: 0 });
         let group = Members { leader: 1, all: (1..=4).map(member).collect() };
         assert!(may_sign(&group, &[3], Duration::ZERO), "it does not answer");
-        assert!(!may_sign(&group, &[3, 4], Duration::ZERO) && may_sign(&group, &[3, 4], WAIT_FOR_ALL));
+        assert!(!may_sign(&group, &[3, 4], Duration::ZERO) && may_sign(&group, &[3, 4], ALL_MASTERS_TIMEOUT));
         assert!(!may_sign(&group, &[2, 3], WAIT_TIMEOUT), "master 4 has no vote");
     }
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 /// Where the certificate of a new master comes from, if the recovered state has no private key. Backups have none.
 #[derive(Clone, Debug, Default)]
-pub enum Source {
+pub enum CertificateSource {
     /// No source was given.
     #[default]
     Nothing,
@@ -24,7 +24,7 @@ pub enum Source {
 pub struct Certificate {
     pub file: CredentialFile,
     /// Signs for chunkservers that join again.
-    pub joining: Option<Authority>,
+    pub rejoin_authority: Option<Authority>,
     master: RecoveredMaster,
 }
 
@@ -34,31 +34,35 @@ impl Certificate {
     ///
     /// # Errors
     /// There is neither a private key nor a usable file.
-    pub fn new(config: &Config, state: &mut Metadata, from: &Source) -> anyhow::Result<Option<Certificate>> {
+    pub fn new(
+        config: &Config,
+        state: &mut Metadata,
+        from: &CertificateSource,
+    ) -> anyhow::Result<Option<Certificate>> {
         let (id, who) = (config.id, Principal::Master(config.id));
         let Some(authority) = state.access().authority_for(who) else {
             ensure!(
-                matches!(from, Source::Nothing),
+                matches!(from, CertificateSource::Nothing),
                 "this cluster has no certificates: leave out --credential and --rejoin"
             );
             return Ok(None);
         };
         let masters = vec![config.listen.clone()];
-        if matches!(from, Source::NewAuthority) {
+        if matches!(from, CertificateSource::NewAuthority) {
             let new = Authority::new();
             let (file, key) = new.credential(config.cluster_id(), &masters, who);
             state.replace_authority(AuthorityKey { public: new.public(), private: new.secret() });
-            let master = RecoveredMaster { id, key, shown_as: None };
-            return Ok(Some(Certificate { file, joining: Some(new), master }));
+            let master = RecoveredMaster { id, key, certified_as: None };
+            return Ok(Some(Certificate { file, rejoin_authority: Some(new), master }));
         }
         if !authority.private.0.is_empty() {
             let authority = Authority::from_secret(&authority.private).map_err(anyhow::Error::msg)?;
             let (file, key) = authority.credential(config.cluster_id(), &masters, who);
-            let file = file.renewed(names(state), None);
-            let master = RecoveredMaster { id, key, shown_as: None };
-            return Ok(Some(Certificate { file, joining: None, master }));
+            let file = file.renewed(trusted_keys(state), None);
+            let master = RecoveredMaster { id, key, certified_as: None };
+            return Ok(Some(Certificate { file, rejoin_authority: None, master }));
         }
-        let Source::File(from) = from else {
+        let CertificateSource::File(from) = from else {
             bail!(
                 "a backup has no private keys: name the `credential.toml` of a master of this cluster with --credential. If \
                  none is left, all chunkservers and clients can join again (--rejoin)"
@@ -80,22 +84,22 @@ impl Certificate {
         ensure!(lost != id, "id: one that no master of this cluster had");
         // If the backup predates a rotation, only the file has the authority that signed the chunkservers'
         // certificates.
-        let known = state.access().trusted();
+        let known = state.access().trusted_keys();
         if credential.authorities().iter().any(|authority| !known.contains(authority)) {
-            state.trust(credential.authorities());
+            state.trust_authorities(credential.authorities());
         }
-        let file = CredentialFile { masters, ..file.renewed(names(state), None) };
-        let master = RecoveredMaster { id, key, shown_as: Some(lost) };
-        Ok(Some(Certificate { file, joining: None, master }))
+        let file = CredentialFile { masters, ..file.renewed(trusted_keys(state), None) };
+        let master = RecoveredMaster { id, key, certified_as: Some(lost) };
+        Ok(Some(Certificate { file, rejoin_authority: None, master }))
     }
 
     /// Makes the new master the only one in the state, begins a rotation, and saves the credential file.
     pub fn save(&self, config: &Config, state: &mut Metadata) -> anyhow::Result<()> {
-        let next = self.joining.is_none().then(Authority::new);
+        let next = self.rejoin_authority.is_none().then(Authority::new);
         let next = next.map(|next| AuthorityKey { public: next.public(), private: next.secret() });
         state.recover_masters(self.master, next);
-        crate::directory::credential::save(&config.dir, &self.file.renewed(names(state), None))?;
-        match self.master.shown_as {
+        crate::directory::credential::save(&config.dir, &self.file.renewed(trusted_keys(state), None))?;
+        match self.master.certified_as {
             Some(lost) => crate::directory::credential::save_borrowed_id(&config.dir, lost),
             None => Ok(()),
         }
@@ -103,8 +107,8 @@ impl Certificate {
 }
 
 /// The trusted authorities, as a credential file contains them.
-fn names(state: &Metadata) -> Vec<String> {
-    state.access().trusted().iter().map(PublicKey::to_string).collect()
+fn trusted_keys(state: &Metadata) -> Vec<String> {
+    state.access().trusted_keys().iter().map(PublicKey::to_string).collect()
 }
 
 #[cfg(test)]
@@ -112,7 +116,7 @@ mod tests {
     use super::*;
     use common::Feature;
     use common::{ClientNumber, PeerIdentity};
-    use master_core::{AccessCommand, Command, Founder, LogCommand};
+    use master_core::{AccessCommand, Command, InitialMember, LogCommand};
 
     #[test]
     fn a_recovered_master_has_a_certificate_that_members_can_verify() {
@@ -126,32 +130,39 @@ mod tests {
         };
         let (new, cluster) = (config(4), config(4).cluster_id());
         let mut state = Metadata::new();
-        assert!(Certificate::new(&new, &mut state, &Source::Nothing).expect("an open cluster").is_none());
-        assert!(Certificate::new(&new, &mut state, &Source::NewAuthority).is_err(), "it needs none");
+        assert!(
+            Certificate::new(&new, &mut state, &CertificateSource::Nothing)
+                .expect("an open cluster")
+                .is_none()
+        );
+        assert!(
+            Certificate::new(&new, &mut state, &CertificateSource::NewAuthority).is_err(),
+            "it needs none"
+        );
 
         let authority = Authority::new();
         let (lost, key) = authority.credential(cluster, &[], Principal::Master(1));
         let (client, _) = authority.credential(cluster, &[], Principal::Client(ClientNumber(1)));
         let private = AuthorityKey { public: authority.public(), private: authority.secret() };
-        let members = vec![Founder { who: Principal::Master(1), key, name: String::new() }];
+        let members = vec![InitialMember { who: Principal::Master(1), key, name: String::new() }];
         for command in [
             Command::Rules { number: Feature::Certificates.version() },
             Command::Access(AccessCommand::Found { authority: private, members }),
         ] {
-            state.apply(&LogCommand { stamp_ns: 1, wall_ns: 1, salt: 1, command });
+            state.apply(&LogCommand { log_time_ns: 1, wall_ns: 1, salt: 1, command });
         }
         let write = |name: &str, file: &CredentialFile| {
             let path = home.path().join(name);
             std::fs::write(&path, toml::to_string(file).expect("it is text")).expect("there is space");
-            Source::File(path)
+            CertificateSource::File(path)
         };
         let (lost, client) = (write("lost.toml", &lost), write("client.toml", &client));
-        let refused = |state: &Metadata, config: &Config, from: &Source| {
+        let refused = |state: &Metadata, config: &Config, from: &CertificateSource| {
             let refused = Certificate::new(config, &mut state.clone(), from);
             format!("{:#}", refused.err().expect("it must be refused"))
         };
         let backup = state.clone().without_secrets();
-        assert!(refused(&backup, &new, &Source::Nothing).contains("--credential"));
+        assert!(refused(&backup, &new, &CertificateSource::Nothing).contains("--credential"));
         assert!(refused(&backup, &new, &client).contains("not the credential of a master"));
         assert!(refused(&backup, &config(1), &lost).contains("no master of this cluster had"));
 
@@ -166,8 +177,8 @@ mod tests {
         let (begun, finished) = (write("begun.toml", &begun), write("finished.toml", &finished));
 
         for (mut state, from, shown, trusted) in [
-            (state, Source::Nothing, 4, 2),
-            (backup.clone(), Source::NewAuthority, 4, 1),
+            (state, CertificateSource::Nothing, 4, 2),
+            (backup.clone(), CertificateSource::NewAuthority, 4, 1),
             (backup.clone(), begun, 1, 3),
             (backup.clone(), finished, 1, 2),
             (backup, lost, 1, 2),
@@ -175,7 +186,7 @@ mod tests {
             let made = Certificate::new(&new, &mut state, &from).expect("it is made");
             made.expect("it is closed").save(&new, &mut state).expect("there is space");
             assert_eq!(
-                state.access().trusted().len(),
+                state.access().trusted_keys().len(),
                 trusted,
                 "with an old authority, a rotation has begun"
             );
@@ -186,7 +197,7 @@ mod tests {
             assert_eq!(credential.principal(), Some(Principal::Master(shown)));
             assert_eq!(state.access().key_of(Principal::Master(4)), credential.key());
             let (who, key) = (Principal::Master(shown), credential.key().expect("it has a certificate"));
-            assert_eq!(state.access().recognizes(&PeerIdentity::Member { who, key }, 0), Ok(()));
+            assert_eq!(state.access().check_member(&PeerIdentity::Member { who, key }, 0), Ok(()));
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use super::page::{Tab, document};
 use crate::http::html::chart::{Chart, Line};
-use crate::http::html::text::{number, whole};
-use crate::http::html::{self, with_commands};
+use crate::http::html::text::{number, with_commas};
+use crate::http::html::{self, with_code_spans};
 use common::wire::figures::clients::{CLIENT_LOAD_SECONDS, ClientLoad};
-use common::wire::figures::{DAY_MINUTES, Minute};
+use common::wire::figures::{MINUTES_PER_DAY, MinuteLoad};
 use common::wire::health::events::Event;
 use maud::{Markup, html};
 
@@ -13,26 +13,26 @@ use maud::{Markup, html};
 const TOP_ROWS: usize = 5;
 /// Maximum number of rows on the clients page.
 const CLIENTS_MAX: usize = 200;
-const POINT_MINUTES: usize = 5;
+const MINUTES_PER_POINT: usize = 5;
 
 /// The charts. `minutes` has each minute with its age.
-pub fn load(minutes: &[(u32, Minute)]) -> Markup {
-    let mut by_age = vec![None; DAY_MINUTES as usize + 1];
+pub fn load_charts(minutes: &[(u32, MinuteLoad)]) -> Markup {
+    let mut by_age = vec![None; MINUTES_PER_DAY as usize + 1];
     minutes
         .iter()
-        .filter(|(age, _)| *age < DAY_MINUTES)
+        .filter(|(age, _)| *age < MINUTES_PER_DAY)
         .for_each(|(age, load)| by_age[*age as usize] = Some(*load));
     // The present minute may not have its record yet.
     let first = usize::from(by_age[0].is_none());
-    let day = &by_age[first..][..DAY_MINUTES as usize];
+    let day = &by_age[first..][..MINUTES_PER_DAY as usize];
     html! {
         section {
             h2 { "Last hour" }
             (charts(&day[..60], 1, ["1 h ago", "30 min ago", "now"]))
             h2.further { "Last day" }
-            (charts(day, POINT_MINUTES, ["24 h ago", "12 h ago", "now"]))
+            (charts(day, MINUTES_PER_POINT, ["24 h ago", "12 h ago", "now"]))
             p.note {
-                "Means of a minute over all stores; for the day, the highest of " (POINT_MINUTES) " minutes. "
+                "Means of a minute over all stores; for the day, the highest of " (MINUTES_PER_POINT) " minutes. "
                 "A write counts at each replica."
                 @if minutes.is_empty() { " The lines begin when all masters keep events." }
             }
@@ -41,9 +41,10 @@ pub fn load(minutes: &[(u32, Minute)]) -> Markup {
 }
 
 /// `minutes` begins with the latest.
-fn charts(minutes: &[Option<Minute>], in_a_point: usize, ticks: [&str; 3]) -> Markup {
-    let line = |name: &str, value: fn(&Minute) -> Option<f64>| {
-        let highest = |point: &[Option<Minute>]| point.iter().flatten().filter_map(value).reduce(f64::max);
+fn charts(minutes: &[Option<MinuteLoad>], in_a_point: usize, ticks: [&str; 3]) -> Markup {
+    let line = |name: &str, value: fn(&MinuteLoad) -> Option<f64>| {
+        let highest =
+            |point: &[Option<MinuteLoad>]| point.iter().flatten().filter_map(value).reduce(f64::max);
         let values: Vec<Option<f64>> = minutes.chunks(in_a_point).rev().map(highest).collect();
         let figure = match in_a_point {
             1 => values.last().copied().flatten().map(number),
@@ -54,7 +55,7 @@ fn charts(minutes: &[Option<Minute>], in_a_point: usize, ticks: [&str; 3]) -> Ma
                 .reduce(f64::max)
                 .map(|most| format!("up to {}", number(most))),
         };
-        Line { name: name.into(), figure: figure.unwrap_or("–".into()), values }
+        Line { name: name.into(), summary: figure.unwrap_or("–".into()), values }
     };
     let chart = |title: &str, lines: &[Line]| Chart {
         title: title.into(),
@@ -80,7 +81,7 @@ pub fn latest_events(events: &[Event]) -> Markup {
     html! {
         section {
             h2 { "Latest events" }
-            (html::events(events.iter().rev().take(TOP_ROWS)))
+            (html::events_table(events.iter().rev().take(TOP_ROWS)))
             p.note { a href="/events" { "More events" } }
         }
     }
@@ -91,9 +92,9 @@ pub fn events_page(events: &Result<Vec<Event>, String>) -> String {
         section {
             h2 { "Events, the latest first" }
             @match events {
-                Err(why) => { p { (with_commands(why)) } }
+                Err(why) => { p { (with_code_spans(why)) } }
                 Ok(events) => {
-                    (html::events(events.iter().rev()))
+                    (html::events_table(events.iter().rev()))
                     p.note { code { "cairn admin events --since 30d" } " also shows earlier ones." }
                 }
             }
@@ -106,7 +107,7 @@ pub fn busiest_clients(clients: &[ClientLoad]) -> Markup {
     html! {
         section {
             h2 { "Busiest clients" }
-            (table(&clients[..clients.len().min(TOP_ROWS)]))
+            (clients_table(&clients[..clients.len().min(TOP_ROWS)]))
             p.note { a href="/clients" { "All clients" } }
         }
     }
@@ -117,13 +118,13 @@ pub fn clients_page(clients: &Result<Vec<ClientLoad>, String>) -> String {
         section {
             h2 { "Clients, the busiest first" }
             @match clients {
-                Err(why) => { p { (with_commands(why)) } }
+                Err(why) => { p { (with_code_spans(why)) } }
                 Ok(clients) => {
-                    (table(&clients[..clients.len().min(CLIENTS_MAX)]))
+                    (clients_table(&clients[..clients.len().min(CLIENTS_MAX)]))
                     p.note {
                         "Means of the last " (CLIENT_LOAD_SECONDS) " seconds. Clients report their bytes and their requests to "
                         "stores themselves; those of earlier builds do not."
-                        @if clients.len() > CLIENTS_MAX { " " (whole((clients.len() - CLIENTS_MAX) as u64)) " less busy ones are left out." }
+                        @if clients.len() > CLIENTS_MAX { " " (with_commas((clients.len() - CLIENTS_MAX) as u64)) " less busy ones are left out." }
                     }
                 }
             }
@@ -132,7 +133,7 @@ pub fn clients_page(clients: &Result<Vec<ClientLoad>, String>) -> String {
     document("Clients – Cairn", Tab::Clients, &content)
 }
 
-fn table(clients: &[ClientLoad]) -> Markup {
+fn clients_table(clients: &[ClientLoad]) -> Markup {
     const RATES: [&str; 4] = ["To masters/s", "To stores/s", "Read MB/s", "Written MB/s"];
     html! {
         @if clients.is_empty() { p { "No client is connected." } }
@@ -143,7 +144,7 @@ fn table(clients: &[ClientLoad]) -> Markup {
                     @let [masters, stores, read, written] = client.rates();
                     tr {
                         td.store.item { (client.shown_name()) }
-                        td.item data-label="From" { (client.place()) }
+                        td.item data-label="From" { (client.addr_and_host()) }
                         td.item data-label="Program" { (client.program()) }
                         td.item data-label="Build" { (client.build()) }
                         @for (title, rate) in RATES.iter().zip([masters, stores, read / 1e6, written / 1e6]) {
@@ -162,9 +163,11 @@ mod tests {
 
     #[test]
     fn a_busy_minute_of_last_night_shows_in_the_chart_of_the_day() {
-        let read = |megabytes: u64| Minute { read_bytes: megabytes * 60_000_000, ..Minute::default() };
-        let shown = load(&[(9999, read(500)), (701, read(1)), (700, read(70)), (1, read(3))]).into_string();
+        let read =
+            |megabytes: u64| MinuteLoad { read_bytes: megabytes * 60_000_000, ..MinuteLoad::default() };
+        let shown =
+            load_charts(&[(9999, read(500)), (701, read(1)), (700, read(70)), (1, read(3))]).into_string();
         assert!(shown.contains("read <b>3.0</b>") && shown.contains("read <b>up to 70</b>"), "{shown}");
-        assert!(load(&[]).into_string().contains("read <b>–</b>"));
+        assert!(load_charts(&[]).into_string().contains("read <b>–</b>"));
     }
 }

@@ -1,8 +1,8 @@
 //! The pages about files and directories: names, sizes and chunks, but no contents.
 
 use super::page::{Tab, document, usage_bar};
-use super::view::{ChunkRow, Files, FilesView};
-use crate::http::html::text::{bytes, counted, name, whole};
+use super::view::{ChunkRow, FilesView, PathContent};
+use crate::http::html::text::{bytes, counted, name, with_commas};
 use common::StoreId;
 use common::wire::space::SizedEntry;
 use maud::{Markup, html};
@@ -12,10 +12,10 @@ pub fn files_page(view: &FilesView) -> String {
     let content = html! {
         section {
             (breadcrumbs(&view.path))
-            @match &view.found {
+            @match &view.content {
                 Err(why) => { p.answer.at-risk { (why) } }
-                Ok(Files::Directory { entries, more }) => { (directory(&view.path, entries, *more)) }
-                Ok(Files::File { length, chunks, count }) => { (file(*length, chunks, *count)) }
+                Ok(PathContent::Directory { entries, more }) => { (directory_table(&view.path, entries, *more)) }
+                Ok(PathContent::File { length, chunks, count }) => { (chunks_table(*length, chunks, *count)) }
             }
         }
     };
@@ -23,7 +23,7 @@ pub fn files_page(view: &FilesView) -> String {
 }
 
 /// The names on a path, each with the path that ends there.
-fn steps(path: &[u8]) -> Vec<(String, Vec<u8>)> {
+fn path_prefixes(path: &[u8]) -> Vec<(String, Vec<u8>)> {
     let parts = path.split(|byte| *byte == b'/').filter(|part| !part.is_empty());
     let step = |above: &mut Vec<u8>, part: &[u8]| {
         *above = child_path(above, part);
@@ -34,7 +34,7 @@ fn steps(path: &[u8]) -> Vec<(String, Vec<u8>)> {
 
 /// Breadcrumbs: the path, with a link to each ancestor.
 fn breadcrumbs(path: &[u8]) -> Markup {
-    let steps = steps(path);
+    let steps = path_prefixes(path);
     html! {
         h2.way {
             @match steps.split_last() {
@@ -50,7 +50,7 @@ fn breadcrumbs(path: &[u8]) -> Markup {
 }
 
 /// Entries of a directory, with their sizes and their quotas.
-pub fn directory(path: &[u8], entries: &[SizedEntry], more: bool) -> Markup {
+pub fn directory_table(path: &[u8], entries: &[SizedEntry], more: bool) -> Markup {
     html! {
         @if entries.is_empty() { p { "This directory is empty." } }
         @else {
@@ -64,7 +64,7 @@ pub fn directory(path: &[u8], entries: &[SizedEntry], more: bool) -> Markup {
                                 div.note { (usage_bar(usage.bytes, max)) " of a quota of " (bytes(max)) }
                             }
                         }
-                        td.number { @if *is_directory { (whole(usage.entries)) } }
+                        td.number { @if *is_directory { (with_commas(usage.entries)) } }
                         // The list of a snapshot has no sizes of directories.
                         td.number.fill { @if !is_directory || usage.bytes > 0 { (bytes(usage.bytes)) } @else { "–" } }
                     }
@@ -75,7 +75,7 @@ pub fn directory(path: &[u8], entries: &[SizedEntry], more: bool) -> Markup {
     }
 }
 
-fn file(length: u64, chunks: &[ChunkRow], count: u32) -> Markup {
+fn chunks_table(length: u64, chunks: &[ChunkRow], count: u32) -> Markup {
     let names = |stores: &[StoreId]| stores.iter().map(StoreId::to_string).collect::<Vec<_>>().join(", ");
     html! {
         p { (bytes(length)) " in " (counted(count.into(), "chunk", "chunks")) }
@@ -87,7 +87,7 @@ fn file(length: u64, chunks: &[ChunkRow], count: u32) -> Markup {
                 @for ChunkRow { handle, start, length, code, stores } in chunks {
                     tr {
                         td { @if stores.is_empty() { "hole" } @else { (handle.to_string()) } }
-                        td.number { (whole(*start)) }
+                        td.number { (with_commas(*start)) }
                         td.number { (bytes(*length)) }
                         td.item { @if let Some(code) = code { "strips of " (code.to_string()) ", in order: " } (names(stores)) }
                     }
@@ -110,7 +110,7 @@ fn link(path: &[u8]) -> String {
 }
 
 /// Extracts the path from the query string of a URL made by `link`.
-pub fn path_in(query: &str) -> Option<Vec<u8>> {
+pub fn path_in_query(query: &str) -> Option<Vec<u8>> {
     let encoded = query.split('&').find_map(|part| part.strip_prefix("path="))?;
     Some(percent_decode_str(encoded).collect())
 }
@@ -133,28 +133,28 @@ mod tests {
             usage: Usage { entries: 1, bytes, quota: Quota::default() },
         };
         let entries = vec![entry(b"a b", true, 2), entry(b"\xff\n", false, 1536)];
-        let found = Ok(Files::Directory { entries, more: false });
-        let shown = files_page(&FilesView { path: path.clone(), found });
+        let found = Ok(PathContent::Directory { entries, more: false });
+        let shown = files_page(&FilesView { path: path.clone(), content: found });
         assert!(shown.contains("&lt;script&gt;") && is_harmless(&shown), "{shown}");
         assert!(shown.contains(r"\xff\n") && shown.contains("1.5 KiB"), "{shown}");
         let address = link(&child_path(&path, b"a b"));
         assert!(shown.contains(&address) && !address.contains(['<', '"', ' ']), "{address}");
         let (_, query) = address.split_once('?').unwrap();
-        assert_eq!(path_in(query), Some(child_path(&path, b"a b")));
+        assert_eq!(path_in_query(query), Some(child_path(&path, b"a b")));
         let stores = vec![StoreId(3), StoreId(1)];
         let chunks = vec![ChunkRow { handle: ChunkHandle(7), start: 0, length: 10, code: None, stores }];
-        let found = Ok(Files::File { length: 10, chunks, count: 1 });
-        let shown = files_page(&FilesView { path, found });
+        let found = Ok(PathContent::File { length: 10, chunks, count: 1 });
+        let shown = files_page(&FilesView { path, content: found });
         assert!(shown.contains("ch_00007") && shown.contains("s3, s1") && is_harmless(&shown), "{shown}");
     }
 
     #[test]
     fn addresses_lead_to_paths() {
-        assert_eq!(path_in(""), None);
-        assert_eq!(path_in("a=b&path=/x%2fy%00%zz%4").as_deref(), Some(&b"/x/y\0%zz%4"[..]));
+        assert_eq!(path_in_query(""), None);
+        assert_eq!(path_in_query("a=b&path=/x%2fy%00%zz%4").as_deref(), Some(&b"/x/y\0%zz%4"[..]));
         assert_eq!(child_path(b"/", b"a"), b"/a");
-        let above = steps(b"/a b/c");
+        let above = path_prefixes(b"/a b/c");
         assert_eq!(above, [("a b".to_owned(), b"/a b".to_vec()), ("c".to_owned(), b"/a b/c".to_vec())]);
-        assert!(steps(b"/").is_empty());
+        assert!(path_prefixes(b"/").is_empty());
     }
 }

@@ -22,11 +22,11 @@ pub fn admit(request: &Request, own: SocketAddr, token_file: Option<&Path>) -> R
     let Some(path) = token_file else {
         let why = "the dashboard answers this machine only. To see it from another one, set http_token_file in the \
                    configuration of the master, or forward the port: ssh -L";
-        if !is_from_here(request, own.ip()) {
+        if !is_local_request(request, own.ip()) {
             return Err(Response::text(403, why));
         }
         let table = |name| std::fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default();
-        let owners = owners(&(table("tcp") + &table("tcp6")), request.from.port(), own.port());
+        let owners = socket_owners(&(table("tcp") + &table("tcp6")), request.from.port(), own.port());
         let is_trusted =
             !owners.is_empty() && owners.iter().all(|user| [0, geteuid().as_raw()].contains(user));
         return Ok(if is_trusted { Visitor::Trusted } else { Visitor::Local });
@@ -51,7 +51,7 @@ pub fn admit(request: &Request, own: SocketAddr, token_file: Option<&Path>) -> R
 }
 
 /// The users who have a connection from one port to another, by the kernel's table of TCP sockets.
-fn owners(table: &str, from: u16, to: u16) -> Vec<u32> {
+fn socket_owners(table: &str, from: u16, to: u16) -> Vec<u32> {
     let port = |addr: &str| u16::from_str_radix(addr.rsplit_once(':')?.1, 16).ok();
     let owner = |line: &str| {
         let [_, local, remote, _, _, _, _, user, _, inode, ..] =
@@ -68,7 +68,7 @@ fn owners(table: &str, from: u16, to: u16) -> Vec<u32> {
 }
 
 /// Whether a request comes from this machine, and was meant for it. The `Host` check prevents DNS rebinding, by which another site could read the response.
-fn is_from_here(request: &Request, own: IpAddr) -> bool {
+fn is_local_request(request: &Request, own: IpAddr) -> bool {
     let from = request.from.ip().to_canonical();
     let is_address = |host: &str| {
         let address = host.trim_start_matches('[').trim_end_matches(']');
@@ -121,7 +121,7 @@ mod tests {
             format!("0: 0100007F:{local} 0100007F:1C20 01 0:0 00:0 0 {user} 0 {inode} 1\n")
         };
         let table = line("A000", 1000, 5) + &line("A000", 0, 0) + &line("A001", 0, 6) + &line("1C20", 0, 7);
-        assert_eq!([0xA000, 0x1C20].map(|from| owners(&table, from, 0x1C20)), [vec![1000], vec![]]);
+        assert_eq!([0xA000, 0x1C20].map(|from| socket_owners(&table, from, 0x1C20)), [vec![1000], vec![]]);
     }
 
     #[test]

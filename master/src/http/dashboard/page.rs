@@ -2,8 +2,8 @@
 
 use super::view::{ClusterReport, NoReport, Safety, View, safety, title_of};
 use super::{NAMES_HIDDEN_NOTICE, activity, files};
-use crate::http::html::text::{age, bytes, counted, duration, number, whole};
-use crate::http::html::with_commands;
+use crate::http::html::text::{age, bytes, counted, duration, number, with_commas};
+use crate::http::html::with_code_spans;
 use common::load::Load;
 use common::wire::StoreInfo;
 use common::wire::client_master::RepairItem;
@@ -13,8 +13,8 @@ use common::wire::space::Accounts;
 use maud::{DOCTYPE, Markup, html};
 
 /// A problem is marked as new for this time, in milliseconds.
-const NEW_MS: u64 = 60_000;
-const STORES_MAX: usize = 200;
+const NEW_PROBLEM_MS: u64 = 60_000;
+const STORE_ROWS_MAX: usize = 200;
 
 /// The pages in the navigation bar.
 #[derive(Clone, Copy, PartialEq)]
@@ -29,24 +29,24 @@ pub enum Tab {
 /// The main page. Its parts always have the same order and number while there is a leader, so that the browser
 /// replaces only those that have changed.
 pub fn page(view: &View) -> String {
-    let content = match &view.found {
+    let content = match &view.report {
         Ok(found) => html! {
-            (data(found))
-            (problems(&found.health.problems, found.stores.iter().any(|store| found.state_of(store).1)))
-            div.halves { (space(found)) (repair(found)) }
+            (safety_section(found))
+            (problems_section(&found.health.problems, found.stores.iter().any(|store| found.state_of(store).1)))
+            div.halves { (space_section(found)) (repair_section(found)) }
             @match &found.restricted {
                 Some(restricted) => {
                     div.halves {
                         (activity::latest_events(&restricted.events))
-                        section { h2 { "Largest directories and files" } (files::directory(b"/", &restricted.largest, false)) }
+                        section { h2 { "Largest directories and files" } (files::directory_table(b"/", &restricted.largest_entries, false)) }
                     }
                     (activity::busiest_clients(&restricted.clients))
                 }
-                None => { section { p.note { (with_commands(NAMES_HIDDEN_NOTICE)) } } }
+                None => { section { p.note { (with_code_spans(NAMES_HIDDEN_NOTICE)) } } }
             }
-            (activity::load(&found.minutes))
-            (masters(found))
-            (servers(found))
+            (activity::load_charts(&found.load_by_minute))
+            (masters_section(found))
+            (servers_section(found))
         },
         Err(unknown) => leaderless_page(unknown),
     };
@@ -54,12 +54,12 @@ pub fn page(view: &View) -> String {
         (content)
         p.note {
             "Cluster " (view.cluster) ", shown by master " (view.master)
-            @if let Some(leader) = view.found.as_ref().ok().and_then(|found| found.leader) {
+            @if let Some(leader) = view.report.as_ref().ok().and_then(|found| found.leader) {
                 ", led by master " (leader)
             }
         }
     };
-    let title = match &view.found {
+    let title = match &view.report {
         Ok(found) if found.health.problems.is_empty() => "Cairn".into(),
         Ok(found) => format!("({}) Cairn", found.health.problems.len()),
         Err(_) => "(!) Cairn".into(),
@@ -68,8 +68,8 @@ pub fn page(view: &View) -> String {
 }
 
 /// The page for a visitor who may not see names.
-pub fn refusal() -> String {
-    document("Cairn", Tab::None, &html! { section { p { (with_commands(NAMES_HIDDEN_NOTICE)) } } })
+pub fn forbidden_page() -> String {
+    document("Cairn", Tab::None, &html! { section { p { (with_code_spans(NAMES_HIDDEN_NOTICE)) } } })
 }
 
 pub fn document(title: &str, tab: Tab, content: &Markup) -> String {
@@ -113,11 +113,11 @@ fn leaderless_page(unknown: &NoReport) -> Markup {
             p { "Nothing can be read or changed until the masters have a leader again. Stored data stays on the disks." }
             @if unknown.problem.is_none() { p { (unknown.why) } }
         }
-        @if let Some(problem) = &unknown.problem { (problems(std::slice::from_ref(problem), false)) }
+        @if let Some(problem) = &unknown.problem { (problems_section(std::slice::from_ref(problem), false)) }
     }
 }
 
-fn data(found: &ClusterReport) -> Markup {
+fn safety_section(found: &ClusterReport) -> Markup {
     let chunks = &found.health.chunks;
     let (level, answer) = safety(chunks);
     let class = match level {
@@ -137,13 +137,13 @@ fn data(found: &ClusterReport) -> Markup {
                     p.note { "A coded chunk counts as one replica more than the strips that it can still lose." }
                 }
             }
-            @if !chunks.is_empty() { (matrix(chunks)) }
+            @if !chunks.is_empty() { (replica_matrix(chunks)) }
         }
     }
 }
 
 /// Chunks by wanted and live replicas.
-fn matrix(chunks: &[(u8, u8, u64)]) -> Markup {
+fn replica_matrix(chunks: &[(u8, u8, u64)]) -> Markup {
     let most = chunks.iter().map(|(wanted, live, _)| (*wanted).max(*live)).max().unwrap_or(0);
     let mut rows: Vec<u8> = chunks.iter().map(|(wanted, ..)| *wanted).collect();
     rows.sort_unstable();
@@ -169,7 +169,7 @@ fn matrix(chunks: &[(u8, u8, u64)]) -> Markup {
                             (_, 0 | 1) => "at-risk",
                             _ => "reduced",
                         };
-                        td class={ "number " (class) } { (whole(chunks)) }
+                        td class={ "number " (class) } { (with_commas(chunks)) }
                     }
                 }
             }
@@ -178,7 +178,7 @@ fn matrix(chunks: &[(u8, u8, u64)]) -> Markup {
 }
 
 /// `has_unhealthy_store` tells whether a store is down or suspected, which may pass by itself.
-fn problems(problems: &[Problem], has_unhealthy_store: bool) -> Markup {
+fn problems_section(problems: &[Problem], has_unhealthy_store: bool) -> Markup {
     html! {
         section {
             h2 { "Problems" }
@@ -195,23 +195,23 @@ fn problems(problems: &[Problem], has_unhealthy_store: bool) -> Markup {
                 };
                 article class=(class) {
                     h3 { (title_of(problem)) }
-                    p.note { (problem.severity.text()) " " (problem.code) " for " (age(problem.ms)) @if problem.ms < NEW_MS { " (new)" } }
-                    @if problem.items.is_empty() { p { "Affected: " (whole(problem.count)) } }
+                    p.note { (problem.severity.text()) " " (problem.code) " for " (age(problem.ms)) @if problem.ms < NEW_PROBLEM_MS { " (new)" } }
+                    @if problem.items.is_empty() { p { "Affected: " (with_commas(problem.count)) } }
                     @else {
                         ul {
                             @for item in &problem.items { li.item { (item) } }
                             @let more = problem.count.saturating_sub(problem.items.len() as u64);
-                            @if more > 0 { li { "and " (whole(more)) " more" } }
+                            @if more > 0 { li { "and " (with_commas(more)) " more" } }
                         }
                     }
-                    p { b { "What to do: " } (with_commands(&problem.remedy)) }
+                    p { b { "What to do: " } (with_code_spans(&problem.remedy)) }
                 }
             }
         }
     }
 }
 
-fn masters(found: &ClusterReport) -> Markup {
+fn masters_section(found: &ClusterReport) -> Markup {
     html! {
         section {
             h2 { "Masters" }
@@ -231,7 +231,7 @@ fn masters(found: &ClusterReport) -> Markup {
 }
 
 /// The stores, those that need attention first.
-fn servers(found: &ClusterReport) -> Markup {
+fn servers_section(found: &ClusterReport) -> Markup {
     let loads = found.loads();
     let mut stores: Vec<&StoreInfo> = found.stores.iter().collect();
     stores.sort_by_key(|store| (!found.state_of(store).1, store.store));
@@ -248,7 +248,7 @@ fn servers(found: &ClusterReport) -> Markup {
                         th.number title="Age of the oldest disk operation under way" { "Disk waits" }
                     }
                 }
-                @for store in stores.iter().take(STORES_MAX) {
+                @for store in stores.iter().take(STORE_ROWS_MAX) {
                     @let (state, needs_attention) = found.state_of(store);
                     @let load = loads.get(&store.store);
                     tr {
@@ -258,21 +258,21 @@ fn servers(found: &ClusterReport) -> Markup {
                         td.item data-label="Host" { (found.hosts.get(&store.store).map_or("–", String::as_str)) }
                         td.item data-label="Rack" { (store.rack) }
                         td data-label="Full" { (usage_bar(store.used, store.capacity)) }
-                        (cell("Operations/s", shown(load, |load| number(load.operations()))))
-                        (cell("MB/s", shown(load, |load| number(load.bytes() / 1e6))))
-                        (cell("Latency (p99)", shown(load, |load| duration(load.p99_us()))))
-                        (cell("Disk waits", shown(load, |load| format!("{} ms", whole(load.disk_oldest_ms)))))
+                        (cell("Operations/s", load_or_dash(load, |load| number(load.operations()))))
+                        (cell("MB/s", load_or_dash(load, |load| number(load.bytes() / 1e6))))
+                        (cell("Latency (p99)", load_or_dash(load, |load| duration(load.p99_us()))))
+                        (cell("Disk waits", load_or_dash(load, |load| format!("{} ms", with_commas(load.disk_oldest_ms)))))
                     }
                 }
             }
-            @if stores.len() > STORES_MAX {
-                p.note { "There are " (whole(stores.len() as u64)) " stores; " code { "cairn admin servers" } " lists all." }
+            @if stores.len() > STORE_ROWS_MAX {
+                p.note { "There are " (with_commas(stores.len() as u64)) " stores; " code { "cairn admin servers" } " lists all." }
             }
         }
     }
 }
 
-fn shown(load: Option<&Load>, text: impl FnOnce(&Load) -> String) -> String {
+fn load_or_dash(load: Option<&Load>, text: impl FnOnce(&Load) -> String) -> String {
     load.map_or("–".into(), text)
 }
 
@@ -293,7 +293,7 @@ pub fn usage_bar(used: u64, capacity: u64) -> Markup {
 
 /// Erasure-coded bytes, and the chunks that wait for conversion, by reason. Empty if erasure coding is not
 /// used.
-fn erasure(ErasureReport { coded, waiting, .. }: &ErasureReport) -> Markup {
+fn erasure_summary(ErasureReport { coded, waiting, .. }: &ErasureReport) -> Markup {
     html! {
         @if coded.chunks > 0 {
             p {
@@ -304,14 +304,16 @@ fn erasure(ErasureReport { coded, waiting, .. }: &ErasureReport) -> Markup {
         @for item in waiting.iter().flatten() {
             p.note {
                 (bytes(item.bytes)) " in " (counted(item.chunks, "chunk", "chunks")) " wait for conversion: "
-                (with_commands(&item.why))
+                (with_code_spans(&item.why))
             }
         }
     }
 }
 
 /// Used space by category, as in `cairn df`.
-fn accounts(&Accounts { unfinished, files, open, trash, snapshots }: &Accounts) -> Markup {
+fn space_by_category(
+    &Accounts { unfinished_puts: unfinished, files, open_deleted: open, trash, snapshots }: &Accounts,
+) -> Markup {
     let all = [
         ("Files", files),
         ("Trash", trash),
@@ -319,10 +321,10 @@ fn accounts(&Accounts { unfinished, files, open, trash, snapshots }: &Accounts) 
         ("Deleted but open", open),
         ("Unfinished", unfinished),
     ];
-    html! { (crate::http::html::facts(&all.map(|(name, size)| (name, bytes(size))))) p.note { "without further replicas" } }
+    html! { (crate::http::html::definition_list(&all.map(|(name, size)| (name, bytes(size))))) p.note { "without further replicas" } }
 }
 
-fn space(found: &ClusterReport) -> Markup {
+fn space_section(found: &ClusterReport) -> Markup {
     let ((capacity, used), (servers, racks)) = (found.capacity_and_used(), found.servers_and_racks());
     html! {
         section {
@@ -333,12 +335,12 @@ fn space(found: &ClusterReport) -> Markup {
                 @if found.lacks_servers() { ", with fewer copies than wanted" }
             }
             p { (usage_bar(used, capacity)) " of " (bytes(capacity)) " on all disks is used" }
-            @if let Some(found) = &found.accounts { (accounts(found)) }
-            (erasure(&found.erasure))
+            @if let Some(found) = &found.accounts { (space_by_category(found)) }
+            (erasure_summary(&found.erasure))
             @if let Some((rack, free)) = found.smallest_rack() {
                 p { "Rack " (rack) " has only " (bytes(free)) " left. When it is full, new chunks use fewer racks" }
             }
-            @if let Some(days) = found.days_left() {
+            @if let Some(days) = found.days_until_full() {
                 p {
                     "At the rate of the last day, it lasts for at least "
                     @if days < 2.0 { (counted((days * 24.0) as u64, "hour", "hours")) }
@@ -350,7 +352,7 @@ fn space(found: &ClusterReport) -> Markup {
     }
 }
 
-fn repair(found: &ClusterReport) -> Markup {
+fn repair_section(found: &ClusterReport) -> Markup {
     let (items, count) = &found.repairs;
     let active = items.iter().filter(|item| item.target.is_some()).count() as u64;
     let is_complete = safety(&found.health.chunks).0 == Safety::Safe;
@@ -368,14 +370,14 @@ fn repair(found: &ClusterReport) -> Markup {
             } @else {
                 p.answer { (counted(*count, "chunk", "chunks")) " to copy" }
                 p {
-                    (whole(active)) " of them now"
+                    (with_commas(active)) " of them now"
                     @if let Some(seconds) = found.repair_seconds() {
-                        ", at " (number(found.copied_bytes() / 1e6)) " MB/s; at this rate, it takes "
+                        ", at " (number(found.copy_rate() / 1e6)) " MB/s; at this rate, it takes "
                         (age((seconds * 1000.0) as u64))
                     }
                 }
                 @if found.waiting_chunks() > 0 {
-                    p { (whole(found.waiting_chunks())) " more lack a replica on a server that may return soon" }
+                    p { (with_commas(found.waiting_chunks())) " more lack a replica on a server that may return soon" }
                 }
                 @if let Some(item) = items.iter().find(waits) {
                     p { (item.handle.to_string()) " waits for " (age(item.ms)) ": " (item.why) }
@@ -393,16 +395,16 @@ pub fn is_harmless(page: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::view::Restricted;
+    use super::super::view::RestrictedParts;
     use super::*;
     use common::wire::health::HealthReport;
-    use common::wire::health::events::{Event, EventKind, Note};
+    use common::wire::health::events::{Event, EventKind, EventNote};
     use common::{ServerId, StoreId};
 
     const EVIL: &str = "<script>alert(1)</script>";
 
     fn view(found: Result<ClusterReport, NoReport>) -> View {
-        View { master: 1, cluster: "00000000000000aa".into(), found }
+        View { master: 1, cluster: "00000000000000aa".into(), report: found }
     }
 
     fn found() -> ClusterReport {
@@ -466,9 +468,9 @@ mod tests {
         let events = vec![Event {
             number: 1,
             wall_ns: 0,
-            note: Note::new(EventKind::Change, "X", "", "deleted /payroll"),
+            note: EventNote::new(EventKind::Change, "X", "", "deleted /payroll"),
         }];
-        found.restricted = Some(Restricted { events, ..Restricted::default() });
+        found.restricted = Some(RestrictedParts { events, ..RestrictedParts::default() });
         let view = view(Ok(found));
         assert_eq!(page(&view).matches("payroll").count(), 2);
         let page = page(&view.without_names());

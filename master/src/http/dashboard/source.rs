@@ -1,6 +1,8 @@
 //! Fetches the dashboard's data from the leader like any client, so that all masters show the same page.
 
-use super::view::{AdminState, ChunkRow, ClusterReport, Files, FilesView, NoReport, Restricted, View};
+use super::view::{
+    AdminState, ChunkRow, ClusterReport, FilesView, NoReport, PathContent, RestrictedParts, View,
+};
 use crate::server::Master;
 use common::limits::{LAYOUT_PAGE_MAX, LIST_PAGE_MAX};
 use common::wire::Caller;
@@ -22,7 +24,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the main page's data is cached, so that open browsers share one fetch.
 const VIEW_TTL: Duration = Duration::from_secs(1);
 /// How long the sizes in the root directory are cached. The query scans all its entries.
-const LARGEST_TTL: Duration = Duration::from_secs(10);
+const LARGEST_ENTRIES_TTL: Duration = Duration::from_secs(10);
 /// Number of largest entries, and of events, on the main page.
 const TOP_ROWS: u32 = 5;
 /// Maximum number of rows on the events page.
@@ -30,15 +32,15 @@ const EVENTS_MAX: u32 = 200;
 /// How long the list of servers in drain or maintenance is cached. The query counts their chunks.
 const ADMIN_STATES_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of entries or chunks on a page.
-const ITEMS_MAX: u32 = 1000;
-const _: () = assert!(ITEMS_MAX <= LIST_PAGE_MAX && ITEMS_MAX <= LAYOUT_PAGE_MAX);
+const PAGE_ROWS_MAX: u32 = 1000;
+const _: () = assert!(PAGE_ROWS_MAX <= LIST_PAGE_MAX && PAGE_ROWS_MAX <= LAYOUT_PAGE_MAX);
 
 /// Cached replies of the leader.
 #[derive(Default)]
 struct ReplyCache {
     view: Cached<Arc<View>>,
-    latest: Cached<Vec<StoreHistory>>,
-    largest: Cached<Vec<SizedEntry>>,
+    store_histories: Cached<Vec<StoreHistory>>,
+    largest_entries: Cached<Vec<SizedEntry>>,
     admin_states: Cached<BTreeMap<ServerId, AdminState>>,
     /// Since when there has been no leader.
     leaderless_since: Option<Instant>,
@@ -65,29 +67,29 @@ impl<T: Clone> Cached<T> {
 }
 
 /// Fetches and caches the dashboard's data from the leader.
-pub struct Source {
-    id: u64,
+pub struct DataSource {
+    master_id: u64,
     cluster: String,
     masters: Masters,
-    last: Mutex<ReplyCache>,
+    cache: Mutex<ReplyCache>,
 }
 
 fn unexpected<T>() -> Result<T, String> {
     Err("the leading master is of another version: the answer does not fit the question".into())
 }
 
-impl Source {
+impl DataSource {
     /// Uses the certificate of this master, and begins with the masters that it knows.
-    pub fn new(master: &Master) -> Source {
+    pub fn new(master: &Master) -> DataSource {
         let mut addrs = master.master_addrs();
         if !addrs.contains(&master.listen) {
             addrs.push(master.listen.clone());
         }
-        Source {
-            id: master.id,
+        DataSource {
+            master_id: master.id,
             cluster: master.cluster.to_string(),
             masters: Masters::new_as(master.introduction(Caller::Client), addrs),
-            last: Mutex::default(),
+            cache: Mutex::default(),
         }
     }
 
@@ -101,22 +103,25 @@ impl Source {
 
     pub async fn view(&self, addrs: &[String]) -> Arc<View> {
         // Concurrent requests wait here and reuse the first one's result.
-        let mut last = self.last.lock().await;
+        let mut last = self.cache.lock().await;
         if let Some(view) = last.view.get() {
             return view;
         }
-        let found = match self.find(&mut last).await {
+        let found = match self.fetch_report(&mut last).await {
             Ok(found) => Ok(found),
-            Err(why) => Err(self.explain(why, addrs, &mut last.leaderless_since).await),
+            Err(why) => Err(self.explain_failure(why, addrs, &mut last.leaderless_since).await),
         };
         if found.is_ok() {
             last.leaderless_since = None;
         }
-        last.view.put(Arc::new(View { master: self.id, cluster: self.cluster.clone(), found }), VIEW_TTL)
+        last.view.put(
+            Arc::new(View { master: self.master_id, cluster: self.cluster.clone(), report: found }),
+            VIEW_TTL,
+        )
     }
 
     /// Asks the masters at these addresses why none answers as the leader.
-    async fn explain(
+    async fn explain_failure(
         &self,
         why: String,
         addrs: &[String],
@@ -131,7 +136,7 @@ impl Source {
         NoReport { why, problem: Some(no_leader::problem(&answers, addrs, since.elapsed())) }
     }
 
-    async fn find(&self, last: &mut ReplyCache) -> Result<ClusterReport, String> {
+    async fn fetch_report(&self, last: &mut ReplyCache) -> Result<ClusterReport, String> {
         // Without a leader, this is the only request that waits for one.
         let MasterReply::HealthReport(health) = self.query(MasterRequest::HealthReport).await? else {
             return unexpected();
@@ -168,13 +173,18 @@ impl Source {
             Ok(MasterReply::Accounts(page)) => page.cluster,
             _ => None,
         };
-        let largest = match last.largest.get() {
+        let largest = match last.largest_entries.get() {
             Some(largest) => largest,
-            None => last.largest.put(self.largest(b"/", TOP_ROWS).await.unwrap_or_default(), LARGEST_TTL),
+            None => last
+                .largest_entries
+                .put(self.largest_entries(b"/", TOP_ROWS).await.unwrap_or_default(), LARGEST_ENTRIES_TTL),
         };
         let (events, clients) = tokio::join!(self.last_events(TOP_ROWS), self.clients());
-        let restricted =
-            Restricted { largest, events: events.unwrap_or_default(), clients: clients.unwrap_or_default() };
+        let restricted = RestrictedParts {
+            largest_entries: largest,
+            events: events.unwrap_or_default(),
+            clients: clients.unwrap_or_default(),
+        };
         stores.retain(|store| !store.given_up);
         Ok(ClusterReport {
             leader: status.leader,
@@ -183,8 +193,8 @@ impl Source {
             stores,
             hosts: hosts.into_iter().map(|(store, details)| (store, details.host)).collect(),
             admin_states: self.admin_states(&mut last.admin_states).await?,
-            latest: self.latest(&mut last.latest).await?,
-            minutes,
+            store_histories: self.store_histories(&mut last.store_histories).await?,
+            load_by_minute: minutes,
             accounts,
             restricted: Some(restricted),
             repairs: (items, count),
@@ -212,7 +222,10 @@ impl Source {
     }
 
     /// The last two reports of each store.
-    async fn latest(&self, kept: &mut Cached<Vec<StoreHistory>>) -> Result<Vec<StoreHistory>, String> {
+    async fn store_histories(
+        &self,
+        kept: &mut Cached<Vec<StoreHistory>>,
+    ) -> Result<Vec<StoreHistory>, String> {
         if let Some(latest) = kept.get() {
             return Ok(latest);
         }
@@ -229,7 +242,7 @@ impl Source {
 
     async fn last_events(&self, last: u32) -> Result<Vec<Event>, String> {
         match self
-            .query(MasterRequest::Events(EventQuery { last: Some(last), ..EventQuery::default() }))
+            .query(MasterRequest::Events(EventQuery { newest_max: Some(last), ..EventQuery::default() }))
             .await?
         {
             MasterReply::Events(page) => Ok(page.events),
@@ -245,7 +258,7 @@ impl Source {
         }
     }
 
-    async fn largest(&self, path: &[u8], limit: u32) -> Result<Vec<SizedEntry>, String> {
+    async fn largest_entries(&self, path: &[u8], limit: u32) -> Result<Vec<SizedEntry>, String> {
         match self.query(MasterRequest::Largest { path: path.into(), limit }).await? {
             MasterReply::Largest(entries) => Ok(entries),
             _ => unexpected(),
@@ -254,20 +267,20 @@ impl Source {
 
     pub async fn files(&self, path: Vec<u8>) -> FilesView {
         let found = self.fetch_path(&path).await;
-        FilesView { path, found }
+        FilesView { path, content: found }
     }
 
-    async fn fetch_path(&self, path: &[u8]) -> Result<Files, String> {
+    async fn fetch_path(&self, path: &[u8]) -> Result<PathContent, String> {
         let MasterReply::Attr(attr) = self.query(MasterRequest::Stat { path: path.into() }).await? else {
             return unexpected();
         };
         match attr.kind {
             FileKind::Directory => {
-                if let Ok(entries) = self.largest(path, ITEMS_MAX).await {
-                    return Ok(Files::Directory { more: attr.count > entries.len() as u64, entries });
+                if let Ok(entries) = self.largest_entries(path, PAGE_ROWS_MAX).await {
+                    return Ok(PathContent::Directory { more: attr.count > entries.len() as u64, entries });
                 }
                 // The directory is in a snapshot, or the leader is of an earlier build.
-                let request = MasterRequest::List { path: path.into(), after: vec![], limit: ITEMS_MAX };
+                let request = MasterRequest::List { path: path.into(), after: vec![], limit: PAGE_ROWS_MAX };
                 let MasterReply::Entries { entries, more } = self.query(request).await? else {
                     return unexpected();
                 };
@@ -281,10 +294,10 @@ impl Source {
                         usage: Usage { entries, bytes, quota: Quota::default() },
                     }
                 });
-                Ok(Files::Directory { entries: entries.collect(), more })
+                Ok(PathContent::Directory { entries: entries.collect(), more })
             }
             FileKind::File => {
-                let request = MasterRequest::Layout { file: attr.file, from: 0, limit: ITEMS_MAX };
+                let request = MasterRequest::Layout { file: attr.file, from: 0, limit: PAGE_ROWS_MAX };
                 let MasterReply::Layout { chunks, count } = self.query(request).await? else {
                     return unexpected();
                 };
@@ -294,7 +307,7 @@ impl Source {
                     stores.sort_by_key(|store| code.is_none() && *store != config.primary);
                     ChunkRow { handle: config.handle, start: chunk.start, length: chunk.length, code, stores }
                 });
-                Ok(Files::File { length: attr.length, chunks: chunks.collect(), count })
+                Ok(PathContent::File { length: attr.length, chunks: chunks.collect(), count })
             }
             _ => Err("this is neither a file nor a directory".into()),
         }

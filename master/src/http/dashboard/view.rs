@@ -1,12 +1,12 @@
 //! The content of the dashboard, and the conclusions that it draws. Nothing here reads a clock or asks a server.
 
-use crate::http::html::text::{counted, whole};
+use crate::http::html::text::{counted, with_commas};
 use common::load::Load;
 use common::wire::StoreInfo;
 use common::wire::client_master::RepairItem;
 use common::wire::erasure::ErasureReport;
 use common::wire::figures::clients::ClientLoad;
-use common::wire::figures::{DAY_MINUTES, FIGURES_MS, Minute, StoreHistory};
+use common::wire::figures::{FIGURES_MS, MINUTES_PER_DAY, MinuteLoad, StoreHistory};
 use common::wire::health::events::Event;
 use common::wire::health::{HealthReport, Problem};
 use common::wire::space::{Accounts, SizedEntry};
@@ -14,7 +14,7 @@ use common::{ChunkHandle, ErasureCode, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Minutes of load history needed to estimate how long the free space lasts.
-const RATE_MINUTES: usize = 10;
+const FORECAST_MINUTES_MIN: usize = 10;
 
 #[derive(Clone, Debug)]
 pub struct View {
@@ -22,7 +22,7 @@ pub struct View {
     pub master: u64,
     pub cluster: String,
     /// The leading master's report, or the reason why there is none.
-    pub found: Result<ClusterReport, NoReport>,
+    pub report: Result<ClusterReport, NoReport>,
 }
 
 /// Why nothing is known of the cluster.
@@ -57,13 +57,13 @@ pub struct ClusterReport {
     /// Servers that are draining or in maintenance.
     pub admin_states: BTreeMap<ServerId, AdminState>,
     /// The last two reports of the stores.
-    pub latest: Vec<StoreHistory>,
+    pub store_histories: Vec<StoreHistory>,
     /// The load of the last day, each minute with its age.
-    pub minutes: Vec<(u32, Minute)>,
+    pub load_by_minute: Vec<(u32, MinuteLoad)>,
     /// Used space by category: files, trash, snapshots and so on.
     pub accounts: Option<Accounts>,
     /// The parts that not every visitor may see.
-    pub restricted: Option<Restricted>,
+    pub restricted: Option<RestrictedParts>,
     /// Under-replicated chunks: the first ones, and their number.
     pub repairs: (Vec<RepairItem>, u64),
     /// Erasure-coded data, and the chunks that wait for conversion.
@@ -72,9 +72,9 @@ pub struct ClusterReport {
 
 /// The parts of the main page that have names of files and clients.
 #[derive(Clone, Debug, Default)]
-pub struct Restricted {
+pub struct RestrictedParts {
     /// The largest entries of the root directory.
-    pub largest: Vec<SizedEntry>,
+    pub largest_entries: Vec<SizedEntry>,
     /// The last events, the oldest first.
     pub events: Vec<Event>,
     /// The busiest first.
@@ -85,7 +85,7 @@ impl View {
     /// The page for a visitor who may not see names.
     pub fn without_names(&self) -> View {
         let mut view = self.clone();
-        if let Ok(found) = &mut view.found {
+        if let Ok(found) = &mut view.report {
             found.restricted = None;
             let with_files = found.health.problems.iter_mut().filter(|problem| !problem.names_no_files());
             with_files.for_each(|problem| problem.items.clear());
@@ -111,11 +111,11 @@ pub struct ChunkRow {
 pub struct FilesView {
     pub path: Vec<u8>,
     /// The file or directory, or the reason why it is not shown.
-    pub found: Result<Files, String>,
+    pub content: Result<PathContent, String>,
 }
 
 #[derive(Clone, Debug)]
-pub enum Files {
+pub enum PathContent {
     Directory {
         /// The largest entries; in a snapshot, the first ones.
         entries: Vec<SizedEntry>,
@@ -149,7 +149,7 @@ pub fn safety(chunks: &[(u8, u8, u64)]) -> (Safety, String) {
     let all = count(|_, _| true);
     let of = |some: u64, one: &str, more: &str| {
         let (all, verb) = (counted(all, "chunk", "chunks"), if some == 1 { one } else { more });
-        format!("{} of {all} {verb}", whole(some))
+        format!("{} of {all} {verb}", with_commas(some))
     };
     let unreadable = count(|_, live| live == 0);
     let single = count(|wanted, live| wanted > 1 && live == 1);
@@ -235,7 +235,7 @@ impl ClusterReport {
             let (age_ms, load) = Load::latest(history)?;
             (age_ms <= 3 * FIGURES_MS).then_some((history.store, load))
         };
-        self.latest.iter().filter_map(latest).collect()
+        self.store_histories.iter().filter_map(latest).collect()
     }
 
     /// Bytes that stores may use, and that they use.
@@ -258,22 +258,22 @@ impl ClusterReport {
 
     /// For how many days the space lasts at least, if clients write as much as in the last day and delete nothing.
     /// `None` if they have written nothing, or if too little is known.
-    pub fn days_left(&self) -> Option<f64> {
-        let written = self.minutes.iter().map(|(_, load)| load.written_bytes as f64).sum::<f64>();
-        let in_a_day = written / self.minutes.len().max(1) as f64 * f64::from(DAY_MINUTES);
+    pub fn days_until_full(&self) -> Option<f64> {
+        let written = self.load_by_minute.iter().map(|(_, load)| load.written_bytes as f64).sum::<f64>();
+        let in_a_day = written / self.load_by_minute.len().max(1) as f64 * f64::from(MINUTES_PER_DAY);
         let (capacity, used) = self.capacity_and_used();
-        let is_known = self.minutes.len() >= RATE_MINUTES && written > 0.0;
+        let is_known = self.load_by_minute.len() >= FORECAST_MINUTES_MIN && written > 0.0;
         is_known.then(|| capacity.saturating_sub(used) as f64 / in_a_day)
     }
 
     /// Bytes per second that are copied for new replicas.
-    pub fn copied_bytes(&self) -> f64 {
+    pub fn copy_rate(&self) -> f64 {
         self.loads().values().map(|load| load.copied_bytes).sum()
     }
 
     /// In how many seconds the missing replicas are copied, at the present rate. `None` if nothing is copied.
     pub fn repair_seconds(&self) -> Option<f64> {
-        let rate = self.copied_bytes();
+        let rate = self.copy_rate();
         let replicas: u64 = self.health.chunks.iter().map(|(_, live, count)| u64::from(*live) * count).sum();
         let bytes_each = self.capacity_and_used().1 as f64 / replicas.max(1) as f64;
         (rate > 0.0 && self.repairs.1 > 0).then(|| self.repairs.1 as f64 * bytes_each / rate)
@@ -322,18 +322,24 @@ mod tests {
     fn the_end_of_space_and_of_repairs_follows_from_the_present_rates() {
         let samples = vec![(0, StoreFigures::default()), (5000, StoreFigures::default())];
         let (stores, latest) = (vec![store(true)], vec![StoreHistory { store: StoreId(1), samples }]);
-        let minutes =
-            (0..10).map(|age| (age, Minute { written_bytes: 60_000_000, ..Minute::default() })).collect();
-        let mut found = ClusterReport { stores, latest, minutes, ..ClusterReport::default() };
-        assert_eq!(found.days_left(), Some(2.0));
+        let minutes = (0..10)
+            .map(|age| (age, MinuteLoad { written_bytes: 60_000_000, ..MinuteLoad::default() }))
+            .collect();
+        let mut found = ClusterReport {
+            stores,
+            store_histories: latest,
+            load_by_minute: minutes,
+            ..ClusterReport::default()
+        };
+        assert_eq!(found.days_until_full(), Some(2.0));
         assert_eq!(found.repair_seconds(), None, "nothing is copied");
         found.stores[0].used = 1000;
         found.health.chunks = vec![(2, 1, 10)];
         found.repairs.1 = 10;
-        found.latest[0].samples[0].1.copied_bytes = 500;
+        found.store_histories[0].samples[0].1.copied_bytes = 500;
         assert_eq!(found.repair_seconds(), Some(10.0));
-        found.minutes.truncate(2);
-        assert_eq!(found.days_left(), None, "two minutes say little");
+        found.load_by_minute.truncate(2);
+        assert_eq!(found.days_until_full(), None, "two minutes say little");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Charts, as SVG. The texts around them are HTML, so that they keep their size on each screen.
 
-use super::text::whole;
+use super::text::with_commas;
 use maud::{Markup, Render, html};
 
 /// Width and height in the chart's own units. The page stretches it.
@@ -14,7 +14,7 @@ pub struct Line {
     /// The label in the legend.
     pub name: String,
     /// A summary value, shown after the name in the legend.
-    pub figure: String,
+    pub summary: String,
     /// The values from left to right, at equal distances. `None` makes a gap.
     pub values: Vec<Option<f64>>,
 }
@@ -28,7 +28,7 @@ pub struct Mark {
     pub to: f64,
     /// `failure`, `repair`, `pause` or `step`: its name in the legend, and its class in the style sheet.
     pub kind: &'static str,
-    pub text: String,
+    pub tooltip: String,
 }
 
 /// Lines with the same unit.
@@ -69,7 +69,7 @@ fn points(values: &[Option<f64>], share: impl Fn(f64) -> f64) -> Vec<String> {
 
 impl Chart {
     /// The values at the lower and the upper end of the vertical axis.
-    fn axis(&self) -> (f64, f64) {
+    fn y_range(&self) -> (f64, f64) {
         let all = || self.lines.iter().flat_map(|line| &line.values).flatten().copied();
         let most = all().fold(1.0, f64::max);
         if !self.is_logarithmic {
@@ -82,7 +82,7 @@ impl Chart {
 
 impl Render for Chart {
     fn render(&self) -> Markup {
-        let (low, high) = self.axis();
+        let (low, high) = self.y_range();
         let share = |value: f64| {
             if self.is_logarithmic { (value.max(low) / low).ln() / (high / low).ln() } else { value / high }
         };
@@ -97,18 +97,18 @@ impl Render for Chart {
                 figcaption {
                     strong { (self.title) } " "
                     @for (n, line) in self.lines.iter().enumerate() {
-                        span class=(class(n)) { (line.name) " " b { (line.figure) } } " "
+                        span class=(class(n)) { (line.name) " " b { (line.summary) } } " "
                     }
                     @for kind in kinds { span class={ "mark " (kind) } { (kind) } " " }
                 }
                 div.plot {
-                    span.top { (whole(high as u64)) }
-                    span.bottom { (whole(low as u64)) }
+                    span.top { (with_commas(high as u64)) }
+                    span.bottom { (with_commas(low as u64)) }
                     svg viewBox=(format!("0 0 {WIDTH} {HEIGHT}")) preserveAspectRatio="none" role="img" aria-label=(self.title) {
                         @for y in (0..=steps).map(|n| format!("{:.1}", HEIGHT * f64::from(n) / f64::from(steps))) {
                             line.grid x1="0" x2=(WIDTH) y1=(y) y2=(y) {}
                         }
-                        @for Mark { from, to, kind, text } in &self.marks {
+                        @for Mark { from, to, kind, tooltip: text } in &self.marks {
                             @if to > from {
                                 rect class={ "mark " (kind) } x=(x(*from)) width=(x(to - from)) height=(HEIGHT) { title { (text) } }
                             } @else {
@@ -144,8 +144,8 @@ mod tests {
             [0.0, 0.3, 1.0, 1.1, 4.0, 51.0, 100.0].map(end_of_axis),
             [1.0, 1.0, 1.0, 2.0, 5.0, 100.0, 100.0]
         );
-        assert_eq!(chart(&[Some(30.0), Some(2500.0)], true).axis(), (10.0, 10_000.0));
-        assert_eq!(chart(&[Some(100.0)], true).axis(), (100.0, 1000.0));
+        assert_eq!(chart(&[Some(30.0), Some(2500.0)], true).y_range(), (10.0, 10_000.0));
+        assert_eq!(chart(&[Some(100.0)], true).y_range(), (100.0, 1000.0));
     }
 
     #[test]

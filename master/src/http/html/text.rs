@@ -10,7 +10,7 @@ pub fn time(wall_ns: i64) -> String {
 /// Formats a duration in the largest unit that fits.
 pub fn age(ms: u64) -> String {
     match ms / 86_400_000 {
-        days @ 2.. => format!("{} days", whole(days)),
+        days @ 2.. => format!("{} days", with_commas(days)),
         _ => common::units::format_age(ms),
     }
 }
@@ -25,7 +25,7 @@ pub fn duration(us: Option<u64>) -> String {
 }
 
 /// Formats a number with thousands separators.
-pub fn whole(number: u64) -> String {
+pub fn with_commas(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
     for (n, digit) in digits.chars().enumerate() {
@@ -43,13 +43,13 @@ pub fn number(value: f64) -> String {
         0.0 => "0".into(),
         ..0.05 => "< 0.1".into(),
         ..9.95 => format!("{value:.1}"),
-        _ => whole(value.round() as u64),
+        _ => with_commas(value.round() as u64),
     }
 }
 
 /// Formats a count with the singular or plural noun.
 pub fn counted(number: u64, one: &str, more: &str) -> String {
-    format!("{} {}", whole(number), if number == 1 { one } else { more })
+    format!("{} {}", with_commas(number), if number == 1 { one } else { more })
 }
 
 #[cfg(test)]
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn numbers_are_easy_to_read() {
-        assert_eq!([0, 999, 1000, 1_234_567].map(whole), ["0", "999", "1,000", "1,234,567"]);
+        assert_eq!([0, 999, 1000, 1_234_567].map(with_commas), ["0", "999", "1,000", "1,234,567"]);
         assert_eq!([0.0, 0.01, 1.25, 9.96, 12_345.6].map(number), ["0", "< 0.1", "1.2", "10", "12,346"]);
         assert_eq!([1, 2].map(|n| counted(n, "entry", "entries")), ["1 entry", "2 entries"]);
         assert_eq!([119_999, 120_000, 86_400_000 * 3].map(age), ["119 s", "2 min", "3 days"]);

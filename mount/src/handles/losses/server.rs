@@ -13,9 +13,9 @@ const PROC_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parent process of a forking server, identified by its pid and start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Server {
+pub struct ForkingServer {
     pid: u32,
-    started: u64,
+    start_ticks: u64,
 }
 
 /// The state of the process that closes a descriptor.
@@ -27,7 +27,7 @@ pub enum ClosingProcess {
     /// process.
     Exited,
     /// The process has exited, and its parent, this server, takes the exit for a clean one.
-    ExitedChildOf(Server),
+    ExitedChildOf(ForkingServer),
 }
 
 fn stat_of(pid: u32) -> Option<ProcessStat> {
@@ -44,28 +44,29 @@ impl ClosingProcess {
         // Read `status` first: `stat` is not readable while `exec` closes files.
         let find = move || match caller.read_proc("status") {
             Some(status) if !procfs::is_exiting(&status) => ClosingProcess::Running,
-            _ => Server::of(caller.0).map_or(ClosingProcess::Exited, ClosingProcess::ExitedChildOf),
+            _ => ForkingServer::parent_of(caller.0)
+                .map_or(ClosingProcess::Exited, ClosingProcess::ExitedChildOf),
         };
         run_blocking(find).await.unwrap_or(ClosingProcess::Exited)
     }
 }
 
-impl Server {
+impl ForkingServer {
     /// The parent of a forked process that was not killed, if both run the same program.
-    fn of(pid: u32) -> Option<Server> {
+    fn parent_of(pid: u32) -> Option<ForkingServer> {
         let is_forked =
             |stat: &ProcessStat| !stat.is_thread && stat.flags & (IS_FORKED | IS_KILLED) == IS_FORKED;
         let child = stat_of(pid).filter(is_forked)?;
-        let parent = stat_of(child.parent).filter(|parent| parent.name == child.name)?;
-        Some(Server { pid: child.parent, started: parent.started })
+        let parent = stat_of(child.parent_pid).filter(|parent| parent.name == child.name)?;
+        Some(ForkingServer { pid: child.parent_pid, start_ticks: parent.start_ticks })
     }
 
-    pub(super) fn from_words([pid, started]: [u64; 2]) -> Option<Server> {
-        (pid != 0).then_some(Server { pid: pid as u32, started })
+    pub(super) fn from_words([pid, started]: [u64; 2]) -> Option<ForkingServer> {
+        (pid != 0).then_some(ForkingServer { pid: pid as u32, start_ticks: started })
     }
 
-    pub(super) fn words(self) -> [u64; 2] {
-        [self.pid.into(), self.started]
+    pub(super) fn to_words(self) -> [u64; 2] {
+        [self.pid.into(), self.start_ticks]
     }
 
     pub(super) fn has_pid(self, pid: u32) -> bool {
@@ -73,8 +74,9 @@ impl Server {
     }
 
     pub async fn is_running(self) -> bool {
-        let runs =
-            move || stat_of(self.pid).is_some_and(|stat| stat.started == self.started && !stat.is_dead);
+        let runs = move || {
+            stat_of(self.pid).is_some_and(|stat| stat.start_ticks == self.start_ticks && !stat.is_dead)
+        };
         run_blocking(runs).await.unwrap_or(true)
     }
 }

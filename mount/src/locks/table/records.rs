@@ -2,23 +2,24 @@
 //! worker keeps using it.
 
 use super::{FileLocks, Lease, LockTable, OwnerLocks};
-use crate::journal::{Inherited, Journal, Kind, Record, words_of};
+use crate::journal::{InheritedRecords, Journal, Record, RecordKind, words_of};
 use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Time};
 use std::sync::Arc;
 
 pub(super) fn claim_record(journal: &Arc<Journal>, target: Lockable) -> Record {
-    journal.add(Kind::Claim, &[target.file.0, target.flock.into()], &[])
+    journal.add(RecordKind::LockClaim, &[target.file.0, target.flock.into()], &[])
 }
 
 impl Lease {
     pub(super) fn new(journal: &Arc<Journal>, holder: ClientId, until: Time) -> Lease {
-        let record = journal.add(Kind::Lease, &[holder.0 as u64, (holder.0 >> 64) as u64, until.0], &[]);
-        Lease { holder, until, record }
+        let record =
+            journal.add(RecordKind::Lease, &[holder.0 as u64, (holder.0 >> 64) as u64, until.0], &[]);
+        Lease { holder, expires_at: until, record }
     }
 
     pub(super) fn extend(&mut self, until: Time) {
-        self.until = self.until.max(until);
-        self.record.set(2, self.until.0);
+        self.expires_at = self.expires_at.max(until);
+        self.record.set_word(2, self.expires_at.0);
     }
 }
 
@@ -34,27 +35,27 @@ impl OwnerLocks {
             .flat_map(|(handle, ranges)| ranges.iter().flat_map(|range| words_of_range(*handle, range)));
         let text: Vec<u8> = ranges.flat_map(u64::to_le_bytes).collect();
         let words = [target.file.0, target.flock.into(), owner, self.pid.into()];
-        self.record = Some(journal.add(Kind::Lock, &words, &text));
+        self.record = Some(journal.add(RecordKind::Lock, &words, &text));
     }
 }
 
 impl LockTable {
     /// Restores the previous worker's locks, and shrinks each claim to the locked ranges. Returns these
     /// ranges for each file, since the masters may have recorded more.
-    pub fn resume(&self, inherited: &mut Inherited) -> Vec<(Lockable, LockRanges)> {
+    pub fn resume(&self, inherited: &mut InheritedRecords) -> Vec<(Lockable, LockRanges)> {
         let mut state = self.state();
         let lockable = |file, flock| Lockable { file: FileId(file), flock: flock != 0 };
-        for (record, [low, high, until], _) in inherited.take(Kind::Lease) {
+        for (record, [low, high, until], _) in inherited.take(RecordKind::Lease) {
             let holder = ClientId(u128::from(high) << 64 | u128::from(low));
-            state.lease = Some(Lease { holder, until: Time(until), record });
+            state.lease = Some(Lease { holder, expires_at: Time(until), record });
             self.mark_used();
         }
-        for (record, [file, flock], _) in inherited.take(Kind::Claim) {
+        for (record, [file, flock], _) in inherited.take(RecordKind::LockClaim) {
             state
                 .files
                 .insert(lockable(file, flock), FileLocks { was_claimed: true, ..FileLocks::new(record) });
         }
-        for (record, [file, flock, owner, pid], text) in inherited.take(Kind::Lock) {
+        for (record, [file, flock, owner, pid], text) in inherited.take(RecordKind::Lock) {
             let mut held = OwnerLocks { pid: pid as u32, record: Some(record), ..OwnerLocks::default() };
             for &[handle, first, last, exclusive] in words_of(&text).collect::<Vec<u64>>().as_chunks().0 {
                 held.ranges.entry(handle).or_default().lock(LockRange {
@@ -66,7 +67,7 @@ impl LockTable {
             state.file(&self.journal, lockable(file, flock)).owners.insert(owner, held);
         }
         if state.lease.is_none() {
-            state.lose(&self.handles);
+            state.lose_lease(&self.handles);
         }
         state.files.values_mut().for_each(|file| file.claimed = file.locked_ranges());
         state.files.iter().map(|(target, file)| (*target, file.claimed.clone())).collect()

@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 /// A directory that could not be delegated is not requested again for this long.
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(10);
 /// The table of refused directories is cleared at this size.
-const REFUSED_MAX: usize = 4096;
-const BATCH_MAX: usize = 16;
-const ROUNDS_MAX: usize = 8;
+const REFUSED_DIRECTORIES_MAX: usize = 4096;
+const PREFETCH_BATCH_MAX: usize = 16;
+const PREFETCH_ROUNDS_MAX: usize = 8;
 
 impl WriteBehindSender {
     /// Acquires the directory's delegation if possible. Returns whether a change in it can be made locally.
-    pub async fn may_change(self: &Arc<Self>, directory: FileId) -> Outcome<bool> {
-        self.wait_for_space().await?;
+    pub async fn ensure_delegated(self: &Arc<Self>, directory: FileId) -> Outcome<bool> {
+        self.wait_for_queue_space().await?;
         if self.core().holds(directory, boot_time()) {
             return Ok(true);
         }
@@ -58,11 +58,11 @@ impl WriteBehindSender {
     async fn prefetch_delegations(
         self: Arc<Self>,
         directory: FileId,
-        PrefetchPlan { mut left, parent }: PrefetchPlan,
+        PrefetchPlan { directory_count: mut left, parent }: PrefetchPlan,
     ) {
         let Ok(_only) = self.prefetch_lock.try_lock() else { return };
         let mut above: Vec<FileId> = std::iter::once(directory).chain(parent).collect();
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..PREFETCH_ROUNDS_MAX {
             // Lock per round, so that a program that needs another directory waits for at most one round.
             let _alone = self.request_lock.lock().await;
             let Ok(_direct_changes) = self.direct_changes.try_write() else { return };
@@ -71,7 +71,7 @@ impl WriteBehindSender {
                 !self.was_refused(*directory, true) && self.core().begin_request(*directory, boot_time())
             };
             let next = parent.into_iter().chain(below).filter(may_request);
-            let requested: Vec<FileId> = next.take(left.min(BATCH_MAX)).collect();
+            let requested: Vec<FileId> = next.take(left.min(PREFETCH_BATCH_MAX)).collect();
             if requested.is_empty() {
                 return;
             }
@@ -85,7 +85,7 @@ impl WriteBehindSender {
     /// Whether the masters have refused the delegation of a directory just before. Refused prefetches do not count
     /// for a program that needs the directory now.
     fn was_refused(&self, directory: FileId, is_prefetch: bool) -> bool {
-        let refused = self.refused.lock();
+        let refused = self.refused_dirs.lock();
         let found = refused.get(&directory).filter(|(at, _)| at.elapsed() < REFUSAL_BACKOFF);
         found.is_some_and(|(_, was_prefetch)| is_prefetch || !was_prefetch)
     }
@@ -99,8 +99,8 @@ impl WriteBehindSender {
 
     /// Prevents requests for the delegation of a directory for `REFUSAL_BACKOFF`.
     pub fn record_refusal(&self, directory: FileId, is_prefetch: bool) {
-        let mut refused = self.refused.lock();
-        if refused.len() >= REFUSED_MAX {
+        let mut refused = self.refused_dirs.lock();
+        if refused.len() >= REFUSED_DIRECTORIES_MAX {
             refused.clear();
         }
         refused.insert(directory, (Instant::now(), is_prefetch));
@@ -108,7 +108,7 @@ impl WriteBehindSender {
 
     async fn delegate(&self, directory: FileId) -> Option<()> {
         let holder = self.holder();
-        let request = if self.is_wide {
+        let request = if self.has_wide_delegations {
             DelegationRequest::DelegateUnderQuota { holder, directory }
         } else {
             DelegationRequest::Delegate { holder, directory }

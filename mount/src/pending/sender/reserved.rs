@@ -1,7 +1,7 @@
 //! Reserves inode numbers, and files with a chunk, so that programs create inodes without waiting for the
 //! masters.
 
-use super::{NUMBERS_LOW, Reserved};
+use super::{FileReservation, SPARE_INODES_MIN};
 use crate::pending::sender::WriteBehindSender;
 use client::write_behind::{
     DelegationReply, DelegationRequest, RESERVED_FILES_MAX, RESERVED_NUMBERS_MAX, ReservedFile,
@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// More files are reserved when fewer than this are left.
-const FILES_LOW: usize = 128;
+const SPARE_FILES_MIN: usize = 128;
 /// Older reserved files are skipped, since stores would have to ask the masters before creating their chunks.
-const FILES_KEPT: Duration = Duration::from_secs(300);
+const RESERVATION_AGE_MAX: Duration = Duration::from_secs(300);
 
 impl WriteBehindSender {
-    pub(super) async fn reserve_numbers(&self) -> client::Result<()> {
+    pub(super) async fn reserve_inodes(&self) -> client::Result<()> {
         let Ok(_alone) = self.reserve_lock.try_lock() else { return Ok(()) };
-        if self.core().numbers_left() >= NUMBERS_LOW {
+        if self.core().numbers_left() >= SPARE_INODES_MIN {
             return Ok(());
         }
         let (holder, numbers, losses) = (self.holder(), RESERVED_NUMBERS_MAX, self.core().losses());
@@ -35,12 +35,15 @@ impl WriteBehindSender {
         Ok(())
     }
 
-    pub async fn take_file(self: &Arc<Self>, directory: FileId) -> Option<(ReservedFile, ChunkInfo)> {
+    pub async fn take_reserved_file(
+        self: &Arc<Self>,
+        directory: FileId,
+    ) -> Option<(ReservedFile, ChunkInfo)> {
         let policy = self.core().policy(directory)?;
         let take = || {
-            let mut files = self.files.lock();
+            let mut files = self.reserved_files.lock();
             let files = files.entry(policy.clone()).or_default();
-            while files.front().is_some_and(|reserved| reserved.since.elapsed() > FILES_KEPT) {
+            while files.front().is_some_and(|reserved| reserved.reserved_at.elapsed() > RESERVATION_AGE_MAX) {
                 files.pop_front();
             }
             (files.pop_front(), files.len())
@@ -53,12 +56,12 @@ impl WriteBehindSender {
                 self.reserve_files(directory, &policy).await.ok()?;
                 taken = take().0;
             }
-        } else if left < FILES_LOW && self.reserve_lock.try_lock().is_ok() {
+        } else if left < SPARE_FILES_MIN && self.reserve_lock.try_lock().is_ok() {
             let (sender, policy) = (self.clone(), policy.clone());
             tokio::spawn(async move {
                 let _alone = sender.reserve_lock.lock().await;
-                let has = sender.files.lock().get(&policy).map_or(0, VecDeque::len);
-                if has < FILES_LOW {
+                let has = sender.reserved_files.lock().get(&policy).map_or(0, VecDeque::len);
+                if has < SPARE_FILES_MIN {
                     // If this fails, the next program that needs a file tries again.
                     let _ = sender.reserve_files(directory, &policy).await;
                 }
@@ -78,12 +81,12 @@ impl WriteBehindSender {
             self.client.delegation(request).await?
         {
             let since = Instant::now();
-            let reserved = files.into_iter().map(|(file, chunk)| Reserved {
+            let reserved = files.into_iter().map(|(file, chunk)| FileReservation {
                 file: ReservedFile { file, chunk_bytes },
                 chunk,
-                since,
+                reserved_at: since,
             });
-            let mut files = self.files.lock();
+            let mut files = self.reserved_files.lock();
             if self.core().losses() == losses {
                 files.entry(policy.clone()).or_default().extend(reserved);
             }

@@ -5,10 +5,10 @@ use fuser::INodeNo;
 #[test]
 fn a_view_stays_while_the_kernel_knows_the_file_or_has_it_open() {
     let (inodes, id) = (KernelInodes::new(Journal::empty()), FileId(7));
-    let length = || inodes.view(id, |view| view.length());
+    let length = || inodes.with_view(id, |view| view.length());
     inodes.add_handle(id, 5);
     inodes.count_lookup(id);
-    assert_eq!(inodes.view_or_new(id, 9, |view| view.length()), Some(5));
+    assert_eq!(inodes.with_view_or_new(id, 9, |view| view.length()), Some(5));
     inodes.forget(id, 1);
     assert_eq!((length(), inodes.contains(id)), (Some(5), false));
     inodes.count_lookup(id);
@@ -50,8 +50,8 @@ fn a_file_is_unnamed_from_the_loss_of_its_last_name_until_it_is_forgotten() {
     assert!(
         state.names.is_empty()
             && state.inodes.is_empty()
-            && state.unnamed.is_empty()
-            && state.named.is_empty()
+            && state.unnamed_files.is_empty()
+            && state.named_files.is_empty()
     );
 }
 
@@ -131,7 +131,7 @@ fn the_next_worker_knows_what_the_kernel_was_told() {
         known.record_name(&entry_name(1, name), id, &file(id.0));
     }
     known.record_permissions(&attr);
-    known.view_or_new(id, 5, |view| view.begin_fill(client::boot_time(), 0..5, 1));
+    known.with_view_or_new(id, 5, |view| view.begin_fill(client::boot_time(), 0..5, 1));
     known.remove_name(&entry_name(1, "a"));
     known.remove_name(&entry_name(1, "deleted"));
     known.forget(forgotten, 1);
@@ -142,7 +142,7 @@ fn the_next_worker_knows_what_the_kernel_was_told() {
     assert_eq!((next.names_of(id), next.unnamed_files()), (vec![entry_name(1, "b")], vec![deleted]));
     assert_eq!((next.mode_without_set_ids(id), next.lacks_acl(id, ACL_XATTRS[0])), (Some(0o755), false));
     assert_eq!(
-        next.view(id, |view| (view.length(), view.has_pages(), view.is_open())),
+        next.with_view(id, |view| (view.length(), view.has_pages(), view.is_open())),
         Some((5, true, true))
     );
     next.forget(id, 1);

@@ -1,6 +1,6 @@
 //! The load on coded files. Each file has one client, which reads it, may overwrite parts of it, and knows its content.
 
-use crate::drill::load::noise;
+use crate::drill::load::seeded_bytes;
 use crate::drill::outcome::Outcome;
 use crate::erasure;
 use crate::timeline::Operation;
@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 const FILES: usize = 6;
 /// Lengths of the files in bytes. Their last chunks are long enough for strips, and end anywhere in a block.
-const LENGTHS: Range<usize> = 9 << 20..12 << 20;
+const FILE_LENGTHS: Range<usize> = 9 << 20..12 << 20;
 /// Maximum length of a read or write in bytes.
 const OPERATION_BYTES_MAX: usize = 300_000;
 /// Pause between two writes to a file, in milliseconds. The range lets writes hit chunks before, during and after conversion.
@@ -40,7 +40,7 @@ impl Files {
     pub async fn write(client: &Client, rng: &mut StdRng) -> anyhow::Result<Files> {
         let mut contents = vec![];
         for path in paths() {
-            let content = noise(rng.random(), rng.random_range(LENGTHS));
+            let content = seeded_bytes(rng.random(), rng.random_range(FILE_LENGTHS));
             client.write(path, &content).await?;
             contents.push(content);
         }
@@ -69,13 +69,13 @@ struct Progress {
     is_over: AtomicBool,
     has_fault_begun: AtomicBool,
     /// By kind of operation: their number, and the longest one before the fault and after it.
-    done: Mutex<BTreeMap<&'static str, (u64, [Duration; 2])>>,
+    op_stats: Mutex<BTreeMap<&'static str, (u64, [Duration; 2])>>,
 }
 
 impl Progress {
     fn add(&self, operation: Operation) {
         let (kind, took) = (operation.kind(), operation.done());
-        let mut done = self.done.lock().expect("never poisoned");
+        let mut done = self.op_stats.lock().expect("never poisoned");
         let (count, longest) = done.entry(kind).or_default();
         let longest = &mut longest[usize::from(self.has_fault_begun.load(Ordering::Relaxed))];
         (*count, *longest) = (*count + 1, took.max(*longest));
@@ -116,7 +116,8 @@ impl CodedLoad {
         for (n, client) in self.clients.into_iter().enumerate() {
             contents.push(client.await?.with_context(|| format!("the client of file {n}"))?);
         }
-        for (kind, (count, [before, after])) in self.progress.done.lock().expect("never poisoned").iter() {
+        for (kind, (count, [before, after])) in self.progress.op_stats.lock().expect("never poisoned").iter()
+        {
             outcome.count(kind, *count);
             outcome.add_wait_before_fault(kind, *before);
             outcome.add_wait_after_fault(kind, *after);
@@ -158,7 +159,7 @@ impl FileUser {
     async fn overwrite(&mut self, at: usize, len: usize) -> client::Result<()> {
         let chunks = erasure::chunks(&self.client, &self.path).await?;
         let is_coded = chunks[at / super::CHUNK_BYTES as usize].code().is_some();
-        let data = noise(self.rng.random(), len);
+        let data = seeded_bytes(self.rng.random(), len);
         let operation = Operation::begin(if is_coded { "writes to strips" } else { "writes to replicas" });
         self.client.write_at(&self.path, at as u64, &data).await?;
         self.progress.add(operation);

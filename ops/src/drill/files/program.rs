@@ -16,11 +16,11 @@ use tokio::runtime::Handle;
 
 /// The program's directories, and the number of names in each. They are few, so that names are used again and again.
 const DIRECTORIES: [&str; 3] = ["d0", "d1", "d2"];
-const NAMES: u32 = 10;
+const NAMES_PER_DIRECTORY: u32 = 10;
 /// Maximum size of a file in bytes.
-const BYTES_MAX: usize = 8 << 20;
+const FILE_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of open files and of snapshots.
-const OPEN_MAX: usize = 5;
+const OPEN_FILES_MAX: usize = 5;
 const SNAPSHOTS_MAX: usize = 4;
 /// How long a mount may return outdated names and attributes after a change through the other mount.
 const CACHE_TIMEOUT: Duration = Duration::from_millis(1300);
@@ -28,17 +28,17 @@ const CACHE_TIMEOUT: Duration = Duration::from_millis(1300);
 /// Numbers of changes made and of files verified.
 pub struct ProgramReport {
     pub changes: u64,
-    pub verified: u64,
+    pub verified_files: u64,
 }
 
 /// The expected state of a file.
-struct Model {
+struct ExpectedFile {
     bytes: Vec<u8>,
     mode: Option<u32>,
 }
 
 /// An open file, and the mount through which it was opened.
-struct Open {
+struct OpenFile {
     file: File,
     id: usize,
     mount: usize,
@@ -53,11 +53,11 @@ pub struct Program {
     /// The program's directory, relative to the root of the cluster.
     directory: String,
     /// All files that ever existed.
-    files: Vec<Model>,
+    files: Vec<ExpectedFile>,
     names: BTreeMap<String, usize>,
     /// When a name or the attributes of its file were last changed through each mount.
-    changed: BTreeMap<String, [Option<Instant>; 2]>,
-    open: Vec<Open>,
+    changed_at: BTreeMap<String, [Option<Instant>; 2]>,
+    open: Vec<OpenFile>,
     snapshots: BTreeMap<String, BTreeMap<String, Vec<u8>>>,
     trace: File,
     client: Client,
@@ -78,7 +78,7 @@ fn check_equal(found: &[u8], wanted: &[u8]) -> anyhow::Result<()> {
 }
 
 /// Writes `data` at an offset. If the content ends before, zeros fill the gap.
-fn put(bytes: &mut Vec<u8>, at: usize, data: &[u8]) {
+fn write_into(bytes: &mut Vec<u8>, at: usize, data: &[u8]) {
     bytes.resize(bytes.len().max(at + data.len()), 0);
     bytes[at..at + data.len()].copy_from_slice(data);
 }
@@ -103,13 +103,13 @@ impl Program {
             directory,
             files: vec![],
             names: BTreeMap::new(),
-            changed: BTreeMap::new(),
+            changed_at: BTreeMap::new(),
             open: vec![],
             snapshots: BTreeMap::new(),
             trace: File::create(home.join(format!("trace-{seed}.txt")))?,
             client,
             runtime: Handle::current(),
-            report: ProgramReport { changes: 0, verified: 0 },
+            report: ProgramReport { changes: 0, verified_files: 0 },
         })
     }
 
@@ -117,7 +117,7 @@ impl Program {
     pub fn step(&mut self) -> anyhow::Result<()> {
         match self.rng.random_range(0..100) {
             0..22 => self.write(),
-            22..50 => self.use_open(),
+            22..50 => self.use_open_file(),
             50..57 => self.truncate(),
             57..60 => self.unlink(),
             60..65 => self.rename(),
@@ -133,7 +133,7 @@ impl Program {
     }
 
     /// Checks all files at the end.
-    pub fn end(mut self) -> anyhow::Result<ProgramReport> {
+    pub fn verify_all(mut self) -> anyhow::Result<ProgramReport> {
         self.open.clear();
         std::thread::sleep(CACHE_TIMEOUT);
         let found = |directory: PathBuf| {
@@ -148,17 +148,17 @@ impl Program {
                 ensure!(found == wanted, "{directory} has {found:?}, and should have {wanted:?}");
             }
             for (name, id) in &self.names {
-                self.check(mount, name, &self.files[*id].bytes)?;
+                self.check_content(mount, name, &self.files[*id].bytes)?;
             }
         }
         for (snapshot, names) in std::mem::take(&mut self.snapshots) {
             for (name, bytes) in &names {
-                self.check(0, &format!(".snapshot/{snapshot}/{name}"), bytes)?;
-                self.report.verified += 1;
+                self.check_content(0, &format!(".snapshot/{snapshot}/{name}"), bytes)?;
+                self.report.verified_files += 1;
             }
             self.delete_snapshot(&snapshot)?;
         }
-        self.report.verified += self.names.len() as u64;
+        self.report.verified_files += self.names.len() as u64;
         fs::remove_dir_all(self.mounts[0].join(&self.directory))?;
         Ok(self.report)
     }
@@ -185,7 +185,7 @@ impl Program {
     /// A name that may exist or not.
     fn random_name(&mut self) -> String {
         let directory = DIRECTORIES.choose(&mut self.rng).expect("some");
-        format!("{directory}/f{}", self.rng.random_range(0..NAMES))
+        format!("{directory}/f{}", self.rng.random_range(0..NAMES_PER_DIRECTORY))
     }
 
     /// Chooses the mount for an operation on these names: the mount that has one of the files open, if any.
@@ -199,7 +199,7 @@ impl Program {
             self.open.iter().filter(|open| ids.contains(&open.id)).map(|open| open.mount).collect();
         // The last change through each mount, if the other one may not see it yet.
         let last = [0, 1].map(|mount| {
-            let changed = names.iter().filter_map(|name| self.changed.get(*name)?[mount]);
+            let changed = names.iter().filter_map(|name| self.changed_at.get(*name)?[mount]);
             changed.max().filter(|at| at.elapsed() < CACHE_TIMEOUT)
         });
         let mount = match held.len() {
@@ -215,7 +215,7 @@ impl Program {
     }
 
     fn record_change(&mut self, mount: usize, name: &str) {
-        self.changed.entry(name.to_owned()).or_default()[mount] = Some(Instant::now());
+        self.changed_at.entry(name.to_owned()).or_default()[mount] = Some(Instant::now());
     }
 
     /// Writes the next operation to the trace.
@@ -225,7 +225,7 @@ impl Program {
     }
 
     fn new_file(&mut self, name: &str) -> usize {
-        self.files.push(Model { bytes: vec![], mode: None });
+        self.files.push(ExpectedFile { bytes: vec![], mode: None });
         self.names.insert(name.to_owned(), self.files.len() - 1);
         self.files.len() - 1
     }
@@ -247,10 +247,10 @@ impl Program {
         let at = match self.rng.random_range(0..8) {
             0..3 => has,
             3 => 0,
-            4 => self.rng.random_range(0..BYTES_MAX / 2),
+            4 => self.rng.random_range(0..FILE_BYTES_MAX / 2),
             _ => self.rng.random_range(0..=has),
         };
-        if at + len > BYTES_MAX { 0 } else { at }
+        if at + len > FILE_BYTES_MAX { 0 } else { at }
     }
 
     // --- changes ---------------------------------------------------------------------------
@@ -267,7 +267,7 @@ impl Program {
             self.record_change(mount, &name);
         }
         let data = self.random_bytes();
-        let appends = self.files[id].bytes.len() + data.len() <= BYTES_MAX && self.rng.random_bool(0.3);
+        let appends = self.files[id].bytes.len() + data.len() <= FILE_BYTES_MAX && self.rng.random_bool(0.3);
         let at = if appends { self.files[id].bytes.len() } else { self.write_offset(id, data.len()) };
         self.trace_operation(format_args!("write {mount} {name} {at} {} appends {appends}", data.len()))?;
         let mut options = OpenOptions::new();
@@ -281,7 +281,7 @@ impl Program {
         if self.rng.random() {
             file.sync_all()?;
         }
-        put(&mut self.files[id].bytes, at, &data);
+        write_into(&mut self.files[id].bytes, at, &data);
         Ok(())
     }
 
@@ -291,7 +291,7 @@ impl Program {
         let has = self.files[id].bytes.len();
         let len = match self.rng.random_range(0..4) {
             0 => 0,
-            1 => self.rng.random_range(0..BYTES_MAX / 2),
+            1 => self.rng.random_range(0..FILE_BYTES_MAX / 2),
             _ => self.rng.random_range(0..=has),
         };
         self.trace_operation(format_args!("truncate {mount} {name} {len}"))?;
@@ -302,7 +302,7 @@ impl Program {
         // A client that has the file open still knows its old chunks. Its next write must go to the right
         // place.
         match self.open.iter().position(|open| open.id == id && open.mount != mount) {
-            Some(n) => self.write_to(n),
+            Some(n) => self.write_open_file(n),
             None => Ok(()),
         }
     }
@@ -393,7 +393,7 @@ impl Program {
         };
         self.files[id].bytes.clear();
         if len > 0 {
-            put(&mut self.files[id].bytes, at, &bytes[start..start + len]);
+            write_into(&mut self.files[id].bytes, at, &bytes[start..start + len]);
         }
         Ok(())
     }
@@ -430,8 +430,8 @@ impl Program {
     // --- open files ------------------------------------------------------------------------
 
     fn open_or_close(&mut self) -> anyhow::Result<()> {
-        if self.open.len() >= OPEN_MAX {
-            let n = self.rng.random_range(0..OPEN_MAX);
+        if self.open.len() >= OPEN_FILES_MAX {
+            let n = self.rng.random_range(0..OPEN_FILES_MAX);
             self.trace_operation(format_args!("close {n}"))?;
             self.open.swap_remove(n);
             return Ok(());
@@ -447,11 +447,11 @@ impl Program {
         options.read(true).write(!appends).append(appends);
         let flags = if syncs { libc::O_SYNC } else { 0 };
         let file = options.custom_flags(flags).open(self.path(mount, &name))?;
-        self.open.push(Open { file, id, mount, appends });
+        self.open.push(OpenFile { file, id, mount, appends });
         Ok(())
     }
 
-    fn use_open(&mut self) -> anyhow::Result<()> {
+    fn use_open_file(&mut self) -> anyhow::Result<()> {
         if self.open.is_empty() {
             return self.open_or_close();
         }
@@ -459,7 +459,7 @@ impl Program {
         let id = self.open[n].id;
         let has = self.files[id].bytes.len();
         match self.rng.random_range(0..10) {
-            0..4 => self.write_to(n)?,
+            0..4 => self.write_open_file(n)?,
             4 => {
                 let len = self.rng.random_range(0..=has + has / 4);
                 self.trace_operation(format_args!("cut {n} {len}"))?;
@@ -483,11 +483,11 @@ impl Program {
         Ok(())
     }
 
-    fn write_to(&mut self, n: usize) -> anyhow::Result<()> {
+    fn write_open_file(&mut self, n: usize) -> anyhow::Result<()> {
         let (id, appends) = (self.open[n].id, self.open[n].appends);
         let data = self.random_bytes();
         let at = if appends { self.files[id].bytes.len() } else { self.write_offset(id, data.len()) };
-        if at + data.len() > BYTES_MAX {
+        if at + data.len() > FILE_BYTES_MAX {
             return Ok(());
         }
         self.trace_operation(format_args!("write to {n} {at} {}", data.len()))?;
@@ -497,7 +497,7 @@ impl Program {
         } else {
             file.write_all_at(&data, at as u64)?
         }
-        put(&mut self.files[id].bytes, at, &data);
+        write_into(&mut self.files[id].bytes, at, &data);
         Ok(())
     }
 
@@ -530,8 +530,8 @@ impl Program {
         let Some((snapshot, names)) = self.snapshots.iter().choose(&mut self.rng) else { return Ok(()) };
         let mount = self.rng.random_range(0..2);
         let Some((name, bytes)) = names.iter().choose(&mut self.rng) else { return Ok(()) };
-        self.check(mount, &format!(".snapshot/{snapshot}/{name}"), bytes)?;
-        self.report.verified += 1;
+        self.check_content(mount, &format!(".snapshot/{snapshot}/{name}"), bytes)?;
+        self.report.verified_files += 1;
         Ok(())
     }
 
@@ -540,16 +540,16 @@ impl Program {
     fn verify_random_file(&mut self) -> anyhow::Result<()> {
         let Some((name, id)) = self.existing_name() else { return Ok(()) };
         let Some(mount) = self.choose_mount(&[&name]) else { return Ok(()) };
-        self.check(mount, &name, &self.files[id].bytes)?;
+        self.check_content(mount, &name, &self.files[id].bytes)?;
         if let Some(wanted) = self.files[id].mode {
             let mode = self.path(mount, &name).metadata()?.permissions().mode() & 0o777;
             ensure!(mode == wanted, "{name} has mode {mode:o}, and should have {wanted:o}");
         }
-        self.report.verified += 1;
+        self.report.verified_files += 1;
         Ok(())
     }
 
-    fn check(&self, mount: usize, name: &str, wanted: &[u8]) -> anyhow::Result<()> {
+    fn check_content(&self, mount: usize, name: &str, wanted: &[u8]) -> anyhow::Result<()> {
         let path = self.path(mount, name);
         let found = fs::read(&path).with_context(|| format!("{}: read", path.display()))?;
         check_equal(&found, wanted).with_context(|| path.display().to_string())?;

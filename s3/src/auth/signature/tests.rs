@@ -37,7 +37,7 @@ pub fn sign(scope: &str, text: &str) -> String {
     HEXLOWER.encode(&scope.split('/').chain([text]).fold([b"AWS4", SECRET].concat(), step))
 }
 
-fn verify(mut head: Head, now: u64) -> std::result::Result<Payload, Kind> {
+fn verify(mut head: Head, now: u64) -> std::result::Result<PayloadAuth, Kind> {
     let verified = Target::of(&head, Some("s3.amazonaws.com"))
         .and_then(|target| Signature::take(&mut head, now)?.verify(&head, &target, SECRET));
     verified.map_err(|error| error.kind)
@@ -82,7 +82,7 @@ fn v2_url(more: &str) -> Head {
 }
 
 /// What the examples of 66,560 bytes in signed chunks say about their bodies.
-pub fn chunked_example(has_trailer: bool) -> Payload {
+pub fn chunked_example(has_trailer: bool) -> PayloadAuth {
     let mut headers = vec![
         ("host", "s3.amazonaws.com"),
         ("content-encoding", "aws-chunked"),
@@ -123,9 +123,9 @@ fn the_published_signatures_are_accepted() {
             "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7",
         ),
     ] {
-        assert!(matches!(verify(request.clone(), NOW), Ok(Payload::Digest(_))), "{request:?}");
+        assert!(matches!(verify(request.clone(), NOW), Ok(PayloadAuth::Digest(_))), "{request:?}");
     }
-    assert!(matches!(verify(head(&format!("GET {}", url()), &[HOST]), NOW), Ok(Payload::Unsigned)));
+    assert!(matches!(verify(head(&format!("GET {}", url()), &[HOST]), NOW), Ok(PayloadAuth::Unsigned)));
     assert_eq!(refusal(v2_url(""), V2_EXPIRES), None);
 }
 

@@ -1,8 +1,8 @@
 //! Signatures of version 4: of requests, and of the chunks and trailers of their bodies.
 
-use super::{Payload, SKEW_SECONDS_MAX, URL_SECONDS_MAX, expired, mismatch};
+use super::{PayloadAuth, SKEW_SECONDS_MAX, URL_TTL_SECONDS_MAX, expired_error, mismatch_error};
 use crate::http::error::{Kind, Result, quoted};
-use crate::http::request::{Head, PATH_ENCODE_SET, QUERY_ENCODE_SET, number};
+use crate::http::request::{Head, PATH_ENCODE_SET, QUERY_ENCODE_SET, parse_u64};
 use crate::http::time;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use percent_encoding::{percent_decode_str, percent_encode, utf8_percent_encode};
@@ -17,11 +17,11 @@ pub struct Signature {
     pub key_id: String,
     /// `DAY/REGION/s3/aws4_request`.
     scope: String,
-    stamp: String,
+    timestamp: String,
     signed_headers: String,
     signature: String,
     /// The payload hash of the canonical request: a SHA-256, or a marker such as `UNSIGNED-PAYLOAD`.
-    payload: String,
+    payload_hash: String,
 }
 
 impl Signature {
@@ -40,11 +40,11 @@ impl Signature {
         };
         let stamp = match head.header("x-amz-date") {
             Some(stamp) => Some(stamp.to_owned()),
-            None => head.header("date").and_then(time::parse_http).and_then(time::stamp),
+            None => head.header("date").and_then(time::parse_http).and_then(time::format_amz_date),
         };
         let stamp = stamp.unwrap_or_default();
-        if seconds_of(&stamp)?.abs_diff(now) > SKEW_SECONDS_MAX {
-            return Err(skewed(&stamp, now));
+        if parse_timestamp(&stamp)?.abs_diff(now) > SKEW_SECONDS_MAX {
+            return Err(clock_skew_error(&stamp, now));
         }
         let payload = match (head.header(CONTENT_SHA256), head.header("content-length")) {
             (Some(payload), _) => payload,
@@ -55,9 +55,16 @@ impl Signature {
                 return Err(Kind::InvalidRequest.because(message));
             }
         };
-        let (key_id, scope) = credential(field("Credential")?, &stamp, kind)?;
+        let (key_id, scope) = parse_credential(field("Credential")?, &stamp, kind)?;
         let (signed_headers, signature) = (field("SignedHeaders")?.into(), field("Signature")?.into());
-        Ok(Signature { key_id, scope, stamp, signed_headers, signature, payload: payload.into() })
+        Ok(Signature {
+            key_id,
+            scope,
+            timestamp: stamp,
+            signed_headers,
+            signature,
+            payload_hash: payload.into(),
+        })
     }
 
     pub fn of_url(head: &mut Head, now: u64) -> Result<Signature> {
@@ -69,56 +76,64 @@ impl Signature {
             return Err(kind.because(format!("X-Amz-Algorithm must be {ALGORITHM}")));
         }
         let stamp = param("X-Amz-Date")?.to_owned();
-        let lasts = number(param("X-Amz-Expires")?).filter(|lasts| *lasts <= URL_SECONDS_MAX);
+        let lasts = parse_u64(param("X-Amz-Expires")?).filter(|lasts| *lasts <= URL_TTL_SECONDS_MAX);
         let lasts =
             lasts.ok_or_else(|| kind.because("X-Amz-Expires must be at most 604800 seconds (7 days)"))?;
-        let signed_at = seconds_of(&stamp)?;
+        let signed_at = parse_timestamp(&stamp)?;
         if signed_at > now + SKEW_SECONDS_MAX {
-            return Err(skewed(&stamp, now));
+            return Err(clock_skew_error(&stamp, now));
         }
         if signed_at + lasts < now {
-            return Err(expired());
+            return Err(expired_error());
         }
-        let (key_id, scope) = credential(param("X-Amz-Credential")?, &stamp, kind)?;
+        let (key_id, scope) = parse_credential(param("X-Amz-Credential")?, &stamp, kind)?;
         let signed_headers = param("X-Amz-SignedHeaders")?.to_owned();
         let in_header = signed_headers.split(';').find(|name| *name == CONTENT_SHA256);
         let payload = head.param("X-Amz-Content-Sha256").or_else(|| head.header(in_header?));
         let payload = payload.unwrap_or("UNSIGNED-PAYLOAD").to_owned();
-        Ok(Signature { key_id, scope, stamp, signed_headers, signature, payload })
+        Ok(Signature { key_id, scope, timestamp: stamp, signed_headers, signature, payload_hash: payload })
     }
 
-    pub fn verify(&self, head: &Head, secret: &[u8]) -> Result<Payload> {
-        self.check_coverage(head)?;
+    pub fn verify(&self, head: &Head, secret: &[u8]) -> Result<PayloadAuth> {
+        self.check_signed_headers(head)?;
         let key = signing_key(secret, &self.scope);
-        let context = format!("{}\n{}", self.stamp, self.scope);
+        let context = format!("{}\n{}", self.timestamp, self.scope);
         let fits = |path: &str| {
             let request = HEXLOWER.encode(digest(&SHA256, &self.canonical_request(head, path)).as_ref());
-            is_signature(&key, &format!("{ALGORITHM}\n{context}\n{request}"), &self.signature)
+            signature_matches(&key, &format!("{ALGORITHM}\n{context}\n{request}"), &self.signature)
         };
         let path: Vec<u8> = percent_decode_str(&head.path).collect();
         // Also try the path as sent: some clients sign their own percent-encoding instead of the canonical
         // one.
         if !fits(&percent_encode(&path, PATH_ENCODE_SET).to_string()) && !fits(&head.path) {
-            return Err(mismatch());
+            return Err(mismatch_error());
         }
-        let signer = || Some(Box::new(ChunkSigner { key, context, previous: self.signature.clone() }));
-        Ok(match self.payload.as_str() {
-            "UNSIGNED-PAYLOAD" => Payload::Unsigned,
-            "STREAMING-UNSIGNED-PAYLOAD-TRAILER" => Payload::Chunks { signer: None, has_trailer: true },
-            "STREAMING-AWS4-HMAC-SHA256-PAYLOAD" => Payload::Chunks { signer: signer(), has_trailer: false },
+        let signer = || {
+            Some(Box::new(ChunkVerifier {
+                key,
+                time_and_scope: context,
+                last_signature: self.signature.clone(),
+            }))
+        };
+        Ok(match self.payload_hash.as_str() {
+            "UNSIGNED-PAYLOAD" => PayloadAuth::Unsigned,
+            "STREAMING-UNSIGNED-PAYLOAD-TRAILER" => PayloadAuth::Chunks { signer: None, has_trailer: true },
+            "STREAMING-AWS4-HMAC-SHA256-PAYLOAD" => {
+                PayloadAuth::Chunks { signer: signer(), has_trailer: false }
+            }
             "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER" => {
-                Payload::Chunks { signer: signer(), has_trailer: true }
+                PayloadAuth::Chunks { signer: signer(), has_trailer: true }
             }
             hex => {
                 let bytes = HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok().and_then(|b| b.try_into().ok());
                 let unknown = || format!("{CONTENT_SHA256} is no SHA-256 or known form: {}", quoted(hex));
-                Payload::Digest(bytes.ok_or_else(|| Kind::InvalidArgument.because(unknown()))?)
+                PayloadAuth::Digest(bytes.ok_or_else(|| Kind::InvalidArgument.because(unknown()))?)
             }
         })
     }
 
     /// Requires `host` and the `x-amz-*` headers to be signed. Otherwise whoever has a URL for an upload could add `x-amz-copy-source`, and read another object.
-    fn check_coverage(&self, head: &Head) -> Result<()> {
+    fn check_signed_headers(&self, head: &Head) -> Result<()> {
         let signed: Vec<&str> = self.signed_headers.split(';').collect();
         // Refuse repeated header names, with which a caller could inflate the canonical request.
         if signed.iter().collect::<std::collections::BTreeSet<_>>().len() < signed.len()
@@ -151,7 +166,7 @@ impl Signature {
                 head.headers.get_all(name).iter().map(|v| single_spaced(v.as_bytes())).collect();
             text.extend([name.as_bytes(), b":", &values.join(&b','), b"\n"].concat());
         }
-        text.extend(format!("\n{}\n{}", self.signed_headers, self.payload).bytes());
+        text.extend(format!("\n{}\n{}", self.signed_headers, self.payload_hash).bytes());
         text
     }
 }
@@ -160,18 +175,18 @@ fn single_spaced(value: &[u8]) -> Vec<u8> {
     value.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect::<Vec<_>>().join(&b' ')
 }
 
-fn seconds_of(stamp: &str) -> Result<u64> {
+fn parse_timestamp(stamp: &str) -> Result<u64> {
     let wrong = || Kind::AccessDenied.because("x-amz-date must be a time such as 20260131T235959Z");
-    time::parse_stamp(stamp).ok_or_else(wrong)
+    time::parse_amz_date(stamp).ok_or_else(wrong)
 }
 
-fn skewed(stamp: &str, now: u64) -> crate::http::error::Error {
-    let now = time::stamp(now).unwrap_or_default();
+fn clock_skew_error(stamp: &str, now: u64) -> crate::http::error::Error {
+    let now = time::format_amz_date(now).unwrap_or_default();
     Kind::RequestTimeTooSkewed.because(format!("it is {now} here, but {stamp} at the client; set the clocks"))
 }
 
 /// Splits a credential into access key ID and scope. Accepts any region.
-pub fn credential(text: &str, stamp: &str, kind: Kind) -> Result<(String, String)> {
+pub fn parse_credential(text: &str, stamp: &str, kind: Kind) -> Result<(String, String)> {
     match text.rsplitn(5, '/').collect::<Vec<_>>()[..] {
         ["aws4_request", "s3", _region, day, id] if stamp.get(..8) == Some(day) => {
             Ok((id.into(), text[id.len() + 1..].into()))
@@ -190,21 +205,21 @@ pub fn signing_key(secret: &[u8], scope: &str) -> hmac::Key {
 }
 
 /// Verifies a signature in constant time.
-pub fn is_signature(key: &hmac::Key, text: &str, hex: &str) -> bool {
+pub fn signature_matches(key: &hmac::Key, text: &str, hex: &str) -> bool {
     HEXLOWER.decode(hex.as_bytes()).is_ok_and(|tag| hmac::verify(key, text.as_bytes(), &tag).is_ok())
 }
 
 /// Verifies the chained signatures of a chunked body. Each signature covers the previous one, starting with
 /// the request's.
 #[derive(Clone)]
-pub struct ChunkSigner {
+pub struct ChunkVerifier {
     key: hmac::Key,
     /// The timestamp and scope lines of the string to sign.
-    context: String,
-    previous: String,
+    time_and_scope: String,
+    last_signature: String,
 }
 
-impl ChunkSigner {
+impl ChunkVerifier {
     pub fn check_chunk(&mut self, data: Digest, signature: &str) -> Result<()> {
         self.check("PAYLOAD", &format!("{EMPTY_SHA256}\n{}", HEXLOWER.encode(data.as_ref())), signature)
     }
@@ -215,11 +230,11 @@ impl ChunkSigner {
     }
 
     fn check(&mut self, part: &str, digests: &str, signature: &str) -> Result<()> {
-        let text = format!("{ALGORITHM}-{part}\n{}\n{}\n{digests}", self.context, self.previous);
-        if !is_signature(&self.key, &text, signature) {
+        let text = format!("{ALGORITHM}-{part}\n{}\n{}\n{digests}", self.time_and_scope, self.last_signature);
+        if !signature_matches(&self.key, &text, signature) {
             return Err(Kind::SignatureDoesNotMatch.because("a signature in the body is wrong"));
         }
-        signature.clone_into(&mut self.previous);
+        signature.clone_into(&mut self.last_signature);
         Ok(())
     }
 }

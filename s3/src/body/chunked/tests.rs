@@ -1,7 +1,7 @@
 //! The literal signatures are those of the examples in the documentation of Amazon S3.
 
 use super::*;
-use crate::auth::signature::Payload;
+use crate::auth::signature::PayloadAuth;
 use crate::auth::signature::tests::{CHUNKED_SIGNATURES, chunked_example, sha256, sign};
 use crate::edit::edit;
 use proptest::collection::vec;
@@ -45,15 +45,15 @@ fn decode(mut decoder: Decoder, body: &[u8], sizes: &[usize]) -> Result<Decoded>
         while let Some(data) = decoder.next(&mut input)? {
             all.extend_from_slice(&data);
         }
-        assert!(decoder.text.len() <= TEXT_BYTES_MAX);
+        assert!(decoder.line_buffer.len() <= LINE_BYTES_MAX);
     }
     Ok((all, decoder.finish()?))
 }
 
 /// For a body of this length after one of the published requests.
 fn signed_decoder(length: usize, has_trailer: bool) -> Decoder {
-    static PAYLOADS: LazyLock<[Payload; 2]> = LazyLock::new(|| [false, true].map(chunked_example));
-    let Payload::Chunks { signer, has_trailer } = &PAYLOADS[usize::from(has_trailer)] else {
+    static PAYLOADS: LazyLock<[PayloadAuth; 2]> = LazyLock::new(|| [false, true].map(chunked_example));
+    let PayloadAuth::Chunks { signer, has_trailer } = &PAYLOADS[usize::from(has_trailer)] else {
         panic!("no chunks")
     };
     Decoder::new(length as u64, signer.clone(), *has_trailer)

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 const TAGS_MAX: usize = 10;
 /// Maximum lengths of the key and the value of a tag. S3 counts them in units of UTF-16.
-const KEY_UNITS_MAX: usize = 128;
-const VALUE_UNITS_MAX: usize = 256;
+const KEY_UTF16_LEN_MAX: usize = 128;
+const VALUE_UTF16_LEN_MAX: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tags(BTreeMap<String, String>);
@@ -30,7 +30,7 @@ impl Tags {
     fn parse(text: &str) -> Result<Tags> {
         let decoded = |text: &str| match percent_decode_str(&text.replace('+', " ")).decode_utf8() {
             Ok(text) => Ok(text.into_owned()),
-            Err(_) => Err(invalid(format!("the tag {} is not UTF-8", quoted(text)))),
+            Err(_) => Err(invalid_tag(format!("the tag {} is not UTF-8", quoted(text)))),
         };
         let mut tags = Tags::default();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
@@ -42,7 +42,7 @@ impl Tags {
 
     pub fn of_xml(body: &[u8]) -> Result<Tags> {
         let (mut tags, mut key, mut value, mut sets) = (Tags::default(), None, None, 0);
-        for (path, text) in xml::elements(body, "Tagging")? {
+        for (path, text) in xml::parse_elements(body, "Tagging")? {
             match path.as_str() {
                 "TagSet/Tag/Key" if key.is_none() => key = Some(text),
                 "TagSet/Tag/Value" if value.is_none() => value = Some(text),
@@ -62,9 +62,9 @@ impl Tags {
         let units = |text: &str| text.encode_utf16().count();
         let why = if self.0.len() == TAGS_MAX {
             format!("is one too many: an object can have {TAGS_MAX} tags")
-        } else if !(1..=KEY_UNITS_MAX).contains(&units(&key)) || units(&value) > VALUE_UNITS_MAX {
+        } else if !(1..=KEY_UTF16_LEN_MAX).contains(&units(&key)) || units(&value) > VALUE_UTF16_LEN_MAX {
             format!(
-                "needs a key of 1 to {KEY_UNITS_MAX} characters, and a value of at most {VALUE_UNITS_MAX}"
+                "needs a key of 1 to {KEY_UTF16_LEN_MAX} characters, and a value of at most {VALUE_UTF16_LEN_MAX}"
             )
         } else if key.chars().chain(value.chars()).any(|c| c.is_control() || is_outside_xml(c)) {
             "contains a control character".into()
@@ -73,7 +73,7 @@ impl Tags {
         } else {
             return Ok(());
         };
-        Err(invalid(format!("the tag {} {why}", quoted(&key))))
+        Err(invalid_tag(format!("the tag {} {why}", quoted(&key))))
     }
 
     pub fn count(&self) -> usize {
@@ -101,7 +101,7 @@ impl Tags {
     }
 }
 
-fn invalid(message: String) -> Error {
+fn invalid_tag(message: String) -> Error {
     Kind::InvalidTag.because(message)
 }
 

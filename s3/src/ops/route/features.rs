@@ -4,33 +4,33 @@ use crate::http::error::{Kind, Result, not_implemented, quoted};
 use crate::http::request::Head;
 use crate::ops::settings::OWNER_ID;
 
-pub const ACLS: &str =
+pub const ACL_HINT: &str =
     "ACLs; each S3 key has a directory, and `cairn s3 --public` lets everybody read the objects in one";
-pub const POLICIES: &str = "bucket policies; each S3 key has a directory, and `cairn s3 --public` lets everybody read the objects in one";
-pub const CORS_RULES: &str =
+pub const POLICY_HINT: &str = "bucket policies; each S3 key has a directory, and `cairn s3 --public` lets everybody read the objects in one";
+pub const CORS_HINT: &str =
     "CORS rules for single buckets; `cairn s3 --cors` allows an origin for all of them";
-pub const ENCRYPTION: &str = "server-side encryption; if the disks of all servers are encrypted, \
+pub const SSE_HINT: &str = "server-side encryption; if the disks of all servers are encrypted, \
     `cairn s3 --encrypted-disks` accepts requests for AES256";
-const ENCRYPTION_KEYS: &str =
-    "encryption with keys of KMS or of the client; encrypt the data before the upload";
-const LOCKS: &str = "object locks; `cairn snapshot` keeps earlier states";
-const VERSIONS: &str = "versions of objects; `cairn snapshot` keeps earlier states";
-const WEBSITES: &str = "website hosting; `cairn s3 --public` lets everybody read the objects in a directory";
+const SSE_KEY_HINT: &str = "encryption with keys of KMS or of the client; encrypt the data before the upload";
+const LOCK_HINT: &str = "object locks; `cairn snapshot` keeps earlier states";
+const VERSIONING_HINT: &str = "versions of objects; `cairn snapshot` keeps earlier states";
+const WEBSITE_HINT: &str =
+    "website hosting; `cairn s3 --public` lets everybody read the objects in a directory";
 
 /// Parameters that select an operation of their own. A request with one is never a plain get or listing.
 const SUBRESOURCES: &[(&[&str], &str)] = &[
     (&["accelerate"], "transfer acceleration"),
-    (&["acl", "ownershipControls"], ACLS),
+    (&["acl", "ownershipControls"], ACL_HINT),
     (&["analytics", "inventory", "metrics"], "reports about buckets; `cairn s3 --http` serves metrics"),
-    (&["cors"], CORS_RULES),
-    (&["encryption"], ENCRYPTION),
+    (&["cors"], CORS_HINT),
+    (&["encryption"], SSE_HINT),
     (&["events", "notification"], "event notifications"),
     (&["intelligent-tiering", "restore"], "archive tiers; all objects can be read at once"),
-    (&["legal-hold", "object-lock", "retention"], LOCKS),
+    (&["legal-hold", "object-lock", "retention"], LOCK_HINT),
     (&["lifecycle"], "lifecycle rules"),
     (&["logging"], "access logs in buckets; the gateway's own log has a line for each request"),
     (&["metadataConfiguration", "metadataTable"], "metadata tables"),
-    (&["abac", "policy", "policyStatus", "publicAccessBlock"], POLICIES),
+    (&["abac", "policy", "policyStatus", "publicAccessBlock"], POLICY_HINT),
     (&["renameObject"], "renaming through S3; use `cairn mv`"),
     (&["replication"], "replication to other buckets"),
     (&["requestPayment"], "payment by the requester"),
@@ -38,34 +38,34 @@ const SUBRESOURCES: &[(&[&str], &str)] = &[
     (&["session"], "sessions of directory buckets"),
     (&["tagging"], "tags of buckets; only objects have tags"),
     (&["torrent"], "torrents"),
-    (&["versioning", "versions"], VERSIONS),
-    (&["website"], WEBSITES),
+    (&["versioning", "versions"], VERSIONING_HINT),
+    (&["website"], WEBSITE_HINT),
 ];
 /// Parameters that select a supported operation, but only with another method or target.
-const MISPLACED: [&str; 5] = ["attributes", "delete", "location", "uploadId", "uploads"];
+const OPERATION_PARAMS: [&str; 5] = ["attributes", "delete", "location", "uploadId", "uploads"];
 
 /// Refuses a parameter that the operation does not know. Reads ignore parameters that have no meaning in S3.
 pub fn check_unknown_param(head: &Head, name: &str) -> Result<()> {
     match SUBRESOURCES.iter().find(|(names, _)| names.contains(&name)) {
         Some((_, feature)) => Err(not_implemented(feature)),
-        None if head.is_read() && !MISPLACED.contains(&name) => Ok(()),
+        None if head.is_read() && !OPERATION_PARAMS.contains(&name) => Ok(()),
         None => Err(not_implemented(&format!("{} with the parameter {}", head.method, quoted(name)))),
     }
 }
 
 /// Unsupported headers: the name's prefix, the harmless values, and the feature that other values need. The
 /// first match counts.
-const HEADERS: &[(&str, &[&str], &str)] = &[
-    ("x-amz-acl", &["private", "bucket-owner-full-control"], ACLS),
-    ("x-amz-bucket-object-lock-enabled", &["false"], LOCKS),
-    ("x-amz-copy-source-server-side-encryption", &[], ENCRYPTION_KEYS),
-    ("x-amz-grant-", &[], ACLS),
+const UNSUPPORTED_HEADERS: &[(&str, &[&str], &str)] = &[
+    ("x-amz-acl", &["private", "bucket-owner-full-control"], ACL_HINT),
+    ("x-amz-bucket-object-lock-enabled", &["false"], LOCK_HINT),
+    ("x-amz-copy-source-server-side-encryption", &[], SSE_KEY_HINT),
+    ("x-amz-grant-", &[], ACL_HINT),
     ("x-amz-if-match-", &[], "conditions on size or time"),
-    ("x-amz-object-lock-", &["off"], LOCKS),
+    ("x-amz-object-lock-", &["off"], LOCK_HINT),
     ("x-amz-rename-source", &[], "renaming through S3; use `cairn mv`"),
-    ("x-amz-server-side-encryption-", &["false"], ENCRYPTION_KEYS),
-    ("x-amz-server-side-encryption", &[], ENCRYPTION_KEYS),
-    ("x-amz-website-redirect-location", &[], WEBSITES),
+    ("x-amz-server-side-encryption-", &["false"], SSE_KEY_HINT),
+    ("x-amz-server-side-encryption", &[], SSE_KEY_HINT),
+    ("x-amz-website-redirect-location", &[], WEBSITE_HINT),
     ("x-amz-write-offset-bytes", &[], "appending through S3; use a mount"),
 ];
 
@@ -95,7 +95,7 @@ pub fn check_headers(head: &Head, given: ObjectProperties) -> Result<()> {
         match name.as_str() {
             "x-amz-acl" if given.is_public && is("public-read") => {}
             "x-amz-server-side-encryption" if is("AES256") && given.is_encrypted => {}
-            "x-amz-server-side-encryption" if is("AES256") => return Err(not_implemented(ENCRYPTION)),
+            "x-amz-server-side-encryption" if is("AES256") => return Err(not_implemented(SSE_HINT)),
             "x-amz-storage-class" if !STORAGE_CLASSES.into_iter().any(is) => {
                 let message = format!("the storage class must be one of {}", STORAGE_CLASSES.join(", "));
                 return Err(Kind::InvalidStorageClass.because(message));
@@ -104,7 +104,7 @@ pub fn check_headers(head: &Head, given: ObjectProperties) -> Result<()> {
                 let message = format!("{name} names another owner than `{OWNER_ID}`, who owns all buckets");
                 return Err(Kind::AccessDenied.because(message));
             }
-            name => match HEADERS.iter().find(|(start, ..)| name.starts_with(start)) {
+            name => match UNSUPPORTED_HEADERS.iter().find(|(start, ..)| name.starts_with(start)) {
                 Some((_, harmless, feature)) if !harmless.iter().copied().any(is) => {
                     return Err(not_implemented(feature));
                 }

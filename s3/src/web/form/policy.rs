@@ -3,7 +3,7 @@
 
 use super::Fields;
 use crate::http::error::{Error, Kind, Result, quoted};
-use crate::http::request::number;
+use crate::http::request::parse_u64;
 use chrono::DateTime;
 use data_encoding::BASE64;
 use serde_json::Value;
@@ -16,25 +16,25 @@ const SIGNATURE_FIELDS: [&str; 4] = ["policy", "x-amz-signature", "awsaccesskeyi
 struct Condition {
     /// The field's name in lower case.
     field: String,
-    text: String,
+    expected: String,
     is_prefix: bool,
 }
 
 impl Condition {
     fn new(field: &str, text: &Value, is_prefix: bool) -> Result<Condition> {
-        let text =
-            scalar(text).ok_or_else(|| invalid(format!("the value for {} is no text", quoted(field))))?;
-        Ok(Condition { field: field.to_ascii_lowercase(), text, is_prefix })
+        let text = scalar_text(text)
+            .ok_or_else(|| invalid_policy(format!("the value for {} is no text", quoted(field))))?;
+        Ok(Condition { field: field.to_ascii_lowercase(), expected: text, is_prefix })
     }
 
     fn allows(&self, value: &str) -> bool {
         match self.is_prefix {
             // Check every type in a list, since browsers use the last one.
             true if self.field == "content-type" => {
-                value.split(',').all(|kind| kind.trim().starts_with(&self.text))
+                value.split(',').all(|kind| kind.trim().starts_with(&self.expected))
             }
-            true => value.starts_with(&self.text),
-            false => value == self.text,
+            true => value.starts_with(&self.expected),
+            false => value == self.expected,
         }
     }
 }
@@ -44,23 +44,24 @@ pub struct Policy {
     expiration: i64,
     conditions: Vec<Condition>,
     /// The lengths that the file may have, in bytes.
-    pub lengths: RangeInclusive<u64>,
+    pub length_range: RangeInclusive<u64>,
 }
 
 impl Policy {
     /// Reads the field `policy`, which is JSON in Base64.
     pub fn parse(field: &str) -> Result<Policy> {
         let base64: String = field.split_ascii_whitespace().collect();
-        let json = BASE64.decode(base64.as_bytes()).map_err(|_| invalid("it is not Base64"))?;
-        let document: Value = serde_json::from_slice(&json).map_err(|error| invalid(error.to_string()))?;
+        let json = BASE64.decode(base64.as_bytes()).map_err(|_| invalid_policy("it is not Base64"))?;
+        let document: Value =
+            serde_json::from_slice(&json).map_err(|error| invalid_policy(error.to_string()))?;
         let expiration =
             document["expiration"].as_str().and_then(|time| DateTime::parse_from_rfc3339(time).ok());
-        let expiration =
-            expiration.ok_or_else(|| invalid("it needs an `expiration` such as 2026-01-31T23:59:59Z"))?;
+        let expiration = expiration
+            .ok_or_else(|| invalid_policy("it needs an `expiration` such as 2026-01-31T23:59:59Z"))?;
         let mut policy =
-            Policy { expiration: expiration.timestamp(), conditions: vec![], lengths: 0..=u64::MAX };
+            Policy { expiration: expiration.timestamp(), conditions: vec![], length_range: 0..=u64::MAX };
         for condition in
-            document["conditions"].as_array().ok_or_else(|| invalid("it needs a list `conditions`"))?
+            document["conditions"].as_array().ok_or_else(|| invalid_policy("it needs a list `conditions`"))?
         {
             policy.add(condition)?;
         }
@@ -69,7 +70,7 @@ impl Policy {
 
     fn add(&mut self, condition: &Value) -> Result<()> {
         let unknown =
-            || invalid(format!("the condition {} has no known form", quoted(&condition.to_string())));
+            || invalid_policy(format!("the condition {} has no known form", quoted(&condition.to_string())));
         if let Some(pairs) = condition.as_object().filter(|pairs| !pairs.is_empty()) {
             for (field, text) in pairs {
                 self.conditions.push(Condition::new(field, text, false)?);
@@ -80,13 +81,13 @@ impl Policy {
             return Err(unknown());
         };
         let field = || first.as_str().and_then(|name| name.strip_prefix('$')).ok_or_else(unknown);
-        let length = |value| scalar(value).as_deref().and_then(number).ok_or_else(unknown);
+        let length = |value| scalar_text(value).as_deref().and_then(parse_u64).ok_or_else(unknown);
         match operator.to_ascii_lowercase().as_str() {
             "eq" => self.conditions.push(Condition::new(field()?, second, false)?),
             "starts-with" => self.conditions.push(Condition::new(field()?, second, true)?),
             "content-length-range" => {
-                self.lengths =
-                    length(first)?.max(*self.lengths.start())..=length(second)?.min(*self.lengths.end());
+                self.length_range = length(first)?.max(*self.length_range.start())
+                    ..=length(second)?.min(*self.length_range.end());
             }
             _ => return Err(unknown()),
         }
@@ -102,7 +103,7 @@ impl Policy {
         // The bucket is that of the URL, whatever a field says.
         let value = |field: &str| if field == "bucket" { bucket } else { fields.get(field).unwrap_or("") };
         if let Some(broken) = self.conditions.iter().find(|rule| !rule.allows(value(&rule.field))) {
-            let (field, text) = (quoted(&broken.field), quoted(&broken.text));
+            let (field, text) = (quoted(&broken.field), quoted(&broken.expected));
             let verb = if broken.is_prefix { "begin with" } else { "be" };
             return denied(format!("the form breaks its policy: {field} must {verb} {text}"));
         }
@@ -117,7 +118,7 @@ impl Policy {
     }
 }
 
-fn scalar(value: &Value) -> Option<String> {
+fn scalar_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Number(number) => Some(number.to_string()),
@@ -125,7 +126,7 @@ fn scalar(value: &Value) -> Option<String> {
     }
 }
 
-fn invalid(why: impl AsRef<str>) -> Error {
+fn invalid_policy(why: impl AsRef<str>) -> Error {
     Kind::InvalidPolicyDocument.because(format!("the policy of the form cannot be used: {}", why.as_ref()))
 }
 
@@ -151,7 +152,7 @@ mod tests {
     #[test]
     fn each_field_needs_a_condition_and_each_condition_must_hold() {
         let policy = parse(POLICY.as_bytes()).unwrap();
-        assert_eq!(policy.lengths, 1..=10);
+        assert_eq!(policy.length_range, 1..=10);
         assert_eq!(policy.check(&fields(&[("x-ignore-a", "1")]), "b", 60), Ok(()));
         assert!(policy.check(&fields(&[]), "b", 61).is_err());
         assert!(policy.check(&fields(&[("bucket", "b")]), "other", 0).is_err());

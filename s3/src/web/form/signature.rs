@@ -1,7 +1,7 @@
 //! The signature of a form, in version 4 or 2. Both sign the policy, which covers all other fields.
 
 use super::Fields;
-use crate::auth::signature::v4::{ALGORITHM, credential, is_signature, signing_key};
+use crate::auth::signature::v4::{ALGORITHM, parse_credential, signature_matches, signing_key};
 use crate::http::error::{Kind, Result};
 use data_encoding::BASE64;
 use ring::hmac;
@@ -33,14 +33,14 @@ impl<'a> FormSignature<'a> {
         if field("x-amz-algorithm")? != ALGORITHM {
             return Err(kind.because(format!("x-amz-algorithm must be {ALGORITHM}")));
         }
-        let (key_id, scope) = credential(field("x-amz-credential")?, field("x-amz-date")?, kind)?;
+        let (key_id, scope) = parse_credential(field("x-amz-credential")?, field("x-amz-date")?, kind)?;
         Ok(FormSignature { key_id, scope: Some(scope), policy, signature: field("x-amz-signature")? })
     }
 
     /// Compares the signature with the one that the secret makes.
     pub fn verify(&self, secret: &[u8]) -> Result<()> {
         let is_right = match &self.scope {
-            Some(scope) => is_signature(&signing_key(secret, scope), self.policy, self.signature),
+            Some(scope) => signature_matches(&signing_key(secret, scope), self.policy, self.signature),
             None => BASE64.decode(self.signature.as_bytes()).is_ok_and(|tag| {
                 let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret);
                 hmac::verify(&key, self.policy.as_bytes(), &tag).is_ok()

@@ -84,7 +84,7 @@ fn the_key_gets_the_name_of_the_file_and_no_field_comes_twice() {
         read.map(|(fields, _)| fields.0["key"].clone()).map_err(|error| error.kind)
     };
     assert_eq!(key(&[("Key", "up/${filename}")]), Ok("up/f.txt".into()));
-    assert_eq!(key(&[("key", &FILE_NAME.repeat(1000))]), Err(Kind::KeyTooLongError));
+    assert_eq!(key(&[("key", &FILENAME_VARIABLE.repeat(1000))]), Err(Kind::KeyTooLongError));
     assert_eq!(key(&[("Key", "a"), ("key", "b")]), Err(Kind::MalformedPOSTRequest));
 }
 
@@ -111,7 +111,7 @@ proptest! {
         let whole = read_in_pieces(&body, usize::MAX).ok();
         prop_assert_eq!(&read_in_pieces(&body, bytes).ok(), &whole);
         if let Some((fields, _)) = whole {
-            prop_assert!(fields.head(&head("POST /b", &[])).is_ok_and(|head| head.headers.is_empty()));
+            prop_assert!(fields.to_put_head(&head("POST /b", &[])).is_ok_and(|head| head.headers.is_empty()));
         }
     }
 }

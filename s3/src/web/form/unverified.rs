@@ -15,14 +15,14 @@ pub struct UnverifiedForms(Mutex<VecDeque<oneshot::Sender<()>>>);
 impl UnverifiedForms {
     /// Runs the work that reads and checks the fields of a form, unless too many later forms arrive meanwhile.
     pub async fn run<T>(&self, verify: impl Future<Output = Result<T>>) -> Result<T> {
-        let displaced = self.take_place();
+        let displaced = self.acquire_slot();
         tokio::select! {
             verified = verify => verified,
             _ = displaced => Err(Kind::SlowDown.because("too many forms are arriving at once; try again")),
         }
     }
 
-    fn take_place(&self) -> oneshot::Receiver<()> {
+    fn acquire_slot(&self) -> oneshot::Receiver<()> {
         let ((place, displaced), mut places) = (oneshot::channel(), self.0.lock().expect("never poisoned"));
         places.retain(|place| !place.is_closed());
         if places.len() == FORMS_MAX {

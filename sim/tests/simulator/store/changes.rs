@@ -19,7 +19,7 @@ fn a_checkpoint_contains_what_has_changed() {
     one.write(1, Some(0), b"for the other file");
     one.checkpoint();
     let whole = [0, 1].map(|file| head(&one, file, 0).expect("a whole one"));
-    assert!(whole.iter().all(|w| w.len > 300 * 40 && w.last), "{whole:?}");
+    assert!(whole.iter().all(|w| w.len > 300 * 40 && w.is_last), "{whole:?}");
     // Each file gets each change, with the next checkpoint that is written to it.
     one.write(7, Some(0), b"changed");
     one.delete(8);
@@ -95,7 +95,7 @@ fn a_store_with_corrupt_checkpoint_files_opens_with_the_right_data_or_not_at_all
                 let blocks = (disk.len(FileRef::Checkpoint(file)) / CHECKPOINT_BLOCK_BYTES as u64).min(8);
                 if blocks > 0 && rng.random_bool(0.6) {
                     let at = rng.random_range(0..blocks) * CHECKPOINT_BLOCK_BYTES as u64;
-                    disk.flip(
+                    disk.flip_bit(
                         FileRef::Checkpoint(file),
                         at + rng.random_range(0..60),
                         rng.random_range(0..8),

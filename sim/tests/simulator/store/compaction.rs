@@ -16,7 +16,7 @@ type Model = BTreeMap<u64, Vec<u8>>;
 
 /// A store of 128 MiB whose scrub reads little.
 pub fn calm(incarnation: u64) -> StoreConfig {
-    StoreConfig { scrub_period_s: 1 << 30, release_ms: 60_000, ..config(incarnation) }
+    StoreConfig { scrub_period_s: 1 << 30, segment_release_ms: 60_000, ..config(incarnation) }
 }
 
 pub fn empty(config: StoreConfig) -> One {
@@ -233,7 +233,7 @@ fn an_old_copy_is_moved_unless_a_new_one_builds_on_it() {
     let mut answer = HeartbeatAnswer::extending(SessionId(1), one.now, u64::MAX, ChunkHandle(0));
     answer.renewal.repairs = vec![RepairInstruction { config, attempt: 1 }];
     one.step(Input::HeartbeatAnswered(answer));
-    assert_eq!(one.node.stats().copies, 1);
+    assert_eq!(one.node.stats().incoming_copies, 1);
     let before = one.blocks(1);
     one.compact();
     assert_eq!(one.blocks(1), before);
@@ -247,7 +247,7 @@ fn corrupt_blocks_get_no_new_checksums() {
     let mut one = empty(calm(1));
     (1..=3).for_each(|n| one.write(n, Some(0), &bytes(n, 70_000)));
     let (segment, block) = one.blocks(2).pop_last().expect("it has blocks");
-    one.disk.flip(FileRef::Extents(segment), u64::from(block) * 4096, 0);
+    one.disk.flip_bit(FileRef::Extents(segment), u64::from(block) * 4096, 0);
     one.compact();
     assert_eq!(one.node.stats().compacted_bytes, 2 * 70_000u64.next_multiple_of(4096));
     assert_eq!(one.read_all(2), Err(Code::Corrupt));
@@ -274,7 +274,7 @@ fn a_restart_keeps_the_blocks_that_a_replay_from_the_older_checkpoint_needs() {
     assert_eq!((stats.used_bytes, stats.usable_bytes), (MIB as u64, room), "the old blocks count as free");
     let mut one = One::open(calm(2), one.disk).expect("it opens");
     one.write(2, Some(0), &bytes(2, MIB));
-    one.disk.flip(FileRef::Checkpoint(0), 40, 2);
+    one.disk.flip_bit(FileRef::Checkpoint(0), 40, 2);
     assert!(One::open(calm(3), one.disk).expect("case H").has_files(&[(1, MIB), (2, MIB)]));
 }
 
@@ -307,7 +307,12 @@ struct Churn {
 
 impl Churn {
     fn config(incarnation: u64) -> StoreConfig {
-        StoreConfig { extent_segment_bytes: 8 << 20, segments_max: 3, release_ms: 20, ..calm(incarnation) }
+        StoreConfig {
+            extent_segment_bytes: 8 << 20,
+            segments_max: 3,
+            segment_release_ms: 20,
+            ..calm(incarnation)
+        }
     }
 
     /// Performs some disk operations, in any order.
@@ -359,7 +364,7 @@ impl Churn {
         self.moved += self.one.node.stats().compacted_bytes;
         self.incarnation += 1;
         let mut disk = std::mem::take(&mut self.one.disk);
-        self.one.asks.iter().for_each(|op| disk.begin(op));
+        self.one.asks.iter().for_each(|op| disk.begin_write(op));
         if self.rng.random() {
             disk.power_lost(&mut self.rng)
         } else {
@@ -375,7 +380,7 @@ impl Churn {
         if disk.len(file) == 0 {
             return Ok(());
         }
-        disk.flip(file, 40, 2);
+        disk.flip_bit(file, 40, 2);
         match self.open(self.incarnation + 1, disk).map(|mut one| one.differs(&self.model)) {
             Ok(None) | Err(RecoverError::LogCorrupt { case: 'F', .. } | RecoverError::NoCheckpoint) => Ok(()),
             Ok(Some(n)) => Err(format!("chunk {n} differs without {file:?}")),

@@ -118,7 +118,7 @@ fn either_checkpoint_is_usable_after_defragmentation() {
                 }
             }
             let mut disk = one.disk.clone();
-            disk.flip(FileRef::Checkpoint(step % 2), 40, 2);
+            disk.flip_bit(FileRef::Checkpoint(step % 2), 40, 2);
             match One::open(small(incarnation + 1), disk) {
                 Ok(mut again) => {
                     recovered += 1;

@@ -85,7 +85,7 @@ fn one_readable_copy_of_a_checksum_page_is_enough() {
     let old = bytes(700, OLD);
     for copy in [0, 1] {
         let mut one = with_second_page(&old);
-        one.disk.wear_out(FileRef::Extents(0), PAIR + copy * BLOCK_BYTES as u64);
+        one.disk.make_unreadable(FileRef::Extents(0), PAIR + copy * BLOCK_BYTES as u64);
         assert!(one.read_all(4) == Ok(old.clone()), "copy {copy}");
     }
 }
@@ -111,7 +111,7 @@ fn a_store_waits_until_its_checkpoints_can_be_read() {
     let readable = one.disk.clone();
     for slot in 0..2 {
         one.disk = readable.clone();
-        one.disk.wear_out(FileRef::Checkpoint(slot), 40);
+        one.disk.make_unreadable(FileRef::Checkpoint(slot), 40);
         assert!(matches!(One::open(config(2), one.disk.clone()), Err(RecoverError::Read { .. })));
     }
     let mut again = One::open(config(2), readable).expect("it opens");
@@ -130,7 +130,7 @@ fn unreadable_data_of_the_last_batch_is_not_a_torn_write() {
     let file = FileRef::Extents(0);
     let mut blocks = (0..one.disk.len(file)).step_by(BLOCK_BYTES);
     let at = blocks.find(|at| one.disk.read(file, *at, 4096)[..] == data[..4096]).expect("the data");
-    one.disk.wear_out(file, at + 5 * BLOCK_BYTES as u64);
+    one.disk.make_unreadable(file, at + 5 * BLOCK_BYTES as u64);
     let again = One::open(config(2), one.disk).expect("it opens");
     assert_eq!(again.node.chunk_view(ChunkHandle(8)).expect("it is known").durable, Serial(1));
 }

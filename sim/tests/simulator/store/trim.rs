@@ -67,7 +67,7 @@ fn the_inventory_finds_a_truncation_of_which_the_store_has_not_heard() {
     pass(&mut one, FREE_WITHIN);
     assert_eq!(one.node.stats().used_bytes, 4 * MIB as u64);
     let list = CopyList { copies: vec![ListedCopy::Replica(one.at_masters(1))], next: None };
-    one.step(Input::Listed { after: ChunkHandle::HOLE, list: Ok(list) });
+    one.step(Input::CopiesListed { after: ChunkHandle::HOLE, list: Ok(list) });
     pass(&mut one, FREE_WITHIN);
     assert_eq!(one.node.stats().used_bytes, 8192);
 }

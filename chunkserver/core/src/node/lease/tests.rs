@@ -228,8 +228,11 @@ fn the_store_learns_of_snapshots_and_truncations_first_and_of_the_extension_last
         fences: Default::default(),
         next_heartbeat: Some(Span(0)),
     };
-    let done = lease.on_durable(deletion(7));
-    assert_eq!(done, [RenewalStep::Copy(repairs, vec![]), RenewalStep::Extend(renewed, ChunkHandle(100))]);
+    let done = lease.on_removal_durable(deletion(7));
+    assert_eq!(
+        done,
+        [RenewalStep::RepairsAndJobs(repairs, vec![]), RenewalStep::Extend(renewed, ChunkHandle(100))]
+    );
     assert_eq!(lease.held_at(at(1001)), Some(FIRST));
 }
 
@@ -239,10 +242,10 @@ fn a_removal_that_is_carried_out_twice_does_not_count_for_another_one() {
     let mut lease = Lease::default();
     lease.on_answer(answer_with_removals(FIRST, 1000, &[7]));
     lease.on_answer(answer_with_removals(FIRST, 1250, &[7, 8]));
-    assert_eq!(lease.on_durable(deletion(7)), []);
-    assert_eq!(lease.on_durable(deletion(7)), []);
+    assert_eq!(lease.on_removal_durable(deletion(7)), []);
+    assert_eq!(lease.on_removal_durable(deletion(7)), []);
     assert_eq!(lease.held_at(at(1300)), None, "the removal of c8 is not durable");
-    assert_ne!(lease.on_durable(deletion(8)), []);
+    assert_ne!(lease.on_removal_durable(deletion(8)), []);
     assert_eq!(lease.held_at(at(1250 + SESSION_HELD_MS - 1)), Some(FIRST));
 }
 
@@ -272,7 +275,7 @@ fn the_next_heartbeat_comes_early_if_somebody_waits_for_it() {
         change(&mut answer);
         let mut steps = lease.on_answer(answer.clone());
         for removal in answer.renewal.removals {
-            steps.extend(lease.on_durable(removal));
+            steps.extend(lease.on_removal_durable(removal));
         }
         match steps.pop() {
             Some(RenewalStep::Extend(renewed, _)) => renewed.next_heartbeat,
@@ -298,7 +301,7 @@ fn a_primary_waits_longer_for_removed_replicas_if_the_answer_took_long() {
     let ask = MasterQuery { handle: ChunkHandle(4), number: NonZeroU32::MIN, kind: QueryKind::Confirm };
     let config = ChunkConfig { wait_ms: 300, ..repair().config };
     match ask.answer(StoreReply::Config(config), Span::from_ms(1000)) {
-        Input::Master { answer: Ok(config), .. } => assert_eq!(config.wait_ms, 350),
+        Input::MasterAnswer { answer: Ok(config), .. } => assert_eq!(config.wait_ms, 350),
         other => panic!("the answer is a configuration: {other:?}"),
     }
 }

@@ -13,7 +13,7 @@ pub(super) struct Follower {
     pub fetched_fragment: (Serial, u16),
     pub fetched_at: Time,
     /// When the replica was probed for liveness because another replica is late (`probe_other_replicas`).
-    pub probed: Option<Time>,
+    pub probed_at: Option<Time>,
     /// The replica had no space for a record, and gets it again after `RETRANSMIT_MS`.
     pub was_out_of_space: bool,
 }
@@ -31,10 +31,10 @@ struct StragglerWait {
 pub(super) struct Followers {
     /// Sorted by store.
     all: Box<[Follower]>,
-    slowest: Option<StragglerWait>,
+    straggler: Option<StragglerWait>,
     /// The last replica that alone delayed writes, and since when.
-    pub last_slowest: Option<(StoreId, Time)>,
-    pub slow_reported: Time,
+    pub last_straggler: Option<(StoreId, Time)>,
+    pub slow_reported_at: Time,
 }
 
 impl Followers {
@@ -70,7 +70,7 @@ impl Followers {
     /// Writes were committed, so all replicas have answered.
     pub fn on_commit(&mut self) {
         for follower in &mut self.all {
-            (follower.fetched_fragment, follower.fetched_at, follower.probed) = Default::default();
+            (follower.fetched_fragment, follower.fetched_at, follower.probed_at) = Default::default();
         }
     }
 
@@ -88,12 +88,12 @@ impl Followers {
         let least = self.iter().min_by_key(|follower| follower.acked)?;
         let is_alone = self.all.len() > 1 && self.iter().filter(|f| f.acked == least.acked).count() == 1;
         let behind = is_alone.then_some((least.store, least.acked));
-        if self.slowest.map(|wait| (wait.store, wait.acked)) == behind {
+        if self.straggler.map(|wait| (wait.store, wait.acked)) == behind {
             return None;
         }
         let next = behind.map(|(store, acked)| StragglerWait { store, acked, since: now });
-        let StragglerWait { store, since, .. } = std::mem::replace(&mut self.slowest, next)?;
-        self.last_slowest = Some((store, since));
-        self.last_slowest
+        let StragglerWait { store, since, .. } = std::mem::replace(&mut self.straggler, next)?;
+        self.last_straggler = Some((store, since));
+        self.last_straggler
     }
 }

@@ -25,7 +25,7 @@ const DRAIN_POLL_MS: u64 = 5;
 
 /// A fork in progress. While there is one, the primary admits no writes.
 #[derive(Clone, Debug)]
-pub(super) struct Forking {
+pub(super) struct PendingFork {
     reason: ForkReason,
     since: Time,
     step: ForkStep,
@@ -65,8 +65,8 @@ impl Primary {
         snapshot: u64,
         cx: &mut Context,
     ) -> bool {
-        let wanted = cx.snapshot.max(if Mutant::NoStamp.on() { 0 } else { snapshot });
-        let is_known = self.snapshot.is_some_and(|known| known >= wanted);
+        let wanted = cx.last_snapshot.max(if Mutant::NoStamp.on() { 0 } else { snapshot });
+        let is_known = self.checked_snapshot.is_some_and(|known| known >= wanted);
         match &self.pauses.forking {
             // Writes to a deleted chunk are refused later, so they need not wait here. A client may still clone
             // the chunk from a snapshot.
@@ -74,8 +74,11 @@ impl Primary {
             Some(forking) => Mutant::CloneAdmits.on() && !forking.is_for_snapshot(),
             None if is_known || Mutant::NoFork.on() => true,
             None => {
-                let forking =
-                    Forking { reason: ForkReason::Snapshot(wanted), since: cx.now, step: ForkStep::Querying };
+                let forking = PendingFork {
+                    reason: ForkReason::Snapshot(wanted),
+                    since: cx.now,
+                    step: ForkStep::Querying,
+                };
                 self.pauses.forking = Some(Box::new(forking));
                 self.continue_fork(chunk, ForkTarget::default(), cx);
                 false
@@ -95,7 +98,7 @@ impl Primary {
         cx: &mut Context,
     ) {
         let is_asking =
-            |f: &&mut Box<Forking>| matches!(f.step, ForkStep::Querying) && chunk.epoch() == epoch;
+            |f: &&mut Box<PendingFork>| matches!(f.step, ForkStep::Querying) && chunk.epoch() == epoch;
         let Some(forking) = self.pauses.forking.as_mut().filter(is_asking) else { return chunk.resume(cx) };
         match to {
             Some(to) if to.invalid().is_none() && to.members == chunk.config().members => {
@@ -109,10 +112,10 @@ impl Primary {
                 let ForkReason::Snapshot(wanted) = forking.reason else {
                     unreachable!("the masters were asked")
                 };
-                if cx.snapshot == wanted {
-                    cx.snapshot = snapshot;
+                if cx.last_snapshot == wanted {
+                    cx.last_snapshot = snapshot;
                 }
-                self.snapshot = Some(snapshot);
+                self.checked_snapshot = Some(snapshot);
                 self.pauses.forking = None;
                 for request in chunk.waiting.iter_mut().filter(|request| request.snapshot <= wanted) {
                     request.snapshot = 0;
@@ -153,7 +156,7 @@ impl Primary {
             (None, None) => {
                 let (reason, step) =
                     (ForkReason::Clone(vec![request.reply_to]), ForkStep::Draining(to.clone()));
-                self.pauses.forking = Some(Box::new(Forking { reason, since: cx.now, step }));
+                self.pauses.forking = Some(Box::new(PendingFork { reason, since: cx.now, step }));
                 self.continue_fork(chunk, target, cx);
             }
         }
@@ -166,7 +169,11 @@ impl Primary {
         if failure.is_some() && !Mutant::CloneTwice.on() {
             // Delete the local fork, so that a retry is refused. Otherwise the replicas that lack the fork
             // could create it from newer data. The removal runs before the waiting requests resume.
-            cx.defer(Task::Remove(ReplicaRemoval { handle: to, epoch: Epoch::DELETED, discard: true }));
+            cx.defer(Task::RemoveReplica(ReplicaRemoval {
+                handle: to,
+                epoch: Epoch::DELETED,
+                discard: true,
+            }));
         }
         let forked = ClientChunkReply::Forked { length: chunk.state.length as u64 };
         cx.reply_all(forking.into_clients(), failure.map_or(forked, |code| refused(code, to)));
@@ -221,7 +228,7 @@ impl Primary {
                 chunk.query_masters(QueryKind::Forked { epoch, to: to.handle, length }, cx)
             }
         }
-        cx.timer_in(again, Timer::Fork(chunk.handle()));
+        cx.timer_in(again, Timer::ForkStep(chunk.handle()));
     }
 
     /// A replica has created the fork.
@@ -234,7 +241,7 @@ impl Primary {
         target: ForkTarget,
         cx: &mut Context,
     ) {
-        if let Some(Forking { step: ForkStep::Creating(config, awaiting), .. }) =
+        if let Some(PendingFork { step: ForkStep::Creating(config, awaiting), .. }) =
             self.pauses.forking.as_deref_mut()
             && (chunk.epoch(), config.handle) == (epoch, to)
             && awaiting.remove(&from)
@@ -256,14 +263,14 @@ impl Primary {
 
 /// Sends the request to the replicas that have not confirmed the fork.
 fn request_forks(chunk: &Chunk, to: &ChunkConfig, awaiting: &BTreeSet<StoreId>, cx: &mut Context) {
-    let (handle, epoch, point, me) = (chunk.handle(), chunk.epoch(), chunk.state.last, cx.id);
+    let (handle, epoch, point, me) = (chunk.handle(), chunk.epoch(), chunk.state.last_committed, cx.id);
     for &member in awaiting.iter().filter(|member| **member != me) {
         let config = ChunkConfig { sealed: Some(chunk.state.length as u64), ..to.clone() };
         cx.send(member, Peer::Fork { handle, epoch, point, config });
     }
 }
 
-impl Forking {
+impl PendingFork {
     /// Whether a write waits for this fork, and not clients that want a clone.
     pub fn is_for_snapshot(&self) -> bool {
         matches!(self.reason, ForkReason::Snapshot(_))

@@ -25,7 +25,7 @@ const FETCH_LIMIT_MS: u64 = 5000;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CopyRequest {
     pub id: CopyRequestId,
-    pub since: Serial,
+    pub changed_since: Serial,
     pub from: u32,
 }
 
@@ -38,11 +38,11 @@ pub(super) struct SentCopyData {
 
 /// The last round of a copy. While it is set, the primary accepts no writes to the chunk.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Joining {
+pub(super) struct PendingJoin {
     pub replica: StoreId,
     copy: CopyId,
     /// Writes continue at this time, unless the masters have been asked to add the replica.
-    until: Time,
+    pause_until: Time,
     /// The masters have been asked to add the replica. From then on only their answer ends the pause: they could add
     /// the replica later, which would lack writes that were accepted meanwhile.
     pub is_requested: bool,
@@ -53,9 +53,9 @@ pub(super) struct Joining {
     pub tail_sent: Option<(Serial, Time)>,
 }
 
-impl Joining {
+impl PendingJoin {
     /// Asks the masters to add the replica, and again after a while.
-    fn request(&self, chunk: &mut ChunkMut, cx: &mut Context) {
+    fn request_join(&self, chunk: &mut ChunkMut, cx: &mut Context) {
         let CopyId { handle, epoch, attempt } = self.copy;
         chunk.query_masters(QueryKind::Join { epoch, replica: self.replica, attempt }, cx);
         cx.timer_in(WRITE_PAUSE_MS, Timer::PauseTimeout(handle));
@@ -77,7 +77,7 @@ impl ReplicaMut<'_> {
             }
             // The copy would lack acknowledged writes, too. The masters will choose another primary.
             _ if chunk.completeness() == Completeness::Incomplete => {}
-            Some(Primary { phase: TakeoverPhase::Fetching { .. }, progress, .. }) => {
+            Some(Primary { phase: TakeoverPhase::Fetching { .. }, progress_at: progress, .. }) => {
                 // The replica that has the missing records may be gone. Another takeover does without it.
                 if cx.now >= *progress + Span::from_ms(FETCH_LIMIT_MS) {
                     chunk.query_masters(QueryKind::Takeover { epoch }, cx);
@@ -104,9 +104,10 @@ impl Primary {
     }
 
     pub fn send_copy_data(&mut self, chunk: &Chunk, request: CopyRequest, cx: &mut Context) {
-        let CopyRequest { id: request, since, from } = request;
+        let CopyRequest { id: request, changed_since: since, from } = request;
         let CopyRequestId { peer: to, copy, nonce } = request;
-        let (extents, committed, length) = (&chunk.state.extents, chunk.state.last, chunk.state.length);
+        let (extents, committed, length) =
+            (&chunk.state.extents, chunk.state.last_committed, chunk.state.length);
         // Send nothing beyond the committed length. Extents can exist there if this replica was built on an
         // old copy, and its restarted source did not know that these writes were committed. The same writes
         // are in the uncommitted tail, which is sent later.
@@ -139,8 +140,14 @@ impl Primary {
             _ => {
                 let until = cx.now + Span::from_ms(WRITE_PAUSE_MS);
                 let (is_requested, accepts_large_pages, tail_sent) = (false, false, None);
-                self.pauses.joining =
-                    Some(Joining { replica, copy, until, is_requested, accepts_large_pages, tail_sent });
+                self.pauses.joining = Some(PendingJoin {
+                    replica,
+                    copy,
+                    pause_until: until,
+                    is_requested,
+                    accepts_large_pages,
+                    tail_sent,
+                });
                 cx.timers.set(until, Timer::PauseTimeout(copy.handle));
             }
         }
@@ -152,9 +159,9 @@ impl Primary {
     pub fn on_pause_timeout(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         match &self.pauses.joining {
             Some(joining) if joining.is_requested && !Mutant::GoOnAfterAsked.on() => {
-                joining.request(chunk, cx)
+                joining.request_join(chunk, cx)
             }
-            Some(joining) if joining.until <= cx.now => {
+            Some(joining) if joining.pause_until <= cx.now => {
                 self.pauses.joining = None;
                 chunk.resume(cx);
             }
@@ -197,7 +204,7 @@ impl Primary {
     ) {
         let is_stuck = self.is_stuck(chunk, cx.now);
         let state = &chunk.state;
-        let lacks_tail = state.last == point && !state.tail.is_empty();
+        let lacks_tail = state.last_committed == point && !state.tail.is_empty();
         let is_whole = state.last_point() == point
             || lacks_tail && Mutant::SurvivorWithoutTail.on()
             || Mutant::LastRoundWithTail.on();
@@ -206,7 +213,7 @@ impl Primary {
         match &mut self.pauses.joining {
             Some(joining) if joining.copy == copy && joining.replica == from && is_whole => {
                 if !std::mem::replace(&mut joining.is_requested, true) {
-                    joining.request(chunk, cx);
+                    joining.request_join(chunk, cx);
                 }
             }
             Some(joining) if joining.copy == copy && joining.replica == from && is_part => {

@@ -10,23 +10,23 @@
 //!
 //! The switch begins only while nothing else is in progress.
 
-use super::fork::Forking;
-use super::joining::Joining;
+use super::fork::PendingFork;
+use super::joining::PendingJoin;
 use crate::context::ReplyTo;
 
 /// The operations in progress that pause writes.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pauses {
-    pub sealing: Vec<ReplyTo>,
-    pub forking: Option<Box<Forking>>,
-    pub joining: Option<Joining>,
+pub(super) struct WritePauses {
+    pub seal_waiters: Vec<ReplyTo>,
+    pub forking: Option<Box<PendingFork>>,
+    pub joining: Option<PendingJoin>,
     /// The masters were asked to switch to strips that contain this many bytes.
-    pub switching: Option<u32>,
+    pub switch_length: Option<u32>,
 }
 
-impl Pauses {
+impl WritePauses {
     pub fn is_sealing(&self) -> bool {
-        !self.sealing.is_empty()
+        !self.seal_waiters.is_empty()
     }
 
     pub fn delays_seal(&self) -> bool {
@@ -38,7 +38,7 @@ impl Pauses {
     }
 
     pub fn delays_last_round(&self) -> bool {
-        self.forking.is_some() || self.is_sealing() || self.switching.is_some()
+        self.forking.is_some() || self.is_sealing() || self.switch_length.is_some()
     }
 
     pub fn delays_switch(&self) -> bool {
@@ -46,6 +46,6 @@ impl Pauses {
     }
 
     pub fn delays_write(&self) -> bool {
-        self.joining.is_some() || self.switching.is_some()
+        self.joining.is_some() || self.switch_length.is_some()
     }
 }

@@ -13,7 +13,7 @@ impl Primary {
         if self.pauses.delays_seal() {
             return chunk.park(request, cx);
         }
-        self.pauses.sealing.push(request.reply_to);
+        self.pauses.seal_waiters.push(request.reply_to);
         self.continue_seal(chunk, cx);
     }
 
@@ -26,7 +26,7 @@ impl Primary {
     }
 
     /// The masters have sealed the chunk. Returns the clients that wait for that.
-    pub fn take_sealing(&mut self) -> Vec<ReplyTo> {
-        std::mem::take(&mut self.pauses.sealing)
+    pub fn take_seal_waiters(&mut self) -> Vec<ReplyTo> {
+        std::mem::take(&mut self.pauses.seal_waiters)
     }
 }

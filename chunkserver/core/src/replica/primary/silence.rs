@@ -31,8 +31,8 @@ impl Primary {
     /// The deadline for a replica's acknowledgement, after which the replica counts as silent.
     fn ack_deadline(&self, member: StoreId, cx: &Context) -> Time {
         let fetched = self.followers.get(member).map_or(Time(0), |follower| follower.fetched_at);
-        let here = self.progress.max(fetched);
-        let anywhere = cx.peers.progress.get(&member).copied().unwrap_or_default();
+        let here = self.progress_at.max(fetched);
+        let anywhere = cx.peers.progress_at.get(&member).copied().unwrap_or_default();
         // A replica that makes progress with other chunks is only busy, and gets more time.
         let silent_at = here.max(anywhere) + Span::from_ms(APPLY_TIMEOUT_MS);
         silent_at.min(here + Span::from_ms(BUSY_TIMEOUT_MS))
@@ -45,7 +45,7 @@ impl Primary {
             return;
         }
         let is_idle = self.is_serving() && chunk.state.tail.is_empty() && self.pauses.forking.is_none();
-        if is_idle && now >= self.safe_after {
+        if is_idle && now >= self.commit_not_before {
             // A fork has ended without a following write, so no commit has removed the chunk from the busy
             // list.
             return self.try_commit(chunk, cx);
@@ -54,7 +54,7 @@ impl Primary {
             TakeoverPhase::Serving => self.followers.acked(*member) < chunk.state.last_point().1,
             phase => phase.awaits(*member),
         };
-        let awaited: Vec<StoreId> = chunk.others(cx.id).filter(is_awaited).collect();
+        let awaited: Vec<StoreId> = chunk.other_replicas(cx.id).filter(is_awaited).collect();
         let is_late = |m: &StoreId| now >= self.ack_deadline(*m, cx) || cx.peers.unreachable.contains(m);
         let mut late: Vec<StoreId> = awaited.iter().copied().filter(is_late).collect();
         let mut next =
@@ -85,13 +85,13 @@ impl Primary {
     /// replicas, and the masters would remove them although they are healthy.
     fn probe_other_replicas(&mut self, chunk: &Chunk, late: &[StoreId], cx: &mut Context) -> Vec<StoreId> {
         let mut silent = vec![];
-        for member in chunk.others(cx.id).filter(|member| !late.contains(member)) {
+        for member in chunk.other_replicas(cx.id).filter(|member| !late.contains(member)) {
             let Some(follower) = self.followers.get_mut(member) else { continue };
-            match follower.probed {
+            match follower.probed_at {
                 Some(since) if cx.now >= since + Span::from_ms(APPLY_TIMEOUT_MS) => silent.push(member),
                 Some(_) => {}
                 None => {
-                    follower.probed = Some(cx.now);
+                    follower.probed_at = Some(cx.now);
                     self.send_applies(chunk, member, chunk.state.last_point().1, cx);
                 }
             }
@@ -122,16 +122,16 @@ impl Primary {
     /// slow.
     pub(super) fn report_if_slow(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         let Some((suspect, since)) = self.followers.end_straggler_wait(cx.now) else { return };
-        let is_due = cx.now.since(self.followers.slow_reported) >= Span::from_ms(SLOW_REPORT_INTERVAL_MS);
+        let is_due = cx.now.since(self.followers.slow_reported_at) >= Span::from_ms(SLOW_REPORT_INTERVAL_MS);
         if cx.peers.stragglers.record_wait(suspect, since, cx.now) && is_due {
-            self.followers.slow_reported = cx.now;
+            self.followers.slow_reported_at = cx.now;
             chunk.query_masters(QueryKind::Slow { epoch: chunk.epoch(), suspect }, cx);
         }
     }
 
     /// The last replica that alone delayed writes, and since when.
-    pub fn last_waited_for(&self) -> Option<(StoreId, Time)> {
-        self.followers.last_slowest
+    pub fn last_straggler(&self) -> Option<(StoreId, Time)> {
+        self.followers.last_straggler
     }
 
     /// A store cannot be reached. Reports it at once if the chunk may wait for it.
@@ -165,7 +165,7 @@ impl Primary {
     }
 
     /// Sends the records again to the replicas that had no space for them.
-    pub fn retransmit_to_full(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
+    pub fn retransmit_refused(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         for member in self.followers.take_out_of_space() {
             self.retransmit(chunk, member, cx);
         }
@@ -212,7 +212,7 @@ impl ReplicaMut<'_> {
                 // The replica works, but cannot take the record now. For example, its disk is still
                 // allocating a segment.
                 follower.was_out_of_space = true;
-                cx.peers.progress.insert(from, cx.now);
+                cx.peers.progress_at.insert(from, cx.now);
                 cx.timer_in(RETRANSMIT_MS, Timer::Retransmit(chunk.handle()));
             }
             _ => chunk.query_masters(QueryKind::Takeover { epoch: chunk.epoch() }, cx),

@@ -2,7 +2,7 @@
 //! but cannot tell which of its uncommitted records were acknowledged. So the joining replica gets these
 //! records, too, like a secondary, and the takeover in the next epoch commits them.
 
-use super::joining::Joining;
+use super::joining::PendingJoin;
 use super::takeover::TakeoverPhase;
 use crate::context::Context;
 use crate::replica::{Chunk, Primary};
@@ -20,17 +20,17 @@ impl Primary {
             TakeoverPhase::Serving => {
                 let forks_since =
                     self.pauses.forking.as_ref().and_then(|forking| forking.awaiting_replicas_since());
-                !chunk.state.tail.is_empty() && is_late(self.progress) || forks_since.is_some_and(is_late)
+                !chunk.state.tail.is_empty() && is_late(self.progress_at) || forks_since.is_some_and(is_late)
             }
-            TakeoverPhase::Collecting { durable_here, .. } => *durable_here && is_late(self.progress),
-            TakeoverPhase::Aligning { .. } => is_late(self.progress),
+            TakeoverPhase::Collecting { durable_here, .. } => *durable_here && is_late(self.progress_at),
+            TakeoverPhase::Aligning { .. } => is_late(self.progress_at),
             // The records of this store change until the takeover has fetched all.
             TakeoverPhase::Fetching { .. } => false,
         }
     }
 }
 
-impl Joining {
+impl PendingJoin {
     /// Sends the joining replica the uncommitted records after the last one that it has.
     pub fn send_tail(&mut self, chunk: &Chunk, after: Serial, cx: &mut Context) {
         let is_under_way =
@@ -40,7 +40,7 @@ impl Joining {
         }
         let upto = chunk.state.last_point().1.min(Serial(after.0 + CHUNK_WINDOW as u64));
         self.tail_sent = Some((upto, cx.now));
-        for (msg, data) in chunk.state.applies(after.next(), None).take(CHUNK_WINDOW) {
+        for (msg, data) in chunk.state.apply_messages(after.next(), None).take(CHUNK_WINDOW) {
             cx.send_data(self.replica, msg, data);
         }
     }

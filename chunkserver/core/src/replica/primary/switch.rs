@@ -15,7 +15,7 @@ impl ReplicaMut<'_> {
         let chunk = &mut self.chunk;
         match self.primary.as_deref() {
             _ if chunk.epoch() < epoch => chunk.query_masters(QueryKind::Confirm, cx),
-            _ if !chunk.follows(cx.id, epoch) || chunk.state.removed => {}
+            _ if !chunk.has_primary(cx.id, epoch) || chunk.state.removed => {}
             Some(primary) => return primary.is_serving(),
             None => chunk.query_masters(QueryKind::Takeover { epoch }, cx),
         }
@@ -29,11 +29,11 @@ impl ReplicaMut<'_> {
         let Some(primary) = self.primary.as_deref_mut().filter(|_| chunk.epoch() == label.epoch) else {
             return false;
         };
-        if primary.pauses.switching.is_some() {
+        if primary.pauses.switch_length.is_some() {
             return true;
         }
-        let is_last =
-            chunk.state.last == label.last && chunk.state.tail.is_empty() || Mutant::RecodedWithWrite.on();
+        let is_last = chunk.state.last_committed == label.last && chunk.state.tail.is_empty()
+            || Mutant::RecodedWithWrite.on();
         // Wait for any pending query, whose response could be mistaken for the response to the switch.
         if !is_last
             || !primary.is_authoritative(chunk)
@@ -42,7 +42,7 @@ impl ReplicaMut<'_> {
         {
             return false;
         }
-        primary.pauses.switching = Some(label.length);
+        primary.pauses.switch_length = Some(label.length);
         primary.ask_for_switch(chunk, cx);
         true
     }
@@ -50,9 +50,9 @@ impl ReplicaMut<'_> {
 
 impl Primary {
     fn ask_for_switch(&self, chunk: &mut ChunkMut, cx: &mut Context) {
-        if let Some(length) = self.pauses.switching {
+        if let Some(length) = self.pauses.switch_length {
             chunk.query_masters(QueryKind::Switch { epoch: chunk.epoch(), length }, cx);
-            cx.timer_in(WRITE_PAUSE_MS, Timer::Switch(chunk.handle()));
+            cx.timer_in(WRITE_PAUSE_MS, Timer::RetrySwitch(chunk.handle()));
         }
     }
 
@@ -67,6 +67,6 @@ impl Primary {
     /// Resumes writes after the masters have finally refused the switch to strips. Returns whether writes
     /// were paused.
     pub fn end_switch(&mut self, chunk: &ChunkMut, cx: &mut Context) -> bool {
-        self.pauses.switching.take().inspect(|_| chunk.resume(cx)).is_some()
+        self.pauses.switch_length.take().inspect(|_| chunk.resume(cx)).is_some()
     }
 }

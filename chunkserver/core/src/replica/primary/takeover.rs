@@ -38,7 +38,7 @@ impl TailReport {
     }
 
     /// The uncommitted record with this sequence number.
-    fn point(&self, serial: Serial) -> Option<LogPoint> {
+    fn point_at(&self, serial: Serial) -> Option<LogPoint> {
         let at = serial.0.checked_sub(self.committed.0 + 1)?;
         self.tail.get(at as usize).copied()
     }
@@ -49,7 +49,7 @@ impl TailReport {
         let sure = self.committed.max(other.committed);
         let end = self.last.1.min(other.last.1);
         let mut serial = sure.min(end);
-        while serial < end && self.point(serial.next()) == other.point(serial.next()) {
+        while serial < end && self.point_at(serial.next()) == other.point_at(serial.next()) {
             serial = serial.next();
         }
         serial
@@ -92,24 +92,24 @@ impl ReplicaMut<'_> {
         // A truncation may have removed the chunk from its file, while a snapshot that this store does not know still needs it. Perhaps only the previous primary knew of that, so ask the masters before the
         // next write. Only sealed chunks can be removed from a file and stay for a snapshot.
         let may_be_dropped = config.sealed.is_some() && !Mutant::TakenOverUnasked.on();
-        primary.snapshot = (!may_be_dropped).then_some(0);
+        primary.checked_snapshot = (!may_be_dropped).then_some(0);
         chunk.set_config(config, OnDurable::Config(handle, epoch), cx);
         if let Some(before) = self.primary.take() {
             let cloning = before.pauses.forking.into_iter().flat_map(|forking| forking.into_clients());
             cx.reply_all(cloning.chain(before.truncations.into_clients()), refused(Code::StaleEpoch, handle));
-            primary.replies = before.replies;
-            primary.pauses.sealing = before.pauses.sealing;
-            primary.snapshot = before.snapshot.filter(|_| follows || !may_be_dropped);
+            primary.write_waiters = before.write_waiters;
+            primary.pauses.seal_waiters = before.pauses.seal_waiters;
+            primary.checked_snapshot = before.checked_snapshot.filter(|_| follows || !may_be_dropped);
             primary.is_deleted = before.is_deleted;
-            primary.safe_after = primary.safe_after.max(before.safe_after);
+            primary.commit_not_before = primary.commit_not_before.max(before.commit_not_before);
         }
         primary.phase = TakeoverPhase::Collecting { reports: BTreeMap::new(), durable_here: false };
         chunk.set_confirmed(cx.current_lease());
-        if primary.safe_after > cx.now {
+        if primary.commit_not_before > cx.now {
             primary.set_fence_timer(chunk, cx);
         }
         primary.set_ack_timer(chunk, cx);
-        for to in chunk.others(cx.id) {
+        for to in chunk.other_replicas(cx.id) {
             cx.send(to, Peer::NewEpoch { config: chunk.config().clone() });
         }
         *self.primary = Some(Box::new(primary));
@@ -120,13 +120,13 @@ impl Primary {
     /// Sets the time at which the primary asks the masters again, or may commit.
     fn set_fence_timer(&self, chunk: &ChunkMut, cx: &mut Context) {
         let check = cx.now + Span::from_ms(FENCE_CHECK_MS);
-        cx.timers.set(self.safe_after.min(check), Timer::FenceWait(chunk.handle()));
+        cx.timers.set(self.commit_not_before.min(check), Timer::FenceWait(chunk.handle()));
     }
 
     /// Commits if the time to wait for a removed replica is over. Otherwise asks the masters whether it has
     /// ended early: the replica may have confirmed its removal in the meantime.
     pub fn on_fence_timer(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
-        if cx.now >= self.safe_after {
+        if cx.now >= self.commit_not_before {
             return self.try_commit(chunk, cx);
         }
         chunk.query_masters(QueryKind::Confirm, cx);
@@ -136,8 +136,8 @@ impl Primary {
     /// The masters have reported for how long commits must still wait for a removed replica.
     pub fn on_fence_wait(&mut self, chunk: &mut ChunkMut, wait_ms: u64, cx: &mut Context) {
         let until = cx.now + Span::from_ms(wait_ms);
-        if until < self.safe_after {
-            self.safe_after = until;
+        if until < self.commit_not_before {
+            self.commit_not_before = until;
             self.set_fence_timer(chunk, cx);
             self.try_commit(chunk, cx);
         }
@@ -152,7 +152,9 @@ impl Primary {
             }
             TakeoverPhase::Fetching { .. } if chunk.is_fetching() => chunk.retry_fetch_if_late(cx),
             TakeoverPhase::Fetching { .. } => chunk.start_fetch(peer, chunk.state.last_point().1.next(), cx),
-            TakeoverPhase::Aligning { .. } => cx.send(peer, adopt(&chunk.state, self.followers.acked(peer))),
+            TakeoverPhase::Aligning { .. } => {
+                cx.send(peer, adopt_message(&chunk.state, self.followers.acked(peer)))
+            }
             TakeoverPhase::Serving => {}
         }
     }
@@ -161,7 +163,7 @@ impl Primary {
     pub fn on_epoch_durable(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         if let TakeoverPhase::Collecting { durable_here, .. } = &mut self.phase {
             *durable_here = true;
-            self.adopt_longest(chunk, cx);
+            self.adopt_longest_tail(chunk, cx);
         }
     }
 
@@ -184,26 +186,26 @@ impl Primary {
         }
         if let TakeoverPhase::Collecting { reports, .. } = &mut self.phase {
             reports.insert(from, report);
-            self.adopt_longest(chunk, cx);
+            self.adopt_longest_tail(chunk, cx);
         }
     }
 
     /// Adopts the longest list of records when all replicas have reported theirs.
-    fn adopt_longest(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
+    fn adopt_longest_tail(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         let TakeoverPhase::Collecting { reports, durable_here } = &mut self.phase else { return };
         let own = TailReport::of(&chunk.state);
         let committed = reports.values().map(|r| r.committed).max().unwrap_or_default();
         if committed > own.last.1 {
             // This store has lost a committed record, and only uncommitted records can be fetched. So the
             // takeover cannot complete, and another replica must become the primary.
-            return chunk.found_incomplete(cx);
+            return chunk.mark_incomplete(cx);
         }
         if !*durable_here || reports.len() < chunk.config().members.len() - 1 {
             return;
         }
         let reports = std::mem::take(reports);
         let longest = reports.iter().max_by_key(|(_, r)| r.last).filter(|(_, r)| r.last > own.last);
-        let Some((&from, theirs)) = longest else { return self.align(chunk, reports, cx) };
+        let Some((&from, theirs)) = longest else { return self.align_replicas(chunk, reports, cx) };
         let (keep, upto) = (own.common_prefix(theirs), theirs.last.1);
         self.phase = TakeoverPhase::Fetching { from, reports, upto };
         chunk.commit_up_to(committed.min(keep), cx);
@@ -216,7 +218,7 @@ impl Primary {
     /// continues.
     pub fn continue_fetching(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         let TakeoverPhase::Fetching { from, reports, upto } = &mut self.phase else { return };
-        self.progress = cx.now;
+        self.progress_at = cx.now;
         let last = chunk.state.last_point().1;
         if last < *upto {
             if !chunk.is_fetching() {
@@ -224,12 +226,17 @@ impl Primary {
             }
         } else if chunk.durable >= *upto {
             let reports = std::mem::take(reports);
-            self.align(chunk, reports, cx);
+            self.align_replicas(chunk, reports, cx);
         }
     }
 
     /// This store has the adopted list. Makes each replica remove the records that are not in it.
-    fn align(&mut self, chunk: &mut ChunkMut, reports: BTreeMap<StoreId, TailReport>, cx: &mut Context) {
+    fn align_replicas(
+        &mut self,
+        chunk: &mut ChunkMut,
+        reports: BTreeMap<StoreId, TailReport>,
+        cx: &mut Context,
+    ) {
         chunk.commit_up_to(reports.values().map(|r| r.committed).max().unwrap_or_default(), cx);
         let adopted = TailReport::of(&chunk.state);
         self.followers.set_acked(cx.id, chunk.durable);
@@ -239,10 +246,10 @@ impl Primary {
             self.followers.set_acked(member, keep);
             if report.last.1 > keep {
                 awaiting.insert(member);
-                cx.send(member, adopt(&chunk.state, keep));
+                cx.send(member, adopt_message(&chunk.state, keep));
             }
         }
-        self.progress = cx.now;
+        self.progress_at = cx.now;
         self.phase = TakeoverPhase::Aligning { awaiting };
         self.serve_if_aligned(chunk, cx);
     }
@@ -264,12 +271,12 @@ impl Primary {
             return;
         }
         self.phase = TakeoverPhase::Serving;
-        self.progress = cx.now;
-        self.recovered_upto = chunk.state.last_point().1;
+        self.progress_at = cx.now;
+        self.adopted_upto = chunk.state.last_point().1;
         // No commit will answer writes that are not among the adopted records. Their clients must send them
         // again.
         let adopted: BTreeSet<_> = chunk.state.tail.iter().map(|r| r.op.request).collect();
-        let lost = self.replies.extract_if(.., |request, _| !adopted.contains(request));
+        let lost = self.write_waiters.extract_if(.., |request, _| !adopted.contains(request));
         let clients = lost.flat_map(|(_, writers)| writers).map(|writer| writer.reply_to());
         cx.reply_all(clients, refused(Code::Reconfiguring, chunk.handle()));
         for follower in self.followers.iter() {
@@ -281,7 +288,7 @@ impl Primary {
 }
 
 /// The message that makes a replica remove its records after `keep`.
-fn adopt(state: &ChunkState, keep: Serial) -> Peer {
+fn adopt_message(state: &ChunkState, keep: Serial) -> Peer {
     let ChunkConfig { handle, epoch, .. } = state.config;
     Peer::Adopt { handle, epoch, keep, committed: state.committed().min(keep) }
 }

@@ -18,14 +18,14 @@ type LengthRequest = Option<ReplyTo>;
 
 /// Requests for the new length of a truncated chunk.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Truncations {
+pub(super) struct LengthRequests {
     /// Requests that the pending query to the masters will answer.
     sent: Vec<LengthRequest>,
     /// Requests that arrived while a query was pending, and need a new query.
     postponed: Vec<LengthRequest>,
 }
 
-impl Truncations {
+impl LengthRequests {
     pub fn into_clients(self) -> impl Iterator<Item = ReplyTo> {
         self.sent.into_iter().chain(self.postponed).flatten()
     }
@@ -80,7 +80,7 @@ impl Primary {
 
     /// The masters have responded. The length is up to date if they were asked after the store had learned of the
     /// truncation. Returns the clients that this response answers.
-    pub fn on_length(
+    pub fn on_length_answer(
         &mut self,
         handle: ChunkHandle,
         sealed: &Result<Option<u64>, Refusal>,

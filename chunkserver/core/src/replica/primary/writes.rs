@@ -1,7 +1,7 @@
 //! The primary's write path: admission, replication and commit.
 
 use super::followers::Follower;
-use crate::context::{ClientRequest, Context, Timer, Writer};
+use crate::context::{ClientRequest, Context, Timer, WriteWaiter};
 use crate::replica::{Chunk, ChunkMut, Primary};
 use crate::store::format::{Inline, RecordPlace};
 use crate::store::state::ChunkState;
@@ -19,14 +19,14 @@ const IDLE_COMMIT_MS: u64 = 20;
 impl Primary {
     /// Gives a write its sequence number and sends it to all replicas. Answers it at once if it was committed
     /// before, and refuses or parks it if it cannot be admitted now.
-    pub fn admit(&mut self, chunk: &mut ChunkMut, request: ClientRequest, cx: &mut Context) {
+    pub fn admit_write(&mut self, chunk: &mut ChunkMut, request: ClientRequest, cx: &mut Context) {
         let ClientChunk::Write { request: id, lowest, handle, offset, len, ref inline, ref create } =
             request.msg
         else {
             unreachable!()
         };
         let length = chunk.state.length_with_tail();
-        let writer = Writer::of(&request, chunk.config(), length);
+        let writer = WriteWaiter::of(&request, chunk.config(), length);
         match cached_reply(&chunk.state, id, chunk.config().members.len()).filter(|_| !Mutant::NoAnswers.on())
         {
             Some(Ok(msg)) => return cx.answer_write(handle, writer, msg),
@@ -36,11 +36,11 @@ impl Primary {
         if chunk.state.tail.iter().any(|r| r.op.request == id) && !Mutant::NoDedupInTail.on() {
             // The write is in progress, perhaps since an earlier primary admitted it. The client gets the
             // answer when it is committed.
-            return self.replies.entry(id).or_default().push(writer);
+            return self.write_waiters.entry(id).or_default().push(writer);
         }
         // Check the fence only after deduplication, so that this refusal proves that the write has had no
         // effect.
-        if cx.lease.fences().stopping(id.client).is_some() && !Mutant::FenceIgnored.on() {
+        if cx.lease.fences().covering(id.client).is_some() && !Mutant::FenceIgnored.on() {
             return cx.refuse(&request, Code::ClientEnded);
         }
         if self.pauses.delays_write() && !Mutant::AdmitWhileJoining.on()
@@ -75,33 +75,34 @@ impl Primary {
             }
             return cx.refuse(&request, code);
         }
-        let class = if length == 0 { SpaceClass::First } else { SpaceClass::Normal };
+        let class = if length == 0 { SpaceClass::FirstWrite } else { SpaceClass::Normal };
         let place = match inline {
             Some(_) if cx.store.check_space(len, class).is_err() => {
                 return cx.refuse(&request, Code::DiskFull);
             }
             Some(piece) => RecordPlace::Inline { data: Inline(request.data), crcs: piece.crcs.clone() },
-            None if cx.staged.complete_len(id) == Some(len) => cx.staged.claim(id),
+            None if cx.staged.complete_len(id) == Some(len) => cx.staged.take_write(id),
             None if cx.staged.register_waiter(id, len, handle) => return chunk.park(request, cx),
             None => return cx.refuse(&request, Code::PieceMissing),
         };
         let origin = Origin { epoch: chunk.epoch(), incarnation: cx.store.config().incarnation };
         let serial = chunk.state.last_point().1.next();
-        self.replies.insert(id, vec![writer]);
+        self.write_waiters.insert(id, vec![writer]);
         if chunk.state.tail.is_empty() {
-            self.progress = cx.now;
+            self.progress_at = cx.now;
             self.set_ack_timer(chunk, cx);
         }
         chunk.append(WriteOp { origin, serial, request: id, lowest, offset: at, len }, place, cx);
         self.sent_commit_point = chunk.state.committed();
-        for to in chunk.others(cx.id) {
+        for to in chunk.other_replicas(cx.id) {
             self.send_applies(chunk, to, serial, cx);
         }
     }
 
     /// Sends the uncommitted records from `first` on to a secondary.
     pub(super) fn send_applies(&self, chunk: &Chunk, to: StoreId, first: Serial, cx: &mut Context) {
-        for (msg, data) in chunk.state.applies(first, self.creates_replicas.then_some(chunk.config())) {
+        for (msg, data) in chunk.state.apply_messages(first, self.creates_replicas.then_some(chunk.config()))
+        {
             cx.send_data(to, msg, data);
         }
     }
@@ -128,10 +129,10 @@ impl Primary {
         }
         let Some(follower) = self.followers.get_mut(from) else { return };
         let serial = serial.min(chunk.state.last_point().1);
-        follower.probed = None;
+        follower.probed_at = None;
         if serial > follower.acked {
             follower.acked = serial;
-            cx.peers.progress.insert(from, cx.now);
+            cx.peers.progress_at.insert(from, cx.now);
         }
         self.report_if_slow(chunk, cx);
         self.try_commit(chunk, cx);
@@ -139,7 +140,7 @@ impl Primary {
 
     /// Commits the writes that all replicas of the epoch have durably, and answers their clients.
     pub(super) fn try_commit(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
-        if !self.is_serving() || cx.now < self.safe_after {
+        if !self.is_serving() || cx.now < self.commit_not_before {
             return;
         }
         let held = self.followers.iter().map(|&Follower { store, acked, .. }| {
@@ -152,14 +153,14 @@ impl Primary {
             for record in chunk.state.tail.iter().take_while(|r| r.op.serial <= held) {
                 let WriteOp { request, offset, len, serial, .. } = record.op;
                 let written = ClientChunkReply::Written { offset, len, serial, replicas };
-                for writer in self.replies.remove(&request).unwrap_or_default() {
+                for writer in self.write_waiters.remove(&request).unwrap_or_default() {
                     cx.answer_write(chunk.handle(), writer, written.clone());
                 }
             }
-            self.progress = cx.now;
+            self.progress_at = cx.now;
             self.followers.on_commit();
             self.creates_replicas = false;
-            let resolves = chunk.state.committed() < self.recovered_upto && held >= self.recovered_upto;
+            let resolves = chunk.state.committed() < self.adopted_upto && held >= self.adopted_upto;
             chunk.commit_up_to(held, cx);
             if resolves {
                 chunk.resume(cx);
@@ -176,21 +177,21 @@ impl Primary {
 
     /// Sends the commit point to the secondaries, unless another message has done so.
     pub fn send_commit_point(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
-        if self.replies.is_empty() {
-            self.replies = BTreeMap::new();
+        if self.write_waiters.is_empty() {
+            self.write_waiters = BTreeMap::new();
         }
         let (handle, epoch, committed) = (chunk.handle(), chunk.epoch(), chunk.state.committed());
         if self.sent_commit_point >= committed || !self.is_serving() {
             return;
         }
-        let due = self.progress + Span::from_ms(IDLE_COMMIT_MS);
+        let due = self.progress_at + Span::from_ms(IDLE_COMMIT_MS);
         if cx.now < due {
             // More was committed after the timer was set. Wait again, since the next `Apply` may carry the
             // commit point.
             return cx.timers.set(due, Timer::IdleCommit(handle));
         }
         self.sent_commit_point = committed;
-        for to in chunk.others(cx.id) {
+        for to in chunk.other_replicas(cx.id) {
             cx.send(to, Peer::Commit { handle, epoch, committed, nonce: 0 });
         }
         chunk.shrink_queues();

@@ -18,7 +18,7 @@ fn a_stream_is_one_extent() {
     let mut extents = Extents::default();
     for i in 0..16 {
         let freed = extents.put(i * 65536, &run(100 + i * 16, 65536), point(i as u64));
-        assert_eq!(freed, Freed::default());
+        assert_eq!(freed, FreedBlocks::default());
     }
     assert_eq!(extents.iter().count(), 1);
     assert_eq!(extents.iter().next().unwrap().last, point(15));
@@ -29,7 +29,7 @@ fn a_hole_punched_within_a_block_shares_it() {
     let mut extents = Extents::default();
     extents.put(0, &run(10, 4096), point(1));
     let freed = extents.put(100, &run(50, 8), point(2));
-    assert_eq!(freed, Freed { free: vec![], shared: vec![(0, 10)] });
+    assert_eq!(freed, FreedBlocks { free: vec![], shared: vec![(0, 10)] });
     assert_eq!(extents.iter().count(), 3);
 }
 
@@ -45,12 +45,16 @@ fn thousands_of_extents_come_and_go() {
         extents.put(i * BLOCK, &run(100_000 + (BLOCKS - i) * 2, BLOCK), point(2));
     }
     let check = |extents: &Extents| {
-        assert!(extents.leaves.iter().all(|leaf| (1..=LEAF_MAX).contains(&leaf.len())));
+        assert!(extents.leaves.iter().all(|leaf| (1..=LEAF_EXTENTS_MAX).contains(&leaf.len())));
         assert!(extents.iter().zip(extents.iter().skip(1)).all(|(a, b)| a.end() <= b.offset));
     };
     check(&extents);
     assert_eq!(extents.iter().count(), BLOCKS as usize);
-    assert!(extents.leaves.len() <= BLOCKS as usize / LEAF_MAX * 3, "{} leaves", extents.leaves.len());
+    assert!(
+        extents.leaves.len() <= BLOCKS as usize / LEAF_EXTENTS_MAX * 3,
+        "{} leaves",
+        extents.leaves.len()
+    );
     for at in [0, 1, BLOCK * 777 - 1, BLOCK * 777, BLOCKS * BLOCK - 1] {
         assert_eq!(extents.iter_from(at).next().unwrap().offset, at / BLOCK * BLOCK);
     }
@@ -122,7 +126,7 @@ proptest! {
             prop_assert_eq!(found.len(), 1);
             let e = &found[0];
             let Location::Disk { block: b, .. } = e.location else { panic!() };
-            prop_assert_eq!((b + e.skip / BLOCK, e.skip % BLOCK), (block, byte));
+            prop_assert_eq!((b + e.run_offset / BLOCK, e.run_offset % BLOCK), (block, byte));
             used.insert(block, ());
         }
         for (block, count) in refs {

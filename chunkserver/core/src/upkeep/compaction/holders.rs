@@ -8,7 +8,7 @@
 use crate::chunks::Chunks;
 use crate::context::Context;
 use crate::store::alloc::{Alloc, Blocks};
-use crate::store::index::{Extent, Freed, Location};
+use crate::store::index::{Extent, FreedBlocks, Location};
 use crate::store::read::Part;
 use common::limits::BLOCK_BYTES;
 use common::{ChunkHandle, Mutant};
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 const BLOCK: u32 = BLOCK_BYTES as u32;
 /// Work limit of one scan step, in chunks plus extents. A step always finishes its current chunk.
-const STEP_ITEMS: usize = 4096;
+const SCAN_STEP_ITEMS: usize = 4096;
 
 /// Consecutive blocks with consecutive bytes of a chunk. A fork has them at the same offset as its original. Of runs that
 /// begin with the same block, the longest sorts first.
@@ -35,8 +35,8 @@ impl BlockRun {
     /// The blocks of an extent, if it is on disk.
     fn of(extent: &Extent) -> Option<BlockRun> {
         let Location::Disk { segment, block } = extent.location else { return None };
-        let offset = extent.offset.checked_sub(extent.skip)?;
-        Some(BlockRun { segment, block, bytes: Reverse(extent.run), offset })
+        let offset = extent.offset.checked_sub(extent.run_offset)?;
+        Some(BlockRun { segment, block, bytes: Reverse(extent.run_len), offset })
     }
 
     fn blocks(&self) -> Blocks {
@@ -63,7 +63,7 @@ impl BlockRun {
         handles: impl Iterator<Item = ChunkHandle>,
         chunks: &Chunks,
         alloc: &Alloc,
-    ) -> Option<Vec<Reference>> {
+    ) -> Option<Vec<ExtentRef>> {
         let mut counts = vec![0; self.blocks().count as usize];
         let mut found = vec![];
         for chunk in handles.filter_map(|handle| chunks.get(handle)) {
@@ -71,7 +71,7 @@ impl BlockRun {
                 let is_inside = |part: &BlockRun| self.clip(part.block, part.end()) == Some(*part);
                 if let Some(part) = BlockRun::of(&extent).filter(is_inside) {
                     (part.block..part.end()).for_each(|block| counts[(block - self.block) as usize] += 1);
-                    found.push(Reference { handle: chunk.handle(), extent });
+                    found.push(ExtentRef { handle: chunk.handle(), extent });
                 }
             }
         }
@@ -82,7 +82,7 @@ impl BlockRun {
 
 /// An extent of a chunk, or a part of one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Reference {
+struct ExtentRef {
     handle: ChunkHandle,
     extent: Extent,
 }
@@ -92,7 +92,7 @@ struct Reference {
 pub(in crate::upkeep) struct LiveRun {
     run: BlockRun,
     /// Sorted by chunk and offset.
-    references: Vec<Reference>,
+    references: Vec<ExtentRef>,
 }
 
 impl LiveRun {
@@ -104,10 +104,10 @@ impl LiveRun {
     /// blocks, none is blamed, and the scrub finds the right one.
     pub fn parts(&self) -> (ChunkHandle, Vec<Part>) {
         let BlockRun { segment, block, bytes: Reverse(len), offset } = self.run;
-        let has_all = |reference: &&Reference| BlockRun::of(&reference.extent) == Some(self.run);
+        let has_all = |reference: &&ExtentRef| BlockRun::of(&reference.extent) == Some(self.run);
         let handle = self.references.iter().find(has_all).map_or(ChunkHandle::HOLE, |found| found.handle);
         let location = Location::Disk { segment, block };
-        let all = Extent { offset, len, skip: 0, run: len, location, last: Default::default() };
+        let all = Extent { offset, len, run_offset: 0, run_len: len, location, last: Default::default() };
         (handle, vec![Part::Extent(all, None)])
     }
 
@@ -121,20 +121,20 @@ impl LiveRun {
         if now.as_ref() != Some(&self.references) && !is_unchecked {
             return None;
         }
-        let mut freed = Freed::default();
-        for Reference { handle, extent } in &self.references {
+        let mut freed = FreedBlocks::default();
+        for ExtentRef { handle, extent } in &self.references {
             let old = extent.blocks().expect("the extent is on disk");
             let block = target.block + old.block - self.run.block;
             let moved =
                 Extent { location: Location::Disk { segment: target.segment, block }, ..extent.clone() };
             let mut replica = chunks.open(*handle).expect("its extents were just compared");
-            replica.chunk.state_mut().extents.put_one(moved, &mut freed);
+            replica.chunk.state_mut().extents.put_extent(moved, &mut freed);
         }
         assert!(freed.shared.is_empty(), "extents are cut between blocks");
         let alloc = &mut cx.store.alloc;
         for index in 0..target.count {
             for _ in 1..alloc.references(self.run.segment, self.run.block + index) {
-                alloc.share(target.segment, target.block + index);
+                alloc.add_reference(target.segment, target.block + index);
             }
         }
         Some(freed.free)
@@ -143,18 +143,18 @@ impl LiveRun {
 
 /// The chunks that had data in the victims when the scan saw them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Holders {
-    scanned: Option<ChunkHandle>,
+pub(super) struct VictimRuns {
+    last_scanned: Option<ChunkHandle>,
     runs: BTreeSet<(BlockRun, ChunkHandle)>,
 }
 
-impl Holders {
+impl VictimRuns {
     /// Looks at the next chunks. Returns true when it has seen all.
     pub fn scan(&mut self, chunks: &Chunks, alloc: &Alloc) -> bool {
         use std::ops::Bound::{Excluded, Unbounded};
         let mut seen = 0;
-        for chunk in chunks.range((self.scanned.map_or(Unbounded, Excluded), Unbounded)) {
-            if seen >= STEP_ITEMS {
+        for chunk in chunks.range((self.last_scanned.map_or(Unbounded, Excluded), Unbounded)) {
+            if seen >= SCAN_STEP_ITEMS {
                 return false;
             }
             seen += 1 + chunk.state.extents.count();
@@ -163,7 +163,7 @@ impl Holders {
                 let parts = parts.filter_map(|part| run.clip(part.block, part.block + part.count));
                 self.runs.extend(parts.map(|part| (part, chunk.handle())));
             }
-            self.scanned = Some(chunk.handle());
+            self.last_scanned = Some(chunk.handle());
         }
         true
     }

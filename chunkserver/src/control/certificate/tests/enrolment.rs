@@ -167,11 +167,11 @@ async fn a_running_chunkserver_gets_its_certificate_for_the_same_key_after_a_cra
     // The answer was lost, and one of the disks, too.
     std::fs::remove_file(dirs[0].path().join(PENDING_KEY_FILE)).unwrap();
     let restarted = start(&[&dirs[0], &dirs[1]], &master, Credentials::default()).await;
-    enrolment::finish(&restarted).await;
+    enrolment::resume_pending(&restarted).await;
 
     let keys = master.enrolled.lock().clone();
     assert!(keys.len() == 2 && keys[0] == keys[1]);
-    let credential = restarted.credential.to_others.get().expect("it has a certificate");
+    let credential = restarted.credential.to_peers.get().expect("it has a certificate");
     assert_eq!((credential.principal(), credential.key()), (Some(SERVER), Some(keys[0])));
     for dir in &dirs {
         assert_eq!(credential::read(dir.path()).unwrap().unwrap().latest.credential.key(), Some(keys[0]));

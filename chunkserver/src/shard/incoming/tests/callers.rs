@@ -62,19 +62,19 @@ fn start_as(with: Credentials, engine: &str) -> (TempDir, ShardHandle) {
         4 << 20
     );
     let config: Config = toml::from_str(&text).unwrap();
-    let files = FdLimits::allowed(1);
+    let files = FdLimits::for_stores(1);
     let opened = directory::open(dir.path(), &config, files, 7, None).unwrap();
     let shard = shard::start(0, opened, &config, files, with, Default::default()).unwrap();
-    shard.to.send(ToShard::Begin(StoreId(1), CLUSTER, SessionId(1), ChunkHandle(1))).ok().unwrap();
-    shard.to.send(table(&shard, 2)).ok().unwrap();
-    shard.to.send(served(1, &[1])).ok().unwrap();
+    shard.sender.send(ToShard::Registered(StoreId(1), CLUSTER, SessionId(1), ChunkHandle(1))).ok().unwrap();
+    shard.sender.send(table(&shard, 2)).ok().unwrap();
+    shard.sender.send(served(1, &[1])).ok().unwrap();
     (dir, shard)
 }
 
 /// The list of callers: these clients may read, and master 2 was removed.
 fn served(version: u64, clients: &[u32]) -> ToShard {
     let clients = clients.iter().map(|id| (ClientNumber(*id), StoreRight::Read)).collect();
-    ToShard::Access(AccessList { version, clients, removed_masters: vec![2], ..AccessList::default() })
+    ToShard::AccessList(AccessList { version, clients, removed_masters: vec![2], ..AccessList::default() })
 }
 
 /// The masters have renewed this lease, which ends at this time.
@@ -96,7 +96,7 @@ fn table(shard: &ShardHandle, stores: u32) -> ToShard {
         doubted: false,
         given_up: false,
     };
-    ToShard::Table((1..=stores).map(store).collect())
+    ToShard::StoreTable((1..=stores).map(store).collect())
 }
 
 async fn dial(shard: &ShardHandle, caller: Caller, credentials: Credentials) -> Result<Conn, NetError> {
@@ -158,7 +158,7 @@ async fn only_members_are_served_and_each_only_for_its_own_part() {
         let conn = dial(&shard, Caller::Client, member(client(1))).await.unwrap();
         assert!(matches!(conn.identity(), PeerIdentity::Member { who, .. } if who == server(1)));
         assert!(conn.is_near(), "both are in this process, so the data is plain");
-        shard.to.send(ToShard::Stop).ok().unwrap();
+        shard.sender.send(ToShard::Stop).ok().unwrap();
     }
 }
 
@@ -190,7 +190,7 @@ async fn a_frame_that_its_sender_may_not_send_is_refused_before_its_content_arri
             answers.ends_with(&refusal)
         });
         assert!(last.await.unwrap());
-        shard.to.send(ToShard::Stop).ok().unwrap();
+        shard.sender.send(ToShard::Stop).ok().unwrap();
     }
 }
 
@@ -206,7 +206,7 @@ async fn in_a_permissive_cluster_a_store_is_called_without_tls_only_if_it_has_no
         let call = outgoing::connect(shard.addr, ServerId(1), &own, Engine::Threads);
         let called = LocalSet::new().run_until(call).await;
         assert_eq!(called.is_ok_and(|sock| !sock.is_tls()), is_called);
-        shard.to.send(ToShard::Stop).ok().unwrap();
+        shard.sender.send(ToShard::Stop).ok().unwrap();
     }
 }
 
@@ -224,7 +224,7 @@ async fn a_removed_client_loses_its_connection_and_a_new_one_is_served_once_the_
     };
     assert_eq!(code(&new).await, Some(Code::Busy));
     assert_ne!(code(&removed).await, Some(Code::Busy));
-    shard.to.send(served(2, &[2])).ok().unwrap();
+    shard.sender.send(served(2, &[2])).ok().unwrap();
     let ended = async {
         while !removed.is_closed() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -235,9 +235,9 @@ async fn a_removed_client_loses_its_connection_and_a_new_one_is_served_once_the_
     let again = dial(&shard, Caller::Client, member(1)).await.unwrap();
     let renew = || renewed(SessionId(1), crate::now());
     assert_eq!(code(&again).await, Some(Code::Busy));
-    (0..2).for_each(|_| shard.to.send(renew()).ok().unwrap());
+    (0..2).for_each(|_| shard.sender.send(renew()).ok().unwrap());
     while code(&again).await != Some(Code::CredentialRemoved) {}
-    shard.to.send(ToShard::Stop).ok().unwrap();
+    shard.sender.send(ToShard::Stop).ok().unwrap();
 }
 
 #[tokio::test]
@@ -251,17 +251,17 @@ async fn a_store_that_has_just_registered_is_accepted_as_soon_as_the_masters_nam
     let (caller, with) = as_store(2, server(3));
     let refused = dial(&shard, caller, with).await.err().unwrap();
     assert!(matches!(refused, NetError::Refused { refusal, .. } if refusal.code == Code::NoRight));
-    while shard.from.try_recv().is_ok() {}
+    while shard.receiver.try_recv().is_ok() {}
 
     let (caller, with) = as_store(3, server(3));
-    let mut from = std::mem::replace(&mut shard.from, tokio::sync::mpsc::unbounded_channel().1);
+    let mut from = std::mem::replace(&mut shard.receiver, tokio::sync::mpsc::unbounded_channel().1);
     let (dialled, ()) = tokio::join!(dial(&shard, caller, with), async {
         let asked = tokio::time::timeout(LIMIT, shard_asks(&mut from));
         asked.await.expect("the store asks for a newer table");
-        shard.to.send(table(&shard, 3)).ok().unwrap();
+        shard.sender.send(table(&shard, 3)).ok().unwrap();
     });
     assert!(dialled.is_ok());
-    shard.to.send(ToShard::Stop).ok().unwrap();
+    shard.sender.send(ToShard::Stop).ok().unwrap();
 }
 
 /// The masters cannot report the removal of another chunkserver to such a store.
@@ -269,16 +269,16 @@ async fn a_store_that_has_just_registered_is_accepted_as_soon_as_the_masters_nam
 async fn a_store_that_is_cut_off_from_the_masters_accepts_other_stores_no_longer_than_dead_ms() {
     let authority = Authority::new();
     let (_dir, mut shard) = start(&authority, "auto");
-    let mut from = std::mem::replace(&mut shard.from, tokio::sync::mpsc::unbounded_channel().1);
+    let mut from = std::mem::replace(&mut shard.receiver, tokio::sync::mpsc::unbounded_channel().1);
     let dial_as_store = || {
         let with = credentials(&file(&authority, CLUSTER, server(2)));
         dial(&shard, Caller::Store(StoreId(2)), with)
     };
     let lease_ended = async |session, ms| {
         let until = crate::now() - Span::from_ms(ms);
-        shard.to.send(renewed(SessionId(session), until)).ok().unwrap();
+        shard.sender.send(renewed(SessionId(session), until)).ok().unwrap();
         let (answer, report) = oneshot::channel();
-        shard.to.send(ToShard::Probe(answer)).ok().unwrap();
+        shard.sender.send(ToShard::Probe(answer)).ok().unwrap();
         report.await.unwrap();
     };
     let conn = dial_as_store().await.unwrap();
@@ -302,7 +302,7 @@ async fn a_store_that_is_cut_off_from_the_masters_accepts_other_stores_no_longer
         lease_ended(3, 0).await;
     });
     assert!(dialled.is_ok());
-    shard.to.send(ToShard::Stop).ok().unwrap();
+    shard.sender.send(ToShard::Stop).ok().unwrap();
 }
 
 #[tokio::test]
@@ -316,7 +316,7 @@ async fn connections_end_with_trust_in_the_authority_of_their_caller() {
     let renewed = dial(&shard, Caller::Client, both(&new, client(1))).await.unwrap();
 
     own.set(credentials(&file(&new, CLUSTER, server(1))).get().unwrap());
-    shard.to.send(ToShard::TrustEnded).ok().unwrap();
+    shard.sender.send(ToShard::TrustEnded).ok().unwrap();
     let ended = async {
         while !earlier.is_closed() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -326,11 +326,11 @@ async fn connections_end_with_trust_in_the_authority_of_their_caller() {
     let msg = ClientChunk::Stat { handle: ChunkHandle(1) };
     assert!(renewed.call::<_, ClientChunkReply>(&msg, 0, vec![], LIMIT).await.is_ok());
     assert!(dial(&shard, Caller::Client, both(&old, client(1))).await.is_err());
-    shard.to.send(ToShard::Stop).ok().unwrap();
+    shard.sender.send(ToShard::Stop).ok().unwrap();
 }
 
 async fn shard_asks(from: &mut tokio::sync::mpsc::UnboundedReceiver<FromShard>) {
-    while !matches!(from.recv().await, Some(FromShard::TableStale)) {}
+    while !matches!(from.recv().await, Some(FromShard::StoreTableStale)) {}
 }
 
 /// Store 2, as far as others can see it. It reports each message.
@@ -357,22 +357,22 @@ async fn messages_go_to_the_new_address_of_a_store_at_once() {
         clients: vec![(ClientNumber(1), StoreRight::Write)],
         ..AccessList::default()
     };
-    shard.to.send(ToShard::Access(list)).ok().unwrap();
-    shard.to.send(renewed(SessionId(1), crate::now() + Span::from_ms(60_000))).ok().unwrap();
+    shard.sender.send(ToShard::AccessList(list)).ok().unwrap();
+    shard.sender.send(renewed(SessionId(1), crate::now() + Span::from_ms(60_000))).ok().unwrap();
     let client =
         dial(&shard, Caller::Client, credentials(&file(&authority, CLUSTER, client(1)))).await.unwrap();
     // The first address answers until the end.
     for seq in 1..=2 {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let ToShard::Table(mut stores) = table(&shard, 2) else { unreachable!() };
+        let ToShard::StoreTable(mut stores) = table(&shard, 2) else { unreachable!() };
         stores[1].addr = listener.local_addr().unwrap();
         let (send, mut heard) = tokio::sync::mpsc::unbounded_channel();
         let own = credentials(&file(&authority, CLUSTER, server(2)));
         tokio::spawn(common_net::serve_as(listener, CLUSTER, own, Arc::new(OtherStore(send))));
-        shard.to.send(ToShard::Table(stores)).ok().unwrap();
+        shard.sender.send(ToShard::StoreTable(stores)).ok().unwrap();
         // The answer comes when the table has been read.
         let (answer, report) = oneshot::channel();
-        shard.to.send(ToShard::Probe(answer)).ok().unwrap();
+        shard.sender.send(ToShard::Probe(answer)).ok().unwrap();
         report.await.unwrap();
         let data = bytes::Bytes::from_static(b"data");
         let push = ClientChunk::Push {
@@ -394,5 +394,5 @@ async fn messages_go_to_the_new_address_of_a_store_at_once() {
         };
         tokio::time::timeout(LIMIT, forwarded).await.expect("it is forwarded");
     }
-    shard.to.send(ToShard::Stop).ok().unwrap();
+    shard.sender.send(ToShard::Stop).ok().unwrap();
 }

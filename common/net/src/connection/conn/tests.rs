@@ -91,7 +91,7 @@ async fn frames_stay_whole_and_in_order(near: bool, by_tls: bool) {
     });
     let conn = Conn::dial_as(&addr, &caller, Expected::Master, LIMIT).await.expect("it answers");
     assert_eq!(conn.is_near(), near);
-    conn.shared.out.shrink_send_buffer();
+    conn.shared.writer.shrink_send_buffer();
     async fn send(conn: Conn, sender: u64, which: Range<u64>) {
         for n in which {
             let payload = content(sender, n);
@@ -105,7 +105,7 @@ async fn frames_stay_whole_and_in_order(near: bool, by_tls: bool) {
     let runtime = tokio::runtime::Handle::current();
     let (alone, first) = (conn.clone(), runtime.clone());
     std::thread::spawn(move || first.block_on(send(alone, 0, 0..ALONE))).join().expect("it does not panic");
-    assert!(conn.shared.out.has_unsent(), "the socket has taken everything");
+    assert!(conn.shared.writer.has_unsent(), "the socket has taken everything");
     read.send(()).expect("it waits");
     let mut threads = vec![];
     for sender in 0..SENDERS {
@@ -151,7 +151,7 @@ async fn expect_frame(n: u64, read: &mut BufReader<ReadHalf>) {
 async fn a_frame_does_not_overtake_a_queued_one() {
     for (near, by_tls) in [(true, false), (false, true)] {
         let (conn, mut read, _write) = connected(near, by_tls).await;
-        let held = conn.shared.out.block_writes();
+        let held = conn.shared.writer.block_writes();
         let first = send_without_yielding(&conn, 1, vec![]);
         // The connection's task has not run since then, because this test has not yielded.
         drop(held);
@@ -167,9 +167,9 @@ async fn a_frame_does_not_overtake_a_queued_one() {
 #[tokio::test]
 async fn the_rest_of_the_last_frame_is_sent() {
     let (conn, mut read, _write) = connected(false, true).await;
-    conn.shared.out.shrink_send_buffer();
+    conn.shared.writer.shrink_send_buffer();
     let mut sent = 0;
-    while !conn.shared.out.has_unsent_ciphertext() {
+    while !conn.shared.writer.has_unsent_ciphertext() {
         let payload = Bytes::from(vec![7; 10_000]);
         assert!(send_without_yielding(&conn, sent, vec![payload]).is_some());
         sent += 1;

@@ -1,23 +1,23 @@
 //! Pending changes: which cache entries mounts must invalidate for them, and when they may be logged.
 
-use super::{Author, CacheLeases};
-use crate::{CachedPlace, Metadata, PlaceKind};
+use super::{CacheLeases, ChangeAuthor};
+use crate::{AffectedEntry, CacheEffect, Metadata};
 use common::wire::cache::{CacheDrop, CacheLease, ChangeSeen, MayCache, SeenAfter};
 use common::wire::path::{entry_path, inode_path};
 use common::{FileId, Mutant, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A change that has been blocked by conflicting changes for longer than this takes priority over later ones.
-const PRIORITY_AFTER: Span = Span::from_ms(5);
+const PRIORITY_AFTER_WAIT: Span = Span::from_ms(5);
 
 /// A change that is not applied yet. Only its author may cache the entries that it affects.
 #[derive(Clone, Debug)]
 pub(super) struct PendingChange {
-    by: Option<Author>,
+    author: Option<ChangeAuthor>,
     /// The entries that the change affects, and whether invalidations were issued for each.
-    pub places: BTreeMap<CachedPlace, bool>,
+    pub places: BTreeMap<AffectedEntry, bool>,
     /// The unconfirmed invalidations, each as lease number and invalidation number.
-    awaited: BTreeSet<(u64, u64)>,
+    awaited_invalidations: BTreeSet<(u64, u64)>,
     /// Since when conflicting changes have blocked this change.
     blocked_since: Option<Time>,
     is_proposed: bool,
@@ -25,18 +25,22 @@ pub(super) struct PendingChange {
 
 impl PendingChange {
     fn is_by(&self, lease: CacheLease) -> bool {
-        self.by.is_some_and(|by| by.lease == Some(lease))
+        self.author.is_some_and(|by| by.lease == Some(lease))
     }
 }
 
 impl CacheLeases {
-    fn index_of(&mut self, place: &CachedPlace) -> &mut BTreeSet<(FileId, u64)> {
-        if place.kind == PlaceKind::Traversed { &mut self.traversing } else { &mut self.changing }
+    fn index_of(&mut self, place: &AffectedEntry) -> &mut BTreeSet<(FileId, u64)> {
+        if place.kind == CacheEffect::Traversed {
+            &mut self.traversals_by_dir
+        } else {
+            &mut self.changes_by_dir
+        }
     }
 
     pub(super) fn changes_in(&self, directory: FileId) -> impl Iterator<Item = &PendingChange> {
-        let changes = self.changing.range((directory, 0)..=(directory, u64::MAX));
-        // A change is missing from the map while `advance` works on it.
+        let changes = self.changes_by_dir.range((directory, 0)..=(directory, u64::MAX));
+        // A change is missing from the map while `advance_change` works on it.
         changes.filter_map(|(_, change)| self.changes.get(change))
     }
 
@@ -46,11 +50,11 @@ impl CacheLeases {
         &self,
         lease: CacheLease,
         at: FileId,
-        is_match: impl Fn(&CachedPlace) -> bool,
+        is_match: impl Fn(&AffectedEntry) -> bool,
     ) -> bool {
-        let affects = |change: &PendingChange, place: &CachedPlace| match place.kind {
+        let affects = |change: &PendingChange, place: &AffectedEntry| match place.kind {
             kind if !kind.needs_invalidation() => false,
-            PlaceKind::Delegated => place.directory == at,
+            CacheEffect::Delegated => place.directory == at,
             _ => place.directory == at && !change.is_by(lease) && is_match(place),
         };
         !Mutant::GrantWhileChanging.on()
@@ -58,10 +62,16 @@ impl CacheLeases {
     }
 
     /// Registers a pending change. Call `end_change` once it is applied, or can no longer be applied.
-    pub fn begin_change(&mut self, by: Option<Author>) -> u64 {
-        let number = self.number();
+    pub fn begin_change(&mut self, by: Option<ChangeAuthor>) -> u64 {
+        let number = self.next_number();
         let (places, awaited) = (BTreeMap::new(), BTreeSet::new());
-        let new = PendingChange { by, places, awaited, blocked_since: None, is_proposed: false };
+        let new = PendingChange {
+            author: by,
+            places,
+            awaited_invalidations: awaited,
+            blocked_since: None,
+            is_proposed: false,
+        };
         self.changes.insert(number, new);
         number
     }
@@ -69,24 +79,24 @@ impl CacheLeases {
     /// Asks other mounts to invalidate the entries that a change affects in the current state. Returns the
     /// latest time to call again, or `None` if the change can be logged now.
     ///
-    /// A change without effect (`Metadata::is_harmless`) needs no invalidations. It is still logged, so that
+    /// A change without effect (`Metadata::has_no_effect`) needs no invalidations. It is still logged, so that
     /// its refusal is remembered and a delayed duplicate is not applied.
     ///
     /// Two changes of the same name or inode are never in flight together. The first could make the second
     /// succeed, or affect another inode, which no mount has invalidated.
-    pub fn advance(
+    pub fn advance_change(
         &mut self,
         now: Time,
         number: u64,
         state: &Metadata,
-        places: Vec<CachedPlace>,
+        places: Vec<AffectedEntry>,
         is_harmless: impl Fn() -> bool,
     ) -> Option<Time> {
         let mut change = self.changes.remove(&number).expect("it has begun");
         let (mut harmless, mut ends) = (None, None);
         for place in places {
             let mut is_invalidated = change.places.get(&place).copied().unwrap_or(false);
-            if place.kind == PlaceKind::MovedOut {
+            if place.kind == CacheEffect::MovedOut {
                 ends = ends.max(self.end_leases_limited_to(now, place.directory));
             } else if !is_invalidated && place.kind.needs_invalidation() {
                 let leases = self.leases_to_invalidate(now, &change, &place);
@@ -114,34 +124,34 @@ impl CacheLeases {
     /// Stops renewing the leases of clients that are limited to this directory. Returns when the last one
     /// expires, if any is left.
     fn end_leases_limited_to(&mut self, now: Time, root: FileId) -> Option<Time> {
-        let leases = self.limited.range((root, 0)..=(root, u64::MAX));
+        let leases = self.leases_by_root.range((root, 0)..=(root, u64::MAX));
         let leases: Vec<u64> = leases.map(|(_, number)| *number).collect();
         let mut last = None;
         for number in leases {
             let lease = self.leases.get_mut(&number).expect("it is in the list");
-            lease.has_to_end = true;
+            lease.is_renewal_denied = true;
             if lease.until > now { last = last.max(Some(lease.until)) } else { self.end(number) }
         }
         last
     }
 
     /// Takes the leases with undelivered invalidations. The caller replies to their polls.
-    pub fn take_woken(&mut self) -> BTreeSet<u64> {
-        std::mem::take(&mut self.to_wake)
+    pub fn take_leases_to_wake(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.leases_to_wake)
     }
 
     /// Whether another change of the same name or inode is being logged, or has waited long enough to have
     /// priority.
     fn has_conflict(&self, now: Time, number: u64, change: &PendingChange) -> bool {
-        let is_passed = |place: &CachedPlace| !place.kind.needs_invalidation();
-        let is_whole = |place: &CachedPlace| {
+        let is_passed = |place: &AffectedEntry| !place.kind.needs_invalidation();
+        let is_whole = |place: &AffectedEntry| {
             // A change to the directory itself conflicts with all its entries: it can only be removed while
             // empty.
             !is_passed(place)
                 && place.name.is_none()
                 && place.inode.is_none_or(|inode| inode == place.directory)
         };
-        let is_same = |one: &CachedPlace, other: &CachedPlace| {
+        let is_same = |one: &AffectedEntry, other: &AffectedEntry| {
             one.directory == other.directory
                 && !(is_passed(one) && is_passed(other))
                 && (one.name.is_some() && one.name == other.name
@@ -151,23 +161,23 @@ impl CacheLeases {
         };
         change.places.keys().any(|place| {
             let here = (place.directory, 0)..=(place.directory, u64::MAX);
-            let traversing = self.traversing.range(here.clone()).take_while(|_| !is_passed(place));
-            let others = self.changing.range(here).chain(traversing);
+            let traversing = self.traversals_by_dir.range(here.clone()).take_while(|_| !is_passed(place));
+            let others = self.changes_by_dir.range(here).chain(traversing);
             let others = others.filter_map(|(_, other)| Some((*other, self.changes.get(other)?)));
             let before = others.filter(|(other, its)| {
                 its.is_proposed
                     || *other < number
-                        && its.blocked_since.is_some_and(|since| now.since(since) > PRIORITY_AFTER)
+                        && its.blocked_since.is_some_and(|since| now.since(since) > PRIORITY_AFTER_WAIT)
             });
             let theirs = before.flat_map(|(_, other)| other.places.keys());
-            theirs.clone().any(|there| is_same(place, there)) || is_emptied_with(place, theirs)
+            theirs.clone().any(|there| is_same(place, there)) || may_empty_directory(place, theirs)
         })
     }
 
     /// The leases that need an invalidation for this cache entry. Removes expired leases on the way.
-    fn leases_to_invalidate(&mut self, now: Time, change: &PendingChange, place: &CachedPlace) -> Vec<u64> {
+    fn leases_to_invalidate(&mut self, now: Time, change: &PendingChange, place: &AffectedEntry) -> Vec<u64> {
         let directory = place.directory;
-        let leases = self.cached.range((directory, 0)..=(directory, u64::MAX));
+        let leases = self.leases_by_dir.range((directory, 0)..=(directory, u64::MAX));
         let leases: Vec<u64> = leases.map(|(_, number)| *number).collect();
         let mut must_invalidate = |number: &u64| {
             let lease = &self.leases[number];
@@ -176,11 +186,11 @@ impl CacheLeases {
                 return false;
             }
             let only_paths =
-                lease.directories[&directory] || self.hot.has_only_paths(directory, *number, now);
+                lease.directories[&directory] || self.hot_dirs.caches_only_paths(directory, *number, now);
             match place.kind {
                 // A delegation invalidates the author's cache, too, or the author would hold the names twice.
-                PlaceKind::Delegated => true,
-                kind => !change.is_by(lease.id) && (!only_paths || kind == PlaceKind::ChangedForPaths),
+                CacheEffect::Delegated => true,
+                kind => !change.is_by(lease.id) && (!only_paths || kind == CacheEffect::ChangedForPaths),
             }
         };
         leases.into_iter().filter(|number| must_invalidate(number)).collect()
@@ -191,17 +201,18 @@ impl CacheLeases {
         now: Time,
         sent_ns: u64,
         change: &mut PendingChange,
-        place: &CachedPlace,
+        place: &AffectedEntry,
         leases: Vec<u64>,
     ) {
         let directory = place.directory;
-        let is_hot = self.hot.is_hot(directory, now);
+        let is_hot = self.hot_dirs.is_hot(directory, now);
         for number in leases {
             let lease = self.leases.get_mut(&number).expect("it is registered");
             if Mutant::DropOnce.on() && !lease.unconfirmed.is_empty() {
                 continue;
             }
-            let only_paths = lease.directories[&directory] || self.hot.has_only_paths(directory, number, now);
+            let only_paths =
+                lease.directories[&directory] || self.hot_dirs.caches_only_paths(directory, number, now);
             lease.last_invalidation += 1;
             let invalidation = CacheDrop {
                 number: lease.last_invalidation,
@@ -209,28 +220,28 @@ impl CacheLeases {
                 directory,
                 name: place.name.clone(),
                 inode: place.inode,
-                is_all: place.kind == PlaceKind::Delegated,
+                is_all: place.kind == CacheEffect::Delegated,
                 is_hot: is_hot && !only_paths,
-                own: change.by.filter(|by| by.mount == lease.id.mount).map(|by| by.number),
+                own: change.author.filter(|by| by.mount == lease.id.mount).map(|by| by.change_number),
             };
             lease.unconfirmed.insert(invalidation.number, (invalidation, now));
-            change.awaited.insert((number, lease.last_invalidation));
-            self.to_wake.insert(number);
+            change.awaited_invalidations.insert((number, lease.last_invalidation));
+            self.leases_to_wake.insert(number);
         }
-        self.hot.count_invalidations(directory, now, 1);
+        self.hot_dirs.count_invalidations(directory, now, 1);
     }
 
     /// The earliest expiry among the leases with unconfirmed invalidations for this change. `None` if there
     /// are none.
     fn wait_deadline(&mut self, now: Time, change: &mut PendingChange) -> Option<Time> {
         let mut first = None;
-        for (number, invalidation) in std::mem::take(&mut change.awaited) {
+        for (number, invalidation) in std::mem::take(&mut change.awaited_invalidations) {
             let Some(lease) = self.leases.get(&number) else { continue };
             let Some((unconfirmed, since)) = lease.unconfirmed.get(&invalidation) else { continue };
             let (until, mount, directory, since) =
                 (lease.until, lease.id.mount, unconfirmed.directory, *since);
             if until > now {
-                change.awaited.insert((number, invalidation));
+                change.awaited_invalidations.insert((number, invalidation));
                 first = Some(first.map_or(until, |first: Time| first.min(until)));
             } else {
                 self.end(number);
@@ -254,15 +265,15 @@ impl CacheLeases {
 
     /// The entries that the author of an applied change must invalidate, and the new values that it may
     /// cache. `state` must be current: other clients may have changed the same names since.
-    pub fn seen_after(
+    pub fn author_cache_update(
         &mut self,
         now: Time,
         lease: Option<CacheLease>,
         state: &Metadata,
-        places: &[CachedPlace],
+        places: &[AffectedEntry],
     ) -> ChangeSeen {
         let mut seen = ChangeSeen { changed: Some(vec![]), after: vec![] };
-        let is_changed = |place: &&CachedPlace| place.kind.needs_invalidation();
+        let is_changed = |place: &&AffectedEntry| place.kind.needs_invalidation();
         let changed = places.iter().filter(is_changed);
         let named = changed.clone().filter(|place| place.name.is_some());
         let directories: BTreeSet<FileId> = named.clone().map(|place| place.directory).collect();
@@ -272,7 +283,7 @@ impl CacheLeases {
         seen.changed = Some(names.clone().chain(inodes.iter().map(|inode| (*inode, None))).collect());
         for place in names.chain(directories.iter().map(|inode| (*inode, None))) {
             let path = place.1.as_ref().map_or_else(|| inode_path(place.0), |name| entry_path(place.0, name));
-            let Some(found) = state.cacheable(&path) else { continue };
+            let Some(found) = state.cacheable_lookup(&path) else { continue };
             let may = self.may_cache(now, lease, state, &found);
             if may != MayCache::default() {
                 seen.after.push(SeenAfter {
@@ -287,10 +298,10 @@ impl CacheLeases {
 }
 
 /// Whether this change and the pending changes in `others` could together remove all entries of a directory.
-fn is_emptied_with<'a>(place: &CachedPlace, others: impl Iterator<Item = &'a CachedPlace>) -> bool {
-    let PlaceKind::Shrinks { by, of } = place.kind else { return false };
-    let taken = |other: &CachedPlace| match other.kind {
-        PlaceKind::Shrinks { by, .. } if other.directory == place.directory => by,
+fn may_empty_directory<'a>(place: &AffectedEntry, others: impl Iterator<Item = &'a AffectedEntry>) -> bool {
+    let CacheEffect::Shrinks { by, of } = place.kind else { return false };
+    let taken = |other: &AffectedEntry| match other.kind {
+        CacheEffect::Shrinks { by, .. } if other.directory == place.directory => by,
         _ => 0,
     };
     let by_others: u64 = others.map(taken).sum();

@@ -31,7 +31,7 @@ impl Masters {
 
     fn apply(&mut self, command: Command) {
         let stamp_ns = self.state.clock_ns() + 1;
-        self.state.apply(&LogCommand { stamp_ns, wall_ns: stamp_ns as i64, salt: 0, command });
+        self.state.apply(&LogCommand { log_time_ns: stamp_ns, wall_ns: stamp_ns as i64, salt: 0, command });
     }
 
     fn mutate(&mut self, client: ClientId, mutation: Mutation) {
@@ -48,18 +48,19 @@ impl Masters {
 
     fn lease(&mut self, mount: ClientId, ms: u64) -> CacheLease {
         match self.begin(mount, ms + 1, ms, &[]) {
-            CacheReply::Begun { lease, left_ns, .. } if left_ns == LEASE.0 => lease,
+            CacheReply::Begun { lease, left_ns, .. } if left_ns == LEASE_TIME.0 => lease,
             other => panic!("{other:?}"),
         }
     }
 
     fn look_up(&mut self, lease: CacheLease, ms: u64, path: &[u8]) -> MayCache {
-        let found = self.state.cacheable(path).unwrap();
+        let found = self.state.cacheable_lookup(path).unwrap();
         self.caches.may_cache(at(ms), Some(lease), &self.state, &found)
     }
 
     fn advance(&mut self, change: u64, ms: u64, mutation: &Mutation) -> Option<Time> {
-        self.caches.advance(at(ms), change, &self.state, self.state.places(mutation), || false)
+        self.caches
+            .advance_change(at(ms), change, &self.state, self.state.affected_entries(mutation), || false)
     }
 
     /// Polls, and returns the remaining time of the lease and the numbers of the invalidations.
@@ -73,7 +74,7 @@ impl Masters {
         let (unfinished, returned) = (unfinished.to_vec(), vec![]);
         let poll = CachePoll { lease, number: ms, received, unfinished, returned, renews: true };
         self.caches.on_poll(at(ms), &poll);
-        match self.caches.answer(at(ms), at(ms), at(ms), &self.state, &poll, true)? {
+        match self.caches.answer_poll(at(ms), at(ms), at(ms), &self.state, &poll, true)? {
             CacheReply::Renewed { left_ns, drops, .. } => {
                 Some((Span(left_ns), drops.iter().map(|invalidation| invalidation.number).collect()))
             }
@@ -99,11 +100,12 @@ fn a_change_waits_until_every_other_mount_has_dropped_the_name() {
     for lease in [a, b] {
         assert!(masters.look_up(lease, 1, &path).name);
     }
-    let change = masters.caches.begin_change(Some(Author { mount: A, lease: Some(a), number: 1 }));
+    let change =
+        masters.caches.begin_change(Some(ChangeAuthor { mount: A, lease: Some(a), change_number: 1 }));
     assert_eq!(masters.advance(change, 2, &mkdir(&path)), Some(at(400)), "B has not dropped it");
     assert!(masters.look_up(a, 3, &path).name, "its author may cache it");
     assert!(!masters.look_up(b, 3, &path).name, "it is being changed");
-    assert_eq!(masters.poll(a, 4, 0, &[]), Some((LEASE, vec![])));
+    assert_eq!(masters.poll(a, 4, 0, &[]), Some((LEASE_TIME, vec![])));
     assert_eq!(masters.poll(b, 5, 0, &[]), Some((Span::from_ms(397), vec![1])), "since it was told");
     assert_eq!(masters.poll(b, 6, 1, &[1]).unwrap().1, []);
     assert!(masters.advance(change, 7, &mkdir(&path)).is_some(), "its kernel has not dropped it");
@@ -133,7 +135,7 @@ fn a_mount_that_does_not_drop_is_waited_for_until_its_lease_is_over() {
 #[test]
 fn a_mount_that_others_often_wait_for_gets_no_lease_for_a_while() {
     // Otherwise the directory would be hot.
-    let mut masters = Masters::new(CacheBounds { hot: Span::default(), ..CacheBounds::default() });
+    let mut masters = Masters::new(CacheBounds { hot_time_min: Span::default(), ..CacheBounds::default() });
     for round in 0..3 {
         let (begins, b) = (1000 * round, masters.lease(B, 1000 * round));
         masters.look_up(b, begins + 1, b"/x");
@@ -155,7 +157,7 @@ fn an_offer_of_leadership_waits_for_all_leases() {
     assert_eq!(masters.caches.hand_over(at(600)), Some(at(900)));
     assert!(matches!(masters.begin(B, 700, 700, &[]), CacheReply::NoLease { .. }));
     assert_eq!(masters.caches.hand_over(at(900)), None);
-    masters.caches.stay();
+    masters.caches.cancel_hand_over();
     masters.lease(A, 901);
 }
 
@@ -244,7 +246,7 @@ fn in_a_hot_directory_only_subdirectories_are_cached() {
 
 #[test]
 fn mounts_register_no_more_than_their_share() {
-    let mut masters = Masters::new(CacheBounds { pairs: 2, ..CacheBounds::default() });
+    let mut masters = Masters::new(CacheBounds { registrations_max: 2, ..CacheBounds::default() });
     let (a, b) = (masters.lease(A, 0), masters.lease(B, 0));
     assert!(masters.look_up(a, 1, b"/x").name);
     let other = [b"@", masters.directory.to_string().as_bytes(), b"/x"].concat();
@@ -289,6 +291,6 @@ fn paths_share_a_directory_with_each_other_but_not_with_its_removal() {
         assert_eq!(masters.advance(one, 0, first), None);
         assert_eq!(masters.advance(other, 0, second).is_some(), waits, "{second:?} after {first:?}");
         [one, other].into_iter().for_each(|change| masters.caches.end_change(7, change));
-        assert!(masters.caches.changing.is_empty() && masters.caches.traversing.is_empty());
+        assert!(masters.caches.changes_by_dir.is_empty() && masters.caches.traversals_by_dir.is_empty());
     }
 }

@@ -1,9 +1,9 @@
 //! Finds weaknesses that would make the next failure costly: the cluster is too small, a rack is full, or
 //! servers have addresses that only their own machine reaches. An administrator can accept the size of a small cluster.
 
-use super::{HealthCheck, LeaderView, is_low, problem, short_list};
-use crate::Holders;
-use crate::stores::AcceptedSize;
+use super::{HealthCheck, LeaderView, is_low_space, problem, short_list};
+use crate::ChunkStores;
+use crate::stores::AcceptedClusterSize;
 use common::ServerId;
 use common::limits::MIN_REPLICAS;
 use common::wire::health::{Problem, Severity};
@@ -33,19 +33,23 @@ pub(super) fn has_majority_without(host: &str, view: &LeaderView) -> bool {
 
 impl HealthCheck<'_> {
     /// The present size of the cluster. The state does not know how many masters vote.
-    pub(crate) fn size(&self, voters: u32) -> AcceptedSize {
-        AcceptedSize { voters: voters.into(), servers: self.servers_in_use(), replicas: self.most_replicas() }
+    pub(crate) fn cluster_size(&self, voters: u32) -> AcceptedClusterSize {
+        AcceptedClusterSize {
+            voters: voters.into(),
+            servers: self.servers_in_use(),
+            replicas: self.highest_replication(),
+        }
     }
 
     /// The problems that make the next failure cost more than a pause. Servers that are down count as present here,
     /// because they are problems of their own.
     pub fn cost_of_next_failure(&self, view: &LeaderView) -> Vec<Problem> {
         let all = [
-            self.few_masters(view),
-            self.few_replicas(),
+            self.few_masters_problem(view),
+            self.few_replicas_problem(),
             self.full_racks(),
             self.crowded_racks(),
-            self.local_addresses(view),
+            self.loopback_problem(view),
         ];
         let with_age = |found: Problem| {
             let ms = view.next_failure_ms.get(&found.code).copied().unwrap_or(0);
@@ -63,7 +67,7 @@ impl HealthCheck<'_> {
 
     /// The highest replication among the root policy and all chunks. If the root has a label, only its policy
     /// counts, since other chunks may use servers outside the label.
-    pub(super) fn most_replicas(&self) -> u64 {
+    pub(super) fn highest_replication(&self) -> u64 {
         let (policy, wanted) = self.root_policy();
         if policy.label.is_some_and(|label| !label.is_empty()) {
             wanted
@@ -71,25 +75,25 @@ impl HealthCheck<'_> {
             self.chunks
                 .sets()
                 .filter(|(holders, _)| !holders.replicas().is_empty())
-                .map(|(holders, _)| holders.want() as u64)
+                .map(|(holders, _)| holders.full_redundancy() as u64)
                 .fold(wanted, u64::max)
         }
     }
 
     /// Whether there are fewer servers than replicas, and an administrator has accepted that.
     pub(super) fn has_few_servers_on_purpose(&self) -> bool {
-        self.servers_in_use() < self.most_replicas() && self.are_servers_accepted()
+        self.servers_in_use() < self.highest_replication() && self.is_server_count_accepted()
     }
 
-    fn are_servers_accepted(&self) -> bool {
-        let covers = |size: AcceptedSize| {
-            self.servers_in_use() >= size.servers && self.most_replicas() <= size.replicas
+    fn is_server_count_accepted(&self) -> bool {
+        let covers = |size: AcceptedClusterSize| {
+            self.servers_in_use() >= size.servers && self.highest_replication() <= size.replicas
         };
         self.stores.tables().accepted_size.is_some_and(covers)
     }
 
     /// Reports if the failure of one master, or of one host with several, would leave no majority.
-    fn few_masters(&self, view: &LeaderView) -> Option<Problem> {
+    fn few_masters_problem(&self, view: &LeaderView) -> Option<Problem> {
         let voters = view.masters.len();
         if voters == 0 || self.stores.tables().accepted_size.is_some_and(|size| voters as u64 >= size.voters)
         {
@@ -123,12 +127,13 @@ impl HealthCheck<'_> {
 
     /// Chunks cannot get all their replicas, or writes would wait after the failure of one server. An administrator who
     /// asks for a single replica knows the cost.
-    fn few_replicas(&self) -> Option<Problem> {
-        let (servers, wanted, least) = (self.servers_in_use(), self.most_replicas(), MIN_REPLICAS as u64);
+    fn few_replicas_problem(&self) -> Option<Problem> {
+        let (servers, wanted, least) =
+            (self.servers_in_use(), self.highest_replication(), MIN_REPLICAS as u64);
         let needed = if wanted < least { wanted } else { wanted.max(least + 1) };
         // With even fewer servers, `SERVERS_FEW` says that nothing can be stored.
         let can_store = servers >= self.root_policy().1.min(least);
-        if servers >= needed || !can_store || self.are_servers_accepted() {
+        if servers >= needed || !can_store || self.is_server_count_accepted() {
             return None;
         }
         let lack = if servers < wanted {
@@ -154,7 +159,7 @@ impl HealthCheck<'_> {
         let replicas = self.stores.replicas_for(&policy);
         let (space, spread) =
             (self.stores.space_for(replicas, &policy), self.stores.space_across_racks(replicas, &policy)?);
-        if is_low(&space) || !is_low(&spread) {
+        if is_low_space(&space) || !is_low_space(&spread) {
             return None;
         }
         // The bottleneck racks are those with no more free space than can be stored across racks.
@@ -173,7 +178,7 @@ impl HealthCheck<'_> {
     fn crowded_racks(&self) -> Option<Problem> {
         let mut crowded = BTreeMap::<&str, u64>::new();
         for (holders, chunks) in self.chunks.sets() {
-            let Holders::Strips { stores, code } = holders else { continue };
+            let ChunkStores::Strips { stores, code } = holders else { continue };
             let kept = stores.iter().filter(|id| !self.stores.is_declared_lost(**id));
             let racks: Vec<&str> =
                 kept.filter_map(|id| Some(self.stores.get(id)?.register.rack.as_str())).collect();
@@ -193,7 +198,7 @@ impl HealthCheck<'_> {
     }
 
     /// Servers with a loopback address, in a cluster that other machines are meant to reach.
-    fn local_addresses(&self, view: &LeaderView) -> Option<Problem> {
+    fn loopback_problem(&self, view: &LeaderView) -> Option<Problem> {
         let stores = || self.stores.in_use().filter(|(_, store)| store.session().is_some());
         let of_stores =
             stores().map(|(_, store)| (store.server.to_string(), store.register.addr.to_string()));

@@ -9,14 +9,14 @@ use common::wire::health::{PROBLEM_ITEMS_MAX, Problem, Severity};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-const CODE: &str = "QUOTA_LOW";
+const PROBLEM_CODE: &str = "QUOTA_LOW";
 /// A quota is nearly used up from this share on, in percent.
-const USED_PERCENT: u128 = 90;
+const WARN_USED_PERCENT: u128 = 90;
 
 /// For the fuller of a quota's two limits: the percentage used, the limit, and whether it counts bytes. A
 /// limit of 0 is meant to stop writes, and is ignored.
 fn use_of_quota(state: &Metadata, directory: FileId, quota: &Quota) -> Option<(u128, u64, bool)> {
-    let counted = state.counted(directory);
+    let counted = state.quota_usage(directory);
     let share = |used: u128, max: Option<u64>, is_bytes| {
         max.filter(|max| *max > 0).map(|max| (used.saturating_mul(100) / u128::from(max), max, is_bytes))
     };
@@ -26,7 +26,7 @@ fn use_of_quota(state: &Metadata, directory: FileId, quota: &Quota) -> Option<(u
 pub(super) fn low_quotas(state: &Metadata, view: &LeaderView) -> Option<Problem> {
     let used = state.quotas.iter().filter_map(|(id, quota)| Some((*id, use_of_quota(state, *id, quota)?)));
     let mut low: Vec<_> =
-        used.filter(|(id, (percent, ..))| *percent >= USED_PERCENT && state.tree.is_live(*id)).collect();
+        used.filter(|(id, (percent, ..))| *percent >= WARN_USED_PERCENT && state.tree.is_live(*id)).collect();
     if low.is_empty() {
         return None;
     }
@@ -42,8 +42,10 @@ pub(super) fn low_quotas(state: &Metadata, view: &LeaderView) -> Option<Problem>
             String::from_utf8_lossy(paths.get(id)?)
         ))
     });
-    let ms =
-        state.events.open_since(CODE).map_or(0, |since_ns| view.now_ns.saturating_sub(since_ns) / 1_000_000);
+    let ms = state
+        .events
+        .problem_since(PROBLEM_CODE)
+        .map_or(0, |since_ns| view.now_ns.saturating_sub(since_ns) / 1_000_000);
     let remedy = "Programs get errors when a quota is used up. Delete files there, or raise it with `cairn admin quota DIRECTORY`.";
-    Some(problem(CODE, Severity::Warning, count, ms, items.collect(), remedy))
+    Some(problem(PROBLEM_CODE, Severity::Warning, count, ms, items.collect(), remedy))
 }

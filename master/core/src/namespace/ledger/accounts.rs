@@ -2,8 +2,8 @@
 //! a clone of the state.
 
 use crate::namespace::unnamed::UnnamedReason;
-use crate::tree::inode::NOWHERE;
-use crate::{Limits, Metadata, ROOT};
+use crate::tree::inode::NO_PARENT;
+use crate::{ClientScope, Metadata, ROOT};
 use common::FileId;
 use common::limits::{LIST_PAGE_MAX, ORPHAN_UNEXTENDED_FULL_MS};
 use common::wire::client_master::QuotaItem;
@@ -37,10 +37,11 @@ struct UnnamedBytes {
 
 impl Metadata {
     /// Answers `MasterRequest::Accounts` at this log time. `by` is the client if it is limited to a directory.
-    pub fn accounts(&self, by: Option<&Limits>, after: FileId, limit: u32, now_ns: u64) -> AccountsPage {
-        let buckets = self.tree.uploads().after(NOWHERE).filter(|bucket| !self.is_in_uploads(*bucket));
-        let parts =
-            |bucket| self.uploads_in(bucket, usize::MAX).map(|(upload, _)| self.cost(upload).bytes).sum();
+    pub fn accounts(&self, by: Option<&ClientScope>, after: FileId, limit: u32, now_ns: u64) -> AccountsPage {
+        let buckets = self.tree.uploads().after(NO_PARENT).filter(|bucket| !self.is_in_uploads(*bucket));
+        let parts = |bucket| {
+            self.uploads_in(bucket, usize::MAX).map(|(upload, _)| self.quota_cost(upload).bytes).sum()
+        };
         let uploads = SubtreeBytes::new(self, buckets.map(|bucket| (bucket, parts(bucket))));
         // Hide snapshot usage from limited clients: it also depends on files that have left their directory.
         let kept = self.snapshots.values().filter(|_| by.is_none());
@@ -51,9 +52,9 @@ impl Metadata {
         let accounts = |directory: FileId, nameless: UnnamedBytes| {
             let short = |bytes: u128| u64::try_from(bytes).unwrap_or(u64::MAX);
             Accounts {
-                unfinished: short(nameless.unfinished + uploads.of(directory)),
+                unfinished_puts: short(nameless.unfinished + uploads.of(directory)),
                 files: short(self.usage_below(directory).bytes.saturating_sub(uploads.of(directory))),
-                open: short(nameless.open),
+                open_deleted: short(nameless.open),
                 trash: short(nameless.deleted),
                 snapshots: short(snapshots.of(directory)),
             }
@@ -61,14 +62,14 @@ impl Metadata {
         let of_quota = |QuotaItem { directory, path, usage }| {
             let sums = self.ledger.sums(directory);
             let nameless = UnnamedBytes {
-                unfinished: (sums.unfinished + sums.silent_puts).bytes,
-                open: sums.open.bytes,
+                unfinished: (sums.active_puts + sums.silent_puts).bytes,
+                open: sums.open_files.bytes,
                 deleted: sums.deleted.bytes,
             };
             QuotaAccounts { directory, path, quota: usage.quota, accounts: accounts(directory, nameless) }
         };
         let quotas = self.quotas_for(by, after, limit.clamp(1, LIST_PAGE_MAX) as usize);
-        let shows_cluster = after == NOWHERE && by.is_none_or(|by| by.root == ROOT);
+        let shows_cluster = after == NO_PARENT && by.is_none_or(|by| by.root == ROOT);
         AccountsPage {
             cluster: shows_cluster.then(|| accounts(ROOT, self.all_unnamed_bytes(now_ns))),
             quotas: quotas.into_iter().map(of_quota).collect(),
@@ -78,19 +79,21 @@ impl Metadata {
     /// Adds up all unnamed and deleted files, whether a quota applies or not.
     fn all_unnamed_bytes(&self, now_ns: u64) -> UnnamedBytes {
         let reported_ns = now_ns.saturating_sub(ORPHAN_UNEXTENDED_FULL_MS * 1_000_000);
-        let is_top = |id: &FileId| self.tree.inodes().get(id).is_some_and(|inode| inode.parent == NOWHERE);
+        let is_top = |id: &FileId| self.tree.inodes().get(id).is_some_and(|inode| inode.parent == NO_PARENT);
         let trashed = self.trash.files().filter(|id| is_top(id) && !self.unnamed.contains(*id));
-        let mut all =
-            UnnamedBytes { deleted: trashed.map(|id| self.cost(id).bytes).sum(), ..UnnamedBytes::default() };
+        let mut all = UnnamedBytes {
+            deleted: trashed.map(|id| self.quota_cost(id).bytes).sum(),
+            ..UnnamedBytes::default()
+        };
         for (id, (at_ns, why)) in self.unnamed.iter().filter(|(id, _)| self.tree.inodes().contains_key(id)) {
-            let bytes = self.cost(id).bytes;
+            let bytes = self.quota_cost(id).bytes;
             if matches!(why, UnnamedReason::Upload | UnnamedReason::Put) {
-                all.unfinished += bytes.max(self.ledger.booking(id).rest.totals().bytes);
+                all.unfinished += bytes.max(self.ledger.booking(id).other_files.totals().bytes);
                 continue;
             }
             all.deleted += if is_top(&id) { bytes } else { 0 };
             let is_open =
-                *at_ns >= reported_ns && self.tree.file(id).is_some() && self.tree.top_of(id) != ROOT;
+                *at_ns >= reported_ns && self.tree.file(id).is_some() && self.tree.top_ancestor(id) != ROOT;
             all.open += if is_open { bytes } else { 0 };
         }
         UnnamedBytes { deleted: all.deleted.saturating_sub(all.open), ..all }

@@ -11,18 +11,18 @@ const FILE_ID_MAX: FileId = FileId(u64::MAX);
 
 /// The quotas to which an inode without a name is charged.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Charge {
+pub(crate) struct QuotaCharge {
     /// The directories that had a quota, the nearest first. They stay the same if directories are moved or deleted.
     pub quotas: Box<[FileId]>,
-    pub put: Option<Box<Put>>,
+    pub put: Option<Box<PendingPut>>,
 }
 
 /// The destination and announced length of an unfinished put.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Put {
+pub(crate) struct PendingPut {
     pub destination: Destination,
     /// The length that the writer announced. Quotas count at least this much for the file.
-    pub announced: u64,
+    pub announced_bytes: u64,
 }
 
 /// A compact `Totals` with 64-bit bytes. Only trees of sparse files can saturate it.
@@ -45,11 +45,11 @@ impl CompactTotals {
 /// Why an inode has no name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Account {
-    Unfinished,
+    ActivePut,
     /// A put whose writer has stopped renewing it. The program may have died, or only be paused.
     SilentPut,
     /// The inode is in the trash of the directory with this quota.
-    TrashOf(FileId),
+    TrashOfQuota(FileId),
     /// The inode cannot be restored, and waits for its deletion.
     #[default]
     Deleted,
@@ -57,19 +57,19 @@ pub(crate) enum Account {
 
 /// The amounts that one unnamed inode contributes to its quotas' sums.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Booking {
+pub(crate) struct BookedUsage {
     pub account: Account,
-    pub open: CompactTotals,
+    pub open_files: CompactTotals,
     /// Everything that is not reported as open.
-    pub rest: CompactTotals,
-    /// The bytes of `open` and `rest` that are extended attributes.
+    pub other_files: CompactTotals,
+    /// The bytes of `open` and `other_files` that are extended attributes.
     pub attribute_bytes: u64,
 }
 
-impl Booking {
+impl BookedUsage {
     /// The bytes that count towards quotas if this is an active put, otherwise 0.
     pub fn unfinished_bytes(&self) -> u128 {
-        if self.account == Account::Unfinished { self.rest.totals().bytes } else { 0 }
+        if self.account == Account::ActivePut { self.other_files.totals().bytes } else { 0 }
     }
 }
 
@@ -77,9 +77,9 @@ impl Booking {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QuotaSums {
     /// Active puts. Only their bytes count: a put becomes an entry when it gets its name.
-    pub unfinished: Totals,
+    pub active_puts: Totals,
     pub silent_puts: Totals,
-    pub open: Totals,
+    pub open_files: Totals,
     pub deleted: Totals,
     /// The trash for which this is the nearest quota.
     pub own_trash: Totals,
@@ -89,16 +89,16 @@ pub(crate) struct QuotaSums {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ledger {
-    charges: OrdMap<FileId, (Charge, Booking)>,
+    charges: OrdMap<FileId, (QuotaCharge, BookedUsage)>,
     /// The log time at which each file was last reported as open or being put. The key is the charged inode
     /// (the file or the top of its deleted tree) and the file.
-    reports: OrdMap<(FileId, FileId), u64>,
+    open_reports: OrdMap<(FileId, FileId), u64>,
     reports_by_time: OrdSet<(u64, FileId, FileId)>,
     /// The files of puts, by quota.
     puts: OrdSet<(FileId, FileId)>,
     sums: OrdMap<FileId, QuotaSums>,
     /// The charges whose bookings must be recomputed at the end of the current log entry.
-    touched: BTreeSet<FileId>,
+    dirty_charges: BTreeSet<FileId>,
     /// Whether changes are being applied that no quota may refuse. It is false between log entries.
     waives_limits: bool,
 }
@@ -108,15 +108,15 @@ impl Ledger {
         self.charges.is_empty()
     }
 
-    pub fn charges(&self) -> impl Iterator<Item = (FileId, &Charge)> {
+    pub fn charges(&self) -> impl Iterator<Item = (FileId, &QuotaCharge)> {
         self.charges.iter().map(|(id, (charge, _))| (*id, charge))
     }
 
-    pub fn charge(&self, id: FileId) -> Option<&Charge> {
+    pub fn charge(&self, id: FileId) -> Option<&QuotaCharge> {
         self.charges.get(&id).map(|(charge, _)| charge)
     }
 
-    pub fn booking(&self, id: FileId) -> Booking {
+    pub fn booking(&self, id: FileId) -> BookedUsage {
         self.charges.get(&id).map(|(_, booking)| *booking).unwrap_or_default()
     }
 
@@ -125,13 +125,13 @@ impl Ledger {
     }
 
     /// The files of the puts that are charged to a quota.
-    pub fn puts_of(&self, quota: FileId) -> impl Iterator<Item = (FileId, &Put)> {
+    pub fn puts_of(&self, quota: FileId) -> impl Iterator<Item = (FileId, &PendingPut)> {
         let files = self.puts.range((quota, FileId(0))..=(quota, FILE_ID_MAX));
         files.filter_map(|(_, file)| Some((*file, self.charge(*file)?.put.as_deref()?)))
     }
 
     /// Adds a charge, unless it names no quota.
-    pub fn add(&mut self, id: FileId, charge: Charge) {
+    pub fn add(&mut self, id: FileId, charge: QuotaCharge) {
         self.remove(id);
         if charge.quotas.is_empty() {
             return;
@@ -139,20 +139,20 @@ impl Ledger {
         if charge.put.is_some() {
             self.puts.extend(charge.quotas.iter().map(|quota| (*quota, id)));
         }
-        self.charges.insert(id, (charge, Booking::default()));
-        self.touched.insert(id);
+        self.charges.insert(id, (charge, BookedUsage::default()));
+        self.dirty_charges.insert(id);
     }
 
     pub fn remove(&mut self, id: FileId) {
         if self.charges.contains_key(&id) {
-            self.book(id, Booking::default());
+            self.set_booking(id, BookedUsage::default());
             self.reports_in(id)
                 .collect::<Vec<_>>()
                 .into_iter()
                 .for_each(|(file, _)| self.drop_report(id, file));
             self.forget_put(id);
             self.charges.remove(&id);
-            self.touched.remove(&id);
+            self.dirty_charges.remove(&id);
         }
     }
 
@@ -163,11 +163,11 @@ impl Ledger {
             self.puts.remove(&(quota, file));
         }
         self.charges.get_mut(&file).expect("just seen").0.put = None;
-        self.touched.insert(file);
+        self.dirty_charges.insert(file);
     }
 
     /// Replaces what a charge adds to the sums.
-    pub fn book(&mut self, id: FileId, new: Booking) {
+    pub fn set_booking(&mut self, id: FileId, new: BookedUsage) {
         let Some((charge, old)) = self.charges.get(&id).filter(|(_, old)| *old != new).cloned() else {
             return;
         };
@@ -176,7 +176,12 @@ impl Ledger {
         self.charges.insert(id, (charge, new));
     }
 
-    fn apply_to_sums(&mut self, quotas: &[FileId], booking: Booking, apply: fn(Totals, Totals) -> Totals) {
+    fn apply_to_sums(
+        &mut self,
+        quotas: &[FileId],
+        booking: BookedUsage,
+        apply: fn(Totals, Totals) -> Totals,
+    ) {
         let mut change = |quota: FileId, sum: fn(&mut QuotaSums) -> &mut Totals, amount: Totals| {
             if amount == Totals::NOTHING {
                 return;
@@ -189,52 +194,58 @@ impl Ledger {
         };
         for quota in quotas.iter().copied() {
             match booking.account {
-                Account::Unfinished => change(quota, |sums| &mut sums.unfinished, booking.rest.totals()),
-                Account::SilentPut => change(quota, |sums| &mut sums.silent_puts, booking.rest.totals()),
-                _ => change(quota, |sums| &mut sums.deleted, booking.rest.totals()),
+                Account::ActivePut => {
+                    change(quota, |sums| &mut sums.active_puts, booking.other_files.totals())
+                }
+                Account::SilentPut => {
+                    change(quota, |sums| &mut sums.silent_puts, booking.other_files.totals())
+                }
+                _ => change(quota, |sums| &mut sums.deleted, booking.other_files.totals()),
             }
-            change(quota, |sums| &mut sums.open, booking.open.totals());
+            change(quota, |sums| &mut sums.open_files, booking.open_files.totals());
             change(quota, |sums| &mut sums.deleted_attributes, Totals::of_bytes(booking.attribute_bytes));
         }
-        if let Account::TrashOf(quota) = booking.account {
-            change(quota, |sums| &mut sums.own_trash, booking.rest.totals());
+        if let Account::TrashOfQuota(quota) = booking.account {
+            change(quota, |sums| &mut sums.own_trash, booking.other_files.totals());
         }
     }
 
     /// Marks an inode's charge, if it has one, for recomputation.
-    pub fn touch(&mut self, id: FileId) {
+    pub fn mark_dirty(&mut self, id: FileId) {
         if self.charges.contains_key(&id) {
-            self.touched.insert(id);
+            self.dirty_charges.insert(id);
         }
     }
 
-    pub(super) fn take_touched(&mut self) -> BTreeSet<FileId> {
-        std::mem::take(&mut self.touched)
+    pub(super) fn take_dirty(&mut self) -> BTreeSet<FileId> {
+        std::mem::take(&mut self.dirty_charges)
     }
 
-    pub fn reports(&self) -> &OrdMap<(FileId, FileId), u64> {
-        &self.reports
+    pub fn open_reports(&self) -> &OrdMap<(FileId, FileId), u64> {
+        &self.open_reports
     }
 
     /// The open files that a charge covers, with the times of their reports.
     pub fn reports_in(&self, top: FileId) -> impl Iterator<Item = (FileId, u64)> {
-        self.reports.range((top, FileId(0))..=(top, FILE_ID_MAX)).map(|((_, file), at_ns)| (*file, *at_ns))
+        self.open_reports
+            .range((top, FileId(0))..=(top, FILE_ID_MAX))
+            .map(|((_, file), at_ns)| (*file, *at_ns))
     }
 
     /// Records that a file is open, if the inode at the top of its tree has a charge.
-    pub fn report(&mut self, top: FileId, file: FileId, at_ns: u64) {
+    pub fn report_open(&mut self, top: FileId, file: FileId, at_ns: u64) {
         if self.charges.contains_key(&top) {
             self.drop_report(top, file);
-            self.reports.insert((top, file), at_ns);
+            self.open_reports.insert((top, file), at_ns);
             self.reports_by_time.insert((at_ns, top, file));
-            self.touched.insert(top);
+            self.dirty_charges.insert(top);
         }
     }
 
     pub(super) fn drop_report(&mut self, top: FileId, file: FileId) {
-        if let Some(at_ns) = self.reports.remove(&(top, file)) {
+        if let Some(at_ns) = self.open_reports.remove(&(top, file)) {
             self.reports_by_time.remove(&(at_ns, top, file));
-            self.touch(top);
+            self.mark_dirty(top);
         }
     }
 

@@ -10,18 +10,18 @@ use common::wire::client_master::Quota;
 use common::{FileId, Mutant};
 
 /// Maximum number of trash entries, of puts, and of open-file reports that one log entry removes.
-pub(super) const RECLAIMED_MAX: usize = 1000;
+pub(super) const RECLAIMED_ITEMS_MAX: usize = 1000;
 /// Maximum number of abandoned puts that the leader examines at a time, oldest first.
 const SILENT_PUTS_MAX: usize = 10_000;
 
 impl Metadata {
     /// The command that trims each quota's trash and expires old reports, if there is work. `claimed_ns` is
-    /// from `claimed_before`.
+    /// from `report_cutoff_ns`.
     pub fn reclaim_for_quotas(&self, claimed_ns: u64) -> Option<Reclaim> {
         let beyond = self.trash.quotas().flat_map(|quota| self.trash_over_quota(quota, claimed_ns));
-        let trash: Vec<TrashKey> = beyond.take(RECLAIMED_MAX).collect();
+        let trash: Vec<TrashKey> = beyond.take(RECLAIMED_ITEMS_MAX).collect();
         let is_idle = trash.is_empty() && self.ledger.report_before(claimed_ns).is_none();
-        (!is_idle).then_some(Reclaim { claimed_ns, trash, puts: vec![] })
+        (!is_idle).then_some(Reclaim { cutoff_ns: claimed_ns, trash, puts: vec![] })
     }
 
     /// The oldest entries by which a quota's trash exceeds its limits. The newest entry always stays.
@@ -36,9 +36,9 @@ impl Metadata {
                 || bytes_max.is_some_and(|max| kept.bytes > max.into());
             let goes = is_over && names > 1 && key.0 < claimed_ns && !Mutant::TrashUnlimited.on();
             let booking = self.ledger.booking(key.1);
-            let has_data = booking.account == Account::TrashOf(quota) && !self.is_extra_link(*key);
+            let has_data = booking.account == Account::TrashOfQuota(quota) && !self.is_extra_link(*key);
             (names, kept) =
-                (names - 1, kept - if has_data { booking.rest.totals() } else { Totals::NOTHING });
+                (names - 1, kept - if has_data { booking.other_files.totals() } else { Totals::NOTHING });
             goes
         })
     }
@@ -51,8 +51,8 @@ impl Metadata {
     /// Applies `Command::Reclaim`. This only marks files; `expire` deletes them in bounded steps.
     pub(crate) fn reclaim(&mut self, reclaim: &Reclaim) {
         let claimed_ns =
-            reclaim.claimed_ns.min(self.clock_ns.saturating_sub(ORPHAN_UNEXTENDED_FULL_MS * 1_000_000));
-        for _ in 0..RECLAIMED_MAX {
+            reclaim.cutoff_ns.min(self.clock_ns.saturating_sub(ORPHAN_UNEXTENDED_FULL_MS * 1_000_000));
+        for _ in 0..RECLAIMED_ITEMS_MAX {
             let Some((top, file)) = self.ledger.report_before(claimed_ns) else { break };
             self.ledger.drop_report(top, file);
         }

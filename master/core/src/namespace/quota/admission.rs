@@ -8,8 +8,8 @@ use common::{Code, Feature, FileId, Refusal};
 /// The usage that a change would remove from and add to a quota.
 #[derive(Clone, Copy)]
 pub(crate) struct QuotaDemand<'a> {
-    pub minus: Totals,
-    pub plus: Totals,
+    pub freed: Totals,
+    pub added: Totals,
     pub kind: DemandKind<'a>,
     /// Whether `plus` has extended attributes that are new in the cluster.
     pub adds_attributes: bool,
@@ -21,7 +21,7 @@ pub(crate) enum DemandKind<'a> {
     Other,
     /// Data that is already stored gets a name in this directory. Unfinished puts are ignored, so that the
     /// first of several concurrent puts to finish succeeds.
-    Name {
+    NewName {
         directory: FileId,
     },
     /// The bytes extend a put, for which the quota counts `bytes` so far.
@@ -33,14 +33,14 @@ pub(crate) enum DemandKind<'a> {
 
 impl QuotaDemand<'_> {
     pub fn new(minus: Totals, plus: Totals) -> QuotaDemand<'static> {
-        QuotaDemand { minus, plus, kind: DemandKind::Other, adds_attributes: false }
+        QuotaDemand { freed: minus, added: plus, kind: DemandKind::Other, adds_attributes: false }
     }
 }
 
 impl Metadata {
     /// The quota usage of an inode and everything below it.
-    pub(crate) fn cost(&self, id: FileId) -> Totals {
-        self.tree.weight(id) + self.attribute_cost(self.tree.attribute_bytes(id))
+    pub(crate) fn quota_cost(&self, id: FileId) -> Totals {
+        self.tree.subtree_totals(id) + self.attribute_cost(self.tree.attribute_bytes(id))
     }
 
     /// The quota usage of this many bytes of extended attributes.
@@ -54,9 +54,9 @@ impl Metadata {
     }
 
     /// The total usage of a directory's quota, before the credit for replaced data (`credit.rs`).
-    pub(crate) fn counted(&self, quota: FileId) -> Totals {
+    pub(crate) fn quota_usage(&self, quota: FileId) -> Totals {
         let sums = self.ledger.sums(quota);
-        self.usage_below(quota) + sums.open + sums.unfinished
+        self.usage_below(quota) + sums.open_files + sums.active_puts
     }
 
     /// Checks the quotas for a change in a directory that removes `minus` and adds `plus`. `skip` selects directories whose totals the change does not raise.
@@ -75,22 +75,31 @@ impl Metadata {
     }
 
     /// Checks that an inode without a name may get one in a directory, where it adds `plus` and replaces `minus`.
-    pub(crate) fn may_name(&self, id: FileId, directory: FileId, minus: Totals, plus: Totals) -> Answer<()> {
+    pub(crate) fn check_name_quotas(
+        &self,
+        id: FileId,
+        directory: FileId,
+        minus: Totals,
+        plus: Totals,
+    ) -> Answer<()> {
         if self.quotas.is_empty() {
             return Ok(());
         }
         self.tree.upwards(directory).try_for_each(|at| {
             let is_charged = self.ledger.charge(id).is_some_and(|charge| charge.quotas.contains(&at));
-            let open = if is_charged { self.ledger.booking(id).open.totals() } else { Totals::NOTHING };
+            let open = if is_charged { self.ledger.booking(id).open_files.totals() } else { Totals::NOTHING };
             self.check_quota(
                 at,
-                &QuotaDemand { kind: DemandKind::Name { directory }, ..QuotaDemand::new(minus + open, plus) },
+                &QuotaDemand {
+                    kind: DemandKind::NewName { directory },
+                    ..QuotaDemand::new(minus + open, plus)
+                },
             )
         })
     }
 
     /// Checks that a put of this many bytes may begin.
-    pub(crate) fn may_put(&self, destination: &Destination, bytes: u64) -> Answer<()> {
+    pub(crate) fn check_new_put_quotas(&self, destination: &Destination, bytes: u64) -> Answer<()> {
         let kind = DemandKind::Put { destination, bytes: 0 };
         let demand = QuotaDemand { kind, ..QuotaDemand::new(Totals::NOTHING, Totals::of_bytes(bytes)) };
         self.quotas_to_charge(destination.directory())
@@ -99,22 +108,24 @@ impl Metadata {
     }
 
     /// Checks a change of the data or the extended attributes of an inode, with a name or without.
-    pub(crate) fn may_change(&self, id: FileId, mut demand: QuotaDemand) -> Answer<()> {
-        if self.quotas.is_empty() || demand.plus.bytes <= demand.minus.bytes {
+    pub(crate) fn check_inode_quotas(&self, id: FileId, mut demand: QuotaDemand) -> Answer<()> {
+        if self.quotas.is_empty() || demand.added.bytes <= demand.freed.bytes {
             return Ok(());
         }
-        self.tree.above(id).try_for_each(|at| self.check_quota(at, &demand))?;
-        let top = self.tree.top_of(id);
+        self.tree.ancestors(id).try_for_each(|at| self.check_quota(at, &demand))?;
+        let top = self.tree.top_ancestor(id);
         let Some(charge) = self.ledger.charge(top) else { return Ok(()) };
         if let Some(put) = &charge.put {
-            let (bytes, after) =
-                (self.ledger.booking(id).unfinished_bytes(), self.cost(id) + demand.plus - demand.minus);
+            let (bytes, after) = (
+                self.ledger.booking(id).unfinished_bytes(),
+                self.quota_cost(id) + demand.added - demand.freed,
+            );
             let plus = Totals { entries: 0, bytes: after.bytes.saturating_sub(bytes) };
             let kind = DemandKind::Put { destination: &put.destination, bytes };
-            let demand = QuotaDemand { minus: Totals::NOTHING, plus, kind, ..demand };
+            let demand = QuotaDemand { freed: Totals::NOTHING, added: plus, kind, ..demand };
             return charge.quotas.iter().try_for_each(|at| self.check_quota(*at, &demand));
         }
-        demand.plus.bytes += self.unreported_bytes(id);
+        demand.added.bytes += self.unreported_bytes(id);
         charge.quotas.iter().try_for_each(|at| self.check_quota(*at, &demand))
     }
 
@@ -124,10 +135,10 @@ impl Metadata {
         if self.ledger.is_empty() || self.tree.file(id).is_none() || self.unnamed.is_upload(id) {
             return 0;
         }
-        let top = self.tree.top_of(id);
+        let top = self.tree.top_ancestor(id);
         let is_unreported =
-            self.ledger.charge(top).is_some() && !self.ledger.reports().contains_key(&(top, id));
-        if is_unreported { self.cost(id).bytes } else { 0 }
+            self.ledger.charge(top).is_some() && !self.ledger.open_reports().contains_key(&(top, id));
+        if is_unreported { self.quota_cost(id).bytes } else { 0 }
     }
 
     /// Checks the quota of one directory, if it has one.
@@ -145,16 +156,19 @@ impl Metadata {
                 "its deleted files have {deleted} bytes of extended attributes; try again in a minute"
             ));
         }
-        let ignored =
-            if matches!(demand.kind, DemandKind::Name { .. }) { sums.unfinished } else { Totals::NOTHING };
-        let mut before = self.counted(directory) - ignored;
-        let mut after = before + demand.plus - demand.minus;
+        let ignored = if matches!(demand.kind, DemandKind::NewName { .. }) {
+            sums.active_puts
+        } else {
+            Totals::NOTHING
+        };
+        let mut before = self.quota_usage(directory) - ignored;
+        let mut after = before + demand.added - demand.freed;
         let mut entries = quota.entries.filter(|max| after.entries > before.entries.max(*max));
         let mut bytes = quota.bytes.filter(|max| after.bytes > before.bytes.max((*max).into()));
         if entries.or(bytes).is_some() && self.rules.has(Feature::Ledger) {
-            let without_puts = before - sums.unfinished;
-            before = before - self.credit(directory, demand, Totals::NOTHING);
-            after = after - self.credit(directory, demand, demand.plus - demand.minus);
+            let without_puts = before - sums.active_puts;
+            before = before - self.quota_credit(directory, demand, Totals::NOTHING);
+            after = after - self.quota_credit(directory, demand, demand.added - demand.freed);
             // Only a put may leave a quota exceeded, and only up to the usage without unfinished puts.
             // Otherwise a tenant could rename one object repeatedly, and get credit for it each time.
             let is_put = matches!(demand.kind, DemandKind::Put { .. });

@@ -12,7 +12,7 @@
 use super::admission::{DemandKind, QuotaDemand};
 use crate::Metadata;
 use crate::tree::Tree;
-use crate::tree::inode::NOWHERE;
+use crate::tree::inode::NO_PARENT;
 use crate::tree::totals::Totals;
 use bincode::{Decode, Encode};
 use common::FileId;
@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const PART_BYTES_MIN: u128 = 5 << 20;
 /// Maximum number of path components that one check follows for buckets, for uploads, and for puts. The rest
 /// gets no credit.
-const SEARCHED_MAX: usize = 5000;
+const SEARCHED_NAMES_MAX: usize = 5000;
 
 /// The remaining work budget of a check. It is needed because tenants choose the depth of their directories
 /// and keys.
@@ -45,7 +45,7 @@ pub(crate) struct Destination {
     /// The deepest existing directory on the path.
     directory: FileId,
     /// The rest of the path, relative to `directory`.
-    rest: Vec<u8>,
+    relative_path: Vec<u8>,
 }
 
 impl Destination {
@@ -56,7 +56,7 @@ impl Destination {
         {
             (directory, names) = (child, rest);
         }
-        Destination { directory, rest: names.join(&b'/') }
+        Destination { directory, relative_path: names.join(&b'/') }
     }
 
     fn of_key(tree: &Tree, directory: FileId, key: &[u8]) -> Destination {
@@ -65,7 +65,7 @@ impl Destination {
 
     /// Resolves the destination again, since missing directories may have been created.
     fn resolve_again(&self, tree: &Tree) -> Destination {
-        Destination::of_key(tree, self.directory, &self.rest)
+        Destination::of_key(tree, self.directory, &self.relative_path)
     }
 
     pub fn directory(&self) -> FileId {
@@ -76,72 +76,80 @@ impl Destination {
 /// The bytes of the uploads and puts that compete for one destination.
 #[derive(Default)]
 struct CompetingWrites {
-    uploads: u128,
-    puts: u128,
+    upload_bytes: u128,
+    put_bytes: u128,
     largest_put: u128,
 }
 
 impl CompetingWrites {
     /// The bytes that the quota does not count, given the size of the existing object.
     fn credit(&self, object: u128) -> u128 {
-        let other_puts = self.puts.saturating_sub(self.largest_put);
-        let counted = object.max(self.uploads).max(self.largest_put).max(other_puts);
-        (object + self.uploads + self.puts).saturating_sub(counted)
+        let other_puts = self.put_bytes.saturating_sub(self.largest_put);
+        let counted = object.max(self.upload_bytes).max(self.largest_put).max(other_puts);
+        (object + self.upload_bytes + self.put_bytes).saturating_sub(counted)
     }
 }
 
 impl Metadata {
     /// The credit of a quota for a change with this demand, after the change has added `added`.
-    pub(super) fn credit(&self, quota: FileId, demand: &QuotaDemand, added: Totals) -> Totals {
+    pub(super) fn quota_credit(&self, quota: FileId, demand: &QuotaDemand, added: Totals) -> Totals {
         let mut rivals: BTreeMap<Destination, CompetingWrites> = BTreeMap::new();
         let mut entries = 0;
         // Search the quota's own directory first, since it usually is the bucket.
-        let [mut for_buckets, mut for_uploads, mut for_puts] = [SEARCHED_MAX; 3].map(SearchBudget);
+        let [mut for_buckets, mut for_uploads, mut for_puts] = [SEARCHED_NAMES_MAX; 3].map(SearchBudget);
         let others = self
             .tree
             .uploads()
-            .after(NOWHERE)
+            .after(NO_PARENT)
             .take_while(|bucket| for_buckets.spend(&self.tree, *bucket, b""));
         let others = others.filter(|bucket| *bucket != quota && self.tree.encloses(quota, *bucket));
         let buckets = std::iter::once(quota).chain(others).filter(|bucket| !self.is_in_uploads(*bucket));
         let uploads = buckets.flat_map(|bucket| {
-            self.uploads_in(bucket, SEARCHED_MAX).enumerate().map(move |(n, upload)| (bucket, n == 0, upload))
+            self.uploads_in(bucket, SEARCHED_NAMES_MAX)
+                .enumerate()
+                .map(move |(n, upload)| (bucket, n == 0, upload))
         });
         let uploads = uploads.take_while(|(bucket, _, (_, key))| for_uploads.spend(&self.tree, *bucket, key));
         for (bucket, is_first, (upload, key)) in uploads {
-            let is_goal = matches!(demand.kind, DemandKind::Name { directory, .. } if directory == upload);
+            let is_goal = matches!(demand.kind, DemandKind::NewName { directory, .. } if directory == upload);
             let parts = self.tree.totals_of(upload) + if is_goal { added } else { Totals::NOTHING };
             // The bucket's uploads directory does not count as an entry either.
             entries +=
                 u128::from(parts.entries).min(parts.bytes / PART_BYTES_MIN + 1) as u64 + u64::from(is_first);
-            rivals.entry(Destination::of_key(&self.tree, bucket, key)).or_default().uploads += parts.bytes;
+            rivals.entry(Destination::of_key(&self.tree, bucket, key)).or_default().upload_bytes +=
+                parts.bytes;
         }
-        if !matches!(demand.kind, DemandKind::Name { .. }) {
+        if !matches!(demand.kind, DemandKind::NewName { .. }) {
             for (file, put) in self.ledger.puts_of(quota) {
-                if !for_puts.spend(&self.tree, put.destination.directory, &put.destination.rest) {
+                if !for_puts.spend(&self.tree, put.destination.directory, &put.destination.relative_path) {
                     break;
                 }
                 let bytes = self.ledger.booking(file).unfinished_bytes();
                 let rivals = rivals.entry(put.destination.resolve_again(&self.tree)).or_default();
-                (rivals.puts, rivals.largest_put) = (rivals.puts + bytes, rivals.largest_put.max(bytes));
+                (rivals.put_bytes, rivals.largest_put) =
+                    (rivals.put_bytes + bytes, rivals.largest_put.max(bytes));
             }
         }
         if let DemandKind::Put { destination, bytes } = demand.kind {
             let rivals = rivals.entry(destination.resolve_again(&self.tree)).or_default();
-            rivals.puts += added.bytes;
+            rivals.put_bytes += added.bytes;
             rivals.largest_put = rivals.largest_put.max(bytes + added.bytes);
         }
         // A file with several names gives its credit once.
         let mut replaced = BTreeSet::new();
         let credits = rivals.iter().map(|(destination, rivals)| {
             let object = self.replaced_file(quota, destination).filter(|file| replaced.insert(*file));
-            rivals.credit(object.map_or(0, |file| self.tree.weight(file).bytes))
+            rivals.credit(object.map_or(0, |file| self.tree.subtree_totals(file).bytes))
         });
         Totals { entries, bytes: credits.sum() }
     }
 
     /// The file at a destination, if this quota counts it.
-    fn replaced_file(&self, quota: FileId, Destination { directory, rest }: &Destination) -> Option<FileId> {
+    fn replaced_file(
+        &self,
+        quota: FileId,
+        Destination { directory, relative_path: rest }: &Destination,
+    ) -> Option<FileId> {
         let file = self.tree.child(*directory, rest).filter(|file| self.tree.file(*file).is_some())?;
         let owner = self.tree.inodes()[&file].parent;
         // Replacing a part earns no credit. Otherwise a chain of uploads that replace each other's parts
@@ -162,7 +170,7 @@ impl Metadata {
 
     /// Whether a directory is that of the uploads of a bucket, or lies in one.
     pub(crate) fn is_in_uploads(&self, directory: FileId) -> bool {
-        self.tree.upwards(directory).zip(self.tree.above(directory)).any(|(child, parent)| {
+        self.tree.upwards(directory).zip(self.tree.ancestors(directory)).any(|(child, parent)| {
             self.tree.uploads().contains(parent) && self.tree.child(parent, UPLOADS.as_bytes()) == Some(child)
         })
     }

@@ -16,18 +16,20 @@ use std::collections::BTreeSet;
 const SEARCHED_NAMES_MAX: usize = 100_000;
 
 impl Metadata {
-    fn counts_links(&self) -> bool {
+    fn has_link_quotas(&self) -> bool {
         self.rules.has(Feature::LinkQuotas) && !self.quotas.is_empty()
     }
 
-    /// Whether `count_links` needs the state from before a change.
+    /// Whether `reassign_links` needs the state from before a change.
     pub(crate) fn may_move_links(&self, mutation: &Mutation, change: &Description) -> bool {
         let has_links = |used: &UsedPath| match self.tree.resolve(&used.path) {
-            Ok(id) if self.tree.is_directory(id) => matches!(used.how, PathUse::Moves | PathUse::RemovesTree),
-            Ok(id) => self.tree.names(id) > 1,
+            Ok(id) if self.tree.is_directory(id) => {
+                matches!(used.usage, PathUse::Moves | PathUse::RemovesTree)
+            }
+            Ok(id) => self.tree.link_count(id) > 1,
             Err(_) => false,
         };
-        self.counts_links()
+        self.has_link_quotas()
             && match mutation {
                 Mutation::Link { .. } | Mutation::Undelete { .. } => true,
                 Mutation::PutObject(put) => matches!(put.source, Source::Moved { .. }),
@@ -37,30 +39,30 @@ impl Metadata {
 
     /// Reassigns hard-linked files to quotas after a change. Given the state `before`, this may refuse the
     /// change, and the caller must then restore that state.
-    pub(crate) fn count_links(&mut self, before: Option<&Metadata>, change: &Description) -> Answer<()> {
-        if !self.counts_links() {
+    pub(crate) fn reassign_links(&mut self, before: Option<&Metadata>, change: &Description) -> Answer<()> {
+        if !self.has_link_quotas() {
             return Ok(());
         }
-        let renamed = self.tree.changed().iter().filter(|(_, is_name)| *is_name).map(|(id, _)| *id);
+        let renamed = self.tree.changed_inodes().iter().filter(|(_, is_name)| *is_name).map(|(id, _)| *id);
         let renamed: BTreeSet<FileId> = renamed.filter(|id| self.tree.inodes().contains_key(id)).collect();
         let has_crossed = |id: &FileId| {
-            before.is_some_and(|before| before.quotas_over(*id) != self.quotas_over(*id))
+            before.is_some_and(|before| before.live_quotas_above(*id) != self.live_quotas_above(*id))
                 && self.tree.is_directory(*id)
         };
         let mut files = self.linked_files_in(renamed.iter().copied().filter(has_crossed).collect());
-        files.extend(renamed.into_iter().filter(|id| self.tree.names(*id) > 1));
+        files.extend(renamed.into_iter().filter(|id| self.tree.link_count(*id) > 1));
         if let Some(before) = before {
             self.admit_links(before, &files, change)?;
         }
-        files.into_iter().for_each(|file| self.choose_owner(file));
+        files.into_iter().for_each(|file| self.choose_owning_dir(file));
         Ok(())
     }
 
     /// Makes hard-linked files with a name below this directory count towards its new quota, even if they
     /// exceed it.
-    pub(super) fn count_links_in(&mut self, directory: FileId) {
-        if self.counts_links() {
-            self.linked_files_in(vec![directory]).into_iter().for_each(|file| self.choose_owner(file));
+    pub(super) fn reassign_links_in(&mut self, directory: FileId) {
+        if self.has_link_quotas() {
+            self.linked_files_in(vec![directory]).into_iter().for_each(|file| self.choose_owning_dir(file));
         }
     }
 
@@ -76,28 +78,28 @@ impl Metadata {
             let route = route(&used.path).ok()?;
             self.tree.walk(route.from, route.names.split_last()?.1, &used.path).ok()
         });
-        let mut affected: BTreeSet<FileId> = directories.flat_map(|at| self.quotas_over(at)).collect();
+        let mut affected: BTreeSet<FileId> = directories.flat_map(|at| self.live_quotas_above(at)).collect();
         for file in files.iter().copied() {
             let (old, new) = (before.quotas_of_names(file), self.quotas_of_names(file));
             // Skip a file that gains no quota and was already split between unrelated quotas. Other files
             // need the check, since a move can separate nested quotas.
-            if new.is_subset(&old) && !before.counts_for(file, &old) {
+            if new.is_subset(&old) && !before.counts_towards(file, &old) {
                 continue;
             }
-            self.choose_owner(file);
-            if !self.counts_for(file, &new) {
+            self.choose_owning_dir(file);
+            if !self.counts_towards(file, &new) {
                 return Err(Refusal::of_separate_quotas());
             }
             affected.extend(new.difference(&old));
         }
         affected.into_iter().try_for_each(|directory| {
-            let (old, new) = (before.counted(directory), self.counted(directory));
+            let (old, new) = (before.quota_usage(directory), self.quota_usage(directory));
             before.within_quotas(directory, old, new, |at| at != directory)
         })
     }
 
     /// The quota directories at or above `directory`, nearest first. Empty for a deleted directory.
-    fn quotas_over(&self, directory: FileId) -> Vec<FileId> {
+    fn live_quotas_above(&self, directory: FileId) -> Vec<FileId> {
         let mut all: Vec<FileId> = self.tree.upwards(directory).collect();
         let is_live = all.last() == Some(&ROOT);
         all.retain(|at| is_live && self.quotas.contains_key(at));
@@ -106,24 +108,24 @@ impl Metadata {
 
     /// The quotas that apply to any of a file's names.
     fn quotas_of_names(&self, file: FileId) -> BTreeSet<FileId> {
-        self.tree.parents(file).into_iter().flat_map(|directory| self.quotas_over(directory)).collect()
+        self.tree.parents(file).into_iter().flat_map(|directory| self.live_quotas_above(directory)).collect()
     }
 
     /// Whether a file counts towards all of these quotas, which are those of its names.
-    fn counts_for(&self, file: FileId, quotas: &BTreeSet<FileId>) -> bool {
+    fn counts_towards(&self, file: FileId, quotas: &BTreeSet<FileId>) -> bool {
         self.tree
             .inodes()
             .get(&file)
-            .is_some_and(|inode| self.quotas_over(inode.parent).len() >= quotas.len())
+            .is_some_and(|inode| self.live_quotas_above(inode.parent).len() >= quotas.len())
     }
 
     /// Makes the parent with the most quotas the file's owning directory, provided that all its current
     /// quotas still apply.
-    fn choose_owner(&mut self, file: FileId) {
+    fn choose_owning_dir(&mut self, file: FileId) {
         let owner = self.tree.inodes()[&file].parent;
-        let (mut chosen, mut quotas) = (owner, self.quotas_over(owner));
+        let (mut chosen, mut quotas) = (owner, self.live_quotas_above(owner));
         for directory in self.tree.parents(file) {
-            let more = self.quotas_over(directory);
+            let more = self.live_quotas_above(directory);
             if more.len() > quotas.len() && more.ends_with(&quotas) {
                 (chosen, quotas) = (directory, more);
             }
@@ -139,7 +141,7 @@ impl Metadata {
         let (mut files, mut searched) = (BTreeSet::new(), 0);
         while let Some(directory) = directories.pop() {
             for (id, _) in self.tree.entries(directory) {
-                let parents = self.tree.extras().get(&id).map_or(0, |extra| extra.names.len());
+                let parents = self.tree.extras().get(&id).map_or(0, |extra| extra.links_by_dir.len());
                 let is_found = parents > 1 && files.insert(id);
                 searched += if is_found { parents } else { 1 };
                 if searched > SEARCHED_NAMES_MAX {

@@ -14,7 +14,7 @@ const FREE_QUOTA_DIVISOR: u64 = 64;
 /// Chunks that are shortened for a quota have a multiple of this length, in bytes.
 const SHORT_CHUNK_UNIT: u64 = 64 * 1024;
 /// A trash with more entries than this is not added up for a request.
-const TRASH_SUMMED_MAX: usize = 10_000;
+const SUMMED_TRASH_ENTRIES_MAX: usize = 10_000;
 
 impl Metadata {
     /// The length up to which the last chunk of a file may grow, as reported to its writers. Within a chunk,
@@ -52,7 +52,7 @@ impl Metadata {
         let unreported = self.unreported_bytes(id);
         let limits = self.quotas_above(id).filter_map(|at| {
             let total = self.quotas.get(&at)?.bytes?;
-            let used = (self.counted(at).bytes + unreported).saturating_sub(credit(at));
+            let used = (self.quota_usage(at).bytes + unreported).saturating_sub(credit(at));
             Some(Space { total, free: total.saturating_sub(used.try_into().unwrap_or(u64::MAX)) })
         });
         limits.min_by_key(|space| space.free)
@@ -62,14 +62,18 @@ impl Metadata {
         let id = self.tree.resolve(path)?;
         // A deleted inode has no directories from which it could inherit a policy.
         let policy = match self.tree.file(id) {
-            _ if self.tree.top_of(id) == ROOT => self.tree.policy_of(id),
+            _ if self.tree.top_ancestor(id) == ROOT => self.tree.policy_of(id),
             Some(_) => self.file_policies[&self.tree.inodes()[&id].policy].clone(),
             None => self.tree.policy_of(ROOT),
         };
         let space = self.stores.space_for(self.stores.replicas_for(&policy), &policy);
         let nothing = QuotaDemand::new(Totals::NOTHING, Totals::NOTHING);
         let credit = |at| {
-            if self.rules.has(Feature::Ledger) { self.credit(at, &nothing, nothing.plus).bytes } else { 0 }
+            if self.rules.has(Feature::Ledger) {
+                self.quota_credit(at, &nothing, nothing.added).bytes
+            } else {
+                0
+            }
         };
         Ok(match self.tightest_quota_with_credit(id, credit) {
             Some(quota) if quota.free < space.free => quota,
@@ -94,16 +98,19 @@ impl Metadata {
         let policy = &self.file_policies[&self.tree.inodes()[&id].policy];
         let Space { total, free } = self.stores.space_for(self.stores.replicas_for(policy), policy);
         let about = format_args!("{id} needs {needed} bytes, and {free} are free");
-        let fits = needed <= free || needed <= total && self.trash_may_have(needed - free);
+        let fits = needed <= free || needed <= total && self.trash_may_free(needed - free);
         // While too few servers are up, their space is not known.
         require(fits || total == 0, Code::DiskFull, about)
     }
 
     /// Whether the trash may hold at least this many bytes, which would be freed for a writer.
-    fn trash_may_have(&self, bytes: u64) -> bool {
-        let deleted =
-            self.trash.files().take(TRASH_SUMMED_MAX).filter(|id| self.tree.inodes().contains_key(id));
-        self.trash_count() > TRASH_SUMMED_MAX as u64
-            || deleted.map(|id| self.tree.weight(id).bytes).sum::<u128>() >= bytes.into()
+    fn trash_may_free(&self, bytes: u64) -> bool {
+        let deleted = self
+            .trash
+            .files()
+            .take(SUMMED_TRASH_ENTRIES_MAX)
+            .filter(|id| self.tree.inodes().contains_key(id));
+        self.trash_count() > SUMMED_TRASH_ENTRIES_MAX as u64
+            || deleted.map(|id| self.tree.subtree_totals(id).bytes).sum::<u128>() >= bytes.into()
     }
 }

@@ -1,12 +1,12 @@
 //! Carries out the changes of a client in directories that are delegated to it.
 
-use super::ended;
+use super::refuse_ended_holder;
 use crate::namespace::ReplacedFile;
 use crate::namespace::attributes::AttrChange;
 use crate::namespace::files::ModeAndOwner;
-use crate::tree::inode::{Inode, NOWHERE, is_symlink_target};
+use crate::tree::inode::{Inode, NO_PARENT, is_symlink_target};
 use crate::tree::{require_at, route};
-use crate::{Answer, Limits, Metadata, require};
+use crate::{Answer, ClientScope, Metadata, require};
 use common::wire::client_master::{ExpectedKind, SNAPSHOT_DIR, SetTime};
 use common::wire::delegation::{BATCH_CHANGES_MAX, Change, ChangeKind, NAME_SEALS, NewNode, Place};
 use common::wire::path::{entry_path, inode_path};
@@ -15,15 +15,15 @@ use common::{ChunkHandle, ClientId, Code, Feature, FileId, Mutant, Refusal};
 impl Metadata {
     /// Carries out a batch, once. A batch that cannot be carried out ends the client's delegations: its programs have
     /// already seen these changes.
-    pub(super) fn batch(
+    pub(super) fn apply_batch(
         &mut self,
         holder: ClientId,
-        by: Option<&Limits>,
+        by: Option<&ClientScope>,
         number: u64,
         changes: &[Change],
     ) -> Answer<()> {
-        let Some(last) = self.delegations.holders.get(&holder).map(|known| known.batch) else {
-            return ended(holder);
+        let Some(last) = self.delegations.holders.get(&holder).map(|known| known.last_batch) else {
+            return refuse_ended_holder(holder);
         };
         // Refuse a delayed duplicate of an earlier batch.
         require(number >= last, Code::OutsideWindow, format_args!("batch {number} after {last}"))?;
@@ -38,7 +38,7 @@ impl Metadata {
                 self.check_delegated_change(by, change)?;
                 // Quotas must not refuse a change that a program has already seen succeed.
                 self.ledger.waive_limits(true);
-                let done = self.change_delegated(holder, change);
+                let done = self.apply_delegated_change(holder, change);
                 self.ledger.waive_limits(false);
                 done
             })
@@ -47,16 +47,16 @@ impl Metadata {
         };
         if let Err(refusal) = done {
             *self = before;
-            self.delegations.end(holder);
+            self.delegations.remove_holder(holder);
             return Err(Refusal::new(Code::ClientEnded, format!("a delayed change was refused: {refusal}")));
         }
-        self.delegations.holders.get_mut(&holder).expect("just seen").batch = number;
+        self.delegations.holders.get_mut(&holder).expect("just seen").last_batch = number;
         Ok(())
     }
 
     /// Refuses a change outside a limited client's root, and a rename between quotas. A correct mount sends
     /// neither.
-    fn check_delegated_change(&self, by: Option<&Limits>, change: &Change) -> Answer<()> {
+    fn check_delegated_change(&self, by: Option<&ClientScope>, change: &Change) -> Answer<()> {
         let inodes = match &change.kind {
             ChangeKind::Make { place, .. } | ChangeKind::Unlink { place } => [place.directory; 2],
             ChangeKind::Name { file, place, .. } | ChangeKind::Link { file, place } => {
@@ -75,12 +75,12 @@ impl Metadata {
         by.map_or(Ok(()), |by| there.try_for_each(|inode| self.limit_inode(by, inode)))
     }
 
-    fn change_delegated(&mut self, holder: ClientId, change: &Change) -> Answer<()> {
+    fn apply_delegated_change(&mut self, holder: ClientId, change: &Change) -> Answer<()> {
         let now = change.time_ns;
         match &change.kind {
             ChangeKind::Make { inode, place, node, mode, owner } => {
                 let path = self.path_delegated_to(holder, place)?;
-                self.delegations.take_number(holder, *inode)?;
+                self.delegations.take_reserved_inode(holder, *inode)?;
                 let mode = (*mode & 0o7777) as u16;
                 let new = match node {
                     NewNode::Directory => Inode::directory(mode, now),
@@ -93,7 +93,7 @@ impl Metadata {
                         Inode::symlink(target, now)
                     }
                 };
-                self.make(Some(*inode), &path, new, *owner, now)?;
+                self.make_node(Some(*inode), &path, new, *owner, now)?;
                 if *node == NewNode::Directory {
                     self.delegations.put(*inode, holder);
                 }
@@ -101,7 +101,7 @@ impl Metadata {
             ChangeKind::Name { file, place, length, mode, owner, atime_ns, mtime_ns, ctime_ns } => {
                 let path = self.path_delegated_to(holder, place)?;
                 let access = ModeAndOwner { mode: *mode, owner: *owner };
-                self.name_reserved(*file, place, &path, *length, access, now)?;
+                self.link_reserved_file(*file, place, &path, *length, access, now)?;
                 self.tree.set_times(*file, SetTime::At(*atime_ns), SetTime::At(*mtime_ns), now);
                 self.tree.change(*file, |inode| inode.ctime_ns = *ctime_ns);
             }
@@ -161,7 +161,7 @@ impl Metadata {
 
     /// Gives a reserved file its name. Without `NAME_SEALS` its last chunk stays open, since a program may still
     /// write to it.
-    fn name_reserved(
+    fn link_reserved_file(
         &mut self,
         file: FileId,
         place: &Place,
@@ -176,16 +176,16 @@ impl Metadata {
         let before: u64 = parts.iter().rev().skip(1).map(|part| part.length).sum();
         let last = parts.last().filter(|part| part.handle != ChunkHandle::HOLE).map(|part| part.handle);
         if let Some(handle) = last.filter(|_| length > before) {
-            self.grow(handle, length - before)?;
+            self.grow_chunk(handle, length - before)?;
         }
         let seals = self.rules.has(Feature::WideDelegations) && mode & NAME_SEALS != 0;
-        if seals && self.tree.inodes()[&file].open && self.may_have_length(file, length) {
+        if seals && self.tree.inodes()[&file].has_open_chunk && self.may_have_length(file, length) {
             self.declare_length(file, length);
         }
         let mut inode = self.tree.inodes()[&file].clone();
-        debug_assert_eq!(inode.parent, NOWHERE);
+        debug_assert_eq!(inode.parent, NO_PARENT);
         inode.set_mode((mode & 0o7777) as u16);
-        self.tree.put_inode(file, inode.owned(owner, &self.tree.inodes()[&place.directory]));
+        self.tree.put_inode(file, inode.with_owner(owner, &self.tree.inodes()[&place.directory]));
         self.forget_unnamed(file);
         self.tree.link(place.directory, place.name.clone(), file, now);
         Ok(())

@@ -19,8 +19,8 @@ impl Metadata {
     }
 
     fn first_conflict(&self, by: Requester, request: &Description) -> Option<DelegationConflict> {
-        let found = request.paths.iter().find_map(|used| self.conflict_at(by, &used.path, used.how));
-        found.or_else(|| request.more_conflicts.as_ref()?(self, by))
+        let found = request.paths.iter().find_map(|used| self.conflict_at(by, &used.path, used.usage));
+        found.or_else(|| request.conflict_finder.as_ref()?(self, by))
     }
 
     /// The first delegation that prevents this use of a path.
@@ -30,8 +30,8 @@ impl Metadata {
         }
         let conflict = |directory: FileId| {
             let holder = self.delegated_to(directory)?;
-            let is_own = self.delegations.has_delegation_of(by, holder);
-            (!is_own).then_some(DelegationConflict { holder, directory, all: false })
+            let is_own = self.delegations.is_same_client(by, holder);
+            (!is_own).then_some(DelegationConflict { holder, directory, recalls_all: false })
         };
         let Route { from, names } = Route::of(path).ok()?;
         let mut at = from;
@@ -45,7 +45,7 @@ impl Metadata {
         if !matches!(inode.body, crate::Body::Directory { .. }) {
             return self.tree.parents(at).into_iter().find_map(conflict);
         }
-        let is_within_limit = || self.tree.upwards(at).skip(1).any(|above| self.access.is_root(above));
+        let is_within_limit = || self.tree.upwards(at).skip(1).any(|above| self.access.is_client_root(above));
         match how {
             PathUse::ReadsPolicy | PathUse::LooksUp => None,
             // The tree may be moved out of the root of a limited holder.
@@ -69,7 +69,7 @@ impl Metadata {
             // create names there that the masters do not know yet.
             PathUse::Removes | PathUse::SetsAcl => {
                 let holder = self.delegated_to(at)?;
-                Some(DelegationConflict { holder, directory: at, all: false })
+                Some(DelegationConflict { holder, directory: at, recalls_all: false })
             }
             PathUse::ReadsTree | PathUse::RemovesTree => self.conflict_below(at),
         }
@@ -80,6 +80,6 @@ impl Metadata {
     fn conflict_below(&self, root: FileId) -> Option<DelegationConflict> {
         let is_below = |at: FileId| root == ROOT || self.tree.encloses(root, at);
         let mut found = self.delegations.directories.iter().filter(|(directory, _)| is_below(**directory));
-        found.next().map(|(&directory, &holder)| DelegationConflict { holder, directory, all: true })
+        found.next().map(|(&directory, &holder)| DelegationConflict { holder, directory, recalls_all: true })
     }
 }

@@ -1,5 +1,5 @@
 use crate::{
-    CachedPlace, Command, DelegationConflict, LogCommand, Metadata, PlaceKind, RULES, Reply, Requester,
+    AffectedEntry, CacheEffect, Command, DelegationConflict, LogCommand, Metadata, RULES, Reply, Requester,
 };
 use common::wire::client_master::{ACL_XATTRS, ExpectedKind, MasterReply, MasterRequest, Mutation, Owner};
 use common::wire::delegation::{Change, ChangeKind, DelegationReply, DelegationRequest, NewNode, Place};
@@ -26,7 +26,7 @@ impl Masters {
     }
 
     fn apply(&mut self, command: Command) -> Reply {
-        self.state.apply(&LogCommand { stamp_ns: 0, wall_ns: 0, salt: 0, command })
+        self.state.apply(&LogCommand { log_time_ns: 0, wall_ns: 0, salt: 0, command })
     }
 
     fn delegation(&mut self, request: DelegationRequest) -> MasterReply {
@@ -83,7 +83,7 @@ fn a_directory_is_removed_only_after_its_own_holder_has_returned_it() {
     let path = entry_path(FileId::ROOT, b"d");
     let conflict =
         |masters: &Masters, mutation| masters.state.mutation_conflict(Requester::Client(CLIENT), &mutation);
-    let wanted = Some(DelegationConflict { holder: HOLDER, directory, all: false });
+    let wanted = Some(DelegationConflict { holder: HOLDER, directory, recalls_all: false });
     let remove = Mutation::Unlink { path: path.clone(), recursive: false, only: ExpectedKind::Anything };
     assert_eq!(conflict(&masters, remove.clone()), wanted);
     let set = |name: &[u8]| Mutation::SetXattr {
@@ -104,7 +104,7 @@ fn a_directory_is_removed_only_after_its_own_holder_has_returned_it() {
     let rename = Mutation::Rename { from: path, to: entry_path(FileId::ROOT, b"e"), replace: true };
     assert_eq!(conflict(&masters, rename), None, "it stays");
     let policy = Mutation::SetPolicy { path: inode_path(directory), policy: Default::default() };
-    let all = Some(DelegationConflict { holder: HOLDER, directory, all: true });
+    let all = Some(DelegationConflict { holder: HOLDER, directory, recalls_all: true });
     assert_eq!(conflict(&masters, policy), all, "its holder creates files by the present policy");
     // A quota is set after a look at the usage, which must find a new directory.
     let usage = MasterRequest::Usage { path: entry_path(directory, b"new") };
@@ -122,7 +122,7 @@ fn a_change_concerns_its_names_and_the_attributes_in_every_directory_that_names_
         requests += 1;
         let request = RequestId { client: CLIENT, seq: requests };
         let command = Command::Mutate { request, lowest: 1, mutation };
-        state.apply(&LogCommand { stamp_ns: 0, wall_ns: 0, salt: 0, command });
+        state.apply(&LogCommand { log_time_ns: 0, wall_ns: 0, salt: 0, command });
     };
     let owner = Owner { uid: 0, gid: 0 };
     let mkdir = |path: &[u8]| Mutation::Mkdir { path: path.into(), parents: false, mode: 0o755, owner };
@@ -133,26 +133,26 @@ fn a_change_concerns_its_names_and_the_attributes_in_every_directory_that_names_
     apply(&mut state, Mutation::Link { from: b"/x".into(), to: b"/d/y".into() });
     let place = |directory, name: Option<&[u8]>, inode, kind| {
         let name = name.map(<[u8]>::to_vec);
-        CachedPlace { directory, name, inode, kind }
+        AffectedEntry { directory, name, inode, kind }
     };
-    let (changed, for_paths) = (PlaceKind::Changed, PlaceKind::ChangedForPaths);
+    let (changed, for_paths) = (CacheEffect::Changed, CacheEffect::ChangedForPaths);
     let unlink = |path: &[u8], recursive| {
         let only = ExpectedKind::Anything;
         Mutation::Unlink { path: path.into(), recursive, only }
     };
     let named = place(root, Some(b"x"), Some(x), changed);
     let linked = place(d, None, Some(x), changed);
-    assert_eq!(state.places(&unlink(b"/x", false)), vec![named, linked]);
+    assert_eq!(state.affected_entries(&unlink(b"/x", false)), vec![named, linked]);
     let whole = Mutation::Mkdir { path: b"/a/b".into(), parents: true, mode: 0o755, owner };
     let missing = place(root, Some(b"a"), None, changed);
-    assert_eq!(state.places(&whole), vec![missing], "nobody knows what is in a new directory");
+    assert_eq!(state.affected_entries(&whole), vec![missing], "nobody knows what is in a new directory");
     let moves = Mutation::Rename { from: b"/d".into(), to: b"/e".into(), replace: true };
     let from = [place(root, Some(b"d"), Some(d), for_paths), place(d, None, Some(d), changed)];
     let to = place(root, Some(b"e"), None, changed);
-    assert_eq!(state.places(&moves), [&from[..], &[to]].concat());
-    let passed = place(root, Some(b"d"), Some(d), PlaceKind::Traversed);
+    assert_eq!(state.affected_entries(&moves), [&from[..], &[to]].concat());
+    let passed = place(root, Some(b"d"), Some(d), CacheEffect::Traversed);
     let below = [passed, place(d, Some(b"z"), None, changed)];
-    assert_eq!(state.places(&mkdir(b"/d/z")), below, "its path leads through `d`");
-    assert_eq!(state.places(&unlink(b"/d", true)), from);
-    assert_eq!(state.places(&Mutation::KeepOrphans { files: vec![x] }), vec![]);
+    assert_eq!(state.affected_entries(&mkdir(b"/d/z")), below, "its path leads through `d`");
+    assert_eq!(state.affected_entries(&unlink(b"/d", true)), from);
+    assert_eq!(state.affected_entries(&Mutation::KeepOrphans { files: vec![x] }), vec![]);
 }

@@ -6,7 +6,7 @@ use common::wire::access::{HISTORY_RULES, Role, StoreRight};
 use common::wire::client_master::{ExpectedKind, Mutation, NameChange, Policy};
 use common::wire::objects::{BucketRef, Condition, DeleteObjects, Deletion, PutObject, Source, UPLOADS};
 use common::*;
-use master_core::{AccessCommand, Command, ExpiredBefore, Need};
+use master_core::{AccessCommand, Command, ExpiryCutoffs, Need};
 
 const KEY: u8 = 40;
 
@@ -88,7 +88,7 @@ fn whatever_it_deletes_or_replaces_can_be_restored() {
                 if is_keeper { d.mutate_for(client, change.clone()) } else { d.mutate(change.clone()) };
             assert_eq!(code(&done), None, "{change:?}");
             d.apply(Command::Expire {
-                before: ExpiredBefore { open_ns: u64::MAX, ..Default::default() },
+                before: ExpiryCutoffs { orphans_ns: u64::MAX, ..Default::default() },
                 budget: 100,
             });
             d.state.check();
@@ -135,7 +135,10 @@ fn it_can_neither_destroy_history_nor_have_others_do_so() {
         assert_eq!(code(&d.mutate_for(client, change.clone())), None, "{change:?}");
     }
     let caller = member(Principal::Client(client), KEY);
-    assert!(d.state.access().permits(&caller, Need::Control, 0).is_err(), "it adds no clients or S3 keys");
+    assert!(
+        d.state.access().authorize(&caller, Need::ChangeMembers, 0).is_err(),
+        "it adds no clients or S3 keys"
+    );
 }
 
 #[test]
@@ -143,7 +146,7 @@ fn it_stays_limited_until_it_is_removed() {
     let (mut d, client) = world();
     let who = Principal::Client(client);
     for state in [d.reread(), d.state.clone().without_secrets()] {
-        assert_eq!(state.limits(&member(who, KEY)).map(|by| by.root), Some(FileId::ROOT));
+        assert_eq!(state.limits_of(&member(who, KEY)).map(|by| by.root), Some(FileId::ROOT));
         assert!(state.access().list_for_stores().clients.contains(&(client, StoreRight::Capability)));
         assert!(state.access().needs_secret(u64::MAX));
     }

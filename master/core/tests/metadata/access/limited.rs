@@ -7,9 +7,11 @@ use common::wire::client_master::{
     ExpectedKind, FileKind, MasterChange, MasterReply, MasterRequest, Mutation, NameChange, Owner, Policy,
     Quota, SetTime, WriteReport,
 };
-use common::wire::health::stops::StopWish;
+use common::wire::health::stops::StopAction;
 use common::*;
-use master_core::{AccessCommand, AuthorityKey, Command, ExpiredBefore, Founder, Limits, PlaceKind, Reply};
+use master_core::{
+    AccessCommand, AuthorityKey, CacheEffect, ClientScope, Command, ExpiryCutoffs, InitialMember, Reply,
+};
 
 const HOLDER: ClientId = ClientId(77);
 
@@ -60,10 +62,10 @@ fn set_mode(path: &str, mode: u32) -> Mutation {
 
 /// A cluster with the directories `/x` and `/out`, which have the same entries, and a client that is limited to
 /// `/x`.
-pub fn world() -> (Driver, Limits) {
+pub fn world() -> (Driver, ClientScope) {
     let mut d = Driver::new();
     let key = |n| PublicKey([n; 32]);
-    let founder = |who, n| Founder { who, key: key(n), name: String::new() };
+    let founder = |who, n| InitialMember { who, key: key(n), name: String::new() };
     let members = (1..4).map(|n| founder(Principal::Server(ServerId(n)), 200 + n as u8)).collect();
     let authority = AuthorityKey { public: key(200), private: Secret(vec![1; 48]) };
     access(&mut d, AccessCommand::Found { authority, members });
@@ -80,10 +82,10 @@ pub fn world() -> (Driver, Limits) {
     assert_eq!(admit(&mut d, 1, rights, None), Err(Code::BadArgument), "there are no capabilities yet");
     access(&mut d, AccessCommand::AddSecret { secret: Secret(vec![7; 32]) });
     let client = admit(&mut d, 1, rights, None).unwrap();
-    (d, Limits { client, root })
+    (d, ClientScope { client, root })
 }
 
-fn query(d: &Driver, by: &Limits, request: MasterRequest) -> Result<MasterReply, Code> {
+fn query(d: &Driver, by: &ClientScope, request: MasterRequest) -> Result<MasterReply, Code> {
     d.state.answer(Some(by), request).map_err(|refusal| refusal.code)
 }
 
@@ -175,7 +177,7 @@ fn requests_reach_only_what_lies_within_the_root() {
         MasterRequest::Repairs,
         MasterRequest::Drains,
         MasterRequest::Maintenance,
-        MasterRequest::Stop { who: None, wish: StopWish::End },
+        MasterRequest::Stop { who: None, wish: StopAction::End },
         MasterRequest::Stops,
         MasterRequest::Explain { handle },
         MasterRequest::Condemn { handle, epoch, store },
@@ -373,7 +375,7 @@ fn lists_of_files_lose_what_lies_outside() {
 /// Deletes the trash and everything that no client has asked to keep.
 fn expire(d: &mut Driver) {
     let trash_ns = d.state.clock_ns() + 1;
-    let before = ExpiredBefore { trash_ns, ..Default::default() };
+    let before = ExpiryCutoffs { trash_ns, ..Default::default() };
     for _ in 0..9 {
         d.apply(Command::Expire { before, budget: 100 });
     }
@@ -467,7 +469,7 @@ fn a_rename_takes_effect_for_the_next_request() {
 fn a_removed_client_may_do_nothing_any_more() {
     let (mut d, by) = world();
     let peer = |n| PeerIdentity::Member { who: Principal::Client(by.client), key: PublicKey([n; 32]) };
-    assert_eq!(d.state.limits(&peer(1)), Some(by));
+    assert_eq!(d.state.limits_of(&peer(1)), Some(by));
     let reader = Rights { root: by.root, write: false, admin: false };
     let reader = admit(&mut d, 2, reader, Some(1000)).unwrap();
     assert_eq!(code(&d.mutate_for(reader, unlink("/x/a"))), Some(Code::NoRight), "it may only read");
@@ -478,7 +480,7 @@ fn a_removed_client_may_do_nothing_any_more() {
     access(&mut d, AccessCommand::Remove { who: Principal::Client(by.client) });
     assert_eq!(code(&d.mutate_for(by.client, unlink("/x/a"))), Some(Code::CredentialRemoved));
     // A master that asks too late must not take it for a client without limits.
-    for limits in [d.state.limits(&peer(1)), d.state.limits(&peer(9))] {
+    for limits in [d.state.limits_of(&peer(1)), d.state.limits_of(&peer(9))] {
         let limits = limits.expect("it has limits");
         assert_eq!(query(&d, &limits, MasterRequest::Stat { path: "/x".into() }), Err(Code::NoRight));
         assert_eq!(query(&d, &limits, MasterRequest::Stat { path: "/".into() }), Err(Code::NoRight));
@@ -504,7 +506,7 @@ fn only_a_live_directory_can_be_a_root() {
     assert_eq!(admit(&mut d, 3, rights(dir), None), Err(Code::NotADirectory), "it lies in the trash");
     let whole = admit(&mut d, 4, Rights { root: FileId::ROOT, write: true, admin: false }, None).unwrap();
     let peer = PeerIdentity::Member { who: Principal::Client(whole), key: PublicKey([4; 32]) };
-    assert_eq!(d.state.limits(&peer), None);
+    assert_eq!(d.state.limits_of(&peer), None);
     assert_eq!(code(&d.mutate_for(whole, unlink("/x/a"))), Some(Code::NoRight), "it has no limits");
 }
 
@@ -516,7 +518,7 @@ fn a_file_without_a_name_stays_where_it_was() {
     file(&mut d, "/out/sub/open");
     let (inner, sub) = (id(&d, "/x/y"), id(&d, "/x/y/sub"));
     let (open, foreign) = (id(&d, "/x/y/sub/open"), id(&d, "/out/sub/open"));
-    let other = Limits {
+    let other = ClientScope {
         client: admit(&mut d, 2, Rights { root: inner, write: true, admin: false }, None).unwrap(),
         root: inner,
     };
@@ -541,7 +543,7 @@ fn a_file_without_a_name_stays_where_it_was() {
     let open = file(&mut d, "/x/t/open");
     d.mutate(unlink("/x/t"));
     let trash_ns = d.state.clock_ns() + 1;
-    d.apply(Command::Expire { before: ExpiredBefore { trash_ns, ..Default::default() }, budget: 1 });
+    d.apply(Command::Expire { before: ExpiryCutoffs { trash_ns, ..Default::default() }, budget: 1 });
     d.mutate_for(by.client, Mutation::KeepOrphans { files: vec![open] });
     expire(&mut d);
     assert!(query(&d, &by, layout(open)).is_ok());
@@ -738,9 +740,9 @@ fn a_removed_directory_leaves_the_root_when_it_gets_a_name_outside() {
     d.mutate(unlink("/x/d"));
     let leaves = |mutation| {
         d.state
-            .places(&mutation)
+            .affected_entries(&mutation)
             .iter()
-            .any(|place| (place.directory, place.kind) == (by.root, PlaceKind::MovedOut))
+            .any(|place| (place.directory, place.kind) == (by.root, CacheEffect::MovedOut))
     };
     let undelete = |to: &str| Mutation::Undelete { path: "/x/d".into(), to: to.into() };
     assert!(leaves(undelete("/out/new/d")) && leaves(rename(&below, "/out/e")));
@@ -775,7 +777,7 @@ fn quotas_are_listed_in_pages_without_those_in_the_trash_or_outside_the_root() {
     d.mutate(unlink("/x/deleted"));
     d.mutate(rename("/x/d", "/out/left"));
     d.mutate(rename("/out/d", "/x/came"));
-    let listed = |by: Option<&Limits>, limit: u32| {
+    let listed = |by: Option<&ClientScope>, limit: u32| {
         let (mut paths, mut after) = (vec![], FileId(0));
         loop {
             let reply = d.state.answer(by, MasterRequest::Quotas { after, limit });

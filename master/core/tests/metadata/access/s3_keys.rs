@@ -7,8 +7,8 @@ use common::wire::client_master::{ExpectedKind, MasterReply, Mutation};
 use common::wire::objects::OBJECT_RULES;
 use common::wire::s3_keys::NewS3Key;
 use common::*;
-use master_core::recovery::Survey;
-use master_core::{AccessCommand, Command, ExpiredBefore, Metadata};
+use master_core::recovery::StoreSurvey;
+use master_core::{AccessCommand, Command, ExpiryCutoffs, Metadata};
 
 const SECRET: &[u8] = b"a-secret-access-key";
 
@@ -58,7 +58,7 @@ fn names(state: &Metadata, caller: &PeerIdentity) -> Result<Vec<String>, Code> {
 }
 
 fn rights(state: &Metadata, key: ClientNumber) -> Result<Rights, Code> {
-    state.limits_of_s3_key(key).map_err(|refusal| refusal.code)
+    state.rights_of_s3_key(key).map_err(|refusal| refusal.code)
 }
 
 fn has_secret(bytes: &[u8]) -> bool {
@@ -169,13 +169,16 @@ fn an_s3_key_ends_with_its_time() {
     let mut d = world();
     let whole = gateway(&mut d, 50, "/");
     let number = add(&mut d, NewS3Key { ms: Some(1000), ..new_key("a", FileId::ROOT) }).unwrap();
-    assert!(rights(&d.state, number).is_ok() && d.state.access().expired(d.state.clock_ns(), 9).is_empty());
+    assert!(
+        rights(&d.state, number).is_ok()
+            && d.state.access().expired_clients(d.state.clock_ns(), 9).is_empty()
+    );
     assert_eq!(names(&d.state, &whole).unwrap(), ["a"]);
     d.ahead_ns += 1_000_000_000;
     d.mutate(Mutation::EndClient);
     assert_eq!(rights(&d.state, number), Err(Code::CredentialRemoved));
     assert!(names(&d.state, &whole).unwrap().is_empty());
-    assert_eq!(d.state.access().expired(d.state.clock_ns(), 9), [number]);
+    assert_eq!(d.state.access().expired_clients(d.state.clock_ns(), 9), [number]);
 }
 
 #[test]
@@ -186,7 +189,7 @@ fn an_s3_key_is_no_member() {
     let who = Principal::Client(number);
     assert_eq!(d.state.access().list_for_stores(), before);
     assert_eq!(d.state.access().key_of(who), None, "no certificate can be signed for it");
-    assert_eq!(d.state.access().recognizes(&member(who, 0), 0).unwrap_err().code, Code::CredentialRemoved);
+    assert_eq!(d.state.access().check_member(&member(who, 0), 0).unwrap_err().code, Code::CredentialRemoved);
     assert_eq!(code(&d.mutate_for(number, create("/x/new", false))), Some(Code::CredentialRemoved));
     tell(&mut d, AccessCommand::Rotate { authority: authority(98) });
     assert!(
@@ -204,7 +207,7 @@ fn secrets_are_in_no_backup_and_in_no_debug_output() {
     // The masters remember where these were for as long as the S3 key exists.
     d.mutate(Mutation::Unlink { path: "/x".into(), recursive: true, only: ExpectedKind::Anything });
     d.apply(Command::Expire {
-        before: ExpiredBefore { trash_ns: u64::MAX, ..Default::default() },
+        before: ExpiryCutoffs { trash_ns: u64::MAX, ..Default::default() },
         budget: 99,
     });
     assert!(has_secret(&image(&d.state).concat()));
@@ -222,7 +225,7 @@ fn a_recovery_brings_no_removed_s3_key_back() {
     let number = add_at(&mut d, "a", "/x");
     let old = d.state.clone();
     let recovered = |list| {
-        let (mut state, mut survey) = (old.clone(), Survey::default());
+        let (mut state, mut survey) = (old.clone(), StoreSurvey::default());
         survey.add_access(Some(ServerId(1)), list);
         state.recover(survey, &[], 7).unwrap();
         state

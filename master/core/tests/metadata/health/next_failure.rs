@@ -78,7 +78,7 @@ fn a_size_that_is_accepted_is_healthy_until_it_gets_worse() {
     let two = LeaderView { repairs: vec![waiting], ..voters(&["a", "b"]) };
     assert_eq!(codes(&d, &two), ["MASTERS_FEW", "REPLICAS_FEW"]);
     let accept = Mutation::AcceptSize { voters: Some(2) };
-    assert_eq!(describe_mutation(&accept).need, Need::Admin);
+    assert_eq!(describe_mutation(&accept).needed_right, Need::Admin);
     d.mutate(accept.clone());
     d.state = d.reread();
     assert_eq!(codes(&d, &two), NONE);
@@ -130,7 +130,7 @@ fn loopback_addresses_are_reported_if_other_machines_are_meant() {
 fn advice_names_the_host_and_says_first_if_it_stops_the_cluster() {
     let d = on_three_hosts();
     let mut view =
-        LeaderView { down: without(&[(2, 0)]).down, ..voters(&["10.0.0.1", "10.0.0.2", "10.0.0.3"]) };
+        LeaderView { down_ms: without(&[(2, 0)]).down_ms, ..voters(&["10.0.0.1", "10.0.0.2", "10.0.0.3"]) };
     let start = "Start the chunkserver on host 10.0.0.2. In a cluster of `cairn up`,";
     let remedy = |view: &LeaderView, code| named(&d, view, code).remedy;
     assert!(remedy(&view, "STORE_DOWN").starts_with(&format!("{start} type `cairn down`")));

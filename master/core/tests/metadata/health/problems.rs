@@ -6,7 +6,7 @@ use common::wire::client_master::{Mutation, Policy, Quota, RepairItem};
 use common::wire::health::{Problem, Severity};
 use common::{ChunkHandle, ServerId, StoreId};
 use master_core::planner::{Flaw, KnownStores, Planner, RepairCursor, StoreView, Traffic};
-use master_core::{COPIES_FIRST, Command, LeaderView, MasterView, OLD_COPY_DOWN, REPLICA_DOWN};
+use master_core::{BUSY_TEXT, Command, LeaderView, MasterView, OLD_COPY_DOWN_TEXT, REPLICA_DOWN_TEXT};
 use std::collections::BTreeSet;
 
 const MINUTE: u64 = 60_000;
@@ -24,7 +24,7 @@ pub fn cluster() -> Driver {
 /// A leader of an hour, to which these stores do not answer.
 pub fn without(stores: &[(u32, u64)]) -> LeaderView {
     let down = stores.iter().map(|(id, ms)| (StoreId(*id), *ms)).collect();
-    LeaderView { led_ms: HOUR, down, ..LeaderView::default() }
+    LeaderView { term_age_ms: HOUR, down_ms: down, ..LeaderView::default() }
 }
 
 pub fn codes(d: &Driver, view: &LeaderView) -> Vec<String> {
@@ -139,13 +139,13 @@ fn commands_in_remedies_are_complete() {
     has(&failed(&[(2, HOUR)]), "DISK_FAILED", "forget s2");
     has(&failed(&[(1, HOUR), (2, HOUR)]), "DISK_FAILED", "forget STORE");
     let slow = |stores: &[u32]| LeaderView {
-        suspected: stores.iter().map(|id| (StoreId(*id), HOUR)).collect(),
+        suspected_ms: stores.iter().map(|id| (StoreId(*id), HOUR)).collect(),
         ..without(&[])
     };
     has(&slow(&[3]), "DISK_SLOW", "drain cs3");
     has(&slow(&[1, 3]), "DISK_SLOW", "drain SERVER");
     let corrupt = |copies| LeaderView {
-        corrupt: [(StoreId(1), (copies, HOUR)), (StoreId(2), (3, HOUR))].into(),
+        corrupt_counts: [(StoreId(1), (copies, HOUR)), (StoreId(2), (3, HOUR))].into(),
         ..without(&[])
     };
     has(&corrupt(1), "CORRUPTION", "drain cs2");
@@ -153,7 +153,7 @@ fn commands_in_remedies_are_complete() {
     let masters = |silent: &[u64], different: &[u64]| {
         let of = |id: u64| MasterView {
             silent_ms: silent.contains(&id).then_some(HOUR),
-            differs_ms: different.contains(&id).then_some(HOUR),
+            diverged_ms: different.contains(&id).then_some(HOUR),
             ..MasterView::default()
         };
         LeaderView { masters: (1..=5).map(|id| (id, of(id))).collect(), ..without(&[]) }
@@ -183,9 +183,9 @@ fn a_repair_that_waits_for_something_is_stalled_after_a_while() {
     let others = [
         item(2, 14 * MINUTE, "no space"),
         item(2, HOUR, ""),
-        item(2, HOUR, COPIES_FIRST),
-        item(2, HOUR, REPLICA_DOWN),
-        item(2, HOUR, OLD_COPY_DOWN),
+        item(2, HOUR, BUSY_TEXT),
+        item(2, HOUR, REPLICA_DOWN_TEXT),
+        item(2, HOUR, OLD_COPY_DOWN_TEXT),
         item(0, HOUR, "no replica is live"),
         RepairItem { target: Some(StoreId(1)), ..item(2, HOUR, "no space") },
     ];
@@ -197,7 +197,7 @@ fn a_repair_that_waits_for_something_is_stalled_after_a_while() {
 #[test]
 fn a_disk_with_many_corrupt_copies_has_to_be_replaced() {
     let d = cluster();
-    let view = |copies| LeaderView { corrupt: [(StoreId(2), (copies, HOUR))].into(), ..without(&[]) };
+    let view = |copies| LeaderView { corrupt_counts: [(StoreId(2), (copies, HOUR))].into(), ..without(&[]) };
     let few = named(&d, &view(2), "CORRUPTION");
     assert_eq!((few.severity, few.ms, &few.items[..]), (Severity::Warning, HOUR, &["s2 of cs2".into()][..]));
     let many = named(&d, &view(3), "CORRUPTION");
@@ -247,7 +247,7 @@ fn a_silent_master_is_critical_if_no_other_may_end() {
         let of = |id| MasterView { addr: format!("h{id}:7000"), ..MasterView::default() };
         let mut masters: std::collections::BTreeMap<u64, MasterView> =
             (1..=masters).map(|id| (id, of(id))).collect();
-        masters.insert(2, MasterView { silent_ms, differs_ms, ..of(2) });
+        masters.insert(2, MasterView { silent_ms, diverged_ms: differs_ms, ..of(2) });
         LeaderView { masters, ..without(&[]) }
     };
     assert_eq!(codes(&d, &view(3, None, None)), [""; 0]);
@@ -261,14 +261,14 @@ fn a_silent_master_is_critical_if_no_other_may_end() {
     assert!(different.remedy.contains("Then remove this master"), "{}", different.remedy);
     // Master 1 leads, and all others agree.
     let mut damaged_leader = view(3, None, Some(0));
-    damaged_leader.masters.get_mut(&3).unwrap().differs_ms = Some(0);
+    damaged_leader.masters.get_mut(&3).unwrap().diverged_ms = Some(0);
     let different = named(&d, &damaged_leader, "MASTERS_DIFFER");
     assert!(different.remedy.contains("`cairn admin master transfer 2`"), "{}", different.remedy);
     damaged_leader.masters.get_mut(&2).unwrap().silent_ms = Some(0);
     let different = named(&d, &damaged_leader, "MASTERS_DIFFER");
     assert!(different.remedy.contains("`cairn admin master transfer 3`"), "{}", different.remedy);
     let mut wrong = view(3, None, None);
-    wrong.masters.get_mut(&3).unwrap().clock = Some((-7, HOUR));
+    wrong.masters.get_mut(&3).unwrap().clock_skew = Some((-7, HOUR));
     let clocks = named(&d, &wrong, "CLOCKS_DIFFER");
     assert_eq!(clocks.items, ["m3 at h3:7000: 7 s behind the leader"]);
     assert_eq!((clocks.severity, clocks.ms), (Severity::Warning, HOUR));
@@ -280,7 +280,7 @@ fn masters_with_full_disks_are_named() {
     let view = |full: &[u64]| {
         let of = |id: u64| MasterView {
             addr: format!("h{id}:7000"),
-            full_ms: full.contains(&id).then_some(0),
+            disk_full_ms: full.contains(&id).then_some(0),
             ..MasterView::default()
         };
         LeaderView { masters: (1..=3).map(|id| (id, of(id))).collect(), ..without(&[]) }
@@ -295,7 +295,7 @@ fn stores_are_reported_by_what_is_wrong_with_them() {
     let mut d = cluster();
     let failed = LeaderView { out_of_service: [StoreId(1)].into(), ..without(&[(1, MINUTE)]) };
     assert_eq!(codes(&d, &failed), ["DISK_FAILED"]);
-    let suspected = |ms| LeaderView { suspected: [(StoreId(1), ms)].into(), ..without(&[]) };
+    let suspected = |ms| LeaderView { suspected_ms: [(StoreId(1), ms)].into(), ..without(&[]) };
     assert_eq!(codes(&d, &suspected(59_999)), [""; 0]);
     assert_eq!(codes(&d, &suspected(MINUTE)), ["DISK_SLOW"]);
 
@@ -305,7 +305,7 @@ fn stores_are_reported_by_what_is_wrong_with_them() {
     assert_eq!(codes(&d, &after), ["STORE_DOWN"]);
 
     d.apply(Command::Register(Register { server_uuid: 1, ..register(8, "r1", 0) }));
-    let after = |stores| LeaderView { down: without(stores).down, ..after.clone() };
+    let after = |stores| LeaderView { down_ms: without(stores).down_ms, ..after.clone() };
     assert_eq!(codes(&d, &after(&[(1, MINUTE)])), ["DISK_FAILED"], "its server serves another disk");
     assert_eq!(codes(&d, &after(&[(1, MINUTE), (4, MINUTE)])), ["STORE_DOWN"]);
 }
@@ -386,7 +386,7 @@ fn late_scrubs_mixed_versions_and_few_racks_are_reported() {
     let second_down = |ms| [(StoreId(2), ms)].into();
     assert!(d.state.health().has_mixed_versions(&second_down(MINUTE - 1)), "it may only restart");
     assert!(!d.state.health().has_mixed_versions(&second_down(MINUTE)));
-    let mixed = |ms| LeaderView { mixed_ms: Some(ms), ..without(&[]) };
+    let mixed = |ms| LeaderView { mixed_versions_ms: Some(ms), ..without(&[]) };
     assert_eq!(codes(&d, &mixed(day - 1)), [""; 0]);
     let problem = named(&d, &mixed(day), "VERSIONS_MIXED");
     assert_eq!(problem.items, ["s2 of cs2 (h:/d): 0.1.0"]);
@@ -428,12 +428,12 @@ fn chunks_to_repair_are_found_by_their_stores_and_the_most_urgent_come_first() {
         for store in known.dead.iter().copied() {
             let command =
                 Command::StoreDown { store, session: state.stores().session_of(store).expect("it is up") };
-            state.apply(&master_core::LogCommand { stamp_ns: 0, wall_ns: 0, salt: 0, command });
+            state.apply(&master_core::LogCommand { log_time_ns: 0, wall_ns: 0, salt: 0, command });
         }
         let stores = StoreView::new(&state, &known, &Traffic::default());
         let (mut all, mut from) = (vec![], Some(RepairCursor::default()));
         while let Some(cursor) = from {
-            let (found, next) = Planner::new(&state, &stores).find(cursor, 7);
+            let (found, next) = Planner::new(&state, &stores).find_urgent_flaws(cursor, 7);
             assert!(found.len() <= 7);
             all.extend(found);
             from = next;

@@ -3,9 +3,9 @@
 use crate::driver::{Driver, create, image};
 use common::ClusterId;
 use master_core::Metadata;
-use master_core::backup::{self, Description, Invalid};
+use master_core::backup::{self, BackupHeader, InvalidBackup};
 
-fn read(bytes: &[u8]) -> Result<(Description, Metadata), Invalid> {
+fn read(bytes: &[u8]) -> Result<(BackupHeader, Metadata), InvalidBackup> {
     let mut rest = bytes;
     let mut next = |len: usize| {
         let (now, later) = rest.split_at(len.min(rest.len()));
@@ -15,7 +15,7 @@ fn read(bytes: &[u8]) -> Result<(Description, Metadata), Invalid> {
     backup::decode(&mut next)
 }
 
-fn verify(bytes: &[u8]) -> Result<Description, Invalid> {
+fn verify(bytes: &[u8]) -> Result<BackupHeader, InvalidBackup> {
     let mut rest = bytes;
     let mut next = |len: usize| {
         let (now, later) = rest.split_at(len.min(rest.len()));
@@ -30,11 +30,11 @@ fn a_backup_decodes_to_the_same_state_or_is_refused() {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
     (0..200).for_each(|n| drop(d.mutate(create(&format!("/f{n}"), true))));
-    let description = Description {
+    let description = BackupHeader {
         cluster: ClusterId(7),
-        wall_ns: 5,
+        taken_ns: 5,
         term: 3,
-        index: 900,
+        log_index: 900,
         masters: vec![(1, "a:1".into())],
         build: "0.1.0".into(),
     };
@@ -61,7 +61,7 @@ fn a_backup_decodes_to_the_same_state_or_is_refused() {
         assert!(read(&bytes).is_err() && verify(&bytes).is_err(), "byte {at}");
         bytes[at] = good[at];
     }
-    assert_eq!(verify(b"PK\x03\x04 something else").unwrap_err(), Invalid::NoBackup);
+    assert_eq!(verify(b"PK\x03\x04 something else").unwrap_err(), InvalidBackup::NotABackup);
     bytes[7] = b'2';
-    assert_eq!(verify(&bytes).unwrap_err(), Invalid::Version);
+    assert_eq!(verify(&bytes).unwrap_err(), InvalidBackup::UnknownVersion);
 }

@@ -6,8 +6,8 @@ use common::wire::chunk_master::{ReportedChunk, StoreReply};
 use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Policy};
 use common::wire::delegation::DelegationRequest;
 use common::{ChunkHandle, ClientId, Code, FileId, LockRange, Lockable, StoreId};
-use master_core::recovery::{FOUND, Recovered, Survey};
-use master_core::{Command, ExpiredBefore, Metadata, Reply};
+use master_core::recovery::{LOST_FOUND, RecoveryReport, StoreSurvey};
+use master_core::{Command, ExpiryCutoffs, Metadata, Reply};
 use std::collections::BTreeMap;
 
 const STORES: usize = 6;
@@ -60,7 +60,7 @@ fn change(d: &mut Driver, chance: &mut Chance, made: &mut Vec<String>) {
                 only: ExpectedKind::Anything,
             });
             d.mutate(Mutation::EmptyTrash { before_ns: u64::MAX });
-            let before = ExpiredBefore { trash_ns: u64::MAX, ..Default::default() };
+            let before = ExpiryCutoffs { trash_ns: u64::MAX, ..Default::default() };
             d.apply(Command::Expire { before, budget: 100 });
         }
     }
@@ -68,10 +68,10 @@ fn change(d: &mut Driver, chance: &mut Chance, made: &mut Vec<String>) {
 
 /// What the stores report after everything in `state` has happened. Some replicas may know only an earlier
 /// epoch.
-fn survey(state: &Metadata, chance: &mut Chance) -> Survey {
-    let mut survey = Survey::default();
+fn survey(state: &Metadata, chance: &mut Chance) -> StoreSurvey {
+    let mut survey = StoreSurvey::default();
     for (id, store) in state.all_stores() {
-        survey.store(id, store.register.clone(), None);
+        survey.add_store(id, store.register.clone(), None);
     }
     for (handle, config) in chunks(state) {
         let hears = chance.below(config.members.len());
@@ -115,10 +115,13 @@ fn recovered_chunks_have_the_replicas_that_the_stores_know() {
                 now.sealed.is_some(),
                 config.sealed.is_some() || known.get(handle).is_some_and(|c| c.sealed.is_some())
             );
-            let found = last.stat(format!("{FOUND}/{handle}").as_bytes()).is_ok();
+            let found = last.stat(format!("{LOST_FOUND}/{handle}").as_bytes()).is_ok();
             assert_eq!(found, !known.contains_key(handle), "{handle}: no file names it");
         }
-        assert_eq!(done.found, truth.keys().filter(|handle| !known.contains_key(handle)).count() as u64);
+        assert_eq!(
+            done.adopted_chunks,
+            truth.keys().filter(|handle| !known.contains_key(handle)).count() as u64
+        );
         assert!(last.next_chunk() > d.state.next_chunk());
 
         // The cluster continues: stores register again.
@@ -126,7 +129,7 @@ fn recovered_chunks_have_the_replicas_that_the_stores_know() {
             let mut again = register(n, "r1", 0);
             again.store = Some(StoreId(n as u32 + 1));
             let entry =
-                |command| master_core::LogCommand { stamp_ns: u64::MAX / 2, wall_ns: 5, salt: 1, command };
+                |command| master_core::LogCommand { log_time_ns: u64::MAX / 2, wall_ns: 5, salt: 1, command };
             let reply = last.apply(&entry(Command::Register(again)));
             let Reply::Store(StoreReply::Registered { session, .. }) = reply else { panic!("{reply:?}") };
             assert_eq!(session.generation(), 1);
@@ -163,7 +166,7 @@ fn files_that_may_lack_later_chunks_are_listed() {
     let epoch = d.state.config(chunk).unwrap().epoch;
     d.apply(Command::Seal { handle: chunk, epoch, length: 4096 });
     let done = backup.recover(survey(&d.state, &mut Chance(1)), &[], 7).unwrap();
-    assert_eq!(done.maybe_longer, [b"/grown".to_vec()]);
+    assert_eq!(done.maybe_longer_files, [b"/grown".to_vec()]);
 }
 
 /// A copy of a chunk on a store, and how many writes it has.
@@ -259,10 +262,10 @@ impl Cluster {
     }
 
     /// What is left without the lost stores.
-    fn survey(&self, lost: &[StoreId]) -> Survey {
-        let mut survey = Survey::default();
+    fn survey(&self, lost: &[StoreId]) -> StoreSurvey {
+        let mut survey = StoreSurvey::default();
         for (id, store) in self.d.state.all_stores().filter(|(id, _)| !lost.contains(id)) {
-            survey.store(id, store.register.clone(), None);
+            survey.add_store(id, store.register.clone(), None);
         }
         for ((at, _), copy) in self.copies.iter().filter(|((at, _), _)| !lost.contains(at)) {
             let StoredCopy { config, removed, writes } = copy.clone();
@@ -273,8 +276,8 @@ impl Cluster {
 }
 
 /// Whether the command tells that a file lacks something.
-fn is_listed(done: &Recovered, path: &[u8]) -> bool {
-    done.missing.iter().chain(&done.outdated).any(|listed| listed == path)
+fn is_listed(done: &RecoveryReport, path: &[u8]) -> bool {
+    done.unreadable_files.iter().chain(&done.outdated_files).any(|listed| listed == path)
 }
 
 #[test]
@@ -317,12 +320,12 @@ fn no_file_silently_lacks_acknowledged_writes_after_a_recovery() {
             } else if is_readable && !now.members.iter().all(is_current) {
                 silent += u64::from(!is_listed(&done, &path));
             }
-            let is_outdated = done.outdated.contains(&path);
+            let is_outdated = done.outdated_files.contains(&path);
             assert!(!is_outdated || is_readable == accepts, "{handle}: {now:?}");
         }
         // Nobody knows what only the lost masters and stores have heard of.
-        assert!(silent <= if is_latest { 0 } else { done.uncertain }, "{silent} files, {done:?}");
-        outdated += done.outdated.len();
+        assert!(silent <= if is_latest { 0 } else { done.uncertain_chunks }, "{silent} files, {done:?}");
+        outdated += done.outdated_files.len();
         uncertain += silent;
     }
     println!("{outdated} files with outdated copies only, {uncertain} that a later state would have listed");
@@ -346,7 +349,10 @@ fn an_outdated_copy_is_used_only_if_the_administrator_accepts_it() {
     let mut refused = cluster.d.state.clone();
     let done = refused.recover(cluster.survey(&lost), &lost, 7).unwrap();
     assert!(refused.is_lost(chunk));
-    assert_eq!((&done.missing, &done.outdated), (&vec![b"/f".to_vec()], &vec![b"/f".to_vec()]));
+    assert_eq!(
+        (&done.unreadable_files, &done.outdated_files),
+        (&vec![b"/f".to_vec()], &vec![b"/f".to_vec()])
+    );
     // The copy stays, so the administrator can still decide otherwise, by another recovery.
     assert_eq!(refused.removals().old_copies_of(chunk), [away]);
     for mut state in [refused, cluster.d.state.clone()] {
@@ -354,7 +360,7 @@ fn an_outdated_copy_is_used_only_if_the_administrator_accepts_it() {
         survey.accept_outdated();
         let done = state.recover(survey, &lost, 7).unwrap();
         assert_eq!(state.config(chunk).unwrap().members, [away]);
-        assert_eq!((done.missing, done.outdated), (vec![], vec![b"/f".to_vec()]));
+        assert_eq!((done.unreadable_files, done.outdated_files), (vec![], vec![b"/f".to_vec()]));
     }
 }
 
@@ -428,10 +434,10 @@ fn files_that_got_their_name_after_the_backup_are_found() {
     cluster.write(ChunkHandle(1));
     let done = backup.recover(cluster.survey(&[]), &[], 7).unwrap();
     backup.check();
-    assert_eq!(done.unnamed, 1, "the other one is empty");
-    let found = backup.stat(format!("{FOUND}/{}", files[0]).as_bytes());
+    assert_eq!(done.unnamed_files, 1, "the other one is empty");
+    let found = backup.stat(format!("{LOST_FOUND}/{}", files[0]).as_bytes());
     assert!(found.is_ok(), "{found:?}");
-    let before = ExpiredBefore { uploads_ns: u64::MAX, ..ExpiredBefore::default() };
+    let before = ExpiryCutoffs { uploads_ns: u64::MAX, ..ExpiryCutoffs::default() };
     cluster.d.state = backup;
     cluster.d.apply(Command::Expire { before, budget: 100 });
     cluster.d.apply(Command::Expire { before, budget: 100 });
@@ -455,14 +461,14 @@ fn a_truncation_since_the_backup_is_repeated() {
     }
     let config = d.state.config(ChunkHandle(1)).unwrap();
     for (mut state, lengths) in backups.into_iter().zip([vec![4000], vec![4000, 5000, 9000]]) {
-        let mut survey = Survey::default();
-        state.all_stores().for_each(|(id, store)| survey.store(id, store.register.clone(), None));
+        let mut survey = StoreSurvey::default();
+        state.all_stores().for_each(|(id, store)| survey.add_store(id, store.register.clone(), None));
         // Only the second replica has heard of it.
         for (store, length) in config.members.iter().zip([9000, 4000, 9000]) {
             let config = ChunkConfig { sealed: Some(length), ..config.clone() };
             survey.add_copy(*store, ReportedChunk { config, removed: false, length });
         }
-        assert_eq!(state.recover(survey, &[], 7).unwrap().truncated, [b"/f"]);
+        assert_eq!(state.recover(survey, &[], 7).unwrap().truncated_files, [b"/f"]);
         assert_eq!(state.config(config.handle).unwrap().sealed, Some(4000));
         let Ok(MasterReply::Layout { chunks, .. }) = state.layout(file, 0, 9) else { panic!("no layout") };
         assert_eq!(chunks.iter().map(|chunk| chunk.length).collect::<Vec<_>>(), lengths);
@@ -503,7 +509,7 @@ fn backup_with_deleted_files() -> (Metadata, Driver) {
     let backup = d.state.clone();
     d.mutate(Mutation::Undelete { path: "/restored".into(), to: "/restored".into() });
     delete(&mut d, "/live");
-    let before = ExpiredBefore { trash_ns: u64::MAX, open_ns: u64::MAX, ..Default::default() };
+    let before = ExpiryCutoffs { trash_ns: u64::MAX, orphans_ns: u64::MAX, ..Default::default() };
     d.apply(Command::Expire { before, budget: 100 });
     assert_eq!(chunks(&d.state).len(), 1);
     (backup, d)
@@ -515,8 +521,8 @@ fn files_that_were_deleted_before_the_backup_and_freed_after_it_are_not_lost_dat
     let done = backup.recover(survey(&d.state, &mut Chance(1)), &[], 7).unwrap();
     backup.check();
     assert_eq!(backup.health().lost_chunks(), 1, "only the file that has a name counts");
-    assert_eq!(done.purged, ["/trashed", "/linked", "/tree"].map(str::as_bytes));
-    assert_eq!((done.missing, done.lost_in_history), (vec![b"/live".to_vec()], 0));
+    assert_eq!(done.purged_files, ["/trashed", "/linked", "/tree"].map(str::as_bytes));
+    assert_eq!((done.unreadable_files, done.lost_in_history), (vec![b"/live".to_vec()], 0));
     d.state = backup;
     for (path, refusal) in [("/restored", None), ("/tree", None), ("/trashed", Some(Code::NotInTrash))] {
         assert_eq!(code(&d.mutate(Mutation::Undelete { path: path.into(), to: path.into() })), refusal);
@@ -531,6 +537,6 @@ fn deleted_files_stay_if_lost_stores_may_have_had_their_data() {
         let mut survey = survey(&d.state, &mut Chance(1));
         survey.add_newer_stores(newer, &backup);
         let done = backup.clone().recover(survey, &known, 7).unwrap();
-        assert_eq!((done.purged.len(), done.lost_in_history), (0, 4));
+        assert_eq!((done.purged_files.len(), done.lost_in_history), (0, 4));
     }
 }

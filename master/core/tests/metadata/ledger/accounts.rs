@@ -27,9 +27,9 @@ fn the_accounts_of_the_cluster_and_of_a_quota_name_each_byte() {
     }
     let of = |n: u64| Accounts {
         files: n,
-        open: 10 * n,
+        open_deleted: 10 * n,
         trash: 100 * n,
-        unfinished: 1000 * n,
+        unfinished_puts: 1000 * n,
         snapshots: 10_000 * n,
     };
     assert_eq!((c.accounts("/q"), c.accounts("")), (of(1), of(2)));
@@ -87,7 +87,9 @@ fn the_accounts_add_up_to_the_inodes_after_random_changes() {
             };
             // Directories, which have no length, can have numbers above those of the files.
             let stored: u64 = (2..files.iter().max().unwrap().0 + 50).map(FileId).map(bytes_of).sum();
-            for Accounts { unfinished, files, open, trash, .. } in [c.accounts("/"), c.accounts("")] {
+            for Accounts { unfinished_puts: unfinished, files, open_deleted: open, trash, .. } in
+                [c.accounts("/"), c.accounts("")]
+            {
                 assert_eq!(unfinished + files + open + trash, stored, "seed {seed}, step {step}");
             }
         }

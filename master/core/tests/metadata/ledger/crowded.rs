@@ -17,12 +17,12 @@ fn a_crowded_store_gives_up_its_own_oldest_trash_and_no_more() {
     c.crowd(SSD, 15 * MIB);
     assert_eq!(
         c.wait(GRACE_MS - 2),
-        CrowdedFinding::default(),
+        ReclaimFinding::default(),
         "programs may have them open, and writers wait"
     );
     c.wait(2);
     assert_eq!(c.trash(), ["/home/thesis", "/ssd/empty", "/ssd/3"]);
-    assert_eq!(c.d.state.counts().1, 2, "the chunks are deleted");
+    assert_eq!(c.d.state.inode_and_chunk_counts().1, 2, "the chunks are deleted");
 }
 
 #[test]
@@ -36,14 +36,14 @@ fn trash_whose_deletion_would_free_nothing_stays_and_writers_do_not_wait_for_it(
     deleted.into_iter().for_each(|path| c.delete(path));
     c.report_open(open);
     c.crowd(SSD, 100 * MIB);
-    let useless_until_ns = c.wait(GRACE_MS).useless_until_ns;
+    let useless_until_ns = c.wait(GRACE_MS).exhausted_until_ns;
     assert_eq!(c.trash(), deleted);
-    assert!(!c.d.state.has_reclaimable_space_beside(useless_until_ns));
+    assert!(!c.d.state.has_reclaimable_space_after(useless_until_ns));
     c.change(Mutation::DeleteSnapshot { path: "/ssd/s".into(), name: "s".into() });
     c.wait(1);
     assert_eq!(c.trash(), deleted[1..]);
     c.delete("/ssd/other");
-    assert!(c.d.state.has_reclaimable_space_beside(useless_until_ns), "the leader has not seen this entry");
+    assert!(c.d.state.has_reclaimable_space_after(useless_until_ns), "the leader has not seen this entry");
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn what_a_tenant_deletes_beyond_its_quota_costs_others_no_trash() {
     }
     // Three files were replaced, and one is too much for the trash.
     c.crowd(SSD, 20 * MIB);
-    assert_eq!(c.wait(1), CrowdedFinding::default());
+    assert_eq!(c.wait(1), ReclaimFinding::default());
     c.crowd(SSD, 20 * MIB + 1);
     c.wait(1);
     assert_eq!(c.trash(), ["/ssd/q/f"; 3]);
@@ -81,7 +81,7 @@ fn the_search_gets_past_more_useless_trash_than_one_round_reads() {
     c.write("/ssd/f", MIB);
     c.delete("/ssd/f");
     c.crowd(SSD, 1);
-    assert_eq!([GRACE_MS, 1].map(|ms| c.wait(ms)), [CrowdedFinding::default(), CrowdedFinding::default()]);
+    assert_eq!([GRACE_MS, 1].map(|ms| c.wait(ms)), [ReclaimFinding::default(), ReclaimFinding::default()]);
     assert_eq!(c.wait(1).reclaim.map(|reclaim| reclaim.trash.len()), Some(1));
     assert_eq!(c.trash().len(), 61);
 }

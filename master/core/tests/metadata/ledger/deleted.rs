@@ -90,7 +90,7 @@ fn an_open_file_counts_once_when_it_is_restored_or_its_tree_goes() {
         for _ in 0..3 {
             c.report_open(file);
             c.wait(GRACE_MS / 2);
-            assert_eq!(c.accounts("/q"), Accounts { open: 4 * MIB, ..Accounts::default() });
+            assert_eq!(c.accounts("/q"), Accounts { open_deleted: 4 * MIB, ..Accounts::default() });
         }
     }
 }

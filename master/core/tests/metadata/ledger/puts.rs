@@ -43,7 +43,7 @@ fn a_put_of_known_length_is_refused_before_its_first_byte() {
     let mut c = Cluster::new();
     c.limit("/b", None, Some(50 * MIB));
     assert_eq!(c.refusal(begin_put("/b/new/dir/k", 50 * MIB + 1)), OVER_QUOTA);
-    assert_eq!(c.d.state.counts().1, 0, "it has got no chunk");
+    assert_eq!(c.d.state.inode_and_chunk_counts().1, 0, "it has got no chunk");
     let [first, second] = ["/b/1", "/b/2"].map(|path| file_of(c.change(begin_put(path, 25 * MIB))));
     assert_eq!([c.refusal(begin_put("/b/3", 1)), c.refusal(create("/b/3", true))], [OVER_QUOTA; 2]);
     assert_eq!(c.finish_put(first, "1", 25 * MIB), None);
@@ -104,7 +104,7 @@ fn a_silent_put_is_in_nobodys_way_and_its_writer_can_go_on() {
     c.wait(GRACE_MS - 2);
     assert_eq!(c.free("/b"), 20 * MIB);
     c.wait(2);
-    assert_eq!((c.free("/b"), c.accounts("/b").unfinished), (50 * MIB, 30 * MIB));
+    assert_eq!((c.free("/b"), c.accounts("/b").unfinished_puts), (50 * MIB, 30 * MIB));
     c.report_open(paused);
     assert_eq!(c.free("/b"), 20 * MIB);
     assert_eq!(c.finish_put(paused, "1", 30 * MIB), None);
@@ -167,7 +167,7 @@ fn a_part_gives_no_credit() {
     assert_eq!([c.begin_upload("u", "k"), c.begin_upload("v", &part)], [None; 2]);
     assert_eq!([c.add_part("u", "k", 0, 40 * MIB), c.add_part("v", &part, 0, 40 * MIB)], [None, OVER_QUOTA]);
     assert_eq!(
-        c.accounts("/b").unfinished,
+        c.accounts("/b").unfinished_puts,
         40 * MIB + 2 * UPLOAD_KEY_XATTR.len() as u64 + 1 + part.len() as u64
     );
 }

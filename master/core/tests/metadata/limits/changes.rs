@@ -15,7 +15,7 @@ use common::wire::client_master::{
 };
 use common::wire::path::{PathBytes, entry_path, inode_path};
 use common::*;
-use master_core::{AccessCommand, Command, ExpiredBefore};
+use master_core::{AccessCommand, Command, ExpiryCutoffs};
 use std::collections::BTreeSet;
 
 /// One of them. Directories and files are given by their ids, which are the same in both worlds.
@@ -265,7 +265,7 @@ fn write(world: &mut World, file: FileId, value: u64, is_inside: bool) {
     if let StoreReply::Fork { to: Some(to), .. } = world.tell(Command::Fork { handle, epoch }) {
         world.tell(Command::Forked { handle, epoch, to: to.handle, length });
     }
-    if world.state.is_needed(handle) {
+    if world.state.snapshot_needs(handle) {
         return;
     }
     let epoch = |world: &World| world.state.chunk(handle).expect("it stays").epoch;
@@ -438,7 +438,8 @@ impl Change {
             }),
             Change::Expire { trash, open } => each(worlds, |world| {
                 let [trash_ns, open_ns] = [trash, open].map(|all| if *all { u64::MAX } else { 0 });
-                let before = ExpiredBefore { trash_ns, uploads_ns: open_ns, open_ns, clients_ns: 0 };
+                let before =
+                    ExpiryCutoffs { trash_ns, uploads_ns: open_ns, orphans_ns: open_ns, clients_ns: 0 };
                 world.apply(Command::Expire { before, budget: 10_000 });
             }),
             Change::MoveRoot { to } => each(worlds, |world| {

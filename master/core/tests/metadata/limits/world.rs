@@ -11,7 +11,9 @@ use common::wire::client_master::{
 };
 use common::wire::path::{entry_path, inode_path};
 use common::*;
-use master_core::{AccessCommand, Answer, AuthorityKey, Command, ExpiredBefore, Founder, Limits, LogCommand};
+use master_core::{
+    AccessCommand, Answer, AuthorityKey, ClientScope, Command, ExpiryCutoffs, InitialMember, LogCommand,
+};
 use master_core::{Metadata, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,7 +74,7 @@ pub const PLACES: [&str; 3] = ["/home/x", "/home/y", "/top"];
 
 impl World {
     /// A cluster with a client that is limited to `/home/x`.
-    pub fn new(which: usize) -> (World, Limits) {
+    pub fn new(which: usize) -> (World, ClientScope) {
         let (last, roots) = (BTreeMap::new(), BTreeSet::new());
         let mut world = World {
             state: Metadata::new(),
@@ -84,7 +86,7 @@ impl World {
             recorder: Recorder::new(),
         };
         world.apply(Command::Rules { number: master_core::RULES });
-        let founder = |who, n| Founder { who, key: PublicKey([n; 32]), name: String::new() };
+        let founder = |who, n| InitialMember { who, key: PublicKey([n; 32]), name: String::new() };
         let mut members = vec![founder(Principal::Master(1), 101)];
         members.extend((1..=3).map(|n| founder(Principal::Server(ServerId(n)), 110 + n as u8)));
         let authority = AuthorityKey { public: PublicKey([100; 32]), private: Secret(vec![1]) };
@@ -104,7 +106,7 @@ impl World {
         }
         let root = world.state.stat(b"/home/x").expect("it was created").file;
         let client = world.admit(1, root).expect("a directory can be a client's root");
-        (world, Limits { client, root })
+        (world, ClientScope { client, root })
     }
 
     pub fn admit(&mut self, n: u8, root: FileId) -> Option<ClientNumber> {
@@ -124,7 +126,7 @@ impl World {
         self.clock_ns += 1;
         self.salt = self.salt.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let wall_ns = self.clock_ns as i64;
-        let entry = LogCommand { stamp_ns: self.clock_ns, wall_ns, salt: self.salt, command };
+        let entry = LogCommand { log_time_ns: self.clock_ns, wall_ns, salt: self.salt, command };
         self.recorder.add(&entry);
         self.state.apply(&entry)
     }
@@ -141,7 +143,7 @@ impl World {
         self.mutate(ADMIN, None, mutation)
     }
 
-    fn mutate(&mut self, from: ClientId, by: Option<&Limits>, mutation: Mutation) -> MasterReply {
+    fn mutate(&mut self, from: ClientId, by: Option<&ClientScope>, mutation: Mutation) -> MasterReply {
         let last = self.last.entry(from).or_default();
         let request = RequestId { client: from, seq: *last + 1 };
         // After its end, a client may begin again.
@@ -163,7 +165,7 @@ impl World {
     }
 
     /// Answers as the leading master does, but does not wait.
-    pub fn ask(&mut self, by: Option<&Limits>, request: &MasterRequest) -> Answer<MasterReply> {
+    pub fn ask(&mut self, by: Option<&ClientScope>, request: &MasterRequest) -> Answer<MasterReply> {
         let state = &self.state;
         let mut limited = request.clone();
         let judged = by.map_or(Ok(()), |by| state.limit_request(by, &mut limited));
@@ -373,7 +375,7 @@ impl World {
         }
         // Which files without a name will be deleted, if nobody asks to keep them.
         let mut later = self.clone();
-        let before = ExpiredBefore { uploads_ns: expired_ns, open_ns: expired_ns, ..Default::default() };
+        let before = ExpiryCutoffs { uploads_ns: expired_ns, orphans_ns: expired_ns, ..Default::default() };
         later.apply(Command::Expire { before, budget: 10_000 });
         let left = ids.iter().filter(|id| later.state.stat(&inode_path(**id)).is_ok());
         facts.insert("files that stay".into(), vec![format!("{:?}", left.collect::<Vec<_>>())]);

@@ -6,7 +6,7 @@ use common::wire::ChunkConfig;
 use common::wire::chunk_master::TruncationCursor;
 use common::wire::client_master::{MasterReply, Mutation, Policy};
 use common::*;
-use master_core::{Command, ExpiredBefore};
+use master_core::{Command, ExpiryCutoffs};
 
 const LENGTH: u64 = 1 << 20;
 
@@ -108,13 +108,13 @@ fn a_clone_fails_if_its_source_or_target_changes_meanwhile() {
             });
             d.mutate(Mutation::Unlink { path: b"/source".to_vec(), recursive: false, only });
             let all = d.state.clock_ns() + 1;
-            let before = ExpiredBefore { trash_ns: all, uploads_ns: all, open_ns: all, clients_ns: 0 };
+            let before = ExpiryCutoffs { trash_ns: all, uploads_ns: all, orphans_ns: all, clients_ns: 0 };
             d.apply(Command::Expire { before, budget: 100 });
         }),
         ("nothing, but the client gives up", |_, _, _| {}),
         ("time", |d, _, _| {
             d.ahead_ns += CLONE_MS * 1_000_000 + 1;
-            d.apply(Command::Expire { before: ExpiredBefore::default(), budget: 100 });
+            d.apply(Command::Expire { before: ExpiryCutoffs::default(), budget: 100 });
         }),
     ];
     for (what, between) in between {

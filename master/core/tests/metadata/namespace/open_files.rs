@@ -6,7 +6,7 @@ use common::limits::{ORPHAN_MS, ORPHAN_UNEXTENDED_FULL_MS, ORPHAN_UNEXTENDED_MS}
 use common::wire::client_master::{ExpectedKind, Mutation, Policy};
 use common::wire::path::inode_path;
 use common::{Feature, FileId, StoreId};
-use master_core::{Command, CrowdedSearch, ExpiredBefore, claimed_before, open_before};
+use master_core::{Command, ExpiryCutoffs, ReclaimSearch, orphan_cutoff_ns, report_cutoff_ns};
 
 const NS_PER_MS: u64 = 1_000_000;
 const EMPTY_TRASH: Mutation = Mutation::EmptyTrash { before_ns: u64::MAX };
@@ -70,12 +70,13 @@ impl Cluster {
     fn survives(&mut self, ms: u64) -> bool {
         self.d.ahead_ns += ms * NS_PER_MS;
         let now_ns = self.d.state.clock_ns() + ms * NS_PER_MS;
-        let claimed_ns = claimed_before(now_ns, u64::MAX);
-        let trash_ns = self.d.state.trash_before(now_ns, claimed_ns);
-        let before = ExpiredBefore { trash_ns, open_ns: open_before(now_ns, true), ..Default::default() };
+        let claimed_ns = report_cutoff_ns(now_ns, u64::MAX);
+        let trash_ns = self.d.state.trash_cutoff_ns(now_ns, claimed_ns);
+        let before =
+            ExpiryCutoffs { trash_ns, orphans_ns: orphan_cutoff_ns(now_ns, true), ..Default::default() };
         // A file can have to lose its claim, and then two entries of the trash.
         for _ in 0..3 {
-            if let Some(reclaim) = CrowdedSearch::default().run_round(&self.d.state, claimed_ns).reclaim {
+            if let Some(reclaim) = ReclaimSearch::default().run_round(&self.d.state, claimed_ns).reclaim {
                 self.d.apply(Command::Reclaim(reclaim));
             }
             self.d.apply(Command::Expire { before, budget: 100 });
@@ -165,7 +166,7 @@ fn a_claimed_file_of_a_restored_tree_stays_when_the_claim_ends() {
 #[test]
 fn a_new_leader_gives_mounts_more_time() {
     let now_ns = ORPHAN_MS * NS_PER_MS;
-    let waited_ms = |led_ms| (now_ns - claimed_before(now_ns, led_ms)) / NS_PER_MS;
+    let waited_ms = |led_ms| (now_ns - report_cutoff_ns(now_ns, led_ms)) / NS_PER_MS;
     assert_eq!(waited_ms(ORPHAN_UNEXTENDED_FULL_MS), ORPHAN_UNEXTENDED_MS);
     assert_eq!(waited_ms(ORPHAN_UNEXTENDED_FULL_MS + 1), ORPHAN_UNEXTENDED_FULL_MS);
 }

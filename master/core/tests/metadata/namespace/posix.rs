@@ -8,7 +8,7 @@ use common::wire::client_master::{
 };
 use common::wire::path::{entry_path, inode_path};
 use common::*;
-use master_core::{Command, Decision, ExpiredBefore, Metadata, open_before};
+use master_core::{Command, Decision, ExpiryCutoffs, Metadata, orphan_cutoff_ns};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -690,9 +690,9 @@ fn an_overwrite_that_a_primary_reports_changes_the_times_for_all_mounts() {
     let secondary = *config.members.iter().find(|store| **store != config.primary).expect("there are three");
     assert_eq!(report(&d, secondary, handle).map_err(|refusal| refusal.code), Err(Code::NotPrimary));
     let Ok(Decision::Propose(command)) = report(&d, config.primary, handle) else { panic!("no entry") };
-    let places = d.state.places_of_chunk(handle);
+    let places = d.state.entries_affected_by_chunk(handle);
     assert!(places.iter().any(|place| place.inode == Some(file) && place.kind.needs_invalidation()));
-    assert!(!d.state.is_harmless(&command));
+    assert!(!d.state.has_no_effect(&command));
     let (before, since_ns) = (d.state.attr(file), d.state.clock_ns());
     d.apply(command);
     let after = d.state.attr(file);
@@ -753,7 +753,11 @@ fn an_open_file_without_a_name_stays_while_its_client_asks_for_it() {
     let expire = |d: &mut Driver, before: u64| {
         let clock = d.state.clock_ns();
         d.apply(Command::Expire {
-            before: ExpiredBefore { trash_ns: clock - before, open_ns: clock - before, ..Default::default() },
+            before: ExpiryCutoffs {
+                trash_ns: clock - before,
+                orphans_ns: clock - before,
+                ..Default::default()
+            },
             budget: 100,
         });
     };
@@ -806,8 +810,11 @@ fn files_without_a_name_that_no_client_holds_are_deleted_soon() {
         let mut after = |ms: u64| {
             d.ahead_ns = (began + ms) * 1_000_000;
             d.mutate(create("/tick", false));
-            let open_ns = open_before(d.state.clock_ns(), room_is_wanted);
-            d.apply(Command::Expire { before: ExpiredBefore { open_ns, ..Default::default() }, budget: 100 });
+            let open_ns = orphan_cutoff_ns(d.state.clock_ns(), room_is_wanted);
+            d.apply(Command::Expire {
+                before: ExpiryCutoffs { orphans_ns: open_ns, ..Default::default() },
+                budget: 100,
+            });
             d.state.check();
             (d.state.orphans_among(&files), d.state.has_reclaimable_space())
         };
@@ -837,7 +844,7 @@ fn without_trash_a_deleted_file_stays_only_while_a_client_has_it_open() {
         path: b"/tmp".to_vec(),
         policy: Policy { trash: Some(false), ..Default::default() },
     });
-    let before = d.state.counts().0;
+    let before = d.state.inode_and_chunk_counts().0;
     let open = attr(&d.mutate(create("/tmp/d/open", false))).file;
     d.mutate(create("/tmp/f", false));
     d.mutate(unlink("/tmp/d/open"));
@@ -847,13 +854,16 @@ fn without_trash_a_deleted_file_stays_only_while_a_client_has_it_open() {
     let since = d.state.clock_ns();
     d.mutate(Mutation::KeepOrphans { files: vec![open] });
     let go = |d: &mut Driver, open_ns| {
-        d.apply(Command::Expire { before: ExpiredBefore { open_ns, ..Default::default() }, budget: 100 });
+        d.apply(Command::Expire {
+            before: ExpiryCutoffs { orphans_ns: open_ns, ..Default::default() },
+            budget: 100,
+        });
     };
     go(&mut d, since + 1);
     assert!(d.state.stat(&inode_path(open)).is_ok(), "a client has it open");
-    assert_eq!(d.state.counts().0, before + 1, "the other files are deleted");
+    assert_eq!(d.state.inode_and_chunk_counts().0, before + 1, "the other files are deleted");
     go(&mut d, u64::MAX);
-    assert_eq!(d.state.counts().0, before);
+    assert_eq!(d.state.inode_and_chunk_counts().0, before);
     d.state.check();
     d.reread();
 }

@@ -7,7 +7,7 @@ use common::wire::client_master::{ExpectedKind, Mutation, Owner, SetTime};
 use common::wire::delegation::{Change, ChangeKind, DelegationRequest, Place};
 use common::wire::path::entry_path;
 use common::{ClientId, Code, FileId};
-use master_core::{Command, ExpiredBefore, RULES};
+use master_core::{Command, ExpiryCutoffs, RULES};
 
 fn paths(d: &Driver) -> Vec<String> {
     let trash = d.state.list_trash((0, FileId(0)), 100).into_iter();
@@ -107,7 +107,7 @@ fn a_file_stays_until_its_last_name_leaves_the_trash() {
     let listed = d.state.list_trash((0, FileId(0)), 100);
     let file = listed[0].file;
     for (entry, is_there) in listed.iter().zip([true, false]) {
-        let before = ExpiredBefore { trash_ns: entry.log_ns + 1, ..Default::default() };
+        let before = ExpiryCutoffs { trash_ns: entry.log_ns + 1, ..Default::default() };
         d.apply(Command::Expire { before, budget: 1 });
         d.state.check();
         assert_eq!(d.state.stat(&common::wire::path::inode_path(file)).is_ok(), is_there);
@@ -117,7 +117,7 @@ fn a_file_stays_until_its_last_name_leaves_the_trash() {
     d.mutate(link("/kept", "/gone"));
     d.mutate(unlink("/gone"));
     d.apply(Command::Expire {
-        before: ExpiredBefore { trash_ns: u64::MAX, ..Default::default() },
+        before: ExpiryCutoffs { trash_ns: u64::MAX, ..Default::default() },
         budget: 9,
     });
     assert_eq!((paths(&d).len(), d.state.stat(b"/kept").unwrap().links), (0, 1));
@@ -150,7 +150,7 @@ fn the_change_time_of_a_file_never_goes_back_when_a_deleted_directory_with_anoth
         d.mutate(Mutation::SetAttr { path: "/old".into(), mode: None, atime, mtime, uid: None, gid: None });
         d.mutate(Mutation::Unlink { path: "/old".into(), recursive: true, only: ExpectedKind::Anything });
         assert_eq!(d.state.stat(b"/kept/a").unwrap().links, 2);
-        let before = ExpiredBefore { trash_ns: u64::MAX, ..Default::default() };
+        let before = ExpiryCutoffs { trash_ns: u64::MAX, ..Default::default() };
         d.apply(Command::Expire { before, budget: 10 });
         let attr = d.state.stat(b"/kept/a").unwrap();
         assert_eq!(attr.links, 1);

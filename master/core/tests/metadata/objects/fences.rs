@@ -43,7 +43,7 @@ fn a_change_is_refused_from_its_deadline_on_and_all_copies_get_the_same_answer()
     let send = |o: &mut Objects, seq, wall_ns| {
         let (request, mutation) = (RequestId { client: ClientId(9), seq }, delete.clone());
         let command = Command::Mutate { request, lowest: 1, mutation };
-        match o.d.state.apply(&LogCommand { stamp_ns: 0, wall_ns, salt: 0, command }) {
+        match o.d.state.apply(&LogCommand { log_time_ns: 0, wall_ns, salt: 0, command }) {
             Reply::Client(reply) => code(&reply),
             other => panic!("{other:?}"),
         }
@@ -69,5 +69,5 @@ fn a_deadline_changes_no_rights() {
     let changes = [delete(&o, "out/k"), rename("/b/out/k"), rename("/b/in/k"), delete(&o, "in/new")];
     let refusals = changes.map(|change| refusal(o.change(change)));
     assert_eq!(refusals, [Some(Code::NoRight), Some(Code::NoRight), None, None]);
-    assert!(describe_mutation(&timed(1, Mutation::EndClient)).flaw.is_some());
+    assert!(describe_mutation(&timed(1, Mutation::EndClient)).validation_error.is_some());
 }

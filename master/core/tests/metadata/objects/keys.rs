@@ -102,7 +102,7 @@ fn random_keys_behave_like_a_sorted_map() {
         }
         o.delete_all(model.keys().map(|key| deletion(key)).collect()).unwrap();
         o.expire();
-        assert_eq!(o.d.state.counts(), (2, 0, 0), "directories or chunks were left behind");
+        assert_eq!(o.d.state.inode_and_chunk_counts(), (2, 0, 0), "directories or chunks were left behind");
     }
 }
 

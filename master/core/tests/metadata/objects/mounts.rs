@@ -3,7 +3,7 @@
 use super::*;
 use common::wire::delegation::DelegationRequest;
 use master_core::leader::{CacheBounds, CacheLeases};
-use master_core::{PlaceKind, Requester};
+use master_core::{CacheEffect, Requester};
 
 const HOLDER: ClientId = ClientId(7);
 
@@ -22,8 +22,12 @@ impl Objects {
 
     /// The names that mounts must drop before a change.
     fn dropped(&self, mutation: &Mutation) -> Vec<String> {
-        let places =
-            self.d.state.places(mutation).into_iter().filter(|place| place.kind.needs_invalidation());
+        let places = self
+            .d
+            .state
+            .affected_entries(mutation)
+            .into_iter()
+            .filter(|place| place.kind.needs_invalidation());
         places.filter_map(|place| String::from_utf8(place.name?).ok()).collect()
     }
 }
@@ -70,8 +74,8 @@ fn mounts_drop_new_names_and_the_directories_that_go() {
     assert_eq!(o.dropped(&put("k", parts)), ["k", "u", UPLOADS]);
     assert_eq!(o.dropped(&o.deleting(vec![deletion("x/y/1"), deletion("x/y/3")])), ["1", "3"]);
     assert_eq!(o.dropped(&o.deleting(vec![deletion("x/y/1"), deletion("x/y/2")])), ["1", "2", "y", "x"]);
-    let places = o.d.state.places(&put("k", Source::Empty));
-    assert_eq!((places[0].name.as_deref(), places[0].kind), (Some(&b"b"[..]), PlaceKind::Traversed));
+    let places = o.d.state.affected_entries(&put("k", Source::Empty));
+    assert_eq!((places[0].name.as_deref(), places[0].kind), (Some(&b"b"[..]), CacheEffect::Traversed));
 }
 
 #[test]
@@ -84,7 +88,15 @@ fn deletions_that_together_empty_a_directory_follow_one_another() {
     let mut caches = CacheLeases::new(1, CacheBounds::default());
     let changes = keys.map(|key| (caches.begin_change(None), o.deleting(vec![deletion(key)])));
     let waits = |caches: &mut CacheLeases, o: &Objects, n: usize| {
-        caches.advance(Time(1), changes[n].0, &o.d.state, o.d.state.places(&changes[n].1), || false).is_some()
+        caches
+            .advance_change(
+                Time(1),
+                changes[n].0,
+                &o.d.state,
+                o.d.state.affected_entries(&changes[n].1),
+                || false,
+            )
+            .is_some()
     };
     assert_eq!([0, 1, 2].map(|n| waits(&mut caches, &o, n)), [false, false, true]);
     for (number, mutation) in &changes[..2] {

@@ -3,7 +3,7 @@
 use super::*;
 use common::wire::chunk_master::StoreReply;
 use master_core::Reply;
-use master_core::recovery::{FOUND, FoundUpload, Survey};
+use master_core::recovery::{LOST_FOUND, RescuedUpload, StoreSurvey};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -74,7 +74,10 @@ fn the_chunks_of_the_parts_become_one_file() {
     assert_eq!((o.attr("/b/.cairn-uploads"), o.d.state.list_trash((0, FileId(0)), 9)), (None, vec![]));
     o.expire();
     assert_eq!((info.version.length, info.tag, o.chunks(info.version.file)), (50, Some(TAG), chunks));
-    assert_eq!((o.d.state.counts(), o.d.state.usage_of(b"/b").unwrap().bytes), ((5, 2, 0), 50));
+    assert_eq!(
+        (o.d.state.inode_and_chunk_counts(), o.d.state.usage_of(b"/b").unwrap().bytes),
+        ((5, 2, 0), 50)
+    );
 }
 
 #[test]
@@ -130,7 +133,7 @@ fn a_snapshot_from_before_the_parts_is_no_obstacle_and_an_abort_frees_them() {
     let aborts = ["v", "v", "u", ".snapshot", ""].map(|upload| o.delete_one(Deletion::Upload(upload.into())));
     assert_eq!(aborts[..], [&[None][..], &[Some(Code::NoUpload); 4]].concat());
     o.expire();
-    assert_eq!((o.attr("/b/.cairn-uploads"), o.d.state.counts().1), (None, 1));
+    assert_eq!((o.attr("/b/.cairn-uploads"), o.d.state.inode_and_chunk_counts().1), (None, 1));
 }
 
 /// Objects and parts are put, moved, overwritten and completed while snapshots come and go. `Metadata::check`
@@ -177,7 +180,11 @@ fn no_snapshot_loses_a_chunk_to_an_upload() {
         o.expire();
         let files = [o.keys(""), o.keys(&format!("{UPLOADS}/"))].concat();
         let live = files.iter().map(|key| o.stat(key).unwrap().attr).filter(|attr| attr.length > 0);
-        assert_eq!(o.d.state.counts().1, live.map(|attr| attr.count).sum(), "chunks were left behind");
+        assert_eq!(
+            o.d.state.inode_and_chunk_counts().1,
+            live.map(|attr| attr.count).sum(),
+            "chunks were left behind"
+        );
     }
     assert!(moved > 20 && shared > 5, "{moved} uploads were completed, {shared} refused");
 }
@@ -228,11 +235,13 @@ fn a_recovery_takes_the_parts_of_uploads_away_from_the_gateways_that_would_delet
     o.other(set_xattr("/b/.cairn-uploads/u", UPLOAD_KEY_XATTR, b"x/big"));
     o.mkdir("/archive");
     o.rename("/b", "/archive/b");
-    let done = o.d.state.recover(Survey::default(), &[], 7).unwrap();
+    let done = o.d.state.recover(StoreSurvey::default(), &[], 7).unwrap();
     o.d.state.check();
-    let [FoundUpload { object, parts }] = &done.uploads[..] else { panic!("{done:?}") };
+    let [RescuedUpload { object_path: object, parts_dir: parts }] = &done.uploads[..] else {
+        panic!("{done:?}")
+    };
     let parts = std::str::from_utf8(parts).unwrap();
-    assert!(object == b"/archive/b/x/big" && parts.starts_with(FOUND), "{done:?}");
+    assert!(object == b"/archive/b/x/big" && parts.starts_with(LOST_FOUND), "{done:?}");
     assert_eq!(
         ["00000", "00001"].map(|name| o.id(&format!("{parts}/{name}"))),
         [0, 1].map(|n| versions[n].file)

@@ -29,7 +29,7 @@ impl Objects {
                 who: Principal::Client(client),
                 ..
             })) => {
-                self.by = Some(Limits { client, root });
+                self.by = Some(ClientScope { client, root });
             }
             other => panic!("{other:?}"),
         }
@@ -151,7 +151,12 @@ fn asking_to_write_needs_the_right_to_and_deleting_needs_no_space() {
     let o = Objects::new();
     let stat =
         |to_write| MasterRequest::StatObject(StatObject { bucket: o.bucket.clone(), key: vec![], to_write });
-    assert_eq!([false, true].map(|to_write| describe(&stat(to_write)).need), [Need::Read, Need::Write]);
-    assert!(!describe_mutation(&o.deleting(vec![])).grows);
-    assert!(describe_mutation(&o.deleting(vec![deletion("k"); DELETIONS_MAX + 1])).flaw.is_some());
+    assert_eq!(
+        [false, true].map(|to_write| describe(&stat(to_write)).needed_right),
+        [Need::Read, Need::Write]
+    );
+    assert!(!describe_mutation(&o.deleting(vec![])).grows_state);
+    assert!(
+        describe_mutation(&o.deleting(vec![deletion("k"); DELETIONS_MAX + 1])).validation_error.is_some()
+    );
 }

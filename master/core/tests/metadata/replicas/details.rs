@@ -55,10 +55,10 @@ fn the_position_of_a_store_goes_back_only_in_a_later_lease() {
     assert_eq!((report(&mut d, first, 8192), report(&mut d, first, 4096)), (None, None));
     d.apply(Command::Register(register));
     assert_eq!(report(&mut d, first, 12288), Some(Code::NotInSession));
-    assert_eq!(d.reread().position_of(uuid), 8192);
+    assert_eq!(d.reread().log_position_of(uuid), 8192);
     let second = lease(&d);
     assert_eq!(report(&mut d, second, 4096), None);
-    assert_eq!(d.state.position_of(uuid), 4096);
+    assert_eq!(d.state.log_position_of(uuid), 4096);
 }
 
 #[test]
@@ -69,13 +69,13 @@ fn only_a_store_without_a_lease_and_without_chunks_can_be_removed() {
     let config = d.state.config(ChunkHandle(1)).unwrap();
     let gone = *config.members.iter().find(|member| **member != config.primary).unwrap();
     let server = d.state.store(gone).unwrap().server;
-    let may = |d: &Driver, store| d.state.may_forget(store).map_err(|refusal| refusal.code);
+    let may = |d: &Driver, store| d.state.may_forget_store(store).map_err(|refusal| refusal.code);
     assert_eq!(may(&d, StoreId(9)), Err(Code::NoSuchStore));
     assert_eq!(may(&d, gone), Err(Code::StoreInUse));
     assert_eq!(code(&d.mutate(Mutation::Forget { store: gone })), Some(Code::StoreInUse));
     let known = d.state.store(gone).unwrap().clone();
     d.apply(Command::StoreDown { store: gone, session: known.session().unwrap() });
-    let why = d.state.may_forget(gone).unwrap_err();
+    let why = d.state.may_forget_store(gone).unwrap_err();
     assert!(why.about.contains("a member of 1 chunks"), "{why}");
     d.mutate(Mutation::Drain { server, on: true });
     let (handle, epoch) = (config.handle, config.epoch);

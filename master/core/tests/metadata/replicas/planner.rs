@@ -5,7 +5,7 @@ use common::wire::ChunkConfig;
 use common::wire::chunk_master::{Register, StoreReply};
 use common::wire::client_master::{MasterReply, Mutation, Policy};
 use common::*;
-use master_core::planner::{Flaw, Plan, Planner, Reason, Step};
+use master_core::planner::{BlockReason, Flaw, Plan, Planner, Step};
 use master_core::{Command, LeaderView, RULES, Reply};
 
 fn with_racks(racks: &[&str], replication: u8, label: &str) -> Driver {
@@ -69,7 +69,7 @@ fn follow_plan(d: &mut Driver, handle: ChunkHandle) -> (Vec<u32>, usize) {
         most = most.max(stores.len());
         let command = match d.plan(handle) {
             Plan::Step(..) => d.planned(handle),
-            Plan::Blocked(_, Reason::InProgress) => join(d, handle),
+            Plan::Blocked(_, BlockReason::InProgress) => join(d, handle),
             _ => {
                 d.state.check();
                 stores.sort_unstable();
@@ -90,14 +90,14 @@ fn follow_plan(d: &mut Driver, handle: ChunkHandle) -> (Vec<u32>, usize) {
 fn a_replica_moves_to_a_new_disk_of_its_server_in_one_entry() {
     let mut d = with_racks(&["a", "b", "c"], 3, "");
     let handle = add_chunk(&mut d);
-    assert_eq!(d.plan(handle), Plan::Fine);
+    assert_eq!(d.plan(handle), Plan::NoFlaw);
     let primary = d.state.config(handle).unwrap().primary;
     let target = add_disk(&mut d, primary);
     // Only a primary that stays tells the new replica of its epoch. Otherwise a recovery and the scrub would ignore that.
     let epoch = d.state.config(handle).unwrap().epoch;
     let replaces = Some(primary);
     assert_eq!(refusal(&mut d, Command::Copy { handle, epoch, target, replaces }), Some(Code::RepairVoid));
-    assert!(matches!(d.plan(handle), Plan::Step(Flaw::Unbalanced, Step::Lead(_))));
+    assert!(matches!(d.plan(handle), Plan::Step(Flaw::Unbalanced, Step::MakePrimary(_))));
     d.apply(d.planned(handle));
     assert_eq!(d.plan(handle), Plan::Step(Flaw::Unbalanced, Step::Copy { target, replaces }));
     d.apply(d.planned(handle));
@@ -106,7 +106,7 @@ fn a_replica_moves_to_a_new_disk_of_its_server_in_one_entry() {
     let config = d.state.config(handle).unwrap();
     assert!(config.members.len() == 3 && config.members.contains(&target) && config.primary != primary);
     assert!(d.state.removals_for(primary, 10).0.iter().any(|removal| removal.discard));
-    assert_eq!(d.plan(handle), Plan::Fine);
+    assert_eq!(d.plan(handle), Plan::NoFlaw);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn a_swap_that_would_leave_too_few_live_replicas_is_refused_for_good() {
     down(&mut d, StoreId(2));
     let (before, late) = (d.state.config(handle), join(&d, handle));
     assert_eq!(refusal(&mut d, late), Some(Code::RepairVoid));
-    assert_eq!((d.state.config(handle), d.state.moving().next()), (before, None));
+    assert_eq!((d.state.config(handle), d.state.moving_chunks().next()), (before, None));
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn replicas_in_the_same_rack_are_counted_and_spread_again() {
         d.servers(&["r1", "r2", "r1"], |_| 0);
         let handle = add_chunk(&mut d);
         let crowded = |d: &Driver| Planner::new(&d.state, &d.store_view()).crowded_chunks();
-        assert_eq!((crowded(&d), d.plan(handle)), (0, Plan::Fine), "there is no other rack");
+        assert_eq!((crowded(&d), d.plan(handle)), (0, Plan::NoFlaw), "there is no other rack");
         d.apply(Command::Register(register(3, "r4", 0)));
         assert_eq!(crowded(&d), 1);
         let (stores, _) = follow_plan(&mut d, handle);
@@ -202,7 +202,7 @@ fn a_replica_that_had_to_leave_its_label_returns() {
     let handle = add_chunk(&mut d);
     d.mutate(Mutation::Drain { server: ServerId(1), on: true });
     assert_eq!(follow_plan(&mut d, handle).0, [2, 3]);
-    assert_eq!(d.plan(handle), Plan::Blocked(Flaw::WrongLabel, Reason::NoSpaceInLabel));
+    assert_eq!(d.plan(handle), Plan::Blocked(Flaw::WrongLabel, BlockReason::NoSpaceInLabel));
     d.mutate(Mutation::Drain { server: ServerId(1), on: false });
     assert_eq!(follow_plan(&mut d, handle).0, [1, 2]);
 }
@@ -215,7 +215,7 @@ fn a_drain_waits_if_the_chunk_would_no_longer_survive_the_loss_of_a_rack() {
     d.apply(Command::Register(register(3, "b", CAPACITY)));
     d.mutate(Mutation::Drain { server: ServerId(2), on: true });
     assert_eq!(follow_plan(&mut d, handle).0, [2, 3], "the balance goes on meanwhile");
-    assert_eq!(d.plan(handle), Plan::Blocked(Flaw::Draining, Reason::NoRack));
+    assert_eq!(d.plan(handle), Plan::Blocked(Flaw::Draining, BlockReason::NoRack));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use common::wire::ChunkConfig;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{MasterReply, Mutation, Policy};
 use common::*;
-use master_core::planner::{Flaw, Plan, Reason};
+use master_core::planner::{BlockReason, Flaw, Plan};
 use master_core::{Command, Reply};
 
 /// The last version in which a new replica joins before a dead one leaves.
@@ -52,7 +52,7 @@ fn the_last_live_member_leads_and_is_copied_before_the_dead_leave() {
     let leave = |epoch| Command::Reconfigure { handle, epoch, remove: vec![a, b], primary: None };
     let begin = |epoch| Command::BeginRepair { handle, epoch };
     let blocked = |reason| Plan::Blocked(Flaw::Missing { live: 1 }, reason);
-    assert_eq!(d.plan(handle), blocked(Reason::Refused(Code::Frozen)), "in version 0");
+    assert_eq!(d.plan(handle), blocked(BlockReason::Refused(Code::Frozen)), "in version 0");
     assert_eq!(done(&mut d, begin(whole.epoch)), Err(Code::RepairVoid));
     d.apply(Command::Rules { number: UNPLANNED });
 
@@ -63,7 +63,7 @@ fn the_last_live_member_leads_and_is_copied_before_the_dead_leave() {
     assert_eq!(done(&mut d, leave(led.epoch)), Err(Code::Frozen));
     assert_eq!(d.planned(handle), begin(led.epoch));
     assert_eq!(done(&mut d, begin(led.epoch)), Ok(None));
-    assert_eq!(d.plan(handle), blocked(Reason::InProgress), "one at a time");
+    assert_eq!(d.plan(handle), blocked(BlockReason::InProgress), "one at a time");
     let four = joined(&mut d, &led);
     assert_eq!((four.members.len(), four.primary), (4, c));
     let two = done(&mut d, leave(four.epoch)).unwrap().unwrap();
@@ -72,7 +72,7 @@ fn the_last_live_member_leads_and_is_copied_before_the_dead_leave() {
 
     // Without a live replica there is nothing to copy.
     two.members.iter().for_each(|m| down(&mut d, *m));
-    assert_eq!(d.plan(handle), Plan::Blocked(Flaw::Unreadable, Reason::NoReplica));
+    assert_eq!(d.plan(handle), Plan::Blocked(Flaw::Unreadable, BlockReason::NoReplica));
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn set_policy(d: &mut Driver, label: &str, replication: u8) -> Option<Code> {
 }
 
 fn set_cold(d: &mut Driver, path: &str, label: &str) -> Option<Code> {
-    let policy = Some(ColdPolicy { label: label.into(), after_ms: 30 * DAY_NS as u64 / 1_000_000 });
+    let policy = Some(ColdPolicy { label: label.into(), unchanged_ms: 30 * DAY_NS as u64 / 1_000_000 });
     code(&d.mutate(Mutation::SetColdPolicy { path: path.into(), policy }))
 }
 
@@ -44,7 +44,7 @@ fn add_file(d: &mut Driver, path: &str) -> (FileId, ChunkHandle) {
 /// Carries out the planner's steps, and returns the labels of the chunk's stores.
 fn settle(d: &mut Driver, handle: ChunkHandle) -> String {
     for _ in 0..20 {
-        if d.plan(handle) == Plan::Fine {
+        if d.plan(handle) == Plan::NoFlaw {
             let members = d.state.config(handle).unwrap().members;
             return members.iter().map(|id| d.state.stores().label(*id)).collect::<Vec<_>>().join(" ");
         }
@@ -112,7 +112,7 @@ fn a_directory_can_opt_out_and_the_trash_does_not_return_to_the_fast_stores() {
     let Ok(MasterReply::Tiers(report)) = d.state.ask(MasterRequest::Tiers { path: b"/hot".into() }) else {
         panic!()
     };
-    assert_eq!((report.cold.unwrap().label.as_str(), report.labels.len()), ("", 6));
+    assert_eq!((report.cold_policy.unwrap().label.as_str(), report.labels.len()), ("", 6));
 }
 
 #[test]

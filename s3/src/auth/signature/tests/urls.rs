@@ -1,7 +1,7 @@
 //! Signs random URLs as a client does, without the code that checks them.
 
 use super::tests::{ID, NOW, SECRET, sha256, sign};
-use super::{Payload, Signature};
+use super::{PayloadAuth, Signature};
 use crate::edit::{Edit, edit, text};
 use crate::http::request::{Head, Target};
 use crate::http::time;
@@ -148,9 +148,9 @@ impl Request {
         let (target, mut query) = (Target::of(&head, None).ok()?, head.query.clone());
         let claim = Signature::take(&mut head, now).ok().filter(|claim| claim.key_id() == ID)?;
         let digest = match claim.verify(&head, &target, SECRET).ok()? {
-            Payload::Digest(digest) => Some(digest),
-            Payload::Unsigned => None,
-            Payload::Chunks { .. } => panic!("no chunks were announced"),
+            PayloadAuth::Digest(digest) => Some(digest),
+            PayloadAuth::Unsigned => None,
+            PayloadAuth::Chunks { .. } => panic!("no chunks were announced"),
         };
         // Version 2 drops this parameter.
         query.retain(|name, _| name != "content-type" || head.query.contains_key(name));
@@ -187,7 +187,7 @@ fn decimal(text: &str) -> Option<u64> {
 /// Whether the parameters of version 4 are well-formed and in time.
 fn is_valid(request: &Request, now: u64) -> Option<bool> {
     let (stamp, lasts) = (request.field("Date"), decimal(request.field("Expires"))?);
-    let signed_at = time::parse_stamp(stamp)?;
+    let signed_at = time::parse_amz_date(stamp)?;
     let scope = request.field("Credential").strip_prefix(&format!("{ID}/{}/", stamp.get(..8)?))?;
     let names: Vec<&str> = request.field("SignedHeaders").split(';').collect();
     let is_named_well = names.contains(&"host")
