@@ -65,7 +65,6 @@ struct Bench {
     cluster: Cluster,
     /// Reads over the network, like a client on another host.
     client: Client,
-    /// The length of each file.
     file_bytes: u64,
     json: bool,
 }

@@ -162,8 +162,8 @@ impl Experiment {
         cluster.stop_all()
     }
 
-    /// Runs a part on all clients at the same time. Returns the rate of each in MB/s, from its start until
-    /// its last byte is durable or has arrived. So a slow client does not reduce the rates of the others.
+    /// Runs a phase on all clients concurrently, and returns their rates in MB/s. Each client is timed
+    /// separately, so that a slow one does not lower the rates of the others.
     fn run_on_all_clients(
         &self,
         cluster: &Cluster,
@@ -225,9 +225,7 @@ fn read_path(n: u32) -> Vec<u8> {
 pub struct ClientRun {
     /// Makes the file names unique to this measurement.
     pub round: u32,
-    /// Number of the client.
     pub client_index: u32,
-    /// Number of clients.
     pub client_count: u32,
     pub seconds: u64,
 }

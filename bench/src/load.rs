@@ -34,7 +34,7 @@ const UNTIL_DONE_SECONDS_MAX: u64 = 24 * 3600;
 const LATENCY_US_MAX: u64 = 600_000_000;
 /// Length of the periods in which operations are counted for the plot over time.
 pub(crate) const TIME_SLOT: Duration = Duration::from_millis(100);
-/// Maximum number of `SLOT` periods that are recorded: an hour.
+/// Maximum number of `TIME_SLOT` periods that are recorded: an hour.
 const SLOTS_MAX: usize = 36_000;
 
 pub(crate) struct FinishedOp {
@@ -61,9 +61,8 @@ pub struct Row {
     pub bytes: u64,
     /// Duration of the measurement.
     pub seconds: f64,
-    /// Latencies in microseconds.
     pub latencies_us: Histogram<u64>,
-    /// Number of operations that ended in each period of `SLOT`.
+    /// Number of operations that ended in each period of `TIME_SLOT`.
     pub ops_per_slot: Vec<u32>,
     /// CPU time of all Cairn processes including this one, for all kinds of operations together.
     pub cpu_s: f64,
@@ -140,9 +139,8 @@ impl CpuTicks {
     }
 }
 
-/// Number of sets of statistics, over which the workers are spread. With one set, workers would wait for each
-/// other. With one for each of thousands of workers, the histograms of 200 KB would cost CPU time that counts
-/// as load.
+/// Number of shards of the statistics. A single one would cause lock contention. One per worker would distort
+/// the measured CPU time, since each histogram has 200 KB.
 const TALLY_SHARDS: usize = 16;
 
 /// Statistics of one kind of operation for some workers, or for all.
@@ -179,7 +177,6 @@ impl Tally {
 /// The times at which the operations of one worker become due: random, as from many independent users.
 struct Arrivals {
     rng: StdRng,
-    /// Average time between two operations, in seconds.
     mean_interval_s: f64,
     next: Instant,
 }

@@ -14,7 +14,6 @@ use maud::{Markup, html};
 
 /// The highest percentile in the charts, as a number of nines: 99.99.
 const PERCENTILE_NINES: u32 = 4;
-/// Number of headline figures at the top of the page.
 const HEADLINE_COUNT: usize = 5;
 /// The rows to show as headline figures: first word of the load's name, kind of operation, and title.
 const HEADLINE_ROWS: [(&str, &str, &str); HEADLINE_COUNT] = [

@@ -82,7 +82,7 @@ pub(crate) fn row_json(r: &Row, limits: &MachineLimits) -> serde_json::Value {
         "cpu_us_per_op": r.cpu_per_op(), "host_took": r.cpu_steal, "share": share.map(|s| s.0), "share_of": share.map(|s| s.1)})
 }
 
-/// Formats `share` for people. Its own labels cannot be reworded, since they appear in the JSON output.
+/// Formats the result of `share` for people, with clearer labels than the fixed ones of the JSON output.
 pub(crate) fn share_text(row: &Row, limits: &MachineLimits) -> Option<String> {
     let (share, of) = baseline_share(row, limits)?;
     let percent = |limit: f64, what: &str| format!("{:.0} % of {limit:.0} MB/s, {what}", 100.0 * share);

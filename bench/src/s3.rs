@@ -28,7 +28,7 @@ pub struct S3Job {
     pub keys: Option<u64>,
     /// How often each load runs. The median counts.
     pub rounds: u32,
-    /// The directory of the cluster in which the gateway has its buckets. `None`: that of this client.
+    /// The cluster directory that holds the gateway's buckets. Defaults to this client's directory.
     pub root: Option<String>,
 }
 
@@ -150,7 +150,7 @@ impl Loads<'_> {
         measure_load(plan, workers).await
     }
 
-    /// `remote` is the bucket for a client that never reads the files of stores on its own machine.
+    /// Measures puts and gets of a large object. `remote` is the same bucket with direct reads disabled.
     async fn measure_large(&self, remote: Bucket) -> anyhow::Result<Vec<Row>> {
         let (mib, plan) = (self.job.mib, LoadPlan::until_done(1));
         let large = [ObjectSet {
@@ -160,7 +160,7 @@ impl Loads<'_> {
         }];
         let path = self.path(&large[0].key(0));
         let once = async |side, is_put| self.transfer(side, is_put, &large, 0..1, &plan).await;
-        // A replaced object would keep its space for a while.
+        // Truncate after each put, because a replaced object would keep its space for a while.
         let free = async || self.bucket.client().truncate(&path, 0).await;
         let put = async |side| {
             let row = once(side, true).await?;

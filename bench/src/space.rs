@@ -161,9 +161,8 @@ impl Bench {
         Ok(all.iter().filter(|config| config.members.contains(&store)).count() as u64)
     }
 
-    /// The rates at which a store receives chunks from now on: up to half of them, and up to the last.
-    /// Rebalancing makes its last moves only after the stores have reported the earlier ones, which always
-    /// takes seconds.
+    /// Measures the rate at which a store receives the first half of its chunks, and all of them. The rates
+    /// differ because rebalancing waits seconds for usage reports before its last moves.
     async fn megabytes_per_s(&self, store: StoreId) -> anyhow::Result<[f64; 2]> {
         let began = Instant::now();
         let growth = watch_counter(async || self.chunks_on(store).await).await?;

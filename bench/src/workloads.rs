@@ -13,7 +13,6 @@ use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Number of lookups that one client has in flight.
 const LOOKUPS_IN_FLIGHT: u32 = 16;
 const FILE_MODE: u32 = 0o644;
 
@@ -102,7 +101,7 @@ impl JobContext<'_> {
         Ok(rows)
     }
 
-    /// Writes files, and reads them twice. At the second time they are cached.
+    /// Writes files and reads them twice: first from disk, then from the cache.
     async fn get(&self, mib: u64) -> anyhow::Result<Vec<Row>> {
         self.put(mib).await?;
         let clients = self.connect_clients().await?;
@@ -314,7 +313,6 @@ struct RandomIoWorker {
     data: Bytes,
     /// Number of blocks in the file.
     blocks: u64,
-    /// Share of writes among the operations.
     write_share: f64,
 }
 
@@ -351,9 +349,8 @@ struct FileOpWorker {
     op: FileOp,
     /// Number of files that this client has handled, including those in progress.
     ops_begun: Arc<AtomicU64>,
-    /// Number of files.
     file_count: u64,
-    /// Number of files that were renamed; these are the first ones.
+    /// Files with a number below this count have been renamed.
     renamed_count: u64,
 }
 

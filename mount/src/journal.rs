@@ -20,7 +20,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-/// A worker takes over only a journal of this version. Increment it when the layout of a `Kind` changes. New
+/// A worker takes over only a journal of this version. Increment it when the layout of a `RecordKind` changes. New
 /// kinds need no increment, since workers ignore unknown kinds.
 const VERSION: u64 = 1;
 /// A multiple of every page size.
@@ -170,7 +170,7 @@ impl Journal {
         Arc::new(Journal { file, slots: Mutex::default() })
     }
 
-    /// Writes the immutable header: the version and the encoded `Origin`. The first worker does this before
+    /// Writes the immutable header: the version and the encoded `MountParameters`. The first worker does this before
     /// the keeper gets the mount.
     pub fn write_parameters(&self, origin: &[u8]) -> io::Result<()> {
         let header = [&VERSION.to_le_bytes(), &(origin.len() as u64).to_le_bytes(), origin].concat();

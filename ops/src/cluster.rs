@@ -42,7 +42,8 @@ const REGISTERED_WITHIN: Duration = Duration::from_secs(20);
 const ADDRESS_IN_USE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Time limit for the end of a killed worker. It ends later only if its disk hangs.
 const KILLED_WITHIN: Duration = Duration::from_secs(1);
-/// Status checks hold the cluster's lock for less than this, so a longer holder is running the cluster.
+/// How long to wait for the cluster's lock. Status checks release it sooner, so a timeout means that the
+/// cluster is running.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(300);
 /// The lock file of the process that runs the cluster. It contains the pid.
 const LOCK_FILE: &str = "up.lock";
@@ -54,8 +55,8 @@ pub struct Spec {
     /// 1, 3 or 5.
     pub masters: u32,
     pub chunkservers: u32,
-    /// Number of racks, over which the chunkservers are spread in turn. With 0, the address of this host is
-    /// the rack of all.
+    /// Number of racks, assigned to chunkservers round-robin. With 0, all share one rack, named after this
+    /// host's address.
     pub racks: u32,
     pub bind: IpAddr,
     pub ports: Ports,
@@ -191,7 +192,7 @@ impl Cluster {
         Ok(self.names()?.into_iter().filter(|n| n.starts_with("cs")).collect())
     }
 
-    /// Starts a server. The server dies with the calling thread, so that must outlive the cluster.
+    /// Starts a server. The calling thread must outlive the cluster, because the server dies with it.
     pub fn start(&mut self, name: &str) -> anyhow::Result<()> {
         let home = self.dir.join(name);
         let role = if name.starts_with("cs") { Role::Chunkserver } else { Role::Master };
@@ -249,7 +250,7 @@ impl Cluster {
     /// Whether the next server may start. A chunkserver must be registered first.
     ///
     /// # Errors
-    /// A server has exited, or this one was not registered in time.
+    /// A server has exited, or the server `name` was not registered in time.
     fn may_start_next(&mut self, name: &str, end: Instant) -> anyhow::Result<bool> {
         if !name.starts_with("cs") || self.store(name)?.is_some() {
             return Ok(true);
@@ -480,7 +481,7 @@ impl Cluster {
         };
         let name = format!("cs{n}");
         if let Some(credential) = credential {
-            // Without a configuration the directory is ignored, so this can be interrupted.
+            // An interruption here is harmless, since a server directory without a configuration is ignored.
             let data = credentials::data_dir(&self.dir, &name);
             std::fs::create_dir_all(&data).with_context(|| format!("make {}", data.display()))?;
             master::credential::save(&data, &credential)?;
@@ -638,7 +639,7 @@ mod tests {
         };
         assert_eq!(running_pid(dir.path()).unwrap(), Some(std::process::id()));
         assert!(lock(dir.path()).unwrap_err().to_string().contains("running"));
-        // A program that another test is about to start can have a copy of the open file.
+        // Unlock explicitly: a child that another test has just forked may share the file descriptor.
         held.unlock().unwrap();
         assert_eq!(running_pid(dir.path()).unwrap(), None);
     }

@@ -9,7 +9,6 @@ use tempfile::NamedTempFile;
 
 /// Mode of new files before the umask is applied.
 const DEFAULT_MODE: u32 = 0o666;
-/// Mode of files with a secret.
 const PRIVATE_MODE: u32 = 0o600;
 
 /// Replaces or creates a file, keeping its mode. Follows symbolic links.
@@ -62,7 +61,7 @@ impl NewPrivateFile {
     /// Checks that the file can be created.
     ///
     /// # Errors
-    /// It exists, or its directory cannot be written.
+    /// The file exists, or its directory cannot be written.
     pub fn begin(path: &Path) -> anyhow::Result<NewPrivateFile> {
         let make = || match path.symlink_metadata() {
             Ok(_) => Err(std::io::ErrorKind::AlreadyExists.into()),

@@ -23,8 +23,7 @@ pub struct RegisterOp {
     pub did: RegisterAccess,
 }
 
-/// The calls and returns that have no place in the order yet. This is a doubly linked list, so that an
-/// operation can be removed and put back.
+/// The calls and returns that are not linearized yet, as a doubly linked list for cheap backtracking.
 struct EventList {
     /// The operation of each event, and whether the event is its call. Event 0 is the head of the list.
     op_of_event: Vec<(usize, bool)>,
@@ -95,8 +94,8 @@ pub fn is_linearizable(ops: &[RegisterOp]) -> bool {
     while left > 0 {
         let (op, is_call) = events.op_of_event[at];
         if !is_call {
-            // This operation returned before all remaining calls, so one of the earlier choices was wrong.
-            // Take the last one back.
+            // An operation returns here without having been linearized, so an earlier choice was wrong.
+            // Backtrack.
             let Some((last, before)) = order.pop() else { return false };
             value = before;
             done[last / 64] &= !(1 << (last % 64));

@@ -46,7 +46,7 @@ pub struct Pause {
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     origin: Option<(Instant, SystemTime)>,
-    /// By kind, the successful operations that have ended in each `SLOT`.
+    /// By kind, the successful operations that have ended in each `TIME_SLOT`.
     counts: BTreeMap<&'static str, Vec<u32>>,
     marks: Vec<Mark>,
     pauses: Vec<Pause>,
@@ -94,7 +94,7 @@ pub fn stalls_and_pauses(after: Duration) -> (BTreeSet<&'static str>, Vec<Pause>
     with_current(stalls_and_pauses).unwrap_or_default()
 }
 
-/// An operation of a client that is under way. If it is dropped, it has failed.
+/// A client operation in progress. Dropping it without `done` counts as a failure.
 pub struct Operation {
     kind: &'static str,
     began: Instant,
@@ -173,7 +173,7 @@ impl Timeline {
         began.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos() as i64
     }
 
-    /// By kind, the successful operations that have ended in each `SLOT`.
+    /// By kind, the successful operations that have ended in each `TIME_SLOT`.
     pub fn counts(&self) -> &BTreeMap<&'static str, Vec<u32>> {
         &self.counts
     }

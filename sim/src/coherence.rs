@@ -31,14 +31,13 @@ struct Plan {
     is_fault_free: bool,
     ends_at: Time,
     bounds: CacheBounds,
-    /// Longest pause of a program between two calls, in milliseconds.
     pause_ms_max: u64,
 }
 
 impl Plan {
     fn new(tasks: &Scheduler) -> Plan {
         let is_small = tasks.chance(0.3);
-        // In half of all runs, directories never become hot.
+        // In half of all runs, the masters never treat a directory as changing too often to be cached.
         let hot_ms = if tasks.chance(0.5) { tasks.random(1000..3000) } else { 0 };
         Plan {
             mount_count: tasks.random(2..6),
@@ -66,7 +65,7 @@ struct World {
     states: RefCell<Vec<(Time, Metadata)>>,
     /// The position in `states` at which each change was carried out.
     log_positions: RefCell<BTreeMap<RequestId, usize>>,
-    /// The latest position that a finished call has seen.
+    /// The latest position in `states` that any finished call has observed.
     seen_position: Cell<usize>,
     /// When a kernel last had to wait for the lock of a directory before it could invalidate a name.
     last_blocked_at: Cell<Time>,
@@ -149,8 +148,8 @@ impl World {
         ReadCall { began: self.tasks.now(), seen_position: self.seen_position.get() }
     }
 
-    /// Checks that a call has read a state of the log from position `first` on. The call may miss only the
-    /// changes in `own`, which ran concurrently on the same machine.
+    /// Checks that the value `read` matches the metadata at log position `first` or later. An older value is
+    /// allowed only if all changes that it misses are in `own`: concurrent changes on the same machine.
     fn check_read<T: PartialEq + Debug>(
         &self,
         first: usize,
@@ -212,9 +211,7 @@ impl World {
 pub struct Stats {
     /// Names and attributes that programs have read.
     pub reads: u64,
-    /// Reads served from the kernel's cache.
     pub kernel_hits: u64,
-    /// Reads served from the mount's cache.
     pub mount_hits: u64,
     /// Changes that were carried out.
     pub changes: u64,

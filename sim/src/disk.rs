@@ -108,7 +108,7 @@ impl MemDisk {
         }
     }
 
-    /// Performs an operation. A read can fail, but succeeds if it is repeated.
+    /// Performs an operation, and may inject a transient read error.
     pub fn try_perform(&mut self, op: DiskOp, rng: &mut StdRng) -> DiskDone {
         if let DiskKind::Read { offset, len } = op.kind {
             let file = op.file;
@@ -190,7 +190,7 @@ impl MemDisk {
             self.bad_pages.remove(&(file, page));
         }
         if durable {
-            // This makes only this write durable, and not earlier ones elsewhere in the file.
+            // A durable write does not flush earlier writes to the file.
             bytes.durable.put(offset, &data);
             self.flushes += 1;
         } else {

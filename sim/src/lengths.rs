@@ -20,18 +20,16 @@ const RUN_DURATION: Span = Span::from_ms(1500);
 /// The byte values that writers append, and that a program writes through its mapping.
 const APPENDED_BYTE: u8 = 1;
 const MAPPED_BYTE: u8 = 2;
-/// Initial length of the file. The first byte counts overwrites, and appends never touch its page.
+/// The first byte of the file counts overwrites. With this length, appends never touch that byte's page.
 const INITIAL_LENGTH: usize = kernel::PAGE + 1;
 
 struct World {
     tasks: Scheduler,
     /// The file, as the servers have it.
     data: RefCell<Vec<u8>>,
-    /// The number of writes to the file.
     write_count: Cell<u64>,
     kernel: Kernel,
     mount: Mount,
-    /// How many bytes programs have checked.
     checked_bytes: Cell<u64>,
 }
 
@@ -42,7 +40,7 @@ impl World {
         self.tasks.sleep(Span(self.tasks.random(1..most))).await;
     }
 
-    /// Waits until a lock is free. The caller takes it without another wait.
+    /// Waits until a lock is free. The caller must take the lock before its next `await`.
     async fn wait_until(&self, is_free: impl Fn() -> bool) {
         while !is_free() {
             self.tasks.sleep(Span(self.tasks.random(20_000..200_000))).await;
@@ -97,7 +95,7 @@ async fn tail_file(world: Rc<World>, pause_ms: u64) {
     }
 }
 
-/// Opens the file again and again, and looks for its end.
+/// Opens the file repeatedly, and checks that each `open` sees the latest length and data.
 async fn reopen(world: Rc<World>, pause_ms: u64) {
     loop {
         world.sleep_up_to(pause_ms).await;
@@ -191,7 +189,7 @@ pub fn run(seed: u64) -> Result<u64, Failure> {
         (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, tail_file(world.clone(), pause_ms())));
         (0..tasks.random(1..4)).for_each(|_| tasks.spawn(0, reopen(world.clone(), pause_ms())));
         (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, access_attributes(world.clone(), pause_ms())));
-        // With several local writers, one could write a byte that another machine has also written.
+        // At most one local writer runs. With several, local and remote writes could hit the same byte.
         match tasks.random(0..5) {
             0 => tasks.spawn(0, write_through_mapping(world.clone(), pause_ms())),
             1 => tasks.spawn(0, append(world.clone(), pause_ms())),

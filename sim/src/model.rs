@@ -1,8 +1,8 @@
 //! A model check: all states that the core of the stores can reach within small bounds. There is one chunk
 //! with three replicas, clients that append, and crashes. In each state, everything that can happen next is
 //! tried, and each new state is checked. The stores and the masters' state machine are the real code. The
-//! search is depth-first and recognises states by a hash. It is our own, because it is short, and a crate for
-//! it would add a dozen dependencies, among them an HTTP server.
+//! search is depth-first and recognises states by a hash. It is short, whereas a model-checking crate would
+//! add a dozen dependencies.
 //!
 //! To keep the number of states small, some things are left out. Time passes only when nothing else can
 //! happen, and then the earliest timer expires. The masters decide at once. The lease of a store ends with
@@ -57,7 +57,6 @@ pub struct SearchStats {
     pub states: u64,
     /// Number of steps between them.
     pub steps: u64,
-    /// Number of final states, in which nothing more can happen.
     pub final_states: u64,
     /// Number of steps on the longest path.
     pub depth: u64,
@@ -73,7 +72,6 @@ pub struct Violation {
 
 /// Number of stores, which are also the replicas of the chunk.
 const STORES: u32 = 3;
-/// The initial virtual time.
 const START_TIME: Time = Time(1_000_000_000);
 /// The length of a lease in milliseconds: it never ends by itself.
 const ENDLESS_LEASE_MS: u64 = u64::MAX;
@@ -84,7 +82,7 @@ const TIMERS_MAX: u32 = 400;
 const TIMERS_WHILE_DOWN_MAX: u32 = 3;
 /// The checker's connection id. Each client uses its own number.
 const CHECKER_CONN: u64 = u64::MAX;
-/// Number of results that each of the two caches keeps before it forgets the older half.
+/// Capacity of each generation of a `GenerationalCache`.
 const CACHE_ENTRIES_MAX: usize = 50_000;
 const MASTER_CLIENT: ClientId = ClientId(0xface);
 
@@ -194,7 +192,7 @@ struct Writer {
     awaits_reply: bool,
     /// The store that got the request, and its incarnation. If that process ends, no reply comes.
     sent_to: (usize, u64),
-    /// Whether no answer will come any more; else the time at which the request was refused, if it was.
+    /// Whether the pending request or its reply was lost.
     gets_no_reply: bool,
     refused_at: Option<u64>,
 }
@@ -472,8 +470,8 @@ impl State {
         Arc::make_mut(&mut self.servers[n]).rehash();
     }
 
-    /// Ends a process together with the power of its host. Data that was not flushed and messages to the
-    /// process are lost. Messages that it sent before still arrive.
+    /// Simulates a power failure of a store's host. Unflushed data and messages to the store are lost.
+    /// Messages that the store has sent still arrive.
     fn crash(&mut self, n: usize) {
         let (store, session) = (StoreId(n as u32 + 1), self.servers[n].session);
         let server = Arc::make_mut(&mut self.servers[n]);
@@ -500,7 +498,7 @@ impl State {
         self.peer_messages.entry((from, to, bulk)).or_default().push_back(input.into());
     }
 
-    /// Lets a server handle an input, or without one its next disk operation.
+    /// Lets a server handle an input, or its next disk operation if `input` is `None`.
     fn step(&mut self, n: usize, input: Option<Hashed<Input>>, bounds: &Bounds) {
         let key = (self.servers[n].hash, input.as_ref().map_or(0, |input| input.hash), self.now);
         let known = self.cache.borrow_mut().steps.get(&key);
@@ -727,7 +725,7 @@ impl State {
             Action::Retry(w) => self.retry(w),
             Action::Repair => {
                 let (handle, epoch) = (self.chunk_handle(), self.config().epoch);
-                // This is refused if an old copy must be deleted first.
+                // The masters refuse the repair if an old copy must be deleted first.
                 let _ = self.apply(Command::BeginRepair { handle, epoch });
                 (0..STORES as usize).for_each(|n| self.renew_lease(n));
             }

@@ -71,7 +71,7 @@ pub fn run(plan: &Plan) -> Result<RunStats, Failure> {
     run_with(plan, false)
 }
 
-/// Like `run`. With `fingerprint`, which takes longer, hashes the outputs of the stores as well.
+/// Like `run`. If `fingerprint` is set, also hashes the stores' outputs, which is slower.
 pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
     let mut world = None;
     let outcome = catch_panic(|| {
@@ -105,7 +105,7 @@ pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
     outcome.map_err(|what| Failure { message: what, trace: world.map(|w| w.trace).unwrap_or_default() })
 }
 
-/// Removes everything from a failing plan that is not needed for the failure: faults one by one, and writes.
+/// Minimises a failing plan: removes faults one by one and halves the writes, as long as the run still fails.
 pub fn shrink(plan: &Plan) -> Plan {
     let mut small = plan.clone();
     loop {

@@ -31,7 +31,6 @@ pub struct RunStats {
     pub decoded_chunks: u64,
     /// Strips that were built again.
     pub rebuilt_strips: u64,
-    /// Duration of the run in virtual milliseconds.
     pub duration_ms: u64,
     /// Hash of the outputs of all stores, if requested.
     pub fingerprint: u64,

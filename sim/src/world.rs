@@ -287,7 +287,7 @@ struct Server {
     wake_at: Option<Time>,
     /// Replica removals that are durable, for the next heartbeat to confirm.
     done_removals: Vec<ReplicaRemoval>,
-    /// Lost when the process ends.
+    /// The table is reset when the store's process restarts.
     validity_table: direct_reads::ValidityTable,
     /// How far the store has received the masters' list of truncations.
     truncation_cursor: TruncationCursor,
@@ -301,7 +301,7 @@ struct Server {
     is_rolled_back: bool,
 }
 
-/// A connection that does not deliver.
+/// A one-way network failure between two stores.
 struct ConnectionFault {
     from: usize,
     to: usize,
@@ -419,8 +419,8 @@ const FIRST_READ_CONN: u64 = 1_000_000;
 const FIRST_LOCATE_CONN: u64 = 1 << 40;
 /// Maximum difference between the rates of a store's clock and the masters' clock, in millionths.
 const DRIFT_PPM_MAX: i64 = 20_000;
-/// Probabilities that a disk operation, a disk read or a request to the masters is slow, and the durations of
-/// slow ones in nanoseconds. They are longer than a primary waits for a joining replica.
+/// Probability that a disk write or a request to the masters is slow. Slow operations take longer than a
+/// primary waits for a joining replica.
 const SLOW_CHANCE: f64 = 0.003;
 const SLOW_READ_CHANCE: f64 = 0.02;
 const SLOW_DISK_NS: Range<u64> = 100_000_000..800_000_000;
@@ -474,7 +474,7 @@ impl World {
         for n in 0..options.stores {
             let mut config = small_store(1000 + n as u64, 0);
             if options.rough_disks {
-                // The log often reaches the end of a segment.
+                // Use short segments, so that the log often moves on to the next one.
                 let ring = config.log_segment_bytes * config.log_segments;
                 config.log_segment_bytes = SHORT_SEGMENT_BYTES;
                 config.log_segments = ring / SHORT_SEGMENT_BYTES;
@@ -484,7 +484,8 @@ impl World {
             world.servers.push(Server { id: StoreId(n + 1), config, disk, drift_ppm, ..Server::default() });
             world.restart(n as usize);
         }
-        // Saved plans reproduce their runs only if exactly these options draw a random number here.
+        // Only these options may draw a random number here. Another draw would shift the random sequence, and
+        // saved plans would no longer reproduce their runs.
         let is_drawn = options.losses_unsaid || options.damages > 0 || options.uploads > 0;
         let salt = if is_drawn { world.rng.random() } else { 0 };
         let command = Command::Rules { number: world.plan.rules.unwrap_or(master_core::RULES) };
@@ -680,7 +681,7 @@ impl World {
         }
     }
 
-    /// Kills a store permanently, and declares it lost `after` this long, unless `losses_unsaid`.
+    /// Kills a store permanently. Unless `losses_unsaid` is set, declares it lost after the delay `after`.
     fn lose_store(&mut self, store: usize, told: bool, after: Span) {
         self.kill(store, false, told);
         self.servers[store].lost = true;

@@ -43,7 +43,7 @@ enum StoreError {
 /// The lengths of a file. Its content is not simulated.
 #[derive(Clone, Copy, Debug, Default)]
 struct FileLengths {
-    /// Length for the programs that write.
+    /// The length that writing programs see.
     written: u64,
     /// Length on all replicas.
     durable: u64,
@@ -61,9 +61,8 @@ struct PendingRequest {
 struct World {
     tasks: Scheduler,
     plan: Plan,
-    /// Which change each request is for. Several requests can be for the same one.
+    /// The id of the change that each request carries. A change can be resent under a new request id.
     change_of_request: RefCell<BTreeMap<RequestId, u64>>,
-    /// The changes that the masters have carried out.
     applied_changes: RefCell<BTreeSet<u64>>,
     masters: RefCell<Masters>,
     model: RefCell<Model>,
@@ -71,7 +70,6 @@ struct World {
     trace: Trace<80>,
     /// Partitioned processes, and when each partition ends.
     partitioned_until: RefCell<BTreeMap<ProcessId, Time>>,
-    /// How likely a message is lost at present.
     loss_chance: Cell<f64>,
 }
 
@@ -189,7 +187,8 @@ impl World {
         data.at_close = data.at_close.max(length);
     }
 
-    /// The length that the primary of an open chunk knows. Here, an empty file gets no chunk when a program writes to it.
+    /// The file length that the primary of the open chunk would report. Files without chunks count as open,
+    /// since simulated writes allocate no chunk.
     fn durable_length(&self, attr: &Attr) -> u64 {
         let has_primary = attr.open.is_some() || attr.count == 0;
         self.files.borrow().get(&attr.file).filter(|_| has_primary).map_or(0, |data| data.durable)

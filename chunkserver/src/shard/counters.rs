@@ -1,5 +1,5 @@
 //! Counts the requests and disk operations of a store since it was opened. The store's own thread increments plain
-//! numbers, and copies them into each `Report`, so the data path has no lock or atomic.
+//! numbers, and copies them into each `ShardReport`, so the data path has no lock or atomic.
 
 use crate::shard::queue::READ_TIMEOUT;
 use crate::shard::slow::SlowRequests;

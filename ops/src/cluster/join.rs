@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 /// Directory for keys and certificates until the servers have their own directories. It is removed at the end.
 pub(super) const JOINING_DIR: &str = "joining.tmp";
-/// Key and credential of a master that is added to an existing directory, until the master has its own.
+/// Temporary file for the key and credential of an added master, until its directory exists.
 const NEW_MASTER_FILE: &str = "new-master.toml";
 /// File in `JOINING_DIR` with the id of the cluster.
 const CLUSTER_ID_FILE: &str = "cluster";
@@ -124,8 +124,8 @@ fn make_master(
     Ok(listen)
 }
 
-/// Adds a master to the directory of a host that has none any more. `admit` requests its certificate, with this file for
-/// its key and credential.
+/// Adds a master to a host that no longer has one. The callback `admit` requests the certificate, and gets
+/// the path at which to keep key and credential.
 pub fn add_master(
     dir: &Path,
     spec: &Spec,
@@ -151,8 +151,7 @@ pub(super) fn is_begun(dir: &Path) -> bool {
     dir.join(JOINING_DIR).join(CLUSTER_ID_FILE).exists()
 }
 
-/// Removes copies of keys from a directory that belongs to a cluster. An attempt that was interrupted at its
-/// very end has left them.
+/// Removes the temporary copies of keys that a completed join has left behind.
 pub(super) fn remove_leftovers(dir: &Path) {
     let joining = dir.join(JOINING_DIR);
     if let Err(error) = remove_joining(dir, &joining) {

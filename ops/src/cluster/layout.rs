@@ -30,7 +30,7 @@ pub(super) fn check(spec: &Spec) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Creates the directories of all servers. If an earlier call was interrupted, this one completes its work.
+/// Creates the directories of all servers, or completes an interrupted creation.
 pub(super) fn make(dir: &Path, spec: &Spec, binary: &Path, net: Option<&Net>) -> anyhow::Result<()> {
     let InterruptedStart { client: begun, configs } = unfinished::find(dir)?;
     let all_free = |addrs: &[String]| !addrs.iter().any(|addr| ports::is_taken(addr));

@@ -47,9 +47,9 @@ pub(super) fn fix_data_paths(dir: &Path, names: &[String]) -> anyhow::Result<Vec
     Ok(notices)
 }
 
-/// Whether this cluster was moved or copied from `cluster_directory_of`. A missing `cluster_directory_of` could also be an unmounted data
-/// disk. Earlier builds wrote the cluster's directory into every configuration, so in that case both a master
-/// and a chunkserver must refer to it.
+/// Whether this cluster was moved or copied from `other`. If `other` is missing, it could also be an
+/// unmounted data disk. It then counts only if both a master and a chunkserver refer to it, since earlier
+/// builds wrote the cluster's directory into every configuration.
 fn is_former_directory(other: &Path, elsewhere: &[ForeignDataPath]) -> bool {
     let is_named_by = |start| elsewhere.iter().any(|e| e.cluster_dir == other && e.server.starts_with(start));
     other.join(CLIENT_FILE).exists() || !other.exists() && is_named_by("m") && is_named_by("cs")

@@ -20,8 +20,8 @@ const HTTP_PORTS: Range<u16> = 7200..7300;
 
 /// The lowest port that [`Ports::Any`] chooses.
 const RANDOM_PORT_MIN: u16 = 10000;
-/// The ports that [`Ports::Any`] has tried in this process. Such a port is free until its server starts, and
-/// while that restarts, but no other server may get it.
+/// The ports that [`Ports::Any`] has tried in this process. None is chosen twice, since a port looks free
+/// whenever its server is down.
 static TRIED_PORTS: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// How new servers get their ports.

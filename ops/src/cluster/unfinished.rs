@@ -8,7 +8,6 @@ use master::credential;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Files that are always empty.
 const MARKER_FILES: [&str; 3] = [SETUP_PENDING_FILE, "up.ready", "up.starting"];
 
 /// The files left by an interrupted first start. No server has run yet.
@@ -108,8 +107,7 @@ pub(super) fn find(dir: &Path) -> anyhow::Result<InterruptedStart> {
     Ok(InterruptedStart { client, configs })
 }
 
-/// The text of a file, if it exists. A file that is no text belongs to another program, and is treated like
-/// one with unexpected text.
+/// The text of a file, if it exists. Invalid UTF-8 is replaced, so callers reject it as unexpected text.
 fn read(path: &Path) -> anyhow::Result<Option<String>> {
     match std::fs::read(path) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
@@ -125,9 +123,9 @@ fn foreign_file_message(path: &Path) -> String {
     )
 }
 
-/// The error for a file of a server that no start has created here. If there are masters, but no trace of an
-/// unfinished start, then an existing cluster has lost its `cluster.toml`, and the message says how to
-/// restore it.
+/// The error message for a server file that no interrupted start has created. If the directory has masters
+/// but no unfinished start, the cluster has lost its `cluster.toml`, and the message says how to restore that
+/// file.
 fn foreign_server_message(dir: &Path, found: &Path, is_begun: bool) -> String {
     let masters =
         server_directories(dir).unwrap_or_default().into_iter().filter(|name| name.starts_with('m'));

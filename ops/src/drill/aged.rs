@@ -23,9 +23,8 @@ const MIB: u64 = 1 << 20;
 const DISK_CAPACITIES: [u64; 4] = [256 * MIB, 288 * MIB, 320 * MIB, 768 * MIB];
 /// The lengths of files, in bytes. Their deletion leaves holes that only compaction makes usable.
 const FILE_LENGTHS: std::ops::Range<usize> = 100_000..900_000;
-/// Time limit for each phase.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(180);
-/// The cluster is stable if no chunk moves for this long. The planner forgets its moves sooner.
+/// The cluster is stable if no chunk moves for this long, which exceeds the planner's memory of recent moves.
 const QUIET_PERIOD: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

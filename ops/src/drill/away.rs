@@ -17,12 +17,11 @@ const FILES: u64 = 8;
 const FILE_BLOCKS: u64 = 128;
 /// One in this many writes is overwritten while the chunkserver is down.
 const OVERWRITE_STRIDE: u64 = 8;
-/// Allowed surplus of the copy, in percent: it copies whole fragments even if less was overwritten, and also
-/// what is written during the copy.
+/// How much more than the missed data the chunkserver may copy. Copies include whole fragments, and writes
+/// made during the copy.
 const SLACK_PERCENT: u64 = 20;
-/// Allowed surplus for each chunk in bytes: the writes in flight when the chunkserver was killed. It does not
-/// know that they are committed. After five quiet seconds, a checkpoint has recorded the commit, and the
-/// surplus is zero.
+/// Extra bytes that may be copied per chunk, for writes that the killed chunkserver did not know to be
+/// committed. A checkpoint records such commits only after five idle seconds.
 const IN_FLIGHT_BYTES: u64 = 8 * 1024 * 1024;
 
 fn path(n: u64) -> Vec<u8> {
@@ -91,7 +90,7 @@ async fn run_round(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> 
     if bytes > missed * (100 + SLACK_PERCENT) / 100 + chunks * IN_FLIGHT_BYTES {
         bail!("it was given {bytes} bytes, and had missed {missed} of {held}");
     }
-    // Read everything from this chunkserver while the others are down.
+    // Read everything with each of the other two chunkservers down in turn.
     for name in ["cs1", "cs3"] {
         kill_and_report(cluster, name).await?;
         for n in first..=last {

@@ -30,7 +30,6 @@ const RECORDS: u64 = 20_000;
 const RECORD_BYTES: usize = 200;
 /// Number of blocks in each file.
 const FILE_BLOCKS: u64 = 96;
-/// The file that is replaced.
 const REPLACED_PATH: &str = "/clients/old";
 /// Number of the client that appends and is not killed.
 const SURVIVOR_ID: u64 = 0;

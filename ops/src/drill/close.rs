@@ -83,7 +83,7 @@ async fn run_round(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outc
     cluster.stop_all()
 }
 
-/// Runs a command until it succeeds. `required` refuses as long as a client has not found its certificate.
+/// Retries a command until it succeeds. `security required` fails until all clients have certificates.
 async fn retry_command(mut command: Command) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {

@@ -184,8 +184,9 @@ impl LoopDisk {
         mounted
     }
 
-    /// A process with mounts of its own, such as a program in a network namespace, can still have the disk mounted.
-    /// Until it ends, the kernel would mount the failed file system again. So the image is replaced by a copy.
+    /// Waits until the image is detached from its loop device, and otherwise replaces the image with a copy.
+    /// Another mount namespace may still have the disk mounted, and the kernel would then reuse the failed
+    /// file system.
     fn detach_from_other_mounts(&self) -> anyhow::Result<()> {
         let began = Instant::now();
         while !losetup(&["--associated"], &self.image)?.is_empty() {

@@ -20,10 +20,9 @@ pub(super) const VICTIM: &str = "cs1";
 /// How long the disk hangs: writes neither finish nor fail.
 const HANG_DURATION: Duration = Duration::from_secs(6);
 
-/// Time after which new chunks are placed on a store that is not suspected any more.
+/// Interval between checks of whether the masters still suspect the store.
 const SUSPICION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Number of writes per second on a slow disk.
 const SLOW_WRITES_PER_S: u32 = 20;
 
 /// Waits until the masters use the store again. After an earlier round they avoid it for some time.
@@ -60,7 +59,7 @@ pub(super) async fn hang_leader(disk: &LoopDisk, client: &Client) -> anyhow::Res
     Ok(format!("another leads after {} ms", after.as_millis()))
 }
 
-/// Measures the waits that remain after the slow disk should have been noticed.
+/// Throttles the disk, and measures client waits once the masters have had time to detect the slowness.
 pub(super) async fn slow_disk(
     cluster: &Cluster,
     disk: &LoopDisk,

@@ -61,7 +61,6 @@ const THROTTLE_RUN_TIME: Duration = Duration::from_millis(20);
 pub(super) const SLOW_DETECTION_TIME: Duration = Duration::from_secs(4);
 /// Time limit for the health report to show or clear a problem that has no grace period.
 const HEALTH_REPORT_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long two of three masters are down.
 const QUORUM_LOSS_TIME: Duration = Duration::from_secs(4);
 
 /// Where the fault is injected.

@@ -25,8 +25,7 @@ const PROGRAMS: u64 = 3;
 const STRICT_PROGRAMS: u64 = 2;
 /// Chunk size for these files in bytes. It is so small that most files have several chunks.
 const CHUNK_BYTES: u64 = 1024 * 1024;
-/// Number of servers that are killed in each repeat, in turn a chunkserver and the leading master; how long
-/// each is down; and the pause before the next one.
+/// Number of kills in each repeat, alternating between a chunkserver and the leading master.
 const KILLS: usize = 4;
 const DOWNTIME: Duration = Duration::from_secs(2);
 const KILL_INTERVAL: Duration = Duration::from_secs(3);

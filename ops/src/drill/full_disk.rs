@@ -20,8 +20,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const DISK_BYTES: u64 = 2000 << 20;
-/// Space that another program uses at first, in bytes. Each of the three stores accepts new chunks as long as
-/// its share of the free space is enough for two.
+/// Size of another program's file on the disk. Deleting it frees four chunks for each of the three stores,
+/// which need two to accept a new chunk.
 const FOREIGN_FILE_BYTES: u64 = 3 * 4 * CHUNK_BYTES_MAX;
 const FILE_BLOCKS: u64 = 8;
 /// The disk must be full before this many files were written.

@@ -38,10 +38,8 @@ impl PutPattern {
     pub const SLOW: PutPattern = PutPattern { blocks: 32, pause: Duration::from_secs(1) };
 }
 
-/// Label of the counter of register operations in the results.
 pub const LINEARIZABLE_LABEL: &str = "operations on registers linearizable";
 
-/// Label of the counter of failed operations in the results.
 pub const ERRORS_LABEL: &str = "operations with an error";
 
 /// Where and how a load runs.
@@ -54,7 +52,7 @@ pub struct LoadPlan {
     pub puts: PutPattern,
     /// Pause between two operations, for all clients except the writer of large files.
     pub op_interval: Duration,
-    /// Whether every error fails the drill. Not so if all servers are killed, because then none can answer.
+    /// Whether any error fails the drill. False for drills that kill all servers.
     pub fails_on_error: bool,
 }
 
@@ -93,7 +91,7 @@ pub struct OpStats {
     pub longest: Duration,
     /// Number of acknowledged operations.
     count: u32,
-    /// Length of the period without the longest operation.
+    /// Duration of the measurement, minus that of the longest operation.
     time: Duration,
 }
 
@@ -180,7 +178,7 @@ pub struct Load {
     tasks: Vec<JoinHandle<anyhow::Result<()>>>,
 }
 
-/// A record, which contains the client and its number. All other bytes follow from these two.
+/// Builds a record that starts with `client` and `n`, followed by pseudo-random bytes seeded with both.
 pub fn record_of(client: u64, n: u64, len: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(len);
     bytes.extend_from_slice(&client.to_le_bytes());
@@ -223,8 +221,7 @@ pub fn block(seed: u64) -> Vec<u8> {
     seeded_bytes(seed, WRITE_BYTES_MAX)
 }
 
-/// Writes file number `n` of a series in which each has this many blocks, and no block is like another.
-/// Returns its length.
+/// Writes a file of `blocks` blocks, with content unique to the file number `n`. Returns its length.
 pub async fn put_blocks(client: &Client, path: &[u8], n: u64, blocks: u64) -> client::Result<u64> {
     let mut file = client.put(path);
     for i in 0..blocks {
@@ -295,7 +292,7 @@ impl Load {
         self.state.plan.path("log")
     }
 
-    /// Returns when a client has ended by itself, which it does after an error that fails the drill.
+    /// Waits until a client task exits with an error that fails the drill.
     pub async fn until_failed(&self) {
         while !self.tasks.iter().any(JoinHandle::is_finished) {
             tokio::time::sleep(SLOW_OP_THRESHOLD).await;

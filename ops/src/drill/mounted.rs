@@ -36,8 +36,8 @@ const PROGRAMS: [WritePattern; 3] = [
 ];
 
 impl WritePattern {
-    /// Whether a reader that opens the file sees what was synced. In the last chunk this holds at once, in
-    /// others only after the writer has closed the file.
+    /// Whether a reader that opens the file sees all synced writes. Writes to the last chunk are visible at
+    /// once, and those to other chunks only after the writer has closed the file.
     fn is_visible_to_readers(&self) -> bool {
         self.reopens || self.blocks * (self.block_bytes as u64) < common::limits::CHUNK_BYTES_MAX
     }
@@ -135,7 +135,6 @@ impl Drop for DrillMount {
 /// Progress of a program, for the reader of its file.
 #[derive(Default)]
 struct Progress {
-    /// Number of blocks that the writer has begun to write.
     blocks_begun: AtomicU64,
     /// Number of blocks that are durable.
     blocks_synced: AtomicU64,

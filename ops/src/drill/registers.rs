@@ -25,7 +25,7 @@ pub struct Registers {
     ops: Mutex<Vec<Vec<RegisterOp>>>,
 }
 
-/// The content of a block, which begins with the number of its write. All other bytes follow from that.
+/// The content of a register's block: `value`, followed by pseudo-random bytes seeded with it.
 fn block(value: u64) -> Vec<u8> {
     let mut bytes = value.to_le_bytes().to_vec();
     fill_seeded(&mut bytes, value, BLOCK_BYTES);
@@ -77,7 +77,8 @@ impl Registers {
     pub fn check(&self, dir: &Path) -> anyhow::Result<u64> {
         let all = self.ops.lock().expect("never poisoned");
         for (register, ops) in all.iter().enumerate() {
-            // A failed write that nobody has read may never have taken effect. Many of them would make the search endless.
+            // Omit failed writes whose value nobody has read. They may never have taken effect, and each one
+            // multiplies the search space.
             let read: BTreeSet<u64> = ops
                 .iter()
                 .filter_map(|op| if let RegisterAccess::Read(value) = op.did { Some(value) } else { None })

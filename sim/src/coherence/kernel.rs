@@ -41,7 +41,7 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// Waits for the lock of a directory, but not beyond this time. Returns whether it is locked now.
+    /// Waits for the lock of a directory, at most until `until`. Returns whether the lock was acquired.
     pub async fn lock(&self, world: &World, directory: FileId, is_exclusive: bool, until: Time) -> bool {
         let id = world.tasks.unique_id();
         self.locks.borrow_mut().entry(directory).or_default().queue.push_back((id, is_exclusive));

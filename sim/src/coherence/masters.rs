@@ -42,7 +42,7 @@ pub struct Masters {
     quorum_lost_at: Option<Time>,
     is_dead: bool,
     log: VecDeque<PendingEntry>,
-    /// Long polls that wait for invalidations. The tasks in `changes` wait for mounts to acknowledge them.
+    /// Long polls that wait for invalidations.
     waiting_polls: Vec<TaskId>,
     waiting_changes: Vec<TaskId>,
 }

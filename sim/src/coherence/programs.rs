@@ -129,7 +129,7 @@ impl UncachedClient {
         Some(reply)
     }
 
-    /// Acquires a directory's delegation, and creates a name under it, for which no invalidation is sent.
+    /// Acquires a directory's delegation and creates a name under it. Such a creation sends no invalidation.
     async fn change_under_delegation(&mut self, path: &[u8], name: &[u8]) {
         let world = self.world.clone();
         let inode = |path: &[u8]| world.masters.borrow().state.stat(path).ok().map(|attr| attr.file);
@@ -280,7 +280,7 @@ impl Program {
         inode
     }
 
-    /// A listing from the cache must be as new as a lookup of each name.
+    /// Checks that a cached listing is as fresh as a lookup of each name would be.
     async fn list(&self, directory: FileId) {
         let (mount, call) = (&self.mount, self.mount.world.begin_call());
         let Some(entries) = mount.list(directory).await else { return };

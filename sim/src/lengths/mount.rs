@@ -10,7 +10,6 @@ use common::{Serial, Span, Time};
 use std::cell::{Cell, RefCell, RefMut};
 use std::ops::Range;
 
-/// The initial value of the machine's clock.
 const INITIAL_UPTIME: Span = Span::from_ms(60_000);
 /// The file's mode, owner and group, which never change.
 const RIGHTS: Rights = (0o644, 0, 0);
@@ -136,7 +135,7 @@ impl World {
         self.view().answer(self.now(), &found)
     }
 
-    /// The masters know only the length that was reported to them.
+    /// Replies with the initial length, since no writer has reported a newer one to the masters.
     pub fn on_setattr(&self) -> Answer {
         let found = Measured {
             length: super::INITIAL_LENGTH as u64,
@@ -163,7 +162,8 @@ impl World {
         read().await
     }
 
-    /// `has_page_locked` models an invalidation that times out on the page that this write has locked.
+    /// Handles a buffered write. With `has_page_locked`, the invalidation of the written page is skipped,
+    /// because a real one would time out on the page lock.
     pub async fn on_buffered_write(&self, offset: u64, byte: u8, has_page_locked: bool) {
         let end = offset + 1;
         self.view().begin_write(end, WritePath::Buffered);

@@ -58,7 +58,7 @@ impl World {
                     if matches!(retry_action(code), RetryAction::RefreshConfig | RetryAction::Wait) =>
                 {
                     refused = Some(code);
-                    // Like a client that wants to write, this makes a restarted primary take over its chunk.
+                    // A restarted primary takes over its chunk only on a request, so send it one.
                     let primary = self.config(handle).primary;
                     self.send_as_checker(handle, primary, STAT_REQUEST_ID, ClientChunk::Stat { handle });
                     let again = self.now + RETRY_INTERVAL;
@@ -135,8 +135,8 @@ impl World {
         self.stats.lost_chunks += 1;
     }
 
-    /// The data that all replicas of a chunk serve, up to the end of the file. A replica that lags behind may
-    /// still be replaced. Then the new replicas are read.
+    /// Reads the first `left` bytes of a chunk from all replicas, checks that they agree, and returns them.
+    /// Starts over if a replica is replaced meanwhile.
     pub(super) fn read_replicas(&mut self, handle: ChunkHandle, left: u64) -> Vec<u8> {
         for _ in 0..REPLICA_CHANGES_MAX {
             self.run();

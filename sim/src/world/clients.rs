@@ -49,8 +49,8 @@ impl World {
                 (_, false) => self.rng.random_range(1..90_000),
             };
             if self.plan.options.snapshots > 0 {
-                // Writers change between chunks. A snapshot that contains a write to one chunk must contain
-                // the client's earlier writes to others.
+                // Writers switch chunks, to test that a snapshot with a client's write also has that client's
+                // earlier writes to other chunks.
                 let n = self.rng.random_range(0..self.handles.len());
                 self.writers[c].config = self.cached_configs[n].clone();
             }
@@ -96,7 +96,8 @@ impl World {
             }
             self.writers[c].config = self.report_silent_primary(handle);
         }
-        // A coded chunk keeps an unresponsive store, so the chain would stay broken. Bypass it.
+        // The masters do not remove an unresponsive store from a coded chunk, so the forwarding chain would
+        // stay broken. Send the data to the primary only.
         let writer = &mut self.writers[c];
         if let Some(pending) =
             writer.pending.as_mut().filter(|pending| !pending.pushed && writer.config.code().is_some())
@@ -155,12 +156,12 @@ impl World {
 
     fn send_to_store(&mut self, c: usize, to: StoreId, epoch: Epoch, msg: ClientChunk, data: Bytes) {
         let n = self.store_index(to);
-        // Answers contain the number of the write. A write that was sent twice is also answered twice.
+        // Replies carry the request number, so that duplicate replies to a retried write can be ignored.
         let request = self.writers[c].seq;
         let snapshot = self.writers[c].known_snapshot;
         let input = Input::Client { conn: c as u64, request, epoch, snapshot, msg, data };
         if self.plan.options.late_writes && self.rng.random_bool(LATE_WRITE_CHANCE) {
-            // The connection was blocked. In the meantime, the client has repeated the request and continued.
+            // Delay the message so long that it arrives after the client's retry and later writes.
             let late = Span(self.rng.random_range(LATE_DELAY_NS));
             return self.schedule(self.now + late, self.input_event(n, input));
         }
@@ -224,8 +225,8 @@ impl World {
                     Code::NoSuchChunk => self.is_truncated_away(handle),
                     _ => false,
                 };
-                // A real client does not see the answer to an attempt that it has given up. The new primary may
-                // have admitted the write that the old one refuses.
+                // Ignore refusals of a former primary, since the new one may have accepted the write. A real
+                // client never sees the reply to an abandoned attempt either.
                 let is_awaited = store == self.store_index(self.writers[c].config.primary);
                 if refusal.code == Code::ClientEnded && is_awaited {
                     self.on_fenced(c);
@@ -239,8 +240,9 @@ impl World {
         }
     }
 
-    /// Gives up a write because the file was truncated, the chunk was sealed by its conversion, or the writer is fenced. No
-    /// read may return its data. Only a snapshot may contain it, if the file still had the chunk when the write began.
+    /// Abandons a write because the file was truncated, a conversion has sealed the chunk, or the writer is
+    /// fenced. The write's data may appear only in a snapshot, and only if the file still had the chunk when
+    /// the write began.
     fn abandon_write(&mut self, c: usize) {
         let handle = self.writers[c].config.handle;
         let write = self.writers[c].pending.take().expect("it is refused");
@@ -256,8 +258,8 @@ impl World {
         self.schedule(self.writers[c].idle_until + delay, Event::WriterStep { client: c });
     }
 
-    /// The bytes of a chunk that writes without an answer may have changed: those that were given up after a truncation,
-    /// and those that can never be repeated because the chunk is lost.
+    /// The byte ranges of a chunk that unanswered writes may have changed. Such writes were abandoned after a
+    /// truncation, or cannot be retried because the chunk is lost.
     pub(super) fn uncertain_ranges(&self, handle: ChunkHandle) -> Vec<Range<usize>> {
         let given_up =
             self.uncertain_writes.iter().filter(|(of, _)| *of == handle).map(|(_, range)| range.clone());
@@ -271,7 +273,7 @@ impl World {
     pub(super) fn range_of(&self, handle: ChunkHandle, write: &PendingWrite) -> Range<usize> {
         match write.offset {
             Some(offset) => offset as usize..offset as usize + write.data.len(),
-            // An append can be anywhere behind what was acknowledged before it began.
+            // An append can land anywhere after the data that was acknowledged before the append began.
             None => self.end_of_acked(handle, write.begun_at)..usize::MAX,
         }
     }

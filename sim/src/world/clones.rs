@@ -54,7 +54,7 @@ impl World {
         let create = create(format!("/clone{clone}"), false);
         let MasterReply::AttrAndChunk { attr, .. } = self.mutate(create) else { panic!("no file") };
         let begin = Mutation::BeginClone { of: source, snapshot: number, file: attr.file, at: 0 };
-        // This is refused if a replica is down.
+        // The masters refuse the clone if a replica is down.
         let MasterReply::Clone { of, to } = self.mutate(begin) else { return };
         let begun = ChunkClone {
             source,

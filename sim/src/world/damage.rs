@@ -28,7 +28,7 @@ impl CorruptCopies {
     }
 }
 
-/// A damaged block on a store's disk, as it is now.
+/// A block with a flipped bit. `bytes` is its corrupt content.
 pub(super) struct DamagedBlock {
     store: usize,
     handle: ChunkHandle,

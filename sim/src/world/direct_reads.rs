@@ -112,7 +112,7 @@ impl World {
                 // A real client detects the checksum mismatch, and falls back to a read request.
                 return;
             }
-            // The place contains other data by now, so the store must have removed the token from the table.
+            // The blocks were reused, so the store should have revoked the validity token.
             panic!("the validity table of {} confirms {location:?}, but the data does not match", server.id);
         };
         // The newest write that overlaps the range. A write without an acknowledgement may be there, too.

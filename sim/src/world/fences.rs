@@ -25,7 +25,7 @@ impl World {
         let begin = Mutation::BeginLocks { holder: ids.holder(), name: String::new() };
         assert_eq!(self.mutate(begin), MasterReply::Done);
         self.writers[writer].id = ids.id(0);
-        // Each holder locks another byte of the file to which its writer began to write.
+        // Each holder locks a different byte of its writer's first file.
         let Some(chunk) = self.masters.state.chunk(self.handles[writer % self.handles.len()]) else { return };
         let (holder, of) = (ids.holder(), Lockable { file: chunk.file, flock: false });
         let range =
@@ -34,7 +34,7 @@ impl World {
         self.mutate(Mutation::Unclaim { holder, of, keep: [range].into_iter().collect(), recalled: false });
     }
 
-    /// Fences only a writer's current worker if that has `crashed`. Otherwise evicts it from its locks.
+    /// If `crashed` is set, fences only the writer's current worker. Otherwise revokes the writer's locks.
     pub(super) fn fence(&mut self, writer: usize, crashed: bool) {
         let ids = WriterIds::of(self.writers[writer].id);
         let fence = if crashed {

@@ -8,18 +8,17 @@ use common::wire::chunk_master::StoreRequest;
 use common::{SessionId, Span};
 use master_core::{Decision, LogCommand, Reply};
 
-/// Pause before it is checked again whether a store can be set back.
+/// Interval between checks of whether a disk may be rolled back.
 const RETRY_INTERVAL: Span = Span::from_ms(20);
 
 /// A point-in-time copy of a disk.
 pub(super) struct DiskImage {
     disk: MemDisk,
-    /// The end position of the store's log in the image.
     log_position: u64,
 }
 
 impl World {
-    /// Takes an image of a store's disk, which replaces the disk after this time.
+    /// Takes an image of a store's disk, and schedules the rollback to that image after the delay `after`.
     pub(super) fn take_image(&mut self, store: usize, after: Span) {
         let server = &self.servers[store];
         let mut disk = server.disk.clone();

@@ -55,7 +55,8 @@ impl World {
         if renewed.session == self.servers[n].session {
             self.servers[n].fences = renewed.fences;
         }
-        // Only jobs and fences need early heartbeats, which otherwise just make races rarer.
+        // Send early heartbeats only in runs with erasure coding or fences. In other runs they would only
+        // make races rarer.
         if let Some(after) =
             renewed.next_heartbeat.filter(|_| self.uses_erasure_coding() || self.plan.options.fences > 0)
             && self.servers[n].early_heartbeat <= self.now
@@ -75,7 +76,7 @@ impl World {
         }
     }
 
-    /// The store has ended its lease, so the masters may end it, too.
+    /// Tells the masters that a store has given up its lease, and schedules its next registration.
     pub(super) fn on_session_over(&mut self, n: usize, session: SessionId) {
         let server = &mut self.servers[n];
         let (store, hung_until, incarnation) = (server.id, server.hung_until, server.incarnation);

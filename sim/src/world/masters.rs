@@ -27,8 +27,8 @@ const LATE_REPLY_CHANCE: f64 = 0.02;
 /// Probabilities that a chunk is moved at random, and that a copy or move is aborted at random.
 const MOVE_CHANCE: f64 = 0.002;
 const ABORT_CHANCE: f64 = 0.01;
-/// Copies are aborted at random for this long after the last fault, in milliseconds. Like all faults, that has to end: on a busy
-/// link, a chunk with many extents can take longer to copy than any attempt is allowed to last.
+/// Random aborts of copies stop this long after the last fault. Otherwise a fragmented chunk on a busy link
+/// might never be copied completely.
 const ABORT_PERIOD_MS: u64 = 20_000;
 /// Probability that a round of repairs replaces all stores that are down. Otherwise the masters wait for `DEAD_MS`
 /// first, which is longer than most runs.
@@ -130,7 +130,7 @@ impl World {
 
     // --- leases ----------------------------------------------------------------------------
 
-    /// A store requests a lease, until a leader receives the request.
+    /// Registers a store with the masters, retrying until a leader is reachable.
     pub(super) fn register(&mut self, n: usize) {
         let (id, incarnation) = (self.servers[n].id, self.servers[n].incarnation);
         if !self.has_leader() || self.is_cut_off_from_masters(n) {
@@ -193,7 +193,7 @@ impl World {
             fences: Some(fences),
         };
         if let Some(command) = heartbeat.removal_confirmation() {
-            // This is refused if the lease has ended. Then it is not renewed, either.
+            // If the lease has ended, the masters refuse both this confirmation and the renewal below.
             self.apply(command);
         }
         let Masters { state, leader, .. } = &mut self.masters;
@@ -211,7 +211,7 @@ impl World {
 
     // --- requests of stores ----------------------------------------------------------------
 
-    /// Handles a request of a store to the masters. It is answered, lost or given up.
+    /// Delivers a store's request to the masters. The reply may be lost or late, or the request may time out.
     pub(super) fn on_store_request(&mut self, n: usize, session: SessionId, ask: MasterQuery, since: Time) {
         let incarnation = self.servers[n].incarnation;
         if self.now.since(since) > REQUEST_TIMEOUT {

@@ -13,12 +13,10 @@ use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// How many times a plan may double the delays of disks or messages.
 const DELAY_DOUBLINGS_MAX: u32 = 8;
 /// Maximum number of times that `Options::randomize` halves `span_ms`.
 const SPAN_HALVINGS_MAX: u32 = 6;
 
-/// Least time for the faults of a run in which chunks are converted, in milliseconds.
 const CODED_SPAN_MS_MIN: u64 = 1500;
 
 /// Size of the cluster, and number of faults of each kind.
@@ -57,7 +55,7 @@ pub struct Options {
     pub drains: u32,
     /// Number of additional checkpoints.
     pub checkpoints: u32,
-    /// Number of snapshots. If there are any, writers change between chunks.
+    /// Number of snapshots. If nonzero, each write goes to a random chunk.
     #[serde(default)]
     pub snapshots: u32,
     /// How often the oldest snapshot is deleted.
@@ -88,8 +86,8 @@ pub struct Options {
     /// Whether a crash can tear writes in progress, reads can fail once, and the segments of the log are short.
     #[serde(default)]
     pub rough_disks: bool,
-    /// Number of stores that are lost for good and later declared lost. If it is not lower than the number of
-    /// replicas, chunks can be lost, and the masters must report that.
+    /// Number of stores that fail permanently and are later declared lost. With at least `replicas` losses,
+    /// chunks can be lost, and the masters must report them.
     #[serde(default)]
     pub losses: u32,
     /// Whether the stores in `losses` are never declared lost. Their chunks must still regain all replicas.
@@ -104,7 +102,7 @@ pub struct Options {
     /// Whether each seed draws its own options, with these as upper bounds. Plans hold the drawn values.
     #[serde(skip)]
     pub varied: bool,
-    /// Whether the writers append with every third seed, whatever `append` says.
+    /// Whether the seed overrides `append`: every third seed appends, and the others overwrite.
     #[serde(skip)]
     pub varied_writes: bool,
     /// How often all masters are lost. A new master then recovers from an older state.
@@ -129,7 +127,7 @@ pub struct Options {
     /// fourth seed confirms anyway, which exposes many more requests to the faults.
     #[serde(default)]
     pub young_chunks: bool,
-    /// Whether with every fourth seed each additional checkpoint is a round of compaction instead.
+    /// Whether a quarter of the seeds run compactions in place of the additional checkpoints.
     #[serde(default)]
     pub compactions: bool,
     /// How often the erasure policy is set. If nonzero, writers pause at times, and chunks are converted meanwhile.
@@ -138,7 +136,7 @@ pub struct Options {
     /// How often a writer is fenced. If nonzero, each writer is a holder of locks.
     #[serde(default)]
     pub fences: u32,
-    /// How many of the last stores are second disks of the first servers. A scenario has them in addition to its `stores`.
+    /// Number of servers that have a second store. `Plan::new` adds these stores to `stores`.
     #[serde(default)]
     pub second_disks: u32,
 }
@@ -444,7 +442,7 @@ impl Plan {
                 faults.push(Fault { at_us, what: FaultKind::Checkpoint { store } });
             }
         }
-        // While the remaining replicas are copied, stores are killed, for longer than a copy takes.
+        // Kill more stores during the repair after a loss, and keep them down for longer than a copy takes.
         for n in 0..faults.len() {
             let FaultKind::Lose { .. } = faults[n].what else { continue };
             for _ in 0..if options.losses_unsaid && options.kills > 0 { 3 } else { 0 } {
@@ -454,8 +452,8 @@ impl Plan {
                 faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told: true, back_ms } });
             }
         }
-        // Before some stores are lost with the masters, another one was away, and may have been removed from
-        // chunks.
+        // Kill another store shortly before the loss of masters and stores, so that the recovery may find
+        // outdated replicas on it.
         for n in 0..faults.len() {
             let FaultKind::LoseMasters { stores: lost, .. } = &faults[n].what else { continue };
             let others: Vec<usize> = (0..stores).filter(|n| !lost.contains(n)).collect();
@@ -480,7 +478,8 @@ impl Plan {
             let code = (n == 0 || rng.random_bool(0.7)).then_some(code);
             faults.push(Fault { at_us, what: FaultKind::Erasure { code } });
         }
-        // A store is away from before a conversion until the masters are lost, whose old state may still name it.
+        // Keep a store down from before a conversion until the masters are lost. The recovered state may then
+        // still list that store as a replica.
         for n in 0..if options.policies > 0 { faults.len() } else { 0 } {
             let Fault { at_us: lost_us, what: FaultKind::LoseMasters { stores: lost, .. } } = &faults[n]
             else {
@@ -498,7 +497,7 @@ impl Plan {
             let (writer, crashed) = (rng.random_range(0..options.writers as usize), rng.random());
             faults.push(Fault { at_us, what: FaultKind::Fence { writer, crashed } });
         }
-        // Mostly the stores of a server die together.
+        // A kill usually also hits the other store of the same server.
         for n in 0..faults.len() {
             let Fault { at_us, what: FaultKind::Kill { store: first, power, told, back_ms } } = faults[n]
             else {
@@ -514,7 +513,7 @@ impl Plan {
         Plan { scenario: scenario.into(), seed, rules: None, options, faults }
     }
 
-    /// Why the plan is invalid, if so. It may come from a file.
+    /// Validates the plan, which may come from a file.
     pub fn check(&self) -> Result<(), String> {
         let o = &self.options;
         let stores = o.stores as usize;

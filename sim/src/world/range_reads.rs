@@ -1,5 +1,5 @@
-//! Simulates readers of ranges that can span several strips. They remember the stores of a chunk for long. P2: an answer
-//! is whole, and contains everything that was acknowledged before the read began.
+//! Simulates readers of ranges that can span several strips, often with stale chunk configurations. Checks
+//! guarantee P2: a reply is complete, and has all writes acknowledged before the read began.
 
 use super::{CONFIG_REFRESH_CHANCE, Event, World};
 use bytes::Bytes;
@@ -77,7 +77,8 @@ impl World {
                 expected[part.clone()].copy_from_slice(&acked.data[from..from + part.len()]);
             }
         }
-        // Later writes may be there already. Appends that have no answer yet can lie between the others.
+        // Skip ranges that later or unanswered writes may have changed. An unanswered append can lie between
+        // acknowledged ones.
         let writers = self.writers.iter().filter(|writer| writer.config.handle == handle);
         let under_way = writers.filter_map(|writer| Some(self.range_of(handle, writer.pending.as_ref()?)));
         let later = since.iter().map(|acked| acked.offset as usize..acked.end() as usize);

@@ -9,7 +9,7 @@ use master_core::recovery::StoreSurvey;
 
 /// Delay before the recovery surveys the stores. By then, all messages of the lost masters have arrived.
 const RECOVERY_DELAY: Span = Span::from_ms(6000);
-/// Pause before it is checked again whether all stores answer.
+/// Interval between checks of whether all surviving stores are reachable.
 const RETRY_INTERVAL: Span = Span::from_ms(50);
 
 impl World {

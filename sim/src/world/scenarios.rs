@@ -298,12 +298,12 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 ..repair.clone()
             },
         ),
-        // Two of three replicas are lost. Stores that are only down for a while could have the third one.
+        // Two of three replicas are lost. There are no kills, since one could hit the last replica.
         (
             "survivor-of-three",
             Options { stores: 6, chunks: 2, kills: 0, losses: 2, losses_unsaid: true, ..repair.clone() },
         ),
-        // The masters continue from a backup, or from the state of one that was behind.
+        // The masters recover from a backup, or from the state of a lagging master.
         (
             "recovery",
             Options {

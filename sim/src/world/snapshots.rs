@@ -95,8 +95,8 @@ impl World {
         }
     }
 
-    /// Finds the sequence numbers up to which the acknowledged writes give exactly this content: the first
-    /// and the last possible one. `None` if the chunk never had this content.
+    /// Replays the acknowledged writes, and returns the first and last sequence number at which the chunk's
+    /// content equals `bytes`. `None` if it never does.
     pub(super) fn serials_matching(
         &self,
         handle: ChunkHandle,

@@ -17,14 +17,15 @@ use rand::RngExt;
 /// Probability that a writer pauses after a write, and the longest pause.
 const IDLE_CHANCE: f64 = 0.6;
 const IDLE_MS_MAX: u64 = 1500;
-/// Probabilities that a writer begins by filling its chunk, since sparse ones are not coded, and that the strips are then
-/// longer than one fragment.
+/// Probability that a writer's first write fills the start of its chunk, since sparse chunks are not coded. A
+/// long fill makes the strips longer than one fragment.
 const FILL_CHANCE: f64 = 0.8;
 const LONG_FILL_CHANCE: f64 = 0.02;
-/// Probabilities that the writers of a chunk resume early when a strip is complete, and when the switch is requested.
+/// Probability that a chunk's idle writers resume when one of its strips is complete.
 const WAKE_AT_STRIP_CHANCE: f64 = 0.04;
 const WAKE_AT_SWITCH_CHANCE: f64 = 0.3;
-/// Probabilities that a request about a job is slow, and that it fails at the store but reaches the masters later.
+/// Probability that a store's request about an erasure coding job is delayed. With `ABORT_CHANCE`, a delayed
+/// request times out at the store, but still reaches the masters.
 const SLOW_CHANCE: f64 = 0.05;
 const SLOW_SWITCH_CHANCE: f64 = 0.2;
 const SLOW_ABORT_CHANCE: f64 = 0.7;
@@ -165,8 +166,8 @@ impl World {
         !has_spare || !stores.iter().any(|store| self.is_store_lost(*store))
     }
 
-    /// Checks that each strip on disk is the right one for these bytes of the whole chunk. Then every choice of enough strips
-    /// gives them back. A damaged or outdated strip must be found by the scrub or a read, and built again.
+    /// Checks that the strips on disk equal the encoding of `bytes`, so that any sufficient subset decodes
+    /// correctly. First waits for damaged or outdated strips to be rebuilt.
     pub(super) fn check_strips(&mut self, handle: ChunkHandle, code: ErasureCode, bytes: &[u8]) {
         let expected = strips_of(code, bytes);
         let wrong = |world: &World| {

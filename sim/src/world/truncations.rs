@@ -82,7 +82,7 @@ impl World {
         };
         self.truncations.push(truncation);
         if purpose == TruncationKind::Empty {
-            // Punching a sealed chunk looks the same to its primary.
+            // For the primary, punching out a sealed chunk is the same as emptying the file, so test both.
             let punches = number % 2 == 1 && is_sealed;
             let mutation = if punches {
                 Mutation::Punch { file, chunks: vec![handle] }
@@ -100,8 +100,8 @@ impl World {
         self.send_to_primary(number);
     }
 
-    /// Sends the change to the masters, on condition that the client knows the chunk's epoch. If it does not, it asks for
-    /// the configuration and sends the change again.
+    /// Sends a change to the masters, conditional on the chunk epoch that the client knows. If that epoch is
+    /// stale, refreshes the configuration and retries.
     fn remove_data(&mut self, number: usize, change: Mutation) -> MasterReply {
         let Truncation { handle, file, ref config, .. } = self.truncations[number];
         let Ok(MasterReply::Layout { mut chunks, .. }) = self.masters.state.layout(file, 0, u32::MAX) else {
@@ -210,7 +210,8 @@ impl World {
         self.trace.push(format!("{} truncation {number} of {handle} leaves {length}", self.now.0));
         self.truncations[number].applied = Some(AppliedTruncation { length, at: self.now, snapshot });
         if self.rng.random_bool(CLIENT_CRASH_CHANCE) {
-            // The masters inform the primary. At this time it knows of the truncation, or has lost its lease.
+            // Within one lease period, the primary learns of the truncation from the masters or loses its
+            // lease.
             self.truncations[number].primary_knew_at = Some(self.now + Span::from_ms(SESSION_MS));
             return self.end_truncation(number);
         }

@@ -1,5 +1,6 @@
-//! Simulates uploads in parts. The file of each chunk is the only part of an upload, and completing that
-//! makes it the part of the next one. So chunks leave their files while writers and snapshots use them.
+//! Simulates multipart uploads. Each chunk's file is the only part of an upload, and the completed object
+//! becomes the only part of the next upload. So chunks move between files while writers and snapshots use
+//! them.
 
 use super::World;
 use common::wire::client_master::{MasterReply, Mutation};

@@ -29,7 +29,7 @@ pub struct Masters {
     /// There is no leader before this time.
     leaderless_until: Time,
     pub holders: BTreeMap<ClientId, HolderProgress>,
-    /// The state before the latest entries, if these have only delegated directories.
+    /// The state before the trailing log entries that only grant delegations. A recovery may lose those.
     before_delegated: Option<Metadata>,
     was_recovered: bool,
 }
@@ -37,7 +37,6 @@ pub struct Masters {
 /// The simulator's records of a client with delegations.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HolderProgress {
-    /// The last batch that was carried out.
     last_batch: u64,
     /// How many changes the masters have got.
     pub applied_changes: u64,

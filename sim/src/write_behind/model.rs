@@ -184,7 +184,7 @@ impl Model {
         Ok(())
     }
 
-    /// The tree without the changes of mounts for which `has` is false.
+    /// Replays the history, keeping only the delayed changes for which `has` is true.
     ///
     /// # Panics
     /// A later change depends on an omitted change.

@@ -53,7 +53,7 @@ pub struct Mount {
     clock_permille: u64,
 }
 
-/// Resets a counter when an operation ends, also if its process crashes.
+/// Releases the mount's reader-writer lock when dropped, even if the process crashes.
 pub struct LockGuard<'a>(&'a Cell<i32>, i32);
 
 impl Drop for LockGuard<'_> {

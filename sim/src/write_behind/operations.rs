@@ -329,7 +329,7 @@ impl Mount {
         }
     }
 
-    /// A program closes a file. The bytes of a new one are sent later.
+    /// Closes a file. A new file's data is flushed in the background.
     pub async fn close(self: &Rc<Self>, file: FileId) -> Outcome<()> {
         let is_last = {
             let mut open = self.open.borrow_mut();

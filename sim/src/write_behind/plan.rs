@@ -9,7 +9,6 @@ const WORKLOAD_END: Time = Time(12_000_000_000);
 
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// How likely a mount crashes.
     pub crash_chance: f64,
     /// Probability that stores take up to four seconds to write a file's data.
     pub slow_store_chance: f64,
@@ -19,7 +18,8 @@ pub struct Plan {
     pub expires_clients: bool,
     /// Whether machines are suspended.
     pub suspends_hosts: bool,
-    /// Whether the masters are of an earlier build, which answers a mount however late it returns a directory.
+    /// Whether the masters, like earlier builds, answer the polls of a mount that is overdue with returning a
+    /// delegation.
     pub answers_late_polls: bool,
     /// The period in which stores accept no data.
     pub store_hang: Range<Time>,

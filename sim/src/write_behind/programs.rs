@@ -114,7 +114,6 @@ fn random_name(world: &World) -> &'static [u8] {
 struct Program {
     mount: Rc<Mount>,
     directories: Vec<FileId>,
-    /// A file that the program has open.
     open_file: Option<FileId>,
 }
 
@@ -130,7 +129,7 @@ impl Program {
             }
         }
         if let Some(file) = self.open_file.take() {
-            // After a loss, the program gets an error here, too.
+            // Closing fails if the mount has lost its changes.
             let _ = self.mount.close(file).await;
         }
         plan.running_tasks.set(plan.running_tasks.get() - 1);
@@ -145,7 +144,7 @@ impl Program {
             let place = Place { directory: self.directories[0], name: random_name(&world).to_vec() };
             let found = mount.core.borrow_mut().look_up(place.directory, &place.name, mount.now());
             if matches!(found, Found::Attr(_) | Found::Absent) {
-                // The mount answers this without waiting, and compares it with the reference.
+                // This lookup is answered locally, so it cannot block. `look_up` checks the result.
                 let _ = mount.look_up(&place).await;
             }
         }
@@ -276,7 +275,7 @@ async fn keep_mounted(world: Rc<World>, plan: Rc<Workload>, own: FileId) {
             }
         }
         if !is_lost && !mount.has_lost_changes.get() {
-            // Without an answer, the masters end the delegations when somebody needs them.
+            // If this request fails, the masters revoke the delegations once another client needs them.
             let _ = mount.unmount().await;
         }
         tasks.crash(mount.process);
@@ -291,7 +290,8 @@ async fn inject_faults(world: Rc<World>) {
     while tasks.now() < world.plan.workload_end {
         tasks.sleep_ms(tasks.random(500..8000)).await;
         if world.plan.stores_hang_at(tasks.now()) {
-            // Each new leader would give mounts ten more minutes to return their directories.
+            // No elections during a hang: each would restart the mounts' ten minutes for returning
+            // delegations.
             continue;
         }
         if tasks.chance(0.5) {

@@ -7,7 +7,7 @@ use common::{ChunkHandle, ErasureCode, Span, StoreId};
 use master_core::{Command, JobPlan, LeaderView, RULES, erasure_report};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Health reports a chunk that has waited for this long.
+/// The health report lists a repair as stalled after this long.
 const STALL_REPORT_DELAY: Span = Span::from_ms(16 * 60_000);
 
 /// The current or a hypothetical placement of a chunk.
@@ -73,8 +73,8 @@ impl<'a> Placement<'a> {
         self.is_drained(id) || !self.is_in_label(id)
     }
 
-    /// The lower bound on `fatal_racks` for a move that a policy demands: the chunk must still survive the
-    /// loss of one rack, if it did before and enough racks remain.
+    /// The lower bound on `fatal_rack_losses` after a move that a policy demands. A chunk that could survive the
+    /// loss of one rack must still do so, if enough racks remain.
     fn fatal_rack_losses_min(&self) -> usize {
         let is_used = |id: &StoreId| !self.must_leave(*id) && !self.cluster.state.is_declared_lost(*id);
         let racks: BTreeSet<&str> =
@@ -200,7 +200,7 @@ fn check_no_move_left(chunk: &Placement) {
             !chunk.is_degraded() || !can_repair,
             "{handle} lacks a replica or strip that {to} could take"
         );
-        // The last of several replicas stays where it is: a swap needs another one as the primary.
+        // The only remaining replica cannot move, since another replica must be the primary during a move.
         let is_last = chunk.stores.len() == 1 && chunk.is_degraded();
         if is_last
             || !dead.is_empty()
@@ -216,7 +216,7 @@ fn check_no_move_left(chunk: &Placement) {
                 !chunk.must_leave(from) || after < racks,
                 "{handle} stays on {from}, and {to} could take it"
             );
-            // Strips are meant to survive the loss of one rack, and replicas as many as they can.
+            // A coded chunk need only survive the loss of one rack. Replicas spread over as many as possible.
             let is_spread = after <= racks || chunk.code.is_some() && racks > 1;
             assert!(is_spread, "{handle} would survive more lost racks on {to} instead of {from}");
             let share = |id, used: u64| used as f64 / cluster.disk(id).register.capacity as f64;

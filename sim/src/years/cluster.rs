@@ -84,7 +84,6 @@ pub struct Cluster {
     rng: StdRng,
     now: Time,
     usage_reported_at: Time,
-    /// When the leader last proposed something.
     last_proposal_at: Time,
     request_count: u64,
     /// The last repair attempt whose target the state machine chose, as versions without the planner do.
@@ -247,7 +246,8 @@ impl Cluster {
         File { path, directory: directory.into(), label: policy.label.unwrap_or_default(), replicas }
     }
 
-    /// Stores a file, unless the masters refuse it. Writers are slow, so the masters know the use of the stores.
+    /// Stores a file, and returns whether the masters have accepted it. Disk usage is reported first, as it
+    /// would be between the files of a slow writer.
     pub fn add_file(&mut self, directory: &str, length: u64) -> bool {
         self.report_usage();
         let path = format!("{directory}/{}", self.request_count);

@@ -23,7 +23,7 @@ pub fn run(cluster: &mut Cluster, rng: &mut StdRng) {
         cluster.add_disk(server, format!("rack-{server}"), factor * CAPACITY_MIN);
     }
     let tenants: Vec<String> = (0..rng.random_range(2..5)).map(|number| format!("/{number}")).collect();
-    // Each disk has at most one replica of a chunk, so all fits if it fits the smallest one.
+    // A disk has at most one replica of each chunk, so only the smallest disk limits the quotas.
     let quota = (CAPACITY_MIN - 2 * CHUNK_BYTES_MAX) / 2 / tenants.len() as u64 - FILE_BYTES_MAX;
     for path in &tenants {
         cluster.mkdir(path);

@@ -38,7 +38,7 @@ const BASELINE_SMOOTHING: u64 = 8;
 const PROBE_INTERVAL_MS: u64 = 30_000;
 const PROBE_PERIODS: u32 = 5;
 /// Copies slow down while latencies exceed this percentage of the baseline. The percentage is capped at
-/// `SLOWDOWN_PERCENT_MAX` in each period, and then averaged with weight `1 / GROWTH_SMOOTHING`.
+/// `SLOWDOWN_PERCENT_MAX` in each period, and then averaged with weight `1 / SLOWDOWN_SMOOTHING`.
 const SLOWDOWN_TARGET_PERCENT: u64 = 200;
 const SLOWDOWN_SMOOTHING: u64 = 4;
 const SLOWDOWN_PERCENT_MAX: u64 = 800;

@@ -41,7 +41,7 @@ struct PageRead {
     range: Range<u64>,
     thread: u32,
     began: Time,
-    /// The value of `Pages::fill_count` after this read.
+    /// The value of `KernelPages::fill_count` after this read.
     fill_count: u64,
     is_written_back: bool,
 }
@@ -53,7 +53,7 @@ pub struct Overwrite {
     id: u64,
     /// The range in which cached pages may be stale.
     range: Range<u64>,
-    /// The `Pages::fill_count` up to which the pages in `range` have been invalidated.
+    /// The `KernelPages::fill_count` up to which the pages in `range` have been invalidated.
     invalidated_fills: u64,
 }
 

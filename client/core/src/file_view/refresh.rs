@@ -32,7 +32,7 @@ pub enum Action {
 #[derive(Clone, Copy, Debug)]
 enum RefreshStage {
     New,
-    /// Holds the `Pages::fill_count` from the start of the invalidation.
+    /// Holds the `KernelPages::fill_count` from the start of the invalidation.
     InvalidatingPages(u64),
     ReadingByte,
     ByteUnavailable,

@@ -45,7 +45,7 @@ pub enum NameLookup {
 
 #[derive(Debug)]
 pub(super) struct Directory {
-    /// The lease attempt (`Names::lease_attempt`) under which the directory is registered with the masters.
+    /// The lease attempt (`CachedNames::lease_attempt`) under which the directory is registered with the masters.
     pub lease_attempt: u64,
     /// The generation of this table. Cached attributes are valid only while they carry the same generation.
     generation: u64,

@@ -75,7 +75,7 @@ impl Suspicions {
     }
 
     /// Whether to propose setting or clearing a store's suspected mark. Many reports arrive before a proposal
-    /// is committed, so it is repeated only after `PROPOSAL_LIMIT`.
+    /// is committed, so it is repeated only after `PROPOSAL_TIMEOUT`.
     fn is_proposal_due(&mut self, now: Time, state: &Metadata, store: StoreId, suspected: bool) -> bool {
         let differs = state.store(store).is_some_and(|s| s.suspected != suspected);
         let last = self.proposed_at.get(&(store, suspected));

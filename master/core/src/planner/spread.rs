@@ -19,7 +19,7 @@ pub(super) struct Spread {
     pub racks: usize,
 }
 
-/// How many replicas or strips would have to move for an ideal spread. Unlike `fatal_racks`, this improves
+/// How many replicas or strips would have to move for an ideal spread. Unlike `fatal_rack_losses`, this improves
 /// with every single move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Crowding {

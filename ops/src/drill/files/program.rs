@@ -17,7 +17,6 @@ use tokio::runtime::Handle;
 /// The program's directories, and the number of names in each. They are few, so that names are used again and again.
 const DIRECTORIES: [&str; 3] = ["d0", "d1", "d2"];
 const NAMES_PER_DIRECTORY: u32 = 10;
-/// Maximum size of a file in bytes.
 const FILE_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of open files and of snapshots.
 const OPEN_FILES_MAX: usize = 5;
@@ -169,8 +168,8 @@ impl Program {
         self.mounts[mount].join(&self.directory).join(name)
     }
 
-    /// An existing name. With strict mounts it is mostly one of an open file, which is then changed through
-    /// the other mount, too.
+    /// Picks an existing name. With strict mounts, prefers open files, so that both mounts change the same
+    /// file.
     fn existing_name(&mut self) -> Option<(String, usize)> {
         if self.is_strict && self.rng.random_bool(0.6) {
             let open: BTreeSet<usize> = self.open.iter().map(|open| open.id).collect();
