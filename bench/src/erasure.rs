@@ -1,4 +1,5 @@
-//! Compares a file under `4+2` with one that has three replicas, in a new cluster of seven chunkservers, and measures the disk I/O of conversions, moves and rebuilds.
+//! Compares a file under `4+2` with one that has three replicas, in a new cluster of seven chunkservers, and
+//! measures the disk I/O of conversions, moves and rebuilds.
 
 use anyhow::{Context, ensure};
 use client::{Client, Config, Policy};

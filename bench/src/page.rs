@@ -1,4 +1,5 @@
-//! The results as one HTML file: first what was measured and five figures, then a table and two charts for each load.
+//! The results as one HTML file: first what was measured and five figures, then a table and two charts for
+//! each load.
 
 use crate::compare::{RowComparison, footnote};
 use crate::limits::MachineLimits;
@@ -166,7 +167,8 @@ fn latency_chart(rows: &[Row]) -> Chart {
     }
 }
 
-/// Operations per second over time, where a stall shows as a dip. The last period of a row is incomplete, and left out.
+/// Operations per second over time, where a stall shows as a dip. The last period of a row is incomplete, and
+/// left out.
 fn throughput_chart(rows: &[Row]) -> Chart {
     let complete = |row: &Row| row.ops_per_slot.len().saturating_sub(1);
     let slots = rows.iter().map(complete).max().unwrap_or(0);

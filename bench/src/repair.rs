@@ -1,5 +1,5 @@
-//! Measures how long a master needs after the death of a store until it knows the chunks of that store, and the
-//! first ones to repair.
+//! Measures how long a master needs after the death of a store until it knows the chunks of that store, and
+//! the first ones to repair.
 
 use crate::memory::{Masters, create};
 use common::StoreId;

@@ -1,5 +1,6 @@
-//! Measures what it costs to keep space usable, in new clusters of three chunkservers: the speed of the balance beside that of
-//! a repair, the latency of synced writes during moves and compaction, and the bytes that compaction moves.
+//! Measures what it costs to keep space usable, in new clusters of three chunkservers: the speed of the
+//! balance beside that of a repair, the latency of synced writes during moves and compaction, and the bytes
+//! that compaction moves.
 
 use anyhow::{Context, ensure};
 use client::{Client, OpenFile, Policy};

@@ -110,7 +110,8 @@ impl Config {
         Ok(config)
     }
 
-    /// Refuses a loopback address if the name of a master leads to another machine. This may wait for a name server.
+    /// Refuses a loopback address if the name of a master leads to another machine. This may wait for a name
+    /// server.
     pub fn check_bind_address(&self) -> Result<(), String> {
         if !self.bind.is_loopback() {
             return Ok(());

@@ -1,5 +1,5 @@
-//! The control thread, which uses ordinary tokio: all communication with the masters, and its metrics. This folder
-//! owns `Server`, which the stores share. It reaches a shard only through its `ShardHandle`.
+//! The control thread, which uses ordinary tokio: all communication with the masters, and its metrics. This
+//! folder owns `Server`, which the stores share. It reaches a shard only through its `ShardHandle`.
 
 pub(crate) mod callers_file;
 pub(crate) mod certificate;

@@ -29,8 +29,8 @@ use std::time::{Duration, Instant};
 /// Version of the directory's format, see `chunkserver/FORMAT.md`. Directories of earlier versions are
 /// read as they are, and get the new number when they are opened.
 pub const FORMAT: u16 = 2;
-/// The format of a directory that has taken part in an erasure-coding job. Builds without strips refuse it. Other
-/// directories keep `FORMAT`, so that a cluster without an erasure policy can return to such a build.
+/// The format of a directory that has taken part in an erasure-coding job. Builds without strips refuse it.
+/// Other directories keep `FORMAT`, so that a cluster without an erasure policy can return to such a build.
 pub const FORMAT_WITH_STRIPS: u16 = 3;
 
 /// File with the uuid of the server to which the directory belongs. It is not in `meta.toml`, since earlier
@@ -86,8 +86,8 @@ pub struct Meta {
     /// number are outdated, and the store ignores them.
     #[serde(default, skip_serializing_if = "is_first")]
     pub generation: u16,
-    /// From `FORMAT_WITH_STRIPS` on, the stores of the cluster. A recovery of the masters waits for them, since strips do
-    /// not record where the others of their chunk have moved.
+    /// From `FORMAT_WITH_STRIPS` on, the stores of the cluster. A recovery of the masters waits for them,
+    /// since strips do not record where the others of their chunk have moved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stores: Vec<u32>,
 }
@@ -127,7 +127,8 @@ fn lock_with_retry(file: &File) -> bool {
 }
 
 /// Opens a data directory of this server, and creates a store in it if it is empty. The directory stays
-/// locked as long as the result exists. It gets a copy of the server's credential, unless it has another server's.
+/// locked as long as the result exists. It gets a copy of the server's credential, unless it has another
+/// server's.
 pub fn open(
     path: &Path,
     config: &Config,

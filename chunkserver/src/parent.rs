@@ -1,6 +1,6 @@
 //! The parent process of a chunkserver. It starts the worker, waits for its end, and proves to the masters
-//! that it is dead, so that nobody has to wait until the leases of its stores end. A refused connection would not prove
-//! that: a firewall can refuse connections, too.
+//! that it is dead, so that nobody has to wait until the leases of its stores end. A refused connection would
+//! not prove that: a firewall can refuse connections, too.
 
 use crate::config::Config;
 use crate::control::{self, master_state_file::MasterAddrs};
@@ -73,7 +73,8 @@ pub fn set_cloexec_on_all() -> io::Result<()> {
         let number = entry?.file_name().to_str().and_then(|name| name.parse().ok());
         if let Some(number) = number.filter(|number| *number > libc::STDERR_FILENO) {
             #[expect(unsafe_code, reason = "files that were inherited have no owner in this process")]
-            // SAFETY: this sets a flag of a descriptor, and touches no memory. If nothing is open there, it fails.
+            // SAFETY: this sets a flag of a descriptor, and touches no memory. If nothing is open there, it
+            // fails.
             unsafe {
                 libc::fcntl(number, libc::F_SETFD, libc::FD_CLOEXEC);
             }

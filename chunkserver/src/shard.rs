@@ -1,7 +1,9 @@
 //! A shard: one store with a thread and an io_uring of its own. It passes events to the node, and carries out
-//! what the node requests. The tasks on this thread share their state without locks, and none of them may block it.
+//! what the node requests. The tasks on this thread share their state without locks, and none of them may
+//! block it.
 //!
-//! This folder owns the node and the store's connections. It reaches the masters only through messages to `control`.
+//! This folder owns the node and the store's connections. It reaches the masters only through messages to
+//! `control`.
 
 pub(crate) mod callers;
 pub(crate) mod counters;
@@ -60,13 +62,14 @@ const SLOW_THRESHOLD: Duration = Duration::from_millis(SLOW_MS);
 
 /// Messages from the control thread to a shard.
 pub enum ToShard {
-    /// The masters have registered the store: its id, the cluster, the lease, and the next chunk that they will
-    /// create.
+    /// The masters have registered the store: its id, the cluster, the lease, and the next chunk that they
+    /// will create.
     Registered(StoreId, ClusterId, SessionId, ChunkHandle),
     Node(Input),
     /// All stores and their addresses.
     StoreTable(Vec<StoreInfo>),
-    /// The callers that the store serves from now on. A store with a certificate refuses all until it has this list.
+    /// The callers that the store serves from now on. A store with a certificate refuses all until it has
+    /// this list.
     AccessList(AccessList),
     /// Trust in a certificate authority has ended: close the connections of callers with its certificates.
     TrustEnded,
@@ -127,8 +130,8 @@ pub struct ShardHandle {
     pub last_scrub: SystemTime,
     /// The validity table, for clients on this host.
     pub validity_table: Arc<ValidityTable>,
-    /// Proves to the store that a client may read its files, and to the client that this is the store. Only used in a
-    /// cluster with certificates.
+    /// Proves to the store that a client may read its files, and to the client that this is the store. Only
+    /// used in a cluster with certificates.
     pub ticket: FileTicket,
     pub dev_ino: (u64, u64),
     pub share: DiskShare,
@@ -421,8 +424,8 @@ impl Shard {
         }
     }
 
-    /// Whether the store has been without a lease for so long that it refuses connections from other stores: the
-    /// masters may have removed one of them since.
+    /// Whether the store has been without a lease for so long that it refuses connections from other stores:
+    /// the masters may have removed one of them since.
     pub fn is_cut_off(&self) -> bool {
         health::is_cut_off(now(), self.leased_until.get())
     }

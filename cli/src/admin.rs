@@ -1,4 +1,5 @@
-//! Commands for administrators. This module starts no server, and may import `files` and the layers below `files`.
+//! Commands for administrators. This module starts no server, and may import `files` and the layers below
+//! `files`.
 
 pub(crate) mod audit;
 pub(crate) mod backup;

@@ -26,23 +26,24 @@ use std::path::PathBuf;
 
 /// Cairn, a distributed file system
 ///
-/// Paths start at the root of the cluster. In a mount, relative paths start at the working directory, and an absolute
-/// path through a mount works, too, unless the cluster has that path itself.
+/// Paths start at the root of the cluster. In a mount, relative paths start at the working directory, and an
+/// absolute path through a mount works, too, unless the cluster has that path itself.
 ///
 /// Exit status: 0 if everything was done, 1 if something was not (standard error says why), 2 if the command
 /// line is wrong.
 #[derive(Parser)]
 #[command(name = "cairn", version = common::version())]
 pub struct Cairn {
-    /// Cluster to use: a client's file, a directory made by `cairn up`, or addresses of masters (host:port,host:port)
+    /// Cluster to use: a client's file, a directory made by `cairn up`, or addresses of masters
+    /// (host:port,host:port)
     ///
     /// Without it, `./cairn-data` is used, or else the cluster of the mount in which the command works.
     #[arg(long, global = true, env = "CAIRN_CLUSTER", help_heading = help::GLOBAL_OPTIONS)]
     pub cluster: Option<String>,
     /// Print JSON, one object per line
     ///
-    /// The help of each command lists the fields of its objects. File contents (`cat`, `get FILE -`) are printed as they
-    /// are.
+    /// The help of each command lists the fields of its objects. File contents (`cat`, `get FILE -`) are
+    /// printed as they are.
     #[arg(long, global = true, help_heading = help::GLOBAL_OPTIONS)]
     pub json: bool,
     #[command(subcommand)]
@@ -97,14 +98,15 @@ pub enum Command {
     Bench(Bench),
     /// Cause a failure in a new cluster under load, or watch a running one while you do; then verify all data
     ///
-    /// `watch` causes no failure. It runs a light load in a directory of its own, shows each pause beside the cluster's
-    /// events, and ends after --seconds or with Ctrl-C. Then it verifies all that was acknowledged, and removes its files. It
-    /// can run on several machines at once.
+    /// `watch` causes no failure. It runs a light load in a directory of its own, shows each pause beside the
+    /// cluster's events, and ends after --seconds or with Ctrl-C. Then it verifies all that was acknowledged,
+    /// and removes its files. It can run on several machines at once.
     ///
     /// Exits with 1 if a drill fails.
     ///
-    /// JSON, one object per drill: `drill`, `repeats`, `passed`, `reason`, `gap_ms`, `pauses` (`at_ms`, `ms`, `kinds`),
-    /// `counts`, `healthy_ms`, `all_members_ms`, `notes`, and `lost`, `duplicated` and `corrupt` (0, or null if it failed).
+    /// JSON, one object per drill: `drill`, `repeats`, `passed`, `reason`, `gap_ms`, `pauses` (`at_ms`, `ms`,
+    /// `kinds`), `counts`, `healthy_ms`, `all_members_ms`, `notes`, and `lost`, `duplicated` and `corrupt`
+    /// (0, or null if it failed).
     #[command(
         after_help = "Examples:\n  cairn drill list\n  cairn drill leader-kill --report drill.html\n  cairn drill watch --seconds 600 --report cables.html"
     )]
@@ -136,7 +138,8 @@ pub fn parse() -> Cairn {
         .unwrap_or_else(|error| with_suggestion(error).exit())
 }
 
-/// Suggests `cairn admin status` to somebody who typed `cairn status`, and a mount to somebody who typed `cairn chown`.
+/// Suggests `cairn admin status` to somebody who typed `cairn status`, and a mount to somebody who typed
+/// `cairn chown`.
 fn with_suggestion(mut error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else { return error };
     if matches!(typed.as_str(), "chown" | "chgrp" | "chmod" | "setfacl") {

@@ -1,5 +1,6 @@
 //! `cairn mount`: mounts the cluster in a directory of this machine. This folder owns the options, the
-//! processes and their signals; the crate `mount` keeps the mount and answers the kernel. It imports `args` and `support`.
+//! processes and their signals; the crate `mount` keeps the mount and answers the kernel. It imports `args`
+//! and `support`.
 
 pub(crate) mod dev_fuse;
 pub(crate) mod helper;

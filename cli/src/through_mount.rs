@@ -1,12 +1,13 @@
-//! Replaces paths that lead through a mount by paths in the cluster, before a command begins. The commands themselves
-//! know only the latter. This folder changes no file, and imports `args` and `support`.
+//! Replaces paths that lead through a mount by paths in the cluster, before a command begins. The commands
+//! themselves know only the latter. This folder changes no file, and imports `args` and `support`.
 //!
 //! - In a working directory within a mount, a relative path means the file that it means to the shell.
 //! - So does an absolute path through a mount, unless the cluster has that path itself.
 //! - Every other path starts at the root of the cluster.
 //!
-//! Nothing is guessed: the masters confirm by an inode number that each new path leads to the directory that the mount
-//! shows. If a path cannot be replaced, the whole command is refused before it has changed anything.
+//! Nothing is guessed: the masters confirm by an inode number that each new path leads to the directory that
+//! the mount shows. If a path cannot be replaced, the whole command is refused before it has changed
+//! anything.
 
 mod arguments;
 pub mod same_directory;

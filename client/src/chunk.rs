@@ -1,5 +1,5 @@
-//! Requests to stores. `ChunkIo` owns the connections, chooses replicas, repeats requests under the same number,
-//! and verifies checksums. It may import `masters`, and knows neither names nor `Client`.
+//! Requests to stores. `ChunkIo` owns the connections, chooses replicas, repeats requests under the same
+//! number, and verifies checksums. It may import `masters`, and knows neither names nor `Client`.
 //!
 //! The time limits in this folder are those for a local network. They grow with the round trip to the store.
 
@@ -215,8 +215,8 @@ impl ChunkIo {
         })
     }
 
-    /// Sends a request about a chunk to one of its stores, with the capability for it if there is one. The arrival of
-    /// the answer counts as `progress`, even if the caller has given up by then.
+    /// Sends a request about a chunk to one of its stores, with the capability for it if there is one. The
+    /// arrival of the answer counts as `progress`, even if the caller has given up by then.
     async fn send_to_store(
         &self,
         conn: &Conn,

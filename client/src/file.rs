@@ -1,5 +1,6 @@
 //! The ways to read and write files: as a stream, by records, at any offset, and as a whole. This folder owns
-//! their buffers, the timer that flushes them, `OrphanHolds`, and failed uploads. It may import `metadata` and all below it.
+//! their buffers, the timer that flushes them, `OrphanHolds`, and failed uploads. It may import `metadata`
+//! and all below it.
 
 pub(crate) mod abandoned;
 pub(crate) mod appender;

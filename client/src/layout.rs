@@ -1,5 +1,5 @@
-//! Which chunks a file consists of. `Layouts` lists, adds, removes and clones them, at the masters and at their
-//! primaries. It may import `chunk` and `masters`, and does not know `Client`.
+//! Which chunks a file consists of. `Layouts` lists, adds, removes and clones them, at the masters and at
+//! their primaries. It may import `chunk` and `masters`, and does not know `Client`.
 
 pub(crate) mod allocation;
 pub(crate) mod clones;

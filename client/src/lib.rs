@@ -193,8 +193,8 @@ impl Client {
         Ok(Client { inner: Arc::new(inner) })
     }
 
-    /// Waits for something that needs the masters; `None` if that takes too long. `floor` is the time limit on a local
-    /// network. It grows with the distance of the masters.
+    /// Waits for something that needs the masters; `None` if that takes too long. `floor` is the time limit
+    /// on a local network. It grows with the distance of the masters.
     #[doc(hidden)]
     pub async fn within<T>(&self, floor: Duration, work: impl Future<Output = T>) -> Option<T> {
         self.inner.masters.within(floor, work).await

@@ -1,5 +1,6 @@
-//! Requests to the masters; changes are carried out exactly once. `Masters` owns the connection, and what goes
-//! with each request: the certificate, capabilities and the cache of names. It knows neither stores nor `Client`.
+//! Requests to the masters; changes are carried out exactly once. `Masters` owns the connection, and what
+//! goes with each request: the certificate, capabilities and the cache of names. It knows neither stores nor
+//! `Client`.
 
 pub(crate) mod activity;
 pub(crate) mod capabilities;
@@ -188,8 +189,8 @@ impl Masters {
         self.in_foreground(self.mutate_until(mutation, self.deadline())).await
     }
 
-    /// Collects the pages of a list. `request` asks for what follows the last item so far. `page` returns the items
-    /// of a reply, and whether more may follow.
+    /// Collects the pages of a list. `request` asks for what follows the last item so far. `page` returns the
+    /// items of a reply, and whether more may follow.
     pub async fn all_pages<T>(
         self: &Arc<Self>,
         request: impl Fn(Option<&T>) -> MasterRequest,

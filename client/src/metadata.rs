@@ -1,6 +1,6 @@
-//! Names, attributes, locks and lengths. This folder owns the lengths that are still to be reported (`WriteReports`),
-//! those learned from primaries (`LastChunks`), and the chunks that are still to be sealed (`SealQueue`). It may import
-//! `layout` and all below it, and moves no data.
+//! Names, attributes, locks and lengths. This folder owns the lengths that are still to be reported
+//! (`WriteReports`), those learned from primaries (`LastChunks`), and the chunks that are still to be sealed
+//! (`SealQueue`). It may import `layout` and all below it, and moves no data.
 
 pub(crate) mod delegations;
 pub(crate) mod length_reports;

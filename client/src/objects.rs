@@ -108,8 +108,8 @@ impl Bucket {
         [&self.location.path[..], b"/", key].concat()
     }
 
-    /// The object with this key, or the bucket's directory for an empty key. Its length includes all that a mount
-    /// has synced or closed, as in listings and conditions.
+    /// The object with this key, or the bucket's directory for an empty key. Its length includes all that a
+    /// mount has synced or closed, as in listings and conditions.
     ///
     /// # Errors
     /// `NotFound` if there is no such object, `NoBucket` if there is no bucket.
@@ -137,8 +137,8 @@ impl Bucket {
         }
     }
 
-    /// One page of the keys that begin with `prefix` and are greater than `after`. With `delimited`, directories are
-    /// listed as prefixes. A page can be empty although more follow.
+    /// One page of the keys that begin with `prefix` and are greater than `after`. With `delimited`,
+    /// directories are listed as prefixes. A page can be empty although more follow.
     pub async fn list_page(
         &self,
         prefix: &[u8],
@@ -181,7 +181,8 @@ impl Bucket {
         pages.try_flatten()
     }
 
-    /// Creates or replaces the object with this key. When this returns, the object is durable and everybody sees it.
+    /// Creates or replaces the object with this key. When this returns, the object is durable and everybody
+    /// sees it.
     ///
     /// # Errors
     /// After a refusal nothing has changed. After `Error::Unknown` the object may have been put.
@@ -217,8 +218,8 @@ impl Bucket {
         }
     }
 
-    /// Sets or removes one extended attribute of an object from `stat_to_write`, which has checked the rights.
-    /// The object keeps its modification time and its tag, but gets another version.
+    /// Sets or removes one extended attribute of an object from `stat_to_write`, which has checked the
+    /// rights. The object keeps its modification time and its tag, but gets another version.
     pub async fn set_attribute(&self, object: &Object, name: &[u8], value: Option<&[u8]>) -> Result<()> {
         match self.client.set_xattr(inode_path(object.info.version.file), name, value, None).await {
             // Another client has removed the attribute or object. Treat this change as having come first.

@@ -1,4 +1,5 @@
-//! Erasure codes. A coded chunk is cut into successive data strips of equal length, and has parity strips as well. With k data strips, any k strips suffice to reconstruct the chunk.
+//! Erasure codes. A coded chunk is cut into successive data strips of equal length, and has parity strips as
+//! well. With k data strips, any k strips suffice to reconstruct the chunk.
 
 use crate::limits::BLOCK_BYTES;
 use bincode::{Decode, Encode};
@@ -45,7 +46,8 @@ impl ErasureCode {
         self.data() + self.parity()
     }
 
-    /// The length of each strip of a chunk with this many bytes. It is a multiple of the block size: zeros follow the data.
+    /// The length of each strip of a chunk with this many bytes. It is a multiple of the block size: zeros
+    /// follow the data.
     pub fn strip_bytes(self, length: u32) -> u32 {
         length.div_ceil(self.data() as u32).next_multiple_of(BLOCK_BYTES as u32)
     }

@@ -90,8 +90,8 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// A chunk, or a strip of a coded one: 5 bits for the strip, 11 for the cell (Raft group, always 0 today) and a counter of
-/// 48 bits. 0 stands for a hole, which is not stored.
+/// A chunk, or a strip of a coded one: 5 bits for the strip, 11 for the cell (Raft group, always 0 today) and
+/// a counter of 48 bits. 0 stands for a hole, which is not stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ChunkHandle(pub u64);
 

@@ -1,4 +1,5 @@
-//! Definitions shared by all of Cairn's programs: ids, units, limits, refusal codes, checksums and wire formats.
+//! Definitions shared by all of Cairn's programs: ids, units, limits, refusal codes, checksums and wire
+//! formats.
 //!
 //! This crate has no access to sockets, files, clocks or threads, and knows nothing of how servers work.
 

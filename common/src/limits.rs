@@ -22,8 +22,9 @@ pub const LOCATED_BYTES_MAX: u32 = 4 * 1024 * 1024;
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum size of an appended record, in bytes.
 pub const APPEND_BYTES_MAX: usize = WRITE_BYTES_MAX;
-/// Maximum size of a chunk, in bytes. Masters and stores need memory for each chunk: 1 TiB has 16,384 of this size, or
-/// 262,144 of 4 MiB. Larger ones would take too long to copy at the lowest rate (see the end of this file).
+/// Maximum size of a chunk, in bytes. Masters and stores need memory for each chunk: 1 TiB has 16,384 of this
+/// size, or 262,144 of 4 MiB. Larger ones would take too long to copy at the lowest rate (see the end of this
+/// file).
 pub const CHUNK_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// The chunk size of a directory policy is a multiple of this, in bytes.
 pub const CHUNK_BYTES_UNIT: u64 = WRITE_BYTES_MAX as u64;
@@ -108,7 +109,8 @@ pub const CONN_ANSWERS_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const ANSWERS_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Longest time for which a read waits because of `ANSWERS_BYTES_MAX`, in milliseconds.
 pub const ANSWERS_WAIT_MS: u64 = 500;
-/// Maximum size of the queue of a connection, in bytes. A master or store closes a connection that exceeds it.
+/// Maximum size of the queue of a connection, in bytes. A master or store closes a connection that exceeds
+/// it.
 pub const CONN_QUEUE_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Maximum number of connections of one port.
 pub const CONNS_MAX: usize = 4096;
@@ -198,7 +200,8 @@ pub const WRITE_PAUSE_MS: u64 = 500;
 pub const SCRUB_PERIOD_S: u64 = 14 * 24 * 3600;
 /// A store reports a disk operation that takes longer than this to the masters, in milliseconds.
 pub const DISK_LATE_MS: u64 = 100;
-/// A store takes itself out of service when a disk operation takes longer than this, unless the disks of too many other stores are slow as well. In milliseconds.
+/// A store takes itself out of service when a disk operation takes longer than this, unless the disks of too
+/// many other stores are slow as well. In milliseconds.
 pub const SELF_FENCE_MS: u64 = 300;
 /// A disk operation that takes longer than this counts as hung, in milliseconds.
 pub const DISK_HUNG_MS: u64 = 1000;
@@ -246,8 +249,8 @@ pub const SNAPSHOTS_MAX: usize = 1024;
 /// Maximum number of stores in a cluster. It bounds the size of the store table in a message.
 pub const STORES_MAX: usize = 4096;
 
-/// When masters are recovered from a backup, the Raft term grows by this number: an upper bound for the terms since that
-/// backup. A store remembers the term of the leader that it last followed.
+/// When masters are recovered from a backup, the Raft term grows by this number: an upper bound for the terms
+/// since that backup. A store remembers the term of the leader that it last followed.
 pub const RECOVERY_TERMS: u64 = 1_000_000;
 /// Length of a lease as the store counts it from sending the heartbeat, in milliseconds.
 pub const SESSION_HELD_MS: u64 = SESSION_MS * (100 - DRIFT_PERCENT) / 100;

@@ -23,8 +23,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// The load between two reports of a store that are `ms` apart. `None` if the store was restarted in between,
-    /// and so counts from 0 again.
+    /// The load between two reports of a store that are `ms` apart. `None` if the store was restarted in
+    /// between, and so counts from 0 again.
     pub fn between(earlier: &StoreFigures, later: &StoreFigures, ms: u64) -> Option<Load> {
         let rate = |count: fn(&StoreFigures) -> u64| {
             let more = count(later).checked_sub(count(earlier))?;

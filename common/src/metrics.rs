@@ -1,10 +1,10 @@
 //! The metrics that Cairn's processes export, and the text format in which Prometheus reads them.
 //!
-//! Each metric is a constant, so a process can only export one that is in the table. Names begin with the process
-//! that exports them: `cairn_master_`, `cairn_store_` (chunkservers), `cairn_mount_`, `cairn_s3_`, `cairn_csi_`, and
-//! `cairn_client_` (mounts and S3 gateways). Only the leading master exports `cairn_cluster_` and
-//! `cairn_health_`. Labels never contain paths, chunks or clients: each value of a label is a time series of its
-//! own, which Prometheus keeps for weeks.
+//! Each metric is a constant, so a process can only export one that is in the table. Names begin with the
+//! process that exports them: `cairn_master_`, `cairn_store_` (chunkservers), `cairn_mount_`, `cairn_s3_`,
+//! `cairn_csi_`, and `cairn_client_` (mounts and S3 gateways). Only the leading master exports
+//! `cairn_cluster_` and `cairn_health_`. Labels never contain paths, chunks or clients: each value of a label
+//! is a time series of its own, which Prometheus keeps for weeks.
 
 use crate::Code;
 use std::collections::BTreeMap;

@@ -1,9 +1,9 @@
 //! Deliberate faults that can be switched on, one at a time, to check that the simulator detects them.
 //! Release builds do not contain them, since they are compiled only with debug assertions.
 //!
-//! `(I1)` and so on name the invariant in `docs/design/architecture.md` that a fault breaks. To add one, add a name to
-//! `mutants!`, and `Mutant::Name.on()` where the mistake belongs. None breaks I2: leases and the check of origins (I3) would
-//! prevent the effects.
+//! `(I1)` and so on name the invariant in `docs/design/architecture.md` that a fault breaks. To add one, add
+//! a name to `mutants!`, and `Mutant::Name.on()` where the mistake belongs. None breaks I2: leases and the
+//! check of origins (I3) would prevent the effects.
 
 macro_rules! mutants {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -127,7 +127,8 @@ mutants! {
     CutUnasked,
     /// A primary uses the masters' answer to a request that it sent before the truncation (I11).
     CutAskedBefore,
-    /// A primary ignores truncations of which only the masters have told it, because their client has died (I11).
+    /// A primary ignores truncations of which only the masters have told it, because their client has died
+    /// (I11).
     CutUnheard,
     /// A late write creates a chunk that a truncation removed before it existed on the store (I11).
     MadeAfterCut,
@@ -145,7 +146,8 @@ mutants! {
     NoStamp,
     /// A chunk changes, but its validity token stays in the table for clients on the same host (I6).
     StampStays,
-    /// A store tells clients on the same host where a chunk is on disk, although it has uncommitted records (I6).
+    /// A store tells clients on the same host where a chunk is on disk, although it has uncommitted records
+    /// (I6).
     StampWithTail,
     /// The masters reduce a chunk to a single live replica, although others may return (I4).
     NoFloor,
@@ -235,9 +237,11 @@ mutants! {
     StoreOverWrite,
     /// The chunks of an upload's parts become one file although a snapshot holds the parts (I9).
     NeededPartsMoved,
-    /// A primary asks for the switch to strips although the chunk was written to after they were computed (I12).
+    /// A primary asks for the switch to strips although the chunk was written to after they were computed
+    /// (I12).
     RecodedWithWrite,
-    /// A primary resumes writes after it has asked for the switch to strips, without waiting for the answer (I12).
+    /// A primary resumes writes after it has asked for the switch to strips, without waiting for the answer
+    /// (I12).
     RecodedGoesOn,
     /// The primary resumes writes after any refusal of the switch to strips, even if the switch can still be
     /// committed (I12).
@@ -258,7 +262,8 @@ mutants! {
     StripReadShort,
     /// After a recovery of the masters, a chunk continues with a replica that is older than its strips (I12).
     OldReplicaRecovered,
-    /// The primary of new replicas does not wait until the stores of the strips have stopped serving them (I5).
+    /// The primary of new replicas does not wait until the stores of the strips have stopped serving them
+    /// (I5).
     StripsStillServe,
     /// A primary admits the writes of a fenced client (I13).
     FenceIgnored,
@@ -290,7 +295,8 @@ pub mod switch {
     use std::cell::Cell;
     use std::sync::LazyLock;
 
-    /// Each thread begins with the fault that `CAIRN_MUTANT` names, so that tests of real processes can be tried on it.
+    /// Each thread begins with the fault that `CAIRN_MUTANT` names, so that tests of real processes can be
+    /// tried on it.
     static FROM_ENV: LazyLock<Option<Mutant>> = LazyLock::new(|| {
         let name = std::env::var("CAIRN_MUTANT").ok()?;
         let found = Mutant::ALL.iter().find(|mutant| format!("{mutant:?}") == name);

@@ -1,5 +1,5 @@
-//! The problem that the masters have no leader, and its remedy. Clients and the dashboard detect it themselves, because
-//! only a leader reports on the cluster's health.
+//! The problem that the masters have no leader, and its remedy. Clients and the dashboard detect it
+//! themselves, because only a leader reports on the cluster's health.
 
 use crate::wire::client_master::Status;
 use crate::wire::health::{PROBLEM_ITEMS_MAX, Problem, Severity};

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-/// Round trips for a small exchange: three for a new connection, one for the request, and one for a lost packet.
+/// Round trips for a small exchange: three for a new connection, one for the request, and one for a lost
+/// packet.
 const REPLY_TRIPS: u32 = 5;
-/// Round trips for a request that carries data, or waits behind data. TCP begins with ten packets and doubles them with
-/// each round trip, so a few MiB take nine.
+/// Round trips for a request that carries data, or waits behind data. TCP begins with ten packets and doubles
+/// them with each round trip, so a few MiB take nine.
 const TRANSFER_TRIPS: u32 = 12;
 /// Cap on measured round trips. Linux retransmits a SYN after this time, so a longer handshake says nothing
 /// about latency.

@@ -1,8 +1,9 @@
 //! The versions of the masters' state machine, and what each has added.
 //!
-//! A version defines what each log entry does to the state, placement included, and what the reply is. Masters with
-//! different builds, and masters that start from Raft snapshots of different age, must reach the same state. So a
-//! change of that behaviour is a new feature with a new version, and entries before it keep their old effect.
+//! A version defines what each log entry does to the state, placement included, and what the reply is.
+//! Masters with different builds, and masters that start from Raft snapshots of different age, must reach the
+//! same state. So a change of that behaviour is a new feature with a new version, and entries before it keep
+//! their old effect.
 
 /// A state machine version. Configurations and messages have it as a number, under the name `rules`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -146,13 +147,13 @@ features! {
     Fences = 14,
     /// A deleted file is kept until each mount has had the time to say that it has the file open.
     TrashGrace = 14,
-    /// Quotas also count open deleted files, unfinished puts and extended attributes, and limit their trash. The masters
-    /// accept `Mutation::BeginPut` and `Command::Reclaim`.
+    /// Quotas also count open deleted files, unfinished puts and extended attributes, and limit their trash.
+    /// The masters accept `Mutation::BeginPut` and `Command::Reclaim`.
     Ledger = 14,
     /// Near a quota's limit, a new chunk may be as long as its file, up to half of the remaining quota.
     GrowingChunks = 14,
-    /// Stores have labels of their own, and directories cold policies. Existing files can adopt a policy. The masters
-    /// remember when the data of a file has last changed, if that differs from its change time.
+    /// Stores have labels of their own, and directories cold policies. Existing files can adopt a policy. The
+    /// masters remember when the data of a file has last changed, if that differs from its change time.
     Tiers = 14,
     /// Placement ranks a store last if it has recently received far more new chunks than the average.
     ManyRecent = 14,
@@ -163,14 +164,17 @@ features! {
     /// When `Mutation::Empty` frees a chunk, it may place the replacement on stores that are too full for
     /// other new chunks.
     EmptyUsesReserve = 14,
-    /// `Mutation::FillHole` behind the sealed end of a file adds a hole up to there and an open chunk, both or neither.
+    /// `Mutation::FillHole` behind the sealed end of a file adds a hole up to there and an open chunk, both
+    /// or neither.
     FillsBeyondEnd = 14,
     /// The leader chooses the store of a new replica, and a single log entry swaps the new replica for the
     /// old one.
     Planner = 14,
-    /// A new chunk that would have too few replicas gets one on a drained server, unless that is empty already.
+    /// A new chunk that would have too few replicas gets one on a drained server, unless that is empty
+    /// already.
     DrainsFillIn = 14,
-    /// A clone fails if its source was truncated meanwhile, since the stores may have dropped the removed data.
+    /// A clone fails if its source was truncated meanwhile, since the stores may have dropped the removed
+    /// data.
     TruncationEndsClone = 14,
     /// The masters keep events, and the load of the last day.
     Events = 14,

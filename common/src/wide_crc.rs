@@ -1,5 +1,5 @@
-//! CRC-32C for processors that multiply 256 bits without carry, but lack AVX-512: many servers of AMD. `crc-fast` takes
-//! twice as long there.
+//! CRC-32C for processors that multiply 256 bits without carry, but lack AVX-512: many servers of AMD.
+//! `crc-fast` takes twice as long there.
 
 #![expect(unsafe_code, reason = "only the caller can know that the processor has these instructions")]
 

@@ -1,13 +1,16 @@
-//! The role `controller`. Watches keep a copy of claims, volumes, Secrets and pods in `objects`. In each round, `plan` decides
-//! what the volumes that have changed need next. A task reads its few objects again before it does anything, since the copy can
-//! be old. Each task can be interrupted after any step, and repeated.
+//! The role `controller`. Watches keep a copy of claims, volumes, Secrets and pods in `objects`. In each
+//! round, `plan` decides what the volumes that have changed need next. A task reads its few objects again
+//! before it does anything, since the copy can be old. Each task can be interrupted after any step, and
+//! repeated.
 //!
-//! A volume is a directory with a quota, a PersistentVolume that names it, and a Secret with a client that is limited to it:
+//! A volume is a directory with a quota, a PersistentVolume that names it, and a Secret with a client that is
+//! limited to it:
 //!
-//! 1. An *attempt* is a directory in `ROOT/.new/INSTALLATION`. It gets its policy, the files of its source, and its quota.
+//! 1. An *attempt* is a directory in `ROOT/.new/INSTALLATION`. It gets its policy, the files of its source,
+//!    and its quota.
 //! 2. The PersistentVolume is created. It names the id of that directory, and decides among several attempts.
-//! 3. That PersistentVolume is marked as the owner, and the directory is renamed to `ROOT/pvc-UID`. No pod has used
-//!    it before that, so attempts can be removed.
+//! 3. That PersistentVolume is marked as the owner, and the directory is renamed to `ROOT/pvc-UID`. No pod
+//!    has used it before that, so attempts can be removed.
 //! 4. The volume gets its Secret, now or whenever that is missing.
 
 mod assignment;
@@ -66,8 +69,8 @@ pub struct Args {
     /// Make join tokens for the pods of the StatefulSets NAME-master and NAME-chunkserver
     #[arg(long, value_name = "NAME")]
     servers: Option<String>,
-    /// Keep new ReadWriteOnce volumes on one node, and the source of a clone from being deleted. This needs the rights to
-    /// list all pods and to patch claims, which earlier charts do not give
+    /// Keep new ReadWriteOnce volumes on one node, and the source of a clone from being deleted. This needs
+    /// the rights to list all pods and to patch claims, which earlier charts do not give
     #[arg(long)]
     guard_claims: bool,
     /// Serve /healthz, /readyz and /metrics at this IP address

@@ -1,5 +1,6 @@
-//! The role `hold`: it has a copy of each mount's connection to the kernel, so that programs wait instead of failing while no
-//! `node` runs. A new `hold` first gets the copies of the one before it. Later builds must speak with earlier ones.
+//! The role `hold`: it has a copy of each mount's connection to the kernel, so that programs wait instead of
+//! failing while no `node` runs. A new `hold` first gets the copies of the one before it. Later builds must
+//! speak with earlier ones.
 //!
 //! A caller connects to its socket of packets, and sends one message whose text is the key of a record:
 //!

@@ -1,4 +1,5 @@
-//! The `mountOptions` that a StorageClass or PersistentVolume may have. A privileged process gets them, so only listed options are allowed.
+//! The `mountOptions` that a StorageClass or PersistentVolume may have. A privileged process gets them, so
+//! only listed options are allowed.
 
 use anyhow::{bail, ensure};
 
@@ -18,8 +19,8 @@ const ALLOWED_FLAGS: [&str; 14] = [
     "local_locks",
     "no_local_reads",
 ];
-/// Options with a number, and its lowest and highest value. With a shorter `wait`, new workers would give up so often while the
-/// masters are down that their keeper would end the mount.
+/// Options with a number, and its lowest and highest value. With a shorter `wait`, new workers would give up
+/// so often while the masters are down that their keeper would end the mount.
 const NUMERIC_OPTIONS: [(&str, u32, u32); 3] =
     [("wait", 20, 86_400), ("threads", 1, 64), ("read_ahead", 1, 65_536)];
 /// Seconds for which calls wait for servers, unless `wait` says otherwise.

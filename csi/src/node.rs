@@ -30,7 +30,8 @@ use tokio::task::block_in_place;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// After SIGTERM, the mounts are served for this long, so that a successor can take them over without a pause.
+/// After SIGTERM, the mounts are served for this long, so that a successor can take them over without a
+/// pause.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]

@@ -1,5 +1,5 @@
-//! `ReadWriteOnce`: which node may use a volume. The controller writes that into the volume's Secret, and the kubelet passes the
-//! Secret to `node` before each pod starts. Later builds must understand the entry.
+//! `ReadWriteOnce`: which node may use a volume. The controller writes that into the volume's Secret, and the
+//! kubelet passes the Secret to `node` before each pod starts. Later builds must understand the entry.
 
 use crate::credential;
 use k8s_openapi::ByteString;

@@ -1,5 +1,5 @@
-//! What the processes of one node know about its mounts. Each mount has a directory in a tmpfs of the host, which outlives pods
-//! but not the kernel, like the mount itself. Later builds must understand these files:
+//! What the processes of one node know about its mounts. Each mount has a directory in a tmpfs of the host,
+//! which outlives pods but not the kernel, like the mount itself. Later builds must understand these files:
 //!
 //! | File | Meaning |
 //! |---|---|

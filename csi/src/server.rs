@@ -41,7 +41,8 @@ pub enum Step {
     },
     /// End the maintenance of this server; fail if it is not back in service yet
     Return(stops::Server),
-    /// Wait until all chunks have their replicas; fail if no master answers. Earlier charts use this in place of `leave`
+    /// Wait until all chunks have their replicas; fail if no master answers. Earlier charts use this in place
+    /// of `leave`
     WaitForReplicas(stops::Server),
 }
 

@@ -15,7 +15,8 @@ pub const FOUNDING_FILE: &str = "founding";
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The id of this master: 1 or more, unique in the cluster, never reused with an empty disk. A cluster with certificates assigns the id; `id` and `cluster` are then omitted.
+    /// The id of this master: 1 or more, unique in the cluster, never reused with an empty disk. A cluster
+    /// with certificates assigns the id; `id` and `cluster` are then omitted.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub id: u64,
     /// The cluster: 16 hexadecimal digits, the same on all masters.
@@ -28,8 +29,8 @@ pub struct Config {
     /// Address on which the master serves its metrics by HTTP: "address:port". By default it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
-    /// A file with the password of the dashboard, which is served at `http`. By default the dashboard answers only
-    /// this machine. A relative path starts at the directory of this file.
+    /// A file with the password of the dashboard, which is served at `http`. By default the dashboard answers
+    /// only this machine. A relative path starts at the directory of this file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http_token_file: Option<PathBuf>,
     /// The masters of a new cluster: id and address of each, this one among them. Empty for a
@@ -115,8 +116,8 @@ impl Config {
         Ok(())
     }
 
-    /// Values that are probably mistakes. Earlier builds accepted them, so a server starts with them. This may wait for a
-    /// name server.
+    /// Values that are probably mistakes. Earlier builds accepted them, so a server starts with them. This
+    /// may wait for a name server.
     pub fn mistakes(&self) -> Vec<String> {
         let mut all = self.impossible_addresses();
         let is_name = self.listen.parse::<SocketAddr>().is_err() && !self.listen.starts_with("localhost");

@@ -1,6 +1,7 @@
-//! The leader's side of a master: writes commands to the log with a time and a random number, and decides when
-//! reads may be answered. `master_core::leader` decides about leases of stores, suspicions, repairs and locks; this
-//! passes it the time and the state. This folder owns `Leader` and its wait queues, and uses no connections or files.
+//! The leader's side of a master: writes commands to the log with a time and a random number, and decides
+//! when reads may be answered. `master_core::leader` decides about leases of stores, suspicions, repairs and
+//! locks; this passes it the time and the state. This folder owns `Leader` and its wait queues, and uses no
+//! connections or files.
 
 pub(crate) mod batcher;
 pub(crate) mod cache_waits;
@@ -192,8 +193,8 @@ impl Leader {
         Some(Time(now.0.saturating_sub(age.as_nanos() as u64)))
     }
 
-    /// Whether this master leads, and a majority has followed it lately. Raft keeps a leader in its role when the
-    /// others are gone.
+    /// Whether this master leads, and a majority has followed it lately. Raft keeps a leader in its role when
+    /// the others are gone.
     pub fn leads_majority(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -505,8 +506,8 @@ impl Leader {
         });
     }
 
-    /// Renews a store's lease, if it still has it. A majority must have confirmed this master after the heartbeat was
-    /// received.
+    /// Renews a store's lease, if it still has it. A majority must have confirmed this master after the
+    /// heartbeat was received.
     pub fn renew_lease(&self, heartbeat: &Heartbeat, received: Instant) -> Option<RenewedLease> {
         let received = self.time_of(received);
         self.decide(|leadership, state, _| leadership.renew_lease(state, received, heartbeat))

@@ -184,7 +184,8 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether other masters in a new master's configuration belong to a group already. If so, this master waits to be added.
+/// Whether other masters in a new master's configuration belong to a group already. If so, this master waits
+/// to be added.
 async fn is_founded(config: &Config, peers: &Peers) -> bool {
     let others = config.initial.iter().filter(|member| member.id != config.id);
     let asked = others.map(|member| peers.identify(&member.addr, IDENTIFY_TIMEOUT));

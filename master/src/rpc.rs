@@ -57,7 +57,8 @@ pub struct Rpc {
     /// Rate limit for the audit events about refused callers.
     refusals: events::RecentRefusals,
     announcer: stops::StopAnnouncer,
-    /// The next number for `Attr::shift_if_overwritten`. Starts at a random value, so that different masters use different numbers.
+    /// The next number for `Attr::shift_if_overwritten`. Starts at a random value, so that different masters
+    /// use different numbers.
     next_time_shift: AtomicU32,
 }
 

@@ -299,7 +299,8 @@ async fn the_second_master_that_joins_votes_when_there_is_a_third() {
     wait_for((3, 3)).await;
 }
 
-/// An earlier leader may have taken it out of the group without an answer, and the client repeats its request.
+/// An earlier leader may have taken it out of the group without an answer, and the client repeats its
+/// request.
 #[tokio::test]
 async fn a_master_that_is_not_in_the_group_any_more_still_loses_its_certificate() {
     let home = tempfile::tempdir().unwrap();
@@ -402,8 +403,8 @@ impl Lease {
     }
 }
 
-/// A chunkserver with one store, which sends heartbeats until this is dropped. `knows` is what it says to enforce, and
-/// the latest list of callers is kept.
+/// A chunkserver with one store, which sends heartbeats until this is dropped. `knows` is what it says to
+/// enforce, and the latest list of callers is kept.
 struct FakeStore {
     knows: Arc<AtomicU16>,
     list: Arc<Mutex<AccessList>>,
@@ -687,7 +688,8 @@ async fn a_closed_cluster_serves_its_members_by_their_rights() {
     wait_until("the masters trust only the new authority", async || (1..=3).all(|id| trusted(id) == 1)).await;
     // A master writes the file first.
     wait_until("it goes on with the earlier authority", async || !may_replicate().await).await;
-    // The disk also has the master's own key. Old files of other members have theirs, and the masters still know those.
+    // The disk also has the master's own key. Old files of other members have theirs, and the masters still
+    // know those.
     let stolen = &files[&Principal::Master(1)];
     let thief = introduction(Caller::Master(1), credentials(stolen));
     assert!(Conn::dial_as(&leader, &thief, Expected::Master, LIMIT).await.is_err());

@@ -1,5 +1,5 @@
-//! `Handles` owns the open files, each shared by all handles of its inode, their prefetched data, and their unreported errors. It
-//! changes no names, and imports only `kernel` and `journal`.
+//! `Handles` owns the open files, each shared by all handles of its inode, their prefetched data, and their
+//! unreported errors. It changes no names, and imports only `kernel` and `journal`.
 
 pub(crate) mod early_reads;
 pub(crate) mod losses;
@@ -129,7 +129,8 @@ fn access_mode(handle: FileHandle) -> i32 {
     handle.0 as i32 & libc::O_ACCMODE
 }
 
-/// The handle that a request opens. Its lowest two bits are the access mode. The kernel never reuses a request id, so no worker gives the same handle out twice.
+/// The handle that a request opens. Its lowest two bits are the access mode. The kernel never reuses a
+/// request id, so no worker gives the same handle out twice.
 pub fn new_handle(request: u64, flags: i32) -> FileHandle {
     FileHandle(4 * request + (flags & libc::O_ACCMODE) as u64)
 }

@@ -1,12 +1,14 @@
-//! The journal: what the next worker of a mount must know, in memory that the keeper holds. It survives the process that
-//! writes it, but not the machine. It imports no other folder.
+//! The journal: what the next worker of a mount must know, in memory that the keeper holds. It survives the
+//! process that writes it, but not the machine. It imports no other folder.
 //!
-//! The owner of a fact keeps a `Record` of it, which leaves the journal when it is dropped. **Write a record before the
-//! kernel gets the answer that depends on it.** A worker can be killed between any two stores, so a record appears, changes
-//! one of its words, or disappears by a single store.
+//! The owner of a fact keeps a `Record` of it, which leaves the journal when it is dropped. **Write a record
+//! before the kernel gets the answer that depends on it.** A worker can be killed between any two stores, so
+//! a record appears, changes one of its words, or disappears by a single store.
 //!
-//! The file begins with `HEADER_BYTES` for the version and the origin of the mount; in their last two words, the keeper stores the identity of the serving worker. Slots of eight words follow. The first word of a slot has the kind (8 bits), the length of the record in
-//! bytes (24 bits), and the number of its next slot (32 bits). A record consists of words, and then a text.
+//! The file begins with `HEADER_BYTES` for the version and the origin of the mount; in their last two words,
+//! the keeper stores the identity of the serving worker. Slots of eight words follow. The first word of a
+//! slot has the kind (8 bits), the length of the record in bytes (24 bits), and the number of its next slot
+//! (32 bits). A record consists of words, and then a text.
 
 mod memory;
 
@@ -20,8 +22,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-/// A worker takes over only a journal of this version. Increment it when the layout of a `RecordKind` changes. New
-/// kinds need no increment, since workers ignore unknown kinds.
+/// A worker takes over only a journal of this version. Increment it when the layout of a `RecordKind`
+/// changes. New kinds need no increment, since workers ignore unknown kinds.
 const VERSION: u64 = 1;
 /// A multiple of every page size.
 const HEADER_BYTES: u64 = 64 * 1024;
@@ -170,8 +172,8 @@ impl Journal {
         Arc::new(Journal { file, slots: Mutex::default() })
     }
 
-    /// Writes the immutable header: the version and the encoded `MountParameters`. The first worker does this before
-    /// the keeper gets the mount.
+    /// Writes the immutable header: the version and the encoded `MountParameters`. The first worker does this
+    /// before the keeper gets the mount.
     pub fn write_parameters(&self, origin: &[u8]) -> io::Result<()> {
         let header = [&VERSION.to_le_bytes(), &(origin.len() as u64).to_le_bytes(), origin].concat();
         if header.len() as u64 > LAST_WORKER_OFFSET {

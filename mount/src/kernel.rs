@@ -137,8 +137,8 @@ pub(crate) fn set_read_ahead(point: &Path, kib: u32) -> io::Result<()> {
     std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), kib.to_string())
 }
 
-/// The FUSE file system that is mounted on a directory, if there is one. It comes from `mountinfo`, since a system
-/// call on the directory itself would be a request to this mount.
+/// The FUSE file system that is mounted on a directory, if there is one. It comes from `mountinfo`, since a
+/// system call on the directory itself would be a request to this mount.
 pub fn fuse_mount_at(point: &Path) -> io::Result<Option<MountEntry>> {
     // Of several mounts on one directory, the last is on top.
     let seen = mount_entries()?.into_iter().rfind(|entry| entry.point.as_os_str() == point.as_os_str());

@@ -4,12 +4,12 @@
 //! The inode number of a file is its id: the same on all mounts, and never reused. Requests to the masters
 //! contain paths that start at such an id (`common::wire::path`).
 //!
-//! By default (`CacheMode::CloseToOpen`), a program that opens a file sees everything written by programs that
-//! had closed it before, on any machine. `fsync` returns when the data is durable on every replica. `fsync`
-//! and `close` report errors of earlier writes.
+//! By default (`CacheMode::CloseToOpen`), a program that opens a file sees everything written by programs
+//! that had closed it before, on any machine. `fsync` returns when the data is durable on every replica.
+//! `fsync` and `close` report errors of earlier writes.
 //!
-//! A mount has two processes. The *keeper* holds the connection to the kernel and a journal. The *worker* answers the kernel,
-//! and continues from the journal where the last one has ended.
+//! A mount has two processes. The *keeper* holds the connection to the kernel and a journal. The *worker*
+//! answers the kernel, and continues from the journal where the last one has ended.
 
 mod directories;
 mod fuse;
@@ -61,9 +61,11 @@ pub fn runtime() -> io::Result<Runtime> {
 /// What the kernel may cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CacheMode {
-    /// Names and attributes until another client changes them; data until a file is opened again and has changed.
+    /// Names and attributes until another client changes them; data until a file is opened again and has
+    /// changed.
     CloseToOpen,
-    /// Names, and attributes other than lengths: every read returns the current state, whichever machine changed it.
+    /// Names, and attributes other than lengths: every read returns the current state, whichever machine
+    /// changed it.
     Strict,
 }
 

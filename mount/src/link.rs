@@ -15,7 +15,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 /// Longer message texts are truncated.
 const TEXT_BYTES_MAX: usize = 4096;
 
-/// From the keeper: the first message. It carries the journal, and the connection to the kernel unless the worker shall mount.
+/// From the keeper: the first message. It carries the journal, and the connection to the kernel unless the
+/// worker shall mount.
 pub const BEGIN: u8 = b'B';
 /// From the worker: it has reached the masters, and can serve. If it has mounted, the message carries the
 /// connection to the kernel, provided that the kernel supports replacing workers.
@@ -32,7 +33,8 @@ pub const HAND_OVER: u8 = b'H';
 pub const HAND_OVER_REFUSED: u8 = b'G';
 /// From the worker: it is about to end, because of the error in the text.
 pub const FAILED: u8 = b'F';
-/// From the keeper: the process can be killed at any time, so the worker shall send written data soon from now on.
+/// From the keeper: the process can be killed at any time, so the worker shall send written data soon from
+/// now on.
 pub const FLUSH_EAGERLY: u8 = b'W';
 /// From the keeper: the worker shall save everything, return its locks, and end.
 pub const STOP: u8 = b'E';

@@ -54,8 +54,8 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Prepares to serve the directory `root`. `name` stands for the mount in the masters' lists. Call `resume` before the first
-    /// request.
+    /// Prepares to serve the directory `root`. `name` stands for the mount in the masters' lists. Call
+    /// `resume` before the first request.
     pub async fn start(
         client: Client,
         journal: &Arc<Journal>,

@@ -1,6 +1,6 @@
-//! `PendingChanges` owns the changes that programs have made and the masters do not have yet: the attributes of new
-//! files, and with write-behind everything in delegated directories. It sends them, and never answers the
-//! kernel. It may import `handles`, `kernel` and `journal`.
+//! `PendingChanges` owns the changes that programs have made and the masters do not have yet: the attributes
+//! of new files, and with write-behind everything in delegated directories. It sends them, and never answers
+//! the kernel. It may import `handles`, `kernel` and `journal`.
 
 mod delegate_ahead;
 mod new_contents;
@@ -101,8 +101,8 @@ impl PendingChanges {
         Ok(guard)
     }
 
-    /// The second half of `flush_for_change`. Includes files that lose a name, whose deferred attributes would have
-    /// a stale link count.
+    /// The second half of `flush_for_change`. Includes files that lose a name, whose deferred attributes
+    /// would have a stale link count.
     async fn send_deferred_for(&self, names: &[AffectedName<'_>], inodes: &[FileId]) {
         let mut files = inodes.to_vec();
         files.extend(names.iter().filter_map(|name| match name {
@@ -112,7 +112,8 @@ impl PendingChanges {
         join_all(files.into_iter().map(|file| self.send_deferred(file))).await;
     }
 
-    /// The first half of `flush_for_change`, for callers that decide later whether deferred attributes are sent.
+    /// The first half of `flush_for_change`, for callers that decide later whether deferred attributes are
+    /// sent.
     pub async fn flush_delayed_for(
         &self,
         names: &[AffectedName<'_>],

@@ -66,7 +66,8 @@ impl Worker {
         self.mount_parameters()?.map(|origin| origin.config()).transpose()
     }
 
-    /// Like `current_config`, but ignores the current credential file, which may have been replaced by one that does not work.
+    /// Like `current_config`, but ignores the current credential file, which may have been replaced by one
+    /// that does not work.
     ///
     /// # Errors
     /// This build cannot read the journal.
@@ -231,8 +232,8 @@ impl Worker {
         mount.shut_down().await
     }
 
-    /// Ends the process, and leaves the mount to the next worker. Nothing may be dropped: records would leave the journal, and
-    /// waiting requests would be answered with errors.
+    /// Ends the process, and leaves the mount to the next worker. Nothing may be dropped: records would leave
+    /// the journal, and waiting requests would be answered with errors.
     fn exit(&self, outcome: io::Result<()>) -> ! {
         if let Err(error) = &outcome {
             self.report_error(&error.to_string());

@@ -342,7 +342,8 @@ impl Cluster {
         client::read_client_file(&self.dir.join(layout::CLIENT_FILE)).map_err(anyhow::Error::msg)
     }
 
-    /// Records the addresses of all masters in `cluster.toml` and the chunkservers' configurations, this host's first.
+    /// Records the addresses of all masters in `cluster.toml` and the chunkservers' configurations, this
+    /// host's first.
     pub fn record_masters(&self, mut masters: Vec<String>) -> anyhow::Result<()> {
         let mut file = self.client_file()?;
         let own: Vec<String> =
@@ -467,8 +468,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Creates and starts another chunkserver. Its name contains the number that the masters give it, which is
-    /// higher than that of any earlier chunkserver.
+    /// Creates and starts another chunkserver. Its name contains the number that the masters give it, which
+    /// is higher than that of any earlier chunkserver.
     pub async fn add_chunkserver(&mut self, spec: &Spec, client: &Client) -> anyhow::Result<()> {
         let file = self.client_file()?;
         let (n, credential) = if file.certificate.is_some() {

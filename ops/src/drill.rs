@@ -56,10 +56,10 @@ const fn drill(name: &'static str, kind: DrillKind, description: &'static str) -
     Drill { name, description, kind }
 }
 
-/// All drills. Those with a network of their own (`needs_network`) need root or user namespaces, `unshare`, `nsenter` and
-/// `ip`; `bad-cable` also needs `nft`. Those with disks of their own need root, loop devices, `mkfs.ext4` and `xfs_io`;
-/// `disk-slow` also needs the block I/O controller of control groups version 1. `mount`, `files` and `crowd` need root and
-/// `/dev/fuse`.
+/// All drills. Those with a network of their own (`needs_network`) need root or user namespaces, `unshare`,
+/// `nsenter` and `ip`; `bad-cable` also needs `nft`. Those with disks of their own need root, loop devices,
+/// `mkfs.ext4` and `xfs_io`; `disk-slow` also needs the block I/O controller of control groups version 1.
+/// `mount`, `files` and `crowd` need root and `/dev/fuse`.
 pub const DRILLS: &[Drill] = &[
     drill("leader-kill", DrillKind::LeaderKill, "kill -9 of the leading master"),
     drill("leader-pause", DrillKind::LeaderPause, "SIGSTOP of the leading master for 6 s"),
@@ -489,7 +489,8 @@ async fn run_round(
     Ok(client.empty_trash().await?)
 }
 
-/// Kills a chunkserver and reports its exit to the masters, like `cairn up` when it sees the end of a chunkserver's parent.
+/// Kills a chunkserver and reports its exit to the masters, like `cairn up` when it sees the end of a
+/// chunkserver's parent.
 async fn kill_and_report(cluster: &mut Cluster, name: &str) -> anyhow::Result<()> {
     cluster.kill(name)?;
     let config = cluster.chunkserver_config(name)?;

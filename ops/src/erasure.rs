@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A small cluster for `4+2`. Each of its seven chunkservers is a rack, so the spare one can replace any other.
+/// A small cluster for `4+2`. Each of its seven chunkservers is a rack, so the spare one can replace any
+/// other.
 pub fn spec(masters: u32) -> Spec {
     Spec { racks: 7, ..Spec::small(masters, 7) }
 }

@@ -1,5 +1,5 @@
-//! Reads the body of a request, and checks it against the declared length, checksums and signatures. This folder imports
-//! `auth` and `http`, and stores nothing.
+//! Reads the body of a request, and checks it against the declared length, checksums and signatures. This
+//! folder imports `auth` and `http`, and stores nothing.
 
 pub(crate) mod blocks;
 pub(crate) mod checksum;
@@ -89,8 +89,8 @@ pub struct BodyReader<'a> {
 }
 
 impl<'a> BodyReader<'a> {
-    /// `length` comes from `RawBody::decoded_length`. `wanted` is the checksum algorithm of the multipart upload, if
-    /// the body is a part.
+    /// `length` comes from `RawBody::decoded_length`. `wanted` is the checksum algorithm of the multipart
+    /// upload, if the body is a part.
     pub fn new(
         raw: &'a mut RawBody,
         payload: &PayloadAuth,

@@ -1,5 +1,5 @@
-//! The operations of S3. Each gets a `OpContext` that `dispatch` has checked, and may import all other folders. No
-//! other folder changes the cluster.
+//! The operations of S3. Each gets a `OpContext` that `dispatch` has checked, and may import all other
+//! folders. No other folder changes the cluster.
 
 mod attributes;
 mod buckets;

@@ -1,9 +1,9 @@
-//! Simulates mounts that cache names and attributes: the masters' state machine and leases, the tables of the mounts, and
-//! a model of their kernels run together, with one seed and virtual time. Messages are lost, processes are paused, and
-//! the masters elect leaders.
+//! Simulates mounts that cache names and attributes: the masters' state machine and leases, the tables of the
+//! mounts, and a model of their kernels run together, with one seed and virtual time. Messages are lost,
+//! processes are paused, and the masters elect leaders.
 //!
-//! Every answer that a program gets is compared with the states that the masters' log has produced: a call sees every
-//! change that was finished before it began, on any machine.
+//! Every answer that a program gets is compared with the states that the masters' log has produced: a call
+//! sees every change that was finished before it began, on any machine.
 
 mod kernel;
 mod masters;

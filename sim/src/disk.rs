@@ -1,4 +1,5 @@
-//! A disk in memory. It knows which data is durable. A crash loses, tears or reorders the rest. Reads can fail.
+//! A disk in memory. It knows which data is durable. A crash loses, tears or reorders the rest. Reads can
+//! fail.
 
 use bytes::Bytes;
 use chunkserver_core::io::{DiskDone, DiskKind, DiskOp, FileRef, Token};

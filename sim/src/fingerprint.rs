@@ -1,5 +1,6 @@
 //! A hash of everything that the stores of a run send, write and report. Builds that differ only in names
-//! have the same hash, since names are left out: messages are hashed as they are encoded, the rest as numbers.
+//! have the same hash, since names are left out: messages are hashed as they are encoded, the rest as
+//! numbers.
 
 use chunkserver_core::io::{DiskKind, DiskOp, Output};
 use common::wire::encode;

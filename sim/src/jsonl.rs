@@ -1,6 +1,6 @@
 //! The JSON-lines node (`cairn node`): each line is an input or an output. Clients use the protocol of
-//! [Maelstrom](https://github.com/jepsen-io/maelstrom), and nodes exchange the messages of the chunk protocol. All
-//! decisions are made by the cores.
+//! [Maelstrom](https://github.com/jepsen-io/maelstrom), and nodes exchange the messages of the chunk
+//! protocol. All decisions are made by the cores.
 //!
 //! The network between nodes may lose and delay lines, as Maelstrom does, but the cores expect connections.
 //! Therefore lines between nodes are numbered, acknowledged and repeated, and delivered in order. If a node
@@ -14,8 +14,8 @@
 //! | `allocate_chunk` | `file`, `chunk_index` | `allocate_chunk_ok`: `chunk_handle`, `primary`, `secondaries`, `lease_expires_ms` |
 //! | `chunk_write` | `chunk_handle`, `offset`, `data`, `primary`, `secondaries` | `chunk_write_ok`: `bytes_written`, `replicas_acked`, `serial_number` |
 //!
-//! An `error` has one of Maelstrom's codes: 0 (timeout, outcome unknown), 10 (unknown type), 11 (unavailable) or 12
-//! (malformed request). For example, these lines initialise a node and place a chunk:
+//! An `error` has one of Maelstrom's codes: 0 (timeout, outcome unknown), 10 (unknown type), 11 (unavailable)
+//! or 12 (malformed request). For example, these lines initialise a node and place a chunk:
 //!
 //! ```text
 //! {"src": "c1", "dest": "n1", "body": {"type": "init", "msg_id": 1, "node_id": "n1", "node_ids": ["n1", "n2", "n3"]}}
@@ -534,7 +534,8 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
     HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 
-/// Formats JSON with a space after each colon and comma, and with `type` first, like the examples at the top of this file.
+/// Formats JSON with a space after each colon and comma, and with `type` first, like the examples at the top
+/// of this file.
 fn format_json(value: &Value) -> String {
     match value {
         Value::Object(map) => {

@@ -736,7 +736,8 @@ impl State {
                 for n in 0..STORES as usize {
                     if self.servers[n].node.is_some() {
                         self.step(n, Some(Input::Wake.into()), bounds);
-                        // The masters repeat an instruction until it is carried out. A store may postpone a copy until the repetition.
+                        // The masters repeat an instruction until it is carried out. A store may postpone a
+                        // copy until the repetition.
                         let store = StoreId(n as u32 + 1);
                         let is_instructed = !self.masters.removals_for(store, 1).0.is_empty()
                             || !self.masters.repairs_for(store).is_empty();
@@ -751,7 +752,8 @@ impl State {
 
     // --- what must hold --------------------------------------------------------------------
 
-    /// The whole chunk, if this replica serves it at once; `None` if it refuses or must contact another store first.
+    /// The whole chunk, if this replica serves it at once; `None` if it refuses or must contact another store
+    /// first.
     fn read(&self, store: StoreId) -> Option<Vec<u8>> {
         let server = &self.servers[store.0 as usize - 1];
         let key = (server.hash, self.masters_hash, self.now);
@@ -803,8 +805,8 @@ impl State {
         }
     }
 
-    /// Checks guarantees P1 and P3: when nothing more can happen, all writes are acknowledged, each record is there once, and all
-    /// replicas are equal.
+    /// Checks guarantees P1 and P3: when nothing more can happen, all writes are acknowledged, each record is
+    /// there once, and all replicas are equal.
     fn check_end(&self, bounds: &Bounds) {
         assert!(
             self.is_settled(bounds),

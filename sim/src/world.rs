@@ -3,9 +3,9 @@
 //!
 //! Fault model: A connection delivers its messages in order or breaks, and may delay them. Processes are
 //! killed or paused. Power fails, but a disk keeps what was flushed. Reads fail at times, but not twice.
-//! Disks and masters are slow at times. Clocks run at different rates. The masters' log never fails, because Raft
-//! has its own tests, but the leader changes, and its answers can be lost. A disk can be set back to an image
-//! from before the last position that its store has reported, or to any image if all other stores work.
+//! Disks and masters are slow at times. Clocks run at different rates. The masters' log never fails, because
+//! Raft has its own tests, but the leader changes, and its answers can be lost. A disk can be set back to an
+//! image from before the last position that its store has reported, or to any image if all other stores work.
 
 mod check;
 mod clients;
@@ -411,7 +411,8 @@ pub struct World {
     pub fingerprint: Option<Fingerprint>,
 }
 
-/// The virtual time at the beginning. The masters have had a leader for long enough to know which stores are dead.
+/// The virtual time at the beginning. The masters have had a leader for long enough to know which stores are
+/// dead.
 const START_TIME: Time = Time(10_000_000_000);
 /// Connections from this number on belong to readers.
 const FIRST_READ_CONN: u64 = 1_000_000;
@@ -968,8 +969,8 @@ impl World {
             && self.cloned_chunks().into_iter().all(|h| self.is_fully_replicated(h))
     }
 
-    /// Whether the chunk has all its replicas on different servers, none of them on a lost store, and no repair in progress.
-    /// Also true if it was lost or deleted.
+    /// Whether the chunk has all its replicas on different servers, none of them on a lost store, and no
+    /// repair in progress. Also true if it was lost or deleted.
     fn is_fully_replicated(&self, handle: ChunkHandle) -> bool {
         if self.is_lost(handle) || self.is_deleted(handle) {
             return true;

@@ -1,6 +1,6 @@
-//! Simulates mounts that delay their changes of names: the masters' state machine and the mounts' queues run together,
-//! with one seed and virtual time, while messages are lost and processes are paused or killed. Every answer is compared
-//! with a reference, in which each change takes effect at once.
+//! Simulates mounts that delay their changes of names: the masters' state machine and the mounts' queues run
+//! together, with one seed and virtual time, while messages are lost and processes are paused or killed.
+//! Every answer is compared with a reference, in which each change takes effect at once.
 
 mod client;
 mod masters;

@@ -1,6 +1,7 @@
-//! Simulates the life of an uneven cluster: the real `Metadata`, planner and conversions, over disks that are only numbers. It
-//! fills up and is emptied, its policies change, and its disks fail, are added, replaced, drained and switched off.
-//! `checks.rs` says what must hold for each step, and whenever the cluster has come to rest. Every fifth seed simulates tenants with quotas instead (`tenants.rs`).
+//! Simulates the life of an uneven cluster: the real `Metadata`, planner and conversions, over disks that are
+//! only numbers. It fills up and is emptied, its policies change, and its disks fail, are added, replaced,
+//! drained and switched off. `checks.rs` says what must hold for each step, and whenever the cluster has come
+//! to rest. Every fifth seed simulates tenants with quotas instead (`tenants.rs`).
 
 mod checks;
 mod cluster;

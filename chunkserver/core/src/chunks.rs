@@ -51,8 +51,8 @@ impl Chunks {
     /// Looks up whether the fork `to` exists on this store, and whether it may still be created.
     pub fn fork_target(&self, to: ChunkHandle, cx: &Context) -> ForkTarget {
         let fork = self.get(to);
-        // Below the horizon the fork's tombstone may have been dropped. The masters cannot be asked, since they do not
-        // know a fork before all replicas have created it.
+        // Below the horizon the fork's tombstone may have been dropped. The masters cannot be asked, since
+        // they do not know a fork before all replicas have created it.
         let is_deleted = cx.tombstones.contains(to) || cx.tombstones.is_below_horizon(to) && fork.is_none();
         ForkTarget {
             length: fork.filter(|fork| !fork.is_placeholder()).map(|fork| fork.state.length as u64),
@@ -112,8 +112,8 @@ impl Chunks {
         Some(chunk)
     }
 
-    /// From this epoch on, the store is no replica of the chunk. `Epoch::DELETED` means that the chunk is deleted. Returns
-    /// whether data was discarded.
+    /// From this epoch on, the store is no replica of the chunk. `Epoch::DELETED` means that the chunk is
+    /// deleted. Returns whether data was discarded.
     pub fn remove_replica(&mut self, order: ReplicaRemoval, ticket: OnDurable, cx: &mut Context) -> bool {
         let ReplicaRemoval { handle, epoch, discard } = order;
         cx.tombstones.raise(handle, epoch);

@@ -1,8 +1,8 @@
-//! State shared by all replicas of a store: the store itself, the clock, the lease, timers, staged data, tombstones, what is
-//! known of other stores, and the outputs of the present step.
+//! State shared by all replicas of a store: the store itself, the clock, the lease, timers, staged data,
+//! tombstones, what is known of other stores, and the outputs of the present step.
 //!
-//! Every handler gets the `Context`. It contains no chunk, so a handler cannot reach another one through it, and asks for
-//! that with a `Task`. This folder imports only `store`, `io` and `server`.
+//! Every handler gets the `Context`. It contains no chunk, so a handler cannot reach another one through it,
+//! and asks for that with a `Task`. This folder imports only `store`, `io` and `server`.
 
 mod chain;
 mod comparison;
@@ -57,8 +57,8 @@ pub(crate) struct Context {
     pub now: Time,
     pub store: Store,
     pub lease: Lease,
-    /// Chunks with lower handles may have been here before, even if the store knows nothing of them (`on_registered`).
-    /// `None` means that there are no such chunks.
+    /// Chunks with lower handles may have been here before, even if the store knows nothing of them
+    /// (`on_registered`). `None` means that there are no such chunks.
     pub first_new_chunk: Option<ChunkHandle>,
     pub young_chunks: YoungChunks,
     /// Number of the latest snapshot that the store knows of.
@@ -88,8 +88,8 @@ pub(crate) struct PeerHealth {
     pub unreachable: BTreeSet<StoreId>,
     /// Stores that are declared lost.
     pub lost: BTreeSet<StoreId>,
-    /// When each store last made progress with any chunk of which this store is the primary: it acknowledged another
-    /// write, or refused one because it had no space at the moment. Such a store is busy, not dead.
+    /// When each store last made progress with any chunk of which this store is the primary: it acknowledged
+    /// another write, or refused one because it had no space at the moment. Such a store is busy, not dead.
     pub progress_at: BTreeMap<StoreId, Time>,
     pub stragglers: Stragglers,
 }
@@ -110,8 +110,8 @@ pub(crate) struct WorkLists {
     pub copy_bases: BTreeSet<ChunkHandle>,
     /// Chunks whose copy on this store is corrupt.
     pub corrupt: BTreeSet<ChunkHandle>,
-    /// Chunks that an earlier process found corrupt. Perhaps only a read had failed, so they are reported only if this
-    /// process finds the same.
+    /// Chunks that an earlier process found corrupt. Perhaps only a read had failed, so they are reported
+    /// only if this process finds the same.
     pub corrupt_before_restart: BTreeSet<ChunkHandle>,
 }
 
@@ -212,8 +212,8 @@ impl Context {
         self.out.push(Output::Peer { to, msg, data });
     }
 
-    /// Refuses a message of a primary. The response names the epoch and the last record of this store. `state` is `None`
-    /// if it does not have the chunk.
+    /// Refuses a message of a primary. The response names the epoch and the last record of this store.
+    /// `state` is `None` if it does not have the chunk.
     pub fn refuse_apply(&mut self, to: StoreId, handle: ChunkHandle, state: Option<&ChunkState>, code: Code) {
         let (known, applied) = state.map_or((Epoch(0), Serial(0)), |s| (s.config.epoch, s.last_point().1));
         let epoch = known.max(self.tombstones.min_epoch(handle));

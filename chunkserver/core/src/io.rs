@@ -101,8 +101,8 @@ pub enum Input {
     },
     /// The masters have refused a fork, because no file has the chunk any more. Snapshots can still have it.
     ChunkWithoutFile { handle: ChunkHandle, number: NonZeroU32 },
-    /// The store compares its replicas and strips with the masters' list: as soon as it has a lease, and then once in each
-    /// period of the scrub.
+    /// The store compares its replicas and strips with the masters' list: as soon as it has a lease, and then
+    /// once in each period of the scrub.
     BeginInventories,
     /// The masters' response to `QueryKind::ListCopies`.
     CopiesListed {
@@ -111,7 +111,8 @@ pub enum Input {
         /// The page, or why there is none. `BadBody` means that the masters are of an earlier build.
         list: Result<CopyList, Code>,
     },
-    /// A file of the store was deleted, replaced or truncated, as this text says. The store fails as if its disk had.
+    /// A file of the store was deleted, replaced or truncated, as this text says. The store fails as if its
+    /// disk had.
     FileLost(String),
     /// A disk operation is complete.
     Disk(DiskDone),
@@ -269,8 +270,9 @@ impl MasterQuery {
     }
 }
 
-/// Requests to the masters about a chunk. They are made by its primary, except for `Confirm`, `Corrupt`, `Job`,
-/// `StripMissing`, `ReplicaMissing` and `ListCopies`, which any store makes. Unless noted, `epoch` is the chunk's epoch as the store knows it.
+/// Requests to the masters about a chunk. They are made by its primary, except for `Confirm`, `Corrupt`,
+/// `Job`, `StripMissing`, `ReplicaMissing` and `ListCopies`, which any store makes. Unless noted, `epoch` is
+/// the chunk's epoch as the store knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QueryKind {
     /// Requests the chunk's configuration, and confirmation that this store may serve it.
@@ -307,7 +309,8 @@ pub enum QueryKind {
     Fork { epoch: Epoch },
     /// All replicas have made the copy for a snapshot, and nothing was written in the meantime.
     Forked { epoch: Epoch, to: ChunkHandle, length: u64 },
-    /// The primary has paused writes, and the strips contain all of them. The masters can switch to the strips.
+    /// The primary has paused writes, and the strips contain all of them. The masters can switch to the
+    /// strips.
     Switch {
         /// The epoch of the conversion.
         epoch: Epoch,

@@ -1,8 +1,9 @@
-//! The node of one store. `Node::step` finds the chunk of each event and passes it to its handler. Then it carries out the
-//! tasks that handlers have queued, fires the timers that are due, and lets the log, the checkpoint and the scrub continue.
+//! The node of one store. `Node::step` finds the chunk of each event and passes it to its handler. Then it
+//! carries out the tasks that handlers have queued, fires the timers that are due, and lets the log, the
+//! checkpoint and the scrub continue.
 //!
-//! This folder handles only events that affect several chunks, or a chunk that does not exist yet. It may import all others, and
-//! none imports it.
+//! This folder handles only events that affect several chunks, or a chunk that does not exist yet. It may
+//! import all others, and none imports it.
 
 mod clients;
 mod lease;

@@ -1,9 +1,10 @@
-//! One replica of a chunk, as a state machine. `Chunk` is what every replica has, and `Primary` what only the primary has
-//! in addition.
+//! One replica of a chunk, as a state machine. `Chunk` is what every replica has, and `Primary` what only the
+//! primary has in addition.
 //!
-//! A handler is a method of `ChunkMut` if it is the same in both roles or belongs to a secondary, of `Primary` if it
-//! belongs to the primary, and of `ReplicaMut` if it chooses or changes the role. It gets its own replica and the
-//! `Context`, and can reach no other chunk. This folder imports only `context` and what lies below that.
+//! A handler is a method of `ChunkMut` if it is the same in both roles or belongs to a secondary, of
+//! `Primary` if it belongs to the primary, and of `ReplicaMut` if it chooses or changes the role. It gets its
+//! own replica and the `Context`, and can reach no other chunk. This folder imports only `context` and what
+//! lies below that.
 
 mod changes;
 mod chunk;
@@ -75,8 +76,8 @@ impl<'a> ReplicaMut<'a> {
         Some((self.primary.as_deref_mut()?, self.chunk))
     }
 
-    /// Passes a request to `handler` if this store is the chunk's primary in the epoch that the request names, and no
-    /// takeover is in progress. Otherwise refuses it, or parks it until that is the case.
+    /// Passes a request to `handler` if this store is the chunk's primary in the epoch that the request
+    /// names, and no takeover is in progress. Otherwise refuses it, or parks it until that is the case.
     pub fn as_primary(
         &mut self,
         request: ClientRequest,

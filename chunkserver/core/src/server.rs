@@ -1,5 +1,5 @@
-//! Decisions of a chunkserver that are independent of chunks: its identity, which stores are out of service, and the registration
-//! and lease of each store. This folder imports nothing else of the crate.
+//! Decisions of a chunkserver that are independent of chunks: its identity, which stores are out of service,
+//! and the registration and lease of each store. This folder imports nothing else of the crate.
 
 pub mod health;
 pub mod master_state;
@@ -19,8 +19,8 @@ const BACKOFF_RESET_MS: u64 = 600_000;
 /// How long a starting server waits for unresponsive directories if another directory has recorded the
 /// server's uuid, in milliseconds.
 const DIR_TIMEOUT_WITH_UUID_MS: u64 = 2_000;
-/// The timeout for directories if none has recorded the server's uuid. A disk that has not answered by then counts as absent, so that the
-/// server's other stores can start.
+/// The timeout for directories if none has recorded the server's uuid. A disk that has not answered by then
+/// counts as absent, so that the server's other stores can start.
 const DIR_TIMEOUT_MS: u64 = 120_000;
 
 /// The server that a data directory belongs to, as recorded in the directory.

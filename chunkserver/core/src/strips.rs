@@ -1,8 +1,8 @@
-//! Erasure-coded chunks. A strip is stored like a sealed chunk with a handle of its own, so checkpoints, the scrub and removals
-//! treat it like a replica. It never changes, and has no primary, epochs or takeovers.
+//! Erasure-coded chunks. A strip is stored like a sealed chunk with a handle of its own, so checkpoints, the
+//! scrub and removals treat it like a replica. It never changes, and has no primary, epochs or takeovers.
 //!
-//! This folder owns what else a store knows of coded chunks: which of them it serves, the reads that need other stores,
-//! and its parts in the masters' jobs. It may open and replace chunks.
+//! This folder owns what else a store knows of coded chunks: which of them it serves, the reads that need
+//! other stores, and its parts in the masters' jobs. It may open and replace chunks.
 
 mod build;
 pub(crate) mod codec;
@@ -282,7 +282,8 @@ impl Strips {
     ) {
         match message {
             StripMessage::Read { strip, label, nonce, offset, len } => {
-                // Strips never change, so this needs no lease. The store that asks has the right to serve the chunk.
+                // Strips never change, so this needs no lease. The store that asks has the right to serve the
+                // chunk.
                 let converting = self.conversions.get(&strip.chunk()).and_then(Conversion::label);
                 let found = match local_strip(chunks, strip, label).and_then(|own| own.label.as_deref()) {
                     Some(own) => Some((own, Sources::OneStore(cx.id))),

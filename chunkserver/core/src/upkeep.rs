@@ -1,6 +1,6 @@
-//! Background work on all chunks of a store: checkpoints with their write-back, defragmentation and compaction, the
-//! trimming of truncated chunks, the scrub, and the inventory. It may open any chunk and move its data to other blocks, but never
-//! changes what a read of a file returns.
+//! Background work on all chunks of a store: checkpoints with their write-back, defragmentation and
+//! compaction, the trimming of truncated chunks, the scrub, and the inventory. It may open any chunk and move
+//! its data to other blocks, but never changes what a read of a file returns.
 
 mod checkpoint;
 mod compaction;

@@ -1,5 +1,5 @@
-//! Follows rotations of the certificate authority. The server gets a certificate of the new authority as soon as there is one,
-//! and ends trust in the earlier one after the masters have done so.
+//! Follows rotations of the certificate authority. The server gets a certificate of the new authority as soon
+//! as there is one, and ends trust in the earlier one after the masters have done so.
 
 use crate::control::{REQUEST_TIMEOUT, Server, callers_file, enrolment};
 use crate::directory::credential::{self, CredentialCopy, CredentialText};
@@ -24,8 +24,8 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 /// after a rotation all servers present new certificates. The masters check for changes once a second.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 3000 });
 
-/// When the masters report a change, saves the list of callers, and renews the server's certificate or gets its first
-/// one. Runs until the server ends.
+/// When the masters report a change, saves the list of callers, and renews the server's certificate or gets
+/// its first one. Runs until the server ends.
 pub async fn keep_current(server: &Server) -> Infallible {
     let (mut problem, mut saved) = (LogThrottle::default(), None);
     if server.credential.copy().is_some() {
@@ -70,7 +70,8 @@ pub async fn renew(server: &Server, copy: &CredentialCopy) -> anyhow::Result<()>
     let (der, trusted) = request_certificate(server).await?;
     let file = CredentialFile::parse(&copy.latest.text).map_err(anyhow::Error::msg)?;
     if file.authority == trusted {
-        // A disk that was offline may have an old copy. A new one may have no store yet, and gets its copy later.
+        // A disk that was offline may have an old copy. A new one may have no store yet, and gets its copy
+        // later.
         if let Err(error) = save(server, copy).await {
             tracing::debug!(%error, "the copies of the credential were not compared");
         }
@@ -82,7 +83,8 @@ pub async fn renew(server: &Server, copy: &CredentialCopy) -> anyhow::Result<()>
     if is_over {
         replace(server, renewed(copy, &both, &der, is_over)?).await?;
     } else {
-        // The masters may not accept certificates of the new authority yet, but clients may already have some.
+        // The masters may not accept certificates of the new authority yet, but clients may already have
+        // some.
         let shown = copy.earlier.as_ref().unwrap_or(&copy.latest);
         server.credential.to_peers.set(with_authorities(shown, &both, None)?.credential);
     }
@@ -109,8 +111,8 @@ async fn request_certificate(server: &Server) -> anyhow::Result<(Vec<u8>, Vec<St
     }
 }
 
-/// The credential with a new certificate and these trusted authorities. Until the rotation is over, it also has the
-/// earlier certificate.
+/// The credential with a new certificate and these trusted authorities. Until the rotation is over, it also
+/// has the earlier certificate.
 fn renewed(
     copy: &CredentialCopy,
     trusted: &[String],
@@ -153,8 +155,8 @@ async fn save(server: &Server, copy: &CredentialCopy) -> anyhow::Result<()> {
     in_data_directories(server, move |dir| credential::save(dir, &copy)).await.context("save the credential")
 }
 
-/// Runs `work` in parallel in all data directories with a store, and returns the first result. One success is enough, since
-/// another directory may be on a disk that hangs.
+/// Runs `work` in parallel in all data directories with a store, and returns the first result. One success is
+/// enough, since another directory may be on a disk that hangs.
 pub async fn in_data_directories<T: Send + 'static>(
     server: &Server,
     work: impl Fn(&Path) -> anyhow::Result<T> + Clone + Send + 'static,

@@ -1,5 +1,5 @@
-//! Gets the first certificate of a chunkserver that was started in an open cluster. The masters give it one when the
-//! cluster becomes permissive. Chunkservers that come later need a join token.
+//! Gets the first certificate of a chunkserver that was started in an open cluster. The masters give it one
+//! when the cluster becomes permissive. Chunkservers that come later need a join token.
 
 use crate::control::certificate::{CERT_CHECK_INTERVAL, in_data_directories, replace};
 use crate::control::{REQUEST_TIMEOUT, Server, fetch_rules};

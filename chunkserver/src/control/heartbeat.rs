@@ -76,8 +76,8 @@ impl Lease<'_> {
                 _ = self.heartbeat_now.notified() => {}
             }
             self.end_if_failed().await?;
-            // Renew only a store whose shard answers through its own event loop. Otherwise the masters could not
-            // notice that it hangs.
+            // Renew only a store whose shard answers through its own event loop. Otherwise the masters could
+            // not notice that it hangs.
             let Some(report) = probe(self.shard).await else { continue };
             let capacity = self.shard.share.capacity(&report.stats);
             self.server.monitor.on_report(self.shard.store_index, report, capacity);
@@ -197,8 +197,8 @@ impl Lease<'_> {
         Ok(Some(HeartbeatAnswer { session, sent, renewal, truncated, truncation_cursor, jobs, fences }))
     }
 
-    /// Keeps `meta.toml` current if the store has strips or may get some. Earlier builds would take a strip in the log for
-    /// damage, so they must refuse the directory from then on.
+    /// Keeps `meta.toml` current if the store has strips or may get some. Earlier builds would take a strip
+    /// in the log for damage, so they must refuse the directory from then on.
     fn prepare_for_strips(&mut self, has_jobs: bool, stores: &[u32]) -> anyhow::Result<()> {
         let meta = &self.shard.meta;
         let is_due = if meta.format < FORMAT_WITH_STRIPS { has_jobs } else { meta.stores != stores };
@@ -213,8 +213,8 @@ impl Lease<'_> {
     fn on_access_list(&self, list: AccessList) {
         self.server.credential.set_permissive(list.is_permissive);
         *self.server.callers.lock() = Some(KnownCallers::from(&list));
-        // The shard needs the new list before its lease is extended: `cairn admin client remove` waits until every
-        // store with a lease has it.
+        // The shard needs the new list before its lease is extended: `cairn admin client remove` waits until
+        // every store with a lease has it.
         let _ = self.shard.sender.send(ToShard::AccessList(list));
         self.server.access_changed.notify_one();
         self.heartbeat_now.notify_one();
@@ -256,9 +256,9 @@ impl Lease<'_> {
         anyhow::bail!("the disk has failed: {why}")
     }
 
-    /// Reports a late disk to the masters. If they agree, the store takes itself out of service: its lease ends
-    /// first here and then at the masters, and after that the store refuses everything that waits for it. Returns
-    /// whether this happened.
+    /// Reports a late disk to the masters. If they agree, the store takes itself out of service: its lease
+    /// ends first here and then at the masters, and after that the store refuses everything that waits for
+    /// it. Returns whether this happened.
     async fn self_fence_if_late(&mut self, report: &ShardReport) -> bool {
         let (store, session, ms) = (self.store, self.session, report.health.oldest_disk_op_ms);
         if !report.health.is_disk_late() {

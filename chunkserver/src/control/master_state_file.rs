@@ -1,5 +1,5 @@
-//! Stores the newest state of the masters that a store has seen, and their addresses, in `masters.toml` in its
-//! directory.
+//! Stores the newest state of the masters that a store has seen, and their addresses, in `masters.toml` in
+//! its directory.
 
 use crate::control::{ask, fetch_rules};
 use crate::directory::write_atomically;
@@ -82,8 +82,8 @@ pub struct MasterStateFile {
 }
 
 impl MasterStateFile {
-    /// Reads the file from the directory of a store. An earlier build may have left none, or an old one. `configured`
-    /// are the masters in the chunkserver's configuration.
+    /// Reads the file from the directory of a store. An earlier build may have left none, or an old one.
+    /// `configured` are the masters in the chunkserver's configuration.
     pub fn open(dir: &Path, configured: &[String]) -> MasterStateFile {
         let content = read(dir);
         let before = content.addrs.clone();
@@ -127,7 +127,8 @@ impl MasterStateFile {
         false
     }
 
-    /// Compares a renewal of the lease with the newest known state. Returns false if the masters' state is older.
+    /// Compares a renewal of the lease with the newest known state. Returns false if the masters' state is
+    /// older.
     pub fn accept_renewal(&mut self, session: SessionId, next_chunk: ChunkHandle) -> bool {
         let is_newer = self.advance_state(session, next_chunk);
         if is_newer {
@@ -160,8 +161,8 @@ impl MasterStateFile {
         self.compare_log(masters, store).await != Some(false)
     }
 
-    /// Whether the masters' log contains the last known entry; `None` if they do not answer. Masters that were
-    /// asked a moment ago, or cannot be asked, count as having it.
+    /// Whether the masters' log contains the last known entry; `None` if they do not answer. Masters that
+    /// were asked a moment ago, or cannot be asked, count as having it.
     async fn compare_log(&mut self, masters: &Masters, store: StoreId) -> Option<bool> {
         let now = Instant::now();
         if now < self.next_log_check {

@@ -1,5 +1,5 @@
-//! Keeps the last report of each store, and exports these reports as metrics by HTTP. The control thread requests them
-//! before each heartbeat anyway, so a scrape costs the stores nothing.
+//! Keeps the last report of each store, and exports these reports as metrics by HTTP. The control thread
+//! requests them before each heartbeat anyway, so a scrape costs the stores nothing.
 
 use crate::directory::last_scrub::RECORD_EVERY;
 use crate::io::disk::Engine;

@@ -1,5 +1,5 @@
-//! Reports to the masters how far the log of a store has come, and asks them for that before the store registers. The
-//! core decides what follows from it (`chunkserver_core::position`).
+//! Reports to the masters how far the log of a store has come, and asks them for that before the store
+//! registers. The core decides what follows from it (`chunkserver_core::position`).
 
 use crate::control::heartbeat::probe_channel;
 use crate::control::{HEARTBEAT_TIMEOUT, REQUEST_TIMEOUT, Server, ask, fetch_rules};
@@ -38,8 +38,8 @@ impl PositionReports {
         }
     }
 
-    /// Requests a lease if the store's log, which ends at `position`, has all that the masters know of. Returns their
-    /// last answer, as `Registration::on_answer` takes it.
+    /// Requests a lease if the store's log, which ends at `position`, has all that the masters know of.
+    /// Returns their last answer, as `Registration::on_answer` takes it.
     ///
     /// # Errors
     /// The store lacks writes that it has acknowledged.

@@ -1,5 +1,5 @@
-//! The control task of one store: registers it with the masters, and passes on its requests and their responses.
-//! `heartbeat.rs` renews its lease (session).
+//! The control task of one store: registers it with the masters, and passes on its requests and their
+//! responses. `heartbeat.rs` renews its lease (session).
 
 use crate::control::heartbeat::{Lease, STALL_POLL, probe};
 use crate::control::master_state_file::MasterStateFile;
@@ -27,7 +27,8 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 /// Interval at which a chunkserver repeats to the masters that a store has failed.
 const FAILURE_REPORT_INTERVAL: Duration = Duration::from_secs(20);
-/// Logged while the masters refuse a chunkserver without a certificate. Their refusal names the remedy for clients.
+/// Logged while the masters refuse a chunkserver without a certificate. Their refusal names the remedy for
+/// clients.
 const NO_CERTIFICATE_HINT: &str = "the masters refuse this chunkserver, because it has no certificate. `cairn admin token` \
                               makes a token: stop the chunkserver, give the command `cairn chunkserver --config FILE \
                               --init --join TOKEN`, and start the chunkserver again";

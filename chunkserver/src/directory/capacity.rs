@@ -15,7 +15,8 @@ use std::time::Duration;
 /// How often the free space of a disk is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The device of the file system of each store that this server has opened, by the store's position in the configuration.
+/// The device of the file system of each store that this server has opened, by the store's position in the
+/// configuration.
 #[derive(Clone, Default)]
 pub struct StoreDevices(Arc<Mutex<BTreeMap<usize, u64>>>);
 

@@ -15,12 +15,12 @@ use tokio::sync::watch;
 pub const FILE: &str = "credential.toml";
 /// While the authority is being rotated, this file has the server's certificate of the earlier authority.
 pub const EARLIER_FILE: &str = "credential-earlier.toml";
-/// While the server asks for its first certificate, this file has the key for it. After a crash, the masters give a
-/// certificate only for the same key.
+/// While the server asks for its first certificate, this file has the key for it. After a crash, the masters
+/// give a certificate only for the same key.
 pub const PENDING_KEY_FILE: &str = "credential-begun.toml";
 
-/// While a server whose certificate was refused joins again, this file has the key and the certificate that will replace
-/// the refused one.
+/// While a server whose certificate was refused joins again, this file has the key and the certificate that
+/// will replace the refused one.
 pub const REJOIN_FILE: &str = "credential-new.toml";
 
 /// The text of a credential file, and what it says.
@@ -57,8 +57,8 @@ impl CredentialCopy {
     }
 }
 
-/// Reads the copy in a data directory. `None` if it has none: then it belongs to an open cluster, or to a server
-/// whose other directories have one.
+/// Reads the copy in a data directory. `None` if it has none: then it belongs to an open cluster, or to a
+/// server whose other directories have one.
 pub fn read(dir: &Path) -> anyhow::Result<Option<CredentialCopy>> {
     let path = dir.join(FILE);
     let text = match std::fs::read_to_string(&path) {
@@ -73,7 +73,8 @@ pub fn read(dir: &Path) -> anyhow::Result<Option<CredentialCopy>> {
     let earlier = std::fs::read_to_string(dir.join(EARLIER_FILE)).ok();
     // Ignore a damaged earlier certificate: only clients that were offline during the rotation need it.
     let earlier = earlier.and_then(|text| CredentialText::parse(text).ok());
-    // If the server has joined again, the file can be left from its former server id, which may have been removed.
+    // If the server has joined again, the file can be left from its former server id, which may have been
+    // removed.
     let owner = |text: &CredentialText| (text.credential.principal(), text.credential.key());
     let earlier = earlier.filter(|earlier| owner(earlier) == owner(&latest));
     let written = std::fs::metadata(&path).and_then(|file| file.modified()).ok();

@@ -1,5 +1,5 @@
-//! The time of a store's last complete scrub. The file `scrubbed` in the store's directory has this time as its
-//! modification time, so that it survives restarts.
+//! The time of a store's last complete scrub. The file `scrubbed` in the store's directory has this time as
+//! its modification time, so that it survives restarts.
 
 use crate::io::disk::private_file_options;
 use std::io;

@@ -23,8 +23,8 @@ const SMALL_BUFFER_BLOCKS: usize = 16;
 /// Maximum number of pooled buffers of each small size. Most log batches use them.
 const SMALL_BUFFERS_MAX: usize = 4;
 
-/// Buffers for whole fragments lie together in huge pages of this size: the kernel looks up each page of a buffer for every
-/// access to a disk or socket.
+/// Buffers for whole fragments lie together in huge pages of this size: the kernel looks up each page of a
+/// buffer for every access to a disk or socket.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 const HUGE_PAGE_LAYOUT: Layout = match Layout::from_size_align(HUGE_PAGE_BYTES, HUGE_PAGE_BYTES) {
     Ok(layout) => layout,
@@ -64,7 +64,8 @@ impl HugePage {
 
 impl Drop for HugePage {
     fn drop(&mut self) {
-        // SAFETY: allocated with this layout, in whole pages, and no buffer is left. The allocator alone would keep the pages.
+        // SAFETY: allocated with this layout, in whole pages, and no buffer is left. The allocator alone
+        // would keep the pages.
         unsafe {
             libc::madvise(self.0.as_ptr().cast(), HUGE_PAGE_BYTES, libc::MADV_DONTNEED);
             dealloc(self.0.as_ptr(), HUGE_PAGE_LAYOUT);

@@ -1,5 +1,5 @@
-//! Notices that files of a running store were deleted, moved, replaced or truncated. The store has them open, so its
-//! reads and writes would go on without an error, and their data would be gone at its next start.
+//! Notices that files of a running store were deleted, moved, replaced or truncated. The store has them open,
+//! so its reads and writes would go on without an error, and their data would be gone at its next start.
 
 use crate::io::disk::SUBDIRECTORIES;
 use parking_lot::Mutex;
@@ -45,8 +45,8 @@ impl ExpectedFile {
 
 const GONE_REASON: &str = "deleted, moved or replaced";
 
-/// The files that a store needs at its next start. It never deletes or replaces any of them, except `meta.toml`, and
-/// shortens them only within `resize`. Clones share their state.
+/// The files that a store needs at its next start. It never deletes or replaces any of them, except
+/// `meta.toml`, and shortens them only within `resize`. Clones share their state.
 #[derive(Clone)]
 pub struct KnownFiles {
     dir: PathBuf,

@@ -207,7 +207,8 @@ impl Sock {
         }
     }
 
-    /// The server side of the TLS handshake. Returns false, and has received nothing, if the caller does not use TLS.
+    /// The server side of the TLS handshake. Returns false, and has received nothing, if the caller does not
+    /// use TLS.
     pub async fn accept_tls(&self, with: &Credential) -> io::Result<bool> {
         if self.io.peek().await? != Some(TLS_FIRST_BYTE) {
             return Ok(false);

@@ -8,7 +8,8 @@ use common::{ChunkHandle, ClientNumber, Code, Epoch, PeerIdentity, Principal, Se
 use common_net::{StoreKey, capability};
 use std::collections::{HashMap, HashSet};
 
-/// Whether a caller may send frames of this kind. `server_of` returns the chunkserver that serves a store. A chunkserver may act only as one of its own stores, whatever its `Hello` claims.
+/// Whether a caller may send frames of this kind. `server_of` returns the chunkserver that serves a store. A
+/// chunkserver may act only as one of its own stores, whatever its `Hello` claims.
 pub fn may_send(
     identity: &PeerIdentity,
     caller: &Caller,

@@ -1,5 +1,5 @@
-//! Counts the requests and disk operations of a store since it was opened. The store's own thread increments plain
-//! numbers, and copies them into each `ShardReport`, so the data path has no lock or atomic.
+//! Counts the requests and disk operations of a store since it was opened. The store's own thread increments
+//! plain numbers, and copies them into each `ShardReport`, so the data path has no lock or atomic.
 
 use crate::shard::queue::READ_TIMEOUT;
 use crate::shard::slow::SlowRequests;
@@ -12,7 +12,8 @@ use std::time::Instant;
 /// The kinds of disk operations that are measured.
 pub const DISK_OPS: [&str; 3] = ["read", "write", "sync"];
 
-/// The position of a kind in `DISK_OPS`. Allocations and releases are not measured: they wait for free space, not for the disk.
+/// The position of a kind in `DISK_OPS`. Allocations and releases are not measured: they wait for free space,
+/// not for the disk.
 pub fn disk_op_index(kind: &DiskKind) -> Option<usize> {
     match kind {
         DiskKind::Read { .. } => Some(0),
@@ -43,8 +44,8 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Counts a response to a client that contains this many bytes of data. `began` is the time at which the request
-    /// was received; `None` if the connection has forgotten the request after `READ_TIMEOUT`.
+    /// Counts a response to a client that contains this many bytes of data. `began` is the time at which the
+    /// request was received; `None` if the connection has forgotten the request after `READ_TIMEOUT`.
     pub fn on_reply(&mut self, reply: &ClientChunkReply, bytes: usize, began: Option<Instant>) {
         let took_us = began.map_or(READ_TIMEOUT, |began| began.elapsed()).as_micros() as u64;
         match reply {

@@ -1,7 +1,8 @@
 //! Direct reads: clients on the same host get read-only descriptors of the store's validity table and extent
 //! segments, over a unix socket whose name is visible only in this network namespace (`common::wire::local`).
-//! Only root and the user of this process are served, and in a cluster with certificates only clients that have
-//! got a ticket over a connection by TLS. While the cluster is permissive, those without a ticket are served, too.
+//! Only root and the user of this process are served, and in a cluster with certificates only clients that
+//! have got a ticket over a connection by TLS. While the cluster is permissive, those without a ticket are
+//! served, too.
 //!
 //! The listener uses tokio, not io_uring. That way, when the process ends, its connections are closed before
 //! its parent learns of the end, and so before anybody can report the process as dead.

@@ -50,8 +50,8 @@ pub fn send(shard: &Rc<Shard>, to: StoreId, msg: &Peer, data: Vec<Bytes>) {
     queue.push(frame, data);
 }
 
-/// Ends the connections to stores that have other addresses in a new table. If such a store's host is gone, TCP would
-/// notice it late. A connection to the new address is made at once.
+/// Ends the connections to stores that have other addresses in a new table. If such a store's host is gone,
+/// TCP would notice it late. A connection to the new address is made at once.
 pub fn close_stale_links(shard: &Shard, table: &HashMap<StoreId, (SocketAddr, ServerId)>) {
     let before = shard.store_table.borrow();
     let has_moved = |store: &StoreId| match (before.get(store), table.get(store)) {

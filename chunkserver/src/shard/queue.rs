@@ -100,7 +100,8 @@ impl SendQueue {
         }
     }
 
-    /// Sets one of the two counters, `bytes` or `reading_bytes`, and with it this connection's part of the total.
+    /// Sets one of the two counters, `bytes` or `reading_bytes`, and with it this connection's part of the
+    /// total.
     fn set_counter(&self, kind: &Cell<usize>, bytes: usize) {
         let before = kind.replace(bytes);
         self.share.set(self.bytes.get() + self.reading_bytes.get());
@@ -222,8 +223,8 @@ impl SendQueue {
                 done = &mut sending => done,
                 _ = self.abort.notified() => {
                     sock.close();
-                    // Closing the socket ends the send. Its future must not be dropped before that, since the kernel uses
-                    // the buffers.
+                    // Closing the socket ends the send. Its future must not be dropped before that, since the
+                    // kernel uses the buffers.
                     sending.await
                 }
             };

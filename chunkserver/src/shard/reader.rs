@@ -8,8 +8,8 @@ use common::wire::frame::{HEADER_BYTES, Header};
 
 /// Number of bytes to receive at once where small messages are expected.
 const RECV_BYTES: usize = 28 * 1024;
-/// Number of bytes to receive at once where a large payload probably follows the header. It is small, since payload that arrives with
-/// the header must be copied.
+/// Number of bytes to receive at once where a large payload probably follows the header. It is small, since
+/// payload that arrives with the header must be copied.
 const HEADER_RECV_BYTES: usize = 4096;
 /// Initial and maximum size of a connection's receive buffer, in bytes. The buffer starts small, since there
 /// can be thousands of idle connections.

@@ -1,5 +1,5 @@
-//! Remembers reads and writes that took long. The store's own thread writes them into an array that each `ShardReport`
-//! contains, so this needs no lock and no allocation.
+//! Remembers reads and writes that took long. The store's own thread writes them into an array that each
+//! `ShardReport` contains, so this needs no lock and no allocation.
 
 use common::wire::slow::SlowRequest;
 use common::{ChunkHandle, RequestId, StoreId};

@@ -350,8 +350,8 @@ async fn save_versions(client: &Client, dir: &Path, difference: &ReplicaMismatch
     Ok(())
 }
 
-/// Replaces one replica that differs from the majority. This changes the chunk's epoch, so a second wrong replica has
-/// to wait for the next audit.
+/// Replaces one replica that differs from the majority. This changes the chunk's epoch, so a second wrong
+/// replica has to wait for the next audit.
 async fn repair(client: &Client, difference: &ReplicaMismatch) -> Result<Option<StoreId>, Error> {
     let ChunkConfig { handle, epoch, .. } = difference.config;
     let wrong = difference.minority_stores().first().copied();

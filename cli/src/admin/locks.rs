@@ -41,7 +41,8 @@ pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether a lock belongs to this mount. A mount's name is its host, process and directory; a prefix of whole words matches, too.
+/// Whether a lock belongs to this mount. A mount's name is its host, process and directory; a prefix of whole
+/// words matches, too.
 fn is_held_by(item: &LockItem, mount: &str) -> bool {
     let rest = item.name.strip_prefix(mount).filter(|_| !mount.is_empty());
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' ')) || item.holder.to_string() == mount

@@ -215,7 +215,8 @@ async fn resumable_admin_file(local: &LocalMaster) -> anyhow::Result<Option<Clie
     }
 }
 
-/// Waits until the masters and all chunkservers in use have certificates, and tells the user who has none yet.
+/// Waits until the masters and all chunkservers in use have certificates, and tells the user who has none
+/// yet.
 async fn wait_for_certificates(
     client: &Client,
     administrator: &Client,

@@ -16,7 +16,8 @@ pub const REPLICA_COUNT_NOTE: &str =
 /// Maximum number of concurrent requests for chunk configurations.
 const CONCURRENT_REQUESTS: usize = 16;
 
-/// The state of erasure coding. `None` if the masters are of an earlier build, or this client is no administrator.
+/// The state of erasure coding. `None` if the masters are of an earlier build, or this client is no
+/// administrator.
 pub async fn fetch_report(client: &Client, path: &[u8]) -> client::Result<Option<ErasureReport>> {
     match client.erasure(path).await {
         Err(error) if matches!(error.code(), Some(Code::UnknownVersion | Code::NoRight)) => Ok(None),

@@ -17,26 +17,28 @@ use std::path::PathBuf;
 pub enum Admin {
     /// Show the masters, and whether every chunk has its live replicas; exits with 1 if something is wrong
     ///
-    /// That is so if the masters have no leader, if a master does not answer or has another state than the others, or
-    /// if a chunk has too few live replicas.
+    /// That is so if the masters have no leader, if a master does not answer or has another state than the
+    /// others, or if a chunk has too few live replicas.
     ///
-    /// The role of a master is `leader`, `follower`, `voter` (it does not answer, or there is no leader) or `learner` (new,
-    /// and does not vote yet). `applied`, `log` and `snapshot` are positions in the Raft log: a master that is far behind is
-    /// catching up. The `version` of a master is `unknown` if its build is too old to tell it.
+    /// The role of a master is `leader`, `follower`, `voter` (it does not answer, or there is no leader) or
+    /// `learner` (new, and does not vote yet). `applied`, `log` and `snapshot` are positions in the Raft log:
+    /// a master that is far behind is catching up. The `version` of a master is `unknown` if its build is too
+    /// old to tell it.
     ///
-    /// JSON: `healthy`, `problems` (texts), `majority` (the masters have a leader), `leader`, `term`, `masters`
-    /// (`id`, `addr`, `votes`, `answers`, `applied`, `last_log`, `snapshot`, `rules`, `version`; null:
-    /// unknown), `digests_agree`, `rules`, `files`, `chunks`, `stores`, `stores_up`, `degraded` (as
+    /// JSON: `healthy`, `problems` (texts), `majority` (the masters have a leader), `leader`, `term`,
+    /// `masters` (`id`, `addr`, `votes`, `answers`, `applied`, `last_log`, `snapshot`, `rules`, `version`;
+    /// null: unknown), `digests_agree`, `rules`, `files`, `chunks`, `stores`, `stores_up`, `degraded` (as
     /// `lacking`), `security` (`open`, `permissive`, `closed`; null: unknown), and the state of the replicas.
     ///
-    /// State of the replicas: `replicas` (`want`, `live`, `chunks`: how many chunks want and have so many), `lacking`
-    /// (chunks with too few live replicas), `lost` (chunks without any store left), `crowded` (chunks with too many
-    /// replicas or strips in one rack although another has space), `down` (stores). A coded chunk counts as one replica more than
-    /// the strips that it can still lose, so 4+2 counts like three replicas.
+    /// State of the replicas: `replicas` (`want`, `live`, `chunks`: how many chunks want and have so many),
+    /// `lacking` (chunks with too few live replicas), `lost` (chunks without any store left), `crowded`
+    /// (chunks with too many replicas or strips in one rack although another has space), `down` (stores). A
+    /// coded chunk counts as one replica more than the strips that it can still lose, so 4+2 counts like
+    /// three replicas.
     ///
     /// `erasure` (null: unknown) has `policies` (directories with one), `chunks` and `bytes` (what is coded),
-    /// `stored_bytes`, `saved_bytes` (compared with replicas), `jobs` (chunks that are being converted or rebuilt), and
-    /// `waiting` (`why`, `chunks`, `bytes`; null until the leader has looked at all chunks).
+    /// `stored_bytes`, `saved_bytes` (compared with replicas), `jobs` (chunks that are being converted or
+    /// rebuilt), and `waiting` (`why`, `chunks`, `bytes`; null until the leader has looked at all chunks).
     Status,
     /// Show problems of the cluster, and what to do about each; exits with 1 if there are any
     ///
@@ -52,8 +54,8 @@ pub enum Admin {
     },
     /// Declare that the cluster is small on purpose, so that `health` warns only if it gets smaller
     ///
-    /// A cluster with fewer than three masters or chunkservers does not survive the failure of each. `cairn up` accepts
-    /// the size that --masters or --chunkservers asks for.
+    /// A cluster with fewer than three masters or chunkservers does not survive the failure of each. `cairn
+    /// up` accepts the size that --masters or --chunkservers asks for.
     ///
     /// JSON: `accepted`, `warnings` (codes of the problems that are no longer reported).
     AcceptSize {
@@ -63,28 +65,30 @@ pub enum Admin {
     },
     /// Show the chunkservers and their stores
     ///
-    /// The state of a store is `up`, `sick?` (suspected: others find it slow, or do not reach it), `drain` (its data moves to
-    /// other servers), `down` (it does not answer the masters) or `gone` (declared lost).
+    /// The state of a store is `up`, `sick?` (suspected: others find it slow, or do not reach it), `drain`
+    /// (its data moves to other servers), `down` (it does not answer the masters) or `gone` (declared lost).
     ///
     /// The scrub compares all data of a store with its checksums, again and again. `scrub` estimates how much
     /// of the present pass is done; a restart begins it anew. `scrubbed` is when the last pass ended, or when
     /// the store was new. They are `?` for a store that is down or has not reported yet, which takes 5 s.
     ///
-    /// JSON, one object per store: `store`, `server`, `rack`, `label`, `addr`, `up`, `doubted` (suspected, and
-    /// avoided), `drained`, `given_up` (declared lost), `used`, `capacity`, `host`, `dir`, `disk`,
+    /// JSON, one object per store: `store`, `server`, `rack`, `label`, `addr`, `up`, `doubted` (suspected,
+    /// and avoided), `drained`, `given_up` (declared lost), `used`, `capacity`, `host`, `dir`, `disk`,
     /// `version`, `scrub_percent`, `scrubbed_ago_ms`, `scrub_period_ms` (null: unknown).
     Servers,
-    /// Check this machine, its disks and its network, also before a cluster exists; exits with 1 if there is an error
+    /// Check this machine, its disks and its network, also before a cluster exists; exits with 1 if there is
+    /// an error
     ///
-    /// JSON, one object per check: `level` (`ok`, `warning`, `error`), `check`, `about` (directory, address or
-    /// store), `found`, `remedy`.
+    /// JSON, one object per check: `level` (`ok`, `warning`, `error`), `check`, `about` (directory, address
+    /// or store), `found`, `remedy`.
     #[command(after_help = "Examples:\n  cairn admin doctor --config /etc/cairn/chunkserver.toml")]
     Doctor {
         /// Configuration of a server, can be repeated [default: those in /etc/cairn]
         #[arg(long, value_name = "FILE")]
         config: Vec<PathBuf>,
     },
-    /// Collect health, load, slow requests, logs and configurations into an archive, for others who look for a problem
+    /// Collect health, load, slow requests, logs and configurations into an archive, for others who look for
+    /// a problem
     ///
     /// It contains no keys. Check it before you publish it, since it names machines and clients.
     ///
@@ -96,14 +100,16 @@ pub enum Admin {
         #[arg(long)]
         names: bool,
     },
-    /// Show what has happened: problems, changes of the leader, and who has changed settings or destroyed history
+    /// Show what has happened: problems, changes of the leader, and who has changed settings or destroyed
+    /// history
     ///
-    /// The masters keep the last 10,000 events. Times are local. A problem that is over is followed by its duration.
-    /// Only administrators see addresses, refusals, and changes of access. A client that is limited to a directory sees only
-    /// the changes within it.
+    /// The masters keep the last 10,000 events. Times are local. A problem that is over is followed by its
+    /// duration. Only administrators see addresses, refusals, and changes of access. A client that is limited
+    /// to a directory sees only the changes within it.
     ///
-    /// JSON, one object per event: `number`, `time_ns`, `kind` (`warning` or `critical` when a problem begins, `ended`,
-    /// `cluster`, `change`, `access`, `refusal`), `code`, `object`, `actor`, `from` (each null if there is none), `text`.
+    /// JSON, one object per event: `number`, `time_ns`, `kind` (`warning` or `critical` when a problem
+    /// begins, `ended`, `cluster`, `change`, `access`, `refusal`), `code`, `object`, `actor`, `from` (each
+    /// null if there is none), `text`.
     #[command(after_help = "Examples:\n  cairn admin events --since 12h\n  cairn admin events --follow")]
     Events {
         /// Show all since then: 30m, 12h, 7d, 22:00, 2026-03-01 or "2026-03-01 22:00" [default: the last 100]
@@ -115,19 +121,19 @@ pub enum Admin {
     },
     /// Show the load of each store or client, busiest first, until it is interrupted
     ///
-    /// JSON, one object per store, again every 5 s: `store`, `server`, `host`, `up`, `reads_per_s`, `writes_per_s`,
-    /// `read_bytes_per_s`, `written_bytes_per_s`, `copied_bytes_per_s`, `p99_us` (of reads and writes, rounded up;
-    /// null: none, or above 10 s), `disk_oldest_ms` (age of the oldest disk operation). These figures are null if the
-    /// store has not reported lately.
+    /// JSON, one object per store, again every 5 s: `store`, `server`, `host`, `up`, `reads_per_s`,
+    /// `writes_per_s`, `read_bytes_per_s`, `written_bytes_per_s`, `copied_bytes_per_s`, `p99_us` (of reads
+    /// and writes, rounded up; null: none, or above 10 s), `disk_oldest_ms` (age of the oldest disk
+    /// operation). These figures are null if the store has not reported lately.
     ///
-    /// With --clients, one object per process, again every 2 s: `member`, `name`, `addr`, `host`, `program`, `pid`, `build`
-    /// (null: unknown), `connections`, `master_requests_per_s`, `store_requests_per_s`, `read_bytes_per_s`,
-    /// `written_bytes_per_s`.
+    /// With --clients, one object per process, again every 2 s: `member`, `name`, `addr`, `host`, `program`,
+    /// `pid`, `build` (null: unknown), `connections`, `master_requests_per_s`, `store_requests_per_s`,
+    /// `read_bytes_per_s`, `written_bytes_per_s`.
     Top {
         /// Show clients: their requests to masters and stores, and their bytes, as means of the last 6 s
         ///
-        /// The leader counts the requests that it gets. The other figures are what the clients report, which earlier builds do
-        /// not. Short commands with the same credential file and address count as one.
+        /// The leader counts the requests that it gets. The other figures are what the clients report, which
+        /// earlier builds do not. Short commands with the same credential file and address count as one.
         #[arg(long)]
         clients: bool,
         /// Show it once
@@ -146,22 +152,22 @@ pub enum Admin {
     },
     /// Show the chunks of a file, and the state of each replica or strip
     ///
-    /// JSON, one object per chunk: `index`, `handle`, `epoch`, `start`, `length`, `sealed`, `primary`, `replicas`
-    /// (`store`, `rack`, and `epoch`, `length`, `committed`, `applied` or `error`). For a hole: `index`, `hole`,
-    /// `start`, `length`. A coded chunk has no replicas, but a `code` and `strips` (`store`, `rack`, `strip`: its number,
-    /// `role`: `data` or `parity`, and `epoch`, `length` or `error`).
+    /// JSON, one object per chunk: `index`, `handle`, `epoch`, `start`, `length`, `sealed`, `primary`,
+    /// `replicas` (`store`, `rack`, and `epoch`, `length`, `committed`, `applied` or `error`). For a hole:
+    /// `index`, `hole`, `start`, `length`. A coded chunk has no replicas, but a `code` and `strips` (`store`,
+    /// `rack`, `strip`: its number, `role`: `data` or `parity`, and `epoch`, `length` or `error`).
     Chunks {
         /// File
         path: OsString,
     },
     /// Show the file, the replicas and the pending repair of a chunk
     ///
-    /// JSON: `handle`, `file`, `path`, `epoch`, `primary`, `want`, `live`, `length`, `sealed`, `replicas`, `target`
-    /// (receives a copy), `leaving` (stores to be removed from it), `old_copies` (stores with an outdated copy),
-    /// `unconfirmed` (removed stores that may still serve it: writes wait for at most `wait_ms`), `lacking_ms` (how
-    /// long it has had too few replicas), `why` (what its repair waits for), `kept_for`, `fork_of` and `forks`
-    /// (snapshots and copies that share its data). A coded chunk has `code` and `strips` as in `admin chunks`; its `want`
-    /// and `live` count as in `admin status`.
+    /// JSON: `handle`, `file`, `path`, `epoch`, `primary`, `want`, `live`, `length`, `sealed`, `replicas`,
+    /// `target` (receives a copy), `leaving` (stores to be removed from it), `old_copies` (stores with an
+    /// outdated copy), `unconfirmed` (removed stores that may still serve it: writes wait for at most
+    /// `wait_ms`), `lacking_ms` (how long it has had too few replicas), `why` (what its repair waits for),
+    /// `kept_for`, `fork_of` and `forks` (snapshots and copies that share its data). A coded chunk has `code`
+    /// and `strips` as in `admin chunks`; its `want` and `live` count as in `admin status`.
     Explain {
         /// Chunk, as in `admin chunks`: ch_00042
         #[arg(value_parser = chunk_handle)]
@@ -176,11 +182,11 @@ pub enum Admin {
     ///
     /// Exits with 1 if replicas differ or are damaged, or if a chunk could not be compared.
     ///
-    /// JSON, one object per problem: `path`, `handle`, and `unread` (the reason) or `damaged` (stores whose data does
-    /// not match its checksums) or `at` (the first offset), `camps` (stores that agree), `wrong`, `made_anew` (the
-    /// store that gets a new copy). For strips, `parity` (stores whose parity differs from the data) takes the place of
-    /// `camps`. The last object: `files`, `chunks`, `bytes`, `differ`, `damaged`, `unread`,
-    /// `coded` (sound chunks that are coded), `stopped_at` (for --from).
+    /// JSON, one object per problem: `path`, `handle`, and `unread` (the reason) or `damaged` (stores whose
+    /// data does not match its checksums) or `at` (the first offset), `camps` (stores that agree), `wrong`,
+    /// `made_anew` (the store that gets a new copy). For strips, `parity` (stores whose parity differs from
+    /// the data) takes the place of `camps`. The last object: `files`, `chunks`, `bytes`, `differ`,
+    /// `damaged`, `unread`, `coded` (sound chunks that are coded), `stopped_at` (for --from).
     Audit {
         /// File or directory. What snapshots have kept of it follows the live files
         #[arg(default_value = "/")]
@@ -188,7 +194,8 @@ pub enum Admin {
         /// Path at which to continue an interrupted audit
         #[arg(long)]
         from: Option<OsString>,
-        /// MiB to read per second, from all replicas together. By default, 1 TB with three replicas takes 12 hours
+        /// MiB to read per second, from all replicas together. By default, 1 TB with three replicas takes 12
+        /// hours
         #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=65536))]
         rate: u64,
         /// Replace replicas that the majority disagrees with, and rebuild wrong strips
@@ -200,8 +207,8 @@ pub enum Admin {
     },
     /// Show which stores hold a byte of a file
     ///
-    /// JSON, one object per replica: `handle`, `offset_in_chunk`, `store`, `rack`, `addr`, `role`. For a coded chunk, these
-    /// are the strip with the byte (`data`) and the parity strips (`parity`).
+    /// JSON, one object per replica: `handle`, `offset_in_chunk`, `store`, `rack`, `addr`, `role`. For a
+    /// coded chunk, these are the strip with the byte (`data`) and the parity strips (`parity`).
     Locate {
         /// File
         path: OsString,
@@ -211,13 +218,13 @@ pub enum Admin {
     },
     /// Show the policy for the files in a directory, or change the settings that are named
     ///
-    /// Erasure coding and the label for cold files also apply to the files that exist already, and to those that are moved
-    /// there. The other settings apply to new files, unless --existing is given.
+    /// Erasure coding and the label for cold files also apply to the files that exist already, and to those
+    /// that are moved there. The other settings apply to new files, unless --existing is given.
     ///
     /// JSON: `path`, `replication`, `chunk_bytes`, `label`, `durability`, `trash`. For administrators also
     /// `erasure` (a code, `off`, or null if no directory sets it), `erasure_after_ms` and `spare_servers`
-    /// (both null without a code), and `cold_label` and `cold_after_ms` (both null without one). With --existing also
-    /// `existing_files`.
+    /// (both null without a code), and `cold_label` and `cold_after_ms` (both null without one). With
+    /// --existing also `existing_files`.
     #[command(after_help = "Examples:\n  cairn admin policy /scratch --replication 2 --trash off\n  \
                       cairn admin policy /archive --erasure 4+2 --after 7d\n  \
                       cairn admin policy /data --label ssd --cold-label hdd --after 30d\n  \
@@ -243,20 +250,21 @@ pub enum Admin {
         trash: Option<bool>,
         /// Store cold data with an erasure code: 2+2, 3+2, 4+2 or 8+3; `off` turns it into replicas again
         ///
-        /// The numbers are those of the data strips and parity strips of a chunk. Each strip needs a server of its
-        /// own, and the data survives the loss of as many as there are parity strips. Change other settings by a command
-        /// of their own, since the code is checked against them.
+        /// The numbers are those of the data strips and parity strips of a chunk. Each strip needs a server
+        /// of its own, and the data survives the loss of as many as there are parity strips. Change other
+        /// settings by a command of their own, since the code is checked against them.
         #[arg(long, value_name = "CODE|off", value_parser = erasure)]
         #[arg(conflicts_with_all = ["replication", "chunk_mib", "label", "trash"])]
         erasure: Option<ErasureArg>,
         /// Move cold files to the stores with this label; "" switches that off
         #[arg(long, value_name = "LABEL")]
         cold_label: Option<String>,
-        /// With --erasure or --cold-label: a file is cold when its data has not changed for this time: 0, 90s, 30m, 12h, 7d
-        /// [default: as before, or 7d]
+        /// With --erasure or --cold-label: a file is cold when its data has not changed for this time: 0,
+        /// 90s, 30m, 12h, 7d [default: as before, or 7d]
         #[arg(long, value_name = "TIME", value_parser = time_ms, requires = "cold")]
         after: Option<u64>,
-        /// Also give the files that exist below the directory the replication and the label that new ones would get
+        /// Also give the files that exist below the directory the replication and the label that new ones
+        /// would get
         #[arg(long)]
         existing: bool,
     },
@@ -284,17 +292,17 @@ pub enum Admin {
     },
     /// Add, remove or move masters
     ///
-    /// JSON: `done`, `voters`, `client` (after `remove`: the administrator that the host of the master still has,
-    /// else null).
+    /// JSON: `done`, `voters`, `client` (after `remove`: the administrator that the host of the master still
+    /// has, else null).
     Master {
         #[command(subcommand)]
         command: MasterCommand,
     },
     /// Show chunks with too few live replicas, and what their repair waits for; exits with 1 if there are any
     ///
-    /// JSON, one object per chunk: `handle`, `live`, `want`, `target` (the store that receives a copy), `ms` (how
-    /// long it has waited), `why` (what it waits for). The last object has the state of the replicas, as for `admin
-    /// status`; `lacking` also counts chunks that are only being moved.
+    /// JSON, one object per chunk: `handle`, `live`, `want`, `target` (the store that receives a copy), `ms`
+    /// (how long it has waited), `why` (what it waits for). The last object has the state of the replicas, as
+    /// for `admin status`; `lacking` also counts chunks that are only being moved.
     Repair {
         /// Return when every chunk has all its live replicas
         #[arg(long)]
@@ -305,8 +313,8 @@ pub enum Admin {
     },
     /// Move all data off a server, so that it can be removed; without a server, show those being drained
     ///
-    /// JSON, one object per server: `server`, `addrs`, `chunks` and `copies` (still there), `safe` (can be stopped
-    /// for good).
+    /// JSON, one object per server: `server`, `addrs`, `chunks` and `copies` (still there), `safe` (can be
+    /// stopped for good).
     #[command(after_help = "Examples:\n  cairn admin drain cs2 --wait")]
     Drain {
         /// Server or its host, as in `admin servers`: cs2
@@ -322,11 +330,11 @@ pub enum Admin {
     /// Announce downtime of a server, so that its chunks are not copied elsewhere; without a server, list
     /// announcements
     ///
-    /// Refused if some chunks would have too few live replicas, or the masters no majority. Other servers in maintenance count
-    /// as stopped.
+    /// Refused if some chunks would have too few live replicas, or the masters no majority. Other servers in
+    /// maintenance count as stopped.
     ///
-    /// JSON, one object per server: `server` or `master`, `left_ms`, `chunks`, `at_risk`, `safe` (can be stopped now), `why` (the
-    /// reason if not), `up`.
+    /// JSON, one object per server: `server` or `master`, `left_ms`, `chunks`, `at_risk`, `safe` (can be
+    /// stopped now), `why` (the reason if not), `up`.
     #[command(
         after_help = "Examples:\n  cairn admin maintenance cs2 --minutes 60\n  cairn admin maintenance cs2 --end"
     )]
@@ -359,16 +367,17 @@ pub enum Admin {
     ///
     /// A mount that can lock any part of a file without asking the masters may hold no lock in it now.
     ///
-    /// JSON, one object per lock: `file`, `path`, `kind`, `mount`, `holder`, `ranges` (`first`, `last`, `exclusive`),
-    /// `may_not_be_needed` (the mount may lock the file without asking the masters, and releases it on request).
+    /// JSON, one object per lock: `file`, `path`, `kind`, `mount`, `holder`, `ranges` (`first`, `last`,
+    /// `exclusive`), `may_not_be_needed` (the mount may lock the file without asking the masters, and
+    /// releases it on request).
     Locks,
     /// Declare a store lost for good, so that its chunks continue with the replicas that are left
     ///
-    /// Without --yes it only shows what would be lost. A chunk is lost if all of its replicas are, even if another store has
-    /// an outdated copy: that can lack changes that programs have seen.
+    /// Without --yes it only shows what would be lost. A chunk is lost if all of its replicas are, even if
+    /// another store has an outdated copy: that can lack changes that programs have seen.
     ///
-    /// JSON: `store`, `up`, `chunks`, `single` (chunks with one live replica left), `unreadable` (chunks without one
-    /// now), `lost`, `lost_chunks` (`handle`, `path`, `length`), `down`, `given_up`.
+    /// JSON: `store`, `up`, `chunks`, `single` (chunks with one live replica left), `unreadable` (chunks
+    /// without one now), `lost`, `lost_chunks` (`handle`, `path`, `length`), `down`, `given_up`.
     AcceptLoss {
         /// Store, as in `admin servers`: s3
         #[arg(value_parser = store_id)]
@@ -404,11 +413,11 @@ pub enum Admin {
     },
     /// Show all members of a cluster with certificates, remove one, or replace all certificates
     ///
-    /// JSON, one object per member: `member` (`m1`, `cs2`, `client3`), `name`, `key` (public), `write`, `admin`,
-    /// `root` (id of the directory to which it is limited, else null), `root_path`, `connected` (a client's processes, as in
-    /// `admin top --clients`), `left_ms` (until its access ends),
-    /// `last_addr`, `last_use_ms` (how long ago), `outdated` (it has a certificate of an earlier authority),
-    /// `gateway`, `keep_history`, `access_key_id` (of an S3 key in `admin client list`, else null).
+    /// JSON, one object per member: `member` (`m1`, `cs2`, `client3`), `name`, `key` (public), `write`,
+    /// `admin`, `root` (id of the directory to which it is limited, else null), `root_path`, `connected` (a
+    /// client's processes, as in `admin top --clients`), `left_ms` (until its access ends), `last_addr`,
+    /// `last_use_ms` (how long ago), `outdated` (it has a certificate of an earlier authority), `gateway`,
+    /// `keep_history`, `access_key_id` (of an S3 key in `admin client list`, else null).
     Certs {
         #[command(subcommand)]
         command: Option<CertsCommand>,
@@ -426,9 +435,9 @@ pub enum Admin {
 pub enum MasterCommand {
     /// Add a new master, which was created with `cairn master --init` and is running
     ///
-    /// It votes as soon as it has caught up. This is for clusters without certificates; in others, masters join with a
-    /// token. The configuration of the new master has an `id` that none had, the `cluster` of the others, and no
-    /// `initial`.
+    /// It votes as soon as it has caught up. This is for clusters without certificates; in others, masters
+    /// join with a token. The configuration of the new master has an `id` that none had, the `cluster` of the
+    /// others, and no `initial`.
     Add {
         /// Master: 2 or m2
         #[arg(value_parser = master_id)]

@@ -8,10 +8,10 @@ use std::ffi::OsString;
 pub enum Fs {
     /// Store local files or directories; `-` is standard input
     ///
-    /// An existing file gets the new contents, and keeps its owner and mode; `undelete` restores the old one. A target that
-    /// ends with a slash must be a directory. Symbolic links on the command line are followed; those inside a directory are
-    /// stored as links. New files get the modes and times of the local ones. If a file fails, the others are stored, and the
-    /// exit status is 1.
+    /// An existing file gets the new contents, and keeps its owner and mode; `undelete` restores the old one.
+    /// A target that ends with a slash must be a directory. Symbolic links on the command line are followed;
+    /// those inside a directory are stored as links. New files get the modes and times of the local ones. If
+    /// a file fails, the others are stored, and the exit status is 1.
     ///
     /// JSON: `files`, `bytes`, `seconds`, `skipped` and `failed` (numbers of files).
     #[command(
@@ -31,9 +31,9 @@ pub enum Fs {
     },
     /// Fetch files or directories; `-` is standard output
     ///
-    /// The default target is the current directory. An existing local file gets the new contents, and keeps its owner
-    /// and mode; a device or pipe gets the bytes. A file gets its name when all of it has arrived. Symbolic links on the
-    /// command line are followed, but with -r they are fetched as links, as by cp(1).
+    /// The default target is the current directory. An existing local file gets the new contents, and keeps
+    /// its owner and mode; a device or pipe gets the bytes. A file gets its name when all of it has arrived.
+    /// Symbolic links on the command line are followed, but with -r they are fetched as links, as by cp(1).
     ///
     /// JSON: as for `put`. With `-` as the target, the object goes to standard error.
     #[command(
@@ -83,14 +83,15 @@ pub enum Fs {
         /// List subdirectories too
         #[arg(short = 'R', long)]
         recursive: bool,
-        /// Directory [default: in a mount the working directory, else / or the one to which this client is limited]
+        /// Directory [default: in a mount the working directory, else / or the one to which this client is
+        /// limited]
         path: Option<OsString>,
     },
     /// Show the attributes of files
     ///
-    /// JSON, one object per path: `path`, `path_bytes` (if the path is not UTF-8, else null), `id`, `kind`, `mode`,
-    /// `uid`, `gid`, `mtime_ns`, `ctime_ns`, `links`, `length`, `count` (chunks of a file, entries of a directory),
-    /// `open` (the last chunk can still grow), `target` (of a symbolic link).
+    /// JSON, one object per path: `path`, `path_bytes` (if the path is not UTF-8, else null), `id`, `kind`,
+    /// `mode`, `uid`, `gid`, `mtime_ns`, `ctime_ns`, `links`, `length`, `count` (chunks of a file, entries of
+    /// a directory), `open` (the last chunk can still grow), `target` (of a symbolic link).
     Stat {
         /// Paths
         #[arg(required = true)]
@@ -107,9 +108,9 @@ pub enum Fs {
     },
     /// Copy files or directories within the cluster
     ///
-    /// The data of large files is shared until one of the copies changes. An existing file gets the new contents, and
-    /// without -a or -p it keeps its owner and mode; `undelete` restores the old one. Symbolic links are copied as links.
-    /// With -r, named pipes, sockets and devices are created anew.
+    /// The data of large files is shared until one of the copies changes. An existing file gets the new
+    /// contents, and without -a or -p it keeps its owner and mode; `undelete` restores the old one. Symbolic
+    /// links are copied as links. With -r, named pipes, sockets and devices are created anew.
     ///
     /// JSON: as for `put`, and `by_reference` (bytes that were shared, not copied).
     #[command(override_usage = "cairn cp [OPTIONS] <SOURCE>... <TARGET>")]
@@ -175,14 +176,16 @@ pub enum Fs {
     ///
     /// JSON: one object per entry, as for `stat`.
     Tree {
-        /// Directory [default: in a mount the working directory, else / or the one to which this client is limited]
+        /// Directory [default: in a mount the working directory, else / or the one to which this client is
+        /// limited]
         path: Option<OsString>,
     },
     /// Show the total size and number of entries below directories, the largest first
     ///
     /// The masters keep these totals, so this takes the same time for every directory.
     ///
-    /// JSON, one object per directory: `path`, `bytes`, `entries`, `quota` (`bytes`, `entries`; null: no limit).
+    /// JSON, one object per directory: `path`, `bytes`, `entries`, `quota` (`bytes`, `entries`; null: no
+    /// limit).
     #[command(
         disable_help_flag = true,
         after_help = "Examples:\n  cairn du --depth 1 /home\n  cairn du /builds /scratch"
@@ -197,16 +200,17 @@ pub enum Fs {
         /// Also show the directories down to this many levels below
         #[arg(short, long, alias = "max-depth", default_value_t = 0)]
         depth: u32,
-        /// Directories [default: in a mount the working directory, else / or the one to which this client is limited]
+        /// Directories [default: in a mount the working directory, else / or the one to which this client is
+        /// limited]
         paths: Vec<OsString>,
     },
     /// Show how much can still be stored in a directory
     ///
-    /// The figures are bytes of files: they allow for the directory's number of replicas, and for quotas. A coded file
-    /// counts as less, by the space that it saves.
+    /// The figures are bytes of files: they allow for the directory's number of replicas, and for quotas. A
+    /// coded file counts as less, by the space that it saves.
     ///
-    /// JSON: `path`, `total`, `used`, `free`. With --accounts, one object per line: `path` (null for the cluster),
-    /// `max_bytes`, `files`, `open`, `unfinished`, `trash`, `snapshots`.
+    /// JSON: `path`, `total`, `used`, `free`. With --accounts, one object per line: `path` (null for the
+    /// cluster), `max_bytes`, `files`, `open`, `unfinished`, `trash`, `snapshots`.
     #[command(disable_help_flag = true)]
     Df {
         /// Print help
@@ -215,11 +219,12 @@ pub enum Fs {
         /// Accepted as by df(1); sizes are always readable
         #[arg(short = 'h', long, hide = true)]
         human_readable: bool,
-        /// Show what takes the space of the cluster and of each quota: files, open deleted files, unfinished puts, trash and
-        /// snapshots
+        /// Show what takes the space of the cluster and of each quota: files, open deleted files, unfinished
+        /// puts, trash and snapshots
         #[arg(long, conflicts_with = "path")]
         accounts: bool,
-        /// Directory [default: in a mount the working directory, else / or the one to which this client is limited]
+        /// Directory [default: in a mount the working directory, else / or the one to which this client is
+        /// limited]
         path: Option<OsString>,
     },
     /// Append a record to a file
@@ -257,10 +262,12 @@ pub enum Fs {
     },
     /// Restore what was last deleted at a path; without a path, list the trash
     ///
-    /// A directory comes back with what was deleted in it just before, also after `rm -r` on a mount, which deletes file by
-    /// file. What was deleted more than 10 s earlier is named, and comes back if you repeat the command.
+    /// A directory comes back with what was deleted in it just before, also after `rm -r` on a mount, which
+    /// deletes file by file. What was deleted more than 10 s earlier is named, and comes back if you repeat
+    /// the command.
     ///
-    /// JSON of the list, one object per entry: `path`, `path_bytes`, `id`, `deleted_ns`; with --list also `bytes`.
+    /// JSON of the list, one object per entry: `path`, `path_bytes`, `id`, `deleted_ns`; with --list also
+    /// `bytes`.
     #[command(after_help = "Examples:\n  cairn undelete --list /docs\n  cairn undelete /docs/report.pdf")]
     Undelete {
         /// Restore nothing: list what was deleted at or below the path, with sizes
@@ -295,20 +302,20 @@ pub enum Snapshot {
     },
     /// List snapshots, with the space that only they use
     ///
-    /// A snapshot keeps the data that was changed or deleted since. Data that several snapshots need counts under the
-    /// last one.
+    /// A snapshot keeps the data that was changed or deleted since. Data that several snapshots need counts
+    /// under the last one.
     ///
-    /// JSON, one object per snapshot: `number`, `dir`, `name`, `seen_as` (the path in which it appears), `taken_ns`,
-    /// `kept_chunks` and `kept_bytes` (held only by snapshots).
+    /// JSON, one object per snapshot: `number`, `dir`, `name`, `seen_as` (the path in which it appears),
+    /// `taken_ns`, `kept_chunks` and `kept_bytes` (held only by snapshots).
     List {
         /// Only those of this directory
         dir: Option<OsString>,
     },
     /// Restore files from a snapshot, with their owners, modes, times, links and extended attributes
     ///
-    /// Files that were created after the snapshot stay, and so do files that were neither changed nor restored since.
-    /// The others are replaced, and go to the trash. To restore something under another name, use
-    /// `cairn cp -a DIR/.snapshot/NAME/FILE OTHER`.
+    /// Files that were created after the snapshot stay, and so do files that were neither changed nor
+    /// restored since. The others are replaced, and go to the trash. To restore something under another name,
+    /// use `cairn cp -a DIR/.snapshot/NAME/FILE OTHER`.
     ///
     /// JSON: as for `cp`.
     #[command(

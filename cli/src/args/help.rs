@@ -95,8 +95,8 @@ fn with_groups(command: Command, groups: &CommandGroups) -> Command {
     with_section(command, section.trim_start(), &options)
 }
 
-/// Lists sources and target separately in the help. They are parsed as one list, since `clap` would otherwise take a source for
-/// the target if the next path begins with `-`.
+/// Lists sources and target separately in the help. They are parsed as one list, since `clap` would otherwise
+/// take a source for the target if the next path begins with `-`.
 fn with_arguments(command: Command, arguments: [Arg; 2]) -> Command {
     let list = Command::new("list").args(arguments.map(|argument| argument.required(true)));
     let list =

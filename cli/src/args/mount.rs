@@ -11,27 +11,30 @@ pub struct Mount {
     pub point: PathBuf,
     /// Have the installed program take over the mount in this directory, for example after an upgrade
     ///
-    /// That is the file at the path from which the mount was started. Programs keep their open files and locks, and the mount keeps its options. Metrics begin at zero. If the command fails, the mount goes on as
-    /// before. It needs Linux 6.9.
+    /// That is the file at the path from which the mount was started. Programs keep their open files and
+    /// locks, and the mount keeps its options. Metrics begin at zero. If the command fails, the mount goes on
+    /// as before. It needs Linux 6.9.
     #[arg(long, conflicts_with_all = ["root", "detach", "log"])]
     pub restart: bool,
     /// Directory of the cluster to mount [default: the one to which this client is limited, else /]
     #[arg(long)]
     pub root: Option<OsString>,
-    /// Cache no data of files: see every change of other machines at once, and return from each write when it is
-    /// durable
+    /// Cache no data of files: see every change of other machines at once, and return from each write when it
+    /// is durable
     ///
     /// Without it, a program sees what others wrote and closed before it opened the file, and `fsync` or
     /// `close` makes writes durable.
     #[arg(long)]
     pub strict: bool,
-    /// Send changes of names and the data of small new files up to a second later: much faster for archives, checkouts
-    /// and copies
+    /// Send changes of names and the data of small new files up to a second later: much faster for archives,
+    /// checkouts and copies
     ///
-    /// If this machine crashes, the changes of the last second can be lost, except for what `fsync` has made durable.
+    /// If this machine crashes, the changes of the last second can be lost, except for what `fsync` has made
+    /// durable.
     ///
-    /// A directory gets no faster if its quota is almost used up, if it has snapshots, the sticky bit, an access control list
-    /// or more than 10,000 entries, or if another machine has used it within the last 10 s.
+    /// A directory gets no faster if its quota is almost used up, if it has snapshots, the sticky bit, an
+    /// access control list or more than 10,000 entries, or if another machine has used it within the last 10
+    /// s.
     #[arg(long)]
     pub write_behind: bool,
     /// Let other users access the mount; file permissions are checked
@@ -40,18 +43,20 @@ pub struct Mount {
     /// Mount read-only
     #[arg(long)]
     pub read_only: bool,
-    /// Options as in mount(8): `ro`, `suid`, `dev`, `noexec`, `noatime`, `sync`, `dirsync`, and the options of this
-    /// command, written as in `allow_other,read_ahead=128`
+    /// Options as in mount(8): `ro`, `suid`, `dev`, `noexec`, `noatime`, `sync`, `dirsync`, and the options
+    /// of this command, written as in `allow_other,read_ahead=128`
     ///
-    /// The default is `nosuid,nodev`. Options for mount(8) and systemd, such as `nofail` and `_netdev`, are accepted, and so
-    /// are those that ask for what a mount does anyway, such as `acl`. With `sloppy`, unknown options are ignored. No
-    /// option changes an existing mount: `remount` only restarts one that is in fstab, like --restart.
+    /// The default is `nosuid,nodev`. Options for mount(8) and systemd, such as `nofail` and `_netdev`, are
+    /// accepted, and so are those that ask for what a mount does anyway, such as `acl`. With `sloppy`,
+    /// unknown options are ignored. No option changes an existing mount: `remount` only restarts one that is
+    /// in fstab, like --restart.
     #[arg(short = 'o', value_name = "OPTIONS")]
     pub options: Vec<String>,
     /// Make `flock` and `fcntl` locks known to programs on this machine only
     #[arg(long)]
     pub local_locks: bool,
-    /// How long a program's call waits for servers that do not answer, before it fails (EIO). Ctrl-C and `kill` end the wait.
+    /// How long a program's call waits for servers that do not answer, before it fails (EIO). Ctrl-C and
+    /// `kill` end the wait.
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     pub wait: u32,
     /// Threads that serve requests of the kernel [default: one per four cores, at most eight]

@@ -18,8 +18,8 @@ pub struct Up {
     /// Masters of a new cluster [default: 3; with --bind, one on each of three hosts]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=7))]
     pub masters: Option<u32>,
-    /// Chunkservers on this machine [default: 5 in a new cluster; with --bind, 1]; a higher number than before
-    /// adds some
+    /// Chunkservers on this machine [default: 5 in a new cluster; with --bind, 1]; a higher number than
+    /// before adds some
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub chunkservers: Option<u32>,
     /// Racks to spread new chunkservers over [default: 3]
@@ -63,8 +63,8 @@ pub struct Master {
     pub server: ServerOptions,
     /// Create the data directory of a new master, and exit
     ///
-    /// If the configuration has neither `id` nor `cluster`, this creates a new cluster, which only its members can
-    /// use. With --join, the master joins an existing one.
+    /// If the configuration has neither `id` nor `cluster`, this creates a new cluster, which only its
+    /// members can use. With --join, the master joins an existing one.
     #[arg(long)]
     pub init: bool,
     /// Create the data directory of a new master from a backup, or from the data directory of a master whose
@@ -72,11 +72,11 @@ pub struct Master {
     ///
     /// It asks all chunkservers which chunks they have, and waits until each has answered.
     ///
-    /// JSON: `id` (the new master), `moved` (chunks with other replicas), `found` (chunks of unknown files, now in
-    /// `/lost+found`), `unnamed` (files there that had no name yet), `left` (chunks that could not be put there),
-    /// `missing` (paths of files that lack a chunk), `outdated` (paths of files with only outdated copies of a
-    /// chunk), `outdated_used`, `to_do` (text; null: nothing), `uncertain` (chunks whose only copy may lack changes),
-    /// `maybe_longer` and `truncated` (paths).
+    /// JSON: `id` (the new master), `moved` (chunks with other replicas), `found` (chunks of unknown files,
+    /// now in `/lost+found`), `unnamed` (files there that had no name yet), `left` (chunks that could not be
+    /// put there), `missing` (paths of files that lack a chunk), `outdated` (paths of files with only
+    /// outdated copies of a chunk), `outdated_used`, `to_do` (text; null: nothing), `uncertain` (chunks whose
+    /// only copy may lack changes), `maybe_longer` and `truncated` (paths).
     #[arg(long, value_name = "DIR|FILE", conflicts_with_all = ["init", "join"])]
     pub recover: Option<PathBuf>,
     /// With --recover and a backup: the `credential.toml` of a master of the cluster, if it has certificates
@@ -113,8 +113,8 @@ pub struct ServerOptions {
     /// Configuration file (TOML)
     #[arg(long)]
     pub config: PathBuf,
-    /// Join the cluster from which this token is (`cairn admin token`), before the server starts; `-` reads it
-    /// from standard input
+    /// Join the cluster from which this token is (`cairn admin token`), before the server starts; `-` reads
+    /// it from standard input
     ///
     /// A server that belongs to the cluster already ignores it.
     #[arg(long, value_name = "TOKEN")]

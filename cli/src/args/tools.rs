@@ -45,8 +45,8 @@ pub struct Drill {
     /// With `watch`: end after this time; at most an hour [default: 3600]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub seconds: Option<u64>,
-    /// With `watch`: the directory of the cluster in which it makes its own [default: / or the one to which this client is
-    /// limited]
+    /// With `watch`: the directory of the cluster in which it makes its own [default: / or the one to which
+    /// this client is limited]
     #[arg(long, value_name = "DIR")]
     pub path: Option<OsString>,
     #[command(flatten)]

@@ -16,7 +16,8 @@ const UMOUNT_NAME: &str = "umount.fuse.cairn";
 /// The exit status of mount(8) if the call was correct, but the file system could not be mounted.
 const EXIT_MOUNT_FAILED: i32 = 32;
 
-/// If the process was called by a helper's name, mounts or unmounts, and exits with a status as defined by mount(8).
+/// If the process was called by a helper's name, mounts or unmounts, and exits with a status as defined by
+/// mount(8).
 pub fn run_if_called() -> anyhow::Result<()> {
     let mut words = std::env::args_os();
     let called = words.next().unwrap_or_default();

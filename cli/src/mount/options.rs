@@ -6,8 +6,8 @@ use clap::Parser;
 use mount::{CacheMode, Options};
 use std::time::Duration;
 
-/// Options without effect. They are for mount(8) and systemd, control access times, which Cairn does not record, or ask
-/// for what a mount does anyway.
+/// Options without effect. They are for mount(8) and systemd, control access times, which Cairn does not
+/// record, or ask for what a mount does anyway.
 const IGNORED_OPTIONS: &str = "defaults auto noauto user nouser users nousers owner noowner group nogroup nofail _netdev \
     _rnetdev silent loud comment helper uhelper \
     relatime norelatime strictatime nostrictatime diratime nodiratime lazytime nolazytime \

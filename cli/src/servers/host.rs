@@ -21,7 +21,8 @@ pub fn store_ids(dir: &Path, name: &str) -> BTreeSet<StoreId> {
     metas.filter(|meta| meta.store != 0).map(|meta| StoreId(meta.store)).collect()
 }
 
-/// A client with the certificate of this host's administrator. A host that has joined without a master has none.
+/// A client with the certificate of this host's administrator. A host that has joined without a master has
+/// none.
 pub fn admin_client(dir: &Path) -> Option<Client> {
     let file = client::read_client_file(&dir.join(CLIENT_FILE)).ok()?;
     if file.certificate.is_none() && !file.authority.is_empty() {

@@ -238,7 +238,8 @@ pub fn ensure_chunkserver_joined(config: &chunkserver::config::Config, given: &s
     }
 }
 
-/// The member whose credential is in the data directories of a chunkserver, and whether the masters accept it.
+/// The member whose credential is in the data directories of a chunkserver, and whether the masters accept
+/// it.
 fn current_membership(
     config: &chunkserver::config::Config,
     given: &str,

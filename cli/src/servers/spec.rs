@@ -69,7 +69,8 @@ fn build_spec(
     })
 }
 
-/// Whether the members of a new cluster need certificates. For tests, `CAIRN_SECURITY` can be `open` or `closed`.
+/// Whether the members of a new cluster need certificates. For tests, `CAIRN_SECURITY` can be `open` or
+/// `closed`.
 fn security_from_env() -> anyhow::Result<Security> {
     match std::env::var_os("CAIRN_SECURITY") {
         None => Ok(Security::Closed),

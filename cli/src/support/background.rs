@@ -69,8 +69,8 @@ fn send_ready(name: &OsStr) -> io::Result<()> {
     UnixDatagram::unbound()?.send_to_addr(b"READY=1", &addr).map(drop)
 }
 
-/// Runs this command again as a background process, with its output appended to the log. Waits until it is ready
-/// and has called `detach_from_session`, and returns its output up to then.
+/// Runs this command again as a background process, with its output appended to the log. Waits until it is
+/// ready and has called `detach_from_session`, and returns its output up to then.
 ///
 /// # Errors
 /// The process has ended before that (the error contains its output), or was not ready in time and has been

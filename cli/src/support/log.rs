@@ -1,8 +1,8 @@
 //! Writes the log of a process to standard error, on a thread of its own: standard error may be a file on a
 //! disk that hangs, and a server must not wait for it.
 //!
-//! Levels: `error` if a server, store or lock is out of service, `warn` for other problems, `info` for normal events,
-//! `debug` for details. Values are fields of the event, not a part of its text.
+//! Levels: `error` if a server, store or lock is out of service, `warn` for other problems, `info` for normal
+//! events, `debug` for details. Values are fields of the event, not a part of its text.
 
 mod file;
 mod former_names;

@@ -54,7 +54,8 @@ pub fn wait_notifier(config: &client::Config) -> impl Fn(&dyn std::fmt::Display)
     }
 }
 
-/// The numbers of columns and lines of the terminal to which standard output goes; `None` if it goes elsewhere.
+/// The numbers of columns and lines of the terminal to which standard output goes; `None` if it goes
+/// elsewhere.
 pub fn terminal_size() -> Option<(usize, usize)> {
     let (columns, lines) = terminal_size::terminal_size_of(std::io::stdout())?;
     Some((columns.0.into(), lines.0.into()))

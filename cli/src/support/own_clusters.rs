@@ -11,7 +11,8 @@ use std::path::Path;
 /// The credential file of the administrator who gave certificates to an open cluster.
 pub const ADMINISTRATOR_FILE: &str = "admin.toml";
 
-/// Adds the link to a credential file, and removes links to clusters that do not exist any more. A link avoids a second copy of the private key.
+/// Adds the link to a credential file, and removes links to clusters that do not exist any more. A link
+/// avoids a second copy of the private key.
 pub fn link(target: &Path, file: &ClientFile) -> anyhow::Result<()> {
     match client::credentials_dir() {
         Some(dir) if file.certificate.is_some() => link_in(&dir, target, file),

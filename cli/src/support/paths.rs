@@ -97,7 +97,8 @@ pub fn has_dir_suffix(typed: &OsStr) -> bool {
     matches!(typed.as_bytes().rsplit(|b| *b == b'/').next(), Some(b"" | b"." | b".."))
 }
 
-/// Resolves symbolic links among the directories of a path, which the masters do not follow. Missing components stay as typed.
+/// Resolves symbolic links among the directories of a path, which the masters do not follow. Missing
+/// components stay as typed.
 pub async fn resolve(client: &Client, typed: &OsStr) -> anyhow::Result<Vec<u8>> {
     let path = parse_path(typed);
     match client.lookup(&path).await {

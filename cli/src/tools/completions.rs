@@ -1,5 +1,5 @@
-//! Completions of command lines for shells, also of paths in the cluster. The script of a shell calls this program
-//! with the words of the command line.
+//! Completions of command lines for shells, also of paths in the cluster. The script of a shell calls this
+//! program with the words of the command line.
 
 use crate::support::find_cluster;
 use crate::through_mount::{CompletionSource, completion_source};

@@ -1,4 +1,5 @@
-//! Refuses to copy a directory of the cluster into itself through a mount, and finds the data of running clusters.
+//! Refuses to copy a directory of the cluster into itself through a mount, and finds the data of running
+//! clusters.
 
 use crate::support::output::{printable, printable_path};
 use crate::support::paths::parent;

@@ -22,7 +22,8 @@ pub struct Hostile {
     /// The file that must survive, and its chunk.
     pub kept_file: FileId,
     pub kept_chunk: ChunkHandle,
-    /// Whether the messages name that file, its chunk and the servers that store it. Otherwise they avoid them.
+    /// Whether the messages name that file, its chunk and the servers that store it. Otherwise they avoid
+    /// them.
     pub aims: bool,
     /// For other chunks, to which the sender has access.
     pub capabilities: Vec<Capability>,
@@ -95,8 +96,8 @@ impl Hostile {
         if file == self.kept_file { FileId(0) } else { file }
     }
 
-    /// The number of a server or store. Unless the frames aim at the kept file, there is none with this number, so
-    /// that its chunk stays where it is.
+    /// The number of a server or store. Unless the frames aim at the kept file, there is none with this
+    /// number, so that its chunk stays where it is.
     fn victim(&mut self) -> u32 {
         if self.aims { self.rng.random_range(1..5) } else { 1000 + self.number() as u32 % 1000 }
     }

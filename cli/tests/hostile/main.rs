@@ -4,9 +4,9 @@
 //! valid request follows them on the same connection, and its answer shows that this was done. Bytes that are
 //! no message must make the server close the connection.
 //!
-//! Servers of a cluster without certificates trust their network, so no message to them names the one file that
-//! must survive: a well-formed request to delete it would be carried out. In a closed cluster (`members.rs`) these
-//! requests come from members that may not change the file.
+//! Servers of a cluster without certificates trust their network, so no message to them names the one file
+//! that must survive: a well-formed request to delete it would be carried out. In a closed cluster
+//! (`members.rs`) these requests come from members that may not change the file.
 
 mod frames;
 mod members;

@@ -1,5 +1,5 @@
-//! Hostile frames to a closed cluster, before and after the TLS handshake. They order the servers to change or delete
-//! the one file that must survive, and everything that it needs.
+//! Hostile frames to a closed cluster, before and after the TLS handshake. They order the servers to change
+//! or delete the one file that must survive, and everything that it needs.
 
 use super::tunnel::secure;
 use super::{begin_as, dial, frames_and_seed, logs};

@@ -5,8 +5,8 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-/// Completes a handshake with a server. What is written to the result reaches the server encrypted, and the result
-/// returns what the server sends.
+/// Completes a handshake with a server. What is written to the result reaches the server encrypted, and the
+/// result returns what the server sends.
 pub fn secure(server: TcpStream, with: &Credential, expected: Expected) -> Result<TcpStream, TlsError> {
     let mut tls = Tls::client(with, expected)?;
     let (mut received, mut out, mut part) = (vec![], vec![], [0; 4096]);

@@ -1,8 +1,8 @@
-//! The first tier of tests with real processes, which `cargo test` runs. They are one program, since each test program
-//! links all crates.
+//! The first tier of tests with real processes, which `cargo test` runs. They are one program, since each
+//! test program links all crates.
 //!
-//! A test belongs here if it needs no root, causes no fault, and asserts only what holds however slow the machine is:
-//! bytes, names, errors and output. All others belong to `system`.
+//! A test belongs here if it needs no root, causes no fault, and asserts only what holds however slow the
+//! machine is: bytes, names, errors and output. All others belong to `system`.
 
 mod commands;
 mod library;
@@ -21,7 +21,8 @@ fn clusters_max() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))
 }
 
-/// How often a test repeats something: a tenth of `all`, or with `ROUNDS=all`, as in the second tier, all of it.
+/// How often a test repeats something: a tenth of `all`, or with `ROUNDS=all`, as in the second tier, all of
+/// it.
 fn rounds(all: usize) -> usize {
     if std::env::var("ROUNDS").is_ok_and(|rounds| rounds == "all") { all } else { all.div_ceil(10) }
 }

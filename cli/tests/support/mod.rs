@@ -1,5 +1,5 @@
-//! What the test programs `servers` and `system` share. Each of them defines the constant `HANG` and the function
-//! `clusters_max`, which this module uses.
+//! What the test programs `servers` and `system` share. Each of them defines the constant `HANG` and the
+//! function `clusters_max`, which this module uses.
 
 pub mod coded;
 pub mod files;

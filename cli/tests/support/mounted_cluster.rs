@@ -49,8 +49,8 @@ pub type MountedCluster = Mounted<Cluster>;
 /// A test's directory in the shared cluster.
 pub type MountedDirectory = Mounted<SharedDirectory>;
 
-/// Unmounts as a user does. The mount is busy while a program that another test is about to start has copies of
-/// this one's open files.
+/// Unmounts as a user does. The mount is busy while a program that another test is about to start has copies
+/// of this one's open files.
 pub fn unmount(point: &Path) {
     let umount = || Command::new("umount").arg(point).stderr(Stdio::null()).status().unwrap().success();
     until("the mount stays busy", umount);

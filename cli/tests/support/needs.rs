@@ -42,7 +42,8 @@ impl Need<'_> {
     }
 }
 
-/// Whether the machine has all of this. If not, tells the user, and the caller leaves out the test or a part of it.
+/// Whether the machine has all of this. If not, tells the user, and the caller leaves out the test or a part
+/// of it.
 #[track_caller]
 #[must_use]
 pub fn require(needs: &[Need]) -> bool {

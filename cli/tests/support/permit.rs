@@ -1,5 +1,5 @@
-//! Limits how many tests run servers of their own at the same time. Servers that compete for few cores or one disk miss
-//! their timeouts.
+//! Limits how many tests run servers of their own at the same time. Servers that compete for few cores or one
+//! disk miss their timeouts.
 
 use std::cell::Cell;
 use std::marker::PhantomData;

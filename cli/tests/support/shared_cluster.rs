@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{LazyLock, mpsc};
 use tempfile::TempDir;
 
-/// The cluster's directory, and the configuration of its clients. The first test that needs them starts the servers.
+/// The cluster's directory, and the configuration of its clients. The first test that needs them starts the
+/// servers.
 static CLUSTER: LazyLock<(PathBuf, Config)> = LazyLock::new(|| {
     let (started, wait) = mpsc::channel();
     // Servers end with the thread that has started them, so this one lives as long as the program.
@@ -29,8 +30,8 @@ static CLUSTER: LazyLock<(PathBuf, Config)> = LazyLock::new(|| {
     wait.recv().expect("the shared cluster does not start")
 });
 
-/// Starts a shell that removes a directory when this program has ended, which closes the shell's input. The servers may
-/// still create files for a moment.
+/// Starts a shell that removes a directory when this program has ended, which closes the shell's input. The
+/// servers may still create files for a moment.
 fn remove_at_exit(dir: &Path) -> Child {
     let script = "trap '' INT; read _; for _ in 1 2 3 4 5; do rm -rf \"$0\" && break; sleep 1; done";
     let mut shell = Command::new("sh");

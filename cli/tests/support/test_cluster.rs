@@ -32,7 +32,8 @@ pub fn start_servers(cluster: &mut Cluster, runtime: &Runtime) -> Client {
     })
 }
 
-/// Waits until the masters use their latest state machine version. They switch to it a second after their first start.
+/// Waits until the masters use their latest state machine version. They switch to it a second after their
+/// first start.
 pub fn wait_for_latest_rules(runtime: &Runtime, client: &Client) {
     until("the masters keep an old state machine version", || {
         runtime.block_on(client.status()).is_ok_and(|status| status.rules.0 == status.rules.1)

@@ -1,7 +1,8 @@
-//! The second tier of tests with real processes: faults, root, durations, and the ways that data takes. Run it as root on
-//! a machine that does nothing else, by `cargo test --test system`.
+//! The second tier of tests with real processes: faults, root, durations, and the ways that data takes. Run
+//! it as root on a machine that does nothing else, by `cargo test --test system`.
 //!
-//! One test runs at a time, so its time limits can be tight. If one fails, find the cause; do not widen the limit.
+//! One test runs at a time, so its time limits can be tight. If one fails, find the cause; do not widen the
+//! limit.
 
 mod certificates;
 mod coded;

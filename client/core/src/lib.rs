@@ -1,6 +1,6 @@
-//! The decisions of a client: request numbers, layouts of files, retries after refusals, the choice of replicas,
-//! hedged reads, timeouts, and the number of requests in flight. The crate contains no I/O, so it knows nothing
-//! of connections.
+//! The decisions of a client: request numbers, layouts of files, retries after refusals, the choice of
+//! replicas, hedged reads, timeouts, and the number of requests in flight. The crate contains no I/O, so it
+//! knows nothing of connections.
 
 pub mod file_view;
 mod hedge;

@@ -163,7 +163,8 @@ pub struct CachedNames {
 }
 
 impl CachedNames {
-    /// An empty cache. The mount must not send changes under this id: the masters send a client no invalidations for its own changes.
+    /// An empty cache. The mount must not send changes under this id: the masters send a client no
+    /// invalidations for its own changes.
     pub fn new(mount: ClientId) -> CachedNames {
         CachedNames { mount, directories_max: DIRECTORIES_MAX, ..CachedNames::default() }
     }

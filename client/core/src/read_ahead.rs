@@ -107,8 +107,8 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Opens files of directories with 1,000 files each, whose names are their numbers. Returns how many were not read
-    /// ahead, and how many reads were useless.
+    /// Opens files of directories with 1,000 files each, whose names are their numbers. Returns how many were
+    /// not read ahead, and how many reads were useless.
     fn open_all(files: impl IntoIterator<Item = u64>) -> (usize, usize) {
         let (mut predictor, mut ahead, mut seen) = (ReadAhead::default(), BTreeSet::new(), BTreeSet::new());
         let mut missed = 0;

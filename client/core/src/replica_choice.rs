@@ -32,8 +32,8 @@ mod tests {
 
     const STRIPE: u64 = 256 << 10;
 
-    /// How many of 3,000 fragments of a stream each replica is asked for, and how many of them out of turn. Replicas
-    /// answer one request in this many steps.
+    /// How many of 3,000 fragments of a stream each replica is asked for, and how many of them out of turn.
+    /// Replicas answer one request in this many steps.
     fn stream(in_flight: usize, steps: [usize; 3]) -> ([usize; 3], usize) {
         let members = [0, 1, 2].map(StoreId);
         let (mut waiting, mut asked, mut out_of_turn) = ([0; 3], [0; 3], 0);

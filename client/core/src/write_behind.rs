@@ -1,12 +1,12 @@
-//! Write-behind: a mount changes names in directories that the masters have delegated to it, and sends the changes
-//! later, many in one log entry.
+//! Write-behind: a mount changes names in directories that the masters have delegated to it, and sends the
+//! changes later, many in one log entry.
 //!
 //! - `tables.rs` has the names and attributes from which the mount answers its programs.
 //! - `changes.rs` makes the changes of programs in these tables, by the rules of the masters.
 //! - `queue.rs` has the changes that the masters do not know yet, in the order in which programs made them.
 //!
-//! The caller makes a change at the masters itself if the answer here is `Local::NotHere`. Before that, it waits until
-//! nothing is pending for the inodes that the change affects (`is_pending`).
+//! The caller makes a change at the masters itself if the answer here is `Local::NotHere`. Before that, it
+//! waits until nothing is pending for the inodes that the change affects (`is_pending`).
 
 mod changes;
 mod queue;
@@ -289,8 +289,8 @@ impl WriteBehind {
         self.tables.use_directory(directory, now).map(|_| attr)
     }
 
-    /// The attributes of a file that this mount has not changed since the delegation. Other clients may have written to
-    /// it, so length and times can be old.
+    /// The attributes of a file that this mount has not changed since the delegation. Other clients may have
+    /// written to it, so length and times can be old.
     pub fn listed_attr(&self, inode: FileId) -> Option<Attr> {
         self.tables.node(inode).filter(|node| node.matches_listing).map(|node| node.attr.clone())
     }

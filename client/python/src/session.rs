@@ -1,7 +1,7 @@
 //! Runs requests on threads of their own, while the caller waits without the interpreter's lock.
 //!
-//! A forked child has copies of everything, but none of these threads. It must neither use nor drop the copies:
-//! their locks may be taken for ever, and their sockets are still those of the parent.
+//! A forked child has copies of everything, but none of these threads. It must neither use nor drop the
+//! copies: their locks may be taken for ever, and their sockets are still those of the parent.
 
 use crate::errors::{exception, os_error};
 use pyo3::exceptions::PyRuntimeError;

@@ -18,7 +18,8 @@ impl Client {
         unpack!(reply.ok_or_else(|| needs_upgrade(why))?, Events, "events")
     }
 
-    /// The clients that are connected to the leader, the busiest first. `None` if the leader is of an earlier build.
+    /// The clients that are connected to the leader, the busiest first. `None` if the leader is of an earlier
+    /// build.
     ///
     /// # Errors
     /// This client is no administrator.

@@ -36,8 +36,8 @@ impl Client {
         self.admit_with_key(name, role, &new_key().0).await
     }
 
-    /// Like `admit`, with a private key that the caller has made and saved. If the caller is interrupted, it can
-    /// repeat the call with that key, and gets the same member.
+    /// Like `admit`, with a private key that the caller has made and saved. If the caller is interrupted, it
+    /// can repeat the call with that key, and gets the same member.
     pub async fn admit_with_key(
         &self,
         name: &str,
@@ -88,7 +88,8 @@ impl Client {
         }
     }
 
-    /// For administrators: the present paths of directories to which members are limited. Masters of an earlier build return no paths.
+    /// For administrators: the present paths of directories to which members are limited. Masters of an
+    /// earlier build return no paths.
     #[doc(hidden)]
     pub async fn paths_of_directories(&self, directories: &[FileId]) -> Result<BTreeMap<FileId, Vec<u8>>> {
         let mut paths = BTreeMap::new();
@@ -113,8 +114,8 @@ impl Client {
         self.ask_about_access(AccessRequest::Rotate).await.map(drop)
     }
 
-    /// Ends trust in all authorities but the latest. Without `anyway`, the masters refuse while a member has no
-    /// certificate from the latest authority.
+    /// Ends trust in all authorities but the latest. Without `anyway`, the masters refuse while a member has
+    /// no certificate from the latest authority.
     pub async fn finish_rotation(&self, anyway: bool) -> Result<()> {
         let request =
             if anyway { AccessRequest::FinishRotationAnyway } else { AccessRequest::FinishRotation };
@@ -168,8 +169,8 @@ impl Client {
         }
     }
 
-    /// Makes a join token: a line of text with which another host becomes a chunkserver, and with `masters` also
-    /// a master. The masters learn only the hash of its secret.
+    /// Makes a join token: a line of text with which another host becomes a chunkserver, and with `masters`
+    /// also a master. The masters learn only the hash of its secret.
     pub async fn make_join_token(&self, masters: bool) -> Result<String> {
         let addrs = self.masters_with_certificates().await?;
         // A master keeps its credential file up to date, so use the authorities in it. After a restore, a

@@ -14,8 +14,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(6500);
 const QUORUM_CHECK_AFTER: Duration = Duration::from_millis(1500);
 
 impl Client {
-    /// Declares that the cluster is small on purpose. Its health report then has no warning about too few masters or
-    /// servers, until there are fewer than now. `false` takes that back.
+    /// Declares that the cluster is small on purpose. Its health report then has no warning about too few
+    /// masters or servers, until there are fewer than now. `false` takes that back.
     ///
     /// # Errors
     /// This client is no administrator, or a master is of an earlier version.

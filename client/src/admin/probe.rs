@@ -1,5 +1,5 @@
-//! Probes the network path to a store with a frame of the maximum size. On a network where machines or switches differ in
-//! their MTU, small messages pass and data does not.
+//! Probes the network path to a store with a frame of the maximum size. On a network where machines or
+//! switches differ in their MTU, small messages pass and data does not.
 
 use crate::Client;
 use crate::chunk::connections::ConnClass;
@@ -27,8 +27,8 @@ pub enum Probe {
 
 #[doc(hidden)]
 impl Client {
-    /// Sends a store a frame of the maximum size. The store refuses it without writing anything, because it belongs
-    /// to a write that would be too long.
+    /// Sends a store a frame of the maximum size. The store refuses it without writing anything, because it
+    /// belongs to a write that would be too long.
     pub async fn probe(&self, store: StoreId) -> Probe {
         let conn = match self.inner.io.conn(store, ConnClass::Bulk).await {
             Ok(conn) => conn,

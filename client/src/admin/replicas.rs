@@ -56,8 +56,8 @@ impl Client {
         read.map_err(|failure| read_error(config.handle, store, failure))
     }
 
-    /// Reads whole blocks of the strip that a store has of a coded chunk: at most `PIECE_BYTES_MAX`. The data is verified,
-    /// and never decoded. `Code::Corrupt` means that the strip is damaged or missing.
+    /// Reads whole blocks of the strip that a store has of a coded chunk: at most `PIECE_BYTES_MAX`. The data
+    /// is verified, and never decoded. `Code::Corrupt` means that the strip is damaged or missing.
     #[doc(hidden)]
     pub async fn read_strip(
         &self,

@@ -71,8 +71,8 @@ pub(crate) struct StoreConns {
     distances: Distances,
 }
 
-/// Whether a store is outside the client's local network. If data then moves slowly, the cause is the client's own link,
-/// and another request for the same data would only make it slower.
+/// Whether a store is outside the client's local network. If data then moves slowly, the cause is the
+/// client's own link, and another request for the same data would only make it slower.
 pub(crate) fn is_far(round_trip: RoundTrip) -> bool {
     round_trip.time() >= Duration::from_millis(10)
 }

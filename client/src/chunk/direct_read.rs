@@ -161,8 +161,8 @@ fn connect(cluster: ClusterId, store: StoreId) -> io::Result<UnixStream> {
     UnixStream::connect_addr(&SocketAddr::from_abstract_name(socket_name(cluster, store))?)
 }
 
-/// Requests a file descriptor. The connection stays open. In a cluster with certificates, both sides show their
-/// half of the ticket.
+/// Requests a file descriptor. The connection stays open. In a cluster with certificates, both sides show
+/// their half of the ticket.
 fn request_descriptor(
     cluster: ClusterId,
     store: StoreId,

@@ -1,5 +1,5 @@
-//! The first read of a small file, sent while `open` asks for the length: programs mostly read what they open, and then
-//! need not wait for a server twice.
+//! The first read of a small file, sent while `open` asks for the length: programs mostly read what they
+//! open, and then need not wait for a server twice.
 
 use super::ChunkIo;
 use crate::chunk::connections::{ConnClass, is_far};

@@ -61,8 +61,8 @@ impl ChunkIo {
         true
     }
 
-    /// Whether the client may read from the disks of stores on this host. Their files contain the data of all clients, so
-    /// stores refuse that to a client that is limited to a directory.
+    /// Whether the client may read from the disks of stores on this host. Their files contain the data of all
+    /// clients, so stores refuse that to a client that is limited to a directory.
     pub(super) fn may_read_directly(&self) -> bool {
         self.config.reads_here && !self.masters.capabilities().are_needed()
     }

@@ -1,5 +1,5 @@
-//! Reads a range of a chunk: from the disk of a store on this host if possible, and otherwise from the replica that
-//! answers first. All data is verified.
+//! Reads a range of a chunk: from the disk of a store on this host if possible, and otherwise from the
+//! replica that answers first. All data is verified.
 
 use super::ChunkIo;
 use crate::chunk::connections::{ConnClass, is_far};

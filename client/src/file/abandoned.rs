@@ -47,7 +47,8 @@ impl Uploads {
 }
 
 impl Client {
-    /// Deletes the data of an upload in the background, if the file has no name. No request that could name the file may be in flight.
+    /// Deletes the data of an upload in the background, if the file has no name. No request that could name
+    /// the file may be in flight.
     pub(crate) fn abandon_upload(&self, file: FileId) {
         let client = self.clone();
         self.inner.uploads.clean_up(async move {

@@ -83,8 +83,8 @@ struct FileState {
     layout: Option<Arc<Layout>>,
     /// `layout` includes all changes that other clients made before this time.
     layout_as_of: Instant,
-    /// The file's mtime and ctime at the masters, at or before `layout_as_of`. `None` if the times do not identify a
-    /// version of the data.
+    /// The file's mtime and ctime at the masters, at or before `layout_as_of`. `None` if the times do not
+    /// identify a version of the data.
     reported_times: Option<(i64, i64)>,
     /// Size at which the last chunk is full, in bytes.
     chunk_bytes: u64,
@@ -162,8 +162,8 @@ impl OpenFile {
         OpenFile::from_stat(client, seen, Some(Instant::now()))
     }
 
-    /// Opens a file that an earlier process had open, without a lookup. `may_be_described` tells whether the masters know
-    /// `BeginWrite`.
+    /// Opens a file that an earlier process had open, without a lookup. `may_be_described` tells whether the
+    /// masters know `BeginWrite`.
     #[doc(hidden)]
     pub fn resumed(client: &Client, file: FileId, chunk_bytes: u64, may_be_described: bool) -> OpenFile {
         let state = FileState { had_object_metadata: may_be_described, ..FileState::new(chunk_bytes) };
@@ -203,8 +203,8 @@ impl OpenFile {
         PersistentWrites(self.persist_guards.clone())
     }
 
-    /// Registers a callback that tells whether no other client can know this new file yet. While that holds, overwrites need no
-    /// announcement. Only the first call counts.
+    /// Registers a callback that tells whether no other client can know this new file yet. While that holds,
+    /// overwrites need no announcement. Only the first call counts.
     #[doc(hidden)]
     pub fn keep_private_while(&self, is_private: impl Fn() -> bool + Send + Sync + 'static) {
         self.is_private.get_or_init(|| Box::new(is_private));
@@ -453,8 +453,8 @@ impl FileState {
         // Stop appending to a chunk that the masters sealed when they named the file: its primary does not
         // know of that seal, and would accept records beyond it.
         self.appender.take_if(|appender| appender.last_chunk() != attr.open);
-        // Other clients may have written to the open last chunk. If it is longer now, the known end must move: a write there
-        // replaces their data, and needs an announcement.
+        // Other clients may have written to the open last chunk. If it is longer now, the known end must
+        // move: a write there replaces their data, and needs an announcement.
         let is_unchanged = self.reported_times.is_some() && self.reported_times == seen.version()
             || attr.count == 1 && attr.open.is_some();
         let has_same = |layout: &Arc<Layout>| {

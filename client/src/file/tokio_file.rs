@@ -23,15 +23,16 @@ const READ_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// An open file with a position, for reading and writing.
 ///
-/// It behaves like `tokio::fs::File`: a write returns when its data was taken, and `flush` does not wait for servers
-/// either, since `tokio::io::copy` calls it often. The data is durable, and others can read it, when `shutdown` or
-/// `sync_all` returns. All of them, and later writes, return the error of a write that has failed: the file lacks data.
+/// It behaves like `tokio::fs::File`: a write returns when its data was taken, and `flush` does not wait for
+/// servers either, since `tokio::io::copy` calls it often. The data is durable, and others can read it, when
+/// `shutdown` or `sync_all` returns. All of them, and later writes, return the error of a write that has
+/// failed: the file lacks data.
 ///
-/// Without `shutdown` or `sync_all`, nobody may learn of an error. The data follows within a few seconds, also after the
-/// file was dropped, but is lost if the program or its runtime ends before that.
+/// Without `shutdown` or `sync_all`, nobody may learn of an error. The data follows within a few seconds,
+/// also after the file was dropped, but is lost if the program or its runtime ends before that.
 ///
-/// A read can return data that was fetched up to 8 MiB in advance, and so lack what others have written since. After a
-/// `seek` to another position, it is fetched again.
+/// A read can return data that was fetched up to 8 MiB in advance, and so lack what others have written
+/// since. After a `seek` to another position, it is fetched again.
 ///
 /// `client/examples/copy.rs` copies files in both directions.
 pub struct File {

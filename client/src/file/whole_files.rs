@@ -86,8 +86,8 @@ impl Client {
         Ok(())
     }
 
-    /// Copies a file to another path, and replaces the contents of a file there. `attr` comes from an earlier lookup, but the
-    /// data is the current one. Large chunks are copied by reference.
+    /// Copies a file to another path, and replaces the contents of a file there. `attr` comes from an earlier
+    /// lookup, but the data is the current one. Large chunks are copied by reference.
     pub async fn copy(&self, attr: &Attr, to: &[u8]) -> Result<Copied> {
         let layout = Arc::new(self.layout(attr.file).await?);
         let mut writer = self.put(to);
@@ -124,8 +124,8 @@ impl Client {
     }
 }
 
-/// Moves a new file that did not get all of its data into the trash, unless another one has its name by now. Others may
-/// have written to it, so its data stays.
+/// Moves a new file that did not get all of its data into the trash, unless another one has its name by now.
+/// Others may have written to it, so its data stays.
 async fn unlink_incomplete(client: &Client, path: &[u8], file: FileId) -> Result<()> {
     if client.lookup(path).await?.file == file {
         client.unlink(path, false).await?;

@@ -264,8 +264,8 @@ impl FileWriter {
         Ok((file, self.len()))
     }
 
-    /// Waits until all data is durable, and gives the file its name. If there is a file with this name, its contents
-    /// are replaced: its owner, mode, attributes and other names stay.
+    /// Waits until all data is durable, and gives the file its name. If there is a file with this name, its
+    /// contents are replaced: its owner, mode, attributes and other names stay.
     pub async fn finish(mut self, mode: u32, mtime_ns: i64, parents: bool) -> Result<Attr> {
         self.expected_length = None;
         self.drain().await?;

@@ -1,6 +1,6 @@
-//! Adds chunks and holes to files, also when disks are full. Deleted files stay in the trash for a day, but the
-//! masters delete them earlier if space is needed, and writers wait for that. If nothing can be deleted, the writer
-//! gets an error at once.
+//! Adds chunks and holes to files, also when disks are full. Deleted files stay in the trash for a day, but
+//! the masters delete them earlier if space is needed, and writers wait for that. If nothing can be deleted,
+//! the writer gets an error at once.
 
 use super::Layouts;
 use crate::chunk::NO_SPACE_PAUSE;

@@ -36,9 +36,9 @@ impl Layouts {
         Ok(if attr.count == 0 { ExactStat::of_new(attr, None) } else { attr.into() })
     }
 
-    /// Removes all data of a file with a single request. With `again`, the file also gets a new chunk for further
-    /// writes, and the request is refused if there is no space for it. The result is `None`, and nothing has changed,
-    /// if the file has other chunks, or if the masters need a `Truncate` for it.
+    /// Removes all data of a file with a single request. With `again`, the file also gets a new chunk for
+    /// further writes, and the request is refused if there is no space for it. The result is `None`, and
+    /// nothing has changed, if the file has other chunks, or if the masters need a `Truncate` for it.
     pub async fn empty_file(
         &self,
         file: FileId,
@@ -61,8 +61,8 @@ impl Layouts {
         }
     }
 
-    /// The chunks of a file, or none if it is not longer than `length`. If its last chunk was sealed after the lookup,
-    /// `sealed` is the length of that chunk.
+    /// The chunks of a file, or none if it is not longer than `length`. If its last chunk was sealed after
+    /// the lookup, `sealed` is the length of that chunk.
     async fn chunks_to_truncate(
         &self,
         known: CachedStat,
@@ -91,8 +91,8 @@ impl Layouts {
         Ok(())
     }
 
-    /// Sends a `Truncate`, `Empty` or `Punch` to the masters. When it returns, no write to the removed data is
-    /// acknowledged any more. `chunks` is what this client knows of the file's chunks.
+    /// Sends a `Truncate`, `Empty` or `Punch` to the masters. When it returns, no write to the removed data
+    /// is acknowledged any more. `chunks` is what this client knows of the file's chunks.
     async fn remove_data(
         &self,
         file: FileId,

@@ -1,5 +1,5 @@
-//! Capabilities: they prove to a store that a client which is limited to a directory may read or write a chunk. Other
-//! clients get none, and need none.
+//! Capabilities: they prove to a store that a client which is limited to a directory may read or write a
+//! chunk. Other clients get none, and need none.
 
 use common::wire::client_chunk::Capability;
 use common::{ChunkHandle, StoreId};

@@ -23,8 +23,8 @@ const RENEW_EVERY: Duration = Duration::from_secs(3600);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long an administrator who ends a rotation waits until a master accepts the new certificate, and the pause between
-/// two attempts. Each master looks for a new authority every second.
+/// How long an administrator who ends a rotation waits until a master accepts the new certificate, and the
+/// pause between two attempts. Each master looks for a new authority every second.
 const ACCEPTANCE_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKE_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -107,14 +107,14 @@ impl Certificate {
         }
     }
 
-    /// Makes the background task request a new certificate soon. A server that joined during a rotation shows a
-    /// certificate that the client cannot verify without the new authority.
+    /// Makes the background task request a new certificate soon. A server that joined during a rotation shows
+    /// a certificate that the client cannot verify without the new authority.
     pub fn renew_soon(&self) {
         self.wake_renewal.notify_one();
     }
 
-    /// Starts the background tasks that keep the credential file up to date and report the load, unless that was done. Must be called within
-    /// the runtime.
+    /// Starts the background tasks that keep the credential file up to date and report the load, unless that
+    /// was done. Must be called within the runtime.
     pub(super) fn start_refresh(&self, masters: &Arc<Masters>) {
         if self.has_refresh_task.load(Ordering::Relaxed)
             || self.has_refresh_task.swap(true, Ordering::Relaxed)
@@ -142,8 +142,8 @@ impl Certificate {
         Ok(())
     }
 
-    /// Gets a new certificate if the authorities have changed. Returns when to do this again. With `at_once`, it does
-    /// not wait before the second step of a rotation.
+    /// Gets a new certificate if the authorities have changed. Returns when to do this again. With `at_once`,
+    /// it does not wait before the second step of a rotation.
     async fn renew_certificate(
         &self,
         masters: &Masters,
@@ -377,7 +377,8 @@ mod tests {
     use std::path::Path;
     use std::sync::mpsc;
 
-    /// Whether other tasks of the same thread go on while this one reads a pipe, to which nothing is written before.
+    /// Whether other tasks of the same thread go on while this one reads a pipe, to which nothing is written
+    /// before.
     async fn others_go_on(pipe: &Path, reading: impl Future<Output = ()> + Send + 'static) -> bool {
         let (go_on, others) = mpsc::channel();
         let pipe = pipe.to_owned();

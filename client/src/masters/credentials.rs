@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-/// Reads a credential file: the `cluster.toml` of `cairn up`, or one that `cairn admin client add` has written.
+/// Reads a credential file: the `cluster.toml` of `cairn up`, or one that `cairn admin client add` has
+/// written.
 ///
 /// # Errors
 /// The text names the file and the reason.
@@ -89,8 +90,8 @@ impl Config {
 }
 
 /// The directory where the client library looks for the user's credential files: `cairn` in
-/// `$XDG_CONFIG_HOME`, or in `~/.config`. systemd starts mounts without `HOME`, so the user database may have to name
-/// the home directory.
+/// `$XDG_CONFIG_HOME`, or in `~/.config`. systemd starts mounts without `HOME`, so the user database may have
+/// to name the home directory.
 pub fn credentials_dir() -> Option<PathBuf> {
     let named = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let config = named.or_else(|| Some(std::env::home_dir()?.join(".config")))?;

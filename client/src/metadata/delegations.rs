@@ -8,8 +8,8 @@ use std::time::Instant;
 
 #[doc(hidden)]
 impl Client {
-    /// Registers this client for delegations of directories, under a new id. From now on its requests about names
-    /// do not make the masters recall its own delegations.
+    /// Registers this client for delegations of directories, under a new id. From now on its requests about
+    /// names do not make the masters recall its own delegations.
     pub async fn begin_delegations(&self, name: String) -> Result<ClientId> {
         let holder = ClientId(rand::random());
         self.delegation(DelegationRequest::Begin { holder, name }).await?;

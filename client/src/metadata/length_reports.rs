@@ -42,7 +42,8 @@ pub(crate) fn has_object_metadata(attr: &Attr) -> bool {
 pub(crate) struct ReportReceipt(Arc<OnceLock<Refusal>>);
 
 impl ReportReceipt {
-    /// Returns the refusal, if there is one so far. After `WriteReports::send` has succeeded, the result is final.
+    /// Returns the refusal, if there is one so far. After `WriteReports::send` has succeeded, the result is
+    /// final.
     pub fn check(&self) -> Result<()> {
         self.0.get().map_or(Ok(()), |refusal| Err(refusal.clone().into()))
     }
@@ -76,7 +77,8 @@ struct ReportQueue {
     waiting: HashMap<FileId, QueuedReport>,
     /// Reported times, and when the masters confirmed them; `None` while the report is being sent.
     sent_mtimes: HashMap<FileId, (i64, Option<Instant>)>,
-    /// Files that may be overwritten without a report until this time, by `boot_time`. A file's next report ends that period at the masters.
+    /// Files that may be overwritten without a report until this time, by `boot_time`. A file's next report
+    /// ends that period at the masters.
     overwriting_until: HashMap<FileId, Time>,
     /// Whether the masters have refused `Overwriting` as unsupported since they last acknowledged a report.
     lacks_announcements: bool,
@@ -262,11 +264,12 @@ impl WriteReports {
             .map(drop)
     }
 
-    /// Tells the masters that a file will be overwritten, unless they know that. Its writes then need no report for a
-    /// while. Masters of earlier builds learn of them only from the report.
+    /// Tells the masters that a file will be overwritten, unless they know that. Its writes then need no
+    /// report for a while. Masters of earlier builds learn of them only from the report.
     ///
     /// # Errors
-    /// The masters refuse, or do not answer. The file must not be overwritten then, since its times might never change.
+    /// The masters refuse, or do not answer. The file must not be overwritten then, since its times might
+    /// never change.
     pub async fn announce_overwrites(&self, file: FileId, mtime_ns: i64) -> Result<()> {
         if self.is_overwriting(file) || self.state().lacks_announcements {
             return Ok(());

@@ -165,8 +165,8 @@ impl Client {
         Ok((entries.into_iter().map(|(name, known)| dir_entry(name, known)).collect(), more))
     }
 
-    /// For how long the kernel may use an answer that it gets now: a name, if any, and the attributes of the inode to which
-    /// it leads. `read_ns` comes from `CachedStat` or `ExactStat`.
+    /// For how long the kernel may use an answer that it gets now: a name, if any, and the attributes of the
+    /// inode to which it leads. `read_ns` comes from `CachedStat` or `ExactStat`.
     pub fn kernel_times(&self, place: Option<NameRef>, inode: Option<FileId>, read_ns: u64) -> KernelTimes {
         let times =
             self.name_cache().map(|cache| cache.names().on_kernel_reply(boot_time(), place, inode, read_ns));

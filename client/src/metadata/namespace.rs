@@ -70,8 +70,8 @@ impl Client {
         self.inner.masters.all_pages(request, |reply| Ok((unpack!(reply, Trash, "trash")?, true))).await
     }
 
-    /// Deletes everything in the trash for good. A file keeps its space for 20 seconds after its deletion, and for as long
-    /// as a program has it open.
+    /// Deletes everything in the trash for good. A file keeps its space for 20 seconds after its deletion,
+    /// and for as long as a program has it open.
     pub async fn empty_trash(&self) -> Result<()> {
         self.mutate(Mutation::EmptyTrash { before_ns: u64::MAX }).await.map(drop)
     }

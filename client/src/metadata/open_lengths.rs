@@ -1,5 +1,5 @@
-//! Lengths of files that are being written. Only the primary of the last chunk knows them. The client remembers the last
-//! chunks of files that were looked up, and asks the primary while it asks the masters.
+//! Lengths of files that are being written. Only the primary of the last chunk knows them. The client
+//! remembers the last chunks of files that were looked up, and asks the primary while it asks the masters.
 
 use crate::chunk::control::ReplicaView;
 use crate::chunk::early_read::EarlyRead;

@@ -95,8 +95,8 @@ impl Client {
         self.mutate(mutation_by_user(user, NameChange::Exchange { a, b })).await.map(drop)
     }
 
-    /// Removes a name: that of an empty directory, or of anything else. `user` is as in [`Self::exchange`]. Returns the attributes of the parent
-    /// directory.
+    /// Removes a name: that of an empty directory, or of anything else. `user` is as in [`Self::exchange`].
+    /// Returns the attributes of the parent directory.
     pub async fn remove(&self, path: Vec<u8>, only: ExpectedKind, user: Option<u32>) -> Result<Attr> {
         self.mutate_for_attr(mutation_by_user(user, NameChange::Unlink { path, only })).await
     }
@@ -140,8 +140,8 @@ impl Client {
         self.mutate(Mutation::SetXattr { path, name, value, there }).await.map(drop)
     }
 
-    /// Checks that a range of a file with this length could be filled with data now. Nothing is reserved, and masters of an
-    /// earlier build check nothing.
+    /// Checks that a range of a file with this length could be filled with data now. Nothing is reserved, and
+    /// masters of an earlier build check nothing.
     ///
     /// # Errors
     /// `QuotaExceeded` or `DiskFull`.

@@ -1,5 +1,6 @@
-//! Seals the last chunks of files that are complete, in the background. The masters know the length of such a file, so
-//! `stat` and `open` need no store. A file that stays open is only slower, so a failed seal is not retried.
+//! Seals the last chunks of files that are complete, in the background. The masters know the length of such a
+//! file, so `stat` and `open` need no store. A file that stays open is only slower, so a failed seal is not
+//! retried.
 
 use crate::{CachedStat, Client};
 use common::wire::ChunkConfig;

@@ -29,8 +29,8 @@ impl Client {
         self.inner.io.writer().switch_to(ids.unwrap_or_else(random_writer_ids));
     }
 
-    /// Makes the stores refuse each write of an ended client that is still on its way to them. Masters of earlier builds cannot
-    /// do that.
+    /// Makes the stores refuse each write of an ended client that is still on its way to them. Masters of
+    /// earlier builds cannot do that.
     pub async fn fence_writes(&self, ended: WriterIds) -> Result<()> {
         match self.mutate(Mutation::Fence { last: ended.fence() }).await {
             Err(error) if error.is_unsupported() => Ok(()),

@@ -14,8 +14,9 @@ impl Client {
         self.wait_for_rules(feature.version(), waits).await
     }
 
-    /// Waits until the masters have agreed on this state machine version or a later one, which takes seconds after a start
-    /// or an upgrade. Calls `waits` with what this waits for, whenever that changes. Returns the masters' addresses.
+    /// Waits until the masters have agreed on this state machine version or a later one, which takes seconds
+    /// after a start or an upgrade. Calls `waits` with what this waits for, whenever that changes. Returns
+    /// the masters' addresses.
     ///
     /// # Errors
     /// A master does not know the version, or the time limit of this client is over.

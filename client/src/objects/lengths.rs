@@ -1,6 +1,6 @@
-//! The lengths of files whose last chunk is open. The masters know only what writers have reported, which comes
-//! late, or never if the writer dies. The length is a part of the version, so listings, lookups and conditions
-//! all get it from the chunk's primary.
+//! The lengths of files whose last chunk is open. The masters know only what writers have reported, which
+//! comes late, or never if the writer dies. The length is a part of the version, so listings, lookups and
+//! conditions all get it from the chunk's primary.
 
 use super::{Bucket, Condition, Object, ObjectInfo, ObjectPage};
 use crate::metadata::lookups::CONCURRENT_LENGTH_QUERIES;

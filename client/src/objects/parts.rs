@@ -10,16 +10,17 @@ use common::{Code, FileId, Refusal};
 
 #[doc(hidden)]
 impl Bucket {
-    /// The directory of an upload, whose keys are its parts. It can lie outside the directory of an S3 key, so the
-    /// rights of this client alone apply: check with `stat_to_write` that the S3 key may write the upload's key.
+    /// The directory of an upload, whose keys are its parts. It can lie outside the directory of an S3 key,
+    /// so the rights of this client alone apply: check with `stat_to_write` that the S3 key may write the
+    /// upload's key.
     pub fn upload(&self, upload: &str) -> Bucket {
         let mut parts = self.below(format!("{UPLOADS}/{upload}").as_bytes()).with_trash(false);
         parts.location.s3_key = None;
         parts
     }
 
-    /// Moves the directory of an upload into the trash, with whatever is in it. The rights of this client alone
-    /// apply.
+    /// Moves the directory of an upload into the trash, with whatever is in it. The rights of this client
+    /// alone apply.
     ///
     /// # Errors
     /// `NoUpload` if the upload has ended.
@@ -35,8 +36,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// The directories below this one, at any depth, that have a directory `UPLOADS`. `None` if the masters are of
-    /// an earlier version that cannot tell.
+    /// The directories below this one, at any depth, that have a directory `UPLOADS`. `None` if the masters
+    /// are of an earlier version that cannot tell.
     pub async fn buckets_with_uploads(&self) -> Result<Option<Vec<(FileId, Bucket)>>> {
         let request = |last: Option<&FileId>| MasterRequest::BucketsWithUploads {
             below: self.location.clone(),

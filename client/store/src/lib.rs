@@ -1,5 +1,5 @@
-//! A directory of a Cairn cluster as an `ObjectStore`, without a gateway. Paths are the keys of S3, so gateways
-//! and mounts see the same objects.
+//! A directory of a Cairn cluster as an `ObjectStore`, without a gateway. Paths are the keys of S3, so
+//! gateways and mounts see the same objects.
 //!
 //! ```ignore
 //! let client = Client::open_cluster("/etc/cairn/web1.toml").await?;
@@ -7,11 +7,12 @@
 //! store.put_opts(&"log/0.json".into(), "{}".into(), PutMode::Create.into()).await?;
 //! ```
 //!
-//! - Puts, copies and renames are atomic, also with a condition. Large copies share the chunks of their source.
-//! - `AlreadyExists` and `Precondition` mean that nothing was changed. If the masters do not answer, the error
-//!   is `Generic`, and `is_outcome_unknown` says that the change may have been made.
-//! - An ETag is the version of the file, which a rename or `chmod` changes, too. It differs from the ETag at a
-//!   gateway. Earlier versions are not kept, and tags are ignored.
+//! - Puts, copies and renames are atomic, also with a condition. Large copies share the chunks of their
+//!   source.
+//! - `AlreadyExists` and `Precondition` mean that nothing was changed. If the masters do not answer, the
+//!   error is `Generic`, and `is_outcome_unknown` says that the change may have been made.
+//! - An ETag is the version of the file, which a rename or `chmod` changes, too. It differs from the ETag at
+//!   a gateway. Earlier versions are not kept, and tags are ignored.
 
 #![warn(missing_docs)]
 

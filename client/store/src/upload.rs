@@ -1,5 +1,5 @@
-//! Uploads in parts. The parts are written one after another into one file without a name, so they can have any
-//! size, and the object has whole chunks.
+//! Uploads in parts. The parts are written one after another into one file without a name, so they can have
+//! any size, and the object has whole chunks.
 
 use crate::errors::{generic_error, path_error};
 use crate::{key, meta};

@@ -1,5 +1,5 @@
-//! Framed connections: connecting, sending requests and serving them. This folder owns their sockets and tasks. It
-//! imports `tls`, `credentials` and `host`, and understands no message but greetings and refusals.
+//! Framed connections: connecting, sending requests and serving them. This folder owns their sockets and
+//! tasks. It imports `tls`, `credentials` and `host`, and understands no message but greetings and refusals.
 
 pub(crate) mod conn;
 pub(crate) mod connect;

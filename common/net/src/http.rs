@@ -108,10 +108,11 @@ pub fn parse_address(addr: &str) -> Result<SocketAddr, String> {
     }
 }
 
-/// Serves on this address, on a thread of its own, until the process ends. If the address cannot be used, this is
-/// logged and tried again: a server must not stop for want of its monitoring.
+/// Serves on this address, on a thread of its own, until the process ends. If the address cannot be used,
+/// this is logged and tried again: a server must not stop for want of its monitoring.
 pub fn start(addr: SocketAddr, routes: Routes) -> io::Result<()> {
-    // The first attempt is made here, so that the address answers as soon as the process says that it is ready.
+    // The first attempt is made here, so that the address answers as soon as the process says that it is
+    // ready.
     match std::net::TcpListener::bind(addr) {
         Ok(listener) => return serve(listener, routes),
         Err(error) => tracing::warn!(%addr, %error, "cannot serve metrics by HTTP; trying again"),
@@ -240,16 +241,16 @@ async fn respond(
     tokio::task::spawn_blocking(move || routes(&request)).await.map_err(io::Error::other)
 }
 
-/// Answers the paths that all processes have: `/healthz`, `/readyz` and `/metrics`. `ready` says why the process
-/// is not ready, if so, and `export` adds its metrics. Returns `None` for other paths.
+/// Answers the paths that all processes have: `/healthz`, `/readyz` and `/metrics`. `ready` says why the
+/// process is not ready, if so, and `export` adds its metrics. Returns `None` for other paths.
 pub fn answer(
     request: &Request,
     ready: impl FnOnce() -> Result<(), String>,
     export: impl FnOnce(&mut Page),
 ) -> Option<Response> {
     Some(match request.path.as_str() {
-        // Liveness depends on no disk and no other server, so that no supervisor restarts a whole cluster because of
-        // a network failure.
+        // Liveness depends on no disk and no other server, so that no supervisor restarts a whole cluster
+        // because of a network failure.
         "/healthz" => Response::text(200, "ok"),
         "/readyz" => match ready() {
             Ok(()) => Response::text(200, "ready"),

@@ -85,8 +85,8 @@ pub enum Unanswered {
         /// The result of the last attempt.
         last: String,
     },
-    /// All masters refuse for good, because they use another protocol version, belong to another cluster, or do
-    /// not know the request.
+    /// All masters refuse for good, because they use another protocol version, belong to another cluster, or
+    /// do not know the request.
     #[error(transparent)]
     Refused(#[from] Refusal),
 }
@@ -148,8 +148,8 @@ pub struct Masters {
 }
 
 impl Masters {
-    /// `addrs` can be some or all of the masters; the present ones are learned from the leader. With `cluster` 0
-    /// they may belong to any.
+    /// `addrs` can be some or all of the masters; the present ones are learned from the leader. With
+    /// `cluster` 0 they may belong to any.
     pub fn new(caller: Caller, addrs: Vec<String>, cluster: ClusterId) -> Masters {
         let (credentials, snapshot) = Default::default();
         Masters::new_as(Introduction { caller, cluster, credentials, snapshot }, addrs)
@@ -297,8 +297,8 @@ impl Masters {
         self.leader.borrow().as_ref().filter(|conn| self.is_usable(conn)).cloned()
     }
 
-    /// Makes a new connection for the next request, for example with a new certificate. Requests in progress end on
-    /// the old one.
+    /// Makes a new connection for the next request, for example with a new certificate. Requests in progress
+    /// end on the old one.
     pub fn reconnect(&self) {
         self.leader.send_replace(None);
     }

@@ -21,7 +21,8 @@ pub const TLS_FIRST_BYTE: u8 = 0x16;
 /// Maximum length of the plain data in a TLS record, in bytes.
 pub const RECORD_BYTES: usize = 16 * 1024;
 
-/// Size of the buffer that `Tls::seal` needs for this much data. A key update needs more, which `seal` reports with `TlsError::Needs`.
+/// Size of the buffer that `Tls::seal` needs for this much data. A key update needs more, which `seal`
+/// reports with `TlsError::Needs`.
 pub const fn sealed_len(plain: usize) -> usize {
     plain + plain.div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES
 }
@@ -135,8 +136,8 @@ impl Tls {
         result
     }
 
-    /// Encrypts all of `plain` into `out`, and returns the number of bytes to send. They must be sent once, in the
-    /// order of the calls.
+    /// Encrypts all of `plain` into `out`, and returns the number of bytes to send. They must be sent once,
+    /// in the order of the calls.
     ///
     /// # Errors
     /// `Needs` if `out` is too small, which may also happen with a buffer of `sealed_len`.
@@ -277,8 +278,8 @@ impl Handshake {
         }
     }
 
-    /// Handles one state of rustls. Appends what has to be sent to `handshake_output`, and data that follows the handshake to
-    /// `data`. Returns how many received bytes are used, and what is next.
+    /// Handles one state of rustls. Appends what has to be sent to `handshake_output`, and data that follows
+    /// the handshake to `data`. Returns how many received bytes are used, and what is next.
     fn step(
         &mut self,
         received: &mut [u8],

@@ -50,7 +50,8 @@ pub enum Role {
         /// Time until access expires, in milliseconds of the masters' clock.
         ms: Option<u64>,
     },
-    /// A client that reads and writes, but cannot destroy snapshots or the trash. Masters accept it with `Feature::HistoryKeepers`.
+    /// A client that reads and writes, but cannot destroy snapshots or the trash. Masters accept it with
+    /// `Feature::HistoryKeepers`.
     HistoryKeeper {
         /// Access is limited to this directory; `FileId::ROOT` for the whole tree.
         root: FileId,
@@ -102,7 +103,8 @@ pub enum AccessRequest {
         /// Whether the token also lets masters join.
         masters: bool,
     },
-    /// A disk has moved to another machine: the caller, which has the disk's certificate, passes the store on.
+    /// A disk has moved to another machine: the caller, which has the disk's certificate, passes the store
+    /// on.
     HandOver {
         /// The store's uuid.
         store: u128,
@@ -118,8 +120,8 @@ pub enum AccessRequest {
     Remove { who: Principal },
     /// Creates a new certificate authority. Members fetch new certificates by themselves.
     Rotate,
-    /// Ends trust in all authorities but the latest. The masters refuse while a chunkserver or client has not shown
-    /// a certificate of that one.
+    /// Ends trust in all authorities but the latest. The masters refuse while a chunkserver or client has not
+    /// shown a certificate of that one.
     FinishRotation,
     /// The leader of a cluster without certificates asks another master to obtain one. The receiver complies
     /// only while its own state has no certificate authority.
@@ -127,8 +129,8 @@ pub enum AccessRequest {
         /// The authority that the cluster is about to get.
         authority: PublicKey,
     },
-    /// A chunkserver that runs without a certificate requests one under the number that it has. Masters accept
-    /// it in a permissive cluster.
+    /// A chunkserver that runs without a certificate requests one under the number that it has. Masters
+    /// accept it in a permissive cluster.
     Enroll {
         /// 128 random bits of the chunkserver, as in `Register`.
         server_uuid: u128,
@@ -143,8 +145,8 @@ pub enum AccessRequest {
     },
     /// Asks who is connected to the leading master without a certificate.
     PlainCallers,
-    /// Like `FinishRotation`, also if chunkservers or clients have no certificate of the latest authority yet.
-    /// They lose their access.
+    /// Like `FinishRotation`, also if chunkservers or clients have no certificate of the latest authority
+    /// yet. They lose their access.
     FinishRotationAnyway,
     /// During a rotation, a master gives the leading one its new public key.
     ReplaceKey { key: PublicKey },

@@ -1,5 +1,6 @@
-//! Caches of names and attributes in mounts. A mount may answer from its cache while it has a lease for that. The
-//! leading master knows which directories each mount caches, and sends invalidations for entries that another client is about to change.
+//! Caches of names and attributes in mounts. A mount may answer from its cache while it has a lease for that.
+//! The leading master knows which directories each mount caches, and sends invalidations for entries that
+//! another client is about to change.
 
 use super::client_master::{Attr, ChunkInfo};
 use crate::limits::{CACHE_MS, DRIFT_PERCENT, ELECTION_MS_MAX};
@@ -127,7 +128,8 @@ pub enum CacheReply {
 pub struct MayCache {
     /// Whether the mount may cache the lookup result (positive or negative), or all names of a listing.
     pub name: bool,
-    /// The registered directory to which the attributes belong. `None`: they may not be cached. In a listing, this applies to all entries except subdirectories.
+    /// The registered directory to which the attributes belong. `None`: they may not be cached. In a listing,
+    /// this applies to all entries except subdirectories.
     pub attr: Option<FileId>,
     /// Whether the attributes belong to a frequently changing directory, whose times and size are valid for
     /// `CACHE_MS` only.
@@ -165,8 +167,8 @@ pub struct CachedRequest {
     pub number: u64,
     /// The id under which the mount has delegations of directories, if it has any.
     pub holder: Option<ClientId>,
-    /// The encoded `MasterRequest`. It is not a `Box`, because a message that is nested many times would exhaust the
-    /// decoder's stack.
+    /// The encoded `MasterRequest`. It is not a `Box`, because a message that is nested many times would
+    /// exhaust the decoder's stack.
     pub request: Vec<u8>,
 }
 

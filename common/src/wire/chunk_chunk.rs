@@ -208,8 +208,8 @@ pub enum Peer {
         /// Length of the chunk in bytes.
         length: u32,
     },
-    /// Joining replica to primary, in the last round: requests the chunk's cached replies, in order of the clients'
-    /// ids.
+    /// Joining replica to primary, in the last round: requests the chunk's cached replies, in order of the
+    /// clients' ids.
     CopyAnswers {
         copy: CopyId,
         /// Matches the reply to its request.
@@ -267,13 +267,14 @@ pub struct CopyId {
     pub attempt: u64,
 }
 
-/// Maximum number of clients whose cached replies are sent in one message to a joining replica of an earlier build.
+/// Maximum number of clients whose cached replies are sent in one message to a joining replica of an earlier
+/// build.
 pub const COPY_ANSWERS_MAX: usize = 4;
 /// A sentinel for `after` in the first `CopyAnswers`: the joining replica accepts more than
 /// `COPY_ANSWERS_MAX` clients per message. No client has this id.
 pub const COPY_ANSWERS_MANY: ClientId = ClientId(0);
-/// Maximum number of clients and cached replies in one message, counted together. Each takes at most 29 bytes of the
-/// frame.
+/// Maximum number of clients and cached replies in one message, counted together. Each takes at most 29 bytes
+/// of the frame.
 const COPIED_ITEMS_MAX: usize = 2048;
 
 /// How many leading entries of `clients` fit into one `CopiedAnswers` message.

@@ -321,8 +321,8 @@ pub enum StoreRequest {
         knows: u16,
         late: Late<HeartbeatExtras>,
     },
-    /// A part of the latest list of callers that a chunkserver has received. It sends all parts of the list before
-    /// its first `ReportChunks`: members that were removed before a recovery shall stay removed.
+    /// A part of the latest list of callers that a chunkserver has received. It sends all parts of the list
+    /// before its first `ReportChunks`: members that were removed before a recovery shall stay removed.
     ReportAccess {
         /// The uuid of any store of the chunkserver.
         uuid: u128,
@@ -345,14 +345,14 @@ pub enum StoreRequest {
     },
     /// Reads and writes that took long. Each is reported once. Masters of earlier versions answer `BadBody`.
     SlowRequests { store: StoreId, requests: Vec<SlowRequest> },
-    /// Asks before each `Register` which position of its log a store has last reported. Masters of earlier versions
-    /// answer `BadBody`.
+    /// Asks before each `Register` which position of its log a store has last reported. Masters of earlier
+    /// versions answer `BadBody`.
     AskPosition {
         /// The store's uuid.
         uuid: u128,
     },
-    /// Reports how far the log of a store is durable. The masters record that from state machine version 10 on.
-    /// Before, they answer `UnknownVersion` or `BadBody`.
+    /// Reports how far the log of a store is durable. The masters record that from state machine version 10
+    /// on. Before, they answer `UnknownVersion` or `BadBody`.
     RecordPosition {
         store: StoreId,
         session: SessionId,
@@ -379,14 +379,16 @@ pub enum StoreRequest {
         epoch: Epoch,
         report: JobReport,
     },
-    /// The primary of a coded chunk requests its conversion back to replicas, because a client wants to write.
+    /// The primary of a coded chunk requests its conversion back to replicas, because a client wants to
+    /// write.
     Uncode {
         /// The sender, which is the chunk's primary.
         store: StoreId,
         handle: ChunkHandle,
         epoch: Epoch,
     },
-    /// Like `ReportChunks`, for the strips, which follow all chunks. An earlier build would take them for whole chunks.
+    /// Like `ReportChunks`, for the strips, which follow all chunks. An earlier build would take them for
+    /// whole chunks.
     ReportStrips {
         /// The store's uuid.
         uuid: u128,
@@ -399,8 +401,8 @@ pub enum StoreRequest {
         /// removal.
         removals: Late<Vec<ReplicaRemoval>>,
     },
-    /// The primary has committed writes to a sealed chunk that their client may not report. The masters change the file's
-    /// times with `Feature::Overwritten`. Masters of earlier builds answer `BadBody`.
+    /// The primary has committed writes to a sealed chunk that their client may not report. The masters
+    /// change the file's times with `Feature::Overwritten`. Masters of earlier builds answer `BadBody`.
     Overwritten {
         /// The sender, which is the chunk's primary.
         store: StoreId,
@@ -457,7 +459,8 @@ pub enum StoreReply {
         renewal: Renewal,
         /// The cursor for the store's next heartbeat.
         heard: TruncationCursor,
-        /// Truncated chunks of which the store has a replica, or was the primary. `None` means that any chunk may have been truncated.
+        /// Truncated chunks of which the store has a replica, or was the primary. `None` means that any chunk
+        /// may have been truncated.
         truncated: Option<Vec<ChunkHandle>>,
         late: Late<RenewalExtras>,
     },

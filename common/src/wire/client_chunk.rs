@@ -77,8 +77,8 @@ pub enum ClientChunk {
         /// Whether a part of the chunk remains.
         within: bool,
     },
-    /// Reads whole blocks of the store's own strip of a coded chunk; at most `PIECE_BYTES_MAX`. Nothing is decoded, so a
-    /// damaged or missing strip is refused with `Corrupt`.
+    /// Reads whole blocks of the store's own strip of a coded chunk; at most `PIECE_BYTES_MAX`. Nothing is
+    /// decoded, so a damaged or missing strip is refused with `Corrupt`.
     ReadStrip {
         handle: ChunkHandle,
         /// First byte in the strip.
@@ -92,8 +92,8 @@ impl Message for ClientChunk {
     super::compile_codec_here!();
 }
 
-/// Proves to one store that a client may read or write one chunk in one epoch. Masters add it to their answers
-/// to a client that is limited to a directory, and stores check it without asking them.
+/// Proves to one store that a client may read or write one chunk in one epoch. Masters add it to their
+/// answers to a client that is limited to a directory, and stores check it without asking them.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Capability(
     /// Byte 0 has the number of the masters' secret, and the write permission in its top bit. The rest is a

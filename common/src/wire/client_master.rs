@@ -190,7 +190,8 @@ pub enum MasterRequest {
         /// Number of bytes that the client already has.
         from: u64,
     },
-    /// Location and version of stores, a page in order of their ids. Masters answer it with `Feature::StoreDetails`.
+    /// Location and version of stores, a page in order of their ids. Masters answer it with
+    /// `Feature::StoreDetails`.
     StoreDetails {
         /// Begin after this store.
         after: StoreId,
@@ -203,8 +204,8 @@ pub enum MasterRequest {
     /// Changes the group of masters. The leader answers.
     ChangeMasters {
         change: MasterChange,
-        /// Apply the change even if no majority of live masters remains, or if the master at a new address does
-        /// not answer.
+        /// Apply the change even if no majority of live masters remains, or if the master at a new address
+        /// does not answer.
         force: bool,
     },
     /// How many chunks have how many live replicas. A new leader answers within a second of its election,
@@ -230,20 +231,21 @@ pub enum MasterRequest {
     /// The problems of the cluster, and what to do about them. A limited client gets no names of items. A new
     /// leader answers within a second of its election. Masters of earlier versions answer `BadBody`.
     HealthReport,
-    /// The load of all stores within the last hour, or since the leader's election if that is later. Masters of earlier
-    /// versions answer `BadBody`.
+    /// The load of all stores within the last hour, or since the leader's election if that is later. Masters
+    /// of earlier versions answer `BadBody`.
     Figures {
         /// Only reports that are older than this, in milliseconds. An answer has at most
-        /// `FIGURES_SAMPLES_MAX` samples, the latest ones. For the others, ask again with the largest age in it.
+        /// `FIGURES_SAMPLES_MAX` samples, the latest ones. For the others, ask again with the largest age in
+        /// it.
         after_ms: u64,
         /// Maximum number of reports of each store, the latest ones. Two are enough for the present load.
         limit: u32,
     },
-    /// The last requests that took long: at the master that answers, and at the stores that have reported to it. Any
-    /// master answers. Masters of earlier versions answer `BadBody`.
+    /// The last requests that took long: at the master that answers, and at the stores that have reported to
+    /// it. Any master answers. Masters of earlier versions answer `BadBody`.
     SlowRequests,
-    /// Asks which delegations of directories a client shall return. The answer comes as soon as there is one, or
-    /// after `LOCK_WAIT_MS`. The request also renews the client's delegations.
+    /// Asks which delegations of directories a client shall return. The answer comes as soon as there is one,
+    /// or after `LOCK_WAIT_MS`. The request also renews the client's delegations.
     DelegationRecalls {
         holder: ClientId,
     },
@@ -254,8 +256,8 @@ pub enum MasterRequest {
         /// The encoded request: one of those that `is_about_names` selects.
         request: Vec<u8>,
     },
-    /// Whether the disk of the master that answers has space: `Done`, or `MasterFull`. Masters of earlier versions answer
-    /// `BadBody`.
+    /// Whether the disk of the master that answers has space: `Done`, or `MasterFull`. Masters of earlier
+    /// versions answer `BadBody`.
     HasSpace,
     /// A message about the cache of a mount. Masters of earlier versions answer `BadBody`.
     Cache(CacheRequest),
@@ -279,7 +281,8 @@ pub enum MasterRequest {
     /// The scrub of each store that has a lease and has reported to the leading master. Masters of earlier
     /// versions answer `BadBody`.
     Scrubs,
-    /// Like `ListObjects`, but the answer is `ObjectReply::PagePlus`. Masters of earlier versions answer `BadBody`.
+    /// Like `ListObjects`, but the answer is `ObjectReply::PagePlus`. Masters of earlier versions answer
+    /// `BadBody`.
     ListObjectsPlus(ListObjects),
     /// A page of the directories that have an entry `UPLOADS`, in order of their ids. The answer is
     /// `ObjectReply::Buckets`. Masters of earlier versions answer `BadBody`.
@@ -289,21 +292,24 @@ pub enum MasterRequest {
         /// Begin after this directory; 0 requests the first page.
         after: FileId,
     },
-    /// The clock of the leading master, for `Condition::Before`. It is refused with `UnknownVersion` before `Feature::Conditions`. Masters of earlier versions answer `BadBody`.
+    /// The clock of the leading master, for `Condition::Before`. It is refused with `UnknownVersion` before
+    /// `Feature::Conditions`. Masters of earlier versions answer `BadBody`.
     Time,
-    /// The erasure policy of a path, and what is coded in the cluster. Masters of earlier versions answer `BadBody`.
+    /// The erasure policy of a path, and what is coded in the cluster. Masters of earlier versions answer
+    /// `BadBody`.
     Erasure {
         path: Vec<u8>,
     },
-    /// A page of the space usage by category for each quota, in the order of `Quotas`. Masters of earlier versions answer `BadBody`.
+    /// A page of the space usage by category for each quota, in the order of `Quotas`. Masters of earlier
+    /// versions answer `BadBody`.
     Accounts {
         /// Begin after this directory; 0 requests the first page.
         after: FileId,
         /// Maximum number of directories; at most `LIST_PAGE_MAX`.
         limit: u32,
     },
-    /// Whether a range of a file could be filled with data now. The answer is `Done`, or a refusal with `QuotaExceeded`
-    /// or `DiskFull`. Nothing is reserved. Masters of earlier versions answer `BadBody`.
+    /// Whether a range of a file could be filled with data now. The answer is `Done`, or a refusal with
+    /// `QuotaExceeded` or `DiskFull`. Nothing is reserved. Masters of earlier versions answer `BadBody`.
     RoomFor {
         file: FileId,
         /// The file's length as the client knows it, which can exceed the reported length.
@@ -317,8 +323,8 @@ pub enum MasterRequest {
     Tiers {
         path: Vec<u8>,
     },
-    /// A page of the events that the caller may see. Masters of earlier versions answer this and all that follow with
-    /// `BadBody`.
+    /// A page of the events that the caller may see. Masters of earlier versions answer this and all that
+    /// follow with `BadBody`.
     Events(EventQuery),
     /// The load of the cluster in each minute of the last day.
     Minutes,
@@ -477,8 +483,8 @@ pub enum MasterReply {
     Access(AccessReply),
     /// Answer to a client that is limited to a directory, if the answer names chunks.
     Limited {
-        /// The answer: an encoded `MasterReply` other than `Limited`. It is not a `Box`, because a message that
-        /// is nested many times would exhaust the decoder's stack.
+        /// The answer: an encoded `MasterReply` other than `Limited`. It is not a `Box`, because a message
+        /// that is nested many times would exhaust the decoder's stack.
         reply: Vec<u8>,
         /// A capability for each replica of these chunks.
         capabilities: Vec<(ChunkHandle, StoreId, Capability)>,

@@ -1,4 +1,5 @@
-//! Conditions of changes. The masters check them when they apply the change, and refuse it if they do not hold.
+//! Conditions of changes. The masters check them when they apply the change, and refuse it if they do not
+//! hold.
 
 use super::mutations::Mutation;
 use crate::{ChunkHandle, Epoch};
@@ -21,12 +22,12 @@ pub struct Conditional {
 /// What must hold for a change to take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Condition {
-    /// The change enters the log before this time, in nanoseconds since 1970 by the clock of the leading master
-    /// (`MasterRequest::Time`). Otherwise it is refused with `Busy`. For `PutObject`, `DeleteObjects`, `Publish`,
-    /// `Rename`, `Replace` and `Unlink`.
+    /// The change enters the log before this time, in nanoseconds since 1970 by the clock of the leading
+    /// master (`MasterRequest::Time`). Otherwise it is refused with `Busy`. For `PutObject`, `DeleteObjects`,
+    /// `Publish`, `Rename`, `Replace` and `Unlink`.
     Before(i64),
-    /// The client knows which chunks lose data, and their epochs, so it will inform the right primaries. Otherwise it
-    /// is refused with `StaleEpoch`. For `Truncate`, `Empty` and `Punch`.
+    /// The client knows which chunks lose data, and their epochs, so it will inform the right primaries.
+    /// Otherwise it is refused with `StaleEpoch`. For `Truncate`, `Empty` and `Punch`.
     Epochs(EpochDigest),
 }
 
@@ -57,8 +58,8 @@ impl Mutation {
         }
     }
 
-    /// Returns a function that tells whether this change removes data from a chunk of its file. Its arguments are the
-    /// chunk and the offset in the file at which that ends.
+    /// Returns a function that tells whether this change removes data from a chunk of its file. Its arguments
+    /// are the chunk and the offset in the file at which that ends.
     pub fn removes_data_from(&self) -> impl Fn(ChunkHandle, u64) -> bool {
         let punched: BTreeSet<ChunkHandle> = match self {
             Mutation::Punch { chunks, .. } => chunks.iter().copied().collect(),

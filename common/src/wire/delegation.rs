@@ -1,6 +1,6 @@
-//! Delegations of directories. The client that holds one is the only one that changes names in the directory, and
-//! looks them up there. So it can answer its programs itself, and send the changes to the masters later, many in one
-//! log entry.
+//! Delegations of directories. The client that holds one is the only one that changes names in the directory,
+//! and looks them up there. So it can answer its programs itself, and send the changes to the masters later,
+//! many in one log entry.
 
 use super::client_master::{Attr, ChunkInfo, Owner, Policy, SetTime};
 use crate::{ClientId, FileId};
@@ -8,8 +8,8 @@ use bincode::{Decode, Encode};
 
 pub const DELEGATION_RULES: u16 = crate::Feature::Delegations.version();
 pub const WIDE_DELEGATION_RULES: u16 = crate::Feature::WideDelegations.version();
-/// A bit in the mode of `ChangeKind::Name`: no program writes to the file any more, so its last chunk is sealed at this
-/// length. Earlier versions ignore it.
+/// A bit in the mode of `ChangeKind::Name`: no program writes to the file any more, so its last chunk is
+/// sealed at this length. Earlier versions ignore it.
 pub const NAME_SEALS: u32 = 1 << 31;
 /// Maximum number of changes that a delegation holder has not flushed to the masters.
 pub const UNSENT_CHANGES_MAX: usize = 8192;
@@ -17,7 +17,8 @@ pub const UNSENT_CHANGES_MAX: usize = 8192;
 pub const UNSENT_BYTES_MAX: u64 = 128 << 20;
 /// Maximum number of changes in a batch.
 pub const BATCH_CHANGES_MAX: usize = 512;
-/// Maximum length of the names, symlink targets and numbers in a batch, as `Change::size` estimates it, in bytes.
+/// Maximum length of the names, symlink targets and numbers in a batch, as `Change::size` estimates it, in
+/// bytes.
 pub const BATCH_BYTES_MAX: usize = 48 * 1024;
 /// Maximum number of inode numbers that one request reserves.
 pub const RESERVED_NUMBERS_MAX: u32 = 4096;
@@ -53,15 +54,16 @@ pub enum DelegationRequest {
         holder: ClientId,
         /// How many inode numbers to reserve; at most `RESERVED_NUMBERS_MAX`.
         numbers: u32,
-        /// Number of files with a first chunk, at most `RESERVED_FILES_MAX`. Those that get no name within an hour are
-        /// deleted.
+        /// Number of files with a first chunk, at most `RESERVED_FILES_MAX`. Those that get no name within an
+        /// hour are deleted.
         files: u32,
         /// The directory whose policy applies to the files.
         like: FileId,
         /// Rack or host of the client. The masters prefer a primary there.
         near: String,
     },
-    /// Changes names in delegated directories, in this order, all or none. A repeated batch is carried out once.
+    /// Changes names in delegated directories, in this order, all or none. A repeated batch is carried out
+    /// once.
     Batch {
         holder: ClientId,
         /// 1 for the client's first batch, then 1 more for each.
@@ -158,7 +160,8 @@ pub enum ChangeKind {
     Unlink { place: Place },
     /// Deletes a reserved file that gets no name.
     Discard { file: FileId },
-    /// Gives a file another name in the directory that has all its names. It needs `Feature::WideDelegations`.
+    /// Gives a file another name in the directory that has all its names. It needs
+    /// `Feature::WideDelegations`.
     Link { file: FileId, place: Place },
 }
 
@@ -230,8 +233,8 @@ pub enum DelegationReply {
         attr: Attr,
         /// The policy in effect there, with all fields set.
         policy: Policy,
-        /// The nearest directory with a quota that the client can see. A batch moves names only between directories for
-        /// which this is the same.
+        /// The nearest directory with a quota that the client can see. A batch moves names only between
+        /// directories for which this is the same.
         quota: Option<FileId>,
     },
 }
@@ -251,8 +254,8 @@ impl DirectoryRecalls {
     }
 }
 
-/// The owner and mode of a new inode. In a directory with the set-group-ID bit, it belongs to the group of the
-/// directory, and a new directory gets that bit, too.
+/// The owner and mode of a new inode. In a directory with the set-group-ID bit, it belongs to the group of
+/// the directory, and a new directory gets that bit, too.
 pub fn owner_in(
     parent_mode: u32,
     parent_gid: u32,

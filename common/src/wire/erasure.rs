@@ -31,8 +31,8 @@ pub struct ErasureReport {
     pub coded: CodedTotals,
     /// The number of chunks whose strips or replicas are being built.
     pub jobs: u64,
-    /// The chunks that are not stored as their policy says, by reason. `None` until the leading master has looked at all
-    /// chunks.
+    /// The chunks that are not stored as their policy says, by reason. `None` until the leading master has
+    /// looked at all chunks.
     pub waiting: Option<Vec<WaitingChunks>>,
 }
 

@@ -112,7 +112,8 @@ pub fn encoded_len<T: Encode>(value: &T) -> usize {
     size.bytes_written
 }
 
-/// Decodes a value that `to_vec` has encoded, whatever its size. Trailing bytes are refused. A corrupt length field cannot allocate more memory than a valid value of this size could.
+/// Decodes a value that `to_vec` has encoded, whatever its size. Trailing bytes are refused. A corrupt length
+/// field cannot allocate more memory than a valid value of this size could.
 pub fn from_slice<T: Decode<()>>(bytes: &[u8]) -> Result<T, Code> {
     let (value, is_all) = decode_prefix(bytes, DECODE_BYTES_MAX + DECODE_BYTES_PER_BYTE * bytes.len())?;
     if is_all { Ok(value) } else { Err(Code::BadBody) }
@@ -284,14 +285,14 @@ pub struct ChunkConfig {
     pub epoch: Epoch,
     /// The replica that orders the writes.
     pub primary: StoreId,
-    /// All replicas including the primary, in the order of the chain; at most `REPLICATION_MAX`. Clients also get the
-    /// stores of a coded chunk here, in the order of its strips.
+    /// All replicas including the primary, in the order of the chain; at most `REPLICATION_MAX`. Clients also
+    /// get the stores of a coded chunk here, in the order of its strips.
     pub members: Vec<StoreId>,
     /// The final length, if the chunk is sealed.
     pub sealed: Option<u64>,
     /// The primary may not commit anything for this time, in milliseconds after it has received the
-    /// configuration: a removed replica may still serve reads until then. For clients it contains something else: see
-    /// `ChunkConfig::code`.
+    /// configuration: a removed replica may still serve reads until then. For clients it contains something
+    /// else: see `ChunkConfig::code`.
     pub wait_ms: u64,
 }
 

@@ -252,8 +252,8 @@ pub enum Mutation {
     /// Returns all lock delegations of a client, and ends its registration.
     EndLocks { holder: ClientId },
     /// Begins a clone: the next chunk of a file shall be a fork of another chunk. The masters choose its
-    /// handle and answer with `Clone`. Then the client asks the replicas to make the fork (`ClientChunk::Fork`),
-    /// and `EndClone` adds it to the file.
+    /// handle and answer with `Clone`. Then the client asks the replicas to make the fork
+    /// (`ClientChunk::Fork`), and `EndClone` adds it to the file.
     BeginClone {
         /// The chunk to fork.
         of: ChunkHandle,
@@ -297,9 +297,11 @@ pub enum Mutation {
     /// Removes a store that will never return from the list of stores. It is refused while the store has a
     /// lease, or if a chunk names it. Masters accept it with `Feature::StoreDetails`.
     Forget { store: StoreId },
-    /// Like `Rename` with `replace`, but the replaced file goes into the trash. Masters accept it with `Feature::Replace`.
+    /// Like `Rename` with `replace`, but the replaced file goes into the trash. Masters accept it with
+    /// `Feature::Replace`.
     Replace { from: PathBytes, to: PathBytes },
-    /// Delegations of directories, and changes by their holder. Masters accept it with `Feature::Delegations`.
+    /// Delegations of directories, and changes by their holder. Masters accept it with
+    /// `Feature::Delegations`.
     Delegation(DelegationRequest),
     /// Makes a file at least this long, with zeros at its end. Unlike `Truncate`, it never removes what
     /// others have appended. If the file is too short, its last chunk must be sealed. The answer contains the
@@ -310,8 +312,8 @@ pub enum Mutation {
         length: u64,
     },
     /// Announces repeated overwrites of a file, each of which other clients must see at once. For
-    /// `OVERWRITING_MS` after this, the file's attributes have `OVERWRITING`, so the client need not report each
-    /// write. Deleted files are ignored. Masters accept it with `Feature::Overwriting`.
+    /// `OVERWRITING_MS` after this, the file's attributes have `OVERWRITING`, so the client need not report
+    /// each write. Deleted files are ignored. Masters accept it with `Feature::Overwriting`.
     Overwriting {
         file: FileId,
         /// Time of the last write, as in `WriteReport`.
@@ -321,17 +323,19 @@ pub enum Mutation {
     PutObject(Box<PutObject>),
     /// Deletes objects. Masters accept it with `Feature::Objects`.
     DeleteObjects(DeleteObjects),
-    /// A client is about to write to a file whose attributes have `DESCRIBED`. The file loses its content tag and
-    /// its attributes as an object, and gets the times of a write. Deleted files are ignored. Masters accept it
-    /// with `Feature::BeginWrite`.
+    /// A client is about to write to a file whose attributes have `DESCRIBED`. The file loses its content tag
+    /// and its attributes as an object, and gets the times of a write. Deleted files are ignored. Masters
+    /// accept it with `Feature::BeginWrite`.
     BeginWrite {
         file: FileId,
         /// Time of the write, in nanoseconds since 1970.
         mtime_ns: i64,
     },
-    /// Another change, which is refused unless a condition holds. Masters accept it with `Feature::Conditions`.
+    /// Another change, which is refused unless a condition holds. Masters accept it with
+    /// `Feature::Conditions`.
     Conditional(Conditional),
-    /// Accepts the present size of the cluster, so that its health has no warning about it. Masters accept it with `Feature::AcceptSize`.
+    /// Accepts the present size of the cluster, so that its health has no warning about it. Masters accept it
+    /// with `Feature::AcceptSize`.
     AcceptSize {
         /// The number of masters that vote. `None` enables the warning again.
         voters: Option<u32>,
@@ -343,16 +347,17 @@ pub enum Mutation {
         /// With `None`, the directory inherits its parent's policy.
         policy: Option<super::erasure::ErasurePolicy>,
     },
-    /// Makes the stores refuse the writes of a worker that has crashed. The answer comes when all stores with a lease enforce the fence.
-    /// Masters accept it with `Feature::Fences`.
+    /// Makes the stores refuse the writes of a worker that has crashed. The answer comes when all stores with
+    /// a lease enforce the fence. Masters accept it with `Feature::Fences`.
     Fence {
         /// The highest client id to fence; see `common::fence`.
         last: ClientId,
     },
-    /// Fences a holder of locks. The answer comes when its locks are released. Masters accept it with `Feature::Fences`.
+    /// Fences a holder of locks. The answer comes when its locks are released. Masters accept it with
+    /// `Feature::Fences`.
     Evict { holder: ClientId },
-    /// Like `CreateUnnamed`, for a writer that renews the file with `KeepOrphans` until it has a name. Masters accept it
-    /// with `Feature::Ledger`.
+    /// Like `CreateUnnamed`, for a writer that renews the file with `KeepOrphans` until it has a name.
+    /// Masters accept it with `Feature::Ledger`.
     BeginPut {
         /// The path that the file is to get.
         path: PathBytes,
@@ -371,7 +376,8 @@ pub enum Mutation {
         /// With `None`, the directory inherits its parent's policy.
         policy: Option<super::space::ColdPolicy>,
     },
-    /// Gives files the replication and the label that their directories have now. Masters accept it with `Feature::Tiers`.
+    /// Gives files the replication and the label that their directories have now. Masters accept it with
+    /// `Feature::Tiers`.
     AdoptPolicy {
         /// The files, at most `ADOPTING_FILES_MAX`. Those without a name are left out.
         files: Vec<FileId>,
@@ -379,8 +385,8 @@ pub enum Mutation {
         /// chunks per file.
         first: u32,
     },
-    /// Starts or ends the maintenance of a master, during which the others do not count on it. Masters accept it with
-    /// `Feature::MasterMaintenance`.
+    /// Starts or ends the maintenance of a master, during which the others do not count on it. Masters accept
+    /// it with `Feature::MasterMaintenance`.
     MaintainMaster {
         id: u64,
         /// Length in milliseconds; 0 ends the maintenance.
@@ -422,25 +428,27 @@ pub const OVERWRITING_RULES: u16 = crate::Feature::Overwriting.version();
 /// How long a client may overwrite a file after it has sent `Overwriting`, in milliseconds.
 pub const OVERWRITING_MS: u64 = 2_000;
 
-/// A bit of `Attr::device` of a file: its data can change without a change of its times. Other clients must therefore not trust their cached data.
+/// A bit of `Attr::device` of a file: its data can change without a change of its times. Other clients must
+/// therefore not trust their cached data.
 pub const OVERWRITING: u32 = 1 << 2;
 
-/// A bit of `Attr::device` of a file: it has a content tag, or attributes as an object. They describe its present
-/// data, so a writer sends `BeginWrite` first.
+/// A bit of `Attr::device` of a file: it has a content tag, or attributes as an object. They describe its
+/// present data, so a writer sends `BeginWrite` first.
 pub const DESCRIBED: u32 = 1 << 3;
 
 pub const DESCRIBED_RULES: u16 = crate::Feature::BeginWrite.version();
 
 pub const SIZE_RULES: u16 = crate::Feature::AcceptSize.version();
 
-/// A bit of the mode in `Publish`: if there is a file with this name, the new one gets its owner, mode, all names, and
-/// the attributes that do not describe its data. Masters ignore the bit before state machine version 8.
+/// A bit of the mode in `Publish`: if there is a file with this name, the new one gets its owner, mode, all
+/// names, and the attributes that do not describe its data. Masters ignore the bit before state machine
+/// version 8.
 pub const KEEP_ATTRIBUTES: u32 = 1 << 31;
 
 pub const ACL_RULES: u16 = crate::Feature::Acls.version();
 
-/// The extended attributes with the access control list of an inode, and with the one that new inodes in a directory
-/// inherit.
+/// The extended attributes with the access control list of an inode, and with the one that new inodes in a
+/// directory inherit.
 pub const ACL_XATTRS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
 
 /// Maximum number of chunks in one `Punch`.

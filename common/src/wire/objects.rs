@@ -38,7 +38,8 @@ pub type Attributes = Vec<(Vec<u8>, Vec<u8>)>;
 pub struct BucketRef {
     /// The directory. Requests never create or remove it, and are refused with `NoBucket` if it is missing.
     pub path: PathBytes,
-    /// The S3 key on whose behalf a gateway acts. Its directory and rights apply in addition to those of the gateway.
+    /// The S3 key on whose behalf a gateway acts. Its directory and rights apply in addition to those of the
+    /// gateway.
     pub s3_key: Option<ClientNumber>,
 }
 
@@ -116,9 +117,9 @@ pub enum Source {
         /// The object's old key.
         from: Vec<u8>,
     },
-    /// The files of an upload, in the order of their names. Their chunks become one file, and the upload's directory
-    /// is removed. Refused with `NoUpload` if that is missing, with `PartsChanged` if the digest differs, and with
-    /// `PartsShared` if the chunks cannot leave their files.
+    /// The files of an upload, in the order of their names. Their chunks become one file, and the upload's
+    /// directory is removed. Refused with `NoUpload` if that is missing, with `PartsChanged` if the digest
+    /// differs, and with `PartsShared` if the chunks cannot leave their files.
     Parts {
         /// The name of the upload's directory in `UPLOADS`.
         upload: Vec<u8>,
@@ -148,7 +149,8 @@ pub struct PutObject {
     pub condition: Condition,
     /// Digests of the data.
     pub tag: Option<ContentTag>,
-    /// Extended attributes, whose names begin with `user.s3.`. They replace all existing attributes with that prefix.
+    /// Extended attributes, whose names begin with `user.s3.`. They replace all existing attributes with that
+    /// prefix.
     pub attributes: Attributes,
     /// Whether a replaced object goes into the trash.
     pub trash: bool,

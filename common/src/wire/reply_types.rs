@@ -63,8 +63,9 @@ pub struct Attr {
 }
 
 impl Attr {
-    /// Shifts the modification time of a file that is being overwritten, by 1 to 2 ms and differently for each `number`.
-    /// Mounts of builds 7d5ff7c and fc406fe do not know `OVERWRITING`, and keep their pages while that time stays the same.
+    /// Shifts the modification time of a file that is being overwritten, by 1 to 2 ms and differently for
+    /// each `number`. Mounts of builds 7d5ff7c and fc406fe do not know `OVERWRITING`, and keep their pages
+    /// while that time stays the same.
     pub fn shift_if_overwritten(&mut self, number: impl FnOnce() -> u32) {
         if self.kind == FileKind::File && self.device & OVERWRITING != 0 {
             let shift_ns = MTIME_SHIFT_NS_MIN + number() % MTIME_SHIFT_NS_MIN;
@@ -193,7 +194,8 @@ pub struct Health {
     pub lost: u64,
     /// Stores that are not live, without those that are declared lost.
     pub down: Vec<StoreId>,
-    /// Number of chunks with too many replicas or strips in one rack, although another rack has space for one.
+    /// Number of chunks with too many replicas or strips in one rack, although another rack has space for
+    /// one.
     pub crowded: u64,
 }
 
@@ -277,7 +279,8 @@ pub struct MaintenanceItem {
 /// Everything that the leader knows of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ChunkReport {
-    /// The chunk's current configuration. `wait_ms` is the time for which removed replicas may still serve reads.
+    /// The chunk's current configuration. `wait_ms` is the time for which removed replicas may still serve
+    /// reads.
     pub config: ChunkConfig,
     /// Configured number of replicas.
     pub want: u8,
@@ -311,8 +314,9 @@ pub struct ChunkReport {
 pub struct Quota {
     /// Maximum number of files, directories and symlinks.
     pub entries: Option<u64>,
-    /// Maximum number of bytes in files, including holes, extended attributes, open deleted files and unfinished puts. A
-    /// file can exceed it by what still fits into its last chunk, which is small near the limit.
+    /// Maximum number of bytes in files, including holes, extended attributes, open deleted files and
+    /// unfinished puts. A file can exceed it by what still fits into its last chunk, which is small near the
+    /// limit.
     pub bytes: Option<u64>,
 }
 

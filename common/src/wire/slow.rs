@@ -25,8 +25,8 @@ pub struct SlowRequest {
     pub chunk: Option<ChunkHandle>,
     /// How long ago the request was answered, in milliseconds.
     pub ago_ms: u64,
-    /// The steps in their order: what was done, and how long after the receipt of the request, in microseconds.
-    /// The last one is the answer.
+    /// The steps in their order: what was done, and how long after the receipt of the request, in
+    /// microseconds. The last one is the answer.
     pub steps: Vec<(String, u64)>,
 }
 

@@ -1,5 +1,6 @@
 //! Messages of masters and stores about coded chunks. A *job* changes how a chunk is stored: from replicas to
-//! strips, from one store of a strip to another, or back to replicas. It begins in a new epoch, which identifies it.
+//! strips, from one store of a strip to another, or back to replicas. It begins in a new epoch, which
+//! identifies it.
 
 use super::chunk_chunk::LogPoint;
 use super::chunk_master::ReplicaRemoval;
@@ -40,7 +41,8 @@ fn is_valid_length(length: u32) -> bool {
     (1..=CHUNK_BYTES_MAX).contains(&length.into())
 }
 
-/// The configuration of a coded chunk. Stores never get it as a `ChunkConfig`: they would create empty replicas.
+/// The configuration of a coded chunk. Stores never get it as a `ChunkConfig`: they would create empty
+/// replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CodedConfig {
     pub handle: ChunkHandle,
@@ -86,7 +88,8 @@ pub struct JobPart {
 /// What a store does in a job.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum JobRole {
-    /// The primary computes the strips for their stores, and then asks the masters to switch the chunk to strips.
+    /// The primary computes the strips for their stores, and then asks the masters to switch the chunk to
+    /// strips.
     Convert {
         code: ErasureCode,
         /// The secondary that must compute the same label.
@@ -141,7 +144,8 @@ pub enum JobReport {
 pub enum JobFailure {
     /// The chunk was written to during the job, or so recently that its reply cache is too large.
     Written,
-    /// The strips would take more space than the replicas free: the chunk is sparse, or shares blocks with forks.
+    /// The strips would take more space than the replicas free: the chunk is sparse, or shares blocks with
+    /// forks.
     NoSaving,
     /// Two replicas have the same last record, but different data.
     ReplicasDiffer,

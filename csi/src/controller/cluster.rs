@@ -33,7 +33,8 @@ pub fn temporary_file(text: &str) -> anyhow::Result<NamedTempFile> {
 }
 
 impl Cluster {
-    /// Reads the administrator's Secret, and queries the masters. Returns `None` if nothing differs from `known`.
+    /// Reads the administrator's Secret, and queries the masters. Returns `None` if nothing differs from
+    /// `known`.
     pub async fn refresh(
         known: Option<&Cluster>,
         kubernetes: &Kubernetes,

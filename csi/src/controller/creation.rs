@@ -58,7 +58,8 @@ pub async fn create_volume(context: &Context, request: &VolumeRequest) -> anyhow
         }
         return Err(error);
     }
-    // From here on the new directory must not be removed, since a request that seems to have failed can still take effect.
+    // From here on the new directory must not be removed, since a request that seems to have failed can still
+    // take effect.
     let volume = layout.persistent_volume(request, handle, kubernetes.namespace());
     kubernetes
         .volumes()

@@ -145,7 +145,8 @@ pub async fn renew_all(context: &Context, own: &str, secrets: &[Secret]) -> anyh
 async fn renew(context: &Context, secret: Secret, mut file: ClientFile) -> anyhow::Result<()> {
     add_masters(&mut file, context.cluster.masters());
     if !context.cluster.is_credential_current(&file) {
-        // The masters have to see the new certificate in use, so connect with the credential that is being renewed.
+        // The masters have to see the new certificate in use, so connect with the credential that is being
+        // renewed.
         let copy = temporary_file(&toml::to_string(&file)?)?;
         let config = Config::of_file(&file).map_err(anyhow::Error::msg)?;
         let client = Client::new(Config { credential_file: Some(copy.path().into()), ..config })?;

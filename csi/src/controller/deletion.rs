@@ -53,7 +53,8 @@ pub async fn delete_volume(context: &Context, volume: &Volume) -> anyhow::Result
     remove_finalizer(context, object).await
 }
 
-/// Asks Kubernetes to delete the object, which its finalizer delays. Returns false if it has changed since it was listed.
+/// Asks Kubernetes to delete the object, which its finalizer delays. Returns false if it has changed since it
+/// was listed.
 async fn request_deletion(context: &Context, object: &PersistentVolume) -> anyhow::Result<bool> {
     let preconditions = Preconditions { uid: object.uid(), resource_version: object.resource_version() };
     let options = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };

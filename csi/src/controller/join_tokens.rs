@@ -1,5 +1,5 @@
-//! Keeps a join token in a Secret while pods of servers wait for one. Masters and chunkservers have a Secret each, since a
-//! chunkserver must not become a master.
+//! Keeps a join token in a Secret while pods of servers wait for one. Masters and chunkservers have a Secret
+//! each, since a chunkserver must not become a master.
 
 use super::POLL_INTERVAL;
 use super::cluster::Cluster;

@@ -1,5 +1,6 @@
-//! Reads and watches objects that any user can have written. The library's own lists and watches fail as a whole if one object
-//! cannot be parsed, and a user can cause that with `managedFields`: one claim would stop the controller for everybody.
+//! Reads and watches objects that any user can have written. The library's own lists and watches fail as a
+//! whole if one object cannot be parsed, and a user can cause that with `managedFields`: one claim would stop
+//! the controller for everybody.
 
 use super::POLL_INTERVAL;
 use crate::api::IO_TIMEOUT;

@@ -1,5 +1,6 @@
-//! The controller's copy of the objects of Kubernetes, which watches keep up to date. It knows which volumes a change affects,
-//! so that a round looks only at those. The copy can be old, so it only suggests tasks. There is no I/O here.
+//! The controller's copy of the objects of Kubernetes, which watches keep up to date. It knows which volumes
+//! a change affects, so that a round looks only at those. The copy can be old, so it only suggests tasks.
+//! There is no I/O here.
 
 use super::assignment::ClaimUser;
 use super::lists::{ListChange, ObjectKey};

@@ -1,4 +1,5 @@
-//! The rounds of the controller: each plans for the volumes that have changed or still need something, and starts their tasks.
+//! The rounds of the controller: each plans for the volumes that have changed or still need something, and
+//! starts their tasks.
 
 use super::kubernetes::Kubernetes;
 use super::objects::ObjectCache;

@@ -42,7 +42,8 @@ pub async fn find_source(
     Ok(handle)
 }
 
-/// The minimum size of a volume restored from a snapshot with this usage. Open files can have exceeded the quota.
+/// The minimum size of a volume restored from a snapshot with this usage. Open files can have exceeded the
+/// quota.
 pub fn restore_size(usage: client::Usage) -> u64 {
     usage.bytes.min(usage.quota.bytes.unwrap_or(u64::MAX))
 }

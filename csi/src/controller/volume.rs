@@ -17,8 +17,8 @@ use std::fmt;
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// Keeps a PersistentVolume with the policy `Delete` until its directory is deleted.
 pub const FINALIZER: &str = "cairn/volume";
-/// This annotation holds the UID of the only PersistentVolume whose deletion also deletes the directory. A copy in another Kubernetes
-/// cluster, or one that was restored from a backup, has another UID.
+/// This annotation holds the UID of the only PersistentVolume whose deletion also deletes the directory. A
+/// copy in another Kubernetes cluster, or one that was restored from a backup, has another UID.
 pub const OWNER_ANNOTATION: &str = "cairn/owner";
 
 /// The CSI volume handle. It identifies a directory permanently, even across renames.
@@ -54,7 +54,8 @@ pub fn is_valid_name(text: &str) -> bool {
     text.strip_prefix("pvc-").is_some_and(is_uid)
 }
 
-/// The name of a claim's directory, PersistentVolume and Secret. The API server chooses the UID, so the name contains no user input.
+/// The name of a claim's directory, PersistentVolume and Secret. The API server chooses the UID, so the name
+/// contains no user input.
 pub fn name_for(claim: &PersistentVolumeClaim) -> Option<String> {
     Some(format!("pvc-{}", claim.uid()?)).filter(|name| is_valid_name(name))
 }
@@ -219,7 +220,8 @@ impl Volume {
         self.spec().access_modes.iter().flatten().any(|other| other == mode)
     }
 
-    /// Whether the volume's Secret names the one node that may use it. Volumes of earlier builds are open to all nodes in any mode.
+    /// Whether the volume's Secret names the one node that may use it. Volumes of earlier builds are open to
+    /// all nodes in any mode.
     pub fn is_for_one_node(&self) -> bool {
         self.spec().csi.as_ref().is_some_and(|csi| csi.node_publish_secret_ref.is_some())
             && !self.has_access_mode("ReadWriteMany")

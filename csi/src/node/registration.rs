@@ -1,6 +1,7 @@
-//! The socket by which the kubelet learns of the driver. The kubelet sends the socket's path as `:authority`, which the library
-//! h2 refuses. So this speaks just enough HTTP/2 (RFC 9113): it decodes no headers, and gives both calls, `GetInfo` and
-//! `NotifyRegistrationStatus`, the same answer. The kubelet ignores the fields of the second.
+//! The socket by which the kubelet learns of the driver. The kubelet sends the socket's path as `:authority`,
+//! which the library h2 refuses. So this speaks just enough HTTP/2 (RFC 9113): it decodes no headers, and
+//! gives both calls, `GetInfo` and `NotifyRegistrationStatus`, the same answer. The kubelet ignores the
+//! fields of the second.
 
 use crate::rpc;
 use prost::Message;
@@ -22,7 +23,8 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 /// HTTP/2's default frame size limit. Also limits the total request data of a connection.
 const FRAME_BYTES_MAX: usize = 16 * 1024;
-/// In HPACK (RFC 7541): entry 8 of the static table, `:status: 200`, and a header with a literal name and value.
+/// In HPACK (RFC 7541): entry 8 of the static table, `:status: 200`, and a header with a literal name and
+/// value.
 const RESPONSE_HEADERS: &[u8] = b"\x88\x00\x0ccontent-type\x10application/grpc";
 const RESPONSE_TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010";
 /// Each gRPC message is preceded by a compression flag and a 4-byte length.

@@ -1,5 +1,6 @@
-//! Mounts a volume once for the node (*stages* it), and binds that mount into the directories of pods (*publishes* it). Each
-//! operation begins with what the table of mounts says, so it can be repeated, also by another process.
+//! Mounts a volume once for the node (*stages* it), and binds that mount into the directories of pods
+//! (*publishes* it). Each operation begins with what the table of mounts says, so it can be repeated, also by
+//! another process.
 
 use super::calls;
 use super::keepers::Keepers;
@@ -177,8 +178,8 @@ impl Staging {
         Ok(())
     }
 
-    /// The working mount of a staged volume. A dead one is replaced: the kubelet does not stage a volume again as long as any
-    /// pod of the node wants it.
+    /// The working mount of a staged volume. A dead one is replaced: the kubelet does not stage a volume
+    /// again as long as any pod of the node wants it.
     async fn live_or_remounted(
         &self,
         volume: &str,

@@ -1,5 +1,5 @@
-//! The messages of CSI 1.12, with the fields that the driver uses. The numbers of fields and values are those of the
-//! specification. Requests can contain secrets, so never log one.
+//! The messages of CSI 1.12, with the fields that the driver uses. The numbers of fields and values are those
+//! of the specification. Requests can contain secrets, so never log one.
 
 use prost::Message;
 use std::collections::BTreeMap;

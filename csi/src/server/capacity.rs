@@ -1,5 +1,5 @@
-//! Whether the size of a chunkserver's claim limits what it stores. Earlier charts set no limit, so a chunkserver may have
-//! outgrown its claim, and an upgrade must not make it full.
+//! Whether the size of a chunkserver's claim limits what it stores. Earlier charts set no limit, so a
+//! chunkserver may have outgrown its claim, and an upgrade must not make it full.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;

@@ -1,5 +1,5 @@
-//! Whether a server can stop, as far as the status of the masters shows it. This is for earlier charts, and for masters of
-//! earlier builds, which give no verdict on a stop.
+//! Whether a server can stop, as far as the status of the masters shows it. This is for earlier charts, and
+//! for masters of earlier builds, which give no verdict on a stop.
 
 use super::stops::Server;
 use super::{REPLY_TIMEOUT, RETRY_DELAY};

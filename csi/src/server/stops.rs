@@ -1,5 +1,5 @@
-//! The stop hook and the startup probe of a server's pod. The leading master decides whether the cluster can spare the server.
-//! The server asks with its own certificate, so its pod needs no admin credential.
+//! The stop hook and the startup probe of a server's pod. The leading master decides whether the cluster can
+//! spare the server. The server asks with its own certificate, so its pod needs no admin credential.
 
 use super::{RETRY_DELAY, replicas};
 use anyhow::{Context, ensure};
@@ -18,7 +18,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Without a verdict for this long, the cluster has stopped already or was uninstalled, and the server may stop, too.
+/// Without a verdict for this long, the cluster has stopped already or was uninstalled, and the server may
+/// stop, too.
 const NO_VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Length of the maintenance of a server that will not return. It only keeps a second server from stopping at
 /// the same time.
@@ -146,7 +147,8 @@ impl Server {
         }
     }
 
-    /// Announces a maintenance of this length, or returns why the stop has to wait. An error means that no leader answers.
+    /// Announces a maintenance of this length, or returns why the stop has to wait. An error means that no
+    /// leader answers.
     async fn reason_to_wait(&self, ms: u64, last_line: &mut String) -> anyhow::Result<Option<String>> {
         let accepts = StopCost::Unavoidable;
         match self.request_verdict(StopAction::Begin { ms, accepts }).await {
@@ -176,7 +178,8 @@ impl Server {
     /// Ends the maintenance of this server, so that the next one can stop.
     pub async fn end_maintenance(&self) -> anyhow::Result<()> {
         let verdict = match self.request_verdict(StopAction::Check).await {
-            // The masters are of an earlier build, or this server is not in service yet. So it has announced nothing.
+            // The masters are of an earlier build, or this server is not in service yet. So it has announced
+            // nothing.
             Err(error)
                 if matches!(
                     refusal_code(&error),

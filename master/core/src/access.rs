@@ -1,8 +1,8 @@
 //! Certificates: the authority that signs them, the members that have one, and join tokens. A cluster without
 //! an authority is open to every caller.
 //!
-//! This folder owns `Access`, and authorizes requests against the tree, which it does not change. It knows keys only
-//! as bytes: the leading master signs.
+//! This folder owns `Access`, and authorizes requests against the tree, which it does not change. It knows
+//! keys only as bytes: the leading master signs.
 
 mod chunkservers;
 mod history;
@@ -27,8 +27,8 @@ use common::{
 use history::HistoryKeepers;
 use imbl::OrdMap;
 
-/// How many secrets for capabilities are in use: the newest is being distributed, the one before it signs, and
-/// capabilities of the oldest are still accepted.
+/// How many secrets for capabilities are in use: the newest is being distributed, the one before it signs,
+/// and capabilities of the oldest are still accepted.
 const SECRETS_KEPT: usize = 3;
 /// A secret is used for this long, in nanoseconds of the log's time.
 const SECRET_LIFETIME_NS: u64 = 600 * 1_000_000_000;
@@ -82,8 +82,8 @@ pub struct Access {
     pub(crate) secrets: Vec<(u8, u64, Secret)>,
     /// Chunkservers whose certificate was removed.
     pub(crate) removed_servers: OrdMap<ServerId, ()>,
-    /// During a rotation and after it: the chunkservers and clients that have a certificate of the latest authority, and
-    /// the masters that have a new key.
+    /// During a rotation and after it: the chunkservers and clients that have a certificate of the latest
+    /// authority, and the masters that have a new key.
     pub(crate) renewed_members: OrdMap<Principal, ()>,
     /// During a rotation: the masters' previous keys, which stay valid until the rotation ends.
     pub(crate) old_master_keys: OrdMap<u64, PublicKey>,
@@ -159,7 +159,8 @@ impl Access {
     }
 
     fn removed_masters(&self) -> impl Iterator<Item = u64> {
-        // After a restore from a backup, the new master shows the certificate of a lost one until the rotation ends.
+        // After a restore from a backup, the new master shows the certificate of a lost one until the
+        // rotation ends.
         let is_known = |id: &u64| self.masters.contains_key(id) || self.old_master_keys.contains_key(id);
         self.used_master_ids.keys().copied().filter(move |id| !is_known(id))
     }

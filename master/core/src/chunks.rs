@@ -1,6 +1,6 @@
 //! Owns `Chunks` with their replicas, epochs and lengths, `Removals` that stores have yet to carry out, and
-//! the `RepairAttempts` and jobs in progress. The changes here keep these and `Stores` in agreement. Of files, they change only
-//! lengths.
+//! the `RepairAttempts` and jobs in progress. The changes here keep these and `Stores` in agreement. Of
+//! files, they change only lengths.
 
 pub(crate) mod attempts;
 pub(crate) mod holders;
@@ -145,8 +145,8 @@ impl Metadata {
 
     /// Starts a new epoch: replicas leave, the primary changes, or the same primary starts over. If fewer
     /// live replicas than the minimum would remain (`live_replicas_min`), the chunk is *frozen*: this refuses
-    /// the change until replicas return, a new one joins, or missing ones are declared lost. A coded chunk keeps all its
-    /// stores, so only its primary can change.
+    /// the change until replicas return, a new one joins, or missing ones are declared lost. A coded chunk
+    /// keeps all its stores, so only its primary can change.
     pub(crate) fn reconfigure(
         &mut self,
         handle: ChunkHandle,

@@ -1,5 +1,5 @@
-//! The history that the masters keep for administrators: the last events, the problems that have begun and not ended, and the load of
-//! the last day. Nothing else depends on any of it.
+//! The history that the masters keep for administrators: the last events, the problems that have begun and
+//! not ended, and the load of the last day. Nothing else depends on any of it.
 //!
 //! The leader composes the text of each event, so a better wording needs no new state machine version.
 
@@ -57,8 +57,8 @@ pub(crate) struct OpenProblem {
 pub enum EventViewer {
     /// Administrators see everything.
     Administrator,
-    /// Other clients see no addresses, and nothing about access. Those that are limited to a directory see only the changes
-    /// within it.
+    /// Other clients see no addresses, and nothing about access. Those that are limited to a directory see
+    /// only the changes within it.
     Client(Option<ClientScope>),
 }
 
@@ -128,7 +128,8 @@ impl Events {
         }
     }
 
-    /// Records an event. The beginning and the end of a problem count once, however often leaders propose them.
+    /// Records an event. The beginning and the end of a problem count once, however often leaders propose
+    /// them.
     pub(crate) fn add(&mut self, note: &EventNote, roots: Vec<FileId>, wall_ns: i64, clock_ns: u64) {
         let key = (note.code.clone(), note.object.clone());
         match (note.kind, self.open.get(&key).copied()) {

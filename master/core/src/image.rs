@@ -1,8 +1,8 @@
 //! Encodes the whole state, for Raft snapshots and backups, and decodes it. Encoding works on a clone, in the
 //! background. Only this folder builds the parts of `Metadata` from their tables.
 //!
-//! The state is a sequence of parts, each with some rows of one table. A row can have any size: that of a file lists all
-//! its chunks. So parts are bounded by bytes (`parts.rs`), and decoded whatever their size.
+//! The state is a sequence of parts, each with some rows of one table. A row can have any size: that of a
+//! file lists all its chunks. So parts are bounded by bytes (`parts.rs`), and decoded whatever their size.
 
 pub mod backup;
 mod freed_files;
@@ -150,12 +150,13 @@ enum Part {
     RemovedServers(Vec<(ServerId, ())>),
     /// The client roots of deleted inodes (`Metadata::orphan_roots`).
     OrphanRoots(Vec<(FileId, FileId)>),
-    /// Members with a certificate of the latest authority. Missing before `Feature::LimitedClients`, because earlier builds
-    /// cannot decode it.
+    /// Members with a certificate of the latest authority. Missing before `Feature::LimitedClients`, because
+    /// earlier builds cannot decode it.
     RenewedMembers(Vec<(Principal, ())>),
     /// The keys that masters had before a rotation. Missing before `Feature::LimitedClients`.
     OldMasterKeys(Vec<(u64, PublicKey)>),
-    /// Delegations of directories. Empty before `Feature::Delegations`, because earlier builds cannot decode these parts.
+    /// Delegations of directories. Empty before `Feature::Delegations`, because earlier builds cannot decode
+    /// these parts.
     DelegationHolders(Vec<(ClientId, DelegationHolder)>),
     Delegations(Vec<(FileId, ClientId)>),
     ContendedDirectories(Vec<(FileId, u64)>),
@@ -204,8 +205,8 @@ enum Part {
 }
 
 impl Metadata {
-    /// Encodes the state as a sequence of parts, each of at most `PART_BYTES_MAX` bytes. Stops at the first error of
-    /// `emit`.
+    /// Encodes the state as a sequence of parts, each of at most `PART_BYTES_MAX` bytes. Stops at the first
+    /// error of `emit`.
     pub fn encode<E>(&self, mut emit: impl FnMut(Vec<u8>) -> Result<(), E>) -> Result<(), E> {
         let mut out = |part: Part| bounded_parts(common::wire::to_vec(&part)).try_for_each(&mut emit);
         let (chunks, stores, removals) = (self.chunks.tables(), self.stores.tables(), self.removals.tables());

@@ -1,9 +1,9 @@
-//! Decisions of the leading master that depend on its own clock: which stores are live, which are suspected, which
-//! chunks to repair, and which clients have to return locks.
+//! Decisions of the leading master that depend on its own clock: which stores are live, which are suspected,
+//! which chunks to repair, and which clients have to return locks.
 //!
-//! Nothing here reads a clock or sends a message. The caller passes the time and the masters' state, and carries out
-//! the answer, so the simulator runs the same decisions as the masters. All of it is lost with the leader: the next
-//! one starts from scratch. Nothing here changes `Metadata`.
+//! Nothing here reads a clock or sends a message. The caller passes the time and the masters' state, and
+//! carries out the answer, so the simulator runs the same decisions as the masters. All of it is lost with
+//! the leader: the next one starts from scratch. Nothing here changes `Metadata`.
 
 mod cache_leases;
 mod conversions;

@@ -4,7 +4,8 @@
 use crate::Metadata;
 use common::wire::client_master::WriteReport;
 
-/// Applies a report of writes before `Feature::WriterSetsTimes`. `mtime_ns` is the file's modification time so far.
+/// Applies a report of writes before `Feature::WriterSetsTimes`. `mtime_ns` is the file's modification time
+/// so far.
 pub(crate) fn apply_write_report_v2(state: &mut Metadata, report: &WriteReport, mtime_ns: i64, now: i64) {
     if let Some((handle, length)) = report.open {
         // The chunk is gone if the file was truncated meanwhile.

@@ -1,5 +1,5 @@
-//! Changes of names and files. It owns `Trash`, `Unnamed`, `Ledger`, the quotas and the unfinished clones, and changes
-//! the live tree. `try_mutate` also passes all other changes of clients on to their folders.
+//! Changes of names and files. It owns `Trash`, `Unnamed`, `Ledger`, the quotas and the unfinished clones,
+//! and changes the live tree. `try_mutate` also passes all other changes of clients on to their folders.
 
 pub(crate) mod acl;
 pub(crate) mod attributes;
@@ -266,7 +266,8 @@ impl Metadata {
         id
     }
 
-    /// Creates an inode at a path where nothing exists. It gets the reserved number `id`, or else the next one.
+    /// Creates an inode at a path where nothing exists. It gets the reserved number `id`, or else the next
+    /// one.
     pub(crate) fn make_node(
         &mut self,
         id: Option<FileId>,
@@ -417,7 +418,8 @@ impl Metadata {
         }
     }
 
-    /// Removes a name, and leaves its inode to the caller. Returns the inode, and whether that has another name.
+    /// Removes a name, and leaves its inode to the caller. Returns the inode, and whether that has another
+    /// name.
     fn remove_entry(&mut self, parent: FileId, name: &[u8], now: i64) -> (FileId, bool) {
         let (old, named) = self.tree.unlink(parent, name, now);
         self.delegations.take(old);
@@ -452,8 +454,8 @@ impl Metadata {
         Ok(MasterReply::Attr(self.attr(parent)))
     }
 
-    /// Removes a name, which goes into the trash with its inode, unless the directory's policy switches that off.
-    /// Earlier versions only keep the last name of an inode.
+    /// Removes a name, which goes into the trash with its inode, unless the directory's policy switches that
+    /// off. Earlier versions only keep the last name of an inode.
     pub(crate) fn delete_entry(&mut self, parent: FileId, name: &[u8], path: &[u8], now: i64) {
         if self.tree.policy_of(parent).trash == Some(false)
             && !self.access.history_keepers.is_change_by_keeper()

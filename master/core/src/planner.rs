@@ -182,8 +182,8 @@ impl<'a> Planner<'a> {
         Some(ChunkPlanner { state, stores, handle, chunk, holders, label })
     }
 
-    /// The most urgent flaw of a chunk. Unlike `plan`, this does not search the stores, so a chunk can be `Unbalanced`
-    /// although no store may take it.
+    /// The most urgent flaw of a chunk. Unlike `plan`, this does not search the stores, so a chunk can be
+    /// `Unbalanced` although no store may take it.
     pub fn flaw(self, handle: ChunkHandle) -> Option<Flaw> {
         self.for_chunk(handle)?.flaws().next()
     }

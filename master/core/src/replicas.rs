@@ -1,5 +1,6 @@
-//! The log entries that give chunks other replicas. They check only that a change is safe: `planner` decides which one is
-//! made. This folder owns no state, changes that of `chunks` and `stores`, and reads of files only their labels and paths.
+//! The log entries that give chunks other replicas. They check only that a change is safe: `planner` decides
+//! which one is made. This folder owns no state, changes that of `chunks` and `stores`, and reads of files
+//! only their labels and paths.
 
 pub(crate) mod drain;
 pub(crate) mod inventory;

@@ -31,8 +31,8 @@ pub struct StoreRecord {
     pub register: Register,
     pub state: StoreState,
     /// Chunks that were placed here recently, in units of 1/256 chunk, as of `recent_ns`. Halved at each
-    /// multiple of `PLACEMENT_HALF_LIFE_NS` of log time, at the same moments for all stores, so that they can be
-    /// compared.
+    /// multiple of `PLACEMENT_HALF_LIFE_NS` of log time, at the same moments for all stores, so that they can
+    /// be compared.
     pub recent_chunks: u32,
     /// Log time of the last placement.
     pub last_placed_ns: u64,

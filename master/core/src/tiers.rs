@@ -1,6 +1,6 @@
-//! Policies for files that exist already. A cold policy gives the files below a directory another label when their data has not
-//! changed for some time, and `Mutation::AdoptPolicy` gives files the present policy of their directory. Both only change what
-//! the planner aims at; it moves the data.
+//! Policies for files that exist already. A cold policy gives the files below a directory another label when
+//! their data has not changed for some time, and `Mutation::AdoptPolicy` gives files the present policy of
+//! their directory. Both only change what the planner aims at; it moves the data.
 
 use crate::chunks::table::Coding;
 use crate::tree::Tree;
@@ -67,8 +67,9 @@ impl Metadata {
         }
     }
 
-    /// The label within which a chunk belongs at this time of the wall clock. A chunk that has reached the cold label stays there
-    /// when its file changes again: otherwise one appended line would bring a whole archive back.
+    /// The label within which a chunk belongs at this time of the wall clock. A chunk that has reached the
+    /// cold label stays there when its file changes again: otherwise one appended line would bring a whole
+    /// archive back.
     pub(crate) fn wanted_label(&self, handle: ChunkHandle, chunk: &Chunk, wall_ns: i64) -> &str {
         let own = self.label_of(handle, chunk);
         let Some(tree) = self.tree_of_chunk(handle, chunk).filter(|_| !self.cold_policies.is_empty()) else {
@@ -86,7 +87,8 @@ impl Metadata {
             true => self
                 .cold_policy(tree, chunk.file)
                 .filter(|policy| is_cold(policy) || is_within(&policy.label)),
-            // A deleted file has no directory. It must not return to the fast stores for its time in the trash.
+            // A deleted file has no directory. It must not return to the fast stores for its time in the
+            // trash.
             false if is_within(own) => None,
             false => self
                 .cold_policies
@@ -96,7 +98,8 @@ impl Metadata {
         cold.map_or(own, |policy| &policy.label)
     }
 
-    /// Gives files, and their chunks from the index `first` on, the replication and label of their directories.
+    /// Gives files, and their chunks from the index `first` on, the replication and label of their
+    /// directories.
     pub(crate) fn adopt_policy(&mut self, files: &[FileId], first: u32) -> Answer<MasterReply> {
         require_rules(self.rules, Feature::Tiers, "a policy for existing files")?;
         let about = format_args!("at most {ADOPTING_FILES_MAX} files at a time");

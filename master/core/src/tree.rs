@@ -234,8 +234,8 @@ impl Tree {
         several.max(named)
     }
 
-    /// All names of a file, of which the caller knows one. Those in its owning directory come first. For a file
-    /// with several names, this searches each directory that has one.
+    /// All names of a file, of which the caller knows one. Those in its owning directory come first. For a
+    /// file with several names, this searches each directory that has one.
     pub fn names_of(&self, id: FileId, dir: FileId, name: &[u8]) -> Vec<(FileId, Vec<u8>)> {
         let mut counts = self.extras.get(&id).map_or(vec![], |extra| extra.links_by_dir.clone());
         if counts.is_empty() {
@@ -328,7 +328,8 @@ impl Tree {
         self.change_file(id, |old| *old = inode);
     }
 
-    /// Changes the contents of a file in place, which takes no longer for a large file, and updates the totals.
+    /// Changes the contents of a file in place, which takes no longer for a large file, and updates the
+    /// totals.
     pub fn change_file(&mut self, id: FileId, how: impl FnOnce(&mut Inode)) {
         let before = self.subtree_totals(id);
         self.change(id, how);
@@ -352,8 +353,8 @@ impl Tree {
         self.change(id, |inode| (inode.mtime_ns, inode.ctime_ns) = (mtime_ns, now));
     }
 
-    /// Call this before changing the modification time. An access time that is only implied by `ATIME_IS_MTIME`
-    /// is stored explicitly, so that it keeps its value.
+    /// Call this before changing the modification time. An access time that is only implied by
+    /// `ATIME_IS_MTIME` is stored explicitly, so that it keeps its value.
     pub fn keep_atime(&mut self, id: FileId) {
         let inode = &self.inodes[&id];
         if inode.atime_is_mtime() {
@@ -448,8 +449,8 @@ impl Tree {
         rest.take_while(move |((at, _), _)| *at == directory).map(|((_, name), child)| (*child, name.bytes()))
     }
 
-    /// The highest directory above an inode, which is not the root if it was deleted, and the path from there: empty
-    /// for that directory itself.
+    /// The highest directory above an inode, which is not the root if it was deleted, and the path from
+    /// there: empty for that directory itself.
     pub fn path_from_top(&self, id: FileId) -> Option<(FileId, Vec<u8>)> {
         self.path_by_names(id, |parent, child| Some(self.entries(parent).find(|(id, _)| *id == child)?.1))
     }

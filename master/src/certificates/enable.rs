@@ -1,10 +1,11 @@
-//! Gives the masters of an open cluster certificates while they run. `cairn admin security permissive` writes the
-//! file `founding` into the directory of one master. That master takes the lead, signs for the others, and writes
-//! the authority to the log.
+//! Gives the masters of an open cluster certificates while they run. `cairn admin security permissive` writes
+//! the file `founding` into the directory of one master. That master takes the lead, signs for the others,
+//! and writes the authority to the log.
 //!
-//! The log then contains the authority's private key, and whoever reads that on the network can make certificates.
-//! So each master first promises to call no other one without TLS any more (`Plain::Accepted`), and only then the
-//! authority is logged. If the procedure is interrupted, it restarts and reuses the certificates already issued.
+//! The log then contains the authority's private key, and whoever reads that on the network can make
+//! certificates. So each master first promises to call no other one without TLS any more (`Plain::Accepted`),
+//! and only then the authority is logged. If the procedure is interrupted, it restarts and reuses the
+//! certificates already issued.
 
 use crate::certificates::{founding, rotation};
 use crate::config::{CREDENTIAL_FILE, FOUNDING_FILE};

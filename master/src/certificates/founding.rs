@@ -1,6 +1,6 @@
-//! Creation of a cluster with certificates. The command that creates it makes the authority and signs for the first members
-//! before any master runs. The file `founding` in the masters' directories holds the log entry with which the
-//! first leader begins, and is deleted when the masters' state contains it.
+//! Creation of a cluster with certificates. The command that creates it makes the authority and signs for the
+//! first members before any master runs. The file `founding` in the masters' directories holds the log entry
+//! with which the first leader begins, and is deleted when the masters' state contains it.
 
 use crate::directory::{read_if_exists, remove_if_exists};
 use crate::server::Master;

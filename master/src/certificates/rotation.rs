@@ -1,5 +1,5 @@
-//! Follows rotations of the authority: this master trusts the authorities that the state names, replaces its key, and
-//! has a certificate of the earliest authority until the rotation ends (`Access::authority_for`).
+//! Follows rotations of the authority: this master trusts the authorities that the state names, replaces its
+//! key, and has a certificate of the earliest authority until the rotation ends (`Access::authority_for`).
 
 mod acceptance;
 mod trust;
@@ -25,8 +25,8 @@ pub use acceptance::CertificateAcceptance;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check whether a rotation has begun or ended. Short, because new members wait for the masters.
 const ROTATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A master that has had no contact with other masters for this time may have missed the end of a rotation. The others then accept
-/// only a certificate of the latest authority.
+/// A master that has had no contact with other masters for this time may have missed the end of a rotation.
+/// The others then accept only a certificate of the latest authority.
 const ISOLATED_AFTER: Duration = Duration::from_secs(10);
 /// How long the leader has to accept a connection, and to answer.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -74,7 +74,8 @@ fn trusted_authorities(master: &Master) -> Vec<PublicKey> {
     master.leader.state().access().trusted_keys()
 }
 
-/// Keeps the addresses of all masters in the credential file: an administrator uses it when the first master is lost.
+/// Keeps the addresses of all masters in the credential file: an administrator uses it when the first master
+/// is lost.
 async fn save_master_addrs(master: &Master) -> anyhow::Result<()> {
     let mut masters = master.master_addrs();
     masters.sort();
@@ -88,8 +89,9 @@ async fn save_master_addrs(master: &Master) -> anyhow::Result<()> {
     save(&master.dir, CREDENTIAL_FILE, &file).await
 }
 
-/// As the leader, writes to the log which members have shown a certificate of the latest authority. The next leader
-/// would not know it otherwise, and the rotation could not be finished before all of them have contacted the new leader.
+/// As the leader, writes to the log which members have shown a certificate of the latest authority. The next
+/// leader would not know it otherwise, and the rotation could not be finished before all of them have
+/// contacted the new leader.
 async fn record_renewed(master: &Master) {
     // This also runs after a rotation has ended: a member may not have shown its new certificate until then.
     let (Some(term), Some(authority)) = (master.leader.leading_term(), master.latest_authority()) else {
@@ -169,8 +171,8 @@ fn pending_key(dir: &Path) -> anyhow::Result<Option<(CredentialFile, PublicKey)>
     Ok(key.map(|key| (file, key)))
 }
 
-/// Changes the credential file to what the state demands: the trusted authorities, and a certificate for the present
-/// key. Each master has the authority's key in its state, and signs for itself.
+/// Changes the credential file to what the state demands: the trusted authorities, and a certificate for the
+/// present key. Each master has the authority's key in its state, and signs for itself.
 async fn renew_credential(master: &Master, ended: &mut RetiredAuthorities) -> anyhow::Result<()> {
     let is_alone = master.leader.leading_term().is_none() && master.contacts.peer_silence() > ISOLATED_AFTER;
     let (who, Some(own)) = (Principal::Master(master.id), master.credentials.get()) else { return Ok(()) };
@@ -191,7 +193,8 @@ async fn renew_credential(master: &Master, ended: &mut RetiredAuthorities) -> an
             shown.is_some_and(|shown| access.check_member(&shown, 0).is_ok()),
         )
     };
-    // After a restore from a backup, the private key of the earlier authority is lost until the rotation ends.
+    // After a restore from a backup, the private key of the earlier authority is lost until the rotation
+    // ends.
     let is_signed = authority.private.0.is_empty()
         || (own.principal(), own.key(), own.signer()) == (Some(who), Some(key), Some(authority.public));
     let accepted = ended.accepted(own.authorities(), &trusted, Instant::now());

@@ -1,5 +1,6 @@
-//! The certificate of a master. Only files in its directory decide whether the master is closed: with a certificate
-//! it speaks nothing but TLS, whatever its state contains, unless the file `plain` says otherwise.
+//! The certificate of a master. Only files in its directory decide whether the master is closed: with a
+//! certificate it speaks nothing but TLS, whatever its state contains, unless the file `plain` says
+//! otherwise.
 
 use crate::config::{Config, FOUNDING_FILE};
 use crate::directory::{read_if_exists, remove_if_exists};

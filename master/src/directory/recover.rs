@@ -68,7 +68,8 @@ pub struct AcceptedLoss {
     pub recent_changes: bool,
 }
 
-/// Creates the directory of a new master from `from`, which is the directory of another master or a backup. `on_progress` reports what the recovery is waiting for.
+/// Creates the directory of a new master from `from`, which is the directory of another master or a backup.
+/// `on_progress` reports what the recovery is waiting for.
 ///
 /// # Errors
 /// A directory cannot be used, or a store that is accepted as lost is in service.

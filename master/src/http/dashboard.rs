@@ -1,6 +1,6 @@
-//! The dashboard: a page for browsers that shows whether data is safe, and what to do if it is not. It only reads. The
-//! page is made in three steps: `source` asks the leading master as any client does, `view` draws conclusions, and
-//! `page` turns them into HTML.
+//! The dashboard: a page for browsers that shows whether data is safe, and what to do if it is not. It only
+//! reads. The page is made in three steps: `source` asks the leading master as any client does, `view` draws
+//! conclusions, and `page` turns them into HTML.
 
 mod activity;
 mod files;

@@ -1,4 +1,5 @@
-//! The style sheet and HTML components that the dashboard shares with the reports of drills and benchmarks. `maud` escapes all texts.
+//! The style sheet and HTML components that the dashboard shares with the reports of drills and benchmarks.
+//! `maud` escapes all texts.
 
 pub mod chart;
 pub mod text;

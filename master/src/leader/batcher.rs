@@ -14,8 +14,8 @@ pub const BATCH_MAX: usize = 512;
 const BATCH_BYTES: usize = 4 * 1024 * 1024;
 /// Longest time that a batch waits for commands that are expected.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(1);
-/// A batch also waits at most this many times as long as the last batch took: a client that creates a file and
-/// then writes to it is back after two rounds.
+/// A batch also waits at most this many times as long as the last batch took: a client that creates a file
+/// and then writes to it is back after two rounds.
 const BATCH_WAIT_FACTOR: u32 = 2;
 
 /// Commands of a batch, and their size.

@@ -33,7 +33,8 @@ impl DelegationRecaller {
         DelegationRecaller { leader, leases, recalled, returned }
     }
 
-    /// The leases of clients with delegations. Those from an earlier term are forgotten when this master leads again.
+    /// The leases of clients with delegations. Those from an earlier term are forgotten when this master
+    /// leads again.
     fn leases(&self) -> parking_lot::MutexGuard<'_, DelegationLeases> {
         let mut leases = self.leases.lock();
         if let Some(term) = self.leader.leading_term() {

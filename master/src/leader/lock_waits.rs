@@ -1,5 +1,5 @@
-//! Wakes up the clients that wait for locks, and those that have to return lock delegations. `master_core` decides
-//! which ones these are.
+//! Wakes up the clients that wait for locks, and those that have to return lock delegations. `master_core`
+//! decides which ones these are.
 
 use common::{ClientId, LockRange, Lockable, Time};
 use master_core::Metadata;

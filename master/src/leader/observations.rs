@@ -1,5 +1,6 @@
-//! In-memory observations for the health report (`HealthCheck::report`). All masters observe what is in the replicated state, such as which stores are down. Only the
-//! leader knows which masters are silent, and what stores report to it.
+//! In-memory observations for the health report (`HealthCheck::report`). All masters observe what is in the
+//! replicated state, such as which stores are down. Only the leader knows which masters are silent, and what
+//! stores report to it.
 
 use crate::leader::Leader;
 use common::{ChunkHandle, Epoch, StoreId};
@@ -9,9 +10,11 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// A store that was suspected counts as healthy only after this time: a slow disk gets new work between two suspicions.
+/// A store that was suspected counts as healthy only after this time: a slow disk gets new work between two
+/// suspicions.
 const HEALTHY_AFTER: Duration = Duration::from_secs(30);
-/// A store repeats its report of a corrupt copy every 500 ms. If it has not done so for this time, the copy was replaced.
+/// A store repeats its report of a corrupt copy every 500 ms. If it has not done so for this time, the copy
+/// was replaced.
 const CORRUPT_REPORT_TTL: Duration = Duration::from_secs(5);
 /// Maximum number of corrupt copies that are remembered of a store.
 const CORRUPT_COPIES_MAX: usize = 1000;
@@ -178,8 +181,8 @@ impl Observations {
         update(&mut self.0.lock().full_masters, masters);
     }
 
-    /// The observations for a report. `live` contains the stores with a recent heartbeat, and `scrubs` the last
-    /// reports of stores on their scrubs.
+    /// The observations for a report. `live` contains the stores with a recent heartbeat, and `scrubs` the
+    /// last reports of stores on their scrubs.
     pub fn view(
         &self,
         leader: &Leader,
@@ -266,7 +269,8 @@ impl Observed {
         copy.last_report = now;
     }
 
-    /// The copies that their stores still report as corrupt, and for how long they have done so, in milliseconds.
+    /// The copies that their stores still report as corrupt, and for how long they have done so, in
+    /// milliseconds.
     fn still_corrupt(&self, now: Instant) -> BTreeMap<(StoreId, ChunkHandle), u64> {
         let stores = self.corrupt.iter();
         let all = stores.flat_map(|(id, copies)| copies.iter().map(|(chunk, copy)| ((*id, *chunk), copy)));

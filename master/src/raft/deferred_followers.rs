@@ -24,8 +24,8 @@ const SWAP_LATENCY_FACTOR: u32 = 2;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct FollowerReplies {
-    /// Whether there is a connection to the follower. Without one, no appends are in progress, and none will be
-    /// answered.
+    /// Whether there is a connection to the follower. Without one, no appends are in progress, and none will
+    /// be answered.
     connected: bool,
     mean_latency: Duration,
     /// Appends in progress, and since when none of them was answered.

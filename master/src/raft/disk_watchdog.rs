@@ -1,6 +1,6 @@
 //! Measures for how long the log's disk has completed nothing. The threads that wait for the disk cannot
-//! report that themselves. A leader whose own write is late needs all its followers (`deferred_followers.rs`), and an
-//! administrator should check the disk.
+//! report that themselves. A leader whose own write is late needs all its followers
+//! (`deferred_followers.rs`), and an administrator should check the disk.
 
 use common::limits::DISK_HUNG_MS;
 use common::metrics::SharedHistogram;

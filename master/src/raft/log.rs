@@ -2,8 +2,8 @@
 //! time writes to them, one `O_DIRECT|O_DSYNC` write for each batch. Votes, entries, truncations, purges and
 //! commit positions keep their order. Overwriting allocated space takes a third of the time of an `fdatasync`
 //! of a growing file. At the start, an incomplete batch at the end of the log is removed, since nobody was
-//! told that it was durable. One that was damaged later looks the same, and is removed, too. Damage that valid batches
-//! follow is an error.
+//! told that it was durable. One that was damaged later looks the same, and is removed, too. Damage that
+//! valid batches follow is an error.
 //!
 //! The latest entries are in memory (`log_cache.rs`). Others are read from their segments.
 //!

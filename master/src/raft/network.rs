@@ -71,9 +71,10 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a follower to install a snapshot, which may contain a hundred million files.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The send time of the last message that each follower has acknowledged. This is the basis of the leader's lease: a follower grants no
-/// vote for a while after that. openraft's own count takes an answer for an acknowledgement of everything
-/// that was sent before the answer arrived, which is too late by up to one round trip.
+/// The send time of the last message that each follower has acknowledged. This is the basis of the leader's
+/// lease: a follower grants no vote for a while after that. openraft's own count takes an answer for an
+/// acknowledgement of everything that was sent before the answer arrived, which is too late by up to one
+/// round trip.
 #[derive(Default)]
 pub struct FollowerAcks {
     /// For each master: the term, and the time.
@@ -105,8 +106,8 @@ impl FollowerAcks {
         all.get(&id).is_some_and(|(of, sent)| *of == term && now.0.saturating_sub(sent.0) < age)
     }
 
-    /// How long ago this master sent the last message of this term that a majority of each of these groups has
-    /// acknowledged. `own` counts as one that acknowledges at once.
+    /// How long ago this master sent the last message of this term that a majority of each of these groups
+    /// has acknowledged. `own` counts as one that acknowledges at once.
     pub fn quorum_age(
         &self,
         own: u64,

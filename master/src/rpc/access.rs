@@ -31,7 +31,8 @@ fn is_master(caller: &PeerIdentity, id: u64) -> bool {
 }
 
 impl Rpc {
-    /// Whether a caller may replicate the log to this master. This master's state may be stale, so it accepts unknown masters; it refuses only one that was removed, or whose `authority` is not trusted any more:
+    /// Whether a caller may replicate the log to this master. This master's state may be stale, so it accepts
+    /// unknown masters; it refuses only one that was removed, or whose `authority` is not trusted any more:
     /// the connection may be from before the end of a rotation.
     pub(super) fn may_replicate(&self, caller: &PeerIdentity, authority: Option<PublicKey>) -> bool {
         match caller {
@@ -387,7 +388,8 @@ impl Rpc {
         }
     }
 
-    /// Signs a certificate for the key that the masters know for a member. The latest authority signs, even for a new master: the rotation may end before that master has the state and can sign for itself.
+    /// Signs a certificate for the key that the masters know for a member. The latest authority signs, even
+    /// for a new master: the rotation may end before that master has the state and can sign for itself.
     async fn sign_certificate(&self, who: Principal) -> RpcResult {
         self.acceptance.wait(&self.master).await?;
         let state = self.leader.state();
@@ -404,7 +406,8 @@ impl Rpc {
         Ok(MasterReply::Access(AccessReply::Certificate { who, der, authorities: access.trusted_keys() }))
     }
 
-    /// Waits until a feature of the state machine is in effect. New masters agree on the latest one within a moment.
+    /// Waits until a feature of the state machine is in effect. New masters agree on the latest one within a
+    /// moment.
     pub(super) async fn wait_for_feature(&self, feature: Feature) -> Result<(), Refusal> {
         let began = Instant::now();
         while !self.leader.state().has(feature) {

@@ -1,5 +1,5 @@
-//! Capabilities for clients that are limited to a directory: the leading master adds one for each replica of the
-//! chunks in a reply, and each store receives the keys to verify them.
+//! Capabilities for clients that are limited to a directory: the leading master adds one for each replica of
+//! the chunks in a reply, and each store receives the keys to verify them.
 
 use super::Rpc;
 use super::denied::{RpcResult, deny};

@@ -13,12 +13,13 @@ use master_core::{Command, DelegationConflict, Metadata, Reply, Requester, descr
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Longest time that a request waits for the return of a delegation. Clients give up an attempt a little later.
+/// Longest time that a request waits for the return of a delegation. Clients give up an attempt a little
+/// later.
 const RECALL_TIMEOUT: Duration = Duration::from_millis(1000);
 
 impl Rpc {
-    /// Answers a request about names. If it needs directories that are delegated to another client, it waits until
-    /// they are returned.
+    /// Answers a request about names. If it needs directories that are delegated to another client, it waits
+    /// until they are returned.
     pub(super) async fn look_up(&self, caller: Caller<'_>, request: MasterRequest) -> RpcResult {
         let Caller { identity, limits, asker, mut cache } = caller;
         let until = Instant::now() + RECALL_TIMEOUT;

@@ -48,7 +48,8 @@ impl Rpc {
         }
     }
 
-    /// The mutation was carried out: wakes up the clients that wait for it, or waits until its fence has taken effect.
+    /// The mutation was carried out: wakes up the clients that wait for it, or waits until its fence has
+    /// taken effect.
     pub(super) async fn after_lock(&self, change: Option<LockChange>, reply: &MasterReply) -> RpcResult<()> {
         let locks = &self.leader.locks;
         match change.filter(|_| !matches!(reply, MasterReply::Refused { .. })) {

@@ -87,7 +87,8 @@ impl SlowRequests {
 }
 
 fn push_bounded(kept: &Mutex<AnsweredRequests>, most: usize, answered: Instant, mut request: SlowRequest) {
-    // The id of a client is secret: with it, others could send requests in its name. Only its top 32 bits are shown.
+    // The id of a client is secret: with it, others could send requests in its name. Only its top 32 bits are
+    // shown.
     if let Some(number) = &mut request.request {
         number.client = ClientId(number.client.0 >> 96 << 96);
     }

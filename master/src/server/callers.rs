@@ -113,7 +113,8 @@ struct ConnectionTable {
     next_number: u64,
     /// The open connections, oldest first.
     open: BTreeMap<u64, Arc<PeerConn>>,
-    /// The load of connections that have just ended. A script can overload the masters with short connections alone.
+    /// The load of connections that have just ended. A script can overload the masters with short connections
+    /// alone.
     ended_load: BTreeMap<(Option<Principal>, String), LoadMeter>,
 }
 

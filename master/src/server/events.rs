@@ -1,4 +1,5 @@
-//! Records events: in the masters' state, and in the log of the leader's process, where they have the target `audit`.
+//! Records events: in the masters' state, and in the log of the leader's process, where they have the target
+//! `audit`.
 
 use super::{LOG_RESERVED_BYTES, Master};
 use common::Feature;

@@ -1,5 +1,5 @@
-//! When and from where each member last used this master, and by which certificate. Only the leader's record is of
-//! interest, since all members call the leader.
+//! When and from where each member last used this master, and by which certificate. Only the leader's record
+//! is of interest, since all members call the leader.
 
 use super::callers::PeerConn;
 use common::wire::access::MemberItem;
@@ -30,8 +30,8 @@ impl LastUses {
     pub fn describe(&self, mut item: MemberItem, latest: Option<PublicKey>) -> MemberItem {
         if let Some(last) = self.0.lock().get(&item.who) {
             item.last_use = Some((last.addr(), last.idle_ms()));
-            // Another program may still use an earlier copy of the same file. Masters keep the earlier certificate
-            // until the rotation ends.
+            // Another program may still use an earlier copy of the same file. Masters keep the earlier
+            // certificate until the rotation ends.
             let shows_earlier = latest.is_some() && last.peer.authority != latest;
             item.is_outdated |= shows_earlier && !matches!(item.who, Principal::Master(_));
         }

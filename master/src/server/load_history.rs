@@ -74,8 +74,8 @@ impl LoadHistories {
         stores.iter().map(|(&store, samples)| StoreHistory { store, samples: recent(samples) }).collect()
     }
 
-    /// The latest reports that are older than this, at most `limit` of each store, and `FIGURES_SAMPLES_MAX` in all.
-    /// Stores that are not listed any more are forgotten.
+    /// The latest reports that are older than this, at most `limit` of each store, and `FIGURES_SAMPLES_MAX`
+    /// in all. Stores that are not listed any more are forgotten.
     pub fn older_than(
         &self,
         after_ms: u64,

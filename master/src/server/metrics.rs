@@ -1,5 +1,5 @@
-//! Counts requests and refusals. The counters are atomic, so that the HTTP thread never makes the master's own thread
-//! wait.
+//! Counts requests and refusals. The counters are atomic, so that the HTTP thread never makes the master's
+//! own thread wait.
 
 use common::Code;
 use common::wire::chunk_master::StoreRequest;

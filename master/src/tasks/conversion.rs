@@ -1,5 +1,5 @@
-//! Erasure coding, a background task of the leading master: writes to the log what `master_core::leader::Conversions`
-//! decides.
+//! Erasure coding, a background task of the leading master: writes to the log what
+//! `master_core::leader::Conversions` decides.
 
 use crate::leader::{Leader, wall_ns};
 use master_core::leader::{Conversions, StoreObservations};

@@ -1,5 +1,6 @@
-//! Compares the states of the other masters with the leader's. They are equal unless Cairn has a defect, or a machine has faulty memory. The digests are those of the replies to log entries, so a difference is found only after it
-//! has changed a reply.
+//! Compares the states of the other masters with the leader's. They are equal unless Cairn has a defect, or a
+//! machine has faulty memory. The digests are those of the replies to log entries, so a difference is found
+//! only after it has changed a reply.
 
 use crate::server::Master;
 use common_net::Conn;

@@ -1,4 +1,5 @@
-//! Deletes trash and unfinished puts early, where a quota or a crowded store needs their space. `master_core` chooses them.
+//! Deletes trash and unfinished puts early, where a quota or a crowded store needs their space. `master_core`
+//! chooses them.
 
 use super::{EXPIRE_INODES_MAX, orphans_known_ns};
 use crate::leader::Leader;

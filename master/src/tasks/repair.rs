@@ -1,4 +1,5 @@
-//! Repair, a background task of the leading master: writes to the log what `master_core::leader::Repairs` decides.
+//! Repair, a background task of the leading master: writes to the log what `master_core::leader::Repairs`
+//! decides.
 
 use crate::leader::{Leader, wall_ns};
 use master_core::leader::{NextRepair, Repairs};

@@ -110,8 +110,8 @@ impl Admission {
 
     fn pass_gate(self: &Arc<Self>) -> InProgressGuard {
         loop {
-            // `close_gate` accesses the counter and the flag in the opposite order, so at least one thread sees
-            // the other's write.
+            // `close_gate` accesses the counter and the flag in the opposite order, so at least one thread
+            // sees the other's write.
             self.in_progress.fetch_add(1, SeqCst);
             let in_progress = InProgressGuard(self.clone());
             if !self.is_closed.load(SeqCst) {

@@ -8,7 +8,8 @@ pub struct FuseSettings {
     cache: CacheMode,
     /// Whether file locks are local to this machine, and so left to the kernel.
     local_locks: bool,
-    /// Whether the kernel invalidates cached pages when a write bypasses them (`FOPEN_DIRECT_IO`): since Linux 6.6.
+    /// Whether the kernel invalidates cached pages when a write bypasses them (`FOPEN_DIRECT_IO`): since
+    /// Linux 6.6.
     direct_io_invalidates: bool,
 }
 
@@ -19,10 +20,10 @@ impl FuseSettings {
 
     /// Requests features from the kernel, and records which it has.
     pub fn negotiate(&mut self, config: &mut KernelConfig, has_acls: bool) {
-        // `FUSE_ATOMIC_O_TRUNC` is deliberately not requested. With it, the kernel opens and empties a file by one
-        // request, but still writes back changed pages of older mappings at the same time: old data would
-        // reappear behind the new data. Nor is `FUSE_WRITEBACK_CACHE`: the kernel would trust its own lengths and
-        // times of files, although other machines can have changed them.
+        // `FUSE_ATOMIC_O_TRUNC` is deliberately not requested. With it, the kernel opens and empties a file
+        // by one request, but still writes back changed pages of older mappings at the same time: old data
+        // would reappear behind the new data. Nor is `FUSE_WRITEBACK_CACHE`: the kernel would trust its own
+        // lengths and times of files, although other machines can have changed them.
         let wanted = [
             InitFlags::FUSE_DO_READDIRPLUS,
             InitFlags::FUSE_READDIRPLUS_AUTO,

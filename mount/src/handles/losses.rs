@@ -1,6 +1,7 @@
-//! `WriteLosses` owns the errors of data that programs have written, and that never reached the servers. Such an error belongs to
-//! its file. It outlives the handles, the kernel's inode and the worker, until an `fsync` has returned it: many a program
-//! writes through one descriptor, and syncs through another that it opens later.
+//! `WriteLosses` owns the errors of data that programs have written, and that never reached the servers. Such
+//! an error belongs to its file. It outlives the handles, the kernel's inode and the worker, until an `fsync`
+//! has returned it: many a program writes through one descriptor, and syncs through another that it opens
+//! later.
 //!
 //! As on Linux, each handle that is opened before then returns the error once.
 

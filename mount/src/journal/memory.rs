@@ -11,8 +11,9 @@ pub type Slot = [AtomicU64; 8];
 pub fn map(file: &File, offset: u64, slots: usize) -> io::Result<&'static [Slot]> {
     let (bytes, access) = (slots * size_of::<Slot>(), ProtFlags::READ | ProtFlags::WRITE);
     #[expect(unsafe_code, reason = "there is no safe way to share memory with a later process")]
-    // SAFETY: the kernel chooses a free address that is aligned to a page, and the mapping is never removed. The file never
-    // shrinks. Any bits are a valid `AtomicU64`, and all access is atomic, whichever process makes it.
+    // SAFETY: the kernel chooses a free address that is aligned to a page, and the mapping is never removed.
+    // The file never shrinks. Any bits are a valid `AtomicU64`, and all access is atomic, whichever process
+    // makes it.
     unsafe {
         let start = mmap(std::ptr::null_mut(), bytes, access, MapFlags::SHARED, file, offset)?;
         Ok(std::slice::from_raw_parts(start.cast(), slots))

@@ -2,7 +2,8 @@
 //!
 //! The socket has an abstract name, so no file is left behind. Any user can bind such a name, so it ends in
 //! an unpredictable suffix. The command finds the name in `/proc/net/unix`, checks the listener's uid, and
-//! sends `RESTART_REQUEST`. The keeper answers `DONE_REPLY` with the executable's path, or `FAILED_REPLY` with the reason.
+//! sends `RESTART_REQUEST`. The keeper answers `DONE_REPLY` with the executable's path, or `FAILED_REPLY`
+//! with the reason.
 
 use crate::kernel;
 use nix::sys::socket::{UnixCredentials, getsockopt, sockopt};
@@ -27,8 +28,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 const ANSWER_BYTES_MAX: u64 = 8192;
 
-/// The credentials of the peer process (`SO_PEERCRED`). The kernel reports pid 0 for a peer outside this PID namespace.
-/// rustix requires a pid above 0, so this uses nix.
+/// The credentials of the peer process (`SO_PEERCRED`). The kernel reports pid 0 for a peer outside this PID
+/// namespace. rustix requires a pid above 0, so this uses nix.
 fn peer_credentials(stream: &UnixStream) -> io::Result<UnixCredentials> {
     Ok(getsockopt(stream, sockopt::PeerCredentials)?)
 }

@@ -7,7 +7,8 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-/// The connection of a mount to the kernel, and its journal. The mount lasts as long as any process has a copy.
+/// The connection of a mount to the kernel, and its journal. The mount lasts as long as any process has a
+/// copy.
 pub struct MountConnection {
     pub(super) journal: File,
     pub(super) device: FuseDevice,

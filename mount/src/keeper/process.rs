@@ -208,7 +208,8 @@ fn directory_in_proc(child: &Child) -> Option<String> {
     Some(format!("/proc/{}", field(&facts, "Pid")?))
 }
 
-/// Whether a process has died, and its remaining threads all wait within the kernel. They never run the program again.
+/// Whether a process has died, and its remaining threads all wait within the kernel. They never run the
+/// program again.
 fn is_stuck(proc: &str) -> bool {
     let status = |directory: &Path| fs::read_to_string(directory.join("status")).unwrap_or_default();
     let main = status(proc.as_ref());

@@ -150,9 +150,9 @@ pub fn dot_attr(ino: INodeNo) -> FileAttr {
     }
 }
 
-/// The attributes of an entry in a listing that the kernel must not cache. `fuser` cannot leave attributes out without
-/// also leaving out the inode number. So these have an impossible length: the kernel lists the entry, rejects its
-/// attributes, and forgets the inode once.
+/// The attributes of an entry in a listing that the kernel must not cache. `fuser` cannot leave attributes
+/// out without also leaving out the inode number. So these have an impossible length: the kernel lists the
+/// entry, rejects its attributes, and forgets the inode once.
 pub fn rejected_attr(attr: &Attr) -> FileAttr {
     FileAttr { size: u64::MAX, ..file_attr(attr) }
 }

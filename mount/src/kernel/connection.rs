@@ -55,7 +55,8 @@ impl InitOffer {
         self.features & InitFlags::FUSE_HAS_RESEND.bits() != 0
     }
 
-    /// Whether the kernel can be made to look a name up again without invalidating its dentry: since Linux 6.5, and 6.1.111.
+    /// Whether the kernel can be made to look a name up again without invalidating its dentry: since Linux
+    /// 6.5, and 6.1.111.
     pub fn can_expire_names(&self) -> bool {
         self.features & InitFlags::FUSE_HAS_EXPIRE_ONLY.bits() != 0
     }
@@ -102,8 +103,8 @@ pub fn attach_session<F: Filesystem>(
     let terms =
         InitTerms { features: u64::from(field(12)) | u64::from(field(32)) << 32, write_bytes_max: field(20) };
     #[expect(unsafe_code, reason = "the session owns the descriptor, and has no means to replace it")]
-    // SAFETY: both descriptors are open. The call replaces one in a single step, so its number is never free, and the session
-    // still owns an open file. It has no threads yet.
+    // SAFETY: both descriptors are open. The call replaces one in a single step, so its number is never free,
+    // and the session still owns an open file. It has no threads yet.
     let done = unsafe { libc::dup3(device.as_raw_fd(), session.as_fd().as_raw_fd(), libc::O_CLOEXEC) };
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok((session, terms)) }
 }

@@ -1,4 +1,5 @@
-//! Describes a mount to local `cairn` commands, so that they can translate a path in the mount into a path in the cluster.
+//! Describes a mount to local `cairn` commands, so that they can translate a path in the mount into a path in
+//! the cluster.
 
 use client::Client;
 use common::{ClusterId, FileId};
@@ -37,7 +38,8 @@ impl MountIdentity {
         }
     }
 
-    /// Reads the identity of the mount at `point`, without contacting the masters. Mounts of earlier builds have no identity.
+    /// Reads the identity of the mount at `point`, without contacting the masters. Mounts of earlier builds
+    /// have no identity.
     pub fn of_mount(point: &Path) -> io::Result<Option<MountIdentity>> {
         let mut value = vec![0; XATTR_BYTES_MAX];
         match rustix::fs::getxattr(point, IDENTITY_XATTR, &mut value[..]) {

@@ -16,7 +16,8 @@ const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the exit of a killed program waits for each file with unflushed data. The flush usually finishes
 /// by then, so other machines see the data.
 const KILLED_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Like `KILLED_CLOSE_TIMEOUT`, for a program that exits by itself. The kernel no longer delivers signals to it.
+/// Like `KILLED_CLOSE_TIMEOUT`, for a program that exits by itself. The kernel no longer delivers signals to
+/// it.
 const EXITED_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Signals that do not end a program that has no handler for them.
 const NON_FATAL_SIGNALS: [i32; 8] = [
@@ -148,7 +149,8 @@ impl CallingProcess {
         self.run_until_signal(|signals, _| signals.is_fatal(), RunningRequest::new(operation), cleanup)
     }
 
-    /// Like `run_killable`, for the close of a file, which the kernel also requests for programs that have ended.
+    /// Like `run_killable`, for the close of a file, which the kernel also requests for programs that have
+    /// ended.
     pub fn run_close(
         self,
         operation: impl Future<Output = Outcome<()>> + Send + 'static,

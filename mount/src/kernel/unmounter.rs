@@ -1,5 +1,5 @@
-//! Unmounts the mount of this process, and no other. The kernel unmounts by path, but by now that path can lead to
-//! another file system: after `umount -l` and a new mount, or because one was mounted on top.
+//! Unmounts the mount of this process, and no other. The kernel unmounts by path, but by now that path can
+//! lead to another file system: after `umount -l` and a new mount, or because one was mounted on top.
 
 use crate::kernel::{self, MountEntry};
 use rustix::fs::{AtFlags, CWD, StatxFlags};

@@ -1,4 +1,5 @@
-//! Ties the writes of a mount to its locks, and keeps the ids of these writes in the journal (`common::fence`).
+//! Ties the writes of a mount to its locks, and keeps the ids of these writes in the journal
+//! (`common::fence`).
 
 use super::Locks;
 use crate::journal::{InheritedRecords, Journal, RecordKind};

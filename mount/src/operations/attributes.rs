@@ -8,7 +8,8 @@ use common::wire::path::inode_path;
 use std::time::Instant;
 
 impl Mount {
-    /// Changes attributes. Returns the new ones. With `keeps_set_ids`, the file keeps its set-id bits when it is truncated.
+    /// Changes attributes. Returns the new ones. With `keeps_set_ids`, the file keeps its set-id bits when it
+    /// is truncated.
     pub async fn set_attr(
         &self,
         id: FileId,

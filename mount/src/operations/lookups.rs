@@ -162,7 +162,8 @@ impl Mount {
                         let was_delegated = self.pending.is_delegated_since(inode, since);
                         return Ok(Some(KernelAttr::exact(attr, 0).with_delegation(was_delegated)));
                     }
-                    // The delegation was returned meanwhile, and another client has removed or replaced the name.
+                    // The delegation was returned meanwhile, and another client has removed or replaced the
+                    // name.
                     Ok(_) | Err(Errno::ESTALE) => {}
                     Err(e) => return Err(e),
                 }
@@ -181,7 +182,8 @@ impl Mount {
         Ok(self.client.lookup(&inode_path(id)).await?.target)
     }
 
-    /// Repeats a lookup, sent at `requested_at`, if its reply may lack attributes that this mount has deferred.
+    /// Repeats a lookup, sent at `requested_at`, if its reply may lack attributes that this mount has
+    /// deferred.
     async fn with_deferred_attrs(
         &self,
         known: CachedStat,
@@ -196,7 +198,8 @@ impl Mount {
         Ok((self.client.lookup_with_chunk(&inode_path(file)).await?, requested_at))
     }
 
-    /// Merges this mount's unflushed state into the masters' reply to a request that was sent at `requested_at`.
+    /// Merges this mount's unflushed state into the masters' reply to a request that was sent at
+    /// `requested_at`.
     pub(super) async fn exact_stat(
         &self,
         mut known: CachedStat,

@@ -13,12 +13,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The kernel releases a handle after `close` has returned. An `open` waits this long for that, and polls at the interval below.
+/// The kernel releases a handle after `close` has returned. An `open` waits this long for that, and polls at
+/// the interval below.
 const HANDLE_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Mount {
-    /// Records that a crash has lost data of these files. `locked` are the files on which programs have used locks.
+    /// Records that a crash has lost data of these files. `locked` are the files on which programs have used
+    /// locks.
     pub(super) fn record_losses(&self, files: &[FileId], locked: &[FileId]) {
         let names = |file: &FileId| self.view.inodes().names_of(*file);
         // A database's lock also protects the other files in its directory.

@@ -80,8 +80,8 @@ impl Mount {
         Ok(())
     }
 
-    /// Whether a program that opens a file will probably request its first bytes: it is small, and the kernel has no pages
-    /// of it.
+    /// Whether a program that opens a file will probably request its first bytes: it is small, and the kernel
+    /// has no pages of it.
     fn will_be_read(&self, attr: &Attr) -> bool {
         self.cache != CacheMode::Strict && attr.length <= PREFETCH_BYTES.into() && self.is_unread(attr.file)
     }
@@ -111,8 +111,8 @@ impl Mount {
         self.handles.set_must_seal(file, self.cache != CacheMode::Strict);
     }
 
-    /// Opens a file that was looked up at `requested_at`. `early` is its prefetched read. `before` is its `OpenFile`
-    /// from before the lookup, if it was already open.
+    /// Opens a file that was looked up at `requested_at`. `early` is its prefetched read. `before` is its
+    /// `OpenFile` from before the lookup, if it was already open.
     async fn open_with_stat(
         &self,
         seen: &ExactStat,

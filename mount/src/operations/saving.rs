@@ -40,8 +40,8 @@ impl Mount {
         self.lower_mark_ignoring(id, KnownErrors::default());
     }
 
-    /// Like `lower_mark`, but the `known` errors do not keep the mark raised. Returns `false` if a change is in
-    /// progress.
+    /// Like `lower_mark`, but the `known` errors do not keep the mark raised. Returns `false` if a change is
+    /// in progress.
     pub(super) fn lower_mark_ignoring(&self, id: FileId, known: KnownErrors) -> bool {
         let Some((file, mark)) = self.handles.file_and_mark(id) else { return true };
         mark.lower_mark(|| if self.has_unsent_metadata(id) { Unsaved::Data } else { file.unsaved(known) })
@@ -80,7 +80,8 @@ impl Mount {
         join_all(self.handles.unsaved_files().into_iter().map(save)).await
     }
 
-    /// Makes all changes of programs durable, also in files that are still open. It fails if data is lost and no program has received the error yet.
+    /// Makes all changes of programs durable, also in files that are still open. It fails if data is lost and
+    /// no program has received the error yet.
     pub async fn sync_mount(&self) -> Outcome<()> {
         let saved: client::Result<()> = self.flush_open_files().await.into_iter().collect();
         self.pending.flush_all().await?;

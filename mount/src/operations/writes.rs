@@ -230,8 +230,8 @@ impl Mount {
         Ok(len)
     }
 
-    /// Writes chunk by chunk. If a later chunk is refused, the write is short, as on a local disk that becomes full, and the
-    /// program gets the error when it writes the rest.
+    /// Writes chunk by chunk. If a later chunk is refused, the write is short, as on a local disk that
+    /// becomes full, and the program gets the error when it writes the rest.
     async fn write_what_fits(&self, file: &OpenFile, request: WriteRequest, data: &[u8]) -> Outcome<usize> {
         let WriteRequest { id, handle, offset, flags, is_write_back, .. } = request;
         let mut done = 0;

@@ -1,5 +1,5 @@
-//! Predicts which directories programs will change next. A program that deletes a tree changes one directory after
-//! another. If the mount requested their delegations one by one, the program would wait for each.
+//! Predicts which directories programs will change next. A program that deletes a tree changes one directory
+//! after another. If the mount requested their delegations one by one, the program would wait for each.
 
 use client::Attr;
 use client::write_behind::EARLY_ENTRIES_MAX;

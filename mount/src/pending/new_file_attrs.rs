@@ -128,8 +128,8 @@ impl NewFile {
 }
 
 impl DeferredAttrs {
-    /// Starts the deferral for a file that the thread `creator_thread` has created and opened. An unidentified thread
-    /// (0) gets none.
+    /// Starts the deferral for a file that the thread `creator_thread` has created and opened. An
+    /// unidentified thread (0) gets none.
     pub fn on_created(&self, attr: Attr, place: EntryName, creator_thread: u32) {
         let mut files = self.files.lock();
         if creator_thread == 0 || files.len() >= NEW_FILES_MAX {

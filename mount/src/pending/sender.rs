@@ -1,6 +1,7 @@
-//! Write-behind: the mount changes names in directories that the masters have delegated to it, answers its programs at
-//! once, and sends the changes a moment later. `client::write_behind` decides what can be answered; this module sends
-//! the changes, renews the delegations, and returns those that other clients need.
+//! Write-behind: the mount changes names in directories that the masters have delegated to it, answers its
+//! programs at once, and sends the changes a moment later. `client::write_behind` decides what can be
+//! answered; this module sends the changes, renews the delegations, and returns those that other clients
+//! need.
 
 mod delegations;
 mod mark;
@@ -29,8 +30,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 const BATCH_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Pause after a request that the masters did not answer.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// This client counts as removed when the masters have refused it for this long. For a moment, a master that lacks the
-/// latest log entries can refuse a valid client.
+/// This client counts as removed when the masters have refused it for this long. For a moment, a master that
+/// lacks the latest log entries can refuse a valid client.
 const CLIENT_REMOVED_AFTER: Duration = Duration::from_secs(5);
 /// Timeout of the request that renews the delegations and polls for recalls.
 const RECALLS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +52,8 @@ pub struct WriteBehindSender {
     holder: Mutex<ClientId>,
     /// Reserved files for each policy.
     reserved_files: Mutex<BTreeMap<Policy, VecDeque<FileReservation>>>,
-    /// The chunks of new files. With the exact length, programs can read the files without asking the masters.
+    /// The chunks of new files. With the exact length, programs can read the files without asking the
+    /// masters.
     cached_chunks: Mutex<HashMap<FileId, ChunkInfo>>,
     reserve_lock: tokio::sync::Mutex<()>,
     /// Held shared during direct changes at the masters, and exclusively while a delegation is acquired and
@@ -110,7 +112,8 @@ impl WriteBehindSender {
             }),
             _ => io::Error::other(error),
         };
-        // A mount works without delegations while the masters are full. `renew_delegations` registers a holder later.
+        // A mount works without delegations while the masters are full. `renew_delegations` registers a
+        // holder later.
         let is_full = |error: &Error| error.code() == Some(Code::MasterFull);
         let holder = match client.begin_delegations(name.clone()).await {
             Err(error) if is_full(&error) => {

@@ -167,8 +167,8 @@ impl KernelView {
         self.notify_kernel(move |kernel| kernel.inval_entry(directory, OsStr::from_bytes(&place.1))).await;
     }
 
-    /// Makes the kernel revalidate a name that may still be valid. Unlike `invalidate_name`, this does not affect what is mounted
-    /// there, nor programs whose working directory it is.
+    /// Makes the kernel revalidate a name that may still be valid. Unlike `invalidate_name`, this does not
+    /// affect what is mounted there, nor programs whose working directory it is.
     pub(super) async fn expire_name(&self, directory: FileId, name: Vec<u8>) {
         let directory = self.ino(directory);
         self.notify_kernel(move |kernel| kernel.expire_entry(directory, OsStr::from_bytes(&name))).await;

@@ -43,7 +43,8 @@ pub struct ListedEntry {
     pub next_position: u64,
     pub name: Vec<u8>,
     pub stat: KernelAttr,
-    /// Whether the name is known to lead to this inode now. Otherwise the kernel must not keep name or attributes.
+    /// Whether the name is known to lead to this inode now. Otherwise the kernel must not keep name or
+    /// attributes.
     pub is_current: bool,
 }
 

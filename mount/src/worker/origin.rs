@@ -1,5 +1,5 @@
-//! The immutable parameters of a mount. The first worker mounts, and writes them into the journal. Later workers need no path: directories may
-//! have been renamed since.
+//! The immutable parameters of a mount. The first worker mounts, and writes them into the journal. Later
+//! workers need no path: directories may have been renamed since.
 
 use crate::fuse::settings::FuseSettings;
 use crate::journal::words_of;
@@ -14,8 +14,8 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How long a mount waits for masters that have not agreed on their version yet. After that, it does without access
-/// control lists.
+/// How long a mount waits for masters that have not agreed on their version yet. After that, it does without
+/// access control lists.
 const MASTER_VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of 64-bit words that precede the strings in the encoding.
 const HEADER_WORDS: usize = 8;
@@ -25,7 +25,8 @@ pub struct MountParameters {
     pub identity: MountIdentity,
     /// The mount's name in the masters' lists of locks and delegations.
     pub mount_name: String,
-    /// What the credential file contained; empty if there is none. The file can be deleted, or hidden by the mount.
+    /// What the credential file contained; empty if there is none. The file can be deleted, or hidden by the
+    /// mount.
     pub credential: String,
     pub has_acls: bool,
     pub offer: InitOffer,

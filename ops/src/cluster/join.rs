@@ -11,7 +11,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// Directory for keys and certificates until the servers have their own directories. It is removed at the end.
+/// Directory for keys and certificates until the servers have their own directories. It is removed at the
+/// end.
 pub(super) const JOINING_DIR: &str = "joining.tmp";
 /// Temporary file for the key and credential of an added master, until its directory exists.
 const NEW_MASTER_FILE: &str = "new-master.toml";
@@ -159,7 +160,8 @@ pub(super) fn remove_leftovers(dir: &Path) {
     }
 }
 
-/// Removes `JOINING_DIR`. The marker file `CLUSTER_ID_FILE` goes last, so that the removal can resume after a crash.
+/// Removes `JOINING_DIR`. The marker file `CLUSTER_ID_FILE` goes last, so that the removal can resume after a
+/// crash.
 fn remove_joining(dir: &Path, joining: &Path) -> std::io::Result<()> {
     if is_begun(dir) {
         for entry in std::fs::read_dir(joining)? {

@@ -44,8 +44,8 @@ pub(super) fn make(dir: &Path, spec: &Spec, binary: &Path, net: Option<&Net>) ->
             master_addrs(spec, net)?,
         ),
     };
-    // A resumed start recognises its own configurations by comparing them with `TEMP_CLIENT_FILE`, so remove them before
-    // rewriting that file.
+    // A resumed start recognises its own configurations by comparing them with `TEMP_CLIENT_FILE`, so remove
+    // them before rewriting that file.
     for config in configs {
         std::fs::remove_file(&config).with_context(|| format!("remove {}", config.display()))?;
     }

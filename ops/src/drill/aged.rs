@@ -118,7 +118,8 @@ async fn fill(client: &Client, rng: &mut StdRng) -> anyhow::Result<Files> {
     bail!("the cluster is never full")
 }
 
-/// Overwrites parts of files, and reads each one back. Returns the number of writes, and how long the longest took.
+/// Overwrites parts of files, and reads each one back. Returns the number of writes, and how long the longest
+/// took.
 async fn overwrite(
     client: &Client,
     files: &mut Files,
@@ -224,7 +225,8 @@ async fn configs(client: &Client, files: &Files) -> anyhow::Result<Vec<ChunkConf
     Ok(all)
 }
 
-/// Waits until no chunk changes any more. Then each must have its replicas on three servers, and the health report must be clean.
+/// Waits until no chunk changes any more. Then each must have its replicas on three servers, and the health
+/// report must be clean.
 async fn wait_until_stable(client: &Client, files: &Files) -> anyhow::Result<()> {
     let rests = async || {
         super::wait_until_repaired(client).await?;

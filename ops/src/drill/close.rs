@@ -1,5 +1,5 @@
-//! An open cluster gets certificates, is closed to everybody without one, and replaces its authority, all while
-//! clients work that began before. The leading master is killed after each step. No operation may fail.
+//! An open cluster gets certificates, is closed to everybody without one, and replaces its authority, all
+//! while clients work that began before. The leading master is killed after each step. No operation may fail.
 
 use super::Setup;
 use super::faults::{DrillKind, FaultContext};

@@ -1,5 +1,5 @@
-//! Drills with coded files on seven chunkservers. Each repeat ends with reading all files while two servers are down, so
-//! that their parity is verified, too.
+//! Drills with coded files on seven chunkservers. Each repeat ends with reading all files while two servers
+//! are down, so that their parity is verified, too.
 
 mod load;
 

@@ -54,7 +54,8 @@ pub(super) enum DrillKind {
 
 /// How long a process is paused, or a host disconnected.
 const DOWNTIME: Duration = Duration::from_secs(6);
-/// A slow process alternates between being stopped for `THROTTLE_STOP_TIME` and running for `THROTTLE_RUN_TIME`.
+/// A slow process alternates between being stopped for `THROTTLE_STOP_TIME` and running for
+/// `THROTTLE_RUN_TIME`.
 const THROTTLE_STOP_TIME: Duration = Duration::from_millis(180);
 const THROTTLE_RUN_TIME: Duration = Duration::from_millis(20);
 /// Time limit until a slow process is noticed.

@@ -104,7 +104,8 @@ impl OpStats {
 
 /// Result of a load.
 pub struct Report {
-    /// Operations during the fault, in percent of those in the same time before it, by kind. Empty if `mark_end_of_fault` was not called.
+    /// Operations during the fault, in percent of those in the same time before it, by kind. Empty if
+    /// `mark_end_of_fault` was not called.
     pub percent_during_fault: BTreeMap<&'static str, f64>,
     /// Operations before and after the fault, by kind.
     pub op_stats: BTreeMap<&'static str, [OpStats; 2]>,

@@ -72,8 +72,8 @@ fn rows(old: &str, outcomes: &[Outcome], line: fn(&[String]) -> String) -> Strin
     DRILLS.iter().filter_map(row).map(|row| row + "\n").collect()
 }
 
-/// Writes the results into a CSV file, or into the table in a Markdown file. Rows of other drills stay as they
-/// are. A missing file is created.
+/// Writes the results into a CSV file, or into the table in a Markdown file. Rows of other drills stay as
+/// they are. A missing file is created.
 pub fn write_table(path: &Path, outcomes: &[Outcome]) -> anyhow::Result<()> {
     crate::files::replace(path, &updated_text(path, outcomes)?)
 }

@@ -1,4 +1,5 @@
-//! `cairn drill watch`: the load and the checks of the drills on a running cluster, whose failures somebody else causes.
+//! `cairn drill watch`: the load and the checks of the drills on a running cluster, whose failures somebody
+//! else causes.
 
 use super::faults::DrillKind;
 use super::load::{self, Load, LoadPlan, PutPattern, Report};

@@ -83,7 +83,8 @@ fn sources(dir: &Path, out: &mut Vec<PathBuf>) {
 /// The folders and files directly in the `src` of a crate.
 struct Layers {
     krate: &'static str,
-    /// From the top. A file may import its own folder, those after it, and what `lib.rs` or `main.rs` defines.
+    /// From the top. A file may import its own folder, those after it, and what `lib.rs` or `main.rs`
+    /// defines.
     order: &'static str,
     /// Pairs of a folder and a higher one that it imports all the same. This list may only shrink.
     exceptions: &'static [(&'static str, &'static str)],
@@ -103,8 +104,8 @@ const LAYERS: &[Layers] = &[
     Layers {
         krate: "master/core",
         order: "leader planner image events answers objects sharing namespace legacy tiers snapshots replicas strips chunks access stores requests tree",
-        // A description of a request names the code that finds what mounts must invalidate (`AffectedEntries`), so
-        // that all that is known of a request stands in one place.
+        // A description of a request names the code that finds what mounts must invalidate
+        // (`AffectedEntries`), so that all that is known of a request stands in one place.
         exceptions: &[("requests", "sharing")],
     },
     Layers {
@@ -136,7 +137,8 @@ const LAYERS: &[Layers] = &[
     Layers { krate: "common/net", order: "http masters connection tls credentials host", exceptions: &[] },
 ];
 
-/// `common/src/rules.rs` says what each state machine version is. Other code asks for a feature, and knows no numbers.
+/// `common/src/rules.rs` says what each state machine version is. Other code asks for a feature, and knows no
+/// numbers.
 #[test]
 fn state_machine_versions_are_named_only_in_their_table() {
     let mut files = vec![];

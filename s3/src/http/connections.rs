@@ -1,4 +1,5 @@
-//! Bounds the number of connections. A new connection evicts the one that has been idle longest, so nobody can lock others out by keeping connections open.
+//! Bounds the number of connections. A new connection evicts the one that has been idle longest, so nobody
+//! can lock others out by keeping connections open.
 
 use std::sync::{Arc, Mutex};
 use std::time::Instant;

@@ -1,7 +1,8 @@
 //! The errors of S3, and which of them an error of the cluster becomes.
 //!
 //! A status of 500 or more promises that nothing was stored: clients repeat such requests, also conditional
-//! ones. So errors of mutations go through `Error::from_mutation`; `From` is only for queries and for staging data.
+//! ones. So errors of mutations go through `Error::from_mutation`; `From` is only for queries and for staging
+//! data.
 
 use crate::http::xml::Xml;
 use client::Code;
@@ -69,8 +70,8 @@ pub struct Error {
 impl Error {
     /// The error of a request to the masters that may have changed something.
     pub fn from_mutation(error: client::Error) -> Error {
-        // These refusals occur before any key changes. Others, such as `OutsideWindow`, say nothing about earlier attempts
-        // of the request.
+        // These refusals occur before any key changes. Others, such as `OutsideWindow`, say nothing about
+        // earlier attempts of the request.
         let has_changed_nothing =
             matches!(error.code(), Some(Code::NoServers | Code::DiskFull | Code::MasterFull));
         let error = Error::from(error);

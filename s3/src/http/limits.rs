@@ -1,7 +1,7 @@
 //! Bounds the number of requests, and the memory of their bodies. One caller cannot take all of either.
 //!
-//! Owners of S3 keys, users of presigned URLs or forms, and anonymous callers have separate pools, so one class cannot starve another. All three share the
-//! connections to the stores.
+//! Owners of S3 keys, users of presigned URLs or forms, and anonymous callers have separate pools, so one
+//! class cannot starve another. All three share the connections to the stores.
 
 use crate::http::error::{Kind, Result};
 use common::ClientNumber;
@@ -144,7 +144,8 @@ mod tests {
     use super::*;
     use futures::FutureExt;
 
-    /// Takes all that a caller can get. Returns the numbers of its requests and large uploads, and their permits.
+    /// Takes all that a caller can get. Returns the numbers of its requests and large uploads, and their
+    /// permits.
     fn take_all(limits: &RequestLimits, caller: Caller) -> ((usize, usize), impl Sized + use<>) {
         let reserve =
             |memory: &MemoryBudget| tokio::task::unconstrained(memory.reserve(u64::MAX)).now_or_never();

@@ -126,8 +126,8 @@ pub struct ListDocument {
 }
 
 impl ListDocument {
-    /// Reads an element `root` with 1 to `max_items` elements `item`. Spaces in text stay, since keys can have
-    /// them.
+    /// Reads an element `root` with 1 to `max_items` elements `item`. Spaces in text stay, since keys can
+    /// have them.
     pub fn parse(body: &[u8], root: &str, item: &str, max_items: usize) -> Result<ListDocument> {
         let mut reader = Reader::from_str(str::from_utf8(body).map_err(malformed)?);
         reader.config_mut().expand_empty_elements = true;

@@ -61,7 +61,8 @@ impl<'a> ListQuery<'a> {
     }
 }
 
-/// At most `max_items` items after `marker`, and whether more follow. Keys that are not `is_shown` are left out.
+/// At most `max_items` items after `marker`, and whether more follow. Keys that are not `is_shown` are left
+/// out.
 pub async fn fetch_page(
     bucket: &Bucket,
     prefix: &str,

@@ -40,7 +40,8 @@ pub async fn object(
     Ok(success_answer(&call, &fields, &etag(key, &info)))
 }
 
-/// Receives the form's file, verifies it and stages it durably, unless it is empty. `max_bytes` bounds its length.
+/// Receives the form's file, verifies it and stages it durably, unless it is empty. `max_bytes` bounds its
+/// length.
 async fn receive(
     call: &OpContext,
     mut form: Form<'_>,

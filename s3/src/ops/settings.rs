@@ -137,7 +137,8 @@ pub(super) async fn put(call: OpContext, body: &mut RawBody) -> Result<Answer> {
         let is_true = call.shared.encrypted_disks && algorithms.map(|(_, name)| name.trim()).eq(["AES256"]);
         return if is_true { Ok(Answer::ok()) } else { Err(not_implemented(SSE_HINT)) };
     }
-    // A client that makes an object private must not be told that it has succeeded while the object is public.
+    // A client that makes an object private must not be told that it has succeeded while the object is
+    // public.
     if asks_for_public_acl(&call.head, &document)? == has_public_acl(&call).await? {
         Ok(Answer::ok())
     } else {

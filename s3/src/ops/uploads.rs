@@ -70,7 +70,8 @@ impl Upload {
         added.map_err(|error| upload_error(Error::from_mutation(error)))
     }
 
-    /// Deletes the parts that were sent again with other data. Done only when the quota is exceeded: the newest version may come from a delayed request, and the client may choose an older one.
+    /// Deletes the parts that were sent again with other data. Done only when the quota is exceeded: the
+    /// newest version may come from a delayed request, and the client may choose an older one.
     async fn drop_superseded(&self) -> Result<()> {
         let deletion = |file: Listed| Deletion::Key {
             key: file.key.into(),

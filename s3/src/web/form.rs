@@ -1,5 +1,5 @@
-//! Reads the form with which a browser uploads a file: first its fields, which have the signature, and then the
-//! file. Anybody can send a form, so only a few bytes are read before the signature is checked.
+//! Reads the form with which a browser uploads a file: first its fields, which have the signature, and then
+//! the file. Anybody can send a form, so only a few bytes are read before the signature is checked.
 
 pub mod policy;
 mod signature;

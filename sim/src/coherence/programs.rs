@@ -1,4 +1,5 @@
-//! Programs on the mounts, with the part of the kernel that carries out their calls; a client without a mount; and faults.
+//! Programs on the mounts, with the part of the kernel that carries out their calls; a client without a
+//! mount; and faults.
 
 use super::kernel::Dentry;
 use super::mount::{DentryUpdate, Mount, inode_of};

@@ -101,8 +101,9 @@ impl World {
         };
     }
 
-    /// Checks guarantees P1, P3 and P4 on the idle cluster: all replicas serve the same data. Each acknowledged append is there once and
-    /// complete. Overwritten ranges contain the write with the highest sequence number.
+    /// Checks guarantees P1, P3 and P4 on the idle cluster: all replicas serve the same data. Each
+    /// acknowledged append is there once and complete. Overwritten ranges contain the write with the highest
+    /// sequence number.
     pub fn check_guarantees(&mut self) {
         self.check_fences();
         for handle in self.handles.clone() {
@@ -114,8 +115,8 @@ impl World {
         }
     }
 
-    /// A chunk may only be lost together with all stores that held its last replicas, which is beyond the fault model.
-    /// The masters must report it as lost.
+    /// A chunk may only be lost together with all stores that held its last replicas, which is beyond the
+    /// fault model. The masters must report it as lost.
     fn check_lost(&mut self, handle: ChunkHandle) {
         if self.plan.options.recoveries > 0 && self.acked_in(handle).is_empty() {
             // If no store learned of the last epoch change, a recovery cannot prove that the chunk is empty,

@@ -1,5 +1,5 @@
-//! Writers that are fenced: they lose their locks, or their worker crashes. Like a paused virtual machine, a writer does not
-//! know that, and goes on until a store refuses it.
+//! Writers that are fenced: they lose their locks, or their worker crashes. Like a paused virtual machine, a
+//! writer does not know that, and goes on until a store refuses it.
 
 use super::World;
 use common::fence::{WriterIds, fence_covers};

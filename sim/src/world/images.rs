@@ -1,4 +1,5 @@
-//! Simulates stores that are set back to an earlier image of their disk, and how `chunkserver/src/control/position.rs` detects such a rollback. A store that is refused counts as lost.
+//! Simulates stores that are set back to an earlier image of their disk, and how
+//! `chunkserver/src/control/position.rs` detects such a rollback. A store that is refused counts as lost.
 
 use super::{Event, World, open, register};
 use crate::disk::MemDisk;
@@ -61,7 +62,8 @@ impl World {
         self.servers[n].node.as_ref().map(|node| node.stats().log_position)
     }
 
-    /// Compares a store's log with the masters' record, and returns whether it may register. If not, the store is killed permanently.
+    /// Compares a store's log with the masters' record, and returns whether it may register. If not, the
+    /// store is killed permanently.
     pub(super) fn compare_position(&mut self, n: usize) -> bool {
         let Some(position) = self.log_position(n) else { return true };
         let Ok(Decision::Answer(reply)) =

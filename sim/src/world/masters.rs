@@ -1,5 +1,5 @@
-//! Simulates the masters: the real state machine with a log that never fails, and the real decisions of the leader
-//! (`master_core::leader`), which are carried out at once.
+//! Simulates the masters: the real state machine with a log that never fails, and the real decisions of the
+//! leader (`master_core::leader`), which are carried out at once.
 
 use super::damage::CorruptCopies;
 use super::recovery::StateHistory;
@@ -30,8 +30,8 @@ const ABORT_CHANCE: f64 = 0.01;
 /// Random aborts of copies stop this long after the last fault. Otherwise a fragmented chunk on a busy link
 /// might never be copied completely.
 const ABORT_PERIOD_MS: u64 = 20_000;
-/// Probability that a round of repairs replaces all stores that are down. Otherwise the masters wait for `DEAD_MS`
-/// first, which is longer than most runs.
+/// Probability that a round of repairs replaces all stores that are down. Otherwise the masters wait for
+/// `DEAD_MS` first, which is longer than most runs.
 const EARLY_REPAIR_CHANCE: f64 = 0.3;
 /// Pause before a chunk that could not be repaired is considered again.
 const REPAIR_RETRY_DELAY: Span = Span::from_ms(5);

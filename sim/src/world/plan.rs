@@ -1,9 +1,9 @@
 //! The plan of a run: the size of the cluster, and all faults with their times. A run depends on nothing
 //! else.
 //!
-//! To add a fault, add it to `FaultKind` and its number to `Options`, create it in `Plan::new`, draw the number in
-//! `Options::randomize`, and use it in `varied` and one more scenario in `scenarios.rs`. `World::inject` carries it out. A new
-//! scenario also needs a line in `sim/tests/simulator/world.rs`.
+//! To add a fault, add it to `FaultKind` and its number to `Options`, create it in `Plan::new`, draw the
+//! number in `Options::randomize`, and use it in `varied` and one more scenario in `scenarios.rs`.
+//! `World::inject` carries it out. A new scenario also needs a line in `sim/tests/simulator/world.rs`.
 
 use common::ErasureCode;
 use common::limits::MIN_REPLICAS;
@@ -83,7 +83,8 @@ pub struct Options {
     /// How often a bit of a chunk's data changes on a disk.
     #[serde(default)]
     pub damages: u32,
-    /// Whether a crash can tear writes in progress, reads can fail once, and the segments of the log are short.
+    /// Whether a crash can tear writes in progress, reads can fail once, and the segments of the log are
+    /// short.
     #[serde(default)]
     pub rough_disks: bool,
     /// Number of stores that fail permanently and are later declared lost. With at least `replicas` losses,
@@ -108,13 +109,15 @@ pub struct Options {
     /// How often all masters are lost. A new master then recovers from an older state.
     #[serde(default)]
     pub recoveries: u32,
-    /// Number of stores that are lost together with the masters. If nonzero, the recovery starts from the latest state.
+    /// Number of stores that are lost together with the masters. If nonzero, the recovery starts from the
+    /// latest state.
     #[serde(default)]
     pub recovery_losses: u32,
     /// How often an upload is completed. If nonzero, the files of all chunks are parts of uploads.
     #[serde(default)]
     pub uploads: u32,
-    /// Number of stores that are set back to an earlier image of their disk. Stores that the masters then refuse count as lost.
+    /// Number of stores that are set back to an earlier image of their disk. Stores that the masters then
+    /// refuse count as lost.
     #[serde(default)]
     pub set_backs: u32,
     /// Whether stores report no log positions, so that the masters cannot detect a rolled-back disk.
@@ -130,7 +133,8 @@ pub struct Options {
     /// Whether a quarter of the seeds run compactions in place of the additional checkpoints.
     #[serde(default)]
     pub compactions: bool,
-    /// How often the erasure policy is set. If nonzero, writers pause at times, and chunks are converted meanwhile.
+    /// How often the erasure policy is set. If nonzero, writers pause at times, and chunks are converted
+    /// meanwhile.
     #[serde(default)]
     pub policies: u32,
     /// How often a writer is fenced. If nonzero, each writer is a holder of locks.
@@ -224,8 +228,8 @@ pub enum FaultKind {
     Empty { chunk: usize },
     /// A store begins a checkpoint.
     Checkpoint { store: usize },
-    /// A bit of a chunk's data changes on a disk. For each chunk it is always the same disk, so that the other replicas
-    /// have good copies of all data.
+    /// A bit of a chunk's data changes on a disk. For each chunk it is always the same disk, so that the
+    /// other replicas have good copies of all data.
     Damage { chunk: usize },
     /// The multipart upload that contains a chunk is completed.
     Complete { chunk: usize },
@@ -249,7 +253,8 @@ pub struct Plan {
     pub scenario: String,
     /// Seed for everything except the faults: delays, sizes, and which replicas are read.
     pub seed: u64,
-    /// The state machine version of the masters, if it is not the latest. With another version, a saved plan may not reproduce the case for which it was saved.
+    /// The state machine version of the masters, if it is not the latest. With another version, a saved plan
+    /// may not reproduce the case for which it was saved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rules: Option<u16>,
     pub options: Options,
@@ -269,7 +274,8 @@ impl Options {
         for size in [&mut self.chunks, &mut self.writers, &mut self.writes] {
             *size = rng.random_range(1..=(*size >> halved).max(1));
         }
-        // Each kind of fault is missing in half of the runs, since it can mask bugs that other faults would reveal.
+        // Each kind of fault is missing in half of the runs, since it can mask bugs that other faults would
+        // reveal.
         for count in [
             &mut self.kills,
             &mut self.pauses,

@@ -1,5 +1,6 @@
-//! Simulates erasure coding. The leader converts chunks as soon as a policy allows it, and writers rest for long enough that
-//! this succeeds at times. Writes and slow requests are aimed at the last steps of a conversion, which last only milliseconds.
+//! Simulates erasure coding. The leader converts chunks as soon as a policy allows it, and writers rest for
+//! long enough that this succeeds at times. Writes and slow requests are aimed at the last steps of a
+//! conversion, which last only milliseconds.
 
 use super::masters::Masters;
 use super::{Event, SLOW_MASTERS_NS, World};

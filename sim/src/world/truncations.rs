@@ -1,4 +1,5 @@
-//! Simulates clients that truncate files at any moment, like `client/src/layout/truncate.rs`: the client seals the chunk, changes the file at the masters, and informs the primary. Later writes beyond the new end
+//! Simulates clients that truncate files at any moment, like `client/src/layout/truncate.rs`: the client
+//! seals the chunk, changes the file at the masters, and informs the primary. Later writes beyond the new end
 //! must not be acknowledged, because no read would ever return them. A client can also empty a file without
 //! sealing its chunk, or turn the chunk into a hole.
 

@@ -11,8 +11,8 @@ use std::rc::Rc;
 
 /// With `Plan::expires_clients`, the masters forget clients that have changed nothing for this long.
 pub const CLIENT_EXPIRY: Span = Span::from_ms(7000);
-/// With `Plan::expires_clients`, clients retry a change only for this long, so that the last retry arrives before
-/// they are forgotten.
+/// With `Plan::expires_clients`, clients retry a change only for this long, so that the last retry arrives
+/// before they are forgotten.
 const RETRY_WINDOW: Span = Span::from_ms(3500);
 
 /// Why a change has no answer.

@@ -46,7 +46,8 @@ pub struct HolderProgress {
     pub is_over: bool,
 }
 
-/// The stores' reports of their chunks after a loss of the masters. The bytes of files are simulated elsewhere.
+/// The stores' reports of their chunks after a loss of the masters. The bytes of files are simulated
+/// elsewhere.
 fn all_copies(state: &Metadata) -> StoreSurvey {
     let mut survey = StoreSurvey::default();
     for (id, store) in state.all_stores() {

@@ -1,4 +1,5 @@
-//! Invariants of data placement. These checks share no code with the planner: they try all stores, one by one.
+//! Invariants of data placement. These checks share no code with the planner: they try all stores, one by
+//! one.
 
 use super::cluster::{Cluster, DiskCondition};
 use common::limits::{CHUNK_BYTES_MAX, has_space};
@@ -73,8 +74,8 @@ impl<'a> Placement<'a> {
         self.is_drained(id) || !self.is_in_label(id)
     }
 
-    /// The lower bound on `fatal_rack_losses` after a move that a policy demands. A chunk that could survive the
-    /// loss of one rack must still do so, if enough racks remain.
+    /// The lower bound on `fatal_rack_losses` after a move that a policy demands. A chunk that could survive
+    /// the loss of one rack must still do so, if enough racks remain.
     fn fatal_rack_losses_min(&self) -> usize {
         let is_used = |id: &StoreId| !self.must_leave(*id) && !self.cluster.state.is_declared_lost(*id);
         let racks: BTreeSet<&str> =

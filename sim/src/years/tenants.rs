@@ -1,5 +1,6 @@
-//! Tenants with quotas share a cluster in which all quotas fit twice. One of them deletes a single file, and the others write and
-//! delete as much as they can. No tenant may cause another's trash to be purged or its writes to be refused, and the accounts must add up to the chunks.
+//! Tenants with quotas share a cluster in which all quotas fit twice. One of them deletes a single file, and
+//! the others write and delete as much as they can. No tenant may cause another's trash to be purged or its
+//! writes to be refused, and the accounts must add up to the chunks.
 
 use super::cluster::Cluster;
 use common::limits::{CHUNK_BYTES_MAX, ORPHAN_UNEXTENDED_FULL_MS};

@@ -1,7 +1,7 @@
 //! Checks that the simulator finds each deliberate fault (`common::Mutant`) within a bounded number of runs.
-//! `cargo test --test simulator mutants:: -- --ignored --nocapture` prints how many runs it took. `MUTANT=name`
-//! tries only one fault, `SCENARIO=name` only one scenario, and `RUNS=n` sets the number of runs. `SAVE=file`
-//! writes a reduced plan that finds the fault.
+//! `cargo test --test simulator mutants:: -- --ignored --nocapture` prints how many runs it took.
+//! `MUTANT=name` tries only one fault, `SCENARIO=name` only one scenario, and `RUNS=n` sets the number of
+//! runs. `SAVE=file` writes a reduced plan that finds the fault.
 #![cfg(debug_assertions)]
 
 use common::Mutant;
@@ -162,9 +162,9 @@ fn is_about_places(mutant: Mutant) -> bool {
     )
 }
 
-/// Whether another test finds a fault. The first two need a message that is overtaken in a way that random runs hardly
-/// ever reach; scenarios in `chunkserver/core/tests` show them. The third is tried on real mounts, in `cli/tests/servers`.
-/// The simulation of one store finds the others (`store/compaction.rs`).
+/// Whether another test finds a fault. The first two need a message that is overtaken in a way that random
+/// runs hardly ever reach; scenarios in `chunkserver/core/tests` show them. The third is tried on real
+/// mounts, in `cli/tests/servers`. The simulation of one store finds the others (`store/compaction.rs`).
 fn is_found_elsewhere(mutant: Mutant) -> bool {
     matches!(
         mutant,
@@ -220,8 +220,8 @@ fn search(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
     (0..runs).find_map(|n| {
         let (name, options) = &scenarios[(n % scenarios.len() as u64) as usize];
         let seed = first + n / scenarios.len() as u64;
-        // The seeds above were found with disks that do not fail, and with stores that ask about every chunk and do not
-        // compact. These show most mistakes sooner.
+        // The seeds above were found with disks that do not fail, and with stores that ask about every chunk
+        // and do not compact. These show most mistakes sooner.
         let is_any_seed = made_for(mutant).is_none();
         let (rough_disks, young_chunks) =
             (options.rough_disks && is_any_seed, options.young_chunks && is_any_seed);

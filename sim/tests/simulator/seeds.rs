@@ -1,5 +1,6 @@
-//! Chooses the seeds of a test. By default it runs a tenth of its seeds, and with `SEEDS=all`, as in the second tier, all
-//! of them. `SEEDS=n` sets their number, and `SEED=s` the first one; alone, it runs only that one.
+//! Chooses the seeds of a test. By default it runs a tenth of its seeds, and with `SEEDS=all`, as in the
+//! second tier, all of them. `SEEDS=n` sets their number, and `SEED=s` the first one; alone, it runs only
+//! that one.
 
 use std::ops::Range;
 

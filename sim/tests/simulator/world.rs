@@ -152,19 +152,28 @@ fn runs_with_the_same_seed_are_equal() {
 /// - A joining replica became the only replica without learning of it, and refused all requests.
 /// - A chunk belonged only to a snapshot of which its new primary did not know. The primary accepted writes
 ///   to it.
-/// - A chunk was copied to a store twice in the same epoch, since the masters had begun another attempt. After a
-///   restart, the store had the uncommitted records of the first copy, whose blocks belonged to others.
-/// - A store got a configuration late, when it had a new lease and was no replica any more. It served the chunk as empty.
-/// - A new primary that had not taken over yet confirmed a truncation. The old one acknowledged another write.
-/// - An old primary that took a chunk for deleted did not let the new one take over, although a snapshot needed it.
+/// - A chunk was copied to a store twice in the same epoch, since the masters had begun another attempt.
+///   After a restart, the store had the uncommitted records of the first copy, whose blocks belonged to
+///   others.
+/// - A store got a configuration late, when it had a new lease and was no replica any more. It served the
+///   chunk as empty.
+/// - A new primary that had not taken over yet confirmed a truncation. The old one acknowledged another
+///   write.
+/// - An old primary that took a chunk for deleted did not let the new one take over, although a snapshot
+///   needed it.
 /// - A snapshot was deleted while one of its chunks was cloned. The clone got a later write to the live file.
-/// - A primary stayed busy after a fork that was not needed, and so never reported that its replica was corrupt.
-/// - A coded chunk was truncated while a snapshot needed it. The next primary missed the answer with the new length.
-/// - The end of a way back made the masters forget the copy of a repair in progress, which was then never deleted.
+/// - A primary stayed busy after a fork that was not needed, and so never reported that its replica was
+///   corrupt.
+/// - A coded chunk was truncated while a snapshot needed it. The next primary missed the answer with the new
+///   length.
+/// - The end of a way back made the masters forget the copy of a repair in progress, which was then never
+///   deleted.
 /// - A store is set back to a strip of an earlier conversion. Only its label keeps it from being read.
 /// - A late refusal of a fork told the reader of a snapshot that the chunk does not exist.
-/// - A checkpoint had the deletion of a chunk whose seal and last write followed it in the log. The store did not open.
-/// - An old copy was brought up to date from a trimmed replica, and served outdated bytes behind the end of the file.
+/// - A checkpoint had the deletion of a chunk whose seal and last write followed it in the log. The store did
+///   not open.
+/// - An old copy was brought up to date from a trimmed replica, and served outdated bytes behind the end of
+///   the file.
 #[test]
 fn plans_that_failed_once() {
     for text in [

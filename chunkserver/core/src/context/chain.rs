@@ -1,5 +1,6 @@
-//! The chain along which a client pushes the data of a large write: each store stages a fragment, forwards it to the next
-//! one, and confirms it when the rest of the chain has it, too. No chunk is involved until the `Write` arrives.
+//! The chain along which a client pushes the data of a large write: each store stages a fragment, forwards it
+//! to the next one, and confirms it when the rest of the chain has it, too. No chunk is involved until the
+//! `Write` arrives.
 
 use crate::context::{Context, PushedFragment, Upstream, piece_len};
 use crate::store::OnWritten;
@@ -55,8 +56,8 @@ impl Context {
         self.confirm_piece(request, index);
     }
 
-    /// A fragment is written on this store. If it completes a write for which a `Write` or `Apply` waits, returns that
-    /// chunk.
+    /// A fragment is written on this store. If it completes a write for which a `Write` or `Apply` waits,
+    /// returns that chunk.
     pub fn on_piece_written(&mut self, request: RequestId, index: u16) -> Option<ChunkHandle> {
         self.staged.mark_written(request, index);
         self.confirm_piece(request, index);

@@ -1,10 +1,12 @@
 //! Compares a replica with the others of its chunk before it answers its first read in a process.
 //!
-//! The disk may have been set back to an image that lacks only the last writes, of which the masters know nothing
-//! (`position.rs`). But every acknowledged write is on all replicas. So a replica is complete if no other one has a later
-//! record. If one has, that record may just be on its way here, and the primary's commit point decides.
+//! The disk may have been set back to an image that lacks only the last writes, of which the masters know
+//! nothing (`position.rs`). But every acknowledged write is on all replicas. So a replica is complete if no
+//! other one has a later record. If one has, that record may just be on its way here, and the primary's
+//! commit point decides.
 //!
-//! The comparison changes nothing on any disk. If no other replica answers, the store serves what it has, and goes on asking.
+//! The comparison changes nothing on any disk. If no other replica answers, the store serves what it has, and
+//! goes on asking.
 
 use crate::context::{Context, Timer};
 use common::limits::APPLY_TIMEOUT_MS;
@@ -50,8 +52,8 @@ pub(super) struct Comparisons {
 }
 
 impl Comparisons {
-    /// Whether reads of this chunk wait for an answer. A store that was just started may have outdated addresses, so
-    /// failed connections alone do not end the wait.
+    /// Whether reads of this chunk wait for an answer. A store that was just started may have outdated
+    /// addresses, so failed connections alone do not end the wait.
     fn awaits_answer(&self, handle: ChunkHandle, unreachable: &BTreeSet<StoreId>) -> bool {
         let Some(comparison) = self.pending.get(&handle) else { return false };
         let is_away = |peer| match self.silent_since.get(peer) {
@@ -63,8 +65,8 @@ impl Comparisons {
 }
 
 impl Context {
-    /// Asks these replicas for their last record, unless that is in progress. Returns whether reads must wait for an
-    /// answer.
+    /// Asks these replicas for their last record, unless that is in progress. Returns whether reads must wait
+    /// for an answer.
     pub fn compare_replicas(&mut self, handle: ChunkHandle, awaited: Vec<StoreId>) -> bool {
         if !awaited.is_empty() && !self.comparisons.pending.contains_key(&handle) {
             let (nonce, began) = (self.store.next_nonce(), self.now);
@@ -86,8 +88,8 @@ impl Context {
         self.timers.set(self.now + RETRY_INTERVAL, Timer::RetryComparison(handle));
     }
 
-    /// Another replica has answered, and `is_ahead` if it has a later record than this store. Returns the result if that
-    /// ends the comparison.
+    /// Another replica has answered, and `is_ahead` if it has a later record than this store. Returns the
+    /// result if that ends the comparison.
     pub fn on_last_record(
         &mut self,
         from: StoreId,

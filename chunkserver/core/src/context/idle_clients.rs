@@ -1,6 +1,6 @@
-//! Expiry of the cached replies that deduplicate clients' retries (`answers.rs`). Each replica measures this time by its own clock,
-//! from the moment at which it knows that a write is committed. So replicas may forget a client at different times, but
-//! never while it still retries.
+//! Expiry of the cached replies that deduplicate clients' retries (`answers.rs`). Each replica measures this
+//! time by its own clock, from the moment at which it knows that a write is committed. So replicas may forget
+//! a client at different times, but never while it still retries.
 
 use crate::context::{Context, Timer};
 use common::{ChunkHandle, Serial, Span, Time};
@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 /// Number of buckets into which `CHUNK_ANSWERS_MS` is divided. The clients of a bucket expire together.
 const EXPIRY_BUCKETS: u64 = 20;
 
-/// Clients of a chunk that can be forgotten together: those that have written nothing after the write `until`.
+/// Clients of a chunk that can be forgotten together: those that have written nothing after the write
+/// `until`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExpiryBucket {
     last_write: Serial,

@@ -21,7 +21,8 @@ pub(crate) struct WriteWaiter {
 }
 
 impl WriteWaiter {
-    /// The sender of a write to the chunk with this configuration and length. Only earlier builds leave out `create`.
+    /// The sender of a write to the chunk with this configuration and length. Only earlier builds leave out
+    /// `create`.
     pub fn of(request: &ClientRequest, config: &ChunkConfig, length: u64) -> WriteWaiter {
         let needs_report = match request.msg {
             // The masters seal the chunks of uploads and write-behind mounts without telling the primary. So

@@ -12,8 +12,8 @@ pub(crate) struct QueryNumbers {
 }
 
 impl QueryNumbers {
-    /// The number for a request about a chunk. If the chunk was removed and created again, it differs from that of any
-    /// earlier request that is still unanswered.
+    /// The number for a request about a chunk. If the chunk was removed and created again, it differs from
+    /// that of any earlier request that is still unanswered.
     pub fn current(&self) -> NonZeroU32 {
         NonZeroU32::MIN.saturating_add(self.last_retired)
     }

@@ -1,5 +1,5 @@
-//! Reads from the store that are in progress, and where their data goes. That needs no chunk: the store keeps the blocks
-//! until the read is complete.
+//! Reads from the store that are in progress, and where their data goes. That needs no chunk: the store keeps
+//! the blocks until the read is complete.
 
 use crate::context::copy_throttle::{LatencyKind, SMALL_READ_BYTES};
 use crate::context::{ClientRequest, Context, ReplyTo, Task};

@@ -1,8 +1,9 @@
-//! Work that a chunk's handler defers to the node, because it reaches beyond that chunk or would enter the handler again.
+//! Work that a chunk's handler defers to the node, because it reaches beyond that chunk or would enter the
+//! handler again.
 //!
-//! The node carries out tasks in the order of the requests, after the handler has returned and before the next event,
-//! timer or completed disk operation. So only the rest of the handler and earlier tasks come between a request and its
-//! execution, and no task is left when a step ends.
+//! The node carries out tasks in the order of the requests, after the handler has returned and before the
+//! next event, timer or completed disk operation. So only the rest of the handler and earlier tasks come
+//! between a request and its execution, and no task is left when a step ends.
 
 use crate::context::ClientRequest;
 use crate::store::read::ReadResult;
@@ -13,8 +14,8 @@ use common::{ChunkHandle, Epoch};
 /// Work that the node does within the same step.
 #[derive(Clone, Debug)]
 pub(crate) enum Task {
-    /// Handle the waiting requests of this chunk again, as if they had just arrived. A handler must not refuse them after
-    /// it has asked for this.
+    /// Handle the waiting requests of this chunk again, as if they had just arrived. A handler must not
+    /// refuse them after it has asked for this.
     ResumeRequests(ChunkHandle),
     /// Add a fork to the chunks. The log has its record already, and its blocks are counted.
     AddFork {

@@ -78,9 +78,9 @@ impl Tombstones {
         self.min_epochs.len() >= PRUNE_THRESHOLD && self.next_horizon > self.horizon
     }
 
-    /// Drops the tombstones that a new checkpoint need not contain. So far `queued` records were queued for the log, and
-    /// `in_batches` of them are in batches. A tombstone stays as long as an older record could be replayed
-    /// after this checkpoint, since that record would contradict a state without it.
+    /// Drops the tombstones that a new checkpoint need not contain. So far `queued` records were queued for
+    /// the log, and `in_batches` of them are in batches. A tombstone stays as long as an older record could
+    /// be replayed after this checkpoint, since that record would contradict a state without it.
     pub fn prune(&mut self, queued: u64, in_batches: u64, is_here: impl Fn(ChunkHandle) -> bool) {
         if in_batches < self.queued_at_prune {
             return;

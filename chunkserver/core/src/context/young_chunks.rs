@@ -1,6 +1,6 @@
-//! Chunks that are younger than the store's lease. A store asks the masters about each chunk once in each lease,
-//! because it can have missed a removal while it had none. That cannot apply to a chunk that the masters have created
-//! during this lease: they tell the store of each removal before they extend the lease.
+//! Chunks that are younger than the store's lease. A store asks the masters about each chunk once in each
+//! lease, because it can have missed a removal while it had none. That cannot apply to a chunk that the
+//! masters have created during this lease: they tell the store of each removal before they extend the lease.
 
 use common::{ChunkHandle, Mutant, SessionId};
 

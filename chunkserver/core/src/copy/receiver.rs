@@ -139,8 +139,8 @@ impl IncomingCopy {
         }
     }
 
-    /// The copy is complete. One log record replaces the old copy with it. Returns false if the copy has too many extents
-    /// for one record.
+    /// The copy is complete. One log record replaces the old copy with it. Returns false if the copy has too
+    /// many extents for one record.
     fn install(&mut self, answers: Vec<Answers>, chunks: &mut Chunks, cx: &mut Context) -> bool {
         let handle = self.id.handle;
         discard_queued_applies(handle, chunks, cx);
@@ -221,8 +221,8 @@ impl IncomingCopies {
             return;
         }
         if chunks.get(handle).is_some_and(|chunk| chunk.epoch() < epoch && !chunk.state.removed) {
-            // This store was paused, perhaps as the primary, and does not know yet that it was removed from the
-            // chunk.
+            // This store was paused, perhaps as the primary, and does not know yet that it was removed from
+            // the chunk.
             chunks.remove_replica(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None, cx);
         }
         let mut state = ChunkState::new(config);

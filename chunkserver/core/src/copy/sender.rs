@@ -1,5 +1,5 @@
-//! Requests of joining replicas for data. They wait here until the copy rate allows the answer, which the chunk's primary
-//! gives (`joining.rs`).
+//! Requests of joining replicas for data. They wait here until the copy rate allows the answer, which the
+//! chunk's primary gives (`joining.rs`).
 
 use crate::chunks::Chunks;
 use crate::context::{Context, CopyRequestId, Timer};

@@ -43,9 +43,9 @@ impl Node {
         }
     }
 
-    /// A request names a chunk that this store does not have. The first write can create it, with the configuration that
-    /// the client got from the masters. Any other request waits until the masters have sent the configuration, since the
-    /// chunk may have been here before and be deleted.
+    /// A request names a chunk that this store does not have. The first write can create it, with the
+    /// configuration that the client got from the masters. Any other request waits until the masters have
+    /// sent the configuration, since the chunk may have been here before and be deleted.
     pub(super) fn on_unknown_chunk(&mut self, request: ClientRequest) {
         let (handle, cx) = (request.handle(), &mut self.cx);
         if let ClientChunk::Write { create: Some(config), .. } = &request.msg

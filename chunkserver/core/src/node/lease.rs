@@ -1,6 +1,6 @@
-//! Begins, extends and ends the node's lease, which the code calls a session. `renewal.rs` decides when, and in
-//! which order the parts of a renewal take effect. Only while the lease holds, the store serves reads and is the
-//! primary of chunks.
+//! Begins, extends and ends the node's lease, which the code calls a session. `renewal.rs` decides when, and
+//! in which order the parts of a renewal take effect. Only while the lease holds, the store serves reads and
+//! is the primary of chunks.
 
 use crate::io::Output;
 use crate::node::Node;

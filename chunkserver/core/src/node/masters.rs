@@ -35,8 +35,9 @@ impl Node {
         };
         match answer {
             Ok(config) if replica.chunk.is_placeholder() && config.members.contains(&cx.id) => {
-                // This store has nothing of the chunk, so it creates an empty one, whatever the epoch. When the
-                // configuration is durable, it reports its records to the primary, which may wait for that in a takeover.
+                // This store has nothing of the chunk, so it creates an empty one, whatever the epoch. When
+                // the configuration is durable, it reports its records to the primary, which may wait for
+                // that in a takeover.
                 let is_first_primary =
                     config.primary == cx.id && config.epoch.number() == 1 && cx.is_new_chunk(handle);
                 let ticket = OnDurable::Config(handle, config.epoch);
@@ -55,7 +56,8 @@ impl Node {
         }
     }
 
-    /// The masters answer that a chunk is coded. So a replica of an earlier epoch is removed, and none is created.
+    /// The masters answer that a chunk is coded. So a replica of an earlier epoch is removed, and none is
+    /// created.
     pub(super) fn on_coded(&mut self, handle: ChunkHandle, number: NonZeroU32, config: CodedConfig) {
         if handle != config.handle || self.cx.query_numbers.is_of_earlier_lease(number) {
             return self.on_master_answer(handle, number, Err(Refusal::new(Code::Unavailable, handle)));

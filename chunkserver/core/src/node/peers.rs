@@ -103,8 +103,9 @@ impl Node {
                 let target = chunks.fork_target(config.handle, cx);
                 match chunks.open(handle).filter(|replica| !replica.chunk.is_placeholder()) {
                     Some(mut replica) => replica.on_fork(from, epoch, point, config, target, cx),
-                    // The first write creates a chunk on its replicas, and this chunk has had none. This refusal
-                    // makes the primary ask for a new epoch, in which it creates the chunk on all replicas.
+                    // The first write creates a chunk on its replicas, and this chunk has had none. This
+                    // refusal makes the primary ask for a new epoch, in which it creates the chunk on all
+                    // replicas.
                     None => self.refuse_apply(from, handle, Code::NoSuchChunk),
                 }
             }
@@ -173,7 +174,8 @@ impl Node {
         match replica {
             _ if epoch < lowest => cx.send(from, refusal(Code::StaleEpoch, lowest)),
             Some(mut replica) => replica.on_new_epoch(config, cx),
-            // The chunk may have been here and be deleted. The primary repeats its message until it gets an answer.
+            // The chunk may have been here and be deleted. The primary repeats its message until it gets an
+            // answer.
             None if cx.tombstones.is_below_horizon(handle) => {
                 self.chunks.open_or_placeholder(handle).chunk.query_masters(QueryKind::Confirm, cx)
             }

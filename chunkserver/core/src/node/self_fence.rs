@@ -19,8 +19,8 @@ impl Node {
             self.with_replica(handle, |replica, cx| {
                 let primary = replica.chunk.config().primary;
                 if primary == cx.id {
-                    // The writes stay in the list of uncommitted ones, so a retry is answered, here or by another
-                    // primary.
+                    // The writes stay in the list of uncommitted ones, so a retry is answered, here or by
+                    // another primary.
                     replica.step_down(Code::NotInSession, cx);
                 } else if !replica.chunk.is_placeholder() && !replica.chunk.state.removed {
                     replica.chunk.refuse_apply(primary, Code::DiskFailed, cx);

@@ -29,7 +29,8 @@ pub struct Stats {
     pub chunks: u64,
     /// Bytes used by data in extents.
     pub used_bytes: u64,
-    /// Free bytes in the existing segments for new writes of any length, including those that compaction is about to free.
+    /// Free bytes in the existing segments for new writes of any length, including those that compaction is
+    /// about to free.
     pub usable_bytes: u64,
     /// Free bytes in runs that are too short for large writes until compaction has merged them.
     pub stranded_bytes: u64,

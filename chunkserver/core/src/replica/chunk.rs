@@ -17,8 +17,8 @@ use std::num::NonZeroU32;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-/// A chunk on this store. Its private fields and its state decide whether it may be read, so they change only through
-/// methods that tell `ChangeTracker`.
+/// A chunk on this store. Its private fields and its state decide whether it may be read, so they change only
+/// through methods that tell `ChangeTracker`.
 #[derive(Clone, Debug)]
 pub(crate) struct Chunk {
     pub state: TrackedState,

@@ -1,9 +1,9 @@
-//! A replica that does not match its checksums, or lacks a committed record. It is reported until the masters have removed
-//! it, which they do if enough others are left. Repair then creates a new one.
+//! A replica that does not match its checksums, or lacks a committed record. It is reported until the masters
+//! have removed it, which they do if enough others are left. Repair then creates a new one.
 //!
-//! A corrupt copy must never serve as the base of an incremental copy, not even if the masters remove it for another
-//! reason, and after a restart. So the store keeps on disk which replicas are corrupt: as tombstones with the
-//! epoch of the replica itself. Those of removed replicas are always higher.
+//! A corrupt copy must never serve as the base of an incremental copy, not even if the masters remove it for
+//! another reason, and after a restart. So the store keeps on disk which replicas are corrupt: as tombstones
+//! with the epoch of the replica itself. Those of removed replicas are always higher.
 
 use crate::context::{Completeness, Context, Timer};
 use crate::io::QueryKind;

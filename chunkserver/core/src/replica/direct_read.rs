@@ -3,8 +3,8 @@
 //! as long as the data is there and a read would return just this data.
 //!
 //! The store gives a token only if it could answer a read at once: it has a lease, and knows of no write to
-//! the chunk that may or may not be committed. Any change of that is noted in `ChangeTracker`, which removes the token. The
-//! lease is in the table as well. Blocks are not overwritten while a chunk refers to them.
+//! the chunk that may or may not be committed. Any change of that is noted in `ChangeTracker`, which removes
+//! the token. The lease is in the table as well. Blocks are not overwritten while a chunk refers to them.
 
 use crate::context::{ClientRequest, Context};
 use crate::replica::ReplicaMut;

@@ -1,5 +1,5 @@
-//! Fetches an uncommitted record from another replica, one fragment of 256 KiB at a time. A secondary does so if it lacks
-//! the data of a write, and a new primary if it lacks records of the list that it adopts.
+//! Fetches an uncommitted record from another replica, one fragment of 256 KiB at a time. A secondary does so
+//! if it lacks the data of a write, and a new primary if it lacks records of the list that it adopts.
 
 use crate::context::{Context, ReadFor, piece_len};
 use crate::replica::{Chunk, ChunkMut, ReplicaMut};
@@ -83,7 +83,8 @@ impl ChunkMut<'_> {
         }
     }
 
-    /// The connection to a store broke and was made again. Repeats a request to it, since that or its response may be lost.
+    /// The connection to a store broke and was made again. Repeats a request to it, since that or its
+    /// response may be lost.
     pub fn retry_fetch_from(&mut self, from: StoreId, cx: &mut Context) {
         if self.fetch.as_ref().is_some_and(|fetch| fetch.from == from) {
             self.request_fragment(cx);

@@ -1,4 +1,5 @@
-//! Creates a fork on one replica: a new chunk that refers to the same disk blocks. `primary/fork.rs` decides when.
+//! Creates a fork on one replica: a new chunk that refers to the same disk blocks. `primary/fork.rs` decides
+//! when.
 
 use crate::context::{Context, Task};
 use crate::replica::{ChunkMut, ReplicaMut};

@@ -9,7 +9,8 @@ use common::wire::client_chunk::ClientChunkReply;
 use common::{Code, Epoch, Mutant, Refusal};
 
 impl ReplicaMut<'_> {
-    /// The masters have answered the open query. If a placeholder becomes a replica, the node creates it instead.
+    /// The masters have answered the open query. If a placeholder becomes a replica, the node creates it
+    /// instead.
     pub fn on_master_answer(&mut self, mut answer: Result<ChunkConfig, Refusal>, cx: &mut Context) {
         let (handle, known) = (self.chunk.handle(), self.chunk.epoch());
         let mut has_resumed = false;
@@ -28,8 +29,8 @@ impl ReplicaMut<'_> {
             Ok(config) => Ok(config.sealed),
         };
         let truncating = self.primary.as_mut().map(|primary| primary.on_length_answer(handle, &sealed, cx));
-        // A response from before the known epoch does not say whether this store is a replica now. In that case the
-        // waiting requests are resumed, and ask the masters again.
+        // A response from before the known epoch does not say whether this store is a replica now. In that
+        // case the waiting requests are resumed, and ask the masters again.
         let is_removed =
             matches!(&answer, Ok(config) if config.epoch >= known && !config.members.contains(&cx.id));
         match answer {

@@ -79,8 +79,8 @@ impl Primary {
         matches!(self.phase, TakeoverPhase::Serving)
     }
 
-    /// Whether the primary knows every acknowledged write. It does not know them before it has committed the records that it
-    /// adopted in the takeover.
+    /// Whether the primary knows every acknowledged write. It does not know them before it has committed the
+    /// records that it adopted in the takeover.
     pub fn is_authoritative(&self, chunk: &Chunk) -> bool {
         self.is_serving() && (chunk.state.committed() >= self.adopted_upto || Mutant::ReadUnresolved.on())
     }

@@ -33,8 +33,8 @@ impl ReplicaMut<'_> {
         }
     }
 
-    /// A replica has no strip. But the chunk may have been coded without this store's knowledge, so it asks the masters as
-    /// for a read.
+    /// A replica has no strip. But the chunk may have been coded without this store's knowledge, so it asks
+    /// the masters as for a read.
     pub fn refuse_strip_read(&mut self, request: ClientRequest, cx: &mut Context) {
         if let Some(request) = self.admit_read(request, cx) {
             cx.refuse(&request, Code::BadArgument);
@@ -51,7 +51,8 @@ impl ReplicaMut<'_> {
         }
     }
 
-    /// Whether it is certain, without a request to the primary, that the committed data contains every acknowledged write.
+    /// Whether it is certain, without a request to the primary, that the committed data contains every
+    /// acknowledged write.
     pub(super) fn has_all_acked_writes(&self) -> bool {
         self.chunk.state.tail.is_empty() && self.chunk.completeness() != Completeness::PossiblyBehind
             || self.is_authoritative()
@@ -123,8 +124,8 @@ impl ReplicaMut<'_> {
         }
     }
 
-    /// Finds out which writes are committed. After a restart a store does not know that of its last writes, and the
-    /// primary sends its commit point only after new ones.
+    /// Finds out which writes are committed. After a restart a store does not know that of its last writes,
+    /// and the primary sends its commit point only after new ones.
     pub fn resolve_uncommitted(&mut self, cx: &mut Context) {
         let chunk = &mut self.chunk;
         let ChunkConfig { epoch, primary, .. } = *chunk.config();

@@ -1,6 +1,6 @@
 //! The secondary of a chunk. It adds the primary's writes to its log in the order of their sequence numbers,
-//! and acknowledges them when they are durable. In a takeover (`takeover.rs`), it reports its uncommitted records, and
-//! removes those that the new primary does not adopt.
+//! and acknowledges them when they are durable. In a takeover (`takeover.rs`), it reports its uncommitted
+//! records, and removes those that the new primary does not adopt.
 
 use crate::context::Context;
 use crate::replica::primary::takeover::TailReport;
@@ -100,8 +100,8 @@ impl ChunkMut<'_> {
             return Err(Code::Busy);
         }
         if write.inline.is_some() {
-            // Inline data needs space only when a checkpoint writes it back from the log. If there is none now,
-            // the write must be refused now.
+            // Inline data needs space only when a checkpoint writes it back from the log. If there is none
+            // now, the write must be refused now.
             cx.store.check_space(write.op.len, SpaceClass::Reserved)?;
         }
         self.apply_queue.push_back(write);
@@ -176,8 +176,8 @@ impl ChunkMut<'_> {
 }
 
 impl ReplicaMut<'_> {
-    /// A primary announces the known epoch or a later one. This store records it durably, and `on_config_durable`
-    /// answers.
+    /// A primary announces the known epoch or a later one. This store records it durably, and
+    /// `on_config_durable` answers.
     pub fn on_new_epoch(&mut self, config: ChunkConfig, cx: &mut Context) {
         if self.primary.as_ref().is_some_and(|primary| primary.is_deleted()) && config.sealed.is_none() {
             // This store may have promised a client that no further write is acknowledged, so it does not

@@ -1,5 +1,5 @@
-//! Whether a store is healthy enough for a lease. With a lease, clients are sent to the store, and a store that
-//! hangs would keep them waiting.
+//! Whether a store is healthy enough for a lease. With a lease, clients are sent to the store, and a store
+//! that hangs would keep them waiting.
 
 use common::limits::{DEAD_MS, DISK_HUNG_MS, DISK_LATE_MS};
 use common::{Span, Time};
@@ -24,7 +24,8 @@ pub enum Unhealthy {
 }
 
 impl Health {
-    /// Whether the store reports its disk to the masters, and asks them whether to take itself out of service.
+    /// Whether the store reports its disk to the masters, and asks them whether to take itself out of
+    /// service.
     pub fn is_disk_late(self) -> bool {
         self.oldest_disk_op_ms >= DISK_LATE_MS
     }

@@ -1,16 +1,17 @@
-//! Recognises a store that was set back to an older image of its disk, or that is an older copy of its directory.
+//! Recognises a store that was set back to an older image of its disk, or that is an older copy of its
+//! directory.
 //!
-//! Nothing on such a disk shows that, since it looks as after a power failure. So the masters record how far the store's
-//! log has come, and the store compares its log with that record before it registers. Until its first lease it answers
-//! nobody and adds nothing to its log, so further attempts end in the same way.
+//! Nothing on such a disk shows that, since it looks as after a power failure. So the masters record how far
+//! the store's log has come, and the store compares its log with that record before it registers. Until its
+//! first lease it answers nobody and adds nothing to its log, so further attempts end in the same way.
 //!
 //! No write waits for a report. So an image is not recognised if it lacks only what followed the last one.
 
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::{Code, Mutant, Refusal, SessionId, StoreId};
 
-/// A store whose log grows reports its position this often, in milliseconds. Each report is a change of the masters'
-/// state.
+/// A store whose log grows reports its position this often, in milliseconds. Each report is a change of the
+/// masters' state.
 pub const POSITION_REPORT_MS: u64 = 1000;
 
 /// The position that the masters have recorded for a store, as far as the store knows.
@@ -29,8 +30,8 @@ pub enum PositionCheck {
 }
 
 impl RecordedPosition {
-    /// Compares the position of the store's log with the answer to `StoreRequest::AskPosition`. An error contains the
-    /// refusal if all masters refuse the request.
+    /// Compares the position of the store's log with the answer to `StoreRequest::AskPosition`. An error
+    /// contains the refusal if all masters refuse the request.
     pub fn compare(&mut self, position: u64, answer: &Result<StoreReply, Option<Refusal>>) -> PositionCheck {
         self.0 = match answer {
             Ok(StoreReply::Position(recorded)) => *recorded,

@@ -1,5 +1,5 @@
-//! Registers a store with the masters: decides after each of their answers whether the store has its lease, tries
-//! again or gives up.
+//! Registers a store with the masters: decides after each of their answers whether the store has its lease,
+//! tries again or gives up.
 
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::StoreReply;

@@ -1,8 +1,8 @@
 //! A store's lease, which the code calls a session: how the answers to heartbeats extend it, and when it is
 //! over. This file decides in which order the parts of an answer take effect:
 //!
-//! 1. The store learns of the last snapshot, of truncated files and of fences. The writes that it admits under
-//!    the extended lease respect them.
+//! 1. The store learns of the last snapshot, of truncated files and of fences. The writes that it admits
+//!    under the extended lease respect them.
 //! 2. It carries out the masters' removals durably.
 //! 3. Only then is the lease extended. It counts from the moment when the heartbeat was sent. The masters
 //!    count from its receipt, so the lease ends here first.

@@ -96,7 +96,8 @@ impl Alloc {
         Blocks { segment, block: self.head_blocks(), count: self.data_blocks() }
     }
 
-    /// Whether a free run is a hole: it is too short for the largest write, and data follows it. The remainder at the end of a segment does not count, since large writes would leave it again.
+    /// Whether a free run is a hole: it is too short for the largest write, and data follows it. The
+    /// remainder at the end of a segment does not count, since large writes would leave it again.
     pub(crate) fn is_hole(&self, run: Blocks) -> bool {
         run.count < LONG_RUN_BLOCKS
             && u64::from(run.block + run.count) < self.segment_bytes / BLOCK_BYTES as u64
@@ -238,7 +239,8 @@ impl Alloc {
         found
     }
 
-    /// Whether `count` blocks do not fit behind the last allocation, and would leave a hole there that fragments can fill.
+    /// Whether `count` blocks do not fit behind the last allocation, and would leave a hole there that
+    /// fragments can fill.
     pub(crate) fn would_leave_hole(&self, count: u32) -> bool {
         let (segment, block) = self.cursor;
         let rest = self.free.get(segment as usize).and_then(|runs| runs.get(&block));
@@ -433,7 +435,8 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// The counters match the free runs, and while `long_run_bytes` is not 0, the largest write finds space.
+        /// The counters match the free runs, and while `long_run_bytes` is not 0, the largest write finds
+        /// space.
         #[test]
         fn the_counters_match_the_free_runs(ops in proptest::collection::vec((0u32..300, 1u32..300), 1..200)) {
             let mut alloc = alloc();

@@ -120,7 +120,8 @@ pub enum Record {
         /// The tombstone: the lowest epoch in which the store accepts the chunk again.
         epoch: Epoch,
     },
-    /// A complete copy of a chunk from other stores, or a strip. It replaces what the store had under this handle.
+    /// A complete copy of a chunk from other stores, or a strip. It replaces what the store had under this
+    /// handle.
     Install {
         /// The chunk, as in a checkpoint.
         dump: Vec<CheckpointEntry>,

@@ -95,7 +95,8 @@ impl<T> Log<T> {
         self.enqueue(record, ticket, None);
     }
 
-    /// Queues a record that nobody waits for. It is written with the next urgent one, or after `LAZY_FLUSH_MS`.
+    /// Queues a record that nobody waits for. It is written with the next urgent one, or after
+    /// `LAZY_FLUSH_MS`.
     pub fn push_later(&mut self, record: &Record, ticket: T, now: Time) {
         self.enqueue(record, ticket, Some(now + Span::from_ms(LAZY_FLUSH_MS)));
     }

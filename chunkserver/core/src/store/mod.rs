@@ -39,11 +39,12 @@ use std::sync::Arc;
 
 /// The next extent segment is allocated when less than half of a segment is free.
 const PREALLOCATE_DIVISOR: u64 = 2;
-/// After the file system has refused a new segment, try again this much later: other programs may have freed space.
+/// After the file system has refused a new segment, try again this much later: other programs may have freed
+/// space.
 const ALLOCATE_RETRY: Span = Span::from_ms(5000);
 
-/// Bits of the counter in the ids of reads and requests. They last for four months at 100,000 per second. The other
-/// 24 bits hold the incarnation, enough for 16 million starts.
+/// Bits of the counter in the ids of reads and requests. They last for four months at 100,000 per second. The
+/// other 24 bits hold the incarnation, enough for 16 million starts.
 const NONCE_COUNTER_BITS: u32 = 40;
 
 /// Configuration of a store. The sizes are fixed when the directory is created.
@@ -52,7 +53,8 @@ pub struct StoreConfig {
     /// Low bits of the directory's uuid. Each log batch contains them, so that the log of another store is
     /// recognised.
     pub tag: u64,
-    /// Whether an administrator has accepted that the store lacks writes. Recovery then also accepts older segments.
+    /// Whether an administrator has accepted that the store lacks writes. Recovery then also accepts older
+    /// segments.
     pub accepts_loss: bool,
     /// Counts the starts of this store.
     pub incarnation: u64,
@@ -113,7 +115,8 @@ pub enum OnDurable {
     },
     /// A copy from another replica is complete, and these blocks of the old copy can be freed.
     Installed(CopyId, Vec<Blocks>),
-    /// The strip or replica that the job of this epoch has built is complete, and these blocks of an earlier one can be freed.
+    /// The strip or replica that the job of this epoch has built is complete, and these blocks of an earlier
+    /// one can be freed.
     Built(ChunkHandle, Epoch, Vec<Blocks>),
 }
 
@@ -645,7 +648,8 @@ impl Store {
         self.release_segment(now, out);
     }
 
-    /// Releases an empty segment to the file system once the store has had surplus space for `segment_release_ms`.
+    /// Releases an empty segment to the file system once the store has had surplus space for
+    /// `segment_release_ms`.
     fn release_segment(&mut self, now: Time, out: &mut Outbox) {
         // At least one segment's worth of space stays free. A new segment is allocated only below half of
         // that, so the store does not allocate and release in turn.

@@ -1,8 +1,10 @@
-//! Recognises extent segments that are older than the checkpoint, as in a directory whose files were copied at
-//! different times. A segment contains its own checksums, so an older one would pass them with the data of other chunks.
+//! Recognises extent segments that are older than the checkpoint, as in a directory whose files were copied
+//! at different times. A segment contains its own checksums, so an older one would pass them with the data of
+//! other chunks.
 //!
-//! Each checkpoint names the versions of the checksum pages that were written last, and recovery compares them with the
-//! disk. The list follows the entries of the last block, where earlier builds expect nothing and do not look.
+//! Each checkpoint names the versions of the checksum pages that were written last, and recovery compares
+//! them with the disk. The list follows the entries of the last block, where earlier builds expect nothing
+//! and do not look.
 
 use super::alloc::Blocks;
 use super::crc::{CrcTable, PageKey, page_of};
@@ -36,7 +38,8 @@ impl PageVersions {
         self.0.retain(|((of, _), _)| *of != segment);
     }
 
-    /// Adds the list to a block of a checkpoint whose entries have this length, if it fits. The pages must be durable.
+    /// Adds the list to a block of a checkpoint whose entries have this length, if it fits. The pages must be
+    /// durable.
     pub(crate) fn add_to(&self, block: &mut [u8], entries_len: usize) {
         let list = common::wire::to_vec(&self.0);
         let crc = checksum(block, &list);

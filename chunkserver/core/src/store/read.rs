@@ -26,8 +26,8 @@ pub fn join_pieces(read: ReadData) -> (Piece, Bytes) {
     }
 }
 
-/// What is stored in place of a block of this length whose data is lost: zeros with a checksum that does not match. So every
-/// reader takes it for damaged until it is written again.
+/// What is stored in place of a block of this length whose data is lost: zeros with a checksum that does not
+/// match. So every reader takes it for damaged until it is written again.
 pub fn lost_block(len: u32) -> (Piece, Bytes) {
     let zeros = Bytes::from(vec![0; len as usize]);
     (Piece { len, crcs: vec![!crc32c(&zeros)] }, zeros)

@@ -1,6 +1,6 @@
-//! Space for data that arrives one fragment at a time, such as a strip. Several of these are written in turn. If
-//! each fragment got the next free blocks, the deletion of one strip would leave only runs that are too short for a large
-//! write.
+//! Space for data that arrives one fragment at a time, such as a strip. Several of these are written in turn.
+//! If each fragment got the next free blocks, the deletion of one strip would leave only runs that are too
+//! short for a large write.
 
 use super::alloc::Blocks;
 use super::{SpaceClass, Store};
@@ -12,8 +12,8 @@ use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
 pub(crate) struct Reservation(Option<Blocks>);
 
 impl Reservation {
-    /// Allocates blocks for a fragment of `bytes`, behind those of the previous one if possible. At most `bytes_left` are
-    /// still to come, including this fragment.
+    /// Allocates blocks for a fragment of `bytes`, behind those of the previous one if possible. At most
+    /// `bytes_left` are still to come, including this fragment.
     pub fn take(&mut self, bytes: u32, bytes_left: u32, store: &mut Store) -> Result<Blocks, Code> {
         let count = bytes.div_ceil(BLOCK_BYTES as u32);
         if self.0.is_none_or(|run| run.count < count) {

@@ -82,13 +82,14 @@ impl ChunkState {
         self.tail.iter().map(end).fold(self.length as u64, u64::max)
     }
 
-    /// The length of the committed data that this store still has. Writes are never empty, so this equals `length` unless the chunk was trimmed (`upkeep/trim.rs`).
+    /// The length of the committed data that this store still has. Writes are never empty, so this equals
+    /// `length` unless the chunk was trimmed (`upkeep/trim.rs`).
     pub fn stored_length(&self) -> u32 {
         self.length.min(self.extents.end())
     }
 
-    /// The length of the committed data that files and snapshots can use, as far as this store knows. It is shorter than
-    /// `length` after a truncation.
+    /// The length of the committed data that files and snapshots can use, as far as this store knows. It is
+    /// shorter than `length` after a truncation.
     pub fn used_length(&self) -> u32 {
         self.config.sealed.map_or(self.length, |sealed| sealed.min(self.length.into()) as u32)
     }

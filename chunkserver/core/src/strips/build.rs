@@ -1,9 +1,11 @@
-//! Builds a strip, or a replica from the data strips. The store gets the label and the cached replies, writes the data
-//! into free blocks, and reads it back. Only if each strip matches its checksum in the label, one log record makes the
-//! whole durable. Before that record nothing refers to the blocks, so a crash only frees them.
+//! Builds a strip, or a replica from the data strips. The store gets the label and the cached replies, writes
+//! the data into free blocks, and reads it back. Only if each strip matches its checksum in the label, one
+//! log record makes the whole durable. Before that record nothing refers to the blocks, so a crash only frees
+//! them.
 //!
-//! A few blocks that are lost for good do not stop a replica: it has them as damaged blocks, so that the other bytes get their
-//! redundancy back and can be written to. A strip is never built like that, since only its whole checksum proves it right.
+//! A few blocks that are lost for good do not stop a replica: it has them as damaged blocks, so that the
+//! other bytes get their redundancy back and can be written to. A strip is never built like that, since only
+//! its whole checksum proves it right.
 
 use super::gather::{GatherFor, Gathered, Sources, StripRange};
 use super::{JOB_POLL_MS, JobContext};
@@ -24,8 +26,8 @@ use common::wire::strips::{BuildSource, JobFailure, JobReport, Label, StripMessa
 use common::wire::{ChunkConfig, Piece};
 use common::{ChunkHandle, Code, Epoch, Mutant, Span, StoreId, Time};
 
-/// Maximum number of lost blocks in a replica. More suggest a disk or cable that fails as a whole and may work again, so the
-/// strips are kept.
+/// Maximum number of lost blocks in a replica. More suggest a disk or cable that fails as a whole and may
+/// work again, so the strips are kept.
 const LOST_BLOCKS_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -109,7 +111,8 @@ impl Build {
         }
     }
 
-    /// The range that follows the verified bytes, and how many of its bytes are stored: a replica has no padding.
+    /// The range that follows the verified bytes, and how many of its bytes are stored: a replica has no
+    /// padding.
     fn next_range(&self, label: &Label) -> (StripRange, u32) {
         let (handle, strip_bytes) = (self.id().0, label.strip_bytes());
         let position = handle.position().unwrap_or((self.verified_bytes / strip_bytes) as usize);
@@ -179,7 +182,8 @@ impl Build {
         if !is_awaited || !fits || position.is_some_and(|position| position >= label.code.strips()) {
             return;
         }
-        // A replica continues with the sequence numbers of the chunk, so that no old copy passes for a current one.
+        // A replica continues with the sequence numbers of the chunk, so that no old copy passes for a
+        // current one.
         self.state.last_committed = label.last;
         self.state.length = if position.is_some() { label.strip_bytes() } else { label.length };
         self.state.label = position.map(|_| Box::new(label.clone()));
@@ -340,7 +344,8 @@ impl Build {
         }
     }
 
-    /// Frees the blocks, unless the record is in the log. Those that are being written are freed when that has ended.
+    /// Frees the blocks, unless the record is in the log. Those that are being written are freed when that
+    /// has ended.
     pub fn free_blocks(&mut self, cx: &mut Context) {
         self.reservation.release(&mut cx.store);
         if matches!(self.step, Step::Writing(_)) {

@@ -1,5 +1,5 @@
-//! The arithmetic of erasure codes. A *row* is the same range of each strip of a chunk. Each 64 bytes are coded alone, so
-//! any row of whole blocks can be encoded and decoded by itself.
+//! The arithmetic of erasure codes. A *row* is the same range of each strip of a chunk. Each 64 bytes are
+//! coded alone, so any row of whole blocks can be encoded and decoded by itself.
 
 use bytes::Bytes;
 use common::ErasureCode;
@@ -100,7 +100,8 @@ mod tests {
         crc.value()
     }
 
-    /// Stored strips outlive software versions. If this fails after an update of the library, stored parity would decode to wrong data.
+    /// Stored strips outlive software versions. If this fails after an update of the library, stored parity
+    /// would decode to wrong data.
     #[test]
     fn each_code_has_fixed_parity() {
         let parity = |code: ErasureCode| {

@@ -1,12 +1,13 @@
 //! The part of a chunk's replicas in its conversion to strips.
 //!
-//! 1. The primary and a secondary, the *witness*, each compute the label from their own replica. They check each row by erasing and decoding some parts.
-//! 2. If the labels are equal, the primary computes the strips again for the stores that request them. These compare them
-//!    with the label.
+//! 1. The primary and a secondary, the *witness*, each compute the label from their own replica. They check
+//!    each row by erasing and decoding some parts.
+//! 2. If the labels are equal, the primary computes the strips again for the stores that request them. These
+//!    compare them with the label.
 //! 3. When all have reported to the masters, the primary asks for the switch (`replica/primary/switch.rs`).
 //!
-//! The replicas are deleted after that, so none of these checks may be left out. A write before the switch is served as
-//! usual, and ends the conversion. So does a truncation.
+//! The replicas are deleted after that, so none of these checks may be left out. A write before the switch is
+//! served as usual, and ends the conversion. So does a truncation.
 
 use super::codec;
 use super::gather::{GatherFor, Gathered, Sources, StripRange};

@@ -1,8 +1,10 @@
-//! A *gather* fetches a range of one strip. It is read from the strip itself if that is possible, and otherwise decoded from the same
-//! range of others. All data of coded chunks goes this way: to clients, into new strips, and into new replicas.
+//! A *gather* fetches a range of one strip. It is read from the strip itself if that is possible, and
+//! otherwise decoded from the same range of others. All data of coded chunks goes this way: to clients, into
+//! new strips, and into new replicas.
 //!
-//! A store refuses a whole range if one of its blocks is damaged. If too few strips are left for that reason, the request
-//! continues with the first half of its range, down to one block. So only a block that too many strips lack is lost.
+//! A store refuses a whole range if one of its blocks is damaged. If too few strips are left for that reason,
+//! the request continues with the first half of its range, down to one block. So only a block that too many
+//! strips lack is lost.
 
 use super::codec::{self, Row};
 use crate::chunks::Chunks;
@@ -37,7 +39,8 @@ pub(super) enum Sources {
     Stores { stores: Vec<StoreId>, suspected: Vec<usize> },
     /// Only from the given store, which has or computes the strip. Nothing is decoded.
     OneStore(StoreId),
-    /// The data strips are parts of the first `length` bytes of this store's replica. A write or truncation invalidates this source.
+    /// The data strips are parts of the first `length` bytes of this store's replica. A write or truncation
+    /// invalidates this source.
     OwnReplica { strip_bytes: u32, length: u32, last: LogPoint },
 }
 
@@ -76,7 +79,8 @@ pub(super) struct Gathered {
     pub purpose: GatherFor,
     /// Fails with `Corrupt` if damage has left too few strips, and otherwise with `Unavailable`.
     pub result: Result<RowParts, Code>,
-    /// Whether the range is one block that nothing can bring back: too many strips are damaged there, or lost for good.
+    /// Whether the range is one block that nothing can bring back: too many strips are damaged there, or lost
+    /// for good.
     pub is_lost: bool,
 }
 
@@ -190,7 +194,8 @@ impl Gathers {
         self.begin_attempt(None, range, sources, purpose, chunks, cx)
     }
 
-    /// Starts an attempt, and returns its number. For a retry, `first_number` is the number of the first attempt.
+    /// Starts an attempt, and returns its number. For a retry, `first_number` is the number of the first
+    /// attempt.
     fn begin_attempt(
         &mut self,
         first_number: Option<u64>,

@@ -1,8 +1,8 @@
-//! The coded chunks that this store serves. As with a replica, the masters must have confirmed that in the present lease,
-//! and they tell the store of its removal before they extend the lease.
+//! The coded chunks that this store serves. As with a replica, the masters must have confirmed that in the
+//! present lease, and they tell the store of its removal before they extend the lease.
 //!
-//! The primary also answers writes and truncations. It changes nothing: a write of existing bytes makes it ask the masters
-//! for replicas, and the client repeats the write until these take over.
+//! The primary also answers writes and truncations. It changes nothing: a write of existing bytes makes it
+//! ask the masters for replicas, and the client repeats the write until these take over.
 
 use super::gather::local_strip;
 use crate::chunks::Chunks;
@@ -44,7 +44,8 @@ impl Memberships {
             .filter(|config| epoch <= config.epoch && cx.current_lease() == Some(self.session))
     }
 
-    /// The masters have sent a configuration in the present lease. Returns whether this store serves the chunk.
+    /// The masters have sent a configuration in the present lease. Returns whether this store serves the
+    /// chunk.
     pub fn confirm(&mut self, config: CodedConfig, cx: &Context) -> bool {
         let Some(session) = cx.current_lease() else { return false };
         if std::mem::replace(&mut self.session, session) != session {

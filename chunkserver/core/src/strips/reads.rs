@@ -1,5 +1,5 @@
-//! Reads of clients in coded chunks. Any store of a chunk answers any of them. An answer is whole or a refusal: clients
-//! take a short one for the end of the chunk, and fill it up with zeros.
+//! Reads of clients in coded chunks. Any store of a chunk answers any of them. An answer is whole or a
+//! refusal: clients take a short one for the end of the chunk, and fill it up with zeros.
 //!
 //! An audit reads the strips themselves, each from its own store.
 

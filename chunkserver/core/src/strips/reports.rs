@@ -1,4 +1,5 @@
-//! Reports to the masters that need no answer. They are repeated for as long as their reason lasts, but not too often.
+//! Reports to the masters that need no answer. They are repeated for as long as their reason lasts, but not
+//! too often.
 
 use crate::context::Context;
 use crate::io::QueryKind;

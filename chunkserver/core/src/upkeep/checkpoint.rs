@@ -1,7 +1,7 @@
 //! Checkpoints write the index and the checksums to disk, so that the log before them can be reused. Before
-//! that, small writes are written back (`write_back.rs`). Checkpoints run in the background with few disk operations at a time.
-//! Writes wait for one only if the log is full. Most checkpoints contain only what has changed since the last
-//! one in the same file, because the index of a million chunks has tens of megabytes.
+//! that, small writes are written back (`write_back.rs`). Checkpoints run in the background with few disk
+//! operations at a time. Writes wait for one only if the log is full. Most checkpoints contain only what has
+//! changed since the last one in the same file, because the index of a million chunks has tens of megabytes.
 //!
 //! Steps, and what a crash after each one leaves:
 //! 1. Write small writes back to extents. Nothing refers to the new blocks yet.
@@ -48,8 +48,8 @@ const TOMBSTONES_PER_ENTRY: usize = 4096;
 enum CheckpointPhase {
     #[default]
     Idle,
-    /// Small writes are written back. A checkpoint follows if `with_checkpoint` is set. With `paced`, the rate is limited
-    /// for the sake of clients.
+    /// Small writes are written back. A checkpoint follows if `with_checkpoint` is set. With `paced`, the
+    /// rate is limited for the sake of clients.
     WritingBack {
         with_checkpoint: bool,
         paced: bool,
@@ -320,9 +320,9 @@ impl Checkpoint {
         match (done, &mut self.phase) {
             (CheckpointDone::PageRead(key, Some(page)), _) => self.write_page(key, &page, cx),
             (CheckpointDone::PageRead(key, None), CheckpointPhase::WritingPages { left, .. }) => {
-                // Both copies are damaged, so the checksums of old blocks are lost. Reads of these blocks fail
-                // as corrupt, and repair replaces the chunk. Replace both copies: an old one that can be read
-                // again later would count instead of the new one.
+                // Both copies are damaged, so the checksums of old blocks are lost. Reads of these blocks
+                // fail as corrupt, and repair replaces the chunk. Replace both copies: an old one that can be
+                // read again later would count instead of the new one.
                 *left += 1;
                 self.pending_ops += 1;
                 // Recovery refuses a page whose version has decreased, so choose a version above all earlier

@@ -1,8 +1,10 @@
-//! Compaction. Deleted small files leave holes: free runs that are too short for a large write, and so do not count as
-//! capacity. And a little data keeps a whole segment from giving its space back. Compaction empties such places.
+//! Compaction. Deleted small files leave holes: free runs that are too short for a large write, and so do not
+//! count as capacity. And a little data keeps a whole segment from giving its space back. Compaction empties
+//! such places.
 //!
 //! It works in rounds, and only while the allocator's counters say that there is enough to gain:
-//! 1. Survey the free runs, and choose victims and destinations (`survey.rs`). New data avoids the victims from then on.
+//! 1. Survey the free runs, and choose victims and destinations (`survey.rs`). New data avoids the victims
+//!    from then on.
 //! 2. Scan the index for the extents in the victims (`holders.rs`).
 //! 3. Let checkpoints move these (`mover.rs`).
 //! 4. Ask for checkpoints until none refers to the old blocks, which frees them.
@@ -80,7 +82,8 @@ impl FailedRound {
 #[derive(Clone, Debug)]
 struct Round {
     goal: Goal,
-    /// Where the data goes, in this order. Other writes may have allocated some of these blocks since the survey.
+    /// Where the data goes, in this order. Other writes may have allocated some of these blocks since the
+    /// survey.
     destinations: VecDeque<Blocks>,
     victim_runs: VictimRuns,
     live_blocks: u64,

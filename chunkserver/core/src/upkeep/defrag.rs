@@ -51,8 +51,8 @@ impl AdjacentExtents {
         (self.handle, parts_of(self.extents.clone(), from, to))
     }
 
-    /// Makes the index refer to the copy of the data in `target`, and returns the old blocks. `None` if the data was
-    /// overwritten since it was read.
+    /// Makes the index refer to the copy of the data in `target`, and returns the old blocks. `None` if the
+    /// data was overwritten since it was read.
     pub fn move_to(&self, target: Blocks, crcs: &[u32], chunks: &mut Chunks) -> Option<Vec<Blocks>> {
         let (from, to) = self.range();
         let mut replica =
@@ -159,7 +159,8 @@ fn is_worth_moving(extents: &[Extent], alloc: &Alloc) -> bool {
 }
 
 impl Defrag {
-    /// Starts to defragment for a checkpoint, with the most fragmented chunks first. Returns whether there are any.
+    /// Starts to defragment for a checkpoint, with the most fragmented chunks first. Returns whether there
+    /// are any.
     pub(super) fn begin(&mut self, chunks: &Chunks) -> bool {
         let mut order = vec![];
         self.fragmented.retain(|handle| {

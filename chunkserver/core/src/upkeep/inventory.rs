@@ -1,17 +1,19 @@
-//! The inventory compares a store with the masters' list of its replicas and strips. The scrub reads only what the store
-//! has, so it cannot notice what a disk lacks that was set back to an older image.
+//! The inventory compares a store with the masters' list of its replicas and strips. The scrub reads only
+//! what the store has, so it cannot notice what a disk lacks that was set back to an older image.
 //!
 //! The list comes in pages, and each page is checked in *rounds*:
 //!
 //! - A strip must be here with the listed label.
-//! - The masters do not know the records of a replica, so the other replicas are asked for their last one. If one of them is
-//!   ahead, its record may just be on its way here, and the primary's commit point decides. If this store is the primary, its
-//!   takeover does.
+//! - The masters do not know the records of a replica, so the other replicas are asked for their last one. If
+//!   one of them is ahead, its record may just be on its way here, and the primary's commit point decides. If
+//!   this store is the primary, its takeover does.
 //!
-//! The masters replace what is missing like a corrupt copy. They need repeated reports with the present epoch for that, so
-//! each round requests the page again, until nothing is left open or the rounds stop making progress.
+//! The masters replace what is missing like a corrupt copy. They need repeated reports with the present epoch
+//! for that, so each round requests the page again, until nothing is left open or the rounds stop making
+//! progress.
 //!
-//! A page may be outdated when it arrives. A copy that was removed since has a later tombstone, and is left out.
+//! A page may be outdated when it arrives. A copy that was removed since has a later tombstone, and is left
+//! out.
 
 use crate::chunks::Chunks;
 use crate::context::{Completeness, Context};
@@ -32,7 +34,8 @@ const IDLE_ROUNDS_MAX: u32 = 20;
 /// Maximum delay before an incomplete inventory is repeated, in seconds. Also the retry interval for masters
 /// too old to list replicas.
 const RETRY_S: u64 = 60;
-/// Maximum number of missing strips that a round reports. The masters rebuild only a few on a store at a time.
+/// Maximum number of missing strips that a round reports. The masters rebuild only a few on a store at a
+/// time.
 const STRIPS_REPORTED_MAX: usize = 16;
 
 /// The sender, chunk and nonce that match another store's reply to its request.
@@ -144,7 +147,8 @@ impl Inventory {
         }
     }
 
-    /// Chooses the page of the next round after one that has left this many replicas and strips unresolved. Returns the pause before it.
+    /// Chooses the page of the next round after one that has left this many replicas and strips unresolved.
+    /// Returns the pause before it.
     fn end_round(&mut self, open: usize, next_page: Option<ChunkHandle>, cx: &Context) -> Span {
         let page = &mut self.page;
         if page.min_unresolved.is_none_or(|least| open < least) {

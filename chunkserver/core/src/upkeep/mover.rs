@@ -1,5 +1,5 @@
-//! Moves committed data to other blocks, as a step of a checkpoint. Defragmentation (`defrag.rs`) and compaction
-//! (`compaction.rs`) choose the data and its new place.
+//! Moves committed data to other blocks, as a step of a checkpoint. Defragmentation (`defrag.rs`) and
+//! compaction (`compaction.rs`) choose the data and its new place.
 //!
 //! As when data is written back from the log, the data is in its new place before the index refers to it. No
 //! response depends on the move, so the log does not contain it. But an older checkpoint still refers to the
@@ -29,8 +29,9 @@ const MOVED_BYTES_PER_S: u64 = 64 << 20;
 /// Pause after moves have run out of time or space. Also the longest time that pinned blocks wait for a
 /// checkpoint.
 pub(super) const RETRY_PAUSE: Span = Span::from_ms(60_000);
-/// Moves end when this many eighths of the log's ring are in use. The rest must last until the index is written, or
-/// new writes would be refused. Compaction ends sooner, since it also runs while clients write much.
+/// Moves end when this many eighths of the log's ring are in use. The rest must last until the index is
+/// written, or new writes would be refused. Compaction ends sooner, since it also runs while clients write
+/// much.
 const DEFRAG_LOG_EIGHTHS: u64 = 3;
 const COMPACTION_LOG_EIGHTHS: u64 = 2;
 
@@ -79,7 +80,8 @@ struct Relocation {
 struct Batch {
     target: Blocks,
     relocations: Vec<Relocation>,
-    /// The data of each relocation, until it is written. It is empty if the read is in progress or has failed.
+    /// The data of each relocation, until it is written. It is empty if the read is in progress or has
+    /// failed.
     data: Vec<Bytes>,
     reads_left: usize,
 }
@@ -204,8 +206,8 @@ impl Mover {
         false
     }
 
-    /// Begins to move the next fragments of a chunk, or finishes the chunk. The index is changed once for each chunk,
-    /// since each change invalidates the locations that direct readers have cached.
+    /// Begins to move the next fragments of a chunk, or finishes the chunk. The index is changed once for
+    /// each chunk, since each change invalidates the locations that direct readers have cached.
     fn defragment(&mut self, chunks: &mut Chunks, cx: &mut Context) {
         let mut due = None;
         if let Some(fragments) = self.defrag.next_extents(chunks, &cx.store.alloc) {
@@ -255,8 +257,8 @@ impl Mover {
         self.batch = Some(Batch { target, relocations, data: vec![Bytes::new(); reads_left], reads_left });
     }
 
-    /// The data of the relocation with this index has been read and verified. If that has failed, the data stays where it
-    /// is, and the read has reported a corrupt chunk.
+    /// The data of the relocation with this index has been read and verified. If that has failed, the data
+    /// stays where it is, and the read has reported a corrupt chunk.
     pub fn on_read(&mut self, index: usize, result: ReadResult, cx: &mut Context) {
         let batch = self.batch.as_mut().expect("data is being moved");
         if let Ok((piece, bytes)) = result.map(join_pieces) {

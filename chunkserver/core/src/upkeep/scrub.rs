@@ -1,11 +1,13 @@
 //! The scrub reads and verifies all data of a store once in a period, a fragment at a time. The masters
-//! replace a copy that does not match its checksums (`corruption.rs`). After a restart of the chunkserver, it begins again.
+//! replace a copy that does not match its checksums (`corruption.rs`). After a restart of the chunkserver, it
+//! begins again.
 //!
-//! A strip is also compared with its checksum in the label. That finds a write that was lost together with the checksum of
-//! its block.
+//! A strip is also compared with its checksum in the label. That finds a write that was lost together with
+//! the checksum of its block.
 //!
-//! An old copy that is not known to be corrupt serves as the base of an incremental copy without being verified first: otherwise a server that
-//! returns would need hours until its chunks have all their replicas again. The scrub reads these chunks next.
+//! An old copy that is not known to be corrupt serves as the base of an incremental copy without being
+//! verified first: otherwise a server that returns would need hours until its chunks have all their replicas
+//! again. The scrub reads these chunks next.
 
 use crate::chunks::Chunks;
 use crate::context::{Context, ReadFor, Task};

@@ -1,13 +1,13 @@
 //! Frees the blocks behind the end of a truncated chunk.
 //!
-//! The masters shorten a sealed chunk only when no snapshot needs the rest, and never lengthen it again, not even
-//! in a recovery from a backup. So each replica can
-//! free the data beyond the length in its configuration, without coordination. It keeps its own length and its
-//! records, so that takeovers, forks and copies work between trimmed replicas and others. It refuses reads of the dropped
-//! part, which would otherwise pass for a hole (`ChunkState::stored_length`).
+//! The masters shorten a sealed chunk only when no snapshot needs the rest, and never lengthen it again, not
+//! even in a recovery from a backup. So each replica can free the data beyond the length in its
+//! configuration, without coordination. It keeps its own length and its records, so that takeovers, forks and
+//! copies work between trimmed replicas and others. It refuses reads of the dropped part, which would
+//! otherwise pass for a hole (`ChunkState::stored_length`).
 //!
-//! Like a move (`mover.rs`), this changes the index without a record in the log, and the blocks are free after two checkpoints.
-//! After a crash in between, the chunk is trimmed again.
+//! Like a move (`mover.rs`), this changes the index without a record in the log, and the blocks are free
+//! after two checkpoints. After a crash in between, the chunk is trimmed again.
 
 use crate::chunks::Chunks;
 use crate::context::Context;
@@ -102,7 +102,8 @@ impl Trims {
         self.next_round_at = Time(0);
     }
 
-    /// Asks the masters for the next outdated configurations. If a response is lost, the next inventory finds the truncation.
+    /// Asks the masters for the next outdated configurations. If a response is lost, the next inventory finds
+    /// the truncation.
     pub fn ask_masters(&mut self, chunks: &mut Chunks, cx: &mut Context) {
         if self.stale_lengths.is_empty() || cx.now < self.next_query_at || cx.current_lease().is_none() {
             return;
@@ -117,8 +118,8 @@ impl Trims {
         }
     }
 
-    /// Trims the chunks that are due, if it is time for a round, and returns the blocks that they have given up. No
-    /// checkpoint may be in progress.
+    /// Trims the chunks that are due, if it is time for a round, and returns the blocks that they have given
+    /// up. No checkpoint may be in progress.
     pub(super) fn run_round(&mut self, chunks: &mut Chunks, cx: &Context) -> Vec<Blocks> {
         if self.due_at.is_empty() || cx.now < self.next_round_at || self.checkpoints_left > 0 {
             return vec![];

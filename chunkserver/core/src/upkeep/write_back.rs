@@ -1,5 +1,6 @@
-//! Writes small writes back from the log to extents. That is the first step of a checkpoint, and also happens between
-//! checkpoints, since their data takes memory until then. A crash loses nothing: the log keeps the data.
+//! Writes small writes back from the log to extents. That is the first step of a checkpoint, and also happens
+//! between checkpoints, since their data takes memory until then. A crash loses nothing: the log keeps the
+//! data.
 
 use crate::chunks::Chunks;
 use crate::context::Context;
@@ -22,7 +23,8 @@ const BYTES_PER_TWO_LOGGED: u64 = 3;
 /// Write back in bursts of this many bytes. Without them, every flush of the log would have to wait for some
 /// of the data.
 const BURST_BYTES: u64 = 2 * PIECE_BYTES_MAX as u64;
-/// Stop pacing the write-back when this many eighths of the ring are in use. At four eighths new writes are refused.
+/// Stop pacing the write-back when this many eighths of the ring are in use. At four eighths new writes are
+/// refused.
 const UNPACED_LOG_EIGHTHS: u64 = 3;
 /// Stop pacing a write-back that has run for this many milliseconds.
 const UNPACED_AFTER_MS: u64 = 5000;
@@ -73,7 +75,8 @@ pub(crate) struct WriteBack {
     log_head_at_start: u64,
     began: Time,
     written_bytes: u64,
-    /// Data that is being written, and where to, by the number of the write. Each run begins with a block of its own.
+    /// Data that is being written, and where to, by the number of the write. Each run begins with a block of
+    /// its own.
     writes: BTreeMap<u64, Vec<(Move, Run)>>,
     last_write_id: u64,
 }
@@ -94,8 +97,8 @@ impl WriteBack {
         (self.chunks_left, self.next_offset) = (chunks, 0);
     }
 
-    /// Starts further writes. With `is_paced`, the rate is limited for the sake of clients. Returns true when all is
-    /// written back.
+    /// Starts further writes. With `is_paced`, the rate is limited for the sake of clients. Returns true when
+    /// all is written back.
     pub fn drive(&mut self, is_paced: bool, chunks: &Chunks, cx: &mut Context) -> bool {
         while self.writes.len() < DISK_OPS_MAX && !(is_paced && self.is_ahead_of_pace(cx)) {
             let moves = self.next_moves(chunks);

@@ -20,13 +20,14 @@
 //! - `masters: seal 10`: the chunk is sealed at 10 bytes, or truncated to them.
 //! - `masters: delete`: the file is emptied, and loses the chunk.
 //! - `masters: answer`: nothing changes. `masters: answer late`: the answers stay on their way until
-//!   `deliver masters`. `masters: silent`: the stores give up waiting. `masters: unknown`: the masters are of a
-//!   build that does not know what was asked.
+//!   `deliver masters`. `masters: silent`: the stores give up waiting. `masters: unknown`: the masters are of
+//!   a build that does not know what was asked.
 //! - `masters: snapshot c2`: a snapshot was taken. When the chunk is written to, `c2` is to become its copy.
 //! - `masters: add s4`: s4 is to become a replica. `masters: remove s3`: s3 is none any more, and deletes its
 //!   data.
 //! - `masters: tell s2`: s2 is to delete the chunk.
-//! - `masters: ignore s3`: the lease of s3 is not renewed any more. `masters: register s3`: s3 gets a new one.
+//! - `masters: ignore s3`: the lease of s3 is not renewed any more. `masters: register s3`: s3 gets a new
+//!   one.
 //!
 //! Clients. `A1` is request 1 of client A:
 //! - `A1: append "x"`, `A1: write "x" at 5`. With `unreported` at its end, the client is of an earlier build.

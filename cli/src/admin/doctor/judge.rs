@@ -10,7 +10,8 @@ use std::time::Duration;
 const IO_URING_BYTES: u64 = 128 * 1024;
 /// A disk cannot make a write durable faster than this.
 const PLAUSIBLE_FLUSH_MIN: Duration = Duration::from_micros(5);
-/// A disk that usually takes longer than this for a small write is a hard disk, or has no power-loss protection.
+/// A disk that usually takes longer than this for a small write is a hard disk, or has no power-loss
+/// protection.
 const SLOW_FLUSH: Duration = Duration::from_millis(5);
 /// Space that a master needs at least, in bytes.
 const MASTER_FREE_BYTES_MIN: u64 = 1 << 30;

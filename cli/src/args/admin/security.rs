@@ -9,9 +9,10 @@ use std::path::PathBuf;
 pub enum SecurityCommand {
     /// Give all servers certificates, and continue to serve callers without one
     ///
-    /// Run this on the machine of a master, as a user who may write to its directory. It writes the credential file of
-    /// an administrator, admin.toml: into the directory of a cluster that `cairn up` made, else into the current one.
-    /// If it is interrupted, repeat it. In a closed cluster it lets callers without a certificate in again.
+    /// Run this on the machine of a master, as a user who may write to its directory. It writes the
+    /// credential file of an administrator, admin.toml: into the directory of a cluster that `cairn up` made,
+    /// else into the current one. If it is interrupted, repeat it. In a closed cluster it lets callers
+    /// without a certificate in again.
     ///
     /// JSON: `security`, `file` (the administrator's, if it is new).
     #[command(
@@ -24,11 +25,11 @@ pub enum SecurityCommand {
     },
     /// Refuse callers without a certificate
     ///
-    /// Lists such callers, and changes nothing while there are any. It cannot list those that are not connected now, such as
-    /// scripts that run once a day.
+    /// Lists such callers, and changes nothing while there are any. It cannot list those that are not
+    /// connected now, such as scripts that run once a day.
     ///
-    /// JSON, one object per caller without a certificate: `addr`, `kind`, `idle_ms` (since its last request); per
-    /// chunkserver that does not run: `server`, `kind`. The last object: `security`.
+    /// JSON, one object per caller without a certificate: `addr`, `kind`, `idle_ms` (since its last request);
+    /// per chunkserver that does not run: `server`, `kind`. The last object: `security`.
     Required {
         /// Cut them off
         #[arg(long)]
@@ -40,8 +41,8 @@ pub enum SecurityCommand {
 pub enum ClientCommand {
     /// Write a credential file for another client: NAME.toml in the current directory
     ///
-    /// The file contains a private key. Copy it to the other machine over an encrypted connection, such as scp, and
-    /// name it there with --cluster, CAIRN_CLUSTER or in /etc/fstab.
+    /// The file contains a private key. Copy it to the other machine over an encrypted connection, such as
+    /// scp, and name it there with --cluster, CAIRN_CLUSTER or in /etc/fstab.
     ///
     /// JSON: `member`, `name`, `file` (null with --from); with --s3 also `access_key_id`.
     #[command(
@@ -77,17 +78,18 @@ pub enum ClientCommand {
     },
     /// Take all file locks from a mount, for a machine that hangs with them
     ///
-    /// Returns when the stores refuse what the mount has written to the locked files, and others can have the locks.
-    /// Programs that hold one get I/O errors, and what they have not synced of these files is lost. Data for other files is
-    /// still sent, and the mount can take new locks. With a mount or a chunkserver of an earlier release, the locks are taken,
-    /// but late writes are not refused.
+    /// Returns when the stores refuse what the mount has written to the locked files, and others can have the
+    /// locks. Programs that hold one get I/O errors, and what they have not synced of these files is lost.
+    /// Data for other files is still sent, and the mount can take new locks. With a mount or a chunkserver of
+    /// an earlier release, the locks are taken, but late writes are not refused.
     ///
     /// JSON: `mount`, `holder`, `files`, for each mount.
     #[command(
         after_help = "Examples:\n  cairn admin client evict web1\n  cairn admin client evict 'web1 4711'"
     )]
     Evict {
-        /// A host for all its mounts; a host and a process, as `admin locks` names them; or a `holder` of `admin locks --json`
+        /// A host for all its mounts; a host and a process, as `admin locks` names them; or a `holder` of
+        /// `admin locks --json`
         mount: String,
     },
 }
@@ -104,8 +106,8 @@ pub enum CertsCommand {
     },
     /// Replace all certificates, because somebody may have read a master's disk or a backup of its directory
     ///
-    /// Servers and clients get new certificates by themselves, and write them into their files. Clients ask for them
-    /// when they start, and every hour. Then end the rotation with --finish.
+    /// Servers and clients get new certificates by themselves, and write them into their files. Clients ask
+    /// for them when they start, and every hour. Then end the rotation with --finish.
     ///
     /// JSON: `rotation` (`begun`, `finished`).
     #[command(
@@ -147,8 +149,8 @@ pub struct NewClient {
     /// With --s3: take the key from a file that sets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and write
     /// none
     ///
-    /// This restores an S3 key after a recovery, or takes over one of another S3 server. The file can also be an
-    /// AWS credentials file, whose only profile or profile `default` is used.
+    /// This restores an S3 key after a recovery, or takes over one of another S3 server. The file can also be
+    /// an AWS credentials file, whose only profile or profile `default` is used.
     #[arg(long, value_name = "FILE", requires = "s3")]
     pub from: Option<PathBuf>,
 }

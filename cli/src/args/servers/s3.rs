@@ -36,16 +36,17 @@ pub struct S3 {
     /// Keep deleted and replaced objects in the trash, for `cairn undelete`
     #[arg(long)]
     pub trash: bool,
-    /// Let web pages of this origin, such as `https://app.example.org`, use the gateway; `*` allows all. Can be repeated
+    /// Let web pages of this origin, such as `https://app.example.org`, use the gateway; `*` allows all. Can
+    /// be repeated
     ///
     /// A page still needs a presigned URL or form for all that is not public.
     #[arg(long, value_name = "ORIGIN", value_parser = origin)]
     pub cors: Vec<String>,
     /// Let everybody get the objects of this S3 key, given by its name or access key ID. Can be repeated
     ///
-    /// Requests without a signature can then get the objects in the directory of that key. They cannot list or
-    /// change objects, or read snapshots. Removing the key ends that. A new key of the same name becomes public
-    /// only when the gateway starts again.
+    /// Requests without a signature can then get the objects in the directory of that key. They cannot list
+    /// or change objects, or read snapshots. Removing the key ends that. A new key of the same name becomes
+    /// public only when the gateway starts again.
     #[arg(long, value_name = "KEY")]
     pub public: Vec<String>,
     /// Declare that the disks of all servers are encrypted, so that requests for AES256 are accepted

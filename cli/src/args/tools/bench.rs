@@ -16,7 +16,8 @@ pub struct Bench {
     /// Write a report as one HTML file
     #[arg(long, global = true, value_name = "FILE")]
     pub report: Option<PathBuf>,
-    /// Show what has changed since an earlier run, whose output with --json is in this file; without a load, run `all`
+    /// Show what has changed since an earlier run, whose output with --json is in this file; without a load,
+    /// run `all`
     #[arg(long, global = true, value_name = "FILE")]
     pub compare: Option<PathBuf>,
 }
@@ -79,8 +80,8 @@ pub enum BenchCommand {
     },
     /// Put, get and list objects through an S3 gateway and with the client library, in turn
     ///
-    /// AWS_ENDPOINT_URL names the gateway (http://HOST:PORT), and AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY an
-    /// S3 key that may write to all buckets. The loads run in a new bucket, which is removed at the end.
+    /// AWS_ENDPOINT_URL names the gateway (http://HOST:PORT), and AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+    /// an S3 key that may write to all buckets. The loads run in a new bucket, which is removed at the end.
     #[command(after_help = "Example:\n  . cairn-data/gateway/env && cairn bench s3 --keys 1000000")]
     S3 {
         /// Size of the large object in MiB
@@ -98,7 +99,8 @@ pub enum BenchCommand {
         /// Runs of each load, of which the median counts
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
         rounds: u32,
-        /// Directory of the cluster in which the gateway has its buckets [default: that of the credential file]
+        /// Directory of the cluster in which the gateway has its buckets [default: that of the credential
+        /// file]
         #[arg(long, value_name = "PATH")]
         root: Option<String>,
     },
@@ -108,7 +110,8 @@ pub enum BenchCommand {
         #[arg(long, default_value_t = 1_000_000)]
         files: u64,
     },
-    /// Time until a master knows the chunks of a dead store; needs no cluster, and 2 GiB of memory for 20 million
+    /// Time until a master knows the chunks of a dead store; needs no cluster, and 2 GiB of memory for 20
+    /// million
     Repair {
         /// Number of chunks in the cluster
         #[arg(long, default_value_t = 20_000_000, value_parser = clap::value_parser!(u64).range(1..))]
@@ -123,7 +126,8 @@ pub enum BenchCommand {
         #[arg(long)]
         dir: Option<PathBuf>,
     },
-    /// Speed of the balance beside that of a repair, and what moves and compaction cost, in new clusters of three chunkservers
+    /// Speed of the balance beside that of a repair, and what moves and compaction cost, in new clusters of
+    /// three chunkservers
     Space {
         /// Chunks of 64 MiB on each server; the clusters need up to six times as much space
         #[arg(long, default_value_t = 48, value_parser = clap::value_parser!(u64).range(8..=1024))]
@@ -132,7 +136,8 @@ pub enum BenchCommand {
         #[arg(long)]
         dir: Option<PathBuf>,
     },
-    /// The benchmark of the GFS paper, in a new cluster on hosts (network namespaces) with equal links; needs root
+    /// The benchmark of the GFS paper, in a new cluster on hosts (network namespaces) with equal links; needs
+    /// root
     Gfs {
         /// Chunkservers
         #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(3..=100))]
@@ -185,8 +190,8 @@ pub struct LoadOptions {
     /// Duration of each part in seconds
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Operations per second, from all clients together; latency counts from the time at which an operation was
-    /// due [default: each client sends its next request when the last one is answered]
+    /// Operations per second, from all clients together; latency counts from the time at which an operation
+    /// was due [default: each client sends its next request when the last one is answered]
     #[arg(long, value_parser = rate)]
     rate: Option<f64>,
 }

@@ -189,7 +189,8 @@ async fn prepare_files(dir: &Path, mut addr: SocketAddr, client: &Client) -> any
     Ok(addr)
 }
 
-/// Whether the masters accept a credential file. Removes a client that has missed a rotation of the certificate authority.
+/// Whether the masters accept a credential file. Removes a client that has missed a rotation of the
+/// certificate authority.
 async fn is_accepted(credential: &Path, client: &Client) -> anyhow::Result<bool> {
     let Ok(file) = client::read_client_file(credential) else { return Ok(false) };
     let Ok(Some(own)) = Credential::of(&file) else { return Ok(false) };

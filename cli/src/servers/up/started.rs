@@ -24,7 +24,8 @@ pub const WAITING_MESSAGE: &str =
 /// Error prefix for a host whose new server failed to start.
 pub const JOIN_ERROR: &str = "this host has not joined completely";
 
-/// Refuses a start that cannot succeed, because all masters belong on this machine, and their directories are missing.
+/// Refuses a start that cannot succeed, because all masters belong on this machine, and their directories are
+/// missing.
 pub fn check_masters(cluster: &Cluster) -> anyhow::Result<()> {
     let file = cluster.client_file()?;
     // A host that has joined without a master has no certificate of an administrator.

@@ -5,8 +5,8 @@ use anyhow::Context;
 use client::{Attr, Changes, Client, SetTime};
 use common::wire::path::inode_path;
 
-/// Sets owner, mode, times and extended attributes, which include access control lists. The copy loses extended
-/// attributes that the original lacks: an inherited access control list would let other users in.
+/// Sets owner, mode, times and extended attributes, which include access control lists. The copy loses
+/// extended attributes that the original lacks: an inherited access control list would let other users in.
 pub async fn preserve(client: &Client, original: &Attr, copy: &[u8]) -> anyhow::Result<()> {
     set(client, original, copy).await.with_context(|| format!("set the attributes of {}", printable(copy)))
 }

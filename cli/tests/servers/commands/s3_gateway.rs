@@ -1,4 +1,5 @@
-//! Tests of the S3 gateway that need what no S3 client can make. `ops/suites/s3` has the tests with such clients.
+//! Tests of the S3 gateway that need what no S3 client can make. `ops/suites/s3` has the tests with such
+//! clients.
 
 use crate::support::gateway::{request, start_gateway};
 use crate::support::test_cluster::TestCluster;

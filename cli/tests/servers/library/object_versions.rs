@@ -1,4 +1,5 @@
-//! Objects that others write to as files. An `OpenFile` that is dropped without a report is a mount that has died.
+//! Objects that others write to as files. An `OpenFile` that is dropped without a report is a mount that has
+//! died.
 
 use crate::support::shared_cluster::SharedClient;
 use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};

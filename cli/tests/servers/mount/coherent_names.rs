@@ -50,7 +50,8 @@ fn names(dir: &Path) -> io::Result<Vec<String>> {
 }
 
 /// A directory with the file `f` is moved away, deleted, or replaced by another one. What a program on the
-/// other machine then does by its path concerns the directory that has this name now, or fails if there is none.
+/// other machine then does by its path concerns the directory that has this name now, or fails if there is
+/// none.
 #[test]
 fn a_path_leads_through_the_directories_that_have_these_names_now() {
     follow_paths(&[]);
@@ -120,8 +121,8 @@ fn follow_paths(args: &[&str]) {
     cases.end();
 }
 
-/// One machine writes jobs. The other one moves their directory away again and again, and makes a new one. Then it
-/// waits for the write that may have begun before, and takes what is in the old directory.
+/// One machine writes jobs. The other one moves their directory away again and again, and makes a new one.
+/// Then it waits for the write that may have begun before, and takes what is in the old directory.
 #[test]
 fn no_job_is_lost_when_its_directory_is_moved_away() {
     move_jobs(&[]);

@@ -1,4 +1,5 @@
-//! Mounts of builds 7d5ff7c and fc406fe beside those of this build. The tests send the requests of the earlier ones.
+//! Mounts of builds 7d5ff7c and fc406fe beside those of this build. The tests send the requests of the
+//! earlier ones.
 
 use crate::HANG;
 use crate::support::mounted_cluster::MountedDirectory;
@@ -31,7 +32,8 @@ impl EarlierMount<'_> {
         EarlierMount { beside, who, masters: file.masters }
     }
 
-    /// An earlier mount keeps the pages of a sealed file if it gets the same modification time and length as before.
+    /// An earlier mount keeps the pages of a sealed file if it gets the same modification time and length as
+    /// before.
     fn open(&self, name: &str) -> (Attr, ChunkInfo) {
         let request = MasterRequest::Lookup { path: self.beside.path(name) };
         let reply = self.beside.runtime.block_on(async {

@@ -423,7 +423,8 @@ fn two_mounts_agree_on_closed_files_and_new_names() {
             assert_eq!(fs::read(&there).unwrap(), b"new");
         }
     }
-    // A file with many names gets further ones, although the kernel knows most of them from before the last change.
+    // A file with many names gets further ones, although the kernel knows most of them from before the last
+    // change.
     fs::write(m.at("link"), b"").unwrap();
     for n in 0..rounds(50) as u64 {
         fs::hard_link(m.at("link"), m.at(&format!("link-{n}"))).unwrap();

@@ -17,7 +17,8 @@ fn a_copy_contains_what_was_written_to_a_hole_through_a_mapping() {
     }
     let m = MountedDirectory::new(&[]);
     File::create(m.at("sparse")).unwrap().set_len(LENGTH).unwrap();
-    // A new file may have a first chunk, which is no hole. The second offset is in the hole behind the first one.
+    // A new file may have a first chunk, which is no hole. The second offset is in the hole behind the first
+    // one.
     for at in [100_000_000, LENGTH - 7] {
         let program = m.map_file(&[m.at("sparse").as_os_str(), OsStr::new(&at.to_string())]);
         assert!(Command::new("cp").arg(m.at("sparse")).arg(m.at("copy")).status().unwrap().success());

@@ -125,7 +125,8 @@ fn a_direct_write_to_a_sealed_file_is_seen_elsewhere_without_fsync() {
     }
 }
 
-/// Has the second mount read files ahead, changes them, and returns how many of them it then reads as they were.
+/// Has the second mount read files ahead, changes them, and returns how many of them it then reads as they
+/// were.
 fn old_reads_after_reading_ahead(two: &Two<SharedDirectory>) -> usize {
     let directory = format!("d{}", fs::read_dir(&two.a.point).unwrap().count());
     let names: Vec<String> = (10..40).map(|n| format!("{directory}/f{n}")).collect();

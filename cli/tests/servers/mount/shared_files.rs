@@ -157,7 +157,8 @@ fn a_program_that_has_locked_a_file_finds_its_end() {
     assert_eq!(count, 2 * records, "records were written over others");
 }
 
-/// While there is no space, the masters learn of a truncation only later, unless the file has no data to keep.
+/// While there is no space, the masters learn of a truncation only later, unless the file has no data to
+/// keep.
 #[test]
 fn a_truncation_under_a_used_up_quota_keeps_what_others_write_later() {
     if !require(&[Need::Fuse]) {
@@ -180,7 +181,8 @@ fn a_truncation_under_a_used_up_quota_keeps_what_others_write_later() {
     assert_eq!(fs::read_to_string(other.point.join("d/log")).unwrap(), "new\n");
 }
 
-/// The kernel ignores an answer if it is notified while it waits for it, and then checks permissions with the old mode.
+/// The kernel ignores an answer if it is notified while it waits for it, and then checks permissions with the
+/// old mode.
 #[test]
 fn a_mode_that_changes_together_with_the_length_of_an_open_file_holds_at_once() {
     if !require(&[Need::Fuse]) {

@@ -1,5 +1,5 @@
-//! Who may send what to which port of a cluster with certificates. The cluster consists of real processes, and
-//! one table has the expected results.
+//! Who may send what to which port of a cluster with certificates. The cluster consists of real processes,
+//! and one table has the expected results.
 
 use crate::support::cairn;
 use crate::support::permit::Permit;
@@ -31,8 +31,8 @@ const STATUS_LIMIT: Duration = Duration::from_millis(500);
 /// that has nothing to do with the caller.
 ///
 /// `plain` speaks no TLS, `stranger` shows no certificate, and `forged` shows one that another authority has
-/// signed for the administrator. `reader` may only read, and `writer` may not administer. The store belongs to
-/// `cs1`, and `cs2` claims that the store is its own.
+/// signed for the administrator. `reader` may only read, and `writer` may not administer. The store belongs
+/// to `cs1`, and `cs2` claims that the store is its own.
 const EXPECTED: &str = "
                  plain stranger forged reader writer admin cs1  cs2  m1
 master:status    shut  no       shut   yes    yes    yes   yes  yes  yes
@@ -47,8 +47,8 @@ store:seal       shut  shut     shut   no     yes    yes   no   shut yes
 store:peer       shut  shut     shut   no     no     no    yes  shut no
 ";
 
-/// A body that no server can decode. Servers look at the caller first, so the answer shows whether it may send
-/// this kind of frame.
+/// A body that no server can decode. Servers look at the caller first, so the answer shows whether it may
+/// send this kind of frame.
 struct Undecodable<const KIND: u16>;
 
 impl<const K: u16> Encode for Undecodable<K> {

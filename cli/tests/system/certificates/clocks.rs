@@ -1,5 +1,5 @@
-//! Hosts whose clocks are wrong by centuries. Certificates, tokens and the end of a client's time do not depend on
-//! these clocks.
+//! Hosts whose clocks are wrong by centuries. Certificates, tokens and the end of a client's time do not
+//! depend on these clocks.
 
 use crate::faults::masters::leader_of;
 use crate::support::cairn;
@@ -26,8 +26,8 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 }
 "#;
 
-/// The program with another clock, whose source is in C. First it runs these lines of a shell script, which set the
-/// variables of the clock. The arguments of the program name the server's directory.
+/// The program with another clock, whose source is in C. First it runs these lines of a shell script, which
+/// set the variables of the clock. The arguments of the program name the server's directory.
 pub fn with_clock(dir: &Path, clock: &str, lines: &str) -> std::path::PathBuf {
     let [source, library, script] = ["clock.c", "clock.so", "cairn"].map(|name| dir.join(name));
     std::fs::write(&source, clock).unwrap();

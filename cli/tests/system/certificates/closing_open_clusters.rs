@@ -47,8 +47,8 @@ async fn members(administrator: &ClientFile) -> Option<Vec<Principal>> {
     }
 }
 
-/// Whoever has this key can make certificates. It is in the masters' log from the moment on in which the cluster
-/// has its authority.
+/// Whoever has this key can make certificates. It is in the masters' log from the moment on in which the
+/// cluster has its authority.
 #[test]
 fn the_private_key_of_a_new_authority_is_never_readable_on_the_network() {
     alone(
@@ -173,7 +173,8 @@ fn a_chunkserver_that_was_down_while_the_cluster_was_closed_joins_with_a_token()
     });
 }
 
-/// The first call is interrupted after the masters have taken over the authority. The second one must not make another.
+/// The first call is interrupted after the masters have taken over the authority. The second one must not
+/// make another.
 #[test]
 fn a_repetition_in_another_directory_names_the_file_of_the_first_one() {
     let c = TestCluster::start_open(1, 1);

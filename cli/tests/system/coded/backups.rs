@@ -20,7 +20,8 @@ enum Taken {
     After,
 }
 
-/// Converts files until each store has taken part. Soon after their start, the masters do not know that they can.
+/// Converts files until each store has taken part. Soon after their start, the masters do not know that they
+/// can.
 async fn involve_all_stores(client: &Client) {
     client.mkdir(b"/first", false, 0o755).await.unwrap();
     let mut stores = BTreeSet::new();

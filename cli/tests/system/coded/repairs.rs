@@ -63,7 +63,8 @@ fn with_damaged_strip(lines: &str, data: &[u8]) -> (TestCluster, ChunkConfig) {
     (c, config)
 }
 
-/// Waits until the masters have heard of the damage and have repaired it. Then the strip is needed for a read.
+/// Waits until the masters have heard of the damage and have repaired it. Then the strip is needed for a
+/// read.
 fn check_repair(mut c: TestCluster, damaged: &ChunkConfig, data: &[u8]) {
     within(HANG, || {
         let now = c.runtime.block_on(c.client.config(damaged.handle)).unwrap();
@@ -124,8 +125,8 @@ fn three_strips_that_are_damaged_in_neighbouring_blocks_are_read_and_rebuilt() {
     read_without(&mut c, [4, 5], &data);
 }
 
-/// Stores are balanced only if their use differs by 512 MiB. A file with one replica fills the store of a strip, and a label
-/// keeps it there.
+/// Stores are balanced only if their use differs by 512 MiB. A file with one replica fills the store of a
+/// strip, and a label keeps it there.
 #[test]
 fn the_balance_moves_strips_away_from_a_full_store() {
     let mut spec = erasure::spec(1);
@@ -166,7 +167,8 @@ fn with_lost_block(data: &[u8]) -> TestCluster {
     c
 }
 
-/// Checks that three replicas have all blocks but the first ones of the three unreadable strips, and refuse those.
+/// Checks that three replicas have all blocks but the first ones of the three unreadable strips, and refuse
+/// those.
 fn check_replicas_around_lost_blocks(c: &TestCluster, data: &[u8]) {
     let has_replicas = |config: &ChunkConfig| config.code().is_none();
     let chunks = c.runtime.block_on(erasure::wait_for_chunks(&c.client, b"/archive/f", has_replicas));

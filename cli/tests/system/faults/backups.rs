@@ -146,7 +146,8 @@ fn stores_do_not_follow_a_master_that_was_started_from_an_old_copy_of_its_direct
         log.matches("have forgotten what they told this store").count()
     };
     put(&c, "/before");
-    // From now on the stores compare the masters' log. They begin within five seconds, so perhaps with the old copy.
+    // From now on the stores compare the masters' log. They begin within five seconds, so perhaps with the
+    // old copy.
     wait_for_latest_rules(&c.runtime, &c.client);
     c.cluster.kill("m1").unwrap();
     assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());

@@ -206,7 +206,8 @@ fn an_audit_passes_sound_strips_and_names_wrong_ones() {
         (3, &[4], "damaged", "damaged"),
         (2, UNNOTICED, "parity", "differ"),
     ] {
-        // If the scrub comes first, the strip is rebuilt before the audit reads it, and has to be damaged again.
+        // If the scrub comes first, the strip is rebuilt before the audit reads it, and has to be damaged
+        // again.
         within(HANG, || {
             flip(&c, &chunk, position, bits);
             let found = objects(&c, "admin audit");

@@ -112,8 +112,8 @@ fn a_large_file_fits_where_small_ones_were_deleted() {
     c.cluster.stop_all().unwrap();
 }
 
-/// When the time for reports has passed, the oldest trash of a quota goes, and the put of a killed program no longer counts. A
-/// put that began before it, and whose program waits for its input, still does.
+/// When the time for reports has passed, the oldest trash of a quota goes, and the put of a killed program no
+/// longer counts. A put that began before it, and whose program waits for its input, still does.
 #[test]
 fn a_quota_gets_back_the_space_of_old_trash_and_of_a_killed_put() {
     let c = TestCluster::start(1, 3);

@@ -16,9 +16,9 @@ use std::net::TcpStream;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-/// These stay as they are, or need a fault that other tests (`rare_health_problems`, `stores`) or drills (`disk-slow`) inject,
-/// or change only for a moment. Those of erasure coding need more servers (`erasure_reports`), and those of
-/// compaction a full disk (`full_disks`).
+/// These stay as they are, or need a fault that other tests (`rare_health_problems`, `stores`) or drills
+/// (`disk-slow`) inject, or change only for a moment. Those of erasure coding need more servers
+/// (`erasure_reports`), and those of compaction a full disk (`full_disks`).
 const NOT_MOVED: [&str; 18] = [
     "cairn_cluster_coded_chunks",
     "cairn_cluster_coded_bytes",
@@ -99,7 +99,8 @@ impl Scrapes {
         let is_well = |name: &&str| {
             if NOT_MOVED.contains(name) { self.exported.contains(name) } else { self.moved.contains(name) }
         };
-        // This cluster has no S3 gateway and no Kubernetes driver; see `s3_gateway.rs` and `ops/kubernetes/acceptance`.
+        // This cluster has no S3 gateway and no Kubernetes driver; see `s3_gateway.rs` and
+        // `ops/kubernetes/acceptance`.
         let names = METRICS
             .iter()
             .map(|metric| metric.name)
@@ -207,7 +208,8 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
     };
     let written = (0..).map(|n| format!("/written{n}")).find(has_it).unwrap();
 
-    // The masters end the lease of a store that is stopped. The mount reads from another one, and writes again.
+    // The masters end the lease of a store that is stopped. The mount reads from another one, and writes
+    // again.
     let worker = c.cluster.worker_pid(&server(primary).to_string()).unwrap();
     let open = |path: &str| std::fs::File::options().read(true).write(true).open(c.at(&path[1..])).unwrap();
     let (read, written) = (open(&path), open(&written));

@@ -45,8 +45,8 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 }
 "#;
 
-/// The number of seconds by which the clock of the master `m1` is ahead. All leases end when it is advanced, and the
-/// stores get new ones.
+/// The number of seconds by which the clock of the master `m1` is ahead. All leases end when it is advanced,
+/// and the stores get new ones.
 struct Ahead(File, i64);
 
 impl Ahead {
@@ -157,8 +157,8 @@ fn problems_that_last_are_reported_until_their_cause_has_ended() {
     c.cluster.start("cs3").unwrap();
     problems(&c, BTreeMap::is_empty);
 
-    // A store that was down for three weeks has not been scrubbed meanwhile. The scrub pauses after each chunk, so the
-    // problem lasts for some seconds.
+    // A store that was down for three weeks has not been scrubbed meanwhile. The scrub pauses after each
+    // chunk, so the problem lasts for some seconds.
     (0..8).for_each(|n| append(&c, &format!("/chunk{n}")));
     c.cluster.stop_server("cs1").unwrap();
     let scrubbed = File::options().write(true).open(c.cluster.dir().join("cs1/data/scrubbed")).unwrap();
@@ -192,7 +192,8 @@ fn an_upgrade_that_is_not_completed_is_reported_after_a_day() {
         details.iter().filter(|(_, details)| details.version == NEW).count() == 1
     });
     problems(&c, BTreeMap::is_empty);
-    // At the first time, the master may not have noticed yet that the versions differ. It looks every five seconds.
+    // At the first time, the master may not have noticed yet that the versions differ. It looks every five
+    // seconds.
     let is_reported = (0..5).any(|_| {
         ahead.advance(24 * 3600 + 1);
         until("a store does not return", || stores(&c).iter().all(|store| store.up));

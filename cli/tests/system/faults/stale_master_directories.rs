@@ -67,8 +67,8 @@ fn stores_do_not_follow_a_master_that_lost_acknowledged_changes() {
         c.runtime.block_on(c.client.status()).is_ok_and(|status| status.stores == (1, 0))
     });
 
-    // The outdated master has granted leases with higher numbers. A store that remembered one would refuse the newest
-    // master until that has granted as many.
+    // The outdated master has granted leases with higher numbers. A store that remembered one would refuse
+    // the newest master until that has granted as many.
     until("the store does not register again", || c.log("cs1").matches("their log lacks entry").count() > 3);
     assert_eq!(session(&c), newest);
     // The stores follow the newest directory again.

@@ -93,7 +93,8 @@ fn a_store_from_an_older_image_is_refused_and_replaced() {
     });
 }
 
-/// `accept-loss` has the effect of a crash before the next report of the position, and does not depend on time.
+/// `accept-loss` has the effect of a crash before the next report of the position, and does not depend on
+/// time.
 #[test]
 fn an_older_image_that_the_masters_accept_serves_no_old_data_and_is_repaired() {
     let mut c = TestCluster::start(1, 3);
@@ -160,8 +161,9 @@ fn an_older_image_gets_the_replicas_and_strips_that_it_lacks_although_nothing_is
     set_back(&c, "cs3", image);
     std::fs::write(data(&c, "cs3").join("accept-loss"), "").unwrap();
     start_and_wait(&mut c, &["cs3"]);
-    // Only the masters are asked, since a request to the store would make it notice what it lacks. The removal of a replica
-    // and the addition of its successor take an epoch each, and so do the beginning and the end of a rebuild.
+    // Only the masters are asked, since a request to the store would make it notice what it lacks. The
+    // removal of a replica and the addition of its successor take an epoch each, and so do the beginning and
+    // the end of a rebuild.
     within(crate::HANG, || {
         let now = |before: &ChunkConfig| c.runtime.block_on(c.client.config(before.handle)).unwrap();
         let is_left = |before: &&ChunkConfig| {
@@ -175,7 +177,8 @@ fn an_older_image_gets_the_replicas_and_strips_that_it_lacks_although_nothing_is
     c.ok(&["admin", "audit"]);
 }
 
-/// Sends the masters of an open cluster a request that is made from the uuid and the incarnation of the store of `cs1`.
+/// Sends the masters of an open cluster a request that is made from the uuid and the incarnation of the store
+/// of `cs1`.
 fn ask(c: &TestCluster, request: impl FnOnce(u128, u64) -> StoreRequest) -> StoreReply {
     let meta = chunkserver::dir::read_meta(&data(c, "cs1")).unwrap();
     let request = request(u128::from_str_radix(&meta.uuid, 16).unwrap(), meta.incarnation);

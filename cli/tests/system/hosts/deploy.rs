@@ -1,5 +1,5 @@
-//! Runs the commands of `docs/deploy.md`, and those of a restore, on three simulated machines. Each has its own file system on top of
-//! this machine's, and one of its addresses.
+//! Runs the commands of `docs/deploy.md`, and those of a restore, on three simulated machines. Each has its
+//! own file system on top of this machine's, and one of its addresses.
 
 use crate::support::cairn;
 use crate::support::needs::{Need, require};

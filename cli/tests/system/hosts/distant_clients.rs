@@ -1,4 +1,5 @@
-//! A client that is far from its cluster. It has a network namespace of its own, and `delay.py` is the link between.
+//! A client that is far from its cluster. It has a network namespace of its own, and `delay.py` is the link
+//! between.
 
 use super::joining::alone;
 use crate::support::cairn;

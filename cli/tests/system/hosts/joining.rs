@@ -264,7 +264,8 @@ fn ordinary_users_of_a_client_have_only_their_own_rights(hosts: &Hosts) {
     hosts.ok(4, "rm -r web.toml mnt");
 }
 
-/// A fourth host becomes a chunkserver only. It is killed at each step, and the leading master while it joins.
+/// A fourth host becomes a chunkserver only. It is killed at each step, and the leading master while it
+/// joins.
 fn joins_after_kills(hosts: &Hosts, token: &str) {
     // The address in the token is that of the first master, so another one leads.
     hosts.ok(1, "cairn admin master transfer 2");

@@ -1,4 +1,5 @@
-//! `cairn up` with a cluster that was moved or copied, whose first start was interrupted, or that lacks a server.
+//! `cairn up` with a cluster that was moved or copied, whose first start was interrupted, or that lacks a
+//! server.
 
 use crate::support::cairn;
 use crate::support::local_cluster::{SMALL, ok, run, up};

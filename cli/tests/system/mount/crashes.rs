@@ -167,8 +167,8 @@ fn access_control_lists_and_set_id_bits_count_after_a_crash() {
     assert_eq!(m.runtime.block_on(m.client.stat(b"/program")).unwrap().mode, 0o777);
 }
 
-/// Calls `end` while the worker waits in the kernel for a page, whose read waits for a paused store. Returns whether that read
-/// and the `open` behind it have got the right data.
+/// Calls `end` while the worker waits in the kernel for a page, whose read waits for a paused store. Returns
+/// whether that read and the `open` behind it have got the right data.
 fn while_a_page_is_dropped(m: &MountedCluster, end: impl FnOnce(u32)) -> [bool; 2] {
     let data = vec![7; 200_000];
     fs::write(m.at("f"), &data).unwrap();

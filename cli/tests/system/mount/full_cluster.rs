@@ -31,8 +31,9 @@ fn append(two: &Two<Cluster>, name: &str) {
     File::options().append(true).open(two.a(name)).unwrap().write_all(b"more\n").unwrap();
 }
 
-/// Fills two chunks. The store has eight segments of 32 MiB, so less than its reserve of two chunks is left. A writer that
-/// goes on until it is refused would use a part of that, too, since the masters learn of the use only with the next heartbeat.
+/// Fills two chunks. The store has eight segments of 32 MiB, so less than its reserve of two chunks is left.
+/// A writer that goes on until it is refused would use a part of that, too, since the masters learn of the
+/// use only with the next heartbeat.
 fn fill(two: &Two<Cluster>) {
     let mut file = File::create(two.a("fill")).unwrap();
     file.write_all(&vec![7; 2 * CHUNK_BYTES_MAX as usize - (1 << 20)])
@@ -72,7 +73,8 @@ fn a_full_cluster_takes_new_contents_of_small_files_and_refuses_other_writes_at_
         assert!(shell(&format!("echo new > {name}")), "{name}");
         has(name, "new\n");
     }
-    // The reserve is only for a file that gives up a chunk in the same step. One that ends with a hole takes two.
+    // The reserve is only for a file that gives up a chunk in the same step. One that ends with a hole takes
+    // two.
     for name in ["made", "empty", "sparse"] {
         assert!(!shell(&format!("echo new > {name}")), "{name}");
         has(name, "");

@@ -1,5 +1,5 @@
-//! Tests of locks if a mount cannot see a program in `/proc`: the program is in another PID namespace, or belongs to
-//! another user while the mount has no right to trace it.
+//! Tests of locks if a mount cannot see a program in `/proc`: the program is in another PID namespace, or
+//! belongs to another user while the mount has no right to trace it.
 
 use crate::support::mounted_cluster::{MountedCluster, unmount};
 use crate::support::needs::{Need, require};

@@ -232,7 +232,8 @@ fn changes_by_another_mount_are_seen_soon() {
     drop(other);
 }
 
-/// The kernel forgets the names, and looks them up within the second for which the mount may use a list of the directory.
+/// The kernel forgets the names, and looks them up within the second for which the mount may use a list of
+/// the directory.
 #[test]
 fn new_names_are_found_after_the_kernel_has_forgotten_them() {
     if !require(&[Need::Root, Need::Fuse]) {

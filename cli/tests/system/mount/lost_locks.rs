@@ -31,8 +31,8 @@ fn is_locked(outcome: Result<(), TryLockError>) -> bool {
     }
 }
 
-/// A stopped process. It continues when this is dropped, also after a failed assertion: closing a file on a stopped mount
-/// waits for ever.
+/// A stopped process. It continues when this is dropped, also after a failed assertion: closing a file on a
+/// stopped mount waits for ever.
 struct Stopped(Pid);
 
 impl Stopped {
@@ -170,7 +170,8 @@ fn the_command_evicts_a_mount_whose_program_hangs() {
     open(&hangs.point.join("f")).lock().unwrap();
 }
 
-/// Like a paused virtual machine, this client neither hears from the masters nor notices that time has passed.
+/// Like a paused virtual machine, this client neither hears from the masters nor notices that time has
+/// passed.
 #[test]
 fn stores_refuse_a_fenced_client_that_knows_nothing_even_after_a_restart() {
     let mut c = TestCluster::start(1, 3);

@@ -24,8 +24,8 @@ fn make(path: &Path) -> File {
     File::options().read(true).write(true).create_new(true).open(path).unwrap()
 }
 
-/// Sets attributes as `tar` does: one change creates the file, and another one has all attributes. The length of the
-/// masters' log would not show that, since the stores add a seal for each file at a time of their own.
+/// Sets attributes as `tar` does: one change creates the file, and another one has all attributes. The length
+/// of the masters' log would not show that, since the stores add a seal for each file at a time of their own.
 #[test]
 fn attributes_of_a_new_file_are_one_entry() {
     if !require(&[Need::Root, Need::Fuse]) {

@@ -34,7 +34,8 @@ impl Counted {
         page.lines().find_map(|line| line.strip_prefix(&series)).unwrap().parse().unwrap()
     }
 
-    /// Runs a command of the shell on the mount. Returns how many requests of each of these kinds it has caused.
+    /// Runs a command of the shell on the mount. Returns how many requests of each of these kinds it has
+    /// caused.
     fn run<const N: usize>(&self, command: &str, kinds: [RequestKind; N]) -> [u64; N] {
         let before = kinds.map(|kind| self.count(kind.to, kind.op));
         let mut shell = Command::new("sh");
@@ -99,7 +100,8 @@ fn closed_files_need_no_store_for_their_lengths_and_are_read_ahead() {
     }
 }
 
-/// A mount that is without its lease for a moment asks the masters for each name, so this looks at the best of several trees.
+/// A mount that is without its lease for a moment asks the masters for each name, so this looks at the best
+/// of several trees.
 #[test]
 fn a_mount_does_not_ask_for_what_it_knows() {
     if !require(&[Need::Fuse]) {

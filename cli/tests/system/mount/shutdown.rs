@@ -88,7 +88,8 @@ fn signals_end_mounts_and_options_count() {
     let mut log = File::create(m.at("log")).unwrap();
     log.write_all(b"a line").unwrap();
 
-    // One signal unmounts, and has written data sent. A file that is open can still be read until it is closed.
+    // One signal unmounts, and has written data sent. A file that is open can still be read until it is
+    // closed.
     for signals in 1..=2 {
         let once = m.point.with_extension(format!("once{signals}"));
         fs::create_dir(&once).unwrap();
@@ -196,7 +197,8 @@ fn closing_many_files_without_masters_does_not_wait_for_each() {
     m.end();
 }
 
-/// A thread of a killed worker can be stuck in the kernel, and keep the connection open. Here the test keeps it open.
+/// A thread of a killed worker can be stuck in the kernel, and keep the connection open. Here the test keeps
+/// it open.
 #[test]
 fn programs_get_errors_from_a_killed_mount_whose_connection_stays_open() {
     if !require(&[Need::Root, Need::Fuse]) {

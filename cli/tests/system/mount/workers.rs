@@ -25,7 +25,8 @@ pub fn is_eio<T>(outcome: io::Result<T>) -> bool {
     outcome.is_err_and(|error| error.raw_os_error() == Some(libc::EIO))
 }
 
-/// Restarts a mount without starting a program, which would close its copies of this one's files, and so save them.
+/// Restarts a mount without starting a program, which would close its copies of this one's files, and so save
+/// them.
 pub fn restart(point: &Path) -> io::Result<()> {
     mount::KeeperConnection::open(point)?.restart().map(drop)
 }
@@ -69,7 +70,8 @@ impl Drop for Paused {
     }
 }
 
-/// Runs a call in a thread, and returns when that sleeps in a function of the kernel whose name begins like this.
+/// Runs a call in a thread, and returns when that sleeps in a function of the kernel whose name begins like
+/// this.
 pub fn blocked_in<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     function: &str,

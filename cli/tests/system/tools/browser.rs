@@ -1,5 +1,5 @@
-//! A browser without a window, for tests of pages. It is controlled by the DevTools protocol: JSON messages that end with
-//! a zero byte.
+//! A browser without a window, for tests of pages. It is controlled by the DevTools protocol: JSON messages
+//! that end with a zero byte.
 
 use crate::support::needs::{Need, require};
 use serde_json::{Value, json};

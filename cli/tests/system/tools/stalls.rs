@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 
 /// The pause between two probes of the watchdog.
 const PAUSE: Duration = Duration::from_millis(20);
-/// A probe that is this late shows a stall. It is a little less than the shortest timeouts of the servers: those for a
-/// disk, and for a leading master.
+/// A probe that is this late shows a stall. It is a little less than the shortest timeouts of the servers:
+/// those for a disk, and for a leading master.
 const STALL: Duration = Duration::from_millis(SELF_FENCE_MS - 50);
 const ATTEMPTS: usize = 3;
 
-/// Runs a step in which the product rightly takes another way after a stall, for example since a lease has ended. The
-/// step gets the number of the attempt, and returns what has happened instead. Without a stall, that fails the test.
+/// Runs a step in which the product rightly takes another way after a stall, for example since a lease has
+/// ended. The step gets the number of the attempt, and returns what has happened instead. Without a stall,
+/// that fails the test.
 #[track_caller]
 pub fn repeat_after_stall(mut step: impl FnMut(usize) -> Result<(), String>) {
     for attempt in 0..ATTEMPTS {
@@ -24,8 +25,8 @@ pub fn repeat_after_stall(mut step: impl FnMut(usize) -> Result<(), String>) {
     panic!("the machine has stalled in each of {ATTEMPTS} attempts; run this test on a quieter one");
 }
 
-/// Runs `work` beside a thread that sleeps and syncs a file in turn, on the disk of the servers. Returns the longest time
-/// that the thread has needed for both.
+/// Runs `work` beside a thread that sleeps and syncs a file in turn, on the disk of the servers. Returns the
+/// longest time that the thread has needed for both.
 fn watch<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     struct Ends<'a>(&'a AtomicBool);
     impl Drop for Ends<'_> {

@@ -5,8 +5,8 @@ use common::Serial;
 /// A version of a file's data. Each change that `fsync` or `close` has confirmed yields a new version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// Modification time and change time, as the masters have them. Writes that are not reported yet do not count:
-    /// other clients may have written before them, and report that later.
+    /// Modification time and change time, as the masters have them. Writes that are not reported yet do not
+    /// count: other clients may have written before them, and report that later.
     pub times: (i64, i64),
     pub length: u64,
     /// The last sequence number of an open last chunk.

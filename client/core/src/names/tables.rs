@@ -12,7 +12,8 @@ use std::ops::Bound;
 const CACHE_ENTRIES_MAX: usize = 200_000;
 /// The size of the cache is checked after this many insertions.
 const SIZE_CHECK_INTERVAL: usize = 1024;
-/// Maximum size of `CacheTables::change_times`. On overflow, its latest time is assumed for all names and inodes.
+/// Maximum size of `CacheTables::change_times`. On overflow, its latest time is assumed for all names and
+/// inodes.
 const CHANGE_TIMES_MAX: usize = 4096;
 
 /// An inode as the masters have reported it.
@@ -45,7 +46,8 @@ pub enum NameLookup {
 
 #[derive(Debug)]
 pub(super) struct Directory {
-    /// The lease attempt (`CachedNames::lease_attempt`) under which the directory is registered with the masters.
+    /// The lease attempt (`CachedNames::lease_attempt`) under which the directory is registered with the
+    /// masters.
     pub lease_attempt: u64,
     /// The generation of this table. Cached attributes are valid only while they carry the same generation.
     generation: u64,

@@ -187,8 +187,8 @@ impl WriteBehind {
         (node.directory == directory || Mutant::LinkedElsewhere.on()).then_some(node.attr.links)
     }
 
-    /// Hard-links a locally created file within its directory, as `git` does with each object. The masters must know
-    /// `Feature::WideDelegations`.
+    /// Hard-links a locally created file within its directory, as `git` does with each object. The masters
+    /// must know `Feature::WideDelegations`.
     pub fn link(&mut self, file: FileId, place: Place, now: Time, now_ns: i64) -> Local<Attr> {
         if let Some(refused) = self.cannot_create(&place, now) {
             return refused;

@@ -154,7 +154,8 @@ fn an_open_file_does_not_hold_up_the_others_for_long() {
     assert!(!mount.closes_later(open), "the masters may know the file by now");
     assert_eq!(mount.answered(), [Named { file: open, is_open: true, is_sealed: false }]);
     assert_eq!(mount.attr(open, at(101)), None, "it grows");
-    // A closed one gets its name only with its bytes, whoever waits: the next change may replace another file by it.
+    // A closed one gets its name only with its bytes, whoever waits: the next change may replace another file
+    // by it.
     let stuck = file(&mut mount, "stuck", 501, at(200));
     assert!(mount.closes_later(stuck));
     assert_eq!(mount.next_batch(true, at(9000)), None);
@@ -427,8 +428,8 @@ fn the_largest_directory_is_returned_even_while_a_program_fills_it() {
     assert!(!mount.holds(large, at(2)) && mount.holds(small, at(2)) && mount.holds(ROOT, at(2)));
 }
 
-/// The masters create the file with the group of its directory. Its new group must not miss the mode that is meant for it,
-/// nor the old group get it.
+/// The masters create the file with the group of its directory. Its new group must not miss the mode that is
+/// meant for it, nor the old group get it.
 #[test]
 fn a_new_file_gets_a_chosen_group_together_with_its_mode() {
     let mut mount = mount();

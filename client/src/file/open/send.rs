@@ -29,7 +29,8 @@ pub(super) struct WriteOutcome {
 }
 
 impl OpenFile {
-    /// Flushes the buffer and waits for all writes in flight. Their first error is recorded in `write_errors`.
+    /// Flushes the buffer and waits for all writes in flight. Their first error is recorded in
+    /// `write_errors`.
     ///
     /// # Errors
     /// Writes are still in flight after the request timeout.
@@ -224,8 +225,8 @@ impl OpenFile {
             Ok(config) => {
                 // The chunk may have been sealed since the write began.
                 state.has_overwrites |= config.sealed.is_some();
-                // If the chunk is gone, another client has truncated the file. Then the layout may have counted
-                // this write as a part of the chunk that is there now.
+                // If the chunk is gone, another client has truncated the file. Then the layout may have
+                // counted this write as a part of the chunk that is there now.
                 if !state.layout.as_mut().is_none_or(|layout| Arc::make_mut(layout).set_config(config)) {
                     state.layout = None;
                 }

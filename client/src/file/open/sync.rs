@@ -115,8 +115,9 @@ impl OpenFile {
         }
     }
 
-    /// Prepares for a write that replaces data in this chunk: announces it to the masters first. With only a report afterwards, the
-    /// file would keep its times and its version for good if this client died in between.
+    /// Prepares for a write that replaces data in this chunk: announces it to the masters first. With only a
+    /// report afterwards, the file would keep its times and its version for good if this client died in
+    /// between.
     ///
     /// # Errors
     /// The masters refuse the announcement, or do not answer. The data must not be written then.
@@ -133,8 +134,8 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Reports announced writes before their time is forgotten. Otherwise the masters would change the file's times once
-    /// more, when the announcement runs out.
+    /// Reports announced writes before their time is forgotten. Otherwise the masters would change the file's
+    /// times once more, when the announcement runs out.
     pub(super) async fn end_announcement(&self, state: &mut FileState) {
         if self.client.inner.reports.is_overwriting(self.file)
             && self.drain(state).await.is_ok()

@@ -70,8 +70,8 @@ async fn run(timer: Weak<FlushTimer>) {
 
 #[doc(hidden)]
 impl Client {
-    /// Registers a callback that runs before each write attempt. It calls `OpenFile::abandon` if locks are lost, which a
-    /// machine that was suspended may not have noticed yet.
+    /// Registers a callback that runs before each write attempt. It calls `OpenFile::abandon` if locks are
+    /// lost, which a machine that was suspended may not have noticed yet.
     pub fn look_before_sending(&self, look: impl Fn() + Send + Sync + 'static) {
         self.inner.io.set_before_sending(Box::new(look));
     }

@@ -74,8 +74,8 @@ impl Conn {
             .await
     }
 
-    /// Connects by TLS if the caller has a credential, and then only to the `expected` server. Otherwise it is
-    /// like `dial`.
+    /// Connects by TLS if the caller has a credential, and then only to the `expected` server. Otherwise it
+    /// is like `dial`.
     pub fn dial_as<'a>(
         addr: &'a str,
         who: &'a Introduction,
@@ -360,7 +360,8 @@ async fn read_loop(mut read: BufReader<ReadHalf>, shared: Arc<ConnState>) {
         let waiter = match &mut *shared.pending.lock().expect("never poisoned") {
             Some(pending) => {
                 let waiter = pending.remove(&frame.header.request);
-                // The request was sent no earlier than `busy_since`, which cannot change while this lock is held.
+                // The request was sent no earlier than `busy_since`, which cannot change while this lock is
+                // held.
                 if let Some(distance) = shared.rtt.as_ref().filter(|_| waiter.is_some()) {
                     distance.on_answer(shared.busy_since.quiet());
                 }

@@ -18,8 +18,8 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 /// Size of a connection's read buffer in bytes. One system call reads many small messages.
 const BUFFER_BYTES: usize = 32 * 1024;
-/// If a server on this host has not answered for this time, TCP is tried in parallel. Any process can take the
-/// server's abstract name and then never answer.
+/// If a server on this host has not answered for this time, TCP is tried in parallel. Any process can take
+/// the server's abstract name and then never answer.
 const UNIX_SOCKET_HEAD_START: Duration = Duration::from_millis(100);
 
 /// How a process introduces itself to servers.
@@ -73,7 +73,8 @@ pub(crate) async fn dial(
     Ok(dialled)
 }
 
-/// This is the only place where a process with a credential connects without TLS, and only with `Plain::Used`.
+/// This is the only place where a process with a credential connects without TLS, and only with
+/// `Plain::Used`.
 async fn dial_by_credential(
     addr: &str,
     who: &Introduction,

@@ -1,4 +1,5 @@
-//! Measures the round trips of a client to the servers. Servers do not measure: their limits follow from their leases.
+//! Measures the round trips of a client to the servers. Servers do not measure: their limits follow from
+//! their leases.
 
 use common::round_trip::RoundTrip;
 use std::collections::HashMap;

@@ -1,4 +1,5 @@
-//! The server's side of the beginning of a connection: the TLS handshake, and the check of the caller's `Hello`.
+//! The server's side of the beginning of a connection: the TLS handshake, and the check of the caller's
+//! `Hello`.
 
 use crate::connection::local_socket;
 use crate::connection::stream::{self, ReadHalf, WriteHalf};

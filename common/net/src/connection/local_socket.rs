@@ -100,8 +100,8 @@ pub fn is_unix_socket(socket: impl AsFd) -> bool {
     sockopt::socket_domain(socket).is_ok_and(|domain| domain == AddressFamily::UNIX)
 }
 
-/// The process at the other end of a unix socket: the one that connected or began to listen. 0 if that is in a
-/// PID namespace that this process cannot see.
+/// The process at the other end of a unix socket: the one that connected or began to listen. 0 if that is in
+/// a PID namespace that this process cannot see.
 pub fn peer_pid(socket: impl AsFd) -> u32 {
     sockopt::socket_peercred(socket).map_or(0, |peer| peer.pid.as_raw_pid() as u32)
 }

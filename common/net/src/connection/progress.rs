@@ -1,5 +1,5 @@
-//! Timeouts that are extended while data keeps arriving. On a slow or busy link a large answer takes long, although all servers are
-//! healthy. If nothing arrives at all, a server hangs or the network is down.
+//! Timeouts that are extended while data keeps arriving. On a slow or busy link a large answer takes long,
+//! although all servers are healthy. If nothing arrives at all, a server hangs or the network is down.
 
 use std::future::Future;
 use std::sync::Arc;

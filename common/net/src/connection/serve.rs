@@ -25,7 +25,8 @@ use tokio::sync::{Semaphore, mpsc};
 const IN_FLIGHT_MAX: usize = 1024;
 /// Maximum time for a caller to introduce itself.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time that a caller without a certificate can stay connected by TLS. Joining the cluster takes less time.
+/// Maximum time that a caller without a certificate can stay connected by TLS. Joining the cluster takes less
+/// time.
 const ANONYMOUS_CONN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum number of requests on one connection from a caller without a certificate.

@@ -23,8 +23,8 @@ pub(crate) struct ReadHalf {
 /// The writing direction. When it is dropped, the other side learns that no more data follows.
 pub(crate) struct WriteHalf {
     stream: Arc<TcpStream>,
-    /// Registration for writability, present only while a write is blocked. It uses a duplicate descriptor, because each descriptor can be
-    /// registered only once.
+    /// Registration for writability, present only while a write is blocked. It uses a duplicate descriptor,
+    /// because each descriptor can be registered only once.
     writable: Option<AsyncFd<Arc<TcpStream>>>,
     /// Exists if the connection uses TLS.
     tls: Option<Box<Encryptor>>,
@@ -92,8 +92,8 @@ impl AsyncRead for Socket {
 }
 
 impl ReadHalf {
-    /// Records in `last_received` when data arrives. With TLS, a part of a record counts, too: on a slow link, the rest
-    /// can take long.
+    /// Records in `last_received` when data arrives. With TLS, a part of a record counts, too: on a slow
+    /// link, the rest can take long.
     pub fn record_arrivals(&mut self, last_received: Progress) {
         self.socket.last_received = Some(last_received);
     }

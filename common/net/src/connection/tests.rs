@@ -278,8 +278,8 @@ fn relay(from: SocketAddr, to: SocketAddr) -> JoinHandle<Vec<u8>> {
     })
 }
 
-/// A process that has taken the server's name, and passes everything on to the server, must not see any data. Here
-/// it even has the server's process id.
+/// A process that has taken the server's name, and passes everything on to the server, must not see any data.
+/// Here it even has the server's process id.
 #[tokio::test]
 async fn a_process_between_caller_and_server_sees_no_data() {
     const CONTENT: &[u8] = b"content of a file";

@@ -93,8 +93,8 @@ fn issuer_name(key: &PublicKey) -> String {
     key.to_string()[..16].into()
 }
 
-/// The trust anchor with which rustls verifies certificates that the owner of this key has signed. Both fields are in DER, but
-/// without the SEQUENCE around them.
+/// The trust anchor with which rustls verifies certificates that the owner of this key has signed. Both
+/// fields are in DER, but without the SEQUENCE around them.
 pub(crate) fn trust_anchor(key: &PublicKey) -> TrustAnchor<'static> {
     // A set with one attribute: common name (2.5.4.3), as UTF-8 text.
     let mut subject = vec![0x31, 25, 0x30, 23, 0x06, 3, 0x55, 0x04, 0x03, 0x0c, 16];

@@ -1,5 +1,5 @@
-//! Makes and checks capabilities (`common::wire::client_chunk::Capability`). The masters make them for clients that
-//! are limited to a directory, and each store checks those for itself.
+//! Makes and checks capabilities (`common::wire::client_chunk::Capability`). The masters make them for
+//! clients that are limited to a directory, and each store checks those for itself.
 
 use common::wire::client_chunk::Capability;
 use common::{ChunkHandle, ClientNumber, Epoch, Secret, StoreId};

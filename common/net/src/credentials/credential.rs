@@ -14,8 +14,8 @@ use std::fmt;
 use std::sync::{Arc, LazyLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
-/// The file that names a cluster, such as `cluster.toml`. If the cluster has certificates, it also contains the
-/// caller's, and is a secret.
+/// The file that names a cluster, such as `cluster.toml`. If the cluster has certificates, it also contains
+/// the caller's, and is a secret.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CredentialFile {
@@ -333,8 +333,8 @@ pub(crate) fn member_of(
     Some((who, PublicKey(*info.last_chunk()?)))
 }
 
-/// The `ring` crypto provider, restricted to its fastest cipher and key exchange. It is not installed as the process's default,
-/// since a program that uses the client library may have its own.
+/// The `ring` crypto provider, restricted to its fastest cipher and key exchange. It is not installed as the
+/// process's default, since a program that uses the client library may have its own.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(CryptoProvider {
         cipher_suites: vec![provider::cipher_suite::TLS13_AES_128_GCM_SHA256],

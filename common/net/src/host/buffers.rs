@@ -1,5 +1,5 @@
-//! Buffers for fragments of file data, which are reused. New memory would cost about as much time as the data itself,
-//! since the kernel must find pages for it and fill them with zeros.
+//! Buffers for fragments of file data, which are reused. New memory would cost about as much time as the data
+//! itself, since the kernel must find pages for it and fill them with zeros.
 
 use bytes::Bytes;
 use common::limits::PIECE_BYTES_MAX;

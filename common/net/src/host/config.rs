@@ -93,8 +93,8 @@ fn with_quotes(line: &str) -> Option<String> {
     Some(format!("{} = {value}", key.trim())).filter(|line| is_toml(line))
 }
 
-/// Refuses a path that only a shell would expand. `resolved` is its literal meaning: if that exists, a server may already
-/// use it.
+/// Refuses a path that only a shell would expand. `resolved` is its literal meaning: if that exists, a server
+/// may already use it.
 ///
 /// # Errors
 /// The text names the key, and says what to write.

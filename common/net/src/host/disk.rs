@@ -11,8 +11,8 @@ const BTRFS_MAGIC: u64 = 0x9123_683e;
 
 /// Disables copy-on-write for new files in this directory.
 ///
-/// Ext4 and XFS overwrite in place anyway. Btrfs would write each block to a new place instead. Then a write into
-/// allocated space could find the disk full, and each small write would also change the trees of btrfs.
+/// Ext4 and XFS overwrite in place anyway. Btrfs would write each block to a new place instead. Then a write
+/// into allocated space could find the disk full, and each small write would also change the trees of btrfs.
 ///
 /// # Errors
 /// The system's error. Files in this directory can be written all the same.
@@ -28,7 +28,8 @@ pub fn overwrite_in_place(dir: &Path) -> io::Result<()> {
 /// Opens a file for writes that bypass the page cache. `flags` are further flags of open(2).
 ///
 /// # Errors
-/// The system's error. If the file system cannot write in this way, as tmpfs before Linux 6.6, the error says so.
+/// The system's error. If the file system cannot write in this way, as tmpfs before Linux 6.6, the error says
+/// so.
 pub fn open_direct(options: &mut OpenOptions, flags: i32, path: &Path) -> io::Result<File> {
     let opened = options.write(true).custom_flags(flags | OFlags::DIRECT.bits().cast_signed()).open(path);
     opened.map_err(|error| match error.kind() {

@@ -13,8 +13,8 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 /// A connection is closed when the other side has acknowledged no data for this time, since its host or
-/// network is gone. Linux applies this to keepalive probes, too, instead of their number. Data counts as unacknowledged
-/// while the receiver's buffer is full, so a busy disk must not take that long.
+/// network is gone. Linux applies this to keepalive probes, too, instead of their number. Data counts as
+/// unacknowledged while the receiver's buffer is full, so a busy disk must not take that long.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sets the options of a socket that will connect or listen. Accepted connections inherit them.

@@ -54,7 +54,8 @@ impl Addresses {
         }
     }
 
-    /// The order of a search: `first`, which is remembered, then the known addresses, then other configured ones.
+    /// The order of a search: `first`, which is remembered, then the known addresses, then other configured
+    /// ones.
     pub fn search_order(&self, first: Option<&str>) -> Vec<String> {
         let mut addrs = self.known().clone();
         let next = self.search_count.fetch_add(1, Ordering::Relaxed) % addrs.len().max(1);

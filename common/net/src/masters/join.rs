@@ -31,12 +31,13 @@ pub enum CertificateStatus {
     Accepted,
     /// No master has given a definite answer.
     Unknown,
-    /// The masters refuse the certificate: the member was removed, or the authority of the certificate is not trusted any more.
+    /// The masters refuse the certificate: the member was removed, or the authority of the certificate is not
+    /// trusted any more.
     Refused(Refusal),
 }
 
-/// Asks all of these masters whether they accept a certificate. One of them may be a server of another cluster by now,
-/// so a refusal counts only if no other master accepts it.
+/// Asks all of these masters whether they accept a certificate. One of them may be a server of another
+/// cluster by now, so a refusal counts only if no other master accepts it.
 pub fn certificate_status<'a>(
     credential: &'a Arc<Credential>,
     masters: &'a [String],

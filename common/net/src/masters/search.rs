@@ -1,4 +1,5 @@
-//! Searches for the leader: asks all masters, and those that they name, until one of them answers the request.
+//! Searches for the leader: asks all masters, and those that they name, until one of them answers the
+//! request.
 
 use super::{AnyReply, Attempt, DIAL_TIMEOUT, Masters, Request};
 use crate::{Conn, NetError, Patience, Progress};
@@ -59,8 +60,8 @@ struct Search<'a> {
 }
 
 impl Masters {
-    /// Asks all masters except for `silent_leader` until one of them leads and answers, beginning with `first`. One
-    /// task searches at a time, and the others use its result.
+    /// Asks all masters except for `silent_leader` until one of them leads and answers, beginning with
+    /// `first`. One task searches at a time, and the others use its result.
     pub(super) async fn search(
         &self,
         silent_leader: Option<&Conn>,

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 /// Time limit for one answer of a master.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-/// A master is asked again for this time before it counts as silent. While it replaces its certificate, callers and the
-/// master may refuse each other.
+/// A master is asked again for this time before it counts as silent. While it replaces its certificate,
+/// callers and the master may refuse each other.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
 /// Pause between two attempts to get a master's status.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -1,5 +1,6 @@
-//! Encrypts and decrypts the data of a connection after its TLS handshake, with the keys that rustls has agreed on.
-//! rustls could do this itself, but it copies each byte twice more, which takes longer than the encryption.
+//! Encrypts and decrypts the data of a connection after its TLS handshake, with the keys that rustls has
+//! agreed on. rustls could do this itself, but it copies each byte twice more, which takes longer than the
+//! encryption.
 
 use crate::tls::{RECORD_BYTES, TlsError, sealed_len};
 use ring::aead::{AES_128_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -20,8 +21,8 @@ const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const DATA: u8 = 23;
 
-/// The handshake message `KeyUpdate`: the sender uses its next key from now on. With 1 at the end, it asks the other
-/// side to do the same.
+/// The handshake message `KeyUpdate`: the sender uses its next key from now on. With 1 at the end, it asks
+/// the other side to do the same.
 const KEY_UPDATE: [u8; 5] = [24, 0, 0, 1, 0];
 
 /// The key of one direction.
@@ -119,8 +120,8 @@ impl Records {
         Ok(at)
     }
 
-    /// Decrypts the first record of `received`. Returns its length, and its data, which is empty if the record is for
-    /// TLS itself. `None` if a part of the record is missing.
+    /// Decrypts the first record of `received`. Returns its length, and its data, which is empty if the
+    /// record is for TLS itself. `None` if a part of the record is missing.
     pub fn open<'a>(&mut self, received: &'a mut [u8]) -> Result<Option<(usize, &'a [u8])>, Error> {
         let invalid = |why: &str| Err(Error::General(format!("the other side has sent {why}")));
         let Some((head, rest)) = received.split_first_chunk_mut::<HEAD_BYTES>() else { return Ok(None) };

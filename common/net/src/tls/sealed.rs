@@ -32,8 +32,8 @@ fn to_io_error(error: TlsError) -> io::Error {
 /// Decrypts the incoming stream.
 pub(crate) struct Decryptor {
     tls: SharedTls,
-    /// The beginning of a record whose end has not arrived yet. After the handshake, it can also contain whole
-    /// records.
+    /// The beginning of a record whose end has not arrived yet. After the handshake, it can also contain
+    /// whole records.
     partial_record: Vec<u8>,
     /// Whether there may be data that can be read without the socket.
     may_have_buffered: bool,

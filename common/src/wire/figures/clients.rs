@@ -1,4 +1,5 @@
-//! The load of each client. The leader counts the requests that it gets, and clients report what they exchange with stores.
+//! The load of each client. The leader counts the requests that it gets, and clients report what they
+//! exchange with stores.
 
 use crate::Principal;
 use bincode::{Decode, Encode};

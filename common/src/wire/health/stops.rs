@@ -1,4 +1,5 @@
-//! Planned stops of masters and chunkservers: whether a server can be stopped safely, and the announcement of its downtime.
+//! Planned stops of masters and chunkservers: whether a server can be stopped safely, and the announcement of
+//! its downtime.
 
 use crate::Principal;
 use bincode::{Decode, Encode};
@@ -25,8 +26,8 @@ pub enum StopAction {
 pub enum StopCost {
     /// Users would notice only a short pause.
     Nothing,
-    /// Requests would wait for the server, and no later moment is better: it is the only master, or has chunks that are meant
-    /// to have few replicas.
+    /// Requests would wait for the server, and no later moment is better: it is the only master, or has
+    /// chunks that are meant to have few replicas.
     Unavoidable,
     /// Requests would wait, because other servers are away or replicas are missing.
     Avoidable,

@@ -1,5 +1,5 @@
-//! Chunkservers and certificates: which chunkserver may register a store, how a store passes to another one, and
-//! how a chunkserver that runs without a certificate gets one.
+//! Chunkservers and certificates: which chunkserver may register a store, how a store passes to another one,
+//! and how a chunkserver that runs without a certificate gets one.
 
 use super::{MemberRecord, check_name, refuse};
 use crate::{Answer, Metadata, require, require_rules};

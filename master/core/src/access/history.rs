@@ -1,16 +1,17 @@
 //! Clients that cannot destroy history, which is the snapshots and the trash.
 //!
-//! Such a client is a limited one (`limits.rs`), also if its directory is `/`. So it cannot delete snapshots or empty
-//! the trash, and stores let it write only to the chunks of present files, never to those that snapshots keep. It
-//! cannot take snapshots either, since a script that keeps the latest ones would then delete the real ones. This module
-//! adds three rules:
+//! Such a client is a limited one (`limits.rs`), also if its directory is `/`. So it cannot delete snapshots
+//! or empty the trash, and stores let it write only to the chunks of present files, never to those that
+//! snapshots keep. It cannot take snapshots either, since a script that keeps the latest ones would then
+//! delete the real ones. This module adds three rules:
 //!
 //! - Each name that it removes or replaces goes into the trash, whatever the request and the policy say.
-//! - It cannot move anything to a place where others delete for good: a directory without a trash, or the uploads
-//!   that gateways remove after a week.
+//! - It cannot move anything to a place where others delete for good: a directory without a trash, or the
+//!   uploads that gateways remove after a week.
 //! - It cannot move a directory with snapshots, since a script for another directory could then delete them.
 //!
-//! It can still overwrite and truncate files, also those in the trash, since programs use files that they have deleted.
+//! It can still overwrite and truncate files, also those in the trash, since programs use files that they
+//! have deleted.
 
 use super::{Access, refuse};
 use crate::{Answer, ClientScope, Metadata};

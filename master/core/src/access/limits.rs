@@ -1,14 +1,15 @@
 //! Confines a limited client to one directory, its *root*. Anything else looks to it as if it did not exist.
 //!
-//! Each request names places: paths, inodes and chunks. A path that begins at `/` is changed so that it begins
-//! at the root's inode (`/x/a` becomes `@f7/a`). From there names only lead down, so one rule is enough: the
-//! inode at which a path begins must lie within the root. A path that is only the root's inode has no last name,
-//! so the client cannot rename or delete its root.
+//! Each request names places: paths, inodes and chunks. A path that begins at `/` is changed so that it
+//! begins at the root's inode (`/x/a` becomes `@f7/a`). From there names only lead down, so one rule is
+//! enough: the inode at which a path begins must lie within the root. A path that is only the root's inode
+//! has no last name, so the client cannot rename or delete its root.
 //!
-//! The client still sees the addresses and sizes of all stores, the number of files and chunks, and the policy, quota and
-//! free space that follow from directories above its root. If a file has a name outside, too, it sees the policy that the
-//! file has there. What leaves the root, or a snapshot that is deleted, can be read until its capabilities end (20 minutes
-//! at most). The client always reads over the network, and its copies within the cluster share no data.
+//! The client still sees the addresses and sizes of all stores, the number of files and chunks, and the
+//! policy, quota and free space that follow from directories above its root. If a file has a name outside,
+//! too, it sees the policy that the file has there. What leaves the root, or a snapshot that is deleted, can
+//! be read until its capabilities end (20 minutes at most). The client always reads over the network, and its
+//! copies within the cluster share no data.
 //!
 //! A client that must keep history (`history.rs`) is limited in the same way, and its root can be `/`.
 
@@ -255,8 +256,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// Removes the write reports for files outside the root, and keeps the rest. `answer_write_reports` lists the
-    /// removed files in the reply.
+    /// Removes the write reports for files outside the root, and keeps the rest. `answer_write_reports` lists
+    /// the removed files in the reply.
     pub(crate) fn limit_write_reports(
         &self,
         by: &ClientScope,
@@ -380,7 +381,8 @@ impl Metadata {
         starts.flat_map(|at| self.tree.upwards(at))
     }
 
-    /// Whether a chunk belongs to a present file within the root, and if so, whether the client may write to it.
+    /// Whether a chunk belongs to a present file within the root, and if so, whether the client may write to
+    /// it.
     pub fn may_write_chunk(&self, by: &ClientScope, handle: ChunkHandle) -> Option<bool> {
         let client = self.access.clients.get(&by.client)?;
         self.can_see_chunk(by, handle, 0).then_some(client.rights.write)
@@ -389,8 +391,8 @@ impl Metadata {
     /// Whether a chunk belongs to a file within the root: now, or as a snapshot shows it.
     fn can_see_chunk(&self, by: &ClientScope, handle: ChunkHandle, snapshot: u64) -> bool {
         if snapshot == 0 {
-            // `Chunk::file` alone is not enough. Forks, and chunks that only snapshots keep, name the same file,
-            // but have its contents from when it was elsewhere.
+            // `Chunk::file` alone is not enough. Forks, and chunks that only snapshots keep, name the same
+            // file, but have its contents from when it was elsewhere.
             let file = self.part_of(handle).and_then(|_| self.chunks.get(&handle)).map(|chunk| chunk.file);
             return file.is_some_and(|file| self.is_within(by.root, file));
         }
@@ -458,8 +460,8 @@ impl Metadata {
         }
     }
 
-    /// Replies with the files whose write reports `limit_write_reports` has removed. Refusing the whole request
-    /// would lose the other reports, since released clients do not resend them.
+    /// Replies with the files whose write reports `limit_write_reports` has removed. Refusing the whole
+    /// request would lose the other reports, since released clients do not resend them.
     fn answer_write_reports(&self, by: &ClientScope, requested: &Mutation) -> MasterReply {
         let Mutation::ReportWrites { files } = requested else { return MasterReply::Done };
         let left_out: Vec<FileId> =

@@ -1,6 +1,6 @@
-//! Rotations of the authority: from `Rotate` to `FinishRotation`, all authorities are trusted, and each member gets a
-//! certificate of the latest one. Each master also gets a new key, because whoever has read the authority's private
-//! key on a master's disk has that master's own one, too.
+//! Rotations of the authority: from `Rotate` to `FinishRotation`, all authorities are trusted, and each
+//! member gets a certificate of the latest one. Each master also gets a new key, because whoever has read the
+//! authority's private key on a master's disk has that master's own one, too.
 
 use super::{Access, MemberRecord, refuse};
 use crate::{Answer, require, require_rules};

@@ -9,8 +9,8 @@ use common::{ClientId, Code, Feature, RequestId};
 use imbl::OrdMap;
 use std::sync::Arc;
 
-/// Value of `ClientAnswers::lowest_seq` for a client that abandoned its requests before the masters saw any of
-/// them. The client continues under a new id.
+/// Value of `ClientAnswers::lowest_seq` for a client that abandoned its requests before the masters saw any
+/// of them. The client continues under a new id.
 const FENCED_SEQ: u64 = u64::MAX;
 
 /// The replies that are kept for a client, to answer its retries.
@@ -68,8 +68,8 @@ impl AnswerCache {
 }
 
 impl Metadata {
-    /// Carries out a change, or repeats the answer if that was done before. `by` is the client if it is limited
-    /// to a directory.
+    /// Carries out a change, or repeats the answer if that was done before. `by` is the client if it is
+    /// limited to a directory.
     pub(crate) fn mutate_once(
         &mut self,
         entry: &LogCommand,

@@ -36,8 +36,8 @@ impl<'a> ChunkStores<'a> {
         !matches!(self, ChunkStores::Replicas { stores, want } if stores.len() != want)
     }
 
-    /// How many losses among the live stores make the chunk unreadable. For replicas that is their number, so `4+2` with all
-    /// its strips counts like three replicas.
+    /// How many losses among the live stores make the chunk unreadable. For replicas that is their number, so
+    /// `4+2` with all its strips counts like three replicas.
     pub fn redundancy(self, is_live: impl Fn(StoreId) -> bool) -> usize {
         let live = self.stores().iter().filter(|store| is_live(**store)).count();
         match self {

@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 const RUN_HANDLES_MAX: usize = 256;
 
-/// `Chunk::replica_set` and `Chunk::replication`, which name the stores of a chunk together (`Chunks::holders_of`).
+/// `Chunk::replica_set` and `Chunk::replication`, which name the stores of a chunk together
+/// (`Chunks::holders_of`).
 pub(crate) type ReplicaSetKey = (u32, u8);
 
 /// The key of a run of handles: replica set, wanted replicas, and the base handle of its offsets. Runs of one

@@ -1,4 +1,5 @@
-//! The jobs in progress that change how a chunk is stored. A chunk has one at a time. `strips` begins and completes them.
+//! The jobs in progress that change how a chunk is stored. A chunk has one at a time. `strips` begins and
+//! completes them.
 
 use crate::{JobPlan, Metadata};
 use bincode::{Decode, Encode};

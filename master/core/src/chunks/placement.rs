@@ -41,8 +41,8 @@ struct PlacementScore {
     suspected: bool,
     /// The store, or one that is already chosen, would share chunks with more than `SCATTER_WIDTH` others.
     widens_scatter: bool,
-    /// The store has recently got far more chunks than the average. Otherwise a new server among full ones would get a replica
-    /// of each new chunk.
+    /// The store has recently got far more chunks than the average. Otherwise a new server among full ones
+    /// would get a replica of each new chunk.
     has_many_new_chunks: bool,
     is_fuller_than_average: bool,
     recent_chunks: u32,
@@ -128,9 +128,9 @@ fn choose_stores<'a>(
     }
 }
 
-/// The store that `Command::BeginRepair` chooses for one more replica beside `members`: preferably one with an old copy, even if it is busy;
-/// otherwise one that is not busy. It is never on the server of another replica, and if possible in a rack
-/// without any of the replicas that stay.
+/// The store that `Command::BeginRepair` chooses for one more replica beside `members`: preferably one with
+/// an old copy, even if it is busy; otherwise one that is not busy. It is never on the server of another
+/// replica, and if possible in a rack without any of the replicas that stay.
 pub(crate) fn place_replica(
     state: &Metadata,
     request: &PlacementRequest,

@@ -1,5 +1,5 @@
-//! Replicas and strips that have left their chunks: what their stores have to confirm or delete, and where old copies
-//! may be.
+//! Replicas and strips that have left their chunks: what their stores have to confirm or delete, and where
+//! old copies may be.
 
 use crate::{Answer, Metadata, Stores, require};
 use common::wire::chunk_master::{ReplicaRemoval, StoreReply};

@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 
 impl Metadata {
     /// Deletes the files that have no name in the live tree, and whose chunks are all in `freed`. Returns
-    /// the paths of their entries in the trash. A file with any data left stays, since it may have been restored after the backup.
+    /// the paths of their entries in the trash. A file with any data left stays, since it may have been
+    /// restored after the backup.
     pub(super) fn purge_freed_files(&mut self, freed: &BTreeSet<ChunkHandle>, wall_ns: i64) -> Vec<Vec<u8>> {
         // A chunk that was never written is on no store either, but it does not count as lost.
         let lost = freed.iter().filter(|handle| self.is_lost(**handle));

@@ -3,8 +3,8 @@
 //! recorded the latest configuration that it has received, and nothing is acknowledged in a configuration
 //! before its replicas have recorded it.
 //!
-//! Files that were restored from the trash since are in it again. If a chunk of a snapshot was written to since, the
-//! snapshot shows the new data, and the old data is in `LOST_FOUND`.
+//! Files that were restored from the trash since are in it again. If a chunk of a snapshot was written to
+//! since, the snapshot shows the new data, and the old data is in `LOST_FOUND`.
 
 use super::surveyed_strips::{ReadableStrips, SurveyedStrips};
 use crate::access::MemberRecord;
@@ -91,7 +91,8 @@ struct StoreLosses {
 }
 
 impl StoreLosses {
-    /// Whether the lost stores alone could have acknowledged a write to a chunk that wants this many replicas.
+    /// Whether the lost stores alone could have acknowledged a write to a chunk that wants this many
+    /// replicas.
     fn may_hide_writes(self, want: u8) -> bool {
         self.lost_stores >= MIN_REPLICAS.min(want.into())
     }
@@ -112,7 +113,8 @@ pub struct StoreSurvey {
     accepts_outdated: bool,
     /// The latest generation of the masters that a store with strips has recorded.
     generation: u16,
-    /// Stores that are newer than the recovered state, according to the stores with strips or the administrator.
+    /// Stores that are newer than the recovered state, according to the stores with strips or the
+    /// administrator.
     newer_stores: BTreeSet<StoreId>,
 }
 
@@ -216,7 +218,8 @@ pub struct RecoveryReport {
     pub unnamed_files: u64,
     /// The paths of the trash entries from which the recovery has removed files, since their data was freed.
     pub purged_files: Vec<Vec<u8>>,
-    /// Lost chunks that belong only to snapshots or deleted files, so that `unreadable_files` cannot name them.
+    /// Lost chunks that belong only to snapshots or deleted files, so that `unreadable_files` cannot name
+    /// them.
     pub lost_in_history: u64,
     /// Multipart uploads that had parts. They may have been completed since.
     pub uploads: Vec<RescuedUpload>,
@@ -228,7 +231,8 @@ pub struct RecoveryReport {
     /// Chunks that may have had later writes on lost stores: those with a single copy, which the recovered
     /// state considers current, or with strips that may have been replaced.
     pub uncertain_chunks: u64,
-    /// Files whose last chunk was sealed after the recovered state. They may have had more chunks, which are in `LOST_FOUND` then.
+    /// Files whose last chunk was sealed after the recovered state. They may have had more chunks, which are
+    /// in `LOST_FOUND` then.
     pub maybe_longer_files: Vec<Vec<u8>>,
     /// Files with a chunk that was truncated after the recovered state. Its stores may have discarded the
     /// truncated data.
@@ -415,7 +419,8 @@ impl Metadata {
             || chunk.sealed
             || chunk.epoch.number() > 1
             || copies.all(handle).next().is_some();
-        // The file ends where the outdated copy ends. A sealed chunk keeps its length, since others can follow.
+        // The file ends where the outdated copy ends. A sealed chunk keeps its length, since others can
+        // follow.
         let mut is_truncated = false;
         if members.is_empty() && has_outdated {
             done.outdated_files.extend(self.tree.path_of(chunk.file));
@@ -434,8 +439,8 @@ impl Metadata {
                 done.unreadable_files.extend(self.tree.path_of(chunk.file));
                 members = gone;
             } else {
-                // Nothing was written to the chunk yet, so its stores may create it. If stores are lost, nobody
-                // knows whether that is still so, and the file is listed.
+                // Nothing was written to the chunk yet, so its stores may create it. If stores are lost,
+                // nobody knows whether that is still so, and the file is listed.
                 chunk.epoch = Epoch::first(self.generation);
                 if self.stores.declared_lost().next().is_some() {
                     done.unreadable_files.extend(self.tree.path_of(chunk.file));
@@ -467,8 +472,8 @@ impl Metadata {
         self.mark_old_copies(handle, copies);
     }
 
-    /// Shortens a chunk as the lost masters did, since its stores discard the rest. If other chunks follow, a hole keeps them
-    /// at their offsets.
+    /// Shortens a chunk as the lost masters did, since its stores discard the rest. If other chunks follow, a
+    /// hole keeps them at their offsets.
     fn repeat_truncation(&mut self, handle: ChunkHandle, length: u64) {
         let file = self.chunks[&handle].file;
         let parts = self.tree.file(file).map_or(vec![], |body| body.parts().to_vec());
@@ -522,8 +527,8 @@ impl Metadata {
         self.mutate(&LogCommand { log_time_ns: self.clock_ns, wall_ns, salt: 0, command }, mutation, None)
     }
 
-    /// Moves all uploads with parts to `LOST_FOUND`. Their parts may be the only copy of an object that was completed since,
-    /// and gateways delete old uploads.
+    /// Moves all uploads with parts to `LOST_FOUND`. Their parts may be the only copy of an object that was
+    /// completed since, and gateways delete old uploads.
     fn rescue_uploads(&mut self, wall_ns: i64) -> Vec<RescuedUpload> {
         let of_buckets =
             self.tree.dentries().iter().filter(|((_, name), _)| name.bytes() == UPLOADS.as_bytes());

@@ -90,8 +90,8 @@ impl SurveyedStrips {
             .any(|(store, strip)| self.removal_epochs.get(&(*store, strip.strip)).copied() > coded_until)
     }
 
-    /// Whether nothing else shows that the chunk was written to after these strips were computed. `replicas` is the latest epoch
-    /// that a replica has recorded.
+    /// Whether nothing else shows that the chunk was written to after these strips were computed. `replicas`
+    /// is the latest epoch that a replica has recorded.
     pub fn are_current(
         &self,
         label: Epoch,

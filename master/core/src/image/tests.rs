@@ -41,7 +41,8 @@ fn add(state: &mut Metadata, parent: FileId, name: &[u8], inode: Inode) -> FileI
     id
 }
 
-/// Adds files of 2 TiB with all the names, attributes and locks that they can have, in the trash under long paths.
+/// Adds files of 2 TiB with all the names, attributes and locks that they can have, in the trash under long
+/// paths.
 fn add_largest_rows(state: &mut Metadata) {
     let large = file(state, 32_768);
     // Short names make the most attributes.

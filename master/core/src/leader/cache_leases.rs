@@ -35,7 +35,8 @@ pub struct CacheBounds {
     pub directories_max: usize,
     /// After this many invalidations within a second, a directory is hot: mounts stop caching its files.
     pub hot_invalidations: u32,
-    /// How long a directory stays hot the first time. The time doubles with each repeat, up to `hot_time_max`.
+    /// How long a directory stays hot the first time. The time doubles with each repeat, up to
+    /// `hot_time_max`.
     pub hot_time_min: Span,
     pub hot_time_max: Span,
     /// A mount that makes changes wait for its lease to expire this often within `slow_within` is denied a
@@ -146,8 +147,9 @@ impl CacheLeases {
 
     // --- leases ----------------------------------------------------------------------------------
 
-    /// A mount requests a lease, or registers further directories. `acked` is when this leader sent the last message
-    /// that a majority of the masters has acknowledged. `root` is set if the client is limited to a directory.
+    /// A mount requests a lease, or registers further directories. `acked` is when this leader sent the last
+    /// message that a majority of the masters has acknowledged. `root` is set if the client is limited to a
+    /// directory.
     pub fn begin(
         &mut self,
         now: Time,

@@ -1,8 +1,9 @@
-//! The schedule of conversions: finds the chunks that are not stored as their erasure policy says, begins their jobs, and
-//! ends jobs that take too long. Only the jobs are in the masters' log; a new leader restarts the search.
+//! The schedule of conversions: finds the chunks that are not stored as their erasure policy says, begins
+//! their jobs, and ends jobs that take too long. Only the jobs are in the masters' log; a new leader restarts
+//! the search.
 //!
-//! The caller goes through these steps in each round: `on_store_observations`, `end_late_jobs`, `search`, and then `next` until there is
-//! nothing more to do.
+//! The caller goes through these steps in each round: `on_store_observations`, `end_late_jobs`, `search`, and
+//! then `next` until there is nothing more to do.
 
 use super::StoreObservations;
 use crate::chunks::table::Coding;
@@ -273,8 +274,8 @@ impl Conversions {
         StoreView::new(state, &self.stores, &self.traffic)
     }
 
-    /// The code that a chunk should get now, or `None` for replicas; or why it has to wait. Returns `None` if the chunk is
-    /// stored as it should be.
+    /// The code that a chunk should get now, or `None` for replicas; or why it has to wait. Returns `None` if
+    /// the chunk is stored as it should be.
     fn wanted_code(
         &self,
         now: Time,
@@ -384,7 +385,8 @@ impl Conversions {
         None
     }
 
-    /// The chunks that are not stored as their policy says, most bytes first. `None` until all chunks have been examined.
+    /// The chunks that are not stored as their policy says, most bytes first. `None` until all chunks have
+    /// been examined.
     pub fn waiting_chunks(&self) -> Option<Vec<WaitingChunks>> {
         let item = |(wait, (chunks, bytes)): (&WaitReason, &(u64, u64))| WaitingChunks {
             why: wait.text(),

@@ -1,5 +1,6 @@
-//! The leading master's records of clients with delegations of directories: when each last sent a request, and which
-//! directories it has to return. This is not replicated: a new leader rebuilds it from the conflicting requests of other clients.
+//! The leading master's records of clients with delegations of directories: when each last sent a request,
+//! and which directories it has to return. This is not replicated: a new leader rebuilds it from the
+//! conflicting requests of other clients.
 
 use crate::DelegationConflict;
 use common::limits::{DELEGATION_RETURN_MS, LOCK_WAIT_MS};

@@ -19,8 +19,8 @@ const SLOW_DISK_REPORT_TIMEOUT: Span = Span::from_ms(500);
 /// A slow store may take itself out of service only if at most 1/n of all stores are down or slow, itself
 /// included. A single store always may.
 const SELF_FENCED_DIVISOR: usize = 8;
-/// How long a store is suspected at first. The period doubles, up to `SUSPICION_DOUBLINGS_MAX` times, if the store
-/// fails again within one period after the suspicion has ended.
+/// How long a store is suspected at first. The period doubles, up to `SUSPICION_DOUBLINGS_MAX` times, if the
+/// store fails again within one period after the suspicion has ended.
 const SUSPECTED_FOR: Span = Span::from_ms(10_000);
 const SUSPICION_DOUBLINGS_MAX: u32 = 6;
 

@@ -43,8 +43,8 @@ const CORRUPT_COPIES_MAX: u64 = 3;
 /// Space is low if less than this part of it is free, in percent.
 const SPACE_LOW_PERCENT: u128 = 15;
 
-/// The leader's own observations of the cluster. Each age is the time for which this leader has seen something,
-/// in milliseconds.
+/// The leader's own observations of the cluster. Each age is the time for which this leader has seen
+/// something, in milliseconds.
 #[derive(Clone, Debug, Default)]
 pub struct LeaderView {
     /// The log's time.
@@ -57,14 +57,15 @@ pub struct LeaderView {
     pub out_of_service: BTreeSet<StoreId>,
     /// How long each suspected store has been suspected.
     pub suspected_ms: BTreeMap<StoreId, u64>,
-    /// For each store with corrupt copies within `CORRUPTION_WINDOW_MS`: their number, and the age of the first.
+    /// For each store with corrupt copies within `CORRUPTION_WINDOW_MS`: their number, and the age of the
+    /// first.
     pub corrupt_counts: BTreeMap<StoreId, (u64, u64)>,
     /// Copies that their stores still report as corrupt, and for how long they have done so.
     pub still_corrupt: BTreeMap<(StoreId, ChunkHandle), u64>,
     /// Chunks whose replicas were found to differ during erasure coding, and how long ago.
     pub different_replicas: BTreeMap<ChunkHandle, u64>,
-    /// For each store that has reported it: the age of its last complete scrub, and the time in which a scrub should
-    /// read all data.
+    /// For each store that has reported it: the age of its last complete scrub, and the time in which a scrub
+    /// should read all data.
     pub scrubs: BTreeMap<StoreId, (u64, u64)>,
     /// The masters that vote.
     pub masters: BTreeMap<u64, MasterView>,
@@ -171,8 +172,8 @@ fn short_list<T: Display>(all: impl IntoIterator<Item = T>) -> String {
     }
 }
 
-/// Instructions for restarting the masters or chunkservers on these hosts. `cairn up` does not start a single server again,
-/// and its restart also stops the master of the host.
+/// Instructions for restarting the masters or chunkservers on these hosts. `cairn up` does not start a single
+/// server again, and its restart also stops the master of the host.
 fn how_to_start(kind: &str, hosts: &BTreeSet<String>, view: &LeaderView) -> String {
     let is_local = hosts.iter().all(|host| is_loopback(host) == Some(true));
     let (place, there) = match hosts.len() {
@@ -271,7 +272,8 @@ impl HealthCheck<'_> {
         (usable < needed).then(|| ServerShortage { needed, usable, label: policy.label.unwrap_or_default() })
     }
 
-    /// Whether little space is left, or none, or no new chunk can be placed because there are too few servers.
+    /// Whether little space is left, or none, or no new chunk can be placed because there are too few
+    /// servers.
     pub fn is_space_low(&self) -> bool {
         self.too_few_servers().is_some()
             || is_low_space(&self.space_for_files().0)
@@ -410,8 +412,8 @@ impl HealthCheck<'_> {
         }
     }
 
-    /// How to bring back those of these stores that can return: `start cs1, cs2`, `return the disk of s7 on cs5`, or
-    /// both. Empty if none can.
+    /// How to bring back those of these stores that can return: `start cs1, cs2`, `return the disk of s7 on
+    /// cs5`, or both. Empty if none can.
     fn restart_instructions(&self, stores: &BTreeSet<StoreId>, view: &LeaderView) -> String {
         let has_failed_disk = self.has_failed_disk(view);
         let may_return = stores.iter().copied().filter(|id| !self.stores.is_declared_lost(*id));
@@ -458,7 +460,8 @@ impl HealthCheck<'_> {
 
     /// Chunks that should have got other replicas long ago, although a live one could be copied.
     fn stalled_repair(&self, view: &LeaderView) -> Option<Problem> {
-        // A chunk with a replica on every server waits because the cluster is small, which is another problem.
+        // A chunk with a replica on every server waits because the cluster is small, which is another
+        // problem.
         let (servers, wanted) = (self.servers_in_use(), self.highest_replication());
         let is_stalled = |item: &&RepairItem| {
             let is_everywhere = servers < wanted && u64::from(item.live) >= servers;
@@ -498,7 +501,8 @@ impl HealthCheck<'_> {
         problem_of("CORRUPTION", severity, items, remedy)
     }
 
-    /// Corrupt copies that are not replaced, because no other replica is live, or no store could take a new one.
+    /// Corrupt copies that are not replaced, because no other replica is live, or no store could take a new
+    /// one.
     fn lasting_corruption(&self, view: &LeaderView) -> Option<Problem> {
         let members =
             |handle| self.chunks.get(&handle).map_or(&[][..], |chunk| self.chunks.holders(chunk).replicas());
@@ -531,7 +535,8 @@ impl HealthCheck<'_> {
         Some(problem("CORRUPTION_STAYS", Severity::Critical, copies.len() as u64, ms, items, remedy))
     }
 
-    /// Replicas that match their checksums, but not each other. Only an audit can tell which of them is wrong.
+    /// Replicas that match their checksums, but not each other. Only an audit can tell which of them is
+    /// wrong.
     fn different_replicas(&self, view: &LeaderView) -> Option<Problem> {
         let chunks = &view.different_replicas;
         let count = chunks.len() as u64;

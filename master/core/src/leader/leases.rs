@@ -1,5 +1,5 @@
-//! Leases of stores, as the leading master counts them. The masters' state says which store has which lease. When each
-//! was last renewed is known only to the leader that has renewed it.
+//! Leases of stores, as the leading master counts them. The masters' state says which store has which lease.
+//! When each was last renewed is known only to the leader that has renewed it.
 
 use super::Heartbeat;
 use crate::{Metadata, StoreLiveness};
@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A store with a heartbeat within this time counts as live.
 const HEARTBEAT_TIMEOUT: Span = Span::from_ms(600);
-/// For this time after a change of leader, or a start of the whole cluster, replicas on stores without a lease are not
-/// removed. The stores are probably about to register.
+/// For this time after a change of leader, or a start of the whole cluster, replicas on stores without a
+/// lease are not removed. The stores are probably about to register.
 const REGISTRATION_GRACE: Span = Span::from_ms(3000);
 
 /// Identifies the access list that a store enforces.
@@ -156,7 +156,8 @@ impl StoreLeases {
         stores_with_lease(state).filter(knows).map(|(id, _)| id).collect()
     }
 
-    /// The stores with a lease whose build does not trim truncated chunks. Such a build knows no fences either.
+    /// The stores with a lease whose build does not trim truncated chunks. Such a build knows no fences
+    /// either.
     pub fn stores_keeping_truncated_data(&self, state: &Metadata) -> BTreeSet<StoreId> {
         let is_earlier = |(id, session): &(StoreId, SessionId)| {
             self.reported(*id, *session).is_some_and(|known| known.fences.is_none())
@@ -178,7 +179,8 @@ impl StoreLeases {
         stores_with_lease(state).all(|(id, session)| self.reported(id, session).is_some_and(enforces))
     }
 
-    /// The chunks with writes that a store with a lease has admitted before this fence, and has not committed yet.
+    /// The chunks with writes that a store with a lease has admitted before this fence, and has not committed
+    /// yet.
     pub(super) fn uncommitted_chunks<'a>(
         &'a self,
         state: &'a Metadata,

@@ -1,5 +1,5 @@
-//! The clients that wait for locks, in the order of their arrival. This does not decide who has a lock delegation;
-//! the masters' state does. The queues are lost with the leader, and waiting clients ask again.
+//! The clients that wait for locks, in the order of their arrival. This does not decide who has a lock
+//! delegation; the masters' state does. The queues are lost with the leader, and waiting clients ask again.
 
 use super::Recalls;
 use crate::Metadata;

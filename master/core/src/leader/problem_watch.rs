@@ -111,8 +111,8 @@ fn problem_text(Problem { code, items, count, .. }: &Problem) -> String {
     if items.is_empty() { what } else { format!("{what}: {}", items.join(", ")) }
 }
 
-/// Tracks the health problems within one term. A problem begins or ends when two reports in a row agree on that, so
-/// a quick restart of a server is no event.
+/// Tracks the health problems within one term. A problem begins or ends when two reports in a row agree on
+/// that, so a quick restart of a server is no event.
 #[derive(Clone, Debug, Default)]
 pub struct ProblemWatch {
     last_report: Option<ProblemSet>,

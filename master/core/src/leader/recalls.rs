@@ -1,5 +1,5 @@
-//! Recalls of delegations: what each client has to return, because others wait for it; and which clients are silent for
-//! so long that their delegations end. The masters' state says which client has which delegation.
+//! Recalls of delegations: what each client has to return, because others wait for it; and which clients are
+//! silent for so long that their delegations end. The masters' state says which client has which delegation.
 
 use super::Leadership;
 use crate::Metadata;

@@ -28,7 +28,8 @@ pub struct RenewedLease {
     pub renewal: Renewal,
     /// The store's new position in the list of recent truncations.
     pub truncation_cursor: TruncationCursor,
-    /// Truncated chunks of which the store has a replica, or was the primary. `None` means that it may be any of them.
+    /// Truncated chunks of which the store has a replica, or was the primary. `None` means that it may be any
+    /// of them.
     pub truncated: Option<Vec<ChunkHandle>>,
     /// The store's tasks in erasure coding jobs.
     pub jobs: Vec<JobPart>,

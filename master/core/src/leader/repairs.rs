@@ -1,8 +1,9 @@
-//! The schedule of the planner's steps: keeps a queue of the chunks with flaws, the most urgent first, proposes their steps,
-//! and ends attempts that take too long. Only the attempts are in the masters' log; a new leader rebuilds the rest.
+//! The schedule of the planner's steps: keeps a queue of the chunks with flaws, the most urgent first,
+//! proposes their steps, and ends attempts that take too long. Only the attempts are in the masters' log; a
+//! new leader rebuilds the rest.
 //!
-//! The caller goes through these steps in each round: `find`, `list`, `end_late_attempts`, and then `next` until there is
-//! nothing more to do.
+//! The caller goes through these steps in each round: `find`, `list`, `end_late_attempts`, and then `next`
+//! until there is nothing more to do.
 
 use super::StoreObservations;
 use crate::planner::{BlockReason, Flaw, KnownStores, Plan, Planner, RepairCursor, StoreView, Traffic};
@@ -168,9 +169,9 @@ fn attempts_max(stores: usize) -> usize {
 }
 
 impl Repairs {
-    /// Begins a round: finds the next chunks in need of repair, and determines which stores count as dead. Those are
-    /// the ones that have been down for a while without being in maintenance, and those that are declared lost.
-    /// `clock_ns` is the log's time.
+    /// Begins a round: finds the next chunks in need of repair, and determines which stores count as dead.
+    /// Those are the ones that have been down for a while without being in maintenance, and those that are
+    /// declared lost. `clock_ns` is the log's time.
     pub fn begin_round(&mut self, now: Time, clock_ns: u64, state: &Metadata) {
         let in_service = state.all_stores().filter(|(_, store)| store.session().is_some()).count();
         self.round = RoundBudget {
@@ -337,8 +338,8 @@ impl Repairs {
         (waiting.into_iter().map(item).collect(), count)
     }
 
-    /// Commands that end the attempts that have taken too long, or whose source or target is down, and the moves that no store
-    /// has begun to copy within that time.
+    /// Commands that end the attempts that have taken too long, or whose source or target is down, and the
+    /// moves that no store has begun to copy within that time.
     pub fn end_late_attempts(&mut self, now: Time, state: &Metadata) -> Vec<Command> {
         let attempts: BTreeSet<(ChunkHandle, u64)> =
             state.repairs().map(|(handle, repair)| (handle, repair.attempt)).collect();

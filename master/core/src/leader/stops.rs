@@ -1,5 +1,6 @@
-//! Decides whether the cluster can spare a master or chunkserver. `cairn admin maintenance` and the hooks of the Helm chart
-//! get this answer. A server in maintenance counts as down here, since it may be stopped at any moment.
+//! Decides whether the cluster can spare a master or chunkserver. `cairn admin maintenance` and the hooks of
+//! the Helm chart get this answer. A server in maintenance counts as down here, since it may be stopped at
+//! any moment.
 
 use super::members::Members;
 use crate::planner::{Planner, StoreView};

@@ -1,4 +1,5 @@
-//! Requests of stores about coded chunks. The leader decides them, since only it knows which stores support erasure coding.
+//! Requests of stores about coded chunks. The leader decides them, since only it knows which stores support
+//! erasure coding.
 
 use super::Leadership;
 use crate::planner::forms::{FillLimit, StoreShortage};
@@ -164,7 +165,8 @@ impl Leadership {
         let epoch = state.chunks.find(handle)?.epoch;
         require(state.chunks.copies(handle).contains(&(store, strip)), Code::StaleEpoch, strip)?;
         let waits = state.jobs.contains_key(&handle) || self.failed_jobs.paused_until.contains_key(&handle);
-        // This rebuild would fail again, and delay the repair that gives the chunk replicas (`planner/steps.rs`).
+        // This rebuild would fail again, and delay the repair that gives the chunk replicas
+        // (`planner/steps.rs`).
         let is_leaving = |id: &StoreId| state.is_declared_lost(*id) || state.stores.is_drained(*id);
         let is_futile = self.failed_jobs.damaged_until.contains_key(&handle)
             && state.chunks.copies(handle).iter().any(|(id, _)| is_leaving(id));

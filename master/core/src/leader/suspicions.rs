@@ -18,8 +18,8 @@ pub struct Suspicions {
 }
 
 impl Suspicions {
-    /// Judges a primary's report about replicas of a chunk. Of the stores that are suspected from now on, it names
-    /// only those that have to be marked in the log.
+    /// Judges a primary's report about replicas of a chunk. Of the stores that are suspected from now on, it
+    /// names only those that have to be marked in the log.
     pub(super) fn judge(
         &mut self,
         now: Time,
@@ -39,8 +39,8 @@ impl Suspicions {
         self.detector.is_corruption_confirmed(now, store)
     }
 
-    /// A store reports that an operation of its disk has taken `late` so far. Returns whether it has to take itself out
-    /// of service.
+    /// A store reports that an operation of its disk has taken `late` so far. Returns whether it has to take
+    /// itself out of service.
     ///
     /// # Errors
     /// The store does not have this lease.

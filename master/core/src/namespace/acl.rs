@@ -1,5 +1,6 @@
-//! POSIX access control lists, which Linux keeps in extended attributes (acl(5)). The kernels of clients check
-//! them. The masters keep a list and the permission bits in agreement, and let new inodes inherit lists.
+//! POSIX access control lists, which Linux keeps in extended attributes (acl(5)). The kernels of clients
+//! check them. The masters keep a list and the permission bits in agreement, and let new inodes inherit
+//! lists.
 
 use crate::tree::inode::RareAttrs;
 use crate::{Answer, Metadata};

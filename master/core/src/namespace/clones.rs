@@ -3,8 +3,8 @@
 //! masters add it to the file. Until then it belongs to no file. If the clone fails or expires, all stores
 //! that may have created the fork delete it.
 //!
-//! A fork lies on the stores of its source. So the file must want as many replicas, in racks that its policy allows, and all
-//! of them must be live. Otherwise the clone is refused, and the client copies the data.
+//! A fork lies on the stores of its source. So the file must want as many replicas, in racks that its policy
+//! allows, and all of them must be live. Otherwise the clone is refused, and the client copies the data.
 
 use crate::tree::totals::Totals;
 use crate::{Answer, Metadata, require};

@@ -1,8 +1,9 @@
 //! The ledger attributes unnamed and deleted files to quotas. Named files count in the totals of their
 //! directories.
 //!
-//! An inode is *charged* to the quotas that apply to it when it loses its last name, or when a put begins. The charge of a
-//! directory covers the tree below it. Without a quota there is no charge, and so no memory for one.
+//! An inode is *charged* to the quotas that apply to it when it loses its last name, or when a put begins.
+//! The charge of a directory covers the tree below it. Without a quota there is no charge, and so no memory
+//! for one.
 //!
 //! | Inode without a name | Account | Counts towards its quotas |
 //! |---|---|---|
@@ -11,8 +12,8 @@
 //! | A client has just reported it open | `open` | Yes |
 //! | Any other | `deleted` | No, but the trash of a quota is limited (`reclaim.rs`) |
 //!
-//! Only the charges and the reports are stored. The sums follow from them and from the tree: `settle_ledger` books again
-//! whatever an entry of the log has touched.
+//! Only the charges and the reports are stored. The sums follow from them and from the tree: `settle_ledger`
+//! books again whatever an entry of the log has touched.
 
 pub(crate) mod accounts;
 pub(crate) mod books;

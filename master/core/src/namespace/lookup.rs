@@ -120,8 +120,9 @@ impl Metadata {
         Ok(MasterReply::EntriesPlus { entries, more })
     }
 
-    /// Entries of a directory in the order of their names, and whether there are more. The next page begins after the
-    /// last name. So if others are created or deleted in between, no entry is left out or listed twice.
+    /// Entries of a directory in the order of their names, and whether there are more. The next page begins
+    /// after the last name. So if others are created or deleted in between, no entry is left out or listed
+    /// twice.
     fn directory_page<T>(
         &self,
         path: &[u8],

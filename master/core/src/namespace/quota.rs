@@ -1,4 +1,5 @@
-//! Quotas, which limit the entries and bytes below a directory (`Tree::totals`), together with what the ledger charges to it.
+//! Quotas, which limit the entries and bytes below a directory (`Tree::totals`), together with what the
+//! ledger charges to it.
 
 pub(crate) mod admission;
 pub(crate) mod credit;

@@ -58,7 +58,8 @@ pub(crate) struct Trash {
     by_quota: OrdSet<(FileId, TrashKey)>,
     /// The number of entries for each directory with a quota.
     counts_by_quota: OrdMap<FileId, u64>,
-    /// Trash from before this log time cannot be restored. `Metadata::trash_cutoff_ns` says when it is deleted.
+    /// Trash from before this log time cannot be restored. `Metadata::trash_cutoff_ns` says when it is
+    /// deleted.
     emptied_ns: u64,
 }
 
@@ -253,8 +254,8 @@ impl Metadata {
         now_ns.saturating_sub(TRASH_MS * 1_000_000).max(self.trash.emptied_ns.min(claimed_ns))
     }
 
-    /// Whether an entry of the trash is only a name of a file that exists without it: the file has another name, or
-    /// lost one later.
+    /// Whether an entry of the trash is only a name of a file that exists without it: the file has another
+    /// name, or lost one later.
     pub(super) fn is_extra_link(&self, key: TrashKey) -> bool {
         let (at, file) = key;
         self.tree.inodes().contains_key(&file)
@@ -344,8 +345,8 @@ impl Metadata {
         self.may_see(by, key.1) && (by.is_none() || !self.is_extra_link(key) || self.may_see(by, directory()))
     }
 
-    /// The path that an entry of the trash had, as far as the client may see that. `known` remembers the paths of
-    /// directories: for this client, and for one without a limit.
+    /// The path that an entry of the trash had, as far as the client may see that. `known` remembers the
+    /// paths of directories: for this client, and for one without a limit.
     fn trashed_path(
         &self,
         by: Option<&ClientScope>,
@@ -477,8 +478,8 @@ impl Metadata {
     }
 
     /// The log time before which trash must be purged to relieve crowded stores. It covers at most `budget`
-    /// entries, all older than `claimed_ns` (`report_cutoff_ns`). Used before `Feature::Ledger`, when trash can
-    /// only be purged oldest first.
+    /// entries, all older than `claimed_ns` (`report_cutoff_ns`). Used before `Feature::Ledger`, when trash
+    /// can only be purged oldest first.
     pub fn trash_to_delete_early(&self, budget: usize, claimed_ns: u64) -> Option<u64> {
         let mut wanted = self.stores.excess_bytes();
         let mut before = None;
@@ -511,8 +512,8 @@ impl Metadata {
             let (child, name) =
                 self.tree.entries(file).next().expect("a directory that counts entries has one");
             let name = name.to_vec();
-            // The entry may have another name elsewhere, and its change time must not go back. Earlier versions
-            // set it to the modification time of the directory.
+            // The entry may have another name elsewhere, and its change time must not go back. Earlier
+            // versions set it to the modification time of the directory.
             let now = if !self.rules.has(Feature::LimitedClients) { inode.mtime_ns } else { now };
             if !self.tree.unlink(file, &name, now).1 {
                 self.record_orphan_root(child, file);

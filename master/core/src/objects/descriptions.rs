@@ -6,8 +6,8 @@
 //! | Added chunks and holes, reported writes | Goes | Go if there was a tag |
 //! | The modification time is set | Goes | Stay |
 //!
-//! A mount delays the changes of the second row, so they can arrive after attributes that a program has set for
-//! the new data, as `cp -a` does. But a file that still has its tag was written without `BeginWrite`.
+//! A mount delays the changes of the second row, so they can arrive after attributes that a program has set
+//! for the new data, as `cp -a` does. But a file that still has its tag was written without `BeginWrite`.
 
 use super::ATTRIBUTE_PREFIX;
 use crate::Metadata;

@@ -1,4 +1,5 @@
-//! Multipart uploads: the chunks of the files in an upload's directory become one file, and no data is copied.
+//! Multipart uploads: the chunks of the files in an upload's directory become one file, and no data is
+//! copied.
 //!
 //! The snapshots that need a chunk are found through `Chunk::file`. A chunk that left a file which a snapshot
 //! holds would be deleted or overwritten while the snapshot needs it. So such parts are refused, and the

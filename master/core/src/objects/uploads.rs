@@ -1,4 +1,5 @@
-//! Finds the directories with multipart uploads, wherever they were moved, so that gateways can end old uploads.
+//! Finds the directories with multipart uploads, wherever they were moved, so that gateways can end old
+//! uploads.
 
 use crate::{Answer, ClientScope, Metadata};
 use common::FileId;

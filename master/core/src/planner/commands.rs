@@ -50,8 +50,8 @@ impl Step {
     }
 }
 
-/// Before `Feature::Planner`, a copy takes several entries: the old replica is marked, the masters choose a store, and
-/// the planner removes the old replica as a surplus.
+/// Before `Feature::Planner`, a copy takes several entries: the old replica is marked, the masters choose a
+/// store, and the planner removes the old replica as a surplus.
 fn copy_v13(state: &Metadata, handle: ChunkHandle, replaces: Option<StoreId>) -> Answer<Command> {
     let chunk = &state.chunks[&handle];
     let (epoch, is_full) =

@@ -1,8 +1,9 @@
-//! Chooses the stores of a chunk that changes its form, from replicas to strips or back. All strips of a chunk are on
-//! different servers. If there are several racks, none gets more strips than may be lost.
+//! Chooses the stores of a chunk that changes its form, from replicas to strips or back. All strips of a
+//! chunk are on different servers. If there are several racks, none gets more strips than may be lost.
 //!
-//! The choice depends on the chunk's present stores, not on chance. So the chunks of one replica set get the same stores,
-//! there are few lists of strips, and the simultaneous loss of any three stores rarely hits one of them.
+//! The choice depends on the chunk's present stores, not on chance. So the chunks of one replica set get the
+//! same stores, there are few lists of strips, and the simultaneous loss of any three stores rarely hits one
+//! of them.
 
 use super::targets::{Purpose, REBUILDS_PER_STORE_MAX};
 pub(crate) use super::view::FillLimit;
@@ -66,8 +67,8 @@ impl<'a> CandidateStores<'a> {
 }
 
 impl Planner<'_> {
-    /// The stores for the strips of a chunk that has replicas. Strips free more space than they take, so they may use the
-    /// reserve of the stores if they must.
+    /// The stores for the strips of a chunk that has replicas. Strips free more space than they take, so they
+    /// may use the reserve of the stores if they must.
     pub(crate) fn stores_for_strips(
         self,
         handle: ChunkHandle,
@@ -92,8 +93,8 @@ impl Planner<'_> {
         Err(lack)
     }
 
-    /// The stores for converting a coded chunk to replicas. With `FillLimit::Uncrowded`, the replicas must be as
-    /// redundant as the strips, or as the policy asks. Other limits mean that a writer or repair waits, so
+    /// The stores for converting a coded chunk to replicas. With `FillLimit::Uncrowded`, the replicas must be
+    /// as redundant as the strips, or as the policy asks. Other limits mean that a writer or repair waits, so
     /// `MIN_REPLICAS` suffice.
     pub(crate) fn stores_for_replicas(
         self,

@@ -10,14 +10,14 @@ use std::cmp::Reverse;
 /// Maximum number of crowded sets for which one search, or one count, looks for a store.
 const PLANNED_SETS_MAX: usize = 128;
 
-/// The position at which the search for urgent flaws continues: the flaw and the set of the last chunk that was found, and
-/// that chunk.
+/// The position at which the search for urgent flaws continues: the flaw and the set of the last chunk that
+/// was found, and that chunk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RepairCursor(Option<((Flaw, ReplicaSetKey), ChunkHandle)>);
 
 impl Planner<'_> {
-    /// Up to `limit` chunks whose flaws cannot wait, the most urgent first. Also returns where to continue, which is `None`
-    /// at the end. This examines all sets, and then only chunks that it returns.
+    /// Up to `limit` chunks whose flaws cannot wait, the most urgent first. Also returns where to continue,
+    /// which is `None` at the end. This examines all sets, and then only chunks that it returns.
     pub fn find_urgent_flaws(
         self,
         from: RepairCursor,
@@ -99,8 +99,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Examines up to `limit` chunks after `after`, and returns up to `most` whose flaws `find_urgent_flaws` may miss. Also returns
-    /// where to continue.
+    /// Examines up to `limit` chunks after `after`, and returns up to `most` whose flaws `find_urgent_flaws`
+    /// may miss. Also returns where to continue.
     pub fn walk_chunks(
         self,
         after: ChunkHandle,

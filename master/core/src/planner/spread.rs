@@ -19,8 +19,8 @@ pub(super) struct Spread {
     pub racks: usize,
 }
 
-/// How many replicas or strips would have to move for an ideal spread. Unlike `fatal_rack_losses`, this improves
-/// with every single move.
+/// How many replicas or strips would have to move for an ideal spread. Unlike `fatal_rack_losses`, this
+/// improves with every single move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Crowding {
     /// Replicas or strips beyond the first on each server.

@@ -61,8 +61,8 @@ struct ResultingSpread {
     crowding: [Crowding; 2],
 }
 
-/// The spread of a chunk among the stores that are up, and among those that are not dead. A store that has just gone down
-/// may return or not, so a step must be safe in both cases.
+/// The spread of a chunk among the stores that are up, and among those that are not dead. A store that has
+/// just gone down may return or not, so a step must be safe in both cases.
 type Spreads = [Spread; 2];
 const PRESENCE_FILTERS: [fn(&Store) -> bool; 2] = [|store| store.is_up, |store| !store.is_dead];
 
@@ -172,8 +172,8 @@ impl<'a> TargetSearch<'a> {
             return Fit::No;
         }
         let is_allowed = match self.purpose {
-            // A store with an old copy mostly needs no more space, so it may count on its reserve. It may need all the
-            // space, though: an aborted copy is an old copy, too.
+            // A store with an old copy mostly needs no more space, so it may count on its reserve. It may
+            // need all the space, though: an aborted copy is an old copy, too.
             Purpose::Repair => match store.fit(self.bytes, FillLimit::Ordinary) {
                 Fit::Perhaps if self.old_copies.contains(&id) => {
                     return store.fit(self.bytes, FillLimit::Reserve).min(Fit::Perhaps);

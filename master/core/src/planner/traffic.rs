@@ -1,5 +1,6 @@
-//! The bytes that are on their way between stores. Stores report their use seconds late, and many moves end within that time.
-//! A planner that went by the reports alone would fill a store beyond its share, and then move chunks back.
+//! The bytes that are on their way between stores. Stores report their use seconds late, and many moves end
+//! within that time. A planner that went by the reports alone would fill a store beyond its share, and then
+//! move chunks back.
 
 use crate::{Chunk, CodingJob, JobPlan, Metadata};
 use common::{ChunkHandle, Epoch, Mutant, Span, StoreId, Time};

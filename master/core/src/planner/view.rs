@@ -30,7 +30,8 @@ pub struct KnownStores {
     pub paused_rebuilds: BTreeSet<ChunkHandle>,
     /// Chunks in which a job has recently found a block that too many strips lack.
     pub damaged_chunks: BTreeSet<ChunkHandle>,
-    /// The wall clock, in nanoseconds since 1970. With 0, only chunks that have reached their cold label count as cold.
+    /// The wall clock, in nanoseconds since 1970. With 0, only chunks that have reached their cold label
+    /// count as cold.
     pub now_wall_ns: i64,
 }
 
@@ -127,7 +128,8 @@ impl Store {
         let fits = |used: u64| match fill {
             FillLimit::Uncrowded => {
                 let uncrowded = self.capacity / 1000 * CROWDED_PER_MILLE;
-                // A small store is crowded when two chunks no longer fit. A tiny one always is, so it may be half full.
+                // A small store is crowded when two chunks no longer fit. A tiny one always is, so it may be
+                // half full.
                 let reserve = (2 * CHUNK_BYTES_MAX).min(self.capacity / 2);
                 used.saturating_add(bytes) <= uncrowded.min(self.capacity - reserve)
             }
@@ -265,8 +267,8 @@ impl StoreView {
         }
     }
 
-    /// A view in which only lost stores count as dead. `strip_capable` contains the stores that support erasure
-    /// coding.
+    /// A view in which only lost stores count as dead. `strip_capable` contains the stores that support
+    /// erasure coding.
     pub fn of(state: &Metadata, strip_capable: BTreeSet<StoreId>) -> StoreView {
         StoreView::new(state, &KnownStores { strip_capable, ..KnownStores::default() }, &Traffic::of(state))
     }

@@ -1,5 +1,5 @@
-//! Chunks with too few live replicas to remove the dead ones. A live replica has every acknowledged write, so it
-//! is copied first. With the new replica enough are live, and the dead ones are removed as usual.
+//! Chunks with too few live replicas to remove the dead ones. A live replica has every acknowledged write, so
+//! it is copied first. With the new replica enough are live, and the dead ones are removed as usual.
 
 use crate::{Chunk, Metadata};
 use common::limits::REPLICATION_MAX;

@@ -1,7 +1,7 @@
-//! Attempts to add a replica to a chunk or to replace one: numbers the attempt, and changes the replicas when the
-//! copy is complete. The masters remember which removed stores may still have an old
-//! copy. Such a store is the best place for the next replica, since it has the least to copy. When a chunk
-//! has all its replicas again, its old copies are deleted.
+//! Attempts to add a replica to a chunk or to replace one: numbers the attempt, and changes the replicas when
+//! the copy is complete. The masters remember which removed stores may still have an old copy. Such a store
+//! is the best place for the next replica, since it has the least to copy. When a chunk has all its replicas
+//! again, its old copies are deleted.
 
 use crate::chunks::index::ReplicaSetKey;
 use crate::chunks::placement::{PlacementRequest, place_replica};
@@ -39,7 +39,8 @@ impl Metadata {
         sets.filter(has_it).flat_map(move |of| self.chunks.index().chunks_after(of, ChunkHandle::HOLE))
     }
 
-    /// Removes a corrupt replica from its chunk, if enough others are live, and orders the copy's immediate deletion.
+    /// Removes a corrupt replica from its chunk, if enough others are live, and orders the copy's immediate
+    /// deletion.
     pub(crate) fn remove_corrupt_replica(
         &mut self,
         handle: ChunkHandle,
@@ -65,8 +66,8 @@ impl Metadata {
         policy.and_then(|policy| policy.label.as_deref()).unwrap_or("")
     }
 
-    /// The store that `Command::BeginRepair` would give the next replica of a chunk, or why no attempt can begin now. `salt` decides
-    /// between equally good stores.
+    /// The store that `Command::BeginRepair` would give the next replica of a chunk, or why no attempt can
+    /// begin now. `salt` decides between equally good stores.
     pub fn repair_target(&self, handle: ChunkHandle, epoch: Epoch, salt: u64) -> Answer<StoreId> {
         let chunk = self.chunks.find(handle)?;
         // Count only the replicas that stay. The others leave once enough of these are live.
@@ -132,8 +133,9 @@ impl Metadata {
         self.removals.is_unconfirmed(store, handle) || self.removals.deletion_epoch(store, handle).is_some()
     }
 
-    /// Checks `Command::Copy`. No two replicas of an epoch may be on one server: a write would count as durable on two
-    /// servers, and be on one. The exception is a single replica, which stays the primary until its successor has joined.
+    /// Checks `Command::Copy`. No two replicas of an epoch may be on one server: a write would count as
+    /// durable on two servers, and be on one. The exception is a single replica, which stays the primary
+    /// until its successor has joined.
     pub(crate) fn may_copy(
         &self,
         handle: ChunkHandle,
@@ -177,7 +179,8 @@ impl Metadata {
         Ok(StoreReply::Done)
     }
 
-    /// Whether a replica or strip may be marked to be replaced now. Attempts that replace one do not count as marks.
+    /// Whether a replica or strip may be marked to be replaced now. Attempts that replace one do not count as
+    /// marks.
     pub(crate) fn may_move_from(&self, handle: ChunkHandle, chunk: &Chunk, from: StoreId) -> bool {
         let is_mark = |(other, _): &(ChunkHandle, _)| {
             !self.rules.has(Feature::Planner) || self.repair(*other).is_none()

@@ -1,5 +1,5 @@
-//! The caller of a request: the rights that it needs, the directory to which it is limited, and the delegations
-//! that conflict with its request.
+//! The caller of a request: the rights that it needs, the directory to which it is limited, and the
+//! delegations that conflict with its request.
 
 use common::wire::access::Rights;
 use common::{ClientId, ClientNumber, FileId, Refusal};

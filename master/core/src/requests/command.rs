@@ -87,13 +87,15 @@ pub enum Command {
     Fork { handle: ChunkHandle, epoch: Epoch },
     /// All replicas have created a fork.
     Forked { handle: ChunkHandle, epoch: Epoch, to: ChunkHandle, length: u64 },
-    /// A client with lock delegations loses them: it has been silent for too long, or the stores enforce its fence.
+    /// A client with lock delegations loses them: it has been silent for too long, or the stores enforce its
+    /// fence.
     EndLocks { holder: ClientId },
     /// All masters know this state machine version: it applies from here on.
     Rules { number: u16 },
     /// A store reports its host, directory and disk.
     StoreDetails { store: StoreId, details: StoreDetails },
-    /// Like `Register`, from a chunkserver with a certificate. Masters accept it with `Feature::Certificates`.
+    /// Like `Register`, from a chunkserver with a certificate. Masters accept it with
+    /// `Feature::Certificates`.
     RegisterBy { server: ServerId, register: Register },
     /// Changes certificates, tokens or rights. Masters accept it with `Feature::Certificates`.
     Access(AccessCommand),
@@ -107,8 +109,8 @@ pub enum Command {
         lowest: u64,
         mutation: Mutation,
     },
-    /// A client with delegations of directories has been silent for too long, and loses them. Masters accept it with
-    /// `Feature::Delegations`.
+    /// A client with delegations of directories has been silent for too long, and loses them. Masters accept
+    /// it with `Feature::Delegations`.
     EndDelegations { holder: ClientId },
     /// A store reports how far its log is durable. Masters accept it with `Feature::LogPositions`.
     StorePosition { store: StoreId, session: SessionId, position: u64 },
@@ -123,11 +125,14 @@ pub enum Command {
         store: StoreId,
         report: JobReport,
     },
-    /// A sealed chunk was overwritten, so the times of its file change. Masters accept it with `Feature::Overwritten`.
+    /// A sealed chunk was overwritten, so the times of its file change. Masters accept it with
+    /// `Feature::Overwritten`.
     Overwritten { handle: ChunkHandle },
-    /// A client with lock delegations has been silent for too long, and is fenced. Masters accept it with `Feature::Fences`.
+    /// A client with lock delegations has been silent for too long, and is fenced. Masters accept it with
+    /// `Feature::Fences`.
     Fence { holder: ClientId },
-    /// Begins an attempt to add a replica on a store that the leader has chosen. Masters accept it with `Feature::Planner`.
+    /// Begins an attempt to add a replica on a store that the leader has chosen. Masters accept it with
+    /// `Feature::Planner`.
     Copy {
         handle: ChunkHandle,
         epoch: Epoch,
@@ -163,8 +168,8 @@ pub struct NewEvent {
 /// The trash and puts that the leader has chosen to delete early, because a quota or a store needs the space.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Reclaim {
-    /// Only files that were deleted or last renewed before this log time are purged. Open deleted files and puts whose last report is
-    /// older no longer count towards quotas.
+    /// Only files that were deleted or last renewed before this log time are purged. Open deleted files and
+    /// puts whose last report is older no longer count towards quotas.
     pub cutoff_ns: u64,
     /// Entries of the trash: the log time of the deletion, and the inode.
     pub trash: Vec<(u64, FileId)>,
@@ -256,8 +261,8 @@ pub enum AccessCommand {
     },
     /// Ends trust in all authorities but the latest.
     FinishRotation,
-    /// Sets whether callers without a certificate are served, too. This is the only entry that an open cluster
-    /// accepts before `Found`, and it has no effect until then.
+    /// Sets whether callers without a certificate are served, too. This is the only entry that an open
+    /// cluster accepts before `Found`, and it has no effect until then.
     SetPermissive {
         on: bool,
     },
@@ -272,7 +277,8 @@ pub enum AccessCommand {
     AddSecret {
         secret: Secret,
     },
-    /// Chunkservers and clients have shown certificates of the latest authority. Masters accept it with `Feature::LimitedClients`.
+    /// Chunkservers and clients have shown certificates of the latest authority. Masters accept it with
+    /// `Feature::LimitedClients`.
     Renewed {
         authority: PublicKey,
         members: Vec<Principal>,

@@ -11,8 +11,9 @@ use common::{ChunkHandle, Code, FileId};
 /// A cache entry of mounts (a name or an inode's attributes) that a change affects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AffectedEntry {
-    /// The directory under which mounts cache the entry. The attributes of a file belong to each directory that names it, and
-    /// those of a directory to itself. With a name, the attributes of the directory change as well.
+    /// The directory under which mounts cache the entry. The attributes of a file belong to each directory
+    /// that names it, and those of a directory to itself. With a name, the attributes of the directory change
+    /// as well.
     pub directory: FileId,
     /// The name that appears, leads elsewhere or disappears.
     pub name: Option<Vec<u8>>,

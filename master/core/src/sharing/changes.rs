@@ -73,8 +73,8 @@ impl Metadata {
         self.recent_changes.changes.back().is_some_and(|last| last.at_ns == self.clock_ns)
     }
 
-    /// The inodes that clients have changed after a log time, without those that were new. `None` if there are too many, or
-    /// not all of them are remembered.
+    /// The inodes that clients have changed after a log time, without those that were new. `None` if there
+    /// are too many, or not all of them are remembered.
     pub(crate) fn inodes_changed_since(&self, since_ns: u64) -> Option<Vec<FileId>> {
         let recent = &self.recent_changes;
         let later = recent.changes.iter().rev().take_while(|change| change.at_ns > since_ns);
@@ -85,8 +85,9 @@ impl Metadata {
         is_known.then(|| files.into_iter().collect())
     }
 
-    /// The inodes that other clients have changed after a log time, but at most `CHANGES_KEPT_MS` ago. `files` is `None`
-    /// if there are too many, or not all are remembered. A limited client does not get purged inodes, whose former location is unknown.
+    /// The inodes that other clients have changed after a log time, but at most `CHANGES_KEPT_MS` ago.
+    /// `files` is `None` if there are too many, or not all are remembered. A limited client does not get
+    /// purged inodes, whose former location is unknown.
     pub(crate) fn changes_for(
         &self,
         by: Option<&ClientScope>,

@@ -1,14 +1,16 @@
-//! Delegations of directories: which client is the only one that changes and looks up names in a directory, and the
-//! batches in which such clients send their changes.
+//! Delegations of directories: which client is the only one that changes and looks up names in a directory,
+//! and the batches in which such clients send their changes.
 //!
-//! - While a directory is delegated, requests of all other clients about names in it are refused (`conflicts.rs`).
-//!   The leader then recalls the delegation.
+//! - While a directory is delegated, requests of all other clients about names in it are refused
+//!   (`conflicts.rs`). The leader then recalls the delegation.
 //! - A batch is carried out as a whole or not at all, and only once: each holder numbers its batches.
-//! - The masters never have a reason to refuse a change of a holder, because nobody else can change the directory.
-//!   Where snapshots or the sticky bit could be such a reason, nothing is delegated, nor where new inodes can inherit
-//!   access control lists, nor while a store that their files can use is crowded.
-//! - Batches count towards quotas, but no quota refuses them. So a directory is delegated only while its quotas have headroom (`quotas.rs`).
-//! - A client that is limited to a directory gets delegations only there, and returns them before they leave it.
+//! - The masters never have a reason to refuse a change of a holder, because nobody else can change the
+//!   directory. Where snapshots or the sticky bit could be such a reason, nothing is delegated, nor where new
+//!   inodes can inherit access control lists, nor while a store that their files can use is crowded.
+//! - Batches count towards quotas, but no quota refuses them. So a directory is delegated only while its
+//!   quotas have headroom (`quotas.rs`).
+//! - A client that is limited to a directory gets delegations only there, and returns them before they leave
+//!   it.
 
 mod batch;
 mod conflicts;

@@ -3,8 +3,9 @@
 //! of which nobody else has claimed anything gets the whole file, so that its further locks need no master.
 //! When another client needs a part, the first one returns what it does not use.
 //!
-//! A client that does not return its claims itself is *fenced* first (`common::fence`). It can do nothing with its claims from
-//! then on, but keeps them until the stores refuse its writes (`Leadership::holders_to_evict`).
+//! A client that does not return its claims itself is *fenced* first (`common::fence`). It can do nothing
+//! with its claims from then on, but keeps them until the stores refuse its writes
+//! (`Leadership::holders_to_evict`).
 
 use crate::tree::Tree;
 use crate::{Answer, require};

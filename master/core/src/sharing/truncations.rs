@@ -1,6 +1,6 @@
 //! Recent truncations. A client that truncates a file informs the primaries of the chunks itself. If it dies
-//! before that, they learn of the truncation when they renew their leases. So do the other replicas, which then free the
-//! blocks behind the new end.
+//! before that, they learn of the truncation when they renew their leases. So do the other replicas, which
+//! then free the blocks behind the new end.
 
 use crate::Metadata;
 use common::wire::chunk_master::TruncationCursor;

@@ -42,8 +42,8 @@ impl Snapshot {
         handle.counter() < self.head.next_chunk && self.holds_file(file)
     }
 
-    /// Whether the snapshot contains a chunk. Unlike `holds_live_chunk`, this handles chunks that left their file
-    /// before the snapshot.
+    /// Whether the snapshot contains a chunk. Unlike `holds_live_chunk`, this handles chunks that left their
+    /// file before the snapshot.
     pub(crate) fn holds_chunk(&self, handle: ChunkHandle, file: FileId) -> bool {
         let part_of = |body: &FileBody| body.parts().iter().any(|p| p.handle == handle);
         self.holds_live_chunk(handle, file) && self.tree.file(file).is_some_and(part_of)

@@ -1,5 +1,5 @@
-//! The announcements of administrators: servers that are drained or in maintenance, stores that never come back, and
-//! a cluster that is small on purpose. `replicas` draws the consequences for chunks.
+//! The announcements of administrators: servers that are drained or in maintenance, stores that never come
+//! back, and a cluster that is small on purpose. `replicas` draws the consequences for chunks.
 
 use super::{AcceptedClusterSize, StoreRecord, Stores};
 use crate::{Answer, Metadata, require};
@@ -51,15 +51,15 @@ impl Stores {
         all.filter(move |(_, until)| *until > now_ns)
     }
 
-    /// The servers in maintenance at this time of the log, and when it ends. The state also keeps entries whose time is
-    /// over, and those of servers whose stores belong to others now.
+    /// The servers in maintenance at this time of the log, and when it ends. The state also keeps entries
+    /// whose time is over, and those of servers whose stores belong to others now.
     pub fn maintained_servers(&self, now_ns: u64) -> impl Iterator<Item = (ServerId, u64)> {
         let all = self.tables.maintained_servers.iter().map(|(server, until)| (*server, *until));
         all.filter(move |(server, until)| *until > now_ns && self.has_stores(*server))
     }
 
-    /// Whether a server has any stores. All of them can pass to another server, for example when a host joins again
-    /// with its disks and gets a new number.
+    /// Whether a server has any stores. All of them can pass to another server, for example when a host joins
+    /// again with its disks and gets a new number.
     pub(crate) fn has_stores(&self, server: ServerId) -> bool {
         self.values().any(|store| store.server == server)
     }
@@ -99,8 +99,8 @@ impl Stores {
         self.all().filter(|(id, _)| !self.is_declared_lost(*id) && !self.is_drained(*id))
     }
 
-    /// Removes a store for good. The caller's earlier check with `may_forget_store` still holds, because a store
-    /// without a lease cannot become a replica.
+    /// Removes a store for good. The caller's earlier check with `may_forget_store` still holds, because a
+    /// store without a lease cannot become a replica.
     pub(crate) fn forget(&mut self, rules: Rules, store: StoreId) -> Answer<MasterReply> {
         require(rules.has(Feature::StoreDetails), Code::UnknownVersion, "")?;
         let known = self.find(store)?;
@@ -127,7 +127,8 @@ impl Stores {
 }
 
 impl Metadata {
-    /// The servers that are being drained. The state also keeps entries of servers whose stores belong to others now.
+    /// The servers that are being drained. The state also keeps entries of servers whose stores belong to
+    /// others now.
     pub fn draining(&self) -> impl Iterator<Item = ServerId> {
         self.stores.tables.draining.keys().copied().filter(|server| self.stores.has_stores(*server))
     }

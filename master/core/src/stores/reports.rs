@@ -39,8 +39,8 @@ impl Stores {
         require(self.session_of(store) == Some(session), Code::NotInSession, store)
     }
 
-    /// Within a lease the position only increases, since reports can overtake each other. The first report of a lease
-    /// can lower it: an administrator has accepted an older disk image then.
+    /// Within a lease the position only increases, since reports can overtake each other. The first report of
+    /// a lease can lower it: an administrator has accepted an older disk image then.
     pub(crate) fn record_position(
         &mut self,
         rules: Rules,

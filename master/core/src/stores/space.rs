@@ -24,8 +24,8 @@ fn excess_bytes_of(Register { capacity, used, .. }: &Register) -> u64 {
     )
 }
 
-/// The most data that can be stored with this many replicas, each in a different failure domain. `capacities` has
-/// the space of each domain.
+/// The most data that can be stored with this many replicas, each in a different failure domain. `capacities`
+/// has the space of each domain.
 fn storable_bytes(capacities: &[u64], replicas: u64) -> u64 {
     let fits = |bytes: u64| {
         let sum: u128 = capacities.iter().map(|capacity| u128::from(*capacity.min(&bytes))).sum();
@@ -64,8 +64,8 @@ impl Stores {
         self.stores_for(policy).map(|store| store.server).collect::<BTreeSet<ServerId>>().len() as u64
     }
 
-    /// How many replicas new chunks with this policy get: as many as it wants, or one on each server if there are fewer
-    /// servers.
+    /// How many replicas new chunks with this policy get: as many as it wants, or one on each server if there
+    /// are fewer servers.
     pub(crate) fn replicas_for(&self, policy: &Policy) -> u64 {
         let wanted = u64::from(policy.replication.unwrap_or(REPLICATION_DEFAULT));
         wanted.min(self.servers_for(policy)).max(wanted.min(MIN_REPLICAS as u64))
@@ -76,7 +76,8 @@ impl Stores {
         storable_space(&self.space_by(policy, |store| store.server), replicas)
     }
 
-    /// Like `space_for`, if each replica has a rack of its own. `None` if there are fewer racks than replicas.
+    /// Like `space_for`, if each replica has a rack of its own. `None` if there are fewer racks than
+    /// replicas.
     pub(crate) fn space_across_racks(&self, replicas: u64, policy: &Policy) -> Option<Space> {
         let racks = self.space_of_racks(policy);
         (racks.len() as u64 >= replicas).then(|| storable_space(&racks, replicas))

@@ -87,7 +87,8 @@ pub(crate) fn on_report(
 ) -> Answer<StoreReply> {
     let is_current = state.chunks.find(handle)?.epoch == epoch;
     if !awaits_report(state, handle, epoch, store, report) {
-        // The job of this epoch has ended, and no other one can begin in it. So the primary may resume writes.
+        // The job of this epoch has ended, and no other one can begin in it. So the primary may resume
+        // writes.
         let is_void =
             is_current && matches!(report, JobReport::Switch { .. }) && !state.jobs.contains_key(&handle);
         require(!is_void, Code::RepairVoid, handle)?;

@@ -1,5 +1,5 @@
-//! Which files are coded. Unlike other policies, this one also applies to files that exist already, and follows a file that
-//! is moved.
+//! Which files are coded. Unlike other policies, this one also applies to files that exist already, and
+//! follows a file that is moved.
 
 use crate::tree::Tree;
 use crate::{Answer, Metadata, require, require_rules};

@@ -299,7 +299,8 @@ impl Inode {
         self.mode = self.mode & !(ORIGIN_PUT | ORIGIN_KEY) | bits;
     }
 
-    /// After a change of the inode's name, attributes or entries: sets the change time, and ends `Origin::Put`.
+    /// After a change of the inode's name, attributes or entries: sets the change time, and ends
+    /// `Origin::Put`.
     pub(crate) fn on_change(&mut self, now: i64) {
         self.ctime_ns = now;
         self.mode &= !ORIGIN_PUT;

@@ -49,7 +49,8 @@ impl PartialOrd for Name {
 impl Ord for Name {
     fn cmp(&self, other: &Name) -> Ordering {
         match (self, other) {
-            // Short names are padded with zeros, so they can be compared as integers, without a call of `memcmp`.
+            // Short names are padded with zeros, so they can be compared as integers, without a call of
+            // `memcmp`.
             (Name::Short { len, bytes }, Name::Short { len: other_len, bytes: other }) => {
                 (sort_key(bytes), len).cmp(&(sort_key(other), other_len))
             }

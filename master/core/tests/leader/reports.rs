@@ -81,8 +81,9 @@ fn a_report_of_an_earlier_epoch_is_answered_with_the_present_one() {
     assert_eq!(judged, Judgement { new_suspects: vec![], decision: Ok(answer) });
 }
 
-/// The primary reports a slow replica every 100 ms, from 0 to `until_ms`, while the masters hear from all stores.
-/// Returns when the replica had to be marked as suspected, and writes that to the log if `is_written`.
+/// The primary reports a slow replica every 100 ms, from 0 to `until_ms`, while the masters hear from all
+/// stores. Returns when the replica had to be marked as suspected, and writes that to the log if
+/// `is_written`.
 fn report_slow(
     cluster: &mut Cluster,
     config: &ChunkConfig,

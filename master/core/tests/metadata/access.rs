@@ -587,7 +587,8 @@ fn a_rotation_replaces_the_keys_of_the_masters() {
     assert!(knows(&d, third, 14), "its key is new");
 }
 
-/// An open cluster gets certificates while it runs. Until every member has one, callers without one are served.
+/// An open cluster gets certificates while it runs. Until every member has one, callers without one are
+/// served.
 #[test]
 fn a_permissive_cluster_serves_callers_without_a_certificate_but_lets_none_in_for_good() {
     use Need::*;

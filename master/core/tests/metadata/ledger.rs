@@ -101,7 +101,8 @@ impl Cluster {
         self.d.state.stat(&inode_path(file)).ok()
     }
 
-    /// Writes to a file as a mount does, until it has this length or is refused. Returns the length that it has then.
+    /// Writes to a file as a mount does, until it has this length or is refused. Returns the length that it
+    /// has then.
     fn grow(&mut self, file: FileId, wanted: u64) -> u64 {
         loop {
             let Ok(MasterReply::Layout { chunks, count }) = self.d.state.layout(file, 0, 1000) else {

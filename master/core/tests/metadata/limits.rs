@@ -1,11 +1,11 @@
-//! Searches for holes in the rules for clients that are limited to a directory. Two worlds are the same within the
-//! client's root, and differ outside in names, lengths and attributes. Random requests of the client must get the
-//! same answers in both, so it sees nothing outside, in whatever way an answer might show it. They must leave the
-//! outside as it is. And where they concern only what a plain walk down from the root finds, they must get the
-//! answer that a client with access to everything gets.
+//! Searches for holes in the rules for clients that are limited to a directory. Two worlds are the same
+//! within the client's root, and differ outside in names, lengths and attributes. Random requests of the
+//! client must get the same answers in both, so it sees nothing outside, in whatever way an answer might show
+//! it. They must leave the outside as it is. And where they concern only what a plain walk down from the root
+//! finds, they must get the answer that a client with access to everything gets.
 //!
-//! `REQUESTS` is the number of requests, `SEED` that of the first run. A failure prints the shortest sequence of
-//! steps that was found for it.
+//! `REQUESTS` is the number of requests, `SEED` that of the first run. A failure prints the shortest sequence
+//! of steps that was found for it.
 
 mod changes;
 mod objects;
@@ -201,7 +201,8 @@ impl Run {
         self.worlds[0].roots.iter().any(|root| below.iter().all(|attr| attr.file != *root))
     }
 
-    /// The worlds are the same within the root. If not, this test has made a mistake, or an earlier request has.
+    /// The worlds are the same within the root. If not, this test has made a mistake, or an earlier request
+    /// has.
     fn compare_inside(&self) -> Result<(), String> {
         let [a, b] = &self.worlds;
         for id in self.seen.all.iter().chain(&self.seen.in_snapshots) {
@@ -285,7 +286,8 @@ impl Run {
         Ok(())
     }
 
-    /// The answer of a client with access to everything, without what lies outside. `None` if that is not known.
+    /// The answer of a client with access to everything, without what lies outside. `None` if that is not
+    /// known.
     fn expected(&self, copy: &mut World, request: &MasterRequest) -> Option<Answer<MasterReply>> {
         let seen = &self.seen;
         Some(match request {

@@ -1,5 +1,6 @@
-//! Log entries keep their effect for ever. `rules/vN.bin` has logs that a build with state machine version N has
-//! recorded, with checksums of each reply and of the state after each entry. This build must get the same.
+//! Log entries keep their effect for ever. `rules/vN.bin` has logs that a build with state machine version N
+//! has recorded, with checksums of each reply and of the state after each entry. This build must get the
+//! same.
 
 mod logs;
 mod recording;
@@ -17,8 +18,8 @@ use master_core::{AccessCommand, Command, LogCommand, Metadata, RULES};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
-/// The versions that clusters have run. Their files never change. They were recorded by the builds `7d5ff7c` (1, which
-/// includes 0, and 2), `fc406fe` (7), `cb57155` (9) and `17fd450` (13).
+/// The versions that clusters have run. Their files never change. They were recorded by the builds `7d5ff7c`
+/// (1, which includes 0, and 2), `fc406fe` (7), `cb57155` (9) and `17fd450` (13).
 const RELEASED: [u16; 5] = [1, 2, 7, 9, 13];
 
 const RECORD: &str = "cargo test --test metadata record_the_latest_version -- --ignored";

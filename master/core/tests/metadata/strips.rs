@@ -1,4 +1,5 @@
-//! Erasure coding as the masters see it: which chunks are converted, when they are switched, and what a recovery keeps.
+//! Erasure coding as the masters see it: which chunks are converted, when they are switched, and what a
+//! recovery keeps.
 
 use crate::driver::{CAPACITY, Driver, code, create, image, register};
 use common::wire::ChunkConfig;

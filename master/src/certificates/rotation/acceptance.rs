@@ -66,8 +66,8 @@ impl CertificateAcceptance {
     }
 }
 
-/// A probe identity, with the kind of certificate that a new member would get. The masters do not know its key, so it can do
-/// nothing that this master could not.
+/// A probe identity, with the kind of certificate that a new member would get. The masters do not know its
+/// key, so it can do nothing that this master could not.
 fn probe_identity(master: &Master) -> Result<Introduction, Refusal> {
     let unusable = |error: String| Refusal::new(Code::Unavailable, format!("the authority's key: {error}"));
     let state = master.leader.state();

@@ -8,7 +8,8 @@ use common_net::{Authority, Credential, CredentialFile};
 use master_core::{AuthorityKey, Metadata, RecoveredMaster};
 use std::path::PathBuf;
 
-/// Where the certificate of a new master comes from, if the recovered state has no private key. Backups have none.
+/// Where the certificate of a new master comes from, if the recovered state has no private key. Backups have
+/// none.
 #[derive(Clone, Debug, Default)]
 pub enum CertificateSource {
     /// No source was given.

@@ -67,7 +67,8 @@ fn socket_owners(table: &str, from: u16, to: u16) -> Vec<u32> {
     table.lines().filter_map(owner).collect()
 }
 
-/// Whether a request comes from this machine, and was meant for it. The `Host` check prevents DNS rebinding, by which another site could read the response.
+/// Whether a request comes from this machine, and was meant for it. The `Host` check prevents DNS rebinding,
+/// by which another site could read the response.
 fn is_local_request(request: &Request, own: IpAddr) -> bool {
     let from = request.from.ip().to_canonical();
     let is_address = |host: &str| {

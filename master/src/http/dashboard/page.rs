@@ -26,8 +26,8 @@ pub enum Tab {
     None,
 }
 
-/// The main page. Its parts always have the same order and number while there is a leader, so that the browser
-/// replaces only those that have changed.
+/// The main page. Its parts always have the same order and number while there is a leader, so that the
+/// browser replaces only those that have changed.
 pub fn page(view: &View) -> String {
     let content = match &view.report {
         Ok(found) => html! {

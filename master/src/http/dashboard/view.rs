@@ -1,4 +1,5 @@
-//! The content of the dashboard, and the conclusions that it draws. Nothing here reads a clock or asks a server.
+//! The content of the dashboard, and the conclusions that it draws. Nothing here reads a clock or asks a
+//! server.
 
 use crate::http::html::text::{counted, with_commas};
 use common::load::Load;
@@ -102,7 +103,8 @@ pub struct ChunkRow {
     pub length: u64,
     /// The erasure code; `None` for a replicated chunk.
     pub code: Option<ErasureCode>,
-    /// The chunk's stores: in the order of their strips if it is coded, otherwise with the primary first. A hole has none.
+    /// The chunk's stores: in the order of their strips if it is coded, otherwise with the primary first. A
+    /// hole has none.
     pub stores: Vec<StoreId>,
 }
 
@@ -256,8 +258,8 @@ impl ClusterReport {
         smallest.filter(|(_, free)| free.saturating_mul(2) < mean)
     }
 
-    /// For how many days the space lasts at least, if clients write as much as in the last day and delete nothing.
-    /// `None` if they have written nothing, or if too little is known.
+    /// For how many days the space lasts at least, if clients write as much as in the last day and delete
+    /// nothing. `None` if they have written nothing, or if too little is known.
     pub fn days_until_full(&self) -> Option<f64> {
         let written = self.load_by_minute.iter().map(|(_, load)| load.written_bytes as f64).sum::<f64>();
         let in_a_day = written / self.load_by_minute.len().max(1) as f64 * f64::from(MINUTES_PER_DAY);

@@ -82,8 +82,8 @@ impl WriteBehindSender {
         }
     }
 
-    /// Whether the masters have refused the delegation of a directory just before. Refused prefetches do not count
-    /// for a program that needs the directory now.
+    /// Whether the masters have refused the delegation of a directory just before. Refused prefetches do not
+    /// count for a program that needs the directory now.
     fn was_refused(&self, directory: FileId, is_prefetch: bool) -> bool {
         let refused = self.refused_dirs.lock();
         let found = refused.get(&directory).filter(|(at, _)| at.elapsed() < REFUSAL_BACKOFF);

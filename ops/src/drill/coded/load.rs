@@ -1,4 +1,5 @@
-//! The load on coded files. Each file has one client, which reads it, may overwrite parts of it, and knows its content.
+//! The load on coded files. Each file has one client, which reads it, may overwrite parts of it, and knows
+//! its content.
 
 use crate::drill::load::seeded_bytes;
 use crate::drill::outcome::Outcome;
@@ -20,7 +21,8 @@ const FILES: usize = 6;
 const FILE_LENGTHS: Range<usize> = 9 << 20..12 << 20;
 /// Maximum length of a read or write in bytes.
 const OPERATION_BYTES_MAX: usize = 300_000;
-/// Pause between two writes to a file, in milliseconds. The range lets writes hit chunks before, during and after conversion.
+/// Pause between two writes to a file, in milliseconds. The range lets writes hit chunks before, during and
+/// after conversion.
 const WRITE_PAUSE_MS: Range<u64> = 0..2000;
 /// Pause between two reads, which leaves the cores to the conversions.
 const READ_PAUSE: Duration = Duration::from_millis(10);

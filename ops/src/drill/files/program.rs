@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
-/// The program's directories, and the number of names in each. They are few, so that names are used again and again.
+/// The program's directories, and the number of names in each. They are few, so that names are used again and
+/// again.
 const DIRECTORIES: [&str; 3] = ["d0", "d1", "d2"];
 const NAMES_PER_DIRECTORY: u32 = 10;
 const FILE_BYTES_MAX: usize = 8 << 20;

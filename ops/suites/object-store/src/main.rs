@@ -1,5 +1,5 @@
-//! Runs the integration suite of `object_store` on the bucket that `AWS_BUCKET` names, and deletes all objects in
-//! it. `run.sh` starts a cluster for that.
+//! Runs the integration suite of `object_store` on the bucket that `AWS_BUCKET` names, and deletes all
+//! objects in it. `run.sh` starts a cluster for that.
 
 use object_store::aws::{AmazonS3Builder, Checksum, S3CopyIfNotExists};
 use object_store::integration;

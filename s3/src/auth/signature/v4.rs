@@ -132,7 +132,8 @@ impl Signature {
         })
     }
 
-    /// Requires `host` and the `x-amz-*` headers to be signed. Otherwise whoever has a URL for an upload could add `x-amz-copy-source`, and read another object.
+    /// Requires `host` and the `x-amz-*` headers to be signed. Otherwise whoever has a URL for an upload
+    /// could add `x-amz-copy-source`, and read another object.
     fn check_signed_headers(&self, head: &Head) -> Result<()> {
         let signed: Vec<&str> = self.signed_headers.split(';').collect();
         // Refuse repeated header names, with which a caller could inflate the canonical request.

@@ -1,5 +1,5 @@
-//! The policy of a form: the signed document that says until when the form is valid, what its fields may be, and
-//! how large its file may be.
+//! The policy of a form: the signed document that says until when the form is valid, what its fields may be,
+//! and how large its file may be.
 
 use super::Fields;
 use crate::http::error::{Error, Kind, Result, quoted};

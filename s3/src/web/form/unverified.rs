@@ -13,7 +13,8 @@ const FORMS_MAX: usize = 256;
 pub struct UnverifiedForms(Mutex<VecDeque<oneshot::Sender<()>>>);
 
 impl UnverifiedForms {
-    /// Runs the work that reads and checks the fields of a form, unless too many later forms arrive meanwhile.
+    /// Runs the work that reads and checks the fields of a form, unless too many later forms arrive
+    /// meanwhile.
     pub async fn run<T>(&self, verify: impl Future<Output = Result<T>>) -> Result<T> {
         let displaced = self.acquire_slot();
         tokio::select! {

@@ -1,4 +1,5 @@
-//! Tests compaction: the space of deleted files becomes usable at a bounded cost, and no byte is lost on the way.
+//! Tests compaction: the space of deleted files becomes usable at a bounded cost, and no byte is lost on the
+//! way.
 
 use super::*;
 use crate::seeds::seeds;
@@ -50,7 +51,8 @@ impl One {
         taken
     }
 
-    /// Writes chunks of these sizes, until they have `most` bytes or the store is full. Returns their numbers and sizes.
+    /// Writes chunks of these sizes, until they have `most` bytes or the store is full. Returns their numbers
+    /// and sizes.
     fn fill_with(
         &mut self,
         sizes: RangeInclusive<usize>,
@@ -170,7 +172,8 @@ fn holes_stay_until_they_are_a_real_share_of_the_free_space() {
     one.idle(200);
     assert!(one.node.stats().stranded_bytes > 10 * MIB as u64);
     assert_eq!((one.node.stats().compacted_bytes, one.disk.flushes), (0, flushes));
-    // Others fill the disk, so that about an eighth of the free space is stranded. That can wait while clients write.
+    // Others fill the disk, so that about an eighth of the free space is stranded. That can wait while
+    // clients write.
     one.step(Input::DiskHasSpace { segments: 4 });
     for n in 0..40 {
         one.write(1000, Some(0), &bytes(n, MIB));
@@ -293,7 +296,8 @@ fn case_k_checkpoints_from_before_a_compaction_are_refused() {
     assert_eq!(One::open(calm(2), one.disk).err(), Some(RecoverError::CheckpointOlder));
 }
 
-/// A store that compacts nearly all the time, while chunks are written, forked, truncated and deleted, and the power fails.
+/// A store that compacts nearly all the time, while chunks are written, forked, truncated and deleted, and
+/// the power fails.
 struct Churn {
     one: One,
     model: Model,

@@ -1,5 +1,5 @@
-//! Tests what recovery drops at the end of the log. A dropped batch stays on disk, in the way of what the next
-//! process writes. It must neither come back nor hide newer batches, also where a log segment ends.
+//! Tests what recovery drops at the end of the log. A dropped batch stays on disk, in the way of what the
+//! next process writes. It must neither come back nor hide newer batches, also where a log segment ends.
 
 use super::*;
 use common::limits::BLOCK_BYTES;

@@ -10,7 +10,8 @@ const OLD: usize = 100 * BLOCK_BYTES;
 const PAIR: u64 = 2 * BLOCK_BYTES as u64;
 
 impl One {
-    /// Carries out all disk operations, but the first reads of the first segment fail that overlap this range.
+    /// Carries out all disk operations, but the first reads of the first segment fail that overlap this
+    /// range.
     fn settle_with_errors(&mut self, range: std::ops::Range<u64>, mut errors: usize) {
         while let Some(op) = self.asks.front() {
             let is_hit = match op.kind {
@@ -64,7 +65,8 @@ fn a_checksum_page_that_cannot_be_read_once_costs_no_data() {
     }
 }
 
-/// Both copies of the page fail, but only for now. They are older than the new page, and must not count later.
+/// Both copies of the page fail, but only for now. They are older than the new page, and must not count
+/// later.
 #[test]
 fn an_old_checksum_page_does_not_return() {
     let new = bytes(701, OLD);
@@ -118,8 +120,8 @@ fn a_store_waits_until_its_checkpoints_can_be_read() {
     assert!(again.read_all(1).unwrap() == all);
 }
 
-/// The last batch of the log may have been acknowledged. If its data cannot be read, the replica is corrupt, but
-/// must not forget the write.
+/// The last batch of the log may have been acknowledged. If its data cannot be read, the replica is corrupt,
+/// but must not forget the write.
 #[test]
 fn unreadable_data_of_the_last_batch_is_not_a_torn_write() {
     let mut one = fresh();

@@ -141,7 +141,8 @@ fn a_crash_while_space_is_returned_loses_nothing() {
     assert!(released > 30);
 }
 
-/// Such a write would need space for the checksums, which a full disk does not have. The simulated disk refuses it.
+/// Such a write would need space for the checksums, which a full disk does not have. The simulated disk
+/// refuses it.
 #[test]
 fn a_checkpoint_writes_nothing_to_a_segment_without_space() {
     let mut one = fresh();

@@ -82,8 +82,8 @@ impl Followers {
             .collect()
     }
 
-    /// A replica has acknowledged a write. If that ends a wait for one replica alone, returns that replica and when the
-    /// wait began.
+    /// A replica has acknowledged a write. If that ends a wait for one replica alone, returns that replica
+    /// and when the wait began.
     pub fn end_straggler_wait(&mut self, now: Time) -> Option<(StoreId, Time)> {
         let least = self.iter().min_by_key(|follower| follower.acked)?;
         let is_alone = self.all.len() > 1 && self.iter().filter(|f| f.acked == least.acked).count() == 1;

@@ -68,8 +68,8 @@ impl Primary {
         let wanted = cx.last_snapshot.max(if Mutant::NoStamp.on() { 0 } else { snapshot });
         let is_known = self.checked_snapshot.is_some_and(|known| known >= wanted);
         match &self.pauses.forking {
-            // Writes to a deleted chunk are refused later, so they need not wait here. A client may still clone
-            // the chunk from a snapshot.
+            // Writes to a deleted chunk are refused later, so they need not wait here. A client may still
+            // clone the chunk from a snapshot.
             _ if self.is_deleted => true,
             Some(forking) => Mutant::CloneAdmits.on() && !forking.is_for_snapshot(),
             None if is_known || Mutant::NoFork.on() => true,

@@ -43,8 +43,8 @@ pub(super) struct PendingJoin {
     copy: CopyId,
     /// Writes continue at this time, unless the masters have been asked to add the replica.
     pause_until: Time,
-    /// The masters have been asked to add the replica. From then on only their answer ends the pause: they could add
-    /// the replica later, which would lack writes that were accepted meanwhile.
+    /// The masters have been asked to add the replica. From then on only their answer ends the pause: they
+    /// could add the replica later, which would lack writes that were accepted meanwhile.
     pub is_requested: bool,
     /// The joining replica accepts the cached replies of more than `COPY_ANSWERS_MAX` clients in one
     /// message.
@@ -227,8 +227,8 @@ impl Primary {
         }
     }
 
-    /// The masters say that this attempt can never succeed. Returns whether that ends a pause. After any other refusal the
-    /// request may still succeed, and the pause goes on.
+    /// The masters say that this attempt can never succeed. Returns whether that ends a pause. After any
+    /// other refusal the request may still succeed, and the pause goes on.
     pub fn on_repair_cancelled(&mut self, chunk: &ChunkMut, cx: &mut Context) -> bool {
         let Some(joining) = self.pauses.joining.take_if(|joining| joining.is_requested) else { return false };
         cx.send(joining.replica, Peer::CopyRefused { copy: joining.copy, code: Code::RepairVoid });

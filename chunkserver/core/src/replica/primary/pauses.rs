@@ -1,5 +1,5 @@
-//! The reasons for which a primary admits no writes, and how they wait for each other. Each also waits until the admitted
-//! writes are committed.
+//! The reasons for which a primary admits no writes, and how they wait for each other. Each also waits until
+//! the admitted writes are committed.
 //!
 //! | In progress | A write | A seal | A fork | The last round of a copy |
 //! |---|---|---|---|---|

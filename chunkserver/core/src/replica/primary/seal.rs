@@ -1,4 +1,5 @@
-//! Seals a chunk: the primary admits no more writes, and when all are committed, the masters record the length.
+//! Seals a chunk: the primary admits no more writes, and when all are committed, the masters record the
+//! length.
 
 use crate::context::{ClientRequest, Context, ReplyTo};
 use crate::io::QueryKind;

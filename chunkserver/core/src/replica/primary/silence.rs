@@ -110,7 +110,8 @@ impl Primary {
         }
     }
 
-    /// Reports a replica to the masters. After a refusal of the masters, waits until `retry_after_refusal` is due.
+    /// Reports a replica to the masters. After a refusal of the masters, waits until `retry_after_refusal` is
+    /// due.
     pub(super) fn report_suspect(&mut self, chunk: &mut ChunkMut, suspect: StoreId, cx: &mut Context) {
         if !cx.timers.is_set(Timer::RetryQuery(chunk.handle())) {
             self.last_suspect = Some(suspect);
@@ -197,7 +198,8 @@ impl ReplicaMut<'_> {
         let is_serving = primary.is_serving();
         let Some(follower) = primary.followers.get_mut(from) else { return };
         match code {
-            // The replica has lost a committed record. No write can fill this gap, and the replica reports itself to the masters.
+            // The replica has lost a committed record. No write can fill this gap, and the replica reports
+            // itself to the masters.
             Code::Gap if applied < chunk.state.committed() => {}
             Code::Gap => primary.send_applies(chunk, from, applied.next(), cx),
             Code::StaleEpoch if epoch > chunk.epoch() => {

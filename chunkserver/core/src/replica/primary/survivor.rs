@@ -13,7 +13,8 @@ use common::{Serial, Span, Time};
 const RETRANSMIT_MS: u64 = 500;
 
 impl Primary {
-    /// Whether the chunk makes no progress because a replica does not answer: a takeover, a commit or a fork waits for it.
+    /// Whether the chunk makes no progress because a replica does not answer: a takeover, a commit or a fork
+    /// waits for it.
     pub fn is_stuck(&self, chunk: &Chunk, now: Time) -> bool {
         let is_late = |since: Time| now >= since + Span::from_ms(APPLY_TIMEOUT_MS);
         match &self.phase {

@@ -1,5 +1,6 @@
-//! The primary's last step in the conversion of a chunk: it asks the masters to switch to the strips. From then on it admits
-//! no write until they have answered, since they could carry out the switch later, and the strips would lack the write.
+//! The primary's last step in the conversion of a chunk: it asks the masters to switch to the strips. From
+//! then on it admits no write until they have answered, since they could carry out the switch later, and the
+//! strips would lack the write.
 
 use crate::context::{Context, Timer};
 use crate::io::QueryKind;
@@ -22,8 +23,8 @@ impl ReplicaMut<'_> {
         false
     }
 
-    /// Pauses writes and asks for the switch, if the label names the chunk's last record. Returns whether the masters were
-    /// asked, now or before.
+    /// Pauses writes and asks for the switch, if the label names the chunk's last record. Returns whether the
+    /// masters were asked, now or before.
     pub fn request_switch(&mut self, label: &Label, cx: &mut Context) -> bool {
         let chunk = &mut self.chunk;
         let Some(primary) = self.primary.as_deref_mut().filter(|_| chunk.epoch() == label.epoch) else {

@@ -89,7 +89,8 @@ impl ReplicaMut<'_> {
         let wait_ms = if Mutant::ForgetHold.on() { 0 } else { config.wait_ms };
         let follows = chunk.epoch().next() == epoch;
         let mut primary = Primary::new(&config.members, cx.now, cx.now + Span::from_ms(wait_ms));
-        // A truncation may have removed the chunk from its file, while a snapshot that this store does not know still needs it. Perhaps only the previous primary knew of that, so ask the masters before the
+        // A truncation may have removed the chunk from its file, while a snapshot that this store does not
+        // know still needs it. Perhaps only the previous primary knew of that, so ask the masters before the
         // next write. Only sealed chunks can be removed from a file and stay for a snapshot.
         let may_be_dropped = config.sealed.is_some() && !Mutant::TakenOverUnasked.on();
         primary.checked_snapshot = (!may_be_dropped).then_some(0);
@@ -264,8 +265,8 @@ impl Primary {
         }
     }
 
-    /// When no replica has diverging records any more, the takeover is complete. The primary sends the replicas
-    /// the records that they lack, and admits writes.
+    /// When no replica has diverging records any more, the takeover is complete. The primary sends the
+    /// replicas the records that they lack, and admits writes.
     fn serve_if_aligned(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         if !matches!(&self.phase, TakeoverPhase::Aligning { awaiting } if awaiting.is_empty()) {
             return;

@@ -50,7 +50,8 @@ impl Primary {
         self.query_length(chunk, Some(request.reply_to), cx);
     }
 
-    /// The masters report a truncation. A response that is on its way may be older, so it does not confirm the length.
+    /// The masters report a truncation. A response that is on its way may be older, so it does not confirm
+    /// the length.
     pub fn on_truncated(&mut self) {
         if self.truncations.sent.contains(&None) {
             self.truncations.postponed.push(None);
@@ -78,8 +79,8 @@ impl Primary {
         }
     }
 
-    /// The masters have responded. The length is up to date if they were asked after the store had learned of the
-    /// truncation. Returns the clients that this response answers.
+    /// The masters have responded. The length is up to date if they were asked after the store had learned of
+    /// the truncation. Returns the clients that this response answers.
     pub fn on_length_answer(
         &mut self,
         handle: ChunkHandle,
@@ -106,9 +107,10 @@ impl Primary {
 impl ChunkMut<'_> {
     /// The masters say that a chunk does not exist. Answers the clients that wait to report its truncation.
     ///
-    /// Clients take `NoSuchChunk` as proof that no further write is acknowledged. Only the primary of the epoch that they
-    /// name can promise that: if this store has not taken over yet, or was replaced, another one still admits writes. The
-    /// clients then ask again, until this store is told to delete the chunk or all stores know of the truncation.
+    /// Clients take `NoSuchChunk` as proof that no further write is acknowledged. Only the primary of the
+    /// epoch that they name can promise that: if this store has not taken over yet, or was replaced, another
+    /// one still admits writes. The clients then ask again, until this store is told to delete the chunk or
+    /// all stores know of the truncation.
     pub(in crate::replica) fn answer_waiting_truncations(&mut self, cx: &mut Context) {
         let (handle, epoch, is_replica) = (self.handle(), self.epoch(), !self.state.removed);
         let was_never_here = self.is_placeholder() && cx.may_be_created(handle);
@@ -127,8 +129,9 @@ impl ChunkMut<'_> {
     }
 }
 
-/// Remembers that a chunk was deleted before its first write, and returns the answer for the client. Otherwise a
-/// writer with the old layout could create the chunk, since the masters' instruction to delete it may arrive later.
+/// Remembers that a chunk was deleted before its first write, and returns the answer for the client.
+/// Otherwise a writer with the old layout could create the chunk, since the masters' instruction to delete it
+/// may arrive later.
 fn remember_early_truncation(handle: ChunkHandle, cx: &mut Context) -> Code {
     if cx.lists.unconfirmed_lengths.len() >= UNCONFIRMED_LENGTHS_MAX {
         return Code::Busy;

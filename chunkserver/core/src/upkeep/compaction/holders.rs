@@ -1,9 +1,10 @@
-//! Finds the extents that refer to the blocks of the victims, and changes them when the blocks have moved. The index leads
-//! only from chunks to blocks, so a round scans it once.
+//! Finds the extents that refer to the blocks of the victims, and changes them when the blocks have moved.
+//! The index leads only from chunks to blocks, so a round scans it once.
 //!
-//! Compaction moves blocks as they are, with their checksums, and changes all extents that refer to them in one step. So
-//! forks go on sharing them. A block stays where it is unless the extents that were found are all of its references: the
-//! others belong to uncommitted writes, to newer forks, or to data that is about to be freed.
+//! Compaction moves blocks as they are, with their checksums, and changes all extents that refer to them in
+//! one step. So forks go on sharing them. A block stays where it is unless the extents that were found are
+//! all of its references: the others belong to uncommitted writes, to newer forks, or to data that is about
+//! to be freed.
 
 use crate::chunks::Chunks;
 use crate::context::Context;
@@ -19,8 +20,8 @@ const BLOCK: u32 = BLOCK_BYTES as u32;
 /// Work limit of one scan step, in chunks plus extents. A step always finishes its current chunk.
 const SCAN_STEP_ITEMS: usize = 4096;
 
-/// Consecutive blocks with consecutive bytes of a chunk. A fork has them at the same offset as its original. Of runs that
-/// begin with the same block, the longest sorts first.
+/// Consecutive blocks with consecutive bytes of a chunk. A fork has them at the same offset as its original.
+/// Of runs that begin with the same block, the longest sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct BlockRun {
     segment: u32,
@@ -111,8 +112,8 @@ impl LiveRun {
         (handle, vec![Part::Extent(all, None)])
     }
 
-    /// Makes all extents refer to the copy of the blocks in `target`, and returns their references to the old blocks. `None`
-    /// if the references have changed since the blocks were read.
+    /// Makes all extents refer to the copy of the blocks in `target`, and returns their references to the old
+    /// blocks. `None` if the references have changed since the blocks were read.
     pub fn move_to(&self, target: Blocks, chunks: &mut Chunks, cx: &mut Context) -> Option<Vec<Blocks>> {
         let handles: BTreeSet<_> = self.references.iter().map(|reference| reference.handle).collect();
         let now = self.run.references(handles.iter().copied(), chunks, &cx.store.alloc);

@@ -1,8 +1,9 @@
 //! Chooses the victims of a round of compaction, and the destinations for their data.
 //!
-//! Victims are the windows with the least data for each block in holes, or the emptiest segments. Their data goes into
-//! large holes first: that uses up holes without moving anything else. The rest is packed into long runs. Small holes would
-//! cut the data into many extents, so they serve only a store that has too few long runs to begin with.
+//! Victims are the windows with the least data for each block in holes, or the emptiest segments. Their data
+//! goes into large holes first: that uses up holes without moving anything else. The rest is packed into long
+//! runs. Small holes would cut the data into many extents, so they serve only a store that has too few long
+//! runs to begin with.
 
 use crate::store::Store;
 use crate::store::alloc::{Alloc, Blocks, LONG_RUN_BLOCKS, PIECE_BLOCKS, WINDOW_BLOCKS, Window};
@@ -77,7 +78,8 @@ pub(super) struct Plan {
     pub live_blocks: u64,
 }
 
-/// A walk over all free runs, a few segments in each step. The store changes meanwhile, so its numbers are estimates.
+/// A walk over all free runs, a few segments in each step. The store changes meanwhile, so its numbers are
+/// estimates.
 #[derive(Clone, Debug)]
 pub(super) struct Survey {
     goal: Goal,
@@ -124,7 +126,8 @@ impl Survey {
         self.next_segment >= alloc.segments()
     }
 
-    /// Notes the candidates and destinations among the data blocks of a segment. Returns the number of runs and windows.
+    /// Notes the candidates and destinations among the data blocks of a segment. Returns the number of runs
+    /// and windows.
     fn examine_segment(&mut self, all: Blocks, alloc: &Alloc) -> usize {
         let in_use = |part: Blocks| {
             let window = part.window();
@@ -186,7 +189,8 @@ impl Survey {
         }
     }
 
-    /// Takes the cheapest candidates whose data fits into these holes and the long runs, up to `moved_max` blocks.
+    /// Takes the cheapest candidates whose data fits into these holes and the long runs, up to `moved_max`
+    /// blocks.
     fn choose_victims(&self, holes: &[&Destinations], moved_max: u64) -> Option<Plan> {
         let mut in_holes: u64 = holes.iter().map(|kind| kind.blocks).sum();
         let mut in_long_runs = self.long_runs.blocks;
@@ -211,7 +215,8 @@ impl Survey {
                 break;
             }
         }
-        // The rest of the last long run can become a hole. A round must gain more than that, or rounds might never end.
+        // The rest of the last long run can become a hole. A round must gain more than that, or rounds might
+        // never end.
         let gains = joined + live.min(in_holes) >= LONG_RUN_BLOCKS.into();
         if chosen == 0 || matches!(self.goal, Goal::JoinHoles { .. }) && !gains {
             return None;

@@ -1,4 +1,5 @@
-//! How a chunkserver gets its first certificate, and new ones during a rotation. The masters are a simulation.
+//! How a chunkserver gets its first certificate, and new ones during a rotation. The masters are a
+//! simulation.
 
 use crate::config::Config;
 use crate::control::Server;

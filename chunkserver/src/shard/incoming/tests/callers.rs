@@ -104,8 +104,8 @@ async fn dial(shard: &ShardHandle, caller: Caller, credentials: Credentials) -> 
     Conn::dial_as(&shard.addr.to_string(), &who, Expected::Server(ServerId(1)), LIMIT).await
 }
 
-/// Connects, and sends a client's request. Returns the code with which the store refuses either, or `None` if it
-/// has dealt with the request.
+/// Connects, and sends a client's request. Returns the code with which the store refuses either, or `None` if
+/// it has dealt with the request.
 async fn ask(shard: &ShardHandle, caller: Caller, credentials: Credentials) -> Option<Code> {
     let refused = |error| match error {
         NetError::Refused { refusal, .. } => Some(refusal.code),

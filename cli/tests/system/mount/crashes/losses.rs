@@ -44,7 +44,8 @@ fn a_loss_outlives_handles_and_workers_until_fsync_has_returned_it() {
     [first, second, open(&m.at("g"))].iter().for_each(|file| file.sync_all().unwrap());
 }
 
-/// A shell whose forked process writes to a file, and exits without closing it. Each `read` waits for the test.
+/// A shell whose forked process writes to a file, and exits without closing it. Each `read` waits for the
+/// test.
 struct Server {
     shell: Child,
     trace: Lines<BufReader<ChildStderr>>,

@@ -79,8 +79,8 @@ impl CacheLeases {
     /// Asks other mounts to invalidate the entries that a change affects in the current state. Returns the
     /// latest time to call again, or `None` if the change can be logged now.
     ///
-    /// A change without effect (`Metadata::has_no_effect`) needs no invalidations. It is still logged, so that
-    /// its refusal is remembered and a delayed duplicate is not applied.
+    /// A change without effect (`Metadata::has_no_effect`) needs no invalidations. It is still logged, so
+    /// that its refusal is remembered and a delayed duplicate is not applied.
     ///
     /// Two changes of the same name or inode are never in flight together. The first could make the second
     /// succeed, or affect another inode, which no mount has invalidated.

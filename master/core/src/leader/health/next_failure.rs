@@ -1,5 +1,6 @@
 //! Finds weaknesses that would make the next failure costly: the cluster is too small, a rack is full, or
-//! servers have addresses that only their own machine reaches. An administrator can accept the size of a small cluster.
+//! servers have addresses that only their own machine reaches. An administrator can accept the size of a
+//! small cluster.
 
 use super::{HealthCheck, LeaderView, is_low_space, problem, short_list};
 use crate::ChunkStores;
@@ -41,8 +42,8 @@ impl HealthCheck<'_> {
         }
     }
 
-    /// The problems that make the next failure cost more than a pause. Servers that are down count as present here,
-    /// because they are problems of their own.
+    /// The problems that make the next failure cost more than a pause. Servers that are down count as present
+    /// here, because they are problems of their own.
     pub fn cost_of_next_failure(&self, view: &LeaderView) -> Vec<Problem> {
         let all = [
             self.few_masters_problem(view),
@@ -125,8 +126,8 @@ impl HealthCheck<'_> {
         Some(problem("MASTERS_FEW", Severity::Warning, voters as u64, 0, items, remedy))
     }
 
-    /// Chunks cannot get all their replicas, or writes would wait after the failure of one server. An administrator who
-    /// asks for a single replica knows the cost.
+    /// Chunks cannot get all their replicas, or writes would wait after the failure of one server. An
+    /// administrator who asks for a single replica knows the cost.
     fn few_replicas_problem(&self) -> Option<Problem> {
         let (servers, wanted, least) =
             (self.servers_in_use(), self.highest_replication(), MIN_REPLICAS as u64);

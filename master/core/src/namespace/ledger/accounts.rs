@@ -36,7 +36,8 @@ struct UnnamedBytes {
 }
 
 impl Metadata {
-    /// Answers `MasterRequest::Accounts` at this log time. `by` is the client if it is limited to a directory.
+    /// Answers `MasterRequest::Accounts` at this log time. `by` is the client if it is limited to a
+    /// directory.
     pub fn accounts(&self, by: Option<&ClientScope>, after: FileId, limit: u32, now_ns: u64) -> AccountsPage {
         let buckets = self.tree.uploads().after(NO_PARENT).filter(|bucket| !self.is_in_uploads(*bucket));
         let parts = |bucket| {

@@ -12,7 +12,8 @@ const FILE_ID_MAX: FileId = FileId(u64::MAX);
 /// The quotas to which an inode without a name is charged.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct QuotaCharge {
-    /// The directories that had a quota, the nearest first. They stay the same if directories are moved or deleted.
+    /// The directories that had a quota, the nearest first. They stay the same if directories are moved or
+    /// deleted.
     pub quotas: Box<[FileId]>,
     pub put: Option<Box<PendingPut>>,
 }

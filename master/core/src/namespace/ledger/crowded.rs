@@ -56,7 +56,8 @@ struct SearchRound<'a> {
 }
 
 impl ReclaimSearch {
-    /// Continues the search. `claimed_ns` is from `report_cutoff_ns`. Stores have to report their use again before the next round.
+    /// Continues the search. `claimed_ns` is from `report_cutoff_ns`. Stores have to report their use again
+    /// before the next round.
     pub fn run_round(&mut self, state: &Metadata, claimed_ns: u64) -> ReclaimFinding {
         let mut round =
             SearchRound { state, excess_bytes: state.stores.crowded().collect(), steps_left: ROUND_STEPS };
@@ -136,8 +137,8 @@ impl SearchRound<'_> {
         }
     }
 
-    /// Counts the space that an entry of the trash would free. Returns whether there is any, and what is left to search if
-    /// the round ends before.
+    /// Counts the space that an entry of the trash would free. Returns whether there is any, and what is left
+    /// to search if the round ends before.
     fn search(&mut self, entry: TrashKey, resumed: Option<TrashWalk>) -> (bool, Option<TrashWalk>) {
         let tree = &self.state.tree;
         self.steps_left = self.steps_left.saturating_sub(1);
@@ -167,7 +168,8 @@ impl SearchRound<'_> {
         (frees_space, None)
     }
 
-    /// Like `count_freed_bytes`, unless the file would stay: because it is open, or has a name that is not deleted.
+    /// Like `count_freed_bytes`, unless the file would stay: because it is open, or has a name that is not
+    /// deleted.
     fn count_deleted_file(&mut self, file: FileId) -> bool {
         let Metadata { tree, unnamed, .. } = self.state;
         let names = tree.link_count(file);
@@ -176,7 +178,8 @@ impl SearchRound<'_> {
         !unnamed.contains(file) && !has_live_name && self.count_freed_bytes(file)
     }
 
-    /// Subtracts what the deletion of a file frees on crowded stores. Returns whether it frees anything there.
+    /// Subtracts what the deletion of a file frees on crowded stores. Returns whether it frees anything
+    /// there.
     fn count_freed_bytes(&mut self, file: FileId) -> bool {
         let state = self.state;
         let parts = state.tree.file(file).map_or(&[][..], |body| body.parts());

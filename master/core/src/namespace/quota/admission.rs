@@ -59,7 +59,8 @@ impl Metadata {
         self.usage_below(quota) + sums.open_files + sums.active_puts
     }
 
-    /// Checks the quotas for a change in a directory that removes `minus` and adds `plus`. `skip` selects directories whose totals the change does not raise.
+    /// Checks the quotas for a change in a directory that removes `minus` and adds `plus`. `skip` selects
+    /// directories whose totals the change does not raise.
     pub(crate) fn within_quotas(
         &self,
         directory: FileId,
@@ -74,7 +75,8 @@ impl Metadata {
         self.tree.upwards(directory).filter(|at| !skip(*at)).try_for_each(|at| self.check_quota(at, &demand))
     }
 
-    /// Checks that an inode without a name may get one in a directory, where it adds `plus` and replaces `minus`.
+    /// Checks that an inode without a name may get one in a directory, where it adds `plus` and replaces
+    /// `minus`.
     pub(crate) fn check_name_quotas(
         &self,
         id: FileId,

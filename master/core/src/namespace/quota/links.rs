@@ -1,7 +1,7 @@
-//! Quotas and hard links. A file counts only in its owning directory, however many names it has. So that it counts
-//! towards the quotas of all its names, the owning directory is one to which all these quotas apply. After each change
-//! of names, the files that it affects get such a directory. The change is refused if that exceeds a quota, or if a file
-//! would have names under two quotas of which neither contains the other.
+//! Quotas and hard links. A file counts only in its owning directory, however many names it has. So that it
+//! counts towards the quotas of all its names, the owning directory is one to which all these quotas apply.
+//! After each change of names, the files that it affects get such a directory. The change is refused if that
+//! exceeds a quota, or if a file would have names under two quotas of which neither contains the other.
 
 use crate::requests::{Description, PathUse, UsedPath};
 use crate::tree::route;

@@ -42,8 +42,8 @@ impl Metadata {
         (if is_whole { bytes + SHORT_CHUNK_UNIT } else { bytes }).min(whole)
     }
 
-    /// Of the quotas that limit the bytes of an inode, the one with the least left: its limit, and what is left without any
-    /// credit.
+    /// Of the quotas that limit the bytes of an inode, the one with the least left: its limit, and what is
+    /// left without any credit.
     fn tightest_quota(&self, id: FileId) -> Option<Space> {
         self.tightest_quota_with_credit(id, |_| 0)
     }

@@ -13,8 +13,8 @@ use common::wire::path::{entry_path, inode_path};
 use common::{ChunkHandle, ClientId, Code, Feature, FileId, Mutant, Refusal};
 
 impl Metadata {
-    /// Carries out a batch, once. A batch that cannot be carried out ends the client's delegations: its programs have
-    /// already seen these changes.
+    /// Carries out a batch, once. A batch that cannot be carried out ends the client's delegations: its
+    /// programs have already seen these changes.
     pub(super) fn apply_batch(
         &mut self,
         holder: ClientId,
@@ -159,8 +159,8 @@ impl Metadata {
         require(directories.iter().all(|at| self.delegated_to(*at) == Some(holder)), Code::Delegated, inode)
     }
 
-    /// Gives a reserved file its name. Without `NAME_SEALS` its last chunk stays open, since a program may still
-    /// write to it.
+    /// Gives a reserved file its name. Without `NAME_SEALS` its last chunk stays open, since a program may
+    /// still write to it.
     fn link_reserved_file(
         &mut self,
         file: FileId,

@@ -7,8 +7,8 @@ use common::wire::path::Route;
 use common::{Feature, FileId, Mutant};
 
 impl Metadata {
-    /// The first delegation of another client that a request needs. Requests about the data of files need none: a
-    /// client that knows the inode of a file has looked it up before.
+    /// The first delegation of another client that a request needs. Requests about the data of files need
+    /// none: a client that knows the inode of a file has looked it up before.
     pub fn delegation_conflict(&self, by: Requester, request: &MasterRequest) -> Option<DelegationConflict> {
         self.has_delegations().then(|| self.first_conflict(by, &describe(request)))?
     }

@@ -14,7 +14,8 @@ fn keeper_of(root: FileId) -> Role {
     Role::HistoryKeeper { root, ms: None }
 }
 
-/// A cluster with a client that keeps history. The trash is off in `/scratch`, and on again in `/scratch/kept`.
+/// A cluster with a client that keeps history. The trash is off in `/scratch`, and on again in
+/// `/scratch/kept`.
 fn world() -> (Driver, ClientNumber) {
     let mut d = closed();
     tell(&mut d, AccessCommand::AddSecret { secret: Secret(vec![7; 32]) });

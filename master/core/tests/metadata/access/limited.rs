@@ -60,8 +60,8 @@ fn set_mode(path: &str, mode: u32) -> Mutation {
     Mutation::SetAttr { path: path.into(), mode: Some(mode), atime, mtime, uid: None, gid: None }
 }
 
-/// A cluster with the directories `/x` and `/out`, which have the same entries, and a client that is limited to
-/// `/x`.
+/// A cluster with the directories `/x` and `/out`, which have the same entries, and a client that is limited
+/// to `/x`.
 pub fn world() -> (Driver, ClientScope) {
     let mut d = Driver::new();
     let key = |n| PublicKey([n; 32]);

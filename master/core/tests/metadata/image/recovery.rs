@@ -489,8 +489,8 @@ fn delete(d: &mut Driver, path: &str) {
     assert_eq!(code(&d.mutate(unlink)), None);
 }
 
-/// Returns a backup with five deleted files and `/live`, and the cluster after it has restored one of the five
-/// and freed all other files.
+/// Returns a backup with five deleted files and `/live`, and the cluster after it has restored one of the
+/// five and freed all other files.
 fn backup_with_deleted_files() -> (Metadata, Driver) {
     let mut d = Driver::new();
     // A recovery gives its placeholder store the UUID 1, which no real store has.

@@ -1,6 +1,6 @@
-//! What administrators, other clients and chunkservers do between the requests of the limited client. Inside its
-//! root they do the same in both worlds. Outside, each world gets other names, lengths and attributes, but the
-//! same number of inodes and chunks.
+//! What administrators, other clients and chunkservers do between the requests of the limited client. Inside
+//! its root they do the same in both worlds. Outside, each world gets other names, lengths and attributes,
+//! but the same number of inodes and chunks.
 
 use super::requests::{administration, mutation, secret_name};
 use super::source::{Side, Source};

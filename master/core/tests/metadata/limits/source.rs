@@ -127,7 +127,8 @@ impl<'a> Source<'a> {
         self.pick(NUMBER, |_, world, _| choose(world))
     }
 
-    /// One of these inodes. `None` if there is none, or if the step is repeated and the inode is elsewhere now.
+    /// One of these inodes. `None` if there is none, or if the step is repeated and the inode is elsewhere
+    /// now.
     pub fn inode_of(&mut self, all: impl FnOnce(&World, &Seen) -> Vec<FileId>) -> Option<FileId> {
         let all = all(self.world, self.seen);
         let id = self.pick(FILE, |rng, _, _| one_of(rng, &all).map_or(0, |id| id.0));

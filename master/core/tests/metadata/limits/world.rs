@@ -362,7 +362,8 @@ impl World {
         for mut entry in
             self.state.list_trash((0, FileId(0)), 1000).into_iter().filter(|e| is_outside(&e.file))
         {
-            // Its directory may have been moved inside since. Then the path changes with that of the directory.
+            // Its directory may have been moved inside since. Then the path changes with that of the
+            // directory.
             entry.path.drain(..entry.path.iter().rposition(|byte| *byte == b'/').unwrap_or(0));
             facts.insert(format!("{} in the trash", entry.file), vec![format!("{entry:?}")]);
         }

@@ -65,8 +65,8 @@ impl Cluster {
         self.change(Mutation::KeepOrphans { files });
     }
 
-    /// Lets time pass, and deletes all that the leader would while a writer waits for space. Returns whether the file is
-    /// still there.
+    /// Lets time pass, and deletes all that the leader would while a writer waits for space. Returns whether
+    /// the file is still there.
     fn survives(&mut self, ms: u64) -> bool {
         self.d.ahead_ns += ms * NS_PER_MS;
         let now_ns = self.d.state.clock_ns() + ms * NS_PER_MS;

@@ -654,7 +654,8 @@ fn attributes_tell_that_a_file_is_being_overwritten() {
     d.mutate(create("/d", false));
     assert_eq!(d.state.attr(a), last);
 
-    // If there are several writers, only the end of the time is. It leaves times alone that a program has set.
+    // If there are several writers, only the end of the time is. It leaves times alone that a program has
+    // set.
     let other = |seq, mutation| Command::Mutate {
         request: RequestId { client: ClientId(9), seq },
         lowest: seq,

@@ -18,8 +18,8 @@ fn undelete(d: &mut Driver, path: &str) -> Option<Code> {
     code(&d.mutate(Mutation::Undelete { path: path.into(), to: path.into() }))
 }
 
-/// A directory with a file that has two names in it, deleted like `rm -rf` on a mount: entry by entry, each by the inode
-/// of its directory.
+/// A directory with a file that has two names in it, deleted like `rm -rf` on a mount: entry by entry, each
+/// by the inode of its directory.
 fn deleted_directory() -> Driver {
     let mut d = Driver::new();
     let dir = attr(&d.mutate(mkdir("/p"))).file;

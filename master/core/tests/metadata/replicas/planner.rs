@@ -61,7 +61,8 @@ fn join(d: &Driver, handle: ChunkHandle) -> Command {
     Command::Join { handle, epoch: repair.epoch, replica: repair.target, attempt: repair.attempt }
 }
 
-/// Carries out the planner's steps until none is left. Returns the stores of the chunk, and the most that it had.
+/// Carries out the planner's steps until none is left. Returns the stores of the chunk, and the most that it
+/// had.
 fn follow_plan(d: &mut Driver, handle: ChunkHandle) -> (Vec<u32>, usize) {
     let mut most = 0;
     for _ in 0..20 {
@@ -93,7 +94,8 @@ fn a_replica_moves_to_a_new_disk_of_its_server_in_one_entry() {
     assert_eq!(d.plan(handle), Plan::NoFlaw);
     let primary = d.state.config(handle).unwrap().primary;
     let target = add_disk(&mut d, primary);
-    // Only a primary that stays tells the new replica of its epoch. Otherwise a recovery and the scrub would ignore that.
+    // Only a primary that stays tells the new replica of its epoch. Otherwise a recovery and the scrub would
+    // ignore that.
     let epoch = d.state.config(handle).unwrap().epoch;
     let replaces = Some(primary);
     assert_eq!(refusal(&mut d, Command::Copy { handle, epoch, target, replaces }), Some(Code::RepairVoid));
