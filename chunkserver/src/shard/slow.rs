@@ -30,7 +30,7 @@ pub struct SlowEntry {
 
 impl SlowEntry {
     /// Converts the entry to the form that is sent to the masters.
-    fn to_wire(&self, store: Option<StoreId>) -> SlowRequest {
+    fn to_wire(self, store: Option<StoreId>) -> SlowRequest {
         let PendingRequest { at, handle, write_id: request } = self.request;
         let others = self.slowest_replica.map(|(last, us)| (format!("durable on all but {last}"), us));
         let answered = self.answered_at.saturating_duration_since(at).as_micros() as u64;

@@ -90,7 +90,7 @@ pub fn marker_of_token(token: &str) -> Result<String> {
     marker.ok_or_else(|| Kind::InvalidArgument.because("the continuation token is not of this gateway"))
 }
 
-/// A page, with the beginning of its document.
+/// A page of a listing, with the beginning of its XML response.
 struct Listing<'a> {
     query: ListQuery<'a>,
     items: Vec<ListItem>,

@@ -302,7 +302,7 @@ impl Cluster {
         assert!(self.state.chunk(handle).is_none(), "{handle} outlives its file");
     }
 
-    /// The bytes that attempts and jobs have yet to add to each disk.
+    /// The bytes that running repairs and erasure-coding jobs have yet to add to each disk.
     pub fn incoming_bytes(&self) -> BTreeMap<StoreId, u64> {
         let mut bytes = BTreeMap::<StoreId, u64>::new();
         for (handle, repair) in self.state.repairs() {
