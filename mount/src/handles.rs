@@ -27,7 +27,8 @@ const DATA_PREDICTOR_MAX: i32 = 4;
 pub struct Handles {
     journal: Arc<Journal>,
     files: Mutex<HashMap<FileId, OpenInode>>,
-    /// Number of handles that have lost data or a lock. Usually 0, which lets `check` skip the mutex.
+    /// Number of handles that have lost data or a lock. Usually 0, which lets `check_not_lost` skip the
+    /// mutex.
     lost_handles: AtomicUsize,
     losses: WriteLosses,
     early_reads: EarlyReads,

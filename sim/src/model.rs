@@ -818,7 +818,8 @@ impl State {
         );
         let all: Vec<u8> = self.acked.iter().flat_map(|a| record(a.writer, a.seq)).collect();
         for member in self.config().members {
-            let bytes = self.read(member).expect("each replica serves the chunk, as `is_over` has checked");
+            let bytes =
+                self.read(member).expect("each replica serves the chunk, as `is_settled` has checked");
             assert_eq!(bytes, all, "{member} does not serve the acknowledged records in their order");
         }
     }

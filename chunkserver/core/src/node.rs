@@ -275,7 +275,7 @@ impl Node {
             Timer::GatherTimeout(number) => self.strips.on_gather_timer(number, chunks, cx),
             Timer::RetryCopy(handle) => self.incoming.on_timer(handle, chunks, cx),
             Timer::SendCopy(handle) => self.outgoing.on_timer(handle, chunks, cx),
-            // `settle` continues the checkpoint after every step.
+            // `finish_step` continues the checkpoint after every step.
             Timer::MoverStep => {}
         }
     }

@@ -53,7 +53,8 @@ impl Layouts {
         }
     }
 
-    /// Like `empty`, but adds a new chunk only if there is space, since a truncation must work on full disks.
+    /// Like `empty_file`, but adds a new chunk only if there is space, since a truncation must work on full
+    /// disks.
     pub async fn empty_for_rewrite(&self, file: FileId, has: &[ChunkInfo]) -> Result<Option<ExactStat>> {
         match self.empty_file(file, has, true).await {
             Err(refusal) if is_out_of_space(&refusal) => self.empty_file(file, has, false).await,

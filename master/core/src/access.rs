@@ -295,7 +295,7 @@ impl Access {
         }
     }
 
-    /// Rebuilds `roots` from the clients and S3 keys.
+    /// Rebuilds `client_roots` from the clients and S3 keys.
     pub(crate) fn count_roots(&mut self) {
         self.client_roots = OrdMap::new();
         let of_clients = self.clients.values().map(|client| client.rights.root);

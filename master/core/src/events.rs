@@ -86,7 +86,7 @@ impl EventViewer {
 pub struct Events {
     /// Events by number. The latest one is never removed, so no number is used twice.
     by_number: OrdMap<u64, RecordedEvent>,
-    /// Derived from `all`.
+    /// Derived from `by_number`.
     by_source: OrdMap<EventSource, OrdSet<u64>>,
     open: OrdMap<ProblemKey, OpenProblem>,
 }

@@ -66,7 +66,7 @@ enum EncodingVersion {
 
 #[derive(Encode, Decode)]
 struct StateHeader {
-    /// A `Version`.
+    /// An `EncodingVersion`.
     version: u16,
     clock_ns: u64,
     applied_entries: u64,

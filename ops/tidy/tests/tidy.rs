@@ -151,7 +151,7 @@ fn state_machine_versions_are_named_only_in_their_table() {
         };
         for item in code.split(';').filter(|item| !is_alias(item)) {
             let mut words = item.split(|c: char| !c.is_alphanumeric() && c != '_');
-            let constant = words.find(|word| word.ends_with("_RULES") && *word != "CORS_RULES");
+            let constant = words.find(|word| word.ends_with("_RULES"));
             assert_eq!(constant, None, "{}: use a `Feature`", file.display());
             let words: Vec<&str> = item.split_whitespace().collect();
             let compares_with_number = words.windows(3).any(|w| {

@@ -60,7 +60,7 @@ impl ReplicaMut<'_> {
 
     fn send_locations(&self, request: &ClientRequest, extents: Vec<Extent>, cx: &mut Context) {
         let ClientChunk::Locate { handle, offset, len } = request.msg else { unreachable!() };
-        let session = cx.current_lease().expect("`may_serve` has checked the lease");
+        let session = cx.current_lease().expect("`admit_read` has checked the lease");
         let mut to = (offset + u64::from(len)).min(u64::from(self.chunk.state.length));
         let (mut places, mut bytes) = (vec![], 0);
         for extent in &extents {

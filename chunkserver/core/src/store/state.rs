@@ -36,7 +36,7 @@ pub struct ChunkState {
     pub extents: Extents,
     /// Cached replies to committed writes, by client (`answers.rs`).
     pub answers: Vec<Answers>,
-    /// The uncommitted records: all after `last`, by sequence number, without a gap.
+    /// The uncommitted records: all after `last_committed`, by sequence number, without a gap.
     pub tail: VecDeque<TailRecord>,
     /// The label, if this is a strip. Then the configuration is that of the job that has built it.
     pub label: Option<Box<Label>>,

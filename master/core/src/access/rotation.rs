@@ -13,8 +13,8 @@ impl Access {
         self.authorities.len() > 1
     }
 
-    /// Whether `renewed` is complete: during a rotation, and with `Feature::RotationEndsTokens` also after
-    /// it. In the second case the list is not empty, since it contains the masters.
+    /// Whether `renewed_members` is complete: during a rotation, and with `Feature::RotationEndsTokens` also
+    /// after it. In the second case the list is not empty, since it contains the masters.
     pub fn tracks_renewals(&self) -> bool {
         self.is_rotating() || !self.renewed_members.is_empty()
     }

@@ -2,8 +2,8 @@
 //! proposes their steps, and ends attempts that take too long. Only the attempts are in the masters' log; a
 //! new leader rebuilds the rest.
 //!
-//! The caller goes through these steps in each round: `find`, `list`, `end_late_attempts`, and then `next`
-//! until there is nothing more to do.
+//! The caller goes through these steps in each round: `begin_round`, `list`, `end_late_attempts`, and then
+//! `next` until there is nothing more to do.
 
 use super::StoreObservations;
 use crate::planner::{BlockReason, Flaw, KnownStores, Plan, Planner, RepairCursor, StoreView, Traffic};

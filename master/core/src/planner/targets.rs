@@ -44,9 +44,9 @@ struct TargetRank {
     /// Another replica has to become the primary first, and writes pause for that.
     replaces_primary: bool,
     lacks_old_copy: bool,
-    /// `is_busy`, `widens_scatter` and `recent` are ignored for strips. Their placement is deterministic, so
-    /// there are few distinct store lists, and the simultaneous loss of any three stores rarely hits one
-    /// list.
+    /// `is_busy`, `widens_scatter` and `recent_chunks` are ignored for strips. Their placement is
+    /// deterministic, so there are few distinct store lists, and the simultaneous loss of any three stores
+    /// rarely hits one list.
     is_busy: bool,
     widens_scatter: bool,
     is_above_average: bool,

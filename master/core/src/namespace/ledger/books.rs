@@ -63,7 +63,7 @@ pub(crate) struct BookedUsage {
     pub open_files: CompactTotals,
     /// Everything that is not reported as open.
     pub other_files: CompactTotals,
-    /// The bytes of `open` and `other_files` that are extended attributes.
+    /// The bytes of `open_files` and `other_files` that are extended attributes.
     pub attribute_bytes: u64,
 }
 
