@@ -201,10 +201,13 @@ fn stores_refuse_a_fenced_client_that_knows_nothing_even_after_a_restart() {
 #[test]
 fn calls_that_wait_while_a_lock_is_lost_write_nothing() {
     let c = TestCluster::start(1, 3);
-    c.runtime.block_on(async {
-        c.client.write("/f", "newer").await.unwrap();
-        let seen = c.client.exact_stat(c.client.lookup_with_chunk(b"/f").await.unwrap()).await.unwrap();
-        let file = OpenFile::new(&c.client, &seen);
+    // With a single thread, no reply can arrive during the first poll of a call.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let client = Client::connect(c.cluster.client_config().unwrap()).await.unwrap();
+        client.write("/f", "newer").await.unwrap();
+        let seen = client.exact_stat(client.lookup_with_chunk(b"/f").await.unwrap()).await.unwrap();
+        let file = OpenFile::new(&client, &seen);
         // This call keeps the file busy for as long as nobody polls it.
         let mut busy = Box::pin(file.extend(1));
         let (mut write, mut append) = (Box::pin(file.write(0, b"older")), Box::pin(file.append(b"older")));
@@ -218,6 +221,6 @@ fn calls_that_wait_while_a_lock_is_lost_write_nothing() {
         assert_eq!(write.await.unwrap_err().code(), Some(Code::ClientEnded));
         assert_eq!(append.await.unwrap_err().code(), Some(Code::ClientEnded));
         file.sync().await.unwrap();
-        assert_eq!(c.client.read("/f").await.unwrap(), b"newer");
+        assert_eq!(client.read("/f").await.unwrap(), b"newer");
     });
 }
