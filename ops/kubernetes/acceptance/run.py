@@ -71,7 +71,7 @@ def show_state():
             "kubectl get events --sort-by lastTimestamp --all-namespaces --field-selector type=Warning | tail -n 8 | cut -c -400"
         ).stdout
     )
-    for role in ["node", "hold", "controller"]:
+    for role in ["master", "node", "hold", "controller"]:
         print(attempt(f"kubectl -n cairn logs -l app.kubernetes.io/name=cairn-{role} --tail 10").stdout)
 
 
