@@ -90,7 +90,7 @@ struct JsonNode<W> {
     node: Option<Node>,
     disk: MemDisk,
     master: Metadata,
-    allocations: BTreeMap<(String, u64), Value>,
+    allocated_chunks: BTreeMap<(String, u64), Value>,
     links: BTreeMap<String, Link>,
     writes: BTreeMap<u64, ClientWrite>,
     next_write: u64,
@@ -131,7 +131,7 @@ impl<W: Write> JsonNode<W> {
             node: None,
             disk: MemDisk::default(),
             master: Metadata::new(),
-            allocations: BTreeMap::new(),
+            allocated_chunks: BTreeMap::new(),
             links: BTreeMap::new(),
             writes: BTreeMap::new(),
             next_write: 1,
@@ -230,7 +230,7 @@ impl<W: Write> JsonNode<W> {
     fn allocate(&mut self, body: &Value) -> Value {
         let file = body["file"].as_str().unwrap_or_default().to_owned();
         let index = body["chunk_index"].as_u64().unwrap_or_default();
-        if let Some(known) = self.allocations.get(&(file.clone(), index)) {
+        if let Some(known) = self.allocated_chunks.get(&(file.clone(), index)) {
             return known.clone();
         }
         // Each chunk gets its own file, because clients of this protocol may request any index first.
@@ -252,7 +252,7 @@ impl<W: Write> JsonNode<W> {
             config.members.iter().filter(|m| **m != config.primary).map(name).collect();
         let answer = json!({"chunk_handle": config.handle.to_string(), "primary": name(&config.primary),
             "secondaries": secondaries, "lease_expires_ms": CHUNK_LEASE_MS});
-        self.allocations.insert((file, index), answer.clone());
+        self.allocated_chunks.insert((file, index), answer.clone());
         answer
     }
 

@@ -27,8 +27,9 @@ pub struct Place {
 }
 
 impl Place {
-    /// The bucket is the directory to which the client is limited, if the path lies in it, and else the root.
-    /// Replaced files go into the trash, as those of the `cairn` command do.
+    /// Splits a path into a bucket and a key, since files are written as objects. The bucket is the directory
+    /// to which the client is limited, if the path lies in it, and else the root. Files that are replaced
+    /// through this bucket go into the trash, as with the `cairn` command.
     pub fn of(client: &Client, path: &OsStr) -> Place {
         let path = path.as_bytes();
         let own = path.strip_prefix(client.directory()).and_then(|rest| rest.strip_prefix(b"/"));

@@ -100,7 +100,7 @@ pub fn recover(
         let token = Token::new(config.listen.clone(), config.cluster_id(), authority.public());
         on_progress(RecoveryProgress::AwaitingJoins(&token));
         let authority = Authority::from_secret(&authority.secret()).expect("it is valid");
-        RejoinAuthority {
+        CertificateIssuer {
             authority,
             cluster: config.cluster_id(),
             token_hash: token.hash(),
@@ -188,7 +188,7 @@ async fn survey_stores(
     config: &Config,
     state: &Metadata,
     credentials: Credentials,
-    joining: Option<RejoinAuthority>,
+    joining: Option<CertificateIssuer>,
     lost: &[StoreId],
     on_progress: &mut impl FnMut(RecoveryProgress),
 ) -> anyhow::Result<StoreSurvey> {
@@ -272,12 +272,12 @@ struct ListingPage {
 struct SurveyServer {
     state: Metadata,
     lost_stores: Vec<StoreId>,
-    joining: Option<RejoinAuthority>,
+    joining: Option<CertificateIssuer>,
     listings: Mutex<StoreListings>,
 }
 
 /// Gives chunkservers new certificates, because none of the masters' private keys is left.
-struct RejoinAuthority {
+struct CertificateIssuer {
     authority: Authority,
     cluster: ClusterId,
     /// SHA-256 of the token's secret.
@@ -286,7 +286,7 @@ struct RejoinAuthority {
     joined_keys: Mutex<Vec<PublicKey>>,
 }
 
-impl RejoinAuthority {
+impl CertificateIssuer {
     /// `next` is the first number that no chunkserver had in the recovered state.
     fn admit(&self, next: ServerId, secret: &Secret, applicant: &Applicant) -> MasterReply {
         if hash_of(secret) != self.token_hash {

@@ -146,7 +146,7 @@ impl Mount {
             }
             if self.core.borrow().numbers_left() < 100 && !self.is_reserving.get() {
                 self.is_reserving.set(true);
-                self.world.tasks.spawn(self.process, self.clone().reserve_numbers());
+                self.world.tasks.spawn(self.process, self.clone().reserve_inode_numbers());
             }
         }
     }
@@ -233,7 +233,7 @@ impl Mount {
         self.reserved.borrow_mut().clear();
     }
 
-    async fn reserve_numbers(self: Rc<Self>) {
+    async fn reserve_inode_numbers(self: Rc<Self>) {
         let (holder, numbers, losses) =
             (self.holder.get(), RESERVED_NUMBERS_MAX, self.core.borrow().losses());
         let request =

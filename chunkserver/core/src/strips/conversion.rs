@@ -57,7 +57,7 @@ enum RowRead {
     Reading(u64),
 }
 
-/// The conversion of a chunk, on its primary or witness.
+/// The conversion of a chunk from replicas to strips, on its primary or on the secondary that checks it.
 #[derive(Clone, Debug)]
 pub(super) struct Conversion {
     handle: ChunkHandle,
