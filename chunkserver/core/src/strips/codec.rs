@@ -1,6 +1,8 @@
 //! The arithmetic of erasure codes. A *row* is the same range of each strip of a chunk. Each 64 bytes are
 //! coded alone, so any row of whole blocks can be encoded and decoded by itself.
 
+mod combination;
+
 use bytes::Bytes;
 use common::ErasureCode;
 use common::limits::BLOCK_BYTES;
@@ -30,11 +32,7 @@ pub(super) fn decode(code: ErasureCode, row: &Row) -> Vec<Bytes> {
 
 /// Reconstructs the data or parity part at this position of a row.
 pub(super) fn part(code: ErasureCode, row: &Row, position: usize) -> Bytes {
-    let mut data = decode(code, row);
-    match position.checked_sub(code.data()) {
-        Some(parity) => encode(code, &data).swap_remove(parity),
-        None => data.swap_remove(position),
-    }
+    row.get(&position).cloned().unwrap_or_else(|| combination::combine(code, row, position))
 }
 
 /// Self-check: erases `code.parity()` data parts from position `first` on, and returns whether decoding
@@ -124,7 +122,8 @@ mod tests {
     #[test]
     fn every_strip_comes_back_after_every_pattern_of_losses() {
         for code in ErasureCode::ALL {
-            let data = chunk(code.data() * 4096 - 5);
+            // The strips end in the middle of the second tile of `combination`.
+            let data = chunk(code.data() * 3 * 4096 - 5);
             let strips = strips_of(code, &data);
             assert_eq!(strips.concat()[..data.len()], data);
             for lost in (0_u32..1 << code.strips()).filter(|lost| lost.count_ones() as usize <= code.parity())
