@@ -104,7 +104,8 @@ struct InodeEntry {
 #[derive(Debug, Default)]
 pub(super) struct CacheTables {
     pub directories: BTreeMap<FileId, Directory>,
-    inodes: BTreeMap<FileId, InodeEntry>,
+    /// The values are boxed, since ascending ids leave the nodes of a B-tree half empty.
+    inodes: BTreeMap<FileId, Box<InodeEntry>>,
     last_generation: u64,
     /// For each changed name or inode, the earliest log time at which a reply includes the change.
     change_times: BTreeMap<(FileId, Option<Vec<u8>>), u64>,
@@ -228,8 +229,10 @@ impl CacheTables {
         let is_newer = self.inodes.get(&inode).is_none_or(|node| node.inode.read_ns <= known.read_ns);
         if is_newer && self.is_fresh(inode, None, known.read_ns) {
             let generation = self.directory(now, attempt, home).generation;
-            self.inodes
-                .insert(inode, InodeEntry { directory: home, generation, inode: known, expiry: until });
+            self.inodes.insert(
+                inode,
+                Box::new(InodeEntry { directory: home, generation, inode: known, expiry: until }),
+            );
             self.enforce_size_limit(1);
         }
     }

@@ -24,7 +24,8 @@ pub type Page<T> = (Vec<(Vec<u8>, T)>, bool);
 #[derive(Debug, Default)]
 pub(super) struct DelegatedTables {
     directories: BTreeMap<FileId, Directory>,
-    nodes: BTreeMap<FileId, LocalInode>,
+    /// The values are boxed, since ascending ids leave the nodes of a B-tree half empty.
+    nodes: BTreeMap<FileId, Box<LocalInode>>,
     /// Directories whose delegation is requested, with the time of any recall that overtook the reply.
     requested_dirs: BTreeMap<FileId, Option<Time>>,
     /// The recall times of directories that have no table, because the reply that granted the delegation was
@@ -35,7 +36,7 @@ pub(super) struct DelegatedTables {
 #[derive(Debug)]
 pub(super) struct Directory {
     /// All names in the directory. A name without an inode must be looked up at the masters.
-    entries: BTreeMap<Vec<u8>, Option<FileId>>,
+    entries: BTreeMap<Box<[u8]>, Option<FileId>>,
     pub policy: Policy,
     /// The nearest directory with a quota.
     pub quota_root: Option<FileId>,
@@ -105,7 +106,7 @@ impl DelegatedTables {
         let Some(recalled_at) = self.requested_dirs.remove(&directory) else { return };
         let mut names = BTreeMap::new();
         for (name, attr) in entries {
-            names.insert(name, Some(attr.file));
+            names.insert(name.into(), Some(attr.file));
             self.add_node(directory, attr);
         }
         self.directories.insert(
@@ -124,7 +125,7 @@ impl DelegatedTables {
         let known = self.nodes.get(&directory).map(|node| (node.directory, node.attr.ctime_ns));
         let (parent, ctime_ns) = known.unwrap_or((directory, attr.ctime_ns));
         let ctime_ns = ctime_ns.max(attr.ctime_ns);
-        self.nodes.insert(directory, LocalInode::current(parent, Attr { ctime_ns, ..attr }));
+        self.nodes.insert(directory, Box::new(LocalInode::current(parent, Attr { ctime_ns, ..attr })));
     }
 
     /// Adds an inode from the masters' listing of a directory.
@@ -139,7 +140,7 @@ impl DelegatedTables {
                 let is_as_listed = is_file && attr.links == 1;
                 self.nodes.insert(
                     attr.file,
-                    LocalInode { directory, attr, is_current, matches_listing: is_as_listed },
+                    Box::new(LocalInode { directory, attr, is_current, matches_listing: is_as_listed }),
                 );
             }
         }
@@ -225,7 +226,7 @@ impl DelegatedTables {
     }
 
     pub fn node(&self, inode: FileId) -> Option<&LocalInode> {
-        self.nodes.get(&inode)
+        self.nodes.get(&inode).map(Box::as_ref)
     }
 
     /// Returns an inode for a local change, after which it no longer matches the masters' listing.
@@ -258,7 +259,7 @@ impl DelegatedTables {
     pub fn names_after(&self, directory: FileId, after: &[u8], limit: usize) -> Option<Page<FileId>> {
         let entries = &self.directories.get(&directory)?.entries;
         let mut rest = entries.range::<[u8], _>((Bound::Excluded(after), Bound::Unbounded));
-        let names = rest.by_ref().take(limit).map(|(name, inode)| inode.map(|inode| (name.clone(), inode)));
+        let names = rest.by_ref().take(limit).map(|(name, inode)| inode.map(|inode| (name.to_vec(), inode)));
         let names = names.collect::<Option<_>>()?;
         Some((names, rest.next().is_some()))
     }
@@ -282,13 +283,13 @@ impl DelegatedTables {
     pub fn add_entry(&mut self, place: &Place, attr: Attr, time_ns: i64) {
         self.update_counts(place.directory, 1, attr.kind == FileKind::Directory, time_ns);
         let known = self.directories.get_mut(&place.directory).expect("it is delegated");
-        known.entries.insert(place.name.clone(), Some(attr.file));
-        self.nodes.insert(attr.file, LocalInode::current(place.directory, attr));
+        known.entries.insert(place.name[..].into(), Some(attr.file));
+        self.nodes.insert(attr.file, Box::new(LocalInode::current(place.directory, attr)));
     }
 
     pub fn remove_entry(&mut self, place: &Place, time_ns: i64) {
         let known = self.directories.get_mut(&place.directory).expect("it is delegated");
-        let inode = known.entries.remove(&place.name).flatten();
+        let inode = known.entries.remove(&place.name[..]).flatten();
         let is_directory = inode
             .and_then(|inode| self.nodes.get(&inode))
             .is_some_and(|n| n.attr.kind == FileKind::Directory);
@@ -322,7 +323,7 @@ impl DelegatedTables {
 
     pub fn forget_name(&mut self, directory: FileId, name: &[u8]) {
         let Some(known) = self.directories.get_mut(&directory) else { return };
-        if let Some(inode) = known.entries.insert(name.to_vec(), None).flatten()
+        if let Some(inode) = known.entries.insert(name.into(), None).flatten()
             && !self.directories.contains_key(&inode)
         {
             // Without its entry, the inode would leak when the directory is returned.
