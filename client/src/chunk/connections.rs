@@ -2,6 +2,8 @@
 //! The time limits here are those for a local network. They grow with the round trip to the store.
 
 use crate::masters::certificate::Certificate;
+use crate::support::boot_time::boot_time;
+use client_core::Outages;
 use common::round_trip::RoundTrip;
 use common::wire::StoreInfo;
 use common::{ClusterId, Code, ServerId, StoreId};
@@ -63,6 +65,7 @@ pub(crate) struct StoreConns {
     slots: Mutex<HashMap<(StoreId, ConnClass), ConnSlot>>,
     unresponsive: Arc<Mutex<HashMap<StoreId, UnresponsiveStore>>>,
     suspects: Mutex<HashMap<StoreId, Instant>>,
+    outages: Mutex<Outages>,
     /// When the masters were last asked for the address of a store whose connection had broken.
     address_lookups: Mutex<HashMap<StoreId, Instant>>,
     chains: Mutex<HashMap<Vec<StoreId>, Progress>>,
@@ -71,8 +74,8 @@ pub(crate) struct StoreConns {
     distances: Distances,
 }
 
-/// Whether a store is outside the client's local network. If data then moves slowly, the cause is the
-/// client's own link, and another request for the same data would only make it slower.
+/// Whether a store is outside the client's local network, or the client's link is slow. If data then moves
+/// slowly, the cause is that link, and another request for the same data would only make it slower.
 pub(crate) fn is_far(round_trip: RoundTrip) -> bool {
     round_trip.time() >= Duration::from_millis(10)
 }
@@ -94,6 +97,7 @@ impl StoreConns {
             slots: Mutex::default(),
             unresponsive: Arc::default(),
             suspects: Mutex::default(),
+            outages: Mutex::default(),
             address_lookups: Mutex::default(),
             chains: Mutex::default(),
             introduction,
@@ -126,6 +130,11 @@ impl StoreConns {
         let table = self.stores.lock().expect("never poisoned");
         let all = stores.iter().filter_map(|store| Some(self.distances.to(&table.get(store)?.addr)));
         all.min_by_key(|round_trip| round_trip.time()).unwrap_or_default()
+    }
+
+    /// Moves the stores to which the client has just failed to connect to the end of `order`.
+    pub fn put_down_stores_last(&self, order: &mut [StoreId]) {
+        self.outages.lock().expect("never poisoned").put_last(order, boot_time());
     }
 
     /// Records that a chain with this store is broken.
@@ -224,6 +233,10 @@ impl StoreConns {
         }
         let lately = self.distances.to(&addr).for_transfer(SILENCE_TIMEOUT);
         match &dialled {
+            Ok(_) => self.outages.lock().expect("never poisoned").on_connected(store),
+            Err(NetError::Dial { .. }) => {
+                self.outages.lock().expect("never poisoned").on_connect_failed(store, boot_time());
+            }
             // The certificate of the server may be of a new authority.
             Err(NetError::Refused { refusal, .. }) if refusal.code == Code::NoSuchStore => {
                 self.certificate.renew_soon();

@@ -129,7 +129,8 @@ impl ChunkIo {
                         return Ok(vec![data]);
                     }
                 }
-                let order = self.remote_read_order(&config, offset, len, tries);
+                let mut order = self.remote_read_order(&config, offset, len, tries);
+                self.conns.put_down_stores_last(&mut order);
                 let last = match self.read_hedged(&config, &order, offset, len).await {
                     Ok(data) => return Ok(data),
                     Err(failure) => failure,
