@@ -10,14 +10,15 @@
 //! slot has the kind (8 bits), the length of the record in bytes (24 bits), and the number of its next slot
 //! (32 bits). A record consists of words, and then a text.
 
+mod compact;
 mod memory;
 
+pub use compact::{CompactRecords, RecordId};
 use memory::Slot;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
-use std::mem::ManuallyDrop;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -86,9 +87,13 @@ pub struct Journal {
 
 #[derive(Default)]
 struct Slots {
-    segments: Vec<&'static [Slot]>,
+    segments: Segments,
     free: Vec<u32>,
 }
+
+/// The mapped parts of the journal. Mappings are never removed, so a copy stays valid for the slots it has.
+#[derive(Clone, Default)]
+struct Segments(Vec<&'static [Slot]>);
 
 /// The first word of a slot.
 #[derive(Clone, Copy)]
@@ -114,9 +119,9 @@ impl SlotHeader {
     }
 }
 
-impl Slots {
+impl Segments {
     fn get(&self, number: u32) -> &'static Slot {
-        &self.segments[number as usize / SEGMENT_SLOTS][number as usize % SEGMENT_SLOTS]
+        &self.0[number as usize / SEGMENT_SLOTS][number as usize % SEGMENT_SLOTS]
     }
 
     /// The numbers of the slots of a record.
@@ -126,22 +131,50 @@ impl Slots {
         })
     }
 
+    /// The words of a record, followed by its text as in `padded_words`.
+    fn words(&self, first: u32) -> impl Iterator<Item = u64> {
+        let words = self.chain(first).flat_map(|number| &self.get(number)[1..]);
+        words.map(|word| word.load(Relaxed)).take(SlotHeader::of(self.get(first)).record_bytes.div_ceil(8))
+    }
+
+    fn first_words<const N: usize>(&self, first: u32) -> [u64; N] {
+        let mut words = self.words(first);
+        std::array::from_fn(|_| words.next().expect("each kind has its number of words"))
+    }
+
+    /// The text of a record that has `word_count` words.
+    fn text(&self, first: u32, word_count: usize) -> Vec<u8> {
+        let length = SlotHeader::of(self.get(first)).record_bytes - 8 * word_count;
+        let mut text = Vec::with_capacity(length.next_multiple_of(8));
+        self.words(first).skip(word_count).for_each(|word| text.extend_from_slice(&word.to_le_bytes()));
+        text.truncate(length);
+        text
+    }
+}
+
+impl Slots {
     fn map_next_segment(&mut self, file: &File) -> io::Result<()> {
-        let offset = HEADER_BYTES + self.segments.len() as u64 * SEGMENT_BYTES;
+        let offset = HEADER_BYTES + self.segments.0.len() as u64 * SEGMENT_BYTES;
         if file.metadata()?.len() < offset + SEGMENT_BYTES {
             file.set_len(offset + SEGMENT_BYTES)?;
         }
-        self.segments.push(memory::map(file, offset, SEGMENT_SLOTS)?);
+        self.segments.0.push(memory::map(file, offset, SEGMENT_SLOTS)?);
         Ok(())
     }
 
     fn take_free(&mut self, file: &File) -> u32 {
         if self.free.is_empty() {
-            let first = (self.segments.len() * SEGMENT_SLOTS) as u32;
+            let first = (self.segments.0.len() * SEGMENT_SLOTS) as u32;
             self.map_next_segment(file).expect("the journal of the mount needs more memory");
             self.free.extend((first.max(1)..first + SEGMENT_SLOTS as u32).rev());
         }
         self.free.pop().expect("it has just grown")
+    }
+
+    /// Deletes the record that begins with this slot.
+    fn remove(&mut self, first: u32) {
+        self.free.extend(self.segments.chain(first));
+        self.segments.get(first)[0].store(0, Release);
     }
 }
 
@@ -165,6 +198,15 @@ pub fn last_worker(file: &File) -> Option<[u64; 2]> {
 /// Decodes bytes as little-endian 64-bit words.
 pub fn words_of(text: &[u8]) -> impl Iterator<Item = u64> {
     text.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word))
+}
+
+/// A text as the journal stores it: in little-endian words, the last of which is padded with zeros.
+pub fn padded_words(text: &[u8]) -> impl Iterator<Item = u64> {
+    text.chunks(8).map(|bytes| {
+        let mut word = [0; 8];
+        word[..bytes.len()].copy_from_slice(bytes);
+        u64::from_le_bytes(word)
+    })
 }
 
 impl Journal {
@@ -205,23 +247,16 @@ impl Journal {
         for _ in 0..self.file.metadata()?.len().saturating_sub(HEADER_BYTES) / SEGMENT_BYTES {
             slots.map_next_segment(&self.file)?;
         }
-        let count = (slots.segments.len() * SEGMENT_SLOTS) as u32;
-        let (mut is_used, mut inherited) = (vec![false; count as usize], InheritedRecords::default());
+        let count = (slots.segments.0.len() * SEGMENT_SLOTS) as u32;
+        let (mut is_used, mut by_kind) = (vec![false; count as usize], HashMap::<_, Vec<_>>::new());
         for number in 1..count {
-            let (first, head) = (slots.get(number), SlotHeader::of(slots.get(number)));
-            if head.kind <= CONTINUATION_KIND {
-                continue;
+            let kind = SlotHeader::of(slots.segments.get(number)).kind;
+            if kind > CONTINUATION_KIND {
+                slots.segments.chain(number).for_each(|part| is_used[part as usize] = true);
+                by_kind.entry(kind).or_default().push(number);
             }
-            let mut bytes = Vec::with_capacity(head.record_bytes.next_multiple_of(8 * SLOT_WORDS));
-            for part in slots.chain(number) {
-                is_used[part as usize] = true;
-                slots.get(part)[1..].iter().for_each(|word| bytes.extend(word.load(Relaxed).to_le_bytes()));
-            }
-            bytes.truncate(head.record_bytes);
-            let record =
-                ManuallyDrop::new(Record { journal: self.clone(), first_slot: first, slot_number: number });
-            inherited.0.entry(head.kind).or_default().push((record, bytes));
         }
+        let inherited = InheritedRecords { journal: self.clone(), segments: slots.segments.clone(), by_kind };
         slots.free = (1..count).rev().filter(|number| !is_used[*number as usize]).collect();
         *self.slots.lock() = Some(slots);
         Ok(inherited)
@@ -229,23 +264,29 @@ impl Journal {
 
     /// Call `take_over` first.
     pub fn add(self: &Arc<Self>, kind: RecordKind, words: &[u64], text: &[u8]) -> Record {
+        self.with_slots(|slots| {
+            let slot_number = self.write_record(slots, kind, words, text);
+            Record { journal: self.clone(), first_slot: slots.segments.get(slot_number), slot_number }
+        })
+    }
+
+    fn with_slots<T>(&self, action: impl FnOnce(&mut Slots) -> T) -> T {
+        action(self.slots.lock().as_mut().expect("the journal was taken over"))
+    }
+
+    /// Returns the number of the record's first slot.
+    fn write_record(&self, slots: &mut Slots, kind: RecordKind, words: &[u64], text: &[u8]) -> u32 {
         let bytes = 8 * words.len() + text.len();
         assert!((1..1 << 24).contains(&bytes), "a record of {bytes} bytes");
         let word_at = |at: usize| match at.checked_sub(words.len()) {
             None => words[at],
-            Some(at) => {
-                let (mut word, rest) = ([0; 8], text.get(8 * at..).unwrap_or_default());
-                let len = rest.len().min(8);
-                word[..len].copy_from_slice(&rest[..len]);
-                u64::from_le_bytes(word)
-            }
+            Some(at) => padded_words(text.get(8 * at..).unwrap_or_default()).next().unwrap_or(0),
         };
-        let mut slots = self.slots.lock();
-        let (slots, mut next) = (slots.as_mut().expect("the journal was taken over"), 0);
+        let mut next = 0;
         // Write the first slot last: storing its head commits the record.
         for part in (0..bytes.div_ceil(8 * SLOT_WORDS)).rev() {
             let number = slots.take_free(&self.file);
-            let slot = slots.get(number);
+            let slot = slots.segments.get(number);
             (0..SLOT_WORDS).for_each(|at| slot[1 + at].store(word_at(part * SLOT_WORDS + at), Relaxed));
             SlotHeader {
                 kind: if part == 0 { kind as u64 } else { CONTINUATION_KIND },
@@ -255,7 +296,7 @@ impl Journal {
             .store(slot);
             next = number;
         }
-        Record { journal: self.clone(), first_slot: slots.get(next), slot_number: next }
+        next
     }
 
     /// A journal that no other worker will read.
@@ -264,6 +305,13 @@ impl Journal {
         let journal = Journal::new(new_file().unwrap());
         journal.take_over().unwrap();
         journal
+    }
+
+    /// The bytes of all slots that belong to records.
+    #[cfg(test)]
+    pub fn used_bytes(&self) -> usize {
+        let slots = self.with_slots(|slots| slots.segments.0.len() * SEGMENT_SLOTS - slots.free.len());
+        slots.saturating_sub(1) * size_of::<Slot>()
     }
 
     /// What the next worker would find if this one were killed now.
@@ -293,29 +341,23 @@ impl Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        let mut slots = self.journal.slots.lock();
-        let slots = slots.as_mut().expect("it has a record");
-        let mut next = SlotHeader::of(self.first_slot).next;
-        self.first_slot[0].store(0, Release);
-        slots.free.push(self.slot_number);
-        while next != 0 {
-            slots.free.push(next);
-            next = SlotHeader::of(slots.get(next)).next;
-        }
+        self.journal.with_slots(|slots| slots.remove(self.slot_number));
     }
 }
 
 /// The records of earlier workers, by their kinds. Those that nobody takes stay in the journal.
-#[derive(Default)]
-pub struct InheritedRecords(HashMap<u64, Vec<InheritedRecord>>);
-
-/// A record and its bytes.
-type InheritedRecord = (ManuallyDrop<Record>, Vec<u8>);
+pub struct InheritedRecords {
+    journal: Arc<Journal>,
+    segments: Segments,
+    /// The first slot of each record. A copy of the contents would double the memory of a new worker.
+    by_kind: HashMap<u64, Vec<u32>>,
+}
 
 impl InheritedRecords {
     /// The first `N` words of each record of a kind, without taking the records.
     pub fn peek<const N: usize>(&self, kind: RecordKind) -> Vec<[u64; N]> {
-        self.0.get(&(kind as u64)).into_iter().flatten().map(|(_, bytes)| first_words(bytes)).collect()
+        let records = self.by_kind.get(&(kind as u64)).into_iter().flatten();
+        records.map(|first| self.segments.first_words(*first)).collect()
     }
 
     /// The records of a kind, each with its words and its text.
@@ -323,16 +365,17 @@ impl InheritedRecords {
         &mut self,
         kind: RecordKind,
     ) -> impl Iterator<Item = (Record, [u64; N], Vec<u8>)> + use<N> {
-        let records = self.0.remove(&(kind as u64)).unwrap_or_default().into_iter();
-        records.map(|(record, bytes)| {
-            (ManuallyDrop::into_inner(record), first_words(&bytes), bytes[8 * N..].to_vec())
+        let (journal, segments) = (self.journal.clone(), self.segments.clone());
+        self.take_slots(kind).into_iter().map(move |first| {
+            let record =
+                Record { journal: journal.clone(), first_slot: segments.get(first), slot_number: first };
+            (record, segments.first_words(first), segments.text(first, N))
         })
     }
-}
 
-fn first_words<const N: usize>(bytes: &[u8]) -> [u64; N] {
-    let mut words = words_of(bytes);
-    std::array::from_fn(|_| words.next().expect("each kind has its number of words"))
+    fn take_slots(&mut self, kind: RecordKind) -> Vec<u32> {
+        self.by_kind.remove(&(kind as u64)).unwrap_or_default()
+    }
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@
 //! for a limited time.
 
 mod overwrites;
+mod packed;
 mod pages;
 mod refresh;
 mod released;
@@ -31,6 +32,7 @@ mod rights;
 use common::{Mutant, Span, Time};
 use overwrites::Overwrites;
 pub use overwrites::{Overtaken, Overwrite};
+pub use packed::StoredView;
 use pages::KernelPages;
 pub use pages::Version;
 pub use refresh::{Action, Invalidation, KernelRefresh};
@@ -110,7 +112,7 @@ enum CachedAttrs {
 }
 
 /// Tracks the length and version of one file on a mount, for as long as the kernel knows the file.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct FileView {
     /// The latest known length, true at some time within `measured_during`. Reads must find that many bytes.
     length: u64,

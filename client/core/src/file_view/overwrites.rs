@@ -7,6 +7,7 @@
 //! written back meanwhile.
 
 use super::FileView;
+use super::packed::{Packer, Unpacker};
 use bytes::Bytes;
 use common::{Span, Time};
 use std::borrow::Cow;
@@ -19,7 +20,7 @@ const PAGE_READ_TTL: Span = Span::from_ms(50);
 const UNKNOWN_THREAD: u32 = 0;
 
 /// The overwrites of one file that are in progress, and the page reads that may have overtaken a write.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Overwrites {
     last_write_id: u64,
     /// The writes in progress, oldest first.
@@ -28,7 +29,7 @@ pub(super) struct Overwrites {
     page_reads: VecDeque<PageRead>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 struct RunningWrite {
     id: u64,
     range: Range<u64>,
@@ -36,7 +37,7 @@ struct RunningWrite {
     data: Option<Bytes>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 struct PageRead {
     range: Range<u64>,
     thread: u32,
@@ -86,6 +87,21 @@ impl Overwrites {
     /// Forgets the recorded reads. Call this only when no buffered write is in flight.
     pub fn forget_reads(&mut self) {
         self.page_reads = VecDeque::new();
+    }
+
+    /// Whether no write is in progress and no read is recorded.
+    pub fn is_idle(&self) -> bool {
+        self.running_writes.is_empty() && self.page_reads.is_empty()
+    }
+
+    /// Call this only if `is_idle`.
+    pub fn pack(&self, to: &mut Packer) {
+        let Overwrites { last_write_id, running_writes: _, page_reads: _ } = *self;
+        to.put(last_write_id, 0);
+    }
+
+    pub fn unpack(from: &mut Unpacker) -> Overwrites {
+        Overwrites { last_write_id: from.take(0), ..Overwrites::default() }
     }
 
     fn begin(&mut self, range: Range<u64>, data: Option<Bytes>) -> u64 {

@@ -1,5 +1,6 @@
 //! Whether the kernel has pages of a file, and how new they are.
 
+use super::packed::{FileAttrs, Packer, Unpacker};
 use common::Serial;
 
 /// A version of a file's data. Each change that `fsync` or `close` has confirmed yields a new version.
@@ -15,7 +16,7 @@ pub struct Version {
 
 /// Counts page fills and invalidations. A page is in the kernel's cache, and locked, before its request
 /// reaches the mount. So an invalidation removes the pages of all earlier requests.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct KernelPages {
     /// How many requests have filled pages: in total, and before the last full invalidation.
     fills: u64,
@@ -65,5 +66,29 @@ impl KernelPages {
 
     pub fn set_version(&mut self, version: Option<Version>) {
         self.version = version;
+    }
+
+    pub fn pack(&self, to: &mut Packer, predicted: FileAttrs) {
+        let KernelPages { fills, invalidated, last_page_invalidated, version } = *self;
+        to.put(fills, 0);
+        to.put(invalidated, 0);
+        to.put(last_page_invalidated, 0);
+        to.put(version.is_some().into(), 0);
+        if let Some(Version { times, length, serial }) = version {
+            to.put_attrs(FileAttrs { length, times }, predicted);
+            to.put(serial.0, 0);
+        }
+    }
+
+    pub fn unpack(from: &mut Unpacker, predicted: FileAttrs) -> KernelPages {
+        KernelPages {
+            fills: from.take(0),
+            invalidated: from.take(0),
+            last_page_invalidated: from.take(0),
+            version: (from.take(0) != 0).then(|| {
+                let FileAttrs { length, times } = from.take_attrs(predicted);
+                Version { times, length, serial: Serial(from.take(0)) }
+            }),
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Tracks whether the kernel has the current mode and owner of a file. The kernel checks permissions against
 //! its cached values, even if it has just ignored a reply with newer values.
 
+use super::packed::{Packer, Unpacker};
 use common::Time;
 
 /// Mode, user and group.
@@ -17,7 +18,7 @@ enum ReplyDelivery {
 }
 
 /// The mode and owner in the last reply to the kernel, and whether the kernel has accepted them.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct KernelPermissions {
     rights: Option<Rights>,
     delivery: ReplyDelivery,
@@ -51,5 +52,37 @@ impl KernelPermissions {
 
     pub fn are_known(&self, rights: Rights) -> bool {
         self.rights.is_none_or(|last| last == rights) && self.delivery == ReplyDelivery::Accepted
+    }
+
+    pub fn pack(&self, to: &mut Packer) {
+        let KernelPermissions { rights, delivery, notified_at } = *self;
+        to.put(rights.is_none().into(), 0);
+        if let Some((mode, user, group)) = rights {
+            to.put(mode.into(), 0);
+            to.put(user.into(), 0);
+            to.put(group.into(), user.into());
+        }
+        let delivery = match delivery {
+            ReplyDelivery::Accepted => 0,
+            ReplyDelivery::InFlight => 1,
+            ReplyDelivery::MaybeIgnored => 2,
+        };
+        to.put(delivery, 0);
+        to.put(notified_at.0, 0);
+    }
+
+    pub fn unpack(from: &mut Unpacker) -> KernelPermissions {
+        KernelPermissions {
+            rights: (from.take(0) == 0).then(|| {
+                let (mode, user) = (from.take(0), from.take(0));
+                (mode as u32, user as u32, from.take(user) as u32)
+            }),
+            delivery: match from.take(0) {
+                0 => ReplyDelivery::Accepted,
+                1 => ReplyDelivery::InFlight,
+                _ => ReplyDelivery::MaybeIgnored,
+            },
+            notified_at: Time(from.take(0)),
+        }
     }
 }

@@ -1,13 +1,12 @@
 //! Saves the kernel's cached inodes and names in the journal, and restores them.
 
-use super::{Inode, InodeClass, KernelInodes};
-use crate::journal::{InheritedRecords, Journal, Record, RecordKind};
+use super::{Inode, InodeClass, InodeTable, KernelInodes};
+use crate::journal::{CompactRecords, InheritedRecords, RecordId, RecordKind};
 use crate::kernel::attr::{dot_attr, nanos, time_of_nanos};
 use client::boot_time;
-use client::file_view::FileView;
-use common::FileId;
+use client::file_view::{FileView, StoredView};
+use common::{FileId, Time};
 use fuser::{FileAttr, FileType, INodeNo};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// The flags of a record. The lowest two bits are the class.
@@ -27,27 +26,46 @@ const INODE_TYPES: [FileType; 6] = [
     FileType::BlockDevice,
 ];
 
-/// The last attributes of a non-regular inode. The masters drop such an inode on deletion, even if it is
-/// open.
-pub(super) struct LastAttr {
-    record: Record,
-    words: Box<[u64; 7]>,
+fn attr_words(id: FileId, attr: &FileAttr) -> [u64; 7] {
+    let kind = INODE_TYPES.iter().position(|kind| *kind == attr.kind).expect("it is no regular file") as u64;
+    let what = kind << 48 | u64::from(attr.perm) << 32 | u64::from(attr.rdev);
+    let owner = u64::from(attr.uid) << 32 | u64::from(attr.gid);
+    let [atime, mtime, ctime] = [attr.atime, attr.mtime, attr.ctime].map(|at| nanos(at) as u64);
+    [id.0, what, owner, attr.size, atime, mtime, ctime]
 }
 
-impl LastAttr {
-    fn words_of(id: FileId, attr: &FileAttr) -> [u64; 7] {
-        let kind =
-            INODE_TYPES.iter().position(|kind| *kind == attr.kind).expect("it is no regular file") as u64;
-        let what = kind << 48 | u64::from(attr.perm) << 32 | u64::from(attr.rdev);
-        let owner = u64::from(attr.uid) << 32 | u64::from(attr.gid);
-        let [atime, mtime, ctime] = [attr.atime, attr.mtime, attr.ctime].map(|at| nanos(at) as u64);
-        [id.0, what, owner, attr.size, atime, mtime, ctime]
+impl Inode {
+    pub(super) fn new(records: &mut CompactRecords, id: FileId) -> Inode {
+        Inode::from_record(id, records.add(RecordKind::Inode, &[id.0, 0, 0, 0, NO_MODE, 0], &[]))
     }
 
-    pub(super) fn get(&self) -> FileAttr {
-        let [id, what, owner, size, atime, mtime, ctime] = *self.words;
+    fn from_record(id: FileId, record: RecordId) -> Inode {
+        let view = StoredView::default();
+        Inode { id, record, lookups: 0, view, name: None, class: None, acl_bits: 0, rare: None }
+    }
+
+    fn resumed(records: &CompactRecords, record: RecordId, now: Time) -> Inode {
+        let [id, lookups, flags, length, mode, acls] = records.words(record);
+        let class = [InodeClass::Regular, InodeClass::Directory, InodeClass::Other]
+            .into_iter()
+            .find(|class| *class as u64 == flags & CLASS_MASK);
+        let mut inode =
+            Inode { lookups, class, acl_bits: acls as u32, ..Inode::from_record(FileId(id), record) };
+        if flags & HAS_VIEW != 0 {
+            inode.view.set(FileView::resumed(now, length, flags & HAS_PAGES != 0));
+        }
+        if let Ok(mode) = u32::try_from(mode) {
+            inode.update_rare(|rare| rare.cleared_mode = Some(mode));
+        }
+        inode
+    }
+
+    /// The last attributes of a non-regular inode. The masters drop such an inode on deletion, even if it is
+    /// open.
+    pub(super) fn last_attr(&self, records: &CompactRecords) -> Option<FileAttr> {
+        let [id, what, owner, size, atime, mtime, ctime] = records.words(self.attr()?);
         let [atime, mtime, ctime] = [atime, mtime, ctime].map(|ns| time_of_nanos(ns as i64));
-        FileAttr {
+        Some(FileAttr {
             kind: INODE_TYPES[(what >> 48) as usize],
             perm: (what >> 32) as u16,
             rdev: what as u32,
@@ -58,55 +76,76 @@ impl LastAttr {
             mtime,
             ctime,
             ..dot_attr(INodeNo(id))
+        })
+    }
+
+    pub(super) fn set_attr(&mut self, records: &mut CompactRecords, attr: &FileAttr) {
+        let words = attr_words(self.id, attr);
+        match self.attr() {
+            Some(record) => {
+                words.iter().enumerate().for_each(|(at, word)| records.set_word(record, at, *word))
+            }
+            None => {
+                self.update_rare(|rare| rare.attr = Some(records.add(RecordKind::Attributes, &words, &[])))
+            }
         }
+    }
+
+    /// Calls `action` with the view, and saves that. A missing view is created if `new_length` is given.
+    pub(super) fn update_view<T>(
+        &mut self,
+        records: &CompactRecords,
+        new_length: Option<u64>,
+        action: impl FnOnce(&mut FileView) -> T,
+    ) -> Option<T> {
+        let update = |view: &mut FileView| {
+            let result = action(view);
+            // Store the length first: after a crash, `HAS_VIEW` marks it as valid.
+            records.set_word(self.record, 3, view.visible_length());
+            let flags = if view.has_pages() { HAS_VIEW | HAS_PAGES } else { HAS_VIEW };
+            records.set_word(self.record, 2, flags | self.class.map_or(0, |class| class as u64));
+            result
+        };
+        match new_length {
+            Some(length) => Some(self.view.update_or_new(length, update)),
+            None => self.view.update(update),
+        }
+    }
+
+    /// Saves all but the view.
+    pub(super) fn save(&self, records: &CompactRecords) {
+        let view_flags = records.word(self.record, 2) & (HAS_VIEW | HAS_PAGES);
+        records.set_word(self.record, 2, view_flags | self.class.map_or(0, |class| class as u64));
+        records.set_word(self.record, 4, self.cleared_mode().map_or(NO_MODE, u64::from));
+        records.set_word(self.record, 5, self.acl_bits.into());
+        records.set_word(self.record, 1, self.lookups);
+    }
+
+    /// Deletes an inode without names from the journal. Remove its row next.
+    pub(super) fn remove_records(&self, records: &mut CompactRecords) {
+        std::iter::once(self.record).chain(self.attr()).for_each(|record| records.remove(record));
     }
 }
 
-impl Inode {
-    pub(super) fn set_attr(&mut self, journal: &Arc<Journal>, id: FileId, attr: &FileAttr) {
-        let words = LastAttr::words_of(id, attr);
-        match &mut self.attr {
-            Some(last) => {
-                words.iter().enumerate().for_each(|(at, word)| last.record.set_word(at, *word));
-                *last.words = words;
+impl InodeTable {
+    fn inherit(&mut self, inherited: &mut InheritedRecords) {
+        let (inodes, now) = (self.records.inherit(inherited, RecordKind::Inode), boot_time());
+        self.inodes.reserve(inodes.len());
+        for record in inodes {
+            let inode = Inode::resumed(&self.records, record, now);
+            self.inodes.get_or_insert_with(inode.id, || inode);
+        }
+        for record in self.records.inherit(inherited, RecordKind::Attributes) {
+            match self.inodes.get_mut(FileId(self.records.word(record, 0))) {
+                Some(inode) => inode.update_rare(|rare| rare.attr = Some(record)),
+                None => self.records.remove(record),
             }
-            None => {
-                let record = journal.add(RecordKind::Attributes, &words, &[]);
-                self.attr = Some(LastAttr { record, words: Box::new(words) });
-            }
         }
-    }
-
-    pub(super) fn new(journal: &Arc<Journal>, id: FileId) -> Inode {
-        Inode::from_record(journal.add(RecordKind::Inode, &[id.0, 0, 0, 0, NO_MODE, 0], &[]))
-    }
-
-    fn from_record(record: Record) -> Inode {
-        let (view, refresh_lock, class, attr, cleared_mode) = (None, None, None, None, None);
-        Inode {
-            record,
-            lookups: 0,
-            view,
-            refresh_lock,
-            names: vec![],
-            class,
-            attr,
-            cleared_mode,
-            acl_bits: 0,
-        }
-    }
-
-    pub(super) fn save(&self) {
-        let mut flags = self.class.map_or(0, |class| class as u64);
-        if let Some(view) = &self.view {
-            // Store the length first: after a crash, `HAS_VIEW` marks it as valid.
-            self.record.set_word(3, view.visible_length());
-            flags |= if view.has_pages() { HAS_VIEW | HAS_PAGES } else { HAS_VIEW };
-        }
-        self.record.set_word(2, flags);
-        self.record.set_word(4, self.cleared_mode.map_or(NO_MODE, u64::from));
-        self.record.set_word(5, self.acl_bits.into());
-        self.record.set_word(1, self.lookups);
+        let names = self.records.inherit(inherited, RecordKind::Name);
+        self.names.reserve(&self.records, names.len());
+        names.for_each(|name| self.insert_name(name));
+        let is_unnamed = |inode: &&Inode| inode.class == Some(InodeClass::Regular) && inode.name.is_none();
+        self.unnamed_files = self.inodes.iter().filter(is_unnamed).map(|inode| inode.id).collect();
     }
 }
 
@@ -114,42 +153,12 @@ impl KernelInodes {
     /// Restores the previous worker's inodes and names. `handles` yields the file of each open handle, and
     /// whether the handle is writable.
     pub fn resume(&self, inherited: &mut InheritedRecords, handles: impl Iterator<Item = (FileId, bool)>) {
-        let (mut table, now, mut unanswered) = (self.table(), boot_time(), vec![]);
-        for (record, [id, lookups, flags, length, mode, acls], _) in inherited.take(RecordKind::Inode) {
-            let id = FileId(id);
-            let class = [InodeClass::Regular, InodeClass::Directory, InodeClass::Other]
-                .into_iter()
-                .find(|class| *class as u64 == flags & CLASS_MASK);
-            let view = (flags & HAS_VIEW != 0)
-                .then(|| Box::new(FileView::resumed(now, length, flags & HAS_PAGES != 0)));
-            let cleared_mode = u32::try_from(mode).ok();
-            self.set_id_files.fetch_add(cleared_mode.iter().len(), Ordering::Release);
-            table.inodes.insert(
-                id,
-                Inode {
-                    lookups,
-                    view,
-                    class,
-                    cleared_mode,
-                    acl_bits: acls as u32,
-                    ..Inode::from_record(record)
-                },
-            );
-            if lookups == 0 {
-                unanswered.push(id);
-            }
-        }
-        for (record, words, _) in inherited.take::<7>(RecordKind::Attributes) {
-            if let Some(inode) = table.inodes.get_mut(&FileId(words[0])) {
-                inode.attr = Some(LastAttr { record, words: Box::new(words) });
-            }
-        }
-        for (record, [directory, id], name) in inherited.take(RecordKind::Name) {
-            table.insert_name(&(FileId(directory), name), FileId(id), record);
-        }
-        let is_unnamed = |inode: &Inode| inode.class == Some(InodeClass::Regular) && inode.names.is_empty();
-        table.unnamed_files =
-            table.inodes.iter().filter(|(_, inode)| is_unnamed(inode)).map(|(id, _)| *id).collect();
+        let mut table = self.table();
+        table.inherit(inherited);
+        let set_id_files = table.inodes.iter().filter_map(Inode::cleared_mode).count();
+        self.set_id_files.store(set_id_files, Ordering::Release);
+        let unanswered: Vec<_> =
+            table.inodes.iter().filter(|inode| inode.lookups == 0).map(|inode| inode.id).collect();
         drop(table);
         for (id, is_writer) in handles {
             // The length 0 is used only if the file has no view. Then the kernel never got this handle, which

@@ -15,7 +15,7 @@ fn a_view_stays_while_the_kernel_knows_the_file_or_has_it_open() {
     inodes.remove_handle(id, false);
     assert_eq!((length(), inodes.refresh_lock(id).is_some()), (Some(5), false));
     inodes.forget(id, 1);
-    assert!(inodes.table().inodes.is_empty());
+    assert!(inodes.table().inodes.iter().next().is_none());
 }
 
 fn entry_name(directory: u64, name: &str) -> EntryName {
@@ -48,10 +48,10 @@ fn a_file_is_unnamed_from_the_loss_of_its_last_name_until_it_is_forgotten() {
     (7..=10).for_each(|id| known.forget(FileId(id), 1));
     let state = known.table();
     assert!(
-        state.names.is_empty()
-            && state.inodes.is_empty()
+        state.names.len() == 0
+            && state.inodes.iter().next().is_none()
             && state.unnamed_files.is_empty()
-            && state.named_files.is_empty()
+            && state.named_files.above(FileId(0)).next().is_none()
     );
 }
 
@@ -118,7 +118,7 @@ fn only_inodes_with_lists_are_asked_for() {
         inodes.record_xattr(other, access);
         inodes.forget(other, 1);
     }
-    assert!(!lacks(access) && inodes.table().inodes.len() == 1);
+    assert!(!lacks(access) && inodes.table().inodes.iter().count() == 1);
 }
 
 #[test]
@@ -147,4 +147,45 @@ fn the_next_worker_knows_what_the_kernel_was_told() {
     );
     next.forget(id, 1);
     assert!(next.contains(id) && !next.contains(forgotten));
+}
+
+#[test]
+fn names_of_any_length_keep_their_order_and_leave_nothing_in_the_journal() {
+    let journal = Journal::empty();
+    let known = KernelInodes::new(journal.clone());
+    let place = |length: u64| entry_name(1, &"n".repeat(length as usize));
+    let id = |length: u64| FileId(10 + length % 50);
+    for length in 1..=250 {
+        known.count_lookup(id(length));
+        known.record_name(&place(length), id(length), &file(id(length).0));
+    }
+    known.count_lookup(FileId(5));
+    known.record_name(&entry_name(2, "n"), FileId(5), &dot_attr(INodeNo(5)));
+    known.record_mode(id(1), 0o4755);
+    for first in 1..=50 {
+        [first, first + 100].into_iter().for_each(|length| known.remove_name(&place(length)));
+        assert_eq!(known.names_of(id(first)), [first + 50, first + 150, first + 200].map(place));
+        known.forget(id(first), 5);
+    }
+    known.forget(FileId(5), 1);
+    assert_eq!((journal.used_bytes(), known.table().names.len()), (0, 0));
+}
+
+#[test]
+fn a_closed_file_takes_at_most_208_bytes_besides_its_packed_view() {
+    // With this number of files, both hash tables have just doubled.
+    const FILES: usize = 7 * 1024 + 1;
+    let journal = Journal::empty();
+    let known = KernelInodes::new(journal.clone());
+    for id in (10..).take(FILES).map(FileId) {
+        known.add_handle(id, 0);
+        known.count_lookup(id);
+        known.record_permissions(&Attr { file: id, ..ATTR });
+        known.record_name(&entry_name(1, &format!("{:040}", id.0)), id, &file(id.0));
+        known.remove_handle(id, false);
+    }
+    let table = known.table();
+    assert!(table.inodes.iter().all(|inode| inode.rare.is_none()));
+    let bytes = journal.used_bytes() + table.inodes.resident_bytes() + table.names.resident_bytes();
+    assert!(bytes <= 208 * FILES, "{} bytes for each file", bytes / FILES);
 }
