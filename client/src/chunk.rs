@@ -1,7 +1,8 @@
 //! Requests to stores. `ChunkIo` owns the connections, chooses replicas, repeats requests under the same
 //! number, and verifies checksums. It may import `masters`, and knows neither names nor `Client`.
 //!
-//! The time limits in this folder are those for a local network. They grow with the round trip to the store.
+//! The time limits in this folder are those for a local network. They grow with the round trip to the store,
+//! which includes the delay of a slow link.
 
 pub(crate) mod connections;
 pub(crate) mod control;

@@ -10,6 +10,7 @@ pub mod erasure;
 pub mod fence;
 pub mod id;
 pub mod limits;
+pub mod link_pace;
 pub mod load;
 pub mod lock;
 pub mod metrics;

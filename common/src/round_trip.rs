@@ -1,5 +1,6 @@
 //! Round-trip time estimates, and the timeouts derived from them. Each timeout has a floor that suits a local
-//! network. It grows with network latency, but not with the response time of a busy or paused server.
+//! network. It grows with network latency and with the delay of a slow link, but not with the response time
+//! of a busy or paused server.
 
 use std::time::Duration;
 
@@ -9,6 +10,9 @@ const REPLY_TRIPS: u32 = 5;
 /// Round trips for a request that carries data, or waits behind data. TCP begins with ten packets and doubles
 /// them with each round trip, so a few MiB take nine.
 const TRANSFER_TRIPS: u32 = 12;
+/// Round trips for a request that waits behind others which keep moving. A slow link carries 32 MiB in this
+/// time.
+const BACKLOG_TRIPS: u32 = 256;
 /// Cap on measured round trips. Linux retransmits a SYN after this time, so a longer handshake says nothing
 /// about latency.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
@@ -23,6 +27,8 @@ pub struct RoundTrip {
     /// The fastest reply from the server process. Unlike the handshake, it includes the path behind a proxy
     /// such as an ssh tunnel.
     fastest_reply: Option<Duration>,
+    /// See `LinkPace::delay`.
+    link_delay: Duration,
 }
 
 impl RoundTrip {
@@ -50,9 +56,15 @@ impl RoundTrip {
         RoundTrip { fastest_reply: self.fastest_reply.or(Some(other.time())), ..self }
     }
 
+    /// The round trip over a link with this delay, which `LinkPace` measures.
+    #[must_use]
+    pub fn behind(self, link_delay: Duration) -> RoundTrip {
+        RoundTrip { link_delay: link_delay.min(ROUND_TRIP_MAX), ..self }
+    }
+
     /// The time that the network needs for a message and its answer.
     pub fn time(self) -> Duration {
-        self.handshake.max(self.fastest_reply.unwrap_or_default())
+        self.handshake.max(self.fastest_reply.unwrap_or_default()).max(self.link_delay)
     }
 
     /// The time limit for connecting, or for the first sign of an answer.
@@ -63,6 +75,11 @@ impl RoundTrip {
     /// The time limit for a whole request, after which it is sent again or given up.
     pub fn for_transfer(self, floor: Duration) -> Duration {
         self.limit(floor, TRANSFER_TRIPS)
+    }
+
+    /// The time limit for a request while the data before it keeps moving.
+    pub fn for_backlog(self, floor: Duration) -> Duration {
+        self.limit(floor, BACKLOG_TRIPS)
     }
 
     /// Allows at least one round trip on top of `floor`, since the server's processing may take all of
@@ -94,6 +111,12 @@ mod tests {
         let far = measured(150, &[155, 151]);
         assert_eq!((far.for_reply(ms(300)), far.for_transfer(ms(700))), (ms(755), ms(1812)));
         assert_eq!(measured(0, &[151]).time(), ms(151), "a relay answers the handshake");
+    }
+
+    #[test]
+    fn limits_grow_with_the_delay_of_a_slow_link_up_to_a_bound() {
+        let limit = |delay| measured(1, &[1]).behind(ms(delay)).for_transfer(ms(700));
+        assert_eq!([limit(0), limit(100), limit(60_000)], [ms(701), ms(1200), ms(12_000)]);
     }
 
     #[test]

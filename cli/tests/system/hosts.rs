@@ -6,3 +6,4 @@ mod drill_watch;
 pub mod joining;
 mod released;
 mod restarts;
+mod slow_links;

@@ -8,6 +8,7 @@ pub(crate) mod distances;
 pub(crate) mod error;
 pub(crate) mod frame;
 pub(crate) mod greeting;
+pub(crate) mod link;
 pub mod local_socket;
 pub(crate) mod newcomers;
 pub(crate) mod out;

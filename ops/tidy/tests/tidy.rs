@@ -283,7 +283,7 @@ fn cores_name_no_clock_file_socket_or_unordered_map() {
 }
 
 #[test]
-fn unsafe_code_is_in_the_chunkservers_shell_and_in_four_files() {
+fn unsafe_code_is_in_the_chunkservers_shell_and_in_five_files() {
     let mut files = vec![];
     for dir in [
         "common",
@@ -304,6 +304,7 @@ fn unsafe_code_is_in_the_chunkservers_shell_and_in_four_files() {
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap();
         let others = [
+            "common/net/src/host/send_queue.rs",
             "common/src/wide_crc.rs",
             "mount/src/journal/memory.rs",
             "mount/src/kernel/connection.rs",

@@ -2,7 +2,9 @@
 
 use crate::connection::dial::{EstablishedConn, Introduction, dial};
 use crate::connection::distances::{DialTimer, Distances, SharedRtt, growing_timeout};
+use crate::connection::link::{Downloads, Uploads};
 use crate::connection::out::{FrameWriter, QueuedFrame};
+use crate::connection::progress::wait_while_moving;
 use crate::connection::stream::ReadHalf;
 use crate::{Credential, Credentials, Expected, Frame, NetError, Patience, Progress, ReadFrame, read_frame};
 use bytes::Bytes;
@@ -50,6 +52,7 @@ struct ConnState {
     busy_since: Progress,
     /// `None` if the caller is a server, since only clients measure round trips.
     rtt: Option<SharedRtt>,
+    uploads: Uploads,
     writer: FrameWriter,
 }
 
@@ -136,6 +139,7 @@ impl Conn {
             last_received,
             busy_since: Progress::default(),
             rtt: distance,
+            uploads: Uploads::default(),
             writer: FrameWriter::new(write),
         });
         let (queue, rest) = mpsc::channel(QUEUE_FRAMES);
@@ -195,12 +199,18 @@ impl Conn {
         self.shared.pending.lock().expect("never poisoned").as_ref().map_or(0, HashMap::len)
     }
 
-    /// How long requests have been waiting without the arrival of any data.
+    /// How long requests have been waiting while no data has arrived, and no backlog has moved.
     pub fn silent_for(&self) -> Duration {
         match self.waiting() {
             0 => Duration::ZERO,
-            _ => self.shared.last_received.quiet().min(self.shared.busy_since.quiet()),
+            _ => self.quiet(&self.shared.last_received).min(self.shared.busy_since.quiet()),
         }
+    }
+
+    /// The time since `progress`, or since a slow link last carried some of the requests. No answer can be
+    /// expected to a request that is still on its way.
+    fn quiet(&self, progress: &Progress) -> Duration {
+        progress.quiet().min(self.shared.uploads.progress().quiet())
     }
 
     /// Whether `other` is a clone of this connection.
@@ -288,6 +298,9 @@ impl Conn {
         let frame = message.frame(self.shared.cluster, request, epoch, len);
         let head = wire::with_snapshot(frame, self.shared.last_snapshot.load(Ordering::Acquire));
         self.shared.writer.put(slot, QueuedFrame { head: head.into(), payload }, alone);
+        if len > 0 {
+            self.shared.uploads.on_queued();
+        }
         Ok(rx)
     }
 
@@ -301,10 +314,27 @@ impl Conn {
     }
 
     async fn receive(&self, answer: oneshot::Receiver<Frame>, limit: Duration) -> Result<Frame, NetError> {
-        let limit = self.round_trip().for_transfer(limit);
-        let answer =
-            tokio::time::timeout(limit, answer).await.map_err(|_| timeout_error(self.addr(), limit))?;
-        answer.map_err(|_| self.closed_error())
+        let patience = Patience { quiet: limit, most: limit };
+        self.receive_while_moving(answer, patience, self.shared.uploads.progress()).await
+    }
+
+    /// `floors` are the timeouts for a local network. A slow link may only show during the wait, so they are
+    /// scaled again whenever one expires.
+    async fn receive_while_moving(
+        &self,
+        answer: oneshot::Receiver<Frame>,
+        floors: Patience,
+        progress: &Progress,
+    ) -> Result<Frame, NetError> {
+        let patience = || {
+            let round_trip = self.round_trip();
+            Patience {
+                quiet: round_trip.for_transfer(floors.quiet),
+                most: round_trip.for_backlog(floors.most),
+            }
+        };
+        let answer = wait_while_moving(patience, || self.quiet(progress), answer).await;
+        answer.ok_or_else(|| timeout_error(self.addr(), patience().quiet))?.map_err(|_| self.closed_error())
     }
 
     /// Like `answer`, but waits as long as there is progress, within the limits of `patience`.
@@ -314,12 +344,7 @@ impl Conn {
         patience: Patience,
         progress: &Progress,
     ) -> Result<(R, Frame), NetError> {
-        let round_trip = self.round_trip();
-        let [quiet, most] = [patience.quiet, patience.most].map(|floor| round_trip.for_transfer(floor));
-        let patience = Patience { quiet, most };
-        let answer =
-            progress.wait(patience, answer).await.ok_or_else(|| timeout_error(self.addr(), quiet))?;
-        self.decode(answer.map_err(|_| self.closed_error())?)
+        self.decode(self.receive_while_moving(answer, patience, progress).await?)
     }
 
     fn decode<R: Message>(&self, frame: Frame) -> Result<(R, Frame), NetError> {
@@ -349,8 +374,25 @@ impl Conn {
     }
 }
 
+/// Receives answers until the connection ends. A client measures its link meanwhile.
 async fn read_loop(mut read: BufReader<ReadHalf>, shared: Arc<ConnState>) {
+    let Some(link) = shared.rtt.as_ref().filter(|_| !shared.is_local).map(SharedRtt::link) else {
+        return read_answers(read, &shared).await;
+    };
+    read.get_mut().measure(Downloads::new(link.clone()));
+    let socket = read.get_ref().socket().clone();
+    let mut answers = std::pin::pin!(read_answers(read, &shared));
+    tokio::select! {
+        biased;
+        () = &mut answers => {}
+        // The connection also works if the kernel does not tell what it has sent.
+        _ = shared.uploads.watch(&socket, link) => answers.await,
+    }
+}
+
+async fn read_answers(mut read: BufReader<ReadHalf>, shared: &ConnState) {
     while let ReadFrame::Frame(frame) = read_frame(&mut read).await {
+        read.get_mut().on_frame_end();
         shared.last_snapshot.fetch_max(frame.header.snapshot, Ordering::AcqRel);
         if frame.header.request == 0 && frame.header.kind == Kind::Refused {
             // Request number 0 is not a reply: it carries the peer's reason for closing the connection.

@@ -1,6 +1,7 @@
 //! Measures the round trips of a client to the servers. Servers do not measure: their limits follow from
 //! their leases.
 
+use crate::connection::link::Link;
 use common::round_trip::RoundTrip;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,11 +15,17 @@ const BACKGROUND_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The round trips of one client, by the addresses of the servers. Clones share them.
 #[derive(Clone, Default)]
-pub struct Distances(Arc<Mutex<HashMap<String, SharedRtt>>>);
+pub struct Distances {
+    by_addr: Arc<Mutex<HashMap<String, SharedRtt>>>,
+    link: Link,
+}
 
 /// The round trip to one address. Clones share it.
-#[derive(Clone, Default)]
-pub(crate) struct SharedRtt(Arc<Mutex<RoundTrip>>);
+#[derive(Clone)]
+pub(crate) struct SharedRtt {
+    measured: Arc<Mutex<RoundTrip>>,
+    link: Link,
+}
 
 /// Times the steps of one attempt to connect. The default records nothing.
 #[derive(Default)]
@@ -31,33 +38,40 @@ impl Distances {
     /// The round-trip estimate for an address. Until its first reply, the estimate for the nearest server is
     /// a lower bound.
     pub fn to(&self, addr: &str) -> RoundTrip {
-        let own = self.0.lock().expect("never poisoned").get(addr).map(SharedRtt::get).unwrap_or_default();
+        let own =
+            self.by_addr.lock().expect("never poisoned").get(addr).map(SharedRtt::get).unwrap_or_default();
         if own.is_measured() { own } else { own.or(self.nearest()) }
     }
 
     /// The round trip to the nearest server that has answered.
     pub fn nearest(&self) -> RoundTrip {
-        let all = self.0.lock().expect("never poisoned");
+        let all = self.by_addr.lock().expect("never poisoned");
         let measured = all.values().map(SharedRtt::get).filter(|round_trip| round_trip.is_measured());
         measured.min_by_key(|round_trip| round_trip.time()).unwrap_or_default()
     }
 
     pub(crate) fn stopwatch(&self, addr: &str) -> DialTimer {
-        let mut all = self.0.lock().expect("never poisoned");
+        let mut all = self.by_addr.lock().expect("never poisoned");
         if all.len() >= ADDRS_MAX {
-            all.retain(|_, distance| Arc::strong_count(&distance.0) > 1);
+            all.retain(|_, distance| Arc::strong_count(&distance.measured) > 1);
         }
-        DialTimer { rtt: Some(all.entry(addr.into()).or_default().clone()), ..DialTimer::default() }
+        let new = || SharedRtt { measured: Arc::default(), link: self.link.clone() };
+        DialTimer { rtt: Some(all.entry(addr.into()).or_insert_with(new).clone()), ..DialTimer::default() }
     }
 }
 
 impl SharedRtt {
     pub fn get(&self) -> RoundTrip {
-        *self.0.lock().expect("never poisoned")
+        let measured = *self.measured.lock().expect("never poisoned");
+        measured.behind(self.link.delay())
+    }
+
+    pub fn link(&self) -> &Link {
+        &self.link
     }
 
     pub fn on_answer(&self, took: Duration) {
-        self.0.lock().expect("never poisoned").on_answer(took);
+        self.measured.lock().expect("never poisoned").on_answer(took);
     }
 }
 
@@ -70,7 +84,7 @@ impl DialTimer {
     pub fn on_handshake(&self, began: Instant) {
         self.is_connected.store(true, Ordering::Relaxed);
         if let Some(distance) = &self.rtt {
-            distance.0.lock().expect("never poisoned").on_handshake(began.elapsed());
+            distance.measured.lock().expect("never poisoned").on_handshake(began.elapsed());
         }
     }
 

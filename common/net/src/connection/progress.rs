@@ -52,20 +52,29 @@ impl Progress {
 
     /// Waits for a future. Returns `None` if either timeout of `patience` expires first.
     pub async fn wait<T>(&self, patience: Patience, what: impl Future<Output = T>) -> Option<T> {
-        let began = Instant::now();
-        let mut what = std::pin::pin!(what);
-        let mut wait = patience.quiet;
-        loop {
-            if let Ok(done) = tokio::time::timeout(wait, &mut what).await {
-                return Some(done);
-            }
-            // Idle time from before this call does not count.
-            let waited = began.elapsed();
-            let quiet_left = patience.quiet.saturating_sub(self.quiet().min(waited));
-            wait = quiet_left.min(patience.most.saturating_sub(waited));
-            if wait.is_zero() {
-                return None;
-            }
+        wait_while_moving(|| patience, || self.quiet(), what).await
+    }
+}
+
+/// Like `Progress::wait`, with timeouts that may grow meanwhile. `quiet` is the time since the last progress.
+pub(crate) async fn wait_while_moving<T>(
+    patience: impl Fn() -> Patience,
+    quiet: impl Fn() -> Duration,
+    what: impl Future<Output = T>,
+) -> Option<T> {
+    let began = Instant::now();
+    let mut what = std::pin::pin!(what);
+    let mut wait = patience().quiet;
+    loop {
+        if let Ok(done) = tokio::time::timeout(wait, &mut what).await {
+            return Some(done);
+        }
+        // Idle time from before this call does not count.
+        let (waited, patience) = (began.elapsed(), patience());
+        let quiet_left = patience.quiet.saturating_sub(quiet().min(waited));
+        wait = quiet_left.min(patience.most.saturating_sub(waited));
+        if wait.is_zero() {
+            return None;
         }
     }
 }

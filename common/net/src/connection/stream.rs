@@ -3,6 +3,7 @@
 //! read something, and this would wake tasks that only wait for answers.
 
 use crate::Progress;
+use crate::connection::link::Downloads;
 use crate::tls::Tls;
 use crate::tls::sealed::{Decryptor, Encryptor, SharedTls};
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
@@ -38,7 +39,11 @@ fn register(stream: Arc<TcpStream>, what: Interest) -> io::Result<AsyncFd<Arc<Tc
 pub(crate) fn split(stream: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
     stream.set_nonblocking(true)?;
     let stream = Arc::new(stream);
-    let socket = Socket { stream: register(stream.clone(), Interest::READABLE)?, last_received: None };
+    let socket = Socket {
+        stream: register(stream.clone(), Interest::READABLE)?,
+        last_received: None,
+        downloads: None,
+    };
     Ok((ReadHalf { socket, tls: None }, WriteHalf { stream, writable: None, tls: None }))
 }
 
@@ -64,12 +69,14 @@ pub(crate) fn disable_tls(read: &mut BufReader<ReadHalf>, write: &mut WriteHalf)
 struct Socket {
     stream: AsyncFd<Arc<TcpStream>>,
     last_received: Option<Progress>,
+    downloads: Option<Downloads>,
 }
 
 impl AsyncRead for Socket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context, buf: &mut ReadBuf) -> Poll<io::Result<()>> {
+        let Socket { stream, last_received, downloads } = self.get_mut();
         loop {
-            let mut ready = ready!(self.stream.poll_read_ready(cx))?;
+            let mut ready = ready!(stream.poll_read_ready(cx))?;
             let unfilled = buf.initialize_unfilled();
             let wanted = unfilled.len();
             match ready.try_io(|stream| stream.get_ref().as_ref().read(unfilled)) {
@@ -79,8 +86,11 @@ impl AsyncRead for Socket {
                         ready.clear_ready();
                     }
                     buf.advance(n);
-                    if let Some(last_received) = &self.last_received {
+                    if let Some(last_received) = last_received {
                         last_received.record();
+                    }
+                    if let Some(downloads) = downloads {
+                        downloads.on_received(n);
                     }
                     return Poll::Ready(Ok(()));
                 }
@@ -96,6 +106,17 @@ impl ReadHalf {
     /// link, the rest can take long.
     pub fn record_arrivals(&mut self, last_received: Progress) {
         self.socket.last_received = Some(last_received);
+    }
+
+    /// Reports all further arrivals to `downloads`.
+    pub fn measure(&mut self, downloads: Downloads) {
+        self.socket.downloads = Some(downloads);
+    }
+
+    pub fn on_frame_end(&mut self) {
+        if let Some(downloads) = &mut self.socket.downloads {
+            downloads.on_frame_end();
+        }
     }
 
     pub fn is_encrypted(&self) -> bool {

@@ -1,0 +1,71 @@
+//! A mount behind a slow link. It has a network namespace of its own, and token buckets limit both directions.
+
+use super::joining::alone;
+use crate::support::mounted_cluster::MountedCluster;
+use crate::support::needs::{Need, require};
+use ops::cluster::Spec;
+use ops::net::run_tool;
+use std::fs;
+use std::io::Write;
+
+/// Starts a program on the host behind the link.
+const THERE: [&str; 2] = ["nsenter", "--net=/run/netns/slow"];
+
+fn run(typed: &str) {
+    let words: Vec<_> = typed.split(' ').collect();
+    run_tool(words[0], &words[1..]).unwrap();
+}
+
+/// Gives this host the address 10.77.0.1. The buckets are so small that packets arrive one by one, as on a
+/// real wire.
+fn add_link(mbit: u32) {
+    run("ip netns add slow");
+    run("ip link add near type veth peer name far netns slow");
+    for (host, device, address) in [("", "near", 1), (" -n slow", "far", 2)] {
+        run(&format!("ip{host} address add 10.77.0.{address}/24 dev {device}"));
+        run(&format!("ip{host} link set {device} up"));
+        run(&format!("tc{host} qdisc add dev {device} root tbf rate {mbit}mbit burst 4kb latency 100ms"));
+    }
+}
+
+/// The bytes that have crossed the link in both directions, with the headers of their packets.
+fn link_bytes() -> usize {
+    let table = fs::read_to_string("/proc/self/net/dev").unwrap();
+    let row = table.lines().find_map(|line| line.trim().strip_prefix("near:")).unwrap();
+    let numbers: Vec<usize> = row.split_whitespace().map(|number| number.parse().unwrap()).collect();
+    numbers[0] + numbers[8]
+}
+
+/// Each transfer has a new mount, which knows nothing of the link yet.
+fn write_and_read_behind(mbit: u32, file_bytes: usize) {
+    add_link(mbit);
+    let m = MountedCluster::of(&Spec { bind: [10, 77, 0, 1].into(), ..Spec::small(1, 3) }, &[]);
+    let data: Vec<u8> = (0..file_bytes).map(|n| (n % 251) as u8).collect();
+    let (writer, before) = (m.again_by(&THERE, "writer", &[]), link_bytes());
+    let mut file = fs::File::create(writer.point.join("file")).unwrap();
+    file.write_all(&data).and_then(|()| file.sync_all()).unwrap();
+    drop(file);
+    let written = link_bytes() - before;
+    drop(writer);
+    let (reader, before) = (m.again_by(&THERE, "reader", &[]), link_bytes());
+    assert!(fs::read(reader.point.join("file")).unwrap() == data);
+    let read = link_bytes() - before;
+    let once = file_bytes..=file_bytes * 12 / 10;
+    assert!(once.contains(&written) && once.contains(&read), "{written} to write, {read} to read: {once:?}");
+}
+
+fn check_link(test: &str, mbit: u32, file_bytes: usize) {
+    if require(&[Need::Fuse, Need::Program("tc"), Need::Program("nsenter")]) {
+        alone(&format!("hosts::slow_links::{test}"), || write_and_read_behind(mbit, file_bytes));
+    }
+}
+
+#[test]
+fn each_byte_crosses_a_link_of_10_mbit_once() {
+    check_link("each_byte_crosses_a_link_of_10_mbit_once", 10, 3 << 20);
+}
+
+#[test]
+fn each_byte_crosses_a_link_of_1_mbit_once() {
+    check_link("each_byte_crosses_a_link_of_1_mbit_once", 1, 512 << 10);
+}

@@ -1,0 +1,39 @@
+//! Asks the kernel how far a TCP socket has got with sending.
+
+#![expect(unsafe_code, reason = "neither `rustix` nor `socket2` offers these two calls")]
+
+use std::io;
+use std::net::TcpStream;
+use std::os::fd::AsRawFd;
+
+/// The position of `tcpi_bytes_acked` in Linux's `struct tcp_info`, in words of 8 bytes. The C libraries'
+/// copies of that struct end before it.
+const BYTES_ACKED_WORD: usize = 15;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SendQueue {
+    /// What the other host has acknowledged since the connection began.
+    pub acknowledged_bytes: u64,
+    /// What was written to the socket, and is not acknowledged yet.
+    pub waiting_bytes: u64,
+}
+
+impl SendQueue {
+    /// Fails if the socket does not use TCP.
+    pub fn of(socket: &TcpStream) -> io::Result<SendQueue> {
+        let (fd, mut info) = (socket.as_raw_fd(), [0_u64; BYTES_ACKED_WORD + 1]);
+        let mut len = size_of_val(&info) as libc::socklen_t;
+        let mut waiting: libc::c_int = 0;
+        // SAFETY: the socket is open. The kernel writes at most `len` bytes to `info`, and one `int` to
+        // `waiting`.
+        let has_failed = unsafe {
+            libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, info.as_mut_ptr().cast(), &raw mut len)
+                < 0
+                || libc::ioctl(fd, libc::TIOCOUTQ, &raw mut waiting) < 0
+        };
+        if has_failed {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(SendQueue { acknowledged_bytes: info[BYTES_ACKED_WORD], waiting_bytes: waiting as u64 })
+    }
+}
