@@ -113,7 +113,7 @@ pub struct Metadata {
     chunks: Chunks,
     removals: Removals,
     repairs: RepairAttempts,
-    jobs: OrdMap<ChunkHandle, CodingJob>,
+    jobs: chunks::jobs::CodingJobs,
     /// The erasure policies of directories, which the files below them inherit.
     erasure_policies: OrdMap<FileId, ErasurePolicy>,
     cold_policies: OrdMap<FileId, ColdPolicy>,
@@ -180,7 +180,7 @@ impl Metadata {
             orphan_roots: OrdMap::new(),
             stores: Stores::restore(stores),
             chunks: Chunks::restore(ChunkTables::new()),
-            jobs: OrdMap::new(),
+            jobs: Default::default(),
             erasure_policies: OrdMap::new(),
             cold_policies: OrdMap::new(),
             removals: Removals::default(),
@@ -434,6 +434,7 @@ impl Metadata {
                 "{handle} is moved off a store without a replica"
             );
         }
+        self.repairs.check();
         strips::jobs::check(self);
         self.check_snapshots();
         self.locks.check();

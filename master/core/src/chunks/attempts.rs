@@ -4,8 +4,8 @@ use crate::Metadata;
 use bincode::{Decode, Encode};
 use common::limits::COPIES_TO_STORE_MAX;
 use common::{ChunkHandle, Epoch, StoreId};
-use imbl::OrdMap;
-use std::collections::{BTreeMap, BTreeSet};
+use imbl::{OrdMap, OrdSet};
+use std::collections::BTreeSet;
 
 /// An attempt to add a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -32,11 +32,14 @@ pub(crate) struct AttemptTables {
 #[derive(Clone, Debug)]
 pub(crate) struct RepairAttempts {
     tables: AttemptTables,
+    /// The repairs by the store that makes the copy, so that a heartbeat need not search all.
+    by_target: OrdSet<(StoreId, ChunkHandle)>,
 }
 
 impl RepairAttempts {
     pub fn restore(tables: AttemptTables) -> RepairAttempts {
-        RepairAttempts { tables }
+        let by_target = tables.repairs.iter().map(|(handle, repair)| (repair.target, *handle)).collect();
+        RepairAttempts { tables, by_target }
     }
 
     pub fn tables(&self) -> &AttemptTables {
@@ -46,13 +49,27 @@ impl RepairAttempts {
     pub fn begin(&mut self, handle: ChunkHandle, target: StoreId, epoch: Epoch, since_ns: u64) {
         let attempt = self.tables.next_attempt;
         self.tables.next_attempt += 1;
+        self.remove(handle);
+        self.by_target.insert((target, handle));
         self.tables.repairs.insert(handle, RepairAttempt { target, attempt, epoch, began_ns: since_ns });
     }
 
     /// Ends an attempt, and returns it, if it is in progress.
     pub fn end(&mut self, handle: ChunkHandle, attempt: u64) -> Option<RepairAttempt> {
         self.tables.repairs.get(&handle).filter(|repair| repair.attempt == attempt)?;
-        self.tables.repairs.remove(&handle)
+        self.remove(handle)
+    }
+
+    fn remove(&mut self, handle: ChunkHandle) -> Option<RepairAttempt> {
+        let repair = self.tables.repairs.remove(&handle)?;
+        self.by_target.remove(&(repair.target, handle));
+        Some(repair)
+    }
+
+    /// The attempts in which a store makes the copy, by increasing handle.
+    pub fn with_target(&self, store: StoreId) -> impl Iterator<Item = (ChunkHandle, RepairAttempt)> {
+        let keys = self.by_target.range((store, ChunkHandle(0))..=(store, ChunkHandle(u64::MAX)));
+        keys.map(|(_, handle)| (*handle, self.tables.repairs[handle]))
     }
 
     pub fn begin_move(&mut self, handle: ChunkHandle, from: StoreId) {
@@ -64,23 +81,32 @@ impl RepairAttempts {
     }
 
     pub fn cancel(&mut self, handle: ChunkHandle) {
-        self.tables.repairs.remove(&handle);
+        self.remove(handle);
         self.end_move(handle);
     }
 
     /// Cancels all repairs and moves after a recovery, and skips `skipped` attempt numbers.
     pub fn begin_generation(&mut self, skipped: u64) {
-        self.tables =
-            AttemptTables { next_attempt: self.tables.next_attempt + skipped, ..Default::default() };
+        let next_attempt = self.tables.next_attempt + skipped;
+        *self = RepairAttempts::restore(AttemptTables { next_attempt, ..Default::default() });
     }
 
-    /// Stores that already make as many copies as they can at a time (`COPIES_TO_STORE_MAX`).
+    /// Whether a store already makes as many copies as it can at a time.
+    pub fn is_busy_target(&self, store: StoreId) -> bool {
+        self.with_target(store).count() >= COPIES_TO_STORE_MAX
+    }
+
+    /// All stores for which `is_busy_target` holds.
     pub fn busy_targets(&self) -> BTreeSet<StoreId> {
-        let mut count = BTreeMap::<StoreId, usize>::new();
-        for repair in self.tables.repairs.values() {
-            *count.entry(repair.target).or_default() += 1;
-        }
-        count.into_iter().filter(|(_, n)| *n >= COPIES_TO_STORE_MAX).map(|(store, _)| store).collect()
+        let mut targets: BTreeSet<StoreId> = self.by_target.iter().map(|(store, _)| *store).collect();
+        targets.retain(|store| self.is_busy_target(*store));
+        targets
+    }
+
+    /// Panics if the index does not fit the repairs.
+    pub fn check(&self) {
+        let fresh = RepairAttempts::restore(self.tables.clone());
+        assert!(self.by_target == fresh.by_target, "the index of repairs is wrong");
     }
 }
 

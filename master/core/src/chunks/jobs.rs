@@ -4,6 +4,7 @@
 use crate::{JobPlan, Metadata};
 use bincode::{Decode, Encode};
 use common::{ChunkHandle, Epoch, StoreId};
+use imbl::{OrdMap, OrdSet};
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum CodingJob {
@@ -34,8 +35,80 @@ impl CodingJob {
     }
 }
 
+/// The jobs in progress, by chunk.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CodingJobs {
+    jobs: OrdMap<ChunkHandle, CodingJob>,
+    /// The jobs by the stores that have tasks in them, so that a heartbeat need not search all. Jobs whose
+    /// primary has a task, and is unknown or can change, are listed under `None` instead.
+    by_store: OrdSet<(Option<StoreId>, ChunkHandle)>,
+    /// The keys under which `by_store` lists each job.
+    keys: OrdMap<ChunkHandle, Vec<Option<StoreId>>>,
+}
+
+impl std::ops::Deref for CodingJobs {
+    type Target = OrdMap<ChunkHandle, CodingJob>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.jobs
+    }
+}
+
+impl CodingJobs {
+    /// Adds a job, or replaces that of the chunk.
+    pub fn insert(&mut self, handle: ChunkHandle, job: CodingJob) {
+        self.insert_with(handle, job, None);
+    }
+
+    /// Like `insert`. Heartbeats find a conversion faster if `primary` names the primary of its chunk.
+    pub fn insert_with(&mut self, handle: ChunkHandle, job: CodingJob, primary: Option<StoreId>) {
+        self.remove(&handle);
+        let targets = |plan: &JobPlan| plan.targets(handle).into_iter().map(|(store, _)| Some(store));
+        let keys: Vec<_> = match &job {
+            // Another primary would come with a new epoch, which ends the job.
+            CodingJob::Building { plan: plan @ JobPlan::Encode { witness, .. }, .. } => {
+                targets(plan).chain([Some(*witness), primary]).collect()
+            }
+            CodingJob::Building { plan, .. } => targets(plan).collect(),
+            CodingJob::Settling { .. } => vec![None],
+        };
+        self.by_store.extend(keys.iter().map(|key| (*key, handle)));
+        self.keys.insert(handle, keys);
+        self.jobs.insert(handle, job);
+    }
+
+    /// Adds jobs from a Raft snapshot.
+    pub fn extend(&mut self, jobs: Vec<(ChunkHandle, CodingJob)>) {
+        jobs.into_iter().for_each(|(handle, job)| self.insert(handle, job));
+    }
+
+    pub fn remove(&mut self, handle: &ChunkHandle) {
+        self.jobs.remove(handle);
+        for key in self.keys.remove(handle).unwrap_or_default() {
+            self.by_store.remove(&(key, *handle));
+        }
+    }
+
+    /// The plan of a job that is building, and the bits of the targets that have reported.
+    pub fn progress_mut(&mut self, handle: ChunkHandle) -> Option<(&JobPlan, &mut u16)> {
+        match self.jobs.get_mut(&handle)? {
+            CodingJob::Building { plan, built, .. } => Some((&*plan, built)),
+            CodingJob::Settling { .. } => None,
+        }
+    }
+
+    /// The jobs in which a store may have a task, by increasing handle.
+    pub fn concerning(&self, store: StoreId) -> impl Iterator<Item = (ChunkHandle, &CodingJob)> {
+        let under = |key| self.by_store.range((key, ChunkHandle(0))..=(key, ChunkHandle(u64::MAX)));
+        let mut handles: Vec<_> = under(None).chain(under(Some(store))).map(|(_, handle)| *handle).collect();
+        handles.sort_unstable();
+        handles.dedup();
+        handles.into_iter().map(|handle| (handle, &self.jobs[&handle]))
+    }
+}
+
 impl Metadata {
-    pub fn jobs(&self) -> &imbl::OrdMap<ChunkHandle, CodingJob> {
+    pub fn jobs(&self) -> &OrdMap<ChunkHandle, CodingJob> {
         &self.jobs
     }
 

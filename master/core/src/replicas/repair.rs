@@ -16,7 +16,7 @@ const MARKED_MOVES_MAX: usize = 2;
 
 impl Metadata {
     pub fn repairs_for(&self, store: StoreId) -> Vec<RepairInstruction> {
-        let mine = self.repairs().filter(|(_, r)| r.target == store);
+        let mine = self.repairs.with_target(store);
         mine.filter_map(|(handle, r)| {
             Some(RepairInstruction { config: self.config(handle).ok()?, attempt: r.attempt })
         })
@@ -157,8 +157,7 @@ impl Metadata {
         };
         let is_due = chunk.epoch == epoch && self.repair(handle).is_none() && self.stores.is_up(target);
         require(is_due && is_wanted && members.iter().all(is_apart), Code::RepairVoid, handle)?;
-        let is_busy =
-            self.repairs.busy_targets().contains(&target) || self.has_pending_removal(target, handle);
+        let is_busy = self.repairs.is_busy_target(target) || self.has_pending_removal(target, handle);
         require(!is_busy, Code::Busy, target)
     }
 

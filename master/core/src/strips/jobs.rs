@@ -43,7 +43,8 @@ pub(crate) fn begin(
     state.repairs.cancel(handle);
     state.abandon_job(handle);
     state.chunks.change(handle, |chunk| chunk.epoch = epoch.next());
-    state.jobs.insert(handle, CodingJob::Building { epoch: epoch.next(), plan: plan.clone(), built: 0 });
+    let job = CodingJob::Building { epoch: epoch.next(), plan: plan.clone(), built: 0 };
+    state.jobs.insert_with(handle, job, Some(state.chunks[&handle].primary));
     targets.iter().for_each(|(store, _)| state.stores.on_placed(*store, state.clock_ns));
     state.config_for_store(handle)
 }
@@ -94,7 +95,7 @@ pub(crate) fn on_report(
         require(!is_void, Code::RepairVoid, handle)?;
         return state.config_for_store(handle);
     }
-    let Some(CodingJob::Building { plan, built, .. }) = state.jobs.get_mut(&handle) else {
+    let Some((plan, built)) = state.jobs.progress_mut(handle) else {
         state.jobs.remove(&handle);
         state.discard_old_copies(handle);
         return state.config_for_store(handle);
@@ -180,8 +181,16 @@ fn switch_stores(state: &mut Metadata, handle: ChunkHandle, plan: JobPlan, codin
 
 /// A store's tasks in all running jobs.
 pub(crate) fn tasks_of(state: &Metadata, store: StoreId) -> Vec<JobPart> {
+    tasks_in(state, store, state.jobs.concerning(store))
+}
+
+fn tasks_in<'a>(
+    state: &Metadata,
+    store: StoreId,
+    jobs: impl Iterator<Item = (ChunkHandle, &'a CodingJob)>,
+) -> Vec<JobPart> {
     let mut parts = vec![];
-    for (&handle, job) in &state.jobs {
+    for (handle, job) in jobs {
         let chunk = &state.chunks[&handle];
         let mut add = |role| parts.push(JobPart { handle, epoch: chunk.epoch, role });
         let CodingJob::Building { plan, built, .. } = job else {
@@ -231,7 +240,7 @@ pub(crate) fn check(state: &Metadata) {
             );
         }
     }
-    for (handle, job) in &state.jobs {
+    for (handle, job) in state.jobs.iter() {
         let chunk = state.chunk(*handle).expect("the chunk of a job exists");
         match job {
             CodingJob::Building { epoch, plan, .. } => {
@@ -246,6 +255,10 @@ pub(crate) fn check(state: &Metadata) {
                 assert!(chunk.code().is_none(), "{handle} waits for a takeover, but is coded")
             }
         }
+    }
+    for (store, _) in state.all_stores() {
+        let all = tasks_in(state, store, state.jobs.iter().map(|(handle, job)| (*handle, job)));
+        assert_eq!(tasks_of(state, store), all, "the index of jobs lacks a task of {store}");
     }
     assert!(state.erasure_policies.keys().all(|directory| state.tree.inodes().contains_key(directory)));
 }
