@@ -32,6 +32,9 @@ const WALK_CHUNKS_MAX: usize = 4096;
 /// Bounds the work of one step of the walk: chunks found times stores, since planning each chunk examines all
 /// stores.
 const WALK_WORK_MAX: usize = 1 << 16;
+/// Up to this number of stores, the planner's view of them is made anew after each step, which also frees the
+/// slots of finished copies. With more, that would cost far more than the step, and happens once in a round.
+const FRESH_VIEW_STORES_MAX: usize = 64;
 /// Time between two steps of the walk, unless the last one has led to moves.
 const WALK_EVERY: Span = Span::from_ms(500);
 
@@ -99,6 +102,8 @@ struct WatchedStores {
     known: KnownStores,
     traffic: Traffic,
     view: Option<StoreView>,
+    /// The chunk of the last step, if `traffic` and `view` lack that step.
+    last_step: Option<ChunkHandle>,
     /// The stores that would count as dead without their maintenance.
     in_maintenance: BTreeSet<StoreId>,
     /// The chunks with blocked writers. For these, the stores in maintenance do count as dead.
@@ -106,6 +111,20 @@ struct WatchedStores {
 }
 
 impl WatchedStores {
+    /// Takes note of the last step. It may have begun a copy, which can end before the next round.
+    fn follow_last_step(&mut self, now: Time, state: &Metadata) {
+        let Some(handle) = self.last_step.take() else { return };
+        match &mut self.view {
+            Some(view) if state.stores.len() > FRESH_VIEW_STORES_MAX => {
+                view.add_transfer(state, &mut self.traffic, handle)
+            }
+            _ => {
+                self.view = None;
+                self.traffic.observe(now, state);
+            }
+        }
+    }
+
     fn planner<'a>(&'a mut self, state: &'a Metadata) -> Planner<'a> {
         self.view.take_if(|view| !view.is_current(state));
         let view = self.view.get_or_insert_with(|| StoreView::new(state, &self.known, &self.traffic));
@@ -364,10 +383,7 @@ impl Repairs {
 
     /// Considers the next chunk. `salt` decides between equally good stores.
     pub fn next(&mut self, now: Time, state: &Metadata, salt: u64) -> NextRepair {
-        if self.stores.view.is_none() {
-            // The caller may just have begun a copy, which can end before the next round.
-            self.stores.traffic.observe(now, state);
-        }
+        self.stores.follow_last_step(now, state);
         let RoundBudget { chunks_left, proposals_left, attempts_max } = self.round;
         if proposals_left == 0 || state.repairs.tables().repairs.len() >= attempts_max {
             return NextRepair::RoundOver;
@@ -420,7 +436,7 @@ impl Repairs {
 
     /// Handles the reply to the command that was proposed for a chunk.
     pub fn on_reply(&mut self, now: Time, chunk: QueuedChunk, reply: &Reply) {
-        self.stores.view = None;
+        self.stores.last_step = Some(chunk.1);
         match reply {
             Reply::Store(StoreReply::Refused { refusal, .. }) => {
                 self.postpone(chunk.1, now + self.times.retry_delay, refusal.code.text());

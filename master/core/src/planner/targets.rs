@@ -158,9 +158,15 @@ impl<'a> TargetSearch<'a> {
                 self.lacks_rack = true;
                 continue;
             }
-            let rank = TargetRank { fit, ..self.rank(id, leaves, &others, outcome) };
-            if self.best.is_none_or(|(best, ..)| rank < best) {
-                self.best = Some((rank, id, leaves));
+            let mut rank = TargetRank { fit, ..self.rank(id, leaves, outcome) };
+            let is_better = |rank: TargetRank| self.best.is_none_or(|(best, ..)| rank < best);
+            // The scatter width is costly to look up, and can only make the rank worse.
+            if is_better(rank) {
+                rank.widens_scatter =
+                    !self.is_coded() && others.iter().any(|other| case.state.widens_scatter(*other, id));
+                if is_better(rank) {
+                    self.best = Some((rank, id, leaves));
+                }
             }
         }
     }
@@ -218,13 +224,8 @@ impl<'a> TargetSearch<'a> {
         }
     }
 
-    fn rank(
-        &self,
-        id: StoreId,
-        leaves: Option<StoreId>,
-        others: &[StoreId],
-        outcome: ResultingSpread,
-    ) -> TargetRank {
+    /// The rank of a store, if it has space and does not widen the scatter.
+    fn rank(&self, id: StoreId, leaves: Option<StoreId>, outcome: ResultingSpread) -> TargetRank {
         let (case, store, has_replicas) = (self.case, &self.case.stores[id], !self.is_coded());
         let from = leaves.filter(|_| self.purpose == Purpose::Balance).map(|from| &case.stores[from]);
         let steps = |share: u64| share / SIMILAR_USAGE_PPM;
@@ -238,7 +239,7 @@ impl<'a> TargetSearch<'a> {
             replaces_primary: has_replicas && leaves == Some(case.chunk.primary),
             lacks_old_copy: !self.old_copies.contains(&id),
             is_busy: has_replicas && self.is_busy(store),
-            widens_scatter: has_replicas && others.iter().any(|other| case.state.widens_scatter(*other, id)),
+            widens_scatter: false,
             is_above_average: case.stores.is_above_average(store),
             recent_chunks: if has_replicas { store.recent_chunks } else { 0 },
             tie_breaker: tie_breaker(self.salt, id),

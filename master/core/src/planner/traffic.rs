@@ -2,7 +2,7 @@
 //! within that time. A planner that went by the reports alone would fill a store beyond its share, and then
 //! move chunks back.
 
-use crate::{Chunk, CodingJob, JobPlan, Metadata};
+use crate::{Chunk, CodingJob, JobPlan, Metadata, RepairAttempt};
 use common::{ChunkHandle, Epoch, Mutant, Span, StoreId, Time};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,13 +19,14 @@ pub(super) struct ByteFlow {
 }
 
 /// The stores of one attempt or job, each with its flow.
-type Transfer = Vec<(StoreId, ByteFlow)>;
+pub(super) type Transfer = Vec<(StoreId, ByteFlow)>;
+/// The chunk and epoch of a transfer, and the number of the attempt, which is 0 for a job.
+type TransferKey = (ChunkHandle, Epoch, u64);
 
 /// The attempts and jobs that are in progress, or have just ended.
 #[derive(Clone, Debug, Default)]
 pub struct Traffic {
-    /// By chunk, epoch, and the number of the attempt, which is 0 for a job.
-    running: BTreeMap<(ChunkHandle, Epoch, u64), Transfer>,
+    running: BTreeMap<TransferKey, Transfer>,
     /// Summed flows of recently finished transfers, in buckets by the time at which the first one finished.
     ended: VecDeque<(Time, BTreeMap<StoreId, ByteFlow>)>,
 }
@@ -33,19 +34,16 @@ pub struct Traffic {
 impl Traffic {
     /// The transfers in progress in a state, without the history of finished ones.
     pub fn of(state: &Metadata) -> Traffic {
-        let attempts = state.repairs().map(|(handle, repair)| {
-            let bytes = state.chunks[&handle].length;
-            let from = state.repairs.tables().moves.get(&handle).map(|from| outflow(*from, bytes));
-            let transfer = from.into_iter().chain([inflow(repair.target, bytes)]);
-            ((handle, repair.epoch, repair.attempt), transfer.collect())
-        });
-        let jobs = state.jobs.iter().filter_map(|(handle, job)| match job {
-            CodingJob::Building { epoch, plan, .. } => {
-                Some(((*handle, *epoch, 0), job_transfer(state, *handle, plan)))
-            }
-            CodingJob::Settling { .. } => None,
-        });
+        let attempts = state.repairs().map(|(handle, repair)| of_attempt(state, handle, repair));
+        let jobs = state.jobs.iter().filter_map(|(handle, job)| of_job(state, *handle, job));
         Traffic { running: attempts.chain(jobs).collect(), ended: VecDeque::new() }
+    }
+
+    /// Records the transfer that has just begun for a chunk, and returns it. `None` if there is no new one.
+    pub(super) fn observe_chunk(&mut self, state: &Metadata, handle: ChunkHandle) -> Option<Transfer> {
+        let attempt = state.repair(handle).map(|repair| of_attempt(state, handle, repair));
+        let (key, transfer) = attempt.or_else(|| of_job(state, handle, state.jobs.get(&handle)?))?;
+        self.running.insert(key, transfer.clone()).is_none().then_some(transfer)
     }
 
     /// Records the transfers that have begun or finished since the last call.
@@ -74,6 +72,22 @@ impl Traffic {
 pub(super) fn bytes_per_store(state: &Metadata, handle: ChunkHandle, chunk: &Chunk) -> u64 {
     let coded = chunk.code().and_then(|code| Some(code.strip_bytes(state.chunks.coding(handle)?.length)));
     coded.map_or(chunk.length, u64::from)
+}
+
+fn of_attempt(state: &Metadata, handle: ChunkHandle, repair: RepairAttempt) -> (TransferKey, Transfer) {
+    let bytes = state.chunks[&handle].length;
+    let from = state.repairs.tables().moves.get(&handle).map(|from| outflow(*from, bytes));
+    let transfer = from.into_iter().chain([inflow(repair.target, bytes)]);
+    ((handle, repair.epoch, repair.attempt), transfer.collect())
+}
+
+fn of_job(state: &Metadata, handle: ChunkHandle, job: &CodingJob) -> Option<(TransferKey, Transfer)> {
+    match job {
+        CodingJob::Building { epoch, plan, .. } => {
+            Some(((handle, *epoch, 0), job_transfer(state, handle, plan)))
+        }
+        CodingJob::Settling { .. } => None,
+    }
 }
 
 fn job_transfer(state: &Metadata, handle: ChunkHandle, plan: &JobPlan) -> Transfer {

@@ -249,12 +249,11 @@ impl StoreView {
                 group.min_used_ppm.into_iter().chain(store.accepts_moves().then(|| store.ppm_with(0))).min();
             stores.insert(id, store);
         }
-        count_transfers(state, &mut stores);
         let shares = |is_meant: fn(&Store) -> bool| {
             stores.values().filter(move |store| is_meant(store)).map(|store| store.ppm_with(0))
         };
         let in_service = shares(Store::is_in_service).count().max(1) as u64;
-        StoreView {
+        let mut view = StoreView {
             min_used_ppm: shares(Store::accepts_moves).min().unwrap_or(FULL_PPM),
             mean_used_ppm: shares(Store::is_in_service).sum::<u64>() / in_service,
             stores: stores.into_iter().collect(),
@@ -264,6 +263,50 @@ impl StoreView {
             damaged_chunks: known.damaged_chunks.clone(),
             now_wall_ns: known.now_wall_ns,
             table_version: state.stores.tables().version,
+        };
+        state.repairs().for_each(|(handle, repair)| view.count_copy(state, handle, repair.target));
+        state.jobs.values().for_each(|job| view.count_job(job));
+        view
+    }
+
+    /// Adds the transfer that has just begun for a chunk, if any, to this view and to the traffic from which
+    /// it was made. Transfers that have ended meanwhile still count, so stores can only seem too busy.
+    pub(crate) fn add_transfer(&mut self, state: &Metadata, traffic: &mut Traffic, handle: ChunkHandle) {
+        let Some(transfer) = traffic.observe_chunk(state, handle) else { return };
+        for (id, flow) in transfer {
+            self.change(id, |store| {
+                store.used_min = store.used_min.saturating_sub(flow.outgoing);
+                store.used_max = store.used_max.saturating_add(flow.incoming);
+                store.recent_chunks =
+                    state.store(id).map_or(0, |record| record.recent_chunks(state.clock_ns));
+            });
+        }
+        match state.repair(handle) {
+            Some(repair) => self.count_copy(state, handle, repair.target),
+            None => self.count_job(&state.jobs[&handle]),
+        }
+    }
+
+    fn count_copy(&mut self, state: &Metadata, handle: ChunkHandle, target: StoreId) {
+        self.change(target, |store| store.incoming_copies += 1);
+        self.change(state.chunks[&handle].primary, |store| store.outgoing_copies += 1);
+    }
+
+    fn count_job(&mut self, job: &CodingJob) {
+        match job {
+            CodingJob::Building { plan: JobPlan::Rebuild { store, .. }, .. } => {
+                self.change(*store, |store| store.rebuilds += 1)
+            }
+            CodingJob::Building { plan: JobPlan::Decode { stores, .. }, .. } => {
+                stores.iter().for_each(|id| self.change(*id, |store| store.decodes += 1));
+            }
+            _ => {}
+        }
+    }
+
+    fn change(&mut self, id: StoreId, how: impl FnOnce(&mut Store)) {
+        if let Ok(at) = self.stores.binary_search_by_key(&id, |(id, _)| *id) {
+            how(&mut self.stores[at].1);
         }
     }
 
@@ -326,26 +369,5 @@ impl StoreView {
 
     pub(super) fn is_damaged(&self, handle: ChunkHandle) -> bool {
         self.damaged_chunks.contains(&handle)
-    }
-}
-
-fn count_transfers(state: &Metadata, stores: &mut BTreeMap<StoreId, Store>) {
-    let mut count = |id: StoreId, counter: fn(&mut Store) -> &mut usize| {
-        stores.get_mut(&id).into_iter().for_each(|store| *counter(store) += 1);
-    };
-    for (handle, repair) in state.repairs() {
-        count(repair.target, |store| &mut store.incoming_copies);
-        count(state.chunks[&handle].primary, |store| &mut store.outgoing_copies);
-    }
-    for job in state.jobs.values() {
-        match job {
-            CodingJob::Building { plan: JobPlan::Rebuild { store, .. }, .. } => {
-                count(*store, |store| &mut store.rebuilds)
-            }
-            CodingJob::Building { plan: JobPlan::Decode { stores, .. }, .. } => {
-                stores.iter().for_each(|id| count(*id, |store| &mut store.decodes));
-            }
-            _ => {}
-        }
     }
 }

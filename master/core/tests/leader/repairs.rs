@@ -203,3 +203,21 @@ fn an_attempt_ends_when_the_primary_from_which_it_copies_is_down() {
     round(&mut cluster, &mut repairs, 30_400 + DEAD_MS);
     assert!(cluster.state.repair(config.handle).is_some(), "the last live replica is copied");
 }
+
+#[test]
+fn the_copies_of_one_round_count_in_a_large_cluster() {
+    let (mut cluster, mut repairs) = (Cluster::new(3), Repairs::default());
+    (0..60).for_each(|n| _ = cluster.chunk(&format!("/{n}")));
+    (4..=100).for_each(|n| _ = cluster.register(StoreId(n), 1));
+    cluster.down(StoreId(3));
+    for at in [10_000, 10_001 + DEAD_MS, 10_051 + DEAD_MS] {
+        round(&mut cluster, &mut repairs, at);
+    }
+    let (mut sources, mut targets) = ([0; 3], std::collections::BTreeSet::new());
+    for (handle, repair) in cluster.state.repairs() {
+        sources[cluster.state.chunk(handle).unwrap().primary.0 as usize] += 1;
+        targets.insert(repair.target);
+    }
+    assert_eq!(sources[1..], [common::limits::COPIES_FROM_STORE_MAX; 2]);
+    assert!(targets.len() >= 10, "the copies go to {targets:?}");
+}
