@@ -20,6 +20,7 @@ mod repair;
 mod report;
 mod s3;
 mod space;
+mod stores;
 mod workloads;
 
 use anyhow::Context;
@@ -35,6 +36,7 @@ pub use space::space;
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::PathBuf;
+pub use stores::stores;
 
 /// What to measure. `mib` is the total size of all files, and `bytes` the size of one operation.
 #[derive(Clone, Debug)]

@@ -379,8 +379,11 @@ fn report(
     strips: impl Iterator<Item = ReportedStrip>,
     tombstone_of: impl Fn(ChunkHandle) -> Epoch,
 ) -> StoreRequest {
-    let (chunks, is_all) = take_page(chunks);
-    let (strips, last) = take_page(strips);
+    let (chunks, is_all) = take_page(chunks, REPORTED_CHUNKS_MAX);
+    // Each page of strips also lists all stores, which can take three quarters of a message.
+    let is_large = cluster.stores.len() > common::limits::WHOLE_TABLE_STORES_MAX;
+    let (strips, last) =
+        take_page(strips, if is_large { REPORTED_CHUNKS_MAX / 4 } else { REPORTED_CHUNKS_MAX });
     let removals = Late(strips.iter().filter_map(|held| held.removal(tombstone_of(held.strip))).collect());
     if chunks.is_empty() && !strips.is_empty() {
         StoreRequest::ReportStrips { uuid, strips, cluster, last, removals }
@@ -389,9 +392,9 @@ fn report(
     }
 }
 
-/// As many of these chunks or strips as fit into one message, and whether that is all of them.
-fn take_page<T>(mut held: impl Iterator<Item = T>) -> (Vec<T>, bool) {
-    let some = held.by_ref().take(REPORTED_CHUNKS_MAX).collect();
+/// Up to `limit` of these chunks or strips, and whether that is all of them.
+fn take_page<T>(mut held: impl Iterator<Item = T>, limit: usize) -> (Vec<T>, bool) {
+    let some = held.by_ref().take(limit).collect();
     (some, held.next().is_none())
 }
 

@@ -13,6 +13,7 @@ pub(crate) mod read;
 pub(crate) mod write;
 pub(crate) mod writer;
 
+use crate::masters::store_table::StoreTableCopy;
 use crate::masters::{Masters, unpack};
 use crate::{Config, Error, Result};
 use client_core::{HedgeDelay, RetryAction, Timeout, retry_action};
@@ -96,6 +97,7 @@ pub(crate) struct ChunkIo {
     config: Arc<Config>,
     masters: Arc<Masters>,
     conns: StoreConns,
+    store_table: StoreTableCopy,
     writer: WriterIdentity,
     hedge_delay: Mutex<HedgeDelay>,
     retries: AtomicU64,
@@ -112,6 +114,7 @@ impl ChunkIo {
         let (introduction, certificate) = (masters.introduction().clone(), masters.certificate().clone());
         ChunkIo {
             conns: StoreConns::new(introduction, certificate, masters.group().distances().clone()),
+            store_table: StoreTableCopy::default(),
             config,
             masters,
             writer: WriterIdentity::new(),
@@ -140,11 +143,12 @@ impl ChunkIo {
 
     /// Asks the masters for all stores, and remembers their addresses.
     pub async fn stores(&self) -> Result<Vec<StoreInfo>> {
-        let MasterReply::Stores { stores, .. } = self.masters.ask(MasterRequest::Stores).await? else {
-            return Err(Error::Unexpected("stores"));
-        };
-        self.conns.set_stores(&stores);
-        Ok(stores)
+        self.store_table.fetch(&self.masters, |stores| self.conns.set_stores(stores)).await
+    }
+
+    /// Asks the masters which stores have come, gone or moved.
+    async fn refresh_addresses(&self) -> Result<()> {
+        self.store_table.refresh(&self.masters, |stores| self.conns.set_stores(stores)).await
     }
 
     pub async fn chunk_config(&self, handle: ChunkHandle) -> Result<ChunkConfig> {
@@ -154,7 +158,7 @@ impl ChunkIo {
     pub async fn conn(&self, store: StoreId, class: ConnClass) -> std::result::Result<Conn, NetError> {
         if self.conns.may_have_moved(store, class) {
             // Without an answer of the masters, the known address is tried.
-            self.masters.within(ADDRESS_LOOKUP_TIMEOUT, self.stores()).boxed().await;
+            self.masters.within(ADDRESS_LOOKUP_TIMEOUT, self.refresh_addresses()).boxed().await;
         }
         self.conns.get(self.masters.cluster(), store, class).await
     }
@@ -207,7 +211,7 @@ impl ChunkIo {
                 Err(e) => return Err(e),
             }
             if config.members.iter().any(|m| self.conns.rack(*m).is_none()) || silent {
-                self.stores().await?;
+                self.refresh_addresses().await?;
             }
             if silent && config.primary == before {
                 self.conns.reconnect_soon(self.masters.cluster(), before);

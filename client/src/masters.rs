@@ -9,6 +9,7 @@ pub(crate) mod credentials;
 pub(crate) mod deadlines;
 pub(crate) mod master_list;
 pub(crate) mod name_cache;
+pub(crate) mod store_table;
 
 use crate::support::boot_time::boot_time;
 use crate::support::in_flight::RequestWindow;

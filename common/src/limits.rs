@@ -246,8 +246,11 @@ pub const CLONES_MAX: usize = 4096;
 pub const CLONE_MS: u64 = 120_000;
 /// Maximum number of snapshots in a cluster.
 pub const SNAPSHOTS_MAX: usize = 1024;
-/// Maximum number of stores in a cluster. It bounds the size of the store table in a message.
-pub const STORES_MAX: usize = 4096;
+/// Maximum number of stores in a cluster.
+pub const STORES_MAX: usize = 16_384;
+/// Replaces `STORES_MAX` while there are masters or stores of earlier builds, which need the whole store
+/// table in the answer to one heartbeat.
+pub const WHOLE_TABLE_STORES_MAX: usize = 4096;
 
 /// When masters are recovered from a backup, the Raft term grows by this number: an upper bound for the terms
 /// since that backup. A store remembers the term of the leader that it last followed.

@@ -180,4 +180,8 @@ features! {
     Events = 14,
     /// The masters accept `Mutation::MaintainMaster`.
     MasterMaintenance = 14,
+    /// In a cluster with more than 64 stores, placement compares only a sample of them.
+    SampledPlacement = 14,
+    /// A cluster can have 16,384 stores instead of 4,096.
+    ManyStores = 14,
 }

@@ -126,11 +126,11 @@ fn lacks_late_field(message: &dyn Any) -> bool {
     if let Some(StoreReply::RenewedSince { late, .. } | StoreReply::RenewedAccess { late, .. }) =
         message.downcast_ref()
     {
-        return late.0.fences.0.is_empty();
+        return late.0.fences_and_table.0.1.0.is_none();
     }
     match message.downcast_ref() {
         Some(StoreRequest::HeartbeatSince { late, .. } | StoreRequest::HeartbeatAccess { late, .. }) => {
-            late.0.fences.0.is_none()
+            late.0.fences_and_table.0.1.0.is_none()
         }
         other => matches!(other, Some(StoreRequest::Figures { scrub_per_mille: Late(None), .. })),
     }
@@ -293,7 +293,16 @@ fn hostile_bodies_do_no_harm() {
             heard: TruncationCursor { term: 7, number: 1 },
             truncated: Some(vec![ChunkHandle(8)]),
             late: Late(wire::chunk_master::RenewalExtras {
-                fences: Late(vec![common::fence::Fence { number: 1, last_id: common::ClientId(9) }]),
+                fences_and_table: Late((
+                    vec![common::fence::Fence { number: 1, last_id: common::ClientId(9) }],
+                    Late(Some(wire::store_table::TableUpdate {
+                        stores: vec![],
+                        forgotten: vec![StoreId(2)],
+                        page: Some(StoreId(0)),
+                        cursor: Default::default(),
+                        has_more: true,
+                    })),
+                )),
                 jobs: vec![JobPart {
                     handle: ChunkHandle(8),
                     epoch: common::Epoch(3),

@@ -18,6 +18,7 @@ use common::wire::access::{ACCESS_LIST_FORM, AccessList};
 use common::wire::chunk_master::{
     HeartbeatExtras, RenewalExtras, ReplicaRemoval, StoreHeartbeat, StoreReply, StoreRequest,
 };
+use common::wire::store_table::StoreTable;
 use common::{Code, SessionId, StoreId, Time};
 use common_net::Unanswered;
 use parking_lot::Mutex;
@@ -50,9 +51,9 @@ pub struct Lease<'a> {
 /// The parts of a heartbeat that earlier answers determine.
 #[derive(Default)]
 struct AckState {
-    /// The stores in the store table that are not declared lost.
-    stores: Vec<u32>,
-    table_version: u64,
+    table: StoreTable,
+    /// The stores that are not declared lost, by the last table that had all its pages. `None` before that.
+    stores: Option<Vec<u32>>,
     access_version: u64,
     /// Durable replica removals that the next heartbeat confirms.
     removals: Vec<ReplicaRemoval>,
@@ -120,7 +121,9 @@ impl Lease<'_> {
             if !self.master_state.accept_renewal(self.session, answer.renewal.next_chunk) {
                 return Ok(());
             }
-            self.prepare_for_strips(!answer.jobs.is_empty(), &known.stores)?;
+            // The store does not serve under a new lease before it knows all other stores.
+            let Some(stores) = &known.stores else { continue };
+            self.prepare_for_strips(!answer.jobs.is_empty(), stores)?;
             self.send(Input::HeartbeatAnswered(answer));
             let Some(renewed) = self.wait_for_renewal().await? else { return Ok(()) };
             self.server.monitor.on_renewed(self.shard.store_index, renewed.until);
@@ -140,11 +143,12 @@ impl Lease<'_> {
             capacity: self.shard.share.capacity(&report.stats),
             used: report.stats.used_bytes,
             confirmed: known.removals.clone(),
-            table: known.table_version,
+            table: known.table.version(),
             snapshot: report.stats.last_snapshot,
         };
         let heard = self.shard.truncation_cursor;
-        let late = HeartbeatExtras { knows_strips: true, fences: Late(Some(known.fences.clone())) };
+        let fences_and_table = Late((Some(known.fences.clone()), Late(Some(known.table.cursor()))));
+        let late = HeartbeatExtras { knows_strips: true, fences_and_table };
         let late = if self.sends_late_fields.load(Ordering::Relaxed) { Late(late) } else { Late::default() };
         if self.server.has_access_lists.load(Ordering::Relaxed) {
             StoreRequest::HeartbeatAccess {
@@ -167,8 +171,7 @@ impl Lease<'_> {
         sent: Time,
         known: &mut AckState,
     ) -> anyhow::Result<Option<HeartbeatAnswer>> {
-        let (mut renewal, heard, truncated, Late(RenewalExtras { jobs, fences: Late(fences) })) = match answer
-        {
+        let (mut renewal, heard, truncated, Late(extras)) = match answer {
             Ok(StoreReply::RenewedAccess { renewal, heard, truncated, access, late }) => {
                 if let Some(list) = access {
                     known.access_version = list.version;
@@ -188,13 +191,28 @@ impl Lease<'_> {
             }
             _ => return Ok(None),
         };
+        let RenewalExtras { jobs, fences_and_table: Late((fences, Late(update))) } = extras;
         if let Some(stores) = renewal.stores.take() {
-            known.table_version = renewal.table;
-            known.stores = stores.iter().filter(|info| !info.given_up).map(|info| info.store.0).collect();
-            let _ = self.shard.sender.send(ToShard::StoreTable(stores));
+            known.table = StoreTable::whole(renewal.table, stores);
+            self.on_store_table(known);
+        } else if let Some(update) = update {
+            if update.has_more {
+                self.heartbeat_now.notify_one();
+            }
+            known.table.apply(update);
+            self.on_store_table(known);
         }
         let (session, truncation_cursor) = (self.session, heard);
         Ok(Some(HeartbeatAnswer { session, sent, renewal, truncated, truncation_cursor, jobs, fences }))
+    }
+
+    /// Passes a changed store table on to the shard, unless pages of it are missing.
+    fn on_store_table(&self, known: &mut AckState) {
+        if known.table.cursor().next_page.is_none() {
+            let in_use = known.table.stores().filter(|info| !info.given_up);
+            known.stores = Some(in_use.map(|info| info.store.0).collect());
+            let _ = self.shard.sender.send(ToShard::StoreTable(known.table.stores().cloned().collect()));
+        }
     }
 
     /// Keeps `meta.toml` current if the store has strips or may get some. Earlier builds would take a strip

@@ -17,6 +17,7 @@ pub fn run(cluster: &Option<String>, args: Bench, json: bool) -> anyhow::Result<
     let (job, plan) = match what {
         BenchCommand::Memory { files } => return bench::memory(files, json),
         BenchCommand::Repair { chunks } => return bench::repair(chunks, json),
+        BenchCommand::Stores { stores } => return bench::stores(stores, json),
         BenchCommand::Erasure { chunks, dir } => {
             let dir = dir.unwrap_or_else(std::env::temp_dir);
             return runtime()?.block_on(bench::erasure(chunks, &dir, &std::env::current_exe()?, json));

@@ -613,7 +613,7 @@ impl Hostile {
                         heard,
                         late: common::wire::Late(common::wire::chunk_master::HeartbeatExtras {
                             knows_strips: self.flag(),
-                            fences: Default::default(),
+                            fences_and_table: Default::default(),
                         }),
                     }
                 }

@@ -4,6 +4,7 @@ use super::access::AccessList;
 use super::figures::StoreFigures;
 use super::frame::Kind;
 use super::slow::SlowRequest;
+use super::store_table::{TableCursor, TableUpdate};
 use super::strips::{CodedConfig, JobPart, JobReport, RememberedCluster, ReportedStrip};
 use super::{ChunkConfig, FromMaster, Late, Message, StoreInfo};
 use crate::fence::{EnforcedFences, Fence};
@@ -82,8 +83,9 @@ pub struct StoreHeartbeat {
 pub struct HeartbeatExtras {
     /// Whether the store's build supports erasure coding. Only such stores get coding jobs.
     pub knows_strips: bool,
-    /// The fences that the store enforces. `None` if its build does not support fences.
-    pub fences: Late<Option<EnforcedFences>>,
+    /// The fences that the store enforces, and how much it has of the store table. `None` if its build does
+    /// not support fences, or needs the whole table after each change.
+    pub fences_and_table: Late<(Option<EnforcedFences>, Late<Option<TableCursor>>)>,
 }
 
 /// Optional trailing fields of a heartbeat reply, which earlier builds do not receive.
@@ -91,8 +93,9 @@ pub struct HeartbeatExtras {
 pub struct RenewalExtras {
     /// The store's tasks in all erasure coding jobs, if it supports them.
     pub jobs: Vec<JobPart>,
-    /// The fences that the store does not enforce yet, if it supports fences.
-    pub fences: Late<Vec<Fence>>,
+    /// The fences that the store does not enforce yet, if it supports fences; and what it lacks of the store
+    /// table, if it has sent a cursor.
+    pub fences_and_table: Late<(Vec<Fence>, Late<Option<TableUpdate>>)>,
 }
 
 /// Notifies a store that it was removed from a chunk. Sent with the renewal of its lease.
@@ -179,7 +182,7 @@ pub struct Renewal {
     pub repairs: Vec<RepairInstruction>,
     /// The masters' version of the store table.
     pub table: u64,
-    /// The store table, if the store's version differs.
+    /// The whole store table, if the store's version differs and it has sent no cursor.
     pub stores: Option<Vec<StoreInfo>>,
     /// The last snapshot that was taken. All later writes come after it.
     pub snapshot: u64,

@@ -14,6 +14,7 @@ use super::health::stops::{StopAction, StopVerdict};
 use super::objects::{BucketRef, ListObjects, ObjectReply, StatObject};
 use super::path::PathBytes;
 use super::slow::SlowRequest;
+use super::store_table::{TableCursor, TableUpdate};
 use super::{ChunkConfig, FromMaster, Message, StoreInfo};
 use crate::{
     ChunkHandle, ClientId, Code, Epoch, FileId, LockRange, LockRanges, Lockable, Principal, Refusal,
@@ -355,6 +356,8 @@ pub enum MasterRequest {
     },
     /// The verdicts on all masters and chunkservers that are in maintenance.
     Stops,
+    /// What the client lacks of the store table. Earlier builds refuse it with `BadBody`.
+    StoresSince(TableCursor),
 }
 
 impl MasterRequest {
@@ -522,6 +525,8 @@ pub enum MasterReply {
     Paths(Vec<(FileId, PathBytes)>),
     /// Whether each server can be stopped safely.
     Stops(Vec<StopVerdict>),
+    /// `None` if the client's store table is current.
+    StoresSince(Option<TableUpdate>),
 }
 
 impl MasterReply {

@@ -113,6 +113,9 @@ impl Metadata {
             client_rack: hint.near,
             salt: hint.salt,
         };
+        if placement::is_sampled(self) {
+            self.stores.keep_pool(request.label);
+        }
         let members = place_within(self, &request, room);
         let about = format_args!("{} of {want} replicas could be placed", members.len());
         require(members.len() >= MIN_REPLICAS.min(want as usize), Code::NoServers, about)?;
@@ -234,7 +237,7 @@ impl Metadata {
     /// costs the same with a million chunks as with one.
     pub(crate) fn register_store(&mut self, register: &Register, by: Option<ServerId>) -> Answer<StoreReply> {
         self.may_register(register, by)?;
-        let (store, server, session) = self.stores.register(register, by, self.clock_ns)?;
+        let (store, server, session) = self.stores.register(self.rules, register, by, self.clock_ns)?;
         self.removals.confirm_all(store);
         Ok(StoreReply::Registered { store, server, session, next_chunk: self.next_chunk() })
     }

@@ -3,17 +3,21 @@
 
 pub(crate) mod labels;
 mod outages;
+pub(crate) mod pools;
 mod recovery;
 mod reports;
 pub(crate) mod space;
+mod table;
 
 use crate::{Answer, Metadata, require};
 use bincode::{Decode, Encode};
-use common::limits::STORES_MAX;
-use common::wire::StoreInfo;
+use common::limits::{STORES_MAX, WHOLE_TABLE_STORES_MAX};
 use common::wire::chunk_master::{Register, StoreDetails, StoreReply};
-use common::{Code, Refusal, ServerId, SessionId, StoreId};
-use imbl::OrdMap;
+use common::{Code, Feature, Refusal, Rules, ServerId, SessionId, StoreId};
+use imbl::{OrdMap, OrdSet};
+use pools::StorePool;
+use std::sync::Arc;
+use table::TableChanges;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum StoreState {
@@ -106,6 +110,12 @@ pub(crate) struct StoreTables {
 #[derive(Clone, Debug)]
 pub struct Stores {
     tables: StoreTables,
+    /// The pools that placement has used since the last change of the stores, by label.
+    pools: OrdMap<String, Arc<StorePool>>,
+    changes: TableChanges,
+    /// The uuid of each store's directory, and its id. All stores of a rack can register at once, so a
+    /// registration must not search the records.
+    uuids: OrdSet<(u128, StoreId)>,
 }
 
 impl std::ops::Deref for Stores {
@@ -118,7 +128,8 @@ impl std::ops::Deref for Stores {
 
 impl Stores {
     pub(crate) fn restore(tables: StoreTables) -> Stores {
-        Stores { tables }
+        let uuids = tables.records.iter().map(|(id, store)| (store.register.uuid, *id)).collect();
+        Stores { tables, uuids, pools: OrdMap::new(), changes: TableChanges::default() }
     }
 
     pub(crate) fn tables(&self) -> &StoreTables {
@@ -142,7 +153,20 @@ impl Stores {
     }
 
     pub fn by_uuid(&self, uuid: u128) -> Option<(StoreId, &StoreRecord)> {
-        self.all().find(|(_, s)| s.register.uuid == uuid)
+        let (_, id) = self.uuids.range((uuid, StoreId(0))..=(uuid, StoreId(u32::MAX))).next()?;
+        Some((*id, &self[id]))
+    }
+
+    fn put_record(&mut self, id: StoreId, record: StoreRecord) {
+        self.remove_record(id);
+        self.uuids.insert((record.register.uuid, id));
+        self.tables.records.insert(id, record);
+    }
+
+    fn remove_record(&mut self, id: StoreId) {
+        if let Some(record) = self.tables.records.remove(&id) {
+            self.uuids.remove(&(record.register.uuid, id));
+        }
     }
 
     fn server_of(&mut self, uuid: u128) -> ServerId {
@@ -167,12 +191,14 @@ impl Stores {
     /// Gives a store a lease, and an id if it is new. `by` is the chunkserver if it has a certificate.
     pub(crate) fn register(
         &mut self,
+        rules: Rules,
         register: &Register,
         by: Option<ServerId>,
         clock_ns: u64,
     ) -> Answer<(StoreId, ServerId, SessionId)> {
         let known = self.by_uuid(register.uuid).map(|(id, s)| (id, s.clone()));
         let claimed = register.store;
+        let stores_max = if rules.has(Feature::ManyStores) { STORES_MAX } else { WHOLE_TABLE_STORES_MAX };
         let id = match (&known, claimed) {
             (Some((id, old)), claimed) if claimed.is_none_or(|c| c == *id) => {
                 let about = format_args!("{id} belongs to {}, which must pass it on", old.server);
@@ -186,7 +212,7 @@ impl Stores {
                 require(!self.is_declared_lost(*id), Code::GivenUp, id)?;
                 *id
             }
-            (None, None) if self.len() < STORES_MAX => {
+            (None, None) if self.len() < stores_max => {
                 let id = StoreId(self.tables.next_store);
                 self.tables.next_store += 1;
                 id
@@ -212,16 +238,23 @@ impl Stores {
             last_placed_ns: recent_ns,
             suspected: false,
         };
-        self.tables.records.insert(id, record);
-        self.tables.version += 1;
+        self.put_record(id, record);
+        self.on_changed(id);
         Ok((id, server, session))
     }
 
     /// Changes a store in a way that clients can see.
     fn change(&mut self, id: StoreId, how: impl FnOnce(&mut StoreRecord)) -> Answer<()> {
         how(self.tables.records.get_mut(&id).ok_or(Code::NoSuchStore)?);
-        self.tables.version += 1;
+        self.on_changed(id);
         Ok(())
+    }
+
+    /// Follows each change of the store table that clients can see.
+    fn on_changed(&mut self, id: StoreId) {
+        self.tables.version += 1;
+        self.changes.record(self.tables.version, id);
+        self.pools.clear();
     }
 
     /// Ends a lease. Returns whether the store still had it.
@@ -239,6 +272,7 @@ impl Stores {
     }
 
     pub(crate) fn set_usage(&mut self, stores: &[(StoreId, u64, u64)]) -> Answer<StoreReply> {
+        self.pools.clear();
         for (id, capacity, used) in stores {
             if let Some(store) = self.tables.records.get_mut(id) {
                 (store.register.capacity, store.register.used) = (*capacity, *used);
@@ -291,25 +325,5 @@ impl Metadata {
 
     pub fn all_stores(&self) -> impl Iterator<Item = (StoreId, &StoreRecord)> {
         self.stores.all()
-    }
-
-    pub fn table_version(&self) -> u64 {
-        self.stores.tables.version
-    }
-
-    /// The store table, as clients and chunkservers get it.
-    pub fn store_table(&self) -> Vec<StoreInfo> {
-        let info = |(id, s): (&StoreId, &StoreRecord)| StoreInfo {
-            store: *id,
-            server: s.server,
-            rack: s.register.rack.clone(),
-            addr: s.register.addr,
-            up: s.session().is_some(),
-            capacity: s.register.capacity,
-            used: s.register.used,
-            doubted: s.suspected,
-            given_up: self.is_declared_lost(*id),
-        };
-        self.stores.iter().map(info).collect()
     }
 }

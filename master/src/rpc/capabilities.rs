@@ -55,6 +55,7 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Attr(_)
         | MasterReply::Entries { .. }
         | MasterReply::Stores { .. }
+        | MasterReply::StoresSince(_)
         | MasterReply::Trash(_)
         | MasterReply::Policy(_)
         | MasterReply::Status(_)

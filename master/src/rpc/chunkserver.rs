@@ -41,13 +41,8 @@ fn heartbeat(
     access: Option<AccessListVersion>,
     late: HeartbeatExtras,
 ) -> Heartbeat {
-    Heartbeat {
-        beat,
-        truncation_cursor: heard,
-        access,
-        supports_strips: late.knows_strips,
-        fences: late.fences.0,
-    }
+    let Late((fences, Late(table))) = late.fences_and_table;
+    Heartbeat { beat, truncation_cursor: heard, access, supports_strips: late.knows_strips, fences, table }
 }
 
 impl Rpc {
@@ -90,11 +85,14 @@ impl Rpc {
                 if register.rack.is_empty() || register.rack.len() > 255 {
                     return Err(refused(Refusal::new(Code::BadArgument, "rack: 1-255 bytes")));
                 }
+                let is_new = self.leader.state().stores().by_uuid(register.uuid).is_none();
+                if is_new {
+                    self.leader
+                        .decide(|leadership, state, _| leadership.leases.may_add_store(state))
+                        .map_err(refused)?;
+                }
                 // Stores that are added before the first chunk exists cause no event.
-                let is_added = {
-                    let state = self.leader.state();
-                    state.stores().by_uuid(register.uuid).is_none() && state.next_chunk() > ChunkHandle(1)
-                };
+                let is_added = is_new && self.leader.state().next_chunk() > ChunkHandle(1);
                 let rack = register.rack.clone();
                 let command = match server {
                     Some(server) => Command::RegisterBy { server, register },
@@ -121,20 +119,20 @@ impl Rpc {
                 StoreReply::Renewed(self.heartbeat(&heartbeat, received).await?.renewal)
             }
             StoreRequest::HeartbeatSince { beat, heard, late: Late(late) } => {
-                let RenewedLease { renewal, truncation_cursor: heard, truncated, jobs, fences } =
+                let RenewedLease { renewal, truncation_cursor: heard, truncated, jobs, fences, table } =
                     self.heartbeat(&heartbeat(beat, heard, None, late), received).await?;
-                let late = Late(RenewalExtras { jobs, fences: Late(fences) });
+                let late = Late(RenewalExtras { jobs, fences_and_table: Late((fences, Late(table))) });
                 StoreReply::RenewedSince { renewal, heard, truncated, late }
             }
             StoreRequest::HeartbeatAccess { beat, heard, access: version, knows: form, late: Late(late) } => {
                 let heartbeat =
                     heartbeat(beat, heard, Some(AccessListVersion { version, format: form }), late);
-                let RenewedLease { renewal, truncation_cursor: heard, truncated, jobs, fences } =
+                let RenewedLease { renewal, truncation_cursor: heard, truncated, jobs, fences, table } =
                     self.heartbeat(&heartbeat, received).await?;
                 let state = self.leader.state();
                 let is_old = state.access().version() != version;
                 let access = is_old.then(|| access_list_for(state.access(), heartbeat.beat.store));
-                let late = Late(RenewalExtras { jobs, fences: Late(fences) });
+                let late = Late(RenewalExtras { jobs, fences_and_table: Late((fences, Late(table))) });
                 StoreReply::RenewedAccess { renewal, heard, truncated, access, late }
             }
             StoreRequest::Exited { uuid, incarnation } => {
@@ -288,6 +286,7 @@ impl Rpc {
     /// state must then contain this lease.
     async fn heartbeat(&self, heartbeat: &Heartbeat, received: Instant) -> Result<RenewedLease, StoreReply> {
         let StoreHeartbeat { store, session, capacity, used, .. } = heartbeat.beat;
+        heartbeat.check_build(&self.leader.state()).map_err(refused)?;
         if let Some(command) = heartbeat.removal_confirmation()
             && let StoreReply::Refused { refusal, leader } = self.propose(command, None).await
         {

@@ -191,13 +191,14 @@ impl World {
             access: None,
             supports_strips: true,
             fences: Some(fences),
+            table: None,
         };
         if let Some(command) = heartbeat.removal_confirmation() {
             // If the lease has ended, the masters refuse both this confirmation and the renewal below.
             self.apply(command);
         }
         let Masters { state, leader, .. } = &mut self.masters;
-        let Some(RenewedLease { renewal, truncation_cursor: heard, truncated, jobs, fences }) =
+        let Some(RenewedLease { renewal, truncation_cursor: heard, truncated, jobs, fences, .. }) =
             leader.renew_lease(state, self.now, &heartbeat)
         else {
             return self.schedule_soon(Event::LeaseExpired { store: n, incarnation, session });

@@ -110,6 +110,12 @@ pub enum BenchCommand {
         #[arg(long, default_value_t = 1_000_000)]
         files: u64,
     },
+    /// Load of the leading master in a cluster with many stores; needs no cluster
+    Stores {
+        /// Number of stores, twelve on each server
+        #[arg(long, default_value_t = 4096)]
+        stores: u32,
+    },
     /// Time until a master knows the chunks of a dead store; needs no cluster, and 2 GiB of memory for 20
     /// million
     Repair {
@@ -247,6 +253,7 @@ impl BenchCommand {
             | BenchCommand::Repair { .. }
             | BenchCommand::Erasure { .. }
             | BenchCommand::Space { .. }
+            | BenchCommand::Stores { .. }
             | BenchCommand::Gfs { .. }
             | BenchCommand::GfsPart { .. } => return None,
         })

@@ -50,6 +50,9 @@ impl Metadata {
             MasterRequest::Stores => {
                 Ok(MasterReply::Stores { version: self.table_version(), stores: self.store_table() })
             }
+            MasterRequest::StoresSince(cursor) => {
+                Ok(MasterReply::StoresSince(self.store_table_since(cursor)))
+            }
             MasterRequest::Trash { after, limit } => {
                 Ok(MasterReply::Trash(self.trash_for(by, after, entries(limit))))
             }

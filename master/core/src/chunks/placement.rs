@@ -1,6 +1,8 @@
 //! Chooses the stores of new chunks and replicas: a pure function of the stores, the policy, the client and a
 //! random number. All replicas of a chunk are on different servers, and in different racks if possible.
 
+mod sample;
+
 use crate::stores::PLACEMENT_WEIGHT;
 use crate::{Metadata, StoreRecord};
 use common::limits::has_space;
@@ -14,6 +16,8 @@ pub const SCATTER_WIDTH: usize = 16;
 const AVERAGE_SLACK_PERMILLE: u64 = 5;
 /// A store is avoided if its recent chunks exceed the average by this factor, and number more than two.
 const RECENT_FACTOR_MAX: u64 = 4;
+/// Up to this number of stores, placement compares all of them.
+const UNSAMPLED_STORES_MAX: usize = 64;
 
 /// The inputs to placement that come with a request: the client's rack, and a random number that breaks ties.
 #[derive(Clone, Copy)]
@@ -50,6 +54,44 @@ struct PlacementScore {
     tie_breaker: u64,
 }
 
+impl PlacementScore {
+    /// The score of a store as the first one of a chunk.
+    fn new(state: &Metadata, id: StoreId, store: &StoreRecord, norm: Norm, salt: u64) -> PlacementScore {
+        let (recent_chunks, used_permille) = (store.recent_chunks(state.clock_ns), store.used_permille());
+        PlacementScore {
+            suspected: store.suspected,
+            widens_scatter: false,
+            has_many_new_chunks: state.rules.has(Feature::ManyRecent)
+                && u64::from(recent_chunks) > norm.recent_chunks_max,
+            is_fuller_than_average: used_permille > norm.used_permille + AVERAGE_SLACK_PERMILLE,
+            recent_chunks,
+            used_permille,
+            tie_breaker: tie_breaker(salt, id),
+        }
+    }
+}
+
+/// What is usual among the candidates.
+#[derive(Clone, Copy)]
+struct Norm {
+    /// The average use.
+    used_permille: u64,
+    /// A store with a higher `StoreRecord::recent_chunks` is avoided.
+    recent_chunks_max: u64,
+}
+
+impl Norm {
+    fn of(state: &Metadata, stores: &[(StoreId, &StoreRecord)]) -> Norm {
+        let count = stores.len().max(1) as u64;
+        let used: u64 = stores.iter().map(|(_, s)| s.used_permille()).sum();
+        let recent: u64 = stores.iter().map(|(_, s)| u64::from(s.recent_chunks(state.clock_ns))).sum();
+        Norm {
+            used_permille: used / count,
+            recent_chunks_max: (RECENT_FACTOR_MAX * recent / count).max(2 * u64::from(PLACEMENT_WEIGHT)),
+        }
+    }
+}
+
 /// How much of a store's space a new chunk may count on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UsableSpace {
@@ -65,6 +107,11 @@ pub fn place(state: &Metadata, request: &PlacementRequest) -> Vec<StoreId> {
     place_within(state, request, UsableSpace::Ordinary)
 }
 
+/// Whether placement compares a sample of the stores instead of all.
+pub(crate) fn is_sampled(state: &Metadata) -> bool {
+    state.stores.len() > UNSAMPLED_STORES_MAX && state.rules.has(Feature::SampledPlacement)
+}
+
 /// Like `place`, but the caller decides whether the stores' reserves may be used.
 pub(crate) fn place_within(state: &Metadata, request: &PlacementRequest, room: UsableSpace) -> Vec<StoreId> {
     let stores = |is_drained: bool| {
@@ -72,7 +119,12 @@ pub(crate) fn place_within(state: &Metadata, request: &PlacementRequest, room: U
         all.filter(|(id, store)| can_take_chunk(state, *id, store, request, room))
     };
     let mut chosen = vec![];
-    choose_stores(state, request, &stores(false).collect::<Vec<_>>(), &mut chosen);
+    // Pools lack the full stores, whose reserves are rarely asked for.
+    if is_sampled(state) && room == UsableSpace::Ordinary {
+        chosen = sample::choose_stores(state, request);
+    } else {
+        choose_stores(state, request, &stores(false).collect::<Vec<_>>(), &mut chosen);
+    }
     if chosen.len() < request.replicas && state.rules.has(Feature::DrainsFillIn) {
         // Skip drained servers that are empty already: an administrator may remove them at any moment.
         let has_chunks = |server: ServerId| {
@@ -100,11 +152,7 @@ fn choose_stores<'a>(
     candidates: &[(StoreId, &'a StoreRecord)],
     chosen: &mut Vec<(StoreId, &'a StoreRecord)>,
 ) {
-    let total: u64 = candidates.iter().map(|(_, s)| s.used_permille()).sum();
-    let average = total / candidates.len().max(1) as u64;
-    let recent: u64 = candidates.iter().map(|(_, s)| u64::from(s.recent_chunks(state.clock_ns))).sum();
-    let recent_max =
-        (RECENT_FACTOR_MAX * recent / candidates.len().max(1) as u64).max(2 * u64::from(PLACEMENT_WEIGHT));
+    let norm = Norm::of(state, candidates);
     while chosen.len() < request.replicas {
         let servers: BTreeSet<ServerId> = chosen.iter().map(|(_, s)| s.server).collect();
         let racks: BTreeSet<&str> = chosen.iter().map(|(_, s)| s.register.rack.as_str()).collect();
@@ -112,14 +160,8 @@ fn choose_stores<'a>(
         let other_rack = left().any(|(_, s)| !racks.contains(s.register.rack.as_str()));
         let allowed = left().filter(|(_, s)| !other_rack || !racks.contains(s.register.rack.as_str()));
         let score = |id: StoreId, store: &StoreRecord| PlacementScore {
-            suspected: store.suspected,
             widens_scatter: chosen.iter().any(|(c, _)| state.widens_scatter(*c, id)),
-            has_many_new_chunks: state.rules.has(Feature::ManyRecent)
-                && u64::from(store.recent_chunks(state.clock_ns)) > recent_max,
-            is_fuller_than_average: store.used_permille() > average + AVERAGE_SLACK_PERMILLE,
-            recent_chunks: store.recent_chunks(state.clock_ns),
-            used_permille: store.used_permille(),
-            tie_breaker: tie_breaker(request.salt, id),
+            ..PlacementScore::new(state, id, store, norm, request.salt)
         };
         match allowed.min_by_key(|(id, s)| score(*id, s)) {
             Some((id, store)) => chosen.push((*id, store)),

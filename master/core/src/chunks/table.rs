@@ -11,6 +11,7 @@ use common::wire::erasure::CodedTotals;
 use common::{ChunkHandle, Code, Epoch, ErasureCode, FileId, Refusal, StoreId};
 use imbl::OrdMap;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Chunk {
@@ -111,8 +112,8 @@ pub(crate) struct Chunks {
     set_ids: OrdMap<Vec<StoreId>, u32>,
     strip_set_ids: OrdMap<Vec<StoreId>, u32>,
     coded_totals: CodedTotals,
-    /// Pairs of stores that belong to the same replica set (`placement::SCATTER_WIDTH`).
-    copyset_pairs: OrdMap<(StoreId, StoreId), ()>,
+    /// For each store, the others that share a replica set with it, in order (`placement::SCATTER_WIDTH`).
+    partners: OrdMap<StoreId, Arc<Vec<StoreId>>>,
 }
 
 impl std::ops::Deref for Chunks {
@@ -142,7 +143,7 @@ impl Chunks {
             set_ids: OrdMap::new(),
             strip_set_ids,
             coded_totals: coded,
-            copyset_pairs: OrdMap::new(),
+            partners: OrdMap::new(),
         };
         sets.into_iter().for_each(|(id, members)| chunks.index_set(id, members));
         chunks
@@ -283,21 +284,31 @@ impl Chunks {
     }
 
     fn index_set(&mut self, id: u32, members: Vec<StoreId>) {
-        for a in &members {
-            self.copyset_pairs.extend(members.iter().filter(|b| *b != a).map(|b| ((*a, *b), ())));
+        for store in &members {
+            for other in members.iter().filter(|other| *other != store) {
+                if let Err(at) = self.partners_of(*store).binary_search(other) {
+                    Arc::make_mut(self.partners.entry(*store).or_default()).insert(at, *other);
+                }
+            }
         }
         self.set_ids.insert(members, id);
+    }
+
+    /// The other stores that share a replica set with this one, in order.
+    pub fn partners_of(&self, store: StoreId) -> &[StoreId] {
+        self.partners.get(&store).map_or(&[], |partners| partners.as_slice())
     }
 }
 
 impl Metadata {
     pub(crate) fn widens_scatter(&self, a: StoreId, b: StoreId) -> bool {
-        !self.chunks.copyset_pairs.contains_key(&(a, b))
-            && (self.scatter_width(a) >= SCATTER_WIDTH || self.scatter_width(b) >= SCATTER_WIDTH)
+        let partners = self.chunks.partners_of(a);
+        partners.binary_search(&b).is_err()
+            && (partners.len() >= SCATTER_WIDTH || self.scatter_width(b) >= SCATTER_WIDTH)
     }
 
     /// The number of other stores with which `store` shares chunks.
     pub fn scatter_width(&self, store: StoreId) -> usize {
-        self.chunks.copyset_pairs.range((store, StoreId(0))..=(store, StoreId(u32::MAX))).count()
+        self.chunks.partners_of(store).len()
     }
 }

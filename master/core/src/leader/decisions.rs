@@ -5,6 +5,7 @@ use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::{ChunkHandle, Code, Epoch, Feature, StoreId};
 
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "a decision is made and used at once, and never stored")]
 pub enum Decision {
     /// Reply at once, without a log entry.
     Answer(StoreReply),

@@ -2,10 +2,10 @@
 //! When each was last renewed is known only to the leader that has renewed it.
 
 use super::Heartbeat;
-use crate::{Metadata, StoreLiveness};
+use crate::{Answer, Metadata, StoreLiveness};
 use common::fence::{EnforcedFences, Fence, fence_covers};
-use common::limits::SESSION_MS;
-use common::{ChunkHandle, SessionId, Span, StoreId, Time};
+use common::limits::{SESSION_MS, WHOLE_TABLE_STORES_MAX};
+use common::{ChunkHandle, Code, Refusal, SessionId, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A store with a heartbeat within this time counts as live.
@@ -33,6 +33,8 @@ struct ReportedState {
     supports_strips: bool,
     /// `None` for older builds, which do not support fences.
     fences: Option<EnforcedFences>,
+    /// Whether the store's build needs the whole store table after each change.
+    needs_whole_table: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -98,6 +100,7 @@ impl StoreLeases {
             access: *access,
             supports_strips: *knows_strips,
             fences: fences.clone(),
+            needs_whole_table: heartbeat.table.is_none(),
         };
         self.reported.insert(beat.store, known);
     }
@@ -146,6 +149,19 @@ impl StoreLeases {
 
     fn reported(&self, store: StoreId, session: SessionId) -> Option<&ReportedState> {
         self.reported.get(&store).filter(|known| known.session == session)
+    }
+
+    /// Refuses a new store if the table would become too long for a store of an earlier build.
+    pub fn may_add_store(&self, state: &Metadata) -> Answer<()> {
+        if state.stores.len() < WHOLE_TABLE_STORES_MAX {
+            return Ok(());
+        }
+        let is_earlier = |(id, session): &(StoreId, SessionId)| {
+            self.reported(*id, *session).is_some_and(|known| known.needs_whole_table)
+        };
+        let Some((id, _)) = stores_with_lease(state).find(is_earlier) else { return Ok(()) };
+        let why = format!("{id} supports only {WHOLE_TABLE_STORES_MAX} stores; upgrade its chunkserver");
+        Err(Refusal::new(Code::Busy, why))
     }
 
     /// The stores with a lease that support erasure coding.

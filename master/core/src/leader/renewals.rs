@@ -2,12 +2,13 @@
 
 use super::{AccessListVersion, Leadership};
 use crate::strips::jobs;
-use crate::{Command, Metadata};
+use crate::{Answer, Command, Metadata, require};
 use common::fence::{EnforcedFences, Fence};
-use common::limits::{REMOVALS_MAX, SESSION_MS};
+use common::limits::{REMOVALS_MAX, SESSION_MS, WHOLE_TABLE_STORES_MAX};
 use common::wire::chunk_master::{Renewal, StoreHeartbeat, TruncationCursor};
+use common::wire::store_table::{TableCursor, TableUpdate};
 use common::wire::strips::JobPart;
-use common::{ChunkHandle, Time};
+use common::{ChunkHandle, Code, Time};
 
 /// A store's heartbeat. Stores of earlier builds leave out what follows `beat`.
 #[derive(Clone, Debug)]
@@ -20,6 +21,8 @@ pub struct Heartbeat {
     pub access: Option<AccessListVersion>,
     pub supports_strips: bool,
     pub fences: Option<EnforcedFences>,
+    /// How much the store has of the store table. Without this, it gets the whole table after each change.
+    pub table: Option<TableCursor>,
 }
 
 /// A renewed lease, with what the store has to know before it uses it.
@@ -35,9 +38,23 @@ pub struct RenewedLease {
     pub jobs: Vec<JobPart>,
     /// The fences that the store does not enforce yet.
     pub fences: Vec<Fence>,
+    /// What the store lacks of the store table, if it has sent a cursor.
+    pub table: Option<TableUpdate>,
 }
 
 impl Heartbeat {
+    /// Refuses a store of an earlier build in a cluster that has grown too large for it while it was down.
+    pub fn check_build(&self, state: &Metadata) -> Answer<()> {
+        let why = format_args!(
+            "the cluster has more than {WHOLE_TABLE_STORES_MAX} stores; upgrade this chunkserver"
+        );
+        require(
+            self.table.is_some() || state.stores.len() <= WHOLE_TABLE_STORES_MAX,
+            Code::UnknownVersion,
+            why,
+        )
+    }
+
     /// The command that logs the removals confirmed by this heartbeat. It must be applied before the reply,
     /// which would otherwise repeat them.
     pub fn removal_confirmation(&self) -> Option<Command> {
@@ -71,13 +88,15 @@ impl Leadership {
             removals,
             repairs: state.repairs_for(store),
             table: state.table_version(),
-            stores: (state.table_version() != table).then(|| state.store_table()),
+            stores: (heartbeat.table.is_none() && state.table_version() != table)
+                .then(|| state.store_table()),
             snapshot: state.last_snapshot(),
             next_chunk: state.next_chunk(),
         };
         let jobs = if heartbeat.supports_strips { jobs::tasks_of(state, store) } else { vec![] };
         let fences =
             heartbeat.fences.iter().flat_map(|own| state.locks.fences().after(own.last_number)).collect();
-        Some(RenewedLease { renewal, truncation_cursor: heard, truncated, jobs, fences })
+        let table = heartbeat.table.and_then(|cursor| state.store_table_since(cursor));
+        Some(RenewedLease { renewal, truncation_cursor: heard, truncated, jobs, fences, table })
     }
 }

@@ -86,7 +86,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         MasterRequest::DelegationRecalls { .. } => for_readers(LongPoll),
 
         // The cluster.
-        MasterRequest::Stores => for_readers(State),
+        MasterRequest::Stores | MasterRequest::StoresSince(_) => for_readers(State),
         MasterRequest::SpaceExpected | MasterRequest::Health => for_readers(Process),
         MasterRequest::Status | MasterRequest::Identify | MasterRequest::Version => {
             not_for_limited(Need::Certificate).limited(Confinement::Within)

@@ -39,7 +39,7 @@ impl Stores {
             "" => self.tables.labels.remove(&store),
             _ => self.tables.labels.insert(store, label.into()),
         };
-        self.tables.version += 1;
+        self.on_changed(store);
         Ok(StoreReply::Done)
     }
 

@@ -11,6 +11,7 @@ impl Stores {
     /// Begins or ends the drain of a server. A repetition has no effect.
     pub(crate) fn drain(&mut self, server: ServerId, on: bool) -> Answer<MasterReply> {
         require(self.has_stores(server), Code::NoSuchStore, server)?;
+        self.pools.clear();
         if on {
             self.tables.draining.insert(server, ())
         } else {
@@ -81,7 +82,7 @@ impl Stores {
             return Err(Refusal::new(Code::StoreInUse, format!("{store} is in service; drain it instead")));
         }
         if self.tables.declared_lost.insert(store, ()).is_none() {
-            self.tables.version += 1;
+            self.on_changed(store);
         }
         Ok(MasterReply::Done)
     }
@@ -106,7 +107,7 @@ impl Stores {
         let known = self.find(store)?;
         require(known.session().is_none(), Code::StoreInUse, store)?;
         let server = known.server;
-        self.tables.records.remove(&store);
+        self.remove_record(store);
         self.tables.details.remove(&store);
         self.tables.log_positions.remove(&store);
         self.tables.labels.remove(&store);
@@ -116,7 +117,7 @@ impl Stores {
             self.tables.draining.remove(&server);
             self.tables.maintained_servers.remove(&server);
         }
-        self.tables.version += 1;
+        self.on_changed(store);
         Ok(MasterReply::Done)
     }
 

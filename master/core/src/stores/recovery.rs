@@ -8,6 +8,8 @@ use common::{Code, ServerId, SessionId, StoreId};
 impl Stores {
     /// Ends all leases after a recovery, and skips this many chunkserver ids and versions of the store table.
     pub(crate) fn begin_generation(&mut self, generation: u16, servers: u32, versions: u64) {
+        self.pools.clear();
+        self.changes = Default::default();
         let tables = &mut self.tables;
         tables.version += versions;
         tables.next_server = tables.next_server.saturating_add(servers);
@@ -39,7 +41,8 @@ impl Stores {
         let state = StoreState::Down;
         let record =
             StoreRecord { server, register, state, recent_chunks: 0, last_placed_ns: 0, suspected: false };
-        self.tables.records.insert(id, record);
+        self.put_record(id, record);
+        self.pools.clear();
     }
 
     /// A store that does not exist and is declared lost. It stands for replicas that nobody has.

@@ -104,6 +104,7 @@ impl Cluster {
             access: None,
             supports_strips: true,
             fences: None,
+            table: None,
         };
         self.leader.renew_lease(&self.state, at, &heartbeat)
     }

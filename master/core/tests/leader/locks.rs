@@ -118,6 +118,7 @@ fn locks_pass_on_when_the_stores_enforce_the_fence_and_have_committed_writes_to_
             access: None,
             supports_strips: true,
             fences,
+            table: None,
         };
         let renewed = cluster.leader.renew_lease(&cluster.state, ms(15_001), &heartbeat).unwrap();
         assert_eq!(renewed.fences.len() as u64, 1 - number);

@@ -3,6 +3,7 @@
 mod cluster;
 mod leases;
 mod locks;
+mod many_stores;
 mod repairs;
 mod reports;
 mod stops;

@@ -158,6 +158,7 @@ fn requests_reach_only_what_lies_within_the_root() {
         MasterRequest::Quotas { after: FileId(0), limit: 9 },
         MasterRequest::Orphans { files: vec![inside.file] },
         MasterRequest::Stores,
+        MasterRequest::StoresSince(Default::default()),
         MasterRequest::SpaceExpected,
         MasterRequest::Status,
         MasterRequest::Health,
