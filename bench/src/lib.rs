@@ -20,6 +20,7 @@ mod repair;
 mod report;
 mod s3;
 mod space;
+mod start;
 mod stores;
 mod workloads;
 
@@ -33,6 +34,7 @@ pub use memory::memory;
 pub use repair::repair;
 pub use s3::S3Job;
 pub use space::space;
+pub use start::{MasterSetup, start};
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::PathBuf;

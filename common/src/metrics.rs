@@ -96,6 +96,7 @@ metrics! {
     MASTER_INDEX = Gauge "cairn_master_log_index" ["at"], "Index of the last entry that is in the log, that is applied, and that is in the last Raft snapshot.";
     MASTER_LOG = Gauge "cairn_master_log_bytes" [], "Size of the Raft log.";
     MASTER_SNAPSHOT = Gauge "cairn_master_snapshot_timestamp_seconds" [], "When the last Raft snapshot was written, in seconds since 1970; 0 if there is none.";
+    MASTER_SNAPSHOTS_DAMAGED = Counter "cairn_master_damaged_snapshots_total" [], "Raft snapshots that were found damaged on disk, and were written again from memory.";
     MASTER_COMMIT = Histogram "cairn_master_commit_seconds" [], "Time from the proposal of a change to its answer, on the leader.";
     MASTER_DISK = Histogram "cairn_master_disk_write_seconds" [], "Time of a durable write to the Raft log.";
     MASTER_BATCH = Histogram "cairn_master_batch_entries" [], "Entries in one durable write to the Raft log.";

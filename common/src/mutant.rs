@@ -271,6 +271,12 @@ mutants! {
     FenceUnconfirmed,
     /// The locks of a fenced client are released while a primary has an uncommitted write of it (I13).
     FencedWriteUnawaited,
+    /// A Raft snapshot takes a page that has changed for the one that is saved.
+    ChangedPageLooksSaved,
+    /// A Raft snapshot refers to a page in an earlier file that it does not keep.
+    PageInDeletedFile,
+    /// Earlier files are deleted before the Raft snapshot that no longer needs them is durable.
+    PageFileDeletedEarly,
 }
 
 impl Mutant {

@@ -184,4 +184,6 @@ features! {
     SampledPlacement = 14,
     /// A cluster can have 16,384 stores instead of 4,096.
     ManyStores = 14,
+    /// Raft snapshots save the large tables in pages, and refer to unchanged ones in earlier files.
+    Pages = 14,
 }

@@ -87,6 +87,7 @@ fn export_metrics(master: &Master, page: &mut Page) {
     }
     let written = master.images.written_at().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     page.add(&MASTER_SNAPSHOT, &[], written.map_or(0, |at| at.as_secs()));
+    page.add(&MASTER_SNAPSHOTS_DAMAGED, &[], master.images.damaged_count());
     page.add(&PLAIN_CONNECTIONS, &[], master.callers.plain_count());
     let disk = master.log.disk_watchdog();
     page.add_histogram(&MASTER_COMMIT, &[], &master.leader.commit_times.get());

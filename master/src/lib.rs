@@ -15,6 +15,7 @@ use anyhow::{Context, bail};
 pub use certificates::founding;
 use config::Config;
 pub use directory::recover::{AcceptedLoss, CertificateSource, RecoveryProgress, recover};
+pub use directory::seed::seed;
 pub use directory::{ADMIN_FILE, backup, credential, init, prepare};
 pub use http::html;
 use leader::delegation_waits::DelegationRecaller;
@@ -45,6 +46,7 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a master until it is told to stop (SIGTERM, SIGINT) or fails.
 pub fn run(config: Config) -> anyhow::Result<()> {
+    raft::heap::share_between_threads();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(serve(config))
 }
@@ -117,7 +119,8 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         Network { peers: peers.clone(), acknowledged: acknowledged.clone(), followers: followers.clone() };
     let raft =
         openraft::Raft::new(config.id, raft::config(config.time_scale), network, log, state_machine).await?;
-    let leader = leader::Leader::start(raft.clone(), state, acknowledged, followers, config.time_scale)?;
+    let leader =
+        leader::Leader::start(raft.clone(), state.clone(), acknowledged, followers, config.time_scale)?;
     let master = Arc::new(Master {
         leader: leader.clone(),
         id: config.id,
@@ -155,7 +158,13 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     }
     tokio::spawn(directory.retry_until_saved());
     tokio::spawn(tasks::handover::watch_disk_stalls(leader.clone(), watchdog, config.time_scale));
-    tokio::spawn(raft::compaction::run(raft.clone(), segments.clone(), disk_space.clone()));
+    tokio::spawn(raft::compaction::run(
+        raft.clone(),
+        segments.clone(),
+        disk_space.clone(),
+        master.images.clone(),
+        state,
+    ));
     tokio::spawn(tasks::handover::watch_disk_space(leader.clone(), disk_space, segments));
     tokio::spawn(tasks::version_upgrade::raise(master.clone()));
     tokio::spawn(tasks::membership::watch(master.clone()));

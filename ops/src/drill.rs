@@ -15,6 +15,7 @@ mod full_disk;
 mod grow;
 mod load;
 mod many;
+mod many_names;
 mod mounted;
 mod outcome;
 mod registers;
@@ -173,6 +174,11 @@ pub const DRILLS: &[Drill] = &[
         "with a million chunks a chunkserver is killed and restarted, then the leader is killed (not of `all`)",
     ),
     drill(
+        "many-names",
+        DrillKind::ManyNames,
+        "with a million files, power-loss and kill-all in turn, while a Raft snapshot is written (not of `all`)",
+    ),
+    drill(
         "crowd",
         DrillKind::ManyClients,
         "1,000 clients append, 10,000 files are open on a mount, with 100,000 chunks: memory is bounded (not of `all`)",
@@ -222,7 +228,7 @@ impl Drill {
 
     /// Whether `cairn drill all` includes this drill.
     pub fn is_in_default_set(&self) -> bool {
-        !matches!(self.kind, DrillKind::ManyChunks | DrillKind::ManyClients)
+        !matches!(self.kind, DrillKind::ManyChunks | DrillKind::ManyClients | DrillKind::ManyNames)
     }
 
     fn puts(&self) -> PutPattern {
@@ -312,6 +318,7 @@ pub fn run<'a>(
                 DrillKind::EnableSecurity => close::run(setup, &mut outcome).await,
                 DrillKind::MountWrites => mounted::run(setup, &mut outcome).await,
                 DrillKind::ManyChunks => many::run(setup, &mut outcome).await,
+                DrillKind::ManyNames => many_names::run(setup, &mut outcome).await,
                 DrillKind::ManyClients => crowd::run(setup, &mut outcome).await,
                 DrillKind::ClientKill => clients::run(setup, &mut outcome).await,
                 DrillKind::AppendStorm => storm::run(setup, &mut outcome).await,

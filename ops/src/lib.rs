@@ -7,7 +7,7 @@ pub mod erasure;
 pub mod files;
 pub mod linear;
 pub mod net;
-mod process;
+pub mod process;
 pub mod shell;
 pub mod shutdown;
 pub mod timeline;

@@ -7,6 +7,7 @@ pub mod fingerprint;
 pub mod jsonl;
 pub mod lengths;
 pub mod model;
+pub mod page_files;
 pub mod run;
 mod stats;
 pub mod world;

@@ -15,7 +15,8 @@ pub fn run(cluster: &Option<String>, args: Bench, json: bool) -> anyhow::Result<
     );
     let earlier = args.compare.as_deref().map(bench::Results::read).transpose()?;
     let (job, plan) = match what {
-        BenchCommand::Memory { files } => return bench::memory(files, json),
+        BenchCommand::Memory { files, master } => return bench::memory(files, &master.setup()?, json),
+        BenchCommand::Start { files, master } => return bench::start(files, &master.setup()?, json),
         BenchCommand::Repair { chunks } => return bench::repair(chunks, json),
         BenchCommand::Stores { stores } => return bench::stores(stores, json),
         BenchCommand::Erasure { chunks, dir } => {

@@ -3,11 +3,14 @@
 //!
 //! The state is a sequence of parts, each with some rows of one table. A row can have any size: that of a
 //! file lists all its chunks. So parts are bounded by bytes (`parts.rs`), and decoded whatever their size.
+//! Raft snapshots save the largest tables as pages instead (`pages.rs`).
 
 pub mod backup;
 mod freed_files;
+pub(crate) mod pages;
 mod parts;
 pub mod recovery;
+pub(crate) mod saved_pages;
 mod surveyed_strips;
 #[cfg(test)]
 mod tests;
@@ -18,7 +21,7 @@ use crate::access::{ClientRecord, JoinToken, MemberRecord, S3KeyRecord};
 use crate::answers::exactly_once;
 use crate::chunks::attempts::RepairAttempts;
 use crate::chunks::removals::RemovalTables;
-use crate::chunks::table::{Chunks, Coding};
+use crate::chunks::table::{ChunkTables, Chunks, Coding};
 use crate::events::{OpenProblem, ProblemKey, RecordedEvent};
 use crate::namespace::clones::PendingClone;
 use crate::namespace::ledger::books::QuotaCharge;
@@ -32,6 +35,7 @@ use crate::snapshots::table::{PendingFork, Snapshot, SnapshotHead, SnapshotTable
 use crate::stores::AcceptedClusterSize;
 use crate::tree::Tree;
 use crate::tree::inode::RareAttrs;
+use crate::tree::tables::PagedTables;
 use crate::tree::totals::Totals;
 use crate::{
     AuthorityKey, Body, Chunk, CodingJob, Inode, Locks, Metadata, RULES, Removals, RepairAttempt,
@@ -202,6 +206,8 @@ enum Part {
     LoadHistory(Vec<(i64, MinuteLoad)>),
     /// Empty before `Feature::MasterMaintenance`, because earlier builds cannot decode it.
     MaintainedMasters(Vec<(u64, u64)>),
+    /// A page of the rows that `Extra` has singly. Missing before `Feature::Pages`.
+    Extras(Vec<(FileId, Arc<RareAttrs>)>),
 }
 
 impl Metadata {
@@ -209,9 +215,20 @@ impl Metadata {
     /// error of `emit`.
     pub fn encode<E>(&self, mut emit: impl FnMut(Vec<u8>) -> Result<(), E>) -> Result<(), E> {
         let mut out = |part: Part| bounded_parts(common::wire::to_vec(&part)).try_for_each(&mut emit);
-        let (chunks, stores, removals) = (self.chunks.tables(), self.stores.tables(), self.removals.tables());
-        let (repairs, snapshots, locks) =
-            (self.repairs.tables(), self.snapshots.tables(), self.locks.tables());
+        self.emit_head(&mut out)?;
+        self.emit_paged_tables(&mut out)?;
+        self.emit_other_tables(&mut out)
+    }
+
+    /// Like `encode`, but without the rows that `pages` returns.
+    pub fn encode_unpaged<E>(&self, mut emit: impl FnMut(Vec<u8>) -> Result<(), E>) -> Result<(), E> {
+        let mut out = |part: Part| bounded_parts(common::wire::to_vec(&part)).try_for_each(&mut emit);
+        self.emit_head(&mut out)?;
+        self.emit_other_tables(&mut out)
+    }
+
+    fn emit_head<E>(&self, out: &mut dyn FnMut(Part) -> Result<(), E>) -> Result<(), E> {
+        let (chunks, stores) = (self.chunks.tables(), self.stores.tables());
         out(Part::Head(StateHeader {
             version: EncodingVersion::V2 as u16,
             clock_ns: self.clock_ns,
@@ -229,20 +246,29 @@ impl Metadata {
             },
             store_table_version: stores.version,
         }))?;
-        out(Part::Rules(self.rules.0))?;
+        out(Part::Rules(self.rules.0))
+    }
+
+    fn emit_paged_tables<E>(&self, mut out: &mut dyn FnMut(Part) -> Result<(), E>) -> Result<(), E> {
         parts(self.tree.inodes().iter(), Part::Inodes, &mut out)?;
-        let entries = self.tree.dentries().iter();
-        let entries = entries.map(|((parent, name), child)| ((*parent, name.bytes().to_vec()), child));
-        parts(entries, Part::Dentries, &mut out)?;
-        parts(rows_of(self.tree.policies()), Part::Policies, &mut out)?;
-        parts(rows_of(self.tree.totals()), Part::Totals, &mut out)?;
-        emit_rows(self.tree.tags().iter(), Part::Tags, &mut out)?;
-        parts(rows_of(&self.quotas), Part::Quotas, &mut out)?;
-        for (id, extra) in self.tree.extras() {
+        emit_rows(self.tree.dentries().iter().map(pages::dentry_row), Part::Dentries, &mut out)?;
+        parts(self.tree.totals().iter(), Part::Totals, &mut out)?;
+        for (id, extra) in self.tree.extras().iter() {
             // One inode per part, because extended attributes can be large.
-            out(Part::Extra(*id, extra.clone()))?;
+            out(Part::Extra(id, extra.clone()))?;
         }
-        parts(chunks.chunks.iter(), Part::Chunks, &mut out)?;
+        emit_rows(self.tree.tags().iter(), Part::Tags, &mut out)?;
+        emit_rows(self.tree.data_times().iter(), Part::DataTimes, &mut out)?;
+        parts(self.chunks.tables().chunks.iter(), Part::Chunks, &mut out)?;
+        parts(self.chunks.tables().codings.iter(), Part::Codings, &mut out)
+    }
+
+    fn emit_other_tables<E>(&self, mut out: &mut dyn FnMut(Part) -> Result<(), E>) -> Result<(), E> {
+        let (chunks, stores, removals) = (self.chunks.tables(), self.stores.tables(), self.removals.tables());
+        let (repairs, snapshots, locks) =
+            (self.repairs.tables(), self.snapshots.tables(), self.locks.tables());
+        parts(rows_of(self.tree.policies()), Part::Policies, &mut out)?;
+        parts(rows_of(&self.quotas), Part::Quotas, &mut out)?;
         parts(rows_of(&self.file_policies), Part::FilePolicies, &mut out)?;
         parts(rows_of(&chunks.sets), Part::ReplicaSets, &mut out)?;
         parts(rows_of(&stores.records), Part::Stores, &mut out)?;
@@ -267,14 +293,15 @@ impl Metadata {
             let tree = &snapshot.tree;
             let inodes = tree.inodes().diff_from(base.inodes()).map(|(id, inode)| (id, inode.cloned()));
             emit_rows(inodes, Part::InodesDiff, &mut out)?;
-            let dentries = diff_from(tree.dentries(), base.dentries());
-            let dentries = dentries.map(|((dir, name), child)| ((dir, name.bytes().to_vec()), child));
+            let dentries = tree.dentries().diff_from(base.dentries());
+            let dentries = dentries.map(|((dir, name), child)| ((dir, name.to_vec()), child));
             emit_rows(dentries, Part::DentriesDiff, &mut out)?;
             emit_rows(diff_from(tree.policies(), base.policies()), Part::PoliciesDiff, &mut out)?;
-            emit_rows(diff_from(tree.totals(), base.totals()), Part::TotalsDiff, &mut out)?;
+            let totals = tree.totals().diff_from(base.totals()).map(|(id, totals)| (id, totals.copied()));
+            emit_rows(totals, Part::TotalsDiff, &mut out)?;
             emit_rows(tree.tags().diff_from(base.tags()), Part::TagsDiff, &mut out)?;
-            for (id, extra) in diff_from(tree.extras(), base.extras()) {
-                out(Part::ExtraDiff(id, extra))?;
+            for (id, extra) in tree.extras().diff_from(base.extras()) {
+                out(Part::ExtraDiff(id, extra.cloned()))?;
             }
             base = tree;
         }
@@ -318,7 +345,6 @@ impl Metadata {
         parts(rows_of(access.history_keepers.all()), Part::HistoryKeepers, &mut out)?;
         parts(rows_of(&stores.log_positions), Part::StorePositions, &mut out)?;
         parts(rows_of(&chunks.strip_sets), Part::StripSets, &mut out)?;
-        parts(chunks.codings.iter(), Part::Codings, &mut out)?;
         parts(rows_of(&self.jobs), Part::Jobs, &mut out)?;
         parts(rows_of(&self.erasure_policies), Part::ErasurePolicies, &mut out)?;
         emit_rows(locks.fences.after(0).map(|fence| (fence.number, fence.last_id)), Part::Fences, &mut out)?;
@@ -327,7 +353,6 @@ impl Metadata {
         parts(rows_of(self.trash.quotas_of_entries()), Part::TrashQuotas, &mut out)?;
         parts(rows_of(&stores.labels), Part::StoreLabels, &mut out)?;
         parts(rows_of(&self.cold_policies), Part::ColdPolicies, &mut out)?;
-        emit_rows(self.tree.data_times().iter(), Part::DataTimes, &mut out)?;
         emit_rows(self.events.recorded(), Part::Events, &mut out)?;
         parts(rows_of(self.events.open()), Part::OpenProblems, &mut out)?;
         parts(rows_of(self.load_history.all()), Part::LoadHistory, &mut out)?;
@@ -336,26 +361,34 @@ impl Metadata {
     }
 
     pub fn decode(parts: impl Iterator<Item = impl AsRef<[u8]>>) -> Result<Metadata, Code> {
-        let mut state = Metadata::new();
-        state.tree.remove_inode(FileId::ROOT);
-        let (mut chunks, mut stores) = (state.chunks.tables().clone(), state.stores.tables().clone());
+        Metadata::load(std::iter::empty(), parts)
+    }
+
+    /// Builds a state from tables that may have rows already, and from the parts with all other rows.
+    fn from_parts(
+        tree: PagedTables,
+        mut chunks: ChunkTables,
+        parts: &mut dyn Iterator<Item = Result<Part, Code>>,
+    ) -> Result<Metadata, Code> {
+        let mut state = Metadata { tree: Tree::restore(tree), ..Metadata::new() };
+        let mut stores = state.stores.tables().clone();
         let (mut repairs, mut snapshots) = (state.repairs.tables().clone(), state.snapshots.tables().clone());
         let (mut removals, mut locks) = (RemovalTables::default(), LockTables::default());
         let mut has_head = false;
         // Policies that inodes refer to, in all trees. Snapshots are encoded as differences, so this does not
         // visit every inode of every tree.
-        let mut policies = BTreeSet::new();
+        let (mut policies, mut last_policy) = (BTreeSet::new(), None);
         let mut name_policy = |inode: &Inode| {
-            if let Body::File(_) = inode.body {
+            if matches!(inode.body, Body::File(_)) && last_policy.replace(inode.policy) != Some(inode.policy)
+            {
                 policies.insert(inode.policy);
             }
         };
+        state.tree.inodes().iter().for_each(|(_, inode)| name_policy(inode));
         // The snapshot whose tree is being decoded.
         let mut latest: Option<u64> = None;
-        let mut fragments = Fragments::default();
         for part in parts {
-            let Some(part) = fragments.decode(part.as_ref())? else { continue };
-            match part {
+            match part? {
                 Part::Fragment { .. } => return Err(Code::BadBody),
                 Part::Head(head) if head.version != EncodingVersion::V2 as u16 => {
                     return Err(Code::UnknownVersion);
@@ -406,6 +439,9 @@ impl Metadata {
                     list.into_iter().for_each(|(key, quota)| state.trash.set_quota(key, Some(quota)))
                 }
                 Part::Extra(id, extra) => state.tree.restore_extra(id, Some(extra)),
+                Part::Extras(list) => {
+                    list.into_iter().for_each(|(id, extra)| state.tree.restore_extra(id, Some(extra)))
+                }
                 Part::ExtraDiff(id, extra) => tree_of(&mut snapshots, latest)?.restore_extra(id, extra),
                 Part::UnconfirmedRemovals(list) => removals.unconfirmed.extend(list),
                 Part::Deletions(list) => removals.deletions.extend(list),
@@ -500,7 +536,7 @@ impl Metadata {
         let sound = chunks.is_consistent()
             && state.jobs.keys().all(|handle| chunks.chunks.contains_key(handle))
             && policies.iter().all(|policy| state.file_policies.contains_key(policy));
-        if !has_head || !sound || !fragments.is_empty() {
+        if !has_head || !sound {
             return Err(Code::BadBody);
         }
         (state.chunks, state.stores) = (Chunks::restore(chunks), Stores::restore(stores));

@@ -32,6 +32,8 @@ pub use chunks::jobs::CodingJob;
 pub use chunks::placement;
 pub use chunks::removals::Removals;
 pub use chunks::table::Chunk;
+pub use image::pages::Page;
+pub use image::saved_pages::{CommitStep, PageList, PageLocation, SavedPages};
 pub use image::{PART_BYTES_MAX, backup, bounded_parts, recovery};
 pub use leader::decisions::Decision;
 pub use leader::failure_detector::{FailureDetector, FailureKind, StoreLiveness, Verdict};
@@ -73,6 +75,7 @@ use snapshots::table::{SnapshotTables, Snapshots};
 use std::collections::BTreeMap;
 use stores::StoreTables;
 use tree::Tree;
+use tree::names::Dentry;
 use tree::packed::Number;
 use tree::policies::FilePolicies;
 
@@ -370,13 +373,14 @@ impl Metadata {
     /// Panics if an invariant does not hold. For tests and the simulator: it reads the whole state.
     pub fn check(&self) {
         let mut names: BTreeMap<FileId, u32> = BTreeMap::new();
-        for ((parent, name), child) in self.tree.dentries().iter() {
-            assert!(self.tree.inodes().contains_key(child), "{name:?} names a missing inode");
-            assert!(self.tree.is_directory(*parent));
-            *names.entry(*child).or_default() += 1;
+        for Dentry { directory, name, child } in self.tree.dentries().iter() {
+            let name = name.escape_ascii();
+            assert!(self.tree.inodes().contains_key(&child), "{name} names a missing inode");
+            assert!(self.tree.is_directory(directory));
+            *names.entry(child).or_default() += 1;
             assert!(
-                self.tree.parents(*child).contains(parent),
-                "{name:?}: its directory is missing in the inode"
+                self.tree.parents(child).contains(&directory),
+                "{name}: its directory is missing in the inode"
             );
         }
         for (id, inode) in self.tree.inodes().iter() {

@@ -5,11 +5,12 @@
 mod attribute_totals;
 mod data_times;
 pub(crate) mod inode;
-pub(crate) mod name;
+mod name;
+pub(crate) mod names;
 pub(crate) mod packed;
 pub(crate) mod policies;
-mod tables;
-mod tags;
+pub(crate) mod tables;
+pub(crate) mod tags;
 pub(crate) mod totals;
 pub(crate) mod uploads;
 
@@ -22,10 +23,11 @@ use common::{Code, FileId, Refusal};
 use data_times::DataTimes;
 use imbl::OrdMap;
 use inode::{Body, FileBody, FilePart, Inode, NO_PARENT, RareAttrs};
-use name::Name;
+use names::{Dentry, Names};
 use packed::PackedMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tables::PagedTables;
 use tags::Tags;
 use totals::Totals;
 use uploads::UploadIndex;
@@ -34,14 +36,14 @@ use uploads::UploadIndex;
 #[derive(Clone, Debug)]
 pub(crate) struct Tree {
     inodes: PackedMap<FileId, Inode>,
-    dentries: OrdMap<(FileId, Name), FileId>,
+    dentries: Names,
     policies: OrdMap<FileId, Policy>,
     /// The totals of everything below each directory that is not empty.
-    totals: OrdMap<FileId, Totals>,
+    totals: PackedMap<FileId, Totals>,
     /// The bytes of extended attributes below each directory. Complete only in the live tree.
     attribute_totals: AttributeTotals,
     /// The attributes that few inodes have.
-    extras: OrdMap<FileId, Arc<RareAttrs>>,
+    extras: PackedMap<FileId, Arc<RareAttrs>>,
     /// Digests of the data of objects. Any change to a file's data removes its tag.
     tags: Tags,
     /// When the data of files last changed. Complete only in the live tree.
@@ -95,25 +97,13 @@ fn absolute_path(top: FileId, path: Vec<u8>) -> Option<Vec<u8>> {
 impl Tree {
     /// A tree with an empty root.
     pub fn new() -> Tree {
-        let mut inodes = PackedMap::new();
-        inodes.insert(ROOT, Inode::directory(0o755, 0));
-        Tree {
-            inodes,
-            dentries: OrdMap::new(),
-            policies: OrdMap::new(),
-            totals: OrdMap::new(),
-            attribute_totals: AttributeTotals::default(),
-            extras: OrdMap::new(),
-            tags: Tags::new(),
-            data_times: DataTimes::new(),
-            uploads: UploadIndex::default(),
-            changed_inodes: vec![],
-            resized_orphans: vec![],
-        }
+        let mut tree = Tree::restore(PagedTables::default());
+        tree.inodes.insert(ROOT, Inode::directory(0o755, 0));
+        tree
     }
 
     pub fn child(&self, parent: FileId, name: &[u8]) -> Option<FileId> {
-        self.dentries.get(&(parent, Name::new(name))).copied()
+        self.dentries.get(parent, name)
     }
 
     pub fn resolve(&self, path: &[u8]) -> Answer<FileId> {
@@ -177,7 +167,7 @@ impl Tree {
 
     /// Adds a name for an inode: its first or another one.
     pub fn link(&mut self, parent: FileId, name: Vec<u8>, child: FileId, now: i64) {
-        let before = self.dentries.insert((parent, Name::new(&name)), child);
+        let before = self.dentries.insert(Dentry { directory: parent, name: &name, child });
         assert!(before.is_none(), "the name was taken");
         self.uploads.on_link(parent, &name);
         self.count_entry(parent, child, 1, now);
@@ -199,8 +189,7 @@ impl Tree {
 
     /// Removes a name. Returns its inode, and whether that has another name.
     pub fn unlink(&mut self, parent: FileId, name: &[u8], now: i64) -> (FileId, bool) {
-        let child = self.dentries.remove(&(parent, Name::new(name)));
-        let child = child.expect("the caller looked the name up");
+        let child = self.dentries.remove(parent, name).expect("the caller looked the name up");
         self.uploads.on_unlink(parent, name);
         self.count_entry(parent, child, -1, now);
         self.keep_data_time(child, now);
@@ -445,8 +434,7 @@ impl Tree {
 
     /// The inodes in a directory, and their names.
     pub fn entries(&self, directory: FileId) -> impl Iterator<Item = (FileId, &[u8])> {
-        let rest = self.dentries.range((directory, Name::new(&[]))..);
-        rest.take_while(move |((at, _), _)| *at == directory).map(|((_, name), child)| (*child, name.bytes()))
+        self.dentries.in_directory(directory, &[]).map(|dentry| (dentry.child, dentry.name))
     }
 
     /// The highest directory above an inode, which is not the root if it was deleted, and the path from

@@ -5,9 +5,7 @@
 mod certificate;
 
 use crate::config::Config;
-use crate::raft::disk_space::DiskSpace;
-use crate::raft::log::{self, LogStore};
-use crate::raft::{LogId, Membership, RaftNode, SnapshotMeta, Vote, image};
+use crate::raft::{LogId, image, log};
 use anyhow::{Context, bail, ensure};
 use certificate::Certificate;
 pub use certificate::CertificateSource;
@@ -26,10 +24,8 @@ use common::{
 use common_net::{Authority, Credential, Credentials, Frame, Handler, Reply, ReplyFuture, Token, hash_of};
 use master_core::recovery::{RecoveryReport, StoreSurvey};
 use master_core::{Metadata, RULES};
-use openraft::Membership as Voters;
 use openraft::entry::EntryPayload;
 use openraft::impls::leader_id_std::LeaderId;
-use openraft::storage::RaftLogStorage;
 use openraft::vote::RaftLeaderId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -123,7 +119,8 @@ pub fn recover(
     if let Some(certificate) = &certificate {
         certificate.save(config, &mut old.state)?;
     }
-    runtime.block_on(write_new_directory(config, &old))?;
+    let term = old.term + RECOVERY_TERMS;
+    runtime.block_on(super::seed::write_snapshot(config, &old.state, old.last_log_id, term))?;
     // The identity is written last: a master starts only from a directory that has one.
     crate::directory::claim(config)?;
     Ok(recovered)
@@ -447,29 +444,16 @@ impl Handler for SurveyServer {
     }
 }
 
-/// Writes a Raft snapshot of the state, and a log that begins after it, for a group of one master.
-async fn write_new_directory(config: &Config, old: &OldGroupState) -> anyhow::Result<()> {
-    let node = RaftNode::new(&config.listen);
-    let voters = Voters::new(vec![BTreeSet::from([config.id])], BTreeMap::from([(config.id, node)]))?;
-    let last_membership = Membership::new(Some(old.last_log_id), voters);
-    let disk_space = DiskSpace::open(&config.dir.join("snapshot")).context("take room for an image")?;
-    let (images, _) = image::Images::open(disk_space.clone())?;
-    let meta = SnapshotMeta { last_log_id: Some(old.last_log_id), last_membership };
-    images.write(&meta, &old.state).context("write the image")?;
-    let mut log =
-        LogStore::open(&config.dir.join("log"), config.id, disk_space).context("make the Raft log")?;
-    log.save_vote(&Vote::new(old.term + RECOVERY_TERMS, config.id)).await.context("write the Raft log")?;
-    log.purge(old.last_log_id).await.context("write the Raft log")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{Logged, RaftEntry, TypeConfig};
+    use crate::raft::disk_space::DiskSpace;
+    use crate::raft::log::LogStore;
+    use crate::raft::{Logged, Membership, RaftEntry, SnapshotMeta, TypeConfig};
     use common::wire::client_master::{Mutation, Owner};
     use common::{ClientId, RequestId};
     use master_core::{Command, LogCommand};
-    use openraft::storage::IOFlushed;
+    use openraft::storage::{IOFlushed, RaftLogStorage};
     use openraft::type_config::TypeConfigExt;
     use std::os::unix::fs::FileExt;
 
@@ -484,7 +468,11 @@ mod tests {
             }
         };
         let request = RequestId { client: ClientId(1), seq: index + 1 };
-        let command = Command::Mutate { request, lowest: index + 1, mutation };
+        let command = match index {
+            // With the latest version, the Raft snapshot has pages.
+            1 => Command::Rules { number: RULES },
+            _ => Command::Mutate { request, lowest: index + 1, mutation },
+        };
         LogCommand { log_time_ns: index, wall_ns: 1, salt: 1, command }
     }
 
@@ -535,7 +523,12 @@ mod tests {
 
         let (made, _) = image::Images::open(disk_space.clone()).expect("there is none");
         let meta = SnapshotMeta { last_log_id: Some(log_id(1999)), last_membership: Membership::default() };
-        made.write(&meta, &after(2000)).expect("there is space");
+        let mut state = after(1900);
+        made.write(&SnapshotMeta { last_log_id: Some(log_id(1899)), ..meta.clone() }, &state)
+            .expect("there is space");
+        (1900..2000).for_each(|index| drop(state.apply(&entry(index))));
+        made.write(&meta, &state).expect("there is space");
+        assert!(images.join("pages-1").exists());
         is_after(ENTRIES, "an image, and the whole log");
         log.purge(log_id(1500)).await.expect("it is written");
         is_after(ENTRIES, "an image, and the log since before it");

@@ -45,9 +45,14 @@ impl DirectWriter {
         DirectWriter { file, buffer: AlignedBuffer::default(), buffered: 0, offset: 0 }
     }
 
+    /// The offset that the next byte gets.
+    pub fn position(&self) -> u64 {
+        self.offset + self.buffered as u64
+    }
+
     /// Writes the rest, ends the file there, and makes it durable. Returns its length in bytes.
     pub fn finish(mut self) -> io::Result<u64> {
-        let len = self.offset + self.buffered as u64;
+        let len = self.position();
         let whole = self.buffered.next_multiple_of(BLOCK);
         self.buffer.prefix_mut(Self::BUFFER_BYTES)[self.buffered..whole].fill(0);
         self.file.write_all_at(self.buffer.prefix_mut(whole), self.offset)?;

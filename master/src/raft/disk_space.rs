@@ -27,8 +27,7 @@ pub struct DiskSpace {
     /// Bytes that are left in the log.
     log_left: AtomicU64,
     is_low_for_image: AtomicBool,
-    /// The length of the last image, and the space that is reserved for the next one, in bytes.
-    last_image_bytes: AtomicU64,
+    /// The space that is reserved for the next image, in bytes.
     next_image_bytes: AtomicU64,
     /// Since when there has been too little space for the log or the next image.
     low_since: Mutex<Option<Instant>>,
@@ -134,17 +133,17 @@ impl DiskSpace {
         self.update_low_since();
     }
 
-    /// An image of `last` bytes was written: reserves space for the next one.
+    /// Reserves space for the next image, if all pages and other parts of the last one have `last` bytes.
     pub fn reserve_for_next_image(&self, last: u64) {
         let bytes = IMAGE_BYTES_MIN.max(last + last / GROWTH_DIVISOR);
-        self.last_image_bytes.store(last, Ordering::Relaxed);
         self.next_image_bytes.store(bytes, Ordering::Relaxed);
         self.reserve();
     }
 
-    /// Length of the last image in bytes; 0 if there is none.
-    pub fn last_image_bytes(&self) -> u64 {
-        self.last_image_bytes.load(Ordering::Relaxed)
+    /// Whether space for the next image is reserved, but the disk does not have as much again.
+    pub fn has_only_reserve(&self) -> bool {
+        !self.is_low_for_image.load(Ordering::Relaxed)
+            && self.ensure_free(self.next_image_bytes.load(Ordering::Relaxed)).is_err()
     }
 
     fn reserve(&self) {

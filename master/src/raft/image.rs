@@ -2,163 +2,52 @@
 //! With millions of files they take hundreds of megabytes, so none is ever in memory as a whole: it is
 //! encoded into the file, read from the file to be sent, and written as it arrives.
 //!
-//! Format: a magic number, then parts, each with its length, a CRC-32C and its bytes. The first part is the
-//! description, and the last one is empty. The file exists completely or not at all: it is written to a
-//! temporary file, synced, and renamed.
+//! An image writes only the pages that have changed, and finds the others in the files of earlier images
+//! (`master_core::SavedPages`). Files never change. An image exists completely or not at all: it is written to
+//! a temporary file, synced, and renamed.
+
+mod file;
+mod page_files;
+mod records;
+
+pub use file::{Content, Image, ImageSize};
 
 use super::direct::{self, DirectWriter};
 use super::disk_space::DiskSpace;
-use super::segment::REPLACE_ADVICE;
-use super::{Snapshot, SnapshotMeta, from_bytes, to_bytes};
-use common::checksum::crc32c;
-use master_core::Metadata;
+use super::{Snapshot, SnapshotMeta};
+use common::Feature;
+use file::{ImagePages, TemporaryFile};
+use master_core::{CommitStep, Metadata, SavedPages};
+use page_files::{EARLIER_PREFIX, earlier_path};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, Read, Write};
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-/// First bytes of the file. The last digit is the version.
-const MAGIC: &[u8; 8] = b"CRNSNAP2";
-/// Bytes of a file that are read at a time.
-const READ_BYTES: usize = 1024 * 1024;
 /// Beginning of the names of images that are being received from another master.
 const INCOMING_PREFIX: &str = "incoming-";
 
-/// A complete image. It can be read as long as somebody holds it, even after a later one has replaced it.
-#[derive(Debug)]
-pub struct Image {
-    file: Arc<File>,
-    /// The temporary file of a received image that is not installed yet.
-    temporary: Option<TemporaryFile>,
-}
-
-/// The contents of an image: its description, with the position in the log, and the state.
-pub type Content = (SnapshotMeta, Metadata);
-
-/// A temporary file. It is removed unless it is renamed.
-#[derive(Debug)]
-struct TemporaryFile(PathBuf);
-
-impl Drop for TemporaryFile {
-    fn drop(&mut self) {
-        // This fails if the file was renamed. If it stays for another reason, the next start removes it.
-        let _ = std::fs::remove_file(&self.0);
-    }
-}
-
-impl Image {
-    /// The parts of the image. The first one is the description.
-    pub fn parts(&self) -> io::Result<Parts> {
-        let mut file =
-            io::BufReader::with_capacity(READ_BYTES, PositionalReader { file: self.file.clone(), at: 0 });
-        let mut magic = [0; MAGIC.len()];
-        fill(&mut file, &mut magic)?;
-        if magic == *MAGIC {
-            Ok(Parts { file, file_len: self.file.metadata()?.len(), ended: false })
-        } else {
-            Err(corrupt("it is no image, or of another version of Cairn"))
-        }
-    }
-
-    fn decode(&self) -> io::Result<Content> {
-        let mut parts = self.parts()?;
-        let meta = parts.next().transpose()?.ok_or_else(|| corrupt("it is empty"))?;
-        let meta = from_bytes(&meta).ok_or_else(|| corrupt("its description cannot be decoded"))?;
-        let mut failed = None;
-        let whole = parts.map_while(|part| part.map_err(|error| failed = Some(error)).ok());
-        let state = Metadata::decode(whole);
-        match failed {
-            Some(error) => Err(error),
-            None => Ok((meta, state.map_err(|code| io::Error::other(format!("decode its state: {code}")))?)),
-        }
-    }
-}
-
 /// The contents of the image of a master that is not running; `None` if it has none.
 pub fn read(dir: &Path) -> io::Result<Option<Content>> {
+    Ok(load(dir)?.map(|(_, content)| content))
+}
+
+fn load(dir: &Path) -> io::Result<Option<(Image, Content)>> {
     match File::open(DiskSpace::image_path_in(dir)) {
-        Ok(file) => Image { file: Arc::new(file), temporary: None }.decode().map(Some),
+        Ok(file) => Image::load(dir, Arc::new(file)).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-fn corrupt(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{what}; {REPLACE_ADVICE}"))
-}
-
-/// Fills a buffer from an image, which must have that many bytes left.
-fn fill(file: &mut impl Read, buffer: &mut [u8]) -> io::Result<()> {
-    file.read_exact(buffer).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => corrupt("it is incomplete"),
-        _ => error,
-    })
-}
-
-/// Reads a file without moving its cursor, since others may read it, too.
-struct PositionalReader {
-    file: Arc<File>,
-    at: u64,
-}
-
-impl Read for PositionalReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(buffer, self.at)?;
-        self.at += read as u64;
-        Ok(read)
-    }
-}
-
-pub struct Parts {
-    file: io::BufReader<PositionalReader>,
-    file_len: u64,
-    ended: bool,
-}
-
-impl Parts {
-    fn read(&mut self) -> io::Result<Vec<u8>> {
-        let mut head = [0; 8];
-        fill(&mut self.file, &mut head)?;
-        let len = u32::from_le_bytes(head[..4].try_into().expect("4 bytes"));
-        let crc = u32::from_le_bytes(head[4..].try_into().expect("4 bytes"));
-        // Earlier builds have saved parts of any length, so only the size of the file limits a damaged one.
-        if u64::from(len) > self.file_len {
-            return Err(corrupt("a part is too long"));
-        }
-        let mut part = vec![0; len as usize];
-        fill(&mut self.file, &mut part)?;
-        if crc32c(&part) == crc { Ok(part) } else { Err(corrupt("a part does not match its checksum")) }
-    }
-}
-
-impl Iterator for Parts {
-    type Item = io::Result<Vec<u8>>;
-
-    fn next(&mut self) -> Option<io::Result<Vec<u8>>> {
-        if self.ended {
-            return None;
-        }
-        let part = self.read();
-        self.ended = part.as_ref().map_or(true, |part| part.is_empty());
-        part.map(|part| (!part.is_empty()).then_some(part)).transpose()
-    }
-}
-
-fn write_header(file: File, meta: &SnapshotMeta) -> io::Result<DirectWriter> {
-    let mut out = DirectWriter::new(file);
-    out.write_all(MAGIC)?;
-    write_part(&mut out, &to_bytes(meta))?;
-    Ok(out)
-}
-
-fn write_part(out: &mut DirectWriter, part: &[u8]) -> io::Result<()> {
-    out.write_all(&(part.len() as u32).to_le_bytes())?;
-    out.write_all(&crc32c(part).to_le_bytes())?;
-    out.write_all(part)
+/// The numbers at the end of the names in a directory that begin with `prefix`.
+fn numbered_files<N: std::str::FromStr + Ord>(dir: &Path, prefix: &str) -> io::Result<BTreeSet<N>> {
+    let number = |entry: std::fs::DirEntry| entry.file_name().to_str()?.strip_prefix(prefix)?.parse().ok();
+    std::fs::read_dir(dir)?.filter_map(|entry| entry.map(number).transpose()).collect()
 }
 
 /// The current image of a master, and those that are being received or written.
@@ -167,34 +56,35 @@ pub struct Images {
     current: Mutex<Option<Snapshot>>,
     written_at: Mutex<Option<SystemTime>>,
     next_incoming: AtomicU64,
+    damaged_count: AtomicU64,
 }
 
 impl Images {
     /// Opens the images in the directory of `disk_space`, and decodes the current one, if there is one.
     pub fn open(disk_space: Arc<DiskSpace>) -> anyhow::Result<(Arc<Images>, Option<Content>)> {
-        for entry in std::fs::read_dir(disk_space.dir())? {
-            let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(INCOMING_PREFIX) {
-                std::fs::remove_file(entry.path())?;
-            }
+        let (dir, path) = (disk_space.dir().to_owned(), disk_space.image_path());
+        for number in numbered_files::<u64>(&dir, INCOMING_PREFIX)? {
+            std::fs::remove_file(dir.join(format!("{INCOMING_PREFIX}{number}")))?;
         }
-        let (current, written) = (Mutex::default(), Mutex::default());
-        let images = Images { disk_space, current, written_at: written, next_incoming: AtomicU64::new(0) };
-        let path = images.disk_space.image_path();
-        let held = match File::open(&path) {
-            Ok(file) => {
-                let written = file.metadata()?.modified()?;
-                let image = Image { file: Arc::new(file), temporary: None };
-                let decoded = image.decode();
-                let (meta, state) = decoded.map_err(|e| anyhow::anyhow!("image {}: {e}", path.display()))?;
-                images.set_current(&meta, image);
-                *images.written_at.lock() = Some(written);
-                Some((meta, state))
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => anyhow::bail!("open {}: {error}", path.display()),
-        };
-        Ok((Arc::new(images), held))
+        let images = Arc::new(Images {
+            disk_space,
+            current: Mutex::default(),
+            written_at: Mutex::default(),
+            next_incoming: AtomicU64::new(0),
+            damaged_count: AtomicU64::new(0),
+        });
+        let loaded = load(&dir).map_err(|error| anyhow::anyhow!("image {}: {error}", path.display()))?;
+        let Some((image, (meta, state))) = loaded else { return Ok((images, None)) };
+        // A master that was killed may have renamed this image, but not have made that durable. The files of
+        // the former image are needed until then.
+        File::open(&dir)?.sync_all()?;
+        let needed = image.pages().map(|pages| pages.files.earlier_numbers()).unwrap_or_default();
+        for file in images.earlier_files()?.difference(&needed) {
+            images.delete_earlier_file(*file);
+        }
+        images.set_current(&meta, image);
+        *images.written_at.lock() = Some(std::fs::metadata(&path)?.modified()?);
+        Ok((images, Some((meta, state))))
     }
 
     pub fn current(&self) -> Option<Snapshot> {
@@ -205,37 +95,103 @@ impl Images {
         *self.written_at.lock()
     }
 
+    /// How many images this process has found damaged while it was running.
+    pub fn damaged_count(&self) -> u64 {
+        self.damaged_count.load(Ordering::Relaxed)
+    }
+
+    /// Whether the current image should be replaced at once, because it is damaged, or because it lacks the
+    /// pages that make a start quick.
+    pub fn needs_rewrite(&self, state: &Metadata) -> bool {
+        self.current().is_some_and(|Snapshot { snapshot: image, .. }| {
+            image.is_damaged() || image.pages().is_none() && state.has(Feature::Pages)
+        })
+    }
+
+    /// Records a committed image, and reserves space for the next one.
     fn set_current(&self, meta: &SnapshotMeta, image: Image) -> Snapshot {
         *self.written_at.lock() = Some(SystemTime::now());
         let snapshot = Snapshot { meta: meta.clone(), snapshot: Arc::new(image) };
-        *self.current.lock() = Some(snapshot.clone());
+        // The former image is dropped outside the lock: closing its last files frees their space.
+        let former = self.current.lock().replace(snapshot.clone());
+        drop(former);
+        self.disk_space.reserve_for_next_image(snapshot.snapshot.size().total());
         snapshot
     }
 
     /// Writes an image of `state` and makes it current, unless a later image was installed meanwhile. Returns
     /// the current image. Blocks on the disk.
     pub fn write(&self, meta: &SnapshotMeta, state: &Metadata) -> io::Result<Snapshot> {
-        let alone = self.disk_space.image_lock();
-        let mut out = write_header(direct::open(&self.disk_space.temporary_image_path())?, meta)?;
-        state.encode(|part| write_part(&mut out, &part))?;
-        write_part(&mut out, &[])?;
-        let len = out.finish()?;
-        if let Some(later) = self.current().filter(|current| current.meta.last_log_id > meta.last_log_id) {
-            self.disk_space.reserve_for_next_image(later.snapshot.file.metadata()?.len());
-            return Ok(later);
-        }
-        let temporary = self.disk_space.temporary_image_path();
-        let image = Image { file: Arc::new(File::open(&temporary)?), temporary: None };
-        self.rename(&temporary)?;
-        let made = self.set_current(meta, image);
-        self.disk_space.reserve_for_next_image(len);
-        drop(alone);
-        Ok(made)
+        let _alone = self.disk_space.image_lock();
+        let former = match self.current() {
+            Some(later) if later.meta.last_log_id > meta.last_log_id => return Ok(later),
+            former => former.map(|former| former.snapshot),
+        };
+        let (path, no_pages) = (self.disk_space.temporary_image_path(), ImagePages::default());
+        let former_pages = former.as_deref().and_then(Image::pages).unwrap_or(&no_pages);
+        let keep = former.as_deref().map(|former| self.files_to_keep(former, state)).unwrap_or_default();
+        let image = if state.has(Feature::Pages) {
+            Image::write_paged(&path, meta, state, former_pages, &keep)?
+        } else {
+            Image::write_whole(&path, meta, state)?
+        };
+        self.commit(&path, former_pages.saved.commit_steps(&self.earlier_files()?, &keep))?;
+        drop(former);
+        Ok(self.set_current(meta, image))
     }
 
-    fn rename(&self, from: &Path) -> io::Result<()> {
-        std::fs::rename(from, self.disk_space.image_path())?;
-        File::open(self.disk_space.dir())?.sync_all()
+    /// The files of the current image in which the next one leaves the unchanged pages.
+    fn files_to_keep(&self, current: &Image, state: &Metadata) -> BTreeSet<u32> {
+        let Some(ImagePages { files, saved }) = current.pages() else { return BTreeSet::new() };
+        if current.is_damaged() || saved.find_damage(state, |at| files.read(at).ok()).is_some() {
+            self.damaged_count.fetch_add(1, Ordering::Relaxed);
+            tracing::error!(
+                dir = %self.disk_space.dir().display(),
+                "the Raft snapshot is damaged, and is written again from memory; see dmesg, and replace this master if its disk is broken (docs/replace.md)"
+            );
+            return BTreeSet::new();
+        }
+        if self.disk_space.has_only_reserve() {
+            // Outdated pages can take as much space as the state. Writing all pages frees it.
+            return BTreeSet::new();
+        }
+        saved.files_to_keep(state, |file| files.len_of(file))
+    }
+
+    fn earlier_files(&self) -> io::Result<BTreeSet<u32>> {
+        numbered_files(self.disk_space.dir(), EARLIER_PREFIX)
+    }
+
+    /// Makes the file at `new` the current image on disk. After an error that says that the disk is full, the
+    /// former image is still the current one.
+    fn commit(&self, new: &Path, steps: Vec<CommitStep>) -> io::Result<()> {
+        let (dir, current) = (self.disk_space.dir(), self.disk_space.image_path());
+        for step in steps {
+            match step {
+                CommitStep::KeepCurrentAs(file) => {
+                    // A failed attempt may have left this name. No image on disk refers to it yet.
+                    self.delete_earlier_file(file);
+                    std::fs::hard_link(&current, earlier_path(dir, file))?;
+                }
+                // After a failed flush, nobody knows which image is durable. So this is never tried again.
+                CommitStep::SyncDirectory => File::open(dir)
+                    .and_then(|dir| dir.sync_all())
+                    .map_err(|error| io::Error::other(format!("flush {}: {error}", dir.display())))?,
+                CommitStep::ReplaceCurrent => std::fs::rename(new, &current)?,
+                CommitStep::Delete(file) => self.delete_earlier_file(file),
+            }
+        }
+        Ok(())
+    }
+
+    fn delete_earlier_file(&self, file: u32) {
+        let path = earlier_path(self.disk_space.dir(), file);
+        if let Err(error) = std::fs::remove_file(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            // This costs only space, and the next image tries again.
+            tracing::warn!(%error, path = %path.display(), "cannot delete the file of an earlier Raft snapshot");
+        }
     }
 
     /// Begins to receive an image from another master.
@@ -243,36 +199,28 @@ impl Images {
         let number = self.next_incoming.fetch_add(1, Ordering::Relaxed);
         let path = self.disk_space.dir().join(format!("{INCOMING_PREFIX}{number}"));
         let (file, temporary) = (direct::open(&path)?, TemporaryFile(path));
-        Ok(IncomingImage { out: write_header(file, meta)?, temporary })
+        Ok(IncomingImage { out: Image::begin_whole(file, meta)?, temporary })
     }
 
     /// Makes an image current, and returns its state. An image that did not come from `receive` is copied
     /// first.
     pub fn install(&self, meta: &SnapshotMeta, image: &Image) -> io::Result<Metadata> {
-        let copied;
-        let image = match &image.temporary {
-            Some(_) => image,
-            None => {
-                let mut copy = self.receive(meta)?;
-                for part in image.parts()?.skip(1) {
-                    copy.push(&part?)?;
-                }
-                copied = copy.end()?;
-                &copied
+        let Some((file, path)) = image.received() else {
+            let mut copy = self.receive(meta)?;
+            for part in image.parts()?.skip(1) {
+                copy.push(&part?)?;
             }
+            return self.install(meta, &copy.end()?);
         };
-        let (_, state) = image.decode()?;
-        let alone = self.disk_space.image_lock();
-        let temporary = image.temporary.as_ref().expect("a received image has a temporary file");
-        self.rename(&temporary.0)?;
-        let len = image.file.metadata()?.len();
-        self.set_current(meta, Image { file: image.file.clone(), temporary: None });
-        self.disk_space.reserve_for_next_image(len);
-        drop(alone);
+        let (image, (_, state)) = Image::load(self.disk_space.dir(), file)?;
+        let _alone = self.disk_space.image_lock();
+        self.commit(path, SavedPages::default().commit_steps(&self.earlier_files()?, &BTreeSet::new()))?;
+        self.set_current(meta, image);
         Ok(state)
     }
 }
 
+/// An image that arrives from another master. It has no pages, since these arrive as ordinary parts.
 pub struct IncomingImage {
     out: DirectWriter,
     temporary: TemporaryFile,
@@ -281,12 +229,12 @@ pub struct IncomingImage {
 impl IncomingImage {
     /// Appends the next part of the state. `Images::receive` has already written the description.
     pub fn push(&mut self, part: &[u8]) -> io::Result<()> {
-        write_part(&mut self.out, part)
+        records::write(&mut self.out, part)
     }
 
     pub fn end(mut self) -> io::Result<Image> {
-        write_part(&mut self.out, &[])?;
+        records::write(&mut self.out, &[])?;
         self.out.finish()?;
-        Ok(Image { file: Arc::new(File::open(&self.temporary.0)?), temporary: Some(self.temporary) })
+        Image::whole(Arc::new(File::open(&self.temporary.0)?), Some(self.temporary))
     }
 }

@@ -1,7 +1,7 @@
 //! The in-memory part of the Raft log: the latest entries, and an index of the segments that hold older ones.
 //!
-//! The state machine and nearly up-to-date followers need the latest entries. The older ones are about as
-//! large as a Raft snapshot, and are read from disk for followers that are far behind.
+//! The state machine and nearly up-to-date followers need the latest entries. The older ones are read
+//! from disk for followers that are far behind.
 
 use super::{LogId, RaftEntry, Vote};
 use openraft::storage::LogState;

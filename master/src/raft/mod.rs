@@ -6,6 +6,7 @@ mod direct;
 pub mod disk_space;
 pub mod disk_watchdog;
 mod early_election;
+pub(crate) mod heap;
 pub mod image;
 pub mod log;
 mod log_cache;

@@ -42,6 +42,7 @@ pub(super) enum DrillKind {
     AppendStorm,
     ManyChunks,
     ManyClients,
+    ManyNames,
     EnableSecurity,
     MountWrites,
     RandomFileOps,

@@ -306,6 +306,7 @@ fn unsafe_code_is_in_the_chunkservers_shell_and_in_five_files() {
         let others = [
             "common/net/src/host/send_queue.rs",
             "common/src/wide_crc.rs",
+            "master/src/raft/heap.rs",
             "mount/src/journal/memory.rs",
             "mount/src/kernel/connection.rs",
             "mount/src/kernel/isolation.rs",

@@ -4,6 +4,7 @@
 use super::damage::CorruptCopies;
 use super::recovery::StateHistory;
 use super::{Event, LATE_DELAY_NS, World};
+use crate::page_files::PageFiles;
 use chunkserver_core::io::{Input, MasterQuery, QueryKind};
 use chunkserver_core::renewal::HeartbeatAnswer;
 use common::fence::EnforcedFences;
@@ -51,6 +52,8 @@ pub(super) struct Masters {
     pub conversions: Conversions,
     /// Earlier states, kept only if the plan includes a loss of all masters.
     pub history: StateHistory,
+    /// Each election writes a Raft snapshot, and compares it with the state.
+    page_files: PageFiles,
 }
 
 impl Masters {
@@ -109,6 +112,11 @@ impl World {
             &mut self.masters;
         leader.enter_term(leader.term() + 1, *away_until, state.clock_ns());
         (*repairs, *conversions) = Default::default();
+        let Masters { state, page_files, .. } = &mut self.masters;
+        page_files
+            .write(state)
+            .and_then(|_| page_files.check_contains(state))
+            .expect("a Raft snapshot has the state");
     }
 
     /// Whether the masters consider a store alive.

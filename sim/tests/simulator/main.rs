@@ -8,6 +8,7 @@ mod jsonl;
 mod lengths;
 mod model;
 mod mutants;
+mod page_files;
 mod seeds;
 mod store;
 mod world;

@@ -104,11 +104,21 @@ pub enum BenchCommand {
         #[arg(long, value_name = "PATH")]
         root: Option<String>,
     },
-    /// Memory that the masters need per file and chunk; needs no cluster
+    /// Memory that a master's process needs per file and chunk after a start; needs no cluster
     Memory {
         /// Number of empty files, and of files with a chunk
         #[arg(long, default_value_t = 1_000_000)]
         files: u64,
+        #[command(flatten)]
+        master: BenchMaster,
+    },
+    /// Time that a master with many files needs to start; needs no cluster, and 300 bytes of memory a file
+    Start {
+        /// Number of files, each with one chunk
+        #[arg(long, default_value_t = 1_000_000)]
+        files: u64,
+        #[command(flatten)]
+        master: BenchMaster,
     },
     /// Load of the leading master in a cluster with many stores; needs no cluster
     Stores {
@@ -227,6 +237,31 @@ impl LoadOptions {
     }
 }
 
+/// The master that `bench memory` and `bench start` run.
+#[derive(Debug, Args)]
+pub struct BenchMaster {
+    /// Start the master of this program, to compare builds [default: this program]
+    #[arg(long, value_name = "PATH")]
+    program: Option<PathBuf>,
+    /// State machine version of the master, which its program must know [default: the latest]
+    #[arg(long, value_name = "VERSION")]
+    rules: Option<u16>,
+    /// Directory for the master's data [default: the temporary directory of the system]
+    #[arg(long)]
+    dir: Option<PathBuf>,
+}
+
+impl BenchMaster {
+    pub fn setup(self) -> std::io::Result<bench::MasterSetup> {
+        let program = self.program.map_or_else(std::env::current_exe, Ok)?;
+        Ok(bench::MasterSetup {
+            program,
+            rules: self.rules,
+            dir: self.dir.unwrap_or_else(std::env::temp_dir),
+        })
+    }
+}
+
 impl BenchCommand {
     /// The benchmark job and its load parameters. `None` for benchmarks that do not use a running cluster.
     pub fn job(&self) -> Option<(Job, LoadPlan)> {
@@ -250,6 +285,7 @@ impl BenchCommand {
             }
             BenchCommand::All => (Job::All, whole(&1)),
             BenchCommand::Memory { .. }
+            | BenchCommand::Start { .. }
             | BenchCommand::Repair { .. }
             | BenchCommand::Erasure { .. }
             | BenchCommand::Space { .. }

@@ -249,6 +249,7 @@ fn every_command_prints_json() {
         &["drill", "list"],
         &["sim", "--scenario", "list"],
         &["bench", "memory", "--files", "1000"],
+        &["bench", "start", "--files", "1000"],
     ] {
         says(args);
     }

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 /// These stay as they are, or need a fault that other tests (`rare_health_problems`, `stores`) or drills
 /// (`disk-slow`) inject, or change only for a moment. Those of erasure coding need more servers
 /// (`erasure_reports`), and those of compaction a full disk (`full_disks`).
-const NOT_MOVED: [&str; 18] = [
+const NOT_MOVED: [&str; 19] = [
     "cairn_cluster_coded_chunks",
     "cairn_cluster_coded_bytes",
     "cairn_cluster_coded_stored_bytes",
@@ -27,6 +27,7 @@ const NOT_MOVED: [&str; 18] = [
     "cairn_cluster_coding_jobs_active",
     "cairn_cluster_coding_waiting_bytes",
     "cairn_master_snapshot_timestamp_seconds",
+    "cairn_master_damaged_snapshots_total",
     "cairn_build_info",
     "cairn_store_engine_info",
     "process_max_fds",

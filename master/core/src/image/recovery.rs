@@ -530,9 +530,8 @@ impl Metadata {
     /// Moves all uploads with parts to `LOST_FOUND`. Their parts may be the only copy of an object that was
     /// completed since, and gateways delete old uploads.
     fn rescue_uploads(&mut self, wall_ns: i64) -> Vec<RescuedUpload> {
-        let of_buckets =
-            self.tree.dentries().iter().filter(|((_, name), _)| name.bytes() == UPLOADS.as_bytes());
-        let of_buckets: Vec<_> = of_buckets.map(|((bucket, _), uploads)| (*bucket, *uploads)).collect();
+        let of_buckets = self.tree.dentries().iter().filter(|dentry| dentry.name == UPLOADS.as_bytes());
+        let of_buckets: Vec<_> = of_buckets.map(|dentry| (dentry.directory, dentry.child)).collect();
         let mut found = vec![];
         for (bucket, uploads) in of_buckets {
             // A bucket in the trash has no path, but it may have been restored since.

@@ -79,7 +79,9 @@ fn add_upload(state: &mut Metadata) {
 
 #[track_caller]
 fn assert_same(read: &Metadata, state: &Metadata) {
-    let same = |a: &Tree, b: &Tree| a.inodes().iter().eq(b.inodes().iter()) && a.extras() == b.extras();
+    let same = |a: &Tree, b: &Tree| {
+        a.inodes().iter().eq(b.inodes().iter()) && a.extras().iter().eq(b.extras().iter())
+    };
     assert!(same(&read.tree, &state.tree) && read.trash.entries() == state.trash.entries());
     assert!(read.locks.tables().claims == state.locks.tables().claims);
     assert!(read.snapshots.keys().eq(state.snapshots.keys()));

@@ -3,7 +3,7 @@
 use crate::namespace::acl;
 use crate::snapshots::PathTarget;
 use crate::tree::inode::{Body, FilePart, NO_PARENT};
-use crate::tree::name::Name;
+use crate::tree::names::Dentry;
 use crate::tree::require_at;
 use crate::{Answer, Metadata, ROOT};
 use common::limits::{CHUNK_BYTES_MAX, LAYOUT_PAGE_MAX, LIST_PAGE_MAX, PAGE_BYTES_MAX};
@@ -143,15 +143,14 @@ impl Metadata {
         };
         let (tree, inner) = self.tree_of(id).expect("just found");
         require_at(tree.is_directory(inner), Code::NotADirectory, path)?;
-        let rest = tree.dentries().range((inner, Name::new(after))..);
-        let rest = rest.take_while(|((parent, _), _)| *parent == inner);
-        let mut rest = rest.filter(|((_, name), _)| after.is_empty() || name.bytes() != after);
+        let rest = tree.dentries().in_directory(inner, after);
+        let mut rest = rest.filter(|dentry| after.is_empty() || dentry.name != after);
         let mut entries = vec![];
         let mut bytes = 0;
-        for ((_, name), child) in rest.by_ref() {
+        for Dentry { name, child, .. } in rest.by_ref() {
             let attr = self.attr(child.in_snapshot(id.snapshot_and_file().0));
-            bytes += name.bytes().len() + attr.target.len() + ENTRY_BYTES;
-            entries.push(entry(name.bytes(), attr));
+            bytes += name.len() + attr.target.len() + ENTRY_BYTES;
+            entries.push(entry(name, attr));
             if entries.len() == limit || bytes > PAGE_BYTES_MAX {
                 break;
             }

@@ -3,7 +3,6 @@
 //! That is not the order of names: the directory `a` sorts as `a/`, after `a-b` and `a.b`.
 
 use crate::tree::inode::Body;
-use crate::tree::name::Name;
 use crate::tree::uploads::is_uploads;
 use crate::{Answer, ClientScope, Metadata};
 use common::limits::NAME_BYTES_MAX;
@@ -214,13 +213,17 @@ impl Metadata {
         from: Bound<&'a [u8]>,
     ) -> Box<dyn Iterator<Item = Entry<'a>> + 'a> {
         let (number, inner) = directory.snapshot_and_file();
+        let is_due =
+            move |(name, _): &Entry<'a>| std::ops::RangeBounds::contains(&(from, Bound::Unbounded), name);
         let Some((tree, _)) = self.tree_of(directory) else {
-            let is_due =
-                move |(name, _): &Entry<'a>| std::ops::RangeBounds::contains(&(from, Bound::Unbounded), name);
             return Box::new(self.snapshots.names_of(inner).into_iter().filter(is_due));
         };
-        let entries = tree.dentries().range((from.map(|name| (inner, Name::new(name))), Bound::Unbounded));
-        let entries = entries.take_while(move |((parent, _), _)| *parent == inner);
-        Box::new(entries.map(move |((_, name), id)| (name.bytes(), id.in_snapshot(number))))
+        let first = match from {
+            Bound::Included(name) | Bound::Excluded(name) => name,
+            Bound::Unbounded => &[],
+        };
+        let entries = tree.dentries().in_directory(inner, first);
+        let entries = entries.map(move |dentry| (dentry.name, dentry.child.in_snapshot(number)));
+        Box::new(entries.skip_while(move |entry| !is_due(entry)))
     }
 }

@@ -15,7 +15,7 @@ impl AttributeTotals {
     pub fn of(tree: &Tree) -> AttributeTotals {
         let mut own: BTreeMap<FileId, u64> = BTreeMap::new();
         for (id, extra) in tree.extras.iter().filter(|(_, extra)| !extra.xattrs.is_empty()) {
-            if let Some(directory) = tree.ancestors(*id).next() {
+            if let Some(directory) = tree.ancestors(id).next() {
                 *own.entry(directory).or_default() += extra.xattr_bytes() as u64;
             }
         }

@@ -3,8 +3,9 @@
 //! 4 bytes.
 
 use super::Tree;
-use super::packed::PackedMap;
+use super::packed::{PackedBlock, PackedMap};
 use common::FileId;
+use std::sync::Arc;
 
 const NS_PER_S: i64 = 1_000_000_000;
 
@@ -22,15 +23,16 @@ fn second_of(ns: i64) -> u32 {
 }
 
 impl DataTimes {
-    pub fn new() -> DataTimes {
-        DataTimes { seconds: PackedMap::new(), is_recording: false }
+    pub fn new(seconds: PackedMap<FileId, u32>) -> DataTimes {
+        DataTimes { seconds, is_recording: false }
+    }
+
+    pub fn blocks(&self) -> impl Iterator<Item = &Arc<PackedBlock<u32>>> {
+        self.seconds.blocks()
     }
 
     pub fn forget(&mut self, id: FileId) {
-        // Check first: `remove` would copy a block shared with a snapshot even if the key is absent.
-        if self.seconds.contains_key(&id) {
-            self.seconds.remove(&id);
-        }
+        self.seconds.remove(&id);
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (FileId, u32)> {

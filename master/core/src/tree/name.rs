@@ -1,4 +1,4 @@
-//! A name in a directory. Short names, as most are, are stored in place, without an allocation.
+//! A name as the key of a map. Short names, as most are, are stored in place, without an allocation.
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -17,12 +17,42 @@ pub(crate) trait Number: Copy {
 
 /// The values of 64 keys, without gaps, and a bit for each key that has one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct PackedBlock<V> {
+pub(crate) struct PackedBlock<V> {
+    /// The keys, divided by `KEYS_PER_BLOCK`.
+    number: u64,
     occupied: u64,
     values: Vec<V>,
 }
 
 impl<V> PackedBlock<V> {
+    /// A block of these rows. Returns `None` unless there are some, in strict order and all of one block.
+    pub fn of<K: Number>(rows: Vec<(K, V)>) -> Option<Arc<Self>> {
+        let number = rows.first()?.0.number() / KEYS_PER_BLOCK;
+        let mut block = PackedBlock { number, occupied: 0, values: Vec::with_capacity(rows.len()) };
+        for (key, value) in rows {
+            let bit = 1 << (key.number() % KEYS_PER_BLOCK);
+            if key.number() / KEYS_PER_BLOCK != number || bit <= block.occupied {
+                return None;
+            }
+            block.occupied |= bit;
+            block.values.push(value);
+        }
+        Some(Arc::new(block))
+    }
+
+    /// Copies of the values with their keys, in order.
+    pub fn rows<K: Number>(&self) -> impl Iterator<Item = (K, V)>
+    where
+        V: Clone,
+    {
+        self.iter().map(|(key, value)| (K::of(key), value.clone()))
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (u64, &V)> {
+        let bits = (0..KEYS_PER_BLOCK).filter(|bit| self.occupied >> bit & 1 == 1);
+        bits.map(|bit| self.number * KEYS_PER_BLOCK + bit).zip(&self.values)
+    }
+
     /// The index of a key's value, and whether there is one.
     fn slot(&self, key: u64) -> (usize, bool) {
         let bit = 1 << (key % KEYS_PER_BLOCK);
@@ -42,9 +72,37 @@ pub(crate) struct PackedMap<K, V> {
     keys: PhantomData<K>,
 }
 
+impl<K, V> Default for PackedMap<K, V> {
+    fn default() -> Self {
+        PackedMap { blocks: OrdMap::new(), len: 0, keys: PhantomData }
+    }
+}
+
 impl<K: Number, V: Clone> PackedMap<K, V> {
     pub fn new() -> Self {
-        PackedMap { blocks: OrdMap::new(), len: 0, keys: PhantomData }
+        PackedMap::default()
+    }
+
+    pub fn blocks(&self) -> impl Iterator<Item = &Arc<PackedBlock<V>>> {
+        self.blocks.values()
+    }
+
+    /// Adds a block at the end. Returns `false` if its keys do not lie above all others.
+    pub fn push_block(&mut self, block: Arc<PackedBlock<V>>) -> bool {
+        let is_above = self.blocks.get_max().is_none_or(|(last, _)| *last < block.number);
+        if is_above {
+            self.len += block.values.len();
+            self.blocks.insert(block.number, block);
+        }
+        is_above
+    }
+
+    /// Inserts a value, or with `None` removes the key.
+    pub fn set(&mut self, key: K, value: Option<V>) {
+        match value {
+            Some(value) => self.insert(key, value),
+            None => self.remove(&key),
+        };
     }
 
     pub fn len(&self) -> usize {
@@ -68,8 +126,10 @@ impl<K: Number, V: Clone> PackedMap<K, V> {
 
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let key = key.number();
-        let fresh = || Arc::new(PackedBlock { occupied: 0, values: vec![] });
-        let block = Arc::make_mut(self.blocks.entry(key / KEYS_PER_BLOCK).or_insert_with(fresh));
+        let number = key / KEYS_PER_BLOCK;
+        // In a sparse table, many blocks never get a second value.
+        let fresh = || Arc::new(PackedBlock { number, occupied: 0, values: Vec::with_capacity(1) });
+        let block = Arc::make_mut(self.blocks.entry(number).or_insert_with(fresh));
         let (at, there) = block.slot(key);
         if there {
             return Some(std::mem::replace(&mut block.values[at], value));
@@ -81,13 +141,11 @@ impl<K: Number, V: Clone> PackedMap<K, V> {
     }
 
     pub fn remove(&mut self, key: &K) -> Option<V> {
+        // Without this check, a shared or saved block would be copied although it does not change.
+        self.get(key)?;
         let key = key.number();
         let block = Arc::make_mut(self.blocks.get_mut(&(key / KEYS_PER_BLOCK))?);
-        let (at, there) = block.slot(key);
-        if !there {
-            return None;
-        }
-        let value = block.values.remove(at);
+        let value = block.values.remove(block.slot(key).0);
         block.occupied &= !(1 << (key % KEYS_PER_BLOCK));
         if block.values.capacity() > 2 * block.values.len() {
             block.values.shrink_to_fit();
@@ -125,11 +183,7 @@ impl<K: Number, V: Clone> PackedMap<K, V> {
     /// The values of this key and all later ones, in order.
     pub fn iter_from(&self, first: K) -> impl Iterator<Item = (K, &V)> {
         let first = first.number();
-        let blocks = self.blocks.range(first / KEYS_PER_BLOCK..);
-        let keys = blocks.flat_map(|(number, block)| {
-            let bits = (0..KEYS_PER_BLOCK).filter(|bit| block.occupied >> bit & 1 == 1);
-            bits.zip(&block.values).map(move |(bit, value)| (number * KEYS_PER_BLOCK + bit, value))
-        });
+        let keys = self.blocks.range(first / KEYS_PER_BLOCK..).flat_map(|(_, block)| block.iter());
         keys.skip_while(move |(key, _)| *key < first).map(|(key, value)| (K::of(key), value))
     }
 }
@@ -194,10 +248,7 @@ mod tests {
             for (clone, _) in &clones {
                 let mut made = map.clone();
                 for (key, value) in clone.diff_from(&map) {
-                    match value {
-                        Some(value) => made.insert(key, *value),
-                        None => made.remove(&key),
-                    };
+                    made.set(key, value.copied());
                 }
                 assert!(made.iter().eq(clone.iter()), "seed {seed}");
             }

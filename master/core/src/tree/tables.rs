@@ -1,19 +1,50 @@
 //! Access to the tables of a `Tree` from outside this folder: read-only views, and writes of single rows.
 //! These writes update no totals, and record no change for the caches of mounts.
 
-use super::{AttributeTotals, DataTimes, Inode, Name, PackedMap, RareAttrs, Tags, Totals, Tree, UploadIndex};
+use super::tags::PackedTag;
+use super::{
+    AttributeTotals, DataTimes, Dentry, Inode, Names, PackedMap, RareAttrs, Tags, Totals, Tree, UploadIndex,
+};
 use common::FileId;
 use common::wire::client_master::Policy;
 use common::wire::objects::ContentTag;
 use imbl::OrdMap;
 use std::sync::Arc;
 
+/// The tables of a tree that a Raft snapshot saves in pages.
+#[derive(Default)]
+pub(crate) struct PagedTables {
+    pub inodes: PackedMap<FileId, Inode>,
+    pub dentries: Names,
+    pub totals: PackedMap<FileId, Totals>,
+    pub extras: PackedMap<FileId, Arc<RareAttrs>>,
+    pub tags: PackedMap<FileId, PackedTag>,
+    pub data_times: PackedMap<FileId, u32>,
+}
+
 impl Tree {
+    /// A tree with these tables, and no policies. Its derived tables are empty until `rebuild_indexes`.
+    pub fn restore(tables: PagedTables) -> Tree {
+        Tree {
+            inodes: tables.inodes,
+            dentries: tables.dentries,
+            policies: OrdMap::new(),
+            totals: tables.totals,
+            attribute_totals: AttributeTotals::default(),
+            extras: tables.extras,
+            tags: Tags::new(tables.tags),
+            data_times: DataTimes::new(tables.data_times),
+            uploads: UploadIndex::default(),
+            changed_inodes: vec![],
+            resized_orphans: vec![],
+        }
+    }
+
     pub fn inodes(&self) -> &PackedMap<FileId, Inode> {
         &self.inodes
     }
 
-    pub fn dentries(&self) -> &OrdMap<(FileId, Name), FileId> {
+    pub fn dentries(&self) -> &Names {
         &self.dentries
     }
 
@@ -21,11 +52,11 @@ impl Tree {
         &self.policies
     }
 
-    pub fn totals(&self) -> &OrdMap<FileId, Totals> {
+    pub fn totals(&self) -> &PackedMap<FileId, Totals> {
         &self.totals
     }
 
-    pub fn extras(&self) -> &OrdMap<FileId, Arc<RareAttrs>> {
+    pub fn extras(&self) -> &PackedMap<FileId, Arc<RareAttrs>> {
         &self.extras
     }
 
@@ -81,29 +112,33 @@ impl Tree {
 
     /// Applies rows from a Raft snapshot. As in the other `restore_` methods, `None` removes a row.
     pub fn restore_inodes(&mut self, rows: impl IntoIterator<Item = (FileId, Option<Inode>)>) {
-        for (id, inode) in rows {
-            match inode {
-                Some(inode) => self.inodes.insert(id, inode),
-                None => self.inodes.remove(&id),
+        rows.into_iter().for_each(|(id, inode)| self.inodes.set(id, inode));
+    }
+
+    pub fn restore_dentries(&mut self, rows: impl IntoIterator<Item = ((FileId, Vec<u8>), Option<FileId>)>) {
+        for ((directory, name), child) in rows {
+            match child {
+                Some(child) => self.dentries.insert(Dentry { directory, name: &name, child }),
+                None => self.dentries.remove(directory, &name),
             };
         }
     }
 
-    pub fn restore_dentries(&mut self, rows: impl IntoIterator<Item = ((FileId, Vec<u8>), Option<FileId>)>) {
-        let named = rows.into_iter().map(|((parent, name), child)| ((parent, Name::new(&name)), child));
-        apply_diff(&mut self.dentries, named);
-    }
-
     pub fn restore_policies(&mut self, rows: impl IntoIterator<Item = (FileId, Option<Policy>)>) {
-        apply_diff(&mut self.policies, rows);
+        for (id, policy) in rows {
+            match policy {
+                Some(policy) => self.policies.insert(id, policy),
+                None => self.policies.remove(&id),
+            };
+        }
     }
 
     pub fn restore_totals(&mut self, rows: impl IntoIterator<Item = (FileId, Option<Totals>)>) {
-        apply_diff(&mut self.totals, rows);
+        rows.into_iter().for_each(|(id, totals)| self.totals.set(id, totals));
     }
 
     pub fn restore_extra(&mut self, id: FileId, extra: Option<Arc<RareAttrs>>) {
-        apply_diff(&mut self.extras, [(id, extra)]);
+        self.extras.set(id, extra);
     }
 
     /// Computes the derived tables, which a Raft snapshot does not contain.
@@ -116,17 +151,5 @@ impl Tree {
     pub fn check_indexes(&self) {
         assert_eq!(self.uploads, UploadIndex::of(self), "the index of uploads is wrong");
         assert_eq!(self.attribute_totals, AttributeTotals::of(self), "wrong totals of attributes");
-    }
-}
-
-fn apply_diff<K: Ord + Clone, V: Clone>(
-    map: &mut OrdMap<K, V>,
-    rows: impl IntoIterator<Item = (K, Option<V>)>,
-) {
-    for (key, value) in rows {
-        match value {
-            Some(value) => map.insert(key, value),
-            None => map.remove(&key),
-        };
     }
 }

@@ -1,9 +1,10 @@
 //! The content tags of a tree. Listings need one for each key, so they are kept apart from extended
 //! attributes, which would take several times as much memory.
 
-use crate::tree::packed::PackedMap;
+use crate::tree::packed::{PackedBlock, PackedMap};
 use common::FileId;
 use common::wire::objects::{ContentTag, Crc};
+use std::sync::Arc;
 
 /// Digests of the data of files.
 #[derive(Clone, Debug)]
@@ -11,7 +12,7 @@ pub(crate) struct Tags(PackedMap<FileId, PackedTag>);
 
 /// A `ContentTag` with less padding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct PackedTag {
+pub(crate) struct PackedTag {
     md5: [u8; 16],
     crc: u64,
     kind: CrcKind,
@@ -28,7 +29,7 @@ enum CrcKind {
 }
 
 impl PackedTag {
-    fn of(ContentTag { md5, parts, crc }: ContentTag) -> PackedTag {
+    pub fn of(ContentTag { md5, parts, crc }: ContentTag) -> PackedTag {
         let (kind, crc) = match crc {
             Crc::Crc32(crc) => (CrcKind::Crc32, crc.into()),
             Crc::Crc32c(crc) => (CrcKind::Crc32c, crc.into()),
@@ -37,7 +38,7 @@ impl PackedTag {
         PackedTag { md5, crc, kind, parts }
     }
 
-    fn unpack(&self) -> ContentTag {
+    pub fn unpack(&self) -> ContentTag {
         let crc = match self.kind {
             CrcKind::Crc32 => Crc::Crc32(self.crc as u32),
             CrcKind::Crc32c => Crc::Crc32c(self.crc as u32),
@@ -48,8 +49,12 @@ impl PackedTag {
 }
 
 impl Tags {
-    pub fn new() -> Tags {
-        Tags(PackedMap::new())
+    pub fn new(tags: PackedMap<FileId, PackedTag>) -> Tags {
+        Tags(tags)
+    }
+
+    pub fn blocks(&self) -> impl Iterator<Item = &Arc<PackedBlock<PackedTag>>> {
+        self.0.blocks()
     }
 
     pub fn get(&self, id: FileId) -> Option<ContentTag> {
@@ -57,12 +62,7 @@ impl Tags {
     }
 
     pub fn set(&mut self, id: FileId, tag: Option<ContentTag>) {
-        match tag {
-            Some(tag) => _ = self.0.insert(id, PackedTag::of(tag)),
-            // Check first: `remove` would copy a block shared with a snapshot even if the key is absent.
-            None if self.0.contains_key(&id) => _ = self.0.remove(&id),
-            None => {}
-        }
+        self.0.set(id, tag.map(PackedTag::of));
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (FileId, ContentTag)> {

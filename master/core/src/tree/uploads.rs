@@ -17,8 +17,8 @@ pub(crate) struct UploadIndex(OrdSet<FileId>);
 impl UploadIndex {
     /// Reads all names of a tree.
     pub fn of(tree: &Tree) -> UploadIndex {
-        let entries = tree.dentries.keys().filter(|(_, name)| is_uploads(name.bytes()));
-        UploadIndex(entries.map(|(directory, _)| *directory).collect())
+        let entries = tree.dentries.iter().filter(|dentry| is_uploads(dentry.name));
+        UploadIndex(entries.map(|dentry| dentry.directory).collect())
     }
 
     pub fn on_link(&mut self, directory: FileId, name: &[u8]) {

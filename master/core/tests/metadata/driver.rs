@@ -7,7 +7,7 @@ use common::wire::client_master::{
 };
 use common::*;
 use master_core::planner::{KnownStores, Plan, Planner, StoreView, Traffic};
-use master_core::{Answer, Command, LogCommand, Metadata, RULES, Reply};
+use master_core::{Answer, Command, LogCommand, Metadata, Page, RULES, Reply};
 use std::collections::BTreeSet;
 
 /// The state, and the log that led to it.
@@ -86,6 +86,7 @@ impl Driver {
     pub fn reread(&self) -> Metadata {
         let read = Metadata::decode(image(&self.state).iter().map(|part| &part[..])).expect("it decodes");
         read.check();
+        assert!(image(&reload_from_pages(&self.state)) == image(&read), "pages give another state");
         read
     }
 
@@ -134,6 +135,17 @@ pub fn image(state: &Metadata) -> Vec<Vec<u8>> {
         Ok(())
     });
     parts
+}
+
+/// The state with which a master would start from a Raft snapshot in pages.
+pub fn reload_from_pages(state: &Metadata) -> Metadata {
+    let mut unpaged = vec![];
+    let Ok::<_, std::convert::Infallible>(()) = state.encode_unpaged(|part| {
+        unpaged.push(part);
+        Ok(())
+    });
+    let pages = state.pages().map(|page| Page::decode(&page.encode()).expect("a page decodes"));
+    Metadata::load(pages, unpaged.iter()).expect("it loads")
 }
 
 pub const CAPACITY: u64 = 1 << 40;

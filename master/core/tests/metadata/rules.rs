@@ -7,7 +7,7 @@ mod recording;
 
 pub use recording::Recorder;
 
-use crate::driver::Driver;
+use crate::driver::{Driver, reload_from_pages};
 use bincode::Decode;
 use bincode::error::{AllowedEnumVariants, DecodeError};
 use common::wire::client_master::{MasterReply, Mutation};
@@ -69,6 +69,28 @@ fn recorded_entries_of_the_latest_version_are_of_all_kinds() {
          `{RECORD}`.",
         missing.join("\n")
     );
+}
+
+/// The recorded logs have entries of all kinds, so this tries every table that has pages.
+#[test]
+fn recorded_entries_of_the_latest_version_have_their_effect_after_a_start_from_pages() {
+    require_latest_logs();
+    for log in logs::read(RULES) {
+        let mut state = Metadata::new();
+        for (index, step) in log.steps.iter().enumerate() {
+            let entry: LogCommand = from_slice(&step.entry).expect("this version can decode its entries");
+            if index % 8 == 7 || index + 1 == log.steps.len() {
+                state = reload_from_pages(&state);
+                assert!(
+                    Applied::new(&mut state, &entry).effect() == step.effect,
+                    "{}: entry {index}",
+                    log.test
+                );
+            } else {
+                state.apply(&entry);
+            }
+        }
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@
 
 use super::reclaim::RECLAIMED_ITEMS_MAX;
 use crate::namespace::trash::TrashKey;
-use crate::tree::name::Name;
+use crate::tree::names::Dentry;
 use crate::{ChunkStores, Metadata, Reclaim};
 use common::{FileId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -151,17 +151,16 @@ impl SearchRound<'_> {
         let mut walk = resumed.unwrap_or_else(|| TrashWalk { entry, directories: vec![(entry.1, vec![])] });
         let mut frees_space = false;
         while let Some((directory, from)) = walk.directories.pop() {
-            let rest = tree.dentries().range((directory, Name::new(&from))..);
-            for ((_, name), child) in rest.take_while(|((at, _), _)| *at == directory) {
+            for Dentry { name, child, .. } in tree.dentries().in_directory(directory, &from) {
                 if self.steps_left == 0 {
-                    walk.directories.push((directory, name.bytes().to_vec()));
+                    walk.directories.push((directory, name.to_vec()));
                     return (frees_space, Some(walk));
                 }
                 self.steps_left -= 1;
-                if tree.is_directory(*child) {
-                    walk.directories.push((*child, vec![]))
+                if tree.is_directory(child) {
+                    walk.directories.push((child, vec![]))
                 } else {
-                    frees_space |= self.count_deleted_file(*child)
+                    frees_space |= self.count_deleted_file(child)
                 }
             }
         }

@@ -1,5 +1,7 @@
 //! Tests of the Raft log and the state machine: openraft's own suite, restarts, and damaged files.
 
+mod pages;
+
 use common::wire::chunk_master::LogEntry;
 use common::wire::client_master::Mutation;
 use common::{ClientId, RequestId};

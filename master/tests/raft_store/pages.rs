@@ -1,0 +1,223 @@
+//! Tests of Raft snapshots in pages, with real files.
+
+use crate::{log_id, room_in};
+use common::wire::client_master::{Mutation, Owner};
+use common::{ClientId, RequestId};
+use master::raft::image::{self, Images};
+use master::raft::{Membership, Snapshot, SnapshotMeta};
+use master_core::{Command, LogCommand, Metadata, RULES};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tempfile::TempDir;
+
+/// A master's state and its Raft snapshots, without Raft.
+struct Master {
+    home: TempDir,
+    images: Arc<Images>,
+    state: Metadata,
+    entries: u64,
+}
+
+impl Master {
+    fn new(rules: u16, files: u64) -> Master {
+        let home = TempDir::new().unwrap();
+        let (images, _) = Images::open(room_in(home.path())).unwrap();
+        let mut master = Master { home, images, state: Metadata::new(), entries: 0 };
+        master.apply(Command::Rules { number: rules });
+        master.create(files);
+        master
+    }
+
+    fn apply(&mut self, command: Command) {
+        self.entries += 1;
+        self.state.apply(&LogCommand { log_time_ns: self.entries, wall_ns: 1, salt: 1, command });
+    }
+
+    fn mutate(&mut self, mutation: Mutation) {
+        let request = RequestId { client: ClientId(1), seq: self.entries };
+        self.apply(Command::Mutate { request, lowest: self.entries, mutation });
+    }
+
+    fn create(&mut self, files: u64) {
+        for _ in 0..files {
+            let path = format!("/{}/{:06}", self.entries / 100, self.entries).into_bytes();
+            self.mutate(Mutation::Mkdir { path, parents: true, mode: 0o755, owner: Owner::default() });
+        }
+    }
+
+    fn meta(&self) -> SnapshotMeta {
+        SnapshotMeta { last_log_id: Some(log_id(self.entries)), last_membership: Membership::default() }
+    }
+
+    fn write(&self) -> Snapshot {
+        self.images.write(&self.meta(), &self.state).unwrap()
+    }
+
+    /// Starts again from the files, which must contain the present state.
+    fn restart(&mut self) {
+        let (images, content) = Images::open(room_in(self.home.path())).unwrap();
+        let (meta, state) = content.unwrap();
+        assert_eq!(meta.last_log_id, self.meta().last_log_id);
+        assert!(encoded(&state) == encoded(&self.state), "the state differs after a restart");
+        (self.images, self.state) = (images, state);
+    }
+
+    fn why_it_cannot_start(&self) -> String {
+        Images::open(room_in(self.home.path())).err().expect("it must not start").to_string()
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    fn earlier_files(&self) -> Vec<String> {
+        let names = std::fs::read_dir(self.home.path()).unwrap();
+        let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let mut names: Vec<_> = names.filter(|name| name.starts_with("pages-")).collect();
+        names.sort();
+        names
+    }
+
+    /// Inverts the byte in the middle of a file.
+    fn damage(&self, name: &str) {
+        let bytes = std::fs::read(self.path(name)).unwrap();
+        let file = std::fs::File::options().write(true).open(self.path(name)).unwrap();
+        file.write_all_at(&[!bytes[bytes.len() / 2]], bytes.len() as u64 / 2).unwrap();
+    }
+
+    /// A master whose Raft snapshot has most of its pages in `pages-1`.
+    fn with_an_earlier_file() -> Master {
+        let mut master = Master::new(RULES, 5000);
+        master.write();
+        master.create(10);
+        master.write();
+        assert_eq!(master.earlier_files(), ["pages-1"]);
+        master
+    }
+}
+
+fn encoded(state: &Metadata) -> Vec<Vec<u8>> {
+    let mut parts = vec![];
+    let Ok::<_, std::convert::Infallible>(()) = state.encode(|part| {
+        parts.push(part);
+        Ok(())
+    });
+    parts
+}
+
+#[test]
+fn unchanged_pages_are_not_written_again_and_files_go_when_most_of_theirs_have_changed() {
+    let mut master = Master::with_an_earlier_file();
+    master.restart();
+    master.create(10);
+    let size = master.write().snapshot.size();
+    assert!(size.new_pages * 10 < size.earlier_pages, "{size:?}");
+    // This is how `--recover` reads the directory.
+    let (_, read) = image::read(master.home.path()).unwrap().unwrap();
+    assert!(encoded(&read) == encoded(&master.state));
+    for entry in (1..4000).step_by(20) {
+        let from = format!("/{}/{entry:06}", entry / 100).into_bytes();
+        master.mutate(Mutation::Rename { to: [&from[..], b"x"].concat(), from, replace: false });
+    }
+    master.write();
+    assert!(!master.path("pages-1").exists());
+    master.restart();
+}
+
+#[test]
+fn a_master_keeps_the_former_format_until_the_version_with_pages_is_in_effect() {
+    let mut master = Master::new(13, 500);
+    master.write();
+    master.restart();
+    assert!(std::fs::read(master.path("snapshot")).unwrap().starts_with(b"CRNSNAP2"));
+    assert!(!master.images.needs_rewrite(&master.state));
+    master.apply(Command::Rules { number: RULES });
+    assert!(master.images.needs_rewrite(&master.state));
+    master.write();
+    assert!(std::fs::read(master.path("snapshot")).unwrap().starts_with(b"CRNSNAP3"));
+    assert!(!master.images.needs_rewrite(&master.state));
+    master.restart();
+}
+
+#[test]
+fn a_master_does_not_start_with_a_damaged_shortened_or_missing_earlier_file() {
+    let master = Master::with_an_earlier_file();
+    master.damage("pages-1");
+    assert!(master.why_it_cannot_start().contains("number 1 does not match its checksum"));
+    std::fs::File::options().write(true).open(master.path("pages-1")).unwrap().set_len(1000).unwrap();
+    assert!(master.why_it_cannot_start().contains("behind the end"));
+    std::fs::remove_file(master.path("pages-1")).unwrap();
+    let why = master.why_it_cannot_start();
+    assert!(why.contains("pages-1 is missing") && why.contains("docs/replace.md"), "{why}");
+}
+
+#[test]
+fn a_raft_snapshot_in_pages_with_a_changed_bit_or_without_its_end_is_refused() {
+    let master = Master::new(RULES, 3);
+    master.write();
+    let good = std::fs::read(master.path("snapshot")).unwrap();
+    for at in 0..good.len() {
+        let mut changed = good.clone();
+        changed[at] ^= 1 << (at % 8);
+        for bytes in [&changed[..], &good[..at]] {
+            std::fs::write(master.path("snapshot"), bytes).unwrap();
+            assert!(image::read(master.home.path()).is_err(), "byte {at} of {}", good.len());
+        }
+    }
+}
+
+#[test]
+fn later_raft_snapshots_find_a_damaged_page_and_write_it_again() {
+    let mut master = Master::with_an_earlier_file();
+    master.damage("pages-1");
+    for _ in 0..64 {
+        master.create(1);
+        master.write();
+    }
+    assert_eq!(master.images.damaged_count(), 1);
+    master.restart();
+}
+
+#[test]
+fn a_raft_snapshot_that_cannot_be_sent_is_written_again_at_once() {
+    let mut master = Master::with_an_earlier_file();
+    master.damage("pages-1");
+    assert!(master.images.current().unwrap().snapshot.parts().unwrap().any(|part| part.is_err()));
+    assert!(master.images.needs_rewrite(&master.state));
+    assert!(master.write().snapshot.parts().unwrap().all(|part| part.is_ok()));
+    assert!(!master.images.needs_rewrite(&master.state));
+    master.restart();
+}
+
+#[test]
+fn a_raft_snapshot_is_sent_whole_although_its_files_are_deleted_meanwhile() {
+    let mut sender = Master::with_an_earlier_file();
+    sender.mutate(Mutation::Snapshot { path: b"/3".to_vec(), name: b"s".to_vec() });
+    sender.create(500);
+    let (sent, sent_state) = (sender.write(), sender.state.clone());
+    sender.images.write(&sender.meta(), &Master::new(RULES, 1).state).unwrap();
+    assert!(sender.earlier_files().is_empty());
+
+    let mut receiver = Master::with_an_earlier_file();
+    let (outdated_meta, outdated) = (receiver.meta(), receiver.state.clone());
+    receiver.state = receiver.images.install(&sent.meta, &sent.snapshot).unwrap();
+    receiver.entries = sender.entries;
+    assert!(encoded(&receiver.state) == encoded(&sent_state));
+    assert!(receiver.earlier_files().is_empty());
+    // The receiver had begun a Raft snapshot of its own before.
+    assert_eq!(receiver.images.write(&outdated_meta, &outdated).unwrap().meta, sent.meta);
+    assert!(receiver.images.needs_rewrite(&receiver.state));
+    receiver.write();
+    receiver.restart();
+}
+
+#[test]
+fn a_start_deletes_the_files_that_a_killed_master_has_left() {
+    let mut master = Master::with_an_earlier_file();
+    std::fs::hard_link(master.path("snapshot"), master.path("pages-2")).unwrap();
+    std::fs::write(master.path("pages-0"), "outdated").unwrap();
+    master.restart();
+    assert_eq!(master.earlier_files(), ["pages-1"]);
+    master.restart();
+}
