@@ -13,7 +13,7 @@ mod records;
 pub use file::{Content, Image, ImageSize};
 
 use super::direct::{self, DirectWriter};
-use super::disk_space::DiskSpace;
+use super::disk_space::{DiskSpace, is_full};
 use super::{Snapshot, SnapshotMeta};
 use common::Feature;
 use file::{ImagePages, TemporaryFile};
@@ -48,6 +48,11 @@ fn load(dir: &Path) -> io::Result<Option<(Image, Content)>> {
 fn numbered_files<N: std::str::FromStr + Ord>(dir: &Path, prefix: &str) -> io::Result<BTreeSet<N>> {
     let number = |entry: std::fs::DirEntry| entry.file_name().to_str()?.strip_prefix(prefix)?.parse().ok();
     std::fs::read_dir(dir)?.filter_map(|entry| entry.map(number).transpose()).collect()
+}
+
+/// Whether this is the error of a file system without hard links.
+fn lacks_hard_links(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported)
 }
 
 /// The current image of a master, and those that are being received or written.
@@ -127,35 +132,62 @@ impl Images {
             Some(later) if later.meta.last_log_id > meta.last_log_id => return Ok(later),
             former => former.map(|former| former.snapshot),
         };
-        let (path, no_pages) = (self.disk_space.temporary_image_path(), ImagePages::default());
+        let mut choices = [
+            former.as_deref().map(|former| self.files_to_keep(former, state)).unwrap_or_default(),
+            [].into(),
+        ];
+        if self.disk_space.has_only_reserve() {
+            // Outdated pages can take as much space as the state. Writing all pages frees it.
+            choices.reverse();
+        }
+        let no_pages = ImagePages::default();
         let former_pages = former.as_deref().and_then(Image::pages).unwrap_or(&no_pages);
-        let keep = former.as_deref().map(|former| self.files_to_keep(former, state)).unwrap_or_default();
-        let image = if state.has(Feature::Pages) {
-            Image::write_paged(&path, meta, state, former_pages, &keep)?
-        } else {
-            Image::write_whole(&path, meta, state)?
+        let image = match self.write_and_commit(meta, state, former_pages, &choices[0]) {
+            // All pages may not fit where the changed ones do, and keeping a file needs hard links.
+            Err(error) if choices[0] != choices[1] && (is_full(&error) || lacks_hard_links(&error)) => {
+                self.write_and_commit(meta, state, former_pages, &choices[1])?
+            }
+            result => result?,
         };
-        self.commit(&path, former_pages.saved.commit_steps(&self.earlier_files()?, &keep))?;
         drop(former);
         Ok(self.set_current(meta, image))
     }
 
-    /// The files of the current image in which the next one leaves the unchanged pages.
+    /// Replaces the image on disk by one that leaves the unchanged pages in the files `keep`.
+    fn write_and_commit(
+        &self,
+        meta: &SnapshotMeta,
+        state: &Metadata,
+        former: &ImagePages,
+        keep: &BTreeSet<u32>,
+    ) -> io::Result<Image> {
+        let path = self.disk_space.temporary_image_path();
+        let image = if state.has(Feature::Pages) {
+            Image::write_paged(&path, meta, state, former, keep)?
+        } else {
+            Image::write_whole(&path, meta, state)?
+        };
+        self.commit(&path, former.saved.commit_steps(&self.earlier_files()?, keep))?;
+        Ok(image)
+    }
+
+    /// The files of the current image in which the next one can leave the unchanged pages.
     fn files_to_keep(&self, current: &Image, state: &Metadata) -> BTreeSet<u32> {
-        let Some(ImagePages { files, saved }) = current.pages() else { return BTreeSet::new() };
-        if current.is_damaged() || saved.find_damage(state, |at| files.read(at).ok()).is_some() {
+        let dir = self.disk_space.dir();
+        let has_damage = |ImagePages { files, saved }: &ImagePages| {
+            files.drop_from_cache();
+            !files.are_in(dir) || saved.find_damage(state, |at| files.read(at).ok()).is_some()
+        };
+        if current.is_damaged() || current.pages().is_some_and(has_damage) {
             self.damaged_count.fetch_add(1, Ordering::Relaxed);
             tracing::error!(
-                dir = %self.disk_space.dir().display(),
-                "the Raft snapshot is damaged, and is written again from memory; see dmesg, and replace this master if its disk is broken (docs/replace.md)"
+                dir = %dir.display(),
+                "a file of the Raft snapshot is damaged or deleted, and is written again from memory; see dmesg, and replace this master if its disk is broken (docs/replace.md)"
             );
             return BTreeSet::new();
         }
-        if self.disk_space.has_only_reserve() {
-            // Outdated pages can take as much space as the state. Writing all pages frees it.
-            return BTreeSet::new();
-        }
-        saved.files_to_keep(state, |file| files.len_of(file))
+        let keep = |pages: &ImagePages| pages.saved.files_to_keep(state, |file| pages.files.len_of(file));
+        current.pages().map(keep).unwrap_or_default()
     }
 
     fn earlier_files(&self) -> io::Result<BTreeSet<u32>> {

@@ -21,7 +21,10 @@ struct Master {
 
 impl Master {
     fn new(rules: u16, files: u64) -> Master {
-        let home = TempDir::new().unwrap();
+        Master::in_dir(TempDir::new().unwrap(), rules, files)
+    }
+
+    fn in_dir(home: TempDir, rules: u16, files: u64) -> Master {
         let (images, _) = Images::open(room_in(home.path())).unwrap();
         let mut master = Master { home, images, state: Metadata::new(), entries: 0 };
         master.apply(Command::Rules { number: rules });
@@ -43,6 +46,16 @@ impl Master {
         for _ in 0..files {
             let path = format!("/{}/{:06}", self.entries / 100, self.entries).into_bytes();
             self.mutate(Mutation::Mkdir { path, parents: true, mode: 0o755, owner: Owner::default() });
+        }
+    }
+
+    /// Makes the state larger by this many MiB of extended attributes.
+    fn grow(&mut self, mib: u64) {
+        for _ in 0..mib * 32 {
+            let path = format!("/large-{}", self.entries).into_bytes();
+            let (owner, value) = (Owner::default(), Some(vec![7; 32 << 10]));
+            self.mutate(Mutation::Mkdir { path: path.clone(), parents: false, mode: 0o755, owner });
+            self.mutate(Mutation::SetXattr { path, name: b"user.a".to_vec(), value, there: None });
         }
     }
 
@@ -176,6 +189,54 @@ fn later_raft_snapshots_find_a_damaged_page_and_write_it_again() {
         master.write();
     }
     assert_eq!(master.images.damaged_count(), 1);
+    master.restart();
+}
+
+#[test]
+fn the_next_raft_snapshot_does_not_need_a_file_that_somebody_has_deleted() {
+    for name in ["pages-1", "snapshot"] {
+        let mut master = Master::with_an_earlier_file();
+        std::fs::remove_file(master.path(name)).unwrap();
+        master.create(1);
+        master.write();
+        assert_eq!(master.images.damaged_count(), 1, "{name}");
+        master.restart();
+    }
+}
+
+/// A mounted file system of 96 MiB.
+struct SmallDisk(TempDir);
+
+impl SmallDisk {
+    /// `None` without root.
+    fn mount() -> Option<SmallDisk> {
+        let point = TempDir::new().unwrap();
+        let mut mount = std::process::Command::new("mount");
+        let status = mount.args(["-t", "tmpfs", "-o", "size=96m", "small"]).arg(point.path()).status();
+        status.unwrap().success().then(|| SmallDisk(point))
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        std::process::Command::new("umount").arg("--lazy").arg(self.0.path()).status().unwrap();
+    }
+}
+
+#[test]
+fn on_a_full_disk_the_changed_pages_are_written_if_all_pages_do_not_fit() {
+    let Some(disk) = SmallDisk::mount() else {
+        assert!(std::env::var_os("CAIRN_NO_SKIPS").is_none(), "this test needs root");
+        return println!("skipped: this test needs root");
+    };
+    let mut master = Master::in_dir(TempDir::new_in(disk.0.path()).unwrap(), RULES, 0);
+    master.grow(20);
+    master.write();
+    // 30 MiB are reserved for the next one.
+    master.grow(14);
+    std::fs::write(disk.0.path().join("filler"), vec![1; 96 << 20]).unwrap_err();
+    let size = master.write().snapshot.size();
+    assert!(size.new_pages < 20 << 20 && size.total() > 34 << 20, "{size:?}");
     master.restart();
 }
 

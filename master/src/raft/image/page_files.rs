@@ -2,12 +2,14 @@
 
 use super::records::{self, Records, corrupt};
 use crate::raft::direct::DirectWriter;
+use crate::raft::disk_space::DiskSpace;
 use common::checksum::crc32c;
 use common::wire::{from_slice, to_vec};
 use master_core::{Page, PageList, PageLocation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -77,6 +79,23 @@ impl PageFiles {
     /// The numbers of all files but the image's own, which has the highest.
     pub fn earlier_numbers(&self) -> BTreeSet<u32> {
         self.0.keys().rev().skip(1).copied().collect()
+    }
+
+    /// Whether a start would find all of these files in `dir`, as the current image and its earlier files.
+    pub fn are_in(&self, dir: &Path) -> bool {
+        let identity = |found: io::Result<std::fs::Metadata>| found.ok().map(|file| (file.dev(), file.ino()));
+        self.0.iter().rev().enumerate().all(|(age, (number, open))| {
+            let path = if age == 0 { DiskSpace::image_path_in(dir) } else { earlier_path(dir, *number) };
+            identity(path.metadata()).is_some_and(|named| Some(named) == identity(open.file.metadata()))
+        })
+    }
+
+    /// Makes the next reads come from the disk, since the kernel's cache would hide damage there.
+    pub fn drop_from_cache(&self) {
+        for open in self.0.values() {
+            // A file system that refuses this advice can still be read.
+            let _ = rustix::fs::fadvise(&open.file, 0, None, rustix::fs::Advice::DontNeed);
+        }
     }
 
     pub fn len_of(&self, file: u32) -> u64 {
