@@ -3,7 +3,8 @@
 //! as they do with the round trip.
 //!
 //! Only the time in which a transfer was under way and moved counts. A server that hangs, or that is slow to
-//! begin its answer, therefore does not make the link look slow.
+//! begin its answer, therefore does not make the link look slow. And an idle link has no queue, so the measure
+//! applies only while transfers move.
 
 use crate::limits::PIECE_BYTES_MAX;
 use crate::{Span, Time};
@@ -17,6 +18,8 @@ const SAMPLES_MAX: usize = 8;
 const SLOW_SAMPLE: Span = Span::from_ms(25);
 /// A pause within a transfer counts at most this long, which covers one retransmission timeout of TCP.
 const PAUSE_MAX: Span = Span::from_ms(250);
+/// A link counts as idle if no transfer has moved for this time, which covers three retransmissions of TCP.
+const IDLE_AFTER: Span = Span::from_ms(2000);
 /// The measure is forgotten if no sample was completed for this time, since the link may have changed.
 const SAMPLE_TTL: Span = Span::from_ms(60_000);
 
@@ -26,9 +29,9 @@ pub struct LinkPace {
     open: OpenSample,
     /// The times of the latest complete samples, the oldest first.
     samples: VecDeque<Span>,
-    /// A low quantile of `samples`. One slow server spoils only its share of them, and a slow link all.
+    /// A low quantile of `samples`. One slow server among several that are in use spoils only its share.
     typical: Option<Span>,
-    /// Time before this has been counted, so that concurrent transfers count it only once.
+    /// When a transfer last moved. Earlier time has been counted, so concurrent transfers count it only once.
     counted_until: Time,
 }
 
@@ -51,7 +54,7 @@ impl LinkPace {
     /// Records that bytes have crossed the link. If they continue a transfer, `awaited_since` is when that
     /// transfer last moved.
     pub fn on_moved(&mut self, now: Time, bytes: u64, awaited_since: Option<Time>) {
-        if self.has_expired(now) {
+        if now.since(self.open.began) >= SAMPLE_TTL {
             *self = LinkPace::default();
             self.open.began = now;
         }
@@ -78,15 +81,11 @@ impl LinkPace {
         self.typical = Some(sorted[(sorted.len() - 1) / 3]);
     }
 
-    fn has_expired(&self, now: Time) -> bool {
-        now.since(self.open.began) >= SAMPLE_TTL
-    }
-
-    /// The time that a slow link needs for 128 KiB; zero for a fast link. Until the first sample is complete,
+    /// The time that a slow link needs for 128 KiB; zero for a fast or idle link. Until the first sample is complete,
     /// the time that it has taken so far stands in for it, so that the first transfer is not repeated either.
     pub fn delay(&self, now: Time) -> Duration {
         let sample = self.typical.unwrap_or(self.open.time());
-        let is_slow = sample >= SLOW_SAMPLE && !self.has_expired(now);
+        let is_slow = sample >= SLOW_SAMPLE && now.since(self.counted_until) < IDLE_AFTER;
         if is_slow { Duration::from_nanos(sample.0 / 2) } else { Duration::ZERO }
     }
 }
@@ -149,10 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn the_delay_ends_with_fast_transfers_or_with_time() {
+    fn the_delay_rests_while_the_link_is_idle_and_ends_with_fast_transfers() {
         let mut link = Link::default();
         link.carry(2048, 800, 1);
-        assert!(link.delay_ms() > 0 && link.pace.delay(link.now + SAMPLE_TTL).is_zero());
+        let delay_ms = link.delay_ms();
+        link.now = link.now + IDLE_AFTER;
+        assert!(delay_ms > 0 && link.delay_ms() == 0);
+        link.carry(2, 800, 1);
+        assert_eq!(link.delay_ms(), delay_ms);
         link.carry(768, 8, 1);
         assert_eq!(link.delay_ms(), 0);
     }

@@ -224,7 +224,8 @@ impl ChunkIo {
                     let round_trip = self.conns.round_trip(order);
                     let quiet = round_trip.for_transfer(hedge_after);
                     let early = quiet.saturating_sub(asked_at.elapsed());
-                    wait = if early.is_zero() { hedge_after } else { early };
+                    // `quiet` shrinks when a slow link falls idle, so it is looked at again soon.
+                    wait = if early.is_zero() { hedge_after } else { early.min(hedge_after) };
                     let comes = |store: &StoreId| self.conns.has_received(*store, ConnClass::Bulk, quiet);
                     let may_be_slow = is_far(round_trip)
                         || len > LARGE_READ_BYTES && began.elapsed() < LARGE_READ_HEDGE_DELAY;

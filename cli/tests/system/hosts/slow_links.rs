@@ -36,7 +36,8 @@ fn link_bytes() -> usize {
     numbers[0] + numbers[8]
 }
 
-/// Each transfer has a new mount, which knows nothing of the link yet.
+/// Each transfer has a new mount. The reader begins with another file: on an idle link, a first answer that is
+/// late is rightly asked for again.
 fn write_and_read_behind(mbit: u32, file_bytes: usize) {
     add_link(mbit);
     let m = MountedCluster::of(&Spec { bind: [10, 77, 0, 1].into(), ..Spec::small(1, 3) }, &[]);
@@ -47,7 +48,10 @@ fn write_and_read_behind(mbit: u32, file_bytes: usize) {
     drop(file);
     let written = link_bytes() - before;
     drop(writer);
-    let (reader, before) = (m.again_by(&THERE, "reader", &[]), link_bytes());
+    fs::write(m.point.join("first"), &data[..64 << 10]).unwrap();
+    let reader = m.again_by(&THERE, "reader", &[]);
+    fs::read(reader.point.join("first")).unwrap();
+    let before = link_bytes();
     assert!(fs::read(reader.point.join("file")).unwrap() == data);
     let read = link_bytes() - before;
     let once = file_bytes..=file_bytes * 12 / 10;
