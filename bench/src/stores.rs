@@ -3,9 +3,9 @@
 
 use anyhow::{Context, bail};
 use common::limits::{CHUNK_BYTES_MAX, COPIES_TO_STORE_MAX, HEARTBEAT_COPYING_MS};
+use common::wire::chunk_master::store_table::TableCursor;
 use common::wire::chunk_master::{Register, RenewalExtras, StoreHeartbeat, StoreReply};
 use common::wire::client_master::{MasterReply, Mutation, Owner};
-use common::wire::store_table::TableCursor;
 use common::wire::{self, ChunkConfig, Late};
 use common::{ClientId, RequestId, Span, StoreId, Time};
 use master_core::leader::{Heartbeat, Leadership, NextRepair, RenewedLease, Repairs};

@@ -137,6 +137,8 @@ pub struct ShardHandle {
     pub share: DiskShare,
     /// The position of the last truncation that the masters have reported to this store.
     pub truncation_cursor: TruncationCursor,
+    /// The masters' table of stores. It outlasts a lease, since an outage can end those of all stores at once.
+    pub store_table: common::wire::chunk_master::store_table::StoreTable,
     /// Receives a value when the thread has ended and all its files are closed.
     pub thread_ended: oneshot::Receiver<()>,
 }
@@ -218,6 +220,7 @@ pub fn start(
         dev_ino: dir.dev_ino,
         share: DiskShare::new(&dir, config.stores_on_disk, devices).context("ask the disk what is free")?,
         truncation_cursor: TruncationCursor::default(),
+        store_table: Default::default(),
         thread_ended: ended,
     };
     let (up, is_up) = std_mpsc::channel();

@@ -295,7 +295,7 @@ fn hostile_bodies_do_no_harm() {
             late: Late(wire::chunk_master::RenewalExtras {
                 fences_and_table: Late((
                     vec![common::fence::Fence { number: 1, last_id: common::ClientId(9) }],
-                    Late(Some(wire::store_table::TableUpdate {
+                    Late(Some(wire::chunk_master::store_table::TableUpdate {
                         stores: vec![],
                         forgotten: vec![StoreId(2)],
                         page: Some(StoreId(0)),

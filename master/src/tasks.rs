@@ -92,16 +92,20 @@ pub async fn run(master: Arc<Master>) {
     }
 }
 
+/// Leases that are ended at once. A rack has hundreds of stores, which get new chunks until their leases end.
+const ENDED_LEASES_MAX: usize = 256;
+
 /// Ends expired leases. `logged` prevents repeated warnings while there is no quorum to end them.
 async fn end_expired_leases(leader: &Leader, term: u64, logged: &mut BTreeSet<(StoreId, SessionId)>) {
     let lapsed = leader.decide(|leadership, state, now| leadership.leases.expired(now, state));
     logged.retain(|session| lapsed.contains(session));
-    for (store, session) in lapsed {
-        if logged.insert((store, session)) {
-            tracing::warn!(%store, %session, "the lease of a store has expired");
-        }
+    for (store, session) in lapsed.iter().filter(|lease| logged.insert(**lease)) {
+        tracing::warn!(%store, %session, "the lease of a store has expired");
+    }
+    for batch in lapsed.chunks(ENDED_LEASES_MAX) {
+        let end = |&(store, session)| leader.propose(Command::StoreDown { store, session }, Some(term));
         // Without a majority nothing is decided, and the next tick tries again.
-        let _ = leader.propose(Command::StoreDown { store, session }, Some(term)).await;
+        futures::future::join_all(batch.iter().map(end)).await;
     }
 }
 

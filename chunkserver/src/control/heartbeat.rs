@@ -15,10 +15,10 @@ use common::fence::EnforcedFences;
 use common::limits::{DISK_HUNG_MS, HEARTBEAT_MS};
 use common::wire::Late;
 use common::wire::access::{ACCESS_LIST_FORM, AccessList};
+use common::wire::chunk_master::store_table::{StoreTable, TableUpdate};
 use common::wire::chunk_master::{
-    HeartbeatExtras, RenewalExtras, ReplicaRemoval, StoreHeartbeat, StoreReply, StoreRequest,
+    HeartbeatExtras, Renewal, RenewalExtras, ReplicaRemoval, StoreHeartbeat, StoreReply, StoreRequest,
 };
-use common::wire::store_table::StoreTable;
 use common::{Code, SessionId, StoreId, Time};
 use common_net::Unanswered;
 use parking_lot::Mutex;
@@ -51,8 +51,7 @@ pub struct Lease<'a> {
 /// The parts of a heartbeat that earlier answers determine.
 #[derive(Default)]
 struct AckState {
-    table: StoreTable,
-    /// The stores that are not declared lost, by the last table that had all its pages. `None` before that.
+    /// The stores that are not declared lost. `None` while the store table is behind that of the masters.
     stores: Option<Vec<u32>>,
     access_version: u64,
     /// Durable replica removals that the next heartbeat confirms.
@@ -121,7 +120,7 @@ impl Lease<'_> {
             if !self.master_state.accept_renewal(self.session, answer.renewal.next_chunk) {
                 return Ok(());
             }
-            // The store does not serve under a new lease before it knows all other stores.
+            // The store takes neither a renewal nor a job before it knows all other stores.
             let Some(stores) = &known.stores else { continue };
             self.prepare_for_strips(!answer.jobs.is_empty(), stores)?;
             self.send(Input::HeartbeatAnswered(answer));
@@ -143,11 +142,12 @@ impl Lease<'_> {
             capacity: self.shard.share.capacity(&report.stats),
             used: report.stats.used_bytes,
             confirmed: known.removals.clone(),
-            table: known.table.version(),
+            table: self.shard.store_table.version(),
             snapshot: report.stats.last_snapshot,
         };
         let heard = self.shard.truncation_cursor;
-        let fences_and_table = Late((Some(known.fences.clone()), Late(Some(known.table.cursor()))));
+        let fences_and_table =
+            Late((Some(known.fences.clone()), Late(Some(self.shard.store_table.cursor()))));
         let late = HeartbeatExtras { knows_strips: true, fences_and_table };
         let late = if self.sends_late_fields.load(Ordering::Relaxed) { Late(late) } else { Late::default() };
         if self.server.has_access_lists.load(Ordering::Relaxed) {
@@ -166,7 +166,7 @@ impl Lease<'_> {
     /// Applies the store table and access list of a heartbeat's reply, and returns the rest for the shard.
     /// `None` if the lease is not renewed.
     fn read_answer(
-        &self,
+        &mut self,
         answer: Result<StoreReply, Unanswered>,
         sent: Time,
         known: &mut AckState,
@@ -192,27 +192,33 @@ impl Lease<'_> {
             _ => return Ok(None),
         };
         let RenewalExtras { jobs, fences_and_table: Late((fences, Late(update))) } = extras;
-        if let Some(stores) = renewal.stores.take() {
-            known.table = StoreTable::whole(renewal.table, stores);
-            self.on_store_table(known);
-        } else if let Some(update) = update {
-            if update.has_more {
-                self.heartbeat_now.notify_one();
-            }
-            known.table.apply(update);
-            self.on_store_table(known);
-        }
+        self.update_store_table(&mut renewal, update, known);
         let (session, truncation_cursor) = (self.session, heard);
         Ok(Some(HeartbeatAnswer { session, sent, renewal, truncated, truncation_cursor, jobs, fences }))
     }
 
-    /// Passes a changed store table on to the shard, unless pages of it are missing.
-    fn on_store_table(&self, known: &mut AckState) {
-        if known.table.cursor().next_page.is_none() {
-            let in_use = known.table.stores().filter(|info| !info.given_up);
-            known.stores = Some(in_use.map(|info| info.store.0).collect());
-            let _ = self.shard.sender.send(ToShard::StoreTable(known.table.stores().cloned().collect()));
+    /// Applies what a reply says of the store table, and passes the table on to the shard once it is current.
+    fn update_store_table(
+        &mut self,
+        renewal: &mut Renewal,
+        update: Option<TableUpdate>,
+        known: &mut AckState,
+    ) {
+        let (table, has_more) =
+            (&mut self.shard.store_table, update.as_ref().is_some_and(|new| new.has_more));
+        match (renewal.stores.take(), update) {
+            (Some(stores), _) => *table = StoreTable::whole(renewal.table, stores),
+            (None, Some(update)) => table.apply(update),
+            (None, None) if known.stores.is_some() => return,
+            (None, None) => {}
         }
+        if has_more {
+            known.stores = None;
+            return self.heartbeat_now.notify_one();
+        }
+        known.stores = Some(table.stores().filter(|info| !info.given_up).map(|info| info.store.0).collect());
+        // If the shard has ended, the next probe notices that.
+        let _ = self.shard.sender.send(ToShard::StoreTable(table.stores().cloned().collect()));
     }
 
     /// Keeps `meta.toml` current if the store has strips or may get some. Earlier builds would take a strip

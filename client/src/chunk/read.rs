@@ -157,7 +157,7 @@ impl ChunkIo {
                 }
                 config.sealed = known.or(config.sealed);
                 // No replica has answered. The servers may have restarted with other addresses.
-                self.stores().await?;
+                self.refresh_addresses().await?;
                 order.iter().for_each(|store| self.conns.reconnect_soon(self.masters.cluster(), *store));
                 backoff.pause().await;
                 tries += 1;

@@ -5,8 +5,8 @@ use super::{Masters, unpack};
 use crate::support::error::if_supported;
 use crate::{Error, Result};
 use common::wire::StoreInfo;
+use common::wire::chunk_master::store_table::StoreTable;
 use common::wire::client_master::{MasterReply, MasterRequest};
-use common::wire::store_table::StoreTable;
 use std::sync::{Arc, Mutex};
 
 /// A table with up to this many stores is fetched whole. That costs little, and all masters support it.
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
     use crate::support::fakes;
     use crate::{Client, Config};
-    use common::wire::store_table::{TableCursor, TableUpdate};
+    use common::wire::chunk_master::store_table::{TableCursor, TableUpdate};
     use common::{ClusterId, Code, PeerIdentity, StoreId, wire};
     use common_net::{Frame, Handler, Reply, ReplyFuture, serve};
 

@@ -1,10 +1,11 @@
 //! Messages between chunkservers and masters.
 
+pub mod store_table;
+
 use super::access::AccessList;
 use super::figures::StoreFigures;
 use super::frame::Kind;
 use super::slow::SlowRequest;
-use super::store_table::{TableCursor, TableUpdate};
 use super::strips::{CodedConfig, JobPart, JobReport, RememberedCluster, ReportedStrip};
 use super::{ChunkConfig, FromMaster, Late, Message, StoreInfo};
 use crate::fence::{EnforcedFences, Fence};
@@ -12,6 +13,7 @@ use crate::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::{ChunkHandle, ClientNumber, Epoch, Refusal, Serial, ServerId, SessionId, StoreId};
 use bincode::{Decode, Encode};
 use std::net::SocketAddr;
+use store_table::{TableCursor, TableUpdate};
 
 /// A store's request for a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -3,6 +3,7 @@
 use super::access::{AccessReply, AccessRequest};
 use super::cache::{CacheReply, CacheRequest, CachedReply, CachedRequest};
 use super::chunk_master::StoreDetails;
+use super::chunk_master::store_table::{TableCursor, TableUpdate};
 use super::client_chunk::Capability;
 use super::delegation::DelegationReply;
 use super::figures::clients::{Activity, ClientLoad};
@@ -14,7 +15,6 @@ use super::health::stops::{StopAction, StopVerdict};
 use super::objects::{BucketRef, ListObjects, ObjectReply, StatObject};
 use super::path::PathBytes;
 use super::slow::SlowRequest;
-use super::store_table::{TableCursor, TableUpdate};
 use super::{ChunkConfig, FromMaster, Message, StoreInfo};
 use crate::{
     ChunkHandle, ClientId, Code, Epoch, FileId, LockRange, LockRanges, Lockable, Principal, Refusal,

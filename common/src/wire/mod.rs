@@ -22,7 +22,6 @@ mod reply_types;
 pub mod s3_keys;
 pub mod slow;
 pub mod space;
-pub mod store_table;
 pub mod strips;
 
 pub use late::{LATE_FIELDS_RULES, Late};

@@ -5,8 +5,8 @@ use crate::strips::jobs;
 use crate::{Answer, Command, Metadata, require};
 use common::fence::{EnforcedFences, Fence};
 use common::limits::{REMOVALS_MAX, SESSION_MS, WHOLE_TABLE_STORES_MAX};
+use common::wire::chunk_master::store_table::{TableCursor, TableUpdate};
 use common::wire::chunk_master::{Renewal, StoreHeartbeat, TruncationCursor};
-use common::wire::store_table::{TableCursor, TableUpdate};
 use common::wire::strips::JobPart;
 use common::{ChunkHandle, Code, Time};
 
@@ -44,15 +44,12 @@ pub struct RenewedLease {
 
 impl Heartbeat {
     /// Refuses a store of an earlier build in a cluster that has grown too large for it while it was down.
+    /// `StoreLeases::may_add_store` stops the growth at half that size. But stores that register at once, or
+    /// just after an election, can pass it, and that must not cost all earlier stores their leases.
     pub fn check_build(&self, state: &Metadata) -> Answer<()> {
-        let why = format_args!(
-            "the cluster has more than {WHOLE_TABLE_STORES_MAX} stores; upgrade this chunkserver"
-        );
-        require(
-            self.table.is_some() || state.stores.len() <= WHOLE_TABLE_STORES_MAX,
-            Code::UnknownVersion,
-            why,
-        )
+        let most = 2 * WHOLE_TABLE_STORES_MAX;
+        let why = format_args!("the cluster has more than {most} stores; upgrade this chunkserver");
+        require(self.table.is_some() || state.stores.len() <= most, Code::UnknownVersion, why)
     }
 
     /// The command that logs the removals confirmed by this heartbeat. It must be applied before the reply,

@@ -4,7 +4,7 @@ use super::StoreRecord;
 use crate::Metadata;
 use common::StoreId;
 use common::wire::StoreInfo;
-use common::wire::store_table::{TableCursor, TableUpdate, UPDATE_STORES_MAX};
+use common::wire::chunk_master::store_table::{TableCursor, TableUpdate, UPDATE_STORES_MAX};
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 

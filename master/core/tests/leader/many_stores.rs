@@ -2,9 +2,9 @@
 
 use crate::cluster::{Cluster, ms};
 use common::limits::{HEARTBEAT_MS, SESSION_HELD_MS, SESSION_MS, WHOLE_TABLE_STORES_MAX};
+use common::wire::chunk_master::store_table::{StoreTable, TableCursor, UPDATE_STORES_MAX};
 use common::wire::chunk_master::{Register, StoreHeartbeat, StoreReply};
 use common::wire::client_master::Mutation;
-use common::wire::store_table::{StoreTable, TableCursor, UPDATE_STORES_MAX};
 use common::{Span, StoreId, Time};
 use master_core::leader::Heartbeat;
 use master_core::{Command, Metadata, RULES, Reply};
@@ -90,7 +90,7 @@ fn a_store_gets_only_the_changes_and_one_of_an_earlier_build_the_whole_table() {
 fn a_cluster_grows_beyond_4096_stores_when_all_masters_and_stores_support_that() {
     let mut cluster = Cluster::at_rules(13, WHOLE_TABLE_STORES_MAX as u32);
     let first = cluster.state.store(StoreId(1)).unwrap().register.clone();
-    let add = Command::Register(Register { store: None, uuid: 1 << 40, ..first });
+    let add = Command::Register(Register { store: None, uuid: 1 << 40, ..first.clone() });
     assert!(matches!(cluster.apply(add.clone()), Reply::Store(StoreReply::Refused { .. })));
     cluster.apply(Command::Rules { number: RULES });
     let [old, new] = [None, Some(TableCursor::default())].map(|table| heartbeat(&cluster, StoreId(7), table));
@@ -100,6 +100,10 @@ fn a_cluster_grows_beyond_4096_stores_when_all_masters_and_stores_support_that()
         assert_eq!(cluster.leader.leases.may_add_store(&cluster.state).is_ok(), may_add);
     }
     assert!(matches!(cluster.apply(add), Reply::Store(StoreReply::Registered { .. })));
+    assert!(old.check_build(&cluster.state).is_ok(), "a few stores can slip past the limit");
+    for n in 1..=WHOLE_TABLE_STORES_MAX as u128 {
+        cluster.apply(Command::Register(Register { store: None, uuid: (1 << 40) + n, ..first.clone() }));
+    }
     assert!(old.check_build(&cluster.state).is_err() && new.check_build(&cluster.state).is_ok());
 }
 

@@ -1,7 +1,7 @@
 //! The masters' table of stores, sent as changes and in pages, and the copy that a receiver keeps of it.
 
-use super::StoreInfo;
 use crate::StoreId;
+use crate::wire::StoreInfo;
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
 
