@@ -183,12 +183,17 @@ def replace_disks():
     cairn("admin audit")
 
 
+def curl_of_object() -> str:
+    """A command that gets an object through the Service of the gateways."""
+    address = get("-n cairn service cairn-s3")["spec"]["clusterIP"]
+    curl = f'. {HOME}/data.env; curl -fsS --aws-sigv4 aws:amz:us-east-1:s3 --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" '
+    return curl + f"-H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' http://{address}:9000/data/object"
+
+
 def monitor_and_serve_s3():
     """The Prometheus Operator is not at hand, so this does what that would with the PodMonitor."""
     follow("Serve S3")
-    address = get("-n cairn service cairn-s3")["spec"]["clusterIP"]
-    curl = f'. {HOME}/data.env; curl -fsS --aws-sigv4 aws:amz:us-east-1:s3 --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" '
-    curl += f"-H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' http://{address}:9000/data/object"
+    curl = curl_of_object()
     until("the Service answers", lambda: attempt(f"{curl} -X PUT --data-binary stored").returncode == 0)
     assert run(curl) == cairn("get /objects/data/object -") == "stored"
 
@@ -237,3 +242,6 @@ def remove_masters():
     settled("master", 1)
     assert list(master_ids()) == ["cairn-master-0"]
     check()
+    # The masters have restarted, so the gateways need the certificate that the restore has put into their Secret.
+    if attempt("kubectl -n cairn get service cairn-s3").returncode == 0:
+        until("the gateways answer", lambda: attempt(curl_of_object()).stdout == "stored")

@@ -33,8 +33,18 @@ spec:
       containers:
         - name: s3
           {{- include "cairn.image" . | nindent 10 }}
-          # The gateway renews its credential, so it needs a copy that it can change.
-          command: [sh, -ec, 'umask 077; cat /credential/credential.toml > /tmp/own.toml; exec cairn --cluster /tmp/own.toml s3 "$@"', s3]
+          # The gateway renews its credential, so it needs a copy that it can change. But a rotation of the certificates can end as
+          # soon as the controller has renewed the Secret, and the copy is then refused. So a changed Secret restarts the gateway.
+          command:
+            - sh
+            - -ec
+            - |
+              umask 077
+              copied=$(cat /credential/credential.toml)
+              printf '%s\n' "$copied" > /tmp/own.toml
+              { while [ "$(cat /credential/credential.toml)" = "$copied" ]; do sleep 2; done; kill 1; } &
+              exec cairn --cluster /tmp/own.toml s3 "$@"
+            - s3
           {{- $tls := ternary (list "--plain") (list "--cert=/tls/tls.crt" "--key=/tls/tls.key") (empty $own.tlsSecret) }}
           args: {{ concat (list "--listen=0.0.0.0:9000" "--http=0.0.0.0:7200") $tls ($own.options | default list) | toJson }}
           lifecycle:
