@@ -244,4 +244,5 @@ def remove_masters():
     check()
     # The masters have restarted, so the gateways need the certificate that the restore has put into their Secret.
     if attempt("kubectl -n cairn get service cairn-s3").returncode == 0:
-        until("the gateways answer", lambda: attempt(curl_of_object()).stdout == "stored")
+        run("kubectl -n cairn wait --for condition=Ready pod -l app.kubernetes.io/name=cairn-s3 --timeout 180s")
+        until("the gateways refuse the key, which no backup has", lambda: "403" in attempt(curl_of_object()).stderr)
