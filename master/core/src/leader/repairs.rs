@@ -32,8 +32,8 @@ const WALK_CHUNKS_MAX: usize = 4096;
 /// Bounds the work of one step of the walk: chunks found times stores, since planning each chunk examines all
 /// stores.
 const WALK_WORK_MAX: usize = 1 << 16;
-/// Up to this number of stores, the planner's view of them is made anew after each step, which also frees the
-/// slots of finished copies. With more, that would cost far more than the step, and happens once in a round.
+/// With up to this many stores, the planner rebuilds its `StoreView` after each step, and so notices finished
+/// copies at once. With more stores, that would cost far more than the step, so it rebuilds once per round.
 const FRESH_VIEW_STORES_MAX: usize = 64;
 /// Time between two steps of the walk, unless the last one has led to moves.
 const WALK_EVERY: Span = Span::from_ms(500);
