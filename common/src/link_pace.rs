@@ -22,6 +22,8 @@ const PAUSE_MAX: Span = Span::from_ms(250);
 const IDLE_AFTER: Span = Span::from_ms(2000);
 /// The measure is forgotten if no sample was completed for this time, since the link may have changed.
 const SAMPLE_TTL: Span = Span::from_ms(60_000);
+/// The time for a byte on a link that may be slow, in nanoseconds. That is 1 Mbit/s.
+const SLOW_BYTE_NS: u64 = 8000;
 
 /// The pace of one direction of a link, over all connections that share it.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +35,8 @@ pub struct LinkPace {
     typical: Option<Span>,
     /// When a transfer last moved. Earlier time has been counted, so concurrent transfers count it only once.
     counted_until: Time,
+    /// Whether `typical` was fast when it was last known. It outlasts the samples.
+    was_fast: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -55,7 +59,7 @@ impl LinkPace {
     /// transfer last moved.
     pub fn on_moved(&mut self, now: Time, bytes: u64, awaited_since: Option<Time>) {
         if now.since(self.open.began) >= SAMPLE_TTL {
-            *self = LinkPace::default();
+            *self = LinkPace { was_fast: self.was_fast, ..LinkPace::default() };
             self.open.began = now;
         }
         if let Some(since) = awaited_since {
@@ -78,7 +82,15 @@ impl LinkPace {
         self.samples.push_back(Span(sample.time().0 * SAMPLE_BYTES / sample.bytes));
         let mut sorted = Vec::from(self.samples.clone());
         sorted.sort_unstable();
-        self.typical = Some(sorted[(sorted.len() - 1) / 3]);
+        self.was_fast = *self.typical.insert(sorted[(sorted.len() - 1) / 3]) < SLOW_SAMPLE;
+    }
+
+    /// How long a second copy of these bytes may occupy the link. On an idle link, a late answer looks like a
+    /// server that hangs, and waiting for this time costs no more than asking again in vain. It is zero if the
+    /// link has proved fast, or is unused because all servers are on this host.
+    pub fn cost_of_repeating(&self, bytes: u32) -> Duration {
+        let is_unused = self.typical.is_none() && self.open.bytes == 0;
+        Duration::from_nanos(if self.was_fast || is_unused { 0 } else { u64::from(bytes) * SLOW_BYTE_NS })
     }
 
     /// The time that a slow link needs for 128 KiB; zero for a fast or idle link. Until the first sample is complete,
@@ -126,6 +138,21 @@ mod tests {
             link.carry(2000, 8000, connections);
             assert!((1000..1024).contains(&link.delay_ms()), "{}", link.delay_ms());
         }
+    }
+
+    #[test]
+    fn repeating_is_free_only_on_a_link_that_is_unused_or_has_proved_fast() {
+        let mut link = Link::default();
+        let cost_ms = |link: &Link| link.pace.cost_of_repeating(125_000).as_millis();
+        assert_eq!(cost_ms(&link), 0);
+        link.carry(1, 8, 1);
+        assert_eq!(cost_ms(&link), 1000, "one packet proves nothing");
+        link.carry(256, 8, 1);
+        link.now = link.now + SAMPLE_TTL;
+        link.carry(1, 8, 1);
+        assert_eq!(cost_ms(&link), 0, "a fast link was only idle");
+        link.carry(256, 800, 1);
+        assert_eq!(cost_ms(&link), 1000);
     }
 
     #[test]

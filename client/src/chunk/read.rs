@@ -222,7 +222,8 @@ impl ChunkIo {
                 Ok(None) => {}
                 Err(_) => {
                     let round_trip = self.conns.round_trip(order);
-                    let quiet = round_trip.for_transfer(hedge_after);
+                    let cost = self.masters.group().distances().cost_of_repeating(len);
+                    let quiet = round_trip.for_transfer(hedge_after).max(cost.min(LARGE_READ_HEDGE_DELAY));
                     let early = quiet.saturating_sub(asked_at.elapsed());
                     // `quiet` shrinks when a slow link falls idle, so it is looked at again soon.
                     wait = if early.is_zero() { hedge_after } else { early.min(hedge_after) };

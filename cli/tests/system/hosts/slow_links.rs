@@ -3,13 +3,17 @@
 use super::joining::alone;
 use crate::support::mounted_cluster::MountedCluster;
 use crate::support::needs::{Need, require};
-use ops::cluster::Spec;
+use ops::cluster::{Spec, signal};
 use ops::net::run_tool;
 use std::fs;
-use std::io::Write;
+use std::io::{Read, Write};
+use std::path::Path;
+use std::time::Duration;
 
 /// Starts a program on the host behind the link.
 const THERE: [&str; 2] = ["nsenter", "--net=/run/netns/slow"];
+/// Longer than a client on a fast link waits before it asks a second store.
+const SERVER_PAUSE: Duration = Duration::from_millis(150);
 
 fn run(typed: &str) {
     let words: Vec<_> = typed.split(' ').collect();
@@ -36,8 +40,24 @@ fn link_bytes() -> usize {
     numbers[0] + numbers[8]
 }
 
-/// Each transfer has a new mount. The reader begins with another file: on an idle link, a first answer that is
-/// late is rightly asked for again.
+/// Reads a file while all chunkservers pause at first. To a client that has not measured its link, a late
+/// answer looks like a store that hangs.
+fn read_with_late_start(m: &MountedCluster, path: &Path) -> Vec<u8> {
+    let (mut file, mut data) = (fs::File::open(path).unwrap(), vec![]);
+    let workers = ["cs1", "cs2", "cs3"].map(|name| m.cluster.worker_pid(name).unwrap());
+    let signal_all = |name| workers.iter().for_each(|pid| signal(*pid, name).unwrap());
+    signal_all("STOP");
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::thread::sleep(SERVER_PAUSE);
+            signal_all("CONT");
+        });
+        file.read_to_end(&mut data).unwrap();
+    });
+    data
+}
+
+/// Each transfer has a new mount.
 fn write_and_read_behind(mbit: u32, file_bytes: usize) {
     add_link(mbit);
     let m = MountedCluster::of(&Spec { bind: [10, 77, 0, 1].into(), ..Spec::small(1, 3) }, &[]);
@@ -48,11 +68,8 @@ fn write_and_read_behind(mbit: u32, file_bytes: usize) {
     drop(file);
     let written = link_bytes() - before;
     drop(writer);
-    fs::write(m.point.join("first"), &data[..64 << 10]).unwrap();
-    let reader = m.again_by(&THERE, "reader", &[]);
-    fs::read(reader.point.join("first")).unwrap();
-    let before = link_bytes();
-    assert!(fs::read(reader.point.join("file")).unwrap() == data);
+    let (reader, before) = (m.again_by(&THERE, "reader", &[]), link_bytes());
+    assert!(read_with_late_start(&m, &reader.point.join("file")) == data);
     let read = link_bytes() - before;
     let once = file_bytes..=file_bytes * 12 / 10;
     assert!(once.contains(&written) && once.contains(&read), "{written} to write, {read} to read: {once:?}");

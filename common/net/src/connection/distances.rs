@@ -50,6 +50,11 @@ impl Distances {
         measured.min_by_key(|round_trip| round_trip.time()).unwrap_or_default()
     }
 
+    /// See `LinkPace::cost_of_repeating`.
+    pub fn cost_of_repeating(&self, answer_bytes: u32) -> Duration {
+        self.link.cost_of_repeating(answer_bytes)
+    }
+
     pub(crate) fn stopwatch(&self, addr: &str) -> DialTimer {
         let mut all = self.by_addr.lock().expect("never poisoned");
         if all.len() >= ADDRS_MAX {
@@ -80,6 +85,11 @@ impl DialTimer {
         self.rtt.clone()
     }
 
+    /// Whether the server's host has accepted the connection.
+    pub fn is_connected(&self) -> bool {
+        self.is_connected.load(Ordering::Relaxed)
+    }
+
     /// Records the completion of a TCP handshake that started at `began`.
     pub fn on_handshake(&self, began: Instant) {
         self.is_connected.store(true, Ordering::Relaxed);
@@ -99,8 +109,7 @@ impl DialTimer {
     /// timeout. If the round trip is known and TCP has connected, the server is merely busy, and the attempt
     /// is cancelled to spare it a useless TLS handshake.
     pub fn finish_in_background(&self, attempt: impl Future + Send + 'static) {
-        let is_known =
-            |distance: &SharedRtt| self.is_connected.load(Ordering::Relaxed) && distance.get().is_measured();
+        let is_known = |distance: &SharedRtt| self.is_connected() && distance.get().is_measured();
         if !self.rtt.as_ref().is_none_or(is_known) {
             tokio::spawn(async { drop(tokio::time::timeout(BACKGROUND_DIAL_TIMEOUT, attempt).await) });
         }

@@ -42,6 +42,10 @@ impl Link {
         let (now, paces) = (self.now(), self.paces.lock().expect("never poisoned"));
         paces.incoming.delay(now).max(paces.outgoing.delay(now))
     }
+
+    pub fn cost_of_repeating(&self, answer_bytes: u32) -> Duration {
+        self.paces.lock().expect("never poisoned").incoming.cost_of_repeating(answer_bytes)
+    }
 }
 
 /// Reports the bytes that arrive on one connection.
