@@ -7,6 +7,7 @@ mod addresses;
 mod identity;
 pub(crate) mod join;
 mod search;
+mod spares;
 pub(crate) mod statuses;
 
 use crate::{Conn, Distances, Expected, Frame, Introduction, NetError, Patience};
@@ -17,6 +18,7 @@ use common::wire::frame::Kind;
 use common::wire::{self, Caller, Encoded, FromMaster, Message};
 use common::{ClusterId, Code, Refusal};
 use futures::future::BoxFuture;
+use spares::Spares;
 use std::any::Any;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
@@ -143,6 +145,7 @@ pub struct Masters {
     leader: watch::Sender<Option<Conn>>,
     /// The task that holds this lock searches for the leader. Others wait for its result.
     search: tokio::sync::Mutex<()>,
+    spares: Spares,
     /// Empty if the caller is a server.
     distances: Distances,
 }
@@ -164,6 +167,7 @@ impl Masters {
             introduction: who,
             leader: watch::Sender::new(None),
             search: tokio::sync::Mutex::new(()),
+            spares: Spares::default(),
             distances: Distances::default(),
         }
     }
@@ -300,6 +304,7 @@ impl Masters {
     /// Makes a new connection for the next request, for example with a new certificate. Requests in progress
     /// end on the old one.
     pub fn reconnect(&self) {
+        self.spares.forget_all();
         self.leader.send_replace(None);
     }
 

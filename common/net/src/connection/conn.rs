@@ -5,6 +5,7 @@ use crate::connection::distances::{DialTimer, Distances, SharedRtt, growing_time
 use crate::connection::link::{Downloads, Uploads};
 use crate::connection::out::{FrameWriter, QueuedFrame};
 use crate::connection::progress::wait_while_moving;
+use crate::connection::serve::HELLO_TIMEOUT;
 use crate::connection::stream::ReadHalf;
 use crate::{Credential, Credentials, Expected, Frame, NetError, Patience, Progress, ReadFrame, read_frame};
 use bytes::Bytes;
@@ -103,19 +104,46 @@ impl Conn {
         distances: &'a Distances,
     ) -> BoxFuture<'a, Result<Conn, NetError>> {
         Box::pin(async move {
-            let credential = who.credentials.get();
-            let watch = Arc::new(distances.stopwatch(addr));
-            let mut attempt = {
-                let (addr, who, watch) = (addr.to_owned(), who.clone(), watch.clone());
-                Box::pin(async move { dial(&addr, &who, expected, &watch).await })
-            };
-            let limit = || distances.to(addr).for_reply(floor);
-            let Some(dialled) = growing_timeout(limit, &mut attempt).await else {
-                watch.finish_in_background(attempt);
-                return Err(timeout_error(addr, limit()));
-            };
-            Ok(Conn::start(dialled?, addr, who, credential, watch.rtt()))
+            let limit = |_: &DialTimer| distances.to(addr).for_reply(floor);
+            Conn::dial_within(addr, who, expected, distances.stopwatch(addr), &limit).await
         })
+    }
+
+    /// Connects to a master. `floor` limits only the time until its host accepts the connection. After that,
+    /// the caller waits as long as the master would: a second attempt would only queue behind the first.
+    pub(crate) fn dial_busy_master(
+        addr: String,
+        who: Introduction,
+        floor: Duration,
+        distances: Distances,
+    ) -> BoxFuture<'static, Result<Conn, NetError>> {
+        Box::pin(async move {
+            let watch =
+                if who.caller == Caller::Client { distances.stopwatch(&addr) } else { DialTimer::default() };
+            let limit = |watch: &DialTimer| {
+                distances.to(&addr).for_reply(if watch.is_connected() { HELLO_TIMEOUT } else { floor })
+            };
+            Conn::dial_within(&addr, &who, Expected::Master, watch, &limit).await
+        })
+    }
+
+    async fn dial_within(
+        addr: &str,
+        who: &Introduction,
+        expected: Expected,
+        watch: DialTimer,
+        limit: &(dyn Fn(&DialTimer) -> Duration + Sync),
+    ) -> Result<Conn, NetError> {
+        let (credential, watch) = (who.credentials.get(), Arc::new(watch));
+        let mut attempt = {
+            let (addr, who, watch) = (addr.to_owned(), who.clone(), watch.clone());
+            Box::pin(async move { dial(&addr, &who, expected, &watch).await })
+        };
+        let Some(dialled) = growing_timeout(|| limit(&watch), &mut attempt).await else {
+            watch.finish_in_background(attempt);
+            return Err(timeout_error(addr, limit(&watch)));
+        };
+        Ok(Conn::start(dialled?, addr, who, credential, watch.rtt()))
     }
 
     fn start(

@@ -2,15 +2,16 @@
 //! request.
 
 use super::{AnyReply, Attempt, DIAL_TIMEOUT, Masters, Request};
-use crate::{Conn, NetError, Patience, Progress};
+use crate::connection::distances::growing_timeout;
+use crate::{Conn, Introduction, NetError, Patience, Progress};
 use common::{Code, Refusal};
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// A master that does not lead refuses at once. One that has not refused after this time is assumed to be the
-/// leader.
+/// A master that does not lead refuses at once. One that has not refused after this time either leads or is
+/// busy.
 const ASSUME_LEADER_AFTER: Duration = Duration::from_millis(100);
 /// During a search, each further master is asked this much later than the one before it.
 const PROBE_STAGGER: Duration = Duration::from_millis(20);
@@ -34,10 +35,8 @@ enum AbortReason {
 /// Result of asking one master.
 enum ProbeResult {
     Answered(Conn, Box<dyn AnyReply>),
-    /// The master does not lead or did not answer. Contains the connection to it, if there is one, and the
-    /// leader that it named.
+    /// The master does not lead or did not answer. Contains the leader that it named.
     Retry {
-        conn: Option<Conn>,
         leader: Option<String>,
     },
 }
@@ -146,7 +145,6 @@ impl Masters {
         after: Duration,
     ) -> Result<(Conn, Box<dyn AnyReply>), AbortReason> {
         tokio::time::sleep(after).await;
-        let mut kept = None;
         let mut pause = BACKOFF_MIN;
         loop {
             // Ask a former member only when all current members are silent: started from an old copy of its
@@ -156,10 +154,9 @@ impl Masters {
             {
                 tokio::time::sleep(BACKOFF_MAX).await;
             }
-            let hint = match self.probe(search, addr, kept.take()).await? {
+            let hint = match self.probe(search, addr).await? {
                 ProbeResult::Answered(conn, answer) => return Ok((conn, answer)),
-                ProbeResult::Retry { conn, leader } => {
-                    kept = conn;
+                ProbeResult::Retry { leader } => {
                     leader.filter(|leader| leader != addr && Some(leader.as_str()) != search.silent_leader)
                 }
             };
@@ -167,7 +164,7 @@ impl Masters {
                 self.addrs.add_leader_hint(&hint);
                 // The named address may belong to another cluster by now. That is no reason to give up the
                 // master that named it.
-                match self.probe(search, &hint, None).await {
+                match self.probe(search, &hint).await {
                     Ok(ProbeResult::Answered(conn, answer)) => return Ok((conn, answer)),
                     Err(AbortReason::Refused(refusal)) if refusal.code == Code::BadBody => {
                         return Err(AbortReason::Unsupported(refusal));
@@ -180,22 +177,16 @@ impl Masters {
         }
     }
 
-    /// Asks one master once, unless another part of this search is asking it already. It uses the connection
-    /// `kept` if there is one.
-    async fn probe(
-        &self,
-        search: &Search<'_>,
-        addr: &str,
-        kept: Option<Conn>,
-    ) -> Result<ProbeResult, AbortReason> {
+    /// Asks one master once, unless another part of this search is asking it already.
+    async fn probe(&self, search: &Search<'_>, addr: &str) -> Result<ProbeResult, AbortReason> {
         {
             let mut probing = search.probing.lock().expect("never poisoned");
             if probing.iter().any(|other| other == addr) {
-                return Ok(ProbeResult::Retry { conn: kept, leader: None });
+                return Ok(ProbeResult::Retry { leader: None });
             }
             probing.push(addr.into());
         }
-        let answer = match self.reuse_or_dial(addr, kept).await {
+        let answer = match self.reuse_or_dial(addr).await {
             Ok(_) if !(search.request.may_send)() => return Err(AbortReason::Cancelled),
             Ok(conn) => self.call(search, conn).await,
             Err(e) => Err(e),
@@ -205,11 +196,12 @@ impl Masters {
                 None => return Ok(ProbeResult::Answered(conn, answer)),
                 Some((refusal, leader)) => {
                     self.forget_leader(&conn);
+                    self.spares.put_back(conn);
                     if self.addrs.is_known(addr) {
                         search.last_reply.record();
                     }
                     let leader = leader.map(str::to_owned);
-                    (format!("{addr}: {refusal}"), ProbeResult::Retry { conn: Some(conn), leader })
+                    (format!("{addr}: {refusal}"), ProbeResult::Retry { leader })
                 }
             },
             Err(NetError::Refused { refusal, addr })
@@ -229,19 +221,25 @@ impl Masters {
                 search.probing.lock().expect("never poisoned").retain(|other| *other != addr);
                 return Err(AbortReason::Refused(refusal));
             }
-            Err(e) => (e.to_string(), ProbeResult::Retry { conn: None, leader: None }),
+            Err(e) => (e.to_string(), ProbeResult::Retry { leader: None }),
         };
         *search.last_error.lock().expect("never poisoned") = error;
         search.probing.lock().expect("never poisoned").retain(|other| other != addr);
         Ok(retry)
     }
 
-    /// Reuses the connection `kept` if possible, or else connects to the master.
-    async fn reuse_or_dial(&self, addr: &str, kept: Option<Conn>) -> Result<Conn, NetError> {
-        let conn = match kept.filter(|conn| self.is_usable(conn)) {
-            Some(conn) => conn,
-            None => self.dial(addr).await?,
+    /// Reuses a spare connection if possible, or else connects to the master.
+    async fn reuse_or_dial(&self, addr: &str) -> Result<Conn, NetError> {
+        let is_usable =
+            |conn: &Conn| self.is_usable(conn) && !conn.has_stale_certificate(&self.introduction.credentials);
+        let dial = || {
+            let who = Introduction { cluster: self.cluster(), ..self.introduction.clone() };
+            Conn::dial_busy_master(addr.into(), who, DIAL_TIMEOUT, self.distances.clone())
         };
+        let limit = || self.distances.to(addr).for_reply(DIAL_TIMEOUT);
+        let late = || NetError::Timeout { addr: addr.into(), ms: limit().as_millis() as u64 };
+        let conn =
+            growing_timeout(limit, self.spares.take(addr, is_usable, dial)).await.ok_or_else(late)??;
         self.check_cluster(&conn)?;
         Ok(conn)
     }
@@ -258,23 +256,25 @@ impl Masters {
         Err(conn.refused(Refusal::new(Code::WrongCluster, conn.cluster())))
     }
 
-    /// Asks one master. If it does not refuse at once, it is assumed to be the leader in the meantime.
+    /// Asks one master. If it answers a later request before this one, it is assumed to be the leader in the
+    /// meantime.
     async fn call(&self, search: &Search<'_>, conn: Conn) -> Result<(Conn, Box<dyn AnyReply>), NetError> {
         let mut call = conn
             .call_encoded(&search.request.message, 0, vec![], search.call_timeout)
             .map(|frame| search.request.parse_reply(&conn, &frame?));
-        let answer =
-            match tokio::time::timeout(conn.round_trip().for_reply(ASSUME_LEADER_AFTER), &mut call).await {
-                Ok(answer) => answer,
-                Err(_) => {
-                    self.leader.send_replace(Some(conn.clone()));
-                    let answer = (&mut call).await;
-                    if answer.is_err() {
-                        self.forget_leader(&conn);
-                    }
-                    answer
-                }
-            };
+        let is_overtaken = async {
+            tokio::time::sleep(conn.round_trip().for_reply(ASSUME_LEADER_AFTER)).await;
+            // Only the order of the answers matters: a master that does not lead sends its refusal first.
+            conn.status(search.call_timeout).await;
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = &mut call => answer,
+            () = is_overtaken => {
+                self.leader.send_replace(Some(conn.clone()));
+                (&mut call).await.inspect_err(|_| self.forget_leader(&conn))
+            }
+        };
         drop(call);
         Ok((conn, answer?))
     }

@@ -1,6 +1,7 @@
 //! Tests of the search for the leader, with masters that only say who leads.
 
 use super::search::TRY_CONFIGURED_AFTER;
+use super::spares::SPARE_TTL;
 use super::*;
 use crate::masters::statuses::tests::status;
 use crate::serve;
@@ -26,6 +27,7 @@ struct MasterGroup {
     /// A master that answers nothing. At first there is none.
     silent: AtomicUsize,
     asked: [AtomicUsize; 3],
+    connections: [AtomicUsize; 3],
     /// Number of refusals after which `next` leads.
     refusals: AtomicUsize,
     next: usize,
@@ -38,7 +40,9 @@ struct Master(usize, Arc<MasterGroup>);
 impl Handler for Master {
     type State = ();
 
-    fn connected(&self, _: &PeerIdentity) {}
+    fn connected(&self, _: &PeerIdentity) {
+        self.1.connections[self.0].fetch_add(1, Ordering::SeqCst);
+    }
 
     fn handle(&self, _: &mut (), frame: Frame) -> ReplyFuture {
         let Master(me, group) = self;
@@ -98,6 +102,7 @@ async fn listen(next: usize, refusals: usize) -> (Vec<tokio::net::TcpListener>, 
         leader: AtomicUsize::new(0),
         silent: AtomicUsize::new(usize::MAX),
         asked: Default::default(),
+        connections: Default::default(),
         refusals: AtomicUsize::new(refusals),
         next,
         members: Mutex::default(),
@@ -325,4 +330,65 @@ async fn a_request_that_may_not_be_sent_again_is_given_up_at_once() {
         assert!(matches!(answer, Err(Unanswered::Late { .. })), "{answer:?}");
         assert!(asked(&group)[0] <= before + 3);
     }
+}
+
+/// The most connections that a caller may have made to one master since `began`.
+fn connections_max(began: Instant) -> usize {
+    1 + (began.elapsed().as_millis() / SPARE_TTL.as_millis()) as usize
+}
+
+#[tokio::test]
+async fn searches_share_their_connection_to_a_follower() {
+    let (group, began) = (group(0, usize::MAX).await, Instant::now());
+    let follower = &group.addrs[1..2];
+    let mut masters = Masters::new(Caller::Client, follower.to_vec(), CLUSTER);
+    for _ in 0..10 {
+        // The caller forgets the leader, so only the follower's refusal leads there.
+        masters.addrs = Arc::new(Addresses::new(follower.to_vec()));
+        masters.leader.send_replace(None);
+        ask(&masters).await.expect("the leader answers");
+    }
+    let connections = group.connections[1].load(Ordering::SeqCst);
+    assert!(asked(&group)[1] >= 10 && connections <= connections_max(began), "{connections} connections");
+}
+
+#[tokio::test]
+#[ignore = "second tier: the first connection must be accepted in time"]
+async fn a_master_that_is_slow_to_greet_gets_no_second_connection() {
+    let (mut listeners, group) = listen(0, usize::MAX).await;
+    let (masters, began) = (Masters::new(Caller::Client, group.addrs[..1].to_vec(), CLUSTER), Instant::now());
+    for _ in 0..2 {
+        tokio::time::timeout(DIAL_TIMEOUT * 3 / 2, ask(&masters)).await.expect_err("nobody accepts it");
+    }
+    let queued: Vec<_> =
+        listeners.remove(0).into_std().expect("a socket").incoming().map_while(Result::ok).collect();
+    assert!((1..=connections_max(began)).contains(&queued.len()), "{} connections", queued.len());
+}
+
+/// A master that greets its callers, and is too busy for any request.
+struct Overloaded;
+
+impl Handler for Overloaded {
+    type State = ();
+
+    fn connected(&self, _: &PeerIdentity) {}
+
+    fn handle(&self, _: &mut (), _: Frame) -> ReplyFuture {
+        Box::pin(std::future::pending())
+    }
+}
+
+#[tokio::test]
+async fn a_master_is_taken_for_the_leader_if_it_holds_a_request_but_not_if_it_is_only_slow() {
+    let (mut listeners, group) = listen(0, usize::MAX).await;
+    tokio::spawn(serve(listeners.remove(0), CLUSTER, Arc::new(Overloaded)));
+    tokio::spawn(serve(listeners.remove(0), CLUSTER, Arc::new(Master(1, group.clone()))));
+    group.silent.store(1, Ordering::SeqCst);
+    let masters = Masters::new(Caller::Client, group.addrs[..2].to_vec(), CLUSTER);
+    let mut leader = masters.leader.subscribe();
+    tokio::select! {
+        answer = ask(&masters) => panic!("{answer:?}"),
+        _ = leader.changed() => {}
+    }
+    assert_eq!(masters.leader().expect("one is assumed").addr(), group.addrs[1]);
 }
