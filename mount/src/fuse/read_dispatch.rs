@@ -12,7 +12,7 @@ use client::{LARGE_BYTES, LocalRead, Uncached, begin};
 use common::FileId;
 use fuser::ReplyData;
 use std::cell::RefCell;
-use std::io;
+use std::io::{self, IoSlice};
 use std::sync::Arc;
 use tokio::runtime::{Builder, Handle, Runtime};
 
@@ -127,11 +127,7 @@ impl ReadDispatcher {
         let mount = self.mount.clone();
         match caller.run_killable(async move { mount.read(id, offset, size).await }, drop).await {
             Ok(parts) if parts.len() == 1 => reply.0.data(&parts[0]),
-            Ok(parts) => BUFFER.with_borrow_mut(|buffer| {
-                buffer.clear();
-                parts.iter().for_each(|part| buffer.extend_from_slice(part));
-                reply.0.data(buffer);
-            }),
+            Ok(parts) => reply.0.data_vectored(&Vec::from_iter(parts.iter().map(|part| IoSlice::new(part)))),
             Err(e) => reply.0.error(e.into()),
         }
     }

@@ -70,17 +70,15 @@ impl CrcTable {
                 return Ok(dirty.crcs[slot]);
             }
         }
-        self.touch(key);
-        self.cache.get(&key).map(|(page, _)| page.crcs[slot]).ok_or(key)
-    }
-
-    fn touch(&mut self, key: PageKey) {
-        if let Some((_, used)) = self.cache.get_mut(&key) {
+        let (page, used) = self.cache.get_mut(&key).ok_or(key)?;
+        // A read asks for the same page once for each of its blocks.
+        if *used != self.lru_clock {
             self.lru_clock += 1;
             self.lru.remove(&(*used, key));
             self.lru.insert((self.lru_clock, key));
             *used = self.lru_clock;
         }
+        Ok(page.crcs[slot])
     }
 
     /// Adds a page to the cache after it was read or written.

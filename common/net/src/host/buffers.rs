@@ -7,8 +7,8 @@ use std::mem::take;
 use std::ops::{Deref, DerefMut};
 use std::sync::Mutex;
 
-/// Number of unused buffers that are kept. They take at most 8 MiB.
-const POOL_BUFFERS_MAX: usize = 32;
+/// Number of unused buffers that are kept. They take at most 32 MiB, which four streams of a mount read ahead.
+const POOL_BUFFERS_MAX: usize = 128;
 /// Only lengths from this up to `PIECE_BYTES_MAX` use the pool. Other lengths are allocated normally.
 const POOLED_BYTES_MIN: usize = PIECE_BYTES_MAX / 4;
 
