@@ -228,13 +228,13 @@ impl Listing {
         Ok(state.tail(position).iter().take(reply_entries as usize).map(entry).collect())
     }
 
-    /// Like `entries`, but fetches no attributes, so all are marked as not current.
-    pub async fn entries_without_attrs(&self, position: u64) -> Outcome<Vec<(u64, DirEntry, bool)>> {
+    /// Like `entries`, but fetches no attributes, so those of the entries may be old.
+    pub async fn entries_without_attrs(&self, position: u64) -> Outcome<Vec<(u64, DirEntry)>> {
         let rest = self.names(position).await?;
         Ok(rest
             .iter()
             .take(FIRST_PAGE_ENTRIES as usize)
-            .map(|(next, listed)| (next, listed.clone(), false))
+            .map(|(next, listed)| (next, listed.clone()))
             .collect())
     }
 

@@ -5,7 +5,7 @@ use crate::directories::Listing;
 use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
 use crate::operations::Mount;
-use crate::view::replies::ListedEntry;
+use crate::view::replies::{ListedEntry, NameValidity};
 use client::file_view::Age;
 use client::{DirEntry, boot_time};
 use common::FileId;
@@ -25,20 +25,20 @@ impl Mount {
         listing: &Listing,
         position: u64,
     ) -> Outcome<Vec<ListedEntry>> {
+        if self.pending.is_being_removed(directory) {
+            let entries = listing.entries_without_attrs(position).await?.into_iter();
+            return Ok(entries.map(|(next, found)| self.entry_to_remove(directory, next, found)).collect());
+        }
         let (requested_at, since) = (Instant::now(), boot_time());
-        let entries = if self.pending.is_being_removed(directory) {
-            listing.entries_without_attrs(position).await?
-        } else {
-            listing.entries(position).await?
-        };
+        let entries = listing.entries(position).await?;
         let until = tokio::time::Instant::now() + LENGTH_REQUESTS_TIMEOUT;
         let listed = |(next, found, is_current): (u64, DirEntry, bool)| async move {
-            let stat = if is_current {
-                self.entry_attr(directory, &found, requested_at, until).await
+            let (stat, validity) = if is_current {
+                (self.entry_attr(directory, &found, requested_at, until).await, NameValidity::Current)
             } else {
-                KernelAttr::inexact(found.known.attr)
+                (KernelAttr::inexact(found.known.attr), NameValidity::Unknown)
             };
-            ListedEntry { next_position: next, name: found.name, stat, is_current }
+            ListedEntry { next_position: next, name: found.name, stat, validity }
         };
         let listed: Vec<_> = entries.into_iter().map(listed).collect();
         let listed: Vec<ListedEntry> = stream::iter(listed).buffered(LENGTH_REQUESTS_MAX).collect().await;
@@ -49,6 +49,22 @@ impl Mount {
             ListedEntry { stat: listed.stat.with_age(age).with_delegation(was_delegated), ..listed }
         };
         Ok(listed.into_iter().map(checked).collect())
+    }
+
+    /// An entry of a delegated directory that a program is about to empty. The kernel gets what a lookup would
+    /// answer, so that it needs none before `unlink`. That is only so for files with one name. By the lookups of
+    /// subdirectories, the mount follows the program through the tree.
+    fn entry_to_remove(&self, directory: FileId, next_position: u64, found: DirEntry) -> ListedEntry {
+        let (place, listed) = ((directory, found.name), found.known.attr);
+        let is_known = self.pending.has_delegated_name(&place, listed.file);
+        let (attr, validity) = match is_known.then(|| self.attr_as_listed(listed.file)).flatten() {
+            Some(attr) => {
+                self.view.recent_names().record(&attr, place.clone(), None);
+                (attr, NameValidity::Delegated)
+            }
+            None => (listed, NameValidity::Unknown),
+        };
+        ListedEntry { next_position, name: place.1, stat: KernelAttr::inexact(attr), validity }
     }
 
     /// The attributes of one entry. The masters alone do not know the length of a file that is being written.

@@ -147,13 +147,7 @@ impl Mount {
             Found::Attr(attr) => return Ok(Some(KernelAttr::exact(attr, 0))),
             Found::Absent => return Err(Errno::ENOENT),
             Found::Inode(inode) => {
-                // Unlink and rename need only the name, so the listed attributes suffice, unless the kernel
-                // has newer attributes: older ones would make it drop the file's pages.
-                let listed = self.pending.listed_attr(inode);
-                let is_new = |attr: &Attr| {
-                    !self.view.recent_names().has_newer_attr(attr) && self.handles.get(inode).is_none()
-                };
-                if let Some(attr) = listed.filter(is_new) {
+                if let Some(attr) = self.attr_as_listed(inode) {
                     return Ok(Some(KernelAttr::inexact(attr)));
                 }
                 self.pending.flush_inode(inode).await?;
@@ -172,6 +166,13 @@ impl Mount {
         }
         self.pending.flush_inode(directory).await?;
         Ok(None)
+    }
+
+    /// The attributes that an inode had when its directory was delegated. They suffice for unlink and rename,
+    /// which need only the name. `None` if the kernel may have newer ones: it would drop the file's pages.
+    pub(super) fn attr_as_listed(&self, inode: FileId) -> Option<Attr> {
+        let attr = self.pending.listed_attr(inode)?;
+        (!self.view.recent_names().has_newer_attr(&attr) && self.handles.get(inode).is_none()).then_some(attr)
     }
 
     pub async fn link_target(&self, id: FileId) -> Outcome<Vec<u8>> {

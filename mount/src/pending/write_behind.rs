@@ -137,6 +137,12 @@ impl PendingChanges {
         }
     }
 
+    /// Whether a name in a delegated directory leads to this inode, of which only the masters have the current
+    /// attributes.
+    pub fn has_delegated_name(&self, entry: &EntryName, inode: FileId) -> bool {
+        self.query_core(|core| matches!(core.look_up(entry.0, &entry.1, boot_time()), Found::Inode(found) if found == inode))
+    }
+
     /// The attributes that an inode had when its directory was delegated.
     pub fn listed_attr(&self, inode: FileId) -> Option<Attr> {
         self.sender.as_ref()?.core().listed_attr(inode)

@@ -43,9 +43,18 @@ pub struct ListedEntry {
     pub next_position: u64,
     pub name: Vec<u8>,
     pub stat: KernelAttr,
-    /// Whether the name is known to lead to this inode now. Otherwise the kernel must not keep name or
-    /// attributes.
-    pub is_current: bool,
+    pub validity: NameValidity,
+}
+
+/// What the mount knows of a listed name, and so what the kernel may keep.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum NameValidity {
+    /// The name may lead elsewhere by now. The kernel keeps neither name nor attributes.
+    Unknown,
+    /// The name has just led to this inode. The kernel keeps it for as long as the attributes.
+    Current,
+    /// The name leads to this inode in a delegated directory. The kernel keeps it even without attributes.
+    Delegated,
 }
 
 /// The figures of `statfs`, in bytes.
@@ -268,21 +277,25 @@ impl KernelView {
         entries: Vec<ListedEntry>,
     ) -> (usize, Vec<(EntryName, Attr)>) {
         let (mut fitted, mut sent) = (0, vec![]);
-        for ListedEntry { next_position: next, name, stat, is_current } in entries {
+        for ListedEntry { next_position: next, name, stat, validity } in entries {
             let (place, id) = ((directory, name), stat.attr.file);
             self.inodes.count_lookup(id);
-            let (attr, ttls) = if is_current {
-                self.prepare_attr(stat.is_exact.then_some(&place), &stat)
-            } else {
-                (rejected_attr(&stat.attr), Ttls::default())
+            let (attr, ttls) = match validity {
+                NameValidity::Unknown => (rejected_attr(&stat.attr), Ttls::default()),
+                NameValidity::Current => {
+                    let (attr, ttls) = self.prepare_attr(stat.is_exact.then_some(&place), &stat);
+                    let time = ttls.name.min(ttls.attr);
+                    (attr, Ttls { name: time, attr: time })
+                }
+                NameValidity::Delegated => self.prepare_attr(Some(&place), &stat),
             };
-            let time = ttls.name.min(ttls.attr);
-            if reply.add(attr.ino, next + 2, OsStr::from_bytes(&place.1), &time, &attr, Generation(0)) {
+            let name = OsStr::from_bytes(&place.1);
+            if reply.add_with_ttls(attr.ino, next + 2, name, &ttls.attr, &ttls.name, &attr, Generation(0)) {
                 self.inodes.forget(id, 1);
                 break;
             }
             fitted += 1;
-            if is_current {
+            if validity != NameValidity::Unknown {
                 self.inodes.record_name(&place, id, &attr);
                 sent.push((place, stat.attr));
             }

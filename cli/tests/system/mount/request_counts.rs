@@ -29,9 +29,12 @@ impl Counted {
     }
 
     pub fn count(&self, to: &str, op: &str) -> u64 {
+        self.value_of(&format!("cairn_client_requests_total{{to=\"{to}\",op=\"{op}\"}}"))
+    }
+
+    fn value_of(&self, series: &str) -> u64 {
         let (_, page) = get(&self.addr, "/metrics").unwrap();
-        let series = format!("cairn_client_requests_total{{to=\"{to}\",op=\"{op}\"}} ");
-        page.lines().find_map(|line| line.strip_prefix(&series)).unwrap().parse().unwrap()
+        page.lines().find_map(|line| line.strip_prefix(series)).unwrap().trim().parse().unwrap()
     }
 
     /// Runs a command of the shell on the mount. Returns how many requests of each of these kinds it has
@@ -160,5 +163,7 @@ fn write_behind_lists_each_directory_of_a_tree_once_to_remove_it() {
     let counted = Counted::new(&m, "counted", &["--write-behind"]);
     let [listings, lengths] = counted.run("rm -r tree; sync .", [LISTINGS, LENGTHS]);
     assert!(listings < 2 * DIRECTORIES && lengths == 0, "{listings} listings, {lengths} lengths");
+    let lookups = counted.value_of("cairn_mount_requests_total{op=\"lookup\"}");
+    assert!(lookups < FILES / 2, "the kernel has looked up {lookups} names");
     assert!(!m.at("tree").exists());
 }
