@@ -19,8 +19,8 @@ pub(super) type Dial = BoxFuture<'static, Result<Conn, NetError>>;
 /// The outcome of a `Dial`, until somebody takes it. It is locked while the dial is in progress.
 type Slot = tokio::sync::Mutex<Option<Result<Conn, NetError>>>;
 
-/// At most one unused connection for each address. None of them has an unanswered request of a search: a
-/// caller that gives a request up closes its connection, so that the kernel does not deliver it much later.
+/// At most one connection for each address, which is new or has just answered. One that has left a request
+/// unanswered is closed instead, so that the kernel does not deliver that request much later.
 #[derive(Default)]
 pub(super) struct Spares {
     /// Each slot belongs to the task that fills it.
