@@ -533,13 +533,13 @@ impl Metadata {
             }
         }
         // Replica sets and policies come after what refers to them, so references are checked at the end.
-        let sound = chunks.is_consistent()
-            && state.jobs.keys().all(|handle| chunks.chunks.contains_key(handle))
+        let sound = state.jobs.keys().all(|handle| chunks.chunks.contains_key(handle))
             && policies.iter().all(|policy| state.file_policies.contains_key(policy));
         if !has_head || !sound {
             return Err(Code::BadBody);
         }
-        (state.chunks, state.stores) = (Chunks::restore(chunks), Stores::restore(stores));
+        (state.chunks, state.stores) =
+            (Chunks::restore(chunks).ok_or(Code::BadBody)?, Stores::restore(stores));
         (state.repairs, state.snapshots) = (RepairAttempts::restore(repairs), Snapshots::restore(snapshots));
         (state.removals, state.locks) = (Removals::restore(removals), Locks::restore(locks));
         state.recent_changes = RecentChanges::from(state.clock_ns);

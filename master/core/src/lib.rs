@@ -182,7 +182,7 @@ impl Metadata {
             ledger: Ledger::default(),
             orphan_roots: OrdMap::new(),
             stores: Stores::restore(stores),
-            chunks: Chunks::restore(ChunkTables::new()),
+            chunks: Chunks::restore(ChunkTables::new()).expect("empty tables are consistent"),
             jobs: Default::default(),
             erasure_policies: OrdMap::new(),
             cold_policies: OrdMap::new(),

@@ -36,27 +36,57 @@ fn lowest_run_base(handle: ChunkHandle) -> u64 {
     handle.0 & !u64::from(u32::MAX)
 }
 
+/// The chunks of one replica set while an index is built: their number, and their last run.
+struct Group {
+    key: ReplicaSetKey,
+    count: u64,
+    base: u64,
+    run: Vec<u32>,
+}
+
+#[derive(Default)]
+struct Groups {
+    all: Vec<Group>,
+    positions: BTreeMap<ReplicaSetKey, usize>,
+    /// The position that was last found for the low 16 bits of a set's number. A search of `positions` for
+    /// each chunk would take seconds of a master's start.
+    guesses: Vec<usize>,
+}
+
+impl Groups {
+    fn get_or_add(&mut self, key: ReplicaSetKey, first: ChunkHandle) -> &mut Group {
+        let slot = usize::from(key.0 as u16);
+        self.guesses.resize(self.guesses.len().max(slot + 1), 0);
+        let at = &mut self.guesses[slot];
+        if self.all.get(*at).is_none_or(|group| group.key != key) {
+            *at = *self.positions.entry(key).or_insert_with(|| {
+                self.all.push(Group { key, count: 0, base: lowest_run_base(first), run: vec![] });
+                self.all.len() - 1
+            });
+        }
+        &mut self.all[*at]
+    }
+}
+
 impl ChunkIndex {
     /// The index of these chunks, which come by increasing handle.
     pub fn of<'a>(chunks: impl Iterator<Item = (ChunkHandle, &'a Chunk)>) -> ChunkIndex {
         let mut index = ChunkIndex::default();
-        let mut counts: BTreeMap<ReplicaSetKey, u64> = BTreeMap::new();
-        // The last run of each set, to which its next chunk is added.
-        let mut last: BTreeMap<ReplicaSetKey, (u64, Vec<u32>)> = BTreeMap::new();
+        let mut groups = Groups::default();
         for (handle, chunk) in chunks {
-            let key = key_of(chunk);
-            *counts.entry(key).or_default() += 1;
-            let (base, run) = last.entry(key).or_insert_with(|| (lowest_run_base(handle), vec![]));
+            let Group { key, count, base, run } = groups.get_or_add(key_of(chunk), handle);
             if run.len() == RUN_HANDLES_MAX || lowest_run_base(handle) > *base {
-                index.runs.insert((key.0, key.1, *base), Arc::new(std::mem::take(run)));
+                index.runs.insert((key.0, key.1, *base), Arc::new(run.clone()));
+                run.clear();
                 *base = handle.0;
             }
             run.push((handle.0 - *base) as u32);
+            *count += 1;
         }
-        for ((set, want), (base, run)) in last {
-            index.runs.insert((set, want, base), Arc::new(run));
+        for Group { key, count, base, run } in groups.all {
+            index.runs.insert((key.0, key.1, base), Arc::new(run));
+            index.counts.insert(key, count);
         }
-        index.counts = counts.into_iter().collect();
         index
     }
 

@@ -76,18 +76,23 @@ impl ChunkTables {
         }
     }
 
-    /// Whether the other tables have all that the chunks refer to.
-    pub fn is_consistent(&self) -> bool {
-        self.chunks.iter().all(|(handle, chunk)| match chunk.code() {
-            Some(code) => {
-                self.strip_sets.get(&chunk.replica_set).is_some_and(|stores| stores.len() == code.strips())
-                    && self.codings.contains_key(&handle)
-            }
-            None => self.sets.contains_key(&chunk.replica_set),
-        }) && self
-            .codings
-            .iter()
-            .all(|(handle, _)| self.chunks.get(&handle).is_some_and(|chunk| chunk.code().is_some()))
+    /// Whether the other tables have all that the chunks refer to. `index` is that of the chunks.
+    fn is_consistent(&self, index: &ChunkIndex) -> bool {
+        let mut coded_chunks = 0;
+        let has_stores =
+            index.counts().all(|((set, replication), count)| match ErasureCode::from_number(replication) {
+                Some(code) => {
+                    coded_chunks += count;
+                    self.strip_sets.get(&set).is_some_and(|stores| stores.len() == code.strips())
+                }
+                None => self.sets.contains_key(&set),
+            });
+        has_stores
+            && coded_chunks == self.codings.len() as u64
+            && self
+                .codings
+                .iter()
+                .all(|(handle, _)| self.chunks.get(&handle).is_some_and(|chunk| chunk.code().is_some()))
     }
 }
 
@@ -125,8 +130,12 @@ impl std::ops::Deref for Chunks {
 }
 
 impl Chunks {
-    pub fn restore(tables: ChunkTables) -> Chunks {
+    /// Returns `None` if the tables contradict each other.
+    pub fn restore(tables: ChunkTables) -> Option<Chunks> {
         let (index, sets) = (ChunkIndex::of(tables.chunks.iter()), tables.sets.clone());
+        if !tables.is_consistent(&index) {
+            return None;
+        }
         let strip_set_ids = tables.strip_sets.iter().map(|(id, stores)| (stores.clone(), *id)).collect();
         let mut coded = CodedTotals::default();
         for (handle, coding) in tables.codings.iter() {
@@ -146,7 +155,12 @@ impl Chunks {
             partners: OrdMap::new(),
         };
         sets.into_iter().for_each(|(id, members)| chunks.index_set(id, members));
-        chunks
+        Some(chunks)
+    }
+
+    /// Whether each chunk has its list of stores, and each coded one its label.
+    pub fn is_consistent(&self) -> bool {
+        self.tables.is_consistent(&ChunkIndex::of(self.tables.chunks.iter()))
     }
 
     pub fn tables(&self) -> &ChunkTables {

@@ -18,6 +18,11 @@ use common::wire::{from_slice, to_vec};
 use std::any::Any;
 use std::sync::{Arc, Weak};
 
+/// The first byte of an encoded `Part::Dentries`.
+const DENTRIES_VARIANT: u8 = 2;
+/// The memory that decoding a page of names may take. Such a page has a few kilobytes.
+const NAME_PAGE_BYTES_MAX: usize = 1024 * 1024;
+
 /// Some rows of a large table. They are shared with the state, and do not change while this exists.
 #[derive(Clone, Debug)]
 pub struct Page(Rows);
@@ -50,16 +55,11 @@ impl Page {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Page, Code> {
+        if let Some(rows) = bytes.strip_prefix(&[DENTRIES_VARIANT]) {
+            return decode_names(rows).map(|run| Page(Rows::Names(Arc::new(run)))).ok_or(Code::BadBody);
+        }
         let rows = match from_slice(bytes)? {
             Part::Inodes(rows) => PackedBlock::of(rows).map(Rows::Inodes),
-            Part::Dentries(rows) => {
-                let dentries = rows.iter().map(|((directory, name), child)| Dentry {
-                    directory: *directory,
-                    name,
-                    child: *child,
-                });
-                NameRun::of(dentries).map(Arc::new).map(Rows::Names)
-            }
             Part::Totals(rows) => PackedBlock::of(rows).map(Rows::Totals),
             Part::Extras(rows) => PackedBlock::of(rows).map(Rows::Extras),
             Part::Tags(rows) => {
@@ -101,6 +101,15 @@ impl Page {
             Rows::Codings(block) => chunks.codings.push_block(block),
         }
     }
+}
+
+/// Decodes the rows of a `Part::Dentries` without an allocation for each name. The threads of a start share
+/// one heap, and would mostly wait for its lock.
+fn decode_names(bytes: &[u8]) -> Option<NameRun> {
+    let config = bincode::config::standard().with_limit::<NAME_PAGE_BYTES_MAX>();
+    let (rows, len): (Vec<_>, _) = bincode::borrow_decode_from_slice(bytes, config).ok()?;
+    let dentries = rows.into_iter().map(|((directory, name), child)| Dentry { directory, name, child });
+    NameRun::of(dentries).filter(|_| len == bytes.len())
 }
 
 pub(super) fn dentry_row(dentry: Dentry) -> (super::DirectoryAndName, common::FileId) {

@@ -230,7 +230,7 @@ fn tasks_in<'a>(
 
 /// Panics if a job does not fit its chunk.
 pub(crate) fn check(state: &Metadata) {
-    assert!(state.chunks.tables().is_consistent(), "a chunk lacks its stores or its label");
+    assert!(state.chunks.is_consistent(), "a chunk lacks its stores or its label");
     for (handle, _) in state.chunks.tables().codings.iter() {
         assert!(state.chunks[&handle].sealed, "{handle} is coded, but open");
         for (store, strip) in state.chunks.copies(handle) {
