@@ -45,7 +45,11 @@ impl ChunkIo {
             if self.conns.pending_requests(store, ConnClass::Bulk) > QUEUE_DEPTH_MAX {
                 return None;
             }
-            // Skip distant stores: the data would be stale on arrival, and be requested again.
+            // Skip links that may be slow, and distant stores: the data would be stale on arrival, and be
+            // requested again.
+            if !self.masters.group().distances().cost_of_repeating(len).is_zero() {
+                return None;
+            }
             let conn =
                 self.conn(store, ConnClass::Bulk).await.ok().filter(|conn| !is_far(conn.round_trip()))?;
             let send = async |msg| self.send_to_store(&conn, config, store, msg, vec![], None).await.ok();

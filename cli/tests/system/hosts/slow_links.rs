@@ -73,6 +73,18 @@ fn write_and_read_behind(mbit: u32, file_bytes: usize) {
     let read = link_bytes() - before;
     let once = file_bytes..=file_bytes * 12 / 10;
     assert!(once.contains(&written) && once.contains(&read), "{written} to write, {read} to read: {once:?}");
+    drop(reader);
+    read_unsealed_file(&m, &data[..64 << 10]);
+}
+
+/// On a fast link, `open` requests the data of such a file in advance, and discards it if it comes late.
+fn read_unsealed_file(m: &MountedCluster, data: &[u8]) {
+    m.runtime.block_on(async { m.client.appender(b"/unsealed").await?.append(data).await }).unwrap();
+    let (reader, before) = (m.again_by(&THERE, "other", &[]), link_bytes());
+    assert!(fs::read(reader.point.join("unsealed")).unwrap() == data);
+    // The handshakes of new connections weigh much beside so little data.
+    let read = link_bytes() - before;
+    assert!(read < 2 * data.len(), "{read} to read {} bytes", data.len());
 }
 
 fn check_link(test: &str, mbit: u32, file_bytes: usize) {
