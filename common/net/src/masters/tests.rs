@@ -262,10 +262,12 @@ async fn a_request_that_the_masters_do_not_know_is_refused_at_once_and_the_leade
     };
     ask_figures().await;
     ask(&masters).await.expect("it leads");
-    let [first, second, third] = asked(&group);
+    let (before, leader) = (asked(&group)[0], masters.leader().expect("it is known"));
     ask_figures().await;
     ask(&masters).await.expect("it leads");
-    assert_eq!(asked(&group), [first + 2, second, third]);
+    // The followers' counts say nothing here, since a request of the last search can reach them late.
+    assert_eq!(asked(&group)[0], before + 2);
+    assert!(masters.leader().is_some_and(|now| now.is(&leader)));
 }
 
 #[tokio::test]
