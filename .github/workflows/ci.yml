@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stages: [lint clippy doc, tests system, clients packages, kernels, drills simulator, kubernetes]
+        stages: [lint clippy doc, tests system, clients packages, kernels, drills simulator, soak, kubernetes]
     container:
       image: rust:1.95-bookworm
       # The tests mount file systems, and create loop devices and namespaces.
