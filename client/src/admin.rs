@@ -10,6 +10,7 @@ pub(crate) mod masters;
 pub(crate) mod probe;
 pub(crate) mod replicas;
 pub(crate) mod s3_keys;
+mod snapshots;
 pub(crate) mod stops;
 mod stores;
 pub(crate) mod tiers;

@@ -8,6 +8,7 @@ pub(crate) mod holds;
 pub(crate) mod in_place;
 pub(crate) mod open;
 pub(crate) mod reader;
+pub(crate) mod settled;
 pub(crate) mod tokio_file;
 pub(crate) mod whole_files;
 pub(crate) mod writer;

@@ -76,6 +76,8 @@ pub use common::wire::client_master::{ChangedFiles, ChunkInfo, HEALTH_RULES, Mas
 #[doc(hidden)]
 pub use file::open::{Gathered, KnownErrors, PersistentWrites, StateVersion, Unsaved};
 #[doc(hidden)]
+pub use file::settled::SettledFile;
+#[doc(hidden)]
 pub use masters::name_cache::InvalidateInKernel;
 #[doc(hidden)]
 pub use support::{boot_time::boot_time, inline_start::begin};
@@ -117,7 +119,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// | Change attributes | [`Self::set_attr`], [`Self::change`], [`Self::set_xattr`] |
 /// | Delete and restore | [`Self::unlink`], [`Self::trash`], [`Self::undelete`] |
 /// | Use a directory as an object store | [`Self::bucket`] |
-/// | Keep snapshots | [`Self::take_snapshot`], [`Self::snapshots`], [`Self::delete_snapshot`] |
+/// | Keep snapshots | [`Self::take_snapshot`], [`Self::snapshots`], [`Self::delete_snapshot`], [`Self::differences`] |
 /// | Limit space | [`Self::usage`], [`Self::set_quota`] |
 /// | Choose redundancy and tiers | [`Self::set_policy`], [`Self::set_erasure`], [`Self::set_cold_policy`] |
 /// | Monitor the cluster | [`Self::health_report`], [`Self::status`], [`Self::stores`], [`Self::events`] |

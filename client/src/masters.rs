@@ -86,6 +86,7 @@ fn wait_kind(request: &MasterRequest) -> Wait {
         Access(Admit { .. } | Remove { .. } | SetSecurity { .. }) => Wait::Agreement,
         Access(Rotate | FinishRotation | FinishRotationAnyway) => Wait::Agreement,
         LockConflict { .. } | Recalls { .. } | DelegationRecalls { .. } | Cache(_) => Wait::LongPoll,
+        MasterRequest::Differences { .. } => Wait::LongPoll,
         _ => Wait::Short,
     }
 }
@@ -372,6 +373,11 @@ impl Masters {
     /// The id under which this client currently changes metadata.
     pub fn client_id(&self) -> ClientId {
         self.requests.client()
+    }
+
+    /// Chooses the id of a client that has changed nothing yet.
+    pub fn set_client_id(&self, id: ClientId) {
+        self.requests.replace_client(self.client_id(), id);
     }
 
     /// See `Client::watch_id`.

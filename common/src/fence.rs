@@ -10,6 +10,9 @@ use crate::{ChunkHandle, ClientId};
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
 
+/// The number that no worker of a mount reaches, and that marks the ids of a receiver of snapshots.
+const REVOCABLE_WORKER: u32 = u32::MAX - 1;
+
 /// The ids under which one worker of a mount writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriterIds {
@@ -21,6 +24,15 @@ impl WriterIds {
     /// The ids of the first worker of the mount with this random prefix.
     pub fn first(family: u64) -> WriterIds {
         WriterIds { mount_prefix: family, worker: 0 }
+    }
+
+    /// The ids of a client that a fence stops for good, also at the masters.
+    pub fn revocable(prefix: u64) -> WriterIds {
+        WriterIds { mount_prefix: prefix, worker: REVOCABLE_WORKER }
+    }
+
+    pub fn is_revocable(self) -> bool {
+        self.worker == REVOCABLE_WORKER
     }
 
     /// The id range of the worker that uses `id`.

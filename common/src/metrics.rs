@@ -80,6 +80,7 @@ metrics! {
     CLUSTER_CAPACITY = Gauge "cairn_cluster_capacity_bytes" [], "Bytes that all stores together may use.";
     CLUSTER_USED = Gauge "cairn_cluster_used_bytes" [], "Bytes that all stores together use.";
     CLUSTER_FREE = Gauge "cairn_cluster_usable_free_bytes" [], "Bytes that clients can still store in the root directory, with all replicas.";
+    CLUSTER_MIRROR_AGE = Gauge "cairn_cluster_mirror_age_seconds" ["role"], "Age of the latest complete copy, for the mirror with this role that is furthest behind; 0 without one.";
     CLUSTER_TRASH = Gauge "cairn_cluster_trash_files" [], "Files and directories that were deleted and can be restored.";
     CLUSTER_REPAIRS = Gauge "cairn_cluster_repairs_active" [], "Replicas that are being created.";
     CLUSTER_REPAIR_AGE = Gauge "cairn_cluster_repair_oldest_seconds" [], "For how long the leader has known the chunk that has lacked a replica for longest; 0 if none does.";

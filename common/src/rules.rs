@@ -186,4 +186,6 @@ features! {
     ManyStores = 14,
     /// Raft snapshots save the large tables in pages, and refer to unchanged ones in earlier files.
     Pages = 14,
+    /// Snapshots have identities, holds and schedules, and can be compared. Directories can be mirrored.
+    Mirrors = 14,
 }

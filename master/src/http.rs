@@ -4,11 +4,13 @@
 pub(crate) mod dashboard;
 pub mod html;
 
+use crate::leader::wall_ns;
 use crate::server::Master;
 use common::StoreId;
 use common::limits::{DISK_HUNG_MS, ELECTION_MS_MAX};
 use common::metrics::*;
 use common::wire::client_master::ReplicaCount;
+use common::wire::client_master::snapshots::MirrorRole;
 use common::wire::erasure::WaitingChunks;
 use common::wire::health::{HealthReport, Severity};
 use common_net::http::{self, Routes};
@@ -145,6 +147,11 @@ fn export_cluster(page: &mut Page, state: &Metadata, live: &BTreeSet<StoreId>, n
         page.add(&CLUSTER_FREE, &[], space.free);
     }
     page.add(&CLUSTER_REPAIRS, &[], state.repairs().count());
+    for role in [MirrorRole::Source, MirrorRole::Copy] {
+        let mirrors = state.mirrors_without_paths(wall_ns()).filter(|status| status.mirror.role == role);
+        let age_ms = mirrors.map(|status| status.age_ms).max().unwrap_or(0);
+        page.add(&CLUSTER_MIRROR_AGE, &[role.name()], age_ms as f64 / 1e3);
+    }
 }
 
 fn export_erasure(page: &mut Page, state: &Metadata, waiting: &[WaitingChunks]) {

@@ -11,6 +11,7 @@ mod client;
 mod client_ids;
 mod delegations;
 mod denied;
+mod differences;
 mod events;
 mod locks;
 mod members;
@@ -51,6 +52,7 @@ pub struct Rpc {
     /// The ids under which clients change metadata.
     client_ids: ClientIds,
     backups: Backups,
+    difference_lists: differences::DifferenceLists,
     last_entry: LastEntry,
     /// Delegations of directories that other clients need.
     delegations: Arc<DelegationRecaller>,
@@ -80,6 +82,7 @@ impl Rpc {
             rollout,
             client_ids,
             backups,
+            difference_lists: Default::default(),
             last_entry,
             delegations,
             refusals,

@@ -8,6 +8,7 @@ pub(crate) mod join_group;
 pub(crate) mod membership;
 pub(crate) mod reclaim;
 pub(crate) mod repair;
+pub(crate) mod schedules;
 pub(crate) mod version_upgrade;
 pub(crate) mod watch;
 

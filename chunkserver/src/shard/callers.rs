@@ -43,6 +43,7 @@ impl RequiredAccess {
         let (handle, write, allows_limited) = match msg {
             ClientChunk::Read { handle, .. }
             | ClientChunk::ReadStrip { handle, .. }
+            | ClientChunk::Settle { handle }
             | ClientChunk::Stat { handle } => (handle, false, true),
             // The segment files contain data of all clients.
             ClientChunk::Locate { handle, .. } => (handle, false, false),

@@ -4,6 +4,7 @@ use super::{Attempt, ChunkIo, FailedAttempt};
 use crate::chunk::connections::ConnClass;
 use crate::chunk::write::WRITE_TIMEOUT;
 use crate::support::backoff::Backoff;
+use crate::support::error::needs_upgrade;
 use crate::{Error, Result};
 use client_core::RetryAction;
 use common::limits::{APPLY_TIMEOUT_MS, CUT_KNOWN_MS};
@@ -77,6 +78,32 @@ impl ChunkIo {
                 self.refresh_config(config, snapshot, silent, deadline).await?;
                 backoff.pause().await;
             }
+        })
+    }
+
+    /// Waits until no write can change a chunk of a snapshot any more. A later write leads to a fork, which then
+    /// replaces the chunk in `config`.
+    pub fn settle<'a>(&'a self, config: &'a mut ChunkConfig, snapshot: u64) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let deadline = self.masters.deadline();
+            let mut backoff = Backoff::until(deadline);
+            while config.code().is_none() {
+                let (primary, msg) = (config.primary, ClientChunk::Settle { handle: config.handle });
+                let answer = self.call_store(config, primary, msg, vec![], STAT_TIMEOUT).await;
+                let Err(failure) = answer.and_then(|answer| parse_stat_reply(answer, primary)) else { break };
+                if failure.refusal.is_some_and(|refusal| refusal.code == Code::BadBody) {
+                    return Err(needs_upgrade(format!(
+                        "{primary} is of an earlier build: upgrade its chunkserver"
+                    )));
+                }
+                if backoff.is_over() {
+                    let subject = format!("whether the writes to {} have ended", config.handle);
+                    return Err(Error::unanswered_query(subject, backoff.elapsed_ms(), failure.reason));
+                }
+                self.refresh_config(config, snapshot, failure.is_unreachable, deadline).await?;
+                backoff.pause().await;
+            }
+            Ok(())
         })
     }
 

@@ -135,7 +135,7 @@ impl ChunkIo {
                     .report_if_slow(what, self.write_until_answered(&write, config))
                     .await;
                 let is_refused = written.as_ref().is_err_and(|error| error.code() == Some(Code::ClientEnded));
-                if !is_refused || cancel.load(Ordering::Acquire) {
+                if !is_refused || session.is_revocable() || cancel.load(Ordering::Acquire) {
                     return written;
                 }
                 // The write was fenced, and has had no effect. Switch to new ids and retry. The watcher

@@ -34,6 +34,11 @@ impl WriteSession {
         })
     }
 
+    /// Whether a fence ends this client, instead of making it switch to new ids.
+    pub fn is_revocable(&self) -> bool {
+        self.ids.is_revocable()
+    }
+
     /// Numbers the writes, so that each takes effect once.
     pub fn requests(&self) -> &RequestWindow {
         &self.requests

@@ -1,6 +1,7 @@
 //! Numbers the requests in flight, and limits their number.
 
 use client_core::{RequestCounter, RequestTicket};
+use common::fence::WriterIds;
 use common::{ClientId, RequestId};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
@@ -41,8 +42,15 @@ impl RequestWindow {
 
     /// Chooses a new id after the server has forgotten the client.
     pub fn on_client_forgotten(&self, request: RequestId) {
+        // A revocable client must not escape its fence.
+        let ids = WriterIds::of(request.client);
+        let new = if ids.is_revocable() { ids.id(rand::random()) } else { ClientId(rand::random()) };
+        self.replace_client(request.client, new);
+    }
+
+    pub fn replace_client(&self, old: ClientId, new: ClientId) {
         let mut session = self.counter.lock().expect("never poisoned");
-        session.change_client_id(request.client, ClientId(rand::random()));
+        session.change_client_id(old, new);
         self.id_watcher.get().inspect(|watcher| watcher(session.client()));
     }
 

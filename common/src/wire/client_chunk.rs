@@ -85,6 +85,9 @@ pub enum ClientChunk {
         offset: u64,
         len: u32,
     },
+    /// Asks the primary whether every write that any replica has is committed. If so, it answers like `Stat`,
+    /// and otherwise refuses with `Busy`. Earlier builds refuse it with `BadBody`.
+    Settle { handle: ChunkHandle },
 }
 
 impl Message for ClientChunk {

@@ -1,5 +1,8 @@
 //! Messages between clients (also administrators' commands) and masters.
 
+pub mod differences;
+pub mod snapshots;
+
 use super::access::{AccessReply, AccessRequest};
 use super::cache::{CacheReply, CacheRequest, CachedReply, CachedRequest};
 use super::chunk_master::StoreDetails;
@@ -358,6 +361,21 @@ pub enum MasterRequest {
     Stops,
     /// What the client lacks of the store table. Earlier builds refuse it with `BadBody`.
     StoresSince(TableCursor),
+    /// A page of the changes between two versions of a tree. This request and the next two need
+    /// `Feature::Mirrors`.
+    Differences {
+        query: differences::DifferenceQuery,
+        /// A random number that the client has chosen for the whole list.
+        id: u64,
+        /// The number of changes that the client has already.
+        after: u64,
+    },
+    /// The snapshots of one directory, with its schedule and mirrors.
+    SnapshotsOf {
+        directory: FileId,
+    },
+    /// The mirrors of all directories.
+    Mirrors,
 }
 
 impl MasterRequest {
@@ -527,6 +545,9 @@ pub enum MasterReply {
     Stops(Vec<StopVerdict>),
     /// `None` if the client's store table is current.
     StoresSince(Option<TableUpdate>),
+    Differences(differences::DifferencePage),
+    SnapshotsOf(Box<snapshots::DirectorySnapshots>),
+    Mirrors(Vec<snapshots::MirrorStatus>),
 }
 
 impl MasterReply {

@@ -51,8 +51,14 @@ impl Problem {
     pub fn names_no_files(&self) -> bool {
         let of_servers =
             ["STORE_", "DISK_", "MASTER", "RACK", "SPACE_", "SERVERS_", "SCRUB_", "CLOCKS_", "VERSIONS_"];
-        let others =
-            ["CORRUPTION", "REPAIR_STALLED", "REPLICAS_FEW", "ADDRESS_LOCAL", crate::no_leader::CODE];
+        let others = [
+            "CORRUPTION",
+            "REPAIR_STALLED",
+            "REPLICAS_FEW",
+            "ADDRESS_LOCAL",
+            "SNAPSHOTS_MANY",
+            crate::no_leader::CODE,
+        ];
         of_servers.iter().any(|start| self.code.starts_with(start)) || others.contains(&self.code.as_str())
     }
 }

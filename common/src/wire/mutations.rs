@@ -1,5 +1,7 @@
 //! Changes of metadata that clients request from the masters.
 
+use super::client_master::differences::InodeAttributes;
+use super::client_master::snapshots::SnapshotChange;
 use super::conditions::Conditional;
 use super::delegation::DelegationRequest;
 use super::objects::{DeleteObjects, PutObject};
@@ -391,6 +393,18 @@ pub enum Mutation {
         id: u64,
         /// Length in milliseconds; 0 ends the maintenance.
         ms: u64,
+    },
+    /// Changes the holds, the schedule or the mirrors of a directory. Masters accept it with
+    /// `Feature::Mirrors`.
+    ManageSnapshots { path: PathBytes, change: Box<SnapshotChange> },
+    /// Sets all attributes of an inode exactly as they are given. It is refused with `Busy` while the file has
+    /// `OVERWRITING`, and with `WrongChunkIndex` if a file with an open chunk would get a tag. Masters accept
+    /// it with `Feature::Mirrors`.
+    RestoreAttributes {
+        path: PathBytes,
+        attributes: Box<InodeAttributes>,
+        /// Whether the inode keeps its other extended attributes, because one request cannot carry all.
+        adds_xattrs: bool,
     },
 }
 

@@ -29,6 +29,14 @@ pub fn inode_path(file: FileId) -> PathBytes {
     format!("@{file}").into_bytes()
 }
 
+/// Whether a file or a snapshot can have this name.
+pub fn is_name(name: &[u8]) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len())
+        && !name.contains(&b'/')
+        && !name.contains(&0)
+        && ![&b"."[..], b"..", super::client_master::SNAPSHOT_DIR].contains(&name)
+}
+
 impl<'a> Route<'a> {
     /// Parses a path. Leading, doubled and trailing slashes are ignored.
     ///

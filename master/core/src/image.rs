@@ -31,6 +31,7 @@ use crate::sharing::changes::RecentChanges;
 use crate::sharing::delegations::DelegationHolder;
 use crate::sharing::locks::{Claim, Holder, LockTables};
 use crate::sharing::overwriting::OverwritePeriod;
+use crate::snapshots::retention::{DirectoryPlan, SnapshotMarks};
 use crate::snapshots::table::{PendingFork, Snapshot, SnapshotHead, SnapshotTables, Snapshots};
 use crate::stores::AcceptedClusterSize;
 use crate::tree::Tree;
@@ -208,6 +209,9 @@ enum Part {
     MaintainedMasters(Vec<(u64, u64)>),
     /// A page of the rows that `Extra` has singly. Missing before `Feature::Pages`.
     Extras(Vec<(FileId, Arc<RareAttrs>)>),
+    /// Empty before `Feature::Mirrors`, like the next one, because earlier builds cannot decode them.
+    SnapshotMarks(Vec<(u64, SnapshotMarks)>),
+    DirectoryPlans(Vec<(FileId, DirectoryPlan)>),
 }
 
 impl Metadata {
@@ -357,6 +361,8 @@ impl Metadata {
         parts(rows_of(self.events.open()), Part::OpenProblems, &mut out)?;
         parts(rows_of(self.load_history.all()), Part::LoadHistory, &mut out)?;
         parts(rows_of(&stores.maintained_masters), Part::MaintainedMasters, &mut out)?;
+        parts(rows_of(self.retention.marks()), Part::SnapshotMarks, &mut out)?;
+        parts(rows_of(self.retention.plans()), Part::DirectoryPlans, &mut out)?;
         stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)
     }
 
@@ -487,6 +493,8 @@ impl Metadata {
                 Part::ContendedLocks(list) => locks.contended.extend(list),
                 Part::Clones(list) => state.clones.extend(list),
                 Part::MaintainedMasters(list) => stores.maintained_masters.extend(list),
+                Part::SnapshotMarks(list) => state.retention.restore_marks(list),
+                Part::DirectoryPlans(list) => state.retention.restore_plans(list),
                 Part::StoreLabels(list) => stores.labels.extend(list),
                 Part::ColdPolicies(list) => state.cold_policies.extend(list),
                 Part::DataTimes(list) => state.tree.restore_data_times(list),

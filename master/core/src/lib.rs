@@ -54,6 +54,7 @@ pub use requests::{
 pub use sharing::cached_places::{AffectedEntry, CacheEffect, CacheableLookup};
 pub use sharing::locks::{LockConflict, Locks};
 pub use sharing::truncations::RecentTruncations;
+pub use snapshots::comparison::Comparison;
 pub use stores::space::CROWDED_PER_MILLE;
 pub use stores::{StoreRecord, StoreState, Stores};
 pub use strips::policy::erasure_report;
@@ -121,6 +122,7 @@ pub struct Metadata {
     erasure_policies: OrdMap<FileId, ErasurePolicy>,
     cold_policies: OrdMap<FileId, ColdPolicy>,
     snapshots: Snapshots,
+    retention: snapshots::retention::Retention,
     /// Unfinished clones, by the handle of the fork.
     clones: OrdMap<ChunkHandle, namespace::clones::PendingClone>,
     clients: answers::exactly_once::AnswerCache,
@@ -189,6 +191,7 @@ impl Metadata {
             removals: Removals::default(),
             repairs: RepairAttempts::restore(AttemptTables { next_attempt: 1, ..Default::default() }),
             snapshots: Snapshots::restore(SnapshotTables { next_snapshot: 1, ..Default::default() }),
+            retention: Default::default(),
             clones: OrdMap::new(),
             clients: Default::default(),
             locks: Locks::default(),
@@ -329,6 +332,12 @@ impl Metadata {
             }
             Command::Load(minute) => {
                 self.load_history.add(entry.wall_ns, *minute);
+                Reply::Client(MasterReply::Done)
+            }
+            Command::ScheduledSnapshot { directory, interval, name } => {
+                if self.conflict_below(*directory).is_none() {
+                    self.take_scheduled_snapshot(*directory, *interval, name, entry.wall_ns);
+                }
                 Reply::Client(MasterReply::Done)
             }
             Command::Rules { number } => {

@@ -178,7 +178,11 @@ impl Metadata {
                 Ok(MasterReply::Done)
             }
             Mutation::Snapshot { path, name } => self.take_snapshot(path, name, now),
-            Mutation::DeleteSnapshot { path, name } => self.delete_snapshot(path, name),
+            Mutation::DeleteSnapshot { path, name } => self.delete_snapshot(path, name, now),
+            Mutation::ManageSnapshots { path, change } => self.manage_snapshots(path, change, now),
+            Mutation::RestoreAttributes { path, attributes, adds_xattrs } => {
+                self.restore_attributes(path, attributes, *adds_xattrs, now)
+            }
             Mutation::MaintainMaster { id, ms } => {
                 self.stores.set_master_maintenance(*id, *ms, self.clock_ns)
             }

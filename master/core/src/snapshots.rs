@@ -7,18 +7,20 @@
 //! Later snapshots have higher numbers. The fork of a chunk that was made for snapshot N has the contents for
 //! all snapshots up to N that have no older fork.
 //!
-//! This folder owns `Snapshots`. It reads the live tree, and creates and deletes chunks.
+//! This folder owns `Snapshots` and `Retention`. It reads the live tree, and creates and deletes chunks.
 
+pub(crate) mod comparison;
+pub(crate) mod retention;
 pub(crate) mod table;
+mod walk;
 
 use crate::tree::inode::{Body, FilePart, Inode};
 use crate::tree::{Tree, or_not_found, refuse, require_at, route};
 use crate::{Answer, Chunk, ClientScope, Metadata, page};
-use common::limits::NAME_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{Attr, FileKind, MasterReply, SNAPSHOT_DIR, SnapshotInfo};
-use common::wire::path::Route;
+use common::wire::path::{Route, is_name};
 use common::{ChunkHandle, Code, Epoch, Feature, FileId, Refusal, StoreId};
 use table::{Snapshot, SnapshotHead};
 
@@ -29,14 +31,13 @@ pub(crate) enum PathTarget {
     Snapshots(FileId),
 }
 
+fn require_snapshot_name(name: &[u8]) -> Answer<()> {
+    require_at(is_name(name), Code::BadName, name)
+}
+
 impl Metadata {
     pub(crate) fn take_snapshot(&mut self, path: &[u8], name: &[u8], now: i64) -> Answer<MasterReply> {
-        let bad = name.is_empty()
-            || name.len() > NAME_BYTES_MAX
-            || name.contains(&b'/')
-            || name.contains(&0)
-            || [&b"."[..], b"..", SNAPSHOT_DIR].contains(&name);
-        require_at(!bad, Code::BadName, name)?;
+        require_snapshot_name(name)?;
         let root = self.tree.directory_at(path)?;
         require_at(self.tree.is_live(root), Code::NotFound, path)?;
         let next_chunk = self.chunks.tables().next_chunk;
@@ -46,11 +47,18 @@ impl Metadata {
         Ok(MasterReply::Snapshots(vec![self.snapshot_info(number)]))
     }
 
-    /// Deletes a snapshot. The chunks that only it needed are deleted later, in bounded steps.
-    pub(crate) fn delete_snapshot(&mut self, path: &[u8], name: &[u8]) -> Answer<MasterReply> {
+    pub(crate) fn delete_snapshot(&mut self, path: &[u8], name: &[u8], now: i64) -> Answer<MasterReply> {
         let root = self.tree.resolve(path)?;
         let number = or_not_found(self.snapshots.find(root, name), name)?;
+        self.refuse_if_held(root, number, now)?;
+        self.remove_snapshot(number);
+        Ok(MasterReply::Done)
+    }
+
+    /// Deletes a snapshot. The chunks that only it needed are deleted later, in bounded steps.
+    fn remove_snapshot(&mut self, number: u64) {
         self.snapshots.remove(number);
+        self.retention.forget_snapshot(number);
         if self.rules.has(Feature::EndedClones) {
             // A pending clone from this snapshot is no longer protected from writes to its source. The state
             // does not record which clones these are, so cancel all; their clients copy the data instead.
@@ -66,7 +74,6 @@ impl Metadata {
                 self.snapshots.abandon_fork(handle, &mut self.removals);
             }
         }
-        Ok(MasterReply::Done)
     }
 
     /// Refuses to remove a directory with snapshots below it: nobody could find them any more.

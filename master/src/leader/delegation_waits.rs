@@ -64,6 +64,16 @@ impl DelegationRecaller {
         }
     }
 
+    /// Recalls all delegations in a directory's tree. Returns whether none was left before `until`.
+    pub async fn recall_tree(&self, directory: common::FileId, until: Instant) -> bool {
+        loop {
+            let Some(conflict) = self.leader.state().conflict_below(directory) else { return true };
+            if Instant::now() >= until || !self.wait_for_return(conflict, until).await {
+                return false;
+            }
+        }
+    }
+
     /// The current term, if the holder's lease has expired. The revocation is valid only in this term: before
     /// a later one, another leader could have renewed the lease.
     fn term_if_expired(&self, holder: ClientId, now: Instant) -> Option<u64> {

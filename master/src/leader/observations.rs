@@ -206,6 +206,7 @@ impl Observations {
         };
         LeaderView {
             now_ns,
+            wall_ns: super::wall_ns(),
             term_age_ms: led_ms,
             down_ms: down.map(|id| (id, observed.down_stores.get(&id).map_or(0, elapsed_ms))).collect(),
             out_of_service: observed.out_of_service.clone(),

@@ -56,6 +56,9 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Entries { .. }
         | MasterReply::Stores { .. }
         | MasterReply::StoresSince(_)
+        | MasterReply::Differences(_)
+        | MasterReply::SnapshotsOf(_)
+        | MasterReply::Mirrors(_)
         | MasterReply::Trash(_)
         | MasterReply::Policy(_)
         | MasterReply::Status(_)

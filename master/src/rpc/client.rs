@@ -9,9 +9,7 @@ use crate::leader::wall_ns;
 use crate::server::LOG_RESERVED_BYTES;
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::StoreReply;
-use common::wire::client_master::{
-    MasterChange, MasterReply, MasterRequest, Mutation, Remaining, SnapshotInfo,
-};
+use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation, Remaining};
 use common::{ChunkHandle, Code, Epoch, Feature, PeerIdentity, Refusal, RequestId};
 use master_core::leader::Leadership;
 use master_core::leader::WantedRange;
@@ -184,6 +182,22 @@ impl Rpc {
                 self.wait_for_range(of, WantedRange { holder, range, is_blocking: patient }).await
             }
             MasterRequest::Backup { id, from } => self.backup(id, from).await,
+            MasterRequest::Differences { query, id, after } => {
+                self.differences(limits, query, id, after).await
+            }
+            MasterRequest::SnapshotsOf { directory } => {
+                let cluster = self.master.cluster;
+                let found = self
+                    .query(|state| state.snapshots_of(limits.as_ref(), cluster, directory, wall_ns()))
+                    .await;
+                Ok(MasterReply::SnapshotsOf(Box::new(found?)))
+            }
+            MasterRequest::Mirrors => {
+                self.slow_query(move |state, _| {
+                    Ok(MasterReply::Mirrors(state.mirrors(limits.as_ref(), wall_ns())))
+                })
+                .await
+            }
             MasterRequest::Status => Ok(MasterReply::Status(self.master.status().await)),
             MasterRequest::AddMaster { id, addr } => {
                 self.change_masters_for_old_client(MasterChange::Add { id, addr }).await
@@ -234,7 +248,10 @@ impl Rpc {
             }
         };
         match self.propose_without_conflict(caller, request, mutation, command).await? {
-            Reply::Client(MasterReply::Snapshots(taken)) => self.wait_until_snapshot_is_known(taken).await,
+            Reply::Client(MasterReply::Snapshots(taken)) => {
+                self.wait_until_stores_know(taken.iter().map(|s| s.number).max().unwrap_or(0)).await?;
+                Ok(MasterReply::Snapshots(taken))
+            }
             Reply::Client(reply) => {
                 self.after_lock(lock, &reply).await?;
                 holder.into_iter().for_each(|holder| self.delegations.on_returned(holder));
@@ -269,14 +286,12 @@ impl Rpc {
         Ok(read(&self.leader.state())?)
     }
 
-    /// Waits until every store knows of the snapshots, so that all later writes are ordered after them. A
-    /// silent store loses its lease, and learns of the snapshots with its next lease.
-    async fn wait_until_snapshot_is_known(&self, taken: Vec<SnapshotInfo>) -> RpcResult {
-        let number = taken.iter().map(|s| s.number).max().unwrap_or(0);
+    /// Waits until every store knows of a snapshot, so that all later writes are ordered after it. A silent
+    /// store loses its lease, and learns of the snapshot with its next lease.
+    pub(super) async fn wait_until_stores_know(&self, snapshot: u64) -> RpcResult<()> {
         let is_known =
-            |leadership: &Leadership, state: &Metadata| leadership.leases.all_know_snapshot(state, number);
-        self.wait_for_stores("not all stores know of the snapshot yet", is_known).await?;
-        Ok(MasterReply::Snapshots(taken))
+            |leadership: &Leadership, state: &Metadata| leadership.leases.all_know_snapshot(state, snapshot);
+        self.wait_for_stores("not all stores know of the snapshot yet", is_known).await
     }
 
     /// Waits until `is_done` holds, a condition that the stores' heartbeats will fulfil.

@@ -32,6 +32,7 @@ impl ClientRequest {
             | ClientChunk::Read { handle, .. }
             | ClientChunk::ReadStrip { handle, .. }
             | ClientChunk::Stat { handle }
+            | ClientChunk::Settle { handle }
             | ClientChunk::Seal { handle }
             | ClientChunk::Locate { handle, .. }
             | ClientChunk::Fork { handle, .. }

@@ -33,6 +33,7 @@ impl Node {
             ClientChunk::Read { .. } => replica.read(request, cx),
             ClientChunk::ReadStrip { .. } => replica.refuse_strip_read(request, cx),
             ClientChunk::Stat { .. } => replica.stat(request, cx),
+            ClientChunk::Settle { .. } => replica.confirm_settled(request, cx),
             ClientChunk::Locate { .. } => replica.locate(request, cx),
             ClientChunk::Write { .. } => replica.as_primary(request, cx, Primary::admit_write),
             ClientChunk::Seal { .. } => replica.as_primary(request, cx, Primary::seal),

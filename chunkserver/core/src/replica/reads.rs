@@ -51,6 +51,19 @@ impl ReplicaMut<'_> {
         }
     }
 
+    /// Confirms that no earlier write can still commit. That needs a takeover after a restart, since only
+    /// another replica may have such a write.
+    pub fn confirm_settled(&mut self, request: ClientRequest, cx: &mut Context) {
+        let Some(request) = self.admit_read(request, cx) else { return };
+        self.when_authoritative(request, cx, |chunk, request, cx| {
+            if chunk.state.tail.is_empty() {
+                chunk.stat_now(request, cx)
+            } else {
+                cx.refuse(request, Code::Busy)
+            }
+        });
+    }
+
     /// Whether it is certain, without a request to the primary, that the committed data contains every
     /// acknowledged write.
     pub(super) fn has_all_acked_writes(&self) -> bool {

@@ -98,6 +98,8 @@ impl Memberships {
                 applied: strip.committed(),
                 sealed: Some(length),
             }),
+            // The client learns from the masters that the chunk is coded, and has no writes.
+            (ClientChunk::Settle { .. }, _) => Err(Code::StaleEpoch),
             _ if !is_primary => Err(Code::NotPrimary),
             (ClientChunk::Seal { .. }, _) => Ok(ClientChunkReply::Sealed { length }),
             (ClientChunk::Fork { .. }, _) => Err(Code::BadArgument),

@@ -177,7 +177,8 @@ pub fn reply(msg: &ClientChunkReply, bytes: &[u8]) -> String {
         ClientChunkReply::Sealed { length } => format!("sealed at {length} bytes"),
         ClientChunkReply::Forked { length } => format!("cloned, {length} bytes"),
         ClientChunkReply::Refused(refusal) => format!("refused: {}", refusal.code.name()),
-        ClientChunkReply::Stat { .. } | ClientChunkReply::Located { .. } => format!("{msg:?}"),
+        ClientChunkReply::Stat { length, .. } => format!("{length} bytes are committed"),
+        ClientChunkReply::Located { .. } => format!("{msg:?}"),
     }
 }
 

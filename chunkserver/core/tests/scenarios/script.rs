@@ -33,7 +33,7 @@
 //! - `A1: append "x"`, `A1: write "x" at 5`. With `unreported` at its end, the client is of an earlier build.
 //! - `A1: push 100000 via s2 s1`: sends 100,000 bytes to the stores in this order. `A1: append 100000`
 //!   then appends them.
-//! - `A1: read`, `A1: seal`, `A1: truncate`, `A1: clone c2`
+//! - `A1: read`, `A1: seal`, `A1: settle`, `A1: truncate`, `A1: clone c2`
 //!
 //! Requests go to the primary that the masters know, in its epoch. `to s2`, `epoch 1` and `of c2` at their
 //! end say otherwise.
@@ -247,6 +247,7 @@ impl Script {
                 ClientChunk::Push { request, handle, index: 0, total, chain, piece }
             }
             (_, Some("read")) => ClientChunk::Read { handle, offset: 0, len: 1000, stale: false },
+            (_, Some("settle")) => ClientChunk::Settle { handle },
             (_, Some("seal")) => ClientChunk::Seal { handle },
             (_, Some("truncate")) => ClientChunk::Truncated { handle, within: true },
             (_, Some("clone")) => {

@@ -2,6 +2,7 @@
 
 use crate::{ClientScope, LogCommand, Metadata, Requester};
 use bincode::{Decode, Encode};
+use common::fence::WriterIds;
 use common::limits::CLIENT_ANSWERS_MAX;
 use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::delegation::DelegationReply;
@@ -121,6 +122,11 @@ impl Metadata {
         if *mutation == Mutation::EndClient {
             self.clients.0.remove(&request.client);
             return MasterReply::Done;
+        }
+        if WriterIds::of(request.client).is_revocable()
+            && self.locks.fences().covering(request.client).is_some()
+        {
+            return MasterReply::refused(Code::ClientEnded, request);
         }
         let reply = match (self.check_condition(entry, whole), by) {
             // This refusal is remembered, so no duplicate of the request is applied, whatever clock the next

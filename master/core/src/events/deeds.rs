@@ -3,6 +3,7 @@
 use crate::{Metadata, Need, ROOT, describe, paths_of_directories};
 use common::units::{format_age, format_bytes, printable};
 use common::wire::access::{AccessRequest, Applicant, Role};
+use common::wire::client_master::snapshots::{Adoption, MirrorEvent, SnapshotChange};
 use common::wire::client_master::{MasterChange, MasterRequest, Mutation, Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
 use common::wire::health::events::{EventKind, EventNote};
@@ -15,6 +16,7 @@ type Verb = [&'static str; 2];
 const ADD: Verb = ["added", "add"];
 const BEGIN: Verb = ["began", "begin"];
 const DECLARE: Verb = ["declared", "declare"];
+const DELETE: Verb = ["deleted", "delete"];
 const END: Verb = ["ended", "end"];
 const MAKE: Verb = ["made", "make"];
 const REMOVE: Verb = ["removed", "remove"];
@@ -76,6 +78,11 @@ impl AuditedAction {
             return None;
         }
         let action = match request {
+            MasterRequest::Mutate { mutation: Mutation::ManageSnapshots { path, change }, .. } => {
+                // Clients name the directory by its id, which means little to a reader.
+                let named = state.tree.directory_at(path).ok().and_then(|id| state.tree.path_of(id));
+                snapshots_action(named.as_ref().unwrap_or(path), change)
+            }
             MasterRequest::Mutate { mutation, .. } => mutation_action(mutation.unconditional()),
             MasterRequest::Access(request) => access_action(state, request),
             MasterRequest::AddMaster { id, addr } => {
@@ -129,18 +136,53 @@ impl AuditedAction {
     }
 }
 
+/// Describes an action on a snapshot. `words` stand between the verb and the snapshot.
+fn snapshot_action(code: &'static str, verb: Verb, words: &str, path: &[u8], name: &[u8]) -> AuditedAction {
+    let snapshot = format!("{}/.snapshot/{}", path_text(path).trim_end_matches('/'), printable(name));
+    AuditedAction {
+        path: Some(path.into()),
+        ..action(code, &snapshot, verb, format!("{words}the snapshot {snapshot}"))
+    }
+}
+
+fn snapshots_action(path: &[u8], change: &SnapshotChange) -> Option<AuditedAction> {
+    let of_directory = |code, verb, words: &str| {
+        let directory = path_text(path);
+        AuditedAction {
+            path: Some(path.into()),
+            ..action(code, &directory, verb, format!("{words} {directory}"))
+        }
+    };
+    Some(match change {
+        SnapshotChange::Hold { snapshot, .. } => {
+            snapshot_action("SNAPSHOT_HOLD", ADD, "a hold to ", path, snapshot)
+        }
+        SnapshotChange::Release { snapshot, .. } => {
+            snapshot_action("SNAPSHOT_HOLD", REMOVE, "a hold from ", path, snapshot)
+        }
+        SnapshotChange::DeleteByForce { snapshot } => {
+            snapshot_action("SNAPSHOT_DELETED", DELETE, "by force ", path, snapshot)
+        }
+        SnapshotChange::Schedule(schedule) => {
+            setting_action("SNAPSHOT_SCHEDULE", "schedule of snapshots", path, Some(schedule.to_string()))
+        }
+        SnapshotChange::Mirrors { adoption: Some(Adoption { name, replaces: true, .. }), .. } => {
+            snapshot_action("SNAPSHOT_REPLACED", REPLACE, "", path, name)
+        }
+        SnapshotChange::Mirrors { event, .. } => match (*event)? {
+            MirrorEvent::Began => of_directory("MIRROR", BEGIN, "a mirror of"),
+            MirrorEvent::Ended => of_directory("MIRROR", END, "a mirror of"),
+            MirrorEvent::Promoted => of_directory("MIRROR", ["promoted", "promote"], "the copy"),
+            MirrorEvent::RollsBack => of_directory("ROLLBACK", BEGIN, "a rollback of"),
+        },
+    })
+}
+
 fn mutation_action(mutation: &Mutation) -> Option<AuditedAction> {
     let switch = |is_on: bool| if is_on { BEGIN } else { END };
     Some(match mutation {
         Mutation::DeleteSnapshot { path, name } => {
-            let snapshot = format!("{}/.snapshot/{}", path_text(path).trim_end_matches('/'), printable(name));
-            let action = action(
-                "SNAPSHOT_DELETED",
-                &snapshot,
-                ["deleted", "delete"],
-                format!("the snapshot {snapshot}"),
-            );
-            AuditedAction { path: Some(path.clone()), ..action }
+            snapshot_action("SNAPSHOT_DELETED", DELETE, "", path, name)
         }
         Mutation::EmptyTrash { .. } => action("TRASH_EMPTIED", "", ["emptied", "empty"], "the trash"),
         Mutation::SetQuota { path, quota: Quota { entries, bytes } } => {

@@ -27,7 +27,8 @@ pub const LOST_FOUND: &str = "/lost+found";
 /// Ids of files and snapshots have fewer bits to spare.
 const IDS_SKIPPED: u64 = 1 << 32;
 const FILE_IDS_SKIPPED: u64 = 1 << 30;
-const SNAPSHOT_IDS_SKIPPED: u64 = 1 << 10;
+/// A mirror that runs every minute uses this many numbers in 45 days.
+const SNAPSHOT_IDS_SKIPPED: u64 = 1 << 16;
 const MEMBER_IDS_SKIPPED: u32 = 1 << 16;
 
 /// A chunkserver and the public key of its certificate.
@@ -354,6 +355,7 @@ impl Metadata {
         // Forks that were completed after this state hold unique data. Like other unknown chunks, they become
         // files in `LOST_FOUND`.
         self.snapshots.begin_generation(begun * SNAPSHOT_IDS_SKIPPED);
+        self.retention.begin_generation();
         self.clones.clear();
         for holder in self.locks.holders().collect::<Vec<_>>() {
             self.locks.remove_holder(holder);

@@ -5,6 +5,7 @@
 
 mod next_failure;
 mod quotas;
+mod snapshots;
 
 use crate::chunks::attempts::RepairAttempts;
 use crate::chunks::index::ReplicaSetKey;
@@ -49,6 +50,8 @@ const SPACE_LOW_PERCENT: u128 = 15;
 pub struct LeaderView {
     /// The log's time.
     pub now_ns: u64,
+    /// The leader's wall clock, in nanoseconds since 1970.
+    pub wall_ns: i64,
     /// How long this master has been the leader.
     pub term_age_ms: u64,
     /// How long each store that is not live has been down, including stores that are declared lost.
@@ -239,6 +242,8 @@ impl HealthCheck<'_> {
         });
         problems.extend(self.label_space_problem(view));
         problems.extend(quotas::low_quotas(self.state, view));
+        problems.extend(snapshots::late_mirrors(self.state, view));
+        problems.extend(snapshots::many_snapshots(self.state, view));
         problems.extend(self.late_scrubs(view));
         problems.extend(self.mixed_versions(view));
         problems.extend(self.few_racks_problem(view));

@@ -29,7 +29,7 @@ impl ProblemSet {
             for item in items {
                 let object = match code.as_str() {
                     // Identify the directory by its id, which survives a rename.
-                    "QUOTA_LOW" => {
+                    "QUOTA_LOW" | "MIRROR_LATE" => {
                         item.rsplit_once("): ").and_then(|(directory, _)| directory.rsplit('(').next())
                     }
                     _ => item.split(' ').next(),
@@ -79,7 +79,7 @@ fn item_suffix(code: &str) -> Option<&'static str> {
         "MASTER_DOWN" => " does not answer",
         "MASTER_FULL" => " has a full disk",
         "MASTERS_DIFFER" => " has another state than the leader",
-        "CLOCKS_DIFFER" | "QUOTA_LOW" => "",
+        "CLOCKS_DIFFER" | "QUOTA_LOW" | "MIRROR_LATE" => "",
         _ => return None,
     })
 }
@@ -105,6 +105,7 @@ fn problem_text(Problem { code, items, count, .. }: &Problem) -> String {
         "RACK_FULL" => "racks are nearly full".into(),
         "RACK_CROWDED" => "racks have too many strips of a chunk".into(),
         "VERSIONS_MIXED" => "chunkservers have different versions".into(),
+        "SNAPSHOTS_MANY" => "few more snapshots can be taken".into(),
         "ADDRESS_LOCAL" => "servers have loopback addresses".into(),
         _ => "health reports a problem".into(),
     };

@@ -1,11 +1,14 @@
 //! Changes of attributes: times, extended attributes and policies.
 
 use crate::namespace::quota::admission::QuotaDemand;
+use crate::tree::inode::Origin;
 use crate::tree::{refuse, require_at};
 use crate::{Answer, Metadata};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX};
+use common::wire::client_master::differences::InodeAttributes;
 use common::wire::client_master::{MasterReply, Policy, SetTime};
 use common::{Code, Feature, FileId, Refusal};
+use std::collections::BTreeMap;
 
 /// New attributes for an inode. `None` keeps the current value.
 #[derive(Clone, Copy)]
@@ -15,6 +18,10 @@ pub(crate) struct AttrChange {
     pub gid: Option<u32>,
     pub atime: SetTime,
     pub mtime: SetTime,
+}
+
+fn require_xattr_name(name: &[u8]) -> Answer<()> {
+    require_at(!name.is_empty() && name.len() <= NAME_BYTES_MAX && !name.contains(&0), Code::BadName, name)
 }
 
 impl Metadata {
@@ -41,8 +48,7 @@ impl Metadata {
         there: Option<bool>,
         now: i64,
     ) -> Answer<MasterReply> {
-        let is_name = !name.is_empty() && name.len() <= NAME_BYTES_MAX && !name.contains(&0);
-        require_at(is_name, Code::BadName, name)?;
+        require_xattr_name(name)?;
         let id = self.tree.resolve(path)?;
         let known = self.tree.extras().get(&id).map(|e| &e.xattrs[..]).unwrap_or_default();
         let at = known.iter().position(|(known, _)| known == name);
@@ -65,6 +71,48 @@ impl Metadata {
         self.tree.change_extra(id, |extra| extra.set_xattr(name, value));
         self.tree.keep_data_time(id, now);
         self.tree.change(id, |inode| inode.on_change(now));
+        Ok(MasterReply::Done)
+    }
+
+    /// Gives an inode the attributes of its original.
+    pub(crate) fn restore_attributes(
+        &mut self,
+        path: &[u8],
+        new: &InodeAttributes,
+        adds_xattrs: bool,
+        now: i64,
+    ) -> Answer<MasterReply> {
+        let id = self.tree.resolve(path)?;
+        // The end of the announced period would change the time, and drop the tag.
+        require_at(!self.is_overwriting(id), Code::Busy, path)?;
+        require_at(
+            new.tag.is_none() || !self.tree.inodes()[&id].has_open_chunk,
+            Code::WrongChunkIndex,
+            path,
+        )?;
+        require_at(new.has_key.is_none() || self.tree.is_directory(id), Code::NotADirectory, path)?;
+        new.xattrs.iter().try_for_each(|(name, _)| require_xattr_name(name))?;
+        let old = self.tree.extras().get(&id);
+        let kept = old.filter(|_| adds_xattrs).into_iter().flat_map(|old| &old.xattrs);
+        let xattrs: BTreeMap<Vec<u8>, Vec<u8>> = kept.chain(&new.xattrs).cloned().collect();
+        let taken: usize = xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
+        require_at(taken <= XATTR_BYTES_MAX, Code::AttributesTooBig, path)?;
+        let freed = old.map_or(0, |old| old.xattr_bytes());
+        let [minus, plus] = [freed, taken].map(|bytes| self.attribute_cost(bytes as u64));
+        self.check_inode_quotas(id, QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) })?;
+        self.tree.change_extra(id, |extra| extra.xattrs = xattrs.into_iter().collect());
+        self.tree.set_times(id, SetTime::At(new.atime_ns), SetTime::At(new.mtime_ns), now);
+        self.tree.set_tag(id, new.tag);
+        self.tree.change(id, |inode| {
+            (inode.uid, inode.gid) = (new.uid, new.gid);
+            inode.set_mode(new.mode);
+            inode.on_change(now);
+            inode.set_origin(match new.has_key {
+                None => Origin::FileApi,
+                Some(false) => Origin::Put,
+                Some(true) => Origin::DirectoryKey,
+            });
+        });
         Ok(MasterReply::Done)
     }
 

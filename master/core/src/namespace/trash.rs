@@ -532,6 +532,7 @@ impl Metadata {
         self.quotas.remove(&file);
         self.erasure_policies.remove(&file);
         self.cold_policies.remove(&file);
+        self.retention.forget_directory(file);
         self.forget_orphan_root(file);
     }
 

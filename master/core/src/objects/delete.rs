@@ -138,6 +138,7 @@ impl Metadata {
         self.tree.policies().get(&directory).is_some_and(|policy| *policy != Default::default())
             || self.quotas.contains_key(&directory)
             || self.erasure_policies.contains_key(&directory)
+            || self.retention.plans().contains_key(&directory)
             || self.cold_policies.contains_key(&directory)
             || self.access.client_roots.contains_key(&directory)
             || self.snapshots.values().any(|snapshot| snapshot.head.root == directory)

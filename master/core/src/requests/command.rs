@@ -4,6 +4,7 @@
 use bincode::{Decode, Encode};
 use common::wire::access::Applicant;
 use common::wire::chunk_master::{Register, ReplicaRemoval, StoreDetails, StoreReply};
+use common::wire::client_master::snapshots::Interval;
 use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::figures::MinuteLoad;
 use common::wire::health::events::EventNote;
@@ -153,6 +154,9 @@ pub enum Command {
     Event(Box<NewEvent>),
     /// Records the load of the last minute.
     Load(MinuteLoad),
+    /// Takes a snapshot if the directory's schedule still asks for it, and nothing below the directory is
+    /// delegated. Masters accept it with `Feature::Mirrors`.
+    ScheduledSnapshot { directory: FileId, interval: Interval, name: Vec<u8> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

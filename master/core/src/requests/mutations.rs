@@ -6,6 +6,7 @@ use crate::requests::keys::{keys_of_deletions, keys_of_put};
 use crate::{Metadata, Need};
 use common::fence::is_holder_fence;
 use common::limits::{CLAIM_RANGES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
+use common::wire::client_master::snapshots::{SnapshotChange, is_snapshot_of_mirror};
 use common::wire::client_master::{
     ACL_XATTRS, Condition, Conditional, Mutation, NameChange, ORPHANS_MAX, PUNCH_CHUNKS_MAX, REPORT_FILES_MAX,
 };
@@ -248,7 +249,29 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .path(path, PathUse::ReadsDirectory)
             .max_len(name, NAME_BYTES_MAX)
             .also_on_full_disk()
-            .event(true),
+            .event(!is_snapshot_of_mirror(name)),
+        Mutation::ManageSnapshots { path, change } => {
+            let any =
+                not_for_limited(Need::Write).requires(Feature::Mirrors).path(path, PathUse::ReadsPolicy);
+            match &**change {
+                SnapshotChange::Hold { ms, .. } => any.event(ms.is_none()),
+                SnapshotChange::Release { .. } | SnapshotChange::DeleteByForce { .. } => {
+                    any.also_on_full_disk().event(true)
+                }
+                SnapshotChange::Schedule(_) => any.event(true),
+                SnapshotChange::Mirrors { adoption, event, .. } => {
+                    any.event(event.is_some() || adoption.as_ref().is_some_and(|adoption| adoption.replaces))
+                }
+            }
+        }
+        // Limited clients receive no snapshots.
+        Mutation::RestoreAttributes { path, attributes, .. } => not_for_limited(Need::Write)
+            .requires(Feature::Mirrors)
+            .invalid_if(
+                attributes.xattrs.iter().any(|(_, value)| value.len() > XATTR_VALUE_BYTES_MAX),
+                "value: at most 32 KiB",
+            )
+            .path(path, PathUse::SetsAcl),
         Mutation::EmptyTrash { .. } => not_for_limited(Need::Write).also_on_full_disk().event(true),
 
         // Recall delegations, whose holders create files with the directory's policy. Caches stay valid:

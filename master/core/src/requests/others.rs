@@ -50,6 +50,13 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
             for_readers(Process)
         }
         MasterRequest::Events(_) => for_readers(Process).requires(Feature::Events),
+        MasterRequest::Mirrors => for_readers(Process).requires(Feature::Mirrors),
+        MasterRequest::SnapshotsOf { directory } => {
+            for_readers(Process).requires(Feature::Mirrors).file(*directory, FileUse::Reads)
+        }
+        MasterRequest::Differences { query, .. } => {
+            for_readers(LongPoll).requires(Feature::Mirrors).file(query.directory, FileUse::Reads)
+        }
 
         // Objects. The `objects` module checks each key against the limits of both the client and the S3 key.
         MasterRequest::ListObjects(request) | MasterRequest::ListObjectsPlus(request) => {

@@ -107,11 +107,20 @@ impl Snapshots {
         let number = self.tables.next_snapshot;
         let SnapshotHead { root, name, .. } = &snapshot.head;
         require_at(self.find(*root, name).is_none(), Code::Exists, name)?;
-        let has_room = self.len() < SNAPSHOTS_MAX && number < FileId::SNAPSHOT_MAX;
-        require(has_room, Code::TooManySnapshots, SNAPSHOTS_MAX)?;
+        require(self.has_room(), Code::TooManySnapshots, SNAPSHOTS_MAX)?;
         self.tables.next_snapshot += 1;
         self.tables.snapshots.insert(number, snapshot);
         Ok(number)
+    }
+
+    pub fn has_room(&self) -> bool {
+        self.len() < SNAPSHOTS_MAX && self.tables.next_snapshot < FileId::SNAPSHOT_MAX
+    }
+
+    /// Gives a received snapshot the name and the time of its original.
+    pub fn rename(&mut self, number: u64, name: &[u8], taken_ns: i64) {
+        let head = &mut self.tables.snapshots.get_mut(&number).expect("the caller found it").head;
+        (head.name, head.taken_ns) = (name.to_vec(), taken_ns);
     }
 
     pub fn remove(&mut self, number: u64) {
@@ -303,6 +312,8 @@ impl Metadata {
             );
         }
         assert_eq!(forks.len(), origins.len());
+        assert!(self.retention.marks().keys().all(|number| self.snapshots.contains_key(number)));
+        assert!(self.retention.plans().keys().all(|directory| self.tree.inodes().contains_key(directory)));
         for (_, handle) in kept.keys() {
             let chunk = self.chunks.get(handle).expect("what is kept exists");
             let live =

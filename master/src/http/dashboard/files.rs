@@ -2,8 +2,9 @@
 
 use super::page::{Tab, document, usage_bar};
 use super::view::{ChunkRow, FilesView, PathContent};
-use crate::http::html::text::{bytes, counted, name, with_commas};
+use crate::http::html::text::{age, bytes, counted, name, with_commas};
 use common::StoreId;
+use common::wire::client_master::snapshots::MirrorStatus;
 use common::wire::space::SizedEntry;
 use maud::{Markup, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
@@ -72,6 +73,30 @@ pub fn directory_table(path: &[u8], entries: &[SizedEntry], more: bool) -> Marku
             }
         }
         @if more { p.note { "There are more; " code { "cairn ls" } " lists all." } }
+    }
+}
+
+pub fn mirrors_section(mirrors: &[MirrorStatus]) -> Markup {
+    html! {
+        section hidden[mirrors.is_empty()] {
+            @if !mirrors.is_empty() {
+                h2 { "Mirrors" }
+                table.files {
+                    thead { tr { th { "Directory" } th { "Role" } th { "Other side" } th.number { "Age of the copy" } } }
+                    @for status in mirrors {
+                        tr {
+                            td.item { a href=(link(&status.path)) { (name(&status.path)) } }
+                            td { (status.mirror.role.name()) }
+                            td.item { (name(status.mirror.peer_name.as_bytes())) }
+                            td.number {
+                                @if status.latest.is_some() { (age(status.age_ms)) } @else { "none yet" }
+                                @if status.is_late() { ", late" }
+                            }
+                        }
+                    }
+                }
+            }
+        }
     }
 }
 

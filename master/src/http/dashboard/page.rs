@@ -40,6 +40,7 @@ pub fn page(view: &View) -> String {
                         (activity::latest_events(&restricted.events))
                         section { h2 { "Largest directories and files" } (files::directory_table(b"/", &restricted.largest_entries, false)) }
                     }
+                    (files::mirrors_section(&restricted.mirrors))
                     (activity::busiest_clients(&restricted.clients))
                 }
                 None => { section { p.note { (with_code_spans(NAMES_HIDDEN_NOTICE)) } } }

@@ -180,7 +180,12 @@ impl DataSource {
                 .put(self.largest_entries(b"/", TOP_ROWS).await.unwrap_or_default(), LARGEST_ENTRIES_TTL),
         };
         let (events, clients) = tokio::join!(self.last_events(TOP_ROWS), self.clients());
+        let mirrors = match self.query(MasterRequest::Mirrors).await {
+            Ok(MasterReply::Mirrors(mirrors)) => mirrors,
+            _ => vec![],
+        };
         let restricted = RestrictedParts {
+            mirrors,
             largest_entries: largest,
             events: events.unwrap_or_default(),
             clients: clients.unwrap_or_default(),

@@ -5,6 +5,7 @@ use crate::http::html::text::{counted, with_commas};
 use common::load::Load;
 use common::wire::StoreInfo;
 use common::wire::client_master::RepairItem;
+use common::wire::client_master::snapshots::MirrorStatus;
 use common::wire::erasure::ErasureReport;
 use common::wire::figures::clients::ClientLoad;
 use common::wire::figures::{FIGURES_MS, MINUTES_PER_DAY, MinuteLoad, StoreHistory};
@@ -76,6 +77,7 @@ pub struct ClusterReport {
 pub struct RestrictedParts {
     /// The largest entries of the root directory.
     pub largest_entries: Vec<SizedEntry>,
+    pub mirrors: Vec<MirrorStatus>,
     /// The last events, the oldest first.
     pub events: Vec<Event>,
     /// The busiest first.

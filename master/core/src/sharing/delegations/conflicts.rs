@@ -77,7 +77,7 @@ impl Metadata {
 
     /// Any delegation at or below a directory, even the requester's own: an operation on a tree must see all
     /// earlier changes in it.
-    fn conflict_below(&self, root: FileId) -> Option<DelegationConflict> {
+    pub fn conflict_below(&self, root: FileId) -> Option<DelegationConflict> {
         let is_below = |at: FileId| root == ROOT || self.tree.encloses(root, at);
         let mut found = self.delegations.directories.iter().filter(|(directory, _)| is_below(**directory));
         found.next().map(|(&directory, &holder)| DelegationConflict { holder, directory, recalls_all: true })

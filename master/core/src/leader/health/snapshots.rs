@@ -1,0 +1,53 @@
+//! Finds mirrors that lag, and warns before no snapshot can be taken any more.
+
+use super::{LeaderView, problem};
+use crate::Metadata;
+use common::FileId;
+use common::limits::SNAPSHOTS_MAX;
+use common::units::{format_age, printable};
+use common::wire::client_master::snapshots::{MirrorRole, MirrorStatus};
+use common::wire::health::{PROBLEM_ITEMS_MAX, Problem, Severity};
+
+/// The share of the snapshots, or of their numbers, from which on health warns, in percent.
+const WARN_USED_PERCENT: u64 = 90;
+
+pub(super) fn late_mirrors(state: &Metadata, view: &LeaderView) -> Option<Problem> {
+    let mut late: Vec<_> = state.mirrors_without_paths(view.wall_ns).filter(MirrorStatus::is_late).collect();
+    let (count, ms) =
+        (late.len() as u64, late.iter().map(|late| late.age_ms - 3 * late.mirror.period_ms).max()?);
+    late.truncate(PROBLEM_ITEMS_MAX);
+    state.add_paths(&mut late);
+    let items = late.iter().map(|MirrorStatus { directory, path, mirror, age_ms, .. }| {
+        let direction = if mirror.role == MirrorRole::Copy { "from" } else { "to" };
+        let (path, age) = (printable(path), format_age(*age_ms));
+        format!("{path} ({directory}): the mirror {direction} {} is {age} behind", mirror.peer)
+    });
+    let remedy = "Check that `cairn mirror` runs, and read its log. If the mirror is not needed any more, type `cairn \
+                  mirror end DIRECTORY`.";
+    Some(problem("MIRROR_LATE", Severity::Warning, count, ms, items.collect(), remedy))
+}
+
+pub(super) fn many_snapshots(state: &Metadata, view: &LeaderView) -> Option<Problem> {
+    const CODE: &str = "SNAPSHOTS_MANY";
+    let limits = [
+        (
+            state.snapshots.len() as u64,
+            SNAPSHOTS_MAX as u64,
+            "snapshots",
+            "At the limit, schedules and mirrors stop. Delete snapshots; `cairn snapshot list` shows them.",
+        ),
+        (
+            state.last_snapshot(),
+            FileId::SNAPSHOT_MAX,
+            "numbers for snapshots",
+            "Numbers are never used again. Take snapshots less often, and mirror the files to a new cluster in time.",
+        ),
+    ];
+    let (used, max, what, remedy) =
+        limits.into_iter().find(|(used, max, ..)| used * 100 >= max * WARN_USED_PERCENT)?;
+    let ms = state
+        .events
+        .problem_since(CODE)
+        .map_or(0, |since_ns| view.now_ns.saturating_sub(since_ns) / 1_000_000);
+    Some(problem(CODE, Severity::Warning, 1, ms, vec![format!("{used} of {max} {what} are used")], remedy))
+}
