@@ -4,6 +4,7 @@
 mod admin;
 mod files;
 mod help;
+mod mirror;
 mod mount;
 mod servers;
 mod tools;
@@ -11,7 +12,8 @@ mod tools;
 pub use admin::erasure::ErasureArg;
 pub use admin::security::{CertsCommand, ClientCommand, DAY_MS, NewClient, SecurityCommand};
 pub use admin::{Admin, MasterCommand, ServerName, StoreName};
-pub use files::{Fs, Snapshot};
+pub use files::{Fs, Hold, Snapshot};
+pub use mirror::{Mirror, MirrorCommand, Receive, Send, Sides, split_side};
 pub use mount::Mount;
 pub use servers::{Chunkserver, Master, Up, s3};
 pub use tools::bench::{Bench, BenchCommand};
@@ -84,11 +86,34 @@ pub enum Command {
     S3(s3::S3),
     #[command(flatten)]
     Fs(Fs),
-    /// Create, list, restore and delete snapshots of directories
+    /// Create, schedule, compare, restore and delete snapshots of directories
     Snapshot {
         #[command(subcommand)]
         command: Snapshot,
     },
+    /// Write a snapshot, or its difference from an earlier one, to standard output
+    #[command(
+        after_help = "Examples:\n  cairn send /home monday > monday.cairn\n  cairn send /home tuesday --from monday > tuesday.cairn"
+    )]
+    Send(Send),
+    /// Apply the streams of `cairn send` on standard input to a directory
+    ///
+    /// Each stream ends with a snapshot that equals the one that was sent. The directory must be empty, or equal
+    /// to the snapshot on which the stream builds. After an interruption, the same stream continues the transfer.
+    ///
+    /// JSON, one object per stream: `snapshot`, `diverged`, `changes`, `bytes` (of data) and `ms`.
+    #[command(after_help = "Example:\n  cat monday.cairn tuesday.cairn | cairn receive /restored")]
+    Receive(Receive),
+    /// Keep a copy of a directory in another cluster
+    ///
+    /// Each round takes a snapshot, sends what has changed since the last one, and deletes the mirror's older
+    /// snapshots. An interrupted transfer continues in the next round.
+    ///
+    /// JSON, one object per round: as for `receive`.
+    #[command(
+        after_help = "Examples:\n  cairn mirror /home second.toml:/home\n  cairn mirror ssh://first/home /home --every 1m"
+    )]
+    Mirror(Mirror),
     /// Administer a cluster
     Admin {
         #[command(subcommand)]

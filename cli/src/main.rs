@@ -3,6 +3,7 @@
 mod admin;
 mod args;
 mod files;
+mod mirrors;
 mod mount;
 mod servers;
 mod support;
@@ -66,10 +67,13 @@ fn init_process(command: &Command) -> anyhow::Result<Option<Log>> {
     if matches!(command, Command::Up(_) | Command::Master(_) | Command::Chunkserver(_)) {
         return Ok(None);
     }
-    // Mounts and gateways must survive a closed log pipe, and a drill must still clean up and report.
+    // Mounts, gateways and mirrors must survive a closed pipe, and a drill must still clean up and report.
     if !matches!(
         command,
-        Command::Mount(args::Mount { detach: false, .. }) | Command::S3(_) | Command::Drill(_)
+        Command::Mount(args::Mount { detach: false, .. })
+            | Command::S3(_)
+            | Command::Drill(_)
+            | Command::Mirror(args::Mirror { command: None | Some(args::MirrorCommand::Verify(_)), .. })
     ) {
         chunkserver::parent::end_on_broken_pipe();
     }
@@ -110,6 +114,9 @@ fn program_name(command: &Command) -> &'static str {
         Command::Mount(_) => "cairn mount",
         Command::S3(_) => "cairn s3",
         Command::Admin { .. } => "cairn admin",
+        Command::Mirror(_) => "cairn mirror",
+        Command::Send(_) => "cairn send",
+        Command::Receive(_) => "cairn receive",
         Command::Bench(_) => "cairn bench",
         Command::Drill(_) => "cairn drill",
         Command::Fs(Fs::Put { .. }) => "cairn put",
@@ -143,6 +150,11 @@ fn run(mut args: Cairn) -> anyhow::Result<()> {
         Command::Snapshot { command } => {
             with_client(find(&cluster)?, |client| files::snapshot::run(client, command, json))
         }
+        Command::Send(options) => {
+            with_client(find(&cluster)?, |client| mirrors::streams::send(client, options))
+        }
+        Command::Receive(options) => mirrors::streams::receive(options, &cluster, json),
+        Command::Mirror(options) => mirrors::run(options, &cluster, json),
         Command::Admin { command } => admin::run(command, &cluster, json),
         Command::Bench(bench) => tools::benchmark::run(&cluster, bench, json),
     }

@@ -84,7 +84,15 @@ impl WorkingDirectory {
 
 /// Rewrites paths through a mount as cluster paths, and defaults `--cluster` to the mount's cluster.
 pub fn translate(args: &mut Cairn) -> anyhow::Result<()> {
-    let is_client = matches!(args.command, Command::Fs(_) | Command::Snapshot { .. } | Command::Admin { .. });
+    let is_client = matches!(
+        args.command,
+        Command::Fs(_)
+            | Command::Snapshot { .. }
+            | Command::Admin { .. }
+            | Command::Send(_)
+            | Command::Receive(_)
+            | Command::Mirror(_)
+    );
     if !is_client && arguments::cluster_paths(&mut args.command).is_empty() {
         return Ok(());
     }

@@ -20,6 +20,7 @@ mod mounted;
 mod outcome;
 mod registers;
 mod report;
+mod site_lost;
 mod snapshots;
 mod storm;
 mod table;
@@ -198,6 +199,11 @@ pub const DRILLS: &[Drill] = &[
         DrillKind::EnableSecurity,
         "an open cluster gets certificates, is closed, and replaces its authority; the leading master is killed after each step",
     ),
+    drill(
+        "site-lost",
+        DrillKind::SiteLost,
+        "a whole cluster is killed; its mirror is promoted and used, and later copied back",
+    ),
     drill("full-disk", DrillKind::FullDisk, "everything on one small disk, until it is full"),
 ];
 
@@ -317,6 +323,7 @@ pub fn run<'a>(
                 DrillKind::RandomFileOps => files::run(setup, &mut outcome).await,
                 DrillKind::EnableSecurity => close::run(setup, &mut outcome).await,
                 DrillKind::MountWrites => mounted::run(setup, &mut outcome).await,
+                DrillKind::SiteLost => site_lost::run(setup, &mut outcome).await,
                 DrillKind::ManyChunks => many::run(setup, &mut outcome).await,
                 DrillKind::ManyNames => many_names::run(setup, &mut outcome).await,
                 DrillKind::ManyClients => crowd::run(setup, &mut outcome).await,

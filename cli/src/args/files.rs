@@ -290,7 +290,7 @@ pub enum Snapshot {
     /// It contains every write that was acknowledged before, and none that is made after it. Taking it copies
     /// nothing.
     ///
-    /// JSON: as for `snapshot list`, and `ms` (the time that it took).
+    /// JSON: as for `snapshot list` without `identity` and `holds`, and `ms` (the time that it took).
     #[command(
         after_help = "Examples:\n  cairn snapshot create /docs monday\n  cairn ls /docs/.snapshot/monday"
     )]
@@ -306,7 +306,8 @@ pub enum Snapshot {
     /// under the last one.
     ///
     /// JSON, one object per snapshot: `number`, `dir`, `name`, `seen_as` (the path in which it appears),
-    /// `taken_ns`, `kept_chunks` and `kept_bytes` (held only by snapshots).
+    /// `taken_ns`, `kept_chunks` and `kept_bytes` (held only by snapshots), `identity` (the same for a
+    /// snapshot and its received copies) and `holds`.
     List {
         /// Only those of this directory
         dir: Option<OsString>,
@@ -337,5 +338,71 @@ pub enum Snapshot {
         dir: OsString,
         /// Names
         names: Vec<OsString>,
+        /// Also delete snapshots that are held
+        #[arg(long)]
+        force: bool,
     },
+    /// List what differs between two snapshots, or between a snapshot and the present
+    ///
+    /// Each line begins with added, removed, moved, linked, changed (the file was written to) or attributes (only
+    /// these differ). The time grows with the changes, not with the number of files.
+    ///
+    /// JSON, one object per line: `change`, `path` and `to`; `path_bytes` and `to_bytes` if these are not UTF-8.
+    Diff {
+        /// Directory of which the snapshots were taken
+        dir: OsString,
+        /// Name of the first snapshot
+        from: OsString,
+        /// Name of the second one [default: the present state]
+        to: Option<OsString>,
+    },
+    /// Make a directory equal to one of its snapshots
+    ///
+    /// Unlike `restore`, this also removes newer files. The present state stays in a held snapshot
+    /// `diverged-TIME`, and so do all other snapshots. Stop the programs that write to the directory first.
+    ///
+    /// JSON: `snapshot` and `diverged`.
+    Rollback {
+        /// Directory of which the snapshot was taken
+        #[arg(value_parser = nonempty_path())]
+        dir: OsString,
+        /// Name of the snapshot
+        name: OsString,
+    },
+    /// Show or set how often the masters take snapshots of a directory, and how many they keep
+    ///
+    /// The first ones are taken at once, and the others when an hour, a day or a week begins in UTC. A schedule
+    /// deletes only its own snapshots, and none that is held. With 0, it neither takes nor deletes any.
+    ///
+    /// JSON: `dir`, `hourly`, `daily` and `weekly`.
+    #[command(after_help = "Example:\n  cairn snapshot schedule /home --hourly 24 --daily 14")]
+    Schedule {
+        /// Directory
+        #[arg(value_parser = nonempty_path())]
+        dir: OsString,
+        /// Hourly snapshots to keep
+        #[arg(long, value_name = "COUNT")]
+        hourly: Option<u16>,
+        /// Daily snapshots to keep
+        #[arg(long, value_name = "COUNT")]
+        daily: Option<u16>,
+        /// Weekly snapshots to keep
+        #[arg(long, value_name = "COUNT")]
+        weekly: Option<u16>,
+    },
+    /// Protect a snapshot from schedules, from mirrors, and from `delete` without --force
+    Hold(Hold),
+    /// End a hold
+    Release(Hold),
+}
+
+#[derive(clap::Args)]
+pub struct Hold {
+    /// Directory of which the snapshot was taken
+    pub dir: OsString,
+    /// Name of the snapshot
+    pub name: OsString,
+    /// Name of the hold; a snapshot can have 8
+    #[arg(default_value = "keep")]
+    pub hold: String,
 }

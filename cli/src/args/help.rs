@@ -16,7 +16,7 @@ const COMMANDS: &CommandGroups = &[
     ("Show files", &["ls", "tree", "stat", "cat", "du", "df"]),
     ("Copy files", &["put", "get", "cp"]),
     ("Change files", &["mkdir", "mv", "ln", "rm", "touch", "truncate", "append"]),
-    ("Restore files", &["undelete", "snapshot"]),
+    ("Back up and restore files", &["undelete", "snapshot", "send", "receive", "mirror"]),
     ("Test a cluster", &["bench", "drill"]),
     ("Other commands", &[]),
     ("For developers", &["sim", "node"]),

@@ -14,14 +14,19 @@ pub fn with_client<F>(config: client::Config, work: impl FnOnce(client::Client) 
 where
     F: Future<Output = anyhow::Result<()>>,
 {
-    let runtime = runtime()?;
-    let done = runtime.block_on(async {
+    run_to_end(async {
         let on_wait = wait_notifier(&config);
         let client = client::Client::connect_telling(config, on_wait).await?;
         let done = work(client.clone()).await;
         client.close().await;
         done
-    });
+    })
+}
+
+/// Runs the work of a command on a new runtime.
+pub fn run_to_end(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let runtime = runtime()?;
+    let done = runtime.block_on(work);
     // Let interrupted tasks clean up, but not for ever: a read of standard input or a pipe may never end.
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     done

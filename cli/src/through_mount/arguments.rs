@@ -2,7 +2,7 @@
 
 use super::table::{Mount, MountTable};
 use super::walk;
-use crate::args::{Admin, ClientCommand, Command, Fs, Snapshot};
+use crate::args::{Admin, ClientCommand, Command, Fs, MirrorCommand, Sides, Snapshot};
 use crate::support::paths::{has_dir_suffix, is_stdout};
 use std::ffi::OsString;
 
@@ -83,6 +83,17 @@ pub fn cluster_paths(command: &mut Command) -> Vec<PathArgument<'_>> {
         Command::Fs(command) => fs_paths(command),
         Command::Snapshot { command } => snapshot_paths(command),
         Command::Admin { command } => admin_paths(command),
+        Command::Send(send) => used_as([&mut send.dir], READS_TARGET),
+        Command::Receive(receive) => used_as(&mut receive.dir, CHANGES_TARGET),
+        Command::Mirror(mirror) => match &mut mirror.command {
+            None => mirror_paths(&mut mirror.sides),
+            Some(MirrorCommand::Verify(sides)) => mirror_paths(sides),
+            Some(MirrorCommand::Status { dir }) => used_as(dir.as_mut().filter(is_plain_path), READS_TARGET),
+            Some(MirrorCommand::Promote { dir } | MirrorCommand::End { dir, .. }) => {
+                used_as(Some(dir).filter(is_plain_path), CHANGES_TARGET)
+            }
+            Some(MirrorCommand::Serve { .. }) => vec![],
+        },
         Command::Mount(mount) => used_as(&mut mount.root, CHANGES_TARGET),
         Command::Drill(drill) => used_as(&mut drill.path, CHANGES_TARGET),
         Command::S3(gateway) => used_as(&mut gateway.root, CHANGES_TARGET),
@@ -124,9 +135,24 @@ fn fs_paths(command: &mut Fs) -> Vec<PathArgument<'_>> {
     }
 }
 
+/// Whether a side of a mirror names no cluster or host.
+fn is_plain_path(side: &&mut OsString) -> bool {
+    !side.as_encoded_bytes().contains(&b':')
+}
+
+fn mirror_paths(sides: &mut Sides) -> Vec<PathArgument<'_>> {
+    let both = sides.from.iter_mut().chain(&mut sides.to);
+    used_as(both.filter(is_plain_path), CHANGES_TARGET)
+}
+
 fn snapshot_paths(command: &mut Snapshot) -> Vec<PathArgument<'_>> {
     match command {
-        Snapshot::Create { dir, .. } | Snapshot::Delete { dir, .. } => used_as([dir], CHANGES_TARGET),
+        Snapshot::Create { dir, .. }
+        | Snapshot::Delete { dir, .. }
+        | Snapshot::Rollback { dir, .. }
+        | Snapshot::Schedule { dir, .. } => used_as([dir], CHANGES_TARGET),
+        Snapshot::Hold(hold) | Snapshot::Release(hold) => used_as([&mut hold.dir], CHANGES_TARGET),
+        Snapshot::Diff { dir, .. } => used_as([dir], READS_TARGET),
         Snapshot::List { dir } => used_as(dir, READS_TARGET),
         Snapshot::Restore { dir, paths, .. } => {
             concat(used_as([dir], CHANGES_TARGET), used_as(paths, CHANGES_NAME))
@@ -168,6 +194,10 @@ mod tests {
             "snapshot create P x",
             "snapshot delete P x y",
             "snapshot restore P x P P",
+            "snapshot diff P x y",
+            "send P x --from y",
+            "mirror P x:/y",
+            "mirror verify ssh://x/y P",
             "admin audit P --from P --save x",
             "admin policy P --label x",
             "admin quota P",

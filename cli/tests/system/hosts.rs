@@ -6,4 +6,5 @@ mod drill_watch;
 pub mod joining;
 mod released;
 mod restarts;
+mod second_site;
 mod slow_links;

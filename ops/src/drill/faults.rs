@@ -43,6 +43,7 @@ pub(super) enum DrillKind {
     ManyChunks,
     ManyClients,
     ManyNames,
+    SiteLost,
     EnableSecurity,
     MountWrites,
     RandomFileOps,

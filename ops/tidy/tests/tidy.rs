@@ -25,12 +25,25 @@ const EDGES: &[(&str, &[&str])] = &[
     ("ops", &["common", "client", "chunkserver", "master"]),
     ("mount", &["common", "client"]),
     ("s3", &["common", "common-net", "client"]),
+    ("mirror", &["common", "client"]),
     ("csi", &["common", "common-net", "client", "mount"]),
     ("client/store", &["common", "client"]),
     // `cli` joins a cluster before there is a client.
     (
         "cli",
-        &["common", "common-net", "client", "mount", "s3", "master", "chunkserver", "sim", "bench", "ops"],
+        &[
+            "common",
+            "common-net",
+            "client",
+            "mount",
+            "s3",
+            "mirror",
+            "master",
+            "chunkserver",
+            "sim",
+            "bench",
+            "ops",
+        ],
     ),
 ];
 
@@ -48,6 +61,7 @@ const OWN_CRATES: &[&str] = &[
     "ops",
     "mount",
     "s3",
+    "mirror",
     "cairn-store",
     "cairn",
     "cairn-csi",
@@ -93,7 +107,7 @@ struct Layers {
 const LAYERS: &[Layers] = &[
     Layers {
         krate: "cli",
-        order: "servers mount tools admin files transfer through_mount args support",
+        order: "servers mount tools admin mirrors files transfer through_mount args support",
         exceptions: &[],
     },
     Layers {
@@ -134,6 +148,11 @@ const LAYERS: &[Layers] = &[
         exceptions: &[],
     },
     Layers { krate: "s3", order: "server dispatch sweep ops web model body auth http edit", exceptions: &[] },
+    Layers {
+        krate: "mirror",
+        order: "pair sites receive manifest send directory stream frames pipeline decisions record",
+        exceptions: &[],
+    },
     Layers { krate: "common/net", order: "http masters connection tls credentials host", exceptions: &[] },
 ];
 
@@ -267,7 +286,9 @@ fn cores_name_no_clock_file_socket_or_unordered_map() {
         "tokio",
         "rand::",
     ];
-    for core in ["master/core/src", "chunkserver/core/src", "client/core/src", "common/src"] {
+    for core in
+        ["master/core/src", "chunkserver/core/src", "client/core/src", "mirror/src/decisions", "common/src"]
+    {
         let mut files = vec![];
         sources(&root().join(core), &mut files);
         for file in files.iter().filter(|f| !f.ends_with("index/tests.rs")) {
@@ -295,6 +316,7 @@ fn unsafe_code_is_in_the_chunkservers_shell_and_in_five_files() {
         "cli/src",
         "mount",
         "s3",
+        "mirror",
         "chunkserver",
         "csi",
     ] {

@@ -13,18 +13,18 @@ use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
 /// Starts a program on the distant host.
-const THERE: [&str; 2] = ["nsenter", "--net=/run/netns/distant"];
+pub const THERE: [&str; 2] = ["nsenter", "--net=/run/netns/distant"];
 const FILE_BYTES: usize = 10_000_000;
 
-struct Link(Child);
+pub struct Link(Child);
 
-fn ip(typed: &str) -> anyhow::Result<()> {
+pub fn ip(typed: &str) -> anyhow::Result<()> {
     run_tool("ip", &typed.split(' ').collect::<Vec<_>>())
 }
 
 impl Link {
     /// This host gets the address 10.77.0.1.
-    fn new() -> Link {
+    pub fn new() -> Link {
         let mut delay = Command::new("python3");
         let link = Link(delay.args(["-c", include_str!("delay.py")]).stdin(Stdio::piped()).spawn().unwrap());
         ip("netns add distant").unwrap();
@@ -37,12 +37,12 @@ impl Link {
         link
     }
 
-    fn set_round_trip(&mut self, ms: u32) {
+    pub fn set_round_trip(&mut self, ms: u32) {
         self.0.stdin.as_mut().unwrap().write_all(format!("{ms}\n").as_bytes()).unwrap();
     }
 
     /// The bytes that have crossed the link in both directions, with the headers of their packets.
-    fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         let table = fs::read_to_string("/proc/self/net/dev").unwrap();
         let row = table.lines().find_map(|line| line.trim().strip_prefix("near:")).unwrap();
         let numbers: Vec<usize> = row.split_whitespace().map(|number| number.parse().unwrap()).collect();

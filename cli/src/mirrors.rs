@@ -1,0 +1,203 @@
+//! `cairn mirror`, `send` and `receive`. The crate `mirror` does the work; this folder connects and prints.
+
+pub(crate) mod streams;
+
+use crate::args::{Mirror, MirrorCommand, Sides, split_side};
+use crate::files::snapshot::{open_directory, print_reached};
+use crate::support::connect::{run_to_end, with_client};
+use crate::support::failures::AlreadyPrinted;
+use crate::support::find_cluster::find;
+use crate::support::output::{format_age, notice, plural, print_as, print_json, printable};
+use crate::support::paths::{follow_path, parse_path, resolve};
+use anyhow::{Context, Result, ensure};
+use client::Client;
+use common::wire::client_master::snapshots::MirrorStatus;
+use mirror::{FrameReader, FrameWriter, Mismatch, Pair, Permissions, Site, Ssh};
+use serde_json::json;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+use streams::{Meter, async_file};
+use tokio::time::Instant;
+
+/// After a failure, a mirror waits for its period, but at most this long.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+pub fn run(mut args: Mirror, cluster: &Option<String>, json: bool) -> Result<()> {
+    let Some(mut command) = args.command.take() else { return run_to_end(keep_up(&args, cluster, json)) };
+    let cluster = &take_cluster(&mut command)?.or(cluster.clone());
+    match command {
+        MirrorCommand::Verify(sides) => run_to_end(verify(&sides, cluster, json)),
+        MirrorCommand::Status { dir } => with_client(find(cluster)?, |client| status(client, dir, json)),
+        MirrorCommand::Promote { dir } => with_client(find(cluster)?, async |client| {
+            let (directory, path) = open_directory(&client, &dir).await?;
+            let reached = mirror::promote(&directory).await.with_context(|| printable(&path))?;
+            print_reached(&path, "can be used now; its last copy is", &reached, json);
+            Ok(())
+        }),
+        MirrorCommand::End { dir, peer } => with_client(find(cluster)?, async |client| {
+            let (directory, path) = open_directory(&client, &dir).await?;
+            mirror::end_mirror(&directory, peer.as_deref()).await.with_context(|| printable(&path))
+        }),
+        MirrorCommand::Serve { only, send_only } => with_client(find(cluster)?, async |client| {
+            let directories = only.iter().map(|dir| parse_path(dir)).collect();
+            let (input, output) = (async_file(std::io::stdin())?, async_file(std::io::stdout())?);
+            let allowed = Permissions { directories, is_send_only: send_only };
+            mirror::serve(client, allowed, FrameReader::new(input), FrameWriter::new(output)).await
+        }),
+    }
+}
+
+/// Takes the cluster from the front of a command's only directory, if that is written as `CLUSTER:/DIR`.
+fn take_cluster(command: &mut MirrorCommand) -> Result<Option<String>> {
+    use MirrorCommand::{End, Promote, Status};
+    let (Status { dir: Some(dir) } | Promote { dir } | End { dir, .. }) = command else { return Ok(None) };
+    let (Some(cluster), path) = split_side(dir) else { return Ok(None) };
+    ensure!(cluster != b"ssh", "this command does not work over ssh; type it on that host");
+    let cluster = String::from_utf8_lossy(cluster).into_owned();
+    *dir = OsStr::from_bytes(path).into();
+    Ok(Some(cluster))
+}
+
+async fn connect(sides: &Sides, cluster: &Option<String>) -> Result<Pair> {
+    let site = async |typed: &Option<OsString>| {
+        let typed = typed.as_deref().expect("the parser requires both sides");
+        connect_site(typed, sides, cluster).await.with_context(|| printable(typed.as_bytes()))
+    };
+    let (source, copy) = tokio::try_join!(site(&sides.from), site(&sides.to))?;
+    Ok(Pair { source, copy })
+}
+
+async fn connect_site(typed: &OsStr, sides: &Sides, cluster: &Option<String>) -> Result<Site> {
+    let name = printable(typed.as_bytes());
+    let (cluster, path) = match split_side(typed) {
+        (Some(b"ssh"), [b'/', b'/', rest @ ..]) => {
+            let slash = rest.iter().position(|byte| *byte == b'/').filter(|slash| *slash > 0);
+            let (host, path) = rest.split_at(slash.context("name a host and a directory: ssh://HOST/DIR")?);
+            let (command, remote_command) = (sides.ssh.clone(), sides.remote_cairn.clone());
+            let ssh = Ssh { command, destination: String::from_utf8_lossy(host).into(), remote_command };
+            return Site::over_ssh(name, &ssh, parse_path(OsStr::from_bytes(path)));
+        }
+        (Some(named), path) => {
+            let named = String::from_utf8_lossy(named).into_owned();
+            let is_cluster = named.contains(':') || std::path::Path::new(&named).exists();
+            ensure!(
+                is_cluster,
+                "there is no credential file or directory {named}; for a host, write ssh://HOST/DIR"
+            );
+            (Some(named), path)
+        }
+        (None, path) => {
+            // Otherwise `other.toml:home` would be copied into the cluster of the source, under that name.
+            let is_plain = path.starts_with(b"/") && !path.contains(&b':');
+            ensure!(
+                is_plain,
+                "write /DIR, CLUSTER:/DIR or ssh://HOST/DIR; a path with a colon needs its cluster"
+            );
+            (cluster.clone(), path)
+        }
+    };
+    let client = Client::connect(find(&cluster)?).await?;
+    let path = resolve(&client, OsStr::from_bytes(path)).await?;
+    Ok(Site::of_client(name, client, path))
+}
+
+/// Brings the copy up to date: once, or with `--every` until the process is ended.
+async fn keep_up(args: &Mirror, cluster: &Option<String>, json: bool) -> Result<()> {
+    let mut has_connected = false;
+    loop {
+        let done = match connect(&args.sides, cluster).await {
+            Ok(mut pair) => {
+                has_connected = true;
+                let done = run_rounds(&mut pair, args, json).await;
+                pair.close(done).await
+            }
+            Err(error) => Err(error),
+        };
+        let (Err(error), Some(period_ms), true) = (&done, args.every, has_connected) else { return done };
+        let pause = RETRY_PAUSE_MAX.min(Duration::from_millis(period_ms));
+        notice(format_args!("{error:#}; trying again in {} s", pause.as_secs()));
+        tokio::time::sleep(pause).await;
+    }
+}
+
+async fn run_rounds(pair: &mut Pair, args: &Mirror, json: bool) -> Result<()> {
+    loop {
+        let (began, meter) = (Instant::now(), Meter::new());
+        let round = meter.show_during(pair.round(args.every, args.discard_changes, meter.progress())).await?;
+        meter.print(&round.received, json);
+        match args.every {
+            _ if round.was_resumed => {}
+            Some(period_ms) => tokio::time::sleep_until(began + Duration::from_millis(period_ms)).await,
+            None => return Ok(()),
+        }
+    }
+}
+
+async fn verify(sides: &Sides, cluster: &Option<String>, json: bool) -> Result<()> {
+    let (mut pair, mut different) = (connect(sides, cluster).await?, 0);
+    let mut report = |path: &[u8], mismatch| {
+        let what = match mismatch {
+            Mismatch::OnlyAtSource => "only at the source",
+            Mismatch::OnlyAtCopy => "only at the copy",
+            Mismatch::Attributes => "other attributes",
+            Mismatch::Data => "other data",
+        };
+        let path = if path.is_empty() { ".".into() } else { printable(path) };
+        different += 1;
+        print_as(json, &json!({"path": path, "difference": what}), format_args!("{path}: {what}"));
+    };
+    let verified = pair.verify(&mut report).await;
+    let mirror::Verified { snapshot, names } = pair.close(verified).await?;
+    let snapshot = printable(&snapshot);
+    let text = format!("{snapshot}: {} compared, {different} different", plural(names, "name", "names"));
+    print_as(json, &json!({"snapshot": snapshot, "names": names, "different": different}), text);
+    ensure!(
+        different == 0,
+        "the copy differs; to have a file sent again, replace it at the source by a copy of itself"
+    );
+    Ok(())
+}
+
+async fn status(client: Client, dir: Option<OsString>, json: bool) -> Result<()> {
+    client.wait_for_mirrors().await?;
+    let mut all = client.mirrors().await?;
+    if let Some(dir) = dir {
+        let (_, attr) = follow_path(&client, &dir).await?;
+        all.retain(|status| status.directory == attr.file);
+    }
+    if all.is_empty() && !json {
+        println!("no mirrors");
+    }
+    all.iter().for_each(|status| print_status(status, json));
+    if all.iter().any(MirrorStatus::is_late) { Err(AlreadyPrinted.into()) } else { Ok(()) }
+}
+
+fn print_status(status: &MirrorStatus, json: bool) {
+    let MirrorStatus { path, mirror, latest, age_ms, is_unfinished, .. } = status;
+    let (dir, peer_name, latest) =
+        (printable(path), printable(mirror.peer_name.as_bytes()), latest.as_deref().map(printable));
+    let (role, peer) = (mirror.role.name(), mirror.peer.to_string());
+    if json {
+        return print_json(
+            &json!({"dir": dir, "role": role, "peer": peer, "peer_name": peer_name, "snapshot": latest,
+            "age_ms": age_ms, "period_ms": mirror.period_ms, "late": status.is_late(), "unfinished": is_unfinished}),
+        );
+    }
+    println!("{dir}\n  role     {role}\n  peer     {peer} ({peer_name})");
+    let late = if status.is_late() { ", which is late" } else { "" };
+    match latest {
+        Some(name) => println!(
+            "  latest   {}/.snapshot/{name}, {} old{late}",
+            dir.trim_end_matches('/'),
+            format_age(*age_ms)
+        ),
+        None => println!("  latest   no complete copy after {}{late}", format_age(*age_ms)),
+    }
+    if mirror.period_ms > 0 {
+        println!("  period   {}", format_age(mirror.period_ms));
+    }
+    if *is_unfinished {
+        println!("  a transfer is running, or was interrupted");
+    }
+}

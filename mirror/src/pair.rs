@@ -1,0 +1,179 @@
+//! The two sides of a mirror: a round that brings the copy up to date, and a comparison.
+
+use crate::decisions::order::{children_first, is_within};
+use crate::decisions::roles::Peer;
+use crate::decisions::start::{next_transfer, refuse_if_promoted};
+use crate::frames::FrameError;
+use crate::receive::{ReceiveOptions, Received};
+use crate::record::ResumePoint;
+use crate::sites::{Description, Request, Site};
+use crate::stream::Progress;
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use common::wire::client_master::snapshots::{SnapshotDetails, SnapshotId};
+use futures::TryStreamExt;
+use std::cmp::Ordering;
+
+/// How often a verification looks for the latest snapshot, while a mirror deletes the one that it has found.
+const HOLD_ATTEMPTS: usize = 5;
+
+/// After an error, a pair can only be closed.
+pub struct Pair {
+    pub source: Site,
+    pub copy: Site,
+}
+
+pub struct Round {
+    pub received: Received,
+    /// Whether the round has ended an earlier transfer, so that the copy may still be old.
+    pub was_resumed: bool,
+}
+
+/// How a name differs between the two sides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mismatch {
+    OnlyAtSource,
+    OnlyAtCopy,
+    Attributes,
+    Data,
+}
+
+pub struct Verified {
+    pub snapshot: Vec<u8>,
+    /// The number of names that were compared.
+    pub names: u64,
+}
+
+impl Pair {
+    /// Ends an unfinished transfer, or else takes a snapshot and sends it. Health warns on both sides if three
+    /// times `period_ms` pass without a newer copy.
+    pub async fn round(
+        &mut self,
+        period_ms: Option<u64>,
+        discards_changes: bool,
+        progress: &Progress,
+    ) -> Result<Round> {
+        let source = self.source.open(false).await?;
+        // A directory is not made where it would be refused.
+        self.refuse_overlap(self.copy.cluster() == Some(source.site.cluster))?;
+        let mut copy = self.copy.open(true).await?;
+        self.refuse_overlap(copy.site.cluster == source.site.cluster)?;
+        ensure!(source.site != copy.site, "the two sides are the same directory");
+        let copy_name = self.copy.name().to_owned();
+        refuse_if_promoted(&copy.all, source.site).context(copy_name.clone())?;
+        if copy.all.state.transfer.is_some() {
+            copy = self.copy.ask(Request::CheckInterruption { discards_changes }).await?;
+        }
+        let (base, resumed) = next_transfer(&source.all, &copy.all, discards_changes);
+        // A first round that is refused leaves nothing at the source.
+        if base.is_none() && copy.all.state.transfer.is_none() && !discards_changes {
+            self.copy.ask(Request::RequireEmpty).await?;
+        }
+
+        let peer = Peer { site: copy.site, name: copy_name.clone(), period_ms };
+        let prepare = Request::Prepare { peer: peer.clone(), base, goal: resumed.map(|point| point.goal) };
+        let Description { all, .. } = self.source.ask(prepare).await?;
+        let mirror = all.state.mirrors.iter().find(|mirror| mirror.peer == copy.site);
+        let goal = mirror
+            .and_then(|mirror| all.numbered(mirror.goal?))
+            .context("another process runs this mirror")?;
+        let from = resumed.unwrap_or(ResumePoint { base, goal: goal.identity, position: Default::default() });
+
+        let source_peer = Peer { site: source.site, name: self.source.name().into(), period_ms };
+        let stream = self.source.send(from).await?.counted(progress);
+        let header = &stream.header;
+        let is_wanted = (header.source, header.base, header.goal) == (source.site, from.base, from.goal)
+            && (resumed.is_some()
+                || header.goal_name.starts_with(source.site.snapshot_prefix(copy.site).as_bytes()));
+        ensure!(is_wanted, "{} sends another stream than it was asked for", source_peer.name);
+        let options = ReceiveOptions { discards_changes, peer: Some(source_peer) };
+        let received = self.copy.receive(stream, options).await.context(copy_name)?;
+
+        self.source.ask(Request::Confirm { peer, snapshot: from.goal }).await?;
+        self.copy.ask(Request::Prune { peer: source.site, snapshot: from.goal }).await?;
+        Ok(Round { received, was_resumed: resumed.is_some() })
+    }
+
+    fn refuse_overlap(&self, is_one_cluster: bool) -> Result<()> {
+        let [a, b] =
+            [&self.source, &self.copy].map(|site| site.path().strip_prefix(b"/").unwrap_or(site.path()));
+        let overlap = is_one_cluster && (is_within(a, b) || is_within(b, a));
+        ensure!(!overlap, "in one cluster, neither directory of a mirror may lie within the other");
+        Ok(())
+    }
+
+    /// Compares the latest snapshot that both sides have, and reports each name that differs.
+    pub async fn verify(&mut self, report: &mut dyn FnMut(&[u8], Mismatch)) -> Result<Verified> {
+        let SnapshotDetails { identity, name, .. } = self.hold_latest().await?;
+        let names = self.compare(identity, report).await?;
+        self.hold(identity, false).await?;
+        Ok(Verified { snapshot: name, names })
+    }
+
+    async fn hold_latest(&mut self) -> Result<SnapshotDetails> {
+        for _ in 0..HOLD_ATTEMPTS {
+            let (copy, source) = (self.copy.open(false).await?.all, self.source.open(false).await?.all);
+            if let Some(latest) =
+                copy.snapshots.into_iter().rfind(|it| source.identified(it.identity).is_some())
+            {
+                if self.hold(latest.identity, true).await? {
+                    return Ok(latest);
+                }
+                self.hold(latest.identity, false).await?;
+            }
+        }
+        bail!(
+            "{} and {} have no snapshot in common; run `cairn mirror` first",
+            self.source.name(),
+            self.copy.name()
+        )
+    }
+
+    /// Begins or ends the hold of a snapshot on both sides. Returns whether both have it.
+    async fn hold(&mut self, snapshot: SnapshotId, is_running: bool) -> Result<bool> {
+        let request = || Request::Verify { snapshot, is_running };
+        let (source, copy) = tokio::try_join!(self.source.ask(request()), self.copy.ask(request()))?;
+        Ok([source, copy].iter().all(|side| side.all.identified(snapshot).is_some()))
+    }
+
+    async fn compare(
+        &mut self,
+        snapshot: SnapshotId,
+        report: &mut dyn FnMut(&[u8], Mismatch),
+    ) -> Result<u64> {
+        let (mut source, mut copy) =
+            (self.source.manifest(snapshot).await?, self.copy.manifest(snapshot).await?);
+        let (mut at_source, mut at_copy, mut names) = (source.try_next().await?, copy.try_next().await?, 0);
+        loop {
+            let order = match (&at_source, &at_copy) {
+                (Some(a), Some(b)) => children_first(&a.path, &b.path),
+                (a, b) => a.is_none().cmp(&b.is_none()),
+            };
+            match (order, &at_source, &at_copy) {
+                (_, None, None) => return Ok(names),
+                (Ordering::Less, Some(a), _) => report(&a.path, Mismatch::OnlyAtSource),
+                (Ordering::Greater, _, Some(b)) => report(&b.path, Mismatch::OnlyAtCopy),
+                (_, Some(a), Some(b)) if a.data != b.data => report(&a.path, Mismatch::Data),
+                (_, Some(a), Some(b)) if a.attributes != b.attributes => {
+                    report(&a.path, Mismatch::Attributes)
+                }
+                _ => {}
+            }
+            names += 1;
+            if order.is_le() {
+                at_source = source.try_next().await?;
+            }
+            if order.is_ge() {
+                at_copy = copy.try_next().await?;
+            }
+        }
+    }
+
+    /// Disconnects, and passes on a result. If a connection has broken, the error says why.
+    pub async fn close<T>(self, result: Result<T>) -> Result<T> {
+        let (source, copy) = tokio::join!(self.source.close(), self.copy.close());
+        let said: Vec<String> = source.into_iter().chain(copy).collect();
+        result.map_err(|error| {
+            if error.is::<FrameError>() && !said.is_empty() { anyhow!(said.join("; ")) } else { error }
+        })
+    }
+}

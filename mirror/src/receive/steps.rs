@@ -1,0 +1,251 @@
+//! Carries out single changes. After a crash a change is repeated, perhaps when later ones of its phase are
+//! done already. So a name that is gone or exists is no error here; the check at the end finds what is wrong.
+
+use crate::directory::{Directory, tolerate};
+use crate::record::{Extent, shown};
+use anyhow::{Context, Result, anyhow};
+use client::{Client, Code, FileKind, OpenFile};
+use common::FileId;
+use common::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX};
+use common::wire::client_master::ExpectedKind;
+use common::wire::client_master::differences::{Change, InodeChange, Step};
+use common::wire::objects::UPLOADS;
+use common::wire::path::entry_path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, mpsc};
+
+/// A file is synced after this much data, so that the position can advance within it.
+const SYNC_BYTES: usize = 64 * 1024 * 1024;
+/// The longest part of a path that one request gets. The rest is for the directory's id, and one more name.
+const REQUEST_PATH_BYTES: usize = PATH_BYTES_MAX - NAME_BYTES_MAX;
+/// Only the receiver may use new inodes until they have their attributes.
+const PRIVATE_FILE: u32 = 0o600;
+const PRIVATE_DIRECTORY: u32 = 0o700;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "somebody else has changed it meanwhile, or the stream does not fit it ({0}); stop the programs that write to it, and \
+     repeat the command, a transfer with --discard-changes"
+)]
+pub(super) struct Disturbed(pub String);
+
+/// An extent with its share of the receiver's memory, or `None` after the last one.
+type Queued = Option<(Extent, OwnedSemaphorePermit)>;
+
+/// The extents of one file, as they arrive.
+pub(super) struct Extents {
+    queue: mpsc::UnboundedReceiver<Queued>,
+    durable_offset: Arc<AtomicU64>,
+}
+
+impl Extents {
+    /// A queue for a file that has its data up to this offset.
+    pub fn channel(offset: u64) -> (mpsc::UnboundedSender<Queued>, Extents) {
+        let (sender, queue) = mpsc::unbounded_channel();
+        (sender, Extents { queue, durable_offset: Arc::new(AtomicU64::new(offset)) })
+    }
+
+    pub fn durable_offset(&self) -> Arc<AtomicU64> {
+        self.durable_offset.clone()
+    }
+
+    async fn next(&mut self) -> Result<Queued> {
+        self.queue.recv().await.context("the stream has broken off")
+    }
+}
+
+/// The directory that a transfer changes.
+pub(super) struct Target {
+    client: Client,
+    top: FileId,
+    /// The path of the directory in which detached inodes wait for their new names.
+    staging: Vec<u8>,
+    has_staging: OnceCell<()>,
+}
+
+impl Target {
+    /// `transfer` is the same when a transfer is resumed. Nobody knows it before the snapshot is taken, so no file
+    /// in that can have the name of the staging directory.
+    pub fn new(directory: &Directory, transfer: u64) -> Target {
+        let top = directory.site().directory;
+        let staging = entry_path(top, format!(".cairn-transfer-{transfer:016x}").as_bytes());
+        Target { client: directory.client().clone(), top, staging, has_staging: OnceCell::new() }
+    }
+
+    pub async fn apply(&self, Change { path, step }: Change, extents: Extents) -> Result<()> {
+        use Code::{Exists, IsADirectory, NotADirectory, NotEmpty, NotFound};
+        let is_in_base = step.is_in_base();
+        let Err(error) = self.apply_step(&path, step, extents).await else { return Ok(()) };
+        match error.downcast_ref::<client::Error>() {
+            Some(client::Error::Refused(refusal)) => match refusal.code {
+                NotFound if is_in_base => Ok(()),
+                code @ (NotFound | Exists | NotEmpty | NotADirectory | IsADirectory) => {
+                    Err(Disturbed(format!("{}: {code}", shown(&path))).into())
+                }
+                // The path of the request begins at an inode, which means nothing to a user.
+                code if refusal.about.starts_with('@') => {
+                    Err(anyhow!(client::Error::from(code)).context(shown(&path)))
+                }
+                _ => Err(error.context(shown(&path))),
+            },
+            _ => Err(error.context(shown(&path))),
+        }
+    }
+
+    /// The path for a request. A long one begins at a directory further down.
+    async fn locate(&self, mut path: &[u8]) -> client::Result<Vec<u8>> {
+        let mut directory = self.top;
+        while path.len() > REQUEST_PATH_BYTES {
+            let end =
+                path[..REQUEST_PATH_BYTES].iter().rposition(|byte| *byte == b'/').expect("names are shorter");
+            directory = self.client.lookup(&entry_path(directory, &path[..end])).await?.file;
+            path = &path[end + 1..];
+        }
+        Ok(entry_path(directory, path))
+    }
+
+    fn slot(&self, slot: u64) -> Vec<u8> {
+        [&self.staging[..], format!("/{slot}").as_bytes()].concat()
+    }
+
+    async fn apply_step(&self, relative: &[u8], step: Step, extents: Extents) -> Result<()> {
+        let (client, path) = (&self.client, self.locate(relative).await?);
+        match step {
+            Step::Shrink { length } => {
+                if client.stat(&path).await?.length > length {
+                    client.truncate(&path, length).await?;
+                }
+            }
+            Step::Remove { is_directory: false } => {
+                _ = client.remove(path, ExpectedKind::NoDirectory, None).await?
+            }
+            Step::Remove { is_directory: true } => self.remove_directory(path).await?,
+            Step::Detach { slot, keeps_name } => {
+                self.has_staging
+                    .get_or_try_init(|| client.mkdir(&self.staging, true, PRIVATE_DIRECTORY))
+                    .await?;
+                if keeps_name {
+                    tolerate(&[Code::Exists], client.link(path, self.slot(slot)).await)?;
+                } else {
+                    client.move_name(path, self.slot(slot), false, None).await?;
+                }
+            }
+            Step::Attach { slot } => {
+                tolerate(&[Code::NotFound], client.move_name(self.slot(slot), path, false, None).await)?
+            }
+            Step::MakeDirectory => tolerate(
+                &[Code::Exists],
+                client.make_directory(path, PRIVATE_DIRECTORY, client.owner()).await,
+            )?,
+            Step::Link { existing } => {
+                tolerate(&[Code::Exists], client.link(self.locate(&existing).await?, path).await)?
+            }
+            Step::Inode(inode) => {
+                if relative.is_empty() {
+                    tolerate(
+                        &[Code::NotFound],
+                        client.remove(self.staging.clone(), ExpectedKind::Directory, None).await,
+                    )?;
+                }
+                self.set_contents(&path, &inode, extents).await?;
+                client.restore_attributes(&path, inode.attributes).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn remove_directory(&self, path: Vec<u8>) -> client::Result<()> {
+        let remove = || self.client.remove(path.clone(), ExpectedKind::Directory, None);
+        match remove().await {
+            // No list of differences has the unfinished uploads of a bucket.
+            Err(error) if error.code() == Some(Code::NotEmpty) => {
+                let uploads = [&path[..], UPLOADS.as_bytes()].join(&b'/');
+                tolerate(&[Code::NotFound], self.client.unlink(&uploads, true).await)?;
+                remove().await.map(drop)
+            }
+            removed => removed.map(drop),
+        }
+    }
+
+    async fn set_contents(&self, path: &[u8], inode: &InodeChange, extents: Extents) -> Result<()> {
+        let (client, owner) = (&self.client, self.client.owner());
+        let made = match inode.kind {
+            FileKind::File if inode.has_new_data => return self.fill(path, inode, extents).await,
+            FileKind::File | FileKind::Directory => return Ok(()),
+            _ if !inode.is_new => return Ok(()),
+            FileKind::Symlink => client.make_symlink(path.into(), &inode.target, owner).await,
+            kind => client.make_special(path.into(), kind, inode.device, PRIVATE_FILE, owner).await,
+        };
+        Ok(tolerate(&[Code::Exists], made)?)
+    }
+
+    async fn fill(&self, path: &[u8], inode: &InodeChange, mut extents: Extents) -> Result<()> {
+        let mut end = extents.durable_offset.load(Ordering::Acquire);
+        let mut next = extents.next().await?;
+        if inode.is_new && end == 0 {
+            // A put needs the fewest requests for a small file. It also moves any file that has the name
+            // already into the trash, and takes over its other names.
+            let mut writer = self.client.put(path);
+            if let Some((Extent::Data { bytes, .. }, _)) = &next
+                && bytes.len() as u64 == inode.length
+            {
+                writer.write(bytes).await?;
+            }
+            if writer.finish(PRIVATE_FILE, inode.attributes.mtime_ns, false).await?.length == inode.length {
+                return Ok(());
+            }
+        }
+        let seen = self.client.stat_with_layout(path).await?;
+        if seen.attr.kind != FileKind::File {
+            return Err(client::Error::from(Code::Exists).into());
+        }
+        let (file, mut unsynced) = (OpenFile::new(&self.client, &seen), 0);
+        while let Some((extent, room)) = next {
+            write_extent(&file, &extent).await?;
+            (end, unsynced) = (extent.range().end, unsynced + extent.data_len());
+            drop((extent, room));
+            let following = extents.next().await;
+            if unsynced >= SYNC_BYTES || !matches!(following, Ok(Some(_))) {
+                file.sync().await?;
+                extents.durable_offset.store(end, Ordering::Release);
+                unsynced = 0;
+            }
+            next = following?;
+        }
+        // A later report would change the time, and drop the tag.
+        file.report().await?;
+        self.client.send_reports().await?;
+        // A file that has grown may do so in each round, and would get a chunk for each.
+        if inode.is_new {
+            self.client.seal_file(path).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn write_extent(file: &OpenFile, extent: &Extent) -> client::Result<()> {
+    let mut range = extent.range();
+    match extent {
+        Extent::Truncate { length } => {
+            if file.length().await? > *length {
+                file.truncate(*length, false).await?;
+            }
+        }
+        Extent::Data { offset, bytes } => file.write(*offset, bytes).await?,
+        Extent::Zeros { .. } => {
+            // What is not written in a chunk reads as zeros, and takes no space.
+            while !range.is_empty() {
+                range.start += file.room_for(range.start, (range.end - range.start) as usize).await? as u64;
+                file.write(range.start - 1, &[0]).await?;
+            }
+        }
+        Extent::Hole { .. } => {
+            if range.start < file.length().await? {
+                file.zero(range.clone()).await?;
+            }
+            file.extend(range.end).await?;
+        }
+    }
+    Ok(())
+}
