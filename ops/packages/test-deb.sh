@@ -246,6 +246,14 @@ test_in_namespaces() {
         printf "GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n" >&3
         grep -q AccessDenied <&3'
 
+    echo 'a mirror, with its unit'
+    on 1 'cd /root && cairn admin client add mirror && cairn put /etc/passwd /original/file'
+    cp "$dir/host1/root/root/mirror.toml" "$dir/host3/root/root/"
+    on 3 'install -o cairn -g cairn -m 600 /root/mirror.toml /var/lib/cairn/
+        echo "OPTIONS=/original /mirrored --every 1h" > /etc/cairn/mirror-test.env
+        systemctl enable --now cairn-mirror@test'
+    on 1 'timeout 60 sh -c "until cairn mirror verify /original /mirrored; do sleep 0.5; done"'
+
     echo 'removal'
     on 3 'dpkg --purge cairn
         [ "$(systemctl is-active cairn-s3 || true)" = inactive ]
