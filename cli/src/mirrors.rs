@@ -1,5 +1,6 @@
 //! `cairn mirror`, `send` and `receive`. The crate `mirror` does the work; this folder connects and prints.
 
+mod signals;
 pub(crate) mod streams;
 
 use crate::args::{Mirror, MirrorCommand, Sides, split_side};
@@ -14,6 +15,7 @@ use client::Client;
 use common::wire::client_master::snapshots::MirrorStatus;
 use mirror::{FrameReader, FrameWriter, Mismatch, Pair, Permissions, Site, Ssh};
 use serde_json::json;
+use signals::Signals;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
@@ -104,12 +106,12 @@ async fn connect_site(typed: &OsStr, sides: &Sides, cluster: &Option<String>) ->
 
 /// Brings the copy up to date: once, or with `--every` until the process is ended.
 async fn keep_up(args: &Mirror, cluster: &Option<String>, json: bool) -> Result<()> {
-    let mut has_connected = false;
+    let (signals, mut has_connected) = (Signals::catch()?, false);
     loop {
         let done = match connect(&args.sides, cluster).await {
             Ok(mut pair) => {
                 has_connected = true;
-                let done = run_rounds(&mut pair, args, json).await;
+                let done = run_rounds(&mut pair, &signals, args, json).await;
                 pair.close(done).await
             }
             Err(error) => Err(error),
@@ -121,9 +123,9 @@ async fn keep_up(args: &Mirror, cluster: &Option<String>, json: bool) -> Result<
     }
 }
 
-async fn run_rounds(pair: &mut Pair, args: &Mirror, json: bool) -> Result<()> {
+async fn run_rounds(pair: &mut Pair, signals: &Signals, args: &Mirror, json: bool) -> Result<()> {
     loop {
-        let (began, meter) = (Instant::now(), Meter::new());
+        let (began, meter) = (Instant::now(), Meter::new(signals.progress()));
         let round = meter.show_during(pair.round(args.every, args.discard_changes, meter.progress())).await?;
         meter.print(&round.received, json);
         match args.every {

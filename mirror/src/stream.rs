@@ -3,10 +3,11 @@
 use crate::decisions::validity::{RecordCheck, check_header};
 use crate::frames::{FrameReader, FrameWriter};
 use crate::record::{Header, Record};
-use anyhow::Result;
+use anyhow::{Result, bail};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::watch;
 
 pub type Records<'a> = BoxStream<'a, Result<Record>>;
 
@@ -16,14 +17,24 @@ pub struct Stream<'a> {
     pub records: Records<'a>,
 }
 
-/// Counts what has passed through streams.
+/// Counts what has passed through streams, and can stop them.
 #[derive(Debug, Default)]
 pub struct Progress {
     changes: AtomicU64,
     bytes: AtomicU64,
+    stop: Option<watch::Receiver<bool>>,
 }
 
 impl Progress {
+    /// The streams that this counts fail when `stop` becomes true.
+    pub fn until(stop: watch::Receiver<bool>) -> Progress {
+        Progress { stop: Some(stop), ..Progress::default() }
+    }
+
+    async fn stopped(&self) -> Option<()> {
+        self.stop.clone()?.wait_for(|is_stopped| *is_stopped).await.ok().map(drop)
+    }
+
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)
     }
@@ -61,7 +72,14 @@ impl<'a> Stream<'a> {
     }
 
     pub fn counted(self, progress: &'a Progress) -> Stream<'a> {
-        let records = self.records.inspect_ok(move |record| {
+        let records = stream::try_unfold(self.records, move |mut records| async move {
+            tokio::select! {
+                biased;
+                Some(()) = progress.stopped() => bail!("interrupted; the same command continues the transfer"),
+                record = records.try_next() => Ok(record?.map(|record| (record, records))),
+            }
+        });
+        let records = records.inspect_ok(move |record| {
             match record {
                 // The top directory ends every stream.
                 Record::Change(change) => {

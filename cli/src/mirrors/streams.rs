@@ -1,5 +1,6 @@
 //! `cairn send` and `cairn receive`, and the progress of a transfer.
 
+use super::signals::Signals;
 use crate::args::{Receive, Send};
 use crate::files::snapshot::{find_snapshot, open_directory, print_diverged};
 use crate::support::connect::{run_to_end, with_client};
@@ -26,8 +27,8 @@ pub struct Meter {
 }
 
 impl Meter {
-    pub fn new() -> Meter {
-        Meter { progress: Progress::default(), began: Instant::now() }
+    pub fn new(progress: Progress) -> Meter {
+        Meter { progress, began: Instant::now() }
     }
 
     pub fn progress(&self) -> &Progress {
@@ -48,7 +49,7 @@ impl Meter {
         }
     }
 
-    pub fn print(&self, received: &Received, json: bool) {
+    pub fn print(self, received: &Received, json: bool) {
         let (changes, bytes, took) = (self.progress.changes(), self.progress.bytes(), self.began.elapsed());
         let (snapshot, diverged) =
             (printable(&received.snapshot), received.diverged.as_deref().map(printable));
@@ -88,7 +89,7 @@ pub async fn send(client: Client, args: Send) -> Result<()> {
     if taken(from.goal).is_some_and(|goal| from.base.and_then(taken) > Some(goal)) {
         notice(format_args!("the snapshot of --from is the later one, so this stream undoes changes"));
     }
-    let (meter, mut writer) = (Meter::new(), FrameWriter::new(output.try_clone().await?));
+    let (meter, mut writer) = (Meter::new(Progress::default()), FrameWriter::new(output.try_clone().await?));
     let stream = mirror::send(&directory, from).await.with_context(|| printable(&path))?;
     meter.show_during(stream.counted(meter.progress()).write(&mut writer)).await?;
     if output.metadata().await?.is_file() {
@@ -134,9 +135,11 @@ pub fn receive(args: Receive, cluster: &Option<String>, json: bool) -> Result<()
 /// Works on the streams of standard input, one after another.
 async fn for_each_stream(json: bool, work: impl AsyncFn(Stream<'_>) -> Result<Received>) -> Result<()> {
     let mut reader = FrameReader::new(async_file(std::io::stdin())?);
+    let signals = Signals::catch()?;
     loop {
-        let meter = Meter::new();
-        let stream = Stream::read(&mut reader).await?.counted(meter.progress());
+        let stream = Stream::read(&mut reader).await?;
+        let meter = Meter::new(signals.progress());
+        let stream = stream.counted(meter.progress());
         let name = printable(&stream.header.goal_name);
         let received = meter.show_during(work(stream)).await.map_err(|error| {
             if error.is::<FrameError>() {

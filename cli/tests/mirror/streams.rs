@@ -225,7 +225,7 @@ fn changes_of_others_are_noticed_before_and_during_a_transfer() {
     assert_eq!(run(&c, "cat /b/kept"), "kept");
     write_secretly(&c, "/b/kept");
     assert_fails(end_receive(receiver, &stream[3 * MIB / 2..]), "(kept)");
-    assert_fails(receive(&c, "/b", &stream), "(kept)");
+    assert_fails(receive(&c, "/b", &stream), "changes since its last transfer began");
     receive(&c, "/b --discard-changes", &stream).unwrap();
     assert_received(&c, "2");
     let all = run(&c, "ls /b/.snapshot");
@@ -244,15 +244,16 @@ fn changes_of_others_are_noticed_and_kept_after_an_interruption() {
     write(&c, "/a/new", seeded(2 * MIB, 1));
     c.runtime.block_on(c.client.write_at(b"/a/z", 0, b"new")).unwrap();
     let second = send(&c, "2", Some("1"));
-    for (dir, is_killed) in [("/b", false), ("/c", true)] {
+    for (dir, signal) in [("/b", None), ("/c", Some("TERM")), ("/d", Some("KILL"))] {
         let mut receiver = begin_receive(&c, dir, &[&first[..], &second[..3 * MIB / 2]].concat());
         until("the transfer does not begin", || c.cairn(&["stat", &format!("{dir}/new")]).status.success());
-        if is_killed {
-            receiver.kill().unwrap();
-        }
+        let _open_input = signal.and_then(|signal| {
+            ops::cluster::signal(receiver.id(), signal).unwrap();
+            receiver.stdin.take()
+        });
         receiver.wait().unwrap();
         write_secretly(&c, &format!("{dir}/z"));
-        if !is_killed {
+        if signal != Some("KILL") {
             assert_fails(receive(&c, dir, &second), "since its transfer was interrupted: z;");
         }
         receive(&c, &format!("{dir} --discard-changes"), &second).unwrap();

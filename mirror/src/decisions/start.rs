@@ -51,7 +51,8 @@ pub fn interruption_of(copy: &DirectorySnapshots) -> Option<&SnapshotDetails> {
 /// Where the unfinished transfer into a directory can continue. `discards_changes` promises to keep the changes
 /// of others, so it continues only where a snapshot proves that there are none.
 pub fn resume_point(copy: &DirectorySnapshots, discards_changes: bool) -> Option<ResumePoint> {
-    let transfer = copy.state.transfer.filter(|_| !discards_changes || interruption_of(copy).is_some())?;
+    let may_resume = !discards_changes || interruption_of(copy).is_some();
+    let transfer = copy.state.transfer.filter(|transfer| may_resume && !transfer.is_disturbed)?;
     let base = match transfer.base {
         Some(number) => Some(copy.numbered(number)?.identity),
         None => None,
@@ -115,9 +116,10 @@ pub fn start_of(copy: &DirectorySnapshots, header: &Header, discards_changes: bo
     let Some(unfinished) = copy.state.transfer.filter(|_| !discards_changes) else {
         return Ok(Start::Anew { base, may_roll_back: discards_changes });
     };
+    ensure!(!unfinished.is_disturbed, "it has changes since its last transfer began; {DISCARD_ADVICE}");
     let has_same_base = unfinished.base == base.as_ref().map(|base| base.number);
     ensure!(
-        (has_same_base || latest_before(copy, header).is_some()) && !unfinished.is_disturbed,
+        has_same_base || latest_before(copy, header).is_some(),
         "it has the changes of another transfer, which has not ended; {DISCARD_ADVICE}"
     );
     Ok(Start::Anew { base, may_roll_back: true })

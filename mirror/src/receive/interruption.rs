@@ -25,9 +25,11 @@ pub(crate) async fn check(directory: &Directory, discards_changes: bool) -> Resu
     let all = directory.snapshots().await?;
     let Some(snapshot) = interruption_of(&all) else { return Ok(()) };
     let changes = directory.differences(TreeVersion::Snapshot(snapshot.number), TreeVersion::Live);
-    // A late report of the receiver's own writes can change a time.
+    // A late report of the receiver's own writes can change a time, which must not stop a mirror.
     let is_foreign = |change: &Change| match &change.step {
-        Step::Inode(inode) => inode.is_new || inode.has_new_data,
+        Step::Inode(inode) => {
+            inode.is_new || inode.has_new_data || discards_changes && inode.has_new_attributes
+        }
         step => !matches!(step, Step::Shrink { .. }),
     };
     let Some(paths) = first_paths(changes.map_ok(|it| it.change), is_foreign).await? else { return Ok(()) };
