@@ -161,6 +161,10 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
     }
     let mut scrapes = Scrapes::default();
     all.iter().for_each(|addr| scrapes.add(addr));
+    for args in [&["mkdir", "/source"][..], &["mirror", "/source", "/copy"]] {
+        let mut command = std::process::Command::new(crate::support::cairn());
+        assert!(command.arg("--cluster").arg(c.cluster.dir()).args(args).status().unwrap().success());
+    }
     load(&c, 0);
     all.iter().for_each(|addr| scrapes.add(addr));
 
