@@ -17,7 +17,11 @@ impl Signals {
         tokio::spawn(async move {
             let number = signal.await.as_raw_value();
             stop.send_replace(true);
-            let _ = tokio::time::timeout(STOP_TIMEOUT, stop.closed()).await;
+            if tokio::time::timeout(STOP_TIMEOUT, stop.closed()).await.is_err() {
+                tracing::warn!(
+                    "the transfer has not stopped in time; do not write to the copy, since the next transfer could overwrite that"
+                );
+            }
             std::process::exit(128 + number);
         });
         Ok(signals)

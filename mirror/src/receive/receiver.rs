@@ -79,9 +79,10 @@ impl Receiver {
             }
         }
         client.close().await;
-        if done.is_err() {
-            // If this fails, the next receiver continues as after a crash.
-            let _ = interruption::record(directory, fence).await;
+        if done.is_err()
+            && let Err(error) = interruption::record(directory, fence).await
+        {
+            tracing::warn!(%error, "cannot record where the transfer has stopped; do not write to the copy, since the next transfer could overwrite that");
         }
         done
     }
