@@ -3,6 +3,7 @@
 
 mod content_type;
 mod lengths;
+mod lifecycle;
 mod parts;
 mod reader;
 mod writer;
@@ -326,7 +327,10 @@ pub fn is_outside_xml(c: char) -> bool {
 
 fn deleted_name(deletion: &Deletion) -> &[u8] {
     match deletion {
-        Deletion::Key { key: name, .. } | Deletion::Upload(name) | Deletion::EmptyDirectory(name) => name,
+        Deletion::Key { key: name, .. }
+        | Deletion::Upload(name)
+        | Deletion::EmptyDirectory(name)
+        | Deletion::EmptyTree(name) => name,
         Deletion::Unnamed(_) => b"",
     }
 }

@@ -188,4 +188,8 @@ features! {
     Pages = 14,
     /// Snapshots have identities, holds and schedules, and can be compared. Directories can be mirrored.
     Mirrors = 14,
+    /// Buckets can have lifecycle rules, and the masters accept `Deletion::EmptyTree`.
+    Lifecycles = 14,
+    /// A file with several names takes its policies from a directory that is not deleted.
+    PoliciesOfLinks = 14,
 }

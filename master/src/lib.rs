@@ -177,6 +177,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     tokio::spawn(tasks::reclaim::run(master.clone()));
     tokio::spawn(tasks::watch::run(master.clone()));
     tokio::spawn(tasks::schedules::run(master.clone(), delegations.clone()));
+    tokio::spawn(tasks::lifecycle::run(master.clone(), delegations.clone()));
     tokio::spawn(delegations.watch());
     // The master with the lowest id founds a new cluster. The others wait until they hear from it.
     let founds = config.initial.iter().map(|m| m.id).min() == Some(config.id);

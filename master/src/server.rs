@@ -4,6 +4,7 @@
 pub(crate) mod callers;
 pub(crate) mod contacts;
 pub(crate) mod events;
+pub(crate) mod invalidation;
 pub(crate) mod last_use;
 pub(crate) mod load_history;
 pub(crate) mod metrics;

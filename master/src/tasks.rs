@@ -5,6 +5,7 @@ mod conversion;
 pub(crate) mod digests;
 pub(crate) mod handover;
 pub(crate) mod join_group;
+pub(crate) mod lifecycle;
 pub(crate) mod membership;
 pub(crate) mod reclaim;
 pub(crate) mod repair;

@@ -2,6 +2,7 @@
 //! the checksums of `body`.
 
 pub(crate) mod conditions;
+pub(crate) mod lifecycle;
 pub(crate) mod listing;
 pub(crate) mod metadata;
 pub(crate) mod parts;

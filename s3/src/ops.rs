@@ -8,6 +8,7 @@ mod complete;
 mod copy;
 mod delete;
 mod get;
+mod lifecycle;
 mod list;
 mod list_uploads;
 pub mod post;
@@ -62,6 +63,9 @@ pub fn run(op: Op, call: OpContext, body: &mut RawBody) -> BoxFuture<'_, Result<
         Op::GetBucketSetting | Op::GetObjectSetting => settings::get(call).boxed(),
         Op::PutBucketSetting | Op::PutObjectAcl => settings::put(call, body).boxed(),
         Op::DeleteBucketSetting => settings::delete(call).boxed(),
+        Op::GetBucketLifecycle => lifecycle::get(call).boxed(),
+        Op::PutBucketLifecycle => lifecycle::put(call, body).boxed(),
+        Op::DeleteBucketLifecycle => lifecycle::delete(call).boxed(),
         Op::GetObjectAttributes => attributes::get(call).boxed(),
         Op::GetObjectTagging => tagging::get(call).boxed(),
         Op::PutObjectTagging => tagging::put(call, body).boxed(),

@@ -30,6 +30,8 @@ struct EffectivePolicy {
     /// `None` if the masters are too old, or this client is no administrator.
     erasure: Option<ErasureReport>,
     cold: Option<ColdPolicy>,
+    /// The number of lifecycle rules of this directory itself.
+    rule_count: usize,
     /// The number of existing files to which `--existing` has just applied the policy.
     updated_files: Option<u64>,
 }
@@ -77,11 +79,17 @@ pub async fn show_or_set(
         set.with_context(|| format!("set erasure coding for {}{changed_for_code}", printable(dir)))?;
         report = strips::fetch_report(client, dir).await?;
     }
+    let mut rule_count = count_lifecycle_rules(client, dir).await?;
+    if inherit && std::mem::take(&mut rule_count) > 0 {
+        let removed = client.bucket(dir).set_lifecycle(vec![]).await;
+        removed.with_context(|| format!("remove the lifecycle rules of {}", printable(dir)))?;
+    }
     if is_changed && !json {
         println!("changed the policy of {}", printable(dir));
     }
     let cold = cold.filter(|cold| !cold.label.is_empty());
-    let mut settings = EffectivePolicy { new_files: files, erasure: report, cold, updated_files: None };
+    let mut settings =
+        EffectivePolicy { new_files: files, erasure: report, cold, rule_count, updated_files: None };
     if existing {
         let applied = client.apply_policy_to_existing(dir).await;
         let what = || format!("give the files below {} their policy", printable(dir));
@@ -118,6 +126,14 @@ async fn cold_policy(client: &Client, dir: &[u8]) -> client::Result<Option<ColdP
     match client.tiers(dir).await {
         Err(error) if error.code() == Some(Code::NoRight) => Ok(None),
         report => Ok(report?.cold_policy),
+    }
+}
+
+async fn count_lifecycle_rules(client: &Client, dir: &[u8]) -> client::Result<usize> {
+    match client.bucket(dir).lifecycle().await {
+        // The path is no directory, or the masters are too old for objects.
+        Err(error) if matches!(error.code(), Some(Code::NoBucket | Code::NoRight | Code::BadBody)) => Ok(0),
+        rules => Ok(rules?.len()),
     }
 }
 
@@ -159,6 +175,9 @@ fn show(dir: &[u8], settings: &EffectivePolicy, json: bool) {
         if let Some(count) = settings.updated_files {
             all["existing_files"] = count.into();
         }
+        if settings.rule_count > 0 {
+            all["lifecycle_rules"] = settings.rule_count.into();
+        }
         return print_json(&all);
     }
     println!(
@@ -181,6 +200,10 @@ fn show(dir: &[u8], settings: &EffectivePolicy, json: bool) {
             println!("files move to the label {label} when they have not changed for {}", format_age(ms))
         }
         None => {}
+    }
+    if settings.rule_count > 0 {
+        let rules = plural(settings.rule_count as u64, "lifecycle rule", "lifecycle rules");
+        println!("{rules} of S3 can delete files here, also for good");
     }
     if let Some(count) = settings.updated_files {
         let files = plural(count, "existing file", "existing files");

@@ -224,7 +224,7 @@ pub enum Admin {
     /// JSON: `path`, `replication`, `chunk_bytes`, `label`, `durability`, `trash`. For administrators also
     /// `erasure` (a code, `off`, or null if no directory sets it), `erasure_after_ms` and `spare_servers`
     /// (both null without a code), and `cold_label` and `cold_after_ms` (both null without one). With
-    /// --existing also `existing_files`.
+    /// --existing also `existing_files`, and for a bucket with lifecycle rules their number, `lifecycle_rules`.
     #[command(after_help = "Examples:\n  cairn admin policy /scratch --replication 2 --trash off\n  \
                       cairn admin policy /archive --erasure 4+2 --after 7d\n  \
                       cairn admin policy /data --label ssd --cold-label hdd --after 30d\n  \
@@ -236,7 +236,7 @@ pub enum Admin {
         /// Replicas of each chunk, 1 to 5
         #[arg(long)]
         replication: Option<u8>,
-        /// Remove the directory's own policy, so that it follows its parent again
+        /// Remove the directory's own policy and lifecycle rules, so that it follows its parent again
         #[arg(long, conflicts_with_all = ["replication", "chunk_mib", "label", "trash", "erasure", "cold_label"])]
         inherit: bool,
         /// Maximum size of a chunk in MiB, 1 to 64

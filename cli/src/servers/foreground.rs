@@ -177,6 +177,10 @@ fn recover_master(
         let what = "entries of the trash whose data was freed since, wholly or in part";
         println!("{}", format_files(what, &done.purged_files));
     }
+    if !done.disabled_lifecycles.is_empty() {
+        let what = "buckets whose lifecycle rules may be outdated, and are disabled until you set them again";
+        println!("{}", format_files(what, &done.disabled_lifecycles));
+    }
     if done.unnamed_files > 0 {
         println!("files that had no name yet, now in {LOST_FOUND}: {}", done.unnamed_files);
     }
@@ -246,6 +250,7 @@ fn recovered_json(config: &Config, done: &RecoveryReport, accepted: &AcceptedLos
         "found": done.adopted_chunks,
         "unnamed": done.unnamed_files,
         "purged": paths(&done.purged_files),
+        "disabled_lifecycles": paths(&done.disabled_lifecycles),
         "lost_in_history": done.lost_in_history,
         "uploads": Vec::from_iter(done.uploads.iter().map(|upload| json!({
             "object": String::from_utf8_lossy(&upload.object_path),

@@ -102,6 +102,9 @@ struct FileState {
     /// Whether the unreported write leaves the mtime unchanged: the mtime was set explicitly since, or the
     /// masters had just created or truncated the file.
     keeps_mtime: bool,
+    /// When the file was last written through this object, or else its mtime at the opening, in nanoseconds
+    /// since 1970. `None` if that is unknown.
+    last_write_ns: Option<i64>,
     /// When the masters created or truncated the file, unless its time was set since.
     emptied_at: Option<Instant>,
     /// Whether the file had a content tag or object metadata at the last lookup, and is unwritten since.
@@ -174,6 +177,7 @@ impl OpenFile {
         let state = FileState {
             layout: seen.layout.clone().map(Arc::new),
             reported_times: seen.version(),
+            last_write_ns: Some(seen.attr.mtime_ns),
             emptied_at: made,
             had_object_metadata: has_object_metadata(&seen.attr),
             ..FileState::new(seen.attr.chunk_bytes)
@@ -424,6 +428,7 @@ impl FileState {
             window: InFlightLimit::of_writes(),
             written_at: None,
             keeps_mtime: false,
+            last_write_ns: None,
             emptied_at: None,
             had_object_metadata: false,
             has_overwrites: false,

@@ -2,6 +2,7 @@
 
 use crate::layout::{has_chunk_changed, with_last_length};
 use crate::stat::ReportedLength;
+use crate::support::error::if_supported;
 use crate::{CachedStat, Client, DirEntry, Error, ExactStat, Result};
 use client_core::Layout;
 use common::FileId;
@@ -90,6 +91,19 @@ impl Client {
     /// Attributes as the masters have them. The length of an open file may be out of date.
     pub async fn lookup(&self, path: &[u8]) -> Result<Attr> {
         self.inner.masters.attr(path).await
+    }
+
+    /// A directory at or below `root` that names `file`. `None` if the masters are too old to tell.
+    ///
+    /// # Errors
+    /// `NoSuchFileId` if there is no such directory.
+    #[doc(hidden)]
+    pub async fn parent_within(&self, root: FileId, file: FileId) -> Result<Option<FileId>> {
+        match if_supported(self.ask(MasterRequest::Parent { root, file }).await)? {
+            Some(MasterReply::Parent(parent)) => Ok(Some(parent)),
+            Some(_) => Err(Error::Unexpected("find the directory of a file")),
+            None => Ok(None),
+        }
     }
 
     /// One page of a directory, in byte order: the names after `after`, and whether there are more.

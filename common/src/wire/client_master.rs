@@ -376,6 +376,13 @@ pub enum MasterRequest {
     },
     /// The mirrors of all directories.
     Mirrors,
+    /// The lifecycle rules of a bucket. The answer is `ObjectReply::Lifecycle`.
+    Lifecycle(BucketRef),
+    /// A directory at or below `root` that names `file`. Refused with `NoSuchFileId` if there is none.
+    Parent {
+        root: FileId,
+        file: FileId,
+    },
 }
 
 impl MasterRequest {
@@ -548,6 +555,7 @@ pub enum MasterReply {
     Differences(differences::DifferencePage),
     SnapshotsOf(Box<snapshots::DirectorySnapshots>),
     Mirrors(Vec<snapshots::MirrorStatus>),
+    Parent(FileId),
 }
 
 impl MasterReply {

@@ -4,6 +4,7 @@ use super::client_master::differences::InodeAttributes;
 use super::client_master::snapshots::SnapshotChange;
 use super::conditions::Conditional;
 use super::delegation::DelegationRequest;
+use super::objects::lifecycle::SetLifecycle;
 use super::objects::{DeleteObjects, PutObject};
 use super::path::PathBytes;
 use super::reply_types::{FileKind, Quota};
@@ -406,6 +407,8 @@ pub enum Mutation {
         /// Whether the inode keeps its other extended attributes, because one request cannot carry all.
         adds_xattrs: bool,
     },
+    /// Masters accept it with `Feature::Lifecycles`.
+    SetLifecycle(SetLifecycle),
 }
 
 /// A change that can remove a name of another user's file.

@@ -1,6 +1,8 @@
 //! Objects: files that are put, listed and deleted by their keys, as in S3. Each change is one entry of the
 //! masters' log.
 
+pub mod lifecycle;
+
 use super::path::PathBytes;
 use super::reply_types::{Attr, ChunkInfo};
 use crate::limits::NAME_BYTES_MAX;
@@ -29,6 +31,29 @@ pub const UPLOADS: &str = ".cairn-uploads";
 
 /// The extended attribute of an upload's directory that has the key of its object.
 pub const UPLOAD_KEY_XATTR: &[u8] = b"user.s3.upload-key";
+
+/// An upload's name has 32 hex digits. So many of them are its creation time in milliseconds, so that uploads
+/// sort by age.
+pub const UPLOAD_TIME_DIGITS: usize = 12;
+
+/// When the upload with this name was begun, in nanoseconds since 1970; `None` if no upload has such a name.
+pub fn upload_begun_ns(name: &[u8]) -> Option<i64> {
+    let is_valid = name.len() == 32 && name.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let digits = &str::from_utf8(name).ok().filter(|_| is_valid)?[..UPLOAD_TIME_DIGITS];
+    Some(i64::from_str_radix(digits, 16).ok()?.saturating_mul(1_000_000))
+}
+
+/// The extended attribute with the tags of an object: the results of `encode_tag`, with `&` between them.
+pub const TAGS_XATTR: &[u8] = b"user.s3.tags";
+/// Maximum number of tags of an object.
+pub const TAGS_MAX: usize = 10;
+
+/// A tag as `KEY=VALUE` in the query of a URL, with minimal escaping to keep it small.
+pub fn encode_tag(key: &str, value: &str) -> String {
+    let escaped =
+        |text: &str| text.replace('%', "%25").replace('&', "%26").replace('=', "%3D").replace('+', "%2B");
+    escaped(key) + "=" + &escaped(value)
+}
 
 /// Names and values of extended attributes.
 pub type Attributes = Vec<(Vec<u8>, Vec<u8>)>;
@@ -167,6 +192,9 @@ pub enum Deletion {
     Upload(Vec<u8>),
     /// The directory of this name, if it is empty. Refused with `NotFound` or `NotEmpty` otherwise.
     EmptyDirectory(Vec<u8>),
+    /// Like `EmptyDirectory`, but it may contain uploads, and directories that were not put as objects and have
+    /// no settings. It must be the only deletion of its request. Masters accept it with `Feature::Lifecycles`.
+    EmptyTree(Vec<u8>),
 }
 
 /// Deletes objects, each with a result of its own. The answer is `ObjectReply::Deleted`.
@@ -272,6 +300,7 @@ pub enum ObjectReply {
     PagePlus(ObjectPage, Vec<OpenItem>),
     /// Directories with uploads. The last page is empty.
     Buckets(Vec<FileId>),
+    Lifecycle(Vec<lifecycle::LifecycleRule>),
 }
 
 /// An S3 key, as gateways get it.

@@ -27,6 +27,7 @@ use crate::namespace::clones::PendingClone;
 use crate::namespace::ledger::books::QuotaCharge;
 use crate::namespace::trash::{TrashKey, TrashRecord};
 use crate::namespace::unnamed::UnnamedReason;
+use crate::objects::lifecycle::Lifecycle;
 use crate::sharing::changes::RecentChanges;
 use crate::sharing::delegations::DelegationHolder;
 use crate::sharing::locks::{Claim, Holder, LockTables};
@@ -212,6 +213,8 @@ enum Part {
     /// Empty before `Feature::Mirrors`, like the next one, because earlier builds cannot decode them.
     SnapshotMarks(Vec<(u64, SnapshotMarks)>),
     DirectoryPlans(Vec<(FileId, DirectoryPlan)>),
+    /// Empty before `Feature::Lifecycles`.
+    Lifecycles(Vec<(FileId, Lifecycle)>),
 }
 
 impl Metadata {
@@ -363,6 +366,7 @@ impl Metadata {
         parts(rows_of(&stores.maintained_masters), Part::MaintainedMasters, &mut out)?;
         parts(rows_of(self.retention.marks()), Part::SnapshotMarks, &mut out)?;
         parts(rows_of(self.retention.plans()), Part::DirectoryPlans, &mut out)?;
+        parts(rows_of(self.lifecycles.all()), Part::Lifecycles, &mut out)?;
         stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)
     }
 
@@ -495,6 +499,7 @@ impl Metadata {
                 Part::MaintainedMasters(list) => stores.maintained_masters.extend(list),
                 Part::SnapshotMarks(list) => state.retention.restore_marks(list),
                 Part::DirectoryPlans(list) => state.retention.restore_plans(list),
+                Part::Lifecycles(list) => state.lifecycles.restore(list),
                 Part::StoreLabels(list) => stores.labels.extend(list),
                 Part::ColdPolicies(list) => state.cold_policies.extend(list),
                 Part::DataTimes(list) => state.tree.restore_data_times(list),

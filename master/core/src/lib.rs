@@ -67,7 +67,7 @@ use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{MasterReply, Quota};
 use common::wire::erasure::ErasurePolicy;
 use common::wire::space::ColdPolicy;
-use common::{ChunkHandle, Code, Feature, FileId, Refusal, Rules};
+use common::{ChunkHandle, Code, Feature, FileId, Principal, Refusal, Rules};
 use imbl::OrdMap;
 use namespace::ledger::books::Ledger;
 use namespace::trash::Trash;
@@ -123,6 +123,7 @@ pub struct Metadata {
     cold_policies: OrdMap<FileId, ColdPolicy>,
     snapshots: Snapshots,
     retention: snapshots::retention::Retention,
+    lifecycles: objects::lifecycle::Lifecycles,
     /// Unfinished clones, by the handle of the fork.
     clones: OrdMap<ChunkHandle, namespace::clones::PendingClone>,
     clients: answers::exactly_once::AnswerCache,
@@ -192,6 +193,7 @@ impl Metadata {
             repairs: RepairAttempts::restore(AttemptTables { next_attempt: 1, ..Default::default() }),
             snapshots: Snapshots::restore(SnapshotTables { next_snapshot: 1, ..Default::default() }),
             retention: Default::default(),
+            lifecycles: Default::default(),
             clones: OrdMap::new(),
             clients: Default::default(),
             locks: Locks::default(),
@@ -238,6 +240,9 @@ impl Metadata {
             Command::Register(register) => store(self.register_store(register, None)),
             Command::RegisterBy { server, register } => store(self.register_store(register, Some(*server))),
             Command::Access(command) => {
+                if let AccessCommand::Remove { who: Principal::Client(client) } = command {
+                    objects::lifecycle::before_removal_of(self, *client);
+                }
                 Reply::Client(self.change_access(command).unwrap_or_else(|Refusal { code, about }| {
                     MasterReply::Refused { code, about, leader: None }
                 }))
@@ -339,6 +344,10 @@ impl Metadata {
                     self.take_scheduled_snapshot(*directory, *interval, name, entry.wall_ns);
                 }
                 Reply::Client(MasterReply::Done)
+            }
+            Command::ExpireObjects { bucket, revision, deletions } => {
+                let answer = objects::lifecycle::expire(self, *bucket, *revision, deletions, entry.wall_ns);
+                Reply::Client(answer.unwrap_or_else(|why| MasterReply::refused(why.code, why.about)))
             }
             Command::Rules { number } => {
                 assert!(*number <= RULES, "the caller stops at a version that this build does not know");

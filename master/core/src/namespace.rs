@@ -8,6 +8,7 @@ pub(crate) mod files;
 pub(crate) mod holes;
 pub(crate) mod ledger;
 pub(crate) mod lookup;
+pub(crate) mod parents;
 pub(crate) mod quota;
 pub(crate) mod sizes;
 pub(crate) mod trash;
@@ -216,6 +217,7 @@ impl Metadata {
             Mutation::DeleteObjects(request) => {
                 Ok(MasterReply::Object(ObjectReply::Deleted(self.delete_objects(by, request, now)?)))
             }
+            Mutation::SetLifecycle(request) => self.set_lifecycle(by, request).map(|()| MasterReply::Done),
             Mutation::BeginWrite { file, mtime_ns } => {
                 self.begin_write(*file, *mtime_ns, sender, now);
                 Ok(MasterReply::Done)

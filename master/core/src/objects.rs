@@ -1,6 +1,6 @@
 //! Objects: files that are put, listed and deleted by their keys. A key is the path below a directory, the
 //! *bucket*. Each change is one entry of the log, and is validated before anything changes. This folder
-//! owns no state, and changes the tree like `namespace`.
+//! owns `Lifecycles`, and changes the tree like `namespace`.
 //!
 //! | What has the name `a` | Key |
 //! |---|---|
@@ -13,6 +13,7 @@
 mod concerns;
 mod delete;
 mod descriptions;
+pub(crate) mod lifecycle;
 mod list;
 mod parts;
 mod place;
@@ -133,6 +134,7 @@ impl Metadata {
 
     /// Panics if tags or origins contradict the inodes.
     pub(crate) fn check_objects(&self) {
+        assert!(self.lifecycles.all().keys().all(|bucket| self.tree.is_directory(*bucket)));
         for (id, _) in self.tree.tags().iter() {
             let inode = self.tree.inodes().get(&id).unwrap_or_else(|| panic!("{id} is gone, and has a tag"));
             assert!(!inode.has_open_chunk, "{id} has a tag, and can grow without a report");

@@ -42,7 +42,8 @@ impl Metadata {
     }
 
     pub(crate) fn tier_report(&self, path: &[u8]) -> Answer<TierReport> {
-        let cold = self.nearest_cold_policy(&self.tree, self.tree.resolve(path)?).cloned();
+        let source = self.tree.policy_source(self.rules, self.tree.resolve(path)?);
+        let cold = self.nearest_cold_policy(&self.tree, source).cloned();
         let labels = self.stores.tables().labels.iter().map(|(id, label)| (*id, label.clone())).collect();
         Ok(TierReport { cold_policy: cold, labels })
     }
@@ -83,10 +84,11 @@ impl Metadata {
             tree.data_time_ns(chunk.file)
                 .is_some_and(|ns| age_ns(ns) >= i128::from(policy.unchanged_ms) * 1_000_000)
         };
-        let cold = match tree.is_live(chunk.file) {
-            true => self
-                .cold_policy(tree, chunk.file)
-                .filter(|policy| is_cold(policy) || is_within(&policy.label)),
+        let source = tree.policy_source(self.rules, chunk.file);
+        let cold = match tree.is_live(source) {
+            true => {
+                self.cold_policy(tree, source).filter(|policy| is_cold(policy) || is_within(&policy.label))
+            }
             // A deleted file has no directory. It must not return to the fast stores for its time in the
             // trash.
             false if is_within(own) => None,
@@ -106,17 +108,19 @@ impl Metadata {
         require(files.len() <= ADOPTING_FILES_MAX, Code::BadArgument, about)?;
         let mut unfinished = vec![];
         for id in files.iter().copied() {
-            let Some(file) = self.tree.file(id).filter(|_| self.tree.is_live(id)) else { continue };
+            let source = self.tree.policy_source(self.rules, id);
+            let Some(file) = self.tree.file(id).filter(|_| self.tree.is_live(source)) else { continue };
             let mut parts = file.parts().iter().skip(first as usize).map(|part| part.handle);
             let handles: Vec<ChunkHandle> = parts.by_ref().take(ADOPTED_CHUNKS_MAX as usize).collect();
             unfinished.extend(parts.next().map(|_| id));
             drop(parts);
-            let Policy { mut replication, label, .. } = self.tree.policy_of(id);
+            let Policy { mut replication, label, .. } = self.tree.policy_of(source);
             let own = self.file_policies[&self.tree.inodes()[&id].policy].clone();
             // Never lower the replication of a hard-linked file: the administrator may not know its other
             // names.
             if self.tree.link_count(id) > 1 {
                 let directories = self.tree.parents(id).into_iter().take(LINK_PARENTS_MAX);
+                let directories = directories.filter(|at| self.tree.is_live(*at)).chain([source]);
                 replication =
                     directories.map(|at| self.tree.policy_of(at).replication).fold(own.replication, Ord::max);
             }

@@ -19,7 +19,7 @@ use attribute_totals::AttributeTotals;
 use common::limits::{CHUNK_BYTES_MAX, PATH_BYTES_MAX, REPLICATION_DEFAULT};
 use common::wire::client_master::{Policy, SetTime};
 use common::wire::path::Route;
-use common::{Code, FileId, Refusal};
+use common::{Code, Feature, FileId, Refusal, Rules};
 use data_times::DataTimes;
 use imbl::OrdMap;
 use inode::{Body, FileBody, FilePart, Inode, NO_PARENT, RareAttrs};
@@ -466,7 +466,7 @@ impl Tree {
     }
 
     /// The policy in effect at a path, with every field set.
-    pub fn policy_at(&self, path: &[u8]) -> Answer<Policy> {
+    pub fn policy_at(&self, rules: Rules, path: &[u8]) -> Answer<Policy> {
         let route = route(path)?;
         let mut at = self.walk(route.from, &[], path)?;
         for name in route.names {
@@ -475,7 +475,17 @@ impl Tree {
                 None => break,
             }
         }
-        Ok(self.policy_of(at))
+        Ok(self.policy_of(self.policy_source(rules, at)))
+    }
+
+    /// Where the search for an inode's policies begins: at the inode, unless its owning directory is in a
+    /// deleted tree, and it has a name in a live directory.
+    pub fn policy_source(&self, rules: Rules, id: FileId) -> FileId {
+        let directories = self.extras.get(&id).map_or(&[][..], |extra| &extra.links_by_dir);
+        if directories.len() < 2 || !rules.has(Feature::PoliciesOfLinks) || self.is_live(id) {
+            return id;
+        }
+        directories.iter().map(|(at, _)| *at).find(|at| self.is_live(*at)).unwrap_or(id)
     }
 
     /// The policy in effect for an inode. Each field comes from the nearest directory that sets it.

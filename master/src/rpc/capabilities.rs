@@ -49,7 +49,7 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
             DelegationReply::Delegated { .. } | DelegationReply::DelegatedUnderQuota { .. } | DelegationReply::Recalls(_),
         )
         | MasterReply::Object(ObjectReply::Put(_) | ObjectReply::Deleted(_) | ObjectReply::Page(_))
-        | MasterReply::Object(ObjectReply::Buckets(_))
+        | MasterReply::Object(ObjectReply::Buckets(_) | ObjectReply::Lifecycle(_))
         | MasterReply::Time(_)
         | MasterReply::Done
         | MasterReply::Attr(_)
@@ -58,6 +58,7 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::StoresSince(_)
         | MasterReply::Differences(_)
         | MasterReply::SnapshotsOf(_)
+        | MasterReply::Parent(_)
         | MasterReply::Mirrors(_)
         | MasterReply::Trash(_)
         | MasterReply::Policy(_)

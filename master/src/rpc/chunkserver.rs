@@ -1,11 +1,11 @@
 //! Requests of chunkservers: leases, reports, and requests of primaries.
 
 use super::Rpc;
-use super::caches::InvalidationProof;
 use super::capabilities::access_list_for;
 use super::client::UNSUPPORTED;
 use super::denied::Denied;
 use crate::leader::NotServing;
+use crate::server::invalidation::InvalidationProof;
 use common::limits::NAME_BYTES_MAX;
 use common::wire::Late;
 use common::wire::chunk_master::{
@@ -205,7 +205,7 @@ impl Rpc {
             {
                 Decision::Propose(command) => {
                     let places = |state: &Metadata| Some(state.entries_affected_by_chunk(handle));
-                    let dropped = self.invalidate_caches(None, places, || command.clone()).await;
+                    let dropped = self.master.invalidate_caches(None, places, || command.clone()).await;
                     let InvalidationProof { term, mark, .. } = dropped.map_err(not_serving)?;
                     self.leader.propose_marked(command, Some(term), Some(mark)).await.map_err(not_serving)?;
                     StoreReply::Done

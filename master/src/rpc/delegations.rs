@@ -1,10 +1,10 @@
 //! Requests that may have to wait until another client returns the delegation of a directory.
 
 use super::Rpc;
-use super::caches::InvalidationProof;
 use super::client::Caller;
 use super::denied::{RpcResult, deny, refusal};
 use crate::leader::NotServing;
+use crate::server::invalidation::InvalidationProof;
 use common::limits::LOCK_WAIT_MS;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::delegation::DelegationRequest;
@@ -86,7 +86,8 @@ impl Rpc {
             let again = || command(mutation.clone());
             let places =
                 |state: &Metadata| (!state.is_answered(request)).then(|| state.affected_entries(&mutation));
-            let dropped = self.invalidate_caches(cache.as_deref(), places, again).await?;
+            let author = cache.as_ref().map(|cache| cache.author());
+            let dropped = self.master.invalidate_caches(author, places, again).await?;
             let InvalidationProof { term, mark, places } = dropped;
             // The copy is needed only if a directory is delegated meanwhile.
             let may_conflict = self.leader.state().has_delegations();

@@ -178,6 +178,10 @@ impl ListDocument {
 /// Reads a small document of any shape. Returns the path and the text of each element within `root`, in the
 /// order in which the elements end.
 pub fn parse_elements(body: &[u8], root: &str) -> Result<Vec<(String, String)>> {
+    parse_elements_up_to(body, root, ELEMENTS_MAX)
+}
+
+pub fn parse_elements_up_to(body: &[u8], root: &str, elements_max: usize) -> Result<Vec<(String, String)>> {
     let mut reader = Reader::from_str(str::from_utf8(body).map_err(malformed)?);
     reader.config_mut().expand_empty_elements = true;
     let (mut found, mut path, mut text, mut has_ended) = (vec![], Vec::<String>::new(), String::new(), false);
@@ -188,7 +192,7 @@ pub fn parse_elements(body: &[u8], root: &str) -> Result<Vec<(String, String)>> 
                 if has_ended || (path.is_empty() && name != root) {
                     return Err(malformed(format!("it is no {root}")));
                 }
-                if path.len() == DEPTH_MAX || found.len() >= ELEMENTS_MAX || name.len() > NAME_BYTES_MAX {
+                if path.len() == DEPTH_MAX || found.len() >= elements_max || name.len() > NAME_BYTES_MAX {
                     return Err(malformed("it has too many elements, or one with too long a name"));
                 }
                 path.push(name.into());

@@ -62,7 +62,7 @@ impl Xattr {
             Xattr::UploadOwner => b"user.s3.upload-by",
             Xattr::UploadChecksum => b"user.s3.upload-checksum",
             Xattr::UploadChecksumType => b"user.s3.upload-checksum-type",
-            Xattr::Tags => b"user.s3.tags",
+            Xattr::Tags => common::wire::objects::TAGS_XATTR,
             Xattr::BucketCreatedAt => b"user.s3.created",
         }
     }

@@ -12,8 +12,8 @@ use crate::http::xml::Xml;
 use crate::model::metadata::Xattr;
 use client::Code;
 use client::objects::{Condition, Content, Deletion, Listed, Put};
-use common::Refusal;
 use common::wire::client_master::SNAPSHOT_DIR;
+use common::{Feature, Refusal};
 use futures::{StreamExt, TryStreamExt};
 
 const BUCKETS_MAX: usize = 10_000;
@@ -86,15 +86,27 @@ pub async fn create(call: OpContext, body: &mut RawBody) -> Result<Answer> {
     }
 }
 
-/// Deletes a bucket, never recursively: an object that is put concurrently must survive.
+/// Deletes a bucket without objects. The masters decide that, since an object can be put concurrently.
 pub async fn delete(call: OpContext) -> Result<Answer> {
     let name = &call.target.bucket;
     let not_empty = |what: &str| Kind::BucketNotEmpty.because(format!("the bucket {name:?} has {what}"));
     // This listing also authorizes aborting the uploads below: it needs access to the whole bucket.
-    if let Some(item) = list::fetch_page(&call.bucket, "", "/", "", 1, |_| true).await?.0.first() {
-        return Err(not_empty(&format!("objects, such as {:?}; delete them first", item.key)));
-    }
+    let first = list::fetch_page(&call.bucket, "", "/", "", 1, |_| true).await?.0.into_iter().next();
     let root = call.shared.root().for_s3_key(call.s3_key.client).with_trash(call.shared.trash);
+    let refusal = |error: client::Error, contents: &str| match error.code() {
+        Some(Code::NotEmpty) => not_empty(contents),
+        Some(Code::NotFound) => Kind::NoSuchBucket.because(format!("there is no bucket {name:?}")),
+        _ => Error::from_mutation(error),
+    };
+    if let Some(key) = first.map(|item| item.key) {
+        if !key.ends_with('/') || !root.client().status().await?.has(Feature::Lifecycles) {
+            return Err(not_empty(&format!("objects, such as {key:?}; delete them first")));
+        }
+        let contents = "objects; delete them first. If it lists none but directories, one has a symlink, \
+            a setting or an S3 key, or there are over 20,000: use `cairn rm -r`";
+        let deleted = root.delete_one(Deletion::EmptyTree(name.as_bytes().into())).await;
+        return deleted.map(|()| Answer::no_content()).map_err(|error| refusal(error, contents));
+    }
     let delete = || root.delete_one(Deletion::EmptyDirectory(name.as_bytes().into()));
     let mut deleted = delete().await;
     // Abort the multipart uploads only if the bucket contains nothing else.
@@ -110,9 +122,6 @@ pub async fn delete(call: OpContext) -> Result<Answer> {
             .map_err(Error::from_mutation)?;
         deleted = delete().await;
     }
-    deleted.map(|()| Answer::no_content()).map_err(|error| match error.code() {
-        Some(Code::NotEmpty) => not_empty("new objects, or files that are no objects; `cairn ls` shows them"),
-        Some(Code::NotFound) => Kind::NoSuchBucket.because(format!("there is no bucket {name:?}")),
-        _ => Error::from_mutation(error),
-    })
+    let contents = "new objects, or files that are no objects; `cairn ls` shows them";
+    deleted.map(|()| Answer::no_content()).map_err(|error| refusal(error, contents))
 }

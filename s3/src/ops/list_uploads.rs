@@ -13,6 +13,7 @@ use crate::model::listing::common_prefix;
 use crate::model::metadata::Xattr;
 use crate::model::parts::{PARTS_MAX, Part};
 use client::Code;
+use common::wire::objects::upload_begun_ns;
 use futures::TryStreamExt;
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -67,7 +68,7 @@ pub async fn uploads(call: OpContext) -> Result<Answer> {
     for (key, id) in page.iter().filter_map(|(key, id)| Some((key, id.as_ref()?))) {
         xml.element("Upload", |xml| {
             xml.text("Key", query.encoded(key)).text("UploadId", id).markup(OWNER_XML).markup(INITIATOR_XML);
-            xml.text("Initiated", time::format_iso(uploads::begun_ns(id)));
+            xml.optional("Initiated", upload_begun_ns(id.as_bytes()).map(time::format_iso));
         });
     }
     page.iter()

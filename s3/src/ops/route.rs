@@ -34,6 +34,9 @@ ops! {
     GetBucketSetting [];
     PutBucketSetting [];
     DeleteBucketSetting [];
+    GetBucketLifecycle ["lifecycle"];
+    PutBucketLifecycle ["lifecycle"];
+    DeleteBucketLifecycle ["lifecycle"];
     ListObjects ["prefix", "delimiter", "max-keys", "encoding-type", "marker"];
     ListObjectsV2 [
         "list-type", "prefix", "delimiter", "max-keys", "encoding-type", "continuation-token", "start-after",
@@ -110,6 +113,9 @@ impl Op {
 fn bucket_op(head: &Head) -> Option<Op> {
     let has = |name| head.param(name).is_some();
     Some(match head.method {
+        Method::GET if has("lifecycle") => Op::GetBucketLifecycle,
+        Method::PUT if has("lifecycle") => Op::PutBucketLifecycle,
+        Method::DELETE if has("lifecycle") => Op::DeleteBucketLifecycle,
         Method::GET if has("uploads") => Op::ListMultipartUploads,
         Method::GET if has("versions") => Op::ListObjectVersions,
         Method::GET if settings::bucket_setting(head).is_some() => Op::GetBucketSetting,

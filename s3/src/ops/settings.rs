@@ -1,4 +1,4 @@
-//! Bucket and object settings, none of which is stored. A read reports the gateway's options, or else S3's
+//! The bucket and object settings that are not stored. A read reports the gateway's options, or else S3's
 //! default. A write succeeds only if it requests the state that is already in effect.
 
 use super::{OpContext, stat};
@@ -67,7 +67,6 @@ const BUCKET_SETTINGS: &[Setting] = &[
     xml_setting("versioning", "VersioningConfiguration", &[]),
     absent_setting("cors", Kind::NoSuchCORSConfiguration),
     absent_setting("encryption", Kind::ServerSideEncryptionConfigurationNotFoundError),
-    absent_setting("lifecycle", Kind::NoSuchLifecycleConfiguration),
     absent_setting("object-lock", Kind::ObjectLockConfigurationNotFoundError),
     absent_setting("ownershipControls", Kind::OwnershipControlsNotFoundError),
     absent_setting("policy", Kind::NoSuchBucketPolicy),

@@ -17,15 +17,13 @@ use client::objects::{
     Attributes, Bucket, Condition, Content, Deletion, Listed, ObjectInfo, Put, Staged, UPLOADS, check_new_key,
 };
 use common::ClientNumber;
+use common::wire::objects::{UPLOAD_TIME_DIGITS, upload_begun_ns};
 use futures::stream::{Stream, StreamExt, TryStreamExt};
 use std::future::ready;
 use std::pin::pin;
 
 /// Maximum number of files in an upload that can be listed: five versions of each part.
 const PART_FILES_MAX: usize = 50_000;
-/// An upload ID begins with its creation time in milliseconds, as this many hex digits, so that IDs sort by
-/// age.
-const ID_TIME_DIGITS: usize = 12;
 
 /// An upload that the request's S3 key may use.
 pub(super) struct Upload {
@@ -109,13 +107,7 @@ pub(super) async fn may_use_upload(call: &OpContext, upload: &Attributes) -> cli
 }
 
 fn is_upload_id(text: &str) -> bool {
-    text.len() == 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-}
-
-/// When the upload with this ID was begun, in nanoseconds since 1970.
-pub(super) fn begun_ns(id: &str) -> i64 {
-    let ms = id.get(..ID_TIME_DIGITS).and_then(|digits| i64::from_str_radix(digits, 16).ok());
-    ms.unwrap_or(0).saturating_mul(1_000_000)
+    upload_begun_ns(text.as_bytes()).is_some()
 }
 
 pub(super) fn no_such_upload() -> Error {
@@ -139,8 +131,8 @@ pub(super) async fn create(call: OpContext) -> Result<Answer> {
     Xattr::UploadChecksum.add(&mut attributes, algorithm.map(Algorithm::name));
     Xattr::UploadChecksumType.add(&mut attributes, checksum_type);
     call.bucket.stat_to_write(key.as_bytes()).await?;
-    let random = rand::random::<u128>() >> (4 * ID_TIME_DIGITS);
-    let id = format!("{:0ID_TIME_DIGITS$x}{random:020x}", time::now().as_millis());
+    let random = rand::random::<u128>() >> (4 * UPLOAD_TIME_DIGITS);
+    let id = format!("{:0UPLOAD_TIME_DIGITS$x}{random:020x}", time::now().as_millis());
     let (name, put) =
         (format!("{UPLOADS}/{id}/"), Put { condition: Condition::Absent, tag: None, attributes });
     call.unrestricted_bucket()

@@ -3,12 +3,13 @@
 //! Such a client is a limited one (`limits.rs`), also if its directory is `/`. So it cannot delete snapshots
 //! or empty the trash, and stores let it write only to the chunks of present files, never to those that
 //! snapshots keep. It cannot take snapshots either, since a script that keeps the latest ones would then
-//! delete the real ones. This module adds three rules:
+//! delete the real ones. This module adds these rules:
 //!
 //! - Each name that it removes or replaces goes into the trash, whatever the request and the policy say.
 //! - It cannot move anything to a place where others delete for good: a directory without a trash, or the
 //!   uploads that gateways remove after a week.
 //! - It cannot move a directory with snapshots, since a script for another directory could then delete them.
+//! - Where it can write, objects that expire by a lifecycle rule go into the trash.
 //!
 //! It can still overwrite and truncate files, also those in the trash, since programs use files that they
 //! have deleted.
@@ -75,9 +76,9 @@ impl Access {
 }
 
 impl Metadata {
-    /// Applies a change of a client. If the client must keep history, the change deletes nothing for good.
-    pub(super) fn acting_as<T>(&mut self, client: ClientNumber, change: impl FnOnce(&mut Self) -> T) -> T {
-        self.access.history_keepers.is_change_by_keeper = self.access.history_keepers.contains(client);
+    /// Applies a change. With `must_keep`, the change deletes nothing for good.
+    pub(crate) fn keeping_history<T>(&mut self, must_keep: bool, change: impl FnOnce(&mut Self) -> T) -> T {
+        self.access.history_keepers.is_change_by_keeper = must_keep;
         let done = change(self);
         self.access.history_keepers.is_change_by_keeper = false;
         done

@@ -439,7 +439,9 @@ impl Metadata {
     ) -> MasterReply {
         let (requested, mut mutation, mut replaced) = (mutation, mutation.clone(), PathRewrites::default());
         let reply = match self.confine_mutation(by, &mut mutation, &mut replaced) {
-            Ok(()) => self.acting_as(by.client, |state| state.mutate(entry, &mutation, Some(by))),
+            Ok(()) => self.keeping_history(self.access.history_keepers.contains(by.client), |state| {
+                state.mutate(entry, &mutation, Some(by))
+            }),
             Err(refusal) => return MasterReply::refused(refusal.code, refusal.about),
         };
         match (reply, &mutation) {

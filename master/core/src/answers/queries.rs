@@ -1,5 +1,7 @@
 //! Answers to the requests that only read the state.
 
+use crate::namespace::parents::parent_within;
+use crate::objects::lifecycle;
 use crate::requests::PathRewrites;
 use crate::{Answer, ClientScope, Metadata, require};
 use common::limits::LIST_PAGE_MAX;
@@ -35,7 +37,7 @@ impl Metadata {
             MasterRequest::Config { handle, snapshot } => {
                 self.config_unless_lost(self.chunk_as_of(snapshot, handle)).map(MasterReply::Config)
             }
-            MasterRequest::Policy { path } => self.tree.policy_at(&path).map(MasterReply::Policy),
+            MasterRequest::Policy { path } => self.tree.policy_at(self.rules, &path).map(MasterReply::Policy),
             MasterRequest::Usage { path } => self.usage_of(&path).map(MasterReply::Usage),
             MasterRequest::Space { path } => self.space_at(&path).map(MasterReply::Space),
             MasterRequest::RoomFor { file, length, start, end } => {
@@ -84,6 +86,8 @@ impl Metadata {
             MasterRequest::StatObject(request) => {
                 Ok(MasterReply::Object(ObjectReply::Object(Box::new(self.stat_object(by, &request)?))))
             }
+            MasterRequest::Lifecycle(bucket) => lifecycle::get(self, by, &bucket),
+            MasterRequest::Parent { root, file } => parent_within(self, root, file).map(MasterReply::Parent),
             _ => Err(Code::Unexpected.into()),
         }
     }

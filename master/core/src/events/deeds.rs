@@ -7,6 +7,7 @@ use common::wire::client_master::snapshots::{Adoption, MirrorEvent, SnapshotChan
 use common::wire::client_master::{MasterChange, MasterRequest, Mutation, Policy, Quota};
 use common::wire::erasure::ErasurePolicy;
 use common::wire::health::events::{EventKind, EventNote};
+use common::wire::objects::lifecycle::SetLifecycle;
 use common::{FileId, Principal, Refusal};
 use std::fmt::Display;
 
@@ -56,6 +57,16 @@ fn setting_action(code: &'static str, name: &str, path: &[u8], value: Option<Str
     AuditedAction { path: Some(path.into()), ..action }
 }
 
+fn lifecycle_action(state: &Metadata, set: &SetLifecycle) -> AuditedAction {
+    let count = set.rules.len();
+    let value = (count > 0).then(|| format!("{count} {}", if count == 1 { "rule" } else { "rules" }));
+    let mut action = setting_action("LIFECYCLE", "lifecycle", &set.bucket.path, value);
+    if let Some(key) = set.bucket.s3_key {
+        action.complement += &format!(" for the S3 key {}", state.access.name_of(Principal::Client(key)));
+    }
+    action
+}
+
 /// Describes the start of a server's maintenance, or its end if `ms` is 0.
 fn maintenance_action(who: Principal, ms: u64) -> AuditedAction {
     match ms {
@@ -82,6 +93,11 @@ impl AuditedAction {
                 // Clients name the directory by its id, which means little to a reader.
                 let named = state.tree.directory_at(path).ok().and_then(|id| state.tree.path_of(id));
                 snapshots_action(named.as_ref().unwrap_or(path), change)
+            }
+            MasterRequest::Mutate { mutation, .. }
+                if let Mutation::SetLifecycle(set) = mutation.unconditional() =>
+            {
+                Some(lifecycle_action(state, set))
             }
             MasterRequest::Mutate { mutation, .. } => mutation_action(mutation.unconditional()),
             MasterRequest::Access(request) => access_action(state, request),

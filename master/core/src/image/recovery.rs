@@ -219,6 +219,8 @@ pub struct RecoveryReport {
     pub unnamed_files: u64,
     /// The paths of the trash entries from which the recovery has removed files, since their data was freed.
     pub purged_files: Vec<Vec<u8>>,
+    /// The paths of the buckets whose lifecycle rules the recovery has disabled.
+    pub disabled_lifecycles: Vec<Vec<u8>>,
     /// Lost chunks that belong only to snapshots or deleted files, so that `unreadable_files` cannot name
     /// them.
     pub lost_in_history: u64,
@@ -297,6 +299,8 @@ impl Metadata {
             unnamed.into_iter().filter(|file| self.link_into_lost_found(*file, wall_ns).is_ok()).count()
                 as u64;
         done.purged_files = self.purge_freed_files(&freed, wall_ns);
+        done.disabled_lifecycles =
+            self.tree.paths_of(&self.lifecycles.disable_all()).map(|(_, path)| path).collect();
         done.lost_in_history = self.lost_chunks_outside_live_files();
         for (handle, copies) in chunks {
             let is_deleted =

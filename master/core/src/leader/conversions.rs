@@ -422,10 +422,11 @@ fn policy_of(
 ) -> Option<(ErasurePolicy, i64)> {
     let tree = state.tree_of_chunk(handle, chunk)?;
     let changed_ns = tree.data_time_ns(chunk.file)?;
+    let source = tree.policy_source(state.rules, chunk.file);
     let Some(inode) = state.tree.inodes().get(&chunk.file) else {
-        return Some((policy::of_inode(state, tree, chunk.file)?, changed_ns));
+        return Some((policy::of_inode(state, tree, source)?, changed_ns));
     };
-    let of_directory =
-        || policy::of_inode(state, &state.tree, chunk.file).filter(|_| state.tree.is_live(chunk.file));
-    Some(((*policies.entry(inode.parent).or_insert_with(of_directory))?, changed_ns))
+    let directory = if source == chunk.file { inode.parent } else { source };
+    let of_directory = || policy::of_inode(state, tree, directory).filter(|_| tree.is_live(directory));
+    Some(((*policies.entry(directory).or_insert_with(of_directory))?, changed_ns))
 }

@@ -63,7 +63,7 @@ impl Metadata {
         chunk: Option<PlacementHint>,
         now: i64,
     ) -> Answer<MasterReply> {
-        let (policy, route) = (self.tree.policy_at(path)?, route(path)?);
+        let (policy, route) = (self.tree.policy_at(self.rules, path)?, route(path)?);
         let destination = Destination::new(&self.tree, route.from, &route.names);
         self.check_new_put_quotas(&destination, announced.unwrap_or(0))?;
         let id = self.new_file_with_chunk(Inode::file(0o600, now, 0), policy, chunk)?;
@@ -75,7 +75,7 @@ impl Metadata {
 
     /// Creates a file with the policy of a directory, for a name that is not known yet.
     pub(crate) fn reserve_file(&mut self, like: &[u8], hint: PlacementHint, now: i64) -> Answer<MasterReply> {
-        let policy = self.tree.policy_at(like)?;
+        let policy = self.tree.policy_at(self.rules, like)?;
         let id = self.new_file_with_chunk(Inode::file(0o600, now, 0), policy, Some(hint))?;
         self.unnamed.put(id, self.clock_ns, UnnamedReason::Upload);
         self.attr_and_last_chunk(id)

@@ -533,6 +533,7 @@ impl Metadata {
         self.erasure_policies.remove(&file);
         self.cold_policies.remove(&file);
         self.retention.forget_directory(file);
+        self.lifecycles.remove(file);
         self.forget_orphan_root(file);
     }
 

@@ -25,8 +25,8 @@ impl Metadata {
             MasterRequest::ListObjects(list) | MasterRequest::ListObjectsPlus(list) => {
                 self.limit_keys(by, &list.bucket, [(split_prefix(&list.prefix).0, PathUse::ReadsDirectory)])
             }
-            MasterRequest::BucketsWithUploads { below, .. } => {
-                self.limit_keys(by, below, [(vec![], PathUse::ReadsDirectory)])
+            MasterRequest::BucketsWithUploads { below: bucket, .. } | MasterRequest::Lifecycle(bucket) => {
+                self.limit_keys(by, bucket, [(vec![], PathUse::ReadsDirectory)])
             }
             MasterRequest::StatObject(stat) if stat.key.is_empty() => {
                 self.limit_keys(by, &stat.bucket, [(vec![], PathUse::ReadsDirectory)])
@@ -48,6 +48,7 @@ impl Metadata {
     ) -> Answer<()> {
         match &*change {
             Mutation::PutObject(put) => self.limit_keys(by, &put.bucket, keys_of_put(put)),
+            Mutation::SetLifecycle(set) => self.limit_keys(by, &set.bucket, [(vec![], PathUse::LooksUp)]),
             Mutation::DeleteObjects(request) => {
                 self.limit_keys(by, &request.bucket, keys_of_deletions(request))
             }

@@ -9,6 +9,36 @@ use common::wire::objects::{Condition, DeleteObjects, Deletion, UPLOADS};
 use common::wire::path::entry_path;
 use common::{Code, Feature, FileId};
 
+/// Maximum number of directories that `Deletion::EmptyTree` examines, while all other changes wait.
+const EMPTY_TREE_DIRECTORIES_MAX: u64 = 20_000;
+
+fn uploads_of(state: &Metadata, bucket: FileId) -> Option<FileId> {
+    state.tree.child(bucket, UPLOADS.as_bytes()).filter(|uploads| state.tree.is_directory(*uploads))
+}
+
+fn is_empty(state: &Metadata, bucket: FileId) -> bool {
+    let ignored = uploads_of(state, bucket).filter(|uploads| state.entry_count(*uploads) == Some(0));
+    state.entry_count(bucket) == Some(ignored.is_some().into())
+}
+
+/// Whether a bucket has nothing but uploads, and directories that are no objects and have no settings.
+fn has_only_directories(state: &Metadata, bucket: FileId) -> bool {
+    let (tree, uploads) = (&state.tree, uploads_of(state, bucket));
+    let (mut unvisited, mut count) = (vec![bucket], 0);
+    while let Some(directory) = unvisited.pop() {
+        for (child, _) in tree.entries(directory).filter(|(child, _)| Some(*child) != uploads) {
+            count += 1;
+            let is_object =
+                !tree.is_directory(child) || tree.inodes()[&child].origin() == Origin::DirectoryKey;
+            if is_object || state.has_settings(child) || count > EMPTY_TREE_DIRECTORIES_MAX {
+                return false;
+            }
+            unvisited.push(child);
+        }
+    }
+    true
+}
+
 impl Metadata {
     /// Carries out `DeleteObjects`, and returns why each deletion was refused. `by` is the client if it is
     /// limited to a directory.
@@ -42,12 +72,17 @@ impl Metadata {
                 Ok(())
             }
             Deletion::Upload(upload) => self.delete_upload(&bucket, upload, now),
-            Deletion::EmptyDirectory(name) => self.delete_empty_directory(&bucket, name, request.trash, now),
+            Deletion::EmptyDirectory(name) => {
+                self.delete_directory(&bucket, name, is_empty, request.trash, now)
+            }
+            Deletion::EmptyTree(name) => {
+                self.delete_directory(&bucket, name, has_only_directories, request.trash, now)
+            }
         };
         Ok(request.deletions.iter().map(|deletion| delete(deletion).err().map(|why| why.code)).collect())
     }
 
-    fn delete_key(
+    pub(super) fn delete_key(
         &mut self,
         bucket: &Bucket,
         key: &[u8],
@@ -85,18 +120,25 @@ impl Metadata {
         Ok(())
     }
 
-    fn delete_empty_directory(&mut self, bucket: &Bucket, name: &[u8], trash: bool, now: i64) -> Answer<()> {
+    fn delete_directory(
+        &mut self,
+        bucket: &Bucket,
+        name: &[u8],
+        may_go: fn(&Metadata, FileId) -> bool,
+        trash: bool,
+        now: i64,
+    ) -> Answer<()> {
         let place = self.resolve_key(bucket, name, AccessIntent::Write)?;
         // Require access to the parent, so that no client removes the directory to which it is limited.
         self.walk_allowed(bucket, &place.names[..place.names.len() - 1], name)?;
         let directory = or_not_found(place.inode().filter(|id| self.tree.is_directory(*id)), name)?;
-        let uploads = self.tree.child(directory, UPLOADS.as_bytes());
-        let ignored = uploads.filter(|uploads| self.entry_count(*uploads) == Some(0));
-        require_at(self.entry_count(directory) == Some(ignored.is_some().into()), Code::NotEmpty, name)?;
+        require_at(may_go(self, directory), Code::NotEmpty, name)?;
         self.refuse_with_snapshots(directory, name)?;
         // The directory goes into the trash, too, because the paths of its deleted objects are relative to
-        // it.
-        self.remove_key(bucket, &place, trash, now);
+        // it. Uploads always go there, since a program may have moved files into them.
+        let has_uploads =
+            uploads_of(self, directory).is_some_and(|uploads| self.entry_count(uploads) > Some(0));
+        self.remove_key(bucket, &place, trash || has_uploads, now);
         self.prune_empty_dirs(&place, place.names.len() - 1, now);
         Ok(())
     }
@@ -125,22 +167,22 @@ impl Metadata {
             let directory = place.inodes[*at];
             self.tree.inodes()[&directory].origin() == Origin::Put
                 && self.entry_count(directory) == Some((*at < depth).into())
-                && !self.is_pinned_dir(directory)
+                && !self.has_settings(directory)
+                && self.snapshots.values().all(|snapshot| snapshot.head.root != directory)
         };
         if let Some(highest) = (1..=depth).rev().take_while(goes).last() {
             self.remove_name(place.inodes[highest - 1], place.names[highest - 1], now);
         }
     }
 
-    /// Whether a directory must not be pruned, because it has settings or snapshots, or is the root of a
-    /// client or S3 key.
-    fn is_pinned_dir(&self, directory: FileId) -> bool {
+    /// Whether a directory has settings of its own, or is the root of a client or S3 key.
+    fn has_settings(&self, directory: FileId) -> bool {
         self.tree.policies().get(&directory).is_some_and(|policy| *policy != Default::default())
             || self.quotas.contains_key(&directory)
             || self.erasure_policies.contains_key(&directory)
             || self.retention.plans().contains_key(&directory)
+            || self.lifecycles.all().contains_key(&directory)
             || self.cold_policies.contains_key(&directory)
             || self.access.client_roots.contains_key(&directory)
-            || self.snapshots.values().any(|snapshot| snapshot.head.root == directory)
     }
 }

@@ -8,6 +8,7 @@ use common::wire::client_master::snapshots::Interval;
 use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::figures::MinuteLoad;
 use common::wire::health::events::EventNote;
+use common::wire::objects::Deletion;
 use common::wire::s3_keys::NewS3Key;
 use common::wire::strips::JobReport;
 use common::{
@@ -157,6 +158,9 @@ pub enum Command {
     /// Takes a snapshot if the directory's schedule still asks for it, and nothing below the directory is
     /// delegated. Masters accept it with `Feature::Mirrors`.
     ScheduledSnapshot { directory: FileId, interval: Interval, name: Vec<u8> },
+    /// Deletes expired objects and uploads, if the bucket still has this revision of its lifecycle rules. Masters
+    /// accept it with `Feature::Lifecycles`.
+    ExpireObjects { bucket: FileId, revision: u64, deletions: Vec<Deletion> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -333,7 +337,7 @@ impl Command {
     /// The client that made this change, if other mounts must learn of it.
     pub(crate) fn author(&self) -> Option<ClientId> {
         match self {
-            Command::Overwritten { .. } => Some(NO_CLIENT),
+            Command::Overwritten { .. } | Command::ExpireObjects { .. } => Some(NO_CLIENT),
             _ => self.request().map(|request| request.client),
         }
     }

@@ -28,7 +28,7 @@ pub(crate) fn keys_of_deletions(request: &DeleteObjects) -> impl Iterator<Item =
         Deletion::Key { key, .. } => used_key(key, PathUse::Removes),
         Deletion::Unnamed(_) => None,
         Deletion::Upload(upload) => Some((names_of_upload(upload), PathUse::RemovesTree)),
-        Deletion::EmptyDirectory(name) => used_key(name, PathUse::RemovesTree),
+        Deletion::EmptyDirectory(name) | Deletion::EmptyTree(name) => used_key(name, PathUse::RemovesTree),
     })
 }
 

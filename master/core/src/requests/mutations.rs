@@ -11,7 +11,9 @@ use common::wire::client_master::{
     ACL_XATTRS, Condition, Conditional, Mutation, NameChange, ORPHANS_MAX, PUNCH_CHUNKS_MAX, REPORT_FILES_MAX,
 };
 use common::wire::delegation::{ChangeKind, DelegationRequest};
-use common::wire::objects::{DELETIONS_MAX, KEY_BYTES_MAX, LEFT_OUT_MAX, Source};
+use common::wire::encoded_len;
+use common::wire::objects::lifecycle::{LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, SetLifecycle};
+use common::wire::objects::{DELETIONS_MAX, Deletion, KEY_BYTES_MAX, LEFT_OUT_MAX, Source};
 use common::{Feature, FileId};
 
 /// A change that limited clients may not send.
@@ -55,6 +57,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                     **change,
                     Mutation::PutObject(_)
                         | Mutation::DeleteObjects(_)
+                        | Mutation::SetLifecycle(_)
                         | Mutation::Publish { .. }
                         | Mutation::Rename { .. }
                         | Mutation::Replace { .. }
@@ -146,14 +149,30 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 .conflicts(|state, _| state.conflict_of_keys(&put.bucket, keys_of_put(put)))
                 .invalidates(|places| places.add_keys(&put.bucket, keys_of_put(put)))
         }
-        Mutation::DeleteObjects(request) => for_writers()
-            .requires(Feature::Objects)
-            .max_len(&request.bucket.path, PATH_BYTES_MAX)
-            .invalid_if(request.deletions.len() > DELETIONS_MAX, "at most 250 deletions")
-            .also_on_full_disk()
-            .limited(Confinement::Mutation(Metadata::limit_object_change))
-            .conflicts(|state, _| state.conflict_of_keys(&request.bucket, keys_of_deletions(request)))
-            .invalidates(|places| places.add_keys(&request.bucket, keys_of_deletions(request))),
+        Mutation::DeleteObjects(request) => {
+            let has_tree =
+                request.deletions.iter().any(|deletion| matches!(deletion, Deletion::EmptyTree(_)));
+            for_writers()
+                .requires(if has_tree { Feature::Lifecycles } else { Feature::Objects })
+                .invalid_if(has_tree && request.deletions.len() > 1, "a tree must be the only deletion")
+                .max_len(&request.bucket.path, PATH_BYTES_MAX)
+                .invalid_if(request.deletions.len() > DELETIONS_MAX, "at most 250 deletions")
+                .also_on_full_disk()
+                .limited(Confinement::Mutation(Metadata::limit_object_change))
+                .conflicts(|state, _| state.conflict_of_keys(&request.bucket, keys_of_deletions(request)))
+                .invalidates(|places| places.add_keys(&request.bucket, keys_of_deletions(request)))
+        }
+        Mutation::SetLifecycle(SetLifecycle { bucket, rules, .. }) => {
+            let is_large = rules.len() > LIFECYCLE_RULES_MAX || encoded_len(rules) > LIFECYCLE_BYTES_MAX;
+            let any = for_writers()
+                .requires(Feature::Lifecycles)
+                .event(true)
+                .max_len(&bucket.path, PATH_BYTES_MAX)
+                .invalid_if(is_large, "at most 1000 rules with 48 KiB")
+                .limited(Confinement::Mutation(Metadata::limit_object_change))
+                .conflicts(|state, _| state.conflict_of_keys(bucket, [(vec![], PathUse::LooksUp)]));
+            if rules.is_empty() { any.also_on_full_disk() } else { any }
+        }
 
         // The data of files. The chunks that `Empty` and `Punch` name only count if they belong to the file.
         Mutation::AddChunk { file, near, .. } => {

@@ -39,6 +39,9 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         MasterRequest::List { path, .. } | MasterRequest::ListPlus { path, .. } => {
             for_readers(StateAfterRecall).path(path, PathUse::ReadsDirectory)
         }
+        MasterRequest::Parent { root, file } => {
+            for_readers(State).file(*file, FileUse::Reads).file(*root, FileUse::Reads)
+        }
         // The replies to these requests are filtered for limited clients.
         MasterRequest::Trash { .. }
         | MasterRequest::Snapshots { .. }
@@ -64,7 +67,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
                 .limited(Confinement::Request(Metadata::limit_object_request))
                 .conflicts(|state, _| state.conflict_of_listing(request))
         }
-        MasterRequest::BucketsWithUploads { .. } => {
+        MasterRequest::BucketsWithUploads { .. } | MasterRequest::Lifecycle(_) => {
             for_readers(State).limited(Confinement::Request(Metadata::limit_object_request))
         }
         MasterRequest::StatObject(request) => {

@@ -38,6 +38,14 @@ pub(crate) struct DirectoryPlan {
     state: MirrorState,
 }
 
+impl DirectoryPlan {
+    /// Whether the directory is the copy of a mirror, or a stream or a rollback is being applied to it.
+    pub fn receives(&self) -> bool {
+        self.state.transfer.is_some()
+            || self.state.mirrors.iter().any(|mirror| mirror.role == MirrorRole::Copy)
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Retention {
     marks: OrdMap<u64, SnapshotMarks>,

@@ -75,7 +75,7 @@ pub(crate) fn of_inode(state: &Metadata, tree: &Tree, inode: FileId) -> Option<E
 /// The erasure policy at a path, and the totals of coded chunks. The leader adds the chunks that wait for
 /// conversion.
 pub fn erasure_report(state: &Metadata, path: &[u8]) -> Answer<ErasureReport> {
-    let inode = state.tree.resolve(path)?;
+    let inode = state.tree.policy_source(state.rules, state.tree.resolve(path)?);
     let policy = of_inode(state, &state.tree, inode);
     let spare = match policy {
         Some(ErasurePolicy::On { code, .. }) => {

@@ -3,6 +3,7 @@
 mod clones;
 mod link_quotas;
 mod open_files;
+mod parents;
 mod posix;
 mod refused;
 mod replaced;

@@ -2,6 +2,7 @@
 
 mod fences;
 mod keys;
+mod lifecycle;
 mod mounts;
 mod parts;
 mod rights;

@@ -5,10 +5,10 @@ use crate::http::error::{Error, Kind, Result, quoted};
 use crate::http::request::Head;
 use crate::http::xml::{self, Xml, malformed};
 use client::objects::{Attributes, is_outside_xml};
+use common::wire::objects::{TAGS_MAX, encode_tag};
 use percent_encoding::percent_decode_str;
 use std::collections::BTreeMap;
 
-const TAGS_MAX: usize = 10;
 /// Maximum lengths of the key and the value of a tag. S3 counts them in units of UTF-16.
 const KEY_UTF16_LEN_MAX: usize = 128;
 const VALUE_UTF16_LEN_MAX: usize = 256;
@@ -58,7 +58,7 @@ impl Tags {
         if sets == 1 { Ok(tags) } else { Err(malformed("it needs one TagSet")) }
     }
 
-    fn add(&mut self, key: String, value: String) -> Result<()> {
+    pub fn add(&mut self, key: String, value: String) -> Result<()> {
         let units = |text: &str| text.encode_utf16().count();
         let why = if self.0.len() == TAGS_MAX {
             format!("is one too many: an object can have {TAGS_MAX} tags")
@@ -80,11 +80,9 @@ impl Tags {
         self.0.len()
     }
 
-    /// The value of the attribute, if there are tags. Uses minimal escaping to keep it small.
+    /// The value of the attribute, if there are tags.
     pub fn to_xattr(&self) -> Option<String> {
-        let encoded =
-            |text: &str| text.replace('%', "%25").replace('&', "%26").replace('=', "%3D").replace('+', "%2B");
-        let pairs: Vec<_> = self.0.iter().map(|(key, value)| encoded(key) + "=" + &encoded(value)).collect();
+        let pairs: Vec<_> = self.0.iter().map(|(key, value)| encode_tag(key, value)).collect();
         (!pairs.is_empty()).then(|| pairs.join("&"))
     }
 

@@ -27,7 +27,7 @@ const SUBRESOURCES: &[(&[&str], &str)] = &[
     (&["events", "notification"], "event notifications"),
     (&["intelligent-tiering", "restore"], "archive tiers; all objects can be read at once"),
     (&["legal-hold", "object-lock", "retention"], LOCK_HINT),
-    (&["lifecycle"], "lifecycle rules"),
+    (&["lifecycle"], "lifecycle rules of single objects; only buckets have them"),
     (&["logging"], "access logs in buckets; the gateway's own log has a line for each request"),
     (&["metadataConfiguration", "metadataTable"], "metadata tables"),
     (&["abac", "policy", "policyStatus", "publicAccessBlock"], POLICY_HINT),

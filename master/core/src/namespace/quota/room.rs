@@ -60,9 +60,10 @@ impl Metadata {
 
     pub fn space_at(&self, path: &[u8]) -> Answer<Space> {
         let id = self.tree.resolve(path)?;
+        let source = self.tree.policy_source(self.rules, id);
         // A deleted inode has no directories from which it could inherit a policy.
         let policy = match self.tree.file(id) {
-            _ if self.tree.top_ancestor(id) == ROOT => self.tree.policy_of(id),
+            _ if self.tree.top_ancestor(source) == ROOT => self.tree.policy_of(source),
             Some(_) => self.file_policies[&self.tree.inodes()[&id].policy].clone(),
             None => self.tree.policy_of(ROOT),
         };

@@ -3,8 +3,10 @@
 use crate::driver::{Driver, code, create, register};
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::{ReportedChunk, StoreReply};
-use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Policy};
+use common::wire::client_master::{ExpectedKind, MasterReply, MasterRequest, Mutation, Policy};
 use common::wire::delegation::DelegationRequest;
+use common::wire::objects::lifecycle::{LifecycleRule, SetLifecycle};
+use common::wire::objects::{BucketRef, ObjectReply};
 use common::{ChunkHandle, ClientId, Code, FileId, LockRange, Lockable, StoreId};
 use master_core::recovery::{LOST_FOUND, RecoveryReport, StoreSurvey};
 use master_core::{Command, ExpiryCutoffs, Metadata, Reply};
@@ -539,4 +541,20 @@ fn deleted_files_stay_if_lost_stores_may_have_had_their_data() {
         let done = backup.clone().recover(survey, &known, 7).unwrap();
         assert_eq!((done.purged_files.len(), done.lost_in_history), (0, 4));
     }
+}
+
+#[test]
+fn a_recovery_disables_lifecycle_rules() {
+    let (mut d, bucket) = (Driver::new(), BucketRef { path: "/b".into(), s3_key: None });
+    let rules = |is_enabled| vec![LifecycleRule { is_enabled, ..Default::default() }];
+    d.mutate(create("/b/k", false));
+    d.mutate(Mutation::SetLifecycle(SetLifecycle {
+        bucket: bucket.clone(),
+        rules: rules(true),
+        trash: false,
+    }));
+    let mut state = d.reread();
+    assert_eq!(state.recover(StoreSurvey::default(), &[], 7).unwrap().disabled_lifecycles, [b"/b"]);
+    let answer = state.answer(None, MasterRequest::Lifecycle(bucket));
+    assert_eq!(answer, Ok(MasterReply::Object(ObjectReply::Lifecycle(rules(false)))));
 }

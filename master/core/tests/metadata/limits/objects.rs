@@ -3,6 +3,7 @@
 use super::requests::{absolute, any_name, length_of, path};
 use super::source::Source;
 use common::wire::client_master::{MasterRequest, Mutation};
+use common::wire::objects::lifecycle::{LifecycleRule, SetLifecycle};
 use common::wire::objects::{self, *};
 use common::wire::path::inode_path;
 
@@ -50,6 +51,7 @@ fn deletion(s: &mut Source) -> Deletion {
     match s.below(6) {
         0 => Deletion::Unnamed(s.orphan()),
         1 => Deletion::Upload(any_name(s).into()),
+        2 if s.is(0.5) => Deletion::EmptyTree(any_name(s).into()),
         2 => Deletion::EmptyDirectory(any_name(s).into()),
         _ => Deletion::Key { key: key(s), condition: condition(s) },
     }
@@ -57,6 +59,10 @@ fn deletion(s: &mut Source) -> Deletion {
 
 pub fn mutation(s: &mut Source) -> Mutation {
     let (bucket, trash) = (bucket(s), s.is(0.5));
+    if s.is(0.1) {
+        let rules = Vec::from_iter(s.is(0.7).then(LifecycleRule::default));
+        return Mutation::SetLifecycle(SetLifecycle { bucket, rules, trash });
+    }
     if s.is(0.4) {
         let deletions = (0..1 + s.below(3)).map(|_| deletion(s)).collect();
         return Mutation::DeleteObjects(DeleteObjects { bucket, deletions, trash });
@@ -69,7 +75,9 @@ pub fn mutation(s: &mut Source) -> Mutation {
 pub fn question(s: &mut Source) -> MasterRequest {
     let bucket = bucket(s);
     let text = |s: &mut Source| if s.is(0.4) { vec![] } else { key(s) };
-    if s.is(0.5) {
+    if s.is(0.1) {
+        MasterRequest::Lifecycle(bucket)
+    } else if s.is(0.5) {
         MasterRequest::StatObject(StatObject { bucket, key: text(s), to_write: s.is(0.3) })
     } else {
         let (prefix, after, delimited, limit) = (text(s), text(s), s.is(0.5), s.one(&[2, 100]));

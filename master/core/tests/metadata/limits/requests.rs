@@ -401,6 +401,7 @@ pub fn request(s: &mut Source) -> MasterRequest {
         42 => MasterRequest::Policy { path: path(s) },
         43 => MasterRequest::Usage { path: path(s) },
         44 => MasterRequest::Space { path: path(s) },
+        45 if s.is(0.5) => MasterRequest::Parent { root: s.directory(), file: s.file() },
         45 | 46 => MasterRequest::Layout { file: s.file(), from: s.below(2) as u32, limit },
         47..50 => {
             let (handle, snapshot) = s.chunk();

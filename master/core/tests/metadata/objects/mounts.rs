@@ -8,7 +8,7 @@ use master_core::{CacheEffect, Requester};
 const HOLDER: ClientId = ClientId(7);
 
 impl Objects {
-    fn delegate(&mut self, path: &str) -> FileId {
+    pub(super) fn delegate(&mut self, path: &str) -> FileId {
         let directory = self.id(path);
         self.d
             .mutate(Mutation::Delegation(DelegationRequest::Begin { holder: HOLDER, name: "mount".into() }));

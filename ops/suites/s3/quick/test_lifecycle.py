@@ -1,0 +1,153 @@
+"""Lifecycle rules: they come back as they were set, bad ones change nothing, and objects expire."""
+
+import os
+import time
+from datetime import UTC, datetime
+
+import pytest
+
+from cluster import wait_for
+from sdk import Upload, connect, refused
+from wire import Request
+
+DAY = 24 * 3600
+PAST = {"Date": datetime(2020, 1, 1, tzinfo=UTC)}
+TAG = {"Key": "a&b", "Value": "<ä = +>"}
+
+
+def rule(name="rule", **fields):
+    return {"ID": name, "Status": "Enabled", **({} if "Prefix" in fields else {"Filter": {}}), **fields}
+
+
+def set_rules(bucket, *rules):
+    bucket.put_bucket_lifecycle_configuration(LifecycleConfiguration={"Rules": rules})
+
+
+def rules_of(bucket):
+    return bucket.get_bucket_lifecycle_configuration()["Rules"]
+
+
+def test_rules_come_back_through_any_gateway_until_they_are_removed(bucket, twin):
+    conditions = {"Prefix": " a", "Tags": [TAG], "ObjectSizeGreaterThan": 0, "ObjectSizeLessThan": 9}
+    rules = [
+        rule("<1>", Prefix="logs/", Expiration={"Days": 3}, Status="Disabled"),
+        rule("2", Filter={"And": conditions}, Expiration=PAST),
+        rule("3", Filter={"Tag": TAG}, Expiration={"ExpiredObjectDeleteMarker": True}),
+        *(rule(f"r{n}", AbortIncompleteMultipartUpload={"DaysAfterInitiation": 2}) for n in range(997)),
+    ]
+    set_rules(bucket, *rules)
+    with refused(400, "InvalidArgument", "1000 rules"):
+        set_rules(bucket, *rules, rule(Expiration=PAST))
+    assert rules_of(twin) == rules
+    twin.delete_bucket_lifecycle()
+    with refused(404, "NoSuchLifecycleConfiguration"):
+        rules_of(bucket)
+
+
+DAYS = "<Expiration><Days>1</Days></Expiration>"
+
+
+@pytest.mark.parametrize(
+    ("inner", "status", "word"),
+    [
+        (DAYS, 400, "Filter"),
+        ("<Filter/>", 400, "needs an Expiration"),
+        (f"<Filter>logs/</Filter>{DAYS}", 400, "logs/"),
+        (f"<Filter><Suffix>.tmp</Suffix></Filter>{DAYS}", 400, "Suffix"),
+        (f"<Filter><Prefix>a</Prefix><And><Prefix/></And></Filter>{DAYS}", 400, "repeated"),
+        (f"<Prefix>a</Prefix><Filter/>{DAYS}", 400, "either"),
+        (f"<Filter><Tag><Key>a</Key></Tag></Filter>{DAYS}", 400, "Value"),
+        (f"<Filter><ObjectSizeLessThan>-1</ObjectSizeLessThan></Filter>{DAYS}", 400, "-1"),
+        ("<Filter/><Expiration><Days>0</Days></Expiration>", 400, "positive"),
+        ("<Filter/><Expiration><Date>0001-01-01T00:00:00Z</Date></Expiration>", 400, "after 1970"),
+        (
+            "<Filter/><Expiration><Days>9</Days><Date>2020-01-01T00:00:00Z</Date></Expiration>",
+            400,
+            "only one",
+        ),
+        (f"<Filter/>{DAYS}<Transition><Days>1</Days></Transition>", 501, "Transition"),
+        ("<Filter/><NoncurrentVersionExpiration/>", 501, "NoncurrentVersionExpiration"),
+    ],
+)
+def test_a_bad_rule_is_named_and_changes_nothing(cluster, bucket, inner, status, word):
+    set_rules(bucket, old := rule(Expiration={"Days": 7}))
+    body = f"<LifecycleConfiguration><Rule><Status>Enabled</Status>{inner}</Rule></LifecycleConfiguration>"
+    answer = Request(cluster.url, cluster.key, "PUT", bucket.path, query={"lifecycle": ""}).send(
+        body.encode()
+    )
+    assert answer.status == status and word in answer.body.decode()
+    assert rules_of(bucket) == [old]
+
+
+def test_objects_and_uploads_expire_after_their_gateway_has_gone(cluster, bucket, mounted):
+    gateway = cluster.start_gateway("--trash")
+    set_rules(
+        bucket.through(connect(gateway.url, cluster.key)),
+        rule("age", Prefix="logs/", Expiration={"Days": 3}),
+        rule("tag", Filter={"Tag": TAG}, Expiration=PAST),
+        rule("uploads", AbortIncompleteMultipartUpload={"DaysAfterInitiation": 1}),
+    )
+    gateway.process.terminate()
+    gateway.process.wait()
+    new, old = (mounted / ".cairn-uploads" / Upload(bucket, "large").id for _ in range(2))
+    old = old.rename(old.with_name("0" * 32))
+    for key, days in {"logs/young": 2, "other": 9, "tagged": 0, "logs/old/a": 4}.items():
+        bucket.put(key, b"data")
+        os.utime(mounted / key, (0, time.time() - days * DAY))
+    bucket.put_object_tagging(Key="tagged", Tagging={"TagSet": [TAG]})
+    wait_for(
+        "the expiry",
+        lambda: not any(path.exists() for path in [old, mounted / "logs/old", mounted / "tagged"]),
+    )
+    assert bucket.listing() == ["logs/young", "other"] and new.exists()
+    bucket.delete_bucket_lifecycle()
+    cluster.run("undelete", f"{bucket.path}/logs/old/a")
+    assert bucket.get("logs/old/a") == b"data"
+
+
+def test_a_key_for_a_part_of_the_bucket_cannot_touch_its_rules(cluster, bucket):
+    bucket.put("own/a")
+    set_rules(bucket, rule(Expiration={"Days": 7}))
+    part = bucket.through(connect(cluster.url, cluster.add_key("part", f"{bucket.path}/own")))
+    for call in [lambda: set_rules(part, rule(Prefix="own/", Expiration=PAST)), part.delete_bucket_lifecycle]:
+        with refused(403, "AccessDenied"):
+            call()
+
+
+def test_a_bucket_with_only_directories_is_deleted_with_its_rules(bucket, mounted):
+    (mounted / "a/b/c").mkdir(parents=True)
+    (mounted / "a/link").symlink_to("b")
+    set_rules(bucket, rule(Expiration=PAST))
+    Upload(bucket, "large").part(1, b"part")
+    with refused(409, "BucketNotEmpty", "symlink"):
+        bucket.delete_bucket()
+    (mounted / "a/link").unlink()
+    bucket.delete_bucket()
+    bucket.create_bucket()
+    assert os.listdir(mounted) == []
+    with refused(404, "NoSuchLifecycleConfiguration"):
+        rules_of(bucket)
+
+
+def test_an_old_file_stays_while_a_program_extends_it(bucket, mounted):
+    for name in ["appended", "buffered", "idle"]:
+        (mounted / name).write_text("old")
+        os.utime(mounted / name, (0, 0))
+    with (mounted / "appended").open("ab", 0) as appended, (mounted / "buffered").open("r+b", 0) as buffered:
+        for file in [appended, buffered]:
+            os.pwrite(file.fileno(), b" new", 3)
+        set_rules(bucket, rule(Expiration={"Days": 1}))
+        wait_for("the expiry", lambda: not (mounted / "idle").exists())
+    assert [bucket.get(key) for key in bucket.listing()] == [b"old new"] * 2
+
+
+def test_an_administrator_finds_and_removes_rules(cluster, bucket):
+    set_rules(bucket, rule(Expiration=PAST))
+    assert (
+        f"set the lifecycle of {bucket.path} to 1 rule for the S3 key"
+        in cluster.run("admin", "events").decode()
+    )
+    assert cluster.json("admin", "policy", bucket.path)[0]["lifecycle_rules"] == 1
+    cluster.run("admin", "policy", bucket.path, "--inherit")
+    with refused(404, "NoSuchLifecycleConfiguration"):
+        rules_of(bucket)
