@@ -98,7 +98,7 @@ typed_python() {
     local tools=$PWD/target/tools/python
     local folder folders=(ops/suites/{kernels,mount/{crash_order,databases,locked_files,refusals,restarts}}) peers=(bench/peers/{mirror,objects,trees,shared_tree}.py)
     [ -x "$tools/bin/mypy" ] || { python3 -m venv "$tools" && "$tools/bin/pip" install -q ruff==0.17.8 mypy==2.5.0; } || return 1
-    "$tools/bin/ruff" check "${folders[@]}" "${peers[@]}" ops/{kubernetes,suites/s3} client/python && "$tools/bin/mypy" --strict "${peers[@]}" || return 1
+    "$tools/bin/ruff" check "${folders[@]}" "${peers[@]}" ops/{kubernetes,suites/{s3,sharing}} client/python && "$tools/bin/mypy" --strict "${peers[@]}" || return 1
     # One folder at a time, since their modules have the same names. Some import the cluster of the S3 suite.
     for folder in "${folders[@]}"; do MYPYPATH=ops/suites/s3 "$tools/bin/mypy" --strict "$folder"/*.py || return 1; done
     # boto3 has no types.

@@ -10,6 +10,8 @@
 //!
 //! This module may import `pending`, `kernel` and `journal`.
 
+mod cookies;
+
 use crate::journal::{InheritedRecords, Journal, Record, RecordKind};
 use crate::kernel::{Errno, Outcome};
 use crate::pending::PendingChanges;
@@ -35,11 +37,12 @@ pub struct Directories {
     pending: Arc<PendingChanges>,
     journal: Arc<Journal>,
     listings: parking_lot::Mutex<HashMap<FileHandle, Arc<Listing>>>,
+    cookies: parking_lot::Mutex<cookies::RecentCookies>,
 }
 
 impl Directories {
     pub fn new(client: Client, pending: Arc<PendingChanges>, journal: Arc<Journal>) -> Directories {
-        Directories { client, pending, journal, listings: Default::default() }
+        Directories { client, pending, journal, listings: Default::default(), cookies: Default::default() }
     }
 
     fn new_listing(&self, handle: FileHandle, directory: FileId, state: ListingState) -> Arc<Listing> {

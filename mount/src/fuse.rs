@@ -10,21 +10,22 @@ pub(crate) mod settings;
 use crate::Options;
 use crate::handles::new_handle;
 use crate::kernel::attr::{KernelAttr, dot_attr, exact_nanos, file_type, kind_of};
+use crate::kernel::callers::{CallerKind, Callers};
 use crate::kernel::connection::request_id;
 use crate::kernel::identity::{IDENTITY_XATTR, MountIdentity};
 use crate::kernel::{CallingProcess, EntryName, Errno, Interrupts};
 use crate::locks::table::LockRequest;
-use crate::operations::Mount;
 use crate::operations::names::NewInode;
 use crate::operations::writes::{WriteRequest, WriteStart};
 use crate::operations::xattrs::XattrCaller;
+use crate::operations::{Mount, export};
 use crate::view::KernelView;
-use crate::view::replies::EntryRequest;
+use crate::view::replies::{EntryRequest, ListedEntry};
 use admission::{Admission, ReplayPolicy};
 use call::{FuseCall, Reply};
 use client::file_view::{Age, WritePath};
-use client::{Changes, FileKind, Owner, SetTime, boot_time};
-use common::wire::client_master::ACL_XATTRS;
+use client::{Changes, DirEntry, FileKind, Owner, SetTime, boot_time};
+use common::wire::client_master::{ACL_XATTRS, SNAPSHOT_DIR};
 use common::{LockRange, Lockable};
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
@@ -39,7 +40,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -68,6 +69,7 @@ pub struct Dispatcher {
     settings: FuseSettings,
     interrupts: Arc<Interrupts>,
     admission: Arc<Admission>,
+    callers: Callers,
 }
 
 /// The caller's uid, or `None` for root, who may remove other users' files. A missing uid (only on idmapped
@@ -113,6 +115,17 @@ fn reply_xattr(reply: ReplyXattr, size: u32, value: &[u8]) {
     }
 }
 
+/// Replies to `readdir` with as many entries as fit. Each comes with the position after it.
+fn reply_names<'a>(mut reply: ReplyDirectory, entries: impl Iterator<Item = (u64, &'a DirEntry)>) {
+    for (next, found) in entries {
+        let (ino, kind) = (INodeNo(found.known.attr.file.0), file_type(found.known.attr.kind));
+        if reply.add(ino, next + 2, kind, OsStr::from_bytes(&found.name)) {
+            break;
+        }
+    }
+    reply.ok();
+}
+
 impl Dispatcher {
     /// Must be called within a tokio runtime, which then runs the operations that have to wait.
     pub fn new(
@@ -134,10 +147,11 @@ impl Dispatcher {
             settings,
             interrupts,
             admission,
+            callers: Callers::new(),
         })
     }
 
-    /// Admits a request and starts its timer. Returns `None` if it was refused with `EIO`.
+    /// Admits a request and starts its timer. Returns `None` if it was refused.
     fn admit<R: Reply>(&self, req: &Request, op: Op, reply: R) -> Option<(FuseCall<'_>, R)> {
         self.admit_as(req, op, replay_policy(op), reply)
     }
@@ -165,12 +179,25 @@ impl Dispatcher {
             reply.fail(Errno::EIO);
             return None;
         };
+        let caller = CallingProcess(req.pid());
+        let caller_kind = self.callers.kind_of(caller);
+        if caller_kind == CallerKind::NfsServer
+            && self.settings.refuses_nfs()
+            && !matches!(op, Op::Release | Op::Releasedir)
+        {
+            static LOGGED: Once = Once::new();
+            LOGGED.call_once(|| tracing::error!("an NFS server is refused, because a crash could lose what it has confirmed: mount without --write-behind"));
+            reply.fail(Errno::EACCES);
+            return None;
+        }
         Some((
             FuseCall {
                 mount: &self.mount,
                 runtime: &self.runtime,
                 ticket,
-                caller: CallingProcess(req.pid()),
+                caller,
+                caller_kind,
+                exported_inodes: vec![],
             },
             reply,
         ))
@@ -211,6 +238,9 @@ impl Dispatcher {
 impl Filesystem for Dispatcher {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         self.settings.negotiate(config, self.view.has_acls());
+        if self.settings.resolves_handles() {
+            self.view.generations().enable(self.identity.cluster);
+        }
         Ok(())
     }
 
@@ -221,13 +251,36 @@ impl Filesystem for Dispatcher {
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let Some((call, reply)) = self.admit(req, Op::Lookup, reply) else { return };
+        let id = self.view.file_id(parent);
+        if let dots @ (b"." | b"..") = name.as_bytes() {
+            let wants_parent = dots == b"..";
+            let found = call.run(async move |mount| {
+                if wants_parent {
+                    export::look_up_parent(&mount, id).await
+                } else {
+                    export::look_up_handle(&mount, id).await
+                }
+            });
+            return call.answer(reply, found, |reply, view, stat| view.reply_unnamed(reply, &stat));
+        }
         let request = EntryRequest::new(self.entry_name(parent, name), call.caller);
-        if let Some(found) = self.mount.cached_lookup(&request) {
+        let call = call.on(id);
+        if !call.is_from_nfs()
+            && let Some(found) = self.mount.cached_lookup(&request)
+        {
             return self.view.reply_lookup(reply, &request, found);
         }
-        let wanted = request.clone();
-        let found = call.run(async move |mount| mount.lookup(wanted).await);
-        call.spawn(async move |mount| mount.view().reply_lookup(reply, &request, found.await));
+        let (wanted, is_from_nfs) = (request.clone(), call.is_from_nfs());
+        let found = call.run(async move |mount| match mount.lookup(wanted).await {
+            Ok(stat) if is_from_nfs => export::with_current_pages(&mount, stat).await,
+            found => found,
+        });
+        // Samba takes previous versions from the nearest list of snapshots, so an empty one would hide them.
+        let hides_empty = call.caller_kind == CallerKind::Samba && name.as_bytes() == SNAPSHOT_DIR;
+        call.spawn(async move |mount| match found.await {
+            Ok(list) if hides_empty && list.attr.count == 0 => reply.fail(Errno::ENOENT),
+            found => mount.view().reply_lookup(reply, &request, found),
+        });
     }
 
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
@@ -237,8 +290,16 @@ impl Filesystem for Dispatcher {
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let Some((call, reply)) = self.admit(req, Op::Getattr, reply) else { return };
         let id = self.view.file_id(ino);
+        let call = call.on_possibly_open(id);
         if let Some(Err(e)) = fh.map(|fh| self.check_handle(ino, fh)) {
             return reply.error(e);
+        }
+        if call.is_from_nfs() {
+            // Unlike a program, the server must not get the last known attributes of a deleted directory.
+            let found = call.run(async move |mount| {
+                export::with_current_pages(&mount, mount.stat_for_kernel(id, async { true }).await?).await
+            });
+            return call.answer(reply, found, |reply, view, stat| view.reply_attr(reply, &stat));
         }
         if let Some(stat) = self.mount.cached_attr(id, req.pid()) {
             return self.view.reply_attr(reply, &stat);
@@ -277,6 +338,7 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.admit(req, Op::Setattr, reply) else { return };
         let id = self.view.file_id(ino);
+        let call = call.on_possibly_open(id);
         if let Some(Err(e)) = fh.map(|fh| self.check_handle(ino, fh)) {
             return reply.error(e);
         }
@@ -296,6 +358,7 @@ impl Filesystem for Dispatcher {
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
         let Some((call, reply)) = self.admit(req, Op::Readlink, reply) else { return };
         let id = self.view.file_id(ino);
+        let call = call.on(id);
         let target = call.run(async move |mount| mount.link_target(id).await);
         call.answer(reply, target, |reply, _, target| reply.data(&target));
     }
@@ -341,6 +404,7 @@ impl Filesystem for Dispatcher {
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let Some((call, reply)) = self.admit(req, Op::Unlink, reply) else { return };
         let (place, user) = (self.entry_name(parent, name), non_root_uid(req));
+        let call = call.on(place.0);
         let thread = call.caller.0;
         call.run_and_reply(reply, async move |mount| mount.remove(&place, false, user, thread).await);
     }
@@ -348,6 +412,7 @@ impl Filesystem for Dispatcher {
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let Some((call, reply)) = self.admit(req, Op::Rmdir, reply) else { return };
         let (place, user) = (self.entry_name(parent, name), non_root_uid(req));
+        let call = call.on(place.0);
         let thread = call.caller.0;
         call.run_and_reply(reply, async move |mount| mount.remove(&place, true, user, thread).await);
     }
@@ -386,6 +451,7 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::Rename, reply) else { return };
         let user = non_root_uid(req);
         let (old, new) = (self.entry_name(parent, name), self.entry_name(newparent, newname));
+        let call = call.on(old.0).on(new.0);
         let (from, to) = (old.clone(), new.clone());
         let exchanges = flags.contains(RenameFlags::RENAME_EXCHANGE);
         let renamed = call.run(async move |mount| mount.rename(from, to, flags, user).await);
@@ -398,6 +464,7 @@ impl Filesystem for Dispatcher {
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let Some((call, reply)) = self.admit(req, Op::Link, reply) else { return };
         let (id, place) = (self.view.file_id(ino), self.entry_name(newparent, newname));
+        let call = call.on(id).on(place.0);
         let (request, age) = (EntryRequest::new(place.clone(), call.caller), Age::Fresh(boot_time()));
         // Use a TTL of zero: the kernel would cache these attributes even if another client has changed them
         // since.
@@ -409,9 +476,10 @@ impl Filesystem for Dispatcher {
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let Some((call, reply)) = self.admit(req, Op::Open, reply) else { return };
         let id = self.view.file_id(ino);
+        let call = call.on(id);
         let (handle, open_flags) =
             (new_handle(request_id(req).0, flags.0), self.settings.open_flags(flags.0));
-        let opened = self.mount.clone().open(id, handle, flags.0, call.caller);
+        let opened = call.checked(self.mount.clone().open(id, handle, flags.0, call.caller));
         call.answer(reply, opened, move |reply, _, ()| reply.opened(handle, open_flags));
     }
 
@@ -429,12 +497,14 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.admit(req, Op::Create, reply) else { return };
         let place = self.entry_name(parent, name);
+        let call = call.on(place.0);
         let mode = self.view.new_inode_mode(place.0, mode, umask);
         let owner = Owner { uid: maker.uid, gid: maker.gid };
         let (request, began) = (EntryRequest::new(place.clone(), call.caller), boot_time());
         let (handle, exclusive) = (new_handle(request_id(req).0, flags), flags & libc::O_EXCL != 0);
         let open_flags = self.settings.page_cache_flags(flags, true);
-        let made = self.mount.clone().create(place, mode, owner, handle, exclusive, call.caller);
+        let made =
+            call.checked(self.mount.clone().create(place, mode, owner, handle, exclusive, call.caller));
         call.answer(reply, made, move |reply, view, attr| {
             view.reply_created(reply, &request, attr, began, handle, open_flags)
         });
@@ -487,6 +557,7 @@ impl Filesystem for Dispatcher {
             handle: fh,
             offset,
             flags: flags.0,
+            is_from_nfs: call.is_from_nfs(),
             // The kernel passes a lock owner only for writes that bypass the page cache.
             path: if lock_owner.is_some() { WritePath::Direct } else { WritePath::Buffered },
             is_write_back: write_flags.contains(WriteFlags::FUSE_WRITE_CACHE),
@@ -615,22 +686,23 @@ impl Filesystem for Dispatcher {
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
         let Some((call, mut reply)) = self.admit(req, Op::Readdir, reply) else { return };
         let id = self.view.file_id(ino);
+        let call = call.on(id);
         let listing = self.mount.directories().get(fh, id);
         for (next, ino, name) in self.view.dot_entries(id, offset) {
             if reply.add(ino, next, FileType::Directory, name) {
                 return reply.ok();
             }
         }
-        let names = call.run(async move |_| listing.names(offset.saturating_sub(2)).await);
-        call.answer(reply, names, |mut reply, _, names| {
-            for (next, found) in names.iter() {
-                let (ino, kind) = (INodeNo(found.known.attr.file.0), file_type(found.known.attr.kind));
-                if reply.add(ino, next + 2, kind, OsStr::from_bytes(&found.name)) {
-                    break;
-                }
-            }
-            reply.ok();
-        });
+        let position = offset.saturating_sub(2);
+        if call.is_from_nfs() {
+            let entries =
+                call.run(async move |mount| mount.directories().entries_after(&listing, position).await);
+            return call.answer(reply, entries, |reply, _, entries| {
+                reply_names(reply, entries.iter().map(|(cookie, entry)| (*cookie, entry)))
+            });
+        }
+        let names = call.run(async move |_| listing.names(position).await);
+        call.answer(reply, names, |reply, _, names| reply_names(reply, names.iter()));
     }
 
     fn readdirplus(
@@ -643,6 +715,7 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, mut reply)) = self.admit(req, Op::Readdirplus, reply) else { return };
         let id = self.view.file_id(ino);
+        let call = call.on(id);
         let listing = self.mount.directories().get(fh, id);
         for (next, ino, name) in self.view.dot_entries(id, offset) {
             if reply.add(ino, next, name, &Duration::ZERO, &dot_attr(ino), Generation(0)) {
@@ -650,7 +723,14 @@ impl Filesystem for Dispatcher {
             }
         }
         let (listed, position) = (listing.clone(), offset.saturating_sub(2));
-        let entries = call.run(async move |mount| mount.list_entries(id, &listed, position).await);
+        let is_from_nfs = call.is_from_nfs();
+        let entries = call.run(async move |mount| {
+            if !is_from_nfs {
+                return mount.list_entries(id, &listed, position).await;
+            }
+            let entries = mount.directories().entries_after(&listed, position).await?;
+            Ok(entries.into_iter().map(|(cookie, entry)| ListedEntry::uncached(cookie, entry)).collect())
+        });
         call.spawn(async move |mount| {
             let entries = match entries.await {
                 Ok(entries) => entries,
@@ -704,6 +784,7 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.admit(req, Op::Setxattr, reply) else { return };
         let id = self.view.file_id(ino);
+        let call = call.on_possibly_open(id);
         let (name, value) = (name.as_bytes().to_vec(), value.to_vec());
         if !self.supports_xattr(&name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
@@ -722,6 +803,7 @@ impl Filesystem for Dispatcher {
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let Some((call, reply)) = self.admit(req, Op::Getxattr, reply) else { return };
         let (id, name) = (self.view.file_id(ino), name.as_bytes().to_vec());
+        let call = call.on_possibly_open(id);
         if name == IDENTITY_XATTR.as_bytes() {
             return reply_xattr(reply, size, &self.identity.encode());
         }
@@ -747,6 +829,7 @@ impl Filesystem for Dispatcher {
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let Some((call, reply)) = self.admit(req, Op::Listxattr, reply) else { return };
         let (id, is_root) = (self.view.file_id(ino), non_root_uid(req).is_none());
+        let call = call.on_possibly_open(id);
         let names = call.run(async move |mount| {
             let names = mount.xattrs(id).await?.into_iter().map(|(name, _)| name);
             let visible = names.filter(|name| is_root || !name.starts_with(b"trusted."));
@@ -758,6 +841,7 @@ impl Filesystem for Dispatcher {
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let Some((call, reply)) = self.admit(req, Op::Removexattr, reply) else { return };
         let (id, name) = (self.view.file_id(ino), name.as_bytes().to_vec());
+        let call = call.on_possibly_open(id);
         if !self.supports_xattr(&name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
@@ -781,6 +865,7 @@ impl Filesystem for Dispatcher {
         }
         let Some(end) = offset.checked_add(length) else { return reply.fail(Errno::EFBIG) };
         let done = self.mount.clone().allocate(id, fh, offset..end, mode, keeps_set_ids(req), call.caller);
+        let done = call.synced_for_nfs(id, fh, done);
         call.answer(reply, done, |reply, _, ()| reply.ok());
     }
 
@@ -805,6 +890,7 @@ impl Filesystem for Dispatcher {
         let range = offset_in..offset_in.saturating_add(len);
         let copied =
             self.mount.clone().copy_range(from, range, to, offset_out, keeps_set_ids(req), call.caller);
+        let copied = call.synced_for_nfs(to, fh_out, copied);
         call.answer(reply, copied, |reply, _, len| reply.written(len as u32));
     }
 

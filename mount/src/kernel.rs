@@ -2,6 +2,7 @@
 //! settings, and its list of mounts. It holds no state of files or names, and imports no other folder.
 
 pub(crate) mod attr;
+pub(crate) mod callers;
 pub(crate) mod connection;
 mod errno;
 pub(crate) mod identity;

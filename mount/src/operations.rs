@@ -4,6 +4,7 @@
 mod attributes;
 mod close;
 mod create;
+pub(crate) mod export;
 mod holes;
 mod lengths;
 mod listing;

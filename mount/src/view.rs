@@ -3,6 +3,7 @@
 //! it. It never sends a request to a server. It may import `pending`, `handles`, `kernel` and `journal`.
 
 pub(crate) mod file_views;
+mod generations;
 mod inodes;
 mod invalidation;
 mod rename_race;
@@ -18,6 +19,7 @@ use common::FileId;
 use common::wire::client_master::ACL_XATTRS;
 use fuser::{FileHandle, INodeNo};
 use futures::future::{FutureExt, OptionFuture};
+use generations::Generations;
 use inodes::KernelInodes;
 use invalidation::KernelNotifier;
 use parking_lot::Mutex;
@@ -37,6 +39,7 @@ pub struct KernelView {
     root_attr: Mutex<Attr>,
     last_statfs: Mutex<Option<replies::StatfsSpace>>,
     inodes: KernelInodes,
+    generations: Generations,
     /// Whether the masters support access control lists. Earlier builds do not.
     has_acls: bool,
     recent_names: RecentNames,
@@ -67,6 +70,7 @@ impl KernelView {
             root_attr: Mutex::new(root_attr),
             last_statfs: Mutex::default(),
             inodes: KernelInodes::new(journal),
+            generations: Generations::default(),
             has_acls,
             recent_names: RecentNames::default(),
             getattr_cache: GetattrCache::default(),
@@ -86,6 +90,14 @@ impl KernelView {
         self.inodes.resume(inherited, handles.iter().map(|(file, handle)| (*file, is_writer(*handle))));
         // The kernel knows the mounted directory without a lookup.
         self.inodes.count_lookup(self.root);
+    }
+
+    pub fn root(&self) -> FileId {
+        self.root
+    }
+
+    pub fn generations(&self) -> &Generations {
+        &self.generations
     }
 
     pub fn file_id(&self, ino: INodeNo) -> FileId {

@@ -1,16 +1,20 @@
 //! Runs the operation for a FUSE request, and replies to the kernel with its result.
 
 use crate::fuse::admission::RequestTicket;
+use crate::kernel::callers::CallerKind;
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome};
-use crate::operations::Mount;
+use crate::operations::export::ExportedInode;
 use crate::operations::names::NewInode;
+use crate::operations::{Mount, export};
 use crate::view::KernelView;
 use crate::view::replies::EntryRequest;
 use client::{Owner, begin};
+use common::FileId;
 use fuser::{
-    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock,
-    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
+    FileHandle, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
+    ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
 };
+use futures::FutureExt;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -33,9 +37,27 @@ pub struct FuseCall<'a> {
     pub runtime: &'a Handle,
     pub ticket: RequestTicket,
     pub caller: CallingProcess,
+    pub caller_kind: CallerKind,
+    pub exported_inodes: Vec<ExportedInode>,
 }
 
 impl FuseCall<'_> {
+    pub fn is_from_nfs(&self) -> bool {
+        self.caller_kind == CallerKind::NfsServer
+    }
+
+    /// Names an inode of the request. An NFS server may have found it by a stale handle, so `run` checks that.
+    pub fn on(mut self, id: FileId) -> Self {
+        self.exported_inodes.extend(self.is_from_nfs().then_some(ExportedInode { id, accepts_open: false }));
+        self
+    }
+
+    /// Like `on`, for a request that must keep working for an open file.
+    pub fn on_possibly_open(mut self, id: FileId) -> Self {
+        self.exported_inodes.extend(self.is_from_nfs().then_some(ExportedInode { id, accepts_open: true }));
+        self
+    }
+
     /// Answers on the runtime, so that waits do not block the thread that takes requests.
     pub fn spawn<F: Future<Output = ()> + Send + 'static>(
         self,
@@ -57,7 +79,42 @@ impl FuseCall<'_> {
         &self,
         operation: O,
     ) -> impl Future<Output = Outcome<T>> + Send + use<T, F, O> {
-        self.caller.run_killable(operation(self.mount.clone()), drop)
+        self.caller.run_killable(self.checked(operation(self.mount.clone())), drop)
+    }
+
+    /// Delays an operation until the inodes of `on` and `on_possibly_open` are checked.
+    pub fn checked<T, F: Future<Output = Outcome<T>> + Send>(
+        &self,
+        operation: F,
+    ) -> impl Future<Output = Outcome<T>> + Send + use<T, F> {
+        if self.exported_inodes.is_empty() {
+            return operation.left_future();
+        }
+        let (mount, inodes) = (self.mount.clone(), self.exported_inodes.clone());
+        let checked = async move {
+            for inode in inodes {
+                export::prepare_use(&mount, inode).await?;
+            }
+            operation.await
+        };
+        Box::pin(checked).right_future()
+    }
+
+    /// Makes an NFS server's change of data durable before the reply, like its writes.
+    pub fn synced_for_nfs<T: Send, F: Future<Output = Outcome<T>> + Send>(
+        &self,
+        id: FileId,
+        handle: FileHandle,
+        change: F,
+    ) -> impl Future<Output = Outcome<T>> + Send + use<T, F> {
+        let mount = self.is_from_nfs().then(|| self.mount.clone());
+        async move {
+            let done = change.await?;
+            if let Some(mount) = mount {
+                mount.fsync(id, handle).await?;
+            }
+            Ok(done)
+        }
     }
 
     /// Awaits `outcome`, then replies with its error, or passes its value to the callback `answer`.
@@ -92,7 +149,8 @@ impl FuseCall<'_> {
     ) {
         let request = EntryRequest::new(place.clone(), self.caller);
         let owner = Owner { uid: owner.uid, gid: owner.gid };
-        let made = self.run(async move |mount| mount.make_inode(&place, new, mode, owner).await);
-        self.answer(reply, made, move |reply, view, attr| view.reply_new_inode(reply, &request, attr));
+        let call = self.on(place.0);
+        let made = call.run(async move |mount| mount.make_inode(&place, new, mode, owner).await);
+        call.answer(reply, made, move |reply, view, attr| view.reply_new_inode(reply, &request, attr));
     }
 }

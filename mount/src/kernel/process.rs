@@ -68,9 +68,28 @@ impl CallingProcess {
         Some(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// Whether the thread is in a rename system call; `None` if that is unknown.
+    /// The name of the first thread of the caller's process. Unlike `status` and `exe`, these files need no lock
+    /// that the caller could hold, so a thread that serves requests may read them.
+    pub fn process_name(self) -> Option<String> {
+        let threads = (self.0 != 0).then(|| std::fs::File::open(format!("/proc/{}/task", self.0)))?.ok()?;
+        // A small buffer, since a process can have thousands of threads.
+        let mut buffer = [std::mem::MaybeUninit::uninit(); 96];
+        let mut entries = rustix::fs::RawDir::new(threads, &mut buffer);
+        loop {
+            if let Ok(first) = entries.next()?.ok()?.file_name().to_string_lossy().parse() {
+                return Some(CallingProcess(first).read_proc("comm")?.trim_end().into());
+            }
+        }
+    }
+
+    /// Whether the thread is renaming a file; `None` if that is unknown.
     pub fn is_renaming(self) -> Option<bool> {
-        let call = self.system_call()?;
+        let Some(call) = self.system_call() else {
+            // The kernel's NFS server makes no system calls, and would pass a needless `ESTALE` to its client.
+            let is_server = self.process_name()? == "nfsd";
+            return is_server
+                .then(|| self.read_proc("stack").is_some_and(|stack| stack.contains("nfsd_rename")));
+        };
         #[cfg(target_arch = "x86_64")]
         let is_first = call == libc::SYS_rename;
         #[cfg(not(target_arch = "x86_64"))]
@@ -99,6 +118,12 @@ impl CallingProcess {
             .unwrap_or_default();
         let groups = procfs::field(&status, "Groups").unwrap_or("");
         groups.split_whitespace().any(|its| its.parse() == Ok(group))
+    }
+
+    /// Whether the thread has no address space; `false` if that is unknown.
+    pub async fn is_kernel_thread(self) -> bool {
+        let status = tokio::task::spawn_blocking(move || self.read_proc("status")).await;
+        status.ok().flatten().is_some_and(|status| procfs::field(&status, "VmSize").is_none())
     }
 
     fn system_call(self) -> Option<i64> {

@@ -44,7 +44,7 @@ impl Mount {
         Ok(stat)
     }
 
-    async fn fetch_attr(&self, id: FileId, may_be_recent: bool) -> Outcome<KernelAttr> {
+    pub(super) async fn fetch_attr(&self, id: FileId, may_be_recent: bool) -> Outcome<KernelAttr> {
         let began = boot_time();
         if let Some(attr) = self.pending.delegated_attr(id).await? {
             return Ok(KernelAttr::exact(attr, 0).with_age(Age::Fresh(began)));

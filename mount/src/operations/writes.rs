@@ -28,6 +28,7 @@ pub struct WriteRequest {
     pub offset: u64,
     /// The flags of open(2).
     pub flags: i32,
+    pub is_from_nfs: bool,
     pub path: WritePath,
     /// Whether the kernel is writing back pages of a memory mapping, which leaves its cache valid.
     pub is_write_back: bool,
@@ -36,6 +37,12 @@ pub struct WriteRequest {
 }
 
 impl WriteRequest {
+    /// An NFS client sends unsynced data again only if its server has restarted. If only the mount has, the
+    /// next `fsync` would confirm data that is lost. So each write of an NFS server is synchronous.
+    fn is_synchronous(&self) -> bool {
+        self.flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.is_from_nfs
+    }
+
     fn appends(&self) -> bool {
         self.flags & libc::O_APPEND != 0
     }
@@ -76,8 +83,10 @@ impl Mount {
     ) -> WriteStart<impl Future<Output = Outcome<usize>> + Send + use<>> {
         let WriteRequest { id, offset, path, is_write_back, caller, .. } = request;
         let end = offset.saturating_add(data.len() as u64);
-        // An append is durable before the reply, so a crash can lose only its modification time.
-        let changing = self.begin_change(id, if request.appends() { Unsaved::Time } else { Unsaved::Data });
+        // An append is durable before the reply, so a crash can lose only its modification time. The same
+        // holds for the write of an NFS server, which the kernel sends again to the next worker.
+        let is_durable = request.appends() || request.is_from_nfs;
+        let changing = self.begin_change(id, if is_durable { Unsaved::Time } else { Unsaved::Data });
         let data = &*if is_write_back { self.view.write_back_data(id, offset, data) } else { data.into() };
         let len = data.len();
         if let Some(contents) = self.pending.new_file_cache() {
@@ -162,7 +171,7 @@ impl Mount {
         if must_invalidate || !keeps_set_ids && self.view.inodes().mode_without_set_ids(id).is_some() {
             return Gathered::Not;
         }
-        let at_once = flags & (libc::O_APPEND | libc::O_SYNC | libc::O_DSYNC | libc::O_DIRECT) != 0;
+        let at_once = flags & (libc::O_APPEND | libc::O_DIRECT) != 0 || request.is_synchronous();
         match self.open_file(id) {
             Ok(file)
                 if !at_once
@@ -200,7 +209,7 @@ impl Mount {
 
     /// Returns how many bytes were written.
     async fn write_to_file(&self, request: WriteRequest, data: &[u8]) -> Outcome<usize> {
-        let WriteRequest { id, handle, offset, flags, .. } = request;
+        let WriteRequest { id, handle, offset, .. } = request;
         let file = self.open_file(id)?;
         self.pending.check_not_lost()?;
         if self.pending.must_send_before_write(id, offset.saturating_add(data.len() as u64)) {
@@ -223,7 +232,7 @@ impl Mount {
             self.write_what_fits(&file, request, data).await?
         };
         self.pending.on_written(id, offset.saturating_add(len as u64));
-        if flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.cache == CacheMode::Strict {
+        if request.is_synchronous() || self.cache == CacheMode::Strict {
             self.sync_write(id, handle, others).await?;
             self.pending.flush_all().await?;
         }

@@ -2,7 +2,7 @@
 
 use crate::kernel::{CallingProcess, Errno, Outcome, unless_killed};
 use crate::operations::Mount;
-use client::{Attr, Changes};
+use client::{Attr, Changes, FileKind};
 use common::FileId;
 use common::acl::Acl;
 use common::wire::client_master::ACL_XATTRS;
@@ -93,6 +93,8 @@ impl Mount {
         if attr.mode & libc::S_ISGID == 0
             || gid == Some(attr.gid)
             || CallingProcess(thread).is_in_group(attr.gid).await
+            // The groups of a user of the kernel's NFS server are unknown. On a directory, the bit grants nothing.
+            || attr.kind == FileKind::Directory && CallingProcess(thread).is_kernel_thread().await
         {
             return Ok(());
         }

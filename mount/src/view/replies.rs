@@ -5,7 +5,7 @@ use crate::kernel::attr::{KernelAttr, Ttls, dot_attr, duration, file_attr, rejec
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome, invalidates_negative_entries};
 use crate::view::KernelView;
 use client::file_view::Age;
-use client::{Attr, FileKind, boot_time};
+use client::{Attr, DirEntry, FileKind, boot_time};
 use common::limits::NAME_BYTES_MAX;
 use common::{FileId, Time};
 use fuser::{
@@ -44,6 +44,14 @@ pub struct ListedEntry {
     pub name: Vec<u8>,
     pub stat: KernelAttr,
     pub validity: NameValidity,
+}
+
+impl ListedEntry {
+    /// An entry of which the kernel caches nothing.
+    pub fn uncached(next_position: u64, entry: DirEntry) -> ListedEntry {
+        let stat = KernelAttr::inexact(entry.known.attr);
+        ListedEntry { next_position, name: entry.name, stat, validity: NameValidity::Unknown }
+    }
 }
 
 /// What the mount knows of a listed name, and so what the kernel may keep.
@@ -126,8 +134,16 @@ impl KernelView {
         if ttls.attr.is_zero() && stat.read_at_ns > 0 {
             self.getattr_cache.record(request.thread, request.requested_at, stat.clone());
         }
-        reply.entry_with_ttls(&ttls.attr, &ttls.name, &attr, Generation(0));
+        reply.entry_with_ttls(&ttls.attr, &ttls.name, &attr, self.generations.of(attr.ino));
         self.invalidate_if_late(began, Some(&request.name), Some(&stat.attr));
+    }
+
+    /// Replies to a lookup of `.` or `..`, which gives the kernel an inode, but no name.
+    pub fn reply_unnamed(self: &Arc<Self>, reply: ReplyEntry, stat: &KernelAttr) {
+        self.inodes.count_lookup(stat.attr.file);
+        let (began, (attr, ttls)) = (Instant::now(), self.prepare_attr(None, stat));
+        reply.entry_with_ttls(&ttls.attr, &Duration::ZERO, &attr, self.generations.of(attr.ino));
+        self.invalidate_if_late(began, None, Some(&stat.attr));
     }
 
     pub fn reply_new_inode(self: &Arc<Self>, reply: ReplyEntry, request: &EntryRequest, attr: Attr) {
@@ -151,7 +167,7 @@ impl KernelView {
         if time.is_zero() {
             self.getattr_cache.record(request.thread, request.requested_at, stat.clone());
         }
-        reply.created(&time, &attr, Generation(0), handle, flags);
+        reply.created(&time, &attr, self.generations.of(attr.ino), handle, flags);
         self.invalidate_if_late(began, Some(&request.name), Some(&stat.attr));
     }
 
@@ -289,8 +305,8 @@ impl KernelView {
                 }
                 NameValidity::Delegated => self.prepare_attr(Some(&place), &stat),
             };
-            let name = OsStr::from_bytes(&place.1);
-            if reply.add_with_ttls(attr.ino, next + 2, name, &ttls.attr, &ttls.name, &attr, Generation(0)) {
+            let (name, generation) = (OsStr::from_bytes(&place.1), self.generations.of(attr.ino));
+            if reply.add_with_ttls(attr.ino, next + 2, name, &ttls.attr, &ttls.name, &attr, generation) {
                 self.inodes.forget(id, 1);
                 break;
             }

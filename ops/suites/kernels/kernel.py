@@ -14,8 +14,9 @@ from pathlib import Path
 
 # What a guest needs for its disk, for the files of the host, and for mounts. Ext4 asks for its checksum by name.
 DRIVERS = ["virtio_pci", "virtio_blk", "9pnet_virtio", "9p", "crc32c_generic", "ext4", "fuse"]
+NFS_DRIVERS = ["nfsd", "nfsv3", "nfsv4"]
 # The parts of a package that contain these, and all on which they depend.
-UNPACKED = re.compile(r"boot/|/kernel/(fs|lib|crypto|net/9p|drivers/(virtio|block))/")
+UNPACKED = re.compile(r"boot/|/kernel/(fs|lib|crypto|net/(9p|sunrpc|dns_resolver)|drivers/(virtio|block))/")
 
 
 @dataclass(frozen=True)
@@ -118,12 +119,12 @@ def add_module(name: str, files: dict[str, bytes], modules: dict[str, bytes]) ->
     modules[name] = module
 
 
-def make_initramfs(files: dict[str, bytes], init: Path) -> bytes:
+def make_initramfs(files: dict[str, bytes], init: Path, drivers: list[str]) -> bytes:
     busybox = shutil.which("busybox")
     if not busybox:
         raise SystemExit("busybox is missing: install the package busybox-static")
     modules: dict[str, bytes] = {}
-    for driver in DRIVERS:
+    for driver in drivers:
         add_module(driver, files, modules)
     with tempfile.TemporaryDirectory() as name:
         root = Path(name)
@@ -141,11 +142,11 @@ def make_initramfs(files: dict[str, bytes], init: Path) -> bytes:
         return subprocess.run(archiver, input=names, cwd=root, check=True, capture_output=True).stdout
 
 
-def prepare(choice: str, cache: Path, work: Path) -> Kernel:
+def prepare(choice: str, cache: Path, work: Path, has_nfs: bool) -> Kernel:
     """`choice` is a suite of Debian or a .deb file. Downloads stay in `cache`, and the result is put into `work`."""
     cache.mkdir(parents=True, exist_ok=True)
     files = unpack(Path(choice) if choice.endswith(".deb") else download(choice, cache))
     kernel = Kernel(work / "kernel", work / "initramfs")
     kernel.image.write_bytes(quickest_image(files))
-    kernel.initramfs.write_bytes(make_initramfs(files, Path(__file__).with_name("init.sh")))
+    kernel.initramfs.write_bytes(make_initramfs(files, Path(__file__).with_name("init.sh"), DRIVERS + NFS_DRIVERS * has_nfs))
     return kernel

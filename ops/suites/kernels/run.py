@@ -4,8 +4,10 @@
   readme       the first commands of the README
   power-cuts   programs write while the power of all servers is cut; each confirmed write must be there afterwards
   old-kernel   what can go wrong only where the kernel lacks a feature; use it with `--kernel bullseye-security`
+  nfs          a mount, exported by the kernel and by Ganesha; use it with `--kernel bookworm-backports`
 
 It needs Debian on x86-64, with the packages qemu-system-x86, busybox-static and e2fsprogs.
+For `nfs`, it also needs acl, nfs-kernel-server and nfs-ganesha-vfs.
 """
 
 import argparse
@@ -74,7 +76,7 @@ def power_cuts(host: Host, cuts: int, ignores_flushes: bool) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("checks", nargs="+", choices=["readme", "power-cuts", "old-kernel"])
+    parser.add_argument("checks", nargs="+", choices=["readme", "power-cuts", "old-kernel", "nfs"])
     parser.add_argument("--kernel", default="bookworm-security", help="a suite of Debian, or a .deb file (%(default)s)")
     parser.add_argument("--cairn", default=os.environ.get("CAIRN", TARGET / "debug/cairn"), help="the binary (%(default)s)")
     parser.add_argument("--cuts", type=int, default=3, help="the number of power cuts (%(default)s)")
@@ -85,7 +87,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(dir="/var/tmp") as name:
         work = Path(name)
         shutil.copy(arguments.cairn, work / "cairn")
-        host = Host(prepare(arguments.kernel, TARGET / "kernels", work), work)
+        host = Host(prepare(arguments.kernel, TARGET / "kernels", work, "nfs" in arguments.checks), work)
         for check in arguments.checks:
             try:
                 if check == "power-cuts":
