@@ -1,4 +1,7 @@
-"""Runs in a guest: exports a mount as the manual says, and uses it through the kernel's NFS client."""
+"""Runs in a guest: exports a mount as the manual says, and uses it through the kernel's NFS client.
+
+The arguments are the server, `kernel` or `ganesha`, and the version of NFS.
+"""
 
 import errno
 import fcntl
@@ -176,11 +179,10 @@ def check_export(server: KernelServer | Ganesha, version: str, path: str, other:
     mount_team(*options)
     server.start()
     sh(f"mount -t nfs -o vers={version} 127.0.0.1:{path} {CLIENT}")
-    name = f"{type(server).__name__}-{version}"
-    here, beside = CLIENT / name, other / "team" / name
+    here, beside = CLIENT / "d", other / "team/d"
     here.mkdir()
     check_programs(here, beside)
-    check_locks(here, EXPORTED / name if options else beside)
+    check_locks(here, EXPORTED / "d" if options else beside)
     check_listing(here)
     if version == "3":
         check_inherited_group(here, beside)
@@ -207,10 +209,9 @@ def main() -> None:
     start_smallest_cluster()
     cairn("mkdir", "/team")
     cairn("admin", "client", "add", "filer", "--path", "/team")
-    other = mount("other")
-    check_export(KernelServer(), "3", "/srv/team", other)
-    check_export(KernelServer(), "4.2", "/team", other)
-    check_export(Ganesha(), "4.0", "/srv/team", other)
+    name, version = sys.argv[1:]
+    path = "/team" if name == "kernel" and version != "3" else str(EXPORTED)
+    check_export(KernelServer() if name == "kernel" else Ganesha(), version, path, mount("other"))
 
 
 with_logs(main)

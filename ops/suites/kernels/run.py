@@ -92,6 +92,9 @@ def main() -> None:
             try:
                 if check == "power-cuts":
                     power_cuts(host, arguments.cuts, arguments.ignore_flushes)
+                elif check == "nfs":
+                    for server, version in [("kernel", "3"), ("kernel", "4.2"), ("ganesha", "4.0")]:
+                        run(host, Disk(), ["nfs.py", server, version])
                 else:
                     run(host, Disk(), [check.replace("-", "_") + ".py"])
             except Failure as failure:
