@@ -207,7 +207,7 @@ def test_write_behind_refuses_a_server(cluster, beside):
     point = cluster.mount("--write-behind", client="filer")
     with pytest.raises(PermissionError):
         as_server((point / beside.name / "new").mkdir)
-    assert "mount without --write-behind" in point.with_suffix(".log").read_text()
+    wait_for("the remedy in the log", lambda: "mount without --write-behind" in point.with_suffix(".log").read_text())
     assert os.listdir(point / beside.name) == []
 
 
