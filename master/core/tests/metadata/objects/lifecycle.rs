@@ -244,3 +244,19 @@ fn a_file_that_may_have_grown_unnoticed_goes_into_the_trash() {
     o.run_rules_at(9);
     assert!(o.can_restore("/b/open"));
 }
+
+#[test]
+fn at_the_limit_of_buckets_only_rules_without_effect_make_room() {
+    fn set_for(o: &mut Objects, path: &str) -> Option<Code> {
+        o.mkdir(path);
+        o.bucket.path = path.into();
+        refusal(o.set_rules(vec![at_once()]))
+    }
+    let mut o = Objects::new();
+    (0..10_000).for_each(|n| assert_eq!(set_for(&mut o, &format!("/{n}")), None));
+    assert_eq!(set_for(&mut o, "/new"), Some(Code::BadArgument));
+    assert_eq!(set_for(&mut o, "/7"), None);
+    o.rename("/8", "/b/8");
+    assert_eq!(set_for(&mut o, "/new"), None);
+    assert_eq!(set_for(&mut o, "/another"), Some(Code::BadArgument));
+}
