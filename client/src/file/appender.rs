@@ -78,26 +78,7 @@ impl Appender {
         self.receipt.check()?;
         let data = Bytes::copy_from_slice(record);
         loop {
-            let mut chunk = match self.last.take() {
-                Some(chunk) if chunk.config.sealed.is_none() && chunk.config.handle != ChunkHandle::HOLE => {
-                    chunk
-                }
-                last => {
-                    let is_first = last.is_none();
-                    self.last = match self.next_chunk(last).await {
-                        // The file has fewer chunks now, because it was truncated or holes were punched.
-                        Err(Error::Refused(r)) if r.code == Code::WrongChunkIndex && !is_first => None,
-                        // Another client may have added this chunk. It can also be a hole, or already full.
-                        next => Some(next?),
-                    };
-                    continue;
-                }
-            };
-            // Near a quota's limit `chunk_bytes` is smaller, so the masters get to check the quota sooner.
-            if self.used_bytes.max(chunk.length) >= self.chunk_bytes {
-                self.seal(chunk).await?;
-                continue;
-            }
+            let mut chunk = self.take_open_chunk().await?;
             if self.has_object_metadata {
                 self.last = Some(chunk);
                 self.client.inner.reports.begin_write(self.file).await?;
@@ -127,6 +108,38 @@ impl Appender {
                     return Err(e);
                 }
             }
+        }
+    }
+
+    /// Allocates the chunk for the next record. The file's contents and length stay as they are.
+    pub(crate) async fn allocate(&mut self) -> Result<()> {
+        self.last = Some(self.take_open_chunk().await?);
+        Ok(())
+    }
+
+    /// Takes the last chunk out of `last`, after adding one if it is sealed or full.
+    async fn take_open_chunk(&mut self) -> Result<ChunkInfo> {
+        loop {
+            let chunk = match self.last.take() {
+                Some(chunk) if chunk.config.sealed.is_none() && chunk.config.handle != ChunkHandle::HOLE => {
+                    chunk
+                }
+                last => {
+                    let is_first = last.is_none();
+                    self.last = match self.next_chunk(last).await {
+                        // The file has fewer chunks now, because it was truncated or holes were punched.
+                        Err(Error::Refused(r)) if r.code == Code::WrongChunkIndex && !is_first => None,
+                        // Another client may have added this chunk. It can also be a hole, or already full.
+                        next => Some(next?),
+                    };
+                    continue;
+                }
+            };
+            // Near a quota's limit `chunk_bytes` is smaller, so the masters get to check the quota sooner.
+            if self.used_bytes.max(chunk.length) < self.chunk_bytes {
+                return Ok(chunk);
+            }
+            self.seal(chunk).await?;
         }
     }
 

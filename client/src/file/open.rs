@@ -102,8 +102,7 @@ struct FileState {
     /// Whether the unreported write leaves the mtime unchanged: the mtime was set explicitly since, or the
     /// masters had just created or truncated the file.
     keeps_mtime: bool,
-    /// When the file was last written through this object, or else its mtime at the opening, in nanoseconds
-    /// since 1970. `None` if that is unknown.
+    /// The file's mtime as of the last lookup or write, in nanoseconds since 1970. `None` if that is unknown.
     last_write_ns: Option<i64>,
     /// When the masters created or truncated the file, unless its time was set since.
     emptied_at: Option<Instant>,
@@ -333,6 +332,7 @@ impl OpenFile {
             let (mtime_ns, ctime_ns) = seen.reported_times;
             (seen.attr.mtime_ns, seen.attr.ctime_ns) = after_write(mtime_ns, ctime_ns, at_ns);
         }
+        state.last_write_ns = Some(seen.attr.mtime_ns);
         Ok(seen)
     }
 

@@ -43,6 +43,7 @@ impl OpenFile {
         // The truncation's mtime supersedes that of earlier writes only now. Had it failed, these writes
         // would still need their report.
         (state.written_at, state.has_overwrites, state.emptied_at) = (None, false, Some(Instant::now()));
+        state.last_write_ns = Some(seen.attr.mtime_ns);
         state.layout = seen.layout.clone().map(Arc::new);
         state.bump_version();
         Ok(seen)

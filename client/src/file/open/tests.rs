@@ -9,7 +9,7 @@ use common::wire::frame::Kind;
 use common::{ChunkHandle, ClusterId, Code, Epoch, PeerIdentity, Serial};
 use common_net::{Frame, Handler, Reply, ReplyFuture, serve};
 use std::net::SocketAddr;
-use std::sync::Mutex;
+use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -50,7 +50,9 @@ impl Cluster {
 
     fn attr(&self) -> Attr {
         let length = self.chunks.iter().map(|chunk| chunk.length).sum();
-        fakes::attr(length, self.chunks.len() as u64, self.chunk_bytes)
+        // The first write to an old file would send a report of its own.
+        static MTIME_NS: LazyLock<i64> = LazyLock::new(|| unix_nanos(SystemTime::now()));
+        Attr { mtime_ns: *MTIME_NS, ..fakes::attr(length, self.chunks.len() as u64, self.chunk_bytes) }
     }
 
     fn epochs(&self, change: &Mutation) -> Condition {

@@ -28,7 +28,7 @@ impl FileState {
     /// Whether the masters must hear of the next write before it is made.
     fn must_announce_write(&self) -> bool {
         let is_old = self.last_write_ns.is_some_and(|ns| ns < unix_nanos(SystemTime::now() - OLD_FILE_AGE));
-        self.has_object_metadata() || is_old && self.emptied_at.is_none_or(|at| at.elapsed() > OLD_FILE_AGE)
+        self.has_object_metadata() || is_old
     }
 }
 
@@ -145,13 +145,7 @@ impl OpenFile {
         let cancel = self.cancel_flag();
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
-        if state.must_announce_write() {
-            let end = self.layout(&mut state).await?.len();
-            self.allocate_chunks(&mut state, end..end + 1).await?;
-        }
-        self.begin_write(&mut state).await?;
         let time_before = (state.written_at, state.keeps_mtime);
-        self.mark_written(&mut state);
         let deadline = self.client.inner.masters.deadline();
         // An open last chunk needs no refresh: if it is no longer the last, it refuses the record.
         state.layout.take_if(|layout| layout.chunks().last().is_none_or(|last| last.config.sealed.is_some()));
@@ -164,7 +158,16 @@ impl OpenFile {
                 }
             };
             appender.cancel = cancel.clone();
-            match appender.append(record).await {
+            let appended = async {
+                if state.must_announce_write() {
+                    // Allocate first: an append without space must leave the time and object metadata intact.
+                    Box::pin(appender.allocate()).await?;
+                }
+                self.begin_write(&mut state).await?;
+                self.mark_written(&mut state);
+                appender.append(record).await
+            };
+            match appended.await {
                 // Another client has truncated the file.
                 Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => state.layout = None,
                 Err(e) => {

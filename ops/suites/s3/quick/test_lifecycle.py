@@ -141,6 +141,34 @@ def test_an_old_file_stays_while_a_program_extends_it(bucket, mounted):
     assert [bucket.get(key) for key in bucket.listing()] == [b"old new"] * 2
 
 
+def test_a_file_that_became_old_while_it_was_open_stays_if_it_is_written(bucket, mounted):
+    for key in ["a", "idle"]:
+        bucket.put(key, b"old")
+    with (mounted / "a").open("r+b", 0) as file:
+        file.write(b"o")
+        os.fsync(file.fileno())
+        for key in ["a", "idle"]:
+            os.utime(mounted / key, (0, 0))
+        os.pwrite(file.fileno(), b"new", 0)
+        set_rules(bucket, rule(Expiration={"Days": 1}))
+        wait_for("the expiry", lambda: not (mounted / "idle").exists())
+    assert bucket.get("a") == b"new"
+
+
+@pytest.mark.parametrize("is_object", [False, True])
+def test_an_announced_append_follows_a_truncation_by_another_machine(cluster, bucket, mounted, is_object):
+    if is_object:
+        bucket.put("log", b"old lines")
+    else:
+        cluster.run("put", "-", f"{bucket.path}/log", data=b"old lines")
+        os.utime(mounted / "log", (0, 0))
+    other = cluster.mount("--root", bucket.path)
+    with (mounted / "log").open("ab", 0) as file:
+        os.truncate(other / "log", 0)
+        file.write(b"new")
+    assert bucket.get("log") == b"new"
+
+
 def test_an_administrator_finds_and_removes_rules(cluster, bucket):
     set_rules(bucket, rule(Expiration=PAST))
     assert (
