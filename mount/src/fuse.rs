@@ -238,9 +238,6 @@ impl Dispatcher {
 impl Filesystem for Dispatcher {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         self.settings.negotiate(config, self.view.has_acls());
-        if self.settings.resolves_handles() {
-            self.view.generations().enable(self.identity.cluster);
-        }
         Ok(())
     }
 

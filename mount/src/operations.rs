@@ -75,7 +75,7 @@ impl Mount {
                 handles.clone(),
                 pending.clone(),
                 root,
-                cache,
+                options,
                 has_acls,
             ),
             locks: Locks::new(&client, journal.clone(), handles.clone(), name),

@@ -10,10 +10,10 @@ mod rename_race;
 mod repeated_getattr;
 pub(crate) mod replies;
 
-use crate::CacheMode;
 use crate::handles::{Handles, is_writer};
 use crate::journal::{InheritedRecords, Journal};
 use crate::pending::PendingChanges;
+use crate::{CacheMode, Options};
 use client::{Attr, Client};
 use common::FileId;
 use common::wire::client_master::ACL_XATTRS;
@@ -58,19 +58,19 @@ impl KernelView {
         handles: Arc<Handles>,
         pending: Arc<PendingChanges>,
         root_attr: Attr,
-        cache: CacheMode,
+        options: &Options,
         has_acls: bool,
     ) -> Arc<KernelView> {
         let view = Arc::new(KernelView {
             client: client.clone(),
             handles,
             pending,
-            cache,
+            cache: options.cache,
             root: root_attr.file,
             root_attr: Mutex::new(root_attr),
             last_statfs: Mutex::default(),
             inodes: KernelInodes::new(journal),
-            generations: Generations::default(),
+            generations: Generations::new(options.nfs.then(|| client.cluster_id())),
             has_acls,
             recent_names: RecentNames::default(),
             getattr_cache: GetattrCache::default(),
@@ -94,10 +94,6 @@ impl KernelView {
 
     pub fn root(&self) -> FileId {
         self.root
-    }
-
-    pub fn generations(&self) -> &Generations {
-        &self.generations
     }
 
     pub fn file_id(&self, ino: INodeNo) -> FileId {

@@ -40,6 +40,11 @@ pub struct Mount {
     /// Let other users access the mount; file permissions are checked
     #[arg(long)]
     pub allow_other: bool,
+    /// For an export by NFS: make file handles hard to guess, and invalid in other clusters
+    ///
+    /// Adding or removing this option makes all earlier handles stale.
+    #[arg(long)]
+    pub nfs: bool,
     /// Mount read-only
     #[arg(long)]
     pub read_only: bool,

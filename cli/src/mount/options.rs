@@ -66,12 +66,17 @@ pub fn apply(args: &mut Mount) -> anyhow::Result<(Options, Duration)> {
         !args.write_behind || !(args.strict || flags.contains(&"sync") || flags.contains(&"dirsync")),
         "--write-behind cannot be combined with --strict, -o sync or -o dirsync, which make each change at once"
     );
+    ensure!(
+        !(args.write_behind && args.nfs),
+        "--write-behind cannot be combined with --nfs, since a crash could lose what the NFS server has confirmed"
+    );
     let for_kernel = |flag| mount::mount_option(flag).unwrap_or_else(|| mount::kernel_option(flag));
     let options = Options {
         root: args.root.as_deref().map(crate::support::paths::parse_path).unwrap_or_default(),
         cache: if args.strict { CacheMode::Strict } else { CacheMode::CloseToOpen },
         allow_other: args.allow_other,
         local_locks: args.local_locks,
+        nfs: args.nfs,
         source: args.source.clone().unwrap_or_else(|| "cairn".into()),
         threads: args.threads.map_or_else(mount::default_fuse_threads, usize::from),
         read_ahead_kib: args.read_ahead,
@@ -109,6 +114,7 @@ fn set_argument(args: &mut Mount, name: &str, word: &str) -> anyhow::Result<bool
         "http" => |args, given| args.http = given.http,
         "local-locks" => |args, given| args.local_locks = given.local_locks,
         "log" => |args, given| args.log = given.log,
+        "nfs" => |args, given| args.nfs = given.nfs,
         "no-local-reads" => |args, given| args.no_local_reads = given.no_local_reads,
         "read-ahead" => |args, given| args.read_ahead = given.read_ahead,
         "read-only" => |args, given| args.read_only = given.read_only,

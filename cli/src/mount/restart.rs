@@ -103,6 +103,7 @@ fn effective_options(mut args: Mount) -> anyhow::Result<BTreeSet<String>> {
         format!("allow_other={}", args.allow_other),
         format!("http={:?}", args.http),
         format!("local_locks={}", args.local_locks),
+        format!("nfs={}", args.nfs),
         format!("no_local_reads={}", args.no_local_reads),
         format!("read_ahead={}", args.read_ahead),
         format!("strict={}", args.strict),

@@ -12,8 +12,6 @@ pub struct FuseSettings {
     /// Linux 6.6.
     direct_io_invalidates: bool,
     write_behind: bool,
-    /// Whether the kernel asks for the inodes of file handles. It does not in a mount that an earlier build began.
-    resolves_handles: bool,
 }
 
 impl FuseSettings {
@@ -23,12 +21,7 @@ impl FuseSettings {
             local_locks: options.local_locks,
             direct_io_invalidates: false,
             write_behind: options.write_behind,
-            resolves_handles: false,
         }
-    }
-
-    pub fn resolves_handles(&self) -> bool {
-        self.resolves_handles
     }
 
     /// An NFS server tells its clients that a new name is durable without any call that could make it so.
@@ -56,11 +49,8 @@ impl FuseSettings {
             let _ = config.add_capabilities(flag);
         }
         self.direct_io_invalidates = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
-        self.resolves_handles =
-            !self.refuses_nfs() && config.add_capabilities(InitFlags::FUSE_EXPORT_SUPPORT).is_ok();
-        if self.refuses_nfs() {
-            // Since Linux 6.9, this makes the export itself fail, and not only its requests.
-            let _ = config.add_capabilities(InitFlags::FUSE_NO_EXPORT_SUPPORT);
+        if !self.refuses_nfs() {
+            let _ = config.add_capabilities(InitFlags::FUSE_EXPORT_SUPPORT);
         }
         if !self.local_locks {
             // If the mount does not request these, the kernel manages locks on this machine by itself.

@@ -55,7 +55,7 @@ async fn check_reachable(mount: &Mount, id: FileId) -> Outcome<()> {
     };
     let root = mount.view.root();
     if !std::iter::successors(Some(id), cached_parent).take(CACHED_DEPTH_MAX).any(|at| at == root) {
-        mount.client.parent_within(root, id).await?;
+        parent_of(mount, id).await?;
     }
     Ok(())
 }

@@ -8,23 +8,21 @@
 use common::ClusterId;
 use fuser::{Generation, INodeNo};
 use siphasher::sip::SipHasher24;
-use std::sync::OnceLock;
 
-#[derive(Default)]
-pub struct Generations(OnceLock<ClusterId>);
+pub struct Generations(Option<ClusterId>);
 
 impl Generations {
-    /// Until this is called, all generations are 0. They must stay so in a mount that an earlier build has
-    /// begun, or the kernel would fail its open files.
-    pub fn enable(&self, cluster: ClusterId) {
-        self.0.get_or_init(|| cluster);
+    /// Without a key, all generations are 0. That is the default, because overlayfs has stored such handles of
+    /// earlier versions, and refuses a lower directory whose handle has changed.
+    pub fn new(key: Option<ClusterId>) -> Generations {
+        Generations(key)
     }
 
     pub fn of(&self, ino: INodeNo) -> Generation {
         // The kernel keeps 32 bits, and requires 0 for the root.
         let hash =
-            |cluster: &ClusterId| SipHasher24::new_with_keys(cluster.0, 0).hash(&ino.0.to_le_bytes()) >> 32;
-        Generation(self.0.get().filter(|_| ino != INodeNo::ROOT).map_or(0, hash))
+            |cluster: ClusterId| SipHasher24::new_with_keys(cluster.0, 0).hash(&ino.0.to_le_bytes()) >> 32;
+        Generation(self.0.filter(|_| ino != INodeNo::ROOT).map_or(0, hash))
     }
 }
 
@@ -34,9 +32,8 @@ mod tests {
 
     #[test]
     fn generations_keep_their_values() {
-        let generations = Generations::default();
-        assert_eq!(generations.of(INodeNo(7)).0, 0);
-        generations.enable(ClusterId(0xab));
+        assert_eq!(Generations::new(None).of(INodeNo(7)).0, 0);
+        let generations = Generations::new(Some(ClusterId(0xab)));
         assert_eq!([1, 7].map(|ino| generations.of(INodeNo(ino)).0), [0, 0x2ea7_796c]);
     }
 }

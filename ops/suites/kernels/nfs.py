@@ -51,7 +51,7 @@ def errno_of(call: Callable[[], object]) -> int | None:
 
 
 def mount_team(*options: str) -> None:
-    cairn("--cluster", "filer.toml", "mount", "--detach", "--allow-other", "--log", "/run/team.log", *options, str(EXPORTED))
+    cairn("--cluster", "filer.toml", "mount", "--detach", "--allow-other", "--nfs", "--log", "/run/team.log", *options, str(EXPORTED))
 
 
 def unmount_team() -> None:

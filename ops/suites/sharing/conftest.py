@@ -27,14 +27,14 @@ def shared(cluster):
     """The mount that the servers share."""
     point, log = Path("/srv/team"), cluster.home / "team.log"
     point.mkdir()
-    cluster.run("--cluster", "filer.toml", "mount", "--detach", "--allow-other", "--log", log, point)
+    cluster.run("--cluster", "filer.toml", "mount", "--detach", "--allow-other", "--nfs", "--log", log, point)
     return point
 
 
 @pytest.fixture(scope="session")
 def whole(cluster):
     """The whole cluster, on another machine."""
-    return cluster.mount()
+    return cluster.mount("--nfs")
 
 
 @pytest.fixture

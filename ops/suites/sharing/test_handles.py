@@ -72,8 +72,9 @@ def forget_names(point):
     subprocess.run(["mount", "-i", "-o", "remount", point], check=True)
 
 
-def test_a_handle_outlives_names_workers_and_mounts(cluster, beside):
-    first, second = (cluster.mount("--root", f"/team/{beside.name}") for _ in range(2))
+@pytest.mark.parametrize("options", [[], ["--nfs"]])
+def test_a_handle_outlives_names_workers_and_mounts(cluster, beside, options):
+    first, second = (cluster.mount(*options, "--root", f"/team/{beside.name}") for _ in range(2))
     (first / "a/b").mkdir(parents=True)
     (first / "a/b/file").write_text("old")
     cluster.run("snapshot", "create", f"/team/{beside.name}", "s")
@@ -92,7 +93,7 @@ def test_a_handle_outlives_names_workers_and_mounts(cluster, beside):
 
 @pytest.mark.parametrize("is_limited", [False, True])
 def test_a_handle_leads_neither_out_of_the_root_nor_into_the_trash(cluster, whole, beside, is_limited):
-    point = cluster.mount(client="filer") if is_limited else cluster.mount("--root", "/team")
+    point = cluster.mount("--nfs", client="filer") if is_limited else cluster.mount("--nfs", "--root", "/team")
     path, outside = f"/team/{beside.name}", whole / f"outside-{beside.name}"
     for directory in [outside, *(beside / name for name in ["kept", "moved", "tree"])]:
         directory.mkdir()
@@ -134,6 +135,12 @@ def test_the_number_of_an_inode_is_not_enough_for_a_handle(shared, beside):
     known, secret = (HANDLE.unpack(handle_of(beside / name)) for name in ["known", "secret"])
     found = [read(shared, HANDLE.pack(*secret[:4], generation)) for generation in [0, known[4], secret[4]]]
     assert found == ["ESTALE", "ESTALE", "secret"]
+
+
+@pytest.mark.parametrize("options", [[], ["--write-behind"]])
+def test_other_mounts_keep_the_handles_that_overlayfs_has_stored(cluster, beside, options):
+    handle = handle_of(cluster.mount(*options, client="filer") / beside.name)
+    assert HANDLE.unpack(handle)[2:] == (*divmod(beside.stat().st_ino, 2**32), 0)
 
 
 def page_after(directory, cookie):
@@ -204,6 +211,8 @@ def test_a_server_does_not_notice_a_crash_of_the_worker_during_its_writes(cluste
 
 
 def test_write_behind_refuses_a_server(cluster, beside):
+    refusal = cluster.attempt("mount", "--detach", "--write-behind", "-o", "nfs", beside)
+    assert b"cannot be combined with --nfs" in refusal.stderr
     point = cluster.mount("--write-behind", client="filer")
     with pytest.raises(PermissionError):
         as_server((point / beside.name / "new").mkdir)
