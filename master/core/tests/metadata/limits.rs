@@ -294,10 +294,9 @@ impl Run {
             // What may be visible or not counts for the page.
             MasterRequest::Trash { .. } if !seen.unclear.is_empty() => return None,
             MasterRequest::Trash { limit, .. } => {
-                let mut all = copy.state.list_trash((0, FileId(0)), 1000);
-                all.retain(|entry| seen.has(entry.file));
-                all.truncate(*limit as usize);
-                self.certain(Ok(MasterReply::Trash(all)))
+                let mut inside = copy.trash_within(seen);
+                inside.truncate(*limit as usize);
+                self.certain(Ok(MasterReply::Trash(inside)))
             }
             MasterRequest::Snapshots { after, limit } => {
                 let mut all = copy.state.list_snapshots(*after, 1000);

@@ -7,9 +7,9 @@ use common::limits::LIST_PAGE_MAX;
 use common::wire::access::{AccessReply, Applicant, Rights, Role};
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{
-    Attr, Entry, FileKind, MasterReply, MasterRequest, Mutation, Owner, Quota,
+    Attr, Entry, FileKind, MasterReply, MasterRequest, Mutation, Owner, Quota, TrashEntry,
 };
-use common::wire::path::{entry_path, inode_path};
+use common::wire::path::{Route, entry_path, inode_path};
 use common::*;
 use master_core::{
     AccessCommand, Answer, AuthorityKey, ClientScope, Command, ExpiryCutoffs, InitialMember, LogCommand,
@@ -304,6 +304,24 @@ impl World {
         let is_root = |path: &&&str| self.state.stat(path.as_bytes()).is_ok_and(|attr| attr.file == root);
         seen.path = PLACES.iter().find(is_root).copied();
         seen
+    }
+
+    /// The entries of the trash that belong to the client. A file that is inside can have lost a hard link
+    /// outside, and that name is none of them.
+    pub fn trash_within(&self, seen: &Seen) -> Vec<TrashEntry> {
+        let all = self.state.list_trash((0, FileId(0)), 1000);
+        let was_last_name = |entry: &TrashEntry| {
+            let attr = self.state.stat(&inode_path(entry.file)).expect("the trash keeps its inodes");
+            (attr.kind == FileKind::Directory || attr.links == 0)
+                && !all.iter().any(|other| other.file == entry.file && other.log_ns > entry.log_ns)
+        };
+        let was_inside = |entry: &TrashEntry| match Route::of(&entry.path).expect("a path is valid").from {
+            FileId::ROOT => PLACES.iter().any(|root| entry.path.starts_with(format!("{root}/").as_bytes())),
+            directory => seen.has(directory),
+        };
+        let is_own =
+            |entry: &&TrashEntry| seen.has(entry.file) && (was_last_name(entry) || was_inside(entry));
+        all.iter().filter(is_own).cloned().collect()
     }
 
     /// Everything that an administrator can see of an inode, but not the totals of what is below it.
