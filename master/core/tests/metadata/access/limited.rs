@@ -616,6 +616,18 @@ fn the_trash_shows_only_what_was_deleted_within_the_root() {
     assert_eq!(code(&d.mutate_for(by.client, undelete(&format!("@{dir}/b"), "/x/c"))), None);
 }
 
+#[test]
+fn the_trash_shows_a_deleted_hard_link_only_if_it_was_within_the_root() {
+    let (mut d, by) = world();
+    for path in ["/out/secret", "/x/second"] {
+        d.mutate(Mutation::Link { from: "/x/a".into(), to: path.into() });
+        assert_eq!(code(&d.mutate(unlink(path))), None);
+    }
+    let listed = query(&d, &by, MasterRequest::Trash { after: (0, FileId(0)), limit: 9 });
+    let Ok(MasterReply::Trash(entries)) = listed else { panic!("{listed:?}") };
+    assert_eq!(Vec::from_iter(entries.iter().map(|entry| &entry.path[..])), [b"/x/second"]);
+}
+
 fn fork(d: &mut Driver, handle: ChunkHandle) -> ChunkHandle {
     let epoch = d.state.config(handle).unwrap().epoch;
     let Reply::Store(StoreReply::Fork { to: Some(to), .. }) = d.apply(Command::Fork { handle, epoch }) else {
