@@ -147,7 +147,7 @@ impl Dispatcher {
             settings,
             interrupts,
             admission,
-            callers: Callers::new(),
+            callers: Callers::new(options.nfs),
         })
     }
 

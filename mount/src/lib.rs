@@ -91,7 +91,8 @@ pub struct Options {
     pub source: String,
     /// Whether locks hold only among programs of this machine. Then the kernel manages them without requests.
     pub local_locks: bool,
-    /// Whether file handles are hard to guess, and invalid in other clusters.
+    /// Whether an NFS server exports the mount. Its file handles are then hard to guess, and invalid in other
+    /// clusters.
     pub nfs: bool,
     /// Threads that take requests from the kernel.
     pub threads: usize,

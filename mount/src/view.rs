@@ -34,6 +34,7 @@ pub struct KernelView {
     handles: Arc<Handles>,
     pending: Arc<PendingChanges>,
     cache: CacheMode,
+    is_exported: bool,
     /// The mounted directory, which the kernel calls inode 1.
     root: FileId,
     root_attr: Mutex<Attr>,
@@ -66,6 +67,7 @@ impl KernelView {
             handles,
             pending,
             cache: options.cache,
+            is_exported: options.nfs,
             root: root_attr.file,
             root_attr: Mutex::new(root_attr),
             last_statfs: Mutex::default(),

@@ -12,6 +12,7 @@ pub struct FuseSettings {
     /// Linux 6.6.
     direct_io_invalidates: bool,
     write_behind: bool,
+    is_exported: bool,
 }
 
 impl FuseSettings {
@@ -21,6 +22,7 @@ impl FuseSettings {
             local_locks: options.local_locks,
             direct_io_invalidates: false,
             write_behind: options.write_behind,
+            is_exported: options.nfs,
         }
     }
 
@@ -41,7 +43,6 @@ impl FuseSettings {
             InitFlags::FUSE_PARALLEL_DIROPS,
             InitFlags::FUSE_ASYNC_DIO,
             InitFlags::FUSE_AUTO_INVAL_DATA,
-            InitFlags::FUSE_CACHE_SYMLINKS,
             InitFlags::FUSE_HANDLE_KILLPRIV_V2,
         ];
         for flag in wanted {
@@ -51,6 +52,10 @@ impl FuseSettings {
         self.direct_io_invalidates = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
         if !self.refuses_nfs() {
             let _ = config.add_capabilities(InitFlags::FUSE_EXPORT_SUPPORT);
+        }
+        if !self.is_exported {
+            // With this, the kernel reads a symbolic link without a request, also by a stale handle.
+            let _ = config.add_capabilities(InitFlags::FUSE_CACHE_SYMLINKS);
         }
         if !self.local_locks {
             // If the mount does not request these, the kernel manages locks on this machine by itself.

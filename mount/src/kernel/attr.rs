@@ -21,15 +21,23 @@ pub struct KernelAttr {
     pub is_exact: bool,
     /// When the length of a file was measured.
     pub length_age: Age,
+    /// Whether the kernel's pages of the file were revalidated after these attributes were read.
+    pub has_current_pages: bool,
 }
 
 impl KernelAttr {
     pub fn exact(attr: Attr, read_ns: u64) -> KernelAttr {
-        KernelAttr { attr, read_at_ns: read_ns, is_exact: true, length_age: Age::Unknown }
+        KernelAttr { read_at_ns: read_ns, is_exact: true, ..KernelAttr::inexact(attr) }
     }
 
     pub fn inexact(attr: Attr) -> KernelAttr {
-        KernelAttr { attr, read_at_ns: 0, is_exact: false, length_age: Age::Unknown }
+        KernelAttr {
+            attr,
+            read_at_ns: 0,
+            is_exact: false,
+            length_age: Age::Unknown,
+            has_current_pages: false,
+        }
     }
 
     pub fn with_age(self, age: Age) -> KernelAttr {

@@ -12,7 +12,7 @@ const FORGET_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallerKind {
-    /// Also each caller outside the mount's PID namespace.
+    /// Also each caller outside the mount's PID namespace, and the kernel when it writes back pages.
     Program,
     NfsServer,
     Samba,
@@ -31,19 +31,28 @@ impl CallerKind {
 }
 
 /// The kinds of the threads that have called lately.
-pub struct Callers(Mutex<(Instant, HashMap<u32, CallerKind>)>);
+pub struct Callers {
+    recent: Mutex<(Instant, HashMap<u32, CallerKind>)>,
+    /// The kind of a thread whose name cannot be read, as when the mount has run out of descriptors.
+    fallback: CallerKind,
+}
 
 impl Callers {
-    pub fn new() -> Callers {
-        Callers(Mutex::new((Instant::now(), HashMap::new())))
+    /// A program that is taken for an NFS server is only slower, but the opposite mistake can lose writes.
+    pub fn new(is_exported: bool) -> Callers {
+        let fallback = if is_exported { CallerKind::NfsServer } else { CallerKind::Program };
+        Callers { recent: Mutex::new((Instant::now(), HashMap::new())), fallback }
     }
 
     pub fn kind_of(&self, caller: CallingProcess) -> CallerKind {
-        let (since, threads) = &mut *self.0.lock();
+        if caller.0 == 0 {
+            return CallerKind::Program;
+        }
+        let (since, threads) = &mut *self.recent.lock();
         if since.elapsed() > FORGET_EVERY {
             (*since, *threads) = (Instant::now(), HashMap::new());
         }
-        let find = || caller.process_name().map_or(CallerKind::Program, |name| CallerKind::of_process(&name));
+        let find = || caller.process_name().map_or(self.fallback, |name| CallerKind::of_process(&name));
         *threads.entry(caller.0).or_insert_with(find)
     }
 }

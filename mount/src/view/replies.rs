@@ -115,6 +115,11 @@ impl KernelView {
             // Only the primary of the last chunk knows the file's length.
             ttls.attr = Duration::ZERO;
         }
+        if self.is_exported && !stat.has_current_pages && self.handles.has_handles(file) {
+            // An NFS server would get these attributes from the kernel, and its clients would keep old pages
+            // under them.
+            ttls.attr = Duration::ZERO;
+        }
         if self.handles.has_lost_handle(file) {
             // Force a `getattr` before each read from the page cache, so that a failed handle gets its error.
             ttls.attr = Duration::ZERO;

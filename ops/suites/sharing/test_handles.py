@@ -3,6 +3,8 @@
 import ctypes
 import errno
 import os
+import resource
+import signal
 import struct
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -129,6 +131,47 @@ def test_a_directory_that_the_kernel_still_caches_cannot_be_changed_outside_the_
     assert os.listdir(outside / "inner") == ["file"]
 
 
+def test_a_symbolic_link_that_the_kernel_still_caches_cannot_be_read_outside_the_root(shared, whole, beside):
+    (beside / "link").symlink_to("target")
+    with closing(os.open(shared / beside.name / "link", os.O_PATH | os.O_NOFOLLOW)) as link:
+        assert as_server(lambda: os.readlink("", dir_fd=link)) == "target"
+        beside.rename(whole / f"outside-{beside.name}")
+        with pytest.raises(OSError, match="Stale"):
+            as_server(lambda: os.readlink("", dir_fd=link))
+
+
+def test_a_handle_is_not_stale_while_the_masters_are_down(cluster, beside):
+    (beside / "file").write_text("valid")
+    point, handle = cluster.mount("--nfs", "--wait", "3", client="filer"), handle_of(beside / "file")
+    with closing(os.open(point, os.O_RDONLY)) as mount:
+        cluster.signal("m1", signal.SIGSTOP)
+        try:
+            with pytest.raises(OSError) as failure:
+                as_server(lambda: checked(LIBC.open_by_handle_at(mount, handle, os.O_RDONLY)))
+        finally:
+            cluster.signal("m1", signal.SIGCONT)
+    cluster.wait_until_healthy()
+    assert failure.value.errno == errno.ENOMEM
+    assert read(point, handle) == "valid"
+
+
+def test_a_server_gets_no_old_data_with_attributes_that_a_program_has_fetched(shared, beside):
+    def write(text):
+        with (beside / "file").open("r+") as file:
+            file.write(text)
+        os.utime(beside / "file", (7, 7))
+
+    (beside / "file").touch()
+    write("0")
+    path = shared / beside.name / "file"
+    with closing(as_server(lambda: os.open(path, os.O_RDONLY))) as file:
+        for text in "12345":
+            write(text)
+            path.stat()
+            found = as_server(lambda: (os.fstat(file).st_ctime_ns, os.pread(file, 9, 0).decode()))
+            assert found == ((beside / "file").stat().st_ctime_ns, text)
+
+
 def test_the_number_of_an_inode_is_not_enough_for_a_handle(shared, beside):
     for name in ["known", "secret"]:
         (beside / name).write_text(name)
@@ -187,6 +230,39 @@ def test_writes_and_attributes_of_a_server_survive_the_end_of_its_mount(cluster,
     with pytest.raises(OSError):
         os.close(file)
     assert ((beside / "file").read_text(), (beside / "file").stat().st_mode & 0o777) == ("data", 0o664)
+
+
+def test_a_write_of_a_server_is_durable_if_the_mount_cannot_read_its_name(cluster, beside):
+    point = cluster.mount("--nfs", client="filer")
+    worker, file = cluster.worker_of(point), os.open(point / beside.name / "file", os.O_CREAT | os.O_RDWR)
+    # The first write opens the connections.
+    as_server(lambda: os.write(file, b"one"))
+    resource.prlimit(worker, resource.RLIMIT_NOFILE, (3, 3))
+    as_server(lambda: os.write(file, b"two"))
+    cluster.kill_mount(point)
+    with pytest.raises(OSError):
+        os.close(file)
+    assert (beside / "file").read_text() == "onetwo"
+
+
+def test_a_paused_mount_changes_nothing_after_a_takeover(cluster, shared, beside):
+    cluster.run("admin", "client", "add", beside.name, "--path", "/team")
+    point = cluster.mount("--nfs", client=beside.name)
+    (beside / "file").touch()
+    # If this process had the file open, each program that it starts would wait for the paused mount.
+    command = ["dd", f"of={point / beside.name}/file", "bs=3", "conv=notrunc", "oflag=sync", "status=none"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0) as writer:
+        writer.stdin.write(b"one")
+        wait_for("the first write", lambda: (beside / "file").read_text() == "one")
+        os.kill(worker := cluster.worker_of(point), signal.SIGSTOP)
+        try:
+            writer.stdin.write(b"old")
+            cluster.run("admin", "client", "remove", beside.name)
+            with (shared / beside.name / "file").open("r+") as second:
+                second.write("onenew")
+        finally:
+            os.kill(worker, signal.SIGCONT)
+    assert writer.returncode != 0 and (beside / "file").read_text() == "onenew"
 
 
 def test_a_server_does_not_notice_a_crash_of_the_worker_during_its_writes(cluster, beside):
