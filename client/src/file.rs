@@ -6,6 +6,7 @@ pub(crate) mod abandoned;
 pub(crate) mod appender;
 pub(crate) mod holds;
 pub(crate) mod in_place;
+mod known_mtime;
 pub(crate) mod open;
 pub(crate) mod reader;
 pub(crate) mod settled;

@@ -1,5 +1,6 @@
 //! Appends records to a file, to which other clients may append at the same time.
 
+use crate::file::known_mtime::KnownMtime;
 use crate::metadata::length_reports::{APPEND_BATCH_DELAY, ReportReceipt, has_object_metadata, unix_nanos};
 use crate::{CachedStat, Client, Error, Result};
 use bytes::Bytes;
@@ -27,6 +28,7 @@ pub struct Appender {
     receipt: ReportReceipt,
     /// Whether the file has object metadata, which the masters must clear before the first record.
     has_object_metadata: bool,
+    known_mtime: KnownMtime,
 }
 
 impl Client {
@@ -35,7 +37,12 @@ impl Client {
         let CachedStat { attr, chunk, .. } =
             self.inner.layouts.create(path, self.owner(), false, true).await?;
         let appender = Appender::at_end(self.clone(), attr.file, chunk, attr.chunk_bytes);
-        Ok(Appender { sends_reports: true, has_object_metadata: has_object_metadata(&attr), ..appender })
+        Ok(Appender {
+            sends_reports: true,
+            has_object_metadata: has_object_metadata(&attr),
+            known_mtime: KnownMtime::new(attr.mtime_ns),
+            ..appender
+        })
     }
 }
 
@@ -56,6 +63,7 @@ impl Appender {
             sends_reports: false,
             receipt: ReportReceipt::default(),
             has_object_metadata: false,
+            known_mtime: KnownMtime::default(),
             cancel: Arc::default(),
         }
     }
@@ -79,9 +87,10 @@ impl Appender {
         let data = Bytes::copy_from_slice(record);
         loop {
             let mut chunk = self.take_open_chunk().await?;
-            if self.has_object_metadata {
+            if self.has_object_metadata || self.known_mtime.is_old() {
                 self.last = Some(chunk);
-                self.client.inner.reports.begin_write(self.file).await?;
+                Box::pin(self.known_mtime.announce_write(&self.client, self.file, self.has_object_metadata))
+                    .await?;
                 self.has_object_metadata = false;
                 continue;
             }

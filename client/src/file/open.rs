@@ -11,6 +11,7 @@ mod write;
 
 use crate::chunk::direct_read::{LocalRead, Uncached};
 use crate::file::appender::Appender;
+use crate::file::known_mtime::KnownMtime;
 use crate::layout::has_chunk_changed;
 use crate::metadata::length_reports::{has_object_metadata, unix_nanos};
 use crate::{CachedStat, Client, ExactStat, Result};
@@ -102,8 +103,7 @@ struct FileState {
     /// Whether the unreported write leaves the mtime unchanged: the mtime was set explicitly since, or the
     /// masters had just created or truncated the file.
     keeps_mtime: bool,
-    /// The file's mtime as of the last lookup or write, in nanoseconds since 1970. `None` if that is unknown.
-    last_write_ns: Option<i64>,
+    known_mtime: KnownMtime,
     /// When the masters created or truncated the file, unless its time was set since.
     emptied_at: Option<Instant>,
     /// Whether the file had a content tag or object metadata at the last lookup, and is unwritten since.
@@ -176,7 +176,7 @@ impl OpenFile {
         let state = FileState {
             layout: seen.layout.clone().map(Arc::new),
             reported_times: seen.version(),
-            last_write_ns: Some(seen.attr.mtime_ns),
+            known_mtime: KnownMtime::new(seen.attr.mtime_ns),
             emptied_at: made,
             had_object_metadata: has_object_metadata(&seen.attr),
             ..FileState::new(seen.attr.chunk_bytes)
@@ -332,7 +332,7 @@ impl OpenFile {
             let (mtime_ns, ctime_ns) = seen.reported_times;
             (seen.attr.mtime_ns, seen.attr.ctime_ns) = after_write(mtime_ns, ctime_ns, at_ns);
         }
-        state.last_write_ns = Some(seen.attr.mtime_ns);
+        state.known_mtime = KnownMtime::new(seen.attr.mtime_ns);
         Ok(seen)
     }
 
@@ -428,7 +428,7 @@ impl FileState {
             window: InFlightLimit::of_writes(),
             written_at: None,
             keeps_mtime: false,
-            last_write_ns: None,
+            known_mtime: KnownMtime::default(),
             emptied_at: None,
             had_object_metadata: false,
             has_overwrites: false,

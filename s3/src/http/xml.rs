@@ -1,10 +1,11 @@
 //! Writes the documents of answers, and reads those of requests.
 
-use crate::http::error::{Error, Kind, Result};
+use crate::http::error::{Error, Kind, Result, quoted};
 use client::objects::is_outside_xml;
 use quick_xml::Reader;
 use quick_xml::escape::resolve_xml_entity;
-use quick_xml::events::Event;
+use quick_xml::events::attributes::Attribute;
+use quick_xml::events::{BytesStart, Event};
 use std::fmt::{self, Display, Write};
 
 /// What each document begins with.
@@ -178,10 +179,36 @@ impl ListDocument {
 /// Reads a small document of any shape. Returns the path and the text of each element within `root`, in the
 /// order in which the elements end.
 pub fn parse_elements(body: &[u8], root: &str) -> Result<Vec<(String, String)>> {
-    parse_elements_up_to(body, root, ELEMENTS_MAX)
+    read_elements(body, root, ELEMENTS_MAX, |_, _| Ok(()))
 }
 
-pub fn parse_elements_up_to(body: &[u8], root: &str, elements_max: usize) -> Result<Vec<(String, String)>> {
+/// Like `parse_elements`, but refuses what that ignores: attributes, and text before a child element.
+pub fn parse_elements_strictly(
+    body: &[u8],
+    root: &str,
+    elements_max: usize,
+) -> Result<Vec<(String, String)>> {
+    read_elements(body, root, elements_max, |start, before| {
+        let name = start.local_name().into_inner();
+        if !before.trim().is_empty() {
+            return Err(malformed(format!("the text {} stands before {name}", quoted(before.trim()))));
+        }
+        // The root can have further ones that name its schema.
+        let is_namespace = |attribute: Attribute| attribute.key.as_namespace_binding().is_some();
+        if name != root && !start.attributes().all(|attribute| attribute.is_ok_and(is_namespace)) {
+            return Err(malformed(format!("{name} has an attribute; use elements instead")));
+        }
+        Ok(())
+    })
+}
+
+/// `check` gets each start tag, and the text before it.
+fn read_elements(
+    body: &[u8],
+    root: &str,
+    elements_max: usize,
+    check: impl Fn(&BytesStart, &str) -> Result<()>,
+) -> Result<Vec<(String, String)>> {
     let mut reader = Reader::from_str(str::from_utf8(body).map_err(malformed)?);
     reader.config_mut().expand_empty_elements = true;
     let (mut found, mut path, mut text, mut has_ended) = (vec![], Vec::<String>::new(), String::new(), false);
@@ -195,6 +222,7 @@ pub fn parse_elements_up_to(body: &[u8], root: &str, elements_max: usize) -> Res
                 if path.len() == DEPTH_MAX || found.len() >= elements_max || name.len() > NAME_BYTES_MAX {
                     return Err(malformed("it has too many elements, or one with too long a name"));
                 }
+                check(&start, &text)?;
                 path.push(name.into());
                 text.clear();
             }

@@ -29,7 +29,7 @@ fn invalid(message: impl Into<String>) -> Error {
 
 pub fn parse(body: &[u8]) -> Result<Vec<LifecycleRule>> {
     let (mut rules, mut ids, mut reader) = (vec![], BTreeSet::new(), RuleReader::default());
-    for (path, text) in xml::parse_elements_up_to(body, ROOT, ELEMENTS_MAX)? {
+    for (path, text) in xml::parse_elements_strictly(body, ROOT, ELEMENTS_MAX)? {
         let in_rule =
             |error: Error| error.kind.because(format!("rule {}: {}", rules.len() + 1, error.message));
         if let Some(inner) = path.strip_prefix("Rule/") {

@@ -27,5 +27,7 @@ async fn set(call: &OpContext, tags: &Tags) -> Result<()> {
         return Ok(());
     }
     let set = call.bucket.set_attribute(&object, Xattr::Tags.name(), note.as_deref().map(str::as_bytes));
-    set.await.map_err(Error::from_mutation)
+    set.await.map_err(Error::from_mutation)?;
+    // The object may just have expired by its old tags, which the new ones would have prevented.
+    call.stat_for_write(call.key()).await?.map(drop).ok_or_else(|| Error::no_such_key(call.key()))
 }

@@ -1,6 +1,7 @@
 //! Operations on the size and the holes of an open file: truncate, extend, seek, zero and clone.
 
 use super::{FileState, OpenFile};
+use crate::file::known_mtime::KnownMtime;
 use crate::layout::clones::may_clone;
 use crate::layout::has_chunk_changed;
 use crate::support::error::check_writable;
@@ -43,7 +44,7 @@ impl OpenFile {
         // The truncation's mtime supersedes that of earlier writes only now. Had it failed, these writes
         // would still need their report.
         (state.written_at, state.has_overwrites, state.emptied_at) = (None, false, Some(Instant::now()));
-        state.last_write_ns = Some(seen.attr.mtime_ns);
+        state.known_mtime = KnownMtime::new(seen.attr.mtime_ns);
         state.layout = seen.layout.clone().map(Arc::new);
         state.bump_version();
         Ok(seen)
@@ -129,6 +130,7 @@ impl OpenFile {
             // Lookups from before the punch are stale.
             state.bump_version();
             punched?;
+            self.begin_write(&mut state).await?;
             self.mark_written(&mut state);
         }
         let mut end = range.start;

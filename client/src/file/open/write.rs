@@ -5,10 +5,8 @@ use crate::Result;
 use crate::chunk::write::locks_lost_refusal;
 use crate::file::appender::Appender;
 use crate::layout::has_chunk_changed;
-use crate::metadata::length_reports::unix_nanos;
 use crate::support::error::check_writable;
 use common::limits::WRITE_BYTES_MAX;
-use common::wire::client_master::WriteReport;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,15 +18,11 @@ const BUFFERED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Writes within this time after a file's creation or truncation keep the mtime that the masters set then.
 /// This saves a report of the mtime for each small file.
 const MTIME_GRACE: Duration = Duration::from_millis(20);
-/// The masters learn of a write to a file of this age in advance. A lifecycle rule can delete a file that they
-/// believe to be a day old, and the usual report comes seconds after the write.
-const OLD_FILE_AGE: Duration = Duration::from_secs(12 * 3600);
 
 impl FileState {
     /// Whether the masters must hear of the next write before it is made.
     fn must_announce_write(&self) -> bool {
-        let is_old = self.last_write_ns.is_some_and(|ns| ns < unix_nanos(SystemTime::now() - OLD_FILE_AGE));
-        self.has_object_metadata() || is_old
+        self.has_object_metadata() || self.known_mtime.is_old()
     }
 }
 
@@ -197,13 +191,9 @@ impl OpenFile {
     /// Clears the file's content tag and object metadata at the masters, if it has any, or renews an old
     /// modification time.
     pub(super) async fn begin_write(&self, state: &mut FileState) -> Result<()> {
-        if state.has_object_metadata() {
-            Box::pin(self.client.inner.reports.begin_write(self.file)).await?;
-        } else if state.must_announce_write() {
-            let (reports, mtime_ns) = (&self.client.inner.reports, Some(unix_nanos(SystemTime::now())));
-            reports.queue(WriteReport { file: self.file, open: None, mtime_ns }).await;
-            // Like `close`, the write does not wait for masters that cannot be reached.
-            Box::pin(reports.send_with_timeout()).await;
+        if state.must_announce_write() {
+            let has_metadata = state.has_object_metadata();
+            Box::pin(state.known_mtime.announce_write(&self.client, self.file, has_metadata)).await?;
         }
         state.had_object_metadata = false;
         Ok(())
@@ -212,7 +202,6 @@ impl OpenFile {
     pub(super) fn mark_written(&self, state: &mut FileState) {
         state.bump_version();
         state.written_at = Some(SystemTime::now());
-        state.last_write_ns = state.written_at.map(unix_nanos);
         state.keeps_mtime = state.emptied_at.is_some_and(|made| made.elapsed() < MTIME_GRACE);
         self.was_written.store(true, Ordering::Relaxed);
         self.start_timer(state);

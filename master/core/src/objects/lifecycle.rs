@@ -87,14 +87,19 @@ impl Lifecycles {
     }
 }
 
-/// Answers `MasterRequest::Lifecycle`.
+/// Answers `MasterRequest::Lifecycle`. The rules of a bucket that was moved away are shown as disabled, so that
+/// they can be found and removed before it is moved back.
 pub(crate) fn get(state: &Metadata, by: Option<&ClientScope>, bucket: &BucketRef) -> Answer<MasterReply> {
     let bucket = state.resolve_bucket(by, bucket)?;
-    let rules = match state.lifecycles.in_effect(&state.tree, state.visible_directory(&bucket)?) {
+    let directory = state.visible_directory(&bucket)?;
+    let mut rules = match state.lifecycles.0.get(&directory) {
         // The rules name prefixes, which an S3 key for a part of the bucket must not learn.
         Some(lifecycle) => state.walk_allowed(&bucket, &[], b"").map(|_| lifecycle.rules.to_vec())?,
         None => vec![],
     };
+    if state.lifecycles.in_effect(&state.tree, directory).is_none() {
+        rules.iter_mut().for_each(|rule| rule.is_enabled = false);
+    }
     Ok(MasterReply::Object(ObjectReply::Lifecycle(rules)))
 }
 

@@ -1,16 +1,22 @@
 """Lifecycle rules: they come back as they were set, bad ones change nothing, and objects expire."""
 
+import ctypes
 import os
+import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
 import pytest
+from botocore.exceptions import ClientError
 
-from cluster import wait_for
+from cluster import CAIRN, wait_for
 from sdk import Upload, connect, refused
 from wire import Request
 
 DAY = 24 * 3600
+# FALLOC_FL_PUNCH_HOLE, with FALLOC_FL_KEEP_SIZE.
+PUNCH_HOLE = 3
 PAST = {"Date": datetime(2020, 1, 1, tzinfo=UTC)}
 TAG = {"Key": "a&b", "Value": "<ä = +>"}
 
@@ -53,6 +59,8 @@ DAYS = "<Expiration><Days>1</Days></Expiration>"
         (DAYS, 400, "Filter"),
         ("<Filter/>", 400, "needs an Expiration"),
         (f"<Filter>logs/</Filter>{DAYS}", 400, "logs/"),
+        (f"<Filter>logs/<Prefix/></Filter>{DAYS}", 400, "logs/"),
+        (f'<Filter Prefix="logs/"/>{DAYS}', 400, "attribute"),
         (f"<Filter><Suffix>.tmp</Suffix></Filter>{DAYS}", 400, "Suffix"),
         (f"<Filter><Prefix>a</Prefix><And><Prefix/></And></Filter>{DAYS}", 400, "repeated"),
         (f"<Prefix>a</Prefix><Filter/>{DAYS}", 400, "either"),
@@ -141,6 +149,48 @@ def test_an_old_file_stays_while_a_program_extends_it(bucket, mounted):
     assert [bucket.get(key) for key in bucket.listing()] == [b"old new"] * 2
 
 
+def test_an_old_file_stays_if_a_hole_is_punched_before_a_write(bucket, mounted):
+    for key in ["a", "idle"]:
+        (mounted / key).write_bytes(bytes(9))
+        os.utime(mounted / key, (0, 0))
+    with (mounted / "a").open("r+b", 0) as file:
+        # Closing any descriptor would report the writes, so no other program can make this call.
+        assert ctypes.CDLL(None).fallocate(file.fileno(), PUNCH_HOLE, ctypes.c_long(0), ctypes.c_long(9)) == 0
+        file.write(b"new")
+        set_rules(bucket, rule(Expiration={"Days": 1}))
+        wait_for("the expiry", lambda: not (mounted / "idle").exists())
+    assert bucket.get("a") == b"new" + bytes(6)
+
+
+def test_the_masters_know_of_a_record_in_an_old_file_when_it_is_confirmed(cluster, bucket, mounted):
+    cluster.run("put", "-", f"{bucket.path}/log", data=b"old\n")
+    os.utime(mounted / "log", (0, 0))
+    command = [CAIRN, "--cluster", cluster.dir, "--json", "append", "--lines", f"{bucket.path}/log"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as appender:
+        appender.stdin.write(b"new\n")
+        assert appender.stdout.readline()
+        appender.kill()
+    assert bucket.head("log")["LastModified"] > PAST["Date"]
+
+
+def test_an_object_stays_if_its_tags_were_removed_in_time(bucket, mounted):
+    def is_kept(key):
+        try:
+            bucket.delete_object_tagging(Key=key)
+        except ClientError as error:
+            assert error.response["Error"]["Code"] == "NoSuchKey"
+            return False
+        return True
+
+    keys = [f"{number:03}" for number in range(300)]
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(lambda key: bucket.put(key, Tagging="a=b"), [*keys, "last"]))
+        set_rules(bucket, rule(Filter={"Tag": {"Key": "a", "Value": "b"}}, Expiration=PAST))
+        kept = {key for key, stays in zip(keys, pool.map(is_kept, keys), strict=True) if stays}
+    wait_for("the expiry", lambda: not (mounted / "last").exists())
+    assert kept <= set(bucket.listing())
+
+
 def test_a_file_that_became_old_while_it_was_open_stays_if_it_is_written(bucket, mounted):
     for key in ["a", "idle"]:
         bucket.put(key, b"old")
@@ -177,5 +227,18 @@ def test_an_administrator_finds_and_removes_rules(cluster, bucket):
     )
     assert cluster.json("admin", "policy", bucket.path)[0]["lifecycle_rules"] == 1
     cluster.run("admin", "policy", bucket.path, "--inherit")
+    with refused(404, "NoSuchLifecycleConfiguration"):
+        rules_of(bucket)
+
+
+def test_the_rules_of_a_bucket_that_was_moved_away_can_be_removed(cluster, bucket):
+    set_rules(bucket, rule(Expiration=PAST))
+    away = f"{bucket.path}-away"
+    cluster.run("mkdir", away)
+    cluster.run("mv", bucket.path, away + bucket.path)
+    elsewhere = bucket.through(connect(cluster.start_gateway(path=away).url, cluster.add_key("away", away)))
+    assert rules_of(elsewhere) == [rule(Expiration=PAST, Status="Disabled")]
+    elsewhere.delete_bucket_lifecycle()
+    cluster.run("mv", away + bucket.path, bucket.path)
     with refused(404, "NoSuchLifecycleConfiguration"):
         rules_of(bucket)
