@@ -304,7 +304,11 @@ impl Filesystem for Dispatcher {
         // The kernel passes a handle if it needs the end of the file to read, write or seek.
         let caller = call.caller;
         let wants_length = async move { fh.is_some() || caller.calls_stat().await };
-        let found = call.run(async move |mount| mount.stat_for_kernel(id, wants_length).await);
+        let is_exported = self.settings.is_exported();
+        let found = call.run(async move |mount| match mount.stat_for_kernel(id, wants_length).await {
+            Ok(stat) if is_exported => export::with_current_pages(&mount, stat).await,
+            found => found,
+        });
         call.spawn(async move |mount| {
             let found = match ino {
                 INodeNo::ROOT => timeout(CACHED_REPLY_AFTER, found).await.unwrap_or(Err(Errno::EIO)),

@@ -26,6 +26,10 @@ impl FuseSettings {
         }
     }
 
+    pub fn is_exported(&self) -> bool {
+        self.is_exported
+    }
+
     /// An NFS server tells its clients that a new name is durable without any call that could make it so.
     pub fn refuses_nfs(&self) -> bool {
         self.write_behind

@@ -179,6 +179,9 @@ impl Mount {
         if let Some(attr) = self.pending.delegated_attr(id).await? {
             return Ok(attr.target);
         }
+        if let Some((attr, _)) = self.client.known_attr(id).filter(|(attr, _)| !attr.target.is_empty()) {
+            return Ok(attr.target);
+        }
         self.pending.flush_inode(id).await?;
         Ok(self.client.lookup(&inode_path(id)).await?.target)
     }
