@@ -332,7 +332,7 @@ impl OpenFile {
             let (mtime_ns, ctime_ns) = seen.reported_times;
             (seen.attr.mtime_ns, seen.attr.ctime_ns) = after_write(mtime_ns, ctime_ns, at_ns);
         }
-        state.known_mtime = KnownMtime::new(seen.attr.mtime_ns);
+        state.known_mtime = KnownMtime::new(seen.reported_times.0);
         Ok(seen)
     }
 

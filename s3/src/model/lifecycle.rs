@@ -35,6 +35,9 @@ pub fn parse(body: &[u8]) -> Result<Vec<LifecycleRule>> {
         if let Some(inner) = path.strip_prefix("Rule/") {
             reader.add(inner, text).map_err(in_rule)?;
         } else if path == "Rule" {
+            if !text.trim().is_empty() {
+                return Err(in_rule(malformed(format!("it ends with the text {}", quoted(text.trim())))));
+            }
             let rule = take(&mut reader).finish().map_err(in_rule)?;
             if !ids.insert(rule.id.clone()) {
                 return Err(invalid(format!("two rules have the ID {}", quoted(&rule.id))));

@@ -5,6 +5,7 @@ use crate::body::RawBody;
 use crate::http::answer::Answer;
 use crate::http::error::{Error, Result};
 use crate::model::metadata::{Tags, Xattr};
+use common::wire::path::inode_path;
 
 pub async fn get(call: OpContext) -> Result<Answer> {
     Ok(Answer::xml(Tags::of_object(&stat(&call.bucket, call.key()).await?.attributes).xml()))
@@ -28,6 +29,12 @@ async fn set(call: &OpContext, tags: &Tags) -> Result<()> {
     }
     let set = call.bucket.set_attribute(&object, Xattr::Tags.name(), note.as_deref().map(str::as_bytes));
     set.await.map_err(Error::from_mutation)?;
-    // The object may just have expired by its old tags, which the new ones would have prevented.
-    call.stat_for_write(call.key()).await?.map(drop).ok_or_else(|| Error::no_such_key(call.key()))
+    // The object may just have expired by its old tags, which the new ones would have prevented. If it was
+    // only renamed or replaced, this change came first.
+    let attr = call.bucket.client().lookup(&inode_path(object.info.version.file)).await;
+    if attr.is_ok_and(|attr| attr.links > 0) {
+        return Ok(());
+    }
+    let present = call.stat_for_write(call.key()).await.map_err(Error::after_partial_write)?;
+    present.map(drop).ok_or_else(|| Error::no_such_key(call.key()))
 }

@@ -60,6 +60,7 @@ DAYS = "<Expiration><Days>1</Days></Expiration>"
         ("<Filter/>", 400, "needs an Expiration"),
         (f"<Filter>logs/</Filter>{DAYS}", 400, "logs/"),
         (f"<Filter>logs/<Prefix/></Filter>{DAYS}", 400, "logs/"),
+        (f"{DAYS}<Filter/>logs/", 400, "logs/"),
         (f'<Filter Prefix="logs/"/>{DAYS}', 400, "attribute"),
         (f"<Filter><Suffix>.tmp</Suffix></Filter>{DAYS}", 400, "Suffix"),
         (f"<Filter><Prefix>a</Prefix><And><Prefix/></And></Filter>{DAYS}", 400, "repeated"),
@@ -189,6 +190,21 @@ def test_an_object_stays_if_its_tags_were_removed_in_time(bucket, mounted):
         kept = {key for key, stays in zip(keys, pool.map(is_kept, keys), strict=True) if stays}
     wait_for("the expiry", lambda: not (mounted / "last").exists())
     assert kept <= set(bucket.listing())
+
+
+def test_a_writer_with_buffered_data_notices_that_another_machine_has_set_the_time(cluster, bucket, mounted):
+    other = cluster.mount("--root", bucket.path)
+    for key in ["a", "idle"]:
+        cluster.run("put", "-", f"{bucket.path}/{key}", data=b"old")
+    with (mounted / "a").open("r+b", 0) as file:
+        file.write(b"n")
+        for key in ["a", "idle"]:
+            os.utime(other / key, (0, 0))
+        os.fstat(file.fileno())
+        file.write(b"ew")
+        set_rules(bucket, rule(Expiration={"Days": 1}))
+        wait_for("the expiry", lambda: not (mounted / "idle").exists())
+    assert bucket.get("a") == b"new"
 
 
 def test_a_file_that_became_old_while_it_was_open_stays_if_it_is_written(bucket, mounted):
