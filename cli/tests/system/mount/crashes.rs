@@ -181,8 +181,9 @@ fn while_a_page_is_dropped(m: &MountedCluster, end: impl FnOnce(u32)) -> [bool; 
         m.runtime.block_on(m.client.set_attr(b"/f", Some(0o600), None)).unwrap();
         let opens = scope.spawn(|| fs::read(&path));
         let waits_for_page = |thread: fs::DirEntry| {
+            // Which function is shown depends on what the kernel's compiler has inlined.
             fs::read_to_string(thread.path().join("wchan"))
-                .is_ok_and(|function| function.starts_with("folio_wait_bit"))
+                .is_ok_and(|function| function.starts_with("folio_wait_bit") || function == "__folio_lock")
         };
         until("no page is dropped", || {
             fs::read_dir(format!("/proc/{worker}/task")).unwrap().flatten().any(waits_for_page)
