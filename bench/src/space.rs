@@ -4,9 +4,9 @@
 
 use anyhow::{Context, ensure};
 use client::{Client, OpenFile, Policy};
+use common::StoreId;
 use common::limits::{CHUNK_BYTES_MAX, WRITE_BYTES_MAX};
 use common::metrics::{STORE_MOVED, STORE_STRANDED};
-use common::{Feature, StoreId};
 use futures::{StreamExt, TryStreamExt, stream};
 use ops::cluster::{Cluster, Spec};
 use ops::erasure::{chunks, declare_lost, sum_of_stores};
@@ -94,7 +94,6 @@ impl Bench {
         let mut cluster = Cluster::open(&home.path().join("cluster"), &spec, binary)?;
         cluster.start_all()?;
         let client = cluster.wait_until_healthy().await?;
-        client.wait_for_feature(Feature::Planner, |_| {}).await?;
         client.set_policy(b"/", Policy { trash: Some(false), ..Policy::default() }).await?;
         client.write(OVERWRITTEN_FILE, &[0; 4096]).await?;
         Ok(Bench { cluster, spec, client, json, _home: home })

@@ -65,7 +65,7 @@ pub struct Put {
 }
 
 impl Client {
-    /// Waits until the masters accept requests about objects, which takes seconds after a start.
+    /// Waits until the masters accept requests about objects, which takes seconds after an upgrade.
     ///
     /// # Errors
     /// A master is of an earlier version.

@@ -121,6 +121,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         openraft::Raft::new(config.id, raft::config(config.time_scale), network, log, state_machine).await?;
     let leader =
         leader::Leader::start(raft.clone(), state.clone(), acknowledged, followers, config.time_scale)?;
+    let rules_max = config.rules.map_or(RULES, |rules| rules.min(RULES));
     let master = Arc::new(Master {
         leader: leader.clone(),
         id: config.id,
@@ -132,7 +133,8 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         contacts: RaftContacts::new(started, is_new, config.time_scale),
         disk_space: disk_space.clone(),
         images,
-        rules_max: config.rules.map_or(RULES, |rules| rules.min(RULES)),
+        rules_max,
+        first_version: server::first_version::FirstVersion::new(rules_max),
         time_scale: config.time_scale,
         usage: Default::default(),
         cluster,

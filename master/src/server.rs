@@ -4,6 +4,7 @@
 pub(crate) mod callers;
 pub(crate) mod contacts;
 pub(crate) mod events;
+pub(crate) mod first_version;
 pub(crate) mod invalidation;
 pub(crate) mod last_use;
 pub(crate) mod load_history;
@@ -24,6 +25,7 @@ use common::wire::health::HealthReport;
 use common::{ClusterId, Code, PublicKey, StoreId};
 use common_net::{Credentials, Introduction};
 use contacts::RaftContacts;
+use first_version::FirstVersion;
 use last_use::LastUses;
 use load_history::LoadHistories;
 use master_core::Metadata;
@@ -58,6 +60,7 @@ pub struct Master {
     pub images: Arc<Images>,
     /// The latest state machine version that this master may use.
     pub rules_max: u16,
+    pub first_version: FirstVersion,
     /// Multiplies the election timeout.
     pub time_scale: u64,
     /// Disk usage of stores that is not in the log yet.

@@ -174,7 +174,7 @@ async fn wait_until(what: &str, is_so: impl AsyncFn() -> bool) {
 
 /// A client is removed while its change waits for a directory that another one has to return.
 async fn a_removed_client_changes_nothing_after_it_has_waited(admin: &Asks, who: Principal, removed: Asks) {
-    wait_until("all masters know delegations", async || rules(admin).await >= DELEGATION_RULES).await;
+    assert!(rules(admin).await >= DELEGATION_RULES, "all masters know delegations");
     let change = |client, seq, mutation| {
         let request = RequestId { client: ClientId(client), seq };
         MasterRequest::Mutate { request, lowest: 1, mutation }
@@ -483,7 +483,7 @@ async fn a_limited_client_is_served_within_its_directory_and_gets_capabilities()
     let admit = || AccessRequest::Admit {
         applicant: Applicant { key, role: Role::Client { rights, ms: None }, name: "limited".into() },
     };
-    wait_until("the master knows limited clients", async || rules(&admin).await >= LIMITS_RULES).await;
+    assert!(rules(&admin).await >= LIMITS_RULES, "the master knows limited clients");
     let refused = admin.access(admit()).await;
     let MasterReply::Refused { code: Code::UnknownVersion, about, .. } = refused else {
         panic!("{refused:?}")
@@ -651,7 +651,7 @@ async fn a_closed_cluster_serves_its_members_by_their_rights() {
     a_removed_client_is_refused_when_the_answer_comes(&admin, &joined, reader, &reader_file, &leader).await;
 
     // A rotation: a client that asks in time gets a new certificate, and another one does not.
-    wait_until("all masters know rotations", async || rules(&admin).await >= LIMITS_RULES).await;
+    assert!(rules(&admin).await >= LIMITS_RULES, "all masters know rotations");
     assert_eq!(admin.access(AccessRequest::Rotate).await, MasterReply::Done);
     let trusted = |id: u64| {
         let text = std::fs::read_to_string(dir(id).join(master::credential::CREDENTIAL_FILE)).unwrap();

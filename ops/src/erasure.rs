@@ -6,7 +6,7 @@ use client::Client;
 use common::metrics::Metric;
 use common::wire::ChunkConfig;
 use common::wire::erasure::ErasurePolicy;
-use common::{ChunkHandle, Feature, StoreId};
+use common::{ChunkHandle, StoreId};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -22,12 +22,6 @@ pub fn spec(masters: u32) -> Spec {
 
 /// Sets a policy that converts the files below a directory to `4+2`, however recently they have changed.
 pub async fn encode_now(client: &Client, directory: &[u8]) -> anyhow::Result<()> {
-    let began = Instant::now();
-    // The masters switch to their latest state machine version a second after their first start.
-    while !client.status().await?.has(Feature::Erasure) {
-        ensure!(began.elapsed() < TIMEOUT, "the masters keep a state machine version without strips");
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
     let policy = ErasurePolicy::On { code: "4+2".parse().map_err(anyhow::Error::msg)?, after_ms: 0 };
     Ok(client.set_erasure(directory, Some(policy)).await?)
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Without `--since`, this many events are shown.
 const TAIL_COUNT: u32 = 100;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long to wait for new or upgraded masters to enable the event log.
+/// How long to wait for upgraded masters to enable the event log.
 const FEATURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn run(client: &Client, since_ns: Option<i64>, follow: bool, json: bool) -> anyhow::Result<()> {

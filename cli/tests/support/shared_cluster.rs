@@ -1,6 +1,6 @@
 //! One cluster for all tests of a program that change nothing but a directory of their own.
 
-use super::test_cluster::{connect, start_servers, wait_for_latest_rules};
+use super::test_cluster::{connect, start_servers};
 use super::{cairn, runtime};
 use client::{Client, Config};
 use ops::cluster::{Cluster, Spec};
@@ -21,7 +21,7 @@ static CLUSTER: LazyLock<(PathBuf, Config)> = LazyLock::new(|| {
         let _remover = remove_at_exit(&dir);
         let mut cluster = Cluster::open(&dir.join("c"), &Spec::small(1, 3), &cairn()).unwrap();
         let runtime = runtime();
-        wait_for_latest_rules(&runtime, &start_servers(&mut cluster, &runtime));
+        start_servers(&mut cluster, &runtime);
         started.send((cluster.dir().to_owned(), cluster.client_config().unwrap())).unwrap();
         loop {
             std::thread::park();

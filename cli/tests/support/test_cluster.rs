@@ -1,7 +1,6 @@
 //! A cluster of real processes, for tests.
 
 use super::permit::Permit;
-use super::wait::until;
 use super::{cairn, runtime};
 use client::{Changes, Client, Config, Owner};
 use ops::cluster::{Cluster, Security, Spec};
@@ -30,14 +29,6 @@ pub fn start_servers(cluster: &mut Cluster, runtime: &Runtime) -> Client {
         client.change(b"/".into(), changes).await.unwrap();
         client
     })
-}
-
-/// Waits until the masters use their latest state machine version. They switch to it a second after their
-/// first start.
-pub fn wait_for_latest_rules(runtime: &Runtime, client: &Client) {
-    until("the masters keep an old state machine version", || {
-        runtime.block_on(client.status()).is_ok_and(|status| status.rules.0 == status.rules.1)
-    });
 }
 
 /// A cluster that belongs to one test.

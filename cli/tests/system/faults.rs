@@ -9,6 +9,7 @@ mod direct_reads;
 mod erasure_reports;
 mod events;
 mod failed_transfers;
+mod first_version;
 mod full_disks;
 mod hang_ups;
 pub mod health;

@@ -15,7 +15,7 @@ impl Client {
     }
 
     /// Waits until the masters have agreed on this state machine version or a later one, which takes seconds
-    /// after a start or an upgrade. Calls `waits` with what this waits for, whenever that changes. Returns
+    /// after an upgrade. Calls `waits` with what this waits for, whenever that changes. Returns
     /// the masters' addresses.
     ///
     /// # Errors

@@ -56,6 +56,10 @@ impl Rpc {
         caller: &PeerIdentity,
         need: Need,
     ) -> RpcResult<Option<ClientScope>> {
+        // Each master describes itself at any time, which is how the leader learns the versions.
+        if need != Need::Certificate {
+            self.require_first_version().await?;
+        }
         match caller {
             // Clients that know no certificates cannot decode `NoRight`.
             PeerIdentity::Open if !self.master.credentials.accept_plain() => {
@@ -91,6 +95,17 @@ impl Rpc {
         };
         state.access().authorize(caller, need, now)?;
         Ok(state.limits_of(caller))
+    }
+
+    /// Tells the caller to try again while a new cluster chooses its state machine version.
+    async fn require_first_version(&self) -> RpcResult<()> {
+        let is_pending = || self.master.first_version.is_pending(&self.leader);
+        if is_pending() {
+            // The state also looks new in a master that has not applied its log yet.
+            self.leader.ensure_linearizable().await?;
+            require(!is_pending(), Code::Unavailable, "the cluster is being founded")?;
+        }
+        Ok(())
     }
 
     /// Authorizes a member again after its request has waited: it may have been removed meanwhile.
@@ -406,8 +421,8 @@ impl Rpc {
         Ok(MasterReply::Access(AccessReply::Certificate { who, der, authorities: access.trusted_keys() }))
     }
 
-    /// Waits until a feature of the state machine is in effect. New masters agree on the latest one within a
-    /// moment.
+    /// Waits until a feature of the state machine is in effect. Upgraded masters agree on the latest one
+    /// within a moment.
     pub(super) async fn wait_for_feature(&self, feature: Feature) -> Result<(), Refusal> {
         let began = Instant::now();
         while !self.leader.state().has(feature) {

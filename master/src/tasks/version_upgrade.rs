@@ -10,12 +10,18 @@ use std::time::Duration;
 
 /// How often the other masters are asked, and how long each may take.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Replaces `POLL_INTERVAL` as the pause while the requests to a new cluster wait for its version.
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long the leader of a new cluster waits for a master that does not answer. That master may be older,
+/// so the cluster then serves without the latest version.
+const SILENT_MASTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until the latest version is in effect that this master may use.
 pub async fn raise(master: Arc<Master>) {
     let mut logged = None;
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_awaited = master.first_version.is_pending(&master.leader);
+        tokio::time::sleep(if is_awaited { FIRST_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         let hold = master.leader.state().rules();
         if hold >= master.rules_max {
             return;
@@ -33,7 +39,13 @@ pub async fn raise(master: Arc<Master>) {
             if master.leader.propose(Command::Rules { number }, Some(term)).await.is_ok() {
                 tracing::info!(number, "all masters support this version of the rules: it is in effect now");
             }
-        } else if logged.replace((least, of)) != Some((least, of)) {
+            continue;
+        }
+
+        if least.is_some() || master.leader.led_for() >= SILENT_MASTER_TIMEOUT {
+            master.first_version.accept();
+        }
+        if logged.replace((least, of)) != Some((least, of)) {
             tracing::info!(hold, latest = master.rules_max, master = of, knows = ?least, "a master does not support the latest version of the rules yet");
         }
     }

@@ -38,7 +38,7 @@ pub async fn run(master: Arc<Master>) {
 async fn monitor_term(master: &Master, term: u64) {
     let (mut problems, mut was_kept) = (ProblemWatch::default(), None);
     while master.leader.leading_term() == Some(term) {
-        // A new cluster begins with a state machine version that keeps no events.
+        // A term can begin under a state machine version that keeps no events.
         if was_kept.is_none_or(|was_kept: bool| !was_kept && master.keeps_events()) {
             was_kept = Some(master.keeps_events());
             master.record_event(new_leader_note(master, term), Some(term)).await;

@@ -65,7 +65,7 @@ pub fn session_config(options: &Options) -> Config {
 
 impl MountParameters {
     pub async fn new(client: &Client, identity: MountIdentity, point: &Path) -> io::Result<MountParameters> {
-        // Older masters refuse the feature at once. Newly started masters first have to agree on a version.
+        // Older masters refuse the feature at once. Newly upgraded masters first have to agree on a version.
         let agreed =
             tokio::time::timeout(MASTER_VERSION_TIMEOUT, client.wait_for_feature(Feature::Acls, |_| {}))
                 .await;

@@ -11,7 +11,7 @@ use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
 use client::{Client, Error, Policy};
 use common::wire::{ChunkConfig, StoreInfo};
-use common::{Code, Feature, ServerId};
+use common::{Code, ServerId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::cell::Cell;
@@ -50,7 +50,6 @@ async fn run_round(setup: Setup<'_>, round: u32, seed: u64, outcome: &mut Outcom
     }
     cluster.start_all()?;
     let client = cluster.wait_until_healthy().await?;
-    client.wait_for_feature(Feature::Planner, |_| {}).await?;
     client.set_policy(b"/", Policy { chunk_bytes: Some(MIB), ..Policy::default() }).await?;
     let mut files = fill(&client, &mut rng).await?;
     let full = client.stores().await?.swap_remove(0);

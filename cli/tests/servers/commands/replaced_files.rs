@@ -1,13 +1,12 @@
 //! Tests of restoring files that a command has replaced.
 
-use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::test_cluster::TestCluster;
 use std::os::unix::fs::PermissionsExt;
 
 #[test]
 fn a_replaced_file_can_be_restored_under_another_name() {
     let c = TestCluster::start(1, 1);
     c.ok(&["admin", "policy", "/", "--replication", "1"]);
-    wait_for_latest_rules(&c.runtime, &c.client);
     let local = c.cluster.dir().join("local");
     let put = |text: &str, path: &str| {
         std::fs::write(&local, text).unwrap();
@@ -49,7 +48,6 @@ fn delete(c: &TestCluster, paths: &[&str]) {
 fn everything_that_stood_at_a_path_comes_back() {
     let c = TestCluster::start(1, 1);
     c.ok(&["admin", "policy", "/", "--replication", "1"]);
-    wait_for_latest_rules(&c.runtime, &c.client);
     let log = std::fs::metadata(c.cluster.dir().join("m1/log.txt")).unwrap();
     assert_eq!(log.permissions().mode() & 0o777, 0o600, "the log contains names of files");
 

@@ -2,7 +2,7 @@
 
 use crate::support::files::scratch;
 use crate::support::needs::{Need, require};
-use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
 use crate::support::{cairn, without_waits};
 use client::Client;
@@ -18,8 +18,6 @@ const MIB: u64 = 1 << 20;
 #[test]
 fn copies_leave_alone_what_they_do_not_have_to_change() {
     let (c, (_dir, dir)) = (TestCluster::smallest(), scratch());
-    // Attributes stay from the next state machine version on.
-    wait_for_latest_rules(&c.runtime, &c.client);
     new_contents_keep_mode_and_names(&c, &dir);
     unchanged_files_are_skipped(&c, &dir);
     holes_stay(&c, &dir);

@@ -2,7 +2,7 @@
 //! died.
 
 use crate::support::shared_cluster::SharedClient;
-use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
 use cairn_store::CairnStore;
 use client::objects::{Bucket, Condition, Content, ContentTag, Crc, Deletion, Listed, Put};
@@ -214,7 +214,6 @@ fn listings_do_not_cost_a_write_its_time() {
 #[test]
 fn a_limited_client_learns_that_it_cannot_change_the_time_of_a_file_that_has_left_its_directory() {
     let c = TestCluster::start(1, 1);
-    wait_for_latest_rules(&c.runtime, &c.client);
     c.ok(&["admin", "policy", "/", "--replication", "1"]);
     c.ok(&["mkdir", "/in"]);
     c.done(c.scratch(), &["admin", "client", "add", "limited", "--path", "/in"]);
@@ -262,7 +261,6 @@ fn data_that_is_sent_after_its_time_was_set_makes_another_version() {
 #[test]
 fn a_change_that_reaches_the_masters_after_it_was_given_up_has_no_effect() {
     let c = TestCluster::start(1, 3);
-    wait_for_latest_rules(&c.runtime, &c.client);
     c.ok(&["mkdir", "/b"]);
     c.ok(&["touch", "/b/k"]);
     let config = Config { deadline: Duration::from_secs(2), ..c.cluster.client_config().unwrap() };

@@ -2,7 +2,6 @@
 
 use crate::support::mounted_cluster::MountedDirectory;
 use crate::support::needs::{Need, require};
-use crate::support::test_cluster::wait_for_latest_rules;
 use crate::support::wait::until;
 use common::FileId;
 use common::wire::path::inode_path;
@@ -17,7 +16,6 @@ fn on_both_kinds_of_mount(test: impl Fn(&MountedDirectory)) {
     }
     for args in [&[][..], &["--write-behind"]] {
         let m = MountedDirectory::new(args);
-        wait_for_latest_rules(&m.runtime, &m.client);
         println!("mounted with {args:?}");
         test(&m);
     }

@@ -2,7 +2,6 @@
 
 use crate::support::mounted_cluster::MountedDirectory;
 use crate::support::needs::{Need, require};
-use crate::support::test_cluster::wait_for_latest_rules;
 use client::Quota;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
@@ -17,7 +16,6 @@ fn statfs_and_fallocate_answer_for_the_directory_that_is_asked() {
     }
     for args in [&[][..], &["--write-behind"]] {
         let m = MountedDirectory::new(args);
-        wait_for_latest_rules(&m.runtime, &m.client);
         fs::create_dir(m.at("q")).unwrap();
         m.runtime
             .block_on(m.client.set_quota(&m.path("q"), Quota { bytes: Some(LIMIT), entries: None }))

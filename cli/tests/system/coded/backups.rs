@@ -4,7 +4,7 @@ use crate::faults::master_recovery::{configure_new_master, recover_with};
 use crate::support::cairn;
 use crate::support::coded::{MIB, code, make_archive};
 use crate::support::files::seeded;
-use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
 use client::Client;
 use ops::cluster::signal;
@@ -117,7 +117,6 @@ fn files_are_whole_after_a_recovery_from_after_their_conversion() {
 #[test]
 fn a_recovery_lists_a_file_whose_strips_were_overwritten_on_stores_that_are_lost() {
     let mut c = TestCluster::start(1, 4);
-    wait_for_latest_rules(&c.runtime, &c.client);
     let backup = c.scratch().join("backup");
     c.runtime.block_on(c.client.write("/f", &seeded(MIB, 1))).unwrap();
     c.ok(&["admin", "policy", "/", "--erasure", "2+2", "--after", "0"]);

@@ -3,7 +3,7 @@
 
 use crate::faults::master_recovery::{recover, recover_with};
 use crate::support::cairn;
-use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
 use crate::tools::private_keys::private_keys_in;
 use common::FileId;
@@ -148,7 +148,6 @@ fn stores_do_not_follow_a_master_that_was_started_from_an_old_copy_of_its_direct
     put(&c, "/before");
     // From now on the stores compare the masters' log. They begin within five seconds, so perhaps with the
     // old copy.
-    wait_for_latest_rules(&c.runtime, &c.client);
     c.cluster.kill("m1").unwrap();
     assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
     c.cluster.start("m1").unwrap();

@@ -4,7 +4,7 @@ use crate::HANG;
 use crate::faults::health::reported;
 use crate::support::cairn;
 use crate::support::permit::Permit;
-use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until, within};
 use crate::tools::browser::Browser;
 use ops::cluster::Spec;
@@ -45,7 +45,6 @@ fn the_story_of_a_bad_night_survives_a_restart_of_all_masters() {
         std::fs::create_dir(cluster.dir().join("cs3/second")).unwrap();
         cluster.configure("cs3", "data", r#"["data", "second"]"#).unwrap();
     });
-    wait_for_latest_rules(&c.runtime, &c.client);
     until("four stores do not come", || text(&c, &["admin", "servers"]).matches(" up ").count() == 4);
     (0..30).for_each(|n| c.runtime.block_on(c.client.write(format!("/{n}"), b"data")).unwrap());
     c.ok(&["snapshot", "create", "/", EVIL]);
@@ -105,7 +104,6 @@ fn the_busy_one_of_three_clients_is_named_and_a_limited_one_sees_only_its_own_ev
     let _permit = Permit::take();
     let Some(mut browser) = Browser::start() else { return };
     let c = TestCluster::smallest();
-    wait_for_latest_rules(&c.runtime, &c.client);
     let names = ["idle", "<b>busy", "quiet"];
     let as_client = |name: &str| {
         let mut command = Command::new(cairn());
@@ -213,7 +211,6 @@ fn the_reports_of_a_drill_and_of_a_benchmark_fit_a_phone_and_load_nothing() {
 #[test]
 fn who_has_made_the_leader_step_down_is_an_event() {
     let c = TestCluster::start(3, 1);
-    wait_for_latest_rules(&c.runtime, &c.client);
     let next = format!("m{}", c.runtime.block_on(c.client.status()).unwrap().leader.unwrap() % 3 + 1);
     c.ok(&["admin", "master", "transfer", &next]);
     c.ok(&["admin", "master", "remove", &next, "--force"]);

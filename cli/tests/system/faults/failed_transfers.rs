@@ -3,7 +3,7 @@
 use crate::support::cairn;
 use crate::support::files::scratch;
 use crate::support::needs::{Need, require};
-use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::test_cluster::TestCluster;
 use client::{Client, Config};
 use common::Code;
 use std::os::unix::fs::FileTypeExt;
@@ -32,7 +32,6 @@ fn a_full_disk_keeps_the_old_contents() {
 #[test]
 fn a_small_file_is_whole_or_missing() {
     let mut c = TestCluster::smallest();
-    wait_for_latest_rules(&c.runtime, &c.client);
     let file = client::read_client_file(&c.cluster.dir().join("cluster.toml")).unwrap();
     let config = Config { deadline: Duration::from_secs(1), ..Config::of_file(&file).unwrap() };
     let hasty = c.runtime.block_on(Client::connect(config)).unwrap();

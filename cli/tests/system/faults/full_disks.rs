@@ -3,7 +3,7 @@
 use crate::HANG;
 use crate::faults::health::problems;
 use crate::faults::metrics::get;
-use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, within};
 use common::limits::{CLIENT_DEADLINE_MS, ORPHAN_UNEXTENDED_FULL_MS};
 use std::collections::BTreeMap;
@@ -117,7 +117,6 @@ fn a_large_file_fits_where_small_ones_were_deleted() {
 #[test]
 fn a_quota_gets_back_the_space_of_old_trash_and_of_a_killed_put() {
     let c = TestCluster::start(1, 3);
-    wait_for_latest_rules(&c.runtime, &c.client);
     c.ok(&["mkdir", "/q"]);
     c.ok(&["admin", "quota", "/q", "--bytes", "10MiB"]);
     for name in ["/q/old", "/q/new"] {

@@ -3,7 +3,7 @@
 use crate::HANG;
 use crate::faults::masters::leader_of;
 use crate::support::needs::{Need, require};
-use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until, within};
 use crate::tools::stalls::repeat_after_stall;
 use common::{ServerId, StoreId};
@@ -323,7 +323,6 @@ fn commands_do_not_wait_in_vain_and_name_what_is_refused() {
     );
     assert!(told(&c, &["admin", "maintenance", "cs1", "--end"]).1.contains("cs1 is out of maintenance"));
 
-    wait_for_latest_rules(&c.runtime, &c.client);
     let (is_done, said) = told(&c, &["admin", "policy", "/", "--label", "typo"]);
     assert!(!is_done && said.contains("no rack begins with typo"), "{said}");
     c.ok(&["append", "/f", "two"]);

@@ -3,7 +3,7 @@
 use crate::HANG;
 use crate::support::cairn;
 use crate::support::files::{seeded, tree};
-use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until, within};
 use crate::tools::stalls::repeat_after_stall;
 use client::{StopAction, StopCost};
@@ -44,7 +44,6 @@ pub fn wait_for_replicas(c: &TestCluster) {
 #[test]
 fn of_servers_that_ask_at_once_only_one_may_stop() {
     let mut c = TestCluster::start(3, 3);
-    wait_for_latest_rules(&c.runtime, &c.client);
     c.ok(&["append", "/log", "one"]);
     wait_for_replicas(&c);
     let masters = [1, 2, 3].map(Principal::Master);
@@ -85,7 +84,6 @@ fn of_servers_that_ask_at_once_only_one_may_stop() {
 #[test]
 fn a_writer_goes_on_while_one_of_two_replicas_is_in_maintenance() {
     let mut c = TestCluster::start(1, 3);
-    wait_for_latest_rules(&c.runtime, &c.client);
     c.ok(&["admin", "policy", "/", "--replication", "2"]);
     c.ok(&["append", "/log", "one"]);
     let has_replica = |id: &u32| {

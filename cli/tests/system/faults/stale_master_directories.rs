@@ -2,7 +2,7 @@
 
 use crate::faults::master_recovery::{configure_new_master, recover};
 use crate::faults::masters::leader_of;
-use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until};
 use crate::tools::stalls::repeat_after_stall;
 use std::path::Path;
@@ -42,7 +42,6 @@ fn stores_do_not_follow_a_master_that_lost_acknowledged_changes() {
     let local = c.cluster.dir().join("local");
     std::fs::write(&local, "bytes").unwrap();
     c.ok(&["put", local.to_str().unwrap(), "/file"]);
-    wait_for_latest_rules(&c.runtime, &c.client);
     let (data, old) = (c.cluster.dir().join("m1/data"), c.cluster.dir().join("m1/old"));
     c.cluster.kill("m1").unwrap();
     copy(&data, &old);
@@ -118,7 +117,6 @@ fn restore_an_old_copy_of_a_follower() -> Result<(), String> {
 fn changes_that_only_one_of_three_masters_has_can_be_recovered() {
     let mut c = TestCluster::start(3, 1);
     c.ok(&["admin", "policy", "/", "--replication", "1"]);
-    wait_for_latest_rules(&c.runtime, &c.client);
     let (data, old) = (c.cluster.dir().join("m2/data"), c.cluster.dir().join("m2/old"));
     ["m3", "m2", "m1"].iter().for_each(|name| c.cluster.kill(name).unwrap());
     copy(&data, &old);

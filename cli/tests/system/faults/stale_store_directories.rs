@@ -1,7 +1,7 @@
 //! Tests of stores that are started from an older image of their directory.
 
 use crate::support::files::seeded;
-use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until, within};
 use common::ClusterId;
 use common::limits::DEAD_MS;
@@ -59,7 +59,6 @@ fn assert_refused(c: &mut TestCluster, name: &str) {
 #[test]
 fn a_store_from_an_older_image_is_refused_and_replaced() {
     let mut c = TestCluster::start(1, 3);
-    wait_for_latest_rules(&c.runtime, &c.client);
     c.runtime.block_on(c.client.create_with(b"/old", b"before")).unwrap();
     let (image, store) = (take_image(&c, "cs3"), c.cluster.store("cs3").unwrap().unwrap());
     c.runtime.block_on(c.client.write_at(b"/old", 0, b"after!")).unwrap();
@@ -136,7 +135,6 @@ fn an_older_image_that_the_masters_accept_serves_no_old_data_and_is_repaired() {
 #[test]
 fn an_older_image_gets_the_replicas_and_strips_that_it_lacks_although_nothing_is_read() {
     let mut c = TestCluster::start(1, 4);
-    wait_for_latest_rules(&c.runtime, &c.client);
     let names: Vec<_> = (0..16).map(|n| format!("/f{n}")).collect();
     for name in &names[..8] {
         c.runtime.block_on(c.client.create_with(name.as_bytes(), b"old")).unwrap();
@@ -241,7 +239,6 @@ fn an_image_from_many_starts_ago_is_accepted_and_then_its_original_is_not() {
 fn a_killed_store_serves_an_older_image_only_if_its_loss_is_accepted() {
     let mut c = TestCluster::start_open(1, 1);
     c.ok(&["admin", "policy", "/", "--replication", "1"]);
-    wait_for_latest_rules(&c.runtime, &c.client);
     c.runtime.block_on(c.client.create_with(b"/file", b"before")).unwrap();
     let image = take_image(&c, "cs1");
     // The image has less than this many bytes of log.

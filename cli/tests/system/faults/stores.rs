@@ -217,9 +217,6 @@ fn a_replaced_store_can_be_removed_from_the_list() {
         let args = ["admin", "forget", &store];
         Command::new(cairn()).arg("--cluster").arg(cluster.dir()).args(args).output().unwrap()
     };
-    until("the masters do not know how to forget", || {
-        runtime.block_on(client.status()).unwrap().rules.0 >= 3
-    });
     let others_serve = || stores().iter().filter(|s| s.up && s.store.0 != id).count() == 4;
     until("the old disk still serves", || stores().iter().all(|s| !s.up || s.store.0 != id));
     until("the new disk does not serve", others_serve);

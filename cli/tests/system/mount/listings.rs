@@ -2,7 +2,6 @@
 
 use crate::support::mounted_cluster::MountedCluster;
 use crate::support::needs::{Need, require};
-use crate::support::test_cluster::wait_for_latest_rules;
 use crate::support::wait::until;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -240,7 +239,6 @@ fn new_names_are_found_after_the_kernel_has_forgotten_them() {
         return;
     }
     let m = MountedCluster::start(3, 3, &[]);
-    wait_for_latest_rules(&m.runtime, &m.client);
     let other = m.again("other", &[]);
     fs::write(other.point.join("old"), b"other").unwrap();
     fs::create_dir(m.at("fresh")).unwrap();

@@ -5,7 +5,7 @@ use crate::support::local_cluster::run;
 use crate::support::mounted_cluster::{MountedCluster, worker_of};
 use crate::support::needs::{Need, require};
 use crate::support::own_process::has_run_in_own_process;
-use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
+use crate::support::test_cluster::TestCluster;
 use client::{Client, OpenFile};
 use common::Code;
 use futures::poll;
@@ -175,7 +175,6 @@ fn the_command_evicts_a_mount_whose_program_hangs() {
 #[test]
 fn stores_refuse_a_fenced_client_that_knows_nothing_even_after_a_restart() {
     let mut c = TestCluster::start(1, 3);
-    wait_for_latest_rules(&c.runtime, &c.client);
     let paused = c.runtime.block_on(Client::open_cluster(c.cluster.dir())).unwrap();
     let file = c.runtime.block_on(async {
         c.client.write("/f", "newer").await.unwrap();
