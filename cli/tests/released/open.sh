@@ -1,6 +1,6 @@
 #!/bin/bash
 # Opens the data of a released version with another build, and compares it: as it was, then open and closed to callers
-# without a certificate, and after a restart. Needs root and /dev/fuse.
+# without a certificate, and after a restart. Then receives its streams. Needs root and /dev/fuse.
 # usage: open.sh CAIRN VERSION
 # The data contains the addresses of the masters, which are free in a new network namespace. A new PID namespace
 # makes all processes end with the script.
@@ -30,9 +30,13 @@ compare() { "$here/manifest.sh" "$dir/mnt" | diff "$here/$version.manifest" -; }
 compare_objects() {
     [ ! -e "$here/$version.objects" ] || "$here/objects.sh" "$dir/c/gateway/env" | diff "$here/$version.objects" -
 }
+compare_settings() {
+    [ ! -e "$here/$version.settings" ] || "$here/settings.sh" "$cairn" "$dir/c" | diff "$here/$version.settings" -
+}
 mount_it
 compare
 compare_objects
+compare_settings
 "$cairn" --cluster "$dir/c" admin security permissive
 compare
 # The mount has to find its certificate first.
@@ -50,4 +54,9 @@ umount "$dir/mnt"
 mount_it
 compare
 compare_objects
+compare_settings
+if [ -e "$here/$version.stream.gz" ]; then
+    zcat "$here/$version.stream.gz" | "$cairn" --cluster "$dir/c" receive /received
+    "$here/manifest.sh" "$dir/mnt/received/.snapshot/tuesday" | diff "$here/$version.stream.manifest" -
+fi
 echo "the data of $version is whole"
