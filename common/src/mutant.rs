@@ -277,6 +277,8 @@ mutants! {
     PageInDeletedFile,
     /// Earlier files are deleted before the Raft snapshot that no longer needs them is durable.
     PageFileDeletedEarly,
+    /// A Raft snapshot gets a format that earlier builds cannot read, without a new state machine version.
+    NewSnapshotFormat,
 }
 
 impl Mutant {

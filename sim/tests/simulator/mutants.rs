@@ -165,7 +165,7 @@ fn is_about_places(mutant: Mutant) -> bool {
 /// Whether another test finds a fault. The first two need a message that is overtaken in a way that random
 /// runs hardly ever reach; scenarios in `chunkserver/core/tests` show them. The third is tried on real
 /// mounts, in `cli/tests/servers`. The simulation of one store finds the next two (`store/compaction.rs`),
-/// and `page_files.rs` the others.
+/// `page_files.rs` those of pages, and `ops/suites/upgrade` the new format.
 fn is_found_elsewhere(mutant: Mutant) -> bool {
     matches!(
         mutant,
@@ -177,6 +177,7 @@ fn is_found_elsewhere(mutant: Mutant) -> bool {
             | Mutant::ChangedPageLooksSaved
             | Mutant::PageInDeletedFile
             | Mutant::PageFileDeletedEarly
+            | Mutant::NewSnapshotFormat
     )
 }
 

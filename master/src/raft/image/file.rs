@@ -9,6 +9,7 @@ use super::page_files::{self, PageFiles};
 use super::records::{self, Records, corrupt};
 use crate::raft::direct::{self, DirectWriter};
 use crate::raft::{SnapshotMeta, from_bytes, to_bytes};
+use common::Mutant;
 use master_core::{Metadata, PageList, SavedPages};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -95,6 +96,9 @@ impl Image {
     pub(super) fn load(dir: &Path, file: Arc<File>) -> io::Result<(Image, Content)> {
         let mut magic = [0; MAGIC_WHOLE.len()];
         records::fill_from(&file, 0, &mut magic)?;
+        if Mutant::NewSnapshotFormat.on() {
+            magic.make_ascii_uppercase();
+        }
         if magic != *MAGIC_WHOLE && magic != *MAGIC_PAGED {
             return Err(corrupt("it is no image, or of another version of Cairn"));
         }
@@ -192,7 +196,11 @@ impl Image {
 
 fn begin(file: File, magic: &[u8; 8], meta: &SnapshotMeta) -> io::Result<DirectWriter> {
     let mut out = DirectWriter::new(file);
-    out.write_all(magic)?;
+    let mut magic = *magic;
+    if Mutant::NewSnapshotFormat.on() {
+        magic.make_ascii_lowercase();
+    }
+    out.write_all(&magic)?;
     records::write(&mut out, &to_bytes(meta))?;
     Ok(out)
 }
