@@ -18,4 +18,4 @@ rules=$(curl --silent --show-error --fail --noproxy '*' --aws-sigv4 "aws:amz:$AW
 printf '%s\t%s\t%s\n' "$(field ID)" "$(field Prefix)" "$(field Days)"
 
 "${cairn[@]}" admin quota /box | grep -o 'of 5000'
-"${cairn[@]}" admin events --since 2020-01-01 | grep -c 'quota of /box'
+"${cairn[@]}" admin events | grep -c 'quota of /box'

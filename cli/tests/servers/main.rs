@@ -18,7 +18,7 @@ const HANG: Duration = Duration::from_secs(120);
 
 /// How many tests may run a cluster of their own at the same time, beside the shared one.
 fn clusters_max() -> usize {
-    std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))
+    std::thread::available_parallelism().map_or(1, |cores| cores.get())
 }
 
 /// How often a test repeats something: a tenth of `all`, or with `ROUNDS=all`, as in the second tier, all of

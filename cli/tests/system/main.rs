@@ -1,8 +1,8 @@
 //! The second tier of tests with real processes: faults, root, durations, and the ways that data takes. Run
-//! it as root on a machine that does nothing else, by `cargo test --test system`.
+//! it as root, by `cargo nextest run --test system`.
 //!
-//! One test runs at a time, so its time limits can be tight. If one fails, find the cause; do not widen the
-//! limit.
+//! Each test has a process and namespaces of its own. Most run side by side; `.config/nextest.toml` lists
+//! those that need a quiet machine. If a test fails, find the cause; do not widen its limit.
 
 mod certificates;
 mod coded;
@@ -19,7 +19,14 @@ use std::time::Duration;
 /// The time limit of waits that name no other one.
 const HANG: Duration = Duration::from_secs(30);
 
-/// How many tests may run a cluster at the same time.
+/// How many tests of this process may run a cluster at the same time.
 fn clusters_max() -> usize {
+    require_isolation();
     1
+}
+
+/// Tests change the network, and stall mounts whose files the programs of other tests would inherit.
+fn require_isolation() {
+    let is_isolated = std::env::var_os("CAIRN_OWN_NETWORK").is_some();
+    assert!(is_isolated, "this test needs namespaces of its own: run `cargo nextest run --test system`");
 }

@@ -2,7 +2,6 @@
 //! and one table has the expected results.
 
 use crate::support::cairn;
-use crate::support::permit::Permit;
 use crate::support::wait::until;
 use crate::tools::stalls::repeat_after_stall;
 use bincode::{Decode, Encode};
@@ -178,7 +177,6 @@ fn code<R, F>(answer: Result<(R, F), NetError>, refusal: impl Fn(R) -> Option<Co
 
 #[test]
 fn each_port_serves_only_those_who_may_use_it() {
-    let _permit = Permit::take();
     let dir = tempfile::TempDir::new().unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let spec = Spec { security: Security::Closed, ..Spec::small(1, 2) };

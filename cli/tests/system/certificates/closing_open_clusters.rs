@@ -1,6 +1,6 @@
 //! An open cluster gets certificates while it runs.
 
-use crate::hosts::joining::alone;
+use crate::hosts::joining::prepare_network;
 use crate::support::cairn;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
@@ -51,50 +51,45 @@ async fn members(administrator: &ClientFile) -> Option<Vec<Principal>> {
 /// cluster has its authority.
 #[test]
 fn the_private_key_of_a_new_authority_is_never_readable_on_the_network() {
-    alone(
-        "certificates::closing_open_clusters::the_private_key_of_a_new_authority_is_never_readable_on_the_network",
-        || {
-            let dir = TempDir::new().unwrap();
-            let spec = Spec { security: Security::Open, ..Spec::small(3, 1) };
-            let net = Net::new(spec.names()).unwrap();
-            let mut cluster = Cluster::open_on(&dir.path().join("c"), &spec, &cairn(), Some(net)).unwrap();
-            cluster.start_all().unwrap();
-            let runtime = tokio::runtime::Runtime::new().unwrap();
-            let client = runtime.block_on(cluster.wait_until_healthy()).unwrap();
+    if !prepare_network() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let spec = Spec { security: Security::Open, ..Spec::small(3, 1) };
+    let net = Net::new(spec.names()).unwrap();
+    let mut cluster = Cluster::open_on(&dir.path().join("c"), &spec, &cairn(), Some(net)).unwrap();
+    cluster.start_all().unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let client = runtime.block_on(cluster.wait_until_healthy()).unwrap();
 
-            let record = Record::begin();
-            runtime.block_on(client.mkdir(b"/readable-before", false, 0o755)).unwrap();
-            let mut founding = founding(&cluster);
-            let administrator = founding.admit(ADMINISTRATOR, "administrator");
-            let home = cluster.master_config("m2").unwrap().dir;
-            founding.write(&home).unwrap();
-            let entry = std::fs::read(home.join("founding")).unwrap();
-            until("the cluster has no authority", || runtime.block_on(members(&administrator)).is_some());
-            // Followers get entries a little later than the leader.
-            let all = |name: &str| {
-                ["m1", "m2", "m3"].iter().all(|master| {
-                    let log = std::fs::read_to_string(cluster.dir().join(master).join("log.txt")).unwrap();
-                    log.contains(name)
-                })
-            };
-            until("a master has not heard of the authority", || all("this master knows the authority"));
-            let seen = record.end();
+    let record = Record::begin();
+    runtime.block_on(client.mkdir(b"/readable-before", false, 0o755)).unwrap();
+    let mut founding = founding(&cluster);
+    let administrator = founding.admit(ADMINISTRATOR, "administrator");
+    let home = cluster.master_config("m2").unwrap().dir;
+    founding.write(&home).unwrap();
+    let entry = std::fs::read(home.join("founding")).unwrap();
+    until("the cluster has no authority", || runtime.block_on(members(&administrator)).is_some());
+    // Followers get entries a little later than the leader.
+    let all = |name: &str| {
+        ["m1", "m2", "m3"].iter().all(|master| {
+            let log = std::fs::read_to_string(cluster.dir().join(master).join("log.txt")).unwrap();
+            log.contains(name)
+        })
+    };
+    until("a master has not heard of the authority", || all("this master knows the authority"));
+    let seen = record.end();
 
-            // PKCS#8: an octet string of 34 bytes with one of 32, which is the key.
-            let at = entry.windows(4).position(|part| part == [4, 34, 4, 32]);
-            let key = &entry[at.unwrap() + 4..][..32];
-            assert!(shows(&seen, b"readable-before"), "the record lacks a log entry from before");
-            // The end of a packet may be within the key.
-            assert!(!shows(&seen, &key[..16]) && !shows(&seen, &key[16..]), "the key was readable");
-            let found = runtime.block_on(members(&administrator)).unwrap();
-            assert_eq!(
-                found,
-                [Principal::Master(1), Principal::Master(2), Principal::Master(3), ADMINISTRATOR]
-            );
-            // A client that began before goes on without a certificate.
-            runtime.block_on(client.mkdir(b"/after", false, 0o755)).unwrap();
-        },
-    );
+    // PKCS#8: an octet string of 34 bytes with one of 32, which is the key.
+    let at = entry.windows(4).position(|part| part == [4, 34, 4, 32]);
+    let key = &entry[at.unwrap() + 4..][..32];
+    assert!(shows(&seen, b"readable-before"), "the record lacks a log entry from before");
+    // The end of a packet may be within the key.
+    assert!(!shows(&seen, &key[..16]) && !shows(&seen, &key[16..]), "the key was readable");
+    let found = runtime.block_on(members(&administrator)).unwrap();
+    assert_eq!(found, [Principal::Master(1), Principal::Master(2), Principal::Master(3), ADMINISTRATOR]);
+    // A client that began before goes on without a certificate.
+    runtime.block_on(client.mkdir(b"/after", false, 0o755)).unwrap();
 }
 
 /// The master that gives certificates to the others is killed after each of its steps.

@@ -1,6 +1,5 @@
 //! Tests that other chunkservers replace one that cannot accept connections, although it renews its lease.
 
-use crate::support::permit::Permit;
 use client::Client;
 use ops::cluster::{Cluster, Spec};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
@@ -12,7 +11,6 @@ const WITHIN: Duration = Duration::from_secs(40);
 
 #[tokio::test]
 async fn clients_do_not_wait_for_a_server_that_cannot_accept_connections() {
-    let _permit = Permit::take();
     let dir = tempfile::TempDir::new().unwrap();
     let binary = Path::new(env!("CARGO_BIN_EXE_cairn"));
     let mut cluster = Cluster::open(&dir.path().join("c"), &Spec::small(1, 4), binary).unwrap();

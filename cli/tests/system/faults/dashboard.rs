@@ -1,6 +1,5 @@
 //! The dashboard in a browser.
 
-use crate::support::permit::Permit;
 use crate::support::test_cluster::TestCluster;
 use crate::tools::browser::Browser;
 
@@ -8,7 +7,6 @@ const NAME: &str = "<script>alert(1)<";
 
 #[test]
 fn a_browser_shows_each_state_without_reloading_and_contacts_only_the_master() {
-    let _permit = Permit::take();
     let Some(mut browser) = Browser::start() else { return };
     let mut c = TestCluster::start(3, 1);
     c.ok(&["admin", "policy", "/", "--replication", "1"]);

@@ -2,7 +2,6 @@
 //! than an acknowledged write: not if the server was killed and replaced at once, not if it is stopped and
 //! its lease has ended, and not if the data was overwritten a moment ago.
 
-use crate::support::permit::Permit;
 use client::{Client, FileReader};
 use ops::cluster::{Cluster, Security, Spec, signal};
 use std::path::Path;
@@ -76,7 +75,6 @@ impl DirectReadCluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overwritten_data_is_not_read() {
-    let _permit = Permit::take();
     let running = start().await;
     let (file, _) = running.read_here(b"/written").await;
     running.overwrite(b"/written", &file).await;
@@ -84,7 +82,6 @@ async fn overwritten_data_is_not_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_of_a_dead_server_are_not_read() {
-    let _permit = Permit::take();
     // With certificates, clients need a ticket for these files.
     for security in [Security::Open, Security::Closed] {
         let running = start_with(security).await;
@@ -105,7 +102,6 @@ async fn files_of_a_dead_server_are_not_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_of_a_stopped_server_are_not_read_after_its_session() {
-    let _permit = Permit::take();
     let running = start().await;
     let (file, server) = running.read_here(b"/still").await;
     let worker = running.cluster.worker_pid(&server).unwrap();
@@ -130,7 +126,6 @@ fn open_below(dir: &Path) -> usize {
 /// So the server's disk can be unmounted, although clients on this machine continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_close_the_files_of_a_dead_server() {
-    let _permit = Permit::take();
     let running = start().await;
     let (_file, server) = running.read_here(b"/closed").await;
     let data = running.cluster.dir().join(&server).join("data").canonicalize().unwrap();

@@ -3,7 +3,6 @@
 use crate::HANG;
 use crate::faults::health::reported;
 use crate::support::cairn;
-use crate::support::permit::Permit;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until, within};
 use crate::tools::browser::Browser;
@@ -101,7 +100,6 @@ fn the_story_of_a_bad_night_survives_a_restart_of_all_masters() {
 
 #[test]
 fn the_busy_one_of_three_clients_is_named_and_a_limited_one_sees_only_its_own_events() {
-    let _permit = Permit::take();
     let Some(mut browser) = Browser::start() else { return };
     let c = TestCluster::smallest();
     let names = ["idle", "<b>busy", "quiet"];
@@ -171,7 +169,6 @@ fn the_busy_one_of_three_clients_is_named_and_a_limited_one_sees_only_its_own_ev
 
 #[test]
 fn the_reports_of_a_drill_and_of_a_benchmark_fit_a_phone_and_load_nothing() {
-    let _permit = Permit::take();
     let Some(mut browser) = Browser::start() else { return };
     let c = TestCluster::smallest();
     let run =

@@ -1,7 +1,6 @@
 //! A server that closes each connection at once.
 
 use crate::support::cairn;
-use crate::support::permit::Permit;
 use common::ClusterId;
 use common::wire::frame::{HEADER_BYTES, Header};
 use common::wire::{self, HelloOk};
@@ -23,7 +22,6 @@ fn greet(stream: &mut (impl Read + Write)) -> std::io::Result<()> {
 #[test]
 fn a_closed_connection_does_not_end_a_command() {
     const HANG_UPS: usize = 20;
-    let _permit = Permit::take();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = port.local_addr().unwrap();

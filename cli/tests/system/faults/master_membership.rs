@@ -5,7 +5,6 @@
 use crate::HANG;
 use crate::faults::masters::{free_addr, leader_of};
 use crate::support::cairn;
-use crate::support::permit::Permit;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{until, within};
 use crate::tools::stalls::repeat_after_stall;
@@ -286,7 +285,6 @@ fn a_new_master_that_does_not_catch_up_is_removed_again() {
 /// The master was killed after the first entry of its log, and before its first vote.
 #[test]
 fn a_master_that_was_killed_while_it_founded_the_cluster_continues() {
-    let _permit = Permit::take();
     let dir = TempDir::new().unwrap();
     let spec = Spec { security: Security::Open, ..Spec::small(1, 1) };
     let mut cluster = Cluster::open(&dir.path().join("c"), &spec, &cairn()).unwrap();

@@ -2,7 +2,6 @@
 
 use crate::HANG;
 use crate::support::cairn;
-use crate::support::permit::Permit;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until, within};
 use crate::tools::stalls::repeat_after_stall;
@@ -102,7 +101,6 @@ fn a_master_that_restarts_answers_no_vote_for_a_while() {
 /// Until all masters support a later state machine version, an older build can take over again.
 #[test]
 fn a_new_state_machine_version_is_used_when_all_masters_support_it() {
-    let _permit = Permit::take();
     let dir = TempDir::new().unwrap();
     // A cluster with certificates begins with a version that earlier builds lack.
     let spec = Spec { security: Security::Open, ..Spec::small(3, 1) };

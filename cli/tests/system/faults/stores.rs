@@ -4,7 +4,6 @@ use crate::faults::health::reported;
 use crate::support::cairn;
 use crate::support::files::seeded;
 use crate::support::needs::{Need, require};
-use crate::support::permit::Permit;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::{ensure, until, within};
 use ops::cluster::{Cluster, Spec};
@@ -30,7 +29,6 @@ fn with_more_disks(dir: &Path, more: &[&Path]) -> Cluster {
 
 #[test]
 fn a_server_continues_without_a_failed_and_an_unmounted_disk() {
-    let _permit = Permit::take();
     if !require(&[Need::LoopDisks]) {
         return;
     }
@@ -195,7 +193,6 @@ fn an_idle_store_is_reported_if_one_segment_is_deleted_replaced_or_truncated() {
 /// A disk was replaced, and its old store is removed from the list.
 #[test]
 fn a_replaced_store_can_be_removed_from_the_list() {
-    let _permit = Permit::take();
     let dir = TempDir::new().unwrap();
     let more = dir.path().join("more");
     std::fs::create_dir(&more).unwrap();
@@ -237,7 +234,6 @@ fn a_replaced_store_can_be_removed_from_the_list() {
 
 #[test]
 fn a_chunkserver_that_finds_no_master_names_the_address() {
-    let _permit = Permit::take();
     let dir = TempDir::new().unwrap();
     std::fs::create_dir(dir.path().join("data")).unwrap();
     // A port that was free a moment ago could be that of another test's server by now.
@@ -265,7 +261,6 @@ fn a_chunkserver_that_finds_no_master_names_the_address() {
 /// XFS does not flush the disk's cache if the file system itself has nothing to write.
 #[test]
 fn data_of_a_killed_server_is_flushed_before_it_is_used() {
-    let _permit = Permit::take();
     if !require(&[Need::LoopDisks]) {
         return;
     }
@@ -290,7 +285,6 @@ fn data_of_a_killed_server_is_flushed_before_it_is_used() {
 
 #[test]
 fn a_disk_that_another_process_has_mounted_works_again_after_it_was_pulled() {
-    let _permit = Permit::take();
     if !require(&[Need::LoopDisks]) {
         return;
     }

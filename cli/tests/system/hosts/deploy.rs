@@ -3,7 +3,6 @@
 
 use crate::support::cairn;
 use crate::support::needs::{Need, require};
-use crate::support::permit::Permit;
 use crate::support::wait::until;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -145,7 +144,6 @@ fn the_commands_of_the_deployment_page_make_a_cluster() {
     if !require(&[Need::Root]) {
         return;
     }
-    let _permit = Permit::take();
     let page = Page::read(include_str!("../../../../docs/deploy.md"));
     let machines = Machines::new();
     let ok = |n: usize, typed: &str| {

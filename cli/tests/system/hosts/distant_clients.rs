@@ -1,7 +1,7 @@
 //! A client that is far from its cluster. It has a network namespace of its own, and `delay.py` is the link
 //! between.
 
-use super::joining::alone;
+use super::joining::prepare_network;
 use crate::support::cairn;
 use crate::support::mounted_cluster::MountedCluster;
 use crate::support::needs::{Need, require};
@@ -71,49 +71,50 @@ fn a_distant_client_works_and_each_byte_crosses_the_link_once() {
     if !require(&[Need::Fuse, Need::Program("python3"), Need::Program("nsenter")]) {
         return;
     }
-    alone("hosts::distant_clients::a_distant_client_works_and_each_byte_crosses_the_link_once", || {
-        let mut link = Link::new();
-        let m = MountedCluster::of(&Spec { bind: [10, 77, 0, 1].into(), ..Spec::small(3, 3) }, &[]);
-        let home = tempfile::tempdir().unwrap();
-        let try_there = |args: &[&str]| {
-            let mut command = Command::new(THERE[0]);
-            command.arg(THERE[1]).arg(cairn()).arg("--cluster").arg(m.cluster.dir()).args(args);
-            let out = command.current_dir(&home).output().unwrap();
-            let said = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
-            (out.status.success(), said)
-        };
-        let there = |args: &[&str]| {
-            let (is_done, said) = try_there(args);
-            assert!(is_done, "{args:?}: {said}");
-            said
-        };
-        let data: Vec<u8> = (0..FILE_BYTES).map(|n| (n % 251) as u8).collect();
-        fs::write(home.path().join("file"), &data).unwrap();
+    if !prepare_network() {
+        return;
+    }
+    let mut link = Link::new();
+    let m = MountedCluster::of(&Spec { bind: [10, 77, 0, 1].into(), ..Spec::small(3, 3) }, &[]);
+    let home = tempfile::tempdir().unwrap();
+    let try_there = |args: &[&str]| {
+        let mut command = Command::new(THERE[0]);
+        command.arg(THERE[1]).arg(cairn()).arg("--cluster").arg(m.cluster.dir()).args(args);
+        let out = command.current_dir(&home).output().unwrap();
+        let said = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
+        (out.status.success(), said)
+    };
+    let there = |args: &[&str]| {
+        let (is_done, said) = try_there(args);
+        assert!(is_done, "{args:?}: {said}");
+        said
+    };
+    let data: Vec<u8> = (0..FILE_BYTES).map(|n| (n % 251) as u8).collect();
+    fs::write(home.path().join("file"), &data).unwrap();
 
-        link.set_round_trip(150);
-        link.carries_the_file_once("put", || drop(there(&["put", "file", "/put"])));
-        link.carries_the_file_once("get", || drop(there(&["get", "/put", "fetched"])));
-        assert!(fs::read(home.path().join("fetched")).unwrap() == data);
-        let mount = m.again_by(&THERE, "distant", &[]);
-        link.carries_the_file_once("write", || {
-            let mut file = fs::File::create(mount.point.join("written")).unwrap();
-            file.write_all(&data).and_then(|()| file.sync_all()).unwrap();
-        });
-        link.carries_the_file_once("read", || assert!(fs::read(mount.point.join("put")).unwrap() == data));
-        assert!(fs::read(m.at("written")).unwrap() == data);
-        drop(mount);
+    link.set_round_trip(150);
+    link.carries_the_file_once("put", || drop(there(&["put", "file", "/put"])));
+    link.carries_the_file_once("get", || drop(there(&["get", "/put", "fetched"])));
+    assert!(fs::read(home.path().join("fetched")).unwrap() == data);
+    let mount = m.again_by(&THERE, "distant", &[]);
+    link.carries_the_file_once("write", || {
+        let mut file = fs::File::create(mount.point.join("written")).unwrap();
+        file.write_all(&data).and_then(|()| file.sync_all()).unwrap();
+    });
+    link.carries_the_file_once("read", || assert!(fs::read(mount.point.join("put")).unwrap() == data));
+    assert!(fs::read(m.at("written")).unwrap() == data);
+    drop(mount);
 
-        // Now a TCP handshake alone takes longer than a whole connection may take on a local network.
-        link.set_round_trip(600);
-        fs::write(m.at("small"), "hello").unwrap();
-        std::thread::scope(|scope| {
-            scope.spawn(|| assert!(there(&["cat", "/small"]).contains("hello")));
-            scope.spawn(|| {
-                let (_, said) = try_there(&["admin", "health"]);
-                let is_report = said.contains("no problems") || said.contains("_FEW");
-                assert!(is_report && !said.contains("NO_MAJORITY"), "{said}");
-            });
-            scope.spawn(|| there(&["admin", "status"]));
+    // Now a TCP handshake alone takes longer than a whole connection may take on a local network.
+    link.set_round_trip(600);
+    fs::write(m.at("small"), "hello").unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert!(there(&["cat", "/small"]).contains("hello")));
+        scope.spawn(|| {
+            let (_, said) = try_there(&["admin", "health"]);
+            let is_report = said.contains("no problems") || said.contains("_FEW");
+            assert!(is_report && !said.contains("NO_MAJORITY"), "{said}");
         });
+        scope.spawn(|| there(&["admin", "status"]));
     });
 }

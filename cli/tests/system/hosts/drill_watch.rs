@@ -1,6 +1,6 @@
 //! `cairn drill watch` on three hosts.
 
-use super::joining::{Hosts, SMALL, alone};
+use super::joining::{Hosts, SMALL, prepare_network};
 use crate::support::wait::until;
 use serde_json::Value;
 use std::fs::{self, File};
@@ -48,60 +48,51 @@ impl Watch<'_> {
 
 #[test]
 fn a_watch_reports_the_pause_of_a_pulled_cable_and_fails_if_data_is_destroyed() {
-    alone(
-        "hosts::drill_watch::a_watch_reports_the_pause_of_a_pulled_cable_and_fails_if_data_is_destroyed",
-        || {
-            let hosts = Hosts::new(3);
-            hosts.ok(1, &format!("cairn up --detach {SMALL} --bind 10.0.0.1"));
-            let token = hosts.ok(1, "cairn admin token --master");
-            for host in [2, 3] {
-                hosts.ok(
-                    host,
-                    &format!("cairn up --detach {SMALL} --bind 10.0.0.{host} --join {}", token.trim()),
-                );
-            }
-            until("there are not three masters that vote", || {
-                hosts.run(1, "cairn admin status").1.matches("follower").count() == 2
-            });
-            hosts.ok(1, "cairn mkdir '/<i>' && cairn touch /deleted && cairn rm /deleted");
+    if !prepare_network() {
+        return;
+    }
+    let hosts = Hosts::new(3);
+    hosts.ok(1, &format!("cairn up --detach {SMALL} --bind 10.0.0.1"));
+    let token = hosts.ok(1, "cairn admin token --master");
+    for host in [2, 3] {
+        hosts.ok(host, &format!("cairn up --detach {SMALL} --bind 10.0.0.{host} --join {}", token.trim()));
+    }
+    until("there are not three masters that vote", || {
+        hosts.run(1, "cairn admin status").1.matches("follower").count() == 2
+    });
+    hosts.ok(1, "cairn mkdir '/<i>' && cairn touch /deleted && cairn rm /deleted");
 
-            let watches = [2, 3].map(|host| Watch::begin(&hosts, host));
-            hosts.net.disconnect("host1").unwrap();
-            for watch in &watches {
-                ["pause     operations wait", "pause     ended after", "(STORE_DOWN)"]
-                    .iter()
-                    .for_each(|text| watch.wait_for(text));
-            }
-            hosts.net.reconnect("host1").unwrap();
-            watches[0].wait_for("no longer reports STORE_DOWN");
-            for (result, report) in watches.map(Watch::end) {
-                assert!(
-                    result["passed"] == true && result["pauses"][0]["ms"].as_u64() >= Some(500),
-                    "{result}"
-                );
-                assert!(result["counts"]["operations verified"].as_u64() > Some(50), "{result}");
-                assert!(
-                    ["Passed", "mark pause", "mark failure"].iter().all(|text| report.contains(text)),
-                    "{report}"
-                );
-            }
-            assert_eq!(hosts.ok(1, "cairn ls '/<i>'"), "", "its files are removed");
-            let trash = hosts.ok(1, "cairn undelete");
-            assert!(trash.contains("/deleted") && !trash.contains("/load"), "{trash}");
+    let watches = [2, 3].map(|host| Watch::begin(&hosts, host));
+    hosts.net.disconnect("host1").unwrap();
+    for watch in &watches {
+        ["pause     operations wait", "pause     ended after", "(STORE_DOWN)"]
+            .iter()
+            .for_each(|text| watch.wait_for(text));
+    }
+    hosts.net.reconnect("host1").unwrap();
+    watches[0].wait_for("no longer reports STORE_DOWN");
+    for (result, report) in watches.map(Watch::end) {
+        assert!(result["passed"] == true && result["pauses"][0]["ms"].as_u64() >= Some(500), "{result}");
+        assert!(result["counts"]["operations verified"].as_u64() > Some(50), "{result}");
+        assert!(
+            ["Passed", "mark pause", "mark failure"].iter().all(|text| report.contains(text)),
+            "{report}"
+        );
+    }
+    assert_eq!(hosts.ok(1, "cairn ls '/<i>'"), "", "its files are removed");
+    let trash = hosts.ok(1, "cairn undelete");
+    assert!(trash.contains("/deleted") && !trash.contains("/load"), "{trash}");
 
-            // One byte of a file that was acknowledged is replaced.
-            let watch = Watch::begin(&hosts, 2);
-            let dir = format!("'/<i>'/{}load", hosts.ok(1, "cairn ls '/<i>'").trim());
-            until("no second small file appears", || hosts.run(1, &format!("cairn stat {dir}/small-1")).0);
-            hosts.ok(1, &format!("cairn get {dir}/small-0 f && printf Z | dd of=f conv=notrunc status=none && cairn put f {dir}/small-0"));
-            let (result, report) = watch.end();
-            assert!(
-                result["passed"] == false
-                    && result["reason"].as_str().unwrap().contains("small-0 is corrupt"),
-                "{result}"
-            );
-            assert!(report.contains("Failed") && report.contains("/&lt;i&gt;/cairn-watch-"), "{report}");
-            hosts.ok(1, &format!("cairn stat {dir}/small-0"));
-        },
+    // One byte of a file that was acknowledged is replaced.
+    let watch = Watch::begin(&hosts, 2);
+    let dir = format!("'/<i>'/{}load", hosts.ok(1, "cairn ls '/<i>'").trim());
+    until("no second small file appears", || hosts.run(1, &format!("cairn stat {dir}/small-1")).0);
+    hosts.ok(1, &format!("cairn get {dir}/small-0 f && printf Z | dd of=f conv=notrunc status=none && cairn put f {dir}/small-0"));
+    let (result, report) = watch.end();
+    assert!(
+        result["passed"] == false && result["reason"].as_str().unwrap().contains("small-0 is corrupt"),
+        "{result}"
     );
+    assert!(report.contains("Failed") && report.contains("/&lt;i&gt;/cairn-watch-"), "{report}");
+    hosts.ok(1, &format!("cairn stat {dir}/small-0"));
 }

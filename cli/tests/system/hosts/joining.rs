@@ -2,7 +2,6 @@
 //! directory of its own.
 
 use crate::support::needs::{Need, require};
-use crate::support::permit::Permit;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
 use crate::support::{cairn, without_waits};
@@ -17,22 +16,15 @@ use tempfile::TempDir;
 /// Small files for chunkservers that share a disk.
 pub const SMALL: &str = "--segment-bytes 33554432 --log-segment-bytes 8388608";
 
-/// Runs a test of this program in network and mount namespaces of its own.
-pub fn alone(test: &str, work: impl FnOnce()) {
-    if !require(&[Need::Root, Need::Program("ip")]) {
-        return;
-    }
-    if std::env::var_os("CAIRN_OWN_NETWORK").is_some() {
+/// Prepares the test's own network for hosts and links. Returns whether this machine allows that.
+#[must_use]
+pub fn prepare_network() -> bool {
+    crate::require_isolation();
+    let is_possible = require(&[Need::Root, Need::Program("ip")]);
+    if is_possible {
         enter_namespace().unwrap();
-        work();
-    } else {
-        let _permit = Permit::take();
-        let mut inside = Command::new("unshare");
-        inside.args(["--net", "--mount", "--"]).arg(std::env::current_exe().unwrap());
-        inside.args([test, "--exact", "--nocapture"]).env("CAIRN_OWN_NETWORK", "1");
-        let out = inside.stdin(Stdio::null()).output().unwrap();
-        assert!(out.status.success() && text(&out).contains(" 1 passed"), "{}", text(&out));
     }
+    is_possible
 }
 
 fn text(out: &Output) -> String {
@@ -131,83 +123,79 @@ fn files_with(secret: &str, dir: &Path) -> Vec<String> {
 
 #[test]
 fn three_commands_on_three_hosts_make_a_cluster() {
-    alone("hosts::joining::three_commands_on_three_hosts_make_a_cluster", || {
-        let page = include_str!("../../../../README.md");
-        let typed: Vec<&str> = page
-            .lines()
-            .filter_map(|line| line.split_once("$ cairn up --bind"))
-            .map(|(_, rest)| rest)
-            .collect();
-        assert_eq!(typed.len(), 3, "README.md has one command for each host");
-        let hosts = Hosts::new(4);
-        let up = |options: &str| format!("cairn up --detach {SMALL} --bind{options}");
+    if !prepare_network() {
+        return;
+    }
+    let page = include_str!("../../../../README.md");
+    let typed: Vec<&str> =
+        page.lines().filter_map(|line| line.split_once("$ cairn up --bind")).map(|(_, rest)| rest).collect();
+    assert_eq!(typed.len(), 3, "README.md has one command for each host");
+    let hosts = Hosts::new(4);
+    let up = |options: &str| format!("cairn up --detach {SMALL} --bind{options}");
 
-        let said = hosts.ok(1, &on_a_terminal(&up(typed[0])));
-        let token = said.split_whitespace().skip_while(|word| *word != "--join").nth(1);
-        let token = token.unwrap_or_else(|| panic!("no token: {said}")).to_owned();
-        let secret = token.rsplit('/').next().unwrap();
-        assert!(said.contains("when a second host has joined"), "{said}");
-        assert_eq!(hosts.servers(1), ["m1", "cs1"]);
+    let said = hosts.ok(1, &on_a_terminal(&up(typed[0])));
+    let token = said.split_whitespace().skip_while(|word| *word != "--join").nth(1);
+    let token = token.unwrap_or_else(|| panic!("no token: {said}")).to_owned();
+    let secret = token.rsplit('/').next().unwrap();
+    assert!(said.contains("when a second host has joined"), "{said}");
+    assert_eq!(hosts.servers(1), ["m1", "cs1"]);
 
-        // A token that is not valid changes nothing.
-        let address = hosts.net.addr("host1");
-        let foreign = format!("{address}:7000/{}", "0".repeat(16));
-        let wrong = token.replace(secret, &"0".repeat(secret.len()));
-        for (bad, about) in [
-            (&token[..token.len() - 1], "whole line"),
-            (&foreign, "whole line"),
-            (&wrong, "cairn admin token"),
-        ] {
-            let (done, said) = hosts.run(2, &format!("cairn up --detach --join {bad}"));
-            assert!(!done && said.contains(about), "{bad}: {said}");
-            assert!(!said.contains(secret), "{said}");
-            assert!(!hosts.home(2).join("cairn-data").exists());
+    // A token that is not valid changes nothing.
+    let address = hosts.net.addr("host1");
+    let foreign = format!("{address}:7000/{}", "0".repeat(16));
+    let wrong = token.replace(secret, &"0".repeat(secret.len()));
+    for (bad, about) in
+        [(&token[..token.len() - 1], "whole line"), (&foreign, "whole line"), (&wrong, "cairn admin token")]
+    {
+        let (done, said) = hosts.run(2, &format!("cairn up --detach --join {bad}"));
+        assert!(!done && said.contains(about), "{bad}: {said}");
+        assert!(!said.contains(secret), "{said}");
+        assert!(!hosts.home(2).join("cairn-data").exists());
+    }
+
+    // Two hosts join at the same time.
+    std::thread::scope(|scope| {
+        for (host, typed) in [(2, typed[1]), (3, typed[2])] {
+            let typed = up(&typed.replace("TOKEN", &token));
+            let hosts = &hosts;
+            scope.spawn(move || hosts.ok(host, &typed));
         }
-
-        // Two hosts join at the same time.
-        std::thread::scope(|scope| {
-            for (host, typed) in [(2, typed[1]), (3, typed[2])] {
-                let typed = up(&typed.replace("TOKEN", &token));
-                let hosts = &hosts;
-                scope.spawn(move || hosts.ok(host, &typed));
-            }
-        });
-        let mut names = [hosts.servers(2), hosts.servers(3)].concat();
-        names.sort();
-        assert_eq!(names, ["cs2", "cs3", "m2", "m3"]);
-        assert_eq!(hosts.servers(2).len(), 2);
-        // When the commands have returned, the next file gets its replicas there.
-        hosts.ok(2, "echo stored > f && cairn put f /f");
-        let chunks = hosts.ok(1, "cairn --json admin chunks /f");
-        assert!([1, 2, 3].iter().all(|n| chunks.contains(&format!("\"store\":{n}}}"))), "{chunks}");
-        until("there are not three masters that vote", || {
-            let status = hosts.run(2, "cairn admin status").1;
-            status.matches("follower").count() == 2 && status.contains("3 of 3 stores up")
-        });
-        assert_eq!(hosts.ok(3, "cairn cat /f"), "stored\n");
-
-        // All tokens begin like this, also those that a server may have made by itself.
-        let any_token = token.strip_suffix(secret).unwrap();
-        assert_eq!(processes_with(any_token), []);
-        assert_eq!(files_with(any_token, hosts.dir.path()), [] as [String; 0]);
-
-        // The same command starts a host again, and the token does not matter.
-        assert!(hosts.ok(3, "cairn down").starts_with("stopped after"));
-        hosts.ok(3, &up(&typed[2].replace("TOKEN", &token)));
-        assert_eq!(hosts.ok(3, "cairn cat /f"), "stored\n");
-        let other = token.replacen(&token[token.find('/').unwrap()..][..17], "/00000000000000bb", 1);
-        let (done, said) = hosts.run(3, &format!("cairn up --detach --join {other}"));
-        assert!(!done && said.contains("belongs to cluster"), "{said}");
-
-        a_listener_sees_nothing(&hosts, secret);
-        a_fourth_host_gets_only_refusals(&hosts);
-        ordinary_users_of_a_client_have_only_their_own_rights(&hosts);
-        joins_after_kills(&hosts, &token);
-        a_disk_moves_to_another_host(&hosts);
-        a_chunkserver_without_its_credential_joins_again(&hosts, &token);
-        a_host_gets_a_master_in_place_of_a_removed_one(&hosts);
-        a_reinstalled_host_is_told_to_remove_its_master(&hosts);
     });
+    let mut names = [hosts.servers(2), hosts.servers(3)].concat();
+    names.sort();
+    assert_eq!(names, ["cs2", "cs3", "m2", "m3"]);
+    assert_eq!(hosts.servers(2).len(), 2);
+    // When the commands have returned, the next file gets its replicas there.
+    hosts.ok(2, "echo stored > f && cairn put f /f");
+    let chunks = hosts.ok(1, "cairn --json admin chunks /f");
+    assert!([1, 2, 3].iter().all(|n| chunks.contains(&format!("\"store\":{n}}}"))), "{chunks}");
+    until("there are not three masters that vote", || {
+        let status = hosts.run(2, "cairn admin status").1;
+        status.matches("follower").count() == 2 && status.contains("3 of 3 stores up")
+    });
+    assert_eq!(hosts.ok(3, "cairn cat /f"), "stored\n");
+
+    // All tokens begin like this, also those that a server may have made by itself.
+    let any_token = token.strip_suffix(secret).unwrap();
+    assert_eq!(processes_with(any_token), []);
+    assert_eq!(files_with(any_token, hosts.dir.path()), [] as [String; 0]);
+
+    // The same command starts a host again, and the token does not matter.
+    assert!(hosts.ok(3, "cairn down").starts_with("stopped after"));
+    hosts.ok(3, &up(&typed[2].replace("TOKEN", &token)));
+    assert_eq!(hosts.ok(3, "cairn cat /f"), "stored\n");
+    let other = token.replacen(&token[token.find('/').unwrap()..][..17], "/00000000000000bb", 1);
+    let (done, said) = hosts.run(3, &format!("cairn up --detach --join {other}"));
+    assert!(!done && said.contains("belongs to cluster"), "{said}");
+
+    a_listener_sees_nothing(&hosts, secret);
+    a_fourth_host_gets_only_refusals(&hosts);
+    ordinary_users_of_a_client_have_only_their_own_rights(&hosts);
+    joins_after_kills(&hosts, &token);
+    a_disk_moves_to_another_host(&hosts);
+    a_chunkserver_without_its_credential_joins_again(&hosts, &token);
+    a_host_gets_a_master_in_place_of_a_removed_one(&hosts);
+    a_reinstalled_host_is_told_to_remove_its_master(&hosts);
 }
 
 /// A listener between the hosts sees no data, names or keys.

@@ -2,7 +2,6 @@
 
 use crate::support::cairn;
 use crate::support::needs::{Need, require};
-use crate::support::permit::Permit;
 use crate::support::test_cluster::TestCluster;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -34,7 +33,6 @@ fn names(dir: &str, begin: &str, end: &str) -> Vec<String> {
 
 #[test]
 fn the_data_of_released_versions_is_whole() {
-    let _permit = Permit::take();
     if !require(&[Need::Root, Need::Fuse]) {
         return;
     }

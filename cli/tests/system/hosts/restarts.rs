@@ -3,7 +3,6 @@
 
 use crate::support::cairn;
 use crate::support::local_cluster::{SMALL, ok, run, up};
-use crate::support::permit::Permit;
 use crate::support::wait::until;
 use std::io::Read;
 use std::process::{Command, Stdio};
@@ -12,7 +11,6 @@ use tempfile::TempDir;
 
 #[test]
 fn a_cluster_that_was_moved_or_copied_serves_its_own_data() {
-    let _permit = Permit::take();
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
     std::fs::write(dir.join("p"), "of the copy").unwrap();
@@ -50,7 +48,6 @@ fn a_cluster_that_was_moved_or_copied_serves_its_own_data() {
 
 #[test]
 fn a_first_start_that_was_interrupted_is_completed_by_the_next() {
-    let _permit = Permit::take();
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
     std::fs::write(dir.join("p"), "stored").unwrap();
@@ -99,7 +96,6 @@ fn a_first_start_that_was_interrupted_is_completed_by_the_next() {
 /// The master of this host may be one that the cluster needs.
 #[test]
 fn the_other_servers_start_if_one_was_removed() {
-    let _permit = Permit::take();
     let dir = TempDir::new().unwrap();
     let cairn = |args: &[&str]| {
         let mut cairn = Command::new(cairn());

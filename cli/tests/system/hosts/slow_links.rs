@@ -1,6 +1,6 @@
 //! A mount behind a slow link. It has a network namespace of its own, and token buckets limit both directions.
 
-use super::joining::alone;
+use super::joining::prepare_network;
 use crate::support::mounted_cluster::MountedCluster;
 use crate::support::needs::{Need, require};
 use ops::cluster::{Spec, signal};
@@ -87,18 +87,18 @@ fn read_unsealed_file(m: &MountedCluster, data: &[u8]) {
     assert!(read < 2 * data.len(), "{read} to read {} bytes", data.len());
 }
 
-fn check_link(test: &str, mbit: u32, file_bytes: usize) {
-    if require(&[Need::Fuse, Need::Program("tc"), Need::Program("nsenter")]) {
-        alone(&format!("hosts::slow_links::{test}"), || write_and_read_behind(mbit, file_bytes));
+fn check_link(mbit: u32, file_bytes: usize) {
+    if require(&[Need::Fuse, Need::Program("tc"), Need::Program("nsenter")]) && prepare_network() {
+        write_and_read_behind(mbit, file_bytes);
     }
 }
 
 #[test]
 fn each_byte_crosses_a_link_of_10_mbit_once() {
-    check_link("each_byte_crosses_a_link_of_10_mbit_once", 10, 3 << 20);
+    check_link(10, 3 << 20);
 }
 
 #[test]
 fn each_byte_crosses_a_link_of_1_mbit_once() {
-    check_link("each_byte_crosses_a_link_of_1_mbit_once", 1, 512 << 10);
+    check_link(1, 512 << 10);
 }

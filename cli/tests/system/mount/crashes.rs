@@ -6,7 +6,6 @@ use super::workers::{Paused, blocked_in, crash, end_worker, is_eio, open, small_
 use crate::support::cairn;
 use crate::support::mounted_cluster::{MountedCluster, is_mounted, unmount, worker_of};
 use crate::support::needs::{Need, require};
-use crate::support::own_process::has_run_in_own_process;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
 use ops::cluster::Spec;
@@ -19,7 +18,7 @@ use std::time::{Duration, SystemTime};
 
 #[test]
 fn a_file_with_unsaved_data_fails_for_good_and_others_go_on() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&[]);
@@ -70,7 +69,7 @@ fn a_file_with_unsaved_data_fails_for_good_and_others_go_on() {
 
 #[test]
 fn a_begun_append_fails_and_is_not_doubled() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&["--threads", "1"]);
@@ -92,7 +91,7 @@ fn a_begun_append_fails_and_is_not_doubled() {
 
 #[test]
 fn a_begun_change_of_times_fails_and_the_file_stays_readable() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&["--threads", "1"]);
@@ -138,7 +137,7 @@ fn as_user<T: Send>(uid: u32, call: impl FnOnce() -> T + Send) -> T {
 /// The kernel does not ask again for attributes that it has cached, or for those of an open file.
 #[test]
 fn access_control_lists_and_set_id_bits_count_after_a_crash() {
-    if !require(&[Need::Root, Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Root, Need::Fuse]) {
         return;
     }
     let m = small_cluster(&["--allow-other"]);
@@ -222,7 +221,7 @@ impl Drop for Aborts<'_> {
 
 #[test]
 fn a_worker_that_is_killed_while_it_drops_pages_is_replaced() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&["--no-local-reads"]);
@@ -237,7 +236,7 @@ fn a_worker_that_is_killed_while_it_drops_pages_is_replaced() {
 
 #[test]
 fn begun_requests_fail_if_a_mount_is_killed_while_it_drops_pages() {
-    if !require(&[Need::Root, Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Root, Need::Fuse]) {
         return;
     }
     let mut m = small_cluster(&["--no-local-reads"]);
@@ -254,7 +253,7 @@ fn begun_requests_fail_if_a_mount_is_killed_while_it_drops_pages() {
 
 #[test]
 fn write_behind_takes_no_changes_after_a_crash_that_has_lost_some() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&[]);
@@ -280,7 +279,7 @@ fn write_behind_takes_no_changes_after_a_crash_that_has_lost_some() {
 
 #[test]
 fn a_mount_ends_if_its_workers_keep_crashing_or_reach_no_master() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let mut m = small_cluster(&[]);

@@ -4,7 +4,6 @@ use crate::faults::masters::leader_of;
 use crate::support::local_cluster::run;
 use crate::support::mounted_cluster::{MountedCluster, worker_of};
 use crate::support::needs::{Need, require};
-use crate::support::own_process::has_run_in_own_process;
 use crate::support::test_cluster::TestCluster;
 use client::{Client, OpenFile};
 use common::Code;
@@ -50,7 +49,7 @@ impl Drop for Stopped {
 
 #[test]
 fn locks_outlive_a_leader_and_end_with_their_machine() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let mut m = MountedCluster::start(3, 3, &[]);
@@ -114,7 +113,7 @@ fn locks_outlive_a_leader_and_end_with_their_machine() {
 /// An unlock flushes nothing while no other mount wants the lock.
 #[test]
 fn an_evicted_mount_does_not_send_what_it_wrote_before_an_unlock() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = MountedCluster::start(1, 3, &[]);
@@ -143,7 +142,7 @@ fn an_evicted_mount_does_not_send_what_it_wrote_before_an_unlock() {
 
 #[test]
 fn the_command_evicts_a_mount_whose_program_hangs() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = MountedCluster::start(1, 3, &[]);

@@ -4,7 +4,6 @@ use super::workers::{Paused, blocked_in, crash, end_worker, is_eio, open, restar
 use crate::support::cairn;
 use crate::support::mounted_cluster::{SecondMount, Source, is_mounted, worker_of};
 use crate::support::needs::{Need, require};
-use crate::support::own_process::has_run_in_own_process;
 use crate::support::wait::until;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use std::fs::{self, Permissions, TryLockError};
@@ -16,7 +15,7 @@ use std::process::{Command, Stdio};
 
 #[test]
 fn programs_notice_no_restart() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&[]);
@@ -75,7 +74,7 @@ fn a_program_that_renames_while_it_lists_meets_each_name_once() {
 
 #[test]
 fn the_error_of_a_write_outlives_a_restart_and_is_returned_once() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&[]);
@@ -170,7 +169,7 @@ fn deleted_pipes_and_directories_keep_their_attributes() {
 
 #[test]
 fn a_mount_outlives_masters_that_fall_silent_during_its_restart() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&["--wait", "1"]);
@@ -233,7 +232,7 @@ fn mounts_of_limited_clients_are_restarted_too() {
 
 #[test]
 fn a_lock_excludes_throughout_and_its_waiters_get_it_afterwards() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&[]);
@@ -278,7 +277,7 @@ fn a_lock_excludes_throughout_and_its_waiters_get_it_afterwards() {
 
 #[test]
 fn a_mount_goes_on_if_its_restart_fails() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let (m, dir) = (small_cluster(&[]), tempfile::tempdir().unwrap());

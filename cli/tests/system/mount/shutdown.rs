@@ -4,8 +4,6 @@ use super::workers::{restart, state};
 use crate::support::cairn;
 use crate::support::mounted_cluster::{MountedCluster, is_mounted, unmount, worker_of};
 use crate::support::needs::{Need, require};
-use crate::support::own_process::has_run_in_own_process;
-use crate::support::permit::Permit;
 use crate::support::wait::until;
 use ops::cluster::signal;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
@@ -143,7 +141,6 @@ fn signals_end_mounts_and_options_count() {
 
 #[test]
 fn a_failed_mount_tells_the_reason() {
-    let _permit = Permit::take();
     let dir = tempfile::TempDir::new().unwrap();
     let (point, log, helper) = (dir.path().join("m"), dir.path().join("log"), dir.path().join("mount.cairn"));
     fs::create_dir(&point).unwrap();
@@ -170,7 +167,7 @@ fn a_failed_mount_tells_the_reason() {
 
 #[test]
 fn closing_many_files_without_masters_does_not_wait_for_each() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let mut m = MountedCluster::start(1, 3, &[]);

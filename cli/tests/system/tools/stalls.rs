@@ -58,13 +58,11 @@ fn watch<T>(work: impl FnOnce() -> T) -> (T, Duration) {
 #[test]
 #[should_panic(expected = "the machine has not stalled")]
 fn a_failure_without_a_stall_is_not_repeated() {
-    let _permit = crate::support::permit::Permit::take();
     repeat_after_stall(|_| Err("a defect".into()));
 }
 
 #[test]
 fn a_failure_during_a_stall_is_repeated() {
-    let _permit = crate::support::permit::Permit::take();
     repeat_after_stall(|attempt| {
         if attempt > 0 {
             return Ok(());

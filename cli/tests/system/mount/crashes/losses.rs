@@ -4,7 +4,6 @@ use super::super::workers::{Paused, crash, is_eio, open, restart, small_cluster}
 use crate::support::cairn;
 use crate::support::mounted_cluster::MountedCluster;
 use crate::support::needs::{Need, require};
-use crate::support::own_process::has_run_in_own_process;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::os::unix::fs::FileExt;
@@ -13,7 +12,7 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 
 #[test]
 fn a_loss_outlives_handles_and_workers_until_fsync_has_returned_it() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&[]);
@@ -89,7 +88,7 @@ impl Server {
 
 #[test]
 fn a_server_builds_nothing_on_data_that_its_process_has_lost_unnoticed() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&[]);
@@ -117,7 +116,7 @@ fn a_server_builds_nothing_on_data_that_its_process_has_lost_unnoticed() {
 
 #[test]
 fn a_refused_write_of_a_program_that_has_exited_is_returned_by_the_next_fsync() {
-    if !require(&[Need::Fuse, Need::Program("python3")]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse, Need::Program("python3")]) {
         return;
     }
     let m = small_cluster(&[]);
@@ -137,7 +136,7 @@ fn a_refused_write_of_a_program_that_has_exited_is_returned_by_the_next_fsync() 
 
 #[test]
 fn a_sync_of_a_mount_with_write_behind_saves_open_files() {
-    if !require(&[Need::Fuse]) || has_run_in_own_process() {
+    if !require(&[Need::Fuse]) {
         return;
     }
     let m = small_cluster(&[]);
