@@ -45,6 +45,8 @@ mutants! {
     CommitAtFastest,
     /// A new epoch does not wait until the lease of a removed replica has ended (I5).
     ForgetHold,
+    /// The masters neither tell nor wait for a replica that a copy has replaced, so it serves old data (I5).
+    ReplacedStillServes,
     /// A store serves requests after its lease has ended (I5).
     ServeAfterSession,
     /// A store that takes itself out of service serves requests until the masters know it (I5).

@@ -165,7 +165,7 @@ fn is_about_places(mutant: Mutant) -> bool {
 /// Whether another test finds a fault. The first two need a message that is overtaken in a way that random
 /// runs hardly ever reach; scenarios in `chunkserver/core/tests` show them. The third is tried on real
 /// mounts, in `cli/tests/servers`. The simulation of one store finds the next two (`store/compaction.rs`),
-/// `page_files.rs` those of pages, and `ops/suites/upgrade` the new format.
+/// `page_files.rs` those of pages, `ops/suites/upgrade` the new format, and the model check the last.
 fn is_found_elsewhere(mutant: Mutant) -> bool {
     matches!(
         mutant,
@@ -178,6 +178,7 @@ fn is_found_elsewhere(mutant: Mutant) -> bool {
             | Mutant::PageInDeletedFile
             | Mutant::PageFileDeletedEarly
             | Mutant::NewSnapshotFormat
+            | Mutant::ReplacedStillServes
     )
 }
 

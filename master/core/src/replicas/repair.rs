@@ -8,7 +8,7 @@ use crate::chunks::placement::{PlacementRequest, place_replica};
 use crate::{Answer, Chunk, ChunkStores, CodingJob, Metadata, require, require_rules};
 use common::limits::{COPIES_FROM_STORE_MAX, MIN_REPLICAS, REPLICATION_MAX};
 use common::wire::chunk_master::{RepairInstruction, StoreReply};
-use common::{ChunkHandle, Code, Epoch, Feature, Refusal, StoreId};
+use common::{ChunkHandle, Code, Epoch, Feature, Mutant, Refusal, StoreId};
 use std::collections::BTreeSet;
 
 /// Maximum number of chunks with a replica or strip that is marked to be replaced.
@@ -248,9 +248,9 @@ impl Metadata {
         }
         require(good, Code::RepairVoid, handle)?;
         chunk.epoch = epoch.next();
-        replaced
-            .into_iter()
-            .for_each(|id| self.removals.order_removal(&self.stores, id, handle, chunk.epoch));
+        if let Some(id) = replaced.filter(|_| !Mutant::ReplacedStillServes.on()) {
+            self.removals.order_removal(&self.stores, id, handle, chunk.epoch);
+        }
         chunk.replica_set = self.chunks.intern_set(members);
         self.chunks.put(handle, chunk);
         self.abandon_job(handle);
