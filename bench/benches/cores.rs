@@ -18,12 +18,13 @@ use common::wire::{self, ChunkConfig, Piece};
 use common::*;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use master_core::placement::{PlacementRequest, place};
-use master_core::{Command, LogCommand, Metadata};
+use master_core::{Command, LogCommand, Metadata, RULES};
 use std::collections::{BTreeMap, VecDeque};
 use std::hint::black_box;
 
 fn metadata(servers: usize) -> Metadata {
     let mut state = Metadata::new();
+    state.apply(&entry(0, Command::Rules { number: RULES }));
     for n in 0..servers {
         let register = Register {
             store: None,

@@ -36,7 +36,7 @@ use common::wire::client_master::{MasterReply, Mutation, Owner};
 use common::wire::{ChunkConfig, Piece, decode, encode};
 use common::{ChunkHandle, ClientId, Code, Epoch, Refusal, RequestId, SessionId, StoreId, Time};
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
-use master_core::{Command, LogCommand, Metadata, Reply};
+use master_core::{Command, LogCommand, Metadata, RULES, Reply};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{BufRead, Read, Write};
@@ -192,6 +192,7 @@ impl<W: Write> JsonNode<W> {
         let id = StoreId(me as u32 + 1);
         self.node = Some(Node::new(id, open(config, &mut self.disk)?));
         (self.name, self.node_names) = (name, names);
+        self.apply(Command::Rules { number: RULES });
         for n in 0..self.node_names.len() {
             let (uuid, rack, addr) = (n as u128 + 1, self.node_names[n].clone(), ([127, 0, 0, 1], 1).into());
             let register = Register { uuid, server_uuid: uuid, rack, addr, ..register(n, None, 1) };
