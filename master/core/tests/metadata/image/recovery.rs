@@ -7,7 +7,7 @@ use common::wire::client_master::{ExpectedKind, MasterReply, MasterRequest, Muta
 use common::wire::delegation::DelegationRequest;
 use common::wire::objects::lifecycle::{LifecycleRule, SetLifecycle};
 use common::wire::objects::{BucketRef, ObjectReply};
-use common::{ChunkHandle, ClientId, Code, FileId, LockRange, Lockable, StoreId};
+use common::{ChunkHandle, ClientId, Code, Epoch, FileId, LockRange, Lockable, StoreId};
 use master_core::recovery::{LOST_FOUND, RecoveryReport, StoreSurvey};
 use master_core::{Command, ExpiryCutoffs, Metadata, Reply};
 use std::collections::BTreeMap;
@@ -32,6 +32,14 @@ fn chunks(state: &Metadata) -> BTreeMap<ChunkHandle, ChunkConfig> {
         .collect()
 }
 
+/// Begins to add a replica, if the chunk lacks one and a store can take it.
+fn begin_copy(d: &mut Driver, handle: ChunkHandle, epoch: Epoch) {
+    if let Ok(target) = d.state.repair_target(handle, epoch, d.log.len() as u64) {
+        let reply = d.apply(Command::Copy { handle, epoch, target, replaces: None });
+        assert_eq!(reply, Reply::Store(StoreReply::Done));
+    }
+}
+
 /// Creates a chunk, removes a replica, adds one, seals a chunk, or deletes one.
 fn change(d: &mut Driver, chance: &mut Chance, made: &mut Vec<String>) {
     let all: Vec<ChunkConfig> = chunks(&d.state).into_values().collect();
@@ -47,7 +55,7 @@ fn change(d: &mut Driver, chance: &mut Chance, made: &mut Vec<String>) {
             d.apply(Command::Reconfigure { handle, epoch, remove, primary: None });
         }
         0 | 1 => {
-            d.apply(Command::BeginRepair { handle, epoch });
+            begin_copy(d, handle, epoch);
             if let Some(repair) = d.state.repair(handle) {
                 let (learner, attempt) = (repair.target, repair.attempt);
                 d.apply(Command::Join { handle, epoch, replica: learner, attempt });
@@ -229,7 +237,7 @@ impl Cluster {
         if members.iter().any(|member| self.away == Some(*member)) {
             return;
         }
-        self.d.apply(Command::BeginRepair { handle, epoch });
+        begin_copy(&mut self.d, handle, epoch);
         if let Some(repair) = self.d.state.repair(handle) {
             let (replica, attempt) = (repair.target, repair.attempt);
             self.d.apply(Command::Join { handle, epoch, replica, attempt });
