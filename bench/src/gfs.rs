@@ -240,7 +240,7 @@ pub fn run_client(
         let ClientRun { round, client_index: me, client_count: of, seconds } = run;
         let client = Client::connect(config).await?;
         println!("ready");
-        tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new())).await??;
+        client::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new())).await??;
         let (began, time) = (Instant::now(), Duration::from_secs(seconds));
         let bytes = match part {
             Phase::Prepare => {

@@ -116,7 +116,7 @@ pub fn run(
             rows.extend(workloads::run(&config, job, plan).await?);
         }
         let scratch = show.scratch_dir;
-        let limits = tokio::task::spawn_blocking(move || limits::measure(&scratch)).await??;
+        let limits = client::task::spawn_blocking(move || limits::measure(&scratch)).await??;
         report::print(&rows, &limits, show.json);
         let results = Results::from_json(rows.iter().map(|row| report::row_json(row, &limits)));
         let changes = show.baseline.map(|earlier| results.compare_with(&earlier));

@@ -151,7 +151,7 @@ async fn report(configured: Vec<String>, dir: PathBuf) -> anyhow::Result<()> {
         let masters = BTreeSet::from_iter([MasterAddrs::saved(&dir, &configured), configured].concat());
         anyhow::Ok((meta, std::fs::metadata(&dir)?, credential::read(&dir)?, Vec::from_iter(masters)))
     };
-    let (meta, stat, copy, masters) = tokio::task::spawn_blocking(dead).await??;
+    let (meta, stat, copy, masters) = common_net::task::spawn_blocking(dead).await??;
     let cluster = ClusterId(u64::from_str_radix(&meta.cluster, 16).unwrap_or(0));
     let masters = credential::masters(cluster, copy.map(|copy| copy.latest.credential).into(), masters);
     let uuid = u128::from_str_radix(&meta.uuid, 16)?;

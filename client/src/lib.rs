@@ -74,6 +74,8 @@ pub use client_core::{ReadAhead, file_view, names::KernelInvalidation, names::Ke
 #[doc(hidden)]
 pub use common::wire::client_master::{ChangedFiles, ChunkInfo, HEALTH_RULES, MasterIdentity};
 #[doc(hidden)]
+pub use common_net::task;
+#[doc(hidden)]
 pub use file::open::{Gathered, KnownErrors, PersistentWrites, StateVersion, Unsaved};
 #[doc(hidden)]
 pub use file::settled::SettledFile;

@@ -181,7 +181,7 @@ impl DirectoryUuid {
             tokio::time::sleep(UUID_RETRY_DELAY).await;
             let uuid = self.clone();
             // `open` has logged the reason.
-            let _ = tokio::task::spawn_blocking(move || uuid.ensure_saved()).await;
+            let _ = common_net::task::spawn_blocking(move || uuid.ensure_saved()).await;
         }
     }
 }

@@ -151,8 +151,8 @@ impl Leader {
             liveness_timeout: Duration::from_millis(MASTER_LIVE_MS * time_scale),
             handover_offer: watch::Sender::default(),
         });
-        tokio::spawn(leader.clone().run_read_index_rounds());
-        tokio::spawn(leader.clone().run_batches(Batcher::new(queue)?));
+        common_net::task::spawn(leader.clone().run_read_index_rounds());
+        common_net::task::spawn(leader.clone().run_batches(Batcher::new(queue)?));
         Ok(leader)
     }
 

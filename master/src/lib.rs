@@ -153,34 +153,34 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     // This is the only `set`, so it cannot fail.
     let _ = monitored.set(master.clone());
     let handler = Arc::new(rpc::RequestHandler(rpc));
-    tokio::spawn(common_net::serve_as(listener, cluster, credentials, handler));
+    common_net::task::spawn(common_net::serve_as(listener, cluster, credentials, handler));
     // A master that has run without a certificate gets its certificate from `certificates/enable.rs`.
     if let Some(entry) = founding.filter(|_| !master.credentials.accept_plain()) {
-        tokio::spawn(certificates::founding::run(master.clone(), entry));
+        common_net::task::spawn(certificates::founding::run(master.clone(), entry));
     }
-    tokio::spawn(directory.retry_until_saved());
-    tokio::spawn(tasks::handover::watch_disk_stalls(leader.clone(), watchdog, config.time_scale));
-    tokio::spawn(raft::compaction::run(
+    common_net::task::spawn(directory.retry_until_saved());
+    common_net::task::spawn(tasks::handover::watch_disk_stalls(leader.clone(), watchdog, config.time_scale));
+    common_net::task::spawn(raft::compaction::run(
         raft.clone(),
         segments.clone(),
         disk_space.clone(),
         master.images.clone(),
         state,
     ));
-    tokio::spawn(tasks::handover::watch_disk_space(leader.clone(), disk_space, segments));
+    common_net::task::spawn(tasks::handover::watch_disk_space(leader.clone(), disk_space, segments));
     tokio::spawn(tasks::version_upgrade::raise(master.clone()));
-    tokio::spawn(tasks::membership::watch(master.clone()));
-    tokio::spawn(certificates::rotation::follow(master.clone()));
-    tokio::spawn(certificates::enable::run(master.clone(), rollout));
+    common_net::task::spawn(tasks::membership::watch(master.clone()));
+    common_net::task::spawn(certificates::rotation::follow(master.clone()));
+    common_net::task::spawn(certificates::enable::run(master.clone(), rollout));
     if config.initial.is_empty() && master.credentials.get().is_some() {
-        tokio::spawn(tasks::join_group::join_group(master.clone()));
+        common_net::task::spawn(tasks::join_group::join_group(master.clone()));
     }
-    tokio::spawn(tasks::run(master.clone()));
-    tokio::spawn(tasks::reclaim::run(master.clone()));
-    tokio::spawn(tasks::watch::run(master.clone()));
-    tokio::spawn(tasks::schedules::run(master.clone(), delegations.clone()));
-    tokio::spawn(tasks::lifecycle::run(master.clone(), delegations.clone()));
-    tokio::spawn(delegations.watch());
+    common_net::task::spawn(tasks::run(master.clone()));
+    common_net::task::spawn(tasks::reclaim::run(master.clone()));
+    common_net::task::spawn(tasks::watch::run(master.clone()));
+    common_net::task::spawn(tasks::schedules::run(master.clone(), delegations.clone()));
+    common_net::task::spawn(tasks::lifecycle::run(master.clone(), delegations.clone()));
+    common_net::task::spawn(delegations.watch());
     // The master with the lowest id founds a new cluster. The others wait until they hear from it.
     let founds = config.initial.iter().map(|m| m.id).min() == Some(config.id);
     // A master that was killed before its first vote has an entry already.

@@ -180,7 +180,7 @@ impl Master {
         for (id, master) in view.masters.iter_mut().filter(|(_, master)| master.silent_ms.is_some()) {
             master.refusal = self.peers.dial_error_of(*id);
         }
-        let report = tokio::task::spawn_blocking(move || state.health().report(&view)).await;
+        let report = common_net::task::spawn_blocking(move || state.health().report(&view)).await;
         report.map_err(|_| NotServing { code: Code::Unavailable, leader: None })
     }
 }

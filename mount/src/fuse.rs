@@ -224,7 +224,7 @@ impl Dispatcher {
         let (mount, unlocked) = (self.mount.clone(), unlock(self.mount.clone()));
         let locked = self.interrupts.watch(req.request_id().0, async move { mount.lock(wanted).await });
         // If the program is killed while it waits, release the lock as soon as it is granted.
-        let locked = call.caller.run_killable(locked, |()| drop(tokio::spawn(unlocked)));
+        let locked = call.caller.run_killable(locked, |()| drop(client::task::spawn(unlocked)));
         call.answer(reply, locked, |reply, _, ()| reply.ok());
     }
 

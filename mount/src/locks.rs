@@ -62,11 +62,11 @@ impl Locks {
     pub fn resume(self: &Arc<Self>, inherited: &mut InheritedRecords) {
         let claims = self.table.resume(inherited);
         let Some(holder) = self.table.holder() else { return };
-        tokio::spawn(self.clone().keep_lease(holder));
+        client::task::spawn(self.clone().keep_lease(holder));
         for (target, keep) in claims {
             let changing = self.table.claim_mutex(target).try_lock_owned().expect("no request has come yet");
             let locks = self.clone();
-            tokio::spawn(async move {
+            client::task::spawn(async move {
                 locks.unclaim(holder, target, keep, false).await;
                 drop(changing);
                 locks.table.forget_if_unused(target);
@@ -194,7 +194,7 @@ impl Locks {
         let requested_at = boot_time();
         let holder = self.client.begin_locks(self.mount_name.clone()).await?;
         self.table.begin_lease(holder, requested_at);
-        tokio::spawn(self.clone().keep_lease(holder));
+        client::task::spawn(self.clone().keep_lease(holder));
         Ok(holder)
     }
 
@@ -230,7 +230,7 @@ impl Locks {
     }
 
     fn return_claim(self: Arc<Self>, target: Lockable, recalled: bool) {
-        tokio::spawn(async move {
+        client::task::spawn(async move {
             if let Err(error) = self.return_unlocked_ranges(target, true, recalled).await {
                 tracing::warn!(?error, file = %target.file, "data written under a lock is not durable");
             }

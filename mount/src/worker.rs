@@ -197,12 +197,12 @@ impl Worker {
     ) -> io::Result<()> {
         let PreparedWorker { client, mount, admission, session } = ready;
         let mut tasks = tokio::task::JoinSet::new();
-        tasks.spawn(mount.clone().keep_orphans());
-        tasks.spawn(mount.clone().lower_marks_periodically());
+        tasks.spawn(client::task::boxed(mount.clone().keep_orphans()));
+        tasks.spawn(client::task::boxed(mount.clone().lower_marks_periodically()));
         if cache == CacheMode::Strict {
-            tasks.spawn(mount.clone().revalidate_cached_files());
+            tasks.spawn(client::task::boxed(mount.clone().revalidate_cached_files()));
         }
-        let mut served = tokio::task::spawn_blocking(move || session.run());
+        let mut served = client::task::spawn_blocking(move || session.run());
         self.link.send(link::SERVING, "", &[]).unwrap_or_else(|error| self.exit(Err(error)));
         loop {
             let command = tokio::select! {
@@ -214,7 +214,9 @@ impl Worker {
             };
             match command {
                 link::STOP => break,
-                link::FLUSH_EAGERLY => _ = tasks.spawn(flush_periodically(client.clone())),
+                link::FLUSH_EAGERLY => {
+                    _ = tasks.spawn(client::task::boxed(flush_periodically(client.clone())))
+                }
                 link::HAND_OVER => match hand_over::quiesce(&mount, &admission).await {
                     Ok(_closed) => {
                         mount.hand_over().await;

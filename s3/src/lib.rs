@@ -142,13 +142,15 @@ impl Gateway {
             })?;
             let mut tasks = JoinSet::new();
             let (for_keys, for_certificate) = (shared.clone(), shared.clone());
-            tasks.spawn(async move { for_keys.keys.refresh_forever(&for_keys.client).await });
-            tasks.spawn(async move {
+            tasks.spawn(common_net::task::boxed(async move {
+                for_keys.keys.refresh_forever(&for_keys.client).await
+            }));
+            tasks.spawn(common_net::task::boxed(async move {
                 if let Some(certificate) = &for_certificate.certificate {
                     certificate.refresh_forever().await;
                 }
-            });
-            tasks.spawn(sweep::abort_old_uploads(shared.clone()));
+            }));
+            tasks.spawn(common_net::task::boxed(sweep::abort_old_uploads(shared.clone())));
             Ok(Gateway { shared, _tasks: Arc::new(tasks) })
         })
     }

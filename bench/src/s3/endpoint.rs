@@ -95,7 +95,7 @@ impl Connection {
         socket.set_nodelay(true)?;
         let (sender, connection) = handshake(TokioIo::new(socket)).await?;
         // Errors of the connection also surface in its requests, so the task's result is ignored.
-        tokio::spawn(connection);
+        client::task::spawn(connection);
         Ok(Connection { endpoint: endpoint.clone(), bucket: bucket.into(), sender })
     }
 

@@ -392,7 +392,7 @@ impl LoggedProgress {
         let before = std::mem::replace(&mut self.log_bytes, stats.log_bytes);
         if stats.log_bytes < before / 2 && before > HEAP_TRIM_LOG_BYTES {
             // A checkpoint has freed the memory of many small writes.
-            tokio::task::spawn_blocking(crate::io::buffers::trim_heap);
+            common_net::task::spawn_blocking(crate::io::buffers::trim_heap);
         }
     }
 }

@@ -89,7 +89,7 @@ impl PositionReports {
             if self.report(masters).await && std::mem::take(&mut self.accepts_loss) {
                 // Delete the marker file, so that it does not also accept a future loss.
                 let file = self.dir.join(ACCEPT_LOSS_FILE);
-                tokio::task::spawn_blocking(move || {
+                common_net::task::spawn_blocking(move || {
                     if let Err(error) = std::fs::remove_file(&file) {
                         tracing::error!(%error, path = %file.display(), "cannot delete this file; delete it by hand");
                     }

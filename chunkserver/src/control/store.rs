@@ -125,7 +125,7 @@ async fn relay_shard_messages(
             FromShard::Query(query) => {
                 let (masters, to) = (masters.clone(), to.clone());
                 let (store, session) = *current.lock();
-                tokio::spawn(async move {
+                common_net::task::spawn(async move {
                     let request = query.request(store, session);
                     let began = Instant::now();
                     let answer = match ask(&masters, &request, REQUEST_TIMEOUT).await {

@@ -75,7 +75,7 @@ impl DiskShare {
             tokio::time::sleep(POLL_INTERVAL).await;
             let dir = self.dir.clone();
             // Ignore errors here: if the disk has failed, its next operation reports that.
-            if let Ok(Ok(free)) = tokio::task::spawn_blocking(move || usable_space(&dir)).await {
+            if let Ok(Ok(free)) = common_net::task::spawn_blocking(move || usable_space(&dir)).await {
                 self.free_bytes.store(free, Ordering::Relaxed);
             }
         }

@@ -128,7 +128,7 @@ impl KnownFiles {
         loop {
             let known = self.clone();
             // The thread is only cancelled when the process ends.
-            let Ok(looked) = tokio::task::spawn_blocking(move || known.check()).await else {
+            let Ok(looked) = common_net::task::spawn_blocking(move || known.check()).await else {
                 return std::future::pending().await;
             };
             match looked {

@@ -150,7 +150,7 @@ impl Sock {
             socket.connect_timeout(&addr.into(), limit)?;
             io::Result::Ok(socket.into())
         };
-        let stream = tokio::task::spawn_blocking(dial).await.map_err(io::Error::other)??;
+        let stream = common_net::task::spawn_blocking(dial).await.map_err(io::Error::other)??;
         Sock::new(stream, engine)
     }
 

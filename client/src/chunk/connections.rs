@@ -296,7 +296,7 @@ impl StoreConns {
             .entry((store, ConnClass::Control))
             .or_default()
             .clone();
-        tokio::spawn(async move {
+        common_net::task::spawn(async move {
             let dialled =
                 Conn::dial_measuring(&addr, &who, Expected::Server(server), CONNECT_TIMEOUT, &distances)
                     .await;

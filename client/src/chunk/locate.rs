@@ -140,7 +140,7 @@ impl ChunkIo {
                     local.first_local_store(cluster, &order).map(|store| (store.id, Some(store)))
                 }
             };
-            let (id, store) = tokio::task::spawn_blocking(search).await.ok()??;
+            let (id, store) = common_net::task::spawn_blocking(search).await.ok()??;
             let conn = self.conn(id, ConnClass::Control).await.ok()?;
             if is_secured && !conn.is_near() {
                 // The store is remote, so some other process listens under its local socket name.
@@ -157,7 +157,7 @@ impl ChunkIo {
                     let ticket = FileTicket::new(frame.payload[..].try_into().ok()?);
                     let local = self.local_stores.clone();
                     let connect = move || local.store(cluster, id, Some(ticket));
-                    tokio::task::spawn_blocking(connect).await.ok()??
+                    common_net::task::spawn_blocking(connect).await.ok()??
                 }
             };
             let window = LocatedRange {

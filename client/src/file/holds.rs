@@ -30,7 +30,7 @@ impl OrphanHold {
         let mut held = client.inner.orphan_holds.0.lock().expect("never poisoned");
         *held.hold_counts.entry(file).or_default() += 1;
         if !std::mem::replace(&mut held.has_renewal_task, true) {
-            tokio::spawn(renew_holds(Arc::downgrade(&client.inner)));
+            common_net::task::spawn(renew_holds(Arc::downgrade(&client.inner)));
         }
         OrphanHold { client: client.clone(), file }
     }

@@ -9,13 +9,13 @@ use crate::{Config, Error};
 use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{ClusterId, Principal, PublicKey};
+use common_net::task::spawn_blocking;
 use common_net::{Conn, Credential, CredentialFile, Credentials, Expected, Introduction, change_private};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Notify, OwnedMutexGuard};
-use tokio::task::spawn_blocking;
 
 const RENEW_EVERY: Duration = Duration::from_secs(3600);
 /// Pause after a failed renewal, between searches for a credential file, and before the second step of a
@@ -122,9 +122,13 @@ impl Certificate {
             return;
         }
         let first = self.first_check.clone().try_lock_owned().ok().map(Arc::new);
-        tokio::spawn(master_list::refresh_addresses(Arc::downgrade(masters), first.clone()));
-        tokio::spawn(super::activity::report_periodically(Arc::downgrade(masters)));
-        tokio::spawn(refresh_certificate(Arc::downgrade(masters), self.wake_renewal.clone(), first));
+        common_net::task::spawn(master_list::refresh_addresses(Arc::downgrade(masters), first.clone()));
+        common_net::task::spawn(super::activity::report_periodically(Arc::downgrade(masters)));
+        common_net::task::spawn(refresh_certificate(
+            Arc::downgrade(masters),
+            self.wake_renewal.clone(),
+            first,
+        ));
     }
 
     /// Waits for the first check of the credential file, the only check that a short-lived program gets.

@@ -4,12 +4,12 @@ use super::Masters;
 use crate::masters::certificate::CredentialOnDisk;
 use common::ClusterId;
 use common::wire::client_master::MasterRequest;
+use common_net::task::spawn_blocking;
 use common_net::{CredentialFile, change_private};
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
-use tokio::task::spawn_blocking;
 
 /// How long a closing client may wait for the first list of masters.
 const FIRST_LIST_TIMEOUT: Duration = Duration::from_millis(200);

@@ -81,7 +81,7 @@ impl ChangeInFlight {
             // Invalidate in the background: either the kernel holds the directory's lock until it gets the
             // reply, or no program depends on the invalidation.
             if !drop.names.is_empty() || !drop.inodes.is_empty() {
-                tokio::spawn(self.cache.clone().invalidate_local(drop));
+                common_net::task::spawn(self.cache.clone().invalidate_local(drop));
             }
         } else if !drop.inodes.is_empty() {
             self.cache.clone().invalidate_local(drop).await;
@@ -93,7 +93,7 @@ impl Drop for ChangeInFlight {
     fn drop(&mut self) {
         if let Some(own) = self.change.take() {
             let drop = self.cache.names().end_change(boot_time(), own, None);
-            tokio::spawn(self.cache.clone().invalidate_local(drop));
+            common_net::task::spawn(self.cache.clone().invalidate_local(drop));
         }
     }
 }
@@ -104,7 +104,7 @@ impl Masters {
         let names = Mutex::new(CachedNames::new(ClientId(rand::random())));
         let cache = Arc::new(NameCache { names, invalidate_in_kernel, lease_wanted: Notify::new() });
         if self.names.set(cache.clone()).is_ok() {
-            tokio::spawn(cache.keep_lease(self.clone()));
+            common_net::task::spawn(cache.keep_lease(self.clone()));
         }
     }
 }

@@ -181,7 +181,7 @@ impl WriteReports {
         };
         if !is_due {
             let reports = self.clone();
-            tokio::spawn(async move { reports.send_at(now + wait).await });
+            common_net::task::spawn(async move { reports.send_at(now + wait).await });
         }
         if is_full {
             // After an error, a background task tries again.

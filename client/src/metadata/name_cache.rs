@@ -57,7 +57,7 @@ impl Client {
         }
         if cache.names().should_list_after_miss(boot_time(), directory) {
             let client = self.clone();
-            tokio::spawn(async move { client.list_for_cache(directory).await });
+            common_net::task::spawn(async move { client.list_for_cache(directory).await });
         }
         self.look_up_at_masters(cache, path, directory, Some(name)).await?.ok_or_else(absent)
     }

@@ -65,7 +65,7 @@ impl Client {
         }
         waiting.insert(file, config.clone());
         if !self.inner.seals.has_send_task.swap(true, Ordering::AcqRel) {
-            tokio::spawn(self.clone().send_seals_in_rounds());
+            common_net::task::spawn(self.clone().send_seals_in_rounds());
         }
     }
 

@@ -39,7 +39,11 @@ impl Wake for Continuation {
 /// Runs the first step of a future on the calling thread. If the future has to wait, it becomes a task of the
 /// runtime when it is woken.
 pub fn begin(runtime: &Handle, future: impl Future<Output = ()> + Send + 'static) {
-    let mut task: Task = Box::pin(future);
+    begin_boxed(runtime, Box::pin(future));
+}
+
+/// The body of `begin`, which is compiled once for all kinds of requests.
+fn begin_boxed(runtime: &Handle, mut task: Task) {
     let rest = Arc::new(Continuation { runtime: runtime.clone(), state: Mutex::new(State::FirstPoll) });
     let waker = Waker::from(rest.clone());
     let _entered = runtime.enter();

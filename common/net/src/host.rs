@@ -9,6 +9,7 @@ pub mod files;
 pub mod paths;
 pub(crate) mod private_file;
 pub(crate) mod send_queue;
+pub mod task;
 pub(crate) mod tune;
 
 /// The name of this machine; empty if the kernel does not show it.

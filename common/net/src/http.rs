@@ -238,7 +238,7 @@ async fn respond(
     let headers =
         headers.filter_map(|(name, value)| Some((name.as_str(), str::from_utf8(value.as_bytes()).ok()?)));
     let request = Request { query: query.into(), ..Request::new(path, from, &headers.collect::<Vec<_>>()) };
-    tokio::task::spawn_blocking(move || routes(&request)).await.map_err(io::Error::other)
+    crate::task::spawn_blocking(move || routes(&request)).await.map_err(io::Error::other)
 }
 
 /// Answers the paths that all processes have: `/healthz`, `/readyz` and `/metrics`. `ready` says why the

@@ -33,6 +33,8 @@ pub use credentials::credential::{Credential, CredentialFile, Credentials, Plain
 pub use credentials::token::{Token, hash_of};
 pub use host::buffers::Buffer;
 pub use host::private_file::{change_private, write_for_owner_of_directory, write_private};
+#[doc(hidden)]
+pub use host::task;
 pub use host::tune::{listen, socket, time_namespace, tune};
 pub use host::{address, config, disk, files, host_name, paths};
 #[cfg(feature = "http")]

@@ -129,7 +129,7 @@ impl TlsRollout {
             return Ok(known == key);
         }
         let dir = self.dir.clone();
-        tokio::task::spawn_blocking(move || {
+        common_net::task::spawn_blocking(move || {
             let Some(AccessCommand::Found { authority, mut members }) = founding::read(&dir)? else {
                 bail!("the command was withdrawn");
             };
@@ -191,7 +191,7 @@ pub async fn run(master: Arc<Master>, rollout: Arc<TlsRollout>) {
         if !is_followed && master.credentials.get().is_some() && is_founded() {
             tracing::info!("this master knows the authority");
             is_followed = true;
-            tokio::spawn(rotation::follow(master.clone()));
+            common_net::task::spawn(rotation::follow(master.clone()));
         }
         let why = match step(&master, &rollout, &mut refused_since).await {
             Ok(()) => String::new(),
@@ -249,7 +249,7 @@ async fn update_plain_policy(master: &Master, refused_since: &mut Option<Instant
 async fn set_plain(master: &Master, plain: Plain) -> anyhow::Result<()> {
     // The disk may be slow, and Raft must not wait for it.
     let dir = master.dir.clone();
-    tokio::task::spawn_blocking(move || credential::save_plain(&dir, plain)).await??;
+    common_net::task::spawn_blocking(move || credential::save_plain(&dir, plain)).await??;
     master.credentials.set_plain(plain);
     Ok(())
 }
@@ -260,7 +260,7 @@ async fn install_certificate(master: &Master, file: &CredentialFile) -> anyhow::
     // Write the file `plain` first: without it, a master that has a certificate makes only TLS connections.
     set_plain(master, Plain::Used).await?;
     let (dir, file) = (master.dir.clone(), file.clone());
-    tokio::task::spawn_blocking(move || credential::save(&dir, &file)).await??;
+    common_net::task::spawn_blocking(move || credential::save(&dir, &file)).await??;
     master.credentials.set(credential);
     Ok(())
 }

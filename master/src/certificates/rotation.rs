@@ -241,5 +241,5 @@ async fn replace_credential(master: &Master, file: &CredentialFile) -> anyhow::R
 /// Writes a file with a private key. The disk may be slow, and Raft must not wait for it.
 async fn save(dir: &Path, name: &'static str, file: &CredentialFile) -> anyhow::Result<()> {
     let (dir, file) = (dir.to_owned(), file.clone());
-    tokio::task::spawn_blocking(move || credential::save_as(&dir, name, &file)).await?
+    common_net::task::spawn_blocking(move || credential::save_as(&dir, name, &file)).await?
 }

@@ -195,8 +195,12 @@ async fn survey_stores(
     let known: BTreeSet<StoreId> = state.all_stores().map(|(id, _)| id).filter(is_awaited).collect();
     let (state, lost, listings) = (state.clone(), lost.to_vec(), Mutex::default());
     let server = Arc::new(SurveyServer { state, lost_stores: lost, joining, listings });
-    let serving =
-        tokio::spawn(common_net::serve_as(listener, config.cluster_id(), credentials, server.clone()));
+    let serving = common_net::task::spawn(common_net::serve_as(
+        listener,
+        config.cluster_id(),
+        credentials,
+        server.clone(),
+    ));
     let mut before = None;
     let mut refused = BTreeMap::new();
     loop {

@@ -220,7 +220,8 @@ impl LogStore {
                 Some((read, entries)) if *read == sequence => entries.clone(),
                 _ => {
                     let dir = self.dir.clone();
-                    let read = tokio::task::spawn_blocking(move || segment::entries(&dir, sequence)).await;
+                    let read =
+                        common_net::task::spawn_blocking(move || segment::entries(&dir, sequence)).await;
                     let entries = match read.map_err(io::Error::other)? {
                         Ok(entries) => Arc::new(entries),
                         // The entry was purged meanwhile, and its segment reused.

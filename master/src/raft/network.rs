@@ -222,7 +222,7 @@ impl RaftClient {
         let mut parts = split_long_parts(snapshot.snapshot.parts().map_err(unreadable)?.skip(1));
         let _: () = self.call(RaftCall::SnapshotBegin, &(vote, snapshot.meta), SNAPSHOT_TIMEOUT).await?;
         loop {
-            let read = tokio::task::spawn_blocking(move || {
+            let read = common_net::task::spawn_blocking(move || {
                 let batch = next_batch(&mut parts);
                 batch.map(|batch| (batch, parts))
             });
@@ -519,7 +519,7 @@ fn arguments<T: DeserializeOwned>(frame: &Frame) -> Result<T, Code> {
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Code> {
-    let done = tokio::task::spawn_blocking(work).await.map_err(io::Error::other).flatten();
+    let done = common_net::task::spawn_blocking(work).await.map_err(io::Error::other).flatten();
     done.map_err(|error| {
         tracing::warn!(%error, "cannot write the Raft snapshot that another master sends");
         Code::Unavailable

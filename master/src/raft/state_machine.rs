@@ -151,7 +151,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let (images, header, state) = (self.images.clone(), meta.clone(), self.state.clone());
         // Decoding and freeing the state of millions of files takes seconds. The follower continues
         // meanwhile.
-        let installed = tokio::task::spawn_blocking(move || {
+        let installed = common_net::task::spawn_blocking(move || {
             let mut installed = images.install(&header, &image)?;
             std::mem::swap(&mut *state.write(), &mut installed);
             Ok(())

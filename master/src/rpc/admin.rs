@@ -17,7 +17,7 @@ impl Rpc {
     ) -> RpcResult<T> {
         self.leader.ensure_linearizable().await?;
         let (now_ns, state) = (self.leader.log_time_ns(), self.leader.state().clone());
-        let answer = tokio::task::spawn_blocking(move || ask(&state, now_ns)).await;
+        let answer = common_net::task::spawn_blocking(move || ask(&state, now_ns)).await;
         Ok(answer.map_err(|error| Refusal::new(Code::Unavailable, error))??)
     }
 

@@ -70,7 +70,7 @@ impl Backups {
                     Ok(transfer) => drop(known.insert(id, (Instant::now(), transfer))),
                     Err(error) => return MasterReply::refused(Code::Unavailable, error),
                 }
-                tokio::spawn(self.clone().expire(id));
+                common_net::task::spawn(self.clone().expire(id));
             }
             match known.get_mut(&id) {
                 Some((last_request, transfer)) => {

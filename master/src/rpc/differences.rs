@@ -105,7 +105,7 @@ impl DifferenceLists {
         }
         let list = Arc::new(tokio::sync::Mutex::new(start()?));
         lists.insert(key, (Instant::now(), list.clone()));
-        tokio::spawn(self.clone().expire(key));
+        common_net::task::spawn(self.clone().expire(key));
         Ok(Some(list))
     }
 

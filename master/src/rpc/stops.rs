@@ -31,7 +31,7 @@ impl Rpc {
         let masters = self.members_when(|_| !involves_masters).await?;
         let (state, live) = self.master.live_stores().await?;
         let stops = StopCheck::new(state, live, masters, self.leader.log_time_ns());
-        let answer = tokio::task::spawn_blocking(move || ask(&stops)).await;
+        let answer = common_net::task::spawn_blocking(move || ask(&stops)).await;
         Ok(answer.map_err(|error| Refusal::new(Code::Unavailable, error))??)
     }
 

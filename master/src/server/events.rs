@@ -49,6 +49,6 @@ impl Master {
     /// Like `record_event`, but in the background.
     pub fn record_in_background(self: &Arc<Self>, note: EventNote) {
         let master = self.clone();
-        tokio::spawn(async move { master.record_event(note, None).await });
+        common_net::task::spawn(async move { master.record_event(note, None).await });
     }
 }

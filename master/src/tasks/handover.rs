@@ -54,7 +54,7 @@ pub async fn watch_disk_space(leader: Arc<Leader>, disk_space: Arc<DiskSpace>, l
         tokio::time::sleep(DISK_SPACE_TICK).await;
         let Some(short_for) = disk_space.low_for() else { continue };
         let (again, log) = (disk_space.clone(), log.clone());
-        let looked = tokio::task::spawn_blocking(move || {
+        let looked = common_net::task::spawn_blocking(move || {
             log.prepare_segment();
             again.retry_reservation();
         });

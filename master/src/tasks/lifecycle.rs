@@ -30,7 +30,7 @@ pub async fn run(master: Arc<Master>, delegations: Arc<DelegationRecaller>) {
             continue;
         }
         let (began, now, state) = (Instant::now(), leader.now(), leader.state().clone());
-        let step = tokio::task::spawn_blocking(move || (scan.step(now, wall_ns(), state), scan));
+        let step = common_net::task::spawn_blocking(move || (scan.step(now, wall_ns(), state), scan));
         // The step is cancelled only when the master ends.
         let Ok((batch, advanced)) = step.await else { return };
         scan = advanced;

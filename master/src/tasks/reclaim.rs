@@ -98,7 +98,7 @@ async fn reclaim_for_stores(leader: &Leader, search: &mut ReclaimSearch) -> Opti
         });
     }
     let mut taken = std::mem::take(search);
-    let round = tokio::task::spawn_blocking(move || (taken.run_round(&state, claimed_ns), taken));
+    let round = common_net::task::spawn_blocking(move || (taken.run_round(&state, claimed_ns), taken));
     // The round is cancelled only when the master ends.
     let (ReclaimFinding { reclaim, exhausted_until_ns: useless_until_ns }, searched) = round.await.ok()?;
     *search = searched;

@@ -99,7 +99,7 @@ impl CallingProcess {
 
     /// Whether the thread is in a system call of the `stat` family; `false` if that is unknown.
     pub async fn calls_stat(self) -> bool {
-        let Ok(Some(call)) = tokio::task::spawn_blocking(move || self.system_call()).await else {
+        let Ok(Some(call)) = client::task::spawn_blocking(move || self.system_call()).await else {
             return false;
         };
         #[cfg(target_arch = "x86_64")]
@@ -111,7 +111,7 @@ impl CallingProcess {
 
     /// Whether `group` is a supplementary group of the thread; `false` if that is unknown.
     pub async fn is_in_group(self, group: u32) -> bool {
-        let status = tokio::task::spawn_blocking(move || self.read_proc("status"))
+        let status = client::task::spawn_blocking(move || self.read_proc("status"))
             .await
             .ok()
             .flatten()
@@ -122,7 +122,7 @@ impl CallingProcess {
 
     /// Whether the thread has no address space; `false` if that is unknown.
     pub async fn is_kernel_thread(self) -> bool {
-        let status = tokio::task::spawn_blocking(move || self.read_proc("status")).await;
+        let status = client::task::spawn_blocking(move || self.read_proc("status")).await;
         status.ok().flatten().is_some_and(|status| procfs::field(&status, "VmSize").is_none())
     }
 
@@ -146,7 +146,7 @@ impl CallingProcess {
     /// Evaluates `is_over` for the program's current signals and waiting time. Never returns if the signals
     /// cannot be read.
     async fn check_signals(self, is_over: fn(&Signals, Duration) -> bool, waited: Duration) -> bool {
-        match tokio::task::spawn_blocking(move || self.signals()).await {
+        match client::task::spawn_blocking(move || self.signals()).await {
             Ok(Some(signals)) => is_over(&signals, waited),
             _ => pending().await,
         }
@@ -195,7 +195,7 @@ impl CallingProcess {
             () = self.wait_for_signals(is_over) => {
                 request.is_abandoned.store(true, Ordering::Release);
                 request.on_abandoned.notify_waiters();
-                tokio::spawn(async move { operation.await.map(cleanup) });
+                client::task::spawn(async move { operation.await.map(cleanup) });
                 Err(Errno::EINTR)
             }
         }

@@ -40,7 +40,7 @@ impl Mount {
         }
         for file in self.handles.losses().files() {
             let view = self.view.clone();
-            tokio::spawn(async move { view.invalidate_pages(file, 0, 0).await });
+            client::task::spawn(async move { view.invalidate_pages(file, 0, 0).await });
         }
     }
 

@@ -235,7 +235,7 @@ impl PendingChanges {
             if !new.has_unsent.swap(true, Ordering::AcqRel) {
                 self.new_files.unsent_files.fetch_add(1, Ordering::AcqRel);
                 let pending = self.clone();
-                tokio::spawn(async move {
+                client::task::spawn(async move {
                     tokio::time::sleep(DEFER_TIME_MAX).await;
                     pending.send_deferred(id).await;
                 });
@@ -256,7 +256,7 @@ impl PendingChanges {
         let send = |changes: Changes| {
             let (client, handles) = (self.client.clone(), self.handles.clone());
             let hides_data = changes.mode.is_some_and(|mode| mode & READ_BY_ALL != READ_BY_ALL);
-            tokio::spawn(async move {
+            client::task::spawn(async move {
                 match (client.change(inode_path(id), changes).await, handles.get(id)) {
                     (Err(error), Some(file)) => {
                         if hides_data {

@@ -151,8 +151,8 @@ impl WriteBehindSender {
         {
             return Err(explain(error));
         }
-        tokio::spawn(sender.clone().send_changes());
-        tokio::spawn(sender.clone().renew_delegations());
+        client::task::spawn(sender.clone().send_changes());
+        client::task::spawn(sender.clone().renew_delegations());
         Ok(sender)
     }
 
@@ -207,7 +207,7 @@ impl WriteBehindSender {
             }
             if self.core().numbers_left() < SPARE_INODES_MIN {
                 let sender = self.clone();
-                tokio::spawn(async move { sender.reserve_inodes().await });
+                client::task::spawn(async move { sender.reserve_inodes().await });
             }
         }
     }
@@ -259,7 +259,7 @@ impl WriteBehindSender {
             return handles.unpin(named.file);
         }
         // The masters got the name before all bytes were there.
-        tokio::spawn(async move {
+        client::task::spawn(async move {
             if let Err(error) = open.report().await {
                 tracing::warn!(%error, file = %named.file, "cannot report the length of a new file");
             }

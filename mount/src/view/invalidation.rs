@@ -102,7 +102,7 @@ impl KernelView {
     /// reply without sending it, or lost a `forget` request.
     pub async fn forget_unknown_inodes(self: &Arc<Self>, files: Vec<FileId>) {
         let view = self.clone();
-        let _ = tokio::task::spawn_blocking(move || {
+        let _ = client::task::spawn_blocking(move || {
             let Some(kernel) = view.kernel.get() else { return };
             let unknown = files.into_iter().filter(|file| !kernel.invalidate_attr(view.ino(*file)));
             unknown.for_each(|file| view.inodes.forget(file, u64::MAX));
@@ -117,7 +117,7 @@ impl KernelView {
         let view = self.clone();
         // This can block: the kernel may first write back pages of an inode that it evicts, and this mount
         // must serve those writes.
-        let attrs = tokio::task::spawn_blocking(move || {
+        let attrs = client::task::spawn_blocking(move || {
             let Some(kernel) = view.kernel.get() else { return };
             for (inode, in_flight_until) in inodes {
                 while !kernel.invalidate_attr(view.ino(inode))
@@ -185,7 +185,7 @@ impl KernelView {
         if began.elapsed() > LATE_REPLY_AFTER {
             let place = place.filter(|_| self.caches_names()).cloned();
             let (view, inode) = (self.clone(), attr.map(|attr| attr.file));
-            tokio::spawn(async move {
+            client::task::spawn(async move {
                 if let Some(inode) = inode {
                     view.invalidate_pages(inode, -1, 0).await;
                 }
@@ -219,7 +219,7 @@ impl KernelView {
         let Some(kernel) = self.kernel.get() else { return };
         let (notifier, isolation) = (kernel.notifier.clone(), kernel.pool.clone());
         let notify = move || isolation.run(move || what(notifier.clone()));
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(notify).await {
+        if let Ok(Err(error)) = client::task::spawn_blocking(notify).await {
             tracing::debug!(%error, "the kernel had dropped this entry already");
         }
     }

@@ -116,7 +116,7 @@ impl KernelView {
         began: Instant,
     ) -> Outcome<()> {
         if let Some((directory, name)) = self.recent_names.stale_name(attr, &place, thread, began.elapsed()) {
-            let renames = tokio::task::spawn_blocking(move || CallingProcess(thread).is_renaming()).await;
+            let renames = client::task::spawn_blocking(move || CallingProcess(thread).is_renaming()).await;
             if renames.ok().flatten() != Some(false) {
                 let view = self.clone();
                 let dropped = tokio::spawn(async move { view.invalidate_name(directory, name).await });

@@ -47,7 +47,7 @@ impl FlushTimer {
             std::mem::replace(&mut files.files_by_due, later)
         };
         for file in due.into_values().filter_map(|file| file.upgrade()) {
-            tokio::spawn(OpenFile(file).flush_on_timer());
+            common_net::task::spawn(OpenFile(file).flush_on_timer());
         }
     }
 

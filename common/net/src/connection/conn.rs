@@ -172,7 +172,7 @@ impl Conn {
         });
         let (queue, rest) = mpsc::channel(QUEUE_FRAMES);
         let reader = tokio::spawn(read_loop(read, shared.clone()));
-        tokio::spawn(write_loop(rest, shared.clone(), reader));
+        crate::task::spawn(write_loop(rest, shared.clone(), reader));
         Conn { shared, queue }
     }
 

@@ -111,7 +111,7 @@ impl DialTimer {
     pub fn finish_in_background(&self, attempt: impl Future + Send + 'static) {
         let is_known = |distance: &SharedRtt| self.is_connected() && distance.get().is_measured();
         if !self.rtt.as_ref().is_none_or(is_known) {
-            tokio::spawn(async { drop(tokio::time::timeout(BACKGROUND_DIAL_TIMEOUT, attempt).await) });
+            crate::task::spawn(async { drop(tokio::time::timeout(BACKGROUND_DIAL_TIMEOUT, attempt).await) });
         }
     }
 }

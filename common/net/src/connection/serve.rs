@@ -149,7 +149,7 @@ pub(crate) async fn serve_up_to(
             Ok((read, write)) => {
                 let place = limits.handshake_slots.acquire().await;
                 let (credentials, handler, limits) = (credentials.clone(), handler.clone(), limits.clone());
-                tokio::spawn(async move {
+                crate::task::spawn(async move {
                     serve_connection(read, write, cluster, &credentials, handler, place, &limits).await
                 });
             }

@@ -62,7 +62,7 @@ impl Spares {
     fn fill(&self, addr: &str, dial: Dial) -> Arc<Slot> {
         let slot = Arc::new(Slot::default());
         let (kept, mut outcome) = (slot.clone(), slot.clone().try_lock_owned().expect("it is new"));
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             *outcome = Some(dial.await);
             drop(outcome);
             tokio::time::sleep(SPARE_TTL).await;

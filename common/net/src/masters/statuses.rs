@@ -104,7 +104,7 @@ pub mod tests {
     async fn a_master_that_refuses_one_connection_is_not_silent() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let addr = listener.local_addr().expect("an address").to_string();
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             drop(listener.accept().await);
             serve(listener, CLUSTER, Arc::new(Master)).await;
         });

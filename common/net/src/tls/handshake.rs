@@ -56,7 +56,7 @@ fn step_on_pool(
                 Err(error) => Err((error, send)),
             }
         };
-        tokio::task::spawn_blocking(compute).await.map_err(|_| broken("the process ends"))?
+        crate::task::spawn_blocking(compute).await.map_err(|_| broken("the process ends"))?
     })
 }
 

@@ -35,7 +35,7 @@ fn stat_of(pid: u32) -> Option<ProcessStat> {
 }
 
 async fn run_blocking<T: Send + 'static>(how: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    tokio::time::timeout(PROC_READ_TIMEOUT, tokio::task::spawn_blocking(how)).await.ok()?.ok()
+    tokio::time::timeout(PROC_READ_TIMEOUT, client::task::spawn_blocking(how)).await.ok()?.ok()
 }
 
 impl ClosingProcess {

@@ -50,7 +50,7 @@ impl WriteBehindSender {
             self.predictor().plan_prefetch(directory, Instant::now())
         };
         if let Some(others) = others {
-            tokio::spawn(self.clone().prefetch_delegations(directory, others));
+            client::task::spawn(self.clone().prefetch_delegations(directory, others));
         }
     }
 

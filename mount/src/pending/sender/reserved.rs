@@ -58,7 +58,7 @@ impl WriteBehindSender {
             }
         } else if left < SPARE_FILES_MIN && self.reserve_lock.try_lock().is_ok() {
             let (sender, policy) = (self.clone(), policy.clone());
-            tokio::spawn(async move {
+            client::task::spawn(async move {
                 let _alone = sender.reserve_lock.lock().await;
                 let has = sender.reserved_files.lock().get(&policy).map_or(0, VecDeque::len);
                 if has < SPARE_FILES_MIN {
