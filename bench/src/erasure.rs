@@ -262,6 +262,6 @@ impl Bench {
 }
 
 fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
+    common::cold::sort_by(&mut values, f64::total_cmp);
     values[values.len() / 2]
 }

@@ -79,7 +79,7 @@ fn measure_disk(path: &Path) -> anyhow::Result<(f64, f64, f64, f64)> {
         sync.write_all_at(&block[..4096], i * 4096)?;
         times.push(began.elapsed().as_secs_f64() * 1e6);
     }
-    times.sort_by(f64::total_cmp);
+    common::cold::sort_by(&mut times, f64::total_cmp);
     Ok((write, rewrite, read, times[times.len() / 2]))
 }
 

@@ -126,7 +126,7 @@ impl Loads<'_> {
             order.reverse();
         }
         let [base, mut measured] = rows.map(|mut rows| {
-            rows.sort_by(|a, b| rate(a).total_cmp(&rate(b)));
+            common::cold::sort_by(&mut rows, |a, b| rate(a).total_cmp(&rate(b)));
             rows.swap_remove(rows.len() / 2)
         });
         measured.baseline_ratio = Some((rate(&measured) / rate(&base), comparison.baseline_label));

@@ -80,7 +80,7 @@ impl Latencies {
     fn p99(&self, during: &Range<Instant>) -> anyhow::Result<f64> {
         let within = self.0.iter().filter(|(began, _)| during.contains(began));
         let mut times: Vec<Duration> = within.map(|(_, took)| *took).collect();
-        times.sort_unstable();
+        common::cold::sort(&mut times);
         let time = times.get(times.len() * 99 / 100).context("no write was measured; use more chunks")?;
         Ok(time.as_secs_f64() * 1e3)
     }

@@ -131,14 +131,16 @@ async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<Server
     let is_ours = |at: &usize| owners.get(at).is_none_or(|dir| dir.server.is_none() || dir.server == uuid);
     let mut copies: Vec<_> = copies.into_iter().map(|(at, copy)| (is_ours(&at), copy)).collect();
     // Prefer the newest copy: a disk that was offline during a renewal has an old certificate.
-    copies.sort_by_key(|(_, copy)| Reverse(copy.as_ref().ok().and_then(|copy| copy.modified_at)));
+    common::cold::sort_by_key(&mut copies, |(_, copy)| {
+        Reverse(copy.as_ref().ok().and_then(|copy| copy.modified_at))
+    });
     let credential = choose_credential(copies)?;
     let cluster = clusters.into_values().next().map(ClusterId);
     let cluster = cluster.or_else(|| credential.as_ref().map(|copy| copy.latest.credential.cluster()));
     let cluster = cluster.unwrap_or(ClusterId(0));
     has_pending_key &= credential.is_none();
     discovered_masters.retain(|addr| !masters.contains(addr));
-    discovered_masters.sort();
+    common::cold::sort(&mut discovered_masters);
     discovered_masters.dedup();
     Ok(ServerIdentity { cluster, uuid, credential, has_pending_key, discovered_masters })
 }
@@ -146,7 +148,7 @@ async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<Server
 /// Chooses the server's credential: the first intact copy, preferably from one of its own disks (`true`).
 /// Fails if all copies are damaged, since without a credential the server's ports would be open to everybody.
 fn choose_credential<T>(mut copies: Vec<(bool, anyhow::Result<T>)>) -> anyhow::Result<Option<T>> {
-    copies.sort_by_key(|(is_ours, copy)| (copy.is_err(), !is_ours));
+    common::cold::sort_by_key(&mut copies, |(is_ours, copy)| (copy.is_err(), !is_ours));
     copies.into_iter().next().map(|(_, copy)| copy).transpose()
 }
 

@@ -6,6 +6,8 @@
 pub mod acl;
 pub mod checksum;
 pub mod code;
+#[doc(hidden)]
+pub mod cold;
 pub mod erasure;
 pub mod fence;
 pub mod id;

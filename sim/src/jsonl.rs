@@ -295,7 +295,7 @@ impl<W: Write> JsonNode<W> {
         let me = self.store_named(&self.name).expect("init checked");
         // If this node has a replica, it is the first in the chain.
         let mut chain = config.members.clone();
-        chain.sort_by_key(|m| *m != me);
+        common::cold::sort_by_key(&mut chain, |m| *m != me);
         let handle = config.handle;
         let (primary, members) = (config.primary, config.members.len() as u8);
         let msg = ClientChunk::Write {

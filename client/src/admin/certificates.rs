@@ -225,7 +225,7 @@ impl Client {
 
 /// The addresses of all masters, the leader's first: a join token holds one address, which must be live.
 fn master_addresses(mut status: Status) -> Vec<String> {
-    status.masters.sort_by_key(|(id, ..)| Some(*id) != status.leader);
+    common::cold::sort_by_key(&mut status.masters, |(id, ..)| Some(*id) != status.leader);
     status.masters.into_iter().map(|(_, addr, _)| addr).collect()
 }
 

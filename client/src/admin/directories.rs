@@ -35,7 +35,7 @@ impl Client {
         let why = "the leading master is of an earlier build, which cannot list quotas: name a directory, or \
                    upgrade the masters";
         let mut all = if_supported(all.await)?.ok_or_else(|| needs_upgrade(why))?;
-        all.sort_by(|a, b| a.path.cmp(&b.path));
+        common::cold::sort_by(&mut all, |a, b| a.path.cmp(&b.path));
         Ok(all)
     }
 
@@ -52,7 +52,7 @@ impl Client {
             let page = unpack!(reply.ok_or_else(|| needs_upgrade(why))?, Accounts, "accounts")?;
             all.cluster = all.cluster.or(page.cluster);
             if page.quotas.is_empty() {
-                all.quotas.sort_by(|a, b| a.path.cmp(&b.path));
+                common::cold::sort_by(&mut all.quotas, |a, b| a.path.cmp(&b.path));
                 return Ok(all);
             }
             all.quotas.extend(page.quotas);

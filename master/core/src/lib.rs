@@ -409,7 +409,7 @@ impl Metadata {
                     assert_eq!(*entries, children.len() as u64, "{id} counts its entries wrongly");
                     let dirs = children.iter().filter(|child| self.tree.is_directory(**child)).count();
                     assert_eq!(*directories, dirs as u64, "{id} counts its directories wrongly");
-                    children.sort();
+                    common::cold::sort(&mut children);
                     children.dedup();
                     let sum = children
                         .into_iter()

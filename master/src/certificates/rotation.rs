@@ -78,10 +78,10 @@ fn trusted_authorities(master: &Master) -> Vec<PublicKey> {
 /// is lost.
 async fn save_master_addrs(master: &Master) -> anyhow::Result<()> {
     let mut masters = master.master_addrs();
-    masters.sort();
+    common::cold::sort(&mut masters);
     let text = std::fs::read_to_string(master.dir.join(CREDENTIAL_FILE))?;
     let mut file = CredentialFile::parse(&text).map_err(anyhow::Error::msg)?;
-    file.masters.sort();
+    common::cold::sort(&mut file.masters);
     if masters.is_empty() || masters == file.masters {
         return Ok(());
     }

@@ -332,7 +332,7 @@ fn segments_in(dir: &Path) -> io::Result<(SegmentPaths, Vec<PathBuf>)> {
             None => others.push(path),
         }
     }
-    found.sort();
+    common::cold::sort(&mut found);
     Ok((found, others))
 }
 

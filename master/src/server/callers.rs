@@ -194,7 +194,7 @@ impl Callers {
             counts,
         };
         let mut all: Vec<ClientLoad> = sums.into_iter().map(load).collect();
-        all.sort_by_key(|client| Reverse(client.counts.load_score()));
+        common::cold::sort_by_key(&mut all, |client| Reverse(client.counts.load_score()));
         all.truncate(LISTED_CLIENTS_MAX);
         all
     }

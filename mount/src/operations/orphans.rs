@@ -29,7 +29,7 @@ impl Mount {
             let mut files = self.handles.files();
             let unnamed = self.view.inodes().unnamed_files();
             files.extend(&unnamed);
-            files.sort();
+            common::cold::sort(&mut files);
             files.dedup();
             if let Err(error) = self.client.hold(&files).await {
                 tracing::warn!(%error, "cannot keep deleted files that are in use; the masters delete them after one to ten minutes");

@@ -161,7 +161,7 @@ fn asks_for_public_acl(head: &Head, document: &[u8]) -> Result<bool> {
             _ => {}
         }
     }
-    grants.sort_unstable();
+    common::cold::sort(&mut grants);
     grants.dedup();
     match grants[..] {
         [(OWNER_ID, "FULL_CONTROL")] => Ok(false),

@@ -515,7 +515,7 @@ impl Plan {
                 faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told, back_ms } });
             }
         }
-        faults.sort_by_key(|f| f.at_us);
+        common::cold::sort_by_key(&mut faults, |f| f.at_us);
         Plan { scenario: scenario.into(), seed, rules: None, options, faults }
     }
 

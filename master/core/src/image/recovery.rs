@@ -332,7 +332,7 @@ impl Metadata {
             &mut done.truncated_files,
         ] {
             // A file can be listed for several chunks.
-            files.sort();
+            common::cold::sort(files);
             files.dedup();
         }
         self.settle_ledger();

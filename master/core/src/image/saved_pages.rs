@@ -120,7 +120,7 @@ impl SavedPages {
         }
         let mut files: Vec<_> =
             needed.into_iter().filter(|(file, bytes)| 2 * bytes >= file_bytes(*file)).collect();
-        files.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        common::cold::sort_by_key(&mut files, |(_, bytes)| Reverse(*bytes));
         files.into_iter().take(EARLIER_FILES_MAX).map(|(file, _)| file).collect()
     }
 

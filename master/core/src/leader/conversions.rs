@@ -394,7 +394,7 @@ impl Conversions {
             bytes: *bytes,
         };
         let mut waiting: Vec<_> = self.waiting_last_pass.as_ref()?.iter().map(item).collect();
-        waiting.sort_by_key(|item| std::cmp::Reverse(item.bytes));
+        common::cold::sort_by_key(&mut waiting, |item| std::cmp::Reverse(item.bytes));
         Some(waiting)
     }
 }

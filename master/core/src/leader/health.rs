@@ -248,7 +248,7 @@ impl HealthCheck<'_> {
         problems.extend(self.mixed_versions(view));
         problems.extend(self.few_racks_problem(view));
         problems.extend(self.cost_of_next_failure(view));
-        problems.sort_by_key(|problem| Reverse(problem.severity));
+        common::cold::sort_by_key(&mut problems, |problem| Reverse(problem.severity));
         let counts = self.chunks.replica_counts(|store| !view.down_ms.contains_key(&store));
         let chunks = counts.into_iter().map(|c| (c.want, c.live, c.chunks)).collect();
         HealthReport { problems, chunks, usable_free: space.free }
@@ -475,7 +475,7 @@ impl HealthCheck<'_> {
             waits && item.ms >= REPAIR_STALLED_MS && item.live > 0
         };
         let mut stalled: Vec<&RepairItem> = view.repairs.iter().filter(is_stalled).collect();
-        stalled.sort_by_key(|item| Reverse(item.ms));
+        common::cold::sort_by_key(&mut stalled, |item| Reverse(item.ms));
         // Cut off the advice after the `;` of a refusal, which is meant for users, not administrators.
         let why = stalled.first()?.why.split(';').next().unwrap_or_default();
         let remedy = format!(
@@ -501,7 +501,7 @@ impl HealthCheck<'_> {
             )
         };
         let mut stores: Vec<_> = view.corrupt_counts.iter().collect();
-        stores.sort_by_key(|(_, (copies, _))| Reverse(*copies));
+        common::cold::sort_by_key(&mut stores, |(_, (copies, _))| Reverse(*copies));
         let items = self.with_store_names(stores.into_iter().map(|(id, (_, ms))| (*id, *ms)));
         problem_of("CORRUPTION", severity, items, remedy)
     }

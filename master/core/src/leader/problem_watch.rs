@@ -143,7 +143,7 @@ impl ProblemWatch {
                 }
             }
             // Put the problems of single servers before their cluster-wide consequences.
-            notes.sort_by_key(|note| note.object.is_empty());
+            common::cold::sort_by_key(&mut notes, |note| note.object.is_empty());
             for (key, _) in
                 self.open_problems.extract_if(.., |key, _| now.rules_out(key) && last.rules_out(key))
             {

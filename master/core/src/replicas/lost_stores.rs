@@ -85,7 +85,7 @@ impl Metadata {
             }
             down.extend(away);
         }
-        loss.items.sort_by_key(|item| item.handle);
+        common::cold::sort_by_key(&mut loss.items, |item| item.handle);
         Ok(Remaining { loss, unreadable, down: down.into_iter().collect() })
     }
 }

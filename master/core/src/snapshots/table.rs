@@ -142,7 +142,7 @@ impl Snapshots {
     pub fn names_of(&self, root: FileId) -> Vec<(&[u8], FileId)> {
         let of_root = self.iter().filter(|(_, s)| s.head.root == root);
         let mut list: Vec<_> = of_root.map(|(n, s)| (&s.head.name[..], root.in_snapshot(*n))).collect();
-        list.sort();
+        common::cold::sort(&mut list);
         list
     }
 

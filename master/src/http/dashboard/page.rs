@@ -147,7 +147,7 @@ fn safety_section(found: &ClusterReport) -> Markup {
 fn replica_matrix(chunks: &[(u8, u8, u64)]) -> Markup {
     let most = chunks.iter().map(|(wanted, live, _)| (*wanted).max(*live)).max().unwrap_or(0);
     let mut rows: Vec<u8> = chunks.iter().map(|(wanted, ..)| *wanted).collect();
-    rows.sort_unstable();
+    common::cold::sort(&mut rows);
     rows.dedup();
     let count = |wanted: u8, live: u8| -> u64 {
         chunks.iter().filter(|(w, l, _)| (*w, *l) == (wanted, live)).map(|(.., count)| count).sum()
@@ -235,7 +235,7 @@ fn masters_section(found: &ClusterReport) -> Markup {
 fn servers_section(found: &ClusterReport) -> Markup {
     let loads = found.loads();
     let mut stores: Vec<&StoreInfo> = found.stores.iter().collect();
-    stores.sort_by_key(|store| (!found.state_of(store).1, store.store));
+    common::cold::sort_by_key(&mut stores, |store| (!found.state_of(store).1, store.store));
     let cell = |label: &str, text: String| html! { td.number data-label=(label) { (text) } };
     html! {
         section {

@@ -309,7 +309,9 @@ impl DataSource {
                 let chunks = chunks.into_iter().map(|chunk| {
                     let (code, config) = (chunk.config.code(), chunk.config);
                     let mut stores = if config.handle == ChunkHandle::HOLE { vec![] } else { config.members };
-                    stores.sort_by_key(|store| code.is_none() && *store != config.primary);
+                    common::cold::sort_by_key(&mut stores, |store| {
+                        code.is_none() && *store != config.primary
+                    });
                     ChunkRow { handle: config.handle, start: chunk.start, length: chunk.length, code, stores }
                 });
                 Ok(PathContent::File { length: attr.length, chunks: chunks.collect(), count })

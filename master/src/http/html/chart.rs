@@ -90,7 +90,7 @@ impl Render for Chart {
         let class = |n: usize| format!("line{}", n % COLOURS);
         let x = |share: f64| format!("{:.1}", share * WIDTH);
         let mut kinds: Vec<&str> = self.marks.iter().map(|mark| mark.kind).collect();
-        kinds.sort_unstable();
+        common::cold::sort(&mut kinds);
         kinds.dedup();
         html! {
             figure {

@@ -122,7 +122,7 @@ impl PageFiles {
     /// Reads and decodes all pages on several threads, and returns them in the order of the list.
     pub fn load(&self, list: &PageList) -> io::Result<Vec<Page>> {
         let mut by_offset: Vec<(usize, &PageLocation)> = list.pages.iter().enumerate().collect();
-        by_offset.sort_by_key(|(_, at)| (at.file, at.offset));
+        common::cold::sort_by_key(&mut by_offset, |(_, at)| (at.file, at.offset));
         let stretch = |at: &PageLocation| (at.file, at.offset / BATCH_BYTES);
         let batches: Vec<_> = by_offset.chunk_by(|(_, a), (_, b)| stretch(a) == stretch(b)).collect();
         let next = AtomicUsize::new(0);
@@ -149,7 +149,7 @@ impl PageFiles {
             }
             io::Result::Ok(pages)
         })?;
-        pages.sort_by_key(|(index, _)| *index);
+        common::cold::sort_by_key(&mut pages, |(index, _)| *index);
         Ok(pages.into_iter().map(|(_, page)| page).collect())
     }
 }

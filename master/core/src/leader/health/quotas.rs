@@ -31,7 +31,7 @@ pub(super) fn low_quotas(state: &Metadata, view: &LeaderView) -> Option<Problem>
         return None;
     }
     let count = low.len() as u64;
-    low.sort_by_key(|(_, (percent, ..))| Reverse(*percent));
+    common::cold::sort_by_key(&mut low, |(_, (percent, ..))| Reverse(*percent));
     low.truncate(PROBLEM_ITEMS_MAX);
     let directories: Vec<FileId> = low.iter().map(|(id, _)| *id).collect();
     let paths: BTreeMap<FileId, Vec<u8>> = state.tree.paths_of(&directories).collect();
