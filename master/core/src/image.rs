@@ -57,7 +57,7 @@ use common::{
 };
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use parts::{Fragments, emit_rows, parts};
+use parts::{Fragments, Sink, Stopped, emit_rows, keeping_error, parts};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -217,24 +217,36 @@ enum Part {
     Lifecycles(Vec<(FileId, Lifecycle)>),
 }
 
+/// The tables that an encoding contains.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Tables {
+    All,
+    Unpaged,
+}
+
 impl Metadata {
     /// Encodes the state as a sequence of parts, each of at most `PART_BYTES_MAX` bytes. Stops at the first
     /// error of `emit`.
-    pub fn encode<E>(&self, mut emit: impl FnMut(Vec<u8>) -> Result<(), E>) -> Result<(), E> {
-        let mut out = |part: Part| bounded_parts(common::wire::to_vec(&part)).try_for_each(&mut emit);
-        self.emit_head(&mut out)?;
-        self.emit_paged_tables(&mut out)?;
-        self.emit_other_tables(&mut out)
+    pub fn encode<E>(&self, emit: impl FnMut(Vec<u8>) -> Result<(), E>) -> Result<(), E> {
+        keeping_error(emit, |emit| self.emit_state(Tables::All, emit))
     }
 
     /// Like `encode`, but without the rows that `pages` returns.
-    pub fn encode_unpaged<E>(&self, mut emit: impl FnMut(Vec<u8>) -> Result<(), E>) -> Result<(), E> {
-        let mut out = |part: Part| bounded_parts(common::wire::to_vec(&part)).try_for_each(&mut emit);
+    pub fn encode_unpaged<E>(&self, emit: impl FnMut(Vec<u8>) -> Result<(), E>) -> Result<(), E> {
+        keeping_error(emit, |emit| self.emit_state(Tables::Unpaged, emit))
+    }
+
+    /// Encodes the state. This function is not generic, so that the code for all tables is compiled once.
+    fn emit_state(&self, tables: Tables, emit: &mut Sink<Vec<u8>>) -> Result<(), Stopped> {
+        let mut out = |part: Part| bounded_parts(common::wire::to_vec(&part)).try_for_each(&mut *emit);
         self.emit_head(&mut out)?;
+        if tables == Tables::All {
+            self.emit_paged_tables(&mut out)?;
+        }
         self.emit_other_tables(&mut out)
     }
 
-    fn emit_head<E>(&self, out: &mut dyn FnMut(Part) -> Result<(), E>) -> Result<(), E> {
+    fn emit_head(&self, out: &mut Sink<Part>) -> Result<(), Stopped> {
         let (chunks, stores) = (self.chunks.tables(), self.stores.tables());
         out(Part::Head(StateHeader {
             version: EncodingVersion::V2 as u16,
@@ -256,118 +268,118 @@ impl Metadata {
         out(Part::Rules(self.rules.0))
     }
 
-    fn emit_paged_tables<E>(&self, mut out: &mut dyn FnMut(Part) -> Result<(), E>) -> Result<(), E> {
-        parts(self.tree.inodes().iter(), Part::Inodes, &mut out)?;
-        emit_rows(self.tree.dentries().iter().map(pages::dentry_row), Part::Dentries, &mut out)?;
-        parts(self.tree.totals().iter(), Part::Totals, &mut out)?;
+    fn emit_paged_tables(&self, out: &mut Sink<Part>) -> Result<(), Stopped> {
+        parts(self.tree.inodes().iter(), Part::Inodes, out)?;
+        emit_rows(self.tree.dentries().iter().map(pages::dentry_row), Part::Dentries, out)?;
+        parts(self.tree.totals().iter(), Part::Totals, out)?;
         for (id, extra) in self.tree.extras().iter() {
             // One inode per part, because extended attributes can be large.
             out(Part::Extra(id, extra.clone()))?;
         }
-        emit_rows(self.tree.tags().iter(), Part::Tags, &mut out)?;
-        emit_rows(self.tree.data_times().iter(), Part::DataTimes, &mut out)?;
-        parts(self.chunks.tables().chunks.iter(), Part::Chunks, &mut out)?;
-        parts(self.chunks.tables().codings.iter(), Part::Codings, &mut out)
+        emit_rows(self.tree.tags().iter(), Part::Tags, out)?;
+        emit_rows(self.tree.data_times().iter(), Part::DataTimes, out)?;
+        parts(self.chunks.tables().chunks.iter(), Part::Chunks, out)?;
+        parts(self.chunks.tables().codings.iter(), Part::Codings, out)
     }
 
-    fn emit_other_tables<E>(&self, mut out: &mut dyn FnMut(Part) -> Result<(), E>) -> Result<(), E> {
+    fn emit_other_tables(&self, out: &mut Sink<Part>) -> Result<(), Stopped> {
         let (chunks, stores, removals) = (self.chunks.tables(), self.stores.tables(), self.removals.tables());
         let (repairs, snapshots, locks) =
             (self.repairs.tables(), self.snapshots.tables(), self.locks.tables());
-        parts(rows_of(self.tree.policies()), Part::Policies, &mut out)?;
-        parts(rows_of(&self.quotas), Part::Quotas, &mut out)?;
-        parts(rows_of(&self.file_policies), Part::FilePolicies, &mut out)?;
-        parts(rows_of(&chunks.sets), Part::ReplicaSets, &mut out)?;
-        parts(rows_of(&stores.records), Part::Stores, &mut out)?;
-        parts(rows_of(&stores.servers), Part::Servers, &mut out)?;
+        parts(rows_of(self.tree.policies()), Part::Policies, out)?;
+        parts(rows_of(&self.quotas), Part::Quotas, out)?;
+        parts(rows_of(&self.file_policies), Part::FilePolicies, out)?;
+        parts(rows_of(&chunks.sets), Part::ReplicaSets, out)?;
+        parts(rows_of(&stores.records), Part::Stores, out)?;
+        parts(rows_of(&stores.servers), Part::Servers, out)?;
         for client in self.clients.all() {
             // One client per part, because it may have many remembered answers.
             out(Part::Clients(vec![(*client.0, client.1.clone())]))?;
         }
-        parts(rows_of(self.trash.entries()), Part::Trash, &mut out)?;
-        parts(self.unnamed.iter(), Part::UnnamedFiles, &mut out)?;
-        parts(rows_of(&removals.unconfirmed), Part::UnconfirmedRemovals, &mut out)?;
-        parts(rows_of(&removals.deletions), Part::Deletions, &mut out)?;
-        parts(rows_of(&repairs.repairs), Part::Repairs, &mut out)?;
+        parts(rows_of(self.trash.entries()), Part::Trash, out)?;
+        parts(self.unnamed.iter(), Part::UnnamedFiles, out)?;
+        parts(rows_of(&removals.unconfirmed), Part::UnconfirmedRemovals, out)?;
+        parts(rows_of(&removals.deletions), Part::Deletions, out)?;
+        parts(rows_of(&repairs.repairs), Part::Repairs, out)?;
         out(Part::NextAttempt(repairs.next_attempt))?;
-        parts(rows_of(&removals.old_copies), Part::OldCopies, &mut out)?;
-        parts(rows_of(&stores.draining), Part::DrainingServers, &mut out)?;
-        parts(rows_of(&repairs.moves), Part::MovingChunks, &mut out)?;
+        parts(rows_of(&removals.old_copies), Part::OldCopies, out)?;
+        parts(rows_of(&stores.draining), Part::DrainingServers, out)?;
+        parts(rows_of(&repairs.moves), Part::MovingChunks, out)?;
         out(Part::NextSnapshot(snapshots.next_snapshot))?;
         let mut base = &self.tree;
         for (number, snapshot) in snapshots.snapshots.iter().rev() {
             out(Part::Snapshot(*number, snapshot.head.clone()))?;
             let tree = &snapshot.tree;
             let inodes = tree.inodes().diff_from(base.inodes()).map(|(id, inode)| (id, inode.cloned()));
-            emit_rows(inodes, Part::InodesDiff, &mut out)?;
+            emit_rows(inodes, Part::InodesDiff, out)?;
             let dentries = tree.dentries().diff_from(base.dentries());
             let dentries = dentries.map(|((dir, name), child)| ((dir, name.to_vec()), child));
-            emit_rows(dentries, Part::DentriesDiff, &mut out)?;
-            emit_rows(diff_from(tree.policies(), base.policies()), Part::PoliciesDiff, &mut out)?;
+            emit_rows(dentries, Part::DentriesDiff, out)?;
+            emit_rows(diff_from(tree.policies(), base.policies()), Part::PoliciesDiff, out)?;
             let totals = tree.totals().diff_from(base.totals()).map(|(id, totals)| (id, totals.copied()));
-            emit_rows(totals, Part::TotalsDiff, &mut out)?;
-            emit_rows(tree.tags().diff_from(base.tags()), Part::TagsDiff, &mut out)?;
+            emit_rows(totals, Part::TotalsDiff, out)?;
+            emit_rows(tree.tags().diff_from(base.tags()), Part::TagsDiff, out)?;
             for (id, extra) in tree.extras().diff_from(base.extras()) {
                 out(Part::ExtraDiff(id, extra.cloned()))?;
             }
             base = tree;
         }
-        parts(rows_of(&snapshots.kept_chunks), Part::KeptChunks, &mut out)?;
-        parts(rows_of(&snapshots.forks), Part::Forks, &mut out)?;
-        parts(rows_of(&snapshots.pending_forks), Part::PendingFork, &mut out)?;
-        parts(rows_of(&snapshots.fork_stores), Part::ForkStores, &mut out)?;
-        parts(rows_of(&stores.maintained_servers), Part::MaintainedServers, &mut out)?;
-        parts(rows_of(&stores.declared_lost), Part::LostStores, &mut out)?;
+        parts(rows_of(&snapshots.kept_chunks), Part::KeptChunks, out)?;
+        parts(rows_of(&snapshots.forks), Part::Forks, out)?;
+        parts(rows_of(&snapshots.pending_forks), Part::PendingFork, out)?;
+        parts(rows_of(&snapshots.fork_stores), Part::ForkStores, out)?;
+        parts(rows_of(&stores.maintained_servers), Part::MaintainedServers, out)?;
+        parts(rows_of(&stores.declared_lost), Part::LostStores, out)?;
         out(Part::TrashEmptiedNs(self.trash.emptied_ns()))?;
-        parts(rows_of(&locks.holders), Part::LockHolders, &mut out)?;
+        parts(rows_of(&locks.holders), Part::LockHolders, out)?;
         for claim in &locks.claims {
             // One delegation per part, because it may have many ranges.
             out(Part::Claims(vec![(*claim.0, claim.1.clone())]))?;
         }
-        parts(rows_of(&locks.contended), Part::ContendedLocks, &mut out)?;
-        parts(rows_of(&self.clones), Part::Clones, &mut out)?;
-        parts(rows_of(&stores.details), Part::StoreDetails, &mut out)?;
+        parts(rows_of(&locks.contended), Part::ContendedLocks, out)?;
+        parts(rows_of(&self.clones), Part::Clones, out)?;
+        parts(rows_of(&stores.details), Part::StoreDetails, out)?;
         let access = &self.access;
         if access.version > 0 {
             out(Part::Access(access.version, access.authorities.clone(), access.next_client))?;
         }
-        parts(rows_of(&access.masters), Part::CertifiedMasters, &mut out)?;
-        parts(rows_of(&access.used_master_ids), Part::UsedMasterIds, &mut out)?;
-        parts(rows_of(&access.servers), Part::CertifiedServers, &mut out)?;
-        parts(rows_of(&access.clients), Part::CertifiedClients, &mut out)?;
-        parts(rows_of(&access.tokens), Part::JoinTokens, &mut out)?;
+        parts(rows_of(&access.masters), Part::CertifiedMasters, out)?;
+        parts(rows_of(&access.used_master_ids), Part::UsedMasterIds, out)?;
+        parts(rows_of(&access.servers), Part::CertifiedServers, out)?;
+        parts(rows_of(&access.clients), Part::CertifiedClients, out)?;
+        parts(rows_of(&access.tokens), Part::JoinTokens, out)?;
         if access.is_permissive || !access.secrets.is_empty() {
             out(Part::Security(access.is_permissive, access.secrets.clone()))?;
         }
-        parts(rows_of(&access.removed_servers), Part::RemovedServers, &mut out)?;
-        parts(rows_of(&self.orphan_roots), Part::OrphanRoots, &mut out)?;
-        parts(rows_of(&access.renewed_members), Part::RenewedMembers, &mut out)?;
-        parts(rows_of(&access.old_master_keys), Part::OldMasterKeys, &mut out)?;
-        parts(rows_of(self.delegations.holders()), Part::DelegationHolders, &mut out)?;
-        parts(rows_of(self.delegations.directories()), Part::Delegations, &mut out)?;
-        parts(rows_of(self.delegations.contended()), Part::ContendedDirectories, &mut out)?;
-        parts(rows_of(self.overwriting.all()), Part::Overwriting, &mut out)?;
-        parts(rows_of(&access.s3_keys), Part::S3Keys, &mut out)?;
-        parts(rows_of(&access.gateways), Part::Gateways, &mut out)?;
-        parts(rows_of(access.history_keepers.all()), Part::HistoryKeepers, &mut out)?;
-        parts(rows_of(&stores.log_positions), Part::StorePositions, &mut out)?;
-        parts(rows_of(&chunks.strip_sets), Part::StripSets, &mut out)?;
-        parts(rows_of(&self.jobs), Part::Jobs, &mut out)?;
-        parts(rows_of(&self.erasure_policies), Part::ErasurePolicies, &mut out)?;
-        emit_rows(locks.fences.after(0).map(|fence| (fence.number, fence.last_id)), Part::Fences, &mut out)?;
-        parts(self.ledger.charges(), Part::Charges, &mut out)?;
-        parts(rows_of(self.ledger.open_reports()), Part::OpenFileReports, &mut out)?;
-        parts(rows_of(self.trash.quotas_of_entries()), Part::TrashQuotas, &mut out)?;
-        parts(rows_of(&stores.labels), Part::StoreLabels, &mut out)?;
-        parts(rows_of(&self.cold_policies), Part::ColdPolicies, &mut out)?;
-        emit_rows(self.events.recorded(), Part::Events, &mut out)?;
-        parts(rows_of(self.events.open()), Part::OpenProblems, &mut out)?;
-        parts(rows_of(self.load_history.all()), Part::LoadHistory, &mut out)?;
-        parts(rows_of(&stores.maintained_masters), Part::MaintainedMasters, &mut out)?;
-        parts(rows_of(self.retention.marks()), Part::SnapshotMarks, &mut out)?;
-        parts(rows_of(self.retention.plans()), Part::DirectoryPlans, &mut out)?;
-        parts(rows_of(self.lifecycles.all()), Part::Lifecycles, &mut out)?;
-        stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)
+        parts(rows_of(&access.removed_servers), Part::RemovedServers, out)?;
+        parts(rows_of(&self.orphan_roots), Part::OrphanRoots, out)?;
+        parts(rows_of(&access.renewed_members), Part::RenewedMembers, out)?;
+        parts(rows_of(&access.old_master_keys), Part::OldMasterKeys, out)?;
+        parts(rows_of(self.delegations.holders()), Part::DelegationHolders, out)?;
+        parts(rows_of(self.delegations.directories()), Part::Delegations, out)?;
+        parts(rows_of(self.delegations.contended()), Part::ContendedDirectories, out)?;
+        parts(rows_of(self.overwriting.all()), Part::Overwriting, out)?;
+        parts(rows_of(&access.s3_keys), Part::S3Keys, out)?;
+        parts(rows_of(&access.gateways), Part::Gateways, out)?;
+        parts(rows_of(access.history_keepers.all()), Part::HistoryKeepers, out)?;
+        parts(rows_of(&stores.log_positions), Part::StorePositions, out)?;
+        parts(rows_of(&chunks.strip_sets), Part::StripSets, out)?;
+        parts(rows_of(&self.jobs), Part::Jobs, out)?;
+        parts(rows_of(&self.erasure_policies), Part::ErasurePolicies, out)?;
+        emit_rows(locks.fences.after(0).map(|fence| (fence.number, fence.last_id)), Part::Fences, out)?;
+        parts(self.ledger.charges(), Part::Charges, out)?;
+        parts(rows_of(self.ledger.open_reports()), Part::OpenFileReports, out)?;
+        parts(rows_of(self.trash.quotas_of_entries()), Part::TrashQuotas, out)?;
+        parts(rows_of(&stores.labels), Part::StoreLabels, out)?;
+        parts(rows_of(&self.cold_policies), Part::ColdPolicies, out)?;
+        emit_rows(self.events.recorded(), Part::Events, out)?;
+        parts(rows_of(self.events.open()), Part::OpenProblems, out)?;
+        parts(rows_of(self.load_history.all()), Part::LoadHistory, out)?;
+        parts(rows_of(&stores.maintained_masters), Part::MaintainedMasters, out)?;
+        parts(rows_of(self.retention.marks()), Part::SnapshotMarks, out)?;
+        parts(rows_of(self.retention.plans()), Part::DirectoryPlans, out)?;
+        parts(rows_of(self.lifecycles.all()), Part::Lifecycles, out)?;
+        stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), out)
     }
 
     pub fn decode(parts: impl Iterator<Item = impl AsRef<[u8]>>) -> Result<Metadata, Code> {

@@ -12,19 +12,39 @@ const PART_ROWS_MAX: usize = 64;
 /// Maximum size of a fragment, and of the rows of a part with more than one row.
 const PART_BYTES_TARGET: usize = 1024 * 1024;
 
-pub(super) fn parts<'a, K: Encode, V: Encode + Clone + 'a, E>(
+/// A sink has failed. `keeping_error` holds its error.
+pub(super) struct Stopped;
+
+pub(super) type Sink<'a, T> = dyn FnMut(T) -> Result<(), Stopped> + 'a;
+
+/// Lets `encode` write to `emit` without knowing the type of its error, and returns that error.
+pub(super) fn keeping_error<E>(
+    mut emit: impl FnMut(Vec<u8>) -> Result<(), E>,
+    encode: impl FnOnce(&mut Sink<Vec<u8>>) -> Result<(), Stopped>,
+) -> Result<(), E> {
+    let mut failure = None;
+    let outcome = encode(&mut |part| {
+        emit(part).map_err(|error| {
+            failure = Some(error);
+            Stopped
+        })
+    });
+    outcome.map_err(|Stopped| failure.expect("only the sink stops an encoding"))
+}
+
+pub(super) fn parts<'a, K: Encode, V: Encode + Clone + 'a>(
     rows: impl Iterator<Item = (K, &'a V)>,
     part: fn(Vec<(K, V)>) -> Part,
-    out: &mut impl FnMut(Part) -> Result<(), E>,
-) -> Result<(), E> {
+    out: &mut Sink<Part>,
+) -> Result<(), Stopped> {
     emit_rows(rows.map(|(key, value)| (key, value.clone())), part, out)
 }
 
-pub(super) fn emit_rows<R: Encode, E>(
+pub(super) fn emit_rows<R: Encode>(
     rows: impl Iterator<Item = R>,
     part: fn(Vec<R>) -> Part,
-    out: &mut impl FnMut(Part) -> Result<(), E>,
-) -> Result<(), E> {
+    out: &mut Sink<Part>,
+) -> Result<(), Stopped> {
     let (mut list, mut bytes) = (vec![], 0);
     for row in rows {
         let len = encoded_len(&row);
