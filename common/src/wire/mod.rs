@@ -106,10 +106,11 @@ pub fn to_vec<T: Encode>(value: &T) -> Vec<u8> {
 
 /// The number of bytes of `to_vec`.
 pub fn encoded_len<T: Encode>(value: &T) -> usize {
-    let mut size = bincode::enc::write::SizeWriter::default();
-    bincode::encode_into_writer(value, &mut size, bincode::config::standard())
-        .expect("counting does not fail");
-    size.bytes_written
+    // `to_vec` counts with an encoder of this very type, so both share the code for each type of value.
+    let size = bincode::enc::write::SizeWriter::default();
+    let mut encoder = bincode::enc::EncoderImpl::new(size, bincode::config::standard());
+    value.encode(&mut encoder).expect("counting does not fail");
+    encoder.into_writer().bytes_written
 }
 
 /// Decodes a value that `to_vec` has encoded, whatever its size. Trailing bytes are refused. A corrupt length
