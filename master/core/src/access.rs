@@ -16,6 +16,7 @@ mod s3_keys;
 pub use recovery::RecoveredMaster;
 pub(crate) use s3_keys::S3KeyRecord;
 
+use crate::small_map::SmallMap;
 use crate::{AccessCommand, Answer, AuthorityKey, InitialMember, Metadata, Need, require, require_rules};
 use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
@@ -25,7 +26,6 @@ use common::{
     ClientNumber, Code, Feature, FileId, PeerIdentity, Principal, PublicKey, Refusal, Secret, ServerId,
 };
 use history::HistoryKeepers;
-use imbl::OrdMap;
 
 /// How many secrets for capabilities are in use: the newest is being distributed, the one before it signs,
 /// and capabilities of the oldest are still accepted.
@@ -69,33 +69,33 @@ pub struct Access {
     pub(crate) version: u64,
     /// The trusted certificate authorities. The first one signs.
     pub(crate) authorities: Vec<AuthorityKey>,
-    pub(crate) masters: OrdMap<u64, MemberRecord>,
+    pub(crate) masters: SmallMap<u64, MemberRecord>,
     /// The numbers of all masters that ever had a certificate.
-    pub(crate) used_master_ids: OrdMap<u64, ()>,
-    pub(crate) servers: OrdMap<ServerId, MemberRecord>,
-    pub(crate) clients: OrdMap<ClientNumber, ClientRecord>,
+    pub(crate) used_master_ids: SmallMap<u64, ()>,
+    pub(crate) servers: SmallMap<ServerId, MemberRecord>,
+    pub(crate) clients: SmallMap<ClientNumber, ClientRecord>,
     pub(crate) next_client: u32,
-    pub(crate) tokens: OrdMap<[u8; 32], JoinToken>,
+    pub(crate) tokens: SmallMap<[u8; 32], JoinToken>,
     /// Whether callers without a certificate are served, too.
     pub(crate) is_permissive: bool,
     /// Secrets for capabilities, the newest first: number, log time at which it was added, secret.
     pub(crate) secrets: Vec<(u8, u64, Secret)>,
     /// Chunkservers whose certificate was removed.
-    pub(crate) removed_servers: OrdMap<ServerId, ()>,
+    pub(crate) removed_servers: SmallMap<ServerId, ()>,
     /// During a rotation and after it: the chunkservers and clients that have a certificate of the latest
     /// authority, and the masters that have a new key.
-    pub(crate) renewed_members: OrdMap<Principal, ()>,
+    pub(crate) renewed_members: SmallMap<Principal, ()>,
     /// During a rotation: the masters' previous keys, which stay valid until the rotation ends.
-    pub(crate) old_master_keys: OrdMap<u64, PublicKey>,
+    pub(crate) old_master_keys: SmallMap<u64, PublicKey>,
     /// S3 keys draw from the same numbers and names as `clients`, but are not listed there.
-    pub(crate) s3_keys: OrdMap<ClientNumber, S3KeyRecord>,
+    pub(crate) s3_keys: SmallMap<ClientNumber, S3KeyRecord>,
     /// The clients that receive the secrets of S3 keys.
-    pub(crate) gateways: OrdMap<ClientNumber, ()>,
+    pub(crate) gateways: SmallMap<ClientNumber, ()>,
     /// The clients that cannot destroy snapshots or the trash.
     pub(crate) history_keepers: HistoryKeepers,
     /// For each directory to which clients or S3 keys are limited, their number. Derived from `clients` and
     /// `s3_keys`.
-    pub(crate) client_roots: OrdMap<FileId, u32>,
+    pub(crate) client_roots: SmallMap<FileId, u32>,
 }
 
 /// The text of the refusal for callers without a certificate.
@@ -297,11 +297,11 @@ impl Access {
 
     /// Rebuilds `client_roots` from the clients and S3 keys.
     pub(crate) fn count_roots(&mut self) {
-        self.client_roots = OrdMap::new();
+        self.client_roots = SmallMap::new();
         let of_clients = self.clients.values().map(|client| client.rights.root);
         let of_keys = self.s3_keys.values().map(|key| key.rights.root);
         for root in of_clients.chain(of_keys).filter(|root| *root != FileId::ROOT) {
-            *self.client_roots.entry(root).or_default() += 1;
+            *self.client_roots.get_or_insert(root, 0) += 1;
         }
     }
 
@@ -454,7 +454,7 @@ impl Metadata {
                 self.remove_member(*who);
                 if !matches!(who, Principal::Client(_)) {
                     // Revoke all tokens, or a server that joined with a stolen one could join again.
-                    self.access.tokens = OrdMap::new();
+                    self.access.tokens = SmallMap::new();
                 }
                 MasterReply::Done
             }

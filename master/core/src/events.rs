@@ -9,12 +9,12 @@ mod load;
 pub use deeds::AuditedAction;
 pub use load::LoadHistory;
 
+use crate::small_map::SmallMap;
 use crate::{ClientScope, Metadata, ROOT, page};
 use bincode::{Decode, Encode};
 use common::wire::health::Severity;
 use common::wire::health::events::{EVENTS_MAX, Event, EventKind, EventNote, EventPage, EventQuery};
 use common::{Feature, FileId};
-use imbl::{OrdMap, OrdSet};
 use std::ops::Bound;
 
 /// When the event log is full, a source with more than this many events loses its oldest one. Without such a
@@ -85,10 +85,10 @@ impl EventViewer {
 #[derive(Clone, Debug, Default)]
 pub struct Events {
     /// Events by number. The latest one is never removed, so no number is used twice.
-    by_number: OrdMap<u64, RecordedEvent>,
+    by_number: SmallMap<u64, RecordedEvent>,
     /// Derived from `by_number`.
-    by_source: OrdMap<EventSource, OrdSet<u64>>,
-    open: OrdMap<ProblemKey, OpenProblem>,
+    by_source: SmallMap<EventSource, SmallMap<u64, ()>>,
+    open: SmallMap<ProblemKey, OpenProblem>,
 }
 
 impl Events {
@@ -152,9 +152,14 @@ impl Events {
     }
 
     fn evict_one(&mut self, added: &EventSource) {
-        let is_large = |numbers: &&OrdSet<u64>| numbers.len() > EVENTS_PER_SOURCE;
+        let is_large = |numbers: &&SmallMap<u64, ()>| numbers.len() > EVENTS_PER_SOURCE;
         let largest = || self.by_source.values().filter(is_large).max_by_key(|numbers| numbers.len());
-        let of_source = self.by_source.get(added).filter(is_large).or_else(largest).and_then(OrdSet::get_min);
+        let of_source = self
+            .by_source
+            .get(added)
+            .filter(is_large)
+            .or_else(largest)
+            .and_then(|numbers| numbers.keys().next());
         let oldest = *of_source.or(self.by_number.keys().next()).expect("there are events");
         let source = source(&self.by_number.remove(&oldest).expect("it was just found").event.note);
         let numbers = self.by_source.get_mut(&source).expect("each event has its source");
@@ -165,7 +170,8 @@ impl Events {
     }
 
     pub(crate) fn put(&mut self, recorded: RecordedEvent) {
-        self.by_source.entry(source(&recorded.event.note)).or_default().insert(recorded.event.number);
+        let numbers = self.by_source.get_or_insert(source(&recorded.event.note), SmallMap::new());
+        numbers.insert(recorded.event.number, ());
         self.by_number.insert(recorded.event.number, recorded);
     }
 
@@ -173,7 +179,7 @@ impl Events {
         self.by_number.values().cloned()
     }
 
-    pub(crate) fn open(&self) -> &OrdMap<ProblemKey, OpenProblem> {
+    pub(crate) fn open(&self) -> &SmallMap<ProblemKey, OpenProblem> {
         &self.open
     }
 

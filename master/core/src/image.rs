@@ -288,7 +288,7 @@ impl Metadata {
             (self.repairs.tables(), self.snapshots.tables(), self.locks.tables());
         parts(rows_of(self.tree.policies()), Part::Policies, out)?;
         parts(rows_of(&self.quotas), Part::Quotas, out)?;
-        parts(rows_of(&self.file_policies), Part::FilePolicies, out)?;
+        parts(rows_of(&*self.file_policies), Part::FilePolicies, out)?;
         parts(rows_of(&chunks.sets), Part::ReplicaSets, out)?;
         parts(rows_of(&stores.records), Part::Stores, out)?;
         parts(rows_of(&stores.servers), Part::Servers, out)?;
@@ -364,7 +364,7 @@ impl Metadata {
         parts(rows_of(access.history_keepers.all()), Part::HistoryKeepers, out)?;
         parts(rows_of(&stores.log_positions), Part::StorePositions, out)?;
         parts(rows_of(&chunks.strip_sets), Part::StripSets, out)?;
-        parts(rows_of(&self.jobs), Part::Jobs, out)?;
+        parts(rows_of(&*self.jobs), Part::Jobs, out)?;
         parts(rows_of(&self.erasure_policies), Part::ErasurePolicies, out)?;
         emit_rows(locks.fences.after(0).map(|fence| (fence.number, fence.last_id)), Part::Fences, out)?;
         parts(self.ledger.charges(), Part::Charges, out)?;
@@ -580,8 +580,10 @@ fn tree_of(tables: &mut SnapshotTables, snapshot: Option<u64>) -> Result<&mut Tr
     snapshot.map(|s| &mut s.tree).ok_or(Code::BadBody)
 }
 
-fn rows_of<K: Ord + Clone, V: Clone>(map: &OrdMap<K, V>) -> impl Iterator<Item = (K, &V)> {
-    map.iter().map(|(key, value)| (key.clone(), value))
+fn rows_of<'a, K: Clone + 'a, V: 'a>(
+    map: impl IntoIterator<Item = (&'a K, &'a V)>,
+) -> impl Iterator<Item = (K, &'a V)> {
+    map.into_iter().map(|(key, value)| (key.clone(), value))
 }
 
 /// The changes that turn `other` into `this`: values to insert, and keys to remove.

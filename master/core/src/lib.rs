@@ -19,6 +19,7 @@ pub mod planner;
 mod replicas;
 mod requests;
 mod sharing;
+mod small_map;
 mod snapshots;
 mod stores;
 mod strips;

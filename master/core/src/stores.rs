@@ -9,6 +9,7 @@ mod reports;
 pub(crate) mod space;
 mod table;
 
+use crate::small_map::SmallMap;
 use crate::{Answer, Metadata, require};
 use bincode::{Decode, Encode};
 use common::limits::{STORES_MAX, WHOLE_TABLE_STORES_MAX};
@@ -85,19 +86,19 @@ impl StoreRecord {
 pub(crate) struct StoreTables {
     pub records: OrdMap<StoreId, StoreRecord>,
     /// The chunkservers by their uuids.
-    pub servers: OrdMap<u128, ServerId>,
+    pub servers: SmallMap<u128, ServerId>,
     /// The hosts, directories and disks that stores have reported.
-    pub details: OrdMap<StoreId, StoreDetails>,
-    pub labels: OrdMap<StoreId, String>,
+    pub details: SmallMap<StoreId, StoreDetails>,
+    pub labels: SmallMap<StoreId, String>,
     /// The last position of its log that each store has reported, and the lease under which it did.
     pub log_positions: OrdMap<StoreId, (SessionId, u64)>,
-    pub draining: OrdMap<ServerId, ()>,
+    pub draining: SmallMap<ServerId, ()>,
     /// Servers in maintenance, and the log time at which that ends.
-    pub maintained_servers: OrdMap<ServerId, u64>,
+    pub maintained_servers: SmallMap<ServerId, u64>,
     /// Masters in maintenance, and the log time at which that ends.
-    pub maintained_masters: OrdMap<u64, u64>,
+    pub maintained_masters: SmallMap<u64, u64>,
     /// Stores that never come back: declared lost, or removed from the list.
-    pub declared_lost: OrdMap<StoreId, ()>,
+    pub declared_lost: SmallMap<StoreId, ()>,
     /// The size of a cluster that is small on purpose.
     pub accepted_size: Option<AcceptedClusterSize>,
     pub next_store: u32,
@@ -111,7 +112,7 @@ pub(crate) struct StoreTables {
 pub struct Stores {
     tables: StoreTables,
     /// The pools that placement has used since the last change of the stores, by label.
-    pools: OrdMap<String, Arc<StorePool>>,
+    pools: SmallMap<String, Arc<StorePool>>,
     changes: TableChanges,
     /// The uuid of each store's directory, and its id. All stores of a rack can register at once, so a
     /// registration must not search the records.
@@ -129,7 +130,7 @@ impl std::ops::Deref for Stores {
 impl Stores {
     pub(crate) fn restore(tables: StoreTables) -> Stores {
         let uuids = tables.records.iter().map(|(id, store)| (store.register.uuid, *id)).collect();
-        Stores { tables, uuids, pools: OrdMap::new(), changes: TableChanges::default() }
+        Stores { tables, uuids, pools: SmallMap::new(), changes: TableChanges::default() }
     }
 
     pub(crate) fn tables(&self) -> &StoreTables {

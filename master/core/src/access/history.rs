@@ -15,23 +15,23 @@
 //! have deleted.
 
 use super::{Access, refuse};
+use crate::small_map::SmallMap;
 use crate::{Answer, ClientScope, Metadata};
 use common::wire::client_master::{Mutation, NameChange};
 use common::wire::objects::{Source, UPLOADS};
 use common::wire::path::Route;
 use common::{ClientNumber, Code, FileId};
-use imbl::OrdMap;
 
 /// The clients that were added with `--keep-history`, and cannot destroy snapshots or the trash.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HistoryKeepers {
-    clients: OrdMap<ClientNumber, ()>,
+    clients: SmallMap<ClientNumber, ()>,
     /// Whether a change by one of `clients` is being applied. False between log entries.
     is_change_by_keeper: bool,
 }
 
 impl HistoryKeepers {
-    pub fn all(&self) -> &OrdMap<ClientNumber, ()> {
+    pub fn all(&self) -> &SmallMap<ClientNumber, ()> {
         &self.clients
     }
 

@@ -83,7 +83,7 @@ impl Access {
         let token =
             JoinToken { masters_max: if masters { more } else { 0 }, expires_ns: now + TOKEN_LIFETIME_NS };
         // A repeated request leaves the token as it is.
-        self.tokens.entry(hash).or_insert(token);
+        self.tokens.get_or_insert(hash, token);
         Ok(MasterReply::Done)
     }
 }

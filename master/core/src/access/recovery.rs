@@ -1,10 +1,10 @@
 //! Certificates in backups and after a recovery.
 
 use super::{Access, MemberRecord};
+use crate::small_map::SmallMap;
 use crate::{Answer, AuthorityKey, Metadata, require};
 use common::wire::access::AccessList;
 use common::{ClientNumber, Code, Principal, PublicKey, Secret};
-use imbl::OrdMap;
 use std::collections::BTreeSet;
 
 /// The master with which a recovered cluster continues.
@@ -36,7 +36,7 @@ impl Metadata {
         for who in servers.chain(clients).collect::<Vec<_>>() {
             self.remove_member(who);
         }
-        (self.access.authorities, self.access.renewed_members) = (vec![new], OrdMap::new());
+        (self.access.authorities, self.access.renewed_members) = (vec![new], SmallMap::new());
     }
 
     /// Trusts these authorities alone. Their private keys are lost, unless the state has them.
@@ -52,7 +52,7 @@ impl Metadata {
     /// no member trusts a lost master.
     pub fn recover_masters(&mut self, master: RecoveredMaster, new: Option<AuthorityKey>) {
         let RecoveredMaster { id, key, certified_as: shown_as } = master;
-        (self.access.masters, self.access.tokens) = (OrdMap::new(), OrdMap::new());
+        (self.access.masters, self.access.tokens) = (SmallMap::new(), SmallMap::new());
         self.access.put_master(id, MemberRecord { key, name: String::new() });
         // The lost master's identity stays valid until the end of the rotation, which gives the new master
         // its own key.
@@ -62,7 +62,7 @@ impl Metadata {
         // too.
         if let Some(new) = new {
             self.access.authorities.insert(0, new);
-            self.access.renewed_members = OrdMap::new();
+            self.access.renewed_members = SmallMap::new();
         }
         // The lost masters know the capability secrets.
         self.access.secrets.clear();
@@ -116,7 +116,7 @@ impl Metadata {
             client_roots: _,
         } = &mut self.access;
         authorities.iter_mut().for_each(|authority| authority.private = Secret::default());
-        *tokens = OrdMap::new();
+        *tokens = SmallMap::new();
         secrets.clear();
         self
     }

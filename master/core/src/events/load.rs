@@ -1,7 +1,7 @@
 //! The load of the cluster in each minute of the last day.
 
+use crate::small_map::SmallMap;
 use common::wire::figures::{MINUTES_PER_DAY, MinuteLoad};
-use imbl::OrdMap;
 
 /// The number of a minute since 1970.
 fn minute_of(wall_ns: i64) -> i64 {
@@ -10,7 +10,7 @@ fn minute_of(wall_ns: i64) -> i64 {
 
 /// The load by the number of the minute in which it was recorded.
 #[derive(Clone, Debug, Default)]
-pub struct LoadHistory(OrdMap<i64, MinuteLoad>);
+pub struct LoadHistory(SmallMap<i64, MinuteLoad>);
 
 impl LoadHistory {
     /// Whether the minute that contains `wall_ns` has a record.
@@ -30,8 +30,9 @@ impl LoadHistory {
     pub(crate) fn add(&mut self, wall_ns: i64, load: MinuteLoad) {
         let now = minute_of(wall_ns);
         self.0.insert(now, load);
-        let ends =
-            |all: &OrdMap<i64, MinuteLoad>| [all.get_min(), all.get_max()].map(|end| end.map(|(at, _)| *at));
+        let ends = |all: &SmallMap<i64, MinuteLoad>| {
+            [all.get_min(), all.get_max()].map(|end| end.map(|(at, _)| *at))
+        };
         while let Some(other) =
             ends(&self.0).into_iter().flatten().find(|at| at.abs_diff(now) >= MINUTES_PER_DAY.into())
         {
@@ -39,7 +40,7 @@ impl LoadHistory {
         }
     }
 
-    pub(crate) fn all(&self) -> &OrdMap<i64, MinuteLoad> {
+    pub(crate) fn all(&self) -> &SmallMap<i64, MinuteLoad> {
         &self.0
     }
 

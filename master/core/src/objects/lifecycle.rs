@@ -2,6 +2,7 @@
 //! leader does that outside the log. An entry takes effect only if the rules and the object are still the same.
 
 use super::place::{AccessIntent, Bucket, KeyPath};
+use crate::small_map::SmallMap;
 use crate::snapshots::retention::DirectoryPlan;
 use crate::tree::Tree;
 use crate::{Answer, ClientScope, Metadata, Requester, describe_mutation, require, require_rules};
@@ -11,7 +12,6 @@ use common::wire::objects::lifecycle::{LifecycleRule, SetLifecycle};
 use common::wire::objects::{BucketRef, DeleteObjects, Deletion, ObjectReply};
 use common::wire::path::{entry_path, inode_path};
 use common::{ClientNumber, Code, Feature, FileId};
-use imbl::OrdMap;
 use std::sync::Arc;
 
 /// Maximum number of buckets with rules. It bounds their memory, which no quota counts.
@@ -43,10 +43,10 @@ impl Lifecycle {
 /// The rules of each bucket. They are no extended attribute, which the owner of the directory could set on a
 /// mount, and which copies of the directory would get.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Lifecycles(OrdMap<FileId, Lifecycle>);
+pub(crate) struct Lifecycles(SmallMap<FileId, Lifecycle>);
 
 impl Lifecycles {
-    pub fn all(&self) -> &OrdMap<FileId, Lifecycle> {
+    pub fn all(&self) -> &SmallMap<FileId, Lifecycle> {
         &self.0
     }
 

@@ -1,6 +1,7 @@
 //! What decides how long snapshots stay: holds, schedules and mirrors. Also the identities of snapshots.
 
 use super::require_snapshot_name;
+use crate::small_map::SmallMap;
 use crate::tree::{or_not_found, require_at};
 use crate::{Answer, ClientScope, Metadata, page, require};
 use bincode::{Decode, Encode};
@@ -48,13 +49,13 @@ impl DirectoryPlan {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Retention {
-    marks: OrdMap<u64, SnapshotMarks>,
+    marks: SmallMap<u64, SnapshotMarks>,
     /// A plan stays as long as its directory, so that `MirrorState::version` never repeats.
     plans: OrdMap<FileId, DirectoryPlan>,
 }
 
 impl Retention {
-    pub fn marks(&self) -> &OrdMap<u64, SnapshotMarks> {
+    pub fn marks(&self) -> &SmallMap<u64, SnapshotMarks> {
         &self.marks
     }
 
@@ -81,9 +82,10 @@ impl Retention {
     /// A recovery can change the data of snapshots and files. So no snapshot counts as the copy of another
     /// one any more, and no transfer can be resumed.
     pub fn begin_generation(&mut self) {
-        let marks = std::mem::take(&mut self.marks).into_iter();
-        self.marks =
-            marks.map(|(number, marks)| (number, SnapshotMarks { identity: None, ..marks })).collect();
+        let marks = self.marks.iter();
+        self.marks = marks
+            .map(|(number, marks)| (*number, SnapshotMarks { identity: None, ..marks.clone() }))
+            .collect();
         for (directory, mut plan) in std::mem::take(&mut self.plans) {
             plan.state.transfer.iter_mut().for_each(|transfer| transfer.goal = None);
             self.plans.insert(directory, plan);

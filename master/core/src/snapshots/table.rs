@@ -2,6 +2,7 @@
 
 use crate::chunks::removals::keys_of_chunk;
 use crate::chunks::table::Chunks;
+use crate::small_map::SmallMap;
 use crate::tree::inode::{Body, FileBody};
 use crate::tree::{Tree, require_at};
 use crate::{Answer, Metadata, Removals, require};
@@ -66,7 +67,7 @@ pub(crate) struct PendingFork {
 /// The tables of directory snapshots, as they are saved in a Raft snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SnapshotTables {
-    pub snapshots: OrdMap<u64, Snapshot>,
+    pub snapshots: SmallMap<u64, Snapshot>,
     pub next_snapshot: u64,
     /// Chunks that only snapshots need, with the number of the latest snapshot that does.
     pub kept_chunks: OrdMap<(u64, ChunkHandle), ()>,
@@ -86,7 +87,7 @@ pub(crate) struct Snapshots {
 }
 
 impl std::ops::Deref for Snapshots {
-    type Target = OrdMap<u64, Snapshot>;
+    type Target = SmallMap<u64, Snapshot>;
 
     fn deref(&self) -> &Self::Target {
         &self.tables.snapshots
