@@ -11,6 +11,7 @@ use crate::{Error, Result};
 use client_core::Layout;
 use common::wire::client_master::{ChunkInfo, MasterReply, MasterRequest};
 use common::{Code, FileId, Serial};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -54,26 +55,28 @@ impl Layouts {
     }
 
     /// All chunks of a file. An open last chunk has the length last reported to the masters.
-    pub async fn fetch_reported(&self, file: FileId) -> Result<Layout> {
-        let mut chunks: Vec<ChunkInfo> = vec![];
-        loop {
-            let limit = common::limits::LAYOUT_PAGE_MAX;
-            let request = MasterRequest::Layout { file, from: chunks.len() as u32, limit };
-            let MasterReply::Layout { chunks: page, count } = self.masters.ask(request).await? else {
-                return Err(Error::Unexpected("layout"));
-            };
-            // If a hole was filled or punched between two replies, they do not fit together: start over.
-            let end = chunks.last().map_or(0, |last| last.start + last.length);
-            if page.first().is_some_and(|next| next.start != end) {
-                chunks.clear();
-                continue;
+    pub fn fetch_reported(&self, file: FileId) -> BoxFuture<'_, Result<Layout>> {
+        Box::pin(async move {
+            let mut chunks: Vec<ChunkInfo> = vec![];
+            loop {
+                let limit = common::limits::LAYOUT_PAGE_MAX;
+                let request = MasterRequest::Layout { file, from: chunks.len() as u32, limit };
+                let MasterReply::Layout { chunks: page, count } = self.masters.ask(request).await? else {
+                    return Err(Error::Unexpected("layout"));
+                };
+                // If a hole was filled or punched between two replies, they do not fit together: start over.
+                let end = chunks.last().map_or(0, |last| last.start + last.length);
+                if page.first().is_some_and(|next| next.start != end) {
+                    chunks.clear();
+                    continue;
+                }
+                let done = page.is_empty() || chunks.len() + page.len() >= count as usize;
+                chunks.extend(page);
+                if done {
+                    return Ok(Layout::new(chunks, file.snapshot_and_file().0));
+                }
             }
-            let done = page.is_empty() || chunks.len() + page.len() >= count as usize;
-            chunks.extend(page);
-            if done {
-                return Ok(Layout::new(chunks, file.snapshot_and_file().0));
-            }
-        }
+        })
     }
 
     /// Updates the length of an open last chunk from its primary.

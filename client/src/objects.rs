@@ -26,6 +26,7 @@ use common::wire::objects::{
 };
 use common::wire::path::inode_path;
 use common::{ClientNumber, Code, Feature, Refusal};
+use futures::future::BoxFuture;
 use futures::stream;
 use futures::stream::{Stream, TryStreamExt};
 
@@ -285,21 +286,23 @@ impl Bucket {
     /// Sends a mutation, and fences it if it gets no reply. If the caller cancels before the deadline, or the
     /// masters support no deadlines, the mutation could arrive late and undo the caller's next change. So an
     /// empty mutation follows, which marks the earlier request as abandoned, and the masters then refuse it.
-    async fn mutate_or_fence(&self, change: Mutation) -> Result<MasterReply> {
-        struct Fence<'a>(Option<&'a Bucket>);
-        impl Drop for Fence<'_> {
-            fn drop(&mut self) {
-                if let Some(bucket) = self.0 {
-                    bucket.delete_later(vec![]);
+    fn mutate_or_fence(&self, change: Mutation) -> BoxFuture<'_, Result<MasterReply>> {
+        Box::pin(async move {
+            struct Fence<'a>(Option<&'a Bucket>);
+            impl Drop for Fence<'_> {
+                fn drop(&mut self) {
+                    if let Some(bucket) = self.0 {
+                        bucket.delete_later(vec![]);
+                    }
                 }
             }
-        }
-        let mut fence = Fence(Some(self));
-        let answer = Box::pin(self.client.inner.masters.mutate_with_deadline(change)).await;
-        if !matches!(answer, Err(Error::Unknown { .. })) {
-            fence.0 = None;
-        }
-        answer
+            let mut fence = Fence(Some(self));
+            let answer = Box::pin(self.client.inner.masters.mutate_with_deadline(change)).await;
+            if !matches!(answer, Err(Error::Unknown { .. })) {
+                fence.0 = None;
+            }
+            answer
+        })
     }
 }
 

@@ -9,6 +9,7 @@ use common::limits::WRITE_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_master::{Attr, ChunkInfo, KEEP_ATTRIBUTES, MasterReply, Mutation};
 use common::{ChunkHandle, Feature, FileId};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -98,24 +99,27 @@ impl FileWriter {
         Ok(attr.file)
     }
 
-    async fn create(&self, chunk: bool) -> Result<MasterReply> {
-        let inner = &self.client.inner;
-        let (path, near, known) =
-            (self.path.clone(), inner.config.rack.clone(), &inner.uploads.supports_begin_put);
-        // Check for support first: the oldest masters end a client whose first mutation they cannot decode.
-        if let Some(length) = self.expected_length
-            && (known.load(Ordering::Relaxed) || self.client.status().await?.knows(Feature::Ledger))
-        {
-            let begin = Mutation::BeginPut { path: path.clone(), length, chunk, near: near.clone() };
-            let begun = inner.layouts.make_chunk(begin, false).await;
-            // The cluster may have been recovered from a backup of an earlier version.
-            let is_unknown = begun.as_ref().is_err_and(Error::is_unsupported);
-            known.store(!is_unknown, Ordering::Relaxed);
-            if !is_unknown {
-                return begun;
+    fn create(&self, chunk: bool) -> BoxFuture<'_, Result<MasterReply>> {
+        Box::pin(async move {
+            let inner = &self.client.inner;
+            let (path, near, known) =
+                (self.path.clone(), inner.config.rack.clone(), &inner.uploads.supports_begin_put);
+            // Check for support first: the oldest masters end a client whose first mutation they
+            // cannot decode.
+            if let Some(length) = self.expected_length
+                && (known.load(Ordering::Relaxed) || self.client.status().await?.knows(Feature::Ledger))
+            {
+                let begin = Mutation::BeginPut { path: path.clone(), length, chunk, near: near.clone() };
+                let begun = inner.layouts.make_chunk(begin, false).await;
+                // The cluster may have been recovered from a backup of an earlier version.
+                let is_unknown = begun.as_ref().is_err_and(Error::is_unsupported);
+                known.store(!is_unknown, Ordering::Relaxed);
+                if !is_unknown {
+                    return begun;
+                }
             }
-        }
-        inner.layouts.make_chunk(Mutation::CreateUnnamed { like: path, chunk, near }, false).await
+            inner.layouts.make_chunk(Mutation::CreateUnnamed { like: path, chunk, near }, false).await
+        })
     }
 
     /// Number of bytes written so far.
@@ -157,23 +161,25 @@ impl FileWriter {
         self.send_bytes(data).await
     }
 
-    async fn send_bytes(&mut self, data: Bytes) -> Result<()> {
-        let takes_more = |chunk: &ChunkInfo| chunk.config.sealed.is_none();
-        if self.chunk_length == self.chunk_bytes || !self.chunk.as_ref().is_some_and(takes_more) {
-            self.next_chunk().await?;
-        }
-        while self.window.is_full(self.in_flight.len()) {
-            self.wait_for_write().await?;
-        }
-        let mut config = self.chunk.as_ref().expect("just made").config.clone();
-        let (io, offset) = (self.client.inner.io.clone(), self.chunk_length);
-        self.chunk_length += data.len() as u64;
-        self.in_flight.spawn(async move {
-            let began = Instant::now();
-            let written = io.write_chunk(&mut config, Some(offset), data).await;
-            (began.elapsed(), written.map(|_| config))
-        });
-        Ok(())
+    fn send_bytes(&mut self, data: Bytes) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let takes_more = |chunk: &ChunkInfo| chunk.config.sealed.is_none();
+            if self.chunk_length == self.chunk_bytes || !self.chunk.as_ref().is_some_and(takes_more) {
+                self.next_chunk().await?;
+            }
+            while self.window.is_full(self.in_flight.len()) {
+                self.wait_for_write().await?;
+            }
+            let mut config = self.chunk.as_ref().expect("just made").config.clone();
+            let (io, offset) = (self.client.inner.io.clone(), self.chunk_length);
+            self.chunk_length += data.len() as u64;
+            self.in_flight.spawn(async move {
+                let began = Instant::now();
+                let written = io.write_chunk(&mut config, Some(offset), data).await;
+                (began.elapsed(), written.map(|_| config))
+            });
+            Ok(())
+        })
     }
 
     async fn wait_for_write(&mut self) -> Result<()> {
@@ -235,14 +241,16 @@ impl FileWriter {
     }
 
     /// Seals the last chunk. Returns the file, and the index of its next chunk.
-    async fn end_chunk(&mut self) -> Result<(FileId, u32)> {
-        self.drain().await?;
-        let file = self.file(false).await?;
-        let Some(chunk) = &mut self.chunk else { return Ok((file, 0)) };
-        if chunk.config.sealed.is_none() {
-            chunk.config.sealed = Some(self.client.inner.io.seal(chunk.config.handle).await?);
-        }
-        Ok((file, chunk.index + 1))
+    fn end_chunk(&mut self) -> BoxFuture<'_, Result<(FileId, u32)>> {
+        Box::pin(async move {
+            self.drain().await?;
+            let file = self.file(false).await?;
+            let Some(chunk) = &mut self.chunk else { return Ok((file, 0)) };
+            if chunk.config.sealed.is_none() {
+                chunk.config.sealed = Some(self.client.inner.io.seal(chunk.config.handle).await?);
+            }
+            Ok((file, chunk.index + 1))
+        })
     }
 
     async fn drain(&mut self) -> Result<()> {

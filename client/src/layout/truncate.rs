@@ -9,6 +9,7 @@ use crate::masters::unpack;
 use crate::{CachedStat, Error, ExactStat, Result};
 use common::wire::client_master::{ChunkInfo, Condition, MasterReply, Mutation, PUNCH_CHUNKS_MAX};
 use common::{Code, Feature, FileId};
+use futures::future::BoxFuture;
 
 /// How often a removal of data is tried on the condition that the chunks' epochs are unchanged. During the
 /// repair of a large file, every attempt can fail.
@@ -16,24 +17,26 @@ const CONDITIONAL_ATTEMPTS: usize = 3;
 
 impl Layouts {
     /// Truncates a file that was just looked up, or extends it with zeros.
-    pub async fn truncate(&self, known: CachedStat, length: u64) -> Result<ExactStat> {
-        if length == 0
-            && known.attr.count <= 1
-            && let Some(emptied) = self.empty_file(known.attr.file, known.chunk.as_slice(), false).await?
-        {
-            return Ok(emptied);
-        }
-        let sealed = match known.attr.open {
-            Some(handle) => Some(self.io.seal(handle).await?),
-            None => None,
-        };
-        let file = known.attr.file;
-        let chunks = self.chunks_to_truncate(known, sealed, length).await?;
-        let reply = self.remove_data(file, Mutation::Truncate { file, length }, chunks).await?;
-        let attr = unpack!(reply, Attr, "truncate a file")?;
-        // Return the empty layout, so that the next write allocates a chunk before it buffers data, and fails
-        // early on a full cluster.
-        Ok(if attr.count == 0 { ExactStat::of_new(attr, None) } else { attr.into() })
+    pub fn truncate(&self, known: CachedStat, length: u64) -> BoxFuture<'_, Result<ExactStat>> {
+        Box::pin(async move {
+            if length == 0
+                && known.attr.count <= 1
+                && let Some(emptied) = self.empty_file(known.attr.file, known.chunk.as_slice(), false).await?
+            {
+                return Ok(emptied);
+            }
+            let sealed = match known.attr.open {
+                Some(handle) => Some(self.io.seal(handle).await?),
+                None => None,
+            };
+            let file = known.attr.file;
+            let chunks = self.chunks_to_truncate(known, sealed, length).await?;
+            let reply = self.remove_data(file, Mutation::Truncate { file, length }, chunks).await?;
+            let attr = unpack!(reply, Attr, "truncate a file")?;
+            // Return the empty layout, so that the next write allocates a chunk before it buffers data,
+            // and fails early on a full cluster.
+            Ok(if attr.count == 0 { ExactStat::of_new(attr, None) } else { attr.into() })
+        })
     }
 
     /// Removes all data of a file with a single request. With `again`, the file also gets a new chunk for
@@ -94,31 +97,34 @@ impl Layouts {
 
     /// Sends a `Truncate`, `Empty` or `Punch` to the masters. When it returns, no write to the removed data
     /// is acknowledged any more. `chunks` is what this client knows of the file's chunks.
-    async fn remove_data(
+    fn remove_data(
         &self,
         file: FileId,
         change: Mutation,
         mut chunks: Vec<ChunkInfo>,
-    ) -> Result<MasterReply> {
-        let (deadline, loses_data) = (self.masters.deadline(), change.removes_data_from());
-        for _ in 0..CONDITIONAL_ATTEMPTS {
-            chunks.retain(|chunk| loses_data(chunk.config.handle, chunk.start + chunk.length));
-            let epochs = chunks.iter().map(|chunk| (chunk.config.handle, chunk.config.epoch)).collect();
-            let reply = match self.masters.mutate(change.clone().only_if(Condition::Epochs(epochs))).await {
-                Err(Error::Refused(r)) if r.code == Code::StaleEpoch => {
-                    chunks = self.fetch_reported(file).await?.chunks().to_vec();
-                    continue;
-                }
-                // Old masters cannot check the epochs, so the client has to trust its own list of chunks.
-                Err(error) if error.is_unsupported() => self.masters.mutate(change.clone()).await?,
-                done => done?,
-            };
-            let length = if let Mutation::Truncate { length, .. } = change { length } else { 0 };
-            self.io.report_truncation(&chunks, length, deadline).await?;
-            return Ok(reply);
-        }
-        let reply = self.masters.mutate(change.clone()).await?;
-        tokio::time::sleep(TRUNCATION_KNOWN_AFTER).await;
-        Ok(reply)
+    ) -> BoxFuture<'_, Result<MasterReply>> {
+        Box::pin(async move {
+            let (deadline, loses_data) = (self.masters.deadline(), change.removes_data_from());
+            for _ in 0..CONDITIONAL_ATTEMPTS {
+                chunks.retain(|chunk| loses_data(chunk.config.handle, chunk.start + chunk.length));
+                let epochs = chunks.iter().map(|chunk| (chunk.config.handle, chunk.config.epoch)).collect();
+                let reply = match self.masters.mutate(change.clone().only_if(Condition::Epochs(epochs))).await
+                {
+                    Err(Error::Refused(r)) if r.code == Code::StaleEpoch => {
+                        chunks = self.fetch_reported(file).await?.chunks().to_vec();
+                        continue;
+                    }
+                    // Old masters cannot check the epochs, so the client has to trust its own list of chunks.
+                    Err(error) if error.is_unsupported() => self.masters.mutate(change.clone()).await?,
+                    done => done?,
+                };
+                let length = if let Mutation::Truncate { length, .. } = change { length } else { 0 };
+                self.io.report_truncation(&chunks, length, deadline).await?;
+                return Ok(reply);
+            }
+            let reply = self.masters.mutate(change.clone()).await?;
+            tokio::time::sleep(TRUNCATION_KNOWN_AFTER).await;
+            Ok(reply)
+        })
     }
 }

@@ -10,6 +10,7 @@ use crate::support::backoff::FIRST_PAUSE;
 use crate::{Error, Result};
 use common::Code;
 use common::wire::client_master::{Condition, MasterReply, MasterRequest, Mutation};
+use futures::future::BoxFuture;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -57,26 +58,28 @@ impl Masters {
     /// Sends a mutation with a deadline (`Condition::Before`). After `Error::Unknown`, the mutation either is
     /// in the masters' log before all later changes, or never will be. Masters without `Feature::Conditions`
     /// get no deadline.
-    pub async fn mutate_with_deadline(self: &Arc<Self>, change: Mutation) -> Result<MasterReply> {
-        let deadline = self.deadline();
-        let last = deadline - CLOCK_SKEW_MARGIN.min(self.config.deadline / 4);
-        loop {
-            let Some(before_ns) = self.read_leader_clock(deadline).await?.time_ns_at(last) else {
-                return self.in_foreground(self.mutate_until(change, deadline)).await;
-            };
-            let timed = change.clone().only_if(Condition::Before(before_ns));
-            match self.in_foreground(self.mutate_until(timed, deadline)).await {
-                // The leader's clock is ahead of the reading, or a restore has lowered the version.
-                Err(Error::Refused(refusal))
-                    if matches!(refusal.code, Code::Busy | Code::UnknownVersion | Code::BadBody)
-                        && Instant::now() + FIRST_PAUSE < last =>
-                {
-                    self.leader_clock.set(None);
-                    tokio::time::sleep(FIRST_PAUSE).await;
+    pub fn mutate_with_deadline(self: &Arc<Self>, change: Mutation) -> BoxFuture<'_, Result<MasterReply>> {
+        Box::pin(async move {
+            let deadline = self.deadline();
+            let last = deadline - CLOCK_SKEW_MARGIN.min(self.config.deadline / 4);
+            loop {
+                let Some(before_ns) = self.read_leader_clock(deadline).await?.time_ns_at(last) else {
+                    return self.in_foreground(self.mutate_until(change, deadline)).await;
+                };
+                let timed = change.clone().only_if(Condition::Before(before_ns));
+                match self.in_foreground(self.mutate_until(timed, deadline)).await {
+                    // The leader's clock is ahead of the reading, or a restore has lowered the version.
+                    Err(Error::Refused(refusal))
+                        if matches!(refusal.code, Code::Busy | Code::UnknownVersion | Code::BadBody)
+                            && Instant::now() + FIRST_PAUSE < last =>
+                    {
+                        self.leader_clock.set(None);
+                        tokio::time::sleep(FIRST_PAUSE).await;
+                    }
+                    done => return done,
                 }
-                done => return done,
             }
-        }
+        })
     }
 
     async fn read_leader_clock(self: &Arc<Self>, deadline: Instant) -> Result<ClockReading> {

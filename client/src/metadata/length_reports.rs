@@ -9,6 +9,7 @@ use common::wire::client_master::{
     DESCRIBED, MasterReply, Mutation, OVERWRITING_MS, REPORT_FILES_MAX, WriteReport,
 };
 use common::{Code, FileId, Refusal, Span, Time};
+use futures::future::BoxFuture;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
@@ -158,36 +159,42 @@ impl WriteReports {
         self.queue_within(BATCH_DELAY, report).await
     }
 
-    pub async fn queue_within(self: &Arc<Self>, wait: Duration, report: WriteReport) -> ReportReceipt {
-        if report.file.is_in_snapshot() {
-            // Refuse locally: this report would make the masters refuse the whole batch.
-            let receipt = ReportReceipt::default();
-            receipt.refuse(&Refusal::new(Code::ReadOnly, report.file));
-            return receipt;
-        }
-        let (receipt, now, is_due, is_full) = {
-            let (mut reports, now) = (self.state(), Instant::now());
-            reports.queued_at.insert(report.file, now);
-            if report.mtime_ns.is_some() {
-                // Writes from now on are not part of this report, and need one of their own.
-                reports.overwriting_until.remove(&report.file);
+    pub fn queue_within(
+        self: &Arc<Self>,
+        wait: Duration,
+        report: WriteReport,
+    ) -> BoxFuture<'_, ReportReceipt> {
+        Box::pin(async move {
+            if report.file.is_in_snapshot() {
+                // Refuse locally: this report would make the masters refuse the whole batch.
+                let receipt = ReportReceipt::default();
+                receipt.refuse(&Refusal::new(Code::ReadOnly, report.file));
+                return receipt;
             }
-            let receipt = reports.add(report);
-            let is_due = reports.send_due.is_some_and(|due| due <= now + wait);
+            let (receipt, now, is_due, is_full) = {
+                let (mut reports, now) = (self.state(), Instant::now());
+                reports.queued_at.insert(report.file, now);
+                if report.mtime_ns.is_some() {
+                    // Writes from now on are not part of this report, and need one of their own.
+                    reports.overwriting_until.remove(&report.file);
+                }
+                let receipt = reports.add(report);
+                let is_due = reports.send_due.is_some_and(|due| due <= now + wait);
+                if !is_due {
+                    reports.send_due = Some(now + wait);
+                }
+                (receipt, now, is_due, reports.waiting.len() >= QUEUED_REPORTS_MAX)
+            };
             if !is_due {
-                reports.send_due = Some(now + wait);
+                let reports = self.clone();
+                common_net::task::spawn(async move { reports.send_at(now + wait).await });
             }
-            (receipt, now, is_due, reports.waiting.len() >= QUEUED_REPORTS_MAX)
-        };
-        if !is_due {
-            let reports = self.clone();
-            common_net::task::spawn(async move { reports.send_at(now + wait).await });
-        }
-        if is_full {
-            // After an error, a background task tries again.
-            let _ = self.send().await;
-        }
-        receipt
+            if is_full {
+                // After an error, a background task tries again.
+                let _ = self.send().await;
+            }
+            receipt
+        })
     }
 
     /// Sends the waiting reports at this time, unless another task does that earlier.
@@ -228,31 +235,34 @@ impl WriteReports {
         sent.await.unwrap_or(Err(Error::Unexpected("report writes")))
     }
 
-    async fn send_all(&self) -> Result<()> {
-        let _alone = self.send_lock.lock().await;
-        loop {
-            let sent = self.state().take_batch();
-            if sent.is_empty() {
-                return Ok(());
-            }
-            self.state().unanswered_since.get_or_insert_with(Instant::now);
-            let files = sent.iter().map(|queued| queued.report.clone()).collect();
-            match self.masters.mutate(Mutation::ReportWrites { files }).await {
-                Ok(MasterReply::Orphans(left_out)) => self.state().on_answered(sent, |file| {
-                    let about = format_args!("{file} is deleted, or has left the directory of this client");
-                    left_out.contains(&file).then(|| Refusal::new(Code::NoSuchFileId, about))
-                }),
-                Ok(_) => self.state().on_answered(sent, |_| None),
-                // A retry would be refused again, unless only space is missing.
-                Err(Error::Refused(refusal)) if refusal.code != Code::MasterFull => {
-                    self.state().on_answered(sent, |_| Some(refusal.clone()))
+    fn send_all(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let _alone = self.send_lock.lock().await;
+            loop {
+                let sent = self.state().take_batch();
+                if sent.is_empty() {
+                    return Ok(());
                 }
-                Err(error) => {
-                    self.state().requeue(sent);
-                    return Err(error);
+                self.state().unanswered_since.get_or_insert_with(Instant::now);
+                let files = sent.iter().map(|queued| queued.report.clone()).collect();
+                match self.masters.mutate(Mutation::ReportWrites { files }).await {
+                    Ok(MasterReply::Orphans(left_out)) => self.state().on_answered(sent, |file| {
+                        let about =
+                            format_args!("{file} is deleted, or has left the directory of this client");
+                        left_out.contains(&file).then(|| Refusal::new(Code::NoSuchFileId, about))
+                    }),
+                    Ok(_) => self.state().on_answered(sent, |_| None),
+                    // A retry would be refused again, unless only space is missing.
+                    Err(Error::Refused(refusal)) if refusal.code != Code::MasterFull => {
+                        self.state().on_answered(sent, |_| Some(refusal.clone()))
+                    }
+                    Err(error) => {
+                        self.state().requeue(sent);
+                        return Err(error);
+                    }
                 }
             }
-        }
+        })
     }
 
     /// Clears the content tag and object metadata at the masters, before the file's data changes. Leaving

@@ -8,6 +8,7 @@ use crate::{CachedStat, Error, Result};
 use common::Code;
 use common::wire::client_master::{Mutation, WriteReport};
 use common::wire::objects::OpenItem;
+use futures::future::BoxFuture;
 use futures::stream;
 use futures::stream::StreamExt;
 
@@ -56,24 +57,30 @@ impl Bucket {
     }
 
     /// Reports the exact length of an object to the masters, so that they evaluate `condition` against it.
-    pub(super) async fn report_length(&self, key: &[u8], condition: Condition) -> Result<()> {
-        let Condition::Is(version) = condition else { return Ok(()) };
-        let object = match self.look_up(key, true).await {
-            Ok(object) => object,
-            // The mutation itself will be refused, too, with the proper reason.
-            Err(Error::Refused(_)) => return Ok(()),
-            Err(error) => return Err(error),
-        };
-        let (file, reported) = (object.attr.file, object.attr.length);
-        let (Some(handle), Some(chunk)) = (object.attr.open, &object.chunk) else { return Ok(()) };
-        if file != version.file {
-            return Ok(());
-        }
-        let length = self.length_of(CachedStat::new(object.attr.clone(), Some(chunk.clone()))).await?;
-        if length > reported {
-            let report = WriteReport { file, open: Some((handle, length - chunk.start)), mtime_ns: None };
-            self.client.mutate(Mutation::ReportWrites { files: vec![report] }).await?;
-        }
-        Ok(())
+    pub(super) fn report_length<'a>(
+        &'a self,
+        key: &'a [u8],
+        condition: Condition,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let Condition::Is(version) = condition else { return Ok(()) };
+            let object = match self.look_up(key, true).await {
+                Ok(object) => object,
+                // The mutation itself will be refused, too, with the proper reason.
+                Err(Error::Refused(_)) => return Ok(()),
+                Err(error) => return Err(error),
+            };
+            let (file, reported) = (object.attr.file, object.attr.length);
+            let (Some(handle), Some(chunk)) = (object.attr.open, &object.chunk) else { return Ok(()) };
+            if file != version.file {
+                return Ok(());
+            }
+            let length = self.length_of(CachedStat::new(object.attr.clone(), Some(chunk.clone()))).await?;
+            if length > reported {
+                let report = WriteReport { file, open: Some((handle, length - chunk.start)), mtime_ns: None };
+                self.client.mutate(Mutation::ReportWrites { files: vec![report] }).await?;
+            }
+            Ok(())
+        })
     }
 }

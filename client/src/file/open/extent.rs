@@ -11,6 +11,7 @@ use common::ChunkHandle;
 use common::limits::{CHUNK_BYTES_MAX, WRITE_BYTES_MAX};
 use common::wire::client_master::ChunkInfo;
 use common::wire::path::inode_path;
+use futures::future::BoxFuture;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
@@ -52,31 +53,33 @@ impl OpenFile {
 
     /// Empties a small file, and adds a chunk for the rewrite in the same step. `None` if an ordinary
     /// truncation is needed: a large file must free its space before new data is allocated.
-    async fn empty_if_small(&self, known: Option<Arc<Layout>>) -> Result<Option<ExactStat>> {
-        let layouts = &self.client.inner.layouts;
-        let is_small = |layout: &Layout| layout.chunks().len() <= 1 || layout.len() <= CHUNK_BYTES_MAX;
-        let known = match known {
-            Some(known) => known,
-            None => Arc::new(layouts.fetch_reported(self.file).await?),
-        };
-        if !is_small(&known) {
-            return Ok(None);
-        }
-        if let Some(seen) = layouts.empty_for_rewrite(self.file, known.chunks()).await? {
-            return Ok(Some(seen));
-        }
-        // The file has other chunks by now, or a snapshot needs the length of the last one.
-        let present = layouts.fetch_reported(self.file).await?;
-        if !is_small(&present) {
-            return Ok(None);
-        }
-        if let Some(open) = present.chunks().last().filter(|last| last.config.sealed.is_none()) {
-            match self.client.inner.io.seal(open.config.handle).await {
-                Err(e) if has_chunk_changed(&e) => return Ok(None),
-                sealed => sealed?,
+    fn empty_if_small(&self, known: Option<Arc<Layout>>) -> BoxFuture<'_, Result<Option<ExactStat>>> {
+        Box::pin(async move {
+            let layouts = &self.client.inner.layouts;
+            let is_small = |layout: &Layout| layout.chunks().len() <= 1 || layout.len() <= CHUNK_BYTES_MAX;
+            let known = match known {
+                Some(known) => known,
+                None => Arc::new(layouts.fetch_reported(self.file).await?),
             };
-        }
-        layouts.empty_for_rewrite(self.file, present.chunks()).await
+            if !is_small(&known) {
+                return Ok(None);
+            }
+            if let Some(seen) = layouts.empty_for_rewrite(self.file, known.chunks()).await? {
+                return Ok(Some(seen));
+            }
+            // The file has other chunks by now, or a snapshot needs the length of the last one.
+            let present = layouts.fetch_reported(self.file).await?;
+            if !is_small(&present) {
+                return Ok(None);
+            }
+            if let Some(open) = present.chunks().last().filter(|last| last.config.sealed.is_none()) {
+                match self.client.inner.io.seal(open.config.handle).await {
+                    Err(e) if has_chunk_changed(&e) => return Ok(None),
+                    sealed => sealed?,
+                };
+            }
+            layouts.empty_for_rewrite(self.file, present.chunks()).await
+        })
     }
 
     /// Extends the file with zeros to at least `length`. Concurrent appends by other clients are preserved.
@@ -198,26 +201,28 @@ impl OpenFile {
     }
 
     /// Ends the file at `at` with a sealed chunk, adding a hole if needed. `false` if the file is longer.
-    async fn seal_at(&self, state: &mut FileState, at: u64) -> Result<bool> {
-        let deadline = self.client.inner.masters.deadline();
-        loop {
-            let layout = self.layout(state).await?;
-            if layout.len() > at {
-                return Ok(false);
+    fn seal_at<'a>(&'a self, state: &'a mut FileState, at: u64) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let deadline = self.client.inner.masters.deadline();
+            loop {
+                let layout = self.layout(state).await?;
+                if layout.len() > at {
+                    return Ok(false);
+                }
+                let done = if let Some(chunk) = layout.chunks().last().filter(|c| c.config.sealed.is_none()) {
+                    self.client.inner.io.seal(chunk.config.handle).await.map(|_| None)
+                } else if layout.len() == at {
+                    return Ok(true);
+                } else {
+                    self.client.inner.layouts.extend(self.file, &layout, at).await.map(Some)
+                };
+                match done {
+                    Ok(Some(hole)) => state.push_chunk(hole),
+                    // Another client was faster: look at the file again.
+                    Err(e) if !has_chunk_changed(&e) || Instant::now() >= deadline => return Err(e),
+                    _ => state.layout = None,
+                }
             }
-            let done = if let Some(chunk) = layout.chunks().last().filter(|c| c.config.sealed.is_none()) {
-                self.client.inner.io.seal(chunk.config.handle).await.map(|_| None)
-            } else if layout.len() == at {
-                return Ok(true);
-            } else {
-                self.client.inner.layouts.extend(self.file, &layout, at).await.map(Some)
-            };
-            match done {
-                Ok(Some(hole)) => state.push_chunk(hole),
-                // Another client was faster: look at the file again.
-                Err(e) if !has_chunk_changed(&e) || Instant::now() >= deadline => return Err(e),
-                _ => state.layout = None,
-            }
-        }
+        })
     }
 }

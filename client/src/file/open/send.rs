@@ -10,6 +10,7 @@ use bytes::Bytes;
 use common::ChunkHandle;
 use common::limits::{INLINE_BYTES_MAX, WRITE_BYTES_MAX};
 use common::wire::ChunkConfig;
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use std::ops::Range;
 use std::sync::Arc;
@@ -50,6 +51,9 @@ impl OpenFile {
     /// Sends the buffer. An error also goes into `write_errors`, since the data may be from earlier calls.
     pub(super) async fn send_buffer(&self, state: &mut FileState) -> Result<()> {
         let data = state.buffer.split().freeze();
+        if data.is_empty() {
+            return Ok(());
+        }
         self.client.inner.write_budget.buffered_bytes.fetch_sub(data.len(), Ordering::Relaxed);
         let (at, cancel) = (state.buffer_offset, state.buffer_cancel.clone());
         let sent = self.send_bytes(state, at, data, cancel).await;
@@ -60,81 +64,84 @@ impl OpenFile {
     }
 
     /// Sends each part of the data to its chunk, unless `cancel` is set. Missing chunks are added.
-    async fn send_bytes(
-        &self,
-        state: &mut FileState,
+    fn send_bytes<'a>(
+        &'a self,
+        state: &'a mut FileState,
         mut at: u64,
         mut data: Bytes,
         cancel: Arc<AtomicBool>,
-    ) -> Result<()> {
-        let deadline = self.client.inner.masters.deadline();
-        while !data.is_empty() {
-            if cancel.load(Ordering::Acquire) {
-                return Err(locks_lost_refusal().into());
-            }
-            // Wait before choosing the chunk, since writes in flight can change the layout.
-            let most = at..at + data.len().min(WRITE_BYTES_MAX) as u64;
-            while state.must_wait(&most) {
-                self.wait_for_write(state).await;
-            }
-            let place = match self.chunk_for_write(state, at).await {
-                // Another client has truncated the file or written to it: look at it again.
-                Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {
-                    state.layout = None;
-                    tokio::time::sleep(FIRST_PAUSE).await;
-                    None
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let deadline = self.client.inner.masters.deadline();
+            while !data.is_empty() {
+                if cancel.load(Ordering::Acquire) {
+                    return Err(locks_lost_refusal().into());
                 }
-                place => place?,
-            };
-            let Some((config, within, room)) = place else { continue };
-            if at < self.layout(state).await?.len() {
-                self.begin_overwrite(state, &config).await?;
-            }
-            let part = data.split_to(data.len().min(room as usize).min(WRITE_BYTES_MAX));
-            let range = at..at + part.len() as u64;
-            at = range.end;
-            if let Some(layout) = state.layout.as_mut().filter(|layout| layout.len() < range.end) {
-                let layout = Arc::make_mut(layout);
-                let start = layout.chunks().last().expect("it has a chunk to write to").start;
-                layout.set_last_length(range.end - start);
-            }
-            let units = part.len().div_ceil(BYTES_PER_PERMIT) as u32;
-            let room =
-                self.client.inner.write_budget.in_flight_permits.clone().acquire_many_owned(units).await;
-            let room = room.expect("it is never closed");
-            state.in_flight_ranges.push(range.clone());
-            let (io, mut config, cancel) = (self.client.inner.io.clone(), config, cancel.clone());
-            let (persistent, ended) = (self.persist_guards.clone(), self.write_ended.clone());
-            let (sender, done) = oneshot::channel();
-            state.in_flight.push(done);
-            let is_small = part.len() <= INLINE_BYTES_MAX;
-            let write = async move {
-                let began = Instant::now();
-                let mut written =
-                    io.write_cancellable(&cancel, &mut config, Some(within), part.clone()).await;
-                while matches!(written, Err(Error::Unknown { .. })) && persistent.load(Ordering::Acquire) > 0
-                {
-                    written = io.write_under_new_id(&cancel, &mut config, within, part.clone()).await;
+                // Wait before choosing the chunk, since writes in flight can change the layout.
+                let most = at..at + data.len().min(WRITE_BYTES_MAX) as u64;
+                while state.must_wait(&most) {
+                    self.wait_for_write(state).await;
                 }
-                let took = began.elapsed();
-                drop(room);
-                // The data is needed again only if the write failed.
-                let data = if written.is_ok() { Bytes::new() } else { part };
-                // If the file was closed without a `sync`, nobody waits for the result.
-                let _ = sender.send(WriteOutcome {
-                    latency: took,
-                    cancel,
-                    range,
-                    data,
-                    outcome: written.map(|_| config),
-                });
-                ended.notify_waiters();
-            };
-            // Sending a large write takes time, so another thread does it.
-            let runtime = Handle::current();
-            if is_small { begin(&runtime, write) } else { drop(runtime.spawn(write)) }
-        }
-        Ok(())
+                let place = match self.chunk_for_write(state, at).await {
+                    // Another client has truncated the file or written to it: look at it again.
+                    Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {
+                        state.layout = None;
+                        tokio::time::sleep(FIRST_PAUSE).await;
+                        None
+                    }
+                    place => place?,
+                };
+                let Some((config, within, room)) = place else { continue };
+                if at < self.layout(state).await?.len() {
+                    self.begin_overwrite(state, &config).await?;
+                }
+                let part = data.split_to(data.len().min(room as usize).min(WRITE_BYTES_MAX));
+                let range = at..at + part.len() as u64;
+                at = range.end;
+                if let Some(layout) = state.layout.as_mut().filter(|layout| layout.len() < range.end) {
+                    let layout = Arc::make_mut(layout);
+                    let start = layout.chunks().last().expect("it has a chunk to write to").start;
+                    layout.set_last_length(range.end - start);
+                }
+                let units = part.len().div_ceil(BYTES_PER_PERMIT) as u32;
+                let room =
+                    self.client.inner.write_budget.in_flight_permits.clone().acquire_many_owned(units).await;
+                let room = room.expect("it is never closed");
+                state.in_flight_ranges.push(range.clone());
+                let (io, mut config, cancel) = (self.client.inner.io.clone(), config, cancel.clone());
+                let (persistent, ended) = (self.persist_guards.clone(), self.write_ended.clone());
+                let (sender, done) = oneshot::channel();
+                state.in_flight.push(done);
+                let is_small = part.len() <= INLINE_BYTES_MAX;
+                let write = async move {
+                    let began = Instant::now();
+                    let mut written =
+                        io.write_cancellable(&cancel, &mut config, Some(within), part.clone()).await;
+                    while matches!(written, Err(Error::Unknown { .. }))
+                        && persistent.load(Ordering::Acquire) > 0
+                    {
+                        written = io.write_under_new_id(&cancel, &mut config, within, part.clone()).await;
+                    }
+                    let took = began.elapsed();
+                    drop(room);
+                    // The data is needed again only if the write failed.
+                    let data = if written.is_ok() { Bytes::new() } else { part };
+                    // If the file was closed without a `sync`, nobody waits for the result.
+                    let _ = sender.send(WriteOutcome {
+                        latency: took,
+                        cancel,
+                        range,
+                        data,
+                        outcome: written.map(|_| config),
+                    });
+                    ended.notify_waiters();
+                };
+                // Sending a large write takes time, so another thread does it.
+                let runtime = Handle::current();
+                if is_small { begin(&runtime, write) } else { drop(runtime.spawn(write)) }
+            }
+            Ok(())
+        })
     }
 
     /// The chunk for file offset `at`, the offset within the chunk, and the space from there on. `None` if
@@ -233,7 +240,7 @@ impl OpenFile {
             }
             Err(e) if has_chunk_changed(&e) => {
                 state.layout = None;
-                if let Err(e) = Box::pin(self.send_bytes(state, range.start, data, cancel)).await {
+                if let Err(e) = self.send_bytes(state, range.start, data, cancel).await {
                     self.write_errors.add(e);
                 }
             }
