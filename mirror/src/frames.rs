@@ -14,7 +14,7 @@ const VERSION: u32 = 1;
 const FRAME_BYTES: usize = 512 * 1024;
 /// Maximum length of a frame, compressed or not.
 const FRAME_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// The fastest usual level, which keeps up with a disk.
+/// The fastest usual level, which keeps up with a disk. `.cargo/config.toml` leaves the higher ones out.
 const ZSTD_LEVEL: i32 = 1;
 
 #[derive(Debug, thiserror::Error)]
