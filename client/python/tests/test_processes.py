@@ -26,10 +26,10 @@ def test_the_cluster_is_found_as_by_the_command(fs, top, cluster, monkeypatch):
         CairnFileSystem(skip_instance_cache=True).exists(top)
 
 
-def test_a_limited_client_stays_in_its_directory(fs, top, cairn, tmp_path):
+def test_a_limited_client_stays_in_its_directory(fs, top, cairn, servers):
     fs.pipe({f"{top}/own/a": b"a", f"{top}/owner": b"secret"})
-    cairn("admin", "client", "add", "limited", "--path", f"{top}/own", cwd=tmp_path)
-    limited = CairnFileSystem(tmp_path / "limited.toml")
+    cairn("admin", "client", "add", "limited", "--path", f"{top}/own")
+    limited = CairnFileSystem(servers.home / "limited.toml")
     limited.copy(f"{top}/own/a", f"{top}/own/new/b")
     limited.pipe(f"{top}/own/new/c", b"c")
     assert limited.cat(f"{top}/own/new/*") == {f"{top}/own/new/b": b"a", f"{top}/own/new/c": b"c"}

@@ -5,8 +5,12 @@ import json
 import os
 import shlex
 import subprocess
-import time
+import sys
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+
+import harness
 
 CHART = "ops/kubernetes/chart"
 ROOT = "/kubernetes"
@@ -32,11 +36,7 @@ def fails(command, why, given=""):
 
 
 def until(what, condition):
-    end = time.monotonic() + PATIENCE
-    while not (result := condition()):
-        assert time.monotonic() < end, f"not within {PATIENCE} s: {what}"
-        time.sleep(0.3)
-    return result
+    return harness.until(what, condition, PATIENCE, every=0.3)
 
 
 def get(what):

@@ -11,11 +11,13 @@ import re
 import sqlite3
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+
+from harness import until
 from inside import cairn, expect, mount, report, start_smallest_cluster, with_logs
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/sharing.md"
@@ -35,13 +37,6 @@ def recipe(word: str) -> str:
     return str(next(block for block in blocks if word in block)).replace("10.0.0.0/24", "127.0.0.0/8")
 
 
-def wait_for(what: str, is_true: Callable[[], bool]) -> None:
-    end = time.monotonic() + 120
-    while not is_true():
-        expect(time.monotonic() < end, f"waited in vain until {what}")
-        time.sleep(0.2)
-
-
 def errno_of(call: Callable[[], object]) -> int | None:
     try:
         call()
@@ -55,7 +50,10 @@ def mount_team(*options: str) -> None:
 
 
 def unmount_team() -> None:
-    wait_for("the mount is free", lambda: subprocess.run(["umount", EXPORTED], check=False, capture_output=True).returncode == 0)
+    def unmounts() -> bool:
+        return subprocess.run(["umount", EXPORTED], check=False, capture_output=True).returncode == 0
+
+    until("the mount is free", unmounts, within=120, every=0.2)
 
 
 def drop_caches() -> None:

@@ -10,7 +10,7 @@ from queue import Queue
 from threading import Thread
 from typing import Any
 
-from cluster import PATIENCE
+from harness import PATIENCE
 
 OPTIONS = [
     "--headless",

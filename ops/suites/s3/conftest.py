@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from harness import Cluster, Gateway
 
-from cluster import Cluster, Gateway
 from programs import Shell, isolate
 from sdk import Bucket, connect, setting
 
@@ -33,8 +33,7 @@ def running(home: Path, *options: str) -> Iterator[Cluster]:
         yield cluster
     finally:
         cluster.stop()
-    logs = [*home.glob("*.log"), *home.glob("c/*.log"), *home.glob("c/*/log.txt")]
-    assert not [line for log in logs for line in log.read_bytes().splitlines() if b" panicked at " in line]
+    assert not cluster.panics()
 
 
 @pytest.fixture(scope="session")
@@ -85,7 +84,7 @@ def fuse() -> None:
 
 @pytest.fixture(scope="session")
 def mount(cluster: Cluster, fuse: None) -> Path:
-    return cluster.mount()
+    return cluster.mount().point
 
 
 @pytest.fixture

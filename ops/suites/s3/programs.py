@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from cluster import Key
+from harness import Key
 
 DOCS = Path(__file__).parents[3] / "docs"
 # The programs that pip has installed.

@@ -13,8 +13,7 @@ from typing import Any
 import boto3
 from botocore.config import Config
 from botocore.exceptions import ClientError
-
-from cluster import PATIENCE, Key
+from harness import PATIENCE, Key
 
 MIB = 1 << 20
 # The least size of each part but the last.

@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 import pytest
-from cluster import Cluster
+from harness import Cluster
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/sharing.md"
 NUMBERS = itertools.count()
@@ -34,7 +34,7 @@ def shared(cluster):
 @pytest.fixture(scope="session")
 def whole(cluster):
     """The whole cluster, on another machine."""
-    return cluster.mount("--nfs")
+    return cluster.mount("--nfs").point
 
 
 @pytest.fixture

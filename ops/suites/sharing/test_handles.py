@@ -13,7 +13,7 @@ from pathlib import Path
 from threading import Event
 
 import pytest
-from cluster import wait_for
+from harness import until
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
@@ -76,7 +76,8 @@ def forget_names(point):
 
 @pytest.mark.parametrize("options", [[], ["--nfs"]])
 def test_a_handle_outlives_names_workers_and_mounts(cluster, beside, options):
-    first, second = (cluster.mount(*options, "--root", f"/team/{beside.name}") for _ in range(2))
+    mounts = [cluster.mount(*options, "--root", f"/team/{beside.name}") for _ in range(2)]
+    first, second = (mount.point for mount in mounts)
     (first / "a/b").mkdir(parents=True)
     (first / "a/b/file").write_text("old")
     cluster.run("snapshot", "create", f"/team/{beside.name}", "s")
@@ -86,7 +87,7 @@ def test_a_handle_outlives_names_workers_and_mounts(cluster, beside, options):
         lambda: forget_names(first),
         lambda: (beside / "a/b").rename(beside / "c"),
         lambda: cluster.run("mount", "--restart", first),
-        lambda: cluster.crash_worker(first),
+        mounts[0].crash_worker,
     ]:
         event()
         for point in [first, second]:
@@ -95,7 +96,8 @@ def test_a_handle_outlives_names_workers_and_mounts(cluster, beside, options):
 
 @pytest.mark.parametrize("is_limited", [False, True])
 def test_a_handle_leads_neither_out_of_the_root_nor_into_the_trash(cluster, whole, beside, is_limited):
-    point = cluster.mount("--nfs", client="filer") if is_limited else cluster.mount("--nfs", "--root", "/team")
+    mount = cluster.mount("--nfs", client="filer") if is_limited else cluster.mount("--nfs", "--root", "/team")
+    point = mount.point
     path, outside = f"/team/{beside.name}", whole / f"outside-{beside.name}"
     for directory in [outside, *(beside / name for name in ["kept", "moved", "tree"])]:
         directory.mkdir()
@@ -113,7 +115,7 @@ def test_a_handle_leads_neither_out_of_the_root_nor_into_the_trash(cluster, whol
 
 
 def test_a_directory_that_the_kernel_still_caches_cannot_be_changed_outside_the_root(cluster, whole, beside):
-    point, outside = cluster.mount("--root", "/team"), whole / f"outside-{beside.name}"
+    point, outside = cluster.mount("--root", "/team").point, whole / f"outside-{beside.name}"
     (beside / "inner").mkdir()
     (beside / "inner/file").touch()
     with closing(os.open(point / beside.name / "inner", os.O_RDONLY)) as inner:
@@ -142,7 +144,7 @@ def test_a_symbolic_link_that_the_kernel_still_caches_cannot_be_read_outside_the
 
 def test_a_handle_is_not_stale_while_the_masters_are_down(cluster, beside):
     (beside / "file").write_text("valid")
-    point, handle = cluster.mount("--nfs", "--wait", "3", client="filer"), handle_of(beside / "file")
+    point, handle = cluster.mount("--nfs", "--wait", "3", client="filer").point, handle_of(beside / "file")
     with closing(os.open(point, os.O_RDONLY)) as mount:
         cluster.signal("m1", signal.SIGSTOP)
         try:
@@ -182,7 +184,7 @@ def test_the_number_of_an_inode_is_not_enough_for_a_handle(shared, beside):
 
 @pytest.mark.parametrize("options", [[], ["--write-behind"]])
 def test_other_mounts_keep_the_handles_that_overlayfs_has_stored(cluster, beside, options):
-    handle = handle_of(cluster.mount(*options, client="filer") / beside.name)
+    handle = handle_of(cluster.mount(*options, client="filer").point / beside.name)
     assert HANDLE.unpack(handle)[2:] == (*divmod(beside.stat().st_ino, 2**32), 0)
 
 
@@ -203,7 +205,7 @@ def test_a_listing_continues_after_deletions_and_on_another_mount(cluster, share
     names, listed, cookie = [f"{number:03}" for number in range(200)], [], 0
     for name in names:
         (beside / name).mkdir()
-    second, third = (cluster.mount(client="filer") for _ in range(2))
+    second, third = (cluster.mount(client="filer").point for _ in range(2))
     # The second mount has to search for the last name, and the third finds it deleted.
     for step, point in enumerate([shared, shared, second, *[third] * 5]):
         page, cookie = as_server(lambda point=point, cookie=cookie: page_after(point / beside.name, cookie))
@@ -215,14 +217,15 @@ def test_a_listing_continues_after_deletions_and_on_another_mount(cluster, share
 
 
 def test_writes_and_attributes_of_a_server_survive_the_end_of_its_mount(cluster, beside):
-    point = cluster.mount(client="filer")
-    worker = cluster.worker_of(point)
+    mount = cluster.mount(client="filer")
+    point = mount.point
+    worker = mount.worker()
 
     def write():
         file = os.open(point / beside.name / "file", os.O_CREAT | os.O_RDWR, 0o644)
         os.write(file, b"data")
         os.fchmod(file, 0o664)
-        cluster.keepers[point].kill()
+        mount.process.kill()
         os.kill(worker, 9)
         return file
 
@@ -233,13 +236,14 @@ def test_writes_and_attributes_of_a_server_survive_the_end_of_its_mount(cluster,
 
 
 def test_a_write_of_a_server_is_durable_if_the_mount_cannot_read_its_name(cluster, beside):
-    point = cluster.mount("--nfs", client="filer")
-    worker, file = cluster.worker_of(point), os.open(point / beside.name / "file", os.O_CREAT | os.O_RDWR)
+    mount = cluster.mount("--nfs", client="filer")
+    point = mount.point
+    worker, file = mount.worker(), os.open(point / beside.name / "file", os.O_CREAT | os.O_RDWR)
     # The first write opens the connections.
     as_server(lambda: os.write(file, b"one"))
     resource.prlimit(worker, resource.RLIMIT_NOFILE, (3, 3))
     as_server(lambda: os.write(file, b"two"))
-    cluster.kill_mount(point)
+    mount.kill()
     with pytest.raises(OSError):
         os.close(file)
     assert (beside / "file").read_text() == "onetwo"
@@ -247,14 +251,15 @@ def test_a_write_of_a_server_is_durable_if_the_mount_cannot_read_its_name(cluste
 
 def test_a_paused_mount_changes_nothing_after_a_takeover(cluster, shared, beside):
     cluster.run("admin", "client", "add", beside.name, "--path", "/team")
-    point = cluster.mount("--nfs", client=beside.name)
+    mount = cluster.mount("--nfs", client=beside.name)
+    point = mount.point
     (beside / "file").touch()
     # If this process had the file open, each program that it starts would wait for the paused mount.
     command = ["dd", f"of={point / beside.name}/file", "bs=3", "conv=notrunc", "oflag=sync", "status=none"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0) as writer:
         writer.stdin.write(b"one")
-        wait_for("the first write", lambda: (beside / "file").read_text() == "one")
-        os.kill(worker := cluster.worker_of(point), signal.SIGSTOP)
+        until("the first write", lambda: (beside / "file").read_text() == "one")
+        os.kill(worker := mount.worker(), signal.SIGSTOP)
         try:
             writer.stdin.write(b"old")
             cluster.run("admin", "client", "remove", beside.name)
@@ -266,7 +271,8 @@ def test_a_paused_mount_changes_nothing_after_a_takeover(cluster, shared, beside
 
 
 def test_a_server_does_not_notice_a_crash_of_the_worker_during_its_writes(cluster, beside):
-    point, blocks, has_crashed = cluster.mount(client="filer"), [], Event()
+    mount = cluster.mount(client="filer")
+    point, blocks, has_crashed = mount.point, [], Event()
 
     def write():
         with (point / beside.name / "file").open("r+b", buffering=0) as file:
@@ -278,8 +284,8 @@ def test_a_server_does_not_notice_a_crash_of_the_worker_during_its_writes(cluste
     with ThreadPoolExecutor(1) as pool:
         writer = pool.submit(as_server, write)
         try:
-            wait_for("some writes", lambda: len(blocks) > 3)
-            cluster.crash_worker(point)
+            until("some writes", lambda: len(blocks) > 3)
+            mount.crash_worker()
         finally:
             has_crashed.set()
         writer.result()
@@ -289,10 +295,10 @@ def test_a_server_does_not_notice_a_crash_of_the_worker_during_its_writes(cluste
 def test_write_behind_refuses_a_server(cluster, beside):
     refusal = cluster.attempt("mount", "--detach", "--write-behind", "-o", "nfs", beside)
     assert b"cannot be combined with --nfs" in refusal.stderr
-    point = cluster.mount("--write-behind", client="filer")
+    point = cluster.mount("--write-behind", client="filer").point
     with pytest.raises(PermissionError):
         as_server((point / beside.name / "new").mkdir)
-    wait_for("the remedy in the log", lambda: "mount without --write-behind" in point.with_suffix(".log").read_text())
+    until("the remedy in the log", lambda: "mount without --write-behind" in point.with_suffix(".log").read_text())
     assert os.listdir(point / beside.name) == []
 
 
@@ -310,7 +316,7 @@ def test_ganesha_with_the_configuration_of_the_manual_serves_current_data(shared
         ["ganesha.nfsd", "-F", "-f", tmp_path / "conf", "-L", "STDOUT", "-p", tmp_path / "pid"]
     )
     try:
-        assert wait_for("the server", fetch) == "first"
+        assert until("the server", fetch) == "first"
         forget_names(shared)
         (beside / "file").write_text("second")
         assert fetch() == "second"

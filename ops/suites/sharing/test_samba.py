@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import smbclient
-from cluster import wait_for
+from harness import until
 from smbprotocol.exceptions import SMBResponseException
 from smbprotocol.open import LockFlags, SMB2LockElement
 
@@ -47,7 +47,7 @@ def samba(shared, recipe):
             ["smbpasswd", "-c", CONFIG, "-sa", name], input=f"{PASSWORD}\n" * 2, text=True, check=True
         )
     server = subprocess.Popen(["smbd", "-F", "-s", CONFIG], stdin=subprocess.DEVNULL)
-    wait_for("Samba", lambda: "blocks available" in smb("ann", "ls"))
+    until("Samba", lambda: "blocks available" in smb("ann", "ls"))
     yield
     smbclient.reset_connection_cache()
     server.terminate()
@@ -110,7 +110,7 @@ def test_snapshots_are_previous_versions_in_a_subdirectory(cluster, shared, besi
     cluster.run("snapshot", "create", "/team", "manual-2020-01-02-03-04-05")
     (beside / "letter").write_text("second")
     cluster.run("snapshot", "schedule", "/team", "--weekly", "1")
-    wait_for("a scheduled snapshot", lambda: list(shared.glob(".snapshot/weekly-*")))
+    until("a scheduled snapshot", lambda: list(shared.glob(".snapshot/weekly-*")))
     # This one returns when all stores know of both.
     cluster.run("snapshot", "create", "/team", "another-name")
     (beside / "letter").write_text("third")

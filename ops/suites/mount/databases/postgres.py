@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from random import Random
 
-from cluster import PATIENCE, wait_for
+from harness import PATIENCE, until
 from ledger import WRONG_BALANCES, Ledger, expect
 
 USER = "postgres"
@@ -135,7 +135,7 @@ class Postgres:
             time.sleep(0.2)
             return False
 
-        wait_for(f"PostgreSQL, see {self._log}", answers, 4 * PATIENCE)
+        until(f"PostgreSQL, see {self._log}", answers, 4 * PATIENCE)
 
     def _begin(self) -> None:
         while len(self._sessions) < SESSIONS:

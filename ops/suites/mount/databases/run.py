@@ -18,9 +18,9 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "s3"))
+sys.path.append(str(Path(__file__).resolve().parents[3]))
 
-from cluster import Cluster
+from harness import Cluster
 from ledger import Database, Wrong
 from postgres import Postgres
 from sqlite import MODES, Sqlite
@@ -52,10 +52,11 @@ class Drill:
         cluster, rng = self.cluster, self.rng
         sizes = ["--masters", "1", "--chunkservers", str(self.args.chunkservers), "--segment-bytes", "64MiB"]
         cluster.start(sizes=[*sizes, "--log-segment-bytes", "16MiB"])
-        mount, other = cluster.mount("--allow-other", *["--strict"] * self.args.strict), cluster.mount()
-        mount.chmod(0o755)
-        every: list[Database] = [Sqlite(mode, mount, other, random.Random(rng.random())) for mode in MODES]
-        every.append(Postgres(mount, cluster.home, random.Random(rng.random())))
+        mount = cluster.mount("--allow-other", *["--strict"] * self.args.strict)
+        other = cluster.mount()
+        mount.point.chmod(0o755)
+        every: list[Database] = [Sqlite(mode, mount.point, other.point, random.Random(rng.random())) for mode in MODES]
+        every.append(Postgres(mount.point, cluster.home, random.Random(rng.random())))
         self.databases = [database for database in every if database.name in self.args.only]
         self.with_each(lambda database: database.start())
         self.with_each(lambda database: database.work())
@@ -66,7 +67,7 @@ class Drill:
                 rng.shuffle(self.databases)
                 self.with_each(lambda database: database.disturb())
                 time.sleep(rng.uniform(0, 0.03))
-            cluster.crash_worker(mount)
+            mount.crash_worker()
             self.crashes += 1
             self.with_each(lambda database: database.work())
             if self.crashes % CHECKED_AFTER == 0 or self.crashes == self.args.crashes:
@@ -78,8 +79,8 @@ class Drill:
             for database in self.databases:
                 database.kill()
         finally:
-            for point in list(self.cluster.keepers):
-                self.cluster.kill_mount(point)
+            for mount in self.cluster.mounts:
+                mount.kill()
             self.cluster.stop()
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from random import Random
 from typing import Literal
 
-from cluster import PATIENCE
+from harness import PATIENCE
 from ledger import WRONG_BALANCES, Ledger, Wrong, expect
 
 PROGRAMS = 3

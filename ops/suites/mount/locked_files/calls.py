@@ -7,9 +7,10 @@ import mmap
 import os
 import struct
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from typing import TypeVar
+
+from harness import TimedOut, until
 
 MOUNT, LOCAL = 0, 1
 PAGE = 4096
@@ -252,11 +253,11 @@ class Program:
         """Looks at a file that others have changed, without a lock: what was there before must not appear under the new
         length."""
         found, wanted = self.open_files[slot]
-        length, end = os.fstat(wanted).st_size, time.monotonic() + BELIEVED
-        while os.fstat(found).st_size != length:
-            if time.monotonic() > end:
-                raise Differs(f"after {BELIEVED} s the length is {os.fstat(found).st_size}, should be {length}")
-            time.sleep(0.02)
+        length = os.fstat(wanted).st_size
+        try:
+            until("the new length", lambda: os.fstat(found).st_size == length, BELIEVED, every=0.02)
+        except TimedOut:
+            raise Differs(f"after {BELIEVED} s the length is {os.fstat(found).st_size}, should be {length}") from None
         self.read(slot, 0, length)
 
     # --- names -------------------------------------------------------------------------------------------------

@@ -4,8 +4,10 @@ import json
 import shlex
 import subprocess
 import time
+from functools import partial
 
 from calls import Differs
+from harness import TimedOut, until
 
 # Shorter chunks keep their replicas.
 CODED_BYTES_MIN = 1 << 20
@@ -27,11 +29,16 @@ class Conversions:
         """Returns when all chunks of these files that are long enough have been coded, or would gain nothing by that."""
         end = time.monotonic() + CODED_WITHIN
         for path in paths:
-            while (waiting := self._with_replicas(path)) and len(waiting) > self._without_gain():
-                if time.monotonic() > end:
-                    status = subprocess.check_output([*self._cairn, "admin", "status"], text=True)
-                    raise Differs(f"{path}: {waiting} still have replicas after {CODED_WITHIN} s\n{status}")
-                time.sleep(0.1)
+            try:
+                until("strips", partial(self._is_coded, path), end - time.monotonic(), every=0.1)
+            except TimedOut:
+                waiting = self._with_replicas(path)
+                status = subprocess.check_output([*self._cairn, "admin", "status"], text=True)
+                raise Differs(f"{path}: {waiting} still have replicas after {CODED_WITHIN} s\n{status}") from None
+
+    def _is_coded(self, path: str) -> bool:
+        waiting = self._with_replicas(path)
+        return not waiting or len(waiting) <= self._without_gain()
 
     def _without_gain(self) -> int:
         """The number of chunks whose strips would save no space, if no others wait. A sparse chunk stays sparse on the disks

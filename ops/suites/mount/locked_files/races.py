@@ -24,9 +24,13 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache, partial
 from multiprocessing.synchronize import Event
+from pathlib import Path
 from xml.etree import ElementTree
 
+sys.path.append(str(Path(__file__).resolve().parents[3]))
+
 from calls import PAGE, Differs, libc
+from harness import TimedOut, until
 
 # Seconds after which something that must happen has not.
 PATIENCE = 120
@@ -76,11 +80,10 @@ def expect(found: object, wanted: object, what: str) -> None:
 
 
 def wait_until(condition: Callable[[], bool], what: str) -> None:
-    end = time.monotonic() + PATIENCE
-    while not condition():
-        if time.monotonic() > end:
-            raise Differs(f"after {PATIENCE} s, {what}")
-        time.sleep(0.01)
+    try:
+        until(what, condition, PATIENCE, every=0.01)
+    except TimedOut:
+        raise Differs(f"after {PATIENCE} s, {what}") from None
 
 
 def repeat(call: Callable[[], object], is_over: Event) -> None:

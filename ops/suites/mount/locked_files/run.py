@@ -21,6 +21,9 @@ import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[3]))
 
 from calls import (
     FALLOC_FL_KEEP_SIZE,
@@ -35,6 +38,7 @@ from calls import (
     record,
 )
 from coded import CODED_BYTES_MIN, Conversions
+from harness.processes import process_of_mount
 from races import RACES, Race
 
 PROGRAMS = 4
@@ -113,15 +117,10 @@ def mount_process(directory: str) -> int:
     point = os.path.realpath(directory)
     while not os.path.ismount(point):
         point = os.path.dirname(point)
-    for pid in filter(str.isdigit, os.listdir("/proc")):
-        try:
-            with open(f"/proc/{pid}/cmdline", "rb") as file:
-                args = file.read().split(b"\0")
-        except OSError:
-            continue
-        if b"mount" in args and os.fsencode(point) in args and not any(arg.startswith(b"--worker-of") for arg in args):
-            return int(pid)
-    raise Differs(f"no process serves {point}")
+    keeper = process_of_mount(Path(point), is_worker=False)
+    if not keeper:
+        raise Differs(f"no process serves {point}")
+    return keeper
 
 
 @dataclass

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from typing import ParamSpec, TypeVar
 
-from cluster import Cluster
+from harness import Cluster
 from model import Violation
 
 P = ParamSpec("P")
@@ -53,7 +53,8 @@ class Machine:
         self.start()
 
     def start(self) -> None:
-        self.point = self._cluster.mount("--root", self.root, *self._options, client=self._client)
+        self.mount = self._cluster.mount("--root", self.root, *self._options, client=self._client)
+        self.point = self.mount.point
         self._requests, theirs = multiprocessing.Pipe()
         self._program = multiprocessing.Process(target=serve, args=[theirs], daemon=True)
         self._program.start()
@@ -61,8 +62,7 @@ class Machine:
 
     def kill(self) -> None:
         """Ends the mount first, so that the end of the program saves nothing."""
-        if self.point in self._cluster.keepers:
-            self._cluster.kill_mount(self.point)
+        self.mount.kill()
         self._program.kill()
         self._program.join()
 

@@ -33,10 +33,10 @@ import time
 from collections import Counter
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "s3"))
+sys.path.append(str(Path(__file__).resolve().parents[3]))
 
-from cluster import PATIENCE
 from forbidden import Forbidden
+from harness import PATIENCE
 from model import Violation
 from programs import Programs
 from troubles import Troubles

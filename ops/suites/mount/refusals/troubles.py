@@ -8,7 +8,7 @@ import signal
 from dataclasses import dataclass
 from random import Random
 
-from cluster import wait_for
+from harness import until
 from machines import (
     Failed,
     create,
@@ -118,7 +118,7 @@ class Troubles:
         if self._is_full:
             self.world.command(None, "admin", "empty-trash")
             self.drop_ballast()
-            wait_for("free space", has_room)
+            until("free space", has_room)
             self.drop_ballast()
             self.world.note(None, "the cluster has space again")
             self._is_full = False
@@ -219,7 +219,7 @@ class Troubles:
     def crash_worker(self, rng: Random) -> None:
         if machine := self.some_victim(rng):
             self.world.note(None, f"the worker of {machine} is killed")
-            self.world.cluster.crash_worker(self.world.machines[machine].point)
+            self.world.machines[machine].mount.crash_worker()
             self.world.counts["crashes"] += 1
             for file in self.excuse_open_files(machine, "a crash of the worker"):
                 file.awaits_fsync |= file.contents.writer == machine
@@ -326,7 +326,7 @@ class Troubles:
         if not files or not self.prepare_loss(first):
             return
         contests = [contest for file in files if (contest := self.begin_contest(rng, file, first, rng.random() < 0.6))]
-        worker = world.cluster.worker_of(world.machines[first].point)
+        worker = world.machines[first].mount.worker()
         world.note(None, f"the worker of {first} is stopped")
         os.kill(worker, signal.SIGSTOP)
         try:

@@ -19,6 +19,9 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[3]))
+
+from harness.processes import process_of_mount
 from loads import LOADS, Load, Wrong, expect, make_names, random_programs
 
 # Seconds after which a program or the mount counts as hung.
@@ -27,14 +30,10 @@ HANGS = 600
 
 def worker_of(point: Path) -> int:
     """The process that answers the kernel. The mount must have been made with this path."""
-    for process in Path("/proc").glob("[0-9]*"):
-        try:
-            words = (process / "cmdline").read_bytes().split(b"\0")
-        except OSError:
-            continue
-        if bytes(point) in words and any(word.startswith(b"--worker-of=") for word in words):
-            return int(process.name)
-    raise Wrong(f"no worker serves {point}")
+    worker = process_of_mount(point, is_worker=True)
+    if not worker:
+        raise Wrong(f"no worker serves {point}")
+    return worker
 
 
 def run_load(program: Callable[[Load], str], load: Load) -> None:

@@ -1,10 +1,10 @@
 """Checksums, and the forms in which clients send a body."""
 
 import pytest
+from harness.wire import Request, sha256
 
 from checksums import ALGORITHMS, checksum, content_md5
 from sdk import refused
-from wire import Request, sha256
 
 SIGNED_CHUNKS = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
 CHUNKED = [SIGNED_CHUNKS, f"{SIGNED_CHUNKS}-TRAILER", "STREAMING-UNSIGNED-PAYLOAD-TRAILER"]

@@ -4,8 +4,9 @@ import base64
 import hashlib
 import zlib
 
+from harness.wire import Request
+
 from sdk import PART_BYTES, Bucket, Upload, connect, etag_of, refused
-from wire import Request
 
 
 def tags_of(bucket, key):

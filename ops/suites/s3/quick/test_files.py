@@ -6,10 +6,10 @@ import stat
 from http.client import IncompleteRead
 
 import pytest
+from harness import until
+from harness.wire import Request
 
-from cluster import wait_for
 from sdk import MIB, at_once, connect, etag_of, refused
-from wire import Request
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ def test_a_change_on_a_mount_changes_the_etag_even_with_the_old_time(bucket, mou
             file.write(data)
         os.utime(mounted / "a", ns=(times.st_atime_ns, times.st_mtime_ns))
         assert bucket.get("a") == data
-        wait_for("another ETag", lambda: bucket.head("a")["ETag"] not in etags)
+        until("another ETag", lambda: bucket.head("a")["ETag"] not in etags)
         etags.append(bucket.head("a")["ETag"])
 
 
@@ -57,7 +57,7 @@ def test_a_copy_of_an_object_that_is_being_overwritten_has_nothing_of_the_old_da
     etag = bucket.put("a", bytes(4 * MIB), Metadata={"of": "zeros"})
     with (mounted / "a").open("r+b", buffering=0) as file:
         file.write(b"x" * (2 * MIB))
-        wait_for("new data", lambda: bucket.get_object(Key="a", Range="bytes=0-0")["Body"].read() == b"x")
+        until("new data", lambda: bucket.get_object(Key="a", Range="bytes=0-0")["Body"].read() == b"x")
         bucket.copy("a", "copy")
     head = bucket.head("copy")
     assert head["ETag"] != etag and not head["Metadata"] and len(bucket.get("copy")) == 4 * MIB
@@ -68,7 +68,7 @@ def test_a_header_that_is_patched_at_once_changes_the_etag(bucket, mounted):
         with (mounted / key).open("wb", buffering=0) as file:
             file.write(b"0000 body")
             os.pwrite(file.fileno(), b"HEAD", 0)
-            wait_for("data", lambda key=key: bucket.get(key))
+            until("data", lambda key=key: bucket.get(key))
             before = bucket.get_object(Key=key)
             old = before["Body"].read()
         assert bucket.get(key) == b"HEAD body"
@@ -142,7 +142,7 @@ def test_what_cannot_be_an_object_is_hidden(bucket, mounted):
 
 
 def test_requests_see_what_a_mount_with_write_behind_has_closed(cluster, bucket, fuse):
-    directory = cluster.mount("--write-behind") / bucket.name
+    directory = cluster.mount("--write-behind").point / bucket.name
     keys = [f"{name}/{n:02}" for name in ("listed", "read") for n in range(20)]
     for key in keys:
         (directory / key).parent.mkdir(exist_ok=True)
@@ -186,7 +186,7 @@ def test_a_get_is_cut_off_if_a_mount_overwrites_the_file_in_place(cluster, bucke
     assert answer.read(3) == b"old"
     with (mounted / "a").open("r+b") as file:
         file.write(b"new")
-    wait_for("another ETag", lambda: bucket.head("a")["ETag"] != etag)
+    until("another ETag", lambda: bucket.head("a")["ETag"] != etag)
     (mounted / "a").rename(mounted / name)
     with pytest.raises((IncompleteRead, ConnectionError)):
         answer.read()

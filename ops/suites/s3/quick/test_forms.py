@@ -5,9 +5,9 @@ from contextlib import ExitStack, closing
 from xml.etree import ElementTree
 
 import pytest
+from harness.wire import begin, fetch
 
 from sdk import MIB, connect, etag_of
-from wire import begin, fetch
 
 HEADERS = {"content-type": "multipart/form-data; boundary=edge"}
 

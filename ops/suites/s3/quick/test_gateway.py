@@ -7,11 +7,11 @@ import tomllib
 from contextlib import ExitStack, closing
 
 import pytest
+from harness import PATIENCE, until
+from harness.wire import Request, fetch, finish
 
 from checksums import content_md5
-from cluster import PATIENCE, wait_for
 from sdk import MIB, Bucket, connect
-from wire import Request, fetch, finish
 
 
 def make_certificate(directory):
@@ -43,7 +43,7 @@ def test_tls_with_a_certificate_that_is_renewed(cluster, bucket, tmp_path, rng):
     assert secure.get("a") == data and "ContentEncoding" not in secure.head("a")
     make_certificate(tmp_path)
     address = ("127.0.0.1", port_of(url))
-    wait_for("the new certificate", lambda: ssl.get_server_certificate(address) == certificate.read_text())
+    until("the new certificate", lambda: ssl.get_server_certificate(address) == certificate.read_text())
 
 
 def test_tls_1_2_is_for_s3_clients_and_not_for_the_cluster(cluster, tmp_path):
@@ -90,7 +90,7 @@ def test_the_log_has_no_secrets_of_urls(cluster, second_gateway, bucket):
         "get_object", "logged"
     )
     assert fetch("GET", url).status == 200
-    wait_for("a line in the log", lambda: "logged" in second_gateway.log.read_text())
+    until("a line in the log", lambda: "logged" in second_gateway.log.read_text())
     log = second_gateway.log.read_text()
     assert url.split("X-Amz-Signature=")[1][:64] not in log and cluster.key.secret not in log
 
@@ -103,7 +103,7 @@ def test_a_gateway_that_is_stopped_ends_its_requests(cluster, bucket):
     gateway = cluster.start_gateway()
     connection = begin_put(gateway.url, cluster.key, bucket)
     gateway.process.terminate()
-    wait_for("the end of new connections", is_closed)
+    until("the end of new connections", is_closed)
     assert finish(connection, b"data").status == 200
     assert gateway.process.wait(PATIENCE) == 0 and bucket.get("a") == b"data"
 
@@ -125,4 +125,4 @@ def test_more_than_512_requests_at_once_are_told_to_slow_down(cluster, bucket):
         for _ in range(512):
             connections.enter_context(closing(begin_put(url, cluster.key, bucket)))
         assert Request(url, cluster.key, "GET", bucket.path).send().refusal == (503, "SlowDown")
-    wait_for("a request that is served", lambda: status() == 200)
+    until("a request that is served", lambda: status() == 200)

@@ -3,9 +3,9 @@
 from xml.etree import ElementTree
 
 import pytest
+from harness.wire import Request
 
 from sdk import Bucket, Upload, at_once, refused
-from wire import Request
 
 ODD_KEYS = [
     "a b",

@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 
 import pytest
 from botocore.exceptions import ClientError
+from harness import CAIRN, until
+from harness.wire import Request
 
-from cluster import CAIRN, wait_for
 from sdk import Upload, connect, refused
-from wire import Request
 
 DAY = 24 * 3600
 # FALLOC_FL_PUNCH_HOLE, with FALLOC_FL_KEEP_SIZE.
@@ -104,7 +104,7 @@ def test_objects_and_uploads_expire_after_their_gateway_has_gone(cluster, bucket
         bucket.put(key, b"data")
         os.utime(mounted / key, (0, time.time() - days * DAY))
     bucket.put_object_tagging(Key="tagged", Tagging={"TagSet": [TAG]})
-    wait_for(
+    until(
         "the expiry",
         lambda: not any(path.exists() for path in [old, mounted / "logs/old", mounted / "tagged"]),
     )
@@ -146,7 +146,7 @@ def test_an_old_file_stays_while_a_program_extends_it(bucket, mounted):
         for file in [appended, buffered]:
             os.pwrite(file.fileno(), b" new", 3)
         set_rules(bucket, rule(Expiration={"Days": 1}))
-        wait_for("the expiry", lambda: not (mounted / "idle").exists())
+        until("the expiry", lambda: not (mounted / "idle").exists())
     assert [bucket.get(key) for key in bucket.listing()] == [b"old new"] * 2
 
 
@@ -159,7 +159,7 @@ def test_an_old_file_stays_if_a_hole_is_punched_before_a_write(bucket, mounted):
         assert ctypes.CDLL(None).fallocate(file.fileno(), PUNCH_HOLE, ctypes.c_long(0), ctypes.c_long(9)) == 0
         file.write(b"new")
         set_rules(bucket, rule(Expiration={"Days": 1}))
-        wait_for("the expiry", lambda: not (mounted / "idle").exists())
+        until("the expiry", lambda: not (mounted / "idle").exists())
     assert bucket.get("a") == b"new" + bytes(6)
 
 
@@ -188,12 +188,12 @@ def test_an_object_stays_if_its_tags_were_removed_in_time(bucket, mounted):
         list(pool.map(lambda key: bucket.put(key, Tagging="a=b"), [*keys, "last"]))
         set_rules(bucket, rule(Filter={"Tag": {"Key": "a", "Value": "b"}}, Expiration=PAST))
         kept = {key for key, stays in zip(keys, pool.map(is_kept, keys), strict=True) if stays}
-    wait_for("the expiry", lambda: not (mounted / "last").exists())
+    until("the expiry", lambda: not (mounted / "last").exists())
     assert kept <= set(bucket.listing())
 
 
 def test_a_writer_with_buffered_data_notices_that_another_machine_has_set_the_time(cluster, bucket, mounted):
-    other = cluster.mount("--root", bucket.path)
+    other = cluster.mount("--root", bucket.path).point
     for key in ["a", "idle"]:
         cluster.run("put", "-", f"{bucket.path}/{key}", data=b"old")
     with (mounted / "a").open("r+b", 0) as file:
@@ -203,7 +203,7 @@ def test_a_writer_with_buffered_data_notices_that_another_machine_has_set_the_ti
         os.fstat(file.fileno())
         file.write(b"ew")
         set_rules(bucket, rule(Expiration={"Days": 1}))
-        wait_for("the expiry", lambda: not (mounted / "idle").exists())
+        until("the expiry", lambda: not (mounted / "idle").exists())
     assert bucket.get("a") == b"new"
 
 
@@ -217,7 +217,7 @@ def test_a_file_that_became_old_while_it_was_open_stays_if_it_is_written(bucket,
             os.utime(mounted / key, (0, 0))
         os.pwrite(file.fileno(), b"new", 0)
         set_rules(bucket, rule(Expiration={"Days": 1}))
-        wait_for("the expiry", lambda: not (mounted / "idle").exists())
+        until("the expiry", lambda: not (mounted / "idle").exists())
     assert bucket.get("a") == b"new"
 
 
@@ -228,7 +228,7 @@ def test_an_announced_append_follows_a_truncation_by_another_machine(cluster, bu
     else:
         cluster.run("put", "-", f"{bucket.path}/log", data=b"old lines")
         os.utime(mounted / "log", (0, 0))
-    other = cluster.mount("--root", bucket.path)
+    other = cluster.mount("--root", bucket.path).point
     with (mounted / "log").open("ab", 0) as file:
         os.truncate(other / "log", 0)
         file.write(b"new")

@@ -6,9 +6,9 @@ from datetime import timedelta
 from functools import partial
 
 import pytest
+from harness.wire import Request
 
 from sdk import MIB, Bucket, Upload, at_once, etag_of, refused, status_of
-from wire import Request
 
 OTHER_ETAG = etag_of(b"something else")
 HEADERS = {

@@ -3,10 +3,10 @@
 from types import SimpleNamespace
 
 import pytest
+from harness import PATIENCE, until
+from harness.wire import fetch
 
-from cluster import PATIENCE, wait_for
 from sdk import MIB, Bucket, Upload, connect, refused, status_of
-from wire import fetch
 
 
 @pytest.fixture(scope="module")
@@ -165,7 +165,7 @@ def test_a_removed_key_ends_with_its_urls(cluster, users):
     url = gone.presign("get_object", "gone/file")
     assert fetch("GET", url).body == b"gone"
     cluster.run("admin", "client", "remove", "gone")
-    wait_for("the end of an S3 key", lambda: fetch("GET", url).status == 403, within=40)
+    until("the end of an S3 key", lambda: fetch("GET", url).status == 403, within=40)
     assert_denied(lambda: gone.get("gone/file"), lambda: gone.put("gone/new", b"x"))
 
 

@@ -3,10 +3,10 @@
 from datetime import timedelta
 
 import pytest
+from harness import Key, until
+from harness.wire import Request, fetch, finish
 
-from cluster import Key, wait_for
 from sdk import connect, refused
-from wire import Request, fetch, finish
 
 
 @pytest.fixture(params=["s3v4", "s3"], ids=["version 4", "version 2"])
@@ -46,7 +46,7 @@ def test_an_upload_url_with_an_added_header_is_refused(bucket, signer):
 def test_a_presigned_url_expires(bucket, signer):
     bucket.put("a", b"x")
     url = signer.presign("get_object", "a", seconds=1)
-    wait_for("the end of a URL", lambda: fetch("GET", url).status == 403)
+    until("the end of a URL", lambda: fetch("GET", url).status == 403)
 
 
 def test_a_presigned_url_lasts_a_week_at_most(bucket, signer):

@@ -3,10 +3,10 @@
 from types import SimpleNamespace
 
 import pytest
+from harness.wire import fetch
 
 from browser import Site
 from sdk import MIB, Bucket, connect, refused
-from wire import fetch
 
 
 @pytest.fixture(scope="module")

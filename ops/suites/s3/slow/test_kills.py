@@ -10,8 +10,8 @@ from threading import Event
 
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
+from harness import until
 
-from cluster import wait_for
 from sdk import Bucket, Upload, at_once, connect, etag_of, setting
 
 KILLS = setting("KILLS", 3)
@@ -99,7 +99,7 @@ def test_kill_under_load(own_cluster, victim):
             return all(writer.last_stored > number + 3 for writer, number in before)
 
         before = [(writer, len(writer.outcomes)) for writer in writers]
-        wait_for("puts that succeed", has_progressed)
+        until("puts that succeed", has_progressed)
 
     with ThreadPoolExecutor(len(writers) + 1) as pool:
         tasks = [pool.submit(writer.run, goes_on) for writer in writers] + [pool.submit(read)]
@@ -147,7 +147,7 @@ def test_nothing_is_stored_after_a_5xx_while_servers_hang(own_cluster, servers):
                 return
 
     def hang():
-        wait_for("puts", lambda: len(outcomes) > 50)
+        until("puts", lambda: len(outcomes) > 50)
         for server in servers:
             cluster.signal(server, signal.SIGSTOP)
 
@@ -157,7 +157,7 @@ def test_nothing_is_stored_after_a_5xx_while_servers_hang(own_cluster, servers):
         for server in servers:
             cluster.signal(server, signal.SIGCONT)
     cluster.wait_until_healthy()
-    wait_for("a put that succeeds", lambda: outcome_of(lambda: bucket.put("0", body(0))) == STORED)
+    until("a put that succeeds", lambda: outcome_of(lambda: bucket.put("0", body(0))) == STORED)
     stored = {number_in(bucket.get(key)) for key in bucket.listing()}
     print(
         dict(

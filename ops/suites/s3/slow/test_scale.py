@@ -5,9 +5,9 @@ import time
 from xml.etree import ElementTree
 
 import pytest
+from harness.wire import Request
 
 from sdk import MIB, setting
-from wire import Request
 
 # Of a listing with more pages, a tenth as many are read at its beginning, its middle and its end.
 PAGES_MAX = 2000
@@ -29,7 +29,7 @@ def one_directory(cluster, bucket, local):
 
 def tree(cluster, bucket, _local):
     """By write-behind, which is faster than `put` and `cp`."""
-    top, files = cluster.mount("--write-behind") / bucket.name, names(1000)
+    top, files = cluster.mount("--write-behind").point / bucket.name, names(1000)
     # As keys, `7/` sorts after `7-/` and `7./`.
     count = setting("BUCKET_KEYS", 1_000_000) // len(files)
     directories = [f"{n // 3}{['', '-', '.'][n % 3]}" for n in range(count)]

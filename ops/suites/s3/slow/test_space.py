@@ -2,7 +2,8 @@
 
 import signal
 
-from cluster import wait_for
+from harness import until
+
 from sdk import MIB, Bucket, connect, refused, status_of
 
 
@@ -25,7 +26,7 @@ def test_a_put_without_space_gets_507_until_objects_are_deleted(own_cluster, rng
     assert status == 507 and stored and bucket.listing() == stored
     for key in stored:
         bucket.delete(key)
-    wait_for("space", lambda: status_of(lambda: bucket.put("again", data)) == 200)
+    until("space", lambda: status_of(lambda: bucket.put("again", data)) == 200)
 
 
 def test_a_put_without_chunkservers_gets_503_until_they_return(own_cluster):
@@ -34,10 +35,10 @@ def test_a_put_without_chunkservers_gets_503_until_they_return(own_cluster):
     bucket.create_bucket()
     for server in servers:
         cluster.signal(server, signal.SIGKILL)
-    wait_for("the end of all leases", lambda: not any(s["up"] for s in cluster.json("admin", "servers")))
+    until("the end of all leases", lambda: not any(s["up"] for s in cluster.json("admin", "servers")))
     with refused(503, "ServiceUnavailable", "too few chunkservers"):
         bucket.put("a", b"x")
     assert bucket.listing() == []
     for server in servers:
         cluster.restart(server)
-    wait_for("chunkservers", lambda: status_of(lambda: bucket.put("a", b"x")) == 200)
+    until("chunkservers", lambda: status_of(lambda: bucket.put("a", b"x")) == 200)

@@ -11,8 +11,8 @@ import pyarrow.parquet
 import pytest
 from deltalake import CommitProperties, DeltaTable, write_deltalake
 from fsspec.implementations.arrow import ArrowFSWrapper
+from harness import until
 
-from cluster import wait_for
 from proxy import Proxy
 from sdk import setting
 
@@ -79,7 +79,7 @@ def test_four_writers_append_to_one_delta_table(cluster, bucket, kills):
         ]
         for n, victim in enumerate(victims, 1):
             version = n * WRITERS * APPENDS // (kills + 2)
-            wait_for(
+            until(
                 "commits", lambda v=version: bucket.listing(Prefix=f"table/_delta_log/{v:020}"), within=300
             )
             assert not all(writer.done() for writer in writers)

@@ -8,7 +8,8 @@ from datetime import UTC, datetime, timedelta
 from urllib.parse import quote, urlsplit
 from xml.etree import ElementTree
 
-from cluster import PATIENCE, Key
+from .gateway import Key
+from .waiting import PATIENCE
 
 UNSIGNED = "UNSIGNED-PAYLOAD"
 
