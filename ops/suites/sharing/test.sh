@@ -4,15 +4,20 @@
 # are tested by ops/suites/kernels.
 #
 # usage: test.sh [ARGUMENTS OF PYTEST]
+#        test.sh install      only installs the Python packages, after which a run needs no network
 # CAIRN names the program (target/debug/cairn).
 set -euo pipefail
 top=$(realpath "$(dirname "$0")/../../..")
-tools=$top/target/tools/sharing
+tools=$(realpath -m "$top/target/tools/sharing")
+# shellcheck source=ops/harness/venv.sh
+. "$top/ops/harness/venv.sh"
+export PYTHONPYCACHEPREFIX=$tools/bytecode
+install_venv "$tools" "$top/ops/suites/sharing/requirements.txt"
+[ "${1:-}" != install ] || exit 0
+
 CAIRN=$(realpath "${CAIRN:-$top/target/debug/cairn}")
-export CAIRN PYTHONPYCACHEPREFIX=$tools/bytecode PYTHONPATH=$top/ops/suites/s3
+export CAIRN
 cd "$top/ops/suites/sharing"
-[ -x "$tools/bin/pip" ] || python3 -m venv "$tools"
-"$tools/bin/pip" install -q --disable-pip-version-check --no-compile -r requirements.txt
 
 work=$(mktemp -d)
 trap 'rm -rf --one-file-system "$work"' EXIT
