@@ -5,7 +5,7 @@
 set -euo pipefail
 count=$1
 here=$(cd "$(dirname "$0")" && pwd)
-cairn=$(realpath "${CAIRN:-$here/../../../../target/release/cairn}")
+cairn=$(realpath "${CAIRN:-$here/../../../../target/debug/cairn}")
 dir=$(mktemp -d)
 mkdir "$dir/mnt"
 up="'$cairn' up --detach --dir '$dir/c' --masters 3 --chunkservers 3 > /dev/null"
