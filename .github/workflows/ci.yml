@@ -1,4 +1,4 @@
-# Only calls the stages of .ci/run, and the script that builds a release. Both also run on any Debian machine.
+# Only calls the groups of .ci/run, and the script that builds a release. Both also run on any Debian machine.
 name: CI
 
 on:
@@ -17,20 +17,30 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stages: [lint clippy doc, tests system, clients packages, kernels, drills simulator, soak, kubernetes]
+        groups:
+          - lint clippy doc
+          - tests system
+          - clients packages containers
+          - drills simulator
+          - soak
+          - upgrade objects
+          - kernels power-cuts nfs
+          - kubernetes
     container:
       image: rust:1.95-bookworm
       # The tests mount file systems, and create loop devices and namespaces.
       options: --privileged --init --volume /dev:/dev --volume /tmp
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The last release is built from its commit.
+          fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
-        if: contains(matrix.stages, 'lint') || matrix.stages == 'kubernetes'
       - uses: Swatinem/rust-cache@v2
         with:
-          key: ${{ matrix.stages }}
+          key: ${{ matrix.groups }}
       - run: rustup component add clippy rustfmt
-      - run: bash .ci/run ${{ matrix.stages }}
+      - run: bash .ci/run ${{ matrix.groups }}
 
   release:
     if: github.ref_type == 'tag'

@@ -1,0 +1,74 @@
+"""Keeps tools and built dependencies for other checkouts. Cairn's own crates are never kept: cargo judges them by the
+times of their files, which say nothing about another checkout."""
+
+import hashlib
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import tomllib
+
+TARGET = Path("target")
+DOWNLOADS = ["tools", "kernels"]
+# Cargo's directories below TARGET, and the workspaces that are built in them.
+BUILDS = ["debug", "check/debug", "csi/debug", "python/build/debug"]
+WORKSPACES = [Path("."), Path("client/python")]
+
+
+def own_packages() -> set[str]:
+    locks = [tomllib.loads((workspace / "Cargo.lock").read_text()) for workspace in WORKSPACES]
+    return {package["name"] for lock in locks for package in lock["package"] if "source" not in package}
+
+
+def dependencies_in(build: Path) -> set[str]:
+    """The hashes by which cargo names the files of the dependencies that it has built there."""
+    own = own_packages()
+    units = [unit.name.rpartition("-") for unit in build.glob(".fingerprint/*")]
+    return {digits for package, _, digits in units if package not in own}
+
+
+def copy_dependencies(source: Path, destination: Path) -> None:
+    """Replaces `destination`. An interruption leaves no part of a copy under that name."""
+    wanted = dependencies_in(source)
+    partial = destination.with_suffix(".partial")
+    shutil.rmtree(partial, ignore_errors=True)
+    for folder in [".fingerprint", "build", "deps"]:
+        (partial / folder).mkdir(parents=True)
+        paths = [path for path in (source / folder).glob("*") if wanted & set(re.split("[-.]", path.name))]
+        if paths:
+            subprocess.run(["cp", "--archive", "--target-directory", partial / folder, *paths], check=True)
+
+    shutil.rmtree(destination, ignore_errors=True)
+    partial.rename(destination)
+
+
+class Cache:
+    def __init__(self, home: Path) -> None:
+        key = hashlib.sha256(subprocess.check_output(["rustc", "--version"]))
+        for workspace in WORKSPACES:
+            key.update((workspace / "Cargo.lock").read_bytes())
+        self._home = home
+        self._builds = home / f"dependencies-{key.hexdigest()[:16]}"
+
+    def restore(self) -> None:
+        TARGET.mkdir(exist_ok=True)
+        for name in DOWNLOADS:
+            (self._home / name).mkdir(parents=True, exist_ok=True)
+            link = TARGET / name
+            if not link.exists():
+                link.unlink(missing_ok=True)
+                link.symlink_to(self._home / name)
+
+        for name in BUILDS:
+            if (self._builds / name).exists() and not (TARGET / name).exists():
+                copy_dependencies(self._builds / name, TARGET / name)
+
+    def save(self) -> None:
+        for builds in self._home.glob("dependencies-*"):
+            if builds != self._builds:
+                shutil.rmtree(builds)
+
+        for name in BUILDS:
+            if dependencies_in(TARGET / name) - dependencies_in(self._builds / name):
+                copy_dependencies(TARGET / name, self._builds / name)
