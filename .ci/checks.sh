@@ -104,9 +104,12 @@ typed_python() {
     "$bin/pip" install -q ruff==0.17.8 mypy==2.5.0
     "$bin/ruff" check "${folders[@]}" "${peers[@]}" .ci ops/{harness,kubernetes,suites/{mount/run.py,s3,sharing}} client/python
     "$bin/mypy" --strict "${peers[@]}"
-    "$bin/mypy" --strict .ci/runner/main.py
+    local -x MYPYPATH=ops
+    "$bin/mypy" --strict .ci/runner/main.py ops/harness ops/suites/mount/run.py
     # One folder at a time, since their modules have the same names.
-    for folder in "${folders[@]}"; do MYPYPATH=ops "$bin/mypy" --strict "$folder"/*.py; done
+    for folder in "${folders[@]}"; do "$bin/mypy" --strict "$folder"/*.py; done
+    # boto3 has no types.
+    "$bin/mypy" --strict --ignore-missing-imports ops/suites/s3/{browser,checksums,programs,proxy,sdk}.py
 }
 
 # Checks the alerts, and that Prometheus can read the dashboard's expressions.

@@ -5,9 +5,8 @@ import hashlib
 import re
 import shutil
 import subprocess
-from pathlib import Path
-
 import tomllib
+from pathlib import Path
 
 TARGET = Path("target")
 DOWNLOADS = ["tools", "kernels"]

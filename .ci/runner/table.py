@@ -1,9 +1,8 @@
 """Reads the checks from checks.toml, whose first lines explain their fields."""
 
+import tomllib
 from dataclasses import dataclass
 from pathlib import Path
-
-import tomllib
 
 # What two cores carry at the same time.
 SLOTS = 6
