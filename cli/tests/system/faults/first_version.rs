@@ -3,9 +3,11 @@
 use crate::support::test_cluster::connect;
 use crate::support::wait::until;
 use crate::support::{cairn, runtime};
-use common::rules::RULES;
+use common::Rules;
 use ops::cluster::{Cluster, Security, Spec};
 use tempfile::TempDir;
+
+const LATEST: u16 = Rules::LATEST.0;
 
 /// Three masters that have never run.
 fn new_cluster(dir: &TempDir, security: Security) -> Cluster {
@@ -30,7 +32,7 @@ fn a_new_cluster_begins_at_the_latest_version() {
     for security in [Security::Open, Security::Closed] {
         let dir = TempDir::new().unwrap();
         let mut cluster = new_cluster(&dir, security);
-        assert_eq!(version_after_start(&mut cluster, &["m1", "m2", "m3"]), RULES, "{security:?}");
+        assert_eq!(version_after_start(&mut cluster, &["m1", "m2", "m3"]), LATEST, "{security:?}");
     }
 }
 
@@ -40,8 +42,8 @@ fn a_new_cluster_begins_at_the_version_that_one_master_allows() {
     let mut cluster = new_cluster(&dir, Security::Closed);
     let config = cluster.config_path("m3");
     let others = std::fs::read_to_string(&config).unwrap();
-    std::fs::write(&config, format!("rules = {}\n{others}", RULES - 1)).unwrap();
-    assert_eq!(version_after_start(&mut cluster, &["m1", "m2", "m3"]), RULES - 1);
+    std::fs::write(&config, format!("rules = {}\n{others}", LATEST - 1)).unwrap();
+    assert_eq!(version_after_start(&mut cluster, &["m1", "m2", "m3"]), LATEST - 1);
 }
 
 #[test]
@@ -51,5 +53,5 @@ fn a_new_cluster_serves_without_a_master_and_assumes_nothing_of_its_version() {
     assert_eq!(version_after_start(&mut cluster, &["m1", "m2"]), 0);
 
     cluster.start("m3").unwrap();
-    until("the masters keep the old version", || version_after_start(&mut cluster, &[]) == RULES);
+    until("the masters keep the old version", || version_after_start(&mut cluster, &[]) == LATEST);
 }
