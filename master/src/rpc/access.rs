@@ -56,10 +56,15 @@ impl Rpc {
         caller: &PeerIdentity,
         need: Need,
     ) -> RpcResult<Option<ClientScope>> {
+        let limits = self.check_permission(caller, need).await?;
         // Each master describes itself at any time, which is how the leader learns the versions.
         if need != Need::Certificate {
             self.require_first_version().await?;
         }
+        Ok(limits)
+    }
+
+    async fn check_permission(&self, caller: &PeerIdentity, need: Need) -> RpcResult<Option<ClientScope>> {
         match caller {
             // Clients that know no certificates cannot decode `NoRight`.
             PeerIdentity::Open if !self.master.credentials.accept_plain() => {
