@@ -122,6 +122,11 @@ fn three_strips_that_are_damaged_in_neighbouring_blocks_are_read_and_rebuilt() {
     until("the strips are not rebuilt", || {
         c.runtime.block_on(c.client.config(config.handle)).unwrap().epoch.0 >= config.epoch.0 + 6
     });
+    // A late report of damage can have one strip rebuilt twice, while another one still waits.
+    until("a strip stays damaged", || {
+        let audit = c.cairn(&["admin", "audit"]);
+        String::from_utf8_lossy(&audit.stdout).contains(", 0 damaged, 0 could not be compared")
+    });
     read_without(&mut c, [4, 5], &data);
 }
 
