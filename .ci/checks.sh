@@ -9,7 +9,7 @@ export MALLOC_CONF=thp:always,metadata_thp:always
 # The directory outlives this checkout, and some tools record their path.
 tools=$(realpath -m target/tools)
 # The commit of the last release, and its program.
-last_release=0bb8fcb9
+last_release=$(cat ops/suites/upgrade/LAST_RELEASE)
 released=$tools/cairn-$last_release
 
 # Without `cargo build`, and without `-p`: these choose other features of some packages, which would then be built twice.
@@ -67,10 +67,10 @@ build_last_release() {
     [ ! -x "$released" ] || return 0
     rm -rf $source
     mkdir -p $source/target
-    git archive $last_release | tar --extract --touch --directory $source
+    git -c safe.directory="$PWD" archive "$last_release" | tar --extract --touch --directory $source
     cp --archive target/debug $source/target
     cp .ci/{profile.toml,rustc} $source/.ci
-    (cd $source && cargo build --locked --config .ci/profile.toml --config profile.dev.package.sim.opt-level=0 \
+    (cd $source && cargo build --locked --config .ci/profile.toml --config=profile.dev.package.{chunkserver-core,master-core,sim}.opt-level=0 \
         --bin cairn --example released-17fd450)
     $source/target/debug/cairn --version | grep "+$last_release$"
     cp $source/target/debug/cairn "$released.partial"

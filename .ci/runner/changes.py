@@ -32,6 +32,8 @@ def read_covers(groups: set[str]) -> dict[str, list[str]]:
         for path in covers[group]:
             if not Path(path).exists():
                 raise SystemExit(f"{PAGE} says that {group} covers {path}, which does not exist: correct its table")
+        # The root of a module belongs to its folder.
+        covers[group] += [f"{path}.rs" for path in covers[group]]
     if not covers:
         raise SystemExit(f"{PAGE} lacks the table that begins with {HEADER}")
     return covers
@@ -67,6 +69,8 @@ class Decision:
 class Changes:
     def __init__(self, checks: list[Check], passes: Path) -> None:
         """`passes` is a directory, which tells with which files each long check has last passed."""
+        if not Path(".git").exists():
+            raise SystemExit(f"{Path.cwd()} is no clone: .ci/run needs git's history")
         self._covers = read_covers({check.group for check in checks})
         self._digests = {group: digest_of(paths) for group, paths in self._covers.items()}
         self._base = find_base()
@@ -77,8 +81,10 @@ class Changes:
 
     def decide(self, check: Check) -> Decision:
         record = self._passes / check.name
-        if record.exists() and record.read_text() == self._inputs(check):
-            return Decision(False, "the files that it covers are those with which it has passed on this machine")
+        if record.exists():
+            if record.read_text() == self._inputs(check):
+                return Decision(False, "the files that it covers are those with which it has passed on this machine")
+            return Decision(True, "its last run on this machine has failed, or had other files")
         if self._base is None:
             return Decision(True, "the history is too short to tell what has changed")
 

@@ -3,7 +3,7 @@
 Without a name, it runs all checks but the long ones whose files have not changed lately (see CONTRIBUTING.md).
 
 environment:
-  SINCE      the last commit before the change; by default, the last one that is 4 hours older than the newest
+  SINCE      the last commit before the change; by default, the last one that is at least 4 hours older than the newest
   CI_CACHE   where tools, built dependencies and passes of long checks are kept (/var/cache/cairn-ci)
 """
 
@@ -67,9 +67,10 @@ def main() -> int:
     chosen = with_needs(wanted, checks)
 
     if arguments.list:
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         print_reasons("left out", left_out)
         for check in chosen:
-            print(f"{check.group:12} {check.name}")
+            print(f"{check.group or '(prepares)':12} {check.name}")
         return 0
     if os.geteuid() != 0:
         sys.exit(".ci/run needs root, to install packages and to cause faults; `cargo test` needs none")

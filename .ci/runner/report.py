@@ -8,7 +8,7 @@ from scheduler import Result, Verdict
 from table import Check
 
 # The closing lines of cargo, nextest and pytest.
-TOTALS = r"^test result: .* [1-9]\d* passed|^ +Summary |^\d+ passed"
+TOTALS = r"^test result: .* [1-9]\d* passed|^ +Summary \[|^\d+ passed"
 NOISE = r"^ +(Compiling|Checking|Running|Doc-tests|PASS) |^test .* ok$|^running |^test result: ok|^$"
 TAIL_LINES = 60
 PANICS_MAX = 20

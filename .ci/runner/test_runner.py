@@ -71,6 +71,9 @@ class Runner(unittest.TestCase):
         self.write("broken", "")
         self.assertIn("csi/main.rs has changed", self.ci(status=1))
 
+        self.commit(hour=20)
+        self.assertIn("FAILED pods", self.ci(status=1))
+
         (self.top / "broken").unlink()
         self.assertIn("passed pods", self.ci())
         self.assertIn("has passed on this machine", self.ci())
@@ -79,9 +82,9 @@ class Runner(unittest.TestCase):
         self.write("csi/main.rs", "third")
         self.assertIn("passed pods", self.ci())
 
-    def test_a_new_file_is_a_change(self):
-        self.write("csi/new.rs", "")
-        self.assertIn("csi/new.rs has changed", self.ci())
+    def test_a_new_root_of_a_module_is_a_change(self):
+        self.write("csi.rs", "")
+        self.assertIn("csi.rs has changed", self.ci())
 
     def test_unknown_names_and_paths_are_refused(self):
         self.assertIn('no check or group "pod"', self.ci("pod", status=2))

@@ -23,7 +23,7 @@ jobs:
           - clients packages containers
           - drills simulator
           - soak
-          - upgrade objects
+          - upgrade objects mounts
           - kernels power-cuts nfs
           - kubernetes
     container:
