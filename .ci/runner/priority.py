@@ -2,11 +2,13 @@
 
 import os
 import re
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 IDLE = ["chrt", "--idle", "0"]
+ENDING_SECONDS = 5
 
 
 @contextmanager
@@ -28,5 +30,8 @@ def lowest_priority() -> Iterator[list[str]]:
         yield ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(group / "cgroup.procs"), *IDLE]
     finally:
         # After an interruption, a process may still be ending.
+        deadline = time.monotonic() + ENDING_SECONDS
+        while (group / "cgroup.procs").read_text() and time.monotonic() < deadline:
+            time.sleep(0.1)
         with suppress(OSError):
             group.rmdir()

@@ -55,9 +55,6 @@ def programs(cluster: Cluster, names: list[str]) -> bool:
     if erasure:
         cluster.run("admin", "policy", "/", "--erasure", erasure, "--after", "0")
         variables["CODED"] = shlex.join([str(CAIRN), "--cluster", str(cluster.dir)])
-    # Some programs compare the mount with temporary files, and tmpfs lacks calls such as zeroing a range.
-    if subprocess.check_output(["stat", "--file-system", "--printf=%T", cluster.home]) == b"tmpfs":
-        variables["TMPDIR"] = "/var/tmp"
 
     has_passed = passes("programs.sh", mount.point, *names, variables=variables)
     for each in cluster.mounts:
@@ -113,6 +110,10 @@ def main() -> None:
     args = parser.parse_args()
 
     def run(home: Path) -> None:
+        # Some programs compare the mount with temporary files, and tmpfs lacks calls such as zeroing a range.
+        if subprocess.check_output(["stat", "--file-system", "--printf=%T", home]) == b"tmpfs":
+            os.environ["TMPDIR"] = "/var/tmp"
+
         cluster = Cluster(home)
         if args.check == "programs":
             has_passed = programs(cluster, args.names)
