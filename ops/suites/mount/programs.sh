@@ -9,6 +9,7 @@
 #
 # Environment variables:
 #   REPO           a git repository to clone; by default a new one is created
+#   HEADERS        the small files that tar, rsync and git copy; by default /usr/include
 #   BLOW           a command that injects a fault. It runs in each round of the SQLite tests, before the
 #                  program is killed. What it breaks must work again in the next round.
 #   OTHER          a second mount of the same file system, as on another machine. Locks hold between both.
@@ -41,7 +42,7 @@ tree() {
     local tree=$logs/tree
     [ -d "$tree" ] && return
     mkdir -p "$tree"
-    cp -r /usr/include "$tree/include"
+    cp -r "${HEADERS:-/usr/include}" "$tree/include"
     mkdir -p "$tree/large" "$tree/links"
     head -c 50000000 /dev/urandom > "$tree/large/a"
     head -c 7777777 /dev/urandom > "$tree/large/b"

@@ -48,6 +48,7 @@ def programs(cluster: Cluster, names: list[str]) -> bool:
         "STRICT": " ".join(str(each.point) for each in strict),
         "SPARE": str(spare.point),
         "REMOUNT": spare.remount_line(),
+        "HEADERS": os.environ.get("HEADERS") or "/usr/include/linux",
         "ALIKE_SEEDS": "1",
         "SHARED_SEEDS": os.environ.get("SHARED_SEEDS") or "1",
         "TOOLS": str(TOP / "target/tools/bin"),

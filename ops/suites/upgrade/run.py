@@ -181,7 +181,7 @@ class Upgrade:
         if cluster.leader() != master:
             cluster.run("admin", "master", "transfer", master.removeprefix("m"))
         until(f"{master} leads", lambda: cluster.leader() == master, every=POLL_SECONDS)
-        commands = ["tree /", "ls -l /busy /busy/published /coded", "snapshot list"]
+        commands = ["tree /", "ls -l /busy", "ls -l /busy/published", "ls -l /coded", "snapshot list"]
         return [cluster.run(*command.split()) for command in commands]
 
     def replace_masters(self) -> None:
