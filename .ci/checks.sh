@@ -70,7 +70,7 @@ build_last_release() {
     git -c safe.directory="$PWD" archive "$last_release" | tar --extract --touch --directory $source
     cp --archive target/debug $source/target
     cp .ci/{profile.toml,rustc} $source/.ci
-    (cd $source && cargo build --locked --config .ci/profile.toml --config=profile.dev.package.{chunkserver-core,master-core,sim}.opt-level=0 \
+    (cd $source && cargo build --locked --config .ci/profile.toml --config=profile.dev.package.{chunkserver-core,common-net,master,master-core,sim}.opt-level=0 \
         --bin cairn --example released-17fd450)
     $source/target/debug/cairn --version | grep "+$last_release$"
     cp $source/target/debug/cairn "$released.partial"
