@@ -84,7 +84,7 @@ class Changes:
         if record.exists():
             if record.read_text() == self._inputs(check):
                 return Decision(False, "the files that it covers are those with which it has passed on this machine")
-            return Decision(True, "its last run on this machine has failed, or had other files")
+            return Decision(True, "it has not passed on this machine with the present files")
         if self._base is None:
             return Decision(True, "the history is too short to tell what has changed")
 

@@ -28,6 +28,7 @@ def parse_arguments(checks: list[Check]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(".ci/run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"all, a check, or a group: {', '.join(groups)}")
     parser.add_argument("--list", action="store_true", help="only tell what would run")
+    parser.add_argument("--minutes", type=int, default=60, help="without a name, start no long check later (%(default)s)")
     arguments = parser.parse_args()
     for name in arguments.names:
         if name not in ["all", *groups, *(check.name for check in checks)]:
@@ -35,7 +36,8 @@ def parse_arguments(checks: list[Check]) -> argparse.Namespace:
     return arguments
 
 
-def run(checks: list[Check], changes: Changes, report: Report) -> None:
+def run(checks: list[Check], required: list[Check], minutes: int, changes: Changes, report: Report) -> None:
+    """After `minutes`, only the required checks still start."""
     LOGS.mkdir(exist_ok=True)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda *_: sys.exit(f"interrupted; {LOGS} has the output so far"))
@@ -46,6 +48,11 @@ def run(checks: list[Check], changes: Changes, report: Report) -> None:
             for result in queue.run():
                 changes.record(result.check, result.verdict == Verdict.PASSED)
                 report.add(result)
+                if report.seconds() < minutes * 60:
+                    continue
+                for check in queue.withdraw_all_but(required):
+                    changes.record(check, has_passed=False)
+                    report.leave_out(check, f"STILL DUE, but its turn has not come within {minutes} minutes")
         finally:
             queue.stop()
 
@@ -78,7 +85,8 @@ def main() -> int:
     report = Report(left_out)
     cache = Cache(home)
     cache.restore()
-    run(chosen, changes, report)
+    required = [check for check in wanted if arguments.names or not changes.is_long(check)]
+    run(chosen, with_needs(required, checks), arguments.minutes, changes, report)
     has_passed = report.finish()
     cache.save()
     return 0 if has_passed else 1

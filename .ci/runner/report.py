@@ -38,10 +38,14 @@ class Report:
         self._began = time.monotonic()
         self._results = [Result(check, Verdict.LEFT_OUT, reason) for check, reason in left_out.items()]
 
+    def leave_out(self, check: Check, reason: str) -> None:
+        if check.group:
+            self._results.append(Result(check, Verdict.LEFT_OUT, reason))
+
     def add(self, result: Result) -> None:
         self._results.append(result)
         times = f"{result.seconds:.0f} s, processor {result.processor_seconds:.0f} s"
-        print(f"[{self._seconds():4} s] {result.verdict.value} {result.check.name}: {times}")
+        print(f"[{self.seconds():4} s] {result.verdict.value} {result.check.name}: {times}")
         for line in result.output.splitlines():
             if re.search(TOTALS, line) or (result.check.show and re.search(result.check.show, line)):
                 print(line)
@@ -54,7 +58,7 @@ class Report:
                 print_failure(failure)
 
         processor_seconds = sum(result.processor_seconds for result in self._results)
-        print(f"\n== the run took {self._seconds()} s, processor {processor_seconds:.0f} s")
+        print(f"\n== the run took {self.seconds()} s, processor {processor_seconds:.0f} s")
         left_out = {result.check: result.reason for result in self._results if result.verdict == Verdict.LEFT_OUT}
         print_reasons("left out", left_out)
         for failure in failures:
@@ -64,5 +68,5 @@ class Report:
         print(f"checks: {counts[Verdict.PASSED]} passed, {len(failures)} failed, {len(left_out)} skipped")
         return not failures
 
-    def _seconds(self) -> int:
+    def seconds(self) -> int:
         return round(time.monotonic() - self._began)

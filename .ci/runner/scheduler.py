@@ -58,6 +58,12 @@ class Queue:
             self._verdicts[result.check.name] = result.verdict
             yield result
 
+    def withdraw_all_but(self, kept: list[Check]) -> list[Check]:
+        """Removes and returns the other checks that have not started."""
+        withdrawn = [check for check in self._waiting if check not in kept]
+        self._waiting = [check for check in self._waiting if check in kept]
+        return withdrawn
+
     def stop(self) -> None:
         for job in self._running.values():
             job.process.terminate()

@@ -34,7 +34,7 @@ class Runner(unittest.TestCase):
         subprocess.run(script, shell=True, check=True, cwd=self.top, env=env)
 
     def ci(self, *names, table="", status=0):
-        self.write(".ci/checks.toml", LONG + table)
+        self.write(".ci/checks.toml", table + "\n" + LONG)
         command = [sys.executable, "-B", Path(__file__).resolve().with_name("main.py"), *names]
         env = {**os.environ, "CI_CACHE": "cache", "SINCE": ""}
         done = subprocess.run(command, check=False, cwd=self.top, env=env, capture_output=True, text=True)
@@ -85,6 +85,18 @@ class Runner(unittest.TestCase):
     def test_a_new_root_of_a_module_is_a_change(self):
         self.write("csi.rs", "")
         self.assertIn("csi.rs has changed", self.ci())
+
+    def test_a_late_long_check_stays_due_and_no_other_is_left_out(self):
+        table = '"usual-{}" = { group = "g", slots = 6, each = ["a", "b"], run = "true" }'
+        self.write("csi/main.rs", "second")
+        said = self.ci("--minutes=0", table=table)
+        self.assertIn("(pods): STILL DUE", said)
+        self.assertIn("2 passed, 0 failed, 1 skipped", said)
+
+        self.commit(hour=7)
+        self.commit(hour=20)
+        self.assertIn("due: long", self.ci("--list"))
+        self.assertIn("3 passed", self.ci("--minutes=0", "all", table=table))
 
     def test_unknown_names_and_paths_are_refused(self):
         self.assertIn('no check or group "pod"', self.ci("pod", status=2))
