@@ -41,7 +41,11 @@ start_host() {
     ip -n "host$1" address add "10.0.0.$1/24" dev eth0
     ip -n "host$1" link set eth0 up
     ip -n "host$1" link set lo up
-    [ ! -w /dev/fuse ] || options+=(--bind=/dev/fuse)
+    # An ordinary user mounts, and this machine's device may be for root only.
+    mkdir "$host/dev"
+    mount -t tmpfs tmpfs "$host/dev"
+    mknod --mode 666 "$host/dev/fuse" c 10 229
+    options+=("--bind=$host/dev/fuse:/dev/fuse")
     (
         # Without control groups of its own, a host would end the services of another.
         for tree in /sys/fs/cgroup{,/systemd,/unified}; do
