@@ -338,7 +338,8 @@ run_cargo() {
     fi
     cd "$source" || return 1
     CARGO_TARGET_DIR=$work/target cargo build -q || return 1
-    CARGO_TARGET_DIR=$work/target cargo build 2>&1 | grep -v Finished && { echo "built again"; return 1; }
+    CARGO_TARGET_DIR=$work/target cargo build -q --message-format json > "$logs/second" || return 1
+    grep '"fresh":false' "$logs/second" && { echo "built again"; return 1; }
     [ -n "${CARGO_WHOLE:-}" ] || CARGO_TARGET_DIR=$work/target cargo test -q > "$logs/test" || { cat "$logs/test"; return 1; }
     cd "$logs"
 }
