@@ -63,6 +63,12 @@ class Cache:
             if (self._builds / name).exists() and not (TARGET / name).exists():
                 copy_dependencies(self._builds / name, TARGET / name)
 
+    def keep_failure(self, logs: Path) -> None:
+        """A rare failure may not come again, and the checkout may be deleted after the run."""
+        kept = self._home / "last-failure"
+        shutil.rmtree(kept, ignore_errors=True)
+        shutil.copytree(logs, kept, symlinks=True)
+
     def save(self) -> None:
         for builds in self._home.glob("dependencies-*"):
             if builds != self._builds:

@@ -88,6 +88,8 @@ def main() -> int:
     required = [check for check in wanted if arguments.names or not changes.is_long(check)]
     run(chosen, with_needs(required, checks), arguments.minutes, changes, report)
     has_passed = report.finish()
+    if not has_passed:
+        cache.keep_failure(LOGS)
     cache.save()
     return 0 if has_passed else 1
 

@@ -10,6 +10,9 @@ from table import Check
 # The closing lines of cargo, nextest and pytest.
 TOTALS = r"^test result: .* [1-9]\d* passed|^ +Summary \[|^\d+ passed"
 NOISE = r"^ +(Compiling|Checking|Running|Doc-tests|PASS) |^test .* ok$|^running |^test result: ok|^$"
+# The lines by which drills, suites and tests say what has failed.
+CAUSES = r"^(?:failed: |wrong: |cairn: |.*\bFAIL(?:ED)?\b|.* panicked at .*\n).{0,300}"
+CAUSES_MAX = 4
 TAIL_LINES = 60
 PANICS_MAX = 20
 
@@ -63,6 +66,8 @@ class Report:
         print_reasons("left out", left_out)
         for failure in failures:
             print(f"FAILED {failure.check.name}: {failure.reason}")
+            for line in re.findall(CAUSES, failure.output, re.MULTILINE)[-CAUSES_MAX:]:
+                print(f"    {line.strip()}")
 
         counts = Counter(result.verdict for result in self._results)
         print(f"checks: {counts[Verdict.PASSED]} passed, {len(failures)} failed, {len(left_out)} skipped")

@@ -43,7 +43,7 @@ class Runner(unittest.TestCase):
 
     def test_all_failures_are_reported_and_the_other_checks_run(self):
         table = """
-            first = { group = "g", slots = 6, run = "echo the reason; false | true; true" }
+            first = { group = "g", slots = 6, run = "echo failed: the reason; false | true; true" }
             dependent = { group = "g", slots = 1, needs = ["first"], run = "true" }
             second = { group = "g", slots = 0, run = "exit 77" }
             last = { group = "g", slots = 1, run = "true" }
@@ -51,6 +51,8 @@ class Runner(unittest.TestCase):
         said = self.ci("g", table=table, status=1)
         for text in ["the reason", "FAILED dependent: it has not run", "FAILED second", "1 passed, 3 failed"]:
             self.assertIn(text, said)
+        self.assertIn("the reason", said.partition("== the run took")[2])
+        self.assertIn("the reason", (self.top / "cache/last-failure/first.log").read_text())
 
     def test_checks_run_side_by_side_unless_one_takes_all_slots(self):
         os.mkfifo(self.top / "pipe")
