@@ -222,10 +222,7 @@ impl StoreConns {
             let ms = self.distances.to(&addr).for_reply(CONNECT_TIMEOUT).as_millis() as u64;
             return Err(NetError::Timeout { addr, ms });
         }
-        let who = Introduction { cluster, ..self.introduction.clone() };
-        let dialled =
-            Conn::dial_measuring(&addr, &who, Expected::Server(server), CONNECT_TIMEOUT, &self.distances)
-                .await;
+        let dialled = self.dial(cluster, &addr, server).await;
         let answers_again = conn.as_ref().filter(|conn| self.is_usable(conn, &addr));
         if let (Err(NetError::Timeout { .. }), Some(conn)) = (&dialled, answers_again) {
             // The old connection works again, so the link was only congested.
@@ -258,6 +255,25 @@ impl StoreConns {
         let new = dialled?;
         *conn = Some(new.clone());
         Ok(new)
+    }
+
+    /// Connects to a server. A client that asks the masters nothing learns here that the cluster has begun to
+    /// require certificates, and looks for one.
+    async fn dial(&self, cluster: ClusterId, addr: &str, server: ServerId) -> Result<Conn, NetError> {
+        let who = Introduction { cluster, ..self.introduction.clone() };
+        let dial =
+            || Conn::dial_measuring(addr, &who, Expected::Server(server), CONNECT_TIMEOUT, &self.distances);
+        let had_certificate = self.certificate.exists();
+        let dialled = dial().await;
+        if had_certificate || !matches!(dialled, Err(NetError::Refused { .. })) {
+            return dialled;
+        }
+        match tokio::time::timeout(CONNECT_TIMEOUT, self.certificate.find_if_missing(cluster)).await {
+            Ok(true) => dial().await,
+            Ok(false) => dialled,
+            // The search goes on, and the caller tries again until its deadline.
+            Err(_) => Err(NetError::Closed { addr: addr.into() }),
+        }
     }
 
     fn silent_since(&self, store: StoreId, addr: &str) -> Option<Instant> {

@@ -238,6 +238,10 @@ impl ChunkIo {
                         {
                             return unknown(r.to_string());
                         }
+                        // A client that has lost its access cannot learn the outcome.
+                        Err(Error::Refused(r)) if may_be_done && r.code == Code::UnknownVersion => {
+                            return unknown(r.to_string());
+                        }
                         refreshed => refreshed?,
                     }
                     if config.primary != before.1 {

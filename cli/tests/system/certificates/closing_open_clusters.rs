@@ -5,6 +5,7 @@ use crate::support::cairn;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
 use crate::tools::recorder::{Record, shows};
+use client::{Client, Config};
 use common::wire::Caller;
 use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
@@ -127,6 +128,32 @@ fn a_cluster_gets_its_certificates_although_the_leader_is_killed_again_and_again
         c.cluster.start(master).unwrap();
         c.ok(&["ls", "/"]);
     }
+}
+
+/// An appender asks the masters nothing, so a store is the first to refuse it.
+#[test]
+fn an_appender_finds_its_new_credential_file_when_a_store_refuses_it() {
+    let c = TestCluster::start_open(1, 1);
+    let files = ["given.toml", "missing.toml"].map(|name| c.scratch().join(name));
+    let [mut admitted, mut stranger] = files.clone().map(|file| {
+        let config = Config { credential_file: Some(file), ..c.cluster.client_config().unwrap() };
+        let client = c.runtime.block_on(Client::connect(config)).unwrap();
+        let mut appender = c.runtime.block_on(client.appender(b"/log")).unwrap();
+        c.runtime.block_on(appender.append(b"open ")).unwrap();
+        appender
+    });
+    for step in [&["permissive"][..], &["required", "--yes"]] {
+        let mut command = c.within(c.scratch(), &["admin", "security"]);
+        let out = command.args(step).env("XDG_CONFIG_HOME", c.scratch().join("elsewhere")).output().unwrap();
+        assert!(out.status.success(), "{out:?}");
+    }
+
+    std::fs::copy(c.cluster.dir().join("admin.toml"), &files[0]).unwrap();
+    let large = vec![b'x'; 512 << 10];
+    c.runtime.block_on(admitted.append(&large)).unwrap();
+    let error = c.runtime.block_on(stranger.append(b"refused")).unwrap_err().to_string();
+    assert!(error.contains("needs a credential file"), "{error}");
+    assert!(c.ok(&["cat", "/log"]) == [&b"open open "[..], &large].concat());
 }
 
 /// Such a server can neither get a certificate any more nor serve without one.

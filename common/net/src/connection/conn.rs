@@ -395,7 +395,11 @@ impl Conn {
 
     pub(crate) fn closed_error(&self) -> NetError {
         let addr = self.shared.addr.clone();
-        match self.shared.last_refusal.lock().expect("never poisoned").clone() {
+        // Stores end connections without TLS when the cluster is closed. The caller may have a certificate for
+        // the next one.
+        let is_final =
+            |refusal: &Refusal| refusal.code != Code::NoRight || self.identity() != PeerIdentity::Open;
+        match self.shared.last_refusal.lock().expect("never poisoned").clone().filter(is_final) {
             Some(refusal) => NetError::Refused { addr, refusal },
             None => NetError::Closed { addr },
         }
