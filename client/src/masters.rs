@@ -322,7 +322,12 @@ impl Masters {
             let mut answer = self.ask_leader(request, sent, wait, deadline, attempts).await;
             // The cluster may have begun to require certificates since this client started. The refused
             // request had no effect, so retry it if a certificate can be found.
-            if matches!(&answer, Err(Unanswered::Refused(refusal)) if refusal.code == Code::UnknownVersion)
+            let code = match &answer {
+                Ok(MasterReply::Refused { code, .. }) => Some(*code),
+                Err(Unanswered::Refused(refusal)) => Some(refusal.code),
+                _ => None,
+            };
+            if code == Some(Code::UnknownVersion)
                 && !had_certificate
                 && matches!(
                     timeout_at(deadline.into(), self.certificate.find_if_missing(self.cluster())).await,

@@ -215,8 +215,9 @@ impl ChunkIo {
                 }
                 // An earlier attempt may have succeeded. Find out with one more `Write` without data.
                 pushed = true;
-                refused = Some(refusal.clone());
-                continue;
+                if refused.replace(refusal.clone()).is_none() {
+                    continue;
+                }
             }
             let lost = refused.is_some() && failure.retry == RetryAction::PushAgain;
             if lost || backoff.is_over() {

@@ -130,30 +130,41 @@ fn a_cluster_gets_its_certificates_although_the_leader_is_killed_again_and_again
     }
 }
 
-/// An appender asks the masters nothing, so a store is the first to refuse it.
+/// Clients search for a file only every 10 s, so a master or a store refuses them first.
 #[test]
-fn an_appender_finds_its_new_credential_file_when_a_store_refuses_it() {
+fn a_client_finds_its_new_credential_file_when_a_server_refuses_it() {
     let c = TestCluster::start_open(1, 1);
-    let files = ["given.toml", "missing.toml"].map(|name| c.scratch().join(name));
-    let [mut admitted, mut stranger] = files.clone().map(|file| {
-        let config = Config { credential_file: Some(file), ..c.cluster.client_config().unwrap() };
-        let client = c.runtime.block_on(Client::connect(config)).unwrap();
-        let mut appender = c.runtime.block_on(client.appender(b"/log")).unwrap();
-        c.runtime.block_on(appender.append(b"open ")).unwrap();
-        appender
-    });
-    for step in [&["permissive"][..], &["required", "--yes"]] {
+    let connect = |name: &str| {
+        let config =
+            Config { credential_file: Some(c.scratch().join(name)), ..c.cluster.client_config().unwrap() };
+        c.runtime.block_on(Client::connect(config)).unwrap()
+    };
+    let security = |step: &[&str]| {
         let mut command = c.within(c.scratch(), &["admin", "security"]);
         let out = command.args(step).env("XDG_CONFIG_HOME", c.scratch().join("elsewhere")).output().unwrap();
         assert!(out.status.success(), "{out:?}");
-    }
+    };
+    let [mut connected, mut stranger] = ["given.toml", "missing.toml"].map(|name| {
+        let client = connect(name);
+        let mut appender = c.runtime.block_on(client.appender(b"/log")).unwrap();
+        c.runtime.block_on(appender.append(b"open ")).unwrap();
+        c.runtime.block_on(client.send_reports()).unwrap();
+        appender
+    });
+    let mut unconnected = c.runtime.block_on(connect("given.toml").appender(b"/log")).unwrap();
+    let idle = connect("given.toml");
 
-    std::fs::copy(c.cluster.dir().join("admin.toml"), &files[0]).unwrap();
+    security(&["permissive"]);
+    security(&["required", "--yes"]);
+    std::fs::hard_link(c.cluster.dir().join("cluster.toml"), c.scratch().join("given.toml")).unwrap();
+
+    c.runtime.block_on(idle.mkdir(b"/closed", false, 0o755)).unwrap();
+    c.runtime.block_on(unconnected.append(b"closed ")).unwrap();
     let large = vec![b'x'; 512 << 10];
-    c.runtime.block_on(admitted.append(&large)).unwrap();
+    c.runtime.block_on(connected.append(&large)).unwrap();
     let error = c.runtime.block_on(stranger.append(b"refused")).unwrap_err().to_string();
     assert!(error.contains("needs a credential file"), "{error}");
-    assert!(c.ok(&["cat", "/log"]) == [&b"open open "[..], &large].concat());
+    assert!(c.ok(&["cat", "/log"]) == [&b"open open closed "[..], &large].concat());
 }
 
 /// Such a server can neither get a certificate any more nor serve without one.
