@@ -103,9 +103,10 @@ impl Registration {
 }
 
 /// Whether the masters refuse a caller for lack of a certificate. Earlier builds have no code for that, so
-/// only the text distinguishes it from a version mismatch.
+/// only the text distinguishes it from a version mismatch. The second text is for a server whose certificate
+/// is issued, and may be on its way.
 fn demands_certificate(refusal: &Refusal) -> bool {
-    refusal.about.contains("needs a credential file")
+    ["needs a credential file", "needs its credential file"].iter().any(|text| refusal.about.contains(text))
 }
 
 #[cfg(test)]
@@ -164,9 +165,9 @@ mod tests {
             Registration { has_certificate, ..Registration::default() }.on_answer(at(0), answer)
         };
         let needs_one = Refusal::new(Code::UnknownVersion, "this cluster needs a credential file");
-        for answer in
-            [Ok(StoreReply::Refused { refusal: needs_one.clone(), leader: None }), Err(Some(needs_one))]
-        {
+        let is_issued = Refusal::new(Code::NoRight, "cs1 needs its credential file");
+        let by_leader = |refusal| Ok(StoreReply::Refused { refusal, leader: None });
+        for answer in [by_leader(needs_one.clone()), Err(Some(needs_one)), by_leader(is_issued)] {
             assert_eq!(next(false, answer), NextStep::Retry(RetryReason::NoCertificate, REFUSED_PAUSE));
         }
         let no_right = Refusal::from(Code::NoRight);
