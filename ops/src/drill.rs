@@ -519,7 +519,13 @@ fn env_number(name: &str, default: impl FnOnce() -> u64) -> anyhow::Result<u64> 
 }
 
 async fn leader(client: &Client) -> anyhow::Result<String> {
-    Ok(format!("m{}", client.status().await?.leader.context("no master leads")?))
+    loop {
+        if let Some(id) = client.status().await?.leader {
+            return Ok(format!("m{id}"));
+        }
+        // Any master tells its status, also during an election. Only a leader answers this.
+        client.stores().await.context("no master leads")?;
+    }
 }
 
 fn store_of(cluster: &Cluster, name: &str) -> anyhow::Result<StoreId> {

@@ -160,7 +160,8 @@ impl LoopDisk {
     pub fn throttle(&self, pid: u32, writes_per_s: u32) -> anyhow::Result<ThrottleGuard> {
         let device = std::fs::metadata(&self.mount)?.dev();
         let device = format!("{}:{}", libc::major(device), libc::minor(device));
-        let group = Path::new(BLKIO).join(format!("cairn-drill-{pid}"));
+        // Control groups belong to the whole machine, where a process id of a namespace is not unique.
+        let group = Path::new(BLKIO).join(format!("cairn-drill-{pid}-{:08x}", rand::random::<u32>()));
         std::fs::create_dir(&group)
             .with_context(|| format!("make {}; it needs control groups of version 1", group.display()))?;
         let throttled = ThrottleGuard { pid, device, cgroup: group };
