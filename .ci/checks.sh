@@ -118,8 +118,8 @@ monitoring() {
     if [ ! -x "$promtool" ]; then
         # The package is only unpacked, since its installation would start a server.
         mkdir -p target/tools/prometheus
-        flock target/ci/apt.lock apt-get update -q
-        (cd target/tools && apt-get download -q prometheus && dpkg-deb -x prometheus_*.deb prometheus) || return 1
+        flock target/ci/apt.lock sh -c 'apt-get update -q && cd target/tools && apt-get download -q prometheus'
+        (cd target/tools && dpkg-deb -x prometheus_*.deb prometheus) || return 1
     fi
     "$promtool" check rules ops/monitoring/alerts.yml && "$promtool" test rules ops/monitoring/alerts_test.yml || return 1
     # A text in JSON is one in YAML, too.

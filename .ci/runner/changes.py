@@ -13,6 +13,7 @@ PAGE = Path("CONTRIBUTING.md")
 HEADER = "| Group | Checks | Covers |"
 # Commits that are at most this much older than the newest one count as one change.
 LATELY_HOURS = 4
+FAILED = "failed"
 
 
 def git(*arguments: str) -> list[str]:
@@ -95,10 +96,23 @@ class Changes:
             return Decision(True, f"{changed[0]} has changed since {self._base}")
         return Decision(False, f"no file that it covers has changed since {self._base}")
 
+    def may_wait(self, check: Check) -> bool:
+        """Whether a run that lacks the time can pass without this check."""
+        record = self._passes / check.name
+        return self.is_long(check) and not (record.exists() and record.read_text() == FAILED)
+
+    def keep_due(self, check: Check) -> None:
+        """The check stays due, whatever becomes of this run."""
+        if self.is_long(check) and not (self._passes / check.name).exists():
+            self._write(check, "")
+
     def record(self, check: Check, has_passed: bool) -> None:
         if self.is_long(check):
-            self._passes.mkdir(parents=True, exist_ok=True)
-            (self._passes / check.name).write_text(self._inputs(check) if has_passed else "")
+            self._write(check, self._inputs(check) if has_passed else FAILED)
+
+    def _write(self, check: Check, text: str) -> None:
+        self._passes.mkdir(parents=True, exist_ok=True)
+        (self._passes / check.name).write_text(text)
 
     def _inputs(self, check: Check) -> str:
         return f"{self._digests[check.group]} {check.run}"

@@ -29,7 +29,7 @@ def parse_arguments(checks: list[Check]) -> argparse.Namespace:
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"all, a check, or a group: {', '.join(groups)}")
     parser.add_argument("--list", action="store_true", help="only tell what would run")
     parser.add_argument("--minutes", type=int, default=60, help="without a name, start no long check later (%(default)s)")
-    arguments = parser.parse_args()
+    arguments = parser.parse_intermixed_args()
     for name in arguments.names:
         if name not in ["all", *groups, *(check.name for check in checks)]:
             parser.error(f'there is no check or group "{name}"; `.ci/run --list all` shows them')
@@ -39,6 +39,8 @@ def parse_arguments(checks: list[Check]) -> argparse.Namespace:
 def run(checks: list[Check], required: list[Check], minutes: int, changes: Changes, report: Report) -> None:
     """After `minutes`, only the required checks still start."""
     LOGS.mkdir(exist_ok=True)
+    for check in checks:
+        changes.keep_due(check)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda *_: sys.exit(f"interrupted; {LOGS} has the output so far"))
 
@@ -51,7 +53,6 @@ def run(checks: list[Check], required: list[Check], minutes: int, changes: Chang
                 if report.seconds() < minutes * 60:
                     continue
                 for check in queue.withdraw_all_but(required):
-                    changes.record(check, has_passed=False)
                     report.leave_out(check, f"STILL DUE, but its turn has not come within {minutes} minutes")
         finally:
             queue.stop()
@@ -85,11 +86,13 @@ def main() -> int:
     report = Report(left_out)
     cache = Cache(home)
     cache.restore()
-    required = [check for check in wanted if arguments.names or not changes.is_long(check)]
-    run(chosen, with_needs(required, checks), arguments.minutes, changes, report)
-    has_passed = report.finish()
-    if not has_passed:
-        cache.keep_failure(LOGS)
+    required = [check for check in wanted if arguments.names or not changes.may_wait(check)]
+    try:
+        run(chosen, with_needs(required, checks), arguments.minutes, changes, report)
+    finally:
+        has_passed = report.finish()
+        if not has_passed:
+            cache.keep_failure(LOGS)
     cache.save()
     return 0 if has_passed else 1
 

@@ -36,6 +36,10 @@ def read_checks(file: Path) -> list[Check]:
             if unknown := set(needs) - checks.keys():
                 raise SystemExit(f"{file}: {check.name} needs {', '.join(unknown)}, which must stand above it")
             checks[check.name] = check
+
+    needed = {need for check in checks.values() for need in check.needs}
+    if unused := [name for name, check in checks.items() if not check.group and name not in needed]:
+        raise SystemExit(f"{file}: {unused[0]} would never run: give it a group")
     return list(checks.values())
 
 

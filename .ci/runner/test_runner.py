@@ -100,7 +100,14 @@ class Runner(unittest.TestCase):
         self.assertIn("due: long", self.ci("--list"))
         self.assertIn("3 passed", self.ci("--minutes=0", "all", table=table))
 
+    def test_a_long_check_that_has_failed_runs_however_late_it_is(self):
+        table = 'usual = { group = "g", slots = 6, run = "true" }'
+        self.write("broken", "")
+        self.ci("pods", status=1)
+        self.assertIn("FAILED pods", self.ci("--minutes=0", table=table, status=1))
+
     def test_unknown_names_and_paths_are_refused(self):
+        self.assertIn("lone would never run", self.ci(table='lone = { slots = 1, run = "true" }', status=1))
         self.assertIn('no check or group "pod"', self.ci("pod", status=2))
         (self.top / "csi").rename(self.top / "driver")
         self.assertIn("covers csi, which does not exist", self.ci(status=1))
