@@ -133,7 +133,7 @@ fn a_cluster_gets_its_certificates_although_the_leader_is_killed_again_and_again
 /// Clients search for a file only every 10 s, so a master or a store refuses them first.
 #[test]
 fn a_client_finds_its_new_credential_file_when_a_server_refuses_it() {
-    let c = TestCluster::start_open(1, 1);
+    let c = TestCluster::start_open(1, 3);
     let connect = |name: &str| {
         let config =
             Config { credential_file: Some(c.scratch().join(name)), ..c.cluster.client_config().unwrap() };
