@@ -45,7 +45,7 @@ enum Role {
     Server(server::Step),
     /// Check that `node` or `hold` is at work
     Probe(pulse::Probe),
-    /// Makes one system call that can wait for a mount.
+    /// Make one system call that can wait for a mount
     #[command(subcommand, hide = true)]
     Call(node::calls::Call),
 }

@@ -1,4 +1,4 @@
-//! Makes what was written durable, and closes files.
+//! Makes written data durable for `fsync` and `close`, and releases handles.
 
 use crate::CacheMode;
 use crate::handles::is_writer;
