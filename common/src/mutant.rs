@@ -273,6 +273,8 @@ mutants! {
     FenceUnconfirmed,
     /// The locks of a fenced client are released while a primary has an uncommitted write of it (I13).
     FencedWriteUnawaited,
+    /// The masters carry out a change whose client has lost the locks under which it was requested (I13).
+    HolderIgnored,
     /// A Raft snapshot takes a page that has changed for the one that is saved.
     ChangedPageLooksSaved,
     /// A Raft snapshot refers to a page in an earlier file that it does not keep.

@@ -192,4 +192,7 @@ features! {
     Lifecycles = 14,
     /// A file with several names takes its policies from a directory that is not deleted.
     PoliciesOfLinks = 14,
+
+    /// The masters accept `Condition::Holder`.
+    HolderConditions = 15,
 }

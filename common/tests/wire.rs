@@ -509,7 +509,7 @@ fn extra_bytes_are_refused_after_changes_requests_about_access_and_stored_values
 }
 
 #[test]
-fn a_change_has_at_most_one_condition() {
+fn conditions_nest_only_as_epochs_within_a_holder() {
     use common::wire::client_master::Condition;
     let timed = |change: Mutation| change.only_if(Condition::Before(7));
     let once = timed(Mutation::EndClient);
@@ -518,4 +518,14 @@ fn a_change_has_at_most_one_condition() {
     assert!(wire::from_slice::<Mutation>(&twice).is_err());
     let long_form = [&twice[..3], &[251, twice[3], 0], &twice[4..]].concat();
     assert!(wire::from_slice::<Mutation>(&long_form).is_err());
+
+    let (holder, epochs) = (Condition::Holder(ClientId(7)), Condition::Epochs([].into_iter().collect()));
+    let decodes = |from_within: &[Condition]| {
+        let change = from_within.iter().copied().fold(Mutation::EndClient, Mutation::only_if);
+        wire::from_slice::<Mutation>(&wire::to_vec(&change)).ok() == Some(change)
+    };
+    assert!(decodes(&[holder]) && decodes(&[epochs, holder]));
+    assert!(
+        !decodes(&[holder, holder]) && !decodes(&[holder, epochs]) && !decodes(&[epochs, epochs, holder])
+    );
 }

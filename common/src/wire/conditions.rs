@@ -2,7 +2,7 @@
 //! hold.
 
 use super::mutations::Mutation;
-use crate::{ChunkHandle, Epoch};
+use crate::{ChunkHandle, ClientId, Epoch};
 use bincode::de::Decoder;
 use bincode::de::read::Reader;
 use bincode::error::DecodeError;
@@ -15,7 +15,7 @@ pub const CONDITION_RULES: u16 = crate::Feature::Conditions.version();
 #[derive(Clone, Debug, PartialEq, Eq, Encode)]
 pub struct Conditional {
     pub condition: Condition,
-    /// Never a `Mutation::Conditional` itself.
+    /// No `Mutation::Conditional` itself, except for one with `Epochs` within one with `Holder`.
     pub change: Box<Mutation>,
 }
 
@@ -29,6 +29,9 @@ pub enum Condition {
     /// The client knows which chunks lose data, and their epochs, so it will inform the right primaries.
     /// Otherwise it is refused with `StaleEpoch`. For `Truncate`, `Empty` and `Punch`.
     Epochs(EpochDigest),
+    /// This holder still has its locks. Otherwise the change is refused with `ClientEnded`. For the changes
+    /// of `Mutation::can_undo_later_changes`, with `Feature::HolderConditions`.
+    Holder(ClientId),
 }
 
 /// A hash of the handles and epochs of chunks, in the order of their file.
@@ -50,12 +53,23 @@ impl Mutation {
         Mutation::Conditional(Conditional { condition, change: Box::new(self) })
     }
 
-    /// The change itself, without its condition.
+    /// The change itself, without its conditions.
     pub fn unconditional(&self) -> &Mutation {
         match self {
-            Mutation::Conditional(conditional) => &conditional.change,
+            Mutation::Conditional(conditional) => conditional.change.unconditional(),
             change => change,
         }
+    }
+
+    /// Whether this change, if a mount sent it too late, could spoil what the next holder of a lock has done.
+    pub fn can_undo_later_changes(&self) -> bool {
+        use Mutation::*;
+        let change = self.unconditional();
+        matches!(change, Truncate { .. } | Empty { .. } | Punch { .. })
+            || matches!(change, Extend { .. } | AddHole { .. } | FillHole { .. })
+            || matches!(change, BeginClone { .. } | EndClone { length: Some(_), .. })
+            || matches!(change, Unlink { .. } | Rename { .. } | Exchange { .. } | ByUser { .. })
+            || matches!(change, SetAttr { .. } | SetXattr { .. })
     }
 
     /// Returns a function that tells whether this change removes data from a chunk of its file. Its arguments
@@ -75,18 +89,23 @@ impl Mutation {
 }
 
 impl<Context> Decode<Context> for Conditional {
-    /// Refuses nested conditions before it decodes them: enough of them would overflow the stack.
+    /// Refuses other nested conditions before it decodes them: enough of them would overflow the stack.
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Conditional, DecodeError> {
         /// The variant index of `Mutation::Conditional` on the wire.
         const CONDITIONAL: u8 = 46;
         /// The largest one-byte varint. A greater first byte starts a longer varint, which could also encode
         /// `CONDITIONAL`.
         const ONE_BYTE_VARINT_MAX: u8 = 250;
+        /// The variant index of `Condition::Epochs`.
+        const EPOCHS: u8 = 1;
         let condition = Decode::decode(decoder)?;
-        if decoder
-            .reader()
-            .peek_read(1)
-            .is_some_and(|next| next[0] == CONDITIONAL || next[0] > ONE_BYTE_VARINT_MAX)
+        let may_nest = matches!(condition, Condition::Holder(_))
+            && decoder.reader().peek_read(2) == Some(&[CONDITIONAL, EPOCHS][..]);
+        if !may_nest
+            && decoder
+                .reader()
+                .peek_read(1)
+                .is_some_and(|next| next[0] == CONDITIONAL || next[0] > ONE_BYTE_VARINT_MAX)
         {
             return Err(DecodeError::Other("a change has two conditions"));
         }

@@ -3,10 +3,10 @@
 
 use super::World;
 use common::fence::{WriterIds, fence_covers};
-use common::wire::client_master::{MasterReply, Mutation};
-use common::{ClientId, LockRange, Lockable, Time};
-use master_core::Command;
+use common::wire::client_master::{Condition, MasterReply, Mutation};
+use common::{ClientId, LockRange, Lockable, RequestId, Time};
 use master_core::leader::EvictionStep;
+use master_core::{Command, LogCommand};
 
 #[derive(Default)]
 pub(super) struct Fencing {
@@ -76,10 +76,29 @@ impl World {
             if step == EvictionStep::Release {
                 self.check_nothing_uncommitted(holder);
                 self.trace.push(format!("{} release {holder:?}", self.now.0));
+                let claimed = self.masters.state.locks().claimed_by(holder);
                 self.apply(Command::EndLocks { holder });
+                claimed.into_iter().for_each(|of| self.check_late_truncation(holder, of));
                 self.fencing.enforced_fences.push((holder, self.now));
             }
         }
+    }
+
+    /// Checks I13: a truncation that has waited since before the loss of its lock would not change the file.
+    fn check_late_truncation(&self, holder: ClientId, of: Lockable) {
+        let mut state = self.masters.state.clone();
+        let before = state.layout(of.file, 0, u32::MAX);
+        let Ok(MasterReply::Layout { chunks, .. }) = &before else { return };
+        let only = chunks.last().map(|last| last.config.handle);
+        let mutation = Mutation::Empty { file: of.file, only, chunk: false, near: String::new() }
+            .only_if(Condition::Holder(holder));
+        let command = Command::Mutate { request: RequestId { client: holder, seq: 1 }, lowest: 1, mutation };
+        state.apply(&LogCommand { log_time_ns: self.now.0, wall_ns: 0, salt: 0, command });
+        assert!(
+            state.layout(of.file, 0, u32::MAX) == before,
+            "{holder:?} empties {} without its lock",
+            of.file
+        );
     }
 
     /// Checks I13: unless a primary has failed, no write commits after its writer's locks are released.

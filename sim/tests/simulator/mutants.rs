@@ -19,7 +19,7 @@ const RUNS: u64 = 4000;
 /// found the fault.
 fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
     match mutant {
-        Mutant::FenceIgnored | Mutant::FenceUnconfirmed => Some(("fences", 1)),
+        Mutant::FenceIgnored | Mutant::FenceUnconfirmed | Mutant::HolderIgnored => Some(("fences", 1)),
         Mutant::FencedWriteUnawaited => Some(("fences-slow", 4)),
         Mutant::CorruptBase => Some(("damage", 259)),
         Mutant::AsideServes => Some(("hangs", 88)),

@@ -20,6 +20,12 @@ impl Metadata {
             {
                 Err(Refusal::new(Code::StaleEpoch, "a chunk that would lose data"))
             }
+            Condition::Holder(holder) => {
+                if !Mutant::HolderIgnored.on() {
+                    self.locks.require_holder(holder)?;
+                }
+                self.check_condition(entry, change)
+            }
             Condition::Before(_) | Condition::Epochs(_) => Ok(()),
         }
     }

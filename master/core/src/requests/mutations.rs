@@ -69,10 +69,11 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                         Mutation::Truncate { .. } | Mutation::Empty { .. } | Mutation::Punch { .. }
                     )
                 }
+                Condition::Holder(_) => change.can_undo_later_changes(),
             };
-            let change = describe_mutation(change);
-            change
-                .requires(Feature::Conditions)
+            let has_holder = matches!(condition, Condition::Holder(_));
+            describe_mutation(change)
+                .requires(if has_holder { Feature::HolderConditions } else { Feature::Conditions })
                 .invalid_if(!is_allowed, "this change cannot have this condition")
         }
 

@@ -1,7 +1,7 @@
 //! Lock delegations: no two clients ever have conflicting claims. The random test prints its seed.
 
 use crate::driver::{Driver, Queries, code, create, image};
-use common::wire::client_master::{LockItem, MasterReply, Mutation};
+use common::wire::client_master::{Condition, ExpectedKind, LockItem, MasterReply, Mutation};
 use common::*;
 use master_core::{Command, LogCommand};
 use rand::rngs::StdRng;
@@ -188,5 +188,29 @@ fn a_fenced_client_keeps_its_claims_but_cannot_use_them() {
             d.reread().locks().fences().covering(ids.next().id(7)).is_some(),
             "the fence outlives the holder"
         );
+    }
+}
+
+#[test]
+fn a_change_under_locks_takes_effect_only_while_they_are_held() {
+    let mut d = Driver::new();
+    d.servers(&["a", "b", "c"], |_| 0);
+    d.mutate(create("/f", false));
+    let file = d.state.stat(b"/f").unwrap().file;
+    let truncate = |chunks: &[_]| {
+        Mutation::Truncate { file, length: 0 }.only_if(Condition::Epochs(chunks.iter().copied().collect()))
+    };
+    let unlink = Mutation::Unlink { path: "/f".into(), recursive: false, only: ExpectedKind::Anything };
+    for holder in [FIRST, SECOND, THIRD] {
+        d.mutate(begin(holder));
+    }
+    d.mutate(Mutation::Evict { holder: FIRST });
+    d.mutate(Mutation::EndLocks { holder: SECOND });
+    let mut under =
+        |holder, change: &Mutation| code(&d.mutate(change.clone().only_if(Condition::Holder(holder))));
+    assert_eq!(under(THIRD, &truncate(&[(ChunkHandle(9), Epoch(9))])), Some(Code::StaleEpoch));
+    for change in [truncate(&[]), unlink] {
+        let codes = [FIRST, SECOND, THIRD].map(|holder| under(holder, &change));
+        assert_eq!(codes, [Some(Code::ClientEnded), Some(Code::ClientEnded), None], "{change:?}");
     }
 }
