@@ -80,6 +80,8 @@ pub use file::open::{Gathered, KnownErrors, PersistentWrites, StateVersion, Unsa
 #[doc(hidden)]
 pub use file::settled::SettledFile;
 #[doc(hidden)]
+pub use masters::lock_ticket::{LockTicket, check_ticket, with_ticket};
+#[doc(hidden)]
 pub use masters::name_cache::InvalidateInKernel;
 #[doc(hidden)]
 pub use support::{boot_time::boot_time, inline_start::begin};

@@ -7,6 +7,7 @@ pub(crate) mod capabilities;
 pub(crate) mod certificate;
 pub(crate) mod credentials;
 pub(crate) mod deadlines;
+pub(crate) mod lock_ticket;
 pub(crate) mod master_list;
 pub(crate) mod name_cache;
 pub(crate) mod store_table;
@@ -188,7 +189,7 @@ impl Masters {
 
     /// Sends a mutation in the foreground, with the usual deadline.
     pub async fn mutate(self: &Arc<Self>, mutation: Mutation) -> Result<MasterReply> {
-        self.in_foreground(self.mutate_until(mutation, self.deadline())).await
+        self.in_foreground(self.mutate_under_ticket(mutation, self.deadline())).await
     }
 
     /// Collects the pages of a list. `request` asks for what follows the last item so far. `page` returns the

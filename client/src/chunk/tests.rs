@@ -4,7 +4,7 @@ use crate::{Client, Config, ExactStat, OpenFile};
 use bytes::Bytes;
 use client_core::Layout;
 use common::wire::client_chunk::{Capability, LimitedRequest};
-use common::wire::client_master::{Attr, ChunkInfo};
+use common::wire::client_master::{Attr, ChunkInfo, Mutation};
 use common::wire::frame::Kind;
 use common::{ClusterId, PeerIdentity, Serial};
 use common_net::{Frame, Handler, Reply, ReplyFuture, serve};
@@ -28,6 +28,7 @@ struct Fake {
     is_away: AtomicBool,
     /// Whether the client is limited to a directory: the masters send it capabilities.
     is_limited: AtomicBool,
+    changes: Mutex<Vec<Mutation>>,
 }
 
 const CAPABILITY: Capability = Capability([9; 16]);
@@ -75,8 +76,11 @@ impl Handler for Fake {
                 let chunk = ChunkInfo { index: 0, length: 100, config, start: 0 };
                 MasterReply::Layout { chunks: vec![chunk], count: 1 }
             }
-            // A report of written data.
-            MasterRequest::Mutate { .. } | MasterRequest::Activity(_) => MasterReply::Done,
+            MasterRequest::Mutate { mutation, .. } => {
+                self.changes.lock().unwrap().push(mutation);
+                MasterReply::Done
+            }
+            MasterRequest::Activity(_) => MasterReply::Done,
             // The client asks for the addresses of other masters.
             MasterRequest::Status => MasterReply::refused(Code::Unexpected, "there are no others"),
             _ => {
@@ -107,8 +111,15 @@ async fn start_with(writes: &[Option<Code>], is_known: &[bool], is_away: bool) -
     let stays_known = is_known.last().copied();
     let is_known = Mutex::new(is_known.iter().copied().collect());
     let is_away = AtomicBool::new(is_away);
-    let fake =
-        Arc::new(Fake { addr, writes, is_known, stays_known, is_away, is_limited: AtomicBool::new(false) });
+    let fake = Arc::new(Fake {
+        addr,
+        writes,
+        is_known,
+        stays_known,
+        is_away,
+        is_limited: AtomicBool::new(false),
+        changes: Mutex::default(),
+    });
     tokio::spawn(serve(listener, ClusterId(5), fake.clone()));
     // With the cluster's id, no credential file of the user matches this address.
     let config = Config { cluster: Some(ClusterId(5)), ..Config::new(vec![addr.to_string()]) };
@@ -200,4 +211,25 @@ async fn an_abandoned_upload_that_has_a_name_keeps_its_data() {
     client.abandon_upload(attr().file);
     client.inner.uploads.wait_for_deletions().await;
     assert_eq!(fake.is_known.lock().unwrap().len(), 1, "only its attributes are requested");
+}
+
+#[tokio::test]
+async fn a_write_without_an_answer_is_fenced_before_a_lock_is_returned() {
+    let (client, fake) = start(&[None, None], &[false]).await;
+    let holder = client.begin_locks("a".into()).await.unwrap();
+    let (ids, of) =
+        (common::fence::WriterIds::of_holder(holder), common::Lockable { file: attr().file, flock: false });
+    let write = async || client.inner.io.write_chunk(&mut config(), None, Bytes::from_static(b"a")).await;
+    write().await.unwrap_err();
+    client.unclaim(holder, of, Default::default(), false).await.unwrap();
+    client.unclaim(holder, of, Default::default(), true).await.unwrap();
+    write().await.unwrap_err();
+    client.end_locks(holder).await.unwrap();
+
+    let unclaim = |recalled| Mutation::Unclaim { holder, of, keep: Default::default(), recalled };
+    let [first, second] = [ids, ids.next()].map(|ids| Mutation::Fence { last: ids.fence() });
+    let mut changes = fake.changes.lock().unwrap();
+    // The client repeats a request if the machine pauses.
+    changes.dedup();
+    assert_eq!(changes[1..], [first, unclaim(false), unclaim(true), second, Mutation::EndLocks { holder }]);
 }

@@ -134,6 +134,9 @@ impl ChunkIo {
                     .waits()
                     .report_if_slow(what, self.write_until_answered(&write, config))
                     .await;
+                if written.as_ref().is_err_and(|error| error.code().is_none()) {
+                    self.writer.mark_doubtful(&session);
+                }
                 let is_refused = written.as_ref().is_err_and(|error| error.code() == Some(Code::ClientEnded));
                 if !is_refused || session.is_revocable() || cancel.load(Ordering::Acquire) {
                     return written;

@@ -1,5 +1,5 @@
-//! The ids under which a client writes to stores. The ids change when the client begins to hold locks, and
-//! when a store reports them as fenced (`common::fence`).
+//! The ids under which a client writes to stores. The ids change when the client begins to hold locks,
+//! when a store reports them as fenced (`common::fence`), and when the client fences its own writes.
 
 use crate::support::in_flight::RequestWindow;
 use common::fence::WriterIds;
@@ -12,6 +12,8 @@ pub(crate) type WriterIdsWatcher = Box<dyn Fn(WriterIds) -> Box<dyn Send + Sync>
 
 pub(crate) struct WriterIdentity {
     current: Mutex<Arc<WriteSession>>,
+    /// The sessions with a write that has got no answer, and so may still reach a store.
+    doubtful: Mutex<Vec<Arc<WriteSession>>>,
     watcher: OnceLock<WriterIdsWatcher>,
 }
 
@@ -58,6 +60,7 @@ impl WriterIdentity {
     pub fn new() -> WriterIdentity {
         WriterIdentity {
             current: Mutex::new(WriteSession::new(random_writer_ids(), None)),
+            doubtful: Mutex::default(),
             watcher: OnceLock::new(),
         }
     }
@@ -74,6 +77,29 @@ impl WriterIdentity {
     pub fn switch_to(&self, ids: WriterIds) {
         let mut current = self.current.lock().expect("never poisoned");
         *current = WriteSession::new(ids, self.watcher.get());
+    }
+
+    pub fn mark_doubtful(&self, session: &Arc<WriteSession>) {
+        let mut doubtful = self.doubtful.lock().expect("never poisoned");
+        if doubtful.iter().all(|known| known.ids != session.ids) {
+            doubtful.push(session.clone());
+        }
+    }
+
+    /// The ids of the doubtful sessions. New writes use other ids from now on, of the same holder of locks.
+    pub fn retire_doubtful(&self) -> Vec<WriterIds> {
+        let doubtful: Vec<_> =
+            self.doubtful.lock().expect("never poisoned").iter().map(|session| session.ids).collect();
+        let mut current = self.current.lock().expect("never poisoned");
+        if doubtful.contains(&current.ids) {
+            *current = WriteSession::new(current.ids.next(), self.watcher.get());
+        }
+        doubtful
+    }
+
+    /// Records that all stores refuse these ids.
+    pub fn on_fence_enforced(&self, ids: WriterIds) {
+        self.doubtful.lock().expect("never poisoned").retain(|session| session.ids != ids);
     }
 
     /// Switches to new ids after a store has refused a write of `session` as fenced.

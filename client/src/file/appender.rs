@@ -40,7 +40,7 @@ impl Client {
         Ok(Appender {
             sends_reports: true,
             has_object_metadata: has_object_metadata(&attr),
-            known_mtime: KnownMtime::new(attr.mtime_ns),
+            known_mtime: KnownMtime::of(&attr.into()),
             ..appender
         })
     }

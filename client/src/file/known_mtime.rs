@@ -1,8 +1,8 @@
 //! Keeps a file from expiring while it is written. A lifecycle rule can delete a file that the masters believe
 //! to be a day old, and the usual report of a write comes seconds after it.
 
-use crate::Client;
 use crate::metadata::length_reports::unix_nanos;
+use crate::{Client, ExactStat};
 use common::FileId;
 use common::wire::client_master::WriteReport;
 use std::time::{Duration, SystemTime};
@@ -16,8 +16,9 @@ const OLD_FILE_AGE: Duration = Duration::from_secs(12 * 3600);
 pub(crate) struct KnownMtime(Option<i64>);
 
 impl KnownMtime {
-    pub fn new(mtime_ns: i64) -> KnownMtime {
-        KnownMtime(Some(mtime_ns))
+    /// Takes the masters' time, since the attributes can have that of a write by this client.
+    pub fn of(seen: &ExactStat) -> KnownMtime {
+        KnownMtime(Some(seen.reported_times.0))
     }
 
     pub fn is_old(&self) -> bool {

@@ -176,7 +176,7 @@ impl OpenFile {
         let state = FileState {
             layout: seen.layout.clone().map(Arc::new),
             reported_times: seen.version(),
-            known_mtime: KnownMtime::new(seen.attr.mtime_ns),
+            known_mtime: KnownMtime::of(seen),
             emptied_at: made,
             had_object_metadata: has_object_metadata(&seen.attr),
             ..FileState::new(seen.attr.chunk_bytes)
@@ -332,7 +332,7 @@ impl OpenFile {
             let (mtime_ns, ctime_ns) = seen.reported_times;
             (seen.attr.mtime_ns, seen.attr.ctime_ns) = after_write(mtime_ns, ctime_ns, at_ns);
         }
-        state.known_mtime = KnownMtime::new(seen.reported_times.0);
+        state.known_mtime = KnownMtime::of(&seen);
         Ok(seen)
     }
 

@@ -45,13 +45,32 @@ impl Client {
         keep: LockRanges,
         recalled: bool,
     ) -> Result<()> {
+        self.fence_doubtful_writes().await?;
         self.mutate(Mutation::Unclaim { holder, of, keep, recalled }).await.map(drop)
     }
 
     /// Releases all lock delegations, and ends the registration.
     #[doc(hidden)]
     pub async fn end_locks(&self, holder: ClientId) -> Result<()> {
+        self.fence_doubtful_writes().await?;
         self.mutate(Mutation::EndLocks { holder }).await.map(drop)
+    }
+
+    /// Has the writes that are in flight now fenced before the next release of a delegation.
+    #[doc(hidden)]
+    pub fn doubt_writes_in_flight(&self) {
+        let writer = self.inner.io.writer();
+        writer.mark_doubtful(&writer.session());
+    }
+
+    /// Makes the stores refuse the writes that this client has given up. The network could still deliver them,
+    /// over the data of a lock's next holder. Other writes that the fence hits are repeated.
+    async fn fence_doubtful_writes(&self) -> Result<()> {
+        for ids in self.inner.io.writer().retire_doubtful() {
+            self.fence_writes(ids).await?;
+            self.inner.io.writer().on_fence_enforced(ids);
+        }
+        Ok(())
     }
 
     /// Asks which delegations this client shall return, and renews its lock lease. Refused with `ClientEnded`

@@ -34,6 +34,8 @@ impl Client {
     pub async fn fence_writes(&self, ended: WriterIds) -> Result<()> {
         match self.mutate(Mutation::Fence { last: ended.fence() }).await {
             Err(error) if error.is_unsupported() => Ok(()),
+            // The stores take no writes of a client that may only read.
+            Err(error) if error.code() == Some(Code::NoRight) => Ok(()),
             fenced => fenced.map(drop),
         }
     }

@@ -45,7 +45,7 @@ impl OpenFile {
         // The truncation's mtime supersedes that of earlier writes only now. Had it failed, these writes
         // would still need their report.
         (state.written_at, state.has_overwrites, state.emptied_at) = (None, false, Some(Instant::now()));
-        state.known_mtime = KnownMtime::new(seen.attr.mtime_ns);
+        state.known_mtime = KnownMtime::of(&seen);
         state.layout = seen.layout.clone().map(Arc::new);
         state.bump_version();
         Ok(seen)
@@ -128,12 +128,13 @@ impl OpenFile {
                 lies_within && c.config.sealed.is_some() && c.config.handle != ChunkHandle::HOLE
             };
             let whole: Vec<ChunkInfo> = layout.chunks().iter().filter(is_whole).cloned().collect();
+            // The masters can refuse this, and the data must be unchanged then.
+            self.begin_write(&mut state).await?;
             (state.layout, state.appender) = (None, None);
             let punched = self.client.inner.layouts.punch_holes(self.file, &whole).await;
             // Lookups from before the punch are stale.
             state.bump_version();
             punched?;
-            self.begin_write(&mut state).await?;
             self.mark_written(&mut state);
         }
         let mut end = range.start;

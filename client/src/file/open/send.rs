@@ -82,6 +82,11 @@ impl OpenFile {
                 while state.must_wait(&most) {
                     self.wait_for_write(state).await;
                 }
+                self.layout(state).await?;
+                if cancel.load(Ordering::Acquire) {
+                    // A new chunk for this data would make the file of the lock's next holder longer.
+                    continue;
+                }
                 let place = match self.chunk_for_write(state, at).await {
                     // Another client has truncated the file or written to it: look at it again.
                     Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {

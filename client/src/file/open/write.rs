@@ -5,6 +5,7 @@ use crate::Result;
 use crate::chunk::write::locks_lost_refusal;
 use crate::file::appender::Appender;
 use crate::layout::has_chunk_changed;
+use crate::masters::lock_ticket::check_ticket;
 use crate::support::error::check_writable;
 use common::limits::WRITE_BYTES_MAX;
 use std::pin::pin;
@@ -71,8 +72,7 @@ impl OpenFile {
     /// Writes at an offset. Returns when the data is buffered, not when it is durable.
     pub async fn write(&self, offset: u64, mut data: &[u8]) -> Result<()> {
         check_writable(self.file)?;
-        // The lock under which this call began can be lost while it waits.
-        let cancel = self.cancel_flag();
+        let cancel = self.cancel_flag_of_call()?;
         let mut state = self.state.lock().await;
         if data.is_empty() {
             return Ok(());
@@ -136,7 +136,7 @@ impl OpenFile {
     /// Appends a record at the current end of the file. It is durable when this returns. Returns its offset.
     pub async fn append(&self, record: &[u8]) -> Result<u64> {
         check_writable(self.file)?;
-        let cancel = self.cancel_flag();
+        let cancel = self.cancel_flag_of_call()?;
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
         let time_before = (state.written_at, state.keeps_mtime);
@@ -214,7 +214,14 @@ impl OpenFile {
         std::mem::take(&mut *self.cancel.lock().expect("never poisoned")).store(true, Ordering::Release);
     }
 
-    pub(super) fn cancel_flag(&self) -> Arc<AtomicBool> {
+    /// The flag that is set when the locks of the current call are lost. The ticket is checked afterwards, since
+    /// a flag from after the loss would belong to later locks.
+    fn cancel_flag_of_call(&self) -> Result<Arc<AtomicBool>> {
+        let cancel = self.cancel_flag();
+        check_ticket().map(|()| cancel)
+    }
+
+    fn cancel_flag(&self) -> Arc<AtomicBool> {
         self.cancel.lock().expect("never poisoned").clone()
     }
 }

@@ -65,8 +65,8 @@ pub(crate) async fn dial(
     stopwatch: &DialTimer,
 ) -> Result<EstablishedConn, NetError> {
     let dialled = dial_by_credential(addr, who, expected, stopwatch).await?;
-    if who.caller == Caller::Client && matches!(expected, Expected::Master) {
-        // Discard unsent data on close. Otherwise the kernel would keep sending a dead process's mutations,
+    if who.caller == Caller::Client {
+        // Discard unsent data on close. Otherwise the kernel would keep sending a dead process's changes,
         // which could undo later changes by other clients. Sockets without this option have no such queue.
         let _ = SockRef::from(dialled.read.get_ref().socket()).set_linger(Some(Duration::ZERO));
     }
