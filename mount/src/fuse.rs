@@ -16,7 +16,7 @@ use crate::kernel::identity::{IDENTITY_XATTR, MountIdentity};
 use crate::kernel::{CallingProcess, EntryName, Errno, Interrupts};
 use crate::locks::table::LockRequest;
 use crate::operations::names::NewInode;
-use crate::operations::writes::{WriteRequest, WriteStart};
+use crate::operations::writes::{WriteRequest, WriteStart, ZEROING_MODES};
 use crate::operations::xattrs::XattrCaller;
 use crate::operations::{Mount, export};
 use crate::view::KernelView;
@@ -35,11 +35,13 @@ use fuser::{
 };
 use metrics::{Op, RequestMetrics, RequestTimer};
 use read_dispatch::{ReadDispatcher, ReadRequest};
+use rustix::process::geteuid;
 use settings::FuseSettings;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::runtime::Handle;
@@ -198,6 +200,7 @@ impl Dispatcher {
                 caller,
                 caller_kind,
                 exported_inodes: vec![],
+                lock_ticket: None,
             },
             reply,
         ))
@@ -309,11 +312,20 @@ impl Filesystem for Dispatcher {
             Ok(stat) if is_exported => export::with_current_pages(&mount, stat).await,
             found => found,
         });
+        let user = non_root_uid(req);
         call.spawn(async move |mount| {
-            let found = match ino {
-                INodeNo::ROOT => timeout(CACHED_REPLY_AFTER, found).await.unwrap_or(Err(Errno::EIO)),
-                _ => found.await,
-            };
+            let mut found = pin!(found);
+            if ino != INodeNo::ROOT {
+                return mount.view().reply_getattr(reply, id, found.await);
+            }
+            let early = timeout(CACHED_REPLY_AFTER, &mut found).await.ok();
+            // Old rights must not let another user in.
+            if matches!(early, None | Some(Err(Errno::EIO)))
+                && (user.is_none_or(|user| user == geteuid().as_raw()) || caller.calls_stat().await)
+            {
+                return mount.view().reply_last_root_attr(reply);
+            }
+            let found = if let Some(early) = early { early } else { found.await };
             mount.view().reply_getattr(reply, id, found);
         });
     }
@@ -339,7 +351,7 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.admit(req, Op::Setattr, reply) else { return };
         let id = self.view.file_id(ino);
-        let call = call.on_possibly_open(id);
+        let call = call.on_possibly_open(id).under_locks(Some(id), size.is_some());
         if let Some(Err(e)) = fh.map(|fh| self.check_handle(ino, fh)) {
             return reply.error(e);
         }
@@ -347,7 +359,11 @@ impl Filesystem for Dispatcher {
             return reply.error(fuser::Errno::EINVAL);
         };
         let (changes, thread, began) = (Changes { mode, uid, gid, atime, mtime }, req.pid(), boot_time());
+        let sets_time = [atime, mtime].iter().any(|time| matches!(time, SetTime::At(_)));
+        let owner =
+            non_root_uid(req).filter(|_| size.is_none() && (mode.or(uid).or(gid).is_some() || sets_time));
         let set = call.run(async move |mount| {
+            mount.check_still_owner(id, owner).await?;
             if size.is_some() {
                 mount.check_no_lost_data(id).await?;
             }
@@ -405,7 +421,7 @@ impl Filesystem for Dispatcher {
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let Some((call, reply)) = self.admit(req, Op::Unlink, reply) else { return };
         let (place, user) = (self.entry_name(parent, name), non_root_uid(req));
-        let call = call.on(place.0);
+        let call = call.on(place.0).under_locks(None, true);
         let thread = call.caller.0;
         call.run_and_reply(reply, async move |mount| mount.remove(&place, false, user, thread).await);
     }
@@ -413,7 +429,7 @@ impl Filesystem for Dispatcher {
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let Some((call, reply)) = self.admit(req, Op::Rmdir, reply) else { return };
         let (place, user) = (self.entry_name(parent, name), non_root_uid(req));
-        let call = call.on(place.0);
+        let call = call.on(place.0).under_locks(None, true);
         let thread = call.caller.0;
         call.run_and_reply(reply, async move |mount| mount.remove(&place, true, user, thread).await);
     }
@@ -452,7 +468,7 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::Rename, reply) else { return };
         let user = non_root_uid(req);
         let (old, new) = (self.entry_name(parent, name), self.entry_name(newparent, newname));
-        let call = call.on(old.0).on(new.0);
+        let call = call.on(old.0).on(new.0).under_locks(None, true);
         let (from, to) = (old.clone(), new.clone());
         let exchanges = flags.contains(RenameFlags::RENAME_EXCHANGE);
         let renamed = call.run(async move |mount| mount.rename(from, to, flags, user).await);
@@ -550,6 +566,7 @@ impl Filesystem for Dispatcher {
         let repeat = if flags.0 & libc::O_APPEND == 0 { ReplayPolicy::Safe } else { ReplayPolicy::Never };
         let Some((call, reply)) = self.admit_as(req, Op::Write, repeat, reply) else { return };
         let id = self.view.file_id(ino);
+        let mut call = call.under_locks(Some(id), false);
         if let Err(e) = self.check_handle(ino, fh) {
             return reply.error(e);
         }
@@ -565,7 +582,7 @@ impl Filesystem for Dispatcher {
             keeps_set_ids: !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             caller: call.caller,
         };
-        match self.mount.write(request, data) {
+        match self.mount.write(request, call.lock_ticket.take(), data) {
             WriteStart::Done => reply.written(data.len() as u32),
             WriteStart::Pending(rest) => call.answer(reply, rest, |reply, _, len| reply.written(len as u32)),
         }
@@ -785,7 +802,7 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.admit(req, Op::Setxattr, reply) else { return };
         let id = self.view.file_id(ino);
-        let call = call.on_possibly_open(id);
+        let call = call.on_possibly_open(id).under_locks(Some(id), false);
         let (name, value) = (name.as_bytes().to_vec(), value.to_vec());
         if !self.supports_xattr(&name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
@@ -796,7 +813,9 @@ impl Filesystem for Dispatcher {
             _ => None,
         };
         let caller = XattrCaller { thread: req.pid(), gid: req.gid(), keeps_set_ids: keeps_set_ids(req) };
+        let owner = non_root_uid(req).filter(|_| ACL_XATTRS.contains(&&name[..]));
         call.run_and_reply(reply, async move |mount| {
+            mount.check_still_owner(id, owner).await?;
             mount.set_xattr(id, &name, &value, exists, caller).await
         });
     }
@@ -842,11 +861,15 @@ impl Filesystem for Dispatcher {
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let Some((call, reply)) = self.admit(req, Op::Removexattr, reply) else { return };
         let (id, name) = (self.view.file_id(ino), name.as_bytes().to_vec());
-        let call = call.on_possibly_open(id);
+        let call = call.on_possibly_open(id).under_locks(Some(id), false);
         if !self.supports_xattr(&name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
-        call.run_and_reply(reply, async move |mount| mount.remove_xattr(id, &name).await);
+        let owner = non_root_uid(req).filter(|_| ACL_XATTRS.contains(&&name[..]));
+        call.run_and_reply(reply, async move |mount| {
+            mount.check_still_owner(id, owner).await?;
+            mount.remove_xattr(id, &name).await
+        });
     }
 
     fn fallocate(
@@ -861,11 +884,13 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.admit(req, Op::Fallocate, reply) else { return };
         let id = self.view.file_id(ino);
+        let call = call.under_locks(Some(id), mode & ZEROING_MODES != 0);
         if let Err(e) = self.check_handle(ino, fh) {
             return reply.error(e);
         }
         let Some(end) = offset.checked_add(length) else { return reply.fail(Errno::EFBIG) };
-        let done = self.mount.clone().allocate(id, fh, offset..end, mode, keeps_set_ids(req), call.caller);
+        let done =
+            self.mount.clone().allocate(id, fh, offset..end, mode, call.range_change(keeps_set_ids(req)));
         let done = call.synced_for_nfs(id, fh, done);
         call.answer(reply, done, |reply, _, ()| reply.ok());
     }
@@ -884,13 +909,14 @@ impl Filesystem for Dispatcher {
         reply: ReplyWrite,
     ) {
         let Some((call, reply)) = self.admit(req, Op::CopyFileRange, reply) else { return };
+        let (from, to) = (self.view.file_id(ino_in), self.view.file_id(ino_out));
+        let call = call.under_locks(Some(to), false);
         if let Err(e) = self.check_handle(ino_in, fh_in).and(self.check_handle(ino_out, fh_out)) {
             return reply.error(e);
         }
-        let (from, to) = (self.view.file_id(ino_in), self.view.file_id(ino_out));
         let range = offset_in..offset_in.saturating_add(len);
         let copied =
-            self.mount.clone().copy_range(from, range, to, offset_out, keeps_set_ids(req), call.caller);
+            self.mount.clone().copy_range(from, range, to, offset_out, call.range_change(keeps_set_ids(req)));
         let copied = call.synced_for_nfs(to, fh_out, copied);
         call.answer(reply, copied, |reply, _, len| reply.written(len as u32));
     }

@@ -19,10 +19,13 @@ use small_files::SmallFiles;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 use unsaved::DirtyMark;
 
 /// Bound of `Handles::data_predictor`: the prediction flips after this many new files contradict it.
 const DATA_PREDICTOR_MAX: i32 = 4;
+/// For this long, the mode and owner of an open file count as current although no lease covers them.
+const RECENT_RIGHTS: Duration = Duration::from_millis(100);
 
 pub struct Handles {
     journal: Arc<Journal>,
@@ -94,6 +97,8 @@ struct OpenInode {
     must_seal: bool,
     /// Whether the file has had an `O_RDWR` handle, which allows writes through `mmap`.
     can_be_mapped: bool,
+    /// When the mode and owner were last requested without getting a lease.
+    rights_requested_at: Option<Instant>,
 }
 
 impl OpenInode {
@@ -106,6 +111,7 @@ impl OpenInode {
             is_new,
             must_seal: false,
             can_be_mapped: false,
+            rights_requested_at: None,
         }
     }
 
@@ -314,6 +320,19 @@ impl Handles {
     /// Whether programs may be changing a file through a mapping.
     pub fn can_be_mapped(&self, file: FileId) -> bool {
         self.table().get(&file).is_some_and(|open| open.can_be_mapped)
+    }
+
+    pub fn mark_rights_recent(&self, file: FileId) {
+        if let Some(open) = self.table().get_mut(&file) {
+            open.rights_requested_at = Some(Instant::now());
+        }
+    }
+
+    pub fn has_recent_rights(&self, file: FileId) -> bool {
+        self.table()
+            .get(&file)
+            .and_then(|open| open.rights_requested_at)
+            .is_some_and(|at| at.elapsed() < RECENT_RIGHTS)
     }
 
     pub fn on_emptied(&self, file: FileId) {

@@ -58,6 +58,7 @@ const CONTINUATION_KIND: u64 = 1;
 /// | `ListedNames` | Handle, directory, position | The name before it and the names from there on, with zero bytes between them |
 /// | `Attributes` | Inode, type and mode and device, owner and group, length, three times | |
 /// | `WriterId` | The two halves of an id under which the worker writes to stores | |
+/// | `LostLock` | File, handle, process | |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordKind {
     Client = 2,
@@ -77,6 +78,7 @@ pub enum RecordKind {
     ListedNames = 16,
     Attributes = 17,
     WriterId = 20,
+    LostLock = 21,
 }
 
 pub struct Journal {

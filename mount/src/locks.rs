@@ -4,12 +4,14 @@
 //! `kernel` and `journal`.
 
 mod fencing;
+mod former_holders;
 pub(crate) mod table;
+pub(crate) mod ticket;
 
 use crate::handles::Handles;
 use crate::journal::{InheritedRecords, Journal};
 use crate::kernel::{Errno, Outcome, interruptible};
-use client::{Client, Error, boot_time};
+use client::{Client, Error, OpenFile, boot_time};
 use common::{ClientId, Code, FileId, LockRange, LockRanges, Lockable};
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -130,12 +132,10 @@ impl Locks {
         let holder = self.ensure_holder().await?;
         match self.client.claim(holder, target, request.range, waits).await {
             Ok((ranges, is_wide)) => {
-                let seen = revalidate().await;
-                // Stored even if `revalidate` failed: a claim that is not known here would never be
-                // returned.
+                revalidate().await.inspect_err(|_| self.table.set_unconfirmed(holder, target))?;
                 self.table.set_claimed(holder, target, ranges, is_wide);
                 // `changing` is still held, so no other task can return the claim before the lock is taken.
-                let step = seen.and_then(|()| self.table.try_lock(request))?;
+                let step = self.table.try_lock(request)?;
                 drop(changing);
                 if matches!(step, LockAttempt::Locked) {
                     return Ok(true);
@@ -146,6 +146,10 @@ impl Locks {
             Err(e) if e.code() == Some(Code::TooManyLocks) => {
                 drop(changing);
                 return if self.return_idle_claims().await? { Ok(false) } else { Err(e.into()) };
+            }
+            Err(e) if e.code().is_none() => {
+                self.table.set_unconfirmed(holder, target);
+                return Err(e.into());
             }
             Err(e) => self.on_claim_refused(holder, e, waits)?,
         }
@@ -258,8 +262,7 @@ impl Locks {
             Some(file) if kept.is_some() => {
                 let reported = file.report().await;
                 if matches!(reported, Err(Error::Unknown { .. })) {
-                    // Discard the unsent data: once the claim is returned, no fence would stop late writes.
-                    file.abandon();
+                    self.give_up_writes(&file);
                 }
                 reported.map_err(Errno::from)
             }
@@ -272,6 +275,14 @@ impl Locks {
         drop(claim_lock);
         self.table.forget_if_unused(target);
         written
+    }
+
+    /// Stops the writes to a claimed file for which nobody waits any more, since they could outlast the claim.
+    pub fn give_up_writes(&self, file: &OpenFile) {
+        if self.table.lease_and_claim(Some(file.file())).is_some_and(|(_, is_claimed)| is_claimed) {
+            file.abandon();
+            self.client.doubt_writes_in_flight();
+        }
     }
 
     async fn unclaim(&self, holder: ClientId, target: Lockable, keep: LockRanges, recalled: bool) {

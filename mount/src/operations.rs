@@ -15,6 +15,7 @@ pub(crate) mod names;
 mod open;
 mod orphans;
 mod reads;
+mod rights;
 mod saving;
 mod space;
 mod succession;
@@ -97,7 +98,7 @@ impl Mount {
             self.handles.files().into_iter().filter_map(|file| self.handles.get(file)).map(async |file| {
                 self.pending.send_deferred(file.file()).await;
                 let (synced, reported) = (file.sync().await, file.report().await);
-                synced.and(reported)
+                synced.and(reported.inspect_err(|_| self.locks.give_up_writes(&file)))
             });
         let flushed: client::Result<()> = join_all(flush).await.into_iter().collect();
         let flushed = flushed.and(self.client.send_reports().await);
@@ -110,7 +111,7 @@ impl Mount {
         &self.view
     }
 
-    pub fn locks(&self) -> &Locks {
+    pub fn locks(&self) -> &Arc<Locks> {
         &self.locks
     }
 

@@ -4,7 +4,7 @@
 
 pub(crate) mod file_views;
 mod generations;
-mod inodes;
+pub(crate) mod inodes;
 mod invalidation;
 mod rename_race;
 mod repeated_getattr;
@@ -120,6 +120,14 @@ impl KernelView {
 
     pub fn has_acls(&self) -> bool {
         self.has_acls
+    }
+
+    /// The owner of an inode in the last reply to the kernel.
+    pub fn kernel_owner(&self, id: FileId) -> Option<u32> {
+        if id == self.root {
+            return Some(self.root_attr.lock().uid);
+        }
+        self.inodes.with_view(id, |view| view.owner()).unwrap_or_else(|| Some(self.inodes.last_attr(id)?.uid))
     }
 
     /// The permission bits of a new inode. An inherited access control list replaces the umask.

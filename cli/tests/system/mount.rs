@@ -14,6 +14,7 @@ mod lost_locks;
 mod mount_table;
 mod name_contention;
 mod new_file_attributes;
+mod remote_rights;
 mod request_counts;
 mod restarts;
 mod shutdown;

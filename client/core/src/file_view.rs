@@ -186,6 +186,11 @@ impl FileView {
         self.length
     }
 
+    /// The owner in the last reply to the kernel.
+    pub fn owner(&self) -> Option<u32> {
+        self.permissions.owner()
+    }
+
     pub fn has_pages(&self) -> bool {
         self.pages.has_any()
     }

@@ -295,6 +295,15 @@ impl WriteBehind {
         self.tables.node(inode).filter(|node| node.matches_listing).map(|node| node.attr.clone())
     }
 
+    /// The attributes of an inode whose mode and owner no other client can change. The rest can be old.
+    pub fn delegated_rights(&mut self, inode: FileId, now: Time) -> Option<Attr> {
+        self.home(inode, now)?;
+        self.tables
+            .node(inode)
+            .filter(|node| node.is_current || node.matches_listing)
+            .map(|node| node.attr.clone())
+    }
+
     /// Whether the inode's directory (see `home`) has been delegated to this mount at least since `since`.
     pub fn holds_since(&mut self, inode: FileId, since: Time, now: Time) -> bool {
         let home = self.home(inode, now).and_then(|home| self.tables.directory(home));

@@ -3,12 +3,14 @@
 use crate::fuse::admission::RequestTicket;
 use crate::kernel::callers::CallerKind;
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome};
+use crate::locks::ticket::Ticket;
 use crate::operations::export::ExportedInode;
 use crate::operations::names::NewInode;
+use crate::operations::writes::RangeChange;
 use crate::operations::{Mount, export};
 use crate::view::KernelView;
 use crate::view::replies::EntryRequest;
-use client::{Owner, begin};
+use client::{Owner, Unsaved, begin, with_ticket};
 use common::FileId;
 use fuser::{
     FileHandle, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
@@ -39,6 +41,7 @@ pub struct FuseCall<'a> {
     pub caller: CallingProcess,
     pub caller_kind: CallerKind,
     pub exported_inodes: Vec<ExportedInode>,
+    pub lock_ticket: Ticket,
 }
 
 impl FuseCall<'_> {
@@ -56,6 +59,20 @@ impl FuseCall<'_> {
     pub fn on_possibly_open(mut self, id: FileId) -> Self {
         self.exported_inodes.extend(self.is_from_nfs().then_some(ExportedInode { id, accepts_open: true }));
         self
+    }
+
+    /// Binds the call to the locks of `file`. If it `removes` data or a name, it is also bound to all locks of
+    /// its process, unless that holds them for many clients.
+    pub fn under_locks(mut self, file: Option<FileId>, removes: bool) -> Self {
+        let thread = (removes && !self.is_from_nfs()).then_some(self.caller);
+        self.lock_ticket = self.mount.locks().ticket(file, thread);
+        self
+    }
+
+    pub fn range_change(&self, keeps_set_ids: bool) -> RangeChange {
+        // See `synced_for_nfs`.
+        let unsaved = if self.is_from_nfs() { Unsaved::Time } else { Unsaved::Data };
+        RangeChange { caller: self.caller, ticket: self.lock_ticket.clone(), keeps_set_ids, unsaved }
     }
 
     /// Answers on the runtime, so that waits do not block the thread that takes requests.
@@ -79,7 +96,8 @@ impl FuseCall<'_> {
         &self,
         operation: O,
     ) -> impl Future<Output = Outcome<T>> + Send + use<T, F, O> {
-        self.caller.run_killable(self.checked(operation(self.mount.clone())), drop)
+        let operation = self.checked(operation(self.mount.clone()));
+        self.caller.run_killable(with_ticket(self.lock_ticket.clone(), operation), drop)
     }
 
     /// Delays an operation until the inodes of `on` and `on_possibly_open` are checked.

@@ -23,7 +23,11 @@ impl Handles {
     /// Saves each handle's unreported write error in the journal. Only the next call clears a saved error, so
     /// a handle may report it again after a crash.
     pub fn record_errors(&self) {
-        for open in self.table().values() {
+        for (file, open) in self.table().iter() {
+            // An error that no program has got yet is also for the handles that will be opened.
+            if let Some(error) = open.file.untold_error(open.file.known_errors()) {
+                self.losses.add(*file, error.into());
+            }
             for handle in open.handles.values() {
                 handle
                     .record

@@ -82,6 +82,23 @@ impl CallingProcess {
         }
     }
 
+    /// Whether this is a thread of the process `pid`; `false` if that is unknown. Never blocks.
+    pub fn belongs_to(self, pid: u32) -> bool {
+        pid != 0
+            && (pid == self.0
+                || is_proc_ours() && Path::new(&format!("/proc/{pid}/task/{}", self.0)).exists())
+    }
+
+    /// Whether the thread is in `pwritev2` with `RWF_NOAPPEND`; `false` if that is unknown.
+    pub async fn overrides_append(self) -> bool {
+        const RWF_NOAPPEND: u64 = 0x20;
+        let flags = client::task::spawn_blocking(move || {
+            let line = self.syscall_line().filter(|line| syscall_number(line) == Some(libc::SYS_pwritev2))?;
+            u64::from_str_radix(line.split_whitespace().nth(6)?.strip_prefix("0x")?, 16).ok()
+        });
+        flags.await.ok().flatten().is_some_and(|flags| flags & RWF_NOAPPEND != 0)
+    }
+
     /// Whether the thread is renaming a file; `None` if that is unknown.
     pub fn is_renaming(self) -> Option<bool> {
         let Some(call) = self.system_call() else {
@@ -127,10 +144,14 @@ impl CallingProcess {
     }
 
     fn system_call(self) -> Option<i64> {
+        syscall_number(&self.syscall_line()?)
+    }
+
+    fn syscall_line(self) -> Option<String> {
         for _ in 0..SYSCALL_READ_ATTEMPTS {
             let line = self.read_proc("syscall")?;
             if !line.starts_with("running") {
-                return syscall_number(&line);
+                return Some(line);
             }
             std::thread::sleep(SYSCALL_READ_INTERVAL);
         }

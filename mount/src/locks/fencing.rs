@@ -24,9 +24,12 @@ impl Locks {
     ) -> client::Result<()> {
         let earlier: Vec<WriterIds> =
             inherited.peek(RecordKind::WriterId).into_iter().map(id_from_words).map(WriterIds::of).collect();
-        // Writes can be in flight only if a file is marked dirty: the mark is set before sending, and stays
-        // until the stores reply.
-        if !inherited.peek::<0>(RecordKind::DirtyMark).is_empty() {
+        // A dirty mark is set before a write is sent, and stays until the stores reply, or the write is given up.
+        // In the latter case, the write must still not outlast a claim.
+        if [RecordKind::DirtyMark, RecordKind::LockClaim]
+            .into_iter()
+            .any(|kind| !inherited.peek::<0>(kind).is_empty())
+        {
             for ids in &earlier {
                 self.client.fence_writes(*ids).await?;
             }

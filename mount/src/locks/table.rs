@@ -2,9 +2,10 @@
 
 mod records;
 
+use super::former_holders::FormerHolders;
 use crate::handles::{Handles, is_writer};
 use crate::journal::{Journal, Record};
-use crate::kernel::{Errno, Outcome};
+use crate::kernel::{CallingProcess, Errno, Outcome};
 use client::boot_time;
 use common::fence::WriterIds;
 use common::limits::{CLAIM_RANGES_MAX, DRIFT_PERCENT, LOCK_LEASE_MS};
@@ -62,6 +63,7 @@ struct LockState {
     files: HashMap<Lockable, FileLocks>,
     /// The wait-for graph: for each blocked owner, the owners that block it.
     waits_for: HashMap<u64, Vec<u64>>,
+    former_holders: FormerHolders,
 }
 
 struct Lease {
@@ -78,6 +80,9 @@ struct FileLocks {
     /// Whether any range was ever claimed. Unlocking does not flush, so data written under a lock can stay
     /// unsent until the claim is returned.
     was_claimed: bool,
+    /// Set if the last request for a claim got no answer, or the file could not be revalidated after it. Such a
+    /// claim grants no lock, and is kept only to be returned.
+    is_unconfirmed: bool,
     /// Must be held to change the claim.
     claim_mutex: Arc<tokio::sync::Mutex<()>>,
     used_at: Instant,
@@ -127,10 +132,15 @@ impl FileLocks {
             claimed: LockRanges::default(),
             has_wide_claim: false,
             was_claimed: false,
+            is_unconfirmed: false,
             claim_mutex: Arc::default(),
             used_at: Instant::now(),
             _record: record,
         }
+    }
+
+    fn may_grant(&self, range: &LockRange) -> bool {
+        !self.is_unconfirmed && self.claimed.covers(range)
     }
 
     /// The ranges that must stay claimed for the locks that programs hold.
@@ -169,7 +179,7 @@ impl FileLocks {
 
 impl LockState {
     /// Drops the lease and all locks, fails the affected handles, and discards their unsent data.
-    fn lose_lease(&mut self, handles: &Handles) {
+    fn lose_lease(&mut self, journal: &Arc<Journal>, handles: &Handles) {
         self.lease = None;
         for (target, file) in self.files.drain().filter(|(_, file)| file.was_claimed) {
             if !file.owners.is_empty() {
@@ -178,6 +188,11 @@ impl LockState {
                 let has_lock = |handle| file.owners.values().any(|held| held.ranges.contains_key(&handle));
                 handles
                     .mark_lock_lost(target.file, |handle| has_lock(handle) || is_writer(FileHandle(handle)));
+            }
+            for held in file.owners.values() {
+                held.ranges
+                    .keys()
+                    .for_each(|handle| self.former_holders.add(journal, held.pid, target.file, *handle));
             }
             if let Some(open) = handles.get(target.file) {
                 // Another machine may have locked the file, and written to it.
@@ -197,7 +212,7 @@ impl LockState {
         if !others.is_empty() {
             return LockAttempt::Conflict(others.into_iter().map(|(owner, ..)| owner).collect());
         }
-        if !file.claimed.covers(&request.range) {
+        if !file.may_grant(&request.range) {
             return LockAttempt::Unclaimed;
         }
         let held = file.owners.entry(request.owner).or_default();
@@ -236,7 +251,7 @@ impl LockTable {
     fn state(&self) -> MutexGuard<'_, LockState> {
         let mut state = self.state.lock();
         if state.lease.as_ref().is_some_and(|lease| boot_time() >= lease.expires_at) {
-            state.lose_lease(&self.handles);
+            state.lose_lease(&self.journal, &self.handles);
             self.changed.notify_waiters();
         }
         state
@@ -254,6 +269,26 @@ impl LockTable {
     /// The id of the current lease.
     pub(super) fn holder(&self) -> Option<ClientId> {
         self.state().lease.as_ref().map(|lease| lease.holder)
+    }
+
+    /// The id of the current lease, and whether a file has a claim. `None` if no call can depend on a lock.
+    pub(super) fn lease_and_claim(&self, file: Option<FileId>) -> Option<(Option<ClientId>, bool)> {
+        let state = self.was_used.load(Ordering::Relaxed).then(|| self.state())?;
+        let mut claims = file.into_iter().flat_map(both_lock_kinds).filter_map(|of| state.files.get(&of));
+        let holder = state.lease.as_ref().map(|lease| lease.holder);
+        (!state.files.is_empty() || !state.former_holders.is_empty())
+            .then(|| (holder, claims.any(|file| file.was_claimed)))
+    }
+
+    pub(super) fn has_lost_lock(&self, thread: CallingProcess) -> bool {
+        self.state().former_holders.contains(thread)
+    }
+
+    /// See `FormerHolders::on_closed`.
+    pub fn on_closed(&self, file: FileId, handle: u64, by: Option<CallingProcess>) {
+        if self.was_used.load(Ordering::Relaxed) {
+            self.state().former_holders.on_closed(file, handle, by);
+        }
     }
 
     pub(super) fn begin_lease(&self, holder: ClientId, requested_at: Time) {
@@ -284,7 +319,7 @@ impl LockTable {
         let state = self.state();
         let file = state.files.get(&request.target)?;
         let conflict = file.conflicts(request).pop().map(|(_, range, pid)| (range, pid));
-        (conflict.is_some() || file.claimed.covers(&request.range)).then_some(conflict)
+        (conflict.is_some() || file.may_grant(&request.range)).then_some(conflict)
     }
 
     /// If the lease has expired, discards the data written under its locks.
@@ -327,6 +362,17 @@ impl LockTable {
         if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
             let file = state.file(&self.journal, target);
             (file.claimed, file.has_wide_claim, file.was_claimed) = (ranges, is_wide, true);
+            file.is_unconfirmed = false;
+        }
+    }
+
+    /// Records that the masters may have delegated any range of a file, unless the lease has changed.
+    pub(super) fn set_unconfirmed(&self, holder: ClientId, target: Lockable) {
+        let mut state = self.state();
+        if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
+            let file = state.file(&self.journal, target);
+            file.claimed.add(LockRange::ALL);
+            (file.has_wide_claim, file.is_unconfirmed) = (true, true);
         }
     }
 
@@ -340,7 +386,7 @@ impl LockTable {
         if file.has_wide_claim && !recalled || needed == file.claimed {
             return None;
         }
-        (file.claimed, file.has_wide_claim) = (needed.clone(), false);
+        (file.claimed, file.has_wide_claim, file.is_unconfirmed) = (needed.clone(), false, false);
         Some((holder, needed))
     }
 
@@ -401,7 +447,7 @@ impl LockTable {
     pub(super) fn lose_lease(&self, holder: ClientId) {
         let mut state = self.state.lock();
         if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
-            state.lose_lease(&self.handles);
+            state.lose_lease(&self.journal, &self.handles);
             self.changed.notify_waiters();
         }
     }
@@ -427,11 +473,12 @@ impl LockTable {
         }
     }
 
-    /// Claims that no program has used for this long.
+    /// Claims that no program has used for this long, or that none can use.
     pub(super) fn idle_claims(&self, since: Duration) -> Vec<Lockable> {
         let state = self.state();
         let unused = |file: &FileLocks| {
-            file.owners.is_empty() && !file.claimed.is_empty() && file.used_at.elapsed() >= since
+            file.is_unconfirmed
+                || file.owners.is_empty() && !file.claimed.is_empty() && file.used_at.elapsed() >= since
         };
         let files = state.files.iter().filter(|(_, file)| unused(file)).map(|(target, _)| *target);
         files.take(RETURNED_CLAIMS_MAX).collect()
@@ -582,6 +629,18 @@ mod tests {
         locks.unlock(FILE, 1, 20, 29).unwrap();
         assert_eq!(lock(2, 5000), Ok(()));
         assert_eq!(locks.shrink_claim(FILE, true).unwrap().1.len(), CLAIM_RANGES_MAX);
+    }
+
+    #[test]
+    fn an_unconfirmed_claim_grants_nothing_and_is_returned() {
+        let locks = locks();
+        locks.set_unconfirmed(ClientId(1), FILE);
+        let wanted = request(2, 20, 29, true);
+        assert!(matches!(locks.try_lock(&wanted).unwrap(), LockAttempt::Unclaimed));
+        assert_eq!((locks.conflict(&wanted), locks.idle_claims(Duration::MAX)), (None, vec![FILE]));
+        let (_, kept) = locks.shrink_claim(FILE, true).unwrap();
+        assert_eq!(kept, [request(1, 0, 9, true).range].into_iter().collect());
+        assert_eq!(locks.idle_claims(Duration::MAX), []);
     }
 
     #[test]

@@ -18,9 +18,13 @@ impl Mount {
         keeps_set_ids: bool,
         thread: u32,
     ) -> Outcome<Attr> {
-        // Write-behind has its own dirty mark in the journal for the changes that it delays.
-        let may_defer = size.is_some() || self.pending.new_files().contains(id);
-        let unsaved = if may_defer { Unsaved::Data } else { Unsaved::Nothing };
+        let unsaved = match size {
+            // A truncation is durable before its reply. A crash makes the call fail, and loses no data.
+            Some(_) => Unsaved::Time,
+            None if self.pending.new_files().contains(id) => Unsaved::Data,
+            // Write-behind has its own dirty mark in the journal for the changes that it delays.
+            None => Unsaved::Nothing,
+        };
         self.with_dirty_mark(id, unsaved, Box::pin(self.apply_attr(id, size, changes, keeps_set_ids, thread)))
             .await
     }
@@ -35,8 +39,10 @@ impl Mount {
     ) -> Outcome<Attr> {
         self.clear_set_ids(id, keeps_set_ids || size.is_none()).await?;
         // `chown(-1, -1)` changes no owner, but also clears the set-id bits. It arrives as an empty change.
-        if changes.uid.is_some() || changes.gid.is_some() || size.is_none() && changes.is_nothing() {
-            changes.mode = changes.mode.or_else(|| self.view.inodes().mode_without_set_ids(id));
+        let is_chown =
+            changes.uid.is_some() || changes.gid.is_some() || size.is_none() && changes.is_nothing();
+        if is_chown && changes.mode.is_none() {
+            changes.mode = self.mode_without_set_ids(id).await?;
         }
         let (_guard, truncated) = if let Some(size) = size {
             let guard = self.pending.flush_for_change(&[], &[id]).await?;
@@ -84,24 +90,6 @@ impl Mount {
         Ok(self.exact_stat(known, requested_at).await?.attr)
     }
 
-    /// Removes a file's set-id bits before a write or truncation by a program that has no right to keep them.
-    pub(super) async fn clear_set_ids(&self, id: FileId, keeps_set_ids: bool) -> Outcome<()> {
-        if let Some(left) = self.view.inodes().mode_without_set_ids(id)
-            && !keeps_set_ids
-        {
-            self.pending.send_deferred(id).await;
-            let changes = Changes { mode: Some(left), ..Changes::default() };
-            if self.try_set_attr_delayed(id, changes).await?.is_none() {
-                let _guard = self.pending.flush_for_change(&[], &[id]).await?;
-                unless_killed(self.client.change(inode_path(id), changes)).await?;
-            }
-            self.view.inodes().record_mode(id, left);
-            // After a direct write, the kernel would otherwise keep the old mode cached.
-            self.view.invalidate_open_attr(id);
-        }
-        Ok(())
-    }
-
     /// Truncates a file. An open file is expected to be written next, as after `O_TRUNC`.
     async fn truncate_file(&self, id: FileId, length: u64) -> Outcome<ExactStat> {
         self.handles.early_reads().forget(id);
@@ -121,7 +109,7 @@ impl Mount {
         truncated.map_err(Errno::from)
     }
 
-    async fn try_set_attr_delayed(&self, id: FileId, changes: Changes) -> Outcome<Option<Attr>> {
+    pub(super) async fn try_set_attr_delayed(&self, id: FileId, changes: Changes) -> Outcome<Option<Attr>> {
         let parent = || self.view.recent_names().last_name(id).map(|(parent, _)| parent);
         self.pending.try_set_attr_delayed(id, changes, parent, || self.stat(id)).await
     }

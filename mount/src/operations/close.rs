@@ -76,7 +76,11 @@ impl Mount {
             // The program may have written through a mapping after its last close.
             let flushed = mount.flush(id, KnownErrors::ALL).await;
             mount.locks.unlock_handle(id, handle.0).await;
+            let unflushed = mount.handles.get(id).filter(|_| flushed.is_err());
             mount.close(id, handle);
+            if let Some(file) = unflushed.filter(|_| mount.handles.get(id).is_none()) {
+                mount.locks.give_up_writes(&file);
+            }
             flushed
         })
     }
@@ -93,6 +97,7 @@ impl Mount {
             self.pending.on_writer_released(file);
         }
         self.handles.close(file, handle.0);
+        self.locks.table().on_closed(file, handle.0, None);
         self.view.inodes().remove_handle(file, is_writer(handle));
     }
 

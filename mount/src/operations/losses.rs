@@ -109,7 +109,9 @@ impl Mount {
         caller: CallingProcess,
         rest: impl Future<Output = Outcome<()>>,
     ) -> Outcome<()> {
-        let Err(errno) = rest.await else { return Ok(()) };
+        let closed = rest.await;
+        self.locks.table().on_closed(id, handle.0, Some(caller));
+        let Err(errno) = closed else { return Ok(()) };
         let (losses, is_lost) = (self.handles.losses(), self.check_handle(id, handle).is_err());
         if is_writer(handle) {
             match ClosingProcess::of(caller).await {

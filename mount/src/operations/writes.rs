@@ -2,11 +2,12 @@
 
 use crate::CacheMode;
 use crate::kernel::{CallingProcess, Errno, Outcome, check_not_killed};
+use crate::locks::ticket::Ticket;
 use crate::operations::Mount;
 use crate::view::file_views::{OverwriteGuard, WriteGuard};
 use bytes::Bytes;
 use client::file_view::WritePath;
-use client::{Gathered, KnownErrors, OpenFile, Unsaved};
+use client::{Gathered, KnownErrors, OpenFile, Unsaved, with_ticket};
 use common::FileId;
 use fuser::FileHandle;
 use futures::future::FutureExt;
@@ -19,7 +20,7 @@ const CLONE_BYTES_MAX: u64 = 1 << 30;
 /// The largest pages that kernels use.
 const PAGE_BYTES_MAX: u64 = 64 << 10;
 /// The modes of fallocate(2) that replace data.
-const ZEROING_MODES: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
+pub const ZEROING_MODES: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
 
 #[derive(Clone, Copy)]
 pub struct WriteRequest {
@@ -53,6 +54,15 @@ impl WriteRequest {
     }
 }
 
+/// A call of `fallocate` or `copy_file_range`.
+pub struct RangeChange {
+    pub caller: CallingProcess,
+    pub ticket: Ticket,
+    pub keeps_set_ids: bool,
+    /// What a crash can lose after the reply.
+    pub unsaved: Unsaved,
+}
+
 pub enum WriteStart<F> {
     /// All bytes are buffered, and the kernel can get its reply at once.
     Done,
@@ -79,6 +89,7 @@ impl Mount {
     pub fn write(
         self: &Arc<Self>,
         request: WriteRequest,
+        ticket: Ticket,
         data: &[u8],
     ) -> WriteStart<impl Future<Output = Outcome<usize>> + Send + use<>> {
         let WriteRequest { id, offset, path, is_write_back, caller, .. } = request;
@@ -117,7 +128,7 @@ impl Mount {
             Ok(len)
         };
         let outcome = async move {
-            let len = caller.run_killable(rest, drop).await;
+            let len = caller.run_killable(with_ticket(ticket, rest), drop).await;
             let end = offset + len.unwrap_or(0) as u64;
             WriteGuard::finish(writing.map(|writing| writing.with_end(end)), len).await
         };
@@ -168,7 +179,7 @@ impl Mount {
     fn try_buffer(&self, request: WriteRequest, data: &[u8]) -> Gathered {
         let WriteRequest { id, offset, flags, keeps_set_ids, .. } = request;
         let must_invalidate = request.can_overwrite() && self.view.has_pages_from(id, offset);
-        if must_invalidate || !keeps_set_ids && self.view.inodes().mode_without_set_ids(id).is_some() {
+        if must_invalidate || !keeps_set_ids && !self.lacks_set_ids(id) {
             return Gathered::Not;
         }
         let at_once = flags & (libc::O_APPEND | libc::O_DIRECT) != 0 || request.is_synchronous();
@@ -192,8 +203,17 @@ impl Mount {
 
     /// Performs a write that could not be buffered. Invalidates overlapping pages, so that their write-back
     /// cannot undo it.
-    async fn write_unbuffered(&self, request: WriteRequest, data: &Bytes) -> Outcome<usize> {
-        let WriteRequest { id, offset, keeps_set_ids, .. } = request;
+    async fn write_unbuffered(&self, mut request: WriteRequest, data: &Bytes) -> Outcome<usize> {
+        let WriteRequest { id, offset, keeps_set_ids, caller, .. } = request;
+        // FUSE passes the flags of the descriptor, and not those of the call. But an append comes with the end
+        // of the file as its offset, so only other offsets need a look at the caller.
+        if request.appends()
+            && self.view.inodes().with_view(id, |view| view.visible_length()) != Some(offset)
+            && caller.overrides_append().await
+        {
+            // The dirty mark is that of an append, which is durable before its reply.
+            request.flags = request.flags & !libc::O_APPEND | libc::O_DSYNC;
+        }
         self.clear_set_ids(id, keeps_set_ids).await?;
         let range = offset..offset.saturating_add(data.len() as u64);
         let overwriting = request
@@ -270,18 +290,18 @@ impl Mount {
         range: Range<u64>,
         to: FileId,
         at: u64,
-        keeps_set_ids: bool,
-        caller: CallingProcess,
+        change: RangeChange,
     ) -> Outcome<u64> {
+        let RangeChange { caller, ticket, keeps_set_ids, unsaved } = change;
         let range = range.start..range.end.min(range.start.saturating_add(CLONE_BYTES_MAX));
         let writing =
             self.view.begin_write(to, at.saturating_add(range.end - range.start), WritePath::Direct);
         let cloned = async move {
             self.clear_set_ids(to, keeps_set_ids).await?;
-            self.with_dirty_mark(to, Unsaved::Data, self.clone_range(from, range, to, at)).await
+            self.with_dirty_mark(to, unsaved, self.clone_range(from, range, to, at)).await
         };
         // After `EOPNOTSUPP` the kernel copies the data itself, through its page cache.
-        let len = caller.run_killable(cloned, drop).await;
+        let len = caller.run_killable(with_ticket(ticket, cloned), drop).await;
         let len = len.and_then(|len| if len > 0 { Ok(len) } else { Err(Errno::EOPNOTSUPP) });
         WriteGuard::finish(writing.map(|writing| writing.with_end(at + len.unwrap_or(0))), len).await
     }
@@ -314,9 +334,9 @@ impl Mount {
         handle: FileHandle,
         range: Range<u64>,
         mode: i32,
-        keeps_set_ids: bool,
-        caller: CallingProcess,
+        change: RangeChange,
     ) -> Outcome<()> {
+        let RangeChange { caller, ticket, keeps_set_ids, unsaved } = change;
         if mode & !(libc::FALLOC_FL_KEEP_SIZE | ZEROING_MODES) != 0 {
             return Err(Errno::EOPNOTSUPP);
         }
@@ -329,11 +349,11 @@ impl Mount {
                 .flatten();
             OverwriteGuard::run_invalidating(
                 overwriting,
-                self.with_dirty_mark(id, Unsaved::Data, self.zero_or_extend(id, handle, range, mode)),
+                self.with_dirty_mark(id, unsaved, self.zero_or_extend(id, handle, range, mode)),
             )
             .await
         };
-        WriteGuard::finish(writing, caller.run_killable(allocated, drop).await).await
+        WriteGuard::finish(writing, caller.run_killable(with_ticket(ticket, allocated), drop).await).await
     }
 
     async fn zero_or_extend(

@@ -9,7 +9,9 @@ use crate::pending::new_contents::NewFileCache;
 use crate::pending::sender::WriteBehindSender;
 use crate::pending::{AffectedName, PendingChanges};
 use client::write_behind::{AttrChange, Found, Local, NewNode, Place, WriteBehind};
-use client::{Attr, CachedStat, Changes, DirEntry, ExactStat, FileKind, Owner, SetTime, boot_time};
+use client::{
+    Attr, CachedStat, Changes, DirEntry, ExactStat, FileKind, Owner, SetTime, boot_time, check_ticket,
+};
 use common::limits::CACHE_MS;
 use common::{FileId, Serial, Span, Time};
 use fuser::FileHandle;
@@ -148,6 +150,11 @@ impl PendingChanges {
         self.sender.as_ref()?.core().listed_attr(inode)
     }
 
+    /// See `WriteBehind::delegated_rights`.
+    pub fn delegated_rights(&self, inode: FileId) -> Option<Attr> {
+        self.sender.as_ref()?.core().delegated_rights(inode, boot_time())
+    }
+
     /// Reports a looked-up directory to the predictor, since its delegation may be needed soon.
     pub fn on_directory_found(&self, directory: &Attr, parent: FileId) {
         if let Some(sender) = &self.sender {
@@ -190,6 +197,7 @@ impl PendingChanges {
         change: impl FnOnce(&mut WriteBehind) -> Local<T>,
     ) -> Outcome<Option<T>> {
         let Some(sender) = self.sender_for(directory).await? else { return Ok(None) };
+        check_ticket()?;
         let changed = outcome_of(change(&mut sender.core()))?;
         Ok(changed.inspect(|_| sender.notify_queued()))
     }
@@ -334,9 +342,14 @@ impl PendingChanges {
         }
         let Changes { mode, uid, gid, atime, mtime } = changes;
         let change = AttrChange { mode, uid, gid, atime, mtime };
+        check_ticket()?;
+        let closes_directory = sender.core().closes_directory(inode, &change);
         let changed = outcome_of(sender.core().set_attr(inode, change, known, boot_time(), now_ns()))?;
         let Some(attr) = changed else { return Ok(None) };
         sender.notify_queued();
+        if closes_directory {
+            sender.flush_inodes(&[inode]).await?;
+        }
         self.with_open_file(attr).await.map(Some)
     }
 

@@ -4,7 +4,7 @@
 //!   these may be gone already.
 //! - **Set-id bits.** With `FUSE_HANDLE_KILLPRIV_V2`, the mount has to remove them when a file is written,
 //!   truncated or given to another owner. In return, the kernel does not ask for the file's capabilities
-//!   before each write. If another machine has set such a bit while the file was open here, it can stay.
+//!   before each write.
 //! - **Access control lists.** The kernel asks for one each time that it checks the permissions of anybody
 //!   but the owner, and hardly any inode has one. So the mount answers from the attributes that it has sent.
 //!
@@ -31,6 +31,9 @@ use std::collections::BTreeSet;
 use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Set in `Inode::acl_bits` once a list has gone, since the kernel may still have it.
+const HAS_HAD_ACL: u32 = 1 << 31;
 
 /// Serializes the notifications that show the kernel remote changes of one file.
 pub type RefreshLock = Arc<tokio::sync::Mutex<()>>;
@@ -63,7 +66,7 @@ struct Inode {
     name: Option<RecordId>,
     /// `None` until the inode's first name is recorded.
     class: Option<InodeClass>,
-    /// A bit for each of `ACL_XATTRS` that the inode has, as in `Attr::device`.
+    /// A bit for each of `ACL_XATTRS` that the inode has, as in `Attr::device`, and `HAS_HAD_ACL`.
     acl_bits: u32,
     /// `None` if all of the fields are empty.
     rare: Option<Box<RareFields>>,
@@ -91,7 +94,7 @@ enum InodeClass {
 
 /// The mode without the set-id bits that an unprivileged write or `chown` clears; `None` if unchanged.
 /// Without group execute permission, the set-group-ID bit stays: it then marks mandatory locking.
-fn cleared_mode(mode: u32) -> Option<u32> {
+pub fn cleared_mode(mode: u32) -> Option<u32> {
     let group = if mode & libc::S_IXGRP != 0 { libc::S_ISGID } else { 0 };
     let left = mode & !(libc::S_ISUID | group);
     (left != mode).then_some(left)
@@ -371,7 +374,7 @@ impl KernelInodes {
         }
         let acls = attr.device & !(OVERWRITING | DESCRIBED);
         if acls == 0 || matches!(attr.kind, FileKind::File | FileKind::Directory) {
-            inode.acl_bits = acls;
+            inode.acl_bits = acls | if inode.acl_bits & !acls == 0 { 0 } else { HAS_HAD_ACL };
         }
         inode.save(&table.records);
     }
@@ -402,6 +405,12 @@ impl KernelInodes {
     /// Records a new access control list at once: the kernel can request it before it gets new attributes.
     pub fn record_xattr(&self, id: FileId, name: &[u8]) {
         self.update_inode(id, |inode| inode.acl_bits |= acl_bit(name));
+    }
+
+    /// Whether the kernel may have cached other access control lists than the inode has, before the reply that
+    /// was counted last.
+    pub fn may_have_old_acl(&self, id: FileId) -> bool {
+        self.table().inodes.get(id).is_some_and(|inode| inode.lookups > 1 && inode.acl_bits != 0)
     }
 
     /// Whether `name` is the extended attribute of an access control list that the inode lacks.

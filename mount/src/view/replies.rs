@@ -83,10 +83,20 @@ impl KernelView {
         (FileAttr { ino: self.ino(stat.attr.file), ..file_attr(&stat.attr) }, self.ttls(place, &stat))
     }
 
-    /// Like `prepare_attr`, but also counts the lookup and records the name.
+    /// Like `prepare_attr`, for a reply that can lead the kernel to an inode in its cache. The kernel would keep
+    /// that inode's access control list under the new attributes. Without a TTL, it requests both again.
+    fn prepare_inode(&self, place: Option<&EntryName>, stat: &KernelAttr) -> (FileAttr, Ttls) {
+        let (attr, mut ttls) = self.prepare_attr(place, stat);
+        if self.inodes.may_have_old_acl(stat.attr.file) {
+            ttls.attr = Duration::ZERO;
+        }
+        (attr, ttls)
+    }
+
+    /// Like `prepare_inode`, but also counts the lookup and records the name.
     fn prepare_entry(&self, place: &EntryName, stat: &KernelAttr) -> (FileAttr, Ttls) {
         self.inodes.count_lookup(stat.attr.file);
-        let (attr, ttls) = self.prepare_attr(Some(place), stat);
+        let (attr, ttls) = self.prepare_inode(Some(place), stat);
         self.inodes.record_name(place, stat.attr.file, &attr);
         (attr, ttls)
     }
@@ -146,7 +156,7 @@ impl KernelView {
     /// Replies to a lookup of `.` or `..`, which gives the kernel an inode, but no name.
     pub fn reply_unnamed(self: &Arc<Self>, reply: ReplyEntry, stat: &KernelAttr) {
         self.inodes.count_lookup(stat.attr.file);
-        let (began, (attr, ttls)) = (Instant::now(), self.prepare_attr(None, stat));
+        let (began, (attr, ttls)) = (Instant::now(), self.prepare_inode(None, stat));
         reply.entry_with_ttls(&ttls.attr, &Duration::ZERO, &attr, self.generations.of(attr.ino));
         self.invalidate_if_late(began, None, Some(&stat.attr));
     }
@@ -186,8 +196,12 @@ impl KernelView {
         self.invalidate_if_late(began, None, Some(&stat.attr));
     }
 
-    /// Replies to `getattr`. If the masters are unreachable, the mounted directory reports its last known
-    /// attributes.
+    /// Replies to `getattr` of the mounted directory with its last known attributes.
+    pub fn reply_last_root_attr(&self, reply: ReplyAttr) {
+        let last = self.root_attr.lock().clone();
+        self.reply_uncached(reply, last);
+    }
+
     pub fn reply_getattr(self: &Arc<Self>, reply: ReplyAttr, id: FileId, found: Outcome<KernelAttr>) {
         match found {
             Ok(stat) => self.reply_attr(reply, &stat),
@@ -197,10 +211,6 @@ impl KernelView {
                 if let Some(last) = self.inodes.last_attr(id).filter(|_| id.snapshot_and_file().0 == 0) =>
             {
                 reply.attr(&Duration::ZERO, &FileAttr { nlink: 0, ..last });
-            }
-            Err(Errno::EIO) if id == self.root => {
-                let last = self.root_attr.lock().clone();
-                self.reply_uncached(reply, last);
             }
             Err(e) => reply.error(e.into()),
         }
@@ -227,7 +237,13 @@ impl KernelView {
     }
 
     fn reply_uncached(&self, reply: ReplyAttr, attr: Attr) {
-        reply.attr(&Duration::ZERO, &self.prepare_attr(None, &KernelAttr::inexact(attr)).0);
+        let id = attr.file;
+        if id == self.root {
+            self.root_attr.lock().clone_from(&attr);
+        }
+        let (attr, _) = self.prepare_attr(None, &KernelAttr::inexact(attr));
+        self.inodes.record_attr(id, &attr);
+        reply.attr(&Duration::ZERO, &attr);
     }
 
     pub fn reply_lookup(
@@ -304,11 +320,11 @@ impl KernelView {
             let (attr, ttls) = match validity {
                 NameValidity::Unknown => (rejected_attr(&stat.attr), Ttls::default()),
                 NameValidity::Current => {
-                    let (attr, ttls) = self.prepare_attr(stat.is_exact.then_some(&place), &stat);
+                    let (attr, ttls) = self.prepare_inode(stat.is_exact.then_some(&place), &stat);
                     let time = ttls.name.min(ttls.attr);
                     (attr, Ttls { name: time, attr: time })
                 }
-                NameValidity::Delegated => self.prepare_attr(Some(&place), &stat),
+                NameValidity::Delegated => self.prepare_inode(Some(&place), &stat),
             };
             let (name, generation) = (OsStr::from_bytes(&place.1), self.generations.of(attr.ino));
             if reply.add_with_ttls(attr.ino, next + 2, name, &ttls.attr, &ttls.name, &attr, generation) {

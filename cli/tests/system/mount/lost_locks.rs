@@ -1,18 +1,21 @@
 //! Locks whose masters or mounts fail.
 
+use super::workers::{Paused, blocked_in, is_eio, restart, small_cluster};
 use crate::faults::masters::leader_of;
 use crate::support::local_cluster::run;
 use crate::support::mounted_cluster::{MountedCluster, worker_of};
 use crate::support::needs::{Need, require};
 use crate::support::test_cluster::TestCluster;
-use client::{Client, OpenFile};
-use common::Code;
+use client::{Client, LockTicket, OpenFile, with_ticket};
+use common::{ClientId, Code};
 use futures::poll;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Everything that must happen happens within this time.
@@ -221,4 +224,86 @@ fn calls_that_wait_while_a_lock_is_lost_write_nothing() {
         file.sync().await.unwrap();
         assert_eq!(client.read("/f").await.unwrap(), b"newer");
     });
+}
+
+#[test]
+fn a_former_holder_removes_nothing_until_it_has_closed_the_locked_file() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    let names = ["db", "journal", "log", "unrelated"];
+    names.iter().for_each(|name| fs::write(m.at(name), "kept").unwrap());
+    let (db, log) = (open(&m.at("db")), open(&m.at("log")));
+    db.lock().unwrap();
+    let calls: [&(dyn Fn() -> std::io::Result<()> + Sync); 3] =
+        [&|| db.set_len(0), &|| log.set_len(0), &|| fs::remove_file(m.at("journal"))];
+    std::thread::scope(|scope| {
+        let stopped = Paused::new(Some(worker_of(&m.process)));
+        let waiting = calls.map(|call| blocked_in(scope, "request_wait", call));
+        let holder = m.runtime.block_on(m.client.locks()).unwrap()[0].holder;
+        m.runtime.block_on(m.client.evict(holder)).unwrap();
+        drop(stopped);
+        assert_eq!(waiting.map(|call| is_eio(call.join().unwrap())), [true; 3]);
+    });
+    restart(&m.point).unwrap();
+    assert!(Command::new("rm").arg(m.at("unrelated")).status().unwrap().success());
+    assert!(is_eio(fs::rename(m.at("log"), m.at("journal"))), "only a child has closed the file");
+    names[..3].iter().for_each(|name| assert_eq!(fs::read(m.at(name)).unwrap(), b"kept"));
+    drop(db);
+    fs::remove_file(m.at("journal")).unwrap();
+}
+
+/// The ticket of a mount that learns of the loss of its locks only from a refusal.
+struct Unaware {
+    holder: ClientId,
+    depends_on_locks: bool,
+    is_refused: AtomicBool,
+}
+
+impl LockTicket for Unaware {
+    fn holder(&self) -> client::Result<Option<ClientId>> {
+        match (self.is_refused.load(Ordering::Relaxed), self.depends_on_locks) {
+            (false, _) => Ok(Some(self.holder)),
+            (true, false) => Ok(None),
+            (true, true) => Err(Code::ClientEnded.into()),
+        }
+    }
+
+    fn on_refused(&self) {
+        self.is_refused.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn masters_refuse_a_late_truncation_only_if_it_depends_on_the_lost_locks() {
+    let c = TestCluster::start(1, 3);
+    c.runtime.block_on(async {
+        c.client.write("/f", "newer").await.unwrap();
+        let holder = c.client.begin_locks("paused".into()).await.unwrap();
+        c.client.evict(holder).await.unwrap();
+        for (depends_on_locks, left) in [(true, "newer"), (false, "new")] {
+            let ticket = Arc::new(Unaware { holder, depends_on_locks, is_refused: AtomicBool::new(false) });
+            let truncated = with_ticket(Some(ticket), c.client.truncate(b"/f", 3)).await;
+            assert_eq!(truncated.is_err(), depends_on_locks);
+            assert_eq!(c.client.read("/f").await.unwrap(), left.as_bytes());
+        }
+    });
+}
+
+#[test]
+fn a_restart_does_not_hide_discarded_data_from_a_new_descriptor() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    fs::write(m.at("f"), "old").unwrap();
+    let writer = open(&m.at("f"));
+    writer.lock().and_then(|()| writer.write_all_at(b"NEW", 0)).and_then(|()| writer.unlock()).unwrap();
+    let holder = m.runtime.block_on(m.client.locks()).unwrap()[0].holder;
+    m.runtime.block_on(m.client.evict(holder)).unwrap();
+    restart(&m.point).unwrap();
+    // On a slow machine, the mount sends the data before it is evicted.
+    let is_stored = m.runtime.block_on(m.client.read("/f")).unwrap() == b"NEW";
+    assert!(is_stored || is_eio(open(&m.at("f")).sync_all()));
 }

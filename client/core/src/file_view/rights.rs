@@ -50,6 +50,10 @@ impl KernelPermissions {
         }
     }
 
+    pub fn owner(&self) -> Option<u32> {
+        self.rights.map(|(_, user, _)| user)
+    }
+
     pub fn are_known(&self, rights: Rights) -> bool {
         self.rights.is_none_or(|last| last == rights) && self.delivery == ReplyDelivery::Accepted
     }

@@ -9,6 +9,7 @@ use common::{Code, FileId, Mutant, Time};
 
 /// The mode bit of a directory that gives its group to new entries.
 const SET_GROUP_ID: u32 = 0o2000;
+const STICKY: u32 = 0o1000;
 
 impl WriteBehind {
     /// The timestamp for a change: at least the ctime of each inode, which a faster clock may have set.
@@ -108,6 +109,22 @@ impl WriteBehind {
             tables::Entry::Found(_) => Some(Local::Refused(Code::Exists)),
             tables::Entry::Absent => None,
         }
+    }
+
+    /// Whether a change can take somebody's access to a directory away, and so must be sent before its call
+    /// returns. Other machines check a directory's rights first, and recall its changes only afterwards.
+    pub fn closes_directory(&self, inode: FileId, change: &AttrChange) -> bool {
+        let Some(Attr { kind: FileKind::Directory, mode, uid, gid, .. }) =
+            self.tables.node(inode).map(|node| &node.attr)
+        else {
+            return false;
+        };
+        let new_mode = change.mode.unwrap_or(*mode);
+        let group_matters = (mode >> 3) & 7 != mode & 7;
+        mode & !new_mode & 0o777 != 0
+            || new_mode & !mode & STICKY != 0
+            || change.uid.is_some_and(|new| new != *uid && *uid != 0)
+            || change.gid.is_some_and(|new| new != *gid && group_matters)
     }
 
     /// Changes attributes. `known`, freshly fetched from the masters, replaces a possibly stale local copy.

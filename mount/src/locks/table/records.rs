@@ -67,7 +67,11 @@ impl LockTable {
             state.file(&self.journal, lockable(file, flock)).owners.insert(owner, held);
         }
         if state.lease.is_none() {
-            state.lose_lease(&self.handles);
+            state.lose_lease(&self.journal, &self.handles);
+        }
+        state.former_holders.resume(inherited, &self.handles);
+        if !state.former_holders.is_empty() {
+            self.mark_used();
         }
         state.files.values_mut().for_each(|file| file.claimed = file.locked_ranges());
         state.files.iter().map(|(target, file)| (*target, file.claimed.clone())).collect()

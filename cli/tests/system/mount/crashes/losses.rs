@@ -1,6 +1,6 @@
 //! Data that is lost stays an error of its file, until `fsync` has returned it.
 
-use super::super::workers::{Paused, crash, is_eio, open, restart, small_cluster};
+use super::super::workers::{Paused, blocked_in, crash, is_eio, open, restart, small_cluster};
 use crate::support::cairn;
 use crate::support::mounted_cluster::MountedCluster;
 use crate::support::needs::{Need, require};
@@ -148,4 +148,23 @@ fn a_sync_of_a_mount_with_write_behind_saves_open_files() {
     crash(&behind.process);
     assert_eq!(fs::read(m.at("job/results")).unwrap(), b"result");
     results.sync_all().expect("nothing was lost");
+}
+
+#[test]
+fn a_crash_during_a_truncation_loses_nothing() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    let file = open(&m.at("f"));
+    file.write_all_at(b"synced", 0).and_then(|()| file.sync_all()).unwrap();
+    std::thread::scope(|scope| {
+        let _store = Paused::new(m.cluster.worker_pid("cs1"));
+        blocked_in(scope, "request_wait", || file.set_len(4));
+        // The worker takes requests in turn.
+        fs::create_dir(m.at("later")).unwrap();
+        crash(&m.process);
+    });
+    file.write_all_at(b"S", 0).and_then(|()| file.sync_all()).unwrap();
+    assert!(fs::read(m.at("f")).unwrap().starts_with(b"Sync"));
 }

@@ -1,0 +1,103 @@
+//! Decisions by the mode or owner of an open inode. The kernel refreshes these for a path, but not for a call
+//! on a descriptor, although another machine may have changed them.
+
+use crate::kernel::{Errno, Outcome, unless_killed};
+use crate::operations::Mount;
+use crate::view::inodes::cleared_mode;
+use client::{Attr, Changes, FileKind};
+use common::FileId;
+use common::wire::path::inode_path;
+use std::time::Duration;
+
+/// A write waits this long for the mode of its file. It may not need the masters otherwise.
+const MODE_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn mode_after_write(attr: &Attr) -> Option<u32> {
+    cleared_mode(attr.mode).filter(|_| attr.kind != FileKind::Directory)
+}
+
+impl Mount {
+    /// The attributes of an inode, if this mount would have heard of another machine's change of them.
+    fn leased_rights(&self, id: FileId) -> Option<Attr> {
+        self.pending.delegated_rights(id).or_else(|| Some(self.client.known_attr(id)?.0))
+    }
+
+    /// Whether `holds`, which is true of the rights that the kernel has, is known to be true still.
+    fn still_holds(&self, id: FileId, holds: impl FnOnce(&Attr) -> bool) -> bool {
+        self.leased_rights(id).map_or_else(|| self.handles.has_recent_rights(id), |attr| holds(&attr))
+    }
+
+    /// Called when the rights of an open file have been requested. The masters lease nothing in a directory
+    /// that many machines change, and each write there must not cost a request.
+    pub(super) fn on_rights_requested(&self, id: FileId) {
+        if self.leased_rights(id).is_none() {
+            self.handles.mark_rights_recent(id);
+        }
+    }
+
+    async fn current_rights(&self, id: FileId) -> Outcome<Attr> {
+        if self.pending.new_files().has_unsent(id) {
+            self.pending.send_deferred(id).await;
+        }
+        if let Some(attr) = self.pending.delegated_rights(id) {
+            return Ok(attr);
+        }
+        self.pending.flush_inode(id).await?;
+        Ok(self.client.look_up_inode(id).await?.attr)
+    }
+
+    /// Whether a file is known to have no set-id bits that a write would clear.
+    pub(super) fn lacks_set_ids(&self, id: FileId) -> bool {
+        self.view.inodes().mode_without_set_ids(id).is_none()
+            && self.still_holds(id, |attr| mode_after_write(attr).is_none())
+    }
+
+    /// The current mode of a file without its set-id bits; `None` if it has none to clear.
+    pub(super) async fn mode_without_set_ids(&self, id: FileId) -> Outcome<Option<u32>> {
+        if self.lacks_set_ids(id) {
+            return Ok(None);
+        }
+        let attr = self.current_rights(id).await?;
+        if attr.kind != FileKind::Directory {
+            self.view.inodes().record_mode(id, attr.mode);
+        }
+        Ok(mode_after_write(&attr))
+    }
+
+    /// Removes a file's set-id bits before a write or truncation by a program that has no right to keep them.
+    pub(super) async fn clear_set_ids(&self, id: FileId, keeps_set_ids: bool) -> Outcome<()> {
+        if keeps_set_ids || self.lacks_set_ids(id) {
+            return Ok(());
+        }
+        let left = if self.view.inodes().mode_without_set_ids(id).is_some() {
+            Box::pin(self.mode_without_set_ids(id)).await?
+        } else {
+            let left = self.client.within(MODE_TIMEOUT, Box::pin(self.mode_without_set_ids(id))).await;
+            self.on_rights_requested(id);
+            left.and_then(Result::ok).flatten()
+        };
+        let Some(left) = left else { return Ok(()) };
+        self.pending.send_deferred(id).await;
+        let changes = Changes { mode: Some(left), ..Changes::default() };
+        if self.try_set_attr_delayed(id, changes).await?.is_none() {
+            let _guard = self.pending.flush_for_change(&[], &[id]).await?;
+            unless_killed(self.client.change(inode_path(id), changes)).await?;
+        }
+        self.view.inodes().record_mode(id, left);
+        // After a direct write, the kernel would otherwise keep the old mode cached.
+        self.view.invalidate_open_attr(id);
+        Ok(())
+    }
+
+    /// Refuses a change that the kernel has allowed because it takes `user` for the owner, if the inode has
+    /// another one by now. `None` stands for root.
+    pub async fn check_still_owner(&self, id: FileId, user: Option<u32>) -> Outcome<()> {
+        let Some(user) = user.filter(|user| self.view.kernel_owner(id).is_none_or(|owner| owner == *user))
+        else {
+            return Ok(());
+        };
+        let is_owner = self.still_holds(id, |attr| attr.uid == user)
+            || Box::pin(self.current_rights(id)).await?.uid == user;
+        if is_owner { Ok(()) } else { Err(Errno::EPERM) }
+    }
+}
