@@ -1,0 +1,97 @@
+#!/usr/bin/env python3
+"""Runs random programs on several mounts, and checks with models that locks, rights and policies protect data.
+
+These parts run side by side on one new cluster:
+
+  outages  a mount is cut off from masters or stores while calls wait. Only the holder of a lock changes its file
+  rights   modes, owners, access control lists and names change. Users read only the bytes that they may
+  links    files have names in directories with different policies. Each keeps its replicas and its trash
+
+Each part has rounds, each with the next seed, new mounts and a new directory. A seed fixes the random choices, but
+not the timing, so a violation may need several tries. CAIRN names the binary. This needs root and `nft`.
+"""
+
+import argparse
+import itertools
+import multiprocessing
+import random
+import sys
+import time
+from collections import Counter
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[3]))
+
+from harness import PATIENCE, Cluster, run_isolated
+from harness.cluster import SIZES
+from harness.network import FarMachine
+
+from links import Links
+from outages import Outage
+from rights import Rights
+from rounds import Round, World
+
+PARTS: dict[str, type[Outage | Rights | Links]] = {"outages": Outage, "rights": Rights, "links": Links}
+
+
+def run_part(world: World, part: str, args: argparse.Namespace) -> None:
+    """Runs in a process of its own, whose status tells whether all was well."""
+    end = time.monotonic() + (args.seconds or 0)
+    counts, seeds_by_kind = Counter[str](), dict[str, list[int]]()
+    for seed in itertools.count(args.seed):
+        print(f"seed {seed}, {world.mode}: {part}\n", end="")
+        this = Round(world, part, seed, counts)
+        with this.reporting():
+            PARTS[part](this).run()
+        this.end()
+
+        for kind, report in this.reports.items():
+            print(f"{report}\n", end="")
+            seeds_by_kind.setdefault(kind, []).append(seed)
+        counts["rounds"] += 1
+        is_over = time.monotonic() > end if args.seconds else counts["rounds"] >= args.rounds
+        if is_over or (seeds_by_kind and not args.keep_going):
+            break
+
+    print(f"{part}: " + ", ".join(f"{count} {what}" for what, count in counts.most_common()))
+    for kind, seeds in seeds_by_kind.items():
+        print(f"violation in {part}: {kind} (seeds {', '.join(map(str, seeds))})")
+    sys.exit(1 if seeds_by_kind else 0)
+
+
+def run(home: Path, args: argparse.Namespace) -> None:
+    cluster = Cluster(home, command_seconds_max=2 * PATIENCE)
+    world = World(cluster, FarMachine(cluster), args.mode, args.steps)
+    cluster.start_servers("--bind", FarMachine.SERVERS_ADDRESS, "--masters", "1", *SIZES)
+
+    fork = multiprocessing.get_context("fork")
+    parts = [fork.Process(target=run_part, args=(world, part, args)) for part in args.parts]
+    for part in parts:
+        part.start()
+    for part in parts:
+        part.join()
+
+    cluster.stop()
+    if cluster.panics() or any(part.exitcode for part in parts):
+        sys.exit(1)
+    print("all is well")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    length, modes = parser.add_mutually_exclusive_group(), parser.add_mutually_exclusive_group()
+    length.add_argument("--rounds", type=int, default=1, help="for each part")
+    length.add_argument("--seconds", type=float, help="begin new rounds for so long")
+    for mode in ["strict", "write-behind"]:
+        modes.add_argument(f"--{mode}", dest="mode", action="store_const", const=mode, help="for all mounts")
+    parser.set_defaults(mode="default")
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 30), help="that of the first round")
+    parser.add_argument("--steps", type=int, default=150, help="in a round of rights or links")
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS), help="run only these")
+    parser.add_argument("--keep-going", action="store_true", help="after a violation, begin the next round")
+    args = parser.parse_args()
+    run_isolated(lambda home: run(home, args))
+
+
+if __name__ == "__main__":
+    main()
