@@ -33,6 +33,10 @@ class View(NamedTuple):
     journal: int
 
 
+def create(path: str, length: int) -> None:
+    Path(path).write_bytes(bytes(length * PAGE_BYTES))
+
+
 def open_file(path: str, flags: int, maps: bool) -> Handle:
     descriptor = os.open(path, os.O_RDWR | flags)
     if not maps:

@@ -25,12 +25,12 @@ class LockedFile:
     the former holder may have an effect, whenever it began and whatever it returns.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, length: int) -> None:
         self._mutex = threading.Lock()
         self._holder = ""
         # After a failure, the holder's changes can take effect late and in any order, until another machine locks.
         self._is_in_doubt = False
-        self._settle(state_of(View([], [], 0)))
+        self._settle(state_of(View([0] * length, [], 0)))
 
     def _settle(self, state: State) -> None:
         self._possible = {place: {number} for place, number in state.items()}

@@ -26,6 +26,8 @@ from rounds import Round
 FILES = 16
 MASTERS, STORES = ["m1"], ["cs1", "cs2", "cs3"]
 LOCK_LEASE_SECONDS = 15
+# When nobody has competed for a lock for so long, its next holder keeps the claim after unlocking.
+CONTENTION_SECONDS = 10
 CHANGES = {"write": 5, "truncate": 2, "punch": 2, "publish": 2, "unlink": 2, "rename": 1}
 
 # The calls of a program. It yields the name of each before it makes it, so that an outage can begin there.
@@ -54,14 +56,14 @@ class Contender:
         self._state: State = {}
 
     def take_turn(self, changes_max: int = 3) -> None:
-        for _ in self.turn(self.rng.randint(0, changes_max)):
+        for _ in self.turn(min(self.rng.randint(1, 3), changes_max)):
             pass
 
     def turn(self, changes: int) -> Turn:
         rng, kind = random.Random(self.rng.random()), self._contest.lock_kind
         closes, self.has_failed = rng.random() < 0.25, False
         try:
-            flags, maps = rng.choice([0, 0, 0, os.O_SYNC]), rng.random() < 0.7
+            flags, maps = rng.choice([0, 0, 0, os.O_SYNC]), rng.random() < 0.85
             self._handle = self._handle or self._call(calls.open_file, self._contest.path, flags, maps)
             yield "lock"
             self._call(calls.lock, self._handle, kind)
@@ -162,13 +164,14 @@ class Contest:
     def __init__(self, outage: "Outage", name: str) -> None:
         self.round, self.name, self.path = outage.round, name, f"{name}/data"
         self.rng = random.Random(self.round.rng.random())
-        self.model, self.numbers = LockedFile(), itertools.count(1)
+        self.first_length = self.rng.choice([0, 1, PAGES_MAX, PAGES_MAX])
+        self.model, self.numbers = LockedFile(self.first_length), itertools.count(1)
         self.lock_kind = self.rng.choice(["flock", "lockf"])
         self.near = Contender(self, "near", outage.near, lambda: False)
         self.far = Contender(self, "far", outage.far, outage.may_fail)
         self._phases = outage.phases
         self._interrupted: Turn = iter([])
-        self._is_violated = False
+        self._is_violated = self._is_cut_under_lock = False
 
     def guarded(self, stage: Callable[["Contest"], None], *contenders: Contender) -> None:
         """After a violation, the contenders of this stage give up the lock, and no further stage begins."""
@@ -186,11 +189,13 @@ class Contest:
 
     def begin(self) -> None:
         """Takes some whole turns, and stops the far program before a random call."""
-        for _ in range(self.rng.randint(1, 5)):
-            self.rng.choice([self.near, self.far]).take_turn()
+        first = self.rng.choices([self.near, self.far], k=self.rng.randint(1, 2))
+        for contender in first + self.rng.choice([[], [self.far, self.near], [self.far, self.near]]):
+            contender.take_turn()
         changes = self.rng.randint(1, 4)
         self._interrupted = self.far.turn(changes)
         names = list(itertools.islice(self._interrupted, self.rng.randint(1, changes + 2)))
+        self._is_cut_under_lock = len(names) > 1
         self.round.counts.update(f"cuts before {name}" for name in names[-1:])
 
     def go_on_far(self) -> None:
@@ -206,7 +211,10 @@ class Contest:
 
     def go_on_near(self) -> None:
         rng = self.near.rng
-        pause_max = rng.choice([6, 6, 12, 100])
+        pause_max = rng.choice([6, 6, 12])
+        # Without a rival, the far mount keeps whatever a failed call has left.
+        if rng.random() < (0.1 if self._is_cut_under_lock else 0.6):
+            return
         while not self._phases.drained.wait(rng.uniform(0, pause_max)) and not self._is_violated:
             for _ in self.near.turn(rng.randint(1, 4)):
                 if rng.random() < 0.05:
@@ -249,15 +257,15 @@ class Outage:
         self._make_files()
         with ThreadPoolExecutor(2 * FILES + 1) as pool:
             list(pool.map(lambda each: each.guarded(Contest.begin, each.near, each.far), self._contests))
-            time.sleep(self.round.rng.choice([0, 1, 3]))
+            time.sleep(self.round.rng.choice([0, 1, CONTENTION_SECONDS + 1, CONTENTION_SECONDS + 1]))
             self._cut_off(pool)
             list(pool.map(lambda each: each.guarded(Contest.finish, each.near, each.far), self._contests))
 
     def _make_files(self) -> None:
         maker = self.round.program(self.near, "setup")
-        for name in ["aside", *(contest.name for contest in self._contests)]:
+        for name, length in [("aside", 0), *((each.name, each.first_length) for each in self._contests)]:
             maker.call(os.mkdir, name)
-            maker.call(store, f"{name}/data", "")
+            maker.call(calls.create, f"{name}/data", length)
         maker.call(sync, ".")
 
     def _cut_off(self, pool: ThreadPoolExecutor) -> None:
