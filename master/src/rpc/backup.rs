@@ -33,6 +33,10 @@ struct Transfer {
 }
 
 impl Transfer {
+    fn is_finished(&self) -> bool {
+        self.last_offset > 0 && self.last_piece.is_empty()
+    }
+
     /// The piece at this offset. An empty one is the end.
     async fn piece(&mut self, from: u64) -> Option<Vec<u8>> {
         let next = self.last_offset + self.last_piece.len() as u64;
@@ -46,6 +50,15 @@ impl Transfer {
 
 /// Backups by the number that the client has chosen, and when each was last asked for.
 type Transfers = BTreeMap<u64, (Instant, Arc<tokio::sync::Mutex<Transfer>>)>;
+
+/// Forgets the oldest backup that was sent to its end, and is only kept in case the last reply was lost.
+/// Returns whether there was one.
+fn forget_finished(known: &mut Transfers) -> bool {
+    let finished =
+        known.iter().filter(|(_, (_, transfer))| transfer.try_lock().is_ok_and(|t| t.is_finished()));
+    let oldest = finished.map(|(id, (last_request, _))| (*last_request, *id)).min();
+    oldest.and_then(|(_, id)| known.remove(&id)).is_some()
+}
 
 #[derive(Clone, Default)]
 pub struct Backups(Arc<Mutex<Transfers>>);
@@ -62,7 +75,7 @@ impl Backups {
             let mut known = self.0.lock();
             known.retain(|_, (last_request, _)| last_request.elapsed() < IDLE_TIMEOUT);
             if from == 0 && !known.contains_key(&id) {
-                if known.len() >= BACKUPS_MAX {
+                if known.len() >= BACKUPS_MAX && !forget_finished(&mut known) {
                     return MasterReply::refused(Code::Busy, "other backups are being made");
                 }
                 let (description, state) = copy();
@@ -140,5 +153,32 @@ impl Rpc {
         };
         // Whoever has a copy must not be able to make certificates.
         (description, self.leader.state().clone().without_secrets())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn copy() -> (BackupHeader, Metadata) {
+        let (cluster, masters, build) = (common::ClusterId(1), Default::default(), String::new());
+        (BackupHeader { cluster, taken_ns: 0, term: 1, log_index: 1, masters, build }, Metadata::new())
+    }
+
+    #[tokio::test]
+    async fn only_unfinished_backups_keep_another_one_from_beginning() {
+        let (backups, most) = (Backups::default(), BACKUPS_MAX as u64);
+        for id in 0..2 * most {
+            let MasterReply::Backup(all) = backups.piece(id, 0, copy).await else {
+                panic!("{id} is refused")
+            };
+            if id < most {
+                assert_eq!(backups.piece(id, all.len() as u64, copy).await, MasterReply::Backup(vec![]));
+            }
+        }
+        assert!(matches!(
+            backups.piece(2 * most, 0, copy).await,
+            MasterReply::Refused { code: Code::Busy, .. }
+        ));
     }
 }
