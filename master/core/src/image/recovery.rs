@@ -411,7 +411,7 @@ impl Metadata {
             // with a hole.
             let were_longer = self.chunks.coding(handle).map_or(chunk.length, |known| known.length.into());
             if was_sealed && u64::from(length) < were_longer.min(chunk.length) {
-                done.truncated_files.extend(self.tree.path_of(chunk.file));
+                done.truncated_files.extend(self.path_if_shortened(handle, length.into()));
             }
             strips.adopt(self, handle, chunk);
             if !was_sealed {
@@ -472,10 +472,16 @@ impl Metadata {
         }
         let sealed = config.and_then(|config| config.sealed);
         if let Some(length) = sealed.filter(|length| *length < self.chunks[&handle].length) {
-            done.truncated_files.extend(self.tree.path_of(self.chunks[&handle].file));
+            done.truncated_files.extend(self.path_if_shortened(handle, length));
             self.repeat_truncation(handle, length);
         }
         self.mark_old_copies(handle, copies);
+    }
+
+    /// The path of a chunk's file, if that uses more than `length` bytes of the chunk.
+    fn path_if_shortened(&self, handle: ChunkHandle, length: u64) -> Option<Vec<u8>> {
+        self.part_of(handle).filter(|part| part.length > length)?;
+        self.tree.path_of(self.chunks[&handle].file)
     }
 
     /// Shortens a chunk as the lost masters did, since its stores discard the rest. If other chunks follow, a

@@ -486,6 +486,24 @@ fn a_truncation_since_the_backup_is_repeated() {
     }
 }
 
+#[test]
+fn a_truncation_before_the_backup_is_not_reported() {
+    let mut d = Driver::new();
+    d.servers(&["r1", "r2", "r3"], |_| 0);
+    write_file(&mut d, "/f");
+    let file = d.state.stat(b"/f").unwrap().file;
+    // With a snapshot, the chunk keeps its length, and only the file gets shorter.
+    assert_eq!(code(&d.mutate(Mutation::Snapshot { path: b"/".to_vec(), name: b"s".to_vec() })), None);
+    assert_eq!(code(&d.mutate(Mutation::Truncate { file, length: 1000 })), None);
+    let config = ChunkConfig { sealed: Some(1000), ..d.state.config(ChunkHandle(1)).unwrap() };
+    let (mut state, mut survey) = (d.state.clone(), StoreSurvey::default());
+    state.all_stores().for_each(|(id, store)| survey.add_store(id, store.register.clone(), None));
+    for store in &config.members {
+        survey.add_copy(*store, ReportedChunk { config: config.clone(), removed: false, length: 1000 });
+    }
+    assert!(state.recover(survey, &[], 7).unwrap().truncated_files.is_empty());
+}
+
 /// Creates a file with one sealed chunk.
 fn write_file(d: &mut Driver, path: &str) {
     let handle = d.state.next_chunk();
