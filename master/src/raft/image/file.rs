@@ -4,6 +4,9 @@
 //! |---|---|
 //! | `CRNSNAP2` | Records: the description, the parts of the whole state, and an empty one |
 //! | `CRNSNAP3` | The same without the rows in pages. Then the new pages, a record with the location of every page, and its offset |
+//!
+//! Records and pages have checksums, and must fill the file without a gap. That also verifies the magic number
+//! and the offset: no file is valid in both formats, or with two offsets.
 
 use super::page_files::{self, PageFiles};
 use super::records::{self, Records, corrupt};
@@ -102,11 +105,10 @@ impl Image {
         if magic != *MAGIC_WHOLE && magic != *MAGIC_PAGED {
             return Err(corrupt("it is no image, or of another version of Cairn"));
         }
-        let mut records = Records::at(&file, magic.len() as u64)?;
+        let (list, mut records) = sections(&file, magic == *MAGIC_PAGED)?;
         let meta = records.next().transpose()?.ok_or_else(|| corrupt("it is empty"))?;
         let meta = from_bytes(&meta).ok_or_else(|| corrupt("its description cannot be decoded"))?;
-        let (image, pages) = if magic == *MAGIC_PAGED {
-            let list = page_files::read_list(&file)?;
+        let (image, pages) = if let Some(list) = list {
             let files = PageFiles::open(dir, &file, &list)?;
             let pages = files.load(&list)?;
             let saved = SavedPages::loaded(&list, &pages);
@@ -162,13 +164,9 @@ impl Image {
     pub fn parts(&self) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>> + Send + use<>> {
         let is_damaged = self.is_damaged.clone();
         let note_damage = move |_: &io::Error| is_damaged.store(true, Ordering::Relaxed);
-        let (files, pages) = match &self.pages {
-            Some(pages) => {
-                (pages.files.clone(), page_files::read_list(&self.file).inspect_err(&note_damage)?.pages)
-            }
-            None => Default::default(),
-        };
-        let mut records = Records::at(&self.file, MAGIC_WHOLE.len() as u64)?;
+        let (list, mut records) = sections(&self.file, self.pages.is_some()).inspect_err(&note_damage)?;
+        let files = self.pages.as_ref().map(|pages| pages.files.clone()).unwrap_or_default();
+        let pages = list.map(|list| list.pages).unwrap_or_default();
         let description = records.next().transpose().inspect_err(&note_damage)?;
         // The pages come first, since the parts of directory snapshots are differences from them.
         let parts = description.map(Ok).into_iter().chain(pages.into_iter().map(move |at| files.read(&at)));
@@ -192,6 +190,13 @@ impl Image {
     pub(super) fn received(&self) -> Option<(Arc<File>, &Path)> {
         self.temporary.as_ref().map(|temporary| (self.file.clone(), temporary.0.as_path()))
     }
+}
+
+/// The list of an image's pages if it has any, and its records.
+fn sections(file: &Arc<File>, is_paged: bool) -> io::Result<(Option<PageList>, Records)> {
+    let (list, pages_offset) = is_paged.then(|| page_files::read_list(file)).transpose()?.unzip();
+    let end = pages_offset.unwrap_or(file.metadata()?.len());
+    Ok((list, Records::within(file, MAGIC_WHOLE.len() as u64..end)))
 }
 
 fn begin(file: File, magic: &[u8; 8], meta: &SnapshotMeta) -> io::Result<DirectWriter> {

@@ -31,14 +31,18 @@ pub fn write_list(out: &mut DirectWriter, list: &PageList) -> io::Result<()> {
     out.write_all(&offset.to_le_bytes())
 }
 
-pub fn read_list(image: &Arc<File>) -> io::Result<PageList> {
+/// The list at the end of an image, and the offset at which the pages in that file begin.
+pub fn read_list(image: &Arc<File>) -> io::Result<(PageList, u64)> {
     let mut offset = [0; size_of::<u64>()];
     let end = image.metadata()?.len().saturating_sub(offset.len() as u64);
     records::fill_from(image, end, &mut offset)?;
     let offset = u64::from_le_bytes(offset).min(end);
-    let list = Records::at(image, offset)?.next().transpose()?;
+    let list = Records::within(image, offset..end).next().transpose()?;
     let list = list.filter(|list| offset + records::HEAD_BYTES + list.len() as u64 == end);
-    list.and_then(|list| from_slice(&list).ok()).ok_or_else(|| corrupt("it lacks the list of its pages"))
+    let list = list.and_then(|list| from_slice::<PageList>(&list).ok());
+    let list = list.ok_or_else(|| corrupt("it lacks the list of its pages"))?;
+    let own_bytes = list.pages.iter().filter(|at| at.file == list.file).map(|at| at.len).sum();
+    Ok((list, offset.saturating_sub(own_bytes)))
 }
 
 /// The open files with the pages of an image, by their numbers. They stay readable after they are deleted.

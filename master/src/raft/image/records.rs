@@ -5,6 +5,7 @@ use crate::raft::segment::REPLACE_ADVICE;
 use common::checksum::crc32c;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
@@ -50,18 +51,20 @@ impl Read for PositionalReader {
     }
 }
 
-/// The records from an offset on, up to an empty one or to the first error.
+/// The records in a section of a file, up to the first error. An empty record must end the section exactly,
+/// since any eight zeros look like one.
 pub struct Records {
     file: BufReader<PositionalReader>,
-    file_len: u64,
+    /// The bytes of the section that are not read yet.
+    left: u64,
     ended: bool,
 }
 
 impl Records {
-    pub fn at(file: &Arc<File>, offset: u64) -> io::Result<Records> {
+    pub fn within(file: &Arc<File>, section: Range<u64>) -> Records {
         let reader =
-            BufReader::with_capacity(READ_BYTES, PositionalReader { file: file.clone(), at: offset });
-        Ok(Records { file: reader, file_len: file.metadata()?.len(), ended: false })
+            BufReader::with_capacity(READ_BYTES, PositionalReader { file: file.clone(), at: section.start });
+        Records { file: reader, left: section.end.saturating_sub(section.start), ended: false }
     }
 
     fn read(&mut self) -> io::Result<Vec<u8>> {
@@ -69,9 +72,11 @@ impl Records {
         self.file.read_exact(&mut head).map_err(explain_early_end)?;
         let len = u32::from_le_bytes(head[..4].try_into().expect("4 bytes"));
         let crc = u32::from_le_bytes(head[4..].try_into().expect("4 bytes"));
-        // Earlier builds have saved parts of any length, so only the size of the file limits a damaged one.
-        if u64::from(len) > self.file_len {
-            return Err(corrupt("a part is too long"));
+        // Earlier builds have saved parts of any length, so only the section limits a damaged one.
+        let left = self.left.checked_sub(HEAD_BYTES + u64::from(len));
+        self.left = left.ok_or_else(|| corrupt("it is incomplete, or a part is too long"))?;
+        if len == 0 && self.left > 0 {
+            return Err(corrupt(&format!("{} bytes follow its last part", self.left)));
         }
         let mut record = vec![0; len as usize];
         self.file.read_exact(&mut record).map_err(explain_early_end)?;
