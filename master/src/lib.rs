@@ -103,6 +103,8 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let state_machine = state_machine.join().expect("it does not panic").context("open the last image")?;
     let log = log?;
     log.ensure_continues(state_machine.applied())?;
+    log.report_entries_after(state_machine.applied());
+    disk_space.balance();
     let is_new = log.is_new();
     let (state, images, last_entry) =
         (state_machine.shared(), state_machine.images(), state_machine.last_entry());
@@ -167,7 +169,8 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         master.images.clone(),
         state,
     ));
-    common_net::task::spawn(tasks::handover::watch_disk_space(leader.clone(), disk_space, segments));
+    common_net::task::spawn(tasks::handover::watch_disk_space(leader.clone(), disk_space));
+    common_net::task::spawn(segments.clone().keep_end_recorded());
     tokio::spawn(tasks::version_upgrade::raise(master.clone()));
     common_net::task::spawn(tasks::membership::watch(master.clone()));
     common_net::task::spawn(certificates::rotation::follow(master.clone()));
@@ -193,6 +196,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     wait_for_shutdown(&raft).await?;
     tasks::handover::step_down(&leader).await;
     raft.shutdown().await.context("stop Raft")?;
+    segments.record_end();
     drop(lock);
     Ok(())
 }

@@ -6,6 +6,7 @@
 //! Raft snapshots save the largest tables as pages instead (`pages.rs`).
 
 pub mod backup;
+pub mod disk_budget;
 mod freed_files;
 pub(crate) mod pages;
 mod parts;
@@ -560,7 +561,7 @@ impl Metadata {
         // Replica sets and policies come after what refers to them, so references are checked at the end.
         let sound = state.jobs.keys().all(|handle| chunks.chunks.contains_key(handle))
             && policies.iter().all(|policy| state.file_policies.contains_key(policy));
-        if !has_head || !sound {
+        if !has_head || !sound || !state.tree.inodes().contains_key(&FileId::ROOT) {
             return Err(Code::BadBody);
         }
         (state.chunks, state.stores) =

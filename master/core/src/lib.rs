@@ -35,7 +35,7 @@ pub use chunks::removals::Removals;
 pub use chunks::table::Chunk;
 pub use image::pages::Page;
 pub use image::saved_pages::{CommitStep, PageList, PageLocation, SavedPages};
-pub use image::{PART_BYTES_MAX, backup, bounded_parts, recovery};
+pub use image::{PART_BYTES_MAX, backup, bounded_parts, disk_budget, recovery};
 pub use leader::decisions::Decision;
 pub use leader::failure_detector::{FailureDetector, FailureKind, StoreLiveness, Verdict};
 pub use leader::health::{CORRUPTION_WINDOW_MS, HealthCheck, LeaderView, MasterView};

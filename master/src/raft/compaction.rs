@@ -9,6 +9,7 @@ use super::disk_space::DiskSpace;
 use super::image::{ImageSize, Images};
 use super::log::LogStore;
 use super::state_machine::SharedState;
+use master_core::disk_budget::Pressure;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use std::sync::Arc;
@@ -59,22 +60,27 @@ async fn compact_if_due(
     size: ImageSize,
     needs_rewrite: bool,
 ) -> Result<(), Fatal<super::TypeConfig>> {
-    let (id, image, purged) = {
+    let (id, applied, image, purged) = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let index = |id: &Option<super::LogId>| id.map_or(0, |id| id.index);
-        (metrics.id, index(&metrics.snapshot), index(&metrics.purged))
+        (metrics.id, index(&metrics.last_applied), index(&metrics.snapshot), index(&metrics.purged))
     };
     let most = log_bytes_between(size);
     let catch_up = ((size.new_pages + size.earlier_pages) / CATCH_UP_DIVISOR).min(CATCH_UP_BYTES_MAX);
-    let (is_due, stays) = match disk_space.low_for() {
-        // On a full disk, purge as early as possible, so that old segments can be reused.
-        Some(_) => (log.purge_point(1).is_some_and(|last| last > image), 1),
-        None => {
+    let (budget, has_paused) = (disk_space.budget(), disk_space.has_paused());
+    let frees_segment = log.purge_point(1).is_some_and(|last| last > image);
+    let (is_due, stays) = match disk_space.pressure() {
+        // Only a snapshot tells how large the state is, and frees the space of what was deleted.
+        Pressure::Full => (frees_segment || has_paused && applied > image && budget.may_shrink(), 1),
+        // Purge as early as possible, so that old segments can be reused.
+        Pressure::Tight => (frees_segment, 1),
+        Pressure::None => {
             (log.bytes_after(image) >= most + most / STAGGER_DIVISOR * (id % STAGGER_STEPS), most + catch_up)
         }
     };
-    if is_due || needs_rewrite {
+    let is_due = if budget.has_failed() { has_paused } else { is_due || needs_rewrite };
+    if is_due {
         raft.trigger().snapshot().await?;
     }
     let upto = log.purge_point(stays).map_or(0, |last| last.min(image));

@@ -13,7 +13,7 @@ mod records;
 pub use file::{Content, Image, ImageSize};
 
 use super::direct::{self, DirectWriter};
-use super::disk_space::{DiskSpace, is_full};
+use super::disk_space::{DiskSpace, ReserveLoan, is_full};
 use super::{Snapshot, SnapshotMeta};
 use common::Feature;
 use file::{ImagePages, TemporaryFile};
@@ -79,6 +79,7 @@ impl Images {
             damaged_count: AtomicU64::new(0),
         });
         let loaded = load(&dir).map_err(|error| anyhow::anyhow!("image {}: {error}", path.display()))?;
+        images.disk_space.on_image_loaded(loaded.as_ref().map_or(0, |(image, _)| image.size().total()));
         let Some((image, (meta, state))) = loaded else { return Ok((images, None)) };
         // A master that was killed may have renamed this image, but not have made that durable. The files of
         // the former image are needed until then.
@@ -94,6 +95,16 @@ impl Images {
 
     pub fn current(&self) -> Option<Snapshot> {
         self.current.lock().clone()
+    }
+
+    /// The current image. If there is none, the result lies before the first entry, and cannot be read.
+    pub(super) fn current_or_placeholder(&self) -> io::Result<Snapshot> {
+        if let Some(current) = self.current() {
+            return Ok(current);
+        }
+        let image = Image::whole(Arc::new(File::open(self.disk_space.dir())?), None)?;
+        let meta = SnapshotMeta { last_log_id: None, last_membership: Default::default() };
+        Ok(Snapshot { meta, snapshot: Arc::new(image) })
     }
 
     pub fn written_at(&self) -> Option<SystemTime> {
@@ -113,44 +124,61 @@ impl Images {
         })
     }
 
-    /// Records a committed image, and reserves space for the next one.
+    /// Records a committed image.
     fn set_current(&self, meta: &SnapshotMeta, image: Image) -> Snapshot {
         *self.written_at.lock() = Some(SystemTime::now());
         let snapshot = Snapshot { meta: meta.clone(), snapshot: Arc::new(image) };
         // The former image is dropped outside the lock: closing its last files frees their space.
         let former = self.current.lock().replace(snapshot.clone());
         drop(former);
-        self.disk_space.reserve_for_next_image(snapshot.snapshot.size().total());
         snapshot
     }
 
     /// Writes an image of `state` and makes it current, unless a later image was installed meanwhile. Returns
     /// the current image. Blocks on the disk.
     pub fn write(&self, meta: &SnapshotMeta, state: &Metadata) -> io::Result<Snapshot> {
-        let _alone = self.disk_space.image_lock();
+        let turn = self.disk_space.begin_image();
         let former = match self.current() {
             Some(later) if later.meta.last_log_id > meta.last_log_id => return Ok(later),
             former => former.map(|former| former.snapshot),
         };
-        let mut choices = [
-            former.as_deref().map(|former| self.files_to_keep(former, state)).unwrap_or_default(),
-            [].into(),
-        ];
-        if self.disk_space.has_only_reserve() {
-            // Outdated pages can take as much space as the state. Writing all pages frees it.
-            choices.reverse();
-        }
-        let no_pages = ImagePages::default();
-        let former_pages = former.as_deref().and_then(Image::pages).unwrap_or(&no_pages);
-        let image = match self.write_and_commit(meta, state, former_pages, &choices[0]) {
-            // All pages may not fit where the changed ones do, and keeping a file needs hard links.
-            Err(error) if choices[0] != choices[1] && (is_full(&error) || lacks_hard_links(&error)) => {
-                self.write_and_commit(meta, state, former_pages, &choices[1])?
-            }
-            result => result?,
-        };
+        let written = self.write_after(former.as_deref(), meta, state);
         drop(former);
-        Ok(self.set_current(meta, image))
+        let written = written.map(|image| self.set_current(meta, image));
+        match &written {
+            Ok(current) => turn.commit(current.snapshot.size().total()),
+            Err(error) if is_full(error) => turn.give_up(),
+            Err(_) => {}
+        }
+        written
+    }
+
+    /// Replaces the image `former` on disk, and chooses which of its files stay.
+    fn write_after(
+        &self,
+        former: Option<&Image>,
+        meta: &SnapshotMeta,
+        state: &Metadata,
+    ) -> io::Result<Image> {
+        let no_pages = ImagePages::default();
+        let pages = former.and_then(Image::pages).unwrap_or(&no_pages);
+        let usual = former.map(|former| self.files_to_keep(former, state)).unwrap_or_default();
+        let keep = if self.disk_space.has_only_reserve() {
+            // Outdated pages can take as much space as the state. Writing the rest of their files frees it.
+            &usual & &pages.saved.dense_files(state, |file| pages.files.len_of(file))
+        } else {
+            usual.clone()
+        };
+        let write = |keep: &BTreeSet<u32>| self.write_and_commit(meta, state, pages, keep);
+        let written = match write(&keep) {
+            // The changed pages alone may still fit.
+            Err(error) if is_full(&error) && keep != usual => write(&usual),
+            written => written,
+        };
+        match written {
+            Err(error) if lacks_hard_links(&error) && !usual.is_empty() => write(&BTreeSet::new()),
+            written => written,
+        }
     }
 
     /// Replaces the image on disk by one that leaves the unchanged pages in the files `keep`.
@@ -161,7 +189,7 @@ impl Images {
         former: &ImagePages,
         keep: &BTreeSet<u32>,
     ) -> io::Result<Image> {
-        let path = self.disk_space.temporary_image_path();
+        let path = self.disk_space.reserve_path();
         let image = if state.has(Feature::Pages) {
             Image::write_paged(&path, meta, state, former, keep)?
         } else {
@@ -230,8 +258,9 @@ impl Images {
     pub fn receive(&self, meta: &SnapshotMeta) -> io::Result<IncomingImage> {
         let number = self.next_incoming.fetch_add(1, Ordering::Relaxed);
         let path = self.disk_space.dir().join(format!("{INCOMING_PREFIX}{number}"));
-        let (file, temporary) = (direct::open(&path)?, TemporaryFile(path));
-        Ok(IncomingImage { out: Image::begin_whole(file, meta)?, temporary })
+        let (_loan, temporary) = (self.disk_space.lend_reserve(&path), TemporaryFile(path));
+        let file = direct::open(&temporary.0)?;
+        Ok(IncomingImage { out: Image::begin_whole(file, meta)?, temporary, _loan })
     }
 
     /// Makes an image current, and returns its state. An image that did not come from `receive` is copied
@@ -245,9 +274,9 @@ impl Images {
             return self.install(meta, &copy.end()?);
         };
         let (image, (_, state)) = Image::load(self.disk_space.dir(), file)?;
-        let _alone = self.disk_space.image_lock();
+        let turn = self.disk_space.begin_image();
         self.commit(path, SavedPages::default().commit_steps(&self.earlier_files()?, &BTreeSet::new()))?;
-        self.set_current(meta, image);
+        turn.commit(self.set_current(meta, image).snapshot.size().total());
         Ok(state)
     }
 }
@@ -256,6 +285,7 @@ impl Images {
 pub struct IncomingImage {
     out: DirectWriter,
     temporary: TemporaryFile,
+    _loan: Option<ReserveLoan>,
 }
 
 impl IncomingImage {

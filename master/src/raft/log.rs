@@ -3,7 +3,7 @@
 //! commit positions keep their order. Overwriting allocated space takes a third of the time of an `fdatasync`
 //! of a growing file. At the start, an incomplete batch at the end of the log is removed, since nobody was
 //! told that it was durable. One that was damaged later looks the same, and is removed, too. Damage that
-//! valid batches follow is an error.
+//! valid batches follow is an error, and so is a log that ends earlier than it did (`log_end.rs`).
 //!
 //! The latest entries are in memory (`log_cache.rs`). Others are read from their segments.
 //!
@@ -15,14 +15,15 @@ use super::direct::{AlignedBuffer, BLOCK};
 use super::disk_space::DiskSpace;
 use super::disk_watchdog::DiskWatchdog;
 use super::log_cache::{Location, LogCache, SEGMENTS_IN_MEMORY, take_entries};
+use super::log_end::{LogEnd, LogEndFile};
 use super::segment::{
     HEADER_BYTES, MAGIC_V1, REPLACE_ADVICE, ReplayMode, SEGMENT_BYTES, TAG_COMMITTED, TAG_ENTRY, TAG_PURGE,
     TAG_TRUNCATE, TAG_VOTE, damage_message, open_segment, push_record, put_batch, replay,
 };
-use super::segment_pool::SegmentPool;
 use super::{LogId, RaftEntry, TypeConfig, Vote, segment, to_bytes};
 use anyhow::Context;
 use common::wire::chunk_master::LogEntry;
+use master_core::disk_budget::LogUsage;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
@@ -43,6 +44,8 @@ const BATCH_BYTES: usize = 1024 * 1024;
 const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Capacity of the writer thread's queue.
 const QUEUE_CAPACITY: usize = 4096;
+/// How often the end of the log is recorded within a segment.
+const RECORD_END_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
 enum Completion {
     Flushed(IOFlushed<TypeConfig>),
@@ -74,7 +77,7 @@ pub struct LogStore {
     queued: Arc<AtomicUsize>,
     writer: Arc<Mutex<Writer>>,
     watchdog: Arc<DiskWatchdog>,
-    segment_pool: Arc<SegmentPool>,
+    end_file: Arc<LogEndFile>,
 }
 
 struct Segment {
@@ -96,7 +99,7 @@ struct Writer {
     last_index: u64,
     /// The commit position that the log contains.
     committed: Option<LogId>,
-    segment_pool: Arc<SegmentPool>,
+    end_file: Arc<LogEndFile>,
     failed: Option<String>,
     watchdog: Arc<DiskWatchdog>,
     disk_space: Arc<DiskSpace>,
@@ -111,7 +114,6 @@ impl LogStore {
             tracing::warn!(%error, path = %dir.display(), "metadata changes will be slow");
         }
         let (found, others) = segments_in(dir)?;
-        others.into_iter().try_for_each(std::fs::remove_file)?;
         let ReplayedLog { cache, next_batch, offset } = match replay_all(&found, KeepInMemory::LastSegments)?
         {
             few if few.cache.has_uncommitted_tail() => few,
@@ -122,13 +124,18 @@ impl LogStore {
             open_segment(path).map(|file| Segment { sequence: *sequence, file })
         };
         let segment = found.last().map(open).transpose()?;
+        let newest = segment.as_ref().map_or(0, |segment| segment.sequence);
+        let end_file = Arc::new(LogEndFile::open(dir, LogEnd { segment: newest, next_batch })?);
+        // The end is recorded only when it is durable, and a master that was killed may not have flushed it.
+        segment.iter().try_for_each(|segment| segment.file.sync_all())?;
+        [dir, &dir.join("..")].iter().try_for_each(|dir| File::open(dir)?.sync_all())?;
+        disk_space.adopt_spares(dir, others, found.first().map_or(0, |(sequence, _)| *sequence))?;
         let purged = cache.purged.map_or(0, |id| id.index);
         let committed = cache.committed;
         let end = cache.state().last_log_id.map_or(0, |id| id.index);
         let cache = Arc::new(Mutex::new(cache));
         let (queue, requests) = mpsc::sync_channel(QUEUE_CAPACITY);
         let watchdog = DiskWatchdog::watch(dir)?;
-        let pool = SegmentPool::open(dir, disk_space.clone())?;
         let writer = Writer {
             dir: dir.into(),
             cache: cache.clone(),
@@ -138,12 +145,14 @@ impl LogStore {
             purged,
             last_index: end,
             committed,
-            segment_pool: pool.clone(),
+            end_file: end_file.clone(),
             failed: None,
             watchdog: watchdog.clone(),
             disk_space,
             buffer: AlignedBuffer::default(),
         };
+        writer.report_usage(0);
+        end_file.record(writer.end());
         let (writer, queued) = (Arc::new(Mutex::new(writer)), Arc::new(AtomicUsize::new(0)));
         let log = LogStore {
             master_id: id,
@@ -154,7 +163,7 @@ impl LogStore {
             queued: queued.clone(),
             writer: writer.clone(),
             watchdog,
-            segment_pool: pool,
+            end_file,
         };
         std::thread::Builder::new()
             .name("raft-log".into())
@@ -275,9 +284,27 @@ impl LogStore {
         self.cache.lock().purge_point(bytes)
     }
 
-    /// Prepares a segment after there was no space for one. Waits for the disk.
-    pub fn prepare_segment(&self) {
-        self.segment_pool.prepare();
+    /// Records how far the log reaches, so that a start notices if it is shorter. Waits for the disk.
+    pub fn record_end(&self) {
+        let end = self.writer.lock().end();
+        self.end_file.record(end);
+    }
+
+    /// Calls `record_end` regularly, until the master ends.
+    pub(crate) async fn keep_end_recorded(self) {
+        loop {
+            tokio::time::sleep(RECORD_END_INTERVAL).await;
+            let log = self.clone();
+            if common_net::task::spawn_blocking(move || log.record_end()).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Tells the owner of the disk's space how much the log had at the start behind the entry `image`.
+    pub fn report_entries_after(&self, image: Option<LogId>) {
+        let bytes = self.bytes_after(image.map_or(0, |id| id.index));
+        self.writer.lock().report_usage(bytes);
     }
 
     /// The watchdog that times this log's disk operations.
@@ -479,7 +506,21 @@ impl Writer {
             cache.evict(batch.iter().map(|request| request.records.len()).sum());
         }
         self.recycle();
+        self.report_usage(body.len() as u64);
         Ok(())
+    }
+
+    fn report_usage(&self, added_bytes: u64) {
+        let segments = self.cache.lock().segment_count();
+        self.disk_space
+            .on_log_write(added_bytes, LogUsage { segments, left_bytes: SEGMENT_BYTES - self.offset });
+    }
+
+    fn end(&self) -> LogEnd {
+        LogEnd {
+            segment: self.segment.as_ref().map_or(0, |segment| segment.sequence),
+            next_batch: self.next_batch,
+        }
     }
 
     fn write_batch(&mut self, body: &[u8]) -> io::Result<()> {
@@ -495,24 +536,20 @@ impl Writer {
         put_batch(out, segment.sequence, self.next_batch, body);
         segment.file.write_all_at(out, self.offset)?;
         self.offset += len as u64;
-        let ready = self.segment_pool.len() as u64;
-        if ready == 0 && self.offset >= SEGMENT_BYTES / 2 && !self.disk_space.lacks_segment() {
-            self.segment_pool.request_segment();
-        }
-        self.disk_space.set_log_left(SEGMENT_BYTES * (1 + ready) - self.offset);
         self.next_batch += 1;
         Ok(())
     }
 
-    /// Begins a new segment.
+    /// Begins a new segment. `log-end` names it after its name is durable, and before it has entries.
     fn roll_segment(&mut self) -> io::Result<()> {
         let sequence = self.segment.as_ref().map_or(1, |s| s.sequence + 1);
         let path = segment::path(&self.dir, sequence);
-        std::fs::rename(self.segment_pool.take()?, &path)?;
+        std::fs::rename(self.disk_space.take_segment()?, &path)?;
         File::open(&self.dir)?.sync_all()?;
         self.segment = Some(Segment { sequence, file: open_segment(&path)? });
         self.offset = 0;
         self.cache.lock().begin_segment(sequence);
+        self.end_file.record(self.end());
         self.write_state()
     }
 
@@ -537,7 +574,7 @@ impl Writer {
             let purged = self.cache.lock().pop_purged_segment(self.purged);
             let Some(sequence) = purged else { return };
             let path = segment::path(&self.dir, sequence);
-            if let Err(error) = self.segment_pool.recycle(&path, sequence) {
+            if let Err(error) = self.disk_space.recycle_segment(&path) {
                 // This costs only space, and only until the next start.
                 tracing::warn!(%error, path = %path.display(), "cannot recycle a log segment");
             }

@@ -81,6 +81,10 @@ impl LogCache {
         self.entries
     }
 
+    pub fn segment_count(&self) -> usize {
+        self.segments.len()
+    }
+
     pub fn begin_segment(&mut self, sequence: u64) {
         self.segments.push_back(SegmentInfo { sequence, first: u64::MAX, last: 0, bytes: 0 });
     }

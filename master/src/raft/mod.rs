@@ -1,5 +1,6 @@
 //! The only module that knows openraft: its types, configuration and start.
 
+pub(crate) mod checksummed;
 pub mod compaction;
 pub mod deferred_followers;
 mod direct;
@@ -10,6 +11,7 @@ pub(crate) mod heap;
 pub mod image;
 pub mod log;
 mod log_cache;
+mod log_end;
 pub mod network;
 mod node;
 pub mod peers;

@@ -10,7 +10,8 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub(super) const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
+pub(super) use master_core::disk_budget::SEGMENT_BYTES;
+
 /// First bytes of a batch. The second version has commands with owners, links and inodes.
 pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"CRL2");
 /// First bytes of a batch in the first version, which this build cannot read.

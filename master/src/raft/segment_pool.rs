@@ -1,113 +1,96 @@
-//! Prepared segments for the log, which are files of zeros. Old segments are reused. If there are none, one
-//! is created when half of the current segment is used. That writes 16 MiB, so a thread of its own does it,
-//! and the log does not wait, unless the current segment is full before the next one is ready.
+//! The spare segments of the log: files of zeros, and old segments. `DiskSpace` says when there is space for
+//! them.
 
 use super::direct::{self, DirectWriter};
-use super::disk_space::DiskSpace;
 use super::segment::SEGMENT_BYTES;
 use parking_lot::Mutex;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::OnceLock;
 
 /// Maximum number of old segments that are kept for reuse.
 const SPARE_SEGMENTS_MAX: usize = 4;
+/// Beginning of the names of spare segments that were never used. The others keep their number.
+const UNUSED_PREFIX: &str = "new-";
 
+#[derive(Default)]
 pub(super) struct SegmentPool {
-    dir: PathBuf,
-    disk_space: Arc<DiskSpace>,
+    /// The directory of the log, once that is open.
+    dir: OnceLock<PathBuf>,
     ready: Mutex<Vec<PathBuf>>,
-    /// Held while a segment is created.
-    creation_lock: Mutex<()>,
-    requests: mpsc::SyncSender<()>,
 }
 
 impl SegmentPool {
-    pub fn open(dir: &Path, disk_space: Arc<DiskSpace>) -> io::Result<Arc<SegmentPool>> {
-        let (wanted, wants) = mpsc::sync_channel(1);
-        let pool = SegmentPool {
-            dir: dir.into(),
-            disk_space,
-            ready: Mutex::default(),
-            creation_lock: Mutex::default(),
-            requests: wanted,
-        };
-        let pool = Arc::new(pool);
-        let made_for = Arc::downgrade(&pool);
-        std::thread::Builder::new().name("raft-stock".into()).spawn(move || {
-            while wants.recv().is_ok() {
-                let Some(pool) = made_for.upgrade() else { return };
-                pool.prepare();
-            }
-        })?;
-        Ok(pool)
+    /// Keeps those of `files` that are complete spare segments, and deletes the others. An old segment must
+    /// lie before the segment `first`, so that its batches can never pass for new ones.
+    pub fn adopt(&self, dir: &Path, files: Vec<PathBuf>, first: u64) -> io::Result<()> {
+        self.dir.get_or_init(|| dir.into());
+        let is_unneeded =
+            |name: &str| name.starts_with(UNUSED_PREFIX) || name.parse().is_ok_and(|n: u64| n < first);
+        let (spares, others): (Vec<_>, Vec<_>) = files.into_iter().partition(|path| {
+            let name = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".spare"));
+            name.is_some_and(is_unneeded) && path.metadata().is_ok_and(|file| file.len() == SEGMENT_BYTES)
+        });
+        // A master that was killed may not have made the length durable.
+        spares.iter().try_for_each(|path| std::fs::File::open(path)?.sync_all())?;
+        *self.ready.lock() = spares;
+        others.into_iter().try_for_each(std::fs::remove_file)
     }
 
     pub fn len(&self) -> usize {
         self.ready.lock().len()
     }
 
-    /// Requests a segment that will be needed soon.
-    pub fn request_segment(&self) {
-        // If one is requested already, that is enough.
-        let _ = self.requests.try_send(());
-    }
-
-    /// Takes a prepared segment. If there is none, this waits for the disk.
-    pub fn take(&self) -> io::Result<PathBuf> {
-        loop {
-            if let Some(path) = self.ready.lock().pop() {
-                return Ok(path);
-            }
-            self.ensure_ready()?;
-        }
+    pub fn take(&self) -> Option<PathBuf> {
+        self.ready.lock().pop()
     }
 
     /// Keeps a segment that the log no longer needs.
-    pub fn recycle(&self, path: &Path, sequence: u64) -> io::Result<()> {
-        let mut ready = self.ready.lock();
-        if ready.len() >= SPARE_SEGMENTS_MAX {
+    pub fn recycle(&self, path: &Path) -> io::Result<()> {
+        if self.len() >= SPARE_SEGMENTS_MAX {
             return std::fs::remove_file(path);
         }
-        let spare = self.dir.join(format!("{sequence:012}.spare"));
+        let spare = path.with_extension("spare");
         std::fs::rename(path, &spare)?;
-        ready.push(spare);
-        drop(ready);
-        self.disk_space.set_low_for_log(false);
+        self.ready.lock().push(spare);
         Ok(())
     }
 
-    /// Creates a segment if none is ready and there is space. Waits for the disk.
-    pub fn prepare(&self) {
-        if let Err(error) = self.ensure_ready() {
-            tracing::debug!(%error, dir = %self.dir.display(), "cannot create a segment of the Raft log in advance");
+    /// Deletes all spare segments but one.
+    pub fn keep_one(&self) {
+        let mut ready = self.ready.lock();
+        let kept = ready.len().min(1);
+        let surplus = ready.split_off(kept);
+        drop(ready);
+        for path in surplus {
+            if let Err(error) = std::fs::remove_file(&path) {
+                // This costs only space, and only until the next start.
+                tracing::warn!(%error, path = %path.display(), "cannot delete a spare log segment");
+            }
         }
-        self.disk_space.set_low_for_log(self.len() == 0);
     }
 
-    fn ensure_ready(&self) -> io::Result<()> {
-        let alone = self.creation_lock.lock();
-        if self.len() > 0 {
-            return Ok(());
-        }
-        // File names are unique, because a closed log in this process may still be creating a segment.
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let path = self.dir.join(format!("new-{}.spare", NUMBER.fetch_add(1, Ordering::Relaxed)));
-        if let Err(error) = self.disk_space.ensure_free(SEGMENT_BYTES).and_then(|()| create_zeroed(&path)) {
+    /// Adds a segment of zeros. Waits for the disk.
+    pub fn create(&self) -> io::Result<()> {
+        let dir = self.dir.get().expect("only an open log needs segments");
+        // The name must differ from those of earlier processes.
+        let path = dir.join(format!("{UNUSED_PREFIX}{:016x}.spare", rand::random::<u64>()));
+        if let Err(error) = create_zeroed(&path) {
             // Do not waste space on an incomplete segment.
             let _ = std::fs::remove_file(&path);
             return Err(error);
         }
         self.ready.lock().push(path);
-        drop(alone);
         Ok(())
     }
 }
 
 fn create_zeroed(path: &Path) -> io::Result<()> {
     let zeros = vec![0; 64 * 1024];
-    let mut out = DirectWriter::new(direct::open(path)?);
+    let file = direct::open(path)?;
+    // Take all the space at once, before another writer does. If that fails, the writes tell why.
+    let _ = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, SEGMENT_BYTES);
+    let mut out = DirectWriter::new(file);
     for _ in 0..SEGMENT_BYTES / zeros.len() as u64 {
         out.write_all(&zeros)?;
     }

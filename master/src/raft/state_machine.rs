@@ -20,8 +20,6 @@ pub type SharedState = Arc<RwLock<Metadata>>;
 /// The last command that was applied since this master started.
 pub type LastEntry = Arc<Mutex<Option<LogEntry>>>;
 
-/// Pause before another attempt to write an image to a disk that was full.
-const DISK_FULL_RETRY_DELAY: std::time::Duration = std::time::Duration::from_secs(5);
 /// Niceness of the threads that write images or free old states, so that they do not delay clients.
 const BACKGROUND_NICENESS: i32 = 5;
 
@@ -42,19 +40,18 @@ pub struct StateMachine {
     position: Position,
     last_entry: LastEntry,
     images: Arc<Images>,
-    disk_space: Arc<DiskSpace>,
 }
 
 impl StateMachine {
     /// Starts from the last image, if there is one.
     pub fn open(disk_space: Arc<DiskSpace>) -> anyhow::Result<StateMachine> {
-        let (images, held) = Images::open(disk_space.clone())?;
+        let (images, held) = Images::open(disk_space)?;
         let (position, state) = match held {
             Some((meta, state)) => (Position::of(&meta), state),
             None => (Position::default(), Metadata::new()),
         };
         let state = Arc::new(RwLock::new(state));
-        Ok(StateMachine { state, position, last_entry: LastEntry::default(), images, disk_space })
+        Ok(StateMachine { state, position, last_entry: LastEntry::default(), images })
     }
 
     /// The last entry in the state.
@@ -143,7 +140,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             state: self.state.read().clone(),
             position: self.position.clone(),
             images: self.images.clone(),
-            disk_space: self.disk_space.clone(),
         }
     }
 
@@ -171,7 +167,6 @@ pub struct ImageBuilder {
     state: Metadata,
     position: Position,
     images: Arc<Images>,
-    disk_space: Arc<DiskSpace>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for ImageBuilder {
@@ -180,25 +175,15 @@ impl RaftSnapshotBuilder<TypeConfig> for ImageBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let Position { applied, membership } = self.position.clone();
         let meta = SnapshotMeta { last_log_id: applied, last_membership: membership };
-        let mut state = Box::new(std::mem::take(&mut self.state));
-        loop {
-            let (images, header) = (self.images.clone(), meta.clone());
-            // The background thread also frees the clone, which may be the last user of much memory.
-            let made = run_in_background(move || match images.write(&header, &state) {
-                Err(error) if disk_space::is_full(&error) => Err(state),
-                made => Ok(made),
-            });
-            match made.await? {
-                Ok(made) => return made,
-                // A full disk is not fatal: the log is not purged meanwhile, and the leader refuses changes
-                // that grow the state.
-                Err(again) => {
-                    self.disk_space.set_low_for_image();
-                    tokio::time::sleep(DISK_FULL_RETRY_DELAY).await;
-                    state = again;
-                }
-            }
-        }
+        let (images, state) = (self.images.clone(), Box::new(std::mem::take(&mut self.state)));
+        // The background thread also frees the clone, which may be the last user of much memory.
+        let made = run_in_background(move || match images.write(&meta, &state) {
+            // An error would stop Raft, but it ignores an image that is not later than the last one.
+            // `compaction.rs` tries again with a later state, which may be smaller.
+            Err(error) if disk_space::is_full(&error) => images.current_or_placeholder(),
+            made => made,
+        });
+        made.await?
     }
 }
 

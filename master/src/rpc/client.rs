@@ -63,7 +63,7 @@ fn for_client(reply: StoreReply) -> MasterReply {
 
 impl Rpc {
     /// On a full disk, refuses changes that grow the state. Once only `LOG_RESERVED_BYTES` are left, refuses
-    /// all changes. A retry of an applied change is let through.
+    /// all changes, unless the log is about to get space. A retry of an applied change is let through.
     async fn refuse_if_disk_is_full(&self, request: RequestId, grows: bool) -> RpcResult<()> {
         // A follower does not refuse here, but names the leader later.
         let short_for = self.leader.leading_term().and_then(|_| self.master.disk_space.low_for());
@@ -71,6 +71,8 @@ impl Rpc {
         if !grows && self.master.disk_space.log_left() >= LOG_RESERVED_BYTES {
             return Ok(());
         }
+        let must_wait = !grows && self.master.disk_space.budget().will_free_segment();
+        require(!must_wait, Code::Unavailable, "the disk is full until a Raft snapshot is written")?;
         // An earlier attempt may still be applied, so a final refusal must wait until that is impossible.
         let is_settled = short_for.min(self.leader.led_for()) >= PROPOSAL_SETTLED_AFTER;
         require(is_settled, Code::Unavailable, "the disk is full; another master may lead")?;

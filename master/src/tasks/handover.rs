@@ -5,7 +5,6 @@
 use crate::leader::{HandoverError, Leader};
 use crate::raft::disk_space::DiskSpace;
 use crate::raft::disk_watchdog::DiskWatchdog;
-use crate::raft::log::LogStore;
 use common::limits::HANDOVER_MS;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
@@ -15,7 +14,7 @@ const TICK: Duration = Duration::from_millis(50);
 /// A successor's latency must be below `HANDOVER_MS / LATENCY_DIVISOR`: a handover is useless if all disks
 /// are slow.
 const LATENCY_DIVISOR: u32 = 4;
-/// How often a master with a full disk retries to reserve space.
+/// How often a master looks how much space other programs have left.
 const DISK_SPACE_TICK: Duration = Duration::from_secs(1);
 /// A master without space that becomes leader again does not hand over for this time.
 const OFFER_COOLDOWN: Duration = Duration::from_secs(60);
@@ -46,23 +45,19 @@ pub async fn watch_disk_stalls(leader: Arc<Leader>, watchdog: Arc<DiskWatchdog>,
     }
 }
 
-/// While the disk is full, retries to reserve space and offers leadership to another master. That master's
+/// Watches the free space. While the disk is full, offers leadership to another master. That master's
 /// disk may be full too, so the offer is not repeated for a while.
-pub async fn watch_disk_space(leader: Arc<Leader>, disk_space: Arc<DiskSpace>, log: LogStore) {
+pub async fn watch_disk_space(leader: Arc<Leader>, disk_space: Arc<DiskSpace>) {
     let mut offered: Option<Instant> = None;
     loop {
         tokio::time::sleep(DISK_SPACE_TICK).await;
-        let Some(short_for) = disk_space.low_for() else { continue };
-        let (again, log) = (disk_space.clone(), log.clone());
-        let looked = common_net::task::spawn_blocking(move || {
-            log.prepare_segment();
-            again.retry_reservation();
-        });
-        if looked.await.is_err() {
+        let space = disk_space.clone();
+        if common_net::task::spawn_blocking(move || space.balance()).await.is_err() {
             return;
         }
+        let Some(short_for) = disk_space.low_for() else { continue };
         let may_offer = offered.is_none_or(|at| at.elapsed() >= OFFER_COOLDOWN);
-        if disk_space.low_for().is_none() || leader.leading_term().is_none() || !may_offer {
+        if leader.leading_term().is_none() || !may_offer {
             continue;
         }
         let Some((to, _)) = leader.followers.fastest(Instant::now()) else { continue };

@@ -1,5 +1,7 @@
 //! Tests of the Raft log and the state machine: openraft's own suite, restarts, and damaged files.
 
+mod full_disk;
+mod log_end;
 mod pages;
 
 use common::wire::chunk_master::LogEntry;
@@ -503,6 +505,8 @@ async fn a_missing_or_shortened_file_is_refused() {
     refused(open_log(dir.path()).err().unwrap(), "8192 of");
 
     std::fs::remove_dir_all(dir.path().join("log")).unwrap();
+    refused(open_log(dir.path()).err().unwrap(), "log is missing");
+    std::fs::remove_file(dir.path().join("log-end")).unwrap();
     refused(open_log(dir.path()).unwrap().ensure_continues(Some(purged)).unwrap_err(), "log is missing");
 }
 

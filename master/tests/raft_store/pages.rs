@@ -1,5 +1,6 @@
 //! Tests of Raft snapshots in pages, with real files.
 
+use crate::full_disk::SmallDisk;
 use crate::{log_id, room_in};
 use common::wire::client_master::{Mutation, Owner};
 use common::{ClientId, RequestId};
@@ -181,6 +182,55 @@ fn a_raft_snapshot_in_pages_with_a_changed_bit_or_without_its_end_is_refused() {
 }
 
 #[test]
+fn a_raft_snapshot_with_any_byte_of_its_head_changed_is_refused() {
+    for rules in [13, RULES] {
+        let master = Master::new(rules, 3);
+        master.write();
+        let good = std::fs::read(master.path("snapshot")).unwrap();
+        let file = std::fs::File::options().write(true).open(master.path("snapshot")).unwrap();
+        for (at, byte) in (0..64).zip(good) {
+            // The magic number has no checksum of its own, so it gets every value.
+            for change in (1..=u8::MAX).filter(|change| at < 8 || change.is_power_of_two()) {
+                file.write_all_at(&[byte ^ change], at).unwrap();
+                assert!(master.why_it_cannot_start().contains("docs/replace.md"), "byte {at} ^ {change}");
+            }
+            file.write_all_at(&[byte], at).unwrap();
+        }
+    }
+}
+
+/// Eight zeros look like the record that ends the state.
+#[test]
+fn a_raft_snapshot_with_zeros_in_it_or_behind_it_is_neither_loaded_nor_sent() {
+    for rules in [13, RULES] {
+        let master = Master::new(rules, 3);
+        let image = master.write().snapshot;
+        let good = std::fs::read(master.path("snapshot")).unwrap();
+        let file = std::fs::File::options().write(true).open(master.path("snapshot")).unwrap();
+        for at in (8..=good.len()).filter(|at| !good[*at..].starts_with(&[0; 8])) {
+            file.write_all_at(&good, 0).unwrap();
+            file.write_all_at(&[0; 8], at as u64).unwrap();
+            assert!(image::read(master.home.path()).is_err(), "loaded with zeros at {at}");
+            assert!(
+                !image.parts().is_ok_and(|mut parts| parts.all(|part| part.is_ok())),
+                "sent with zeros at {at}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_master_with_a_full_disk_receives_a_raft_snapshot_in_its_reserve() {
+    let Some(disk) = SmallDisk::mount(24) else { return };
+    let receiver = Master::in_dir(TempDir::new_in(disk.path()).unwrap(), RULES, 0);
+    receiver.write();
+    disk.fill();
+    let sender = Master::new(RULES, 10);
+    let sent = sender.write();
+    assert!(encoded(&receiver.images.install(&sent.meta, &sent.snapshot).unwrap()) == encoded(&sender.state));
+}
+
+#[test]
 fn later_raft_snapshots_find_a_damaged_page_and_write_it_again() {
     let mut master = Master::with_an_earlier_file();
     master.damage("pages-1");
@@ -204,39 +254,23 @@ fn the_next_raft_snapshot_does_not_need_a_file_that_somebody_has_deleted() {
     }
 }
 
-/// A mounted file system of 96 MiB.
-struct SmallDisk(TempDir);
-
-impl SmallDisk {
-    /// `None` without root.
-    fn mount() -> Option<SmallDisk> {
-        let point = TempDir::new().unwrap();
-        let mut mount = std::process::Command::new("mount");
-        let status = mount.args(["-t", "tmpfs", "-o", "size=96m", "small"]).arg(point.path()).status();
-        status.unwrap().success().then(|| SmallDisk(point))
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        std::process::Command::new("umount").arg("--lazy").arg(self.0.path()).status().unwrap();
-    }
-}
-
 #[test]
 fn on_a_full_disk_the_changed_pages_are_written_if_all_pages_do_not_fit() {
-    let Some(disk) = SmallDisk::mount() else {
-        assert!(std::env::var_os("CAIRN_NO_SKIPS").is_none(), "this test needs root");
-        return println!("skipped: this test needs root");
-    };
-    let mut master = Master::in_dir(TempDir::new_in(disk.0.path()).unwrap(), RULES, 0);
-    master.grow(20);
+    let Some(disk) = SmallDisk::mount(96) else { return };
+    let mut master = Master::in_dir(TempDir::new_in(disk.path()).unwrap(), RULES, 0);
+    master.grow(19);
     master.write();
-    // 30 MiB are reserved for the next one.
-    master.grow(14);
-    std::fs::write(disk.0.path().join("filler"), vec![1; 96 << 20]).unwrap_err();
+    // 36 MiB are reserved for the next one. The first file gets outdated pages, so the master tries to replace it.
+    master.mutate(Mutation::SetXattr {
+        path: b"/large-201".to_vec(),
+        name: b"user.a".to_vec(),
+        value: None,
+        there: None,
+    });
+    master.grow(19);
+    disk.fill();
     let size = master.write().snapshot.size();
-    assert!(size.new_pages < 20 << 20 && size.total() > 34 << 20, "{size:?}");
+    assert!(size.new_pages < 25 << 20 && size.total() > 37 << 20, "{size:?}");
     master.restart();
 }
 

@@ -14,6 +14,7 @@ use rand::RngExt;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -145,15 +146,20 @@ async fn fill_log(client: &Client) -> anyhow::Result<Infallible> {
 /// Waits for one or two Raft snapshots in this directory, and then until the next one is being written or was
 /// just committed.
 async fn wait_for_snapshot(dir: &Path) -> anyhow::Result<()> {
-    let modified =
-        |name: &str| -> Option<SystemTime> { std::fs::metadata(dir.join(name)).ok()?.modified().ok() };
+    let committed =
+        || -> Option<SystemTime> { std::fs::metadata(dir.join("snapshot")).ok()?.modified().ok() };
+    // The space that is reserved for a Raft snapshot has only zeros.
+    let is_begun = || {
+        let mut first = [0];
+        let read =
+            std::fs::File::open(dir.join("snapshot.tmp")).and_then(|mut file| file.read_exact(&mut first));
+        read.is_ok() && first != [0]
+    };
     let began = Instant::now();
-    let last = ["snapshot", "snapshot.tmp"][rand::rng().random_range(0..2)];
-    for name in std::iter::repeat_n("snapshot", rand::rng().random_range(1..=2)).chain([last]) {
-        // After a commit, the master reserves a new temporary file.
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        let before = modified(name);
-        while modified(name) == before {
+    let last: bool = rand::random();
+    for ends_at_begin in std::iter::repeat_n(false, rand::rng().random_range(1..=2)).chain([last]) {
+        let before = committed();
+        while committed() == before && !(ends_at_begin && is_begun()) {
             ensure!(began.elapsed() < SNAPSHOT_TIMEOUT, "no Raft snapshot is written to {}", dir.display());
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

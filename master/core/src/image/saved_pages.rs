@@ -17,6 +17,8 @@ use std::sync::Weak;
 
 /// A Raft snapshot refers to at most this many earlier files, since a master keeps them open.
 const EARLIER_FILES_MAX: usize = 64;
+/// A dense file is longer than its needed pages by at most this fraction (1/16).
+const DENSE_WASTE_DIVISOR: u64 = 16;
 /// Each Raft snapshot reads back one of this many stretches of the earlier files.
 const VERIFY_ONE_IN: u64 = 64;
 const VERIFY_STRETCH_BYTES: u64 = 1024 * 1024;
@@ -114,12 +116,21 @@ impl SavedPages {
     /// The files that the next Raft snapshot of `state` should keep: those of which it still needs at least
     /// half. `file_bytes` gives the length of a file.
     pub fn files_to_keep(&self, state: &Metadata, file_bytes: impl Fn(u32) -> u64) -> BTreeSet<u32> {
+        self.files_where(state, &|file, needed| 2 * needed >= file_bytes(file))
+    }
+
+    /// Like `files_to_keep`, for a disk with little space: only the files that are needed nearly whole.
+    pub fn dense_files(&self, state: &Metadata, file_bytes: impl Fn(u32) -> u64) -> BTreeSet<u32> {
+        self.files_where(state, &|file, needed| needed + needed / DENSE_WASTE_DIVISOR >= file_bytes(file))
+    }
+
+    /// The files that `is_kept` accepts, given how many of their bytes `state` needs.
+    fn files_where(&self, state: &Metadata, is_kept: &dyn Fn(u32, u64) -> bool) -> BTreeSet<u32> {
         let mut needed: BTreeMap<u32, u64> = BTreeMap::new();
         for at in state.pages().filter_map(|page| self.location_of(&page)) {
             *needed.entry(at.file).or_default() += at.len;
         }
-        let mut files: Vec<_> =
-            needed.into_iter().filter(|(file, bytes)| 2 * bytes >= file_bytes(*file)).collect();
+        let mut files: Vec<_> = needed.into_iter().filter(|(file, bytes)| is_kept(*file, *bytes)).collect();
         common::cold::sort_by_key(&mut files, |(_, bytes)| Reverse(*bytes));
         files.into_iter().take(EARLIER_FILES_MAX).map(|(file, _)| file).collect()
     }
