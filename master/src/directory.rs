@@ -5,6 +5,7 @@ pub mod backup;
 pub mod credential;
 pub(crate) mod recover;
 pub(crate) mod seed;
+pub(crate) mod version_limits;
 
 use crate::config::{CREDENTIAL_FILE, Config, FOUNDING_FILE};
 use crate::raft::peers::{Peers, needs_credential};

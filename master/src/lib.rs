@@ -105,6 +105,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     log.ensure_continues(state_machine.applied())?;
     log.report_entries_after(state_machine.applied());
     disk_space.balance();
+    let version_limits = directory::version_limits::load(&config.dir)?;
     let is_new = log.is_new();
     let (state, images, last_entry) =
         (state_machine.shared(), state_machine.images(), state_machine.last_entry());
@@ -171,7 +172,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     ));
     common_net::task::spawn(tasks::handover::watch_disk_space(leader.clone(), disk_space));
     common_net::task::spawn(segments.clone().keep_end_recorded());
-    tokio::spawn(tasks::version_upgrade::raise(master.clone()));
+    tokio::spawn(tasks::version_upgrade::run(master.clone(), config.rules, version_limits));
     common_net::task::spawn(tasks::membership::watch(master.clone()));
     common_net::task::spawn(certificates::rotation::follow(master.clone()));
     common_net::task::spawn(certificates::enable::run(master.clone(), rollout));

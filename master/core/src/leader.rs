@@ -25,6 +25,7 @@ mod reports;
 mod stops;
 mod strip_requests;
 mod suspicions;
+mod version_limits;
 
 pub use cache_leases::{CacheBounds, CacheLeases, ChangeAuthor};
 pub use conversions::{ConversionLimits, Conversions};
@@ -41,6 +42,7 @@ pub use reports::{CorruptionReport, Judgement, ReplicaReport};
 pub use stops::StopCheck;
 pub use strip_requests::StoreObservations;
 pub use suspicions::{PROPOSAL_TIMEOUT, Suspicions};
+pub use version_limits::{VersionAnswer, VersionLimits};
 
 use common::limits::ORPHAN_MS;
 use common::{ClientId, Time};

@@ -1,4 +1,4 @@
-//! The state machine version with which a new cluster serves its first request.
+//! The state machine version with which a new cluster serves its first request, and what holds it.
 
 use crate::support::test_cluster::connect;
 use crate::support::wait::until;
@@ -54,4 +54,34 @@ fn a_new_cluster_serves_without_a_master_and_assumes_nothing_of_its_version() {
 
     cluster.start("m3").unwrap();
     until("the masters keep the old version", || version_after_start(&mut cluster, &[]) == LATEST);
+}
+
+#[test]
+fn the_limit_of_a_removed_master_outlasts_restarts_until_the_others_name_a_version() {
+    let dir = TempDir::new().unwrap();
+    let mut cluster = new_cluster(&dir, Security::Closed);
+    let (home, rest) = (cluster.dir().to_owned(), ["m1", "m2"]);
+    let set_rules = |name: &str, rules: u16| {
+        let config = home.join(name).join("config.toml");
+        let others = std::fs::read_to_string(&config).unwrap();
+        std::fs::write(&config, format!("rules = {rules}\n{others}")).unwrap();
+    };
+    set_rules("m3", LATEST - 1);
+    assert_eq!(version_after_start(&mut cluster, &["m1", "m2", "m3"]), LATEST - 1);
+    until("the limit is not saved", || {
+        rest.iter().all(|name| home.join(name).join("data/rules-of-others").exists())
+    });
+    cluster.kill("m3").unwrap();
+    runtime()
+        .block_on(async { connect(cluster.client_config().unwrap()).await.remove_master(3).await.unwrap() });
+
+    // A cluster without stores serves only after its leader has chosen the version.
+    rest.iter().for_each(|name| cluster.kill(name).unwrap());
+    assert_eq!(version_after_start(&mut cluster, &rest), LATEST - 1);
+
+    for name in rest {
+        cluster.kill(name).unwrap();
+        set_rules(name, LATEST);
+    }
+    assert_eq!(version_after_start(&mut cluster, &rest), LATEST);
 }
