@@ -6,7 +6,9 @@ pub(crate) mod attempts;
 pub(crate) mod holders;
 pub(crate) mod index;
 pub(crate) mod jobs;
+mod old_copies;
 pub mod placement;
+pub(crate) mod record;
 pub(crate) mod removals;
 pub(crate) mod table;
 
@@ -19,11 +21,17 @@ use common::wire::strips::CodedConfig;
 use common::{ChunkHandle, Code, Epoch, FileId, Mutant, Refusal, ServerId, SessionId, StoreId};
 use holders::ChunkStores;
 use placement::{PlacementHint, PlacementRequest, UsableSpace, place_within};
+use record::AttainedReplicas;
 use table::Coding;
 
 impl Metadata {
     pub fn chunk(&self, handle: ChunkHandle) -> Option<&Chunk> {
         self.chunks.get(&handle)
+    }
+
+    /// Whether a store should have this replica or strip.
+    pub fn uses_copy(&self, store: StoreId, copy: ChunkHandle) -> bool {
+        self.chunks.contains_key(&copy.chunk()) && self.chunks.copies(copy.chunk()).contains(&(store, copy))
     }
 
     /// The configuration of a chunk, without `wait_ms`, which only the leader knows. Stores need
@@ -123,10 +131,23 @@ impl Metadata {
         let handle = self.chunks.allocate_handle();
         let primary = members[0];
         let epoch = Epoch::first(self.generation);
+        // A replica whose server is down or full counts as lost. One for which no server exists is a wish.
+        let is_whole = members.len() == request.replicas;
+        let servers = if is_whole { 0 } else { self.stores.servers_in_use(request.label) };
+        let attained = AttainedReplicas::new(self.rules, members.len().max(servers), want);
         let set = self.chunks.intern_set(members);
         self.chunks.put(
             handle,
-            Chunk { epoch, length: 0, file, replica_set: set, primary, replication: want, sealed: false },
+            Chunk {
+                epoch,
+                length: 0,
+                file,
+                replica_set: set,
+                primary,
+                replication: want,
+                sealed: false,
+                attained,
+            },
         );
         Ok(handle)
     }
@@ -181,7 +202,7 @@ impl Metadata {
         self.chunks.put(handle, chunk);
         self.repairs.cancel(handle);
         self.abandon_job(handle);
-        self.discard_old_copies(handle);
+        self.discard_copies_of_earlier_epochs(handle, None);
         self.config_for_store(handle)
     }
 

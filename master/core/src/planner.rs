@@ -25,7 +25,7 @@ pub use traffic::Traffic;
 pub use view::{KnownStores, StoreView};
 
 use crate::{Chunk, ChunkStores, Metadata};
-use common::{ChunkHandle, Code, Mutant, StoreId};
+use common::{ChunkHandle, Code, Feature, Mutant, StoreId};
 use spread::Spread;
 
 /// The reason shown while a repair waits for other copies to finish.
@@ -54,6 +54,9 @@ pub enum Flaw {
     WrongLabel,
     /// One of the chunk's stores is much fuller than another store in the cluster.
     Unbalanced,
+    /// A store has an old copy for which the chunk has no use. This comes after the moves, which can build
+    /// on such a copy.
+    Leftover,
     /// Too few stores are left to read the chunk. This comes last, since nothing can be done until a store
     /// returns.
     Unreadable,
@@ -62,7 +65,7 @@ pub enum Flaw {
 impl Flaw {
     /// Whether the flaw neither endangers the chunk nor blocks anybody.
     pub fn can_wait(self) -> bool {
-        matches!(self, Flaw::WrongLabel | Flaw::Unbalanced)
+        matches!(self, Flaw::WrongLabel | Flaw::Unbalanced | Flaw::Leftover)
     }
 }
 
@@ -71,6 +74,8 @@ impl Flaw {
 pub enum Step {
     /// Remove these replicas.
     Remove(Vec<StoreId>),
+    /// Begin a new epoch with the same stores, which deletes the needless old copies.
+    DiscardOldCopies,
     /// Make this replica the primary, so that it can be the copy source, or the old primary can be replaced.
     MakePrimary(StoreId),
     Copy {
@@ -105,6 +110,8 @@ pub enum BlockReason {
     NoSpace,
     /// No store within the chunk's label has enough space.
     NoSpaceInLabel,
+    /// A replica that the chunk has never had would make a store nearly full.
+    NoSpaceForWish,
     /// The only possible targets are in racks that already hold their share of the chunk.
     NoRack,
     /// The masters would refuse the step with this code.
@@ -128,6 +135,9 @@ impl BlockReason {
             }
             BlockReason::NoSpaceInLabel => {
                 "no other server within its label is up and could take it without becoming nearly full; add one, or change the label with `cairn admin policy`"
+            }
+            BlockReason::NoSpaceForWish => {
+                "it wants more replicas than it ever had, and no server could take one without becoming nearly full; add a disk, or lower the replication with `cairn admin policy --existing`"
             }
             BlockReason::NoRack => {
                 "it would no longer survive the loss of a rack; add a server in a rack that has less of this chunk"
@@ -196,8 +206,8 @@ impl<'a> Planner<'a> {
             match case.step(flaw, salt) {
                 Ok(step) => return Plan::Step(flaw, step),
                 Err(reason) if reason.is_transient() => return Plan::Blocked(flaw, reason),
-                // The stores are as even as the rules for this chunk allow.
-                Err(_) if flaw == Flaw::Unbalanced => {}
+                // The stores are as even as the rules for this chunk allow, and an old copy can wait.
+                Err(_) if matches!(flaw, Flaw::Unbalanced | Flaw::Leftover) => {}
                 // The health report shows crowded racks anyway, so a blocked label move is the more useful
                 // reason.
                 Err(reason) if matches!(plan, Plan::NoFlaw | Plan::Blocked(Flaw::Crowded, _)) => {
@@ -235,9 +245,14 @@ impl ChunkPlanner<'_> {
             Flaw::WrongLabel => {
                 !self.members().all(|id| self.is_in_label(id)) && !Mutant::LabelForgotten.on()
             }
+            Flaw::Leftover => {
+                self.state.has(Feature::NeedlessCopies)
+                    && !self.state.needless_copies(self.handle, None).is_empty()
+            }
             _ => self.chunk.length > 0 && self.members().any(|id| self.needs_rebalance(id)),
         };
-        let of_chunk = [Flaw::Crowded, Flaw::WrongLabel, Flaw::Unbalanced].into_iter().filter(has);
+        let of_chunk =
+            [Flaw::Crowded, Flaw::WrongLabel, Flaw::Unbalanced, Flaw::Leftover].into_iter().filter(has);
         marked.into_iter().chain(flaws_of_set(self.holders, self.stores)).chain(of_chunk)
     }
 

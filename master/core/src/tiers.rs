@@ -141,6 +141,7 @@ impl Metadata {
         let chunk = self.chunks[&handle].clone();
         let before = self.chunks.coding(handle).map_or(chunk.replication, |coding| coding.replicas);
         let replicas = replicas.max(before.min(MIN_REPLICAS as u8));
+        let chunk = Chunk { attained: chunk.attained.with_wanted(self.rules, before, replicas), ..chunk };
         match chunk.code().zip(self.chunks.coding(handle)) {
             Some((code, coding)) => {
                 let stores = self.chunks.holders(&chunk).stores().to_vec();

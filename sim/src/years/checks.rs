@@ -88,6 +88,11 @@ impl<'a> Placement<'a> {
             < self.code.map_or(self.cluster.file(self.handle).replicas, ErasureCode::strips)
     }
 
+    /// Whether the chunk has all the replicas that it ever had, so that another one would be no repair.
+    fn has_lost_nothing(&self) -> bool {
+        self.code.is_none() && self.live_stores().count() >= self.cluster.file(self.handle).attained
+    }
+
     fn needs_repair_or_move(&self) -> bool {
         self.is_degraded() || self.stores.iter().any(|id| self.must_leave(*id))
     }
@@ -139,7 +144,8 @@ pub fn check_command(cluster: &Cluster, command: &Command) {
         "{handle} would survive fewer lost servers"
     );
     assert!(after.fatal_rack_losses() >= racks_min || is_marked, "{handle} would survive fewer lost racks");
-    if is_decoded || from.is_some_and(|from| is_up(cluster, from)) && !is_marked {
+    let is_wish = from.is_none() && after.code.is_none() && before.has_lost_nothing();
+    if is_decoded || is_wish || from.is_some_and(|from| is_up(cluster, from)) && !is_marked {
         let incoming = cluster.incoming_bytes();
         for id in after.stores.iter().filter(|id| is_decoded || !before.stores.contains(id)) {
             let used = cluster.disk(*id).used() + incoming.get(id).unwrap_or(&0) + after.bytes_per_store();
@@ -160,6 +166,7 @@ pub fn check_settled(cluster: &mut Cluster, directories: &[String]) {
         check_no_move_left(&chunk);
         check_no_strips_left(&chunk);
     }
+    check_no_copy_left(cluster);
     let down = cluster.disks().filter(|(id, _)| !is_up(cluster, *id)).map(|(id, _)| (id, 0)).collect();
     let view =
         LeaderView { down_ms: down, repairs: cluster.pending_repairs.clone(), ..LeaderView::default() };
@@ -187,6 +194,25 @@ pub fn check_settled(cluster: &mut Cluster, directories: &[String]) {
     }
 }
 
+/// Checks that a disk keeps an unused copy only if a store of its chunk is down, or if it could stand in for
+/// a lost replica.
+fn check_no_copy_left(cluster: &Cluster) {
+    let server = |id: StoreId| cluster.disk(id).register.server_uuid;
+    for (id, disk) in cluster.disks().filter(|(id, _)| is_up(cluster, *id)) {
+        for copy in disk.copies().filter(|copy| !cluster.state.uses_copy(id, *copy)) {
+            assert!(cluster.state.chunk(copy.chunk()).is_some(), "{id} keeps the deleted {copy}");
+            let chunk = Placement::of(cluster, copy.chunk());
+            let is_apart = !copy.is_strip() && chunk.stores.iter().all(|other| server(*other) != server(id));
+            let can_stand_in =
+                chunk.code.is_none() && !chunk.has_lost_nothing() && (is_apart || chunk.stores.len() == 1);
+            assert!(
+                can_stand_in || chunk.live_stores().count() < chunk.stores.len(),
+                "{id} keeps {copy} for nothing"
+            );
+        }
+    }
+}
+
 /// Checks that no repair or move is left that would clearly improve this chunk's placement.
 fn check_no_move_left(chunk: &Placement) {
     let (cluster, handle, bytes) = (chunk.cluster, chunk.handle, chunk.bytes_per_store());
@@ -196,7 +222,12 @@ fn check_no_move_left(chunk: &Placement) {
         |id: &StoreId| is_up(cluster, *id) && !chunk.is_drained(*id) && !chunk.stores.contains(id);
     for (to, disk) in cluster.disks().filter(|(id, _)| is_candidate(id) && chunk.fatal_server_losses() > 0) {
         let neighbours: Vec<StoreId> = chunk.live_stores().filter(|id| server(*id) == server(to)).collect();
-        let can_repair = neighbours.is_empty() && has_space(disk.register.capacity, disk.used(), bytes);
+        let fits = if chunk.has_lost_nothing() {
+            has_headroom(cluster, to, disk.used() + bytes)
+        } else {
+            has_space(disk.register.capacity, disk.used(), bytes)
+        };
+        let can_repair = neighbours.is_empty() && fits;
         assert!(
             !chunk.is_degraded() || !can_repair,
             "{handle} lacks a replica or strip that {to} could take"

@@ -6,7 +6,7 @@ use common::wire::chunk_master::{Register, StoreReply};
 use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Owner, Policy, RepairItem};
 use common::wire::space::ColdPolicy;
 use common::wire::strips::JobReport;
-use common::{ChunkHandle, ClientId, Epoch, RequestId, Span, StoreId, Time};
+use common::{ChunkHandle, ClientId, Epoch, Feature, RequestId, Span, StoreId, Time};
 use master_core::leader::{Conversions, NextRepair, Repairs, StoreObservations};
 use master_core::{
     CodingJob, Command, ExpiryCutoffs, JobPlan, LogCommand, Metadata, ReclaimSearch, Reply, report_cutoff_ns,
@@ -28,6 +28,9 @@ const QUIET_PERIOD: Span = Span::from_ms(12_000);
 const SETTLES_WITHIN: Span = Span::from_ms(900_000);
 /// The chance that a copy or a part of a job ends in a round.
 const COMPLETION_CHANCE: f64 = 0.6;
+/// With one seed in this many, finished copies fail to join their chunks, each with the chance below.
+const SEEDS_PER_FAILING_JOINS: u64 = 7;
+const JOIN_FAILURE_CHANCE: f64 = 0.2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskCondition {
@@ -51,6 +54,11 @@ impl Disk {
         self.used
     }
 
+    /// The replicas and strips on the disk, also those that no chunk uses.
+    pub fn copies(&self) -> impl Iterator<Item = ChunkHandle> {
+        self.copies.keys().copied()
+    }
+
     fn put(&mut self, copy: ChunkHandle, bytes: u64, epoch: Epoch) {
         self.used =
             self.used + bytes - self.copies.insert(copy, (bytes, epoch)).map_or(0, |(bytes, _)| bytes);
@@ -63,6 +71,8 @@ pub struct File {
     directory: String,
     label: String,
     pub replicas: usize,
+    /// How many of these replicas the file has had. The others are only wished for.
+    pub attained: usize,
 }
 
 pub struct Cluster {
@@ -88,6 +98,7 @@ pub struct Cluster {
     request_count: u64,
     /// The last repair attempt whose target the state machine chose, as versions without the planner do.
     last_unplanned_repair: u64,
+    has_failing_joins: bool,
 }
 
 impl Cluster {
@@ -114,6 +125,7 @@ impl Cluster {
             last_proposal_at: now,
             request_count: 0,
             last_unplanned_repair: 0,
+            has_failing_joins: seed.is_multiple_of(SEEDS_PER_FAILING_JOINS),
         }
     }
 
@@ -225,9 +237,20 @@ impl Cluster {
             for handle in handles {
                 let (before, new) =
                     (self.file(handle), self.new_file(directory, self.file(handle).path.clone()));
-                self.files.insert(handle, File { replicas: new.replicas.max(before.replicas.min(2)), ..new });
+                let replicas = new.replicas.max(before.replicas.min(2));
+                self.files.insert(handle, File { replicas, attained: before.attained, ..new });
+                self.count_replicas(handle);
             }
         }
+    }
+
+    /// Updates `File::attained` after a change of a chunk's stores or policy.
+    fn count_replicas(&mut self, handle: ChunkHandle) {
+        let config = self.state.config(handle).expect("it exists");
+        let present = if config.code().is_none() { config.members.len() } else { 0 };
+        self.files
+            .entry(handle)
+            .and_modify(|file| file.attained = file.attained.max(present).min(file.replicas));
     }
 
     /// The label of the stores on which a chunk should be placed.
@@ -243,7 +266,13 @@ impl Cluster {
     fn new_file(&self, directory: &str, path: String) -> File {
         let policy = self.policies.get(directory).cloned().unwrap_or_default();
         let replicas = policy.replication.unwrap_or(REPLICATION_DEFAULT).into();
-        File { path, directory: directory.into(), label: policy.label.unwrap_or_default(), replicas }
+        File {
+            path,
+            directory: directory.into(),
+            label: policy.label.unwrap_or_default(),
+            replicas,
+            attained: replicas,
+        }
     }
 
     /// Stores a file, and returns whether the masters have accepted it. Disk usage is reported first, as it
@@ -272,7 +301,18 @@ impl Cluster {
             .members
             .iter()
             .for_each(|id| self.disks.get_mut(id).expect("it exists").put(handle, length, epoch));
-        self.files.insert(handle, self.new_file(directory, path));
+        let mut file = self.new_file(directory, path);
+        if self.state.has(Feature::WishedReplicas) {
+            let could_have_one = |(id, disk): &(StoreId, &Disk)| {
+                (disk.register.rack.starts_with(&file.label) || disk.label == file.label)
+                    && !self.state.is_declared_lost(*id)
+                    && !self.state.stores().is_drained(*id)
+            };
+            let servers = self.disks().filter(could_have_one).map(|(_, disk)| disk.register.server_uuid);
+            file.attained = servers.collect::<BTreeSet<_>>().len();
+        }
+        self.files.insert(handle, file);
+        self.count_replicas(handle);
         self.report_usage();
         true
     }
@@ -449,8 +489,8 @@ impl Cluster {
         reply
     }
 
-    fn store_copy(&mut self, id: StoreId, copy: ChunkHandle, bytes: u64) {
-        let epoch = self.state.chunk(copy.chunk()).expect("it exists").epoch;
+    fn store_copy(&mut self, id: StoreId, copy: ChunkHandle, bytes: u64, epoch: Epoch) {
+        self.count_replicas(copy.chunk());
         self.disks.get_mut(&id).expect("it exists").put(copy, bytes, epoch);
     }
 
@@ -466,10 +506,17 @@ impl Cluster {
             if self.rng.random_bool(COMPLETION_CHANCE) {
                 let (epoch, replica, attempt) = (repair.epoch, repair.target, repair.attempt);
                 let primary = self.state.chunk(handle).expect("it exists").primary;
-                self.apply(Command::Join { handle, epoch, replica, attempt });
+                let may_fail = self.has_failing_joins && attempt > self.last_unplanned_repair;
+                if may_fail && self.rng.random_bool(JOIN_FAILURE_CHANCE) {
+                    self.add_trace(format!("the copy of {handle} on {replica} does not join"));
+                    self.moved_bytes -= self.length(handle);
+                    self.apply(Command::EndRepair { handle, attempt });
+                } else {
+                    self.apply(Command::Join { handle, epoch, replica, attempt });
+                }
                 let stays = self.state.chunk(handle).is_some_and(|chunk| chunk.primary == primary);
                 assert!(stays, "nobody tells {replica} that it has joined {handle}");
-                self.store_copy(replica, handle, self.length(handle));
+                self.store_copy(replica, handle, self.length(handle), epoch);
                 if attempt > self.last_unplanned_repair {
                     self.check_capacity(replica);
                 }
@@ -492,7 +539,7 @@ impl Cluster {
                         self.apply(report(chunk.primary, JobReport::Switch { length: chunk.length as u32 }));
                     }
                     for (store, copy) in targets {
-                        self.store_copy(store, copy, bytes);
+                        self.store_copy(store, copy, bytes, chunk.epoch);
                         self.check_capacity(store);
                     }
                     self.stats.erasure_jobs += 1;
@@ -508,7 +555,7 @@ impl Cluster {
             let disk = self.disks.get_mut(&store).expect("it exists");
             for removal in removals.iter().filter(|removal| removal.discard) {
                 if let Some((bytes, _)) =
-                    disk.copies.get(&removal.handle).filter(|(_, epoch)| *epoch <= removal.epoch)
+                    disk.copies.get(&removal.handle).filter(|(_, epoch)| *epoch < removal.epoch)
                 {
                     disk.used -= bytes;
                     disk.copies.remove(&removal.handle);

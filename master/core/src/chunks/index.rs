@@ -213,7 +213,16 @@ mod tests {
 
     fn chunk(set: u32, want: u8) -> Chunk {
         let (epoch, file, primary) = (Epoch::first(0), FileId(2), StoreId(1));
-        Chunk { epoch, length: 0, file, replica_set: set, primary, replication: want, sealed: false }
+        Chunk {
+            epoch,
+            length: 0,
+            file,
+            replica_set: set,
+            primary,
+            replication: want,
+            sealed: false,
+            attained: Default::default(),
+        }
     }
 
     /// Chunks are created, change their set, and are deleted, as in a cluster: most new ones have the highest

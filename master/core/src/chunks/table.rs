@@ -4,39 +4,14 @@ use super::holders::ChunkStores;
 use super::index::{ChunkIndex, ReplicaSetKey};
 use super::placement::SCATTER_WIDTH;
 use crate::tree::packed::PackedMap;
-use crate::{Answer, Metadata};
+use crate::{Answer, Chunk, Metadata};
 use bincode::{Decode, Encode};
 use common::wire::client_master::ReplicaCount;
 use common::wire::erasure::CodedTotals;
-use common::{ChunkHandle, Code, Epoch, ErasureCode, FileId, Refusal, StoreId};
+use common::{ChunkHandle, Code, Epoch, ErasureCode, Refusal, StoreId};
 use imbl::OrdMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Chunk {
-    /// The number of the chunk's configuration. It increases when the replicas or the primary change, and
-    /// with each takeover.
-    pub epoch: Epoch,
-    /// Length in bytes: final if the chunk is sealed, else as last reported.
-    pub length: u64,
-    pub file: FileId,
-    /// The id of the chunk's list of stores (`Chunks::holders`).
-    pub replica_set: u32,
-    /// The replica that orders the writes.
-    pub primary: StoreId,
-    /// The configured number of replicas. Higher values stand for an erasure code (`Chunk::code`).
-    pub replication: u8,
-    /// Whether the length is final.
-    pub sealed: bool,
-}
-
-impl Chunk {
-    /// The code, if the chunk has strips instead of replicas. Then it is sealed.
-    pub fn code(&self) -> Option<ErasureCode> {
-        ErasureCode::from_number(self.replication)
-    }
-}
 
 /// The additional record of an erasure-coded chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -238,7 +213,11 @@ impl Chunks {
         self.tables.next_chunk = self.tables.next_chunk.max(last + 1) + more;
     }
 
-    pub fn put(&mut self, handle: ChunkHandle, chunk: Chunk) {
+    pub fn put(&mut self, handle: ChunkHandle, mut chunk: Chunk) {
+        if chunk.code().is_none() {
+            let present = || self.holders(&chunk).replicas().len();
+            chunk.attained = chunk.attained.with_present(present, chunk.replication);
+        }
         let before = self.tables.chunks.insert(handle, chunk.clone());
         self.index.replace(handle, before.as_ref(), Some(&chunk));
         if let Some(before) = before.filter(|before| before.replication != chunk.replication) {

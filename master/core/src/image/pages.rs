@@ -6,7 +6,8 @@
 
 use super::Part;
 use crate::Metadata;
-use crate::chunks::table::{Chunk, ChunkTables, Coding};
+use crate::chunks::record::Chunk;
+use crate::chunks::table::{ChunkTables, Coding};
 use crate::tree::inode::{Inode, RareAttrs};
 use crate::tree::names::{Dentry, NameRun};
 use crate::tree::packed::PackedBlock;

@@ -607,6 +607,7 @@ impl Metadata {
             replica_set: 0,
             replication: want,
             sealed: false,
+            attained: Default::default(),
         };
         let sealed = match copies.latest_strips() {
             Some(strips) => {

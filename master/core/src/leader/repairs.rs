@@ -322,7 +322,7 @@ impl Repairs {
                 let stays = |flaw| match flaw {
                     // The scan finds these chunks again once they can move. Until then, the health report
                     // shows crowded racks.
-                    Flaw::Unbalanced => false,
+                    Flaw::Unbalanced | Flaw::Leftover => false,
                     Flaw::Crowded | Flaw::WrongLabel => {
                         waiting.flaw == Flaw::WrongLabel && !waiting.blocked_reason.is_empty()
                     }

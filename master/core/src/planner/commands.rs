@@ -30,6 +30,7 @@ impl Step {
         let epoch = state.chunks.find(handle)?.epoch;
         Ok(match self {
             Step::Remove(remove) => Command::Reconfigure { handle, epoch, remove, primary: None },
+            Step::DiscardOldCopies => Command::Reconfigure { handle, epoch, remove: vec![], primary: None },
             Step::MakePrimary(store) => {
                 Command::Reconfigure { handle, epoch, remove: vec![], primary: Some(store) }
             }

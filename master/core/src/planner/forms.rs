@@ -133,7 +133,12 @@ pub(super) fn choose_replica_stores(
     fill: FillLimit,
 ) -> Result<Vec<StoreId>, StoreShortage> {
     let coding = case.state.chunks.coding(case.handle).expect("it is coded");
-    let want = usize::from(coding.replicas);
+    // Replicas that the chunk has never had must not make a store nearly full. The planner adds them later.
+    let want = if fill == FillLimit::Uncrowded {
+        coding.replicas.into()
+    } else {
+        case.chunk.attained.of(coding.replicas)
+    };
     // Seed with a store id, not the set number: sets are never deleted, and each conversion back and forth
     // would add two new ones.
     let salt = case.holders.stores()[0].0.into();

@@ -116,7 +116,8 @@ impl Planner<'_> {
         let is_uneven = self.stores.all().any(|(id, _)| self.stores.needs_rebalance(id, ""));
         // A store may have space for some chunks of a crowded set, but not for its first one.
         let is_crowded = || self.state.chunks.index().counts().any(|(of, _)| self.has_underused_rack(of));
-        let limit = if has_labels || is_uneven || is_crowded() { limit } else { 0 };
+        let has_old_copies = !self.state.removals.tables().old_copies.is_empty();
+        let limit = if has_labels || is_uneven || has_old_copies || is_crowded() { limit } else { 0 };
         let (mut found, mut last) = (vec![], after);
         for (handle, chunk) in self.state.chunks.after(after).take(limit) {
             if found.len() >= most {

@@ -33,6 +33,11 @@ impl ChunkPlanner<'_> {
             Flaw::Crowded => self.move_copy(Purpose::Spread, |_| true, salt),
             Flaw::WrongLabel => self.move_copy(Purpose::Label, |id| !self.is_in_label(id), salt),
             Flaw::Unbalanced => self.move_copy(Purpose::Balance, |id| self.needs_rebalance(id), salt),
+            // The takeover in the new epoch would wait for a replica that is down.
+            Flaw::Leftover if self.holders.replicas().iter().any(|id| !self.stores[*id].is_up) => {
+                Err(BlockReason::ReplicaDown)
+            }
+            Flaw::Leftover => Ok(Step::DiscardOldCopies),
         }
     }
 

@@ -20,6 +20,8 @@ const REPAIR_SLOTS: usize = 4;
 pub(super) enum Purpose {
     /// Any store is better than none.
     Repair,
+    /// The chunk gets a replica that it has never had. Any store will do that does not become nearly full.
+    Wish,
     /// The target may be outside the label, and reduce the racks, as long as the chunk still survives the
     /// loss of a rack.
     Drain,
@@ -80,9 +82,17 @@ struct TargetSearch<'a> {
 
 impl ChunkPlanner<'_> {
     pub(super) fn add_replica(self, salt: u64) -> Result<Step, BlockReason> {
-        let mut search = TargetSearch::new(self, Purpose::Repair, salt);
+        let has_lost_one = self.holders.replicas().len() < self.chunk.attained.of(self.chunk.replication);
+        let mut search =
+            TargetSearch::new(self, if has_lost_one { Purpose::Repair } else { Purpose::Wish }, salt);
         search.try_stores(None);
         search.step()
+    }
+
+    /// Whether a server without a replica is in service, however full it is.
+    fn has_spare_server(self) -> bool {
+        let is_spare = |store: &Store| self.members().all(|id| self.stores[id].server != store.server);
+        self.stores.all().any(|(_, store)| store.is_in_service() && is_spare(store))
     }
 
     /// The step that replaces one of the replicas or strips that may leave.
@@ -186,7 +196,7 @@ impl<'a> TargetSearch<'a> {
                 }
                 fit => return fit,
             },
-            Purpose::Drain => true,
+            Purpose::Wish | Purpose::Drain => true,
             Purpose::Spread | Purpose::Label => case.is_in_label(id) && !store.is_suspected,
             // The target must not become the fuller one, or the chunk could move back.
             Purpose::Balance => leaves.map(|from| &case.stores[from]).is_some_and(|from| {
@@ -212,7 +222,7 @@ impl<'a> TargetSearch<'a> {
     /// Whether the purpose allows a step that changes the spread in this way.
     fn is_spread_allowed(&self, before: Spread, after: Spread) -> bool {
         match self.purpose {
-            Purpose::Repair => true,
+            Purpose::Repair | Purpose::Wish => true,
             Purpose::Drain | Purpose::Label => {
                 after.fatal_rack_losses >= before.fatal_rack_losses.min(2)
                     || self.case.stores.racks_in_use(self.case.label) < 2
@@ -261,7 +271,8 @@ impl<'a> TargetSearch<'a> {
         let Some((rank, target, leaves)) = self.best else {
             return Err(match self.purpose {
                 Purpose::Repair if self.is_coded() => BlockReason::NoServerForStrip,
-                Purpose::Repair => BlockReason::Refused(Code::NoServers),
+                Purpose::Wish if case.has_spare_server() => BlockReason::NoSpaceForWish,
+                Purpose::Repair | Purpose::Wish => BlockReason::Refused(Code::NoServers),
                 _ if self.lacks_rack => BlockReason::NoRack,
                 Purpose::Label => BlockReason::NoSpaceInLabel,
                 _ => BlockReason::NoSpace,

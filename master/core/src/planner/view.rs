@@ -40,7 +40,7 @@ pub struct KnownStores {
 pub(crate) enum FillLimit {
     /// Up to the threshold at which trash is deleted early (`CROWDED_PER_MILLE`).
     Uncrowded,
-    /// Up to the limit for new chunks: for missing replicas, and for blocked writers.
+    /// Up to the limit for new chunks: for lost replicas, and for blocked writers.
     Ordinary,
     /// Nearly full: for steps that free more space than they take.
     Reserve,

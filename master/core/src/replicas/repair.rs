@@ -1,11 +1,10 @@
 //! Attempts to add a replica to a chunk or to replace one: numbers the attempt, and changes the replicas when
 //! the copy is complete. The masters remember which removed stores may still have an old copy. Such a store
-//! is the best place for the next replica, since it has the least to copy. When a chunk has all its replicas
-//! again, its old copies are deleted.
+//! is the best place for the next replica, since it has the least to copy.
 
 use crate::chunks::index::ReplicaSetKey;
 use crate::chunks::placement::{PlacementRequest, place_replica};
-use crate::{Answer, Chunk, ChunkStores, CodingJob, Metadata, require, require_rules};
+use crate::{Answer, Chunk, Metadata, require, require_rules};
 use common::limits::{COPIES_FROM_STORE_MAX, MIN_REPLICAS, REPLICATION_MAX};
 use common::wire::chunk_master::{RepairInstruction, StoreReply};
 use common::{ChunkHandle, Code, Epoch, Feature, Mutant, Refusal, StoreId};
@@ -184,9 +183,16 @@ impl Metadata {
         let is_mark = |(other, _): &(ChunkHandle, _)| {
             !self.rules.has(Feature::Planner) || self.repair(*other).is_none()
         };
-        self.chunks.holders(chunk).stores().contains(&from)
+        let holders = self.chunks.holders(chunk);
+        // A wish for more replicas may wait for ever, so it must not keep a corrupt one in its place.
+        let has_only_wishes = || {
+            let replicas = holders.replicas().len();
+            replicas == chunk.attained.of(chunk.replication)
+                && self.staying_stores(handle, chunk).len() == replicas
+        };
+        holders.stores().contains(&from)
             && !self.jobs.contains_key(&handle)
-            && !self.needs_repair(handle)
+            && (!self.needs_repair(handle) || has_only_wishes())
             && self.moving_chunks().filter(is_mark).count() < MARKED_MOVES_MAX
     }
 
@@ -255,29 +261,7 @@ impl Metadata {
         self.chunks.put(handle, chunk);
         self.abandon_job(handle);
         self.removals.forget_old_copy(handle, replica);
-        self.discard_old_copies(handle);
+        self.discard_copies_of_earlier_epochs(handle, replaced);
         self.config_for_store(handle)
-    }
-
-    /// Orders the deletion of a chunk's old copies and strips, if the chunk is fully redundant again.
-    pub(crate) fn discard_old_copies(&mut self, handle: ChunkHandle) {
-        let chunk = &self.chunks[&handle];
-        let epoch = chunk.epoch;
-        let lacks_some = match self.chunks.holders(chunk) {
-            ChunkStores::Replicas { stores, want } => stores.len() < want,
-            ChunkStores::Strips { stores, .. } => stores.iter().any(|store| self.is_declared_lost(*store)),
-        };
-        if lacks_some || matches!(self.jobs.get(&handle), Some(CodingJob::Settling { .. })) {
-            return;
-        }
-        // Spare the target of a running repair, which can have begun before the takeover that ends a job.
-        let joining = self.repair(handle).map(|repair| (repair.target, handle));
-        let old = self.removals.old_copies_and_strips(handle);
-        for (store, copy) in old.into_iter().filter(|old| Some(*old) != joining) {
-            self.removals.forget_old_copy(copy, store);
-            if !self.is_declared_lost(store) {
-                self.removals.order_deletion(store, copy, epoch);
-            }
-        }
     }
 }

@@ -32,6 +32,12 @@ impl Stores {
             || self.get(&id).is_some_and(|store| allows(label, &store.register.rack, self.label(id)))
     }
 
+    /// The number of chunkservers within a label that are neither lost nor drained. They may be down.
+    pub(crate) fn servers_in_use(&self, label: &str) -> usize {
+        let allowed = self.in_use().filter(|(id, _)| self.is_in_label(*id, label));
+        allowed.map(|(_, store)| store.server).collect::<BTreeSet<_>>().len()
+    }
+
     pub(crate) fn record_label(&mut self, rules: Rules, store: StoreId, label: &str) -> Answer<StoreReply> {
         require_rules(rules, Feature::Tiers, "the label of a store")?;
         self.find(store)?;

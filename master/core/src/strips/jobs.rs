@@ -176,7 +176,7 @@ fn switch_stores(state: &mut Metadata, handle: ChunkHandle, plan: JobPlan, codin
         state.removals.forget_old_copy(copy, store);
         state.removals.mark_confirmed(store, copy);
     }
-    state.discard_old_copies(handle);
+    state.discard_copies_of_earlier_epochs(handle, None);
 }
 
 /// A store's tasks in all running jobs.

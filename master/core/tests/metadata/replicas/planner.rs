@@ -1,5 +1,8 @@
 //! The planner's steps, and the entry that swaps one replica for another.
 
+mod old_copies;
+mod wishes;
+
 use crate::driver::{CAPACITY, Driver, create, register};
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::{Register, StoreReply};
@@ -36,6 +39,18 @@ fn add_disk(d: &mut Driver, beside: StoreId) -> StoreId {
         panic!()
     };
     store
+}
+
+/// Gives the file of a chunk this replication, as `cairn admin policy --existing` does.
+fn adopt(d: &mut Driver, handle: ChunkHandle, replication: u8) {
+    let policy = Policy { replication: Some(replication), ..Policy::default() };
+    d.mutate(Mutation::SetPolicy { path: b"/d".into(), policy });
+    let files = vec![d.state.chunk(handle).unwrap().file];
+    assert_eq!(d.mutate(Mutation::AdoptPolicy { files, first: 0 }), MasterReply::Unfinished(vec![]));
+}
+
+fn up(d: &mut Driver, store: StoreId) {
+    d.apply(Command::Register(d.state.store(store).unwrap().register.clone()));
 }
 
 fn down(d: &mut Driver, store: StoreId) {
