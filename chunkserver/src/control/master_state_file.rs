@@ -122,6 +122,8 @@ impl MasterStateFile {
                 return true;
             }
             self.newest = known;
+        } else {
+            report_refusal(masters, store).await;
         }
         self.write_if_due(true);
         false
@@ -230,6 +232,13 @@ impl MasterStateFile {
             self.write();
         }
     }
+}
+
+/// Tells the masters that this store refuses them as outdated, so that their health report can say so.
+pub async fn report_refusal(masters: &Masters, store: StoreId) {
+    let request = StoreRequest::CheckLog { store, last_known: Some(LogEntry::IN_NO_LOG) };
+    // The store repeats this with each attempt to register.
+    let _ = ask(masters, &request, LOG_CHECK_INTERVAL).await;
 }
 
 fn read(dir: &Path) -> StateFileContent {

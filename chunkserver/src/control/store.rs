@@ -2,7 +2,7 @@
 //! responses. `heartbeat.rs` renews its lease (session).
 
 use crate::control::heartbeat::{Lease, STALL_POLL, probe};
-use crate::control::master_state_file::MasterStateFile;
+use crate::control::master_state_file::{MasterStateFile, report_refusal};
 use crate::control::position::PositionReports;
 use crate::control::{
     HEARTBEAT_TIMEOUT, REJOIN_HINT, REQUEST_TIMEOUT, Server, ask, boot_id, callers_file, details, load,
@@ -197,8 +197,10 @@ async fn keep_session(
             }
             NextStep::Retry(reason, pause) => {
                 log_retry_reason(&reason, shard, registration.has_certificate);
-                if matches!(reason, RetryReason::PlainConnection(_)) {
-                    masters.reconnect();
+                match reason {
+                    RetryReason::PlainConnection(_) => masters.reconnect(),
+                    RetryReason::OldMasters(_) => report_refusal(masters, StoreId(shard.meta.store)).await,
+                    _ => {}
                 }
                 tokio::time::sleep(Duration::from_nanos(pause.0)).await;
                 continue;

@@ -129,6 +129,12 @@ pub struct LogEntry {
     pub salt: u64,
 }
 
+impl LogEntry {
+    /// An entry that no log has. A store asks for it to tell the masters that their state is outdated, if it
+    /// has noticed that by something other than their log.
+    pub const IN_NO_LOG: LogEntry = LogEntry { index: 1 << 62, salt: 0 };
+}
+
 /// A store's copy of a chunk, as it is reported to masters that are being recovered.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ReportedChunk {

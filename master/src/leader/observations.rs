@@ -16,6 +16,8 @@ const HEALTHY_AFTER: Duration = Duration::from_secs(30);
 /// A store repeats its report of a corrupt copy every 500 ms. If it has not done so for this time, the copy
 /// was replaced.
 const CORRUPT_REPORT_TTL: Duration = Duration::from_secs(5);
+/// A store repeats its refusal of outdated masters every second. After this time without one, it is down.
+const REFUSAL_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of corrupt copies that are remembered of a store.
 const CORRUPT_COPIES_MAX: usize = 1000;
 /// Maximum number of chunks with different replicas that are remembered.
@@ -74,6 +76,8 @@ struct Observed {
     failure_risks: StartTimes<String>,
     /// Stores that went out of service because of their disk.
     out_of_service: BTreeSet<StoreId>,
+    /// Stores that refuse the masters as outdated, and when they first and last said so.
+    refusing: BTreeMap<StoreId, (Instant, Instant)>,
     /// Copies that did not match their checksums.
     corrupt: BTreeMap<StoreId, BTreeMap<ChunkHandle, CorruptCopy>>,
     /// Chunks whose replicas were found to differ during erasure coding: the time of discovery, and the last
@@ -107,6 +111,7 @@ impl Observations {
         let suspected = state.all_stores().filter(|(_, store)| store.suspected).map(|(id, _)| id).collect();
         let mut observed = self.0.lock();
         observed.out_of_service.retain(|id| down.contains(id));
+        observed.refusing.retain(|_, (_, last)| last.elapsed() < REFUSAL_TTL);
         update(&mut observed.down_stores, down);
         observed.on_suspected(suspected, Instant::now());
         update(&mut observed.silent_masters, silent_masters);
@@ -138,7 +143,22 @@ impl Observations {
 
     /// A store has ended its lease because its disk has failed or is stalled.
     pub fn on_out_of_service(&self, store: StoreId) {
-        self.0.lock().out_of_service.insert(store);
+        let mut observed = self.0.lock();
+        // A store that refuses the masters ends its lease in the same way.
+        if !observed.refusing.contains_key(&store) {
+            observed.out_of_service.insert(store);
+        }
+    }
+
+    /// A store has asked whether the log has an entry. If that is missing, the store refuses the masters.
+    pub fn on_log_checked(&self, store: StoreId, is_entry_missing: bool) {
+        let (mut observed, now) = (self.0.lock(), Instant::now());
+        if is_entry_missing {
+            observed.refusing.entry(store).or_insert((now, now)).1 = now;
+            observed.out_of_service.remove(&store);
+        } else {
+            observed.refusing.remove(&store);
+        }
     }
 
     /// A store reports that its copy of a chunk does not match its checksums.
@@ -210,6 +230,7 @@ impl Observations {
             term_age_ms: led_ms,
             down_ms: down.map(|id| (id, observed.down_stores.get(&id).map_or(0, elapsed_ms))).collect(),
             out_of_service: observed.out_of_service.clone(),
+            refusing_ms: observed.refusing.iter().map(|(id, (first, _))| (*id, elapsed_ms(first))).collect(),
             suspected_ms: ages(&observed.suspected),
             corrupt_counts: observed.corrupt.iter().map(corrupt).collect(),
             still_corrupt: observed.still_corrupt(Instant::now()),

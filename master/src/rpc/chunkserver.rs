@@ -166,7 +166,6 @@ impl Rpc {
                     .await?
             }
             StoreRequest::Corrupt { store, handle, epoch } => {
-                self.leader.observations.on_corruption(store, handle);
                 self.replace_corrupt_replica(store, handle, epoch, true).await?
             }
             StoreRequest::Figures { store, session, figures, scrub_per_mille } => {
@@ -327,8 +326,12 @@ impl Rpc {
         };
         let lacks = lacks
             .map_err(|error| refused(Refusal::new(Code::Busy, format!("read the Raft log: {error}"))))?;
+        if self.leader.state().store(store).is_some() {
+            self.leader.observations.on_log_checked(store, lacks);
+        }
         if lacks {
-            tracing::error!(%store, entry = heard.map(|entry| entry.index), "this master lacks changes that were acknowledged, says a \
+            let entry = heard.filter(|entry| *entry != LogEntry::IN_NO_LOG).map(|entry| entry.index);
+            tracing::error!(%store, entry, "this master lacks changes that were acknowledged, says a \
                 store: a master was started from an old copy of its directory. Stop the masters (docs/backup.md)");
         }
         let last = *self.last_entry.lock();
@@ -392,11 +395,14 @@ impl Rpc {
     ) -> StoreResult {
         let term = self.leader.begin_term_if_new();
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
+        let report = CorruptionReport { store, handle, epoch, is_self_reported: by_itself };
+        if report.is_damage(&self.leader.state()) {
+            self.leader.observations.on_corruption(store, handle);
+        }
         let corrupt = self.leader.observations.corrupt_copies_of(handle);
-        let decided = self.leader.decide(|leadership, state, now| {
-            let report = CorruptionReport { store, handle, epoch, is_self_reported: by_itself };
-            leadership.on_corruption(now, state, report, &corrupt)
-        });
+        let decided = self
+            .leader
+            .decide(|leadership, state, now| leadership.on_corruption(now, state, report, &corrupt));
         let decision = decided.map_err(refused)?;
         if matches!(decision, Decision::Propose(_)) {
             tracing::warn!(%store, %handle, by_itself, "a replica or strip is corrupt: replacing it");

@@ -164,6 +164,12 @@ fn stores_do_not_follow_a_master_that_was_started_from_an_old_copy_of_its_direct
     std::fs::rename(&copy, &data).unwrap();
     c.cluster.start("m1").unwrap();
     until("a store follows the outdated master", || stores.iter().all(|store| complaints(store) > 0));
+    until("health does not name the refusal of the stores", || {
+        let health = String::from_utf8(c.cairn(&["admin", "health"]).stdout).unwrap();
+        health.contains("MASTERS_OUTDATED")
+            && !health.contains("SERVERS_FEW")
+            && !health.contains("DISK_FAILED")
+    });
     // The stores still know this after a restart.
     until("a store does not save the state of the masters' log", || remembered() != before);
     c.cluster.kill("cs1").unwrap();

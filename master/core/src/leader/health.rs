@@ -5,6 +5,7 @@
 
 mod next_failure;
 mod quotas;
+mod racks;
 mod snapshots;
 
 use crate::chunks::attempts::RepairAttempts;
@@ -58,6 +59,8 @@ pub struct LeaderView {
     pub down_ms: BTreeMap<StoreId, u64>,
     /// Stores that went out of service by themselves, because their disk had failed or was stalled.
     pub out_of_service: BTreeSet<StoreId>,
+    /// How long each store has refused the masters, because they lack changes that it knows of.
+    pub refusing_ms: BTreeMap<StoreId, u64>,
     /// How long each suspected store has been suspected.
     pub suspected_ms: BTreeMap<StoreId, u64>,
     /// For each store with corrupt copies within `CORRUPTION_WINDOW_MS`: their number, and the age of the
@@ -113,7 +116,10 @@ struct AffectedChunks {
 }
 
 impl AffectedChunks {
-    fn problem(self, code: &str, remedy: String) -> Option<Problem> {
+    fn problem(self, code: &str, mut remedy: String, view: &LeaderView) -> Option<Problem> {
+        if self.down_stores.iter().any(|id| view.refusing_ms.contains_key(id)) {
+            remedy = "Stores of these files refuse the masters. Follow the remedy of MASTERS_OUTDATED, and declare no store lost.".into();
+        }
         let AffectedChunks { chunks, age_ms: ms, files, has_strips, .. } = self;
         let strips = " A coded chunk counts as one replica more than the strips that it can still lose.";
         let remedy = remedy + if has_strips { strips } else { "" };
@@ -229,18 +235,22 @@ impl HealthCheck<'_> {
     /// and the space that is left for files.
     pub fn report(&self, view: &LeaderView) -> HealthReport {
         let (space, is_full) = self.space_for_files();
-        let mut problems = self.chunk_problems(view);
+        let mut problems = Vec::from_iter(self.outdated_masters(view));
+        problems.extend(self.chunk_problems(view));
         problems.extend(self.stalled_repair(view));
         problems.extend(self.corruption_problem(view));
         problems.extend(self.lasting_corruption(view));
         problems.extend(self.different_replicas(view));
         problems.extend(master_problems(view));
         problems.extend(self.store_problems(view));
-        problems.extend(match self.too_few_servers() {
-            Some(few) => few_servers_problem(few, view),
-            None => space_problem(&space, is_full, view),
-        });
-        problems.extend(self.label_space_problem(view));
+        // More servers or space are no remedy while stores stay away from the masters.
+        if view.refusing_ms.is_empty() {
+            problems.extend(match self.too_few_servers() {
+                Some(few) => few_servers_problem(few, view),
+                None => space_problem(&space, is_full, view),
+            });
+            problems.extend(self.label_space_problem(view));
+        }
         problems.extend(quotas::low_quotas(self.state, view));
         problems.extend(snapshots::late_mirrors(self.state, view));
         problems.extend(snapshots::many_snapshots(self.state, view));
@@ -252,6 +262,12 @@ impl HealthCheck<'_> {
         let counts = self.chunks.replica_counts(|store| !view.down_ms.contains_key(&store));
         let chunks = counts.into_iter().map(|c| (c.want, c.live, c.chunks)).collect();
         HealthReport { problems, chunks, usable_free: space.free }
+    }
+
+    fn outdated_masters(&self, view: &LeaderView) -> Option<Problem> {
+        let stores = self.with_store_names(view.refusing_ms.iter().map(|(id, ms)| (*id, *ms)));
+        let remedy = "These stores refuse the masters, which lack changes that were acknowledged: a master was started from an old copy of its directory, or has lost the end of its log. Stop all masters, and start or restore them from the newest directory (docs/backup.md).";
+        problem_of("MASTERS_OUTDATED", Severity::Critical, stores, remedy)
     }
 
     /// The policy of the root directory, and the number of replicas that it wants.
@@ -379,9 +395,9 @@ impl HealthCheck<'_> {
             )
         };
         let all = [
-            lost.problem("DATA_LOST", restore),
-            unavailable.problem("DATA_UNAVAILABLE", start),
-            single.problem("ONE_REPLICA", start_others),
+            lost.problem("DATA_LOST", restore, view),
+            unavailable.problem("DATA_UNAVAILABLE", start, view),
+            single.problem("ONE_REPLICA", start_others, view),
         ];
         all.into_iter().flatten().collect()
     }
@@ -511,11 +527,6 @@ impl HealthCheck<'_> {
     fn lasting_corruption(&self, view: &LeaderView) -> Option<Problem> {
         let members =
             |handle| self.chunks.get(&handle).map_or(&[][..], |chunk| self.chunks.holders(chunk).replicas());
-        let is_used_strip = |store: StoreId, strip: ChunkHandle| {
-            strip.is_strip()
-                && self.chunks.contains_key(&strip.chunk())
-                && self.chunks.copies(strip.chunk()).contains(&(store, strip))
-        };
         // Only a few chunks are moved at a time. While any corrupt copy is being replaced, the rest are just
         // queued.
         let moves = &self.repairs.tables().moves;
@@ -526,7 +537,7 @@ impl HealthCheck<'_> {
         let can_be_copied = |handle| members(handle).iter().any(|m| is_sound((*m, handle)));
         let stays = |(store, handle): &(StoreId, ChunkHandle)| {
             members(*handle).contains(store) && !(is_replacing && can_be_copied(*handle))
-                || is_used_strip(*store, *handle)
+                || handle.is_strip() && self.state.uses_copy(*store, *handle)
         };
         let lasting =
             view.still_corrupt.iter().filter(|(copy, ms)| **ms >= PERSISTENT_AFTER_MS && stays(copy));
@@ -562,7 +573,8 @@ impl HealthCheck<'_> {
                 || self.stores.is_in_maintenance(id, view.now_ns)
                 || self.stores.is_drained(id) && !holds_chunks(id)
         };
-        let missed = view.down_ms.iter().filter(|(id, _)| !is_expected(**id));
+        let missed =
+            view.down_ms.iter().filter(|(id, _)| !is_expected(**id) && !view.refusing_ms.contains_key(id));
         let has_failed_disk = self.has_failed_disk(view);
         let (failed, down): (Vec<_>, Vec<_>) =
             missed.map(|(id, ms)| (*id, *ms)).partition(|(id, _)| has_failed_disk(*id));
@@ -636,38 +648,6 @@ impl HealthCheck<'_> {
         let items = others.flat_map(|(version, ids)| ids.iter().map(move |id| item(version, *id))).collect();
         let remedy = format!("Most chunkservers have version {most}. Install one version on all servers.");
         problem_of("VERSIONS_MIXED", Severity::Warning, items, remedy)
-    }
-
-    /// The racks in use, if drains or losses have left too few to put each replica in its own rack. A cluster
-    /// that never had enough racks is not reported.
-    fn too_few_racks(&self) -> Option<BTreeSet<&str>> {
-        let (policy, wanted) = self.root_policy();
-        let label = policy.label.as_deref().unwrap_or("");
-        let racks_of = |is_counted: &dyn Fn(StoreId) -> bool| -> BTreeSet<&str> {
-            let counted =
-                self.stores.all().filter(|(id, _)| is_counted(*id) && self.stores.is_in_label(*id, label));
-            counted.map(|(_, store)| store.register.rack.as_str()).collect()
-        };
-        let all = racks_of(&|_| true).len() as u64;
-        let used = racks_of(&|id| !self.stores.is_declared_lost(id) && !self.stores.is_drained(id));
-        let is_accepted = self.has_few_servers_on_purpose() && used.len() as u64 >= self.servers_in_use();
-        ((used.len() as u64) < wanted.min(all) && !is_accepted).then_some(used)
-    }
-
-    /// Whether replicas have to share racks, because fewer racks are in use than before.
-    pub fn has_few_racks(&self) -> bool {
-        self.too_few_racks().is_some()
-    }
-
-    fn few_racks_problem(&self, view: &LeaderView) -> Option<Problem> {
-        let racks = self.too_few_racks()?;
-        let (_, wanted) = self.root_policy();
-        let count = racks.len() as u64;
-        let racks = racks.into_iter().map(String::from).collect();
-        let remedy = format!(
-            "Files want {wanted} replicas, so replicas share racks, and one failure can hit several. Add a server in another rack, or correct `rack` in the configurations."
-        );
-        Some(problem("RACKS_FEW", Severity::Warning, count, view.few_racks_ms.unwrap_or(0), racks, remedy))
     }
 }
 

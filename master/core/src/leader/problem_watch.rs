@@ -99,6 +99,7 @@ fn problem_text(Problem { code, items, count, .. }: &Problem) -> String {
         "SPACE_FULL" => "no new chunk can be stored".into(),
         "SPACE_LOW" => "little space is left".into(),
         "SERVERS_FEW" => "too few servers are up for new chunks".into(),
+        "MASTERS_OUTDATED" => "stores refuse the masters, which lack acknowledged changes".into(),
         "MASTERS_FEW" => "the failure of one master or host would stop the cluster".into(),
         "REPLICAS_FEW" => "the cluster has too few chunkservers".into(),
         "RACKS_FEW" => "replicas have to share racks".into(),

@@ -31,6 +31,14 @@ pub struct CorruptionReport {
     pub is_self_reported: bool,
 }
 
+impl CorruptionReport {
+    /// Whether a store has found damage on its disk. A store also reports each strip that it is asked for and
+    /// lacks, such as one of an abandoned job, since only the masters know whether it should have it.
+    pub fn is_damage(&self, state: &Metadata) -> bool {
+        self.is_self_reported && state.uses_copy(self.store, self.handle)
+    }
+}
+
 /// The leader's reaction to a report.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Judgement {

@@ -163,7 +163,7 @@ impl Leadership {
     ) -> Answer<Decision> {
         let handle = strip.chunk();
         let epoch = state.chunks.find(handle)?.epoch;
-        require(state.chunks.copies(handle).contains(&(store, strip)), Code::StaleEpoch, strip)?;
+        require(state.uses_copy(store, strip), Code::StaleEpoch, strip)?;
         let waits = state.jobs.contains_key(&handle) || self.failed_jobs.paused_until.contains_key(&handle);
         // This rebuild would fail again, and delay the repair that gives the chunk replicas
         // (`planner/steps.rs`).

@@ -2,6 +2,7 @@
 
 mod next_failure;
 mod problems;
+mod racks;
 
 use crate::driver::{Driver, create};
 use common::StoreId;

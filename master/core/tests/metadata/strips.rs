@@ -8,7 +8,7 @@ use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::erasure::ErasurePolicy;
 use common::wire::strips::{JobFailure, JobReport, RememberedCluster, ReportedStrip};
 use common::{ChunkHandle, Code, Epoch, ErasureCode, StoreId, Time};
-use master_core::leader::{Conversions, StoreObservations};
+use master_core::leader::{Conversions, CorruptionReport, StoreObservations};
 use master_core::recovery::StoreSurvey;
 use master_core::{Command, Decision, JobPlan, LeaderView, Metadata, Reply};
 use std::collections::BTreeSet;
@@ -373,4 +373,48 @@ fn the_list_of_a_store_has_each_of_its_replicas_and_strips_once() {
     }
     assert!(pages.len() > 1);
     assert_eq!(pages.concat(), expected);
+}
+
+#[test]
+fn a_missing_strip_is_damage_only_on_the_store_that_should_have_it() {
+    let mut c = Converting::new();
+    let damaged = |c: &Converting| {
+        let handle = c.replicas.handle.strip(0);
+        let report = |store| CorruptionReport { store, handle, epoch: Epoch(0), is_self_reported: true };
+        (1..=7).map(StoreId).filter(|store| report(*store).is_damage(&c.d.state)).collect::<Vec<_>>()
+    };
+    assert_eq!(damaged(&c), []);
+    c.build(0..6);
+    c.ask_for_switch().unwrap();
+    assert_eq!(damaged(&c), [c.stores[0]]);
+}
+
+/// Carries out a job for a coded chunk, and returns the stores that are then told to delete a strip.
+fn stores_freed_by(c: &mut Converting, plan: JobPlan) -> BTreeSet<StoreId> {
+    let handle = c.replicas.handle;
+    let epoch = c.d.state.config(handle).unwrap().epoch;
+    c.d.apply(Command::Recode { handle, epoch, plan: plan.clone() });
+    c.epoch = epoch.next();
+    plan.targets(handle).into_iter().for_each(|(store, _)| drop(c.report(store, JobReport::Built)));
+    c.epoch = c.epoch.next();
+    c.report(c.d.state.config(handle).unwrap().primary, JobReport::TakenOver);
+    let deletes_strip = |removal: &ReplicaRemoval| removal.discard && removal.handle.is_strip();
+    (1..=7)
+        .map(StoreId)
+        .filter(|store| c.d.state.removals_for(*store, 10).0.iter().any(deletes_strip))
+        .collect()
+}
+
+#[test]
+fn replaced_strips_are_deleted_while_a_strip_or_replica_is_lacking() {
+    let mut c = Converting::new();
+    c.build(0..6);
+    c.ask_for_switch().unwrap();
+    let (stores, lost) = (c.stores.clone(), c.stores[5]);
+    c.d.apply(Command::StoreDown { store: lost, session: c.d.state.stores().session_of(lost).unwrap() });
+    c.d.mutate(Mutation::DeclareLost { store: lost });
+    let spare = (1..=7).map(StoreId).find(|store| !stores.contains(store)).unwrap();
+    assert_eq!(stores_freed_by(&mut c, JobPlan::Rebuild { position: 0, store: spare }), [stores[0]].into());
+    let two_of_three = JobPlan::Decode { stores: stores[..2].to_vec(), is_urgent: true };
+    assert_eq!(stores_freed_by(&mut c, two_of_three).len(), 6);
 }

@@ -2,10 +2,9 @@
 //! servers have addresses that only their own machine reaches. An administrator can accept the size of a
 //! small cluster.
 
-use super::{HealthCheck, LeaderView, is_low_space, problem, short_list};
+use super::{HealthCheck, LeaderView, problem, short_list};
 use crate::ChunkStores;
 use crate::stores::AcceptedClusterSize;
-use common::ServerId;
 use common::limits::MIN_REPLICAS;
 use common::wire::health::{Problem, Severity};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,9 +60,7 @@ impl HealthCheck<'_> {
 
     /// The number of chunkservers that are not lost or drained, within the root directory's label.
     pub(super) fn servers_in_use(&self) -> u64 {
-        let label = self.root_policy().0.label.unwrap_or_default();
-        let allowed = self.stores.in_use().filter(|(id, _)| self.stores.is_in_label(*id, &label));
-        allowed.map(|(_, store)| store.server).collect::<BTreeSet<ServerId>>().len() as u64
+        self.stores.servers_in_use(&self.root_policy().0.label.unwrap_or_default()) as u64
     }
 
     /// The highest replication among the root policy and all chunks. If the root has a label, only its policy
@@ -152,26 +149,6 @@ impl HealthCheck<'_> {
         );
         let found = format!("{servers} of {needed} servers");
         Some(problem("REPLICAS_FEW", Severity::Warning, 1, 0, vec![found], remedy))
-    }
-
-    /// Reports if the servers have space for new chunks, but in too few racks.
-    fn full_racks(&self) -> Option<Problem> {
-        let (policy, _) = self.root_policy();
-        let replicas = self.stores.replicas_for(&policy);
-        let (space, spread) =
-            (self.stores.space_for(replicas, &policy), self.stores.space_across_racks(replicas, &policy)?);
-        if is_low_space(&space) || !is_low_space(&spread) {
-            return None;
-        }
-        // The bottleneck racks are those with no more free space than can be stored across racks.
-        let racks =
-            self.stores.space_of_racks(&policy).into_iter().filter(|(_, rack)| rack.free <= spread.free);
-        let racks: Vec<String> = racks.map(|(name, _)| name.into()).collect();
-        let (when, mib) = (if spread.free == 0 { "now" } else { "soon" }, space.free >> 20);
-        let remedy = format!(
-            "New chunks will {when} have several replicas in one rack, so the failure of that rack would make writes wait. In this way, {mib} MiB can still be stored. Add a server or a disk to the full racks, or delete files."
-        );
-        Some(problem("RACK_FULL", Severity::Warning, racks.len().max(1) as u64, 0, racks, remedy))
     }
 
     /// Reports racks that hold more strips of a chunk than its parity covers. That happens if a repair or

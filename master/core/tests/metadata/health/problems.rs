@@ -368,6 +368,18 @@ fn too_few_servers_for_new_chunks_are_reported() {
 }
 
 #[test]
+fn stores_that_refuse_outdated_masters_are_not_blamed() {
+    let mut d = cluster();
+    (1..=3).for_each(|store| down(&mut d, StoreId(store)));
+    let mut view = without(&[(1, 5), (2, 5), (3, 5)]);
+    view.refusing_ms = view.down_ms.clone();
+    assert_eq!(codes(&d, &view), ["MASTERS_OUTDATED", "DATA_UNAVAILABLE"]);
+    assert!(!named(&d, &view, "DATA_UNAVAILABLE").remedy.contains("accept-loss"));
+    view.refusing_ms.remove(&StoreId(3));
+    assert_eq!(named(&d, &view, "STORE_DOWN").items, ["s3 of cs3"]);
+}
+
+#[test]
 fn late_scrubs_mixed_versions_and_few_racks_are_reported() {
     let mut d = cluster();
     let day = 24 * HOUR;
