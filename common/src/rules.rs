@@ -200,4 +200,12 @@ features! {
     /// Old copies that no repair can use are deleted even while their chunk lacks a replica or strip, and
     /// none is deleted while too few replicas are live.
     NeedlessCopies = 15,
+    /// The ownership of a file with several names follows a rename, and leaves a deleted tree. New contents
+    /// get the policy of the directory in their path, but such a file never gets a lower replication.
+    Homes = 15,
+    /// A deleted tree goes into the trash if any of its directories has one, and so do the old contents of a
+    /// file with several names.
+    TrashOfAnyPolicy = 15,
+    /// A chunk that adopts a lower replication stops asking for replicas that it does not have.
+    WithdrawnWishes = 15,
 }

@@ -383,6 +383,8 @@ pub enum MasterRequest {
         root: FileId,
         file: FileId,
     },
+    /// A page of the files that `Mutation::AdoptPolicy` would change. Earlier builds refuse it with `BadBody`.
+    Survey(Box<super::space::PolicySurvey>),
 }
 
 impl MasterRequest {
@@ -556,6 +558,7 @@ pub enum MasterReply {
     SnapshotsOf(Box<snapshots::DirectorySnapshots>),
     Mirrors(Vec<snapshots::MirrorStatus>),
     Parent(FileId),
+    Survey(super::space::SurveyPage),
 }
 
 impl MasterReply {

@@ -1,8 +1,9 @@
 //! Space accounting and storage tiers: reports and policies for administrators.
 
+use super::client_master::Policy;
 use super::path::PathBytes;
 use super::reply_types::{Quota, Usage};
-use crate::{FileId, StoreId};
+use crate::{FileId, ServerId, StoreId};
 use bincode::{Decode, Encode};
 
 /// Space usage in bytes, by category. Each byte counts in the first category that applies. Holes and extended
@@ -57,6 +58,49 @@ pub const ADOPTING_FILES_MAX: usize = 256;
 /// One `Mutation::AdoptPolicy` changes at most this many chunks of each file.
 pub const ADOPTED_CHUNKS_MAX: u32 = 64;
 
+/// The fields of `MasterRequest::Survey`.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct PolicySurvey {
+    /// The survey covers the files that have a name below this directory.
+    pub directory: FileId,
+    /// The masters answer as if `Mutation::SetPolicy` had given the directory this policy.
+    pub proposed: Option<Policy>,
+    /// The first inode of the page: 0, or `next` of the page before.
+    pub from: FileId,
+}
+
+/// An answer to `MasterRequest::Survey`. All fields are about the inodes of this page.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct SurveyPage {
+    /// The number of file names below the directory.
+    pub names: u64,
+    /// The files that `Mutation::AdoptPolicy` would change.
+    pub files: Vec<FileId>,
+    /// The space that these files would need in each label.
+    pub growth: Vec<Growth>,
+    /// `None` in the last page.
+    pub next: Option<FileId>,
+}
+
+/// The new replicas that the stores of a label would get.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Growth {
+    pub label: String,
+    /// The length of all these replicas.
+    pub needed_bytes: u64,
+    pub servers: Vec<ServerRoom>,
+}
+
+/// The two limits on a server's share of a `Growth`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ServerRoom {
+    pub server: ServerId,
+    /// What the server's stores in the label can take before they are nearly full.
+    pub free_bytes: u64,
+    /// The length of the chunks that need a replica, and have none on these stores.
+    pub eligible_bytes: u64,
+}
+
 /// Where the files below a directory go when their data has not changed for some time.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ColdPolicy {
@@ -74,4 +118,10 @@ pub struct TierReport {
     pub cold_policy: Option<ColdPolicy>,
     /// The stores that have a label of their own.
     pub labels: Vec<(StoreId, String)>,
+}
+
+/// Whether a policy's `label` allows a store in `rack` whose own label is `own`.
+#[inline]
+pub fn label_allows(label: &str, rack: &str, own: &str) -> bool {
+    rack.starts_with(label) || own == label
 }

@@ -2,7 +2,8 @@
 //! name ends with the last version that used it. This code never changes, because masters replay old entries.
 
 use crate::Metadata;
-use common::wire::client_master::WriteReport;
+use common::wire::client_master::{Policy, WriteReport};
+use common::{Feature, FileId};
 
 /// Applies a report of writes before `Feature::WriterSetsTimes`. `mtime_ns` is the file's modification time
 /// so far.
@@ -18,4 +19,10 @@ pub(crate) fn apply_write_report_v2(state: &mut Metadata, report: &WriteReport, 
 pub(crate) fn times_after_write_v9(mtime_ns: i64, ctime_ns: i64, at_ns: i64) -> (i64, i64) {
     let mtime_ns = if mtime_ns > at_ns && mtime_ns <= ctime_ns { mtime_ns + 1 } else { at_ns };
     (mtime_ns, ctime_ns.max(mtime_ns))
+}
+
+/// The stamp for new contents before `Feature::Homes`. `last` is the last inode on their path that exists.
+pub(crate) fn stamp_for_put_v14(state: &Metadata, last: FileId) -> Policy {
+    let has_home = state.rules.has(Feature::PoliciesOfLinks) && !state.tree.is_directory(last);
+    state.tree.policy_of(state.tree.home(last).filter(|_| has_home).unwrap_or(last))
 }

@@ -16,6 +16,7 @@ mod legacy;
 mod namespace;
 mod objects;
 pub mod planner;
+mod policies;
 mod replicas;
 mod requests;
 mod sharing;
@@ -44,6 +45,7 @@ pub use namespace::ledger::crowded::{ReclaimFinding, ReclaimSearch};
 pub use namespace::sizes::{largest_entries, paths_of_directories};
 pub use namespace::unnamed::{orphan_cutoff_ns, report_cutoff_ns};
 pub use planner::{BUSY_TEXT, OLD_COPY_DOWN_TEXT, REPLICA_DOWN_TEXT};
+pub use policies::survey::survey_policies;
 pub use requests::command;
 pub use requests::command::{
     AccessCommand, AuthorityKey, Command, ExpiryCutoffs, InitialMember, JobPlan, LogCommand, NewEvent,

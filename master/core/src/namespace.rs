@@ -361,8 +361,8 @@ impl Metadata {
                 _ => self.discard_entry(to_parent, &to_name, now),
             }
         }
-        self.tree.unlink(from_parent, &from_name, now);
-        self.tree.link(to_parent, to_name, id, now);
+        let moving = self.tree.take_name(from_parent, &from_name, now);
+        self.tree.put_name(self.rules, moving, to_parent, to_name, now);
         Ok(MasterReply::Attr(self.attr(id)))
     }
 
@@ -383,10 +383,10 @@ impl Metadata {
         let (above_one, above_other) = (both(one_parent), both(other_parent));
         self.within_quotas(other_parent, weights[1], weights[0], |dir| above_one.contains(&dir))?;
         self.within_quotas(one_parent, weights[0], weights[1], |dir| above_other.contains(&dir))?;
-        self.tree.unlink(one_parent, &one_name, now);
-        self.tree.unlink(other_parent, &other_name, now);
-        self.tree.link(one_parent, one_name, other, now);
-        self.tree.link(other_parent, other_name, one, now);
+        let one = self.tree.take_name(one_parent, &one_name, now);
+        let other = self.tree.take_name(other_parent, &other_name, now);
+        self.tree.put_name(self.rules, other, one_parent, one_name, now);
+        self.tree.put_name(self.rules, one, other_parent, other_name, now);
         Ok(MasterReply::Done)
     }
 
@@ -460,12 +460,29 @@ impl Metadata {
         Ok(MasterReply::Attr(self.attr(parent)))
     }
 
-    /// Removes a name, which goes into the trash with its inode, unless the directory's policy switches that
-    /// off. Earlier versions only keep the last name of an inode.
+    /// Whether the current change puts what it deletes from this directory into the trash.
+    fn keeps_deleted(&self, directory: FileId) -> bool {
+        self.tree.has_trash(directory) || self.access.history_keepers.is_change_by_keeper()
+    }
+
+    /// The path under which the trash keeps a name that is deleted by `path`, if it keeps it.
+    fn path_in_trash(&self, parent: FileId, name: &[u8], path: &[u8]) -> Option<Vec<u8>> {
+        if self.keeps_deleted(parent) {
+            return Some(path.to_vec());
+        }
+        // An empty directory is kept, too: the paths of the files that a mount has deleted there begin at it.
+        let id = self.tree.child(parent, name)?;
+        (self.rules.has(Feature::TrashOfAnyPolicy) && self.tree.switches_trash_on(id)).then(|| {
+            // The path must not begin at a directory above, which would be deleted without a trace.
+            let whole = self.tree.path_of(id).filter(|whole| Route::of(whole).is_ok());
+            whole.unwrap_or_else(|| path.to_vec())
+        })
+    }
+
+    /// Removes a name, which goes into the trash with its inode, if its directory or any directory within it
+    /// has a trash. Earlier versions only keep the last name of an inode.
     pub(crate) fn delete_entry(&mut self, parent: FileId, name: &[u8], path: &[u8], now: i64) {
-        if self.tree.policy_of(parent).trash == Some(false)
-            && !self.access.history_keepers.is_change_by_keeper()
-        {
+        let Some(path) = self.path_in_trash(parent, name, path) else {
             let body = self.tree.child(parent, name).map(|old| &self.tree.inodes()[&old].body);
             if self.rules.has(Feature::TrashGrace)
                 && matches!(body, Some(Body::Directory { entries: 1.., .. }))
@@ -475,14 +492,14 @@ impl Metadata {
                 return self.unnamed.put_orphan(top, self.clock_ns, UnnamedReason::Open);
             }
             return self.discard_entry(parent, name, now);
-        }
+        };
         let (old, named) = self.remove_entry(parent, name, now);
         if named && !self.rules.has(Feature::TrashKeepsNames) {
             return;
         }
         // For a hard link, the path starts at its directory, which decides which limited clients see the
         // trash entry.
-        let path = if named { entry_path(parent, name) } else { path.to_vec() };
+        let path = if named { entry_path(parent, name) } else { path };
         let quota = self.quotas_to_charge(parent).first().copied();
         self.trash.add((self.clock_ns, old), TrashRecord { path, deleted_ns: now }, quota);
     }

@@ -124,12 +124,13 @@ impl Metadata {
 
     /// Changes the entries of a directory but preserves `Origin::Put`, so that an implicit directory is still
     /// removed with its last entry.
-    fn change_keeping_origin(&mut self, directory: FileId, change: impl FnOnce(&mut Metadata)) {
+    fn change_keeping_origin<T>(&mut self, directory: FileId, change: impl FnOnce(&mut Metadata) -> T) -> T {
         let origin = self.tree.inodes()[&directory].origin();
-        change(self);
+        let done = change(self);
         if origin == Origin::Put {
             self.tree.change(directory, |inode| inode.set_origin(origin));
         }
+        done
     }
 
     /// Panics if tags or origins contradict the inodes.

@@ -4,6 +4,7 @@
 
 mod attribute_totals;
 mod data_times;
+mod homes;
 pub(crate) mod inode;
 mod name;
 pub(crate) mod names;
@@ -16,10 +17,10 @@ pub(crate) mod uploads;
 
 use crate::{Answer, ROOT};
 use attribute_totals::AttributeTotals;
-use common::limits::{CHUNK_BYTES_MAX, PATH_BYTES_MAX, REPLICATION_DEFAULT};
+use common::limits::PATH_BYTES_MAX;
 use common::wire::client_master::{Policy, SetTime};
 use common::wire::path::Route;
-use common::{Code, Feature, FileId, Refusal, Rules};
+use common::{Code, FileId, Refusal};
 use data_times::DataTimes;
 use imbl::OrdMap;
 use inode::{Body, FileBody, FilePart, Inode, NO_PARENT, RareAttrs};
@@ -54,17 +55,6 @@ pub(crate) struct Tree {
     changed_inodes: Vec<(FileId, bool)>,
     /// Unnamed inodes whose totals or extended attributes the current log entry has changed.
     resized_orphans: Vec<FileId>,
-}
-
-/// The policy that applies where no directory sets another one.
-fn default_policy() -> Policy {
-    Policy {
-        replication: Some(REPLICATION_DEFAULT),
-        chunk_bytes: Some(CHUNK_BYTES_MAX),
-        memory: Some(false),
-        label: Some(String::new()),
-        trash: Some(true),
-    }
 }
 
 /// The sticky bit: in such a directory, users can remove only what they own.
@@ -122,6 +112,17 @@ impl Tree {
             at = or_not_found(child, path)?;
         }
         Ok(at)
+    }
+
+    /// The last inode on a path that exists, after the directory through which the path reaches it.
+    pub fn existing_end(&self, path: &[u8]) -> Answer<(Option<FileId>, FileId)> {
+        let route = route(path)?;
+        let (mut above, mut at) = (None, self.walk(route.from, &[], path)?);
+        for name in route.names {
+            let Some(child) = self.child(at, name) else { break };
+            (above, at) = (Some(at), child);
+        }
+        Ok((above, at))
     }
 
     pub fn directory_at(&self, path: &[u8]) -> Answer<FileId> {
@@ -241,10 +242,10 @@ impl Tree {
 
     /// The directories that name an inode.
     pub fn parents(&self, id: FileId) -> Vec<FileId> {
-        let home = self.inodes.get(&id).map_or(NO_PARENT, |inode| inode.parent);
-        match self.extras.get(&id).map(|e| &e.links_by_dir).filter(|names| !names.is_empty()) {
-            Some(names) => names.iter().map(|(parent, _)| *parent).collect(),
-            None => Some(home).into_iter().filter(|home| *home != NO_PARENT).collect(),
+        let owner = self.inodes.get(&id).map(|inode| inode.parent);
+        match self.links_by_dir(id) {
+            [] => owner.into_iter().filter(|owner| *owner != NO_PARENT).collect(),
+            names => names.iter().map(|(parent, _)| *parent).collect(),
         }
     }
 
@@ -402,9 +403,9 @@ impl Tree {
         self.upwards(id).any(|at| at == root)
     }
 
-    /// The path of an inode, if it has a name. If renames have made the path longer than requests may
-    /// contain, it is `...` and the last names. For each name, this searches a whole directory, so it is for
-    /// administrators only, not for the data path.
+    /// The path of an inode in its home, if it has a live name. If renames have made the path longer than
+    /// requests may contain, it is `...` and the last names. For each name, this searches a whole directory,
+    /// so it is for administrators only, not for the data path.
     pub fn path_of(&self, id: FileId) -> Option<Vec<u8>> {
         let (top, path) = self.path_from_top(id)?;
         absolute_path(top, path)
@@ -451,7 +452,7 @@ impl Tree {
     ) -> Option<(FileId, Vec<u8>)> {
         let mut names: Vec<Vec<u8>> = vec![];
         let mut at = id;
-        for parent in self.ancestors(id) {
+        for parent in self.home(id).into_iter().flat_map(|home| self.upwards(home)) {
             if names.iter().map(|n| n.len() + 1).sum::<usize>() > PATH_BYTES_MAX {
                 names.push(b"...".to_vec());
                 names.reverse();
@@ -463,34 +464,5 @@ impl Tree {
         names.push(vec![]);
         names.reverse();
         Some((at, names.join(&b'/')))
-    }
-
-    /// The policy in effect at a path, with every field set.
-    pub fn policy_at(&self, rules: Rules, path: &[u8]) -> Answer<Policy> {
-        let route = route(path)?;
-        let mut at = self.walk(route.from, &[], path)?;
-        for name in route.names {
-            match self.child(at, name) {
-                Some(child) => at = child,
-                None => break,
-            }
-        }
-        Ok(self.policy_of(self.policy_source(rules, at)))
-    }
-
-    /// Where the search for an inode's policies begins: at the inode, unless its owning directory is in a
-    /// deleted tree, and it has a name in a live directory.
-    pub fn policy_source(&self, rules: Rules, id: FileId) -> FileId {
-        let directories = self.extras.get(&id).map_or(&[][..], |extra| &extra.links_by_dir);
-        if directories.len() < 2 || !rules.has(Feature::PoliciesOfLinks) || self.is_live(id) {
-            return id;
-        }
-        directories.iter().map(|(at, _)| *at).find(|at| self.is_live(*at)).unwrap_or(id)
-    }
-
-    /// The policy in effect for an inode. Each field comes from the nearest directory that sets it.
-    pub fn policy_of(&self, id: FileId) -> Policy {
-        let own = self.upwards(id).filter_map(|at| self.policies.get(&at));
-        own.chain([&default_policy()]).fold(Policy::default(), Policy::or)
     }
 }

@@ -71,6 +71,7 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Tiers(_)
         | MasterReply::Events(_)
         | MasterReply::Unfinished(_)
+        | MasterReply::Survey(_)
         | MasterReply::Version(_)
         | MasterReply::Xattrs(_)
         | MasterReply::Orphans(_)

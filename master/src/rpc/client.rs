@@ -15,7 +15,7 @@ use master_core::leader::Leadership;
 use master_core::leader::WantedRange;
 use master_core::{
     Answerer, ClientScope, Command, Decision, Description, Metadata, Reply, Requester, describe_mutation,
-    largest_entries, paths_of_directories, require,
+    largest_entries, paths_of_directories, require, survey_policies,
 };
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -29,6 +29,8 @@ pub(super) const UNSUPPORTED: &str = "not all masters know it yet";
 const PROPOSAL_SETTLED_AFTER: Duration = Duration::from_secs(4);
 /// Space that stores have freed is counted after this time at the latest.
 const SPACE_REPORT_DELAY: Duration = Duration::from_secs(2);
+/// The inodes, links and chunks that one page of a survey examines.
+const SURVEY_STEPS_MAX: usize = 65_536;
 
 /// The authorized sender of a client request.
 pub(super) struct Caller<'a> {
@@ -138,6 +140,15 @@ impl Rpc {
                     largest_entries(state, &path, limit).map(MasterReply::Largest)
                 })
                 .await
+            }
+            MasterRequest::Survey(ref survey) => {
+                if let Some(refusal) = self.recall_for(caller.asker, &request).await? {
+                    return Ok(refusal);
+                }
+                let survey = survey.clone();
+                self.slow_query(move |state, _| survey_policies(state, &survey, wall_ns(), SURVEY_STEPS_MAX))
+                    .await
+                    .map(MasterReply::Survey)
             }
             MasterRequest::Paths { directories } => {
                 self.slow_query(|state, _| Ok(MasterReply::Paths(paths_of_directories(state, directories))))

@@ -46,6 +46,22 @@ impl Rpc {
         }
     }
 
+    /// Waits until the directories are returned that a slow query needs. Returns a refusal if that takes too
+    /// long.
+    pub(super) async fn recall_for(
+        &self,
+        asker: Requester,
+        request: &MasterRequest,
+    ) -> RpcResult<Option<MasterReply>> {
+        let until = Instant::now() + RECALL_TIMEOUT;
+        while let Some(conflict) = self.query(|state| Ok(state.delegation_conflict(asker, request))).await? {
+            if !self.delegations.wait_for_return(conflict, until).await {
+                return Ok(Some(still_delegated(&conflict)));
+            }
+        }
+        Ok(None)
+    }
+
     /// An uncached lookup may be an `open` by a mount of an earlier build, which needs
     /// `Attr::shift_if_overwritten`. Later builds undo the shift.
     fn for_earlier_mounts(&self, mut reply: MasterReply) -> MasterReply {

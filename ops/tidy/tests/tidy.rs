@@ -117,7 +117,7 @@ const LAYERS: &[Layers] = &[
     },
     Layers {
         krate: "master/core",
-        order: "leader planner image events answers objects sharing namespace legacy tiers snapshots replicas strips chunks access stores requests tree small_map",
+        order: "leader planner image events answers objects sharing namespace policies legacy tiers snapshots replicas strips chunks access stores requests tree small_map",
         // A description of a request names the code that finds what mounts must invalidate
         // (`AffectedEntries`), so that all that is known of a request stands in one place.
         exceptions: &[("requests", "sharing")],

@@ -37,7 +37,9 @@ impl Metadata {
             MasterRequest::Config { handle, snapshot } => {
                 self.config_unless_lost(self.chunk_as_of(snapshot, handle)).map(MasterReply::Config)
             }
-            MasterRequest::Policy { path } => self.tree.policy_at(self.rules, &path).map(MasterReply::Policy),
+            MasterRequest::Policy { path } => {
+                Ok(MasterReply::Policy(self.shown_policy(self.tree.existing_end(&path)?.1)))
+            }
             MasterRequest::Usage { path } => self.usage_of(&path).map(MasterReply::Usage),
             MasterRequest::Space { path } => self.space_at(&path).map(MasterReply::Space),
             MasterRequest::RoomFor { file, length, start, end } => {

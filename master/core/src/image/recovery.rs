@@ -597,7 +597,7 @@ impl Metadata {
             MasterReply::Refused { code, about, .. } => return Err(Refusal::new(code, about)),
             other => panic!("unexpected reply to `Create`: {other:?}"),
         };
-        let want = self.file_policies[&self.tree.inodes()[&file].policy].replication.unwrap_or(1);
+        let want = self.stamp_of(&self.tree, file).replication.unwrap_or(1);
         let (epoch, members) = (Epoch::first(self.generation).next(), copies.replicas());
         let mut chunk = Chunk {
             epoch,

@@ -289,7 +289,7 @@ impl Conversions {
             return None;
         }
         let holders = state.chunks.holders(chunk);
-        let (policy, changed_ns) = policy_of(state, handle, chunk, policies)?;
+        let (policy, changed_ns) = erasure_and_data_time(state, handle, chunk, policies)?;
         let recent = |pause| {
             self.last_jobs.get(&handle).filter(|last_job| last_job.is_backing_off(now, pause, changed_ns))
         };
@@ -371,8 +371,8 @@ impl Conversions {
                 None => Some(JobPlan::Decode { stores, is_urgent: false }),
             };
             if let Some(plan) = plan {
-                let changed_ns =
-                    policy_of(state, handle, chunk, &mut PolicyCache::new()).map_or(0, |(_, ns)| ns);
+                let changed_ns = erasure_and_data_time(state, handle, chunk, &mut PolicyCache::new())
+                    .map_or(0, |(_, ns)| ns);
                 let failures =
                     self.last_jobs.get(&handle).map_or(0, |last_job| last_job.failures(changed_ns));
                 self.last_jobs.insert(
@@ -414,7 +414,7 @@ fn stores_for(
 /// The erasure policy of a chunk's file, and the time of its last data change. An unnamed file has no policy,
 /// since its writer may still declare its length. A file that exists only in a snapshot gets the policy of
 /// its directory in that snapshot.
-fn policy_of(
+fn erasure_and_data_time(
     state: &Metadata,
     handle: ChunkHandle,
     chunk: &Chunk,
@@ -422,11 +422,9 @@ fn policy_of(
 ) -> Option<(ErasurePolicy, i64)> {
     let tree = state.tree_of_chunk(handle, chunk)?;
     let changed_ns = tree.data_time_ns(chunk.file)?;
-    let source = tree.policy_source(state.rules, chunk.file);
-    let Some(inode) = state.tree.inodes().get(&chunk.file) else {
-        return Some((policy::of_inode(state, tree, source)?, changed_ns));
-    };
-    let directory = if source == chunk.file { inode.parent } else { source };
-    let of_directory = || policy::of_inode(state, tree, directory).filter(|_| tree.is_live(directory));
-    Some(((*policies.entry(directory).or_insert_with(of_directory))?, changed_ns))
+    let asked = || state.asked_of(tree, chunk.file)?.erasure();
+    // Only the live tree is cached, since a directory can have another place in each snapshot.
+    let policy =
+        state.tree.home(chunk.file).map_or_else(asked, |home| *policies.entry(home).or_insert_with(asked));
+    Some((policy?, changed_ns))
 }

@@ -132,6 +132,6 @@ impl Metadata {
             _ => policy.clone(),
         };
         self.tree.set_policy(id, policy);
-        Ok(MasterReply::Policy(self.tree.policy_at(self.rules, path)?))
+        Ok(MasterReply::Policy(self.tree.policy_of(id)))
     }
 }

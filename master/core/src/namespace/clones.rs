@@ -43,7 +43,7 @@ impl Metadata {
         let (epoch, primary, members) =
             (chunk.epoch, chunk.primary, self.chunks.holders(chunk).replicas().to_vec());
         self.check_clone_target(file, at, chunk.length)?;
-        let policy = &self.file_policies[&self.tree.inodes()[&file].policy];
+        let policy = self.stamp_of(&self.tree, file);
         let label = policy.label.as_deref().unwrap_or("");
         let suits = |id: &StoreId| self.stores.contains_key(id) && self.stores.is_in_label(*id, label);
         // A coded chunk has no replicas, and its `replication` fits no policy.

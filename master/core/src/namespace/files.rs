@@ -11,6 +11,7 @@ use crate::tree::{refuse, require_at, route};
 use crate::{Answer, Metadata, require};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Owner, Policy, WriteReport};
+use common::wire::path::entry_path;
 use common::{ChunkHandle, ClientId, Code, Feature, FileId, Refusal};
 
 /// The mode and owner that a request gives a file. `mode` can contain flags besides the permission bits.
@@ -63,7 +64,7 @@ impl Metadata {
         chunk: Option<PlacementHint>,
         now: i64,
     ) -> Answer<MasterReply> {
-        let (policy, route) = (self.tree.policy_at(self.rules, path)?, route(path)?);
+        let (policy, route) = (self.stamp_for_put(path)?, route(path)?);
         let destination = Destination::new(&self.tree, route.from, &route.names);
         self.check_new_put_quotas(&destination, announced.unwrap_or(0))?;
         let id = self.new_file_with_chunk(Inode::file(0o600, now, 0), policy, chunk)?;
@@ -75,7 +76,7 @@ impl Metadata {
 
     /// Creates a file with the policy of a directory, for a name that is not known yet.
     pub(crate) fn reserve_file(&mut self, like: &[u8], hint: PlacementHint, now: i64) -> Answer<MasterReply> {
-        let policy = self.tree.policy_at(self.rules, like)?;
+        let policy = self.stamp_for_put(like)?;
         let id = self.new_file_with_chunk(Inode::file(0o600, now, 0), policy, Some(hint))?;
         self.unnamed.put(id, self.clock_ns, UnnamedReason::Upload);
         self.attr_and_last_chunk(id)
@@ -122,7 +123,7 @@ impl Metadata {
         hint: PlacementHint,
         room: UsableSpace,
     ) -> Answer<ChunkHandle> {
-        let policy = self.file_policies[&self.tree.inodes()[&id].policy].clone();
+        let policy = self.stamp_of(&self.tree, id).clone();
         self.check_inode_quotas(id, demand)?;
         self.new_chunk(id, &policy, hint, room)
     }
@@ -177,16 +178,22 @@ impl Metadata {
         inode.set_mode(permissions(mode));
         self.tree.put_inode(file, inode.with_owner(owner, &self.tree.inodes()[&parent]));
         let mut names = vec![(parent, name.clone())];
+        // The old contents are deleted under one name, after they have lost the others.
+        let (mut last, mut last_path) = ((parent, name.clone()), path.to_vec());
         if let Some(old) = rewritten {
             names = self.tree.names_of(old, parent, &name);
             self.copy_attributes(file, old, owner);
-            for (dir, other) in names.iter().filter(|(dir, other)| (*dir, other) != (parent, &name)) {
+            self.raise_replication(file, self.replication_floor(old));
+            if let Some(other) = self.other_name_with_trash(parent, &names) {
+                (last, last_path) = (other.clone(), entry_path(other.0, &other.1));
+            }
+            for (dir, other) in names.iter().filter(|other| **other != last) {
                 self.tree.unlink(*dir, other, now);
             }
         }
         if old.is_some() {
             if self.rules.has(Feature::Replace) {
-                self.delete_entry(parent, &name, path, now)
+                self.delete_entry(last.0, &last.1, &last_path, now)
             } else {
                 self.discard_entry(parent, &name, now)
             }
@@ -199,6 +206,19 @@ impl Metadata {
             self.inherit_acl(parent, file);
         }
         Ok(MasterReply::Attr(self.attr(file)))
+    }
+
+    /// The name under which the trash keeps the old contents of a file, if a put replaces them through a
+    /// directory that has no trash.
+    fn other_name_with_trash<'a>(
+        &self,
+        through: FileId,
+        names: &'a [(FileId, Vec<u8>)],
+    ) -> Option<&'a (FileId, Vec<u8>)> {
+        if !self.rules.has(Feature::TrashOfAnyPolicy) || self.keeps_deleted(through) {
+            return None;
+        }
+        names.iter().find(|(at, _)| self.tree.is_live(*at) && self.tree.has_trash(*at))
     }
 
     /// Whether a writer's declared length is plausible. The masters know the lengths of all chunks but the

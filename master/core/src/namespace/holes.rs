@@ -45,7 +45,7 @@ impl Metadata {
         if hole.handle != ChunkHandle::HOLE {
             return Ok(MasterReply::Chunk(self.chunk_info(id, index)?));
         }
-        let policy = self.file_policies[&self.tree.inodes()[&id].policy].clone();
+        let policy = self.stamp_of(&self.tree, id).clone();
         let whole = policy.chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);
         let from = (offset / whole * whole).max(start);
         let to = (offset / whole * whole + whole).min(start + hole.length);

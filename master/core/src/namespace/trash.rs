@@ -430,6 +430,7 @@ impl Metadata {
         self.trash.take((0, key.1));
         self.forget_unnamed(key.1);
         self.tree.link(parent, name, key.1, now);
+        self.return_links_to(key.1);
         Ok(key.1)
     }
 

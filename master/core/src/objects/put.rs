@@ -169,7 +169,7 @@ impl Metadata {
         let name = place.names[depth];
         let (file, parts) = match data {
             ObjectData::Moved(file, from) => {
-                self.move_key(file, &from, parent, name, now);
+                self.move_key(&from, parent, name, now);
                 return Ok(file);
             }
             ObjectData::File(file, length) => {
@@ -329,10 +329,13 @@ impl Metadata {
         self.tree.change(id, |inode| inode.set_origin(Origin::Put));
     }
 
-    fn move_key(&mut self, file: FileId, from: &KeyPath, parent: FileId, name: &[u8], now: i64) {
+    fn move_key(&mut self, from: &KeyPath, parent: FileId, name: &[u8], now: i64) {
         let (old_parent, old_name) = from.entry();
-        self.change_keeping_origin(old_parent, |state| _ = state.tree.unlink(old_parent, old_name, now));
-        self.change_keeping_origin(parent, |state| state.tree.link(parent, name.to_vec(), file, now));
+        let moving =
+            self.change_keeping_origin(old_parent, |state| state.tree.take_name(old_parent, old_name, now));
+        self.change_keeping_origin(parent, |state| {
+            state.tree.put_name(state.rules, moving, parent, name.to_vec(), now)
+        });
         self.prune_empty_dirs(from, from.names.len() - 1, now);
     }
 

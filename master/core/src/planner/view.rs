@@ -2,8 +2,9 @@
 
 use super::traffic::Traffic;
 use crate::stores::labels::allows;
-use crate::{CROWDED_PER_MILLE, CodingJob, JobPlan, Metadata};
-use common::limits::{CHUNK_BYTES_MAX, has_space};
+use crate::stores::space::uncrowded_bytes;
+use crate::{CodingJob, JobPlan, Metadata};
+use common::limits::has_space;
 use common::{ChunkHandle, Feature, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,13 +127,7 @@ impl Store {
 
     pub(super) fn fit(&self, bytes: u64, fill: FillLimit) -> Fit {
         let fits = |used: u64| match fill {
-            FillLimit::Uncrowded => {
-                let uncrowded = self.capacity / 1000 * CROWDED_PER_MILLE;
-                // A small store is crowded when two chunks no longer fit. A tiny one always is, so it may be
-                // half full.
-                let reserve = (2 * CHUNK_BYTES_MAX).min(self.capacity / 2);
-                used.saturating_add(bytes) <= uncrowded.min(self.capacity - reserve)
-            }
+            FillLimit::Uncrowded => used.saturating_add(bytes) <= uncrowded_bytes(self.capacity),
             FillLimit::Ordinary => has_space(self.capacity, used, bytes),
             FillLimit::Reserve => self.to_ppm(used.saturating_add(bytes)) <= RESERVE_LIMIT_PPM,
         };

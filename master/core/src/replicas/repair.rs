@@ -58,11 +58,8 @@ impl Metadata {
 
     /// The label of the chunk's file. If only a snapshot still has the file, the label comes from there.
     pub(crate) fn label_of(&self, handle: ChunkHandle, chunk: &Chunk) -> &str {
-        let kept =
-            || self.snapshots.get(&self.snapshots.snapshot_keeping(handle)?)?.tree.inodes().get(&chunk.file);
-        let inode = self.tree.inodes().get(&chunk.file).or_else(kept);
-        let policy = inode.and_then(|inode| self.file_policies.get(&inode.policy));
-        policy.and_then(|policy| policy.label.as_deref()).unwrap_or("")
+        let tree = self.tree_of_chunk(handle, chunk).filter(|tree| tree.file(chunk.file).is_some());
+        tree.and_then(|tree| self.stamp_of(tree, chunk.file).label.as_deref()).unwrap_or("")
     }
 
     /// The store that `Command::BeginRepair` would give the next replica of a chunk, or why no attempt can

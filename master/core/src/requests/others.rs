@@ -7,6 +7,7 @@ use crate::{Metadata, Need};
 use common::Feature;
 use common::wire::access::AccessRequest;
 use common::wire::client_master::MasterRequest;
+use common::wire::path::inode_path;
 
 /// A request that the master's process answers, and that limited clients may not send.
 fn not_for_limited<'a>(need: Need) -> Description<'a> {
@@ -120,6 +121,11 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
             admin_query(Process).path(path, PathUse::ReadsPolicy)
         }
         MasterRequest::Tiers { path } => admin_query(State).path(path, PathUse::ReadsPolicy),
+        MasterRequest::Survey(survey) => {
+            // Only the first page waits for the changes that mounts have delayed.
+            let how = if survey.from.0 == 0 { PathUse::ReadsTree } else { PathUse::ReadsPolicy };
+            admin_query(Process).path(inode_path(survey.directory), how)
+        }
         MasterRequest::Explain { handle } => admin_query(Process).chunk(*handle, 0),
         MasterRequest::Condemn { handle, .. } => not_for_limited(Need::Admin).chunk(*handle, 0),
         MasterRequest::TransferLeader { .. } => not_for_limited(Need::Admin),

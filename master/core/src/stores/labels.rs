@@ -4,16 +4,12 @@
 use super::Stores;
 use crate::{Answer, require_rules};
 use common::wire::chunk_master::StoreReply;
+pub(crate) use common::wire::space::label_allows as allows;
 use common::{Code, Feature, Refusal, Rules, StoreId};
 use std::collections::BTreeSet;
 
 /// How many racks, and how many labels, a refusal lists.
 const LISTED_NAMES_MAX: usize = 10;
-
-/// Whether a policy's `label` allows a store in `rack` whose own label is `own`.
-pub(crate) fn allows(label: &str, rack: &str, own: &str) -> bool {
-    rack.starts_with(label) || own == label
-}
 
 fn short_list(names: BTreeSet<&str>) -> String {
     let more = if names.len() > LISTED_NAMES_MAX { ", ..." } else { "" };

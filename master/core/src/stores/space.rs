@@ -17,6 +17,13 @@ fn usable_bytes(capacity: u64, chunk_bytes: u64) -> u64 {
     full.min(capacity.saturating_sub(2 * chunk_bytes))
 }
 
+/// The use in bytes up to which a store gets data that could stay elsewhere. A small store is crowded when
+/// two chunks no longer fit. A tiny one always is, so it may be half full.
+pub(crate) fn uncrowded_bytes(capacity: u64) -> u64 {
+    let reserve = (2 * CHUNK_BYTES_MAX).min(capacity / 2);
+    (capacity / 1000 * CROWDED_PER_MILLE).min(capacity - reserve)
+}
+
 /// The bytes by which a store is too full. A small store is too full as soon as two chunks no longer fit.
 fn excess_bytes_of(Register { capacity, used, .. }: &Register) -> u64 {
     used.saturating_sub(

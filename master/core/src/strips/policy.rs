@@ -1,11 +1,10 @@
 //! Which files are coded. Unlike other policies, this one also applies to files that exist already, and
 //! follows a file that is moved.
 
-use crate::tree::Tree;
 use crate::{Answer, Metadata, require, require_rules};
 use common::wire::client_master::MasterReply;
 use common::wire::erasure::{ErasurePolicy, ErasureReport};
-use common::{Code, ErasureCode, Feature, FileId, Refusal, ServerId};
+use common::{Code, ErasureCode, Feature, Refusal, ServerId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Sets the policy of a directory. It is refused if no file there could be coded.
@@ -13,12 +12,12 @@ pub(crate) fn set(state: &mut Metadata, path: &[u8], policy: Option<ErasurePolic
     require_rules(state.rules, Feature::Erasure, "erasure coding")?;
     let directory = state.tree.directory_at(path)?;
     if let Some(ErasurePolicy::On { code, .. }) = policy {
-        let of_files = state.tree.policy_of(directory);
-        let replicas = of_files.replication.expect("an effective policy is complete");
+        let asked = state.asked_by(directory);
+        let replicas = asked.policy().replication.expect("an effective policy is complete");
         let why =
             format_args!("{code} needs more space than the {replicas} replicas of these files, or as much");
         require(saves_space(code, replicas.into()), Code::BadArgument, why)?;
-        spare_servers(state, code, &state.label_when_cold(directory)).map_err(|lack| {
+        spare_servers(state, code, &asked.label_when_cold()).map_err(|lack| {
             Refusal::new(Code::BadArgument, format!("{lack}; add servers, or choose a shorter code"))
         })?;
     }
@@ -67,19 +66,14 @@ pub(crate) fn saves_space(code: ErasureCode, replicas: usize) -> bool {
     code.strips() < code.data() * replicas
 }
 
-/// The erasure policy of the nearest directory at or above an inode that has one. `tree` may be a snapshot's.
-pub(crate) fn of_inode(state: &Metadata, tree: &Tree, inode: FileId) -> Option<ErasurePolicy> {
-    tree.upwards(inode).find_map(|directory| state.erasure_policies.get(&directory)).copied()
-}
-
 /// The erasure policy at a path, and the totals of coded chunks. The leader adds the chunks that wait for
 /// conversion.
 pub fn erasure_report(state: &Metadata, path: &[u8]) -> Answer<ErasureReport> {
-    let inode = state.tree.policy_source(state.rules, state.tree.resolve(path)?);
-    let policy = of_inode(state, &state.tree, inode);
-    let spare = match policy {
-        Some(ErasurePolicy::On { code, .. }) => {
-            spare_servers(state, code, &state.label_when_cold(inode)).unwrap_or(0)
+    let asked = state.asked_of(&state.tree, state.tree.resolve(path)?);
+    let policy = asked.and_then(|asked| asked.erasure());
+    let spare = match asked.zip(policy) {
+        Some((asked, ErasurePolicy::On { code, .. })) => {
+            spare_servers(state, code, &asked.label_when_cold()).unwrap_or(0)
         }
         _ => 0,
     };

@@ -11,6 +11,7 @@ mod limits;
 mod locks;
 mod namespace;
 mod objects;
+mod policies;
 mod replicas;
 mod requests;
 mod rules;

@@ -2,6 +2,8 @@
 //! counts towards the quotas of all its names, the owning directory is one to which all these quotas apply.
 //! After each change of names, the files that it affects get such a directory. The change is refused if that
 //! exceeds a quota, or if a file would have names under two quotas of which neither contains the other.
+//!
+//! With or without quotas, a file that has a live name does not count in a deleted tree.
 
 use crate::requests::{Description, PathUse, UsedPath};
 use crate::tree::route;
@@ -12,7 +14,7 @@ use common::{Feature, FileId, Refusal};
 use std::collections::BTreeSet;
 
 /// Maximum number of names that one log entry searches for hard links. Files beyond the limit keep their
-/// quotas until one of their names changes.
+/// owning directory until one of their names changes.
 const SEARCHED_NAMES_MAX: usize = 100_000;
 
 impl Metadata {
@@ -37,25 +39,50 @@ impl Metadata {
             }
     }
 
-    /// Reassigns hard-linked files to quotas after a change. Given the state `before`, this may refuse the
-    /// change, and the caller must then restore that state.
+    /// Gives hard-linked files their owning directory after a change. Given the state `before`, this may
+    /// refuse the change, and the caller must then restore that state.
     pub(crate) fn reassign_links(&mut self, before: Option<&Metadata>, change: &Description) -> Answer<()> {
-        if !self.has_link_quotas() {
+        let has_homes = self.rules.has(Feature::Homes);
+        if !has_homes && !self.has_link_quotas() {
             return Ok(());
         }
         let renamed = self.tree.changed_inodes().iter().filter(|(_, is_name)| *is_name).map(|(id, _)| *id);
         let renamed: BTreeSet<FileId> = renamed.filter(|id| self.tree.inodes().contains_key(id)).collect();
         let has_crossed = |id: &FileId| {
-            before.is_some_and(|before| before.live_quotas_above(*id) != self.live_quotas_above(*id))
-                && self.tree.is_directory(*id)
+            let is_deleted = || has_homes && self.tree.link_count(*id) == 0;
+            let has_other_quotas =
+                |before: &Metadata| before.live_quotas_above(*id) != self.live_quotas_above(*id);
+            self.tree.is_directory(*id) && (is_deleted() || before.is_some_and(has_other_quotas))
         };
         let mut files = self.linked_files_in(renamed.iter().copied().filter(has_crossed).collect());
         files.extend(renamed.into_iter().filter(|id| self.tree.link_count(*id) > 1));
+        if has_homes {
+            files.iter().for_each(|file| self.tree.move_usage_home(*file));
+        }
+        if !self.has_link_quotas() {
+            return Ok(());
+        }
         if let Some(before) = before {
             self.admit_links(before, &files, change)?;
         }
         files.into_iter().for_each(|file| self.choose_owning_dir(file));
         Ok(())
+    }
+
+    /// Gives a restored tree the hard-linked files back that other directories have owned since its deletion.
+    /// Where that would change their quotas, `reassign_links` decides.
+    pub(crate) fn return_links_to(&mut self, restored: FileId) {
+        if !self.rules.has(Feature::Homes) {
+            return;
+        }
+        for file in self.linked_files_in(vec![restored]) {
+            let quotas = self.live_quotas_above(self.tree.inodes()[&file].parent);
+            let may_own =
+                |at: &FileId| self.tree.encloses(restored, *at) && self.live_quotas_above(*at) == quotas;
+            if let Some(first) = self.tree.first_live_directory(file).filter(may_own) {
+                self.tree.move_usage_to(file, first);
+            }
+        }
     }
 
     /// Makes hard-linked files with a name below this directory count towards its new quota, even if they
@@ -141,7 +168,7 @@ impl Metadata {
         let (mut files, mut searched) = (BTreeSet::new(), 0);
         while let Some(directory) = directories.pop() {
             for (id, _) in self.tree.entries(directory) {
-                let parents = self.tree.extras().get(&id).map_or(0, |extra| extra.links_by_dir.len());
+                let parents = self.tree.links_by_dir(id).len();
                 let is_found = parents > 1 && files.insert(id);
                 searched += if is_found { parents } else { 1 };
                 if searched > SEARCHED_NAMES_MAX {

@@ -3,7 +3,7 @@
 use super::admission::QuotaDemand;
 use crate::tree::inode::FileBody;
 use crate::tree::totals::Totals;
-use crate::{Answer, Metadata, ROOT, require};
+use crate::{Answer, Metadata, require};
 use common::limits::CHUNK_BYTES_UNIT;
 use common::wire::client_master::Space;
 use common::{ChunkHandle, Code, Feature, FileId, Refusal};
@@ -60,13 +60,7 @@ impl Metadata {
 
     pub fn space_at(&self, path: &[u8]) -> Answer<Space> {
         let id = self.tree.resolve(path)?;
-        let source = self.tree.policy_source(self.rules, id);
-        // A deleted inode has no directories from which it could inherit a policy.
-        let policy = match self.tree.file(id) {
-            _ if self.tree.top_ancestor(source) == ROOT => self.tree.policy_of(source),
-            Some(_) => self.file_policies[&self.tree.inodes()[&id].policy].clone(),
-            None => self.tree.policy_of(ROOT),
-        };
+        let policy = self.shown_policy(id);
         let space = self.stores.space_for(self.stores.replicas_for(&policy), &policy);
         let nothing = QuotaDemand::new(Totals::NOTHING, Totals::NOTHING);
         let credit = |at| {
@@ -96,7 +90,7 @@ impl Metadata {
             needed += if part.handle == ChunkHandle::HOLE { overlap(start, start + part.length) } else { 0 };
             start += part.length;
         }
-        let policy = &self.file_policies[&self.tree.inodes()[&id].policy];
+        let policy = self.stamp_of(&self.tree, id);
         let Space { total, free } = self.stores.space_for(self.stores.replicas_for(policy), policy);
         let about = format_args!("{id} needs {needed} bytes, and {free} are free");
         let fits = needed <= free || needed <= total && self.trash_may_free(needed - free);

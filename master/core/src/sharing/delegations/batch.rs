@@ -186,6 +186,7 @@ impl Metadata {
         debug_assert_eq!(inode.parent, NO_PARENT);
         inode.set_mode((mode & 0o7777) as u16);
         self.tree.put_inode(file, inode.with_owner(owner, &self.tree.inodes()[&place.directory]));
+        self.raise_replication(file, self.tree.policy_of(place.directory).replication);
         self.forget_unnamed(file);
         self.tree.link(place.directory, place.name.clone(), file, now);
         Ok(())

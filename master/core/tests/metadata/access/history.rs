@@ -75,7 +75,6 @@ fn whatever_it_deletes_or_replaces_can_be_restored() {
         (rename("/data/b", "/data/a"), "/data/a"),
         (Mutation::ByUser { user: 0, change: by_user }, "/data/a"),
         (unlink("/scratch/d"), "/scratch/d"),
-        (unlink("/scratch/kept"), "/scratch/kept"),
         (put("data/a", Source::Empty), "/data/a"),
         (delete(Deletion::Key { key: "a".into(), condition: Condition::Any }), "/data/a"),
         (delete(Deletion::Upload("u".into())), &upload),

@@ -56,7 +56,7 @@ fn exactly_the_inodes_with_a_path_from_the_root_have_a_parent() {
 
 #[test]
 fn a_hard_link_keeps_its_policies_when_its_first_directory_is_deleted() {
-    for (rules, replication) in [(13, 3), (RULES, 4)] {
+    for (rules, replication) in [(13, 3), (14, 4), (RULES, 4)] {
         let mut d = Driver::at_rules(rules);
         let policy = Policy { replication: Some(4), ..Policy::default() };
         for mutation in [
@@ -70,7 +70,12 @@ fn a_hard_link_keeps_its_policies_when_its_first_directory_is_deleted() {
         }
         let answer = d.state.answer(None, MasterRequest::Policy { path: "/p/g".into() });
         let Ok(MasterReply::Policy(policy)) = answer else { panic!("{answer:?}") };
-        assert_eq!(policy.replication, Some(replication));
-        assert_eq!(erasure_report(&d.state, b"/p/g").unwrap().policy.is_some(), rules == RULES);
+        assert_eq!(policy.replication, Some(4));
+        assert!(erasure_report(&d.state, b"/p/g").unwrap().policy.is_some());
+        // Only what a log entry does depends on the version.
+        d.servers(&["r"; 4], |_| 0);
+        let put = Mutation::CreateUnnamed { like: "/p/g".into(), chunk: true, near: String::new() };
+        let MasterReply::AttrAndChunk { chunk: Some(chunk), .. } = d.mutate(put) else { panic!() };
+        assert_eq!(chunk.config.members.len(), replication);
     }
 }
