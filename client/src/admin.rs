@@ -2,6 +2,7 @@
 //! folder has no state, and may import all others.
 
 pub(crate) mod activity;
+pub(crate) mod adoption;
 pub(crate) mod backup;
 pub(crate) mod certificates;
 pub(crate) mod directories;

@@ -30,6 +30,7 @@ mod released;
 mod stat;
 mod support;
 
+pub use admin::adoption::SpaceLack;
 pub use admin::backup::Backup;
 pub use admin::certificates::Security;
 pub use common::wire::chunk_master::StoreDetails;

@@ -4,8 +4,10 @@ use crate::admin::strips;
 use crate::args::{DAY_MS, ErasureArg};
 use crate::support::output::{format_age, format_bytes, notice, plural, print_json, printable};
 use anyhow::Context;
-use client::{Client, Code, ColdPolicy, ErasurePolicy, ErasureReport, Policy};
+use client::{Client, Code, ColdPolicy, ErasurePolicy, ErasureReport, Policy, SpaceLack};
+use common::wire::space::label_allows;
 use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Default time without a change after which a file is cold.
 const COLD_AFTER_DEFAULT_MS: u64 = 7 * DAY_MS;
@@ -56,6 +58,9 @@ pub async fn show_or_set(
     );
     let changes_files = new_files != Policy::default() || inherit;
     let is_changed = changes_files || erasure.is_some() || cold_label.is_some();
+    if existing {
+        check_space(client, dir, changes_files.then(|| new_files.clone())).await?;
+    }
     let files =
         if changes_files { client.set_policy(dir, new_files).await? } else { client.policy(dir).await? };
     let changed = if changes_files { "; only the settings for new files were changed" } else { "" };
@@ -91,7 +96,11 @@ pub async fn show_or_set(
     let mut settings =
         EffectivePolicy { new_files: files, erasure: report, cold, rule_count, updated_files: None };
     if existing {
-        let applied = client.apply_policy_to_existing(dir).await;
+        let applied = client.apply_policy_to_existing(dir).await.map_err(|error| match error {
+            // The general text of this code speaks of a queue.
+            client::Error::Refused(refusal) if refusal.code == Code::Busy => anyhow::anyhow!(refusal.about),
+            error => error.into(),
+        });
         let what = || format!("give the files below {} their policy", printable(dir));
         settings.updated_files = Some(applied.with_context(what)?);
         if settings.new_files.replication == Some(1) {
@@ -101,6 +110,10 @@ pub async fn show_or_set(
         }
     }
     show(dir, &settings, json);
+    if is_changed || existing {
+        let warned = warn_of_single_racks(client, dir, &settings).await;
+        warned.context("the policy is in effect, but the racks of its labels could not be checked")?;
+    }
     let Some(ErasureReport { policy: Some(ErasurePolicy::On { code, .. }), spare_servers, .. }) =
         settings.erasure
     else {
@@ -117,6 +130,50 @@ pub async fn show_or_set(
             "the policy is in effect. There is no spare server for {code}, so while a server is down, its strips wait for it, \
              and further chunks wait to be coded. Another server or a shorter code avoids that"
         ));
+    }
+    Ok(())
+}
+
+/// Fails if the existing files would not fit with the proposed policy.
+async fn check_space(client: &Client, dir: &[u8], proposed: Option<Policy>) -> anyhow::Result<()> {
+    let lack = client.space_lack_of_existing(dir, proposed).await?;
+    let Some(SpaceLack { label, needed_bytes, fitting_bytes, .. }) = lack else { return Ok(()) };
+    let within =
+        if label.is_empty() { label } else { format!(" within the label {}", printable(label.as_bytes())) };
+    anyhow::bail!(
+        "the files below {} need {} more{within}, and only {} fit before stores are nearly full, so nothing was \
+         changed. Add disks, delete files and empty the trash, or leave out --existing",
+        printable(dir),
+        format_bytes(needed_bytes),
+        format_bytes(fitting_bytes)
+    )
+}
+
+/// Warns of each label that keeps all replicas in one rack, although the cluster has several.
+async fn warn_of_single_racks(client: &Client, dir: &[u8], settings: &EffectivePolicy) -> client::Result<()> {
+    let labels = settings.new_files.label.iter().chain(settings.cold.as_ref().map(|cold| &cold.label));
+    let labels: BTreeSet<&String> = labels.filter(|label| !label.is_empty()).collect();
+    if labels.is_empty() || settings.new_files.replication == Some(1) {
+        return Ok(());
+    }
+    let own: BTreeMap<_, _> = client.tiers(dir).await?.labels.into_iter().collect();
+    let mut stores = client.stores().await?;
+    stores.retain(|store| !store.given_up);
+    for label in labels {
+        let mut within = stores.iter().filter(|store| {
+            label_allows(label, &store.rack, own.get(&store.store).map_or("", String::as_str))
+        });
+        if let Some(first) = within.next()
+            && within.all(|store| store.rack == first.rack)
+            && stores.iter().any(|store| store.rack != first.rack)
+        {
+            notice(format_args!(
+                "all stores of the label {} are in the rack {}, so files there do not survive the loss of that rack. \
+                 Give stores in another rack this label",
+                printable(label.as_bytes()),
+                printable(first.rack.as_bytes())
+            ));
+        }
     }
     Ok(())
 }

@@ -69,3 +69,33 @@ fn with_six_servers_a_cold_file_is_coded_on_the_hard_disks() {
     wait_for_labels(&c, &["hdd"; 6]);
     assert!(c.ok(&["cat", "/f"]) == data);
 }
+
+#[test]
+fn a_label_in_one_rack_gets_a_warning() {
+    let c = cluster_with(3, b"data");
+    let rack = c.runtime.block_on(c.client.stores()).unwrap().remove(0).rack;
+    for (label, warns) in [("hdd", false), (&rack, true)] {
+        let output = c.cairn(&["admin", "policy", "/", "--cold-label", label]);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && said.contains("the loss of that rack") == warns, "{said}");
+    }
+}
+
+#[test]
+fn more_replicas_than_fit_are_refused_before_the_policy_changes() {
+    // These stores are nearly full at 96 MiB.
+    let c = TestCluster::start_with(1, 2, "capacity_bytes = 201326592\n");
+    c.ok(&["admin", "policy", "/", "--replication", "1", "--chunk-mib", "4"]);
+    c.runtime.block_on(c.client.create_with(b"/f", &vec![1; 132 * MIB])).unwrap();
+    within(HANG, || {
+        let used: u64 = c.runtime.block_on(c.client.stores()).unwrap().iter().map(|store| store.used).sum();
+        ensure(used > 100 * MIB as u64, || format!("the stores have reported {used} bytes"))
+    });
+    c.refused(
+        c.scratch(),
+        &["admin", "policy", "/", "--replication", "2", "--existing"],
+        "nothing was changed",
+    );
+    assert_eq!(c.runtime.block_on(c.client.policy(b"/")).unwrap().replication, Some(1));
+    c.ok(&["admin", "policy", "/", "--replication", "1", "--existing"]);
+}
