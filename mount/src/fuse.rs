@@ -363,7 +363,7 @@ impl Filesystem for Dispatcher {
         let owner =
             non_root_uid(req).filter(|_| size.is_none() && (mode.or(uid).or(gid).is_some() || sets_time));
         let set = call.run(async move |mount| {
-            mount.check_still_owner(id, owner).await?;
+            mount.check_still_owner(id, owner, CallingProcess(thread)).await?;
             if size.is_some() {
                 mount.check_no_lost_data(id).await?;
             }
@@ -815,7 +815,7 @@ impl Filesystem for Dispatcher {
         let caller = XattrCaller { thread: req.pid(), gid: req.gid(), keeps_set_ids: keeps_set_ids(req) };
         let owner = non_root_uid(req).filter(|_| ACL_XATTRS.contains(&&name[..]));
         call.run_and_reply(reply, async move |mount| {
-            mount.check_still_owner(id, owner).await?;
+            mount.check_still_owner(id, owner, CallingProcess(caller.thread)).await?;
             mount.set_xattr(id, &name, &value, exists, caller).await
         });
     }
@@ -866,8 +866,9 @@ impl Filesystem for Dispatcher {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
         let owner = non_root_uid(req).filter(|_| ACL_XATTRS.contains(&&name[..]));
+        let caller = call.caller;
         call.run_and_reply(reply, async move |mount| {
-            mount.check_still_owner(id, owner).await?;
+            mount.check_still_owner(id, owner, caller).await?;
             mount.remove_xattr(id, &name).await
         });
     }

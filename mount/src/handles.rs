@@ -24,8 +24,6 @@ use unsaved::DirtyMark;
 
 /// Bound of `Handles::data_predictor`: the prediction flips after this many new files contradict it.
 const DATA_PREDICTOR_MAX: i32 = 4;
-/// For this long, the mode and owner of an open file count as current although no lease covers them.
-const RECENT_RIGHTS: Duration = Duration::from_millis(100);
 
 pub struct Handles {
     journal: Arc<Journal>,
@@ -97,8 +95,8 @@ struct OpenInode {
     must_seal: bool,
     /// Whether the file has had an `O_RDWR` handle, which allows writes through `mmap`.
     can_be_mapped: bool,
-    /// When the mode and owner were last requested without getting a lease.
-    rights_requested_at: Option<Instant>,
+    /// Until when the mode and owner count as current without a lease.
+    rights_trusted_until: Option<Instant>,
 }
 
 impl OpenInode {
@@ -111,7 +109,7 @@ impl OpenInode {
             is_new,
             must_seal: false,
             can_be_mapped: false,
-            rights_requested_at: None,
+            rights_trusted_until: None,
         }
     }
 
@@ -322,17 +320,14 @@ impl Handles {
         self.table().get(&file).is_some_and(|open| open.can_be_mapped)
     }
 
-    pub fn mark_rights_recent(&self, file: FileId) {
+    pub fn trust_rights_for(&self, file: FileId, time: Duration) {
         if let Some(open) = self.table().get_mut(&file) {
-            open.rights_requested_at = Some(Instant::now());
+            open.rights_trusted_until = Some(Instant::now() + time);
         }
     }
 
-    pub fn has_recent_rights(&self, file: FileId) -> bool {
-        self.table()
-            .get(&file)
-            .and_then(|open| open.rights_requested_at)
-            .is_some_and(|at| at.elapsed() < RECENT_RIGHTS)
+    pub fn trusts_rights(&self, file: FileId) -> bool {
+        self.table().get(&file).is_some_and(|open| open.rights_trusted_until > Some(Instant::now()))
     }
 
     pub fn on_emptied(&self, file: FileId) {

@@ -4,7 +4,7 @@
 //! `kernel` and `journal`.
 
 mod fencing;
-mod former_holders;
+mod processes;
 pub(crate) mod table;
 pub(crate) mod ticket;
 
@@ -279,7 +279,7 @@ impl Locks {
 
     /// Stops the writes to a claimed file for which nobody waits any more, since they could outlast the claim.
     pub fn give_up_writes(&self, file: &OpenFile) {
-        if self.table.lease_and_claim(Some(file.file())).is_some_and(|(_, is_claimed)| is_claimed) {
+        if self.table.lease_relied_on(Some(file.file()), None).is_some() {
             file.abandon();
             self.client.doubt_writes_in_flight();
         }

@@ -3,22 +3,19 @@
 
 use super::Masters;
 use crate::Result;
+use common::ClientId;
 use common::wire::client_master::{Condition, MasterReply, Mutation};
-use common::{ClientId, Code};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Instant;
 
 /// What a mount knows of the locks of one call.
 pub trait LockTicket: Send + Sync {
-    /// The holder of the locks. `None` if they are lost, but the call does not depend on them.
+    /// The holder of the locks.
     ///
     /// # Errors
-    /// The call depends on locks that are lost.
-    fn holder(&self) -> Result<Option<ClientId>>;
-
-    /// The masters say that the holder has lost its locks.
-    fn on_refused(&self);
+    /// The locks are lost.
+    fn holder(&self) -> Result<ClientId>;
 }
 
 tokio::task_local! {
@@ -43,8 +40,7 @@ pub fn check_ticket() -> Result<()> {
 }
 
 impl Masters {
-    /// Sends a change on the condition that the current call still has its locks, and without the condition if
-    /// the call does not depend on them.
+    /// Sends a change on the condition that the current call still has its locks.
     pub(super) fn mutate_under_ticket(
         &self,
         change: Mutation,
@@ -54,17 +50,16 @@ impl Masters {
             return self.mutate_until(change, deadline);
         };
         Box::pin(async move {
-            if let Some(holder) = ticket.holder()? {
-                match self.mutate_until(change.clone().only_if(Condition::Holder(holder)), deadline).await {
-                    Err(error) if error.code() == Some(Code::ClientEnded) => ticket.on_refused(),
-                    // Old masters cannot check the holder. But they answer, so the wait is over, and the mount's
-                    // own check below is recent.
-                    Err(error) if error.is_unsupported() => {}
-                    done => return done,
+            let bound = change.clone().only_if(Condition::Holder(ticket.holder()?));
+            match self.mutate_until(bound, deadline).await {
+                // Old masters cannot check the holder. But they answer, so the wait is over, and the mount's own
+                // check is recent.
+                Err(error) if error.is_unsupported() => {
+                    ticket.holder()?;
+                    self.mutate_until(change, deadline).await
                 }
-                ticket.holder()?;
+                done => done,
             }
-            self.mutate_until(change, deadline).await
         })
     }
 }

@@ -71,22 +71,31 @@ impl CallingProcess {
     /// The name of the first thread of the caller's process. Unlike `status` and `exe`, these files need no lock
     /// that the caller could hold, so a thread that serves requests may read them.
     pub fn process_name(self) -> Option<String> {
-        let threads = (self.0 != 0).then(|| std::fs::File::open(format!("/proc/{}/task", self.0)))?.ok()?;
+        Some(CallingProcess(self.process_id()?).read_proc("comm")?.trim_end().into())
+    }
+
+    /// The id of the caller's process, which is that of its first thread. Never blocks.
+    pub fn process_id(self) -> Option<u32> {
+        let threads = (self.0 != 0 && is_proc_ours())
+            .then(|| std::fs::File::open(format!("/proc/{}/task", self.0)))?
+            .ok()?;
         // A small buffer, since a process can have thousands of threads.
         let mut buffer = [std::mem::MaybeUninit::uninit(); 96];
         let mut entries = rustix::fs::RawDir::new(threads, &mut buffer);
         loop {
             if let Ok(first) = entries.next()?.ok()?.file_name().to_string_lossy().parse() {
-                return Some(CallingProcess(first).read_proc("comm")?.trim_end().into());
+                return Some(first);
             }
         }
     }
 
-    /// Whether this is a thread of the process `pid`; `false` if that is unknown. Never blocks.
-    pub fn belongs_to(self, pid: u32) -> bool {
-        pid != 0
-            && (pid == self.0
-                || is_proc_ours() && Path::new(&format!("/proc/{pid}/task/{}", self.0)).exists())
+    /// Whether the thread has `CAP_CHOWN` or `CAP_FOWNER`; `false` if that is unknown.
+    pub async fn may_act_as_owner(self) -> bool {
+        const CHOWN_OR_FOWNER: u64 = 0b1001;
+        let set = client::task::spawn_blocking(move || {
+            u64::from_str_radix(procfs::field(&self.read_proc("status")?, "CapEff")?, 16).ok()
+        });
+        set.await.ok().flatten().is_some_and(|set| set & CHOWN_OR_FOWNER != 0)
     }
 
     /// Whether the thread is in `pwritev2` with `RWF_NOAPPEND`; `false` if that is unknown.

@@ -2,7 +2,7 @@
 
 mod records;
 
-use super::former_holders::FormerHolders;
+use super::processes::{HolderToken, LockingProcesses};
 use crate::handles::{Handles, is_writer};
 use crate::journal::{Journal, Record};
 use crate::kernel::{CallingProcess, Errno, Outcome};
@@ -63,7 +63,7 @@ struct LockState {
     files: HashMap<Lockable, FileLocks>,
     /// The wait-for graph: for each blocked owner, the owners that block it.
     waits_for: HashMap<u64, Vec<u64>>,
-    former_holders: FormerHolders,
+    processes: LockingProcesses,
 }
 
 struct Lease {
@@ -97,6 +97,7 @@ struct OwnerLocks {
     /// OFD locks: it is a kernel address, which a new file can reuse before the old handle is released.
     ranges: BTreeMap<u64, LockRanges>,
     pid: u32,
+    _process: HolderToken,
     record: Option<Record>,
 }
 
@@ -192,7 +193,7 @@ impl LockState {
             for held in file.owners.values() {
                 held.ranges
                     .keys()
-                    .for_each(|handle| self.former_holders.add(journal, held.pid, target.file, *handle));
+                    .for_each(|handle| self.processes.on_lost(journal, held.pid, target.file, *handle));
             }
             if let Some(open) = handles.get(target.file) {
                 // Another machine may have locked the file, and written to it.
@@ -215,7 +216,9 @@ impl LockState {
         if !file.may_grant(&request.range) {
             return LockAttempt::Unclaimed;
         }
-        let held = file.owners.entry(request.owner).or_default();
+        let process = self.processes.on_locked(request.pid, request.target.file);
+        let held = self.file(journal, request.target).owners.entry(request.owner).or_default();
+        held._process = process;
         held.lock(request);
         held.save(journal, request.target, request.owner);
         LockAttempt::Locked
@@ -271,23 +274,29 @@ impl LockTable {
         self.state().lease.as_ref().map(|lease| lease.holder)
     }
 
-    /// The id of the current lease, and whether a file has a claim. `None` if no call can depend on a lock.
-    pub(super) fn lease_and_claim(&self, file: Option<FileId>) -> Option<(Option<ClientId>, bool)> {
+    /// The lease on which a call relies, if `file` has a claim or the process of `thread` a lock. The inner `None`
+    /// means that this lease has ended.
+    pub(super) fn lease_relied_on(
+        &self,
+        file: Option<FileId>,
+        thread: Option<CallingProcess>,
+    ) -> Option<Option<ClientId>> {
         let state = self.was_used.load(Ordering::Relaxed).then(|| self.state())?;
+        let pid = thread.filter(|_| !state.processes.is_empty()).and_then(CallingProcess::process_id);
+        if pid.is_some_and(|pid| state.processes.has_lost_lock(pid)) {
+            return Some(None);
+        }
         let mut claims = file.into_iter().flat_map(both_lock_kinds).filter_map(|of| state.files.get(&of));
-        let holder = state.lease.as_ref().map(|lease| lease.holder);
-        (!state.files.is_empty() || !state.former_holders.is_empty())
-            .then(|| (holder, claims.any(|file| file.was_claimed)))
+        let relies =
+            claims.any(|file| file.was_claimed) || pid.is_some_and(|pid| state.processes.holds_lock(pid));
+        relies.then(|| state.lease.as_ref().map(|lease| lease.holder))
     }
 
-    pub(super) fn has_lost_lock(&self, thread: CallingProcess) -> bool {
-        self.state().former_holders.contains(thread)
-    }
-
-    /// See `FormerHolders::on_closed`.
-    pub fn on_closed(&self, file: FileId, handle: u64, by: Option<CallingProcess>) {
-        if self.was_used.load(Ordering::Relaxed) {
-            self.state().former_holders.on_closed(file, handle, by);
+    /// Records that a thread has closed a descriptor of this handle; with `None`, that all of them are closed.
+    pub fn on_closed(&self, handle: u64, by: Option<CallingProcess>) {
+        if self.was_used.load(Ordering::Relaxed) && self.state().processes.has_losses() {
+            let pid = by.map(|thread| thread.process_id().unwrap_or(0));
+            self.state().processes.on_closed(handle, pid);
         }
     }
 
@@ -468,6 +477,7 @@ impl LockTable {
 
     pub(super) fn renew_lease(&self, holder: ClientId, requested_at: Time) {
         let mut state = self.state();
+        state.processes.forget_idle();
         if let Some(lease) = state.lease.as_mut().filter(|lease| lease.holder == holder) {
             lease.extend(requested_at + LEASE_SPAN);
         }
@@ -641,6 +651,23 @@ mod tests {
         let (_, kept) = locks.shrink_claim(FILE, true).unwrap();
         assert_eq!(kept, [request(1, 0, 9, true).range].into_iter().collect());
         assert_eq!(locks.idle_claims(Duration::MAX), []);
+    }
+
+    #[test]
+    fn a_process_relies_on_its_lock_until_it_unlocks_or_closes_it() {
+        let (locks, me) = (locks(), CallingProcess(std::process::id()));
+        let lock = || locks.try_lock(&LockRequest { pid: me.0, ..request(2, 20, 29, true) }).unwrap();
+        let lease = |locks: &LockTable| locks.lease_relied_on(None, Some(me));
+        lock();
+        assert_eq!([lease(&locks), lease(&resumed(&locks.journal).0)], [Some(Some(ClientId(1))); 2]);
+        locks.unlock(FILE, 2, 0, u64::MAX).unwrap();
+        assert_eq!(lease(&locks), None);
+        lock();
+        locks.lose_lease(ClientId(1));
+        locks.begin_lease(ClientId(2), boot_time());
+        assert_eq!([lease(&locks), lease(&resumed(&locks.journal).0)], [Some(None); 2]);
+        locks.on_closed(20, Some(me));
+        assert_eq!(lease(&locks), None);
     }
 
     #[test]

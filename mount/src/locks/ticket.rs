@@ -1,4 +1,4 @@
-//! Decides whether a call may go on after the mount has lost its locks.
+//! Decides on the arrival of a call whether it relies on locks, and stops it when they are lost.
 
 use super::Locks;
 use crate::kernel::CallingProcess;
@@ -6,42 +6,28 @@ use client::LockTicket;
 use common::{ClientId, Code, FileId, Refusal};
 use std::sync::Arc;
 
-/// What `client::with_ticket` takes. `None` if no locks are in use.
+/// What `client::with_ticket` takes. `None` if the call relies on no lock.
 pub type Ticket = Option<Arc<dyn LockTicket>>;
 
 struct CallUnderLocks {
     locks: Arc<Locks>,
-    /// The lease at the arrival of the call.
+    /// The lease on which the call relies; `None` if that had ended before the call.
     holder: Option<ClientId>,
-    is_file_claimed: bool,
-    thread: Option<CallingProcess>,
 }
 
 impl LockTicket for CallUnderLocks {
-    fn holder(&self) -> client::Result<Option<ClientId>> {
-        let table = &self.locks.table;
-        let holder = table.holder().filter(|present| Some(*present) == self.holder);
-        if holder.is_none() && self.is_file_claimed
-            || self.thread.is_some_and(|thread| table.has_lost_lock(thread))
-        {
-            return Err(
-                Refusal::new(Code::ClientEnded, "a lock is lost: close its file, and lock it again").into()
-            );
-        }
-        Ok(holder)
-    }
-
-    fn on_refused(&self) {
-        self.holder.inspect(|holder| self.locks.table.lose_lease(*holder));
+    fn holder(&self) -> client::Result<ClientId> {
+        let lost =
+            || Refusal::new(Code::ClientEnded, "a lock is lost: close its file, and lock it again").into();
+        self.locks.table.holder().filter(|present| Some(*present) == self.holder).ok_or_else(lost)
     }
 }
 
 impl Locks {
-    /// The ticket of a call that arrives now. The call depends on the locks of `file`, and on all locks of the
+    /// The ticket of a call that arrives now. The call relies on the locks of `file`, and on all locks of the
     /// process of `thread`. Check its handle afterwards, so that no loss falls between the two.
     pub fn ticket(self: &Arc<Self>, file: Option<FileId>, thread: Option<CallingProcess>) -> Ticket {
-        let (holder, is_file_claimed) = self.table.lease_and_claim(file)?;
-        let call = CallUnderLocks { locks: self.clone(), holder, is_file_claimed, thread };
-        (is_file_claimed || thread.is_some()).then(|| Arc::new(call) as Arc<dyn LockTicket>)
+        let holder = self.table.lease_relied_on(file, thread)?;
+        Some(Arc::new(CallUnderLocks { locks: self.clone(), holder }))
     }
 }

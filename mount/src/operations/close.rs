@@ -97,7 +97,7 @@ impl Mount {
             self.pending.on_writer_released(file);
         }
         self.handles.close(file, handle.0);
-        self.locks.table().on_closed(file, handle.0, None);
+        self.locks.table().on_closed(handle.0, None);
         self.view.inodes().remove_handle(file, is_writer(handle));
     }
 

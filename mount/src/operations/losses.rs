@@ -110,7 +110,7 @@ impl Mount {
         rest: impl Future<Output = Outcome<()>>,
     ) -> Outcome<()> {
         let closed = rest.await;
-        self.locks.table().on_closed(id, handle.0, Some(caller));
+        self.locks.table().on_closed(handle.0, Some(caller));
         let Err(errno) = closed else { return Ok(()) };
         let (losses, is_lost) = (self.handles.losses(), self.check_handle(id, handle).is_err());
         if is_writer(handle) {

@@ -1,7 +1,7 @@
 //! Decisions by the mode or owner of an open inode. The kernel refreshes these for a path, but not for a call
 //! on a descriptor, although another machine may have changed them.
 
-use crate::kernel::{Errno, Outcome, unless_killed};
+use crate::kernel::{CallingProcess, Errno, Outcome, unless_killed};
 use crate::operations::Mount;
 use crate::view::inodes::cleared_mode;
 use client::{Attr, Changes, FileKind};
@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// A write waits this long for the mode of its file. It may not need the masters otherwise.
 const MODE_TIMEOUT: Duration = Duration::from_secs(1);
+/// For this long, the mode and owner of an open file count as current although no lease covers them.
+const RECENT_RIGHTS: Duration = Duration::from_millis(100);
 
 fn mode_after_write(attr: &Attr) -> Option<u32> {
     cleared_mode(attr.mode).filter(|_| attr.kind != FileKind::Directory)
@@ -24,15 +26,25 @@ impl Mount {
 
     /// Whether `holds`, which is true of the rights that the kernel has, is known to be true still.
     fn still_holds(&self, id: FileId, holds: impl FnOnce(&Attr) -> bool) -> bool {
-        self.leased_rights(id).map_or_else(|| self.handles.has_recent_rights(id), |attr| holds(&attr))
+        self.leased_rights(id).map_or_else(|| self.handles.trusts_rights(id), |attr| holds(&attr))
     }
 
     /// Called when the rights of an open file have been requested. The masters lease nothing in a directory
     /// that many machines change, and each write there must not cost a request.
     pub(super) fn on_rights_requested(&self, id: FileId) {
         if self.leased_rights(id).is_none() {
-            self.handles.mark_rights_recent(id);
+            self.handles.trust_rights_for(id, RECENT_RIGHTS);
         }
+    }
+
+    /// Spares further writes to a file the wait for its mode, until the masters answer again.
+    fn trust_rights_during_outage(&self, id: FileId) {
+        let (client, handles) = (self.client.clone(), self.handles.clone());
+        handles.trust_rights_for(id, client.time_limit());
+        client::task::spawn(async move {
+            let _ = client.look_up_inode(id).await;
+            handles.trust_rights_for(id, Duration::ZERO);
+        });
     }
 
     async fn current_rights(&self, id: FileId) -> Outcome<Attr> {
@@ -73,7 +85,11 @@ impl Mount {
             Box::pin(self.mode_without_set_ids(id)).await?
         } else {
             let left = self.client.within(MODE_TIMEOUT, Box::pin(self.mode_without_set_ids(id))).await;
-            self.on_rights_requested(id);
+            if left.is_some() {
+                self.on_rights_requested(id)
+            } else {
+                self.trust_rights_during_outage(id)
+            }
             left.and_then(Result::ok).flatten()
         };
         let Some(left) = left else { return Ok(()) };
@@ -91,13 +107,19 @@ impl Mount {
 
     /// Refuses a change that the kernel has allowed because it takes `user` for the owner, if the inode has
     /// another one by now. `None` stands for root.
-    pub async fn check_still_owner(&self, id: FileId, user: Option<u32>) -> Outcome<()> {
-        let Some(user) = user.filter(|user| self.view.kernel_owner(id).is_none_or(|owner| owner == *user))
-        else {
-            return Ok(());
-        };
-        let is_owner = self.still_holds(id, |attr| attr.uid == user)
-            || Box::pin(self.current_rights(id)).await?.uid == user;
-        if is_owner { Ok(()) } else { Err(Errno::EPERM) }
+    pub async fn check_still_owner(
+        &self,
+        id: FileId,
+        user: Option<u32>,
+        caller: CallingProcess,
+    ) -> Outcome<()> {
+        let Some(user) = user else { return Ok(()) };
+        // This is unknown for a file that the kernel has from an earlier worker.
+        let assumed = self.view.kernel_owner(id);
+        let is_allowed = assumed.is_some_and(|owner| owner != user)
+            || self.still_holds(id, |attr| attr.uid == user)
+            || Box::pin(self.current_rights(id)).await?.uid == user
+            || assumed.is_none() && caller.may_act_as_owner().await;
+        if is_allowed { Ok(()) } else { Err(Errno::EPERM) }
     }
 }

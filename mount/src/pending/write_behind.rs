@@ -343,7 +343,7 @@ impl PendingChanges {
         let Changes { mode, uid, gid, atime, mtime } = changes;
         let change = AttrChange { mode, uid, gid, atime, mtime };
         check_ticket()?;
-        let closes_directory = sender.core().closes_directory(inode, &change);
+        let closes_directory = sender.core().closes_directory(inode, &change, known.as_ref());
         let changed = outcome_of(sender.core().set_attr(inode, change, known, boot_time(), now_ns()))?;
         let Some(attr) = changed else { return Ok(None) };
         sender.notify_queued();

@@ -15,7 +15,6 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Everything that must happen happens within this time.
@@ -254,40 +253,27 @@ fn a_former_holder_removes_nothing_until_it_has_closed_the_locked_file() {
     fs::remove_file(m.at("journal")).unwrap();
 }
 
-/// The ticket of a mount that learns of the loss of its locks only from a refusal.
-struct Unaware {
-    holder: ClientId,
-    depends_on_locks: bool,
-    is_refused: AtomicBool,
-}
+/// The ticket of a mount that does not notice the loss of its locks.
+struct Unaware(ClientId);
 
 impl LockTicket for Unaware {
-    fn holder(&self) -> client::Result<Option<ClientId>> {
-        match (self.is_refused.load(Ordering::Relaxed), self.depends_on_locks) {
-            (false, _) => Ok(Some(self.holder)),
-            (true, false) => Ok(None),
-            (true, true) => Err(Code::ClientEnded.into()),
-        }
-    }
-
-    fn on_refused(&self) {
-        self.is_refused.store(true, Ordering::Relaxed);
+    fn holder(&self) -> client::Result<ClientId> {
+        Ok(self.0)
     }
 }
 
 #[test]
-fn masters_refuse_a_late_truncation_only_if_it_depends_on_the_lost_locks() {
+fn masters_refuse_the_truncation_of_a_former_holder_that_knows_nothing() {
     let c = TestCluster::start(1, 3);
     c.runtime.block_on(async {
         c.client.write("/f", "newer").await.unwrap();
         let holder = c.client.begin_locks("paused".into()).await.unwrap();
+        let truncate =
+            |length| with_ticket(Some(Arc::new(Unaware(holder))), c.client.truncate(b"/f", length));
+        truncate(3).await.unwrap();
         c.client.evict(holder).await.unwrap();
-        for (depends_on_locks, left) in [(true, "newer"), (false, "new")] {
-            let ticket = Arc::new(Unaware { holder, depends_on_locks, is_refused: AtomicBool::new(false) });
-            let truncated = with_ticket(Some(ticket), c.client.truncate(b"/f", 3)).await;
-            assert_eq!(truncated.is_err(), depends_on_locks);
-            assert_eq!(c.client.read("/f").await.unwrap(), left.as_bytes());
-        }
+        assert_eq!(truncate(0).await.unwrap_err().code(), Some(Code::ClientEnded));
+        assert_eq!(c.client.read("/f").await.unwrap(), b"new");
     });
 }
 

@@ -112,10 +112,11 @@ impl WriteBehind {
     }
 
     /// Whether a change can take somebody's access to a directory away, and so must be sent before its call
-    /// returns. Other machines check a directory's rights first, and recall its changes only afterwards.
-    pub fn closes_directory(&self, inode: FileId, change: &AttrChange) -> bool {
+    /// returns. Other machines check a directory's rights first, and recall its changes only afterwards. `known` is
+    /// as in `set_attr`.
+    pub fn closes_directory(&self, inode: FileId, change: &AttrChange, known: Option<&Attr>) -> bool {
         let Some(Attr { kind: FileKind::Directory, mode, uid, gid, .. }) =
-            self.tables.node(inode).map(|node| &node.attr)
+            known.or_else(|| self.tables.node(inode).map(|node| &node.attr))
         else {
             return false;
         };

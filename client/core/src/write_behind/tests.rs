@@ -545,7 +545,7 @@ fn only_a_change_that_takes_access_away_closes_a_directory() {
     let closes = |old_mode, owner, mode, uid, gid| {
         let mut mount = mount();
         let made = done(mount.make(place(ROOT, "d"), NewNode::Directory, (old_mode, owner), at(1), 5));
-        mount.closes_directory(made.file, &AttrChange { mode, uid, gid, ..AttrChange::default() })
+        mount.closes_directory(made.file, &AttrChange { mode, uid, gid, ..AttrChange::default() }, None)
     };
     assert!(closes(0o755, OWNER, Some(0o700), None, None) && closes(0o777, OWNER, Some(0o1777), None, None));
     assert!(closes(0o700, OWNER, None, Some(9), None) && closes(0o750, OWNER, None, None, Some(9)));

@@ -3,6 +3,7 @@
 use super::{BYTES_PER_PERMIT, FileState, OpenFile};
 use crate::chunk::write::locks_lost_refusal;
 use crate::layout::has_chunk_changed;
+use crate::masters::lock_ticket::with_ticket;
 use crate::support::backoff::FIRST_PAUSE;
 use crate::support::inline_start::begin;
 use crate::{Error, Result};
@@ -87,7 +88,8 @@ impl OpenFile {
                     // A new chunk for this data would make the file of the lock's next holder longer.
                     continue;
                 }
-                let place = match self.chunk_for_write(state, at).await {
+                // The data can be that of earlier calls, which do not rely on the locks of this one.
+                let place = match with_ticket(None, self.chunk_for_write(state, at)).await {
                     // Another client has truncated the file or written to it: look at it again.
                     Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {
                         state.layout = None;

@@ -64,13 +64,14 @@ impl LockTable {
                     exclusive: exclusive != 0,
                 });
             }
+            held._process = state.processes.on_locked(held.pid, FileId(file));
             state.file(&self.journal, lockable(file, flock)).owners.insert(owner, held);
         }
         if state.lease.is_none() {
             state.lose_lease(&self.journal, &self.handles);
         }
-        state.former_holders.resume(inherited, &self.handles);
-        if !state.former_holders.is_empty() {
+        state.processes.resume(inherited, &self.handles);
+        if !state.processes.is_empty() {
             self.mark_used();
         }
         state.files.values_mut().for_each(|file| file.claimed = file.locked_ranges());
