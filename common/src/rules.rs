@@ -206,6 +206,6 @@ features! {
     /// A deleted tree goes into the trash if any of its directories has one, and so do the old contents of a
     /// file with several names.
     TrashOfAnyPolicy = 15,
-    /// A chunk that adopts a lower replication stops asking for replicas that it does not have.
+    /// A chunk that adopts a lower replication stops asking for replicas that it never had.
     WithdrawnWishes = 15,
 }

@@ -86,7 +86,13 @@ impl Metadata {
             return Ok(legacy::stamp_for_put_v14(self, last));
         }
         let policy = self.shown_policy(above.filter(|_| !self.tree.is_directory(last)).unwrap_or(last));
-        Ok(Policy { replication: policy.replication.max(self.replication_floor(last)), ..policy })
+        if self.replication_floor(last).is_none() {
+            return Ok(policy);
+        }
+        // One policy wins as a whole, since a label may have too few servers for another one's replication.
+        let safer =
+            |best: Policy, other: Policy| if other.replication > best.replication { other } else { best };
+        Ok([self.shown_policy(last), self.stamp_of(&self.tree, last).clone()].into_iter().fold(policy, safer))
     }
 
     /// The least replication of new contents for a file with several names. Otherwise a put through a

@@ -237,8 +237,8 @@ impl Cluster {
             for handle in handles {
                 let (before, new) =
                     (self.file(handle), self.new_file(directory, self.file(handle).path.clone()));
-                let present = self.state.config(handle).expect("it exists").members.len();
-                let kept = if self.state.has(common::Feature::WithdrawnWishes) { present.min(2) } else { 2 };
+                let kept =
+                    if self.state.has(common::Feature::WithdrawnWishes) { before.attained.min(2) } else { 2 };
                 let replicas = new.replicas.max(before.replicas.min(kept));
                 self.files.insert(handle, File { replicas, attained: before.attained, ..new });
                 self.count_replicas(handle);

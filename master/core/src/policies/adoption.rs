@@ -34,8 +34,11 @@ impl Adoption {
         let asked = others.map(|asked| asked.policy().replication).fold(replication, Ord::max);
         // A file with several names loses no replicas: the administrator may not know its other names.
         let floor = state.replication_floor(file);
-        let stamp = Policy { replication: asked.max(floor), label, ..state.stamp_of(tree, file).clone() };
         let may_withdraw = state.rules.has(Feature::WithdrawnWishes) && directories.len() <= LINK_PARENTS_MAX;
+        let chunks = state.handles_of(file).take(ADOPTED_CHUNKS_MAX as usize);
+        let had = chunks.map(|handle| state.attained_replicas(handle)).max();
+        let kept = if may_withdraw && had.is_some() { floor.min(had) } else { floor };
+        let stamp = Policy { replication: asked.max(kept), label, ..state.stamp_of(tree, file).clone() };
         let replicas = if may_withdraw { asked } else { stamp.replication };
         Some(Adoption {
             stamp,
@@ -46,12 +49,7 @@ impl Adoption {
 
     /// The number of replicas that a chunk of the file wants afterwards.
     pub fn replicas_of(&self, state: &Metadata, handle: ChunkHandle) -> u8 {
-        let mut kept = state.wished_replicas(handle).min(self.kept_max);
-        let chunk = &state.chunks[&handle];
-        if state.rules.has(Feature::WithdrawnWishes) && chunk.code().is_none() {
-            kept = kept.min(state.chunks.holders(chunk).replicas().len() as u8);
-        }
-        self.replicas.max(kept)
+        self.replicas.max(state.attained_replicas(handle).min(self.kept_max))
     }
 }
 
@@ -105,6 +103,11 @@ impl Metadata {
     /// The number of replicas that a chunk wants. A coded chunk gets them when it is converted back.
     pub(super) fn wished_replicas(&self, handle: ChunkHandle) -> u8 {
         self.chunks.coding(handle).map_or(self.chunks[&handle].replication, |coding| coding.replicas)
+    }
+
+    /// How many of its wanted replicas a chunk has ever had. Unlike a wish, a lost one is never given up.
+    fn attained_replicas(&self, handle: ChunkHandle) -> u8 {
+        self.chunks[&handle].attained.of(self.wished_replicas(handle)) as u8
     }
 
     fn set_wished_replicas(&mut self, handle: ChunkHandle, replicas: u8) {

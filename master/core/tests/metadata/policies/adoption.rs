@@ -31,6 +31,8 @@ fn a_wish_for_replicas_that_do_not_exist_can_be_taken_back() {
     adopt(&mut d, 1);
     assert_eq!(chunks.map(|handle| wish(&d, handle)), [1, 1, 3]);
     assert_eq!(adopt(&mut d, 1), []);
+    let new = put(&mut d, "/scratch/linked");
+    assert_eq!(wish(&d, new), 1);
 }
 
 #[test]

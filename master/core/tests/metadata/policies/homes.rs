@@ -112,6 +112,17 @@ fn new_contents_get_the_replicas_of_their_path_and_a_linked_file_loses_none() {
 }
 
 #[test]
+fn a_put_through_a_scratch_link_gets_the_whole_policy_of_the_home() {
+    let mut d = world(RULES);
+    set_policy(&mut d, "/scratch", Policy { label: Some("r1".into()), ..replication(1) });
+    put(&mut d, "/scratch/f");
+    done(&mut d, rename("/scratch/f", "/keep/f"));
+    done(&mut d, link("/keep/f", "/scratch/f"));
+    let handle = put(&mut d, "/scratch/f");
+    assert_eq!(d.state.config(handle).unwrap().members.len(), 3);
+}
+
+#[test]
 fn a_link_that_is_made_during_a_put_loses_no_replicas() {
     let mut d = world(RULES);
     put(&mut d, "/keep/f");

@@ -83,7 +83,10 @@ impl Run {
 
     fn put(&mut self, path: &str) {
         let old = self.d.state.stat(path.as_bytes()).ok().filter(|old| old.links > 1);
-        let floor = old.map_or(0, |old| wish(&self.d, self.chunks[&old.file]));
+        let floor = old.map_or(0, |old| {
+            let handle = self.chunks[&old.file];
+            wish(&self.d, handle).max(replication_at(&shown_path(&self.d, handle).unwrap()))
+        });
         let handle = put(&mut self.d, path);
         self.chunks.insert(id(&self.d, path), handle);
         if self.d.state.has(Feature::Homes) {
