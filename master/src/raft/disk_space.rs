@@ -1,6 +1,6 @@
 //! The owner of the space on a master's disk. A master fails if its log cannot grow, so it allocates early:
 //! spare segments for the log, and a reserve for the next Raft snapshot ("image"). Only this module allocates
-//! them, or takes from one for the other, as `master_core::disk_budget` decides. While either is short, a leader
+//! them, or takes from one for the other, as `DiskBudget` decides. While either is short, a leader
 //! refuses changes that grow the state.
 
 use super::direct;

@@ -260,7 +260,7 @@ fn on_a_full_disk_the_changed_pages_are_written_if_all_pages_do_not_fit() {
     let mut master = Master::in_dir(TempDir::new_in(disk.path()).unwrap(), RULES, 0);
     master.grow(19);
     master.write();
-    // 36 MiB are reserved for the next one. The first file gets outdated pages, so the master tries to replace it.
+    // 36 MiB are reserved. The first file gets outdated pages, so the master tries to replace it.
     master.mutate(Mutation::SetXattr {
         path: b"/large-201".to_vec(),
         name: b"user.a".to_vec(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 pub const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 /// The expected length of an image is a multiple of this, so that the reserve rarely changes.
 const STEP_BYTES: u64 = 4 * 1024 * 1024;
-/// The reserve exceeds the expected length by this fraction (1/2), and at least by a segment. Some entries add
+/// The reserve exceeds the expected length by this fraction (1/2), at least by a segment. Some entries add
 /// more to the state than their own length, and deletions add to the trash.
 const MARGIN_DIVISOR: u64 = 2;
 /// A reserve that does not fit leaves this much to directories and small files.
@@ -126,7 +126,7 @@ impl DiskBudget {
         self.image_bytes.map(|_| expected + SEGMENT_BYTES.max(expected / MARGIN_DIVISOR))
     }
 
-    /// The length that a reserve of `reserved` bytes should get, which had `former` bytes before its last use.
+    /// The new length of a reserve of `reserved` bytes, which had `former` bytes before its last use.
     /// If not all fits, the margin does not grow, since other writers on the disk may need the rest more.
     pub fn next_reserve(&self, reserved: u64, former: u64, free: u64) -> u64 {
         let (wanted, expected) = (self.wanted_reserve().unwrap_or(reserved), self.expected_bytes());

@@ -5,7 +5,7 @@
 //! | `CRNSNAP2` | Records: the description, the parts of the whole state, and an empty one |
 //! | `CRNSNAP3` | The same without the rows in pages. Then the new pages, a record with the location of every page, and its offset |
 //!
-//! Records and pages have checksums, and must fill the file without a gap. That also verifies the magic number
+//! Records and pages have checksums, and must fill the file exactly. That also verifies the magic number
 //! and the offset: no file is valid in both formats, or with two offsets.
 
 use super::page_files::{self, PageFiles};
