@@ -294,6 +294,9 @@ impl ImageTurn<'_> {
 
     /// Records that the image did not fit, and frees what it has taken beyond the reserve.
     pub fn give_up(self) {
+        if !self.at_begin.has_failed() {
+            tracing::warn!(dir = %self.space.dir.display(), "the Raft snapshot does not fit: delete files in Cairn, or free space on this disk");
+        }
         self.space.account.lock().budget.on_image_failed();
         let reserved = self.space.account.lock().reserved_bytes;
         // If this fails, the log can still take the space.

@@ -128,7 +128,7 @@ impl LogStore {
         let end_file = Arc::new(LogEndFile::open(dir, LogEnd { segment: newest, next_batch })?);
         // The end is recorded only when it is durable, and a master that was killed may not have flushed it.
         segment.iter().try_for_each(|segment| segment.file.sync_all())?;
-        [dir, &dir.join("..")].iter().try_for_each(|dir| File::open(dir)?.sync_all())?;
+        [dir, &dir.with_file_name(".")].iter().try_for_each(|dir| File::open(dir)?.sync_all())?;
         disk_space.adopt_spares(dir, others, found.first().map_or(0, |(sequence, _)| *sequence))?;
         let purged = cache.purged.map_or(0, |id| id.index);
         let committed = cache.committed;

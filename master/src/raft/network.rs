@@ -480,6 +480,8 @@ pub fn handle(raft: &Raft, votes: bool, state: &mut InboundState, frame: Frame) 
             let (slot, images) = (state.snapshot.clone(), state.images.clone());
             answer(async move {
                 let mut slot = slot.lock().await;
+                // An unfinished image would keep the reserve.
+                *slot = None;
                 let header = meta.clone();
                 let image = run_blocking(move || images.receive(&header)).await?;
                 *slot = Some(PartialSnapshot { vote, meta, image });

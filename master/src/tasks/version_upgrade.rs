@@ -35,7 +35,7 @@ pub async fn run(master: Arc<Master>, configured: Option<u16>, mut saved: Versio
     tracing::warn!(
         configured,
         in_effect,
-        "`rules` in the configuration keeps no way back, since a later version is in effect: remove the line"
+        "`rules` in the configuration is below the version in effect, and keeps no way back beyond that: set it to that version, or remove the line to allow later ones"
     );
 }
 

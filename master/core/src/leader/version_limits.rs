@@ -46,6 +46,8 @@ impl VersionLimits {
         for (id, answer) in answers {
             match *answer {
                 VersionAnswer::Limited(version) => {
+                    // A limit that was passed earlier still holds the version in effect.
+                    let version = version.max(in_effect);
                     strictest = strictest.min(version);
                     self.0.insert(*id, Limit { version, others: answers.len() as u64 });
                 }
@@ -86,15 +88,15 @@ mod tests {
         assert_eq!(limiting(&[first, &[(1, Silent), (2, FREE)], &[(2, FREE)]]), Some(1));
         assert_eq!(limiting(&[first, &[(2, OtherBuild(7))], &[(2, FREE), (4, Silent)]]), Some(1));
         assert_eq!(limiting(&[first, &[(2, FREE), (4, Limited(7))]]), Some(4));
+        assert_eq!(limiting(&[&[(1, Limited(6)), (2, FREE)], &[(2, FREE)]]), Some(1));
         assert_eq!(limiting(&[first, &[(2, FREE), (4, FREE)]]), None);
     }
 
     #[test]
-    fn a_limit_that_is_lifted_or_passed_and_an_earlier_build_leave_nothing_behind() {
+    fn a_limit_that_is_lifted_and_an_earlier_build_leave_nothing_behind() {
         let first = &[(1, Limited(7)), (2, FREE)];
         assert_eq!(limiting(&[first, &[(1, FREE), (2, FREE)]]), None);
         assert_eq!(limiting(&[first, &[(2, Limited(7))], &[(2, FREE)]]), None);
-        assert_eq!(limiting(&[&[(1, Limited(6)), (2, FREE)], &[(2, FREE)]]), None);
         assert_eq!(limiting(&[&[(1, OtherBuild(7)), (2, FREE)], &[(2, FREE)]]), None);
     }
 }
