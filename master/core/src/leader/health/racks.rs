@@ -28,7 +28,9 @@ impl HealthCheck<'_> {
         let mut labels = BTreeMap::<String, Policy>::new();
         for directory in [ROOT].into_iter().chain(directories.filter(|at| self.tree.is_live(*at))) {
             let policy = self.tree.policy_of(directory);
-            for label in [policy.label.clone().unwrap_or_default(), self.state.label_when_cold(directory)] {
+            for label in
+                [policy.label.clone().unwrap_or_default(), self.state.asked_by(directory).label_when_cold()]
+            {
                 if labels.get(&label).is_none_or(|known| known.replication < policy.replication) {
                     labels.insert(label.clone(), Policy { label: Some(label), ..policy.clone() });
                 }
