@@ -88,6 +88,10 @@ impl Locks {
         })
     }
 
+    pub(crate) fn has_range(&self, of: Lockable, holder: ClientId, range: &LockRange) -> bool {
+        self.tables.claims.get(&(of, holder)).is_some_and(|claim| claim.ranges.covers(range))
+    }
+
     /// Whether a client may have claims.
     pub fn is_holder(&self, holder: ClientId) -> bool {
         self.tables.holders.contains_key(&holder)

@@ -125,3 +125,11 @@ fn locks_pass_on_when_the_stores_enforce_the_fence_and_have_committed_writes_to_
         assert_eq!(step(&mut cluster), expected);
     }
 }
+
+#[test]
+fn a_repeated_claim_does_not_queue_behind_a_client_that_waits_for_it() {
+    let (mut cluster, mut queues) = (with_holders(), LockQueues::default());
+    cluster.mutate(Mutation::Claim { holder: FIRST, of: FILE, range: LockRange::ALL, patient: true });
+    queues.on_requested(ms(0), FILE, whole(SECOND));
+    assert_eq!(queues.check_range(ms(0), &cluster.state, FILE, &whole(FIRST)), RangeState::Free);
+}
