@@ -23,7 +23,7 @@ use crate::view::KernelView;
 use crate::view::replies::{EntryRequest, ListedEntry};
 use admission::{Admission, ReplayPolicy};
 use call::{FuseCall, Reply};
-use client::file_view::{Age, WritePath};
+use client::file_view::{Age, FileView, WritePath};
 use client::{Changes, DirEntry, FileKind, Owner, SetTime, boot_time};
 use common::wire::client_master::{ACL_XATTRS, SNAPSHOT_DIR};
 use common::{LockRange, Lockable};
@@ -567,9 +567,6 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit_as(req, Op::Write, repeat, reply) else { return };
         let id = self.view.file_id(ino);
         let mut call = call.under_locks(Some(id), false);
-        if let Err(e) = self.check_handle(ino, fh) {
-            return reply.error(e);
-        }
         let request = WriteRequest {
             id,
             handle: fh,
@@ -582,9 +579,24 @@ impl Filesystem for Dispatcher {
             keeps_set_ids: !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             caller: call.caller,
         };
+        let (path, len) = (request.path, data.len());
+        let answer = move |view: &KernelView, reply: ReplyWrite, written: Result<usize, Errno>| {
+            if path == WritePath::Buffered && written != Ok(len) {
+                view.inodes().with_view(id, FileView::write_failed);
+            }
+            match written {
+                Ok(len) => reply.written(len as u32),
+                Err(errno) => reply.fail(errno),
+            }
+        };
+        if let Err(errno) = self.mount.check_handle(id, fh) {
+            return answer(&self.view, reply, Err(errno));
+        }
         match self.mount.write(request, call.lock_ticket.take(), data) {
             WriteStart::Done => reply.written(data.len() as u32),
-            WriteStart::Pending(rest) => call.answer(reply, rest, |reply, _, len| reply.written(len as u32)),
+            WriteStart::Pending(rest) => {
+                call.spawn(async move |mount| answer(mount.view(), reply, rest.await))
+            }
         }
     }
 

@@ -347,6 +347,13 @@ impl FileView {
         self.pages.last_page_invalidated(stale.fill_count);
     }
 
+    /// Records that a write through the page cache has failed. The kernel keeps its bytes, which belong to no
+    /// version of the file.
+    pub fn write_failed(&mut self) {
+        self.pages.record_fill();
+        self.pages.set_version(None);
+    }
+
     /// Records the reply to a write that has reached offset `end`, or has failed (`None`).
     pub fn end_write(&mut self, end: Option<u64>) {
         self.running_writes -= 1;

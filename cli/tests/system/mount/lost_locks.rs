@@ -6,6 +6,7 @@ use crate::support::local_cluster::run;
 use crate::support::mounted_cluster::{MountedCluster, worker_of};
 use crate::support::needs::{Need, require};
 use crate::support::test_cluster::TestCluster;
+use crate::support::wait::until;
 use client::{Client, LockTicket, OpenFile, with_ticket};
 use common::{ClientId, Code};
 use futures::poll;
@@ -292,4 +293,22 @@ fn a_restart_does_not_hide_discarded_data_from_a_new_descriptor() {
     // On a slow machine, the mount sends the data before it is evicted.
     let is_stored = m.runtime.block_on(m.client.read("/f")).unwrap() == b"NEW";
     assert!(is_stored || is_eio(open(&m.at("f")).sync_all()));
+}
+
+#[test]
+fn a_refused_write_does_not_stay_in_the_page_cache() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let (m, old) = (small_cluster(&[]), vec![b'o'; 1 << 17]);
+    m.runtime.block_on(m.client.write("/f", &old[..])).unwrap();
+    let file = open(&m.at("f"));
+    file.lock().unwrap();
+    assert!(fs::read(m.at("f")).unwrap() == old);
+    let holder = m.runtime.block_on(m.client.locks()).unwrap()[0].holder;
+    m.runtime.block_on(m.client.evict(holder)).unwrap();
+    until("the mount does not notice its eviction", || is_eio(file.sync_all()));
+    assert!(is_eio(file.write_at(&[b'N'; 8192], 4096)));
+    drop(file);
+    assert!(fs::read(m.at("f")).unwrap() == old);
 }
