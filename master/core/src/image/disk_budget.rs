@@ -140,6 +140,9 @@ impl DiskBudget {
     /// The part of the reserve that a spare segment must leave. If no image can help the log, only deletions
     /// can help the image, so the log gets nearly all.
     pub fn reserve_floor(&self) -> u64 {
+        if self.image_bytes.is_none() {
+            return u64::MAX;
+        }
         if self.will_free_segment() { self.expected_bytes() } else { EMPTY_IMAGE_BYTES }
     }
 }
