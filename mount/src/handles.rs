@@ -19,7 +19,7 @@ use small_files::SmallFiles;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use unsaved::DirtyMark;
 
 /// Bound of `Handles::data_predictor`: the prediction flips after this many new files contradict it.
@@ -95,8 +95,18 @@ struct OpenInode {
     must_seal: bool,
     /// Whether the file has had an `O_RDWR` handle, which allows writes through `mmap`.
     can_be_mapped: bool,
-    /// Until when the mode and owner count as current without a lease.
-    rights_trusted_until: Option<Instant>,
+    rights_request: Option<RightsRequest>,
+}
+
+/// The last request for the mode and owner of an open file that no lease covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum RightsRequest {
+    Answered {
+        at: Instant,
+        owner: u32,
+    },
+    /// The masters have not answered in time.
+    Overdue,
 }
 
 impl OpenInode {
@@ -109,7 +119,7 @@ impl OpenInode {
             is_new,
             must_seal: false,
             can_be_mapped: false,
-            rights_trusted_until: None,
+            rights_request: None,
         }
     }
 
@@ -320,14 +330,14 @@ impl Handles {
         self.table().get(&file).is_some_and(|open| open.can_be_mapped)
     }
 
-    pub fn trust_rights_for(&self, file: FileId, time: Duration) {
+    pub fn set_rights_request(&self, file: FileId, request: Option<RightsRequest>) {
         if let Some(open) = self.table().get_mut(&file) {
-            open.rights_trusted_until = Some(Instant::now() + time);
+            open.rights_request = request;
         }
     }
 
-    pub fn trusts_rights(&self, file: FileId) -> bool {
-        self.table().get(&file).is_some_and(|open| open.rights_trusted_until > Some(Instant::now()))
+    pub fn rights_request(&self, file: FileId) -> Option<RightsRequest> {
+        self.table().get(&file)?.rights_request
     }
 
     pub fn on_emptied(&self, file: FileId) {

@@ -78,8 +78,7 @@ impl Mount {
         let (seen, requested_at) = self.consistent_stat(began, seen).await?;
         self.open_with_stat(&seen, requested_at, handle, open, first.filter(|_| requested_at == began)).await;
         if is_writer(handle) {
-            self.view.inodes().record_mode(id, seen.attr.mode);
-            self.on_rights_requested(id);
+            self.on_rights_known(&seen.attr);
         }
         Ok(())
     }
@@ -104,7 +103,7 @@ impl Mount {
     pub(super) async fn open_new(&self, seen: &ExactStat, handle: FileHandle) {
         let open = self.handles.open(&self.client, seen, handle, true, None);
         self.seal_after_close(seen.attr.file);
-        self.on_rights_requested(seen.attr.file);
+        self.on_rights_known(&seen.attr);
         // Treat the attributes as old, since other clients may have written since the creation.
         self.add_handle(seen, Time(0), handle, open).await;
     }

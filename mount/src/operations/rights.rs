@@ -1,13 +1,14 @@
 //! Decisions by the mode or owner of an open inode. The kernel refreshes these for a path, but not for a call
 //! on a descriptor, although another machine may have changed them.
 
+use crate::handles::RightsRequest::{Answered, Overdue};
 use crate::kernel::{CallingProcess, Errno, Outcome, unless_killed};
 use crate::operations::Mount;
 use crate::view::inodes::cleared_mode;
 use client::{Attr, Changes, FileKind};
 use common::FileId;
 use common::wire::path::inode_path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A write waits this long for the mode of its file. It may not need the masters otherwise.
 const MODE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,26 +25,31 @@ impl Mount {
         self.pending.delegated_rights(id).or_else(|| Some(self.client.known_attr(id)?.0))
     }
 
-    /// Whether `holds`, which is true of the rights that the kernel has, is known to be true still.
-    fn still_holds(&self, id: FileId, holds: impl FnOnce(&Attr) -> bool) -> bool {
-        self.leased_rights(id).map_or_else(|| self.handles.trusts_rights(id), |attr| holds(&attr))
+    /// The owner in a recent answer of the masters about an open file. They lease nothing in a directory that
+    /// many machines change, and each write there must not cost a request.
+    fn recent_owner(&self, id: FileId) -> Option<u32> {
+        let Answered { at, owner } = self.handles.rights_request(id)? else { return None };
+        (at.elapsed() < RECENT_RIGHTS).then_some(owner)
     }
 
-    /// Called when the rights of an open file have been requested. The masters lease nothing in a directory
-    /// that many machines change, and each write there must not cost a request.
-    pub(super) fn on_rights_requested(&self, id: FileId) {
-        if self.leased_rights(id).is_none() {
-            self.handles.trust_rights_for(id, RECENT_RIGHTS);
+    /// Records attributes that have just come from the masters.
+    pub(super) fn on_rights_known(&self, attr: &Attr) {
+        if attr.kind != FileKind::Directory {
+            self.view.inodes().record_mode(attr.file, attr.mode);
+        }
+        if self.leased_rights(attr.file).is_none() {
+            self.handles
+                .set_rights_request(attr.file, Some(Answered { at: Instant::now(), owner: attr.uid }));
         }
     }
 
     /// Spares further writes to a file the wait for its mode, until the masters answer again.
-    fn trust_rights_during_outage(&self, id: FileId) {
+    fn on_rights_overdue(&self, id: FileId) {
         let (client, handles) = (self.client.clone(), self.handles.clone());
-        handles.trust_rights_for(id, client.time_limit());
+        handles.set_rights_request(id, Some(Overdue));
         client::task::spawn(async move {
             let _ = client.look_up_inode(id).await;
-            handles.trust_rights_for(id, Duration::ZERO);
+            handles.set_rights_request(id, None);
         });
     }
 
@@ -61,7 +67,9 @@ impl Mount {
     /// Whether a file is known to have no set-id bits that a write would clear.
     pub(super) fn lacks_set_ids(&self, id: FileId) -> bool {
         self.view.inodes().mode_without_set_ids(id).is_none()
-            && self.still_holds(id, |attr| mode_after_write(attr).is_none())
+            && self
+                .leased_rights(id)
+                .map_or_else(|| self.recent_owner(id).is_some(), |attr| mode_after_write(&attr).is_none())
     }
 
     /// The current mode of a file without its set-id bits; `None` if it has none to clear.
@@ -70,10 +78,20 @@ impl Mount {
             return Ok(None);
         }
         let attr = self.current_rights(id).await?;
-        if attr.kind != FileKind::Directory {
-            self.view.inodes().record_mode(id, attr.mode);
-        }
+        self.on_rights_known(&attr);
         Ok(mode_after_write(&attr))
+    }
+
+    /// Like `mode_without_set_ids`, for a write to a file that had none. That goes on without the masters.
+    async fn find_new_set_ids(&self, id: FileId) -> Option<u32> {
+        if self.handles.rights_request(id) == Some(Overdue) {
+            return None;
+        }
+        let left = self.client.within(MODE_TIMEOUT, self.mode_without_set_ids(id)).await;
+        if !matches!(left, Some(Ok(_))) {
+            self.on_rights_overdue(id);
+        }
+        left?.ok()?
     }
 
     /// Removes a file's set-id bits before a write or truncation by a program that has no right to keep them.
@@ -84,13 +102,7 @@ impl Mount {
         let left = if self.view.inodes().mode_without_set_ids(id).is_some() {
             Box::pin(self.mode_without_set_ids(id)).await?
         } else {
-            let left = self.client.within(MODE_TIMEOUT, Box::pin(self.mode_without_set_ids(id))).await;
-            if left.is_some() {
-                self.on_rights_requested(id)
-            } else {
-                self.trust_rights_during_outage(id)
-            }
-            left.and_then(Result::ok).flatten()
+            Box::pin(self.find_new_set_ids(id)).await
         };
         let Some(left) = left else { return Ok(()) };
         self.pending.send_deferred(id).await;
@@ -117,7 +129,7 @@ impl Mount {
         // This is unknown for a file that the kernel has from an earlier worker.
         let assumed = self.view.kernel_owner(id);
         let is_allowed = assumed.is_some_and(|owner| owner != user)
-            || self.still_holds(id, |attr| attr.uid == user)
+            || self.leased_rights(id).map(|attr| attr.uid).or_else(|| self.recent_owner(id)) == Some(user)
             || Box::pin(self.current_rights(id)).await?.uid == user
             || assumed.is_none() && caller.may_act_as_owner().await;
         if is_allowed { Ok(()) } else { Err(Errno::EPERM) }
