@@ -106,7 +106,10 @@ impl Mount {
         }
         let writing = if is_write_back { None } else { self.view.begin_write(id, end, path) };
 
-        let step = match self.try_buffer(request, data) {
+        // Buffered data is sent without a ticket, so its chunk must exist before.
+        let may_buffer = ticket.is_none() || self.open_file(id).is_ok_and(|file| file.has_chunk_at(offset));
+        let gathered = if may_buffer { self.try_buffer(request, data) } else { Gathered::Not };
+        let step = match gathered {
             Gathered::Not => SlowWriteStep::WriteUnbuffered(Bytes::copy_from_slice(data)),
             Gathered::Full => SlowWriteStep::FlushFullBuffer(self.find_read_race(request, data)),
             Gathered::Taken if let Some(race) = self.find_read_race(request, data) => {

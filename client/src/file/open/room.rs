@@ -32,6 +32,12 @@ impl FileState {
 }
 
 impl OpenFile {
+    /// Whether a write at this offset is known to need no new chunk.
+    #[doc(hidden)]
+    pub fn has_chunk_at(&self, offset: u64) -> bool {
+        self.state.try_lock().is_ok_and(|state| state.space_at(offset).is_some())
+    }
+
     /// Allocates the chunk at `offset`, and returns how many of `len` bytes fit into it. The masters add the
     /// next chunk only when this chunk is full, so a caller that needs an exact count of stored bytes must
     /// write no more than the result at a time.
