@@ -135,10 +135,11 @@ impl DiskSpace {
     /// Allocates what the budget asks for, the log's share first, and frees the rest. Waits for the disk.
     pub fn balance(&self) {
         let _alone = self.segment_lock.lock();
-        let budget = self.budget();
+        // In this order, the budget already counts a spare segment that the log has just taken.
+        let (has_spare, budget) = (self.spares.len() > 0, self.budget());
         let mut lacks_segment = false;
         if budget.needs_spare()
-            && self.spares.len() == 0
+            && !has_spare
             && let Err(error) = self.create_spare(budget.reserve_floor(), || self.image_lock.try_lock())
         {
             tracing::debug!(%error, "cannot create a segment of the Raft log in advance");
@@ -216,7 +217,10 @@ impl DiskSpace {
         floor: u64,
         image_lock: impl FnOnce() -> Option<MutexGuard<'a, ()>>,
     ) -> io::Result<()> {
-        if self.free_bytes() >= SEGMENT_BYTES {
+        // Right after an image, the space of the next reserve is free for a moment.
+        let (free, reserved) = (self.free_bytes(), self.reserve_len());
+        let owed = floor.min(self.budget().wanted_reserve().unwrap_or(0)).saturating_sub(reserved);
+        if free >= SEGMENT_BYTES + owed {
             match self.spares.create() {
                 Err(error) if is_full(&error) => {}
                 result => return result,
