@@ -7,7 +7,7 @@ use crate::operations::Mount;
 use crate::view::file_views::{OverwriteGuard, WriteGuard};
 use bytes::Bytes;
 use client::file_view::WritePath;
-use client::{Gathered, KnownErrors, OpenFile, Unsaved, with_ticket};
+use client::{Gathered, KnownErrors, OpenFile, Unsaved, check_ticket, with_ticket};
 use common::FileId;
 use fuser::FileHandle;
 use futures::future::FutureExt;
@@ -72,6 +72,8 @@ pub enum WriteStart<F> {
 
 /// The first step of a write that has to wait.
 enum SlowWriteStep {
+    /// The file may have set-id bits. The write can still be buffered afterwards.
+    ClearSetIds(Bytes),
     WriteUnbuffered(Bytes),
     FlushFullBuffer(Option<ReadRace>),
     RepairRace(ReadRace),
@@ -108,8 +110,10 @@ impl Mount {
 
         // Buffered data is sent without a ticket, so its chunk must exist before.
         let may_buffer = ticket.is_none() || self.open_file(id).is_ok_and(|file| file.has_chunk_at(offset));
-        let gathered = if may_buffer { self.try_buffer(request, data) } else { Gathered::Not };
+        let must_clear = may_buffer && !request.keeps_set_ids && !self.lacks_set_ids(id);
+        let gathered = if may_buffer && !must_clear { self.try_buffer(request, data) } else { Gathered::Not };
         let step = match gathered {
+            Gathered::Not if must_clear => SlowWriteStep::ClearSetIds(Bytes::copy_from_slice(data)),
             Gathered::Not => SlowWriteStep::WriteUnbuffered(Bytes::copy_from_slice(data)),
             Gathered::Full => SlowWriteStep::FlushFullBuffer(self.find_read_race(request, data)),
             Gathered::Taken if let Some(race) = self.find_read_race(request, data) => {
@@ -147,6 +151,20 @@ impl Mount {
     ) -> Outcome<usize> {
         let id = request.id;
         let race = match step {
+            SlowWriteStep::ClearSetIds(data) => {
+                self.clear_set_ids(id, false).await?;
+                check_ticket()?;
+                let request = WriteRequest { keeps_set_ids: true, ..request };
+                let next = match self.try_buffer(request, &data) {
+                    Gathered::Not => Some(SlowWriteStep::WriteUnbuffered(data)),
+                    Gathered::Full => {
+                        Some(SlowWriteStep::FlushFullBuffer(self.find_read_race(request, &data)))
+                    }
+                    Gathered::Taken => self.find_read_race(request, &data).map(SlowWriteStep::RepairRace),
+                };
+                let Some(next) = next else { return Ok(len) };
+                return Box::pin(self.finish_write(request, next, len)).await;
+            }
             SlowWriteStep::WriteUnbuffered(data) => {
                 len = self.write_unbuffered(request, &data).await?;
                 self.find_read_race(request, &data[..len])
@@ -180,9 +198,9 @@ impl Mount {
 
     /// Tries to buffer a write without blocking the FUSE thread. Most sequential writes need nothing more.
     fn try_buffer(&self, request: WriteRequest, data: &[u8]) -> Gathered {
-        let WriteRequest { id, offset, flags, keeps_set_ids, .. } = request;
+        let WriteRequest { id, offset, flags, .. } = request;
         let must_invalidate = request.can_overwrite() && self.view.has_pages_from(id, offset);
-        if must_invalidate || !keeps_set_ids && !self.lacks_set_ids(id) {
+        if must_invalidate {
             return Gathered::Not;
         }
         let at_once = flags & (libc::O_APPEND | libc::O_DIRECT) != 0 || request.is_synchronous();
