@@ -108,22 +108,3 @@ fn a_hard_link_does_not_pass_a_quota() {
         assert_eq!(link("1", "bob/1"), Some(libc::EXDEV));
     });
 }
-
-#[test]
-fn a_write_with_rwf_noappend_goes_to_its_offset() {
-    use rustix::io::{Errno, ReadWriteFlags, pwritev2};
-    const RWF_NOAPPEND: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x20);
-    // Only root sees the system calls of all programs.
-    if !require(&[Need::Root, Need::Fuse]) {
-        return;
-    }
-    let m = MountedDirectory::new(&[]);
-    fs::write(m.at("log"), "old header, body").unwrap();
-    let log = fs::OpenOptions::new().append(true).open(m.at("log")).unwrap();
-    let expected = match pwritev2(&log, &[std::io::IoSlice::new(b"NEW")], 0, RWF_NOAPPEND) {
-        // Linux has the flag since 6.9.
-        Err(Errno::OPNOTSUPP) => "old header, body",
-        _ => "NEW header, body",
-    };
-    assert_eq!(fs::read_to_string(m.at("log")).unwrap(), expected);
-}

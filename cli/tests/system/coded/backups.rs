@@ -7,7 +7,7 @@ use crate::support::files::seeded;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
 use client::Client;
-use ops::cluster::signal;
+use ops::cluster::{Spec, signal};
 use ops::erasure;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -113,10 +113,15 @@ fn files_are_whole_after_a_recovery_from_after_their_conversion() {
     recover_from_backup(Taken::After);
 }
 
-/// With two of four servers drained, an overwritten chunk gets only two replicas, and its old strips stay.
+/// With two of four servers drained, an overwritten chunk gets only two replicas. Before
+/// `Feature::NeedlessCopies` its old strips then stay, as they still do on stores that miss their deletion.
 #[test]
 fn a_recovery_lists_a_file_whose_strips_were_overwritten_on_stores_that_are_lost() {
-    let mut c = TestCluster::start(1, 4);
+    let mut c = TestCluster::start_prepared(&cairn(), Spec::small(1, 4), |cluster| {
+        let (config, rules) = (cluster.config_path("m1"), common::Feature::NeedlessCopies.version() - 1);
+        let others = std::fs::read_to_string(&config).unwrap();
+        std::fs::write(config, format!("rules = {rules}\n{others}")).unwrap();
+    });
     let backup = c.scratch().join("backup");
     c.runtime.block_on(c.client.write("/f", &seeded(MIB, 1))).unwrap();
     c.ok(&["admin", "policy", "/", "--erasure", "2+2", "--after", "0"]);

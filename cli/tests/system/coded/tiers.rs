@@ -86,7 +86,7 @@ fn more_replicas_than_fit_are_refused_before_the_policy_changes() {
     // These stores are nearly full at 96 MiB.
     let c = TestCluster::start_with(1, 2, "capacity_bytes = 201326592\n");
     c.ok(&["admin", "policy", "/", "--replication", "1", "--chunk-mib", "4"]);
-    c.runtime.block_on(c.client.create_with(b"/f", &vec![1; 132 * MIB])).unwrap();
+    c.runtime.block_on(c.client.write("/f", vec![1; 132 * MIB])).unwrap();
     within(HANG, || {
         let used: u64 = c.runtime.block_on(c.client.stores()).unwrap().iter().map(|store| store.used).sum();
         ensure(used > 100 * MIB as u64, || format!("the stores have reported {used} bytes"))
