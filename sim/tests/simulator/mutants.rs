@@ -4,8 +4,8 @@
 //! runs. `SAVE=file` writes a reduced plan that finds the fault.
 #![cfg(debug_assertions)]
 
-use common::Mutant;
 use common::mutant::switch;
+use common::{Feature, Mutant};
 use sim::run::{run, shrink};
 use sim::world::plan::{Options, Plan};
 use sim::world::scenarios::scenarios;
@@ -21,14 +21,14 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
     match mutant {
         Mutant::FenceIgnored | Mutant::FenceUnconfirmed | Mutant::HolderIgnored => Some(("fences", 1)),
         Mutant::FencedWriteUnawaited => Some(("fences-slow", 4)),
-        Mutant::CorruptBase => Some(("damage", 259)),
+        Mutant::CorruptBase => Some(("damage", 278)),
         Mutant::AsideServes => Some(("hangs", 88)),
         Mutant::ForgetClients => Some(("crowd", 0)),
         Mutant::LastRoundWithTail => Some(("beyond", 40)),
         Mutant::ServeAfterSession => Some(("long", 15)),
-        Mutant::OneSegmentSynced => Some(("long", 329)),
+        Mutant::OneSegmentSynced => Some(("long", 412)),
         Mutant::GoOnAfterAsked => Some(("long", 136)),
-        Mutant::SurvivorWithoutTail => Some(("survivor-snapshots", 1774)),
+        Mutant::SurvivorWithoutTail => Some(("survivor-snapshots", 1991)),
         Mutant::CutMoves => Some(("checkpoints", 1025)),
         Mutant::LedAsNew => Some(("cradles", 174)),
         Mutant::ConfirmOnce => Some(("net-power", 722)),
@@ -49,7 +49,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::GoneAdmits => Some(("emptyings-power", 3)),
         Mutant::StampWithTail => Some(("emptyings-power", 16)),
         Mutant::ReadUnresolved => Some(("cuts", 12)),
-        Mutant::HomeAnyway => Some(("scattered", 39)),
+        Mutant::HomeAnyway => Some(("scattered", 68)),
         Mutant::CopyOnMoved => Some(("long", 1028)),
         Mutant::NoStamp => Some(("snapshots-power", 64)),
         Mutant::NoFloor => Some(("loss", 49)),
@@ -64,14 +64,14 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::OutdatedRecovered => Some(("recovery-losses", 22)),
         Mutant::SameNameTogether => Some(("cached names", 1661)),
         Mutant::NeededPartsMoved => Some(("uploads-snapshots", 0)),
-        Mutant::RecodedWithWrite => Some(("coded-net", 2)),
+        Mutant::RecodedWithWrite => Some(("coded-net", 11)),
         Mutant::RecodedGoesOn => Some(("coded-net", 212)),
         Mutant::RefusalNotFinal => Some(("coded-net", 794)),
         Mutant::AnswersDropped => Some(("coded-net", 30)),
         Mutant::CodedMadeEmpty => Some(("coded", 0)),
         Mutant::StripsNotAwaited => Some(("coded-power", 1)),
         Mutant::ReplicasDroppedEarly => Some(("coded-net", 1)),
-        Mutant::StripsDroppedEarly => Some(("coded-recovery", 617)),
+        Mutant::StripsDroppedEarly => Some(("coded-recovery", 701)),
         Mutant::StripReadShort => Some(("coded", 5)),
         Mutant::OldReplicaRecovered => Some(("coded-recovery", 223)),
         Mutant::StripsStillServe => Some(("coded-net", 56)),
@@ -232,8 +232,10 @@ fn search(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
         let (rough_disks, young_chunks) =
             (options.rough_disks && is_any_seed, options.young_chunks && is_any_seed);
         let compactions = options.compactions && is_any_seed;
-        let plan =
+        let mut plan =
             Plan::new(name, Options { rough_disks, young_chunks, compactions, ..options.clone() }, seed);
+        // This mistake of a store shows in about one run of a thousand, and its seed is that of earlier masters.
+        plan.rules = (mutant == Mutant::CopyOnMoved).then_some(Feature::NeedlessCopies.version() - 1);
         let failure = run(&plan).err()?;
         if let Ok(file) = std::env::var("SAVE") {
             std::fs::write(file, serde_json::to_string_pretty(&shrink(&plan)).unwrap() + "\n").unwrap();
