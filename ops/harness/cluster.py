@@ -11,7 +11,7 @@ from typing import Any
 
 from .gateway import Gateway, Key, read_env
 from .mount import Mount
-from .processes import CAIRN, children_of
+from .processes import CAIRN, children_of, command_line
 from .waiting import until
 
 SIZES = ("--chunkservers", "3", "--segment-bytes", "64MiB", "--log-segment-bytes", "16MiB")
@@ -143,7 +143,7 @@ class Cluster:
         """The process of a server such as `m1` or `cs2`, and its worker."""
         config = bytes(self.dir.resolve() / server / "config.toml")
         of_up = children_of(int((self.dir / "up.lock").read_text()))
-        found = (pid for pid in of_up if config in Path(f"/proc/{pid}/cmdline").read_bytes())
+        found = (pid for pid in of_up if config in command_line(pid))
         pid = self.restarted.get(server) or next(found)
         return [pid, *children_of(pid)]
 

@@ -17,6 +17,14 @@ def children_of(pid: int) -> list[int]:
     return children
 
 
+def command_line(pid: int) -> bytes:
+    """The arguments of a process, or nothing if it has ended."""
+    try:
+        return Path(f"/proc/{pid}/cmdline").read_bytes()
+    except (FileNotFoundError, ProcessLookupError):
+        return b""
+
+
 def process_of_mount(point: Path, *, is_worker: bool) -> int | None:
     """The worker or the keeper of a mount that was made with this path."""
     for process in Path("/proc").glob("[0-9]*"):

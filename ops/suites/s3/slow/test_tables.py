@@ -39,6 +39,8 @@ def arrow_filesystem(cluster):
 def sql(cluster, query):
     """Asks DuckDB. It reads through fsspec and pyarrow, since it would have to download its own S3 client."""
     config = {"autoinstall_known_extensions": False, "autoload_known_extensions": False}
+    # Its threads share one Python file, and each seeks and reads without a lock. They get wrong bytes from a local file, too.
+    config |= {"threads": 1, "async_threads": 0}
     with duckdb.connect(config=config) as database:
         database.register_filesystem(ArrowFSWrapper(arrow_filesystem(cluster)))
         return database.execute(query).fetchall()
