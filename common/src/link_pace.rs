@@ -14,6 +14,9 @@ use std::time::Duration;
 /// Bytes of one sample. It is larger than the bursts that shaped links let through at full speed.
 const SAMPLE_BYTES: u64 = PIECE_BYTES_MAX as u64;
 const SAMPLES_MAX: usize = 8;
+/// This many fast samples prove that a link is fast, and so does a majority. One among slow ones does not:
+/// when a lost packet has been sent again, all that had arrived behind it is delivered at once.
+const FAST_SAMPLES_MIN: usize = 3;
 /// A link whose samples take less time than this (84 Mbit/s) is fast, and leaves all timeouts as they are.
 const SLOW_SAMPLE: Span = Span::from_ms(25);
 /// A pause within a transfer counts at most this long, which covers one retransmission timeout of TCP.
@@ -82,7 +85,8 @@ impl LinkPace {
         self.samples.push_back(Span(sample.time().0 * SAMPLE_BYTES / sample.bytes));
         let mut sorted = Vec::from(self.samples.clone());
         sorted.sort_unstable();
-        self.was_fast = *self.typical.insert(sorted[(sorted.len() - 1) / 3]) < SLOW_SAMPLE;
+        let rank = (sorted.len() / 2).min(FAST_SAMPLES_MIN - 1);
+        self.was_fast = *self.typical.insert(sorted[rank]) < SLOW_SAMPLE;
     }
 
     /// How long a second copy of these bytes may occupy the link. On an idle link, a late answer looks like a
@@ -162,6 +166,16 @@ mod tests {
         assert_eq!(link.delay_ms(), 0);
         link.carry(2, 5_000_000, 1);
         assert_eq!(link.delay_ms(), 0);
+    }
+
+    #[test]
+    fn the_burst_after_a_lost_packet_does_not_make_a_slow_link_fast() {
+        for samples_before in 1..=SAMPLES_MAX as u64 {
+            let mut link = Link::default();
+            link.carry(256 * samples_before, 800, 1);
+            link.carry(256, 1, 1);
+            assert!(link.delay_ms() >= 100, "after {samples_before} samples");
+        }
     }
 
     #[test]
