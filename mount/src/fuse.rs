@@ -595,6 +595,9 @@ impl Filesystem for Dispatcher {
         match self.mount.write(request, call.lock_ticket.take(), data) {
             WriteStart::Done => reply.written(data.len() as u32),
             WriteStart::Pending(rest) => {
+                if request.can_overwrite() {
+                    call.ticket.count_as_overwrite();
+                }
                 call.spawn(async move |mount| answer(mount.view(), reply, rest.await))
             }
         }

@@ -7,11 +7,16 @@ use parking_lot::{Condvar, Mutex};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize};
 use std::time::{Duration, Instant};
 
 /// Interval at which `close_gate` checks for requests in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The states of the gate.
+const OPEN: u8 = 0;
+const OPEN_UNTIL_OVERWRITES_END: u8 = 1;
+const CLOSED: u8 = 2;
 
 /// How a request is treated if its worker exits before the reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,16 +39,26 @@ pub struct Admission {
     /// Whether to refuse all requests resent from earlier workers, because one of them may cause the crashes.
     refuses_resent: AtomicBool,
     in_progress: AtomicUsize,
-    is_closed: AtomicBool,
+    /// The requests in progress that may invalidate pages. They wait for the kernel's reads and write-backs of
+    /// those, so they may never end behind a closed gate.
+    overwrites: AtomicUsize,
+    gate: AtomicU8,
     gate_lock: Mutex<()>,
     gate_opened: Condvar,
 }
 
-struct InProgressGuard(Arc<Admission>);
+struct InProgressGuard {
+    admission: Arc<Admission>,
+    is_overwrite: bool,
+}
 
 impl Drop for InProgressGuard {
     fn drop(&mut self) {
-        self.0.in_progress.fetch_sub(1, SeqCst);
+        if self.is_overwrite && self.admission.overwrites.fetch_sub(1, SeqCst) == 1 {
+            // The program's next write comes sooner than another task could wake up.
+            let _ = self.admission.gate.compare_exchange(OPEN_UNTIL_OVERWRITES_END, CLOSED, SeqCst, SeqCst);
+        }
+        self.admission.in_progress.fetch_sub(1, SeqCst);
     }
 }
 
@@ -51,7 +66,16 @@ impl Drop for InProgressGuard {
 pub struct RequestTicket {
     _timing: RequestTimer,
     _started: Option<Record>,
-    _in_progress: Option<InProgressGuard>,
+    in_progress: Option<InProgressGuard>,
+}
+
+impl RequestTicket {
+    pub fn count_as_overwrite(&mut self) {
+        if let Some(guard) = self.in_progress.as_mut().filter(|guard| !guard.is_overwrite) {
+            guard.is_overwrite = true;
+            guard.admission.overwrites.fetch_add(1, SeqCst);
+        }
+    }
 }
 
 /// While this guard lives, no request is in progress, and new requests block.
@@ -60,7 +84,7 @@ pub struct ClosedGate<'a>(&'a Admission);
 impl Drop for ClosedGate<'_> {
     fn drop(&mut self) {
         let _waiting = self.0.gate_lock.lock();
-        self.0.is_closed.store(false, SeqCst);
+        self.0.gate.store(OPEN, SeqCst);
         self.0.gate_opened.notify_all();
     }
 }
@@ -72,7 +96,8 @@ impl Admission {
             started_requests: Mutex::default(),
             refuses_resent: AtomicBool::new(false),
             in_progress: AtomicUsize::new(0),
-            is_closed: AtomicBool::new(false),
+            overwrites: AtomicUsize::new(0),
+            gate: AtomicU8::new(OPEN),
             gate_lock: Mutex::default(),
             gate_opened: Condvar::new(),
         })
@@ -94,8 +119,7 @@ impl Admission {
         timing: RequestTimer,
     ) -> Result<RequestTicket, RequestTicket> {
         let in_progress = Some(self.pass_gate()).filter(|_| repeat != ReplayPolicy::SafeUndrained);
-        let ticket =
-            |started| RequestTicket { _timing: timing, _started: started, _in_progress: in_progress };
+        let ticket = |started| RequestTicket { _timing: timing, _started: started, in_progress };
         if is_resent && repeat != ReplayPolicy::Always {
             let started = self.started_requests.lock().remove(&request);
             if started.is_some() || self.refuses_resent.load(SeqCst) {
@@ -108,25 +132,40 @@ impl Admission {
         ))
     }
 
+    fn is_closed(&self) -> bool {
+        self.gate.load(SeqCst) == CLOSED
+    }
+
+    pub fn has_overwrites(&self) -> bool {
+        self.overwrites.load(SeqCst) > 0
+    }
+
     fn pass_gate(self: &Arc<Self>) -> InProgressGuard {
         loop {
             // `close_gate` accesses the counter and the flag in the opposite order, so at least one thread
             // sees the other's write.
             self.in_progress.fetch_add(1, SeqCst);
-            let in_progress = InProgressGuard(self.clone());
-            if !self.is_closed.load(SeqCst) {
+            let in_progress = InProgressGuard { admission: self.clone(), is_overwrite: false };
+            if !self.is_closed() {
                 return in_progress;
             }
             drop(in_progress);
-            self.gate_opened.wait_while(&mut self.gate_lock.lock(), |()| self.is_closed.load(SeqCst));
+            self.gate_opened.wait_while(&mut self.gate_lock.lock(), |()| self.is_closed());
         }
     }
 
     /// Blocks new requests, and waits for those in progress. After a timeout the gate reopens: a running
-    /// request may be waiting for a page whose read is blocked at the gate.
+    /// request may be waiting for a page whose read is blocked at the gate. So it first waits, for the same
+    /// time at most, for a moment without overwrites.
     pub async fn close_gate(&self, within: Duration) -> Option<ClosedGate<'_>> {
-        self.is_closed.store(true, SeqCst);
-        let (closed, began) = (ClosedGate(self), Instant::now());
+        let closed = ClosedGate(self);
+        self.gate.store(OPEN_UNTIL_OVERWRITES_END, SeqCst);
+        let began = Instant::now();
+        while self.has_overwrites() && !self.is_closed() && began.elapsed() < within {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.gate.store(CLOSED, SeqCst);
+        let began = Instant::now();
         while self.in_progress.load(SeqCst) > 0 {
             if began.elapsed() > within {
                 return None;
@@ -180,6 +219,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn the_gate_closes_at_the_moment_when_the_last_overwrite_ends() {
+        let admission = Admission::new(Journal::empty());
+        let mut writes = [2, 4].map(|id| admit(&admission, id, false, ReplayPolicy::Safe).ok().unwrap());
+        writes.iter_mut().for_each(RequestTicket::count_as_overwrite);
+        let mut closing = Box::pin(admission.close_gate(Duration::MAX));
+        for write in writes {
+            assert!(futures::poll!(&mut closing).is_pending() && !admission.is_closed());
+            drop(write);
+        }
+        assert!(admission.is_closed());
+        assert!(closing.await.is_some());
+    }
+
+    #[tokio::test]
     async fn the_gate_closes_only_when_awaited_requests_are_answered() {
         let admission = Admission::new(Journal::empty());
         let (_waits, read) = (
@@ -191,9 +244,8 @@ mod tests {
         drop(read);
         let closed = admission.close_gate(Duration::ZERO).await.unwrap();
         std::thread::scope(|scope| {
-            let stopped = scope.spawn(|| {
-                (admit(&admission, 8, false, ReplayPolicy::Safe).is_ok(), admission.is_closed.load(SeqCst))
-            });
+            let stopped = scope
+                .spawn(|| (admit(&admission, 8, false, ReplayPolicy::Safe).is_ok(), admission.is_closed()));
             drop(closed);
             assert_eq!(stopped.join().unwrap(), (true, false));
         });

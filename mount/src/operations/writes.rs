@@ -49,7 +49,7 @@ impl WriteRequest {
     }
 
     /// Whether the write can replace data without updating the page cache.
-    fn can_overwrite(&self) -> bool {
+    pub fn can_overwrite(&self) -> bool {
         self.path == WritePath::Direct && !self.appends()
     }
 }

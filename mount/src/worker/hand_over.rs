@@ -29,7 +29,10 @@ pub async fn quiesce<'a>(mount: &Arc<Mount>, admission: &'a Admission) -> Result
                 Ok(closed) => return closed,
                 Err(why) => obstacle = why,
             }
-            tokio::time::sleep(drain_timeout).await;
+            // Otherwise `close_gate` lets the programs go on, and must not miss the end of their overwrites.
+            if !admission.has_overwrites() {
+                tokio::time::sleep(drain_timeout).await;
+            }
             drain_timeout = (2 * drain_timeout).min(DRAIN_TIMEOUT_MAX);
             let _ = save_in_task(mount).await;
         }
