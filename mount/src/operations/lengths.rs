@@ -6,7 +6,7 @@ use crate::kernel::attr::KernelAttr;
 use crate::operations::Mount;
 use crate::view::file_views::measurement_of;
 use client::file_view::{Action, Age, FileView, Invalidation, KernelRefresh, Version};
-use client::{ExactStat, boot_time};
+use client::{ExactStat, OpenFile, boot_time};
 use common::{FileId, Time};
 use futures::future::join_all;
 use std::sync::Arc;
@@ -81,6 +81,13 @@ impl Mount {
         let open = self.handles.get(file)?;
         let parts = tokio::time::timeout(LAST_BYTE_TIMEOUT, open.read(offset, 1)).await.ok()?.ok()?;
         parts.iter().find_map(|part| part.first().copied())
+    }
+
+    /// Makes the next access to a file ask the masters for its chunks, unless they do not know the file yet.
+    pub(super) async fn forget_layout(&self, file: &OpenFile) {
+        if !self.pending.is_uncreated(file.file()) {
+            file.revalidate(None).await;
+        }
     }
 
     /// Revalidates an open file, so that programs see remote changes, as they must after taking a lock.

@@ -141,7 +141,7 @@ impl Mount {
     ) {
         self.view.inodes().add_handle(seen.attr.file, seen.attr.length);
         if let Some(other) = other {
-            other.revalidate(None).await;
+            self.forget_layout(&other).await;
         }
         self.view.record_length(requested_at, &seen.attr, Age::Fresh(requested_at));
         self.refresh_version(seen, requested_at, is_writer(handle)).await;

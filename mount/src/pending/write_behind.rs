@@ -67,6 +67,11 @@ impl PendingChanges {
         self.query_core(|core| core.has_unsent_name(file))
     }
 
+    /// Whether the masters have not confirmed the creation of an inode yet.
+    pub fn is_uncreated(&self, inode: FileId) -> bool {
+        self.query_core(|core| core.is_uncreated(inode))
+    }
+
     /// Whether a program has written to a new file since its last close.
     pub fn is_written_since_close(&self, file: FileId) -> bool {
         self.query_core(|core| core.has_open_bytes(file))
@@ -367,6 +372,7 @@ impl PendingChanges {
         }
         let mut seen = match chunk {
             Some(chunk) => ExactStat::of_new(attr, Some(chunk)),
+            None if attr.length == 0 && self.is_uncreated(file) => ExactStat::of_new(attr, None),
             None => ExactStat::from(attr),
         };
         // The primary was not asked, so use a placeholder. It must not be 0, the value for sealed files: the

@@ -45,6 +45,39 @@ fn another_machine_finds_what_a_program_has_just_done() {
 }
 
 #[test]
+fn calls_on_a_new_file_have_the_results_of_a_local_disk_before_the_masters_know_it() {
+    use rustix::fs::{FallocateFlags, FlockOperation, SeekFrom, fallocate, flock, seek};
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let calls: [fn(&File) -> std::io::Result<u64>; 8] = [
+        |file| Ok(seek(file, SeekFrom::Data(0))?),
+        |file| Ok(seek(file, SeekFrom::Hole(0))?),
+        |file| Ok(seek(file, SeekFrom::End(0))?),
+        |file| Ok(file.read_at(&mut [0; 9], 0)? as u64),
+        |file| Ok(file.write_at(b"more", 2)? as u64),
+        |file| file.sync_all().map(|()| 0),
+        |file| Ok(flock(file, FlockOperation::LockShared).map(|()| 0)?),
+        |file| Ok(fallocate(file, FallocateFlags::empty(), 0, 9).map(|()| 0)?),
+    ];
+    let mount = MountedCluster::start(1, 3, WRITE_BEHIND);
+    let local = tempfile::tempdir().unwrap();
+    fs::create_dir(mount.at("d")).unwrap();
+    // After some files have stayed empty, the mount makes the next ones without a chunk.
+    for (data, writes) in [("", false), ("", true), ("data", false), ("data", true)] {
+        for (number, call) in calls.iter().cycle().enumerate().take(2 * calls.len()) {
+            let name = format!("{data}-{writes}-{number}");
+            let [found, expected] = [mount.at("d").join(&name), local.path().join(&name)].map(|path| {
+                fs::write(&path, data).unwrap();
+                call(&File::options().read(true).write(writes).open(path).unwrap())
+                    .map_err(|e| e.raw_os_error())
+            });
+            assert_eq!(found, expected, "{name}");
+        }
+    }
+}
+
+#[test]
 fn commands_snapshots_and_removals_include_the_latest_changes() {
     if !require(&[Need::Fuse]) {
         return;
