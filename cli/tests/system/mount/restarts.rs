@@ -1,6 +1,6 @@
 //! `cairn mount --restart`, and the locks that outlive a worker.
 
-use super::workers::{Paused, blocked_in, crash, end_worker, is_eio, open, restart, small_cluster};
+use super::workers::{Paused, blocked_in, crash, end_worker, is_eio, open, restart, small_cluster, state};
 use crate::support::cairn;
 use crate::support::mounted_cluster::{SecondMount, Source, is_mounted, worker_of};
 use crate::support::needs::{Need, require};
@@ -176,7 +176,7 @@ fn a_mount_outlives_masters_that_fall_silent_during_its_restart() {
     fs::write(m.at("f"), "data").unwrap();
     let (old, keeper) = (worker_of(&m.process), m.process.id());
     let children = || fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children")).unwrap();
-    // A worker is ready when it has three descriptors of the connection.
+    // A worker is ready when it has three descriptors of the connection. It tells its keeper before it sleeps again.
     let is_ready = |pid: &u32| {
         let links = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
         links.filter(|link| link.path().read_link().is_ok_and(|to| to.ends_with("fuse"))).count() >= 3
@@ -190,6 +190,10 @@ fn a_mount_outlives_masters_that_fall_silent_during_its_restart() {
         until("no worker gets ready", || {
             new = children().split_whitespace().flat_map(str::parse).filter(|pid| *pid != old).find(is_ready);
             new.is_some()
+        });
+        until("the new worker does not wait", || {
+            let mut threads = fs::read_dir(format!("/proc/{}/task", new.unwrap())).unwrap().flatten();
+            threads.all(|thread| state(thread.path().to_str().unwrap()) == Some('S'))
         });
         let new = Paused::new(new);
         drop(store);
