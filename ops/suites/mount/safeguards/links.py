@@ -296,6 +296,9 @@ class Links:
                     raise Violation("a deleted tree is not in the trash", str(failure)) from None
             top.parent.directories.append(top)
             # What was deleted in the tree just before comes back, too, which depends on the timing.
+            for path in [path for path in self._trash if path.startswith(f"{top.path}/")]:
+                if self._cluster.has(f"/{self._round.name}/{path}"):
+                    del self._trash[path]
             kept = {name.path for name in top.names()} | {directory.path for directory in top.walk()}
             self._program.call(remove_others, top.path, kept)
             self._check_tree(top, "after undelete")
