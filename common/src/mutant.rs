@@ -283,6 +283,8 @@ mutants! {
     PageFileDeletedEarly,
     /// A Raft snapshot gets a format that earlier builds cannot read, without a new state machine version.
     NewSnapshotFormat,
+    /// The leader stamps and deletes by its own clock, although most masters agree on another time.
+    OwnClock,
 }
 
 impl Mutant {

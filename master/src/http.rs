@@ -4,7 +4,6 @@
 pub(crate) mod dashboard;
 pub mod html;
 
-use crate::leader::wall_ns;
 use crate::server::Master;
 use common::StoreId;
 use common::limits::{DISK_HUNG_MS, ELECTION_MS_MAX};
@@ -104,6 +103,7 @@ fn export_metrics(master: &Master, page: &mut Page) {
     if leads {
         let state = master.leader.state().clone();
         export_cluster(page, &state, &master.leader.live_stores(&state), master.leader.log_time_ns());
+        export_mirrors(page, &state, master.leader.wall_ns());
         let waiting = master.leader.awaiting_conversion.lock().clone();
         export_erasure(page, &state, &waiting.unwrap_or_default());
         page.add(&OLD_CERTIFICATES, &[], master.outdated_members(&state, master.rotation_target()).len());
@@ -147,8 +147,11 @@ fn export_cluster(page: &mut Page, state: &Metadata, live: &BTreeSet<StoreId>, n
         page.add(&CLUSTER_FREE, &[], space.free);
     }
     page.add(&CLUSTER_REPAIRS, &[], state.repairs().count());
+}
+
+fn export_mirrors(page: &mut Page, state: &Metadata, wall_ns: i64) {
     for role in [MirrorRole::Source, MirrorRole::Copy] {
-        let mirrors = state.mirrors_without_paths(wall_ns()).filter(|status| status.mirror.role == role);
+        let mirrors = state.mirrors_without_paths(wall_ns).filter(|status| status.mirror.role == role);
         let age_ms = mirrors.map(|status| status.age_ms).max().unwrap_or(0);
         page.add(&CLUSTER_MIRROR_AGE, &[role.name()], age_ms as f64 / 1e3);
     }

@@ -8,6 +8,7 @@ pub(crate) mod cache_waits;
 pub(crate) mod delegation_waits;
 pub(crate) mod lock_waits;
 pub(crate) mod observations;
+pub(crate) mod wall_clock;
 
 use crate::raft::deferred_followers::Followers;
 use crate::raft::network::{FollowerAcks, SinceBoot};
@@ -19,7 +20,7 @@ use common::limits::ELECTION_MS_MAX;
 use common::metrics::SharedHistogram;
 use common::wire::client_master::RepairItem;
 use common::{ClientId, Code, Secret, SessionId, StoreId, Time};
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use lock_waits::LockQueues;
 use master_core::leader::{EvictionStep, Heartbeat, Leadership, PROPOSAL_TIMEOUT, RenewedLease};
 use master_core::members::{Member, Members};
@@ -33,8 +34,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
+use wall_clock::WallClock;
 
 #[derive(Clone, Debug)]
 pub struct NotServing {
@@ -77,6 +79,8 @@ pub struct Leader {
     /// The chunks that are not stored as their erasure policy says, once this leader has examined all.
     pub awaiting_conversion: Mutex<Option<Vec<common::wire::erasure::WaitingChunks>>>,
     pub observations: Observations,
+    /// The time of day on which the masters agree.
+    pub clock: WallClock,
     /// When deleted files last occupied space that can become free.
     pub reclaimable_space_seen: Mutex<Option<Instant>>,
     /// The log time up to which the trash has nothing that could free space on the crowded stores, or 0.
@@ -134,6 +138,7 @@ impl Leader {
             repairs: Mutex::default(),
             awaiting_conversion: Mutex::default(),
             observations: Observations::default(),
+            clock: WallClock::default(),
             reclaimable_space_seen: Mutex::default(),
             trash_searched_ns: AtomicU64::default(),
             space_requested_at: Mutex::default(),
@@ -383,6 +388,12 @@ impl Leader {
     }
 
     async fn commit(&self, batch: Vec<Proposal>) {
+        // A master that leads right after its start does not know yet whether its clock is right.
+        if !self.clock.is_set() && self.while_leading(self.clock.wait_for_comparison().map(Ok)).await.is_err()
+        {
+            // The answers are dropped, and `propose` reports the failure.
+            return;
+        }
         let term = self.leading_term();
         let (mut entries, mut answers) = (vec![], vec![]);
         for proposal in batch {
@@ -391,7 +402,7 @@ impl Leader {
                 let _ = proposal.answer.send(Err(NOT_LEADER));
                 continue;
             }
-            let (stamp_ns, wall_ns, salt) = (self.log_time_ns(), wall_ns(), rand::random());
+            let (stamp_ns, wall_ns, salt) = (self.log_time_ns(), self.wall_ns(), rand::random());
             entries.push(Logged(Arc::new(LogCommand {
                 log_time_ns: stamp_ns,
                 wall_ns,
@@ -439,6 +450,11 @@ impl Leader {
     pub fn log_time_ns(&self) -> u64 {
         let state_ns = self.state().clock_ns();
         self.leadership.lock().log_time_ns(self.now(), state_ns)
+    }
+
+    /// The time of day on which the masters agree, in nanoseconds since 1970.
+    pub fn wall_ns(&self) -> i64 {
+        self.clock.wall_ns()
     }
 
     // --- decisions by this master's clock ---------------------------------------------------
@@ -570,9 +586,4 @@ impl Leader {
 
 fn not_leader(forward: ForwardToLeader<TypeConfig>) -> NotServing {
     NotServing { code: Code::NotLeader, leader: forward.leader_node.map(|n: RaftNode| n.addr) }
-}
-
-/// The wall clock, in nanoseconds since 1970.
-pub(crate) fn wall_ns() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as i64)
 }

@@ -127,7 +127,7 @@ impl Master {
             directory: self.directory_uuid.get(),
             listen: self.listen.clone(),
             leader: self.leader.current_leader(),
-            wall_ns: crate::leader::wall_ns(),
+            wall_ns: crate::leader::wall_clock::uncorrected_ns(),
             members: members(&self.leader.raft).into_iter().map(known).collect(),
         }
     }

@@ -23,3 +23,4 @@ pub mod replicas;
 mod stale_master_directories;
 mod stale_store_directories;
 mod stores;
+mod wrong_clocks;

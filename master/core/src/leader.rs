@@ -5,6 +5,7 @@
 //! carries out the answer, so the simulator runs the same decisions as the masters. All of it is lost with
 //! the leader: the next one starts from scratch. Nothing here changes `Metadata`.
 
+mod agreed_clock;
 mod cache_leases;
 mod conversions;
 pub(crate) mod decisions;
@@ -27,6 +28,7 @@ mod strip_requests;
 mod suspicions;
 mod version_limits;
 
+pub use agreed_clock::{AgreedClock, ClockDoubt, snapshots_to_take};
 pub use cache_leases::{CacheBounds, CacheLeases, ChangeAuthor};
 pub use conversions::{ConversionLimits, Conversions};
 pub use delegation_leases::{DelegationLeases, PollOutcome};

@@ -226,7 +226,8 @@ impl Observations {
         };
         LeaderView {
             now_ns,
-            wall_ns: super::wall_ns(),
+            wall_ns: leader.wall_ns(),
+            clock_doubt: leader.clock.doubt(),
             term_age_ms: led_ms,
             down_ms: down.map(|id| (id, observed.down_stores.get(&id).map_or(0, elapsed_ms))).collect(),
             out_of_service: observed.out_of_service.clone(),

@@ -91,6 +91,10 @@ impl SinceBoot {
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         SinceBoot(Duration::new(now.tv_sec as u64, now.tv_nsec as u32))
     }
+
+    pub fn time(&self) -> common::Time {
+        common::Time(self.0.as_nanos() as u64)
+    }
 }
 
 impl FollowerAcks {

@@ -4,7 +4,6 @@
 
 use super::Rpc;
 use super::denied::RpcResult;
-use crate::leader::wall_ns;
 use common::Code;
 use common::wire::client_master::MasterReply;
 use master_core::Metadata;
@@ -145,7 +144,7 @@ impl Rpc {
         let masters = metrics.membership_config.membership().nodes();
         let description = BackupHeader {
             cluster: self.master.cluster,
-            taken_ns: wall_ns(),
+            taken_ns: self.leader.wall_ns(),
             term: metrics.current_term,
             log_index: metrics.last_applied.map_or(0, |id| id.index),
             masters: masters.map(|(id, node)| (*id, node.addr.clone())).collect(),

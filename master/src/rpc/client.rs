@@ -5,7 +5,6 @@ use super::delegations::returning_holder;
 use super::denied::{RpcResult, deny};
 use super::events::PendingEvent;
 use super::{Rpc, admin};
-use crate::leader::wall_ns;
 use crate::server::LOG_RESERVED_BYTES;
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::StoreReply;
@@ -117,7 +116,8 @@ impl Rpc {
                     require(state.has(Feature::Conditions), Code::UnknownVersion, UNSUPPORTED)
                 })
                 .await?;
-                Ok(MasterReply::Time(wall_ns()))
+                self.leader.clock.wait_for_comparison().await;
+                Ok(MasterReply::Time(self.leader.wall_ns()))
             }
             MasterRequest::Health => self.health().await,
             MasterRequest::HealthReport => self.limited_health_report(limits.is_some()).await,
@@ -132,7 +132,8 @@ impl Rpc {
             }
             MasterRequest::Events(query) => self.events(caller.identity, limits, query).await,
             MasterRequest::Minutes => {
-                self.query(|state| Ok(MasterReply::Minutes(state.load_history().day_before(wall_ns())))).await
+                let wall_ns = self.leader.wall_ns();
+                self.query(|state| Ok(MasterReply::Minutes(state.load_history().day_before(wall_ns)))).await
             }
             MasterRequest::Clients => self.clients().await,
             MasterRequest::Largest { path, limit } => {
@@ -145,8 +146,8 @@ impl Rpc {
                 if let Some(refusal) = self.recall_for(caller.asker, &request).await? {
                     return Ok(refusal);
                 }
-                let survey = survey.clone();
-                self.slow_query(move |state, _| survey_policies(state, &survey, wall_ns(), SURVEY_STEPS_MAX))
+                let (survey, wall_ns) = (survey.clone(), self.leader.wall_ns());
+                self.slow_query(move |state, _| survey_policies(state, &survey, wall_ns, SURVEY_STEPS_MAX))
                     .await
                     .map(MasterReply::Survey)
             }
@@ -199,15 +200,16 @@ impl Rpc {
                 self.differences(limits, query, id, after).await
             }
             MasterRequest::SnapshotsOf { directory } => {
-                let cluster = self.master.cluster;
+                let (cluster, wall_ns) = (self.master.cluster, self.leader.wall_ns());
                 let found = self
-                    .query(|state| state.snapshots_of(limits.as_ref(), cluster, directory, wall_ns()))
+                    .query(|state| state.snapshots_of(limits.as_ref(), cluster, directory, wall_ns))
                     .await;
                 Ok(MasterReply::SnapshotsOf(Box::new(found?)))
             }
             MasterRequest::Mirrors => {
+                let wall_ns = self.leader.wall_ns();
                 self.slow_query(move |state, _| {
-                    Ok(MasterReply::Mirrors(state.mirrors(limits.as_ref(), wall_ns())))
+                    Ok(MasterReply::Mirrors(state.mirrors(limits.as_ref(), wall_ns)))
                 })
                 .await
             }

@@ -1,7 +1,7 @@
 //! Erasure coding, a background task of the leading master: writes to the log what
 //! `master_core::leader::Conversions` decides.
 
-use crate::leader::{Leader, wall_ns};
+use crate::leader::Leader;
 use master_core::leader::{Conversions, StoreObservations};
 
 /// Runs one round of conversions. Stops early if a proposal fails.
@@ -13,10 +13,10 @@ pub async fn run_round(conversions: &mut Conversions, news: StoreObservations, l
             return;
         }
     }
-    conversions.search(leader.now(), wall_ns(), &leader.state());
+    conversions.search(leader.now(), leader.wall_ns(), &leader.state());
     *leader.awaiting_conversion.lock() = conversions.waiting_chunks();
     loop {
-        let next = conversions.next_job(leader.now(), wall_ns(), &leader.state());
+        let next = conversions.next_job(leader.now(), leader.wall_ns(), &leader.state());
         let Some(command) = next else { return };
         if leader.propose(command, Some(term)).await.is_err() {
             return;

@@ -1,8 +1,8 @@
 //! Deletes the objects and uploads that have expired by the lifecycle rules of their buckets.
 //! `master_core::leader::LifecycleScan` finds them.
 
+use crate::leader::NotServing;
 use crate::leader::delegation_waits::DelegationRecaller;
-use crate::leader::{NotServing, wall_ns};
 use crate::server::invalidation::InvalidationProof;
 use crate::server::{LOG_RESERVED_BYTES, Master};
 use common::wire::client_master::MasterReply;
@@ -29,8 +29,9 @@ pub async fn run(master: Arc<Master>, delegations: Arc<DelegationRecaller>) {
             scan = LifecycleScan::default();
             continue;
         }
+        let Some(wall_ns) = leader.clock.confirmed_ns() else { continue };
         let (began, now, state) = (Instant::now(), leader.now(), leader.state().clone());
-        let step = common_net::task::spawn_blocking(move || (scan.step(now, wall_ns(), state), scan));
+        let step = common_net::task::spawn_blocking(move || (scan.step(now, wall_ns, state), scan));
         // The step is cancelled only when the master ends.
         let Ok((batch, advanced)) = step.await else { return };
         scan = advanced;

@@ -1,5 +1,5 @@
 //! Keeps the group's records of its masters up to date: their data directories, and their addresses after all
-//! masters have moved. Warns about clocks that differ.
+//! masters have moved. Reads their clocks for `WallClock`, and warns about those that differ.
 
 use crate::raft::peers::identity_mismatch;
 use crate::raft::{RaftNode, members};
@@ -33,10 +33,13 @@ pub async fn watch(master: Arc<Master>) {
     let mut conns: BTreeMap<u64, Conn> = BTreeMap::new();
     let (mut logged, mut own_address) = (LoggedProblems::default(), OwnAddressWatch::default());
     let mut round = 0u64;
+    let (raft, clock) = (&master.leader.raft, &master.leader.clock);
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_urgent = clock.wait_for_round(POLL_INTERVAL).await;
         round += 1;
-        let members = members(&master.leader.raft);
+        let voters = raft.metrics().borrow_watched().membership_config.membership().voter_ids().collect();
+        clock.begin_round(master.id, voters);
+        let members = members(raft);
         for (id, node) in &members {
             master.peers.record(*id, node);
         }
@@ -52,10 +55,15 @@ pub async fn watch(master: Arc<Master>) {
                     Some(conn) => (conn.clone(), conn.identify(POLL_INTERVAL).await.ok()?),
                     None => peers.dial(*id, POLL_INTERVAL).await.ok()?,
                 };
+                // Masters of early builds do not tell their time.
+                if found.wall_ns != 0 {
+                    clock.on_reading(*id, found.wall_ns);
+                }
                 Some((*id, conn, found))
             }
         });
         let answers: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+        clock.end_round(is_urgent);
         check_own_id(&master, answers.iter().map(|(_, _, found)| found), &mut logged.id_conflict);
         if master.leader.leading_term().is_some() {
             compare_clocks(&master, answers.iter().map(|(_, _, found)| found), &mut logged.skewed_clocks);
@@ -102,7 +110,7 @@ fn compare_clocks<'a>(
                 master = other.id,
                 seconds,
                 leader = master.id,
-                "the clock of this master differs from the leader's by this many seconds; file times come from the leader. Set both clocks"
+                "the clock of this master differs from the leader's by this many seconds; files get the time on which most masters agree. Set both clocks"
             ),
             Some(_) => {}
             None => {

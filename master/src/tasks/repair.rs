@@ -1,7 +1,7 @@
 //! Repair, a background task of the leading master: writes to the log what `master_core::leader::Repairs`
 //! decides.
 
-use crate::leader::{Leader, wall_ns};
+use crate::leader::Leader;
 use master_core::leader::{NextRepair, Repairs};
 
 /// Runs one round of repairs. Stops early if a proposal fails.
@@ -11,7 +11,7 @@ pub async fn run_round(repairs: &mut Repairs, leader: &Leader, term: u64) {
     let clock_ns = leader.log_time_ns();
     // Lock the state separately for each slow step, so that writers can run in between.
     let state = || leader.state();
-    repairs.set_wall_clock(wall_ns());
+    repairs.set_wall_clock(leader.wall_ns());
     repairs.begin_round(leader.now(), clock_ns, &state());
     let list = repairs.list(leader.now(), &state());
     if let Some(list) = list {

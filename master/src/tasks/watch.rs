@@ -1,7 +1,6 @@
 //! Monitoring by the leader: keeps the latest health report for metrics, records changes of health as events,
 //! and records the load of each minute.
 
-use crate::leader::wall_ns;
 use crate::server::Master;
 use common::Principal;
 use common::load::Load;
@@ -83,7 +82,7 @@ fn new_leader_note(master: &Master, term: u64) -> EventNote {
 }
 
 async fn record_load(master: &Master, term: u64) {
-    if !master.keeps_events() || master.leader.state().load_history().has_minute(wall_ns()) {
+    if !master.keeps_events() || master.leader.state().load_history().has_minute(master.leader.wall_ns()) {
         return;
     }
     let is_listed = |store| master.leader.state().store(store).is_some();

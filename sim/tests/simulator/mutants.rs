@@ -165,7 +165,8 @@ fn is_about_places(mutant: Mutant) -> bool {
 /// Whether another test finds a fault. The first two need a message that is overtaken in a way that random
 /// runs hardly ever reach; scenarios in `chunkserver/core/tests` show them. The third is tried on real
 /// mounts, in `cli/tests/servers`. The simulation of one store finds the next two (`store/compaction.rs`),
-/// `page_files.rs` those of pages, `ops/suites/upgrade` the new format, and the model check the last.
+/// `page_files.rs` those of pages, `ops/suites/upgrade` the new format, the tests of lifecycle rules in
+/// `master/core` the wrong clock, and the model check the last.
 fn is_found_elsewhere(mutant: Mutant) -> bool {
     matches!(
         mutant,
@@ -178,6 +179,7 @@ fn is_found_elsewhere(mutant: Mutant) -> bool {
             | Mutant::PageInDeletedFile
             | Mutant::PageFileDeletedEarly
             | Mutant::NewSnapshotFormat
+            | Mutant::OwnClock
             | Mutant::ReplacedStillServes
     )
 }

@@ -8,6 +8,7 @@ mod quotas;
 mod racks;
 mod snapshots;
 
+use super::ClockDoubt;
 use crate::chunks::attempts::RepairAttempts;
 use crate::chunks::index::ReplicaSetKey;
 use crate::chunks::table::Chunks;
@@ -51,8 +52,10 @@ const SPACE_LOW_PERCENT: u128 = 15;
 pub struct LeaderView {
     /// The log's time.
     pub now_ns: u64,
-    /// The leader's wall clock, in nanoseconds since 1970.
+    /// The masters' time of day, in nanoseconds since 1970.
     pub wall_ns: i64,
+    /// Why nothing is deleted by that time, and the age of the reason.
+    pub clock_doubt: Option<(ClockDoubt, u64)>,
     /// How long this master has been the leader.
     pub term_age_ms: u64,
     /// How long each store that is not live has been down, including stores that are declared lost.
@@ -707,9 +710,15 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
         let direction = if ahead_s < 0 { "behind" } else { "ahead of" };
         Some((format!("m{id} at {}: {} s {direction} the leader", master.addr, ahead_s.unsigned_abs()), ms))
     };
-    let clocks = view.masters.iter().filter_map(clock).collect();
-    let synchronize =
-        "Run an NTP client on all masters; `timedatectl` shows its state. Files get the leader's time.";
+    let pause = view.clock_doubt.map(|(doubt, ms)| {
+        let (why, how_long) = match doubt {
+            ClockDoubt::Disputed => ("disagree on the time", "until most of them agree"),
+            ClockDoubt::Jumped => ("have seen their time jump by more than a day", "for an hour"),
+        };
+        (format!("masters {why}: lifecycle rules and snapshot schedules pause {how_long}"), ms)
+    });
+    let clocks = pause.into_iter().chain(view.masters.iter().filter_map(clock)).collect();
+    let synchronize = "Run an NTP client on all masters; `timedatectl` shows its state. Files get the time on which most masters agree.";
     let problems = [
         problem_of("MASTERS_DIFFER", Severity::Critical, differ, replace),
         problem_of("MASTER_DOWN", severity, silent, start),

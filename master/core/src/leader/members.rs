@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 const LAG_ENTRIES_MAX: u64 = 1000;
 
 /// Smaller differences between the clocks of masters are ignored.
-const CLOCK_SKEW_WARN_NS: i64 = 5_000_000_000;
+pub(super) const CLOCK_SKEW_NS_MAX: i64 = 5_000_000_000;
 
 /// By how many seconds another master's clock is ahead of the leader's, if that is worth a warning.
 pub fn excess_clock_skew_s(leader_ns: i64, other_ns: i64) -> Option<i64> {
     let ahead = other_ns.saturating_sub(leader_ns);
-    (ahead.saturating_abs() >= CLOCK_SKEW_WARN_NS).then_some(ahead / 1_000_000_000)
+    (ahead.saturating_abs() >= CLOCK_SKEW_NS_MAX).then_some(ahead / 1_000_000_000)
 }
 
 /// Which master answers at the recorded address of the leader.

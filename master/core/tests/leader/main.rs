@@ -1,5 +1,6 @@
 //! Stories about the decisions of the leading master, with explicit times.
 
+mod clocks;
 mod cluster;
 mod leases;
 mod locks;

@@ -272,6 +272,9 @@ fn a_silent_master_is_critical_if_no_other_may_end() {
     let clocks = named(&d, &wrong, "CLOCKS_DIFFER");
     assert_eq!(clocks.items, ["m3 at h3:7000: 7 s behind the leader"]);
     assert_eq!((clocks.severity, clocks.ms), (Severity::Warning, HOUR));
+    let jumped =
+        LeaderView { clock_doubt: Some((master_core::leader::ClockDoubt::Jumped, 0)), ..without(&[]) };
+    assert!(named(&d, &jumped, "CLOCKS_DIFFER").items[0].ends_with("schedules pause for an hour"));
 }
 
 #[test]

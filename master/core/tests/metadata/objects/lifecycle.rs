@@ -2,8 +2,9 @@
 
 use super::*;
 use common::wire::access::{Applicant, Role};
+use common::wire::client_master::snapshots::{Schedule, SnapshotChange};
 use common::wire::objects::lifecycle::*;
-use master_core::leader::LifecycleScan;
+use master_core::leader::{AgreedClock, LifecycleScan, snapshots_to_take};
 
 const DAY_NS: i64 = SECONDS_PER_DAY * 1_000_000_000;
 
@@ -259,4 +260,43 @@ fn at_the_limit_of_buckets_only_rules_without_effect_make_room() {
     o.rename("/8", "/b/8");
     assert_eq!(set_for(&mut o, "/new"), None);
     assert_eq!(set_for(&mut o, "/another"), Some(Code::BadArgument));
+}
+
+/// Three masters lead in turn at the beginning of an hour, and the clock of the second is wrong. Each puts an
+/// object, and follows a rule and a schedule. Returns whether all objects, and the first snapshot, are left.
+fn survivors_of_a_wrong_clock(ahead_ns: i64) -> [bool; 2] {
+    let (mut o, clocks) = (Objects::new(), [0, ahead_ns, 0].map(|ns| 100 * DAY_NS + ns));
+    o.set_rules(vec![rule(Expiration::AfterDays(30), below(""))]).unwrap();
+    let change = Box::new(SnapshotChange::Schedule(Schedule([2, 0, 0])));
+    o.other(Mutation::ManageSnapshots { path: "/b".into(), change });
+    for (name, own_ns) in ["first", "second", "third"].into_iter().zip(clocks) {
+        let mut clock = AgreedClock::default();
+        clock.begin_round(Time(0), [1, 2, 3].into());
+        (1..).zip(clocks).for_each(|(master, ns)| clock.on_reading(Time(0), master, ns));
+        o.d.wall_ns = clock.wall_ns(Time(0), own_ns);
+        o.put(name, 0).unwrap();
+        let confirmed_ns = clock.confirmed_ns(Time(0), own_ns).unwrap();
+        o.run_rules_at(confirmed_ns);
+        for (directory, interval) in snapshots_to_take(&o.d.state, confirmed_ns) {
+            o.d.apply(Command::ScheduledSnapshot { directory, interval, name: name.into() });
+        }
+    }
+    let all = o.d.state.snapshots_of(None, ClusterId(1), o.id("/b"), o.d.wall_ns).unwrap();
+    [o.keys("").len() == 3, all.snapshots.iter().any(|snapshot| snapshot.name == b"first")]
+}
+
+#[test]
+fn a_leader_with_a_wrong_clock_costs_no_object_and_no_scheduled_snapshot() {
+    for ahead_ns in [60 * DAY_NS, -60 * DAY_NS, -2_000_000_000] {
+        assert_eq!(survivors_of_a_wrong_clock(ahead_ns), [true; 2], "{ahead_ns} ns ahead");
+    }
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn a_leader_that_trusts_its_own_clock_is_found() {
+    common::mutant::switch::set(Some(Mutant::OwnClock));
+    let survivors = [60 * DAY_NS, -60 * DAY_NS].map(survivors_of_a_wrong_clock);
+    common::mutant::switch::set(None);
+    assert_eq!(survivors, [[false; 2]; 2]);
 }
