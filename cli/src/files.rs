@@ -18,6 +18,7 @@ use crate::support::paths::{
     resolve, with_parent_hint,
 };
 use crate::transfer::copy::{self, Preserve};
+use crate::transfer::expiry::ExpiryWarning;
 use crate::transfer::{CopyOptions, get, put};
 use anyhow::{Context, bail, ensure};
 use client::{Attr, Client, Entry, FileKind};
@@ -238,7 +239,8 @@ pub fn ensure_regular(path: &[u8], attr: &Attr) -> anyhow::Result<()> {
 async fn mv(client: &Client, from: &OsStr, to: &OsStr, no_clobber: bool) -> anyhow::Result<()> {
     let source = existing_path(client, from).await?;
     let to = Target::find(client, to, FollowLinks::ToDirectories).await?;
-    let directory = client.lookup(&source).await?.kind == FileKind::Directory;
+    let attr = client.lookup(&source).await?;
+    let directory = attr.kind == FileKind::Directory;
     let to = to.path_for(basename(&source), directory)?;
     if directory && to.strip_prefix(&source[..]).is_some_and(|rest| rest.starts_with(b"/")) {
         bail!("{}: a directory cannot be moved into itself, to {}", printable(&source), printable(&to));
@@ -248,13 +250,17 @@ async fn mv(client: &Client, from: &OsStr, to: &OsStr, no_clobber: bool) -> anyh
     } else {
         client.replace(&source, &to).await
     };
-    with_parent_hint(client, &to, done).await
+    with_parent_hint(client, &to, done).await?;
+    ExpiryWarning::default().check_new_name(client, &to, &attr).await;
+    Ok(())
 }
 
 async fn link(client: &Client, target: &OsStr, to: &OsStr) -> anyhow::Result<()> {
     let target = existing_path(client, target).await?;
     let to = Target::find(client, to, FollowLinks::Never).await?.path_for(basename(&target), false)?;
-    with_parent_hint(client, &to, client.link(target, to.clone()).await).await.map(drop)
+    let linked = with_parent_hint(client, &to, client.link(target, to.clone()).await).await?;
+    ExpiryWarning::default().check_new_name(client, &to, &linked.attr).await;
+    Ok(())
 }
 
 /// Creates a symbolic link and its missing parents. With `replace`, overwrites anything but a directory.

@@ -3,6 +3,7 @@
 
 pub(crate) mod copy;
 pub(crate) mod destination;
+pub(crate) mod expiry;
 pub(crate) mod free_space;
 pub(crate) mod get;
 pub(crate) mod parallel_files;

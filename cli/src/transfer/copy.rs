@@ -11,6 +11,7 @@ use crate::support::output::{format_bytes, print_json, printable};
 use crate::support::paths::{
     Target, existing_path, join, name_in_target, report_new_parents, sources_and_target, with_parent_hint,
 };
+use crate::transfer::expiry::ExpiryWarning;
 use crate::transfer::free_space::{self, CopySize};
 use crate::transfer::parallel_files::ParallelFiles;
 use crate::transfer::{
@@ -67,6 +68,7 @@ struct Copier {
     /// Each running copy yields its source's id and the amount copied (`None` if already up to date).
     in_flight: ParallelFiles<(FileId, Option<Copied>)>,
     hard_links: HardLinks,
+    expiry: ExpiryWarning,
     /// The copied directories, with the original attributes that `finish` applies.
     directories: Vec<(Vec<u8>, Attr)>,
     began: Instant,
@@ -84,6 +86,7 @@ impl Copier {
             preserve: keep,
             in_flight: ParallelFiles::new(),
             hard_links: HardLinks::default(),
+            expiry: ExpiryWarning::default(),
             directories: vec![],
             began: Instant::now(),
             files: 0,
@@ -141,6 +144,9 @@ impl Copier {
         while let Some((from, to)) = left.pop() {
             let begun = self.failures.ok_or_print(begin_directory(&client, &from, &to, options).await)?;
             let Some((attr, entries, is_new)) = begun else { continue };
+            if is_new {
+                self.expiry.on_new_directory(&to);
+            }
             let present = ExistingEntries::list(&client, &to, options.skip_unchanged && !is_new).await;
             for DirEntry { name, known, .. } in entries {
                 let (from, to) = (join(&from, &name), join(&to, &name));
@@ -171,6 +177,9 @@ impl Copier {
         to: Vec<u8>,
         is_present: bool,
     ) -> anyhow::Result<()> {
+        if attr.kind == FileKind::File && !is_present {
+            self.expiry.check_file(&self.client, &to, attr.length, attr.mtime_ns).await;
+        }
         if self.preserve != Preserve::ModeAndTime && self.hard_links.defer_if_seen(&attr, &to) {
             return Ok(());
         }

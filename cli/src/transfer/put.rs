@@ -2,6 +2,7 @@
 
 use crate::support::output::{notice, now_ns, printable, printable_path};
 use crate::support::paths::{Target, join, name_in_target, report_new_parents, sources_and_target};
+use crate::transfer::expiry::ExpiryWarning;
 use crate::transfer::free_space::{self, CopySize, size_of};
 use crate::transfer::parallel_files::ParallelFiles;
 use crate::transfer::self_copy;
@@ -36,9 +37,10 @@ pub async fn put(client: Client, options: CopyOptions, paths: &[OsString], json:
     if let Some(sizes) = sizes.iter().copied().collect::<Option<Vec<CopySize>>>() {
         total.set_total_bytes(sizes.iter().map(|size| size.apparent_bytes).sum());
     }
+    let mut expiry = ExpiryWarning::default();
     let all = async {
         for (source, size) in sources.iter().zip(sizes) {
-            let done = put_source(&client, source, size, &to, options, &mut total).await;
+            let done = put_source(&client, source, size, &to, options, &mut total, &mut expiry).await;
             total.failures.ok_or_print(done)?;
         }
         anyhow::Ok(())
@@ -69,6 +71,7 @@ async fn put_source(
     to: &Target,
     options: CopyOptions,
     total: &mut TransferProgress,
+    expiry: &mut ExpiryWarning,
 ) -> anyhow::Result<()> {
     if is_stdin(source) {
         if source == "-" && to.is_directory {
@@ -77,6 +80,9 @@ async fn put_source(
         let (target, bar) = (to.path_for(b"stdin", false)?, total.bar.clone());
         let read = |send: BlockSender| _ = read_blocks(&mut std::io::stdin(), u64::MAX, &send);
         let bytes = put_blocks(client, read, &target, PIPED_FILE_MODE, now_ns(), bar).await;
+        if let Ok(length) = bytes {
+            expiry.check_file(client, &target, length, now_ns()).await;
+        }
         return total.record_result(bytes.context("store standard input"));
     }
     let local = Path::new(source);
@@ -88,7 +94,7 @@ async fn put_source(
     }
     free_space::check(client, &target, &printable_path(local), size.unwrap_or_default()).await?;
     if meta.is_dir() {
-        return put_tree(client, local, &target, options, total).await;
+        return put_tree(client, local, &target, options, total, expiry).await;
     }
     if options.skip_unchanged && meta.is_file() {
         let there = client.stat(&target).await;
@@ -97,7 +103,12 @@ async fn put_source(
             return Ok(());
         }
     }
-    total.record_result(put_file(client, local, &target, total.bar.clone()).await)
+    let bytes = put_file(client, local, &target, total.bar.clone()).await;
+    if let Ok(length) = bytes {
+        let stored_ns = if meta.is_file() { mtime_ns(&meta) } else { now_ns() };
+        expiry.check_file(client, &target, length, stored_ns).await;
+    }
+    total.record_result(bytes)
 }
 
 /// The name that a source gets in a target directory. Empty for `DIR/.`, which means the contents.
@@ -112,6 +123,7 @@ async fn put_tree(
     to: &[u8],
     options: CopyOptions,
     total: &mut TransferProgress,
+    expiry: &mut ExpiryWarning,
 ) -> anyhow::Result<()> {
     let mut dirs = vec![(root.to_path_buf(), to.to_vec())];
     let mut made = vec![];
@@ -119,6 +131,9 @@ async fn put_tree(
     while let Some((dir, to)) = dirs.pop() {
         let begun = total.failures.ok_or_print(begin_directory(client, &dir, &to).await)?;
         let Some((listing, is_new)) = begun else { continue };
+        if is_new {
+            expiry.on_new_directory(&to);
+        }
         let present = ExistingEntries::list(client, &to, options.skip_unchanged && !is_new).await;
         for entry in listing {
             let entry = entry.with_context(|| format!("read {}", printable_path(&dir)));
@@ -149,6 +164,9 @@ async fn put_tree(
             if text.is_some_and(|text| present.has_link(name.as_bytes(), text.as_os_str().as_bytes())) {
                 total.record_skipped(0);
                 continue;
+            }
+            if meta.is_file() {
+                expiry.check_file(client, &target, meta.len(), mtime_ns(&meta)).await;
             }
             total.wait_for_slot(&mut in_flight).await?;
             let (client, bar) = (client.clone(), total.bar.clone());

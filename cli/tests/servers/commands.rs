@@ -6,6 +6,7 @@ mod cluster_directories;
 mod completions;
 mod configurations;
 mod diag;
+mod expiring_files;
 mod files;
 mod monitoring;
 mod quick_start;

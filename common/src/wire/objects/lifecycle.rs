@@ -7,6 +7,7 @@ pub const LIFECYCLE_RULES_MAX: usize = 1000;
 /// Maximum size of the encoded rules of one bucket.
 pub const LIFECYCLE_BYTES_MAX: usize = 48 * 1024;
 pub const SECONDS_PER_DAY: i64 = 24 * 3600;
+const NS_PER_S: i64 = 1_000_000_000;
 
 /// Replaces the rules of a bucket. The sender and its S3 key must have the right to delete in all of it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -28,6 +29,36 @@ pub struct LifecycleRule {
     pub expiration: Option<Expiration>,
     /// An unfinished upload ends this many days after it has begun. Only the prefix of the filter applies.
     pub upload_days: Option<u32>,
+}
+
+impl LifecycleRule {
+    /// Whether an object has expired at `wall_ns`, provided that the rule is enabled and the object has its tags.
+    pub fn expires(&self, key: &[u8], length: u64, mtime_ns: i64, wall_ns: i64) -> bool {
+        let is_due = match self.expiration {
+            Some(Expiration::AfterDays(days)) => are_days_over(days, mtime_ns, wall_ns),
+            Some(Expiration::From(second)) => wall_ns / NS_PER_S >= second,
+            Some(Expiration::DeleteMarkers(_)) | None => false,
+        };
+        is_due
+            && self.covers(key)
+            && self.filter.longer_than.is_none_or(|bound| length > bound)
+            && self.filter.shorter_than.is_none_or(|bound| length < bound)
+    }
+
+    /// Whether an upload has expired at `wall_ns`, provided that the rule is enabled.
+    pub fn ends_upload(&self, key: &[u8], begun_ns: i64, wall_ns: i64) -> bool {
+        self.covers(key) && self.upload_days.is_some_and(|days| are_days_over(days, begun_ns, wall_ns))
+    }
+
+    fn covers(&self, key: &[u8]) -> bool {
+        self.filter.prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix.as_bytes()))
+    }
+}
+
+/// Whether `since_ns` was more than so many days ago at the last midnight (UTC) before `wall_ns`.
+fn are_days_over(days: u32, since_ns: i64, wall_ns: i64) -> bool {
+    let day = |ns: i64| ns.div_euclid(SECONDS_PER_DAY * NS_PER_S);
+    day(wall_ns) > day(since_ns) + i64::from(days)
 }
 
 /// Selects the objects that meet all of these conditions.

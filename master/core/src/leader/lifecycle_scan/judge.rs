@@ -3,10 +3,8 @@
 use crate::Metadata;
 use crate::tree::inode::Origin;
 use common::FileId;
-use common::wire::objects::lifecycle::{Expiration, LifecycleRule, SECONDS_PER_DAY};
+use common::wire::objects::lifecycle::LifecycleRule;
 use common::wire::objects::{Listed, TAGS_MAX, TAGS_XATTR, UPLOAD_KEY_XATTR, encode_tag, upload_begun_ns};
-
-const NS_PER_S: i64 = 1_000_000_000;
 
 /// The enabled rules of a bucket at one time.
 pub(super) struct Judge<'a> {
@@ -39,16 +37,10 @@ impl<'a> Judge<'a> {
         }
         let tags = self.xattr(id, TAGS_XATTR).into_iter().flat_map(|all| all.split(|byte| *byte == b'&'));
         let tags = Vec::from_iter(tags.take(TAGS_MAX));
-        self.rules_for(object.key.as_bytes()).any(|(rule, wanted_tags)| {
-            let is_due = match rule.expiration {
-                Some(Expiration::AfterDays(days)) => self.are_days_over(days, inode.mtime_ns),
-                Some(Expiration::From(second)) => self.wall_ns / NS_PER_S >= second,
-                Some(Expiration::DeleteMarkers(_)) | None => false,
-            };
-            is_due
-                && rule.filter.longer_than.is_none_or(|bound| length > bound)
+        self.rules.iter().any(|(rule, wanted_tags)| {
+            rule.expires(object.key.as_bytes(), length, inode.mtime_ns, self.wall_ns)
                 // A file with an open chunk can be longer than the masters know.
-                && rule.filter.shorter_than.is_none_or(|bound| length < bound && !inode.has_open_chunk)
+                && (rule.filter.shorter_than.is_none() || !inode.has_open_chunk)
                 && wanted_tags.iter().all(|tag| tags.contains(&tag.as_bytes()))
         })
     }
@@ -56,21 +48,8 @@ impl<'a> Judge<'a> {
     /// Whether the upload with this name and directory has expired.
     pub fn has_upload_expired(&self, name: &[u8], directory: FileId) -> bool {
         self.xattr(directory, UPLOAD_KEY_XATTR).zip(upload_begun_ns(name)).is_some_and(|(key, begun_ns)| {
-            let mut limits = self.rules_for(key).filter_map(|(rule, _)| rule.upload_days);
-            limits.any(|days| self.are_days_over(days, begun_ns))
+            self.rules.iter().any(|(rule, _)| rule.ends_upload(key, begun_ns, self.wall_ns))
         })
-    }
-
-    fn rules_for(&self, key: &[u8]) -> impl Iterator<Item = &(&'a LifecycleRule, Vec<String>)> {
-        self.rules.iter().filter(move |(rule, _)| {
-            rule.filter.prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix.as_bytes()))
-        })
-    }
-
-    /// Whether `since_ns` was more than so many days ago at the last midnight (UTC).
-    fn are_days_over(&self, days: u32, since_ns: i64) -> bool {
-        let day = |ns: i64| ns.div_euclid(SECONDS_PER_DAY * NS_PER_S);
-        day(self.wall_ns) > day(since_ns) + i64::from(days)
     }
 
     fn xattr(&self, id: FileId, name: &[u8]) -> Option<&[u8]> {
