@@ -98,7 +98,7 @@ advisories() {
 # Checks the Python programs that have types. Earlier ones have none.
 typed_python() {
     local bin=$tools/python/bin
-    local folder folders=(ops/suites/{kernels,upgrade,mount/{crash_order,databases,locked_files,refusals,restarts,safeguards}})
+    local folder folders=(ops/suites/{backups,kernels,upgrade,mount/{crash_order,databases,locked_files,refusals,restarts,safeguards}})
     local peers=(bench/peers/{mirror,objects,trees,shared_tree}.py)
     [ -x "$bin/pip" ] || python3 -m venv "$tools/python"
     "$bin/pip" install -q ruff==0.17.8 mypy==2.5.0
