@@ -1,21 +1,20 @@
 //! `cairn mirror`, `send` and `receive`. The crate `mirror` does the work; this folder connects and prints.
 
-mod signals;
+mod status;
 pub(crate) mod streams;
 
 use crate::args::{Mirror, MirrorCommand, Sides, split_side};
-use crate::files::snapshot::{open_directory, print_reached};
+use crate::files::snapshot::{open_directory, print_reached, tell};
 use crate::support::connect::{run_to_end, with_client};
-use crate::support::failures::AlreadyPrinted;
 use crate::support::find_cluster::find;
-use crate::support::output::{format_age, notice, plural, print_as, print_json, printable};
-use crate::support::paths::{follow_path, parse_path, resolve};
+use crate::support::output::{notice, plural, print_as, printable};
+use crate::support::paths::{parse_path, resolve};
 use anyhow::{Context, Result, ensure};
 use client::Client;
-use common::wire::client_master::snapshots::MirrorStatus;
+use common::wire::client_master::snapshots::MirrorRole;
 use mirror::{FrameReader, FrameWriter, Mismatch, Pair, Permissions, Site, Ssh};
 use serde_json::json;
-use signals::Signals;
+use status::status;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
@@ -34,18 +33,24 @@ pub fn run(mut args: Mirror, cluster: &Option<String>, json: bool) -> Result<()>
         MirrorCommand::Promote { dir } => with_client(find(cluster)?, async |client| {
             let (directory, path) = open_directory(&client, &dir).await?;
             let reached = mirror::promote(&directory).await.with_context(|| printable(&path))?;
-            print_reached(&path, "can be used now; its last copy is", &reached, json);
+            let words = if reached.was_done_before {
+                "was promoted before, and has changed since its last copy,"
+            } else {
+                "can be used now; its last copy is"
+            };
+            print_reached(&path, words, &reached.received, json);
             Ok(())
         }),
-        MirrorCommand::End { dir, peer } => with_client(find(cluster)?, async |client| {
+        MirrorCommand::End { dir, peer, force } => with_client(find(cluster)?, async |client| {
             let (directory, path) = open_directory(&client, &dir).await?;
-            mirror::end_mirror(&directory, peer.as_deref()).await.with_context(|| printable(&path))
+            mirror::end_mirror(&directory, peer.as_deref(), force).await.with_context(|| printable(&path))
         }),
         MirrorCommand::Serve { only, send_only } => with_client(find(cluster)?, async |client| {
             let directories = only.iter().map(|dir| parse_path(dir)).collect();
             let (input, output) = (async_file(std::io::stdin())?, async_file(std::io::stdout())?);
             let allowed = Permissions { directories, is_send_only: send_only };
-            mirror::serve(client, allowed, FrameReader::new(input), FrameWriter::new(output)).await
+            Ok(mirror::serve(client, tell, allowed, FrameReader::new(input), FrameWriter::new(output))
+                .await?)
         }),
     }
 }
@@ -67,7 +72,7 @@ async fn connect(sides: &Sides, cluster: &Option<String>) -> Result<Pair> {
         connect_site(typed, sides, cluster).await.with_context(|| printable(typed.as_bytes()))
     };
     let (source, copy) = tokio::try_join!(site(&sides.from), site(&sides.to))?;
-    Ok(Pair { source, copy })
+    Ok(Pair { source, copy, tell })
 }
 
 async fn connect_site(typed: &OsStr, sides: &Sides, cluster: &Option<String>) -> Result<Site> {
@@ -78,7 +83,7 @@ async fn connect_site(typed: &OsStr, sides: &Sides, cluster: &Option<String>) ->
             let (host, path) = rest.split_at(slash.context("name a host and a directory: ssh://HOST/DIR")?);
             let (command, remote_command) = (sides.ssh.clone(), sides.remote_cairn.clone());
             let ssh = Ssh { command, destination: String::from_utf8_lossy(host).into(), remote_command };
-            return Site::over_ssh(name, &ssh, parse_path(OsStr::from_bytes(path)));
+            return Ok(Site::over_ssh(name, &ssh, parse_path(OsStr::from_bytes(path)))?);
         }
         (Some(named), path) => {
             let named = String::from_utf8_lossy(named).into_owned();
@@ -101,21 +106,31 @@ async fn connect_site(typed: &OsStr, sides: &Sides, cluster: &Option<String>) ->
     };
     let client = Client::connect(find(&cluster)?).await?;
     let path = resolve(&client, OsStr::from_bytes(path)).await?;
-    Ok(Site::of_client(name, client, path))
+    Ok(Site::of_client(name, client, path, tell))
 }
 
 /// Brings the copy up to date: once, or with `--every` until the process is ended.
 async fn keep_up(args: &Mirror, cluster: &Option<String>, json: bool) -> Result<()> {
-    let (signals, mut has_connected) = (Signals::catch()?, false);
+    let mut has_connected = false;
+    // The period, until the clusters know it.
+    let mut unrecorded = args.every;
     loop {
+        let mut is_refused = false;
         let done = match connect(&args.sides, cluster).await {
             Ok(mut pair) => {
                 has_connected = true;
-                let done = run_rounds(&mut pair, &signals, args, json).await;
-                pair.close(done).await
+                let done = run_rounds(&mut pair, &mut unrecorded, args, json).await;
+                is_refused =
+                    done.as_ref().is_err_and(|error| matches!(error.reason(), mirror::Error::Refused(_)));
+                pair.close(done).await.map_err(Into::into)
             }
             Err(error) => Err(error),
         };
+        if let Some(period_ms) = unrecorded
+            && expect_rounds(&args.sides, cluster, period_ms, !is_refused).await
+        {
+            unrecorded = None;
+        }
         let (Err(error), Some(period_ms), true) = (&done, args.every, has_connected) else { return done };
         let pause = RETRY_PAUSE_MAX.min(Duration::from_millis(period_ms));
         notice(format_args!("{error:#}; trying again in {} s", pause.as_secs()));
@@ -123,10 +138,37 @@ async fn keep_up(args: &Mirror, cluster: &Option<String>, json: bool) -> Result<
     }
 }
 
-async fn run_rounds(pair: &mut Pair, signals: &Signals, args: &Mirror, json: bool) -> Result<()> {
+/// Makes health warn of a mirror whose first round has failed. Returns whether any side will.
+async fn expect_rounds(sides: &Sides, cluster: &Option<String>, period_ms: u64, creates_copy: bool) -> bool {
+    let (Some(from), Some(to)) = (&sides.from, &sides.to) else { return false };
+    let record = async |own: &OsString, role, peer: &OsString| {
+        ensure!(!own.as_bytes().starts_with(b"ssh://"), "it is behind ssh");
+        let site = connect_site(own, sides, cluster).await?;
+        Ok(site
+            .expect_rounds(
+                role,
+                &printable(peer.as_bytes()),
+                period_ms,
+                creates_copy && role == MirrorRole::Copy,
+            )
+            .await?)
+    };
+    let (source, copy) =
+        tokio::join!(record(from, MirrorRole::Source, to), record(to, MirrorRole::Copy, from));
+    tracing::debug!(?source, ?copy, "recording the period");
+    source.or(copy).is_ok()
+}
+
+async fn run_rounds(
+    pair: &mut Pair,
+    unrecorded: &mut Option<u64>,
+    args: &Mirror,
+    json: bool,
+) -> mirror::Result<()> {
     loop {
-        let (began, meter) = (Instant::now(), Meter::new(signals.progress()));
+        let (began, meter) = (Instant::now(), Meter::new());
         let round = meter.show_during(pair.round(args.every, args.discard_changes, meter.progress())).await?;
+        *unrecorded = None;
         meter.print(&round.received, json);
         match args.every {
             _ if round.was_resumed => {}
@@ -159,47 +201,4 @@ async fn verify(sides: &Sides, cluster: &Option<String>, json: bool) -> Result<(
         "the copy differs; to have a file sent again, replace it at the source by a copy of itself"
     );
     Ok(())
-}
-
-async fn status(client: Client, dir: Option<OsString>, json: bool) -> Result<()> {
-    client.wait_for_mirrors().await?;
-    let mut all = client.mirrors().await?;
-    if let Some(dir) = dir {
-        let (_, attr) = follow_path(&client, &dir).await?;
-        all.retain(|status| status.directory == attr.file);
-    }
-    if all.is_empty() && !json {
-        println!("no mirrors");
-    }
-    all.iter().for_each(|status| print_status(status, json));
-    if all.iter().any(MirrorStatus::is_late) { Err(AlreadyPrinted.into()) } else { Ok(()) }
-}
-
-fn print_status(status: &MirrorStatus, json: bool) {
-    let MirrorStatus { path, mirror, latest, age_ms, is_unfinished, .. } = status;
-    let (dir, peer_name, latest) =
-        (printable(path), printable(mirror.peer_name.as_bytes()), latest.as_deref().map(printable));
-    let (role, peer) = (mirror.role.name(), mirror.peer.to_string());
-    if json {
-        return print_json(
-            &json!({"dir": dir, "role": role, "peer": peer, "peer_name": peer_name, "snapshot": latest,
-            "age_ms": age_ms, "period_ms": mirror.period_ms, "late": status.is_late(), "unfinished": is_unfinished}),
-        );
-    }
-    println!("{dir}\n  role     {role}\n  peer     {peer} ({peer_name})");
-    let late = if status.is_late() { ", which is late" } else { "" };
-    match latest {
-        Some(name) => println!(
-            "  latest   {}/.snapshot/{name}, {} old{late}",
-            dir.trim_end_matches('/'),
-            format_age(*age_ms)
-        ),
-        None => println!("  latest   no complete copy after {}{late}", format_age(*age_ms)),
-    }
-    if mirror.period_ms > 0 {
-        println!("  period   {}", format_age(mirror.period_ms));
-    }
-    if *is_unfinished {
-        println!("  a transfer is running, or was interrupted");
-    }
 }

@@ -54,7 +54,7 @@ codes! {
     WrongChunkIndex = 28, "the file's last chunk is a different one, or not sealed";
     NotInTrash = 29, "nothing in the trash matches";
     QuotaExceeded = 30, "the quota is used up";
-    ReadOnly = 31, "snapshots are read-only; `cairn snapshot delete` deletes one";
+    ReadOnly = 31, "snapshots are read-only, and so is a copy until `cairn mirror promote`";
     HasSnapshots = 32, "it has snapshots; delete them first (`cairn snapshot delete`)";
     TooManySnapshots = 33, "the cluster has the maximum number of snapshots";
     TooManyLinks = 34, "the file has the maximum number of hard links";

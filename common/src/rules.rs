@@ -208,4 +208,9 @@ features! {
     TrashOfAnyPolicy = 15,
     /// A chunk that adopts a lower replication stops asking for replicas that it never had.
     WithdrawnWishes = 15,
+    /// The copy of a mirror is read-only, and the masters record when others disturb a transfer. A mirror takes
+    /// no snapshot beside a rollback, and a rollback passes on the settings of deleted directories.
+    GuardedTransfers = 15,
+    /// A clone from a deleted snapshot is refused.
+    NoClonesOfDeleted = 15,
 }

@@ -1,5 +1,6 @@
 //! The decisions of senders, receivers and mirrors. Nothing here has I/O, a clock or randomness.
 
+pub mod chain;
 pub mod extents;
 pub mod order;
 pub mod roles;

@@ -1,14 +1,14 @@
 //! A directory of a cluster, with its snapshots and its record of mirrors.
 
-use anyhow::{Result, bail, ensure};
+use crate::error::{Result, refused, require};
 use client::{Client, Code, FileKind};
-use common::FileId;
 use common::units::printable;
 use common::wire::client_master::differences::{Difference, DifferenceQuery, TreeVersion};
 use common::wire::client_master::snapshots::{
     Adoption, DirectorySnapshots, MirrorEvent, MirrorState, SiteId, SnapshotChange,
 };
 use common::wire::path::inode_path;
+use common::{Feature, FileId};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 
@@ -20,7 +20,11 @@ const UPDATE_ATTEMPTS: usize = 20;
 pub struct Directory {
     client: Client,
     id: FileId,
+    tell: Tell,
 }
+
+/// Shows the user what must not wait for the end of a command, which may fail or be killed.
+pub type Tell = fn(&str);
 
 /// Treats a refusal with one of these codes as a success.
 pub(crate) fn tolerate<T>(codes: &[Code], result: client::Result<T>) -> client::Result<()> {
@@ -45,17 +49,31 @@ impl Directory {
             }
             found => found?,
         };
-        ensure!(attr.kind == FileKind::Directory, "{}: not a directory", printable(path));
-        ensure!(
+        require!(attr.kind == FileKind::Directory, "{}: not a directory", printable(path));
+        require!(
             !attr.file.is_in_snapshot(),
             "{}: name the directory itself, not its snapshot",
             printable(path)
         );
-        Ok(Directory { client: client.clone(), id: attr.file })
+        Ok(Directory { client: client.clone(), id: attr.file, tell: |text| tracing::warn!("{text}") })
+    }
+
+    #[must_use]
+    pub fn telling(self, tell: Tell) -> Directory {
+        Directory { tell, ..self }
+    }
+
+    pub(crate) fn tell(&self, text: &str) {
+        (self.tell)(text);
+    }
+
+    /// Whether the masters keep copies read-only, and record who disturbs a transfer.
+    pub(crate) async fn is_guarded(&self) -> Result<bool> {
+        Ok(self.client.status().await?.has(Feature::GuardedTransfers))
     }
 
     pub(crate) fn through(&self, client: Client) -> Directory {
-        Directory { client, id: self.id }
+        Directory { client, ..*self }
     }
 
     pub(crate) fn client(&self) -> &Client {
@@ -119,6 +137,6 @@ impl Directory {
                 return Ok(());
             }
         }
-        bail!("other processes change its mirrors all the time; stop them")
+        Err(refused("other processes change its mirrors all the time; stop them"))
     }
 }

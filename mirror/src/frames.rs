@@ -1,5 +1,6 @@
 //! Carries messages over a pipe or in a file, in compressed frames with checksums.
 
+use crate::error::{FrameError, Result};
 use bincode::{Decode, Encode};
 use common::checksum::crc32c;
 use futures::stream::{self, BoxStream};
@@ -16,20 +17,6 @@ const FRAME_BYTES: usize = 512 * 1024;
 const FRAME_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// The fastest usual level, which keeps up with a disk. `.cargo/config.toml` leaves the higher ones out.
 const ZSTD_LEVEL: i32 = 1;
-
-#[derive(Debug, thiserror::Error)]
-pub enum FrameError {
-    #[error("this is not a stream of `cairn send`")]
-    Foreign,
-    #[error("the stream has format {0}, and this build reads only format {VERSION}: use a later build")]
-    Version(u32),
-    #[error("the stream ends early, after {0} good bytes")]
-    Cut(u64),
-    #[error("the stream is damaged after {0} good bytes: {1}")]
-    Damaged(u64, &'static str),
-    #[error("the stream has broken off: {0}")]
-    Io(std::io::Error),
-}
 
 /// Each checksum covers all earlier frames, so that a missing or repeated frame is noticed before it has any
 /// effect.
@@ -77,10 +64,7 @@ impl FrameWriter {
     }
 
     /// Sends each item as `Some`, and then `None`. After an error there is no `None`.
-    pub(crate) async fn send_all<T: Encode>(
-        &mut self,
-        mut items: BoxStream<'_, anyhow::Result<T>>,
-    ) -> anyhow::Result<()> {
+    pub(crate) async fn send_all<T: Encode>(&mut self, mut items: BoxStream<'_, Result<T>>) -> Result<()> {
         while let Some(item) = items.try_next().await? {
             self.push(&Some(item));
             if self.messages.len() >= FRAME_BYTES {
@@ -142,11 +126,11 @@ impl FrameReader {
             let mut magic = [0; MAGIC.len()];
             self.fill(&mut magic).await?;
             if magic != MAGIC {
-                return Err(FrameError::Foreign);
+                return Err(FrameError::Foreign(magic));
             }
             match self.read_number().await? {
                 VERSION => self.good_bytes += (MAGIC.len() + size_of::<u32>()) as u64,
-                other => return Err(FrameError::Version(other)),
+                found => return Err(FrameError::Version { found, known: VERSION }),
             }
         }
         let (len, checksum) = (self.read_number().await? as usize, self.read_number().await?);
@@ -180,7 +164,7 @@ impl FrameReader {
     }
 
     /// The items of `FrameWriter::send_all`.
-    pub(crate) fn receive_all<T: Decode<()> + Send + 'static>(&mut self) -> BoxStream<'_, anyhow::Result<T>> {
+    pub(crate) fn receive_all<T: Decode<()> + Send + 'static>(&mut self) -> BoxStream<'_, Result<T>> {
         stream::try_unfold(self, |reader| async move {
             Ok(reader.receive::<Option<T>>().await?.map(|item| (item, reader)))
         })

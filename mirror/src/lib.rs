@@ -6,6 +6,7 @@
 
 mod decisions;
 mod directory;
+mod error;
 mod frames;
 mod manifest;
 mod pair;
@@ -16,12 +17,15 @@ mod send;
 mod sites;
 mod stream;
 
-pub use decisions::start::resume_point;
-pub use directory::Directory;
-pub use frames::{FrameError, FrameReader, FrameWriter};
+pub use decisions::chain::Chain;
+pub use decisions::start::{is_diverged, resume_point};
+pub use directory::{Directory, Tell};
+pub use error::{Error, FrameError, Result};
+pub use frames::{FrameReader, FrameWriter};
 pub use pair::{Mismatch, Pair, Round, Verified};
-pub use receive::{ReceiveOptions, Received, end_mirror, promote, receive, roll_back};
+pub use receive::endings::{end_mirror, promote, require_reached, roll_back};
+pub use receive::{Outcome, ReceiveOptions, Received, receive};
 pub use record::{Extent, Header, Record, ResumePoint};
-pub use send::send;
+pub use send::{holding, send};
 pub use sites::{Permissions, Site, Ssh, serve};
 pub use stream::{Progress, Stream};

@@ -2,10 +2,10 @@
 
 use crate::decisions::extents::{Action, FilePlan, is_zeros};
 use crate::directory::Directory;
+use crate::error::{At, Result};
 use crate::pipeline::map_ahead;
 use crate::record::{EXTENT_BYTES_MAX, digest};
 use crate::send::{Versions, parts_of, reading};
-use anyhow::{Context, Result};
 use bincode::{Decode, Encode};
 use client::{Client, SettledFile};
 use common::checksum::crc32c;
@@ -31,14 +31,17 @@ pub fn manifest(directory: &Directory, snapshot: u64) -> Manifest<'static> {
         directory.differences(TreeVersion::Empty, TreeVersion::Snapshot(snapshot)),
     );
     let names = all.try_filter(|difference| future::ready(difference.change.step != Step::MakeDirectory));
-    map_ahead(names.boxed(), CONCURRENT_FILES, move |difference| entry(client.clone(), snapshot, difference))
+    let entries = map_ahead(names.boxed(), CONCURRENT_FILES, move |difference| {
+        entry(client.clone(), snapshot, difference)
+    });
+    Versions { base: None, goal: Some(snapshot) }.confirmed(directory, entries)
 }
 
 async fn entry(client: Client, snapshot: u64, mut difference: Difference) -> Result<ManifestEntry> {
     let file = Versions { base: None, goal: Some(snapshot) }.open(&client, &mut difference, true).await?;
     let Change { path, step } = difference.change;
     let data = match file {
-        Some(file) => data_digest(file).await.with_context(|| reading(&path))?,
+        Some(file) => data_digest(file).await.at(|| reading(&path))?,
         None => 0,
     };
     Ok(ManifestEntry { path, attributes: digest(&step), data })

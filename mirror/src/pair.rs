@@ -2,15 +2,18 @@
 
 use crate::decisions::order::{children_first, is_within};
 use crate::decisions::roles::Peer;
-use crate::decisions::start::{next_transfer, refuse_if_promoted};
-use crate::frames::FrameError;
+use crate::decisions::start::{
+    DIVERGED_PREFIX, diverged_notice, is_diverged, is_interruption, lost_history, next_transfer,
+    refuse_if_promoted,
+};
+use crate::directory::Tell;
+use crate::error::{At, Error, FrameError, Result, refused, require};
 use crate::receive::{ReceiveOptions, Received};
 use crate::record::ResumePoint;
-use crate::sites::{Description, Request, Site};
+use crate::sites::{Description, NEEDS_NO_CHECK, Request, Site};
 use crate::stream::Progress;
-use anyhow::{Context, Result, anyhow, bail, ensure};
 use common::wire::client_master::snapshots::{SnapshotDetails, SnapshotId};
-use futures::TryStreamExt;
+use futures::{TryStreamExt, future};
 use std::cmp::Ordering;
 
 /// How often a verification looks for the latest snapshot, while a mirror deletes the one that it has found.
@@ -20,6 +23,7 @@ const HOLD_ATTEMPTS: usize = 5;
 pub struct Pair {
     pub source: Site,
     pub copy: Site,
+    pub tell: Tell,
 }
 
 pub struct Round {
@@ -57,16 +61,25 @@ impl Pair {
         self.refuse_overlap(self.copy.cluster() == Some(source.site.cluster))?;
         let mut copy = self.copy.open(true).await?;
         self.refuse_overlap(copy.site.cluster == source.site.cluster)?;
-        ensure!(source.site != copy.site, "the two sides are the same directory");
+        require!(source.site != copy.site, "the two sides are the same directory");
         let copy_name = self.copy.name().to_owned();
-        refuse_if_promoted(&copy.all, source.site).context(copy_name.clone())?;
+        refuse_if_promoted(&copy.all, source.site).at(|| &copy_name)?;
         if copy.all.state.transfer.is_some() {
-            copy = self.copy.ask(Request::CheckInterruption { discards_changes }).await?;
+            copy = self.check_interruption(discards_changes).await?;
+            // The notice of the interrupted round may have been lost with its link.
+            for kept in copy.all.snapshots.iter().filter(|it| discards_changes && is_diverged(&it.name)) {
+                (self.tell)(&diverged_notice(&kept.name));
+            }
         }
-        let (base, resumed) = next_transfer(&source.all, &copy.all, discards_changes);
+        let (base, resumed) = next_transfer(&source.all, &copy.all);
+        tracing::debug!(source = %source.site, copy = %copy.site, ?base, ?resumed, "beginning a round");
+        let begins_anew = base.is_none() && copy.all.state.transfer.is_none_or(|it| it.base.is_some());
         // A first round that is refused leaves nothing at the source.
-        if base.is_none() && copy.all.state.transfer.is_none() && !discards_changes {
-            self.copy.ask(Request::RequireEmpty).await?;
+        if begins_anew
+            && !discards_changes
+            && let Err(error) = self.copy.ask(Request::RequireEmpty).await
+        {
+            return lost_history(&copy.all).map_or(Err(error), |lost| Err(lost).at(|| copy_name));
         }
 
         let peer = Peer { site: copy.site, name: copy_name.clone(), period_ms };
@@ -75,8 +88,12 @@ impl Pair {
         let mirror = all.state.mirrors.iter().find(|mirror| mirror.peer == copy.site);
         let goal = mirror
             .and_then(|mirror| all.numbered(mirror.goal?))
-            .context("another process runs this mirror")?;
+            .ok_or_else(|| refused("another process runs this mirror"))?;
         let from = resumed.unwrap_or(ResumePoint { base, goal: goal.identity, position: Default::default() });
+
+        if begins_anew && discards_changes {
+            self.require_readable(from.goal).await?;
+        }
 
         let source_peer = Peer { site: source.site, name: self.source.name().into(), period_ms };
         let stream = self.source.send(from).await?.counted(progress);
@@ -84,20 +101,42 @@ impl Pair {
         let is_wanted = (header.source, header.base, header.goal) == (source.site, from.base, from.goal)
             && (resumed.is_some()
                 || header.goal_name.starts_with(source.site.snapshot_prefix(copy.site).as_bytes()));
-        ensure!(is_wanted, "{} sends another stream than it was asked for", source_peer.name);
+        require!(is_wanted, "{} sends another stream than it was asked for", source_peer.name);
         let options = ReceiveOptions { discards_changes, peer: Some(source_peer) };
-        let received = self.copy.receive(stream, options).await.context(copy_name)?;
+        let received = self.copy.receive(stream, options).await.at(|| &copy_name)?;
+        if let Some(name) = received.diverged.as_ref().filter(|_| self.copy.is_remote()) {
+            (self.tell)(&diverged_notice(name));
+        }
+        tracing::debug!("confirming the round, and deleting the older snapshots");
 
         self.source.ask(Request::Confirm { peer, snapshot: from.goal }).await?;
         self.copy.ask(Request::Prune { peer: source.site, snapshot: from.goal }).await?;
         Ok(Round { received, was_resumed: resumed.is_some() })
     }
 
+    /// `discards_changes` promises to keep the changes of others. A copy of version 0.5 can rule them out only if
+    /// its snapshot of the interruption passes this check.
+    async fn check_interruption(&mut self, discards_changes: bool) -> Result<Description> {
+        let mut copy = self.copy.ask(Request::CheckInterruption { discards_changes }).await?;
+        let has_snapshot = copy.all.snapshots.iter().any(|it| is_interruption(&it.name));
+        if let Some(transfer) = &mut copy.all.state.transfer {
+            transfer.is_disturbed |= discards_changes && !has_snapshot && transfer.receiver != NEEDS_NO_CHECK;
+        }
+        Ok(copy)
+    }
+
+    /// Has the source read a whole snapshot, before the copy is emptied for it.
+    async fn require_readable(&mut self, snapshot: SnapshotId) -> Result<()> {
+        tracing::debug!("reading the source, since the copy will be emptied");
+        let read = self.source.manifest(snapshot).await?.try_for_each(|_| future::ok(())).await;
+        read.at(|| "the copy is unchanged, since the source cannot be read")
+    }
+
     fn refuse_overlap(&self, is_one_cluster: bool) -> Result<()> {
         let [a, b] =
             [&self.source, &self.copy].map(|site| site.path().strip_prefix(b"/").unwrap_or(site.path()));
         let overlap = is_one_cluster && (is_within(a, b) || is_within(b, a));
-        ensure!(!overlap, "in one cluster, neither directory of a mirror may lie within the other");
+        require!(!overlap, "in one cluster, neither directory of a mirror may lie within the other");
         Ok(())
     }
 
@@ -121,11 +160,11 @@ impl Pair {
                 self.hold(latest.identity, false).await?;
             }
         }
-        bail!(
+        Err(refused(format!(
             "{} and {} have no snapshot in common; run `cairn mirror` first",
             self.source.name(),
             self.copy.name()
-        )
+        )))
     }
 
     /// Begins or ends the hold of a snapshot on both sides. Returns whether both have it.
@@ -171,9 +210,16 @@ impl Pair {
     /// Disconnects, and passes on a result. If a connection has broken, the error says why.
     pub async fn close<T>(self, result: Result<T>) -> Result<T> {
         let (source, copy) = tokio::join!(self.source.close(), self.copy.close());
-        let said: Vec<String> = source.into_iter().chain(copy).collect();
-        result.map_err(|error| {
-            if error.is::<FrameError>() && !said.is_empty() { anyhow!(said.join("; ")) } else { error }
+        let said = Vec::from_iter(source.into_iter().chain(copy)).join("; ");
+        result.map_err(|error| match error.reason() {
+            Error::Frame(FrameError::Foreign(first)) => Error::Remote(format!(
+                "the other host prints \"{}...\" before `cairn mirror serve` answers; its login shell must print \
+                 nothing without a terminal, so look into .bashrc and the like",
+                first.escape_ascii()
+            )),
+            Error::Frame(_) if !said.is_empty() => Error::Remote(said),
+            _ if said.contains(DIVERGED_PREFIX) => Error::Remote(format!("{error}; {said}")),
+            _ => error,
         })
     }
 }

@@ -1,8 +1,9 @@
-//! Works on several items of a list at once, and keeps their order.
+//! Runs work side by side: on the items of a list, whose order stays, or beside a periodic request.
 
-use anyhow::Result;
+use crate::error::{Error, Result};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// The results of `work` for each item, of which about `ahead` are computed in advance. Each has a task, so
@@ -24,7 +25,7 @@ where
                 break;
             }
         }
-        anyhow::Ok(())
+        Ok::<_, Error>(())
     });
     let results = stream::try_unfold((tasks, feeder), |(mut tasks, feeder)| async move {
         match tasks.recv().await {
@@ -33,4 +34,22 @@ where
         }
     });
     results.boxed()
+}
+
+/// Runs `remind` at an interval until `work` ends.
+pub async fn with_reminder<T, F: Future<Output = ()>>(
+    work: impl Future<Output = T>,
+    interval: Duration,
+    remind: impl Fn() -> F,
+) -> T {
+    let reminders = async {
+        loop {
+            tokio::time::sleep(interval).await;
+            remind().await;
+        }
+    };
+    tokio::select! {
+        done = Box::pin(work) => done,
+        never = reminders => never,
+    }
 }

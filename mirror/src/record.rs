@@ -53,6 +53,11 @@ pub enum Extent {
         offset: u64,
         length: u64,
     },
+    /// A whole chunk of the file in the snapshot to which a directory is rolled back. No stream has this.
+    Shared {
+        offset: u64,
+        length: u64,
+    },
 }
 
 impl Extent {
@@ -61,9 +66,9 @@ impl Extent {
         match self {
             Extent::Truncate { .. } => 0..0,
             Extent::Data { offset, bytes } => *offset..offset.saturating_add(bytes.len() as u64),
-            Extent::Zeros { offset, length } | Extent::Hole { offset, length } => {
-                *offset..offset.saturating_add(*length)
-            }
+            Extent::Zeros { offset, length }
+            | Extent::Hole { offset, length }
+            | Extent::Shared { offset, length } => *offset..offset.saturating_add(*length),
         }
     }
 

@@ -3,18 +3,19 @@
 mod endpoint;
 mod ssh;
 
-pub(crate) use endpoint::{Description, Request};
+pub(crate) use endpoint::{Description, NEEDS_NO_CHECK, Request};
 pub use endpoint::{Permissions, serve};
 pub use ssh::Ssh;
 
+use crate::directory::Tell;
+use crate::error::{At, Result};
 use crate::manifest::Manifest;
 use crate::receive::{ReceiveOptions, Received};
 use crate::record::ResumePoint;
 use crate::stream::Stream;
-use anyhow::Result;
 use client::Client;
 use common::ClusterId;
-use common::wire::client_master::snapshots::SnapshotId;
+use common::wire::client_master::snapshots::{MirrorRole, SnapshotId};
 use endpoint::{Call, Endpoint};
 use ssh::Connection;
 
@@ -31,13 +32,36 @@ enum Way {
 
 impl Site {
     /// The directory with this path in a client's cluster. `name` is for messages.
-    pub fn of_client(name: String, client: Client, path: Vec<u8>) -> Site {
-        Site { name, path, way: Way::Client(Endpoint::new(client)) }
+    pub fn of_client(name: String, client: Client, path: Vec<u8>, tell: Tell) -> Site {
+        Site { name, path, way: Way::Client(Endpoint::new(client, tell)) }
     }
 
     /// The directory with this path in the cluster of another host.
     pub fn over_ssh(name: String, ssh: &Ssh, path: Vec<u8>) -> Result<Site> {
         Ok(Site { name, path, way: Way::Ssh(Box::new(Connection::start(ssh)?)) })
+    }
+
+    /// Records that a process tries to run rounds with this period, so that health warns even if none ever
+    /// succeeds. Then disconnects. It does nothing over ssh, where version 0.5 would not know the request.
+    pub async fn expect_rounds(
+        mut self,
+        role: MirrorRole,
+        peer_name: &str,
+        period_ms: u64,
+        creates: bool,
+    ) -> Result<()> {
+        let Way::Client(endpoint) = &mut self.way else { return Ok(()) };
+        let recorded = async {
+            endpoint.answer(Request::Open { path: self.path.clone(), creates }).await?;
+            endpoint.expect_rounds(role, peer_name, period_ms).await
+        };
+        let recorded = recorded.await;
+        self.close().await;
+        recorded
+    }
+
+    pub(crate) fn is_remote(&self) -> bool {
+        matches!(self.way, Way::Ssh(_))
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -64,7 +88,7 @@ impl Site {
                 Way::Ssh(ssh) => Ok(ssh.call(Call::Ask(request)).await?.0.receive().await?),
             }
         };
-        anyhow::Context::context(answer.await, self.name.clone())
+        answer.await.at(|| &self.name)
     }
 
     pub(crate) async fn send(&mut self, from: ResumePoint) -> Result<Stream<'_>> {
@@ -76,7 +100,9 @@ impl Site {
 
     pub(crate) async fn receive(&mut self, stream: Stream<'_>, options: ReceiveOptions) -> Result<Received> {
         match &mut self.way {
-            Way::Client(endpoint) => crate::receive::receive(endpoint.directory()?, stream, options).await,
+            Way::Client(endpoint) => {
+                Ok(crate::receive::receive(endpoint.directory()?, stream, options).await?.received)
+            }
             Way::Ssh(ssh) => {
                 let (reader, writer) = ssh.call(Call::Receive(options)).await?;
                 stream.write(writer).await?;

@@ -1,13 +1,12 @@
 //! A stream on its way from a sender to a receiver. Within one process it is never encoded.
 
 use crate::decisions::validity::{RecordCheck, check_header};
+use crate::error::Result;
 use crate::frames::{FrameReader, FrameWriter};
 use crate::record::{Header, Record};
-use anyhow::{Result, bail};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::sync::watch;
 
 pub type Records<'a> = BoxStream<'a, Result<Record>>;
 
@@ -17,24 +16,14 @@ pub struct Stream<'a> {
     pub records: Records<'a>,
 }
 
-/// Counts what has passed through streams, and can stop them.
+/// Counts what has passed through streams.
 #[derive(Debug, Default)]
 pub struct Progress {
     changes: AtomicU64,
     bytes: AtomicU64,
-    stop: Option<watch::Receiver<bool>>,
 }
 
 impl Progress {
-    /// The streams that this counts fail when `stop` becomes true.
-    pub fn until(stop: watch::Receiver<bool>) -> Progress {
-        Progress { stop: Some(stop), ..Progress::default() }
-    }
-
-    async fn stopped(&self) -> Option<()> {
-        self.stop.clone()?.wait_for(|is_stopped| *is_stopped).await.ok().map(drop)
-    }
-
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)
     }
@@ -72,14 +61,7 @@ impl<'a> Stream<'a> {
     }
 
     pub fn counted(self, progress: &'a Progress) -> Stream<'a> {
-        let records = stream::try_unfold(self.records, move |mut records| async move {
-            tokio::select! {
-                biased;
-                Some(()) = progress.stopped() => bail!("interrupted; the same command continues the transfer"),
-                record = records.try_next() => Ok(record?.map(|record| (record, records))),
-            }
-        });
-        let records = records.inspect_ok(move |record| {
+        let records = self.records.inspect_ok(move |record| {
             match record {
                 // The top directory ends every stream.
                 Record::Change(change) => {

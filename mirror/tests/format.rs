@@ -37,7 +37,7 @@ fn join(frames: &[Vec<u8>]) -> Vec<u8> {
     stream
 }
 
-fn parse(stream: Vec<u8>) -> anyhow::Result<Vec<Record>> {
+fn parse(stream: Vec<u8>) -> mirror::Result<Vec<Record>> {
     let mut reader = FrameReader::new(std::io::Cursor::new(stream));
     let records = async { Stream::read(&mut reader).await?.checked()?.records.try_collect().await };
     records.now_or_never().expect("the input is in memory")

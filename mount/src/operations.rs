@@ -4,6 +4,7 @@
 mod attributes;
 mod close;
 mod create;
+mod deleted_snapshots;
 pub(crate) mod export;
 mod holes;
 mod lengths;

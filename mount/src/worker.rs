@@ -198,6 +198,7 @@ impl Worker {
         let PreparedWorker { client, mount, admission, session } = ready;
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(client::task::boxed(mount.clone().keep_orphans()));
+        tasks.spawn(client::task::boxed(mount.clone().watch_open_snapshots()));
         tasks.spawn(client::task::boxed(mount.clone().lower_marks_periodically()));
         if cache == CacheMode::Strict {
             tasks.spawn(client::task::boxed(mount.clone().revalidate_cached_files()));

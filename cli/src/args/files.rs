@@ -377,17 +377,17 @@ pub enum Snapshot {
     /// JSON: `dir`, `hourly`, `daily` and `weekly`.
     #[command(after_help = "Example:\n  cairn snapshot schedule /home --hourly 24 --daily 14")]
     Schedule {
-        /// Directory
+        /// Directory; without one, all schedules are listed
         #[arg(value_parser = nonempty_path())]
-        dir: OsString,
+        dir: Option<OsString>,
         /// Hourly snapshots to keep
-        #[arg(long, value_name = "COUNT")]
+        #[arg(long, value_name = "COUNT", requires = "dir")]
         hourly: Option<u16>,
         /// Daily snapshots to keep
-        #[arg(long, value_name = "COUNT")]
+        #[arg(long, value_name = "COUNT", requires = "dir")]
         daily: Option<u16>,
         /// Weekly snapshots to keep
-        #[arg(long, value_name = "COUNT")]
+        #[arg(long, value_name = "COUNT", requires = "dir")]
         weekly: Option<u16>,
     },
     /// Protect a snapshot from schedules, from mirrors, and from `delete` without --force

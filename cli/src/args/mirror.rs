@@ -34,7 +34,7 @@ pub struct Receive {
     /// Only print where an interrupted transfer can continue, for `cairn send --resume`
     #[arg(long, conflicts_with = "discard_changes")]
     pub position: bool,
-    /// Only check that the stream is complete and undamaged; this needs no cluster
+    /// Only check that the streams are undamaged, and that each builds on the one before; this needs no cluster
     #[arg(long, conflicts_with_all = ["dir", "discard_changes", "position"])]
     pub check: bool,
 }
@@ -78,7 +78,8 @@ pub enum MirrorCommand {
     /// Exits with 1 if a copy is older than three periods.
     ///
     /// JSON, one object per mirror: `dir`, `role` (source, copy or promoted), `peer`, `peer_name`, `snapshot`
-    /// (the latest that both sides have), `age_ms`, `period_ms`, `late` and `unfinished`.
+    /// (the latest that both sides have), `age_ms`, `period_ms`, `late`, `unfinished` and `diverged` (the
+    /// snapshots that keep what rollbacks have undone).
     Status {
         /// Only those of this directory
         dir: Option<OsString>,
@@ -92,8 +93,8 @@ pub enum MirrorCommand {
     Verify(Sides),
     /// Make a copy ready for use, when its source is lost or has stopped
     ///
-    /// An unfinished transfer is rolled back. Further ones from the former source are refused, until that has
-    /// become a copy of this directory.
+    /// It becomes writable, and equal to its last complete snapshot. Further transfers from the former source
+    /// are refused, until that has become a copy of this directory.
     ///
     /// JSON: `snapshot` and `diverged`.
     Promote {
@@ -101,7 +102,7 @@ pub enum MirrorCommand {
         #[arg(value_parser = nonempty_path())]
         dir: OsString,
     },
-    /// Forget the mirror of a directory and its unfinished transfer; files and snapshots stay
+    /// Forget the mirror of a directory; files and snapshots stay, and a copy becomes writable
     End {
         /// The source or the copy: /DIR or CLUSTER:/DIR
         #[arg(value_parser = nonempty_path())]
@@ -109,6 +110,9 @@ pub enum MirrorCommand {
         /// Which of several mirrors: the id or the name of its peer, as `cairn mirror status` shows it
         #[arg(long)]
         peer: Option<String>,
+        /// Also forget a transfer or a rollback that is half done, and keep the files as they are
+        #[arg(long)]
+        force: bool,
     },
     /// Be the far end of a mirror over ssh, on standard input and output
     ///

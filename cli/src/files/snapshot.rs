@@ -12,7 +12,7 @@ use anyhow::{Context, bail, ensure};
 use client::{Client, FileKind, SnapshotInfo};
 use common::limits::{NAME_BYTES_MAX, SNAPSHOTS_MAX};
 use common::wire::client_master::differences::TreeVersion;
-use common::wire::client_master::snapshots::{DirectorySnapshots, SnapshotChange, SnapshotDetails};
+use common::wire::client_master::snapshots::{DirectorySnapshots, Schedule, SnapshotChange, SnapshotDetails};
 use common::{Code, Feature};
 use futures::TryStreamExt;
 use mirror::{Directory, Received};
@@ -62,7 +62,16 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             print_reached(&path, "equals its snapshot", &reached.with_context(|| printable(&path))?, json);
             Ok(())
         }
-        Snapshot::Schedule { dir, hourly, daily, weekly } => {
+        Snapshot::Schedule { dir: None, .. } => {
+            let all =
+                client.schedules().await?.context("the masters are of an earlier build; name a directory")?;
+            if all.is_empty() && !json {
+                println!("no schedules");
+            }
+            all.iter().for_each(|entry| print_schedule(&entry.path, entry.schedule, json));
+            Ok(())
+        }
+        Snapshot::Schedule { dir: Some(dir), hourly, daily, weekly } => {
             schedule(&client, &dir, [hourly, daily, weekly], json).await
         }
         Snapshot::Hold(Hold { dir, name, hold }) => {
@@ -147,10 +156,15 @@ async fn schedule(client: &Client, dir: &OsStr, counts: [Option<u16>; 3], json: 
         );
         directory.manage(SnapshotChange::Schedule(schedule)).await?;
     }
-    let (dir, [hourly, daily, weekly]) = (printable(&path), schedule.0);
+    print_schedule(&path, schedule, json);
+    Ok(())
+}
+
+fn print_schedule(path: &[u8], schedule: Schedule, json: bool) {
+    let dir = printable(path);
+    let [hourly, daily, weekly] = schedule.0;
     let value = json!({"dir": dir, "hourly": hourly, "daily": daily, "weekly": weekly});
     print_as(json, &value, format_args!("{dir}: {schedule}"));
-    Ok(())
 }
 
 /// Makes the change that `change` returns for the name of a snapshot.
@@ -189,7 +203,7 @@ async fn manage(
 /// The directory that a user has named, and its path.
 pub async fn open_directory(client: &Client, typed: &OsStr) -> anyhow::Result<(Directory, Vec<u8>)> {
     let (path, _) = follow_path(client, typed).await?;
-    Ok((Directory::open(client, &path, false).await?, path))
+    Ok((Directory::open(client, &path, false).await?.telling(tell), path))
 }
 
 pub fn find_snapshot<'a>(
@@ -204,7 +218,6 @@ pub fn find_snapshot<'a>(
 /// Prints the result of a rollback or a promotion. `words` stand between the directory and the snapshot.
 pub fn print_reached(dir: &[u8], words: &str, reached: &Received, json: bool) {
     let (snapshot, diverged) = (printable(&reached.snapshot), reached.diverged.as_deref().map(printable));
-    print_diverged(reached);
     print_as(
         json,
         &json!({"snapshot": snapshot, "diverged": diverged}),
@@ -212,13 +225,9 @@ pub fn print_reached(dir: &[u8], words: &str, reached: &Received, json: bool) {
     );
 }
 
-pub fn print_diverged(received: &Received) {
-    if let Some(name) = &received.diverged {
-        notice(format_args!(
-            "what was undone stays in the snapshot {}, until you delete that with --force",
-            printable(name)
-        ));
-    }
+/// Prints what the crate `mirror` tells the user.
+pub fn tell(text: &str) {
+    notice(format_args!("{text}"));
 }
 
 /// The directory and the name in `DIR/.snapshot/NAME`.

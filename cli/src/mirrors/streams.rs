@@ -1,17 +1,18 @@
 //! `cairn send` and `cairn receive`, and the progress of a transfer.
 
-use super::signals::Signals;
 use crate::args::{Receive, Send};
-use crate::files::snapshot::{find_snapshot, open_directory, print_diverged};
+use crate::files::snapshot::{find_snapshot, open_directory, print_reached, tell};
 use crate::support::connect::{run_to_end, with_client};
 use crate::support::find_cluster::find;
 use crate::support::output::{format_bytes, notice, plural, print_as, print_line, printable};
 use crate::support::paths::resolve;
 use anyhow::{Context, Result, anyhow, ensure};
 use client::Client;
+use common::wire::health::events::EventQuery;
 use indicatif::{ProgressBar, ProgressStyle};
 use mirror::{
-    Directory, FrameError, FrameReader, FrameWriter, Progress, ReceiveOptions, Received, ResumePoint, Stream,
+    Chain, Directory, Error, FrameReader, FrameWriter, Outcome, Progress, ReceiveOptions, Received,
+    ResumePoint, Stream,
 };
 use serde_json::json;
 use std::io::IsTerminal;
@@ -27,8 +28,8 @@ pub struct Meter {
 }
 
 impl Meter {
-    pub fn new(progress: Progress) -> Meter {
-        Meter { progress, began: Instant::now() }
+    pub fn new() -> Meter {
+        Meter { progress: Progress::default(), began: Instant::now() }
     }
 
     pub fn progress(&self) -> &Progress {
@@ -44,8 +45,11 @@ impl Meter {
                 bar.finish_and_clear();
                 return done;
             }
-            bar.set_message(plural(self.progress.changes(), "change", "changes"));
-            bar.set_position(self.progress.bytes());
+            // Until the first record, `ssh` may be asking a question on the terminal.
+            if self.progress.changes() > 0 {
+                bar.set_message(plural(self.progress.changes(), "change", "changes"));
+                bar.set_position(self.progress.bytes());
+            }
         }
     }
 
@@ -61,7 +65,6 @@ impl Meter {
             let (changes, bytes) = (plural(changes, "change", "changes"), format_bytes(bytes));
             format!("{snapshot}: {changes}, {bytes} of data, {:.1} s", took.as_secs_f64())
         };
-        print_diverged(received);
         print_line(format_args!("{line}"));
     }
 }
@@ -89,66 +92,128 @@ pub async fn send(client: Client, args: Send) -> Result<()> {
     if taken(from.goal).is_some_and(|goal| from.base.and_then(taken) > Some(goal)) {
         notice(format_args!("the snapshot of --from is the later one, so this stream undoes changes"));
     }
-    let (meter, mut writer) = (Meter::new(Progress::default()), FrameWriter::new(output.try_clone().await?));
+    if let Some(base_ns) = from.base.and_then(taken)
+        && was_restored_since(&client, base_ns).await?
+    {
+        notice(format_args!(
+            "the masters were restored after the snapshot of --from was taken, so this stream cannot follow one from \
+             before the restore; begin a new chain with a full stream"
+        ));
+    }
+    let (meter, mut writer) = (Meter::new(), FrameWriter::new(output.try_clone().await?));
     let stream = mirror::send(&directory, from).await.with_context(|| printable(&path))?;
-    meter.show_during(stream.counted(meter.progress()).write(&mut writer)).await?;
+    let header = stream.header.clone();
+    let written = meter.show_during(stream.counted(meter.progress()).write(&mut writer));
+    mirror::holding(&directory, &header, written).await.with_context(|| printable(&path))?;
     if output.metadata().await?.is_file() {
         output.sync_all().await.context("write the stream")?;
     }
     Ok(())
 }
 
+async fn was_restored_since(client: &Client, since_ns: i64) -> Result<bool> {
+    let mut query = EventQuery { since_ns, ..EventQuery::default() };
+    loop {
+        let page = client.events(query).await?;
+        let is_found = page.events.iter().any(|event| event.note.code == "RESTORED");
+        if is_found || !page.has_more {
+            return Ok(is_found);
+        }
+        query.after = page.next_after;
+    }
+}
+
+async fn check(json: bool) -> Result<()> {
+    let mut chain = Chain::default();
+    let mut needed = None;
+    for_each_stream(json, async |stream| {
+        let header = &stream.header;
+        chain.add(header)?;
+        needed.get_or_insert_with(|| match header.base {
+            _ if header.position != Default::default() => {
+                Some("the interrupted transfer that it resumes".into())
+            }
+            base => base.map(|_| format!("the snapshot {}", printable(&header.base_name))),
+        });
+        let received = Received { snapshot: header.goal_name.clone(), diverged: None };
+        stream.checked()?.discard().await?;
+        Ok(Outcome { received, was_done_before: false })
+    })
+    .await?;
+    if let Some(needed) = needed.flatten() {
+        let text = format!("a restore also needs {needed}, which was not checked");
+        if json { tell(&text) } else { println!("{text}") }
+    }
+    Ok(())
+}
+
 pub fn receive(args: Receive, cluster: &Option<String>, json: bool) -> Result<()> {
-    let Some(dir) = args.dir else {
-        return run_to_end(for_each_stream(json, async |stream| {
-            let checked = Received { snapshot: stream.header.goal_name.clone(), diverged: None };
-            stream.checked()?.discard().await.map(|()| checked)
-        }));
-    };
+    let Some(dir) = args.dir else { return run_to_end(check(json)) };
     with_client(find(cluster)?, async |client| {
         let path = resolve(&client, &dir).await?;
         if args.position {
             let all = Directory::open(&client, &path, false).await?.snapshots().await?;
-            let point = mirror::resume_point(&all, false);
+            let point = mirror::resume_point(&all);
             let point = point
                 .with_context(|| format!("{}: it has no transfer that can be resumed", printable(&path)))?;
             print_as(json, &json!({"position": point.to_string()}), point);
             return Ok(());
         }
-        for_each_stream(json, async |stream| {
-            let is_full = stream.header.base.is_none();
-            let mut directory = Directory::open(&client, &path, is_full).await;
-            if !is_full {
-                let base = printable(&stream.header.base_name);
-                directory =
-                    directory.context(format!("the stream needs a directory that has received {base}"));
-            }
-            let directory = directory?;
-            let received =
-                mirror::receive(&directory, stream, ReceiveOptions::new(args.discard_changes)).await;
-            received.with_context(|| printable(&path))
-        })
-        .await
+        receive_all(&client, &path, args.discard_changes, json).await
     })
 }
 
+/// Succeeds only if the directory equals the snapshot of the last stream.
+async fn receive_all(client: &Client, path: &[u8], discards_changes: bool, json: bool) -> Result<()> {
+    let mut skipped = None;
+    for_each_stream(json, async |stream| {
+        let goal = stream.header.goal;
+        let is_full = stream.header.base.is_none();
+        let mut directory = Directory::open(client, path, is_full).await.map_err(anyhow::Error::from);
+        if !is_full {
+            let base = printable(&stream.header.base_name);
+            directory = directory.context(format!("the stream needs a directory that has received {base}"));
+        }
+        let directory = directory?.telling(tell);
+        let outcome = mirror::receive(&directory, stream, ReceiveOptions::new(discards_changes)).await;
+        let outcome = outcome.with_context(|| printable(path))?;
+        skipped = outcome.was_done_before.then_some((directory, goal));
+        Ok(outcome)
+    })
+    .await?;
+    let Some((directory, goal)) = skipped else { return Ok(()) };
+    let reached = mirror::require_reached(&directory, goal, discards_changes).await;
+    if let Some(reached) = reached.with_context(|| printable(path))? {
+        if json {
+            Meter::new().print(&reached, json);
+        } else {
+            print_reached(path, "was rolled back, and equals its snapshot", &reached, json);
+        }
+    }
+    Ok(())
+}
+
 /// Works on the streams of standard input, one after another.
-async fn for_each_stream(json: bool, work: impl AsyncFn(Stream<'_>) -> Result<Received>) -> Result<()> {
+async fn for_each_stream(json: bool, mut work: impl AsyncFnMut(Stream<'_>) -> Result<Outcome>) -> Result<()> {
     let mut reader = FrameReader::new(async_file(std::io::stdin())?);
-    let signals = Signals::catch()?;
     loop {
         let stream = Stream::read(&mut reader).await?;
-        let meter = Meter::new(signals.progress());
+        let meter = Meter::new();
         let stream = stream.counted(meter.progress());
         let name = printable(&stream.header.goal_name);
-        let received = meter.show_during(work(stream)).await.map_err(|error| {
-            if error.is::<FrameError>() {
-                anyhow!("{error:#}; use a good copy of the stream of {name}")
-            } else {
-                error
+        let outcome = meter.show_during(work(stream)).await.map_err(|error| {
+            match error.downcast_ref().map(Error::reason) {
+                Some(Error::Frame(_)) => anyhow!("{error:#}; use a good copy of the stream of {name}"),
+                _ => error,
             }
-        });
-        meter.print(&received?, json);
+        })?;
+        match (outcome.was_done_before, json) {
+            (false, _) => meter.print(&outcome.received, json),
+            (true, true) => Meter::new().print(&outcome.received, json),
+            (true, false) => {
+                print_line(format_args!("{}: already received", printable(&outcome.received.snapshot)))
+            }
+        }
         if !reader.has_more().await? {
             return Ok(());
         }

@@ -198,6 +198,9 @@ fn recover_master(
         "{}",
         format_files("files with a missing chunk (deleted since, or lost)", &done.unreadable_files)
     );
+    println!(
+        "Snapshots have new identities: the next `cairn send` must be a full one, and mirrors stop. A copy may be newer."
+    );
     if done.lost_in_history > 0 {
         println!("missing chunks of snapshots and of the trash: {}", done.lost_in_history);
         println!("  They count as lost until you delete those snapshots, and run `cairn admin empty-trash`.");

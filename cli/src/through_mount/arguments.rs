@@ -147,10 +147,10 @@ fn mirror_paths(sides: &mut Sides) -> Vec<PathArgument<'_>> {
 
 fn snapshot_paths(command: &mut Snapshot) -> Vec<PathArgument<'_>> {
     match command {
-        Snapshot::Create { dir, .. }
-        | Snapshot::Delete { dir, .. }
-        | Snapshot::Rollback { dir, .. }
-        | Snapshot::Schedule { dir, .. } => used_as([dir], CHANGES_TARGET),
+        Snapshot::Create { dir, .. } | Snapshot::Delete { dir, .. } | Snapshot::Rollback { dir, .. } => {
+            used_as([dir], CHANGES_TARGET)
+        }
+        Snapshot::Schedule { dir, .. } => used_as(dir, CHANGES_TARGET),
         Snapshot::Hold(hold) | Snapshot::Release(hold) => used_as([&mut hold.dir], CHANGES_TARGET),
         Snapshot::Diff { dir, .. } => used_as([dir], READS_TARGET),
         Snapshot::List { dir } => used_as(dir, READS_TARGET),

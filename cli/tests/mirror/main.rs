@@ -1,6 +1,7 @@
 //! Streams and mirrors between real clusters. These tests belong to the second tier, since they kill
 //! processes: run them by `cargo test --test mirror`. They assert no durations.
 
+mod backups;
 mod changes;
 mod listing;
 mod roles;

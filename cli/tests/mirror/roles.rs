@@ -1,11 +1,14 @@
 //! Holds, schedules and rollbacks; the status of a mirror, its verification and its end.
 
 use crate::listing::assert_equal;
-use crate::streams::{assert_fails, begin_receive, end_receive, list, receive, send, write, write_secretly};
+use crate::streams::{
+    assert_fails, begin_receive, end_receive, list, receive, rewrite, send, write, write_secretly,
+};
 use crate::support::files::seeded;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
 use crate::{printed, refused, run};
+use mirror::{Extent, Record};
 use ops::cluster::KilledOnDrop;
 use serde_json::Value;
 use std::process::Stdio;
@@ -20,6 +23,7 @@ fn a_rollback_to_a_scheduled_snapshot_keeps_what_it_undoes() {
     let c = TestCluster::smallest();
     ["/a/changed", "/a/d/removed"].iter().for_each(|path| write(&c, path, path));
     assert_eq!(run(&c, "snapshot schedule /a --weekly 2"), "/a: 2 weekly\n");
+    assert_eq!(run(&c, "snapshot schedule"), "/a: 2 weekly\n");
     until("no snapshot is taken", || run(&c, "snapshot list /a").contains("weekly-"));
     run(&c, "snapshot schedule /a --weekly 0");
     let (name, before) = (field(&c, "snapshot list /a", "name"), list(&c, "/a"));
@@ -131,6 +135,8 @@ fn a_rollback_that_has_stopped_is_not_mirrored() {
     }
     refused(&c, "snapshot rollback /b old", "has snapshots");
     refused(&c, "mirror /b /a", "has not ended");
+    refused(&c, "mirror /b/z /c", "a rollback of /b has not ended");
+    until("health does not warn", || printed(&c.cairn(&["admin", "health"])).contains("TRANSFER_STOPPED"));
     refused(&c, "mirror promote /b", "has not ended");
     for line in ["snapshot create /b now", "snapshot rollback /b now", "mirror /b /a", "stat /a/z"] {
         run(&c, line);
@@ -140,11 +146,12 @@ fn a_rollback_that_has_stopped_is_not_mirrored() {
 #[test]
 fn a_copy_whose_rollbacks_fail_takes_few_snapshots_and_can_be_promoted() {
     let c = TestCluster::smallest();
-    write(&c, "/a/f", "data");
+    write(&c, "/a/z/f", "data");
     let (latest, before) = (field(&c, "mirror /a /b", "snapshot"), list(&c, "/a"));
-    for line in [&format!("snapshot delete /a {latest} --force"), "mkdir /b/z", "snapshot create /b/z s"] {
+    for line in [&format!("snapshot delete /a {latest} --force"), "snapshot create /b/z s"] {
         run(&c, line);
     }
+    refused(&c, "mirror /a /b", "may be newer than the source");
     (0..16).for_each(|_| refused(&c, "mirror /a /b --discard-changes", "has snapshots"));
     refused(&c, "mirror /a /b", "has 16 snapshots");
     run(&c, "snapshot delete /b/z s");
@@ -153,14 +160,60 @@ fn a_copy_whose_rollbacks_fail_takes_few_snapshots_and_can_be_promoted() {
 }
 
 #[test]
-fn verify_finds_a_write_to_a_file_that_a_transfer_changes() {
+fn a_copy_is_read_only_and_keeps_nothing_of_a_transfer_that_is_skipped() {
     let c = TestCluster::smallest();
-    write(&c, "/a/f", seeded(3 << 20, 1));
-    let stream = send(&c, "1", None);
-    let receiver = begin_receive(&c, "/b", &stream[..2 << 20]);
-    until("no data arrives", || c.runtime.block_on(c.client.stat(b"/b/f")).is_ok_and(|attr| attr.length > 0));
-    write_secretly(&c, "/b/f");
-    end_receive(receiver, &stream[2 << 20..]).unwrap();
+    write(&c, "/a/f", "old");
+    let latest = field(&c, "mirror /a /b", "snapshot");
+    write(&c, "/a/large", seeded(3 << 20, 1));
+    assert_fails(receive(&c, "/b", &send(&c, "next", Some(&latest))[..2 << 20]), "ends early");
+    for line in
+        ["rm /b/f", "mkdir /b/d", "mv /b/f /f", "cp /a/f /b/g", "mirror /a /b/inner", "truncate /b/f 1"]
+    {
+        refused(&c, line, "cairn mirror promote");
+    }
+    let written = c.runtime.block_on(c.client.write_at(b"/b/f", 0, b"new"));
+    assert_eq!(written.unwrap_err().code(), Some(client::Code::ReadOnly));
+    refused(&c, "mirror end /b", "may be missing or incomplete");
+
+    for line in ["snapshot delete /a next", "rm /a/large"] {
+        run(&c, line);
+    }
+    let latest = field(&c, "mirror /a /b", "snapshot");
+    assert_equal(&list(&c, "/a"), &list(&c, "/b"), "after the round");
+    assert_eq!(run(&c, "ls /b/.snapshot").trim(), latest);
+    for line in ["mirror promote /b", "mkdir /b/d"] {
+        run(&c, line);
+    }
+    assert!(run(&c, "mirror promote /b").contains("has changed"));
+    run(&c, "stat /b/d");
+}
+
+#[test]
+fn health_warns_of_a_mirror_that_has_never_worked() {
+    let c = TestCluster::smallest();
+    write(&c, "/a/f", "data");
+    for [from, to, dir] in [["ssh://far/a", "/b", "/b"], ["/a", "ssh://far/b", "/a"]] {
+        let mut command = c.within(c.scratch(), &["mirror", "--ssh=false", from, to, "--every=1s"]);
+        let _mirror = KilledOnDrop(command.stderr(Stdio::null()).spawn().unwrap());
+        until("health does not warn", || {
+            printed(&c.cairn(&["admin", "health"])).contains(&format!("{dir} ("))
+        });
+    }
+    run(&c, "mirror /a /b");
+    assert_eq!(printed(&c.cairn(&["mirror", "status", "/b"])).matches("role").count(), 1);
+    c.refused(
+        c.scratch(),
+        &["mirror", "--ssh=sh -c 'echo Welcome; cat' -", "ssh://far/a", "/b"],
+        "login shell",
+    );
+}
+
+#[test]
+fn verify_finds_other_data() {
+    let c = TestCluster::smallest();
+    write(&c, "/a/f", "data");
+    let other = Record::Extent(Extent::Data { offset: 0, bytes: "date".into() });
+    receive(&c, "/b", &rewrite(&c, &send(&c, "1", None), |records| records[1] = other)).unwrap();
     let out = c.refused(c.scratch(), &["mirror", "verify", "/a", "/b"], "the copy differs");
     assert_eq!(String::from_utf8_lossy(&out.stdout), "f: other data\n1: 2 names compared, 1 different\n");
     for line in ["cp -a /a/f /a/g", "mv /a/g /a/f", "mirror /a /b", "mirror verify /a /b"] {

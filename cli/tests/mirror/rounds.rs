@@ -108,6 +108,9 @@ impl Lane {
             ([&path[..], &outside], rng.random_bool(0.13), rng.random_bool(0.04));
         change(source, &tops, if has_kills || round == 0 { 40 } else { rng.random_range(0..12) }, rng).await;
         if discards {
+            if round > 0 {
+                mirror::end_mirror(&self.directory(1).await, None, false).await.unwrap();
+            }
             change(copy, &[&path], 8, rng).await;
             copy.send_reports().await.unwrap();
         }
@@ -134,10 +137,7 @@ impl Lane {
         let (at_source, at_copy) = tokio::join!(listing(source, &snapshot), listing(copy, &snapshot));
         assert_equal(&at_source, &at_copy, &format!("lane {}, round {round}", self.number));
         self.count("equal rounds");
-        let mut left = self.snapshots(1).await.snapshots;
-        // The far end of a killed mirror can leave its snapshot late. The next round deletes that.
-        left.retain(|it| !(has_kills && it.name.ends_with(b"-interrupted")));
-        for extra in left.into_iter().rev().skip(1) {
+        for extra in self.snapshots(1).await.snapshots.into_iter().rev().skip(1) {
             assert!(extra.name.starts_with(b"diverged-") && (has_kills || discards), "{extra:?} is left");
             self.directory(1)
                 .await

@@ -90,7 +90,7 @@ fn a_stream_has_only_what_has_changed() {
         (expected.into(), String::new())
     );
     assert!((65_536..67_000).contains(&second.len()), "{} bytes", second.len());
-    receive(&c, "/b", &[&first[..], &second, &first].concat()).unwrap();
+    receive(&c, "/b", &[&first[..], &second, &first, &second].concat()).unwrap();
     ["1", "2"].iter().for_each(|name| assert_received(&c, name));
 }
 
@@ -126,6 +126,7 @@ fn a_transfer_that_a_quota_stops_continues_when_there_is_room() {
     assert_fails(receive(&c, "/b", &stream), "quota");
     set(None);
     receive(&c, "/b", &stream).unwrap();
+    assert_eq!(run(&c, "--json undelete --list"), "", "a repeated file has gone into the trash");
     assert_received(&c, "1");
 }
 
@@ -155,12 +156,17 @@ fn paths_may_be_longer_than_a_request_and_attributes_too() {
 
 /// A stream with valid checksums, in which these records come before the last one.
 fn forge(c: &TestCluster, stream: &[u8], added: Vec<Record>) -> Vec<u8> {
+    rewrite(c, stream, |records| drop(records.splice(..records.len() - 1, added)))
+}
+
+pub fn rewrite(c: &TestCluster, stream: &[u8], change: impl FnOnce(&mut Vec<Record>)) -> Vec<u8> {
     let path = c.scratch().join("forged");
     c.runtime.block_on(async {
         let mut reader = FrameReader::new(std::io::Cursor::new(stream.to_vec()));
         let Stream { header, records } = Stream::read(&mut reader).await.unwrap();
-        let last = records.try_collect::<Vec<_>>().await.unwrap().pop();
-        let records = stream::iter(added.into_iter().chain(last)).map(Ok).boxed();
+        let mut records = records.try_collect().await.unwrap();
+        change(&mut records);
+        let records = stream::iter(records).map(Ok).boxed();
         let mut writer = FrameWriter::new(tokio::fs::File::create(&path).await.unwrap());
         Stream { header, records }.write(&mut writer).await.unwrap();
     });
@@ -194,6 +200,10 @@ fn bad_streams_are_refused_and_reach_nothing_outside() {
             forge(&c, &good, vec![Record::Extent(Extent::Zeros { offset: 0, length: u64::MAX })]),
             "belongs to no file",
         ),
+        (
+            rewrite(&c, &good, |all| all[1] = Record::Extent(Extent::Shared { offset: 0, length: 1 })),
+            "outside the stream",
+        ),
         (with("link/file", remove()), "does not fit"),
         (with(&by_id, remove()), "does not fit"),
         (with("stolen", Step::Link { existing: "link/file".into() }), "does not fit"),
@@ -224,7 +234,7 @@ fn changes_of_others_are_noticed_before_and_during_a_transfer() {
     until("the transfer does not begin", || c.cairn(&["stat", "/b/new"]).status.success());
     assert_eq!(run(&c, "cat /b/kept"), "kept");
     write_secretly(&c, "/b/kept");
-    assert_fails(end_receive(receiver, &stream[3 * MIB / 2..]), "(kept)");
+    assert_fails(end_receive(receiver, &stream[3 * MIB / 2..]), "somebody else has changed it");
     assert_fails(receive(&c, "/b", &stream), "changes since its last transfer began");
     receive(&c, "/b --discard-changes", &stream).unwrap();
     assert_received(&c, "2");
@@ -253,9 +263,7 @@ fn changes_of_others_are_noticed_and_kept_after_an_interruption() {
         });
         receiver.wait().unwrap();
         write_secretly(&c, &format!("{dir}/z"));
-        if signal != Some("KILL") {
-            assert_fails(receive(&c, dir, &second), "since its transfer was interrupted: z;");
-        }
+        assert_fails(receive(&c, dir, &second), "changes since its last transfer began");
         receive(&c, &format!("{dir} --discard-changes"), &second).unwrap();
         let all = run(&c, &format!("ls {dir}/.snapshot"));
         let versions = all.lines().map(|name| run(&c, &format!("cat {dir}/.snapshot/{name}/z")));
@@ -280,7 +288,7 @@ fn a_write_during_a_rollback_does_not_get_into_the_old_snapshot() {
     });
     // On a busy machine, the write can come after the transfer.
     if let Err(said) = end_receive(receiver, &[]) {
-        assert!(said.contains("(z)"), "{said}");
+        assert!(said.contains("somebody else has changed it"), "{said}");
     }
     assert_received(&c, "1");
 }

@@ -4,8 +4,10 @@ use crate::{Client, Result};
 use bytes::Bytes;
 use client_core::Layout;
 use common::limits::PIECE_BYTES_MAX;
-use common::wire::client_master::{Attr, FileKind};
-use common::{ChunkHandle, Code, Refusal};
+use common::wire::client_master::{Attr, FileKind, MasterRequest};
+use common::wire::path::inode_path;
+use common::{ChunkHandle, Code, FileId, Refusal};
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt, stream};
 use std::ops::Range;
 use std::sync::Arc;
@@ -70,7 +72,21 @@ impl FileReader {
     /// Reads a range as a stream. Parts arrive in order, and the following ones are read in advance.
     pub fn stream(&self, offset: u64, len: u64) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
         let spans = Layout::spans_of(self.layout.clone(), offset, len, PIECE_BYTES_MAX as u64);
-        self.client.inner.io.stream_spans(self.layout.clone(), spans).flat_map(|parts| {
+        let parts = self.client.inner.io.stream_spans(self.layout.clone(), spans);
+        let mut left = len.min(self.len().saturating_sub(offset));
+        let of_snapshot = self.attr.file.is_in_snapshot().then(|| (self.client.clone(), self.attr.file));
+        // The check comes before the last part, since a caller who knows the length asks for no more.
+        let checked = parts.then(move |parts| {
+            left = left.saturating_sub(parts.iter().flatten().map(|part| part.len() as u64).sum());
+            let due = of_snapshot.as_ref().filter(|_| left == 0).cloned();
+            async move {
+                if let Some((client, file)) = due {
+                    client.confirm_reads(file).await?;
+                }
+                parts
+            }
+        });
+        checked.flat_map(|parts| {
             let parts: Vec<Result<Bytes>> = match parts {
                 Ok(parts) => parts.into_iter().map(Ok).collect(),
                 Err(e) => vec![Err(e)],
@@ -81,6 +97,26 @@ impl FileReader {
 }
 
 impl Client {
+    /// Confirms that all data which was read from an inode's snapshot so far is that of the snapshot. Once that is
+    /// deleted, writes leave no forks, and stores answer with the live data. Its number is never used again.
+    ///
+    /// # Errors
+    /// `NoSuchFileId` if the snapshot has been deleted.
+    #[doc(hidden)]
+    pub fn confirm_reads(&self, inode: FileId) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if !inode.is_in_snapshot() {
+                return Ok(());
+            }
+            match self.ask(MasterRequest::Stat { path: inode_path(inode) }).await {
+                Err(error) if matches!(error.code(), Some(Code::NotFound | Code::NoSuchFileId)) => {
+                    Err(Refusal::new(Code::NoSuchFileId, "its snapshot was deleted while it was read").into())
+                }
+                found => found.map(drop),
+            }
+        })
+    }
+
     /// Opens a file for reading. The reader sees everything that was acknowledged before.
     pub async fn open(&self, path: &[u8]) -> Result<FileReader> {
         let attr = self.lookup(path).await?;

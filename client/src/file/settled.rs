@@ -34,6 +34,11 @@ impl SettledFile {
         self.layout.chunks()
     }
 
+    /// Whether another file can probably get this chunk by reference.
+    pub fn can_share(chunk: &ChunkInfo) -> bool {
+        crate::layout::clones::may_clone(chunk) && chunk.config.code().is_none()
+    }
+
     /// The final length in bytes.
     pub fn length(&self) -> u64 {
         self.layout.len()

@@ -100,6 +100,7 @@ impl Client {
             }
             copied.bytes += chunk.length;
         }
+        self.confirm_reads(attr.file).await?;
         // Clear setuid and setgid: another user's program must not run with the copier's rights.
         let owner = self.owner();
         let is_own = (attr.uid, attr.gid) == (owner.uid, owner.gid);

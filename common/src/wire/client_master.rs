@@ -385,6 +385,16 @@ pub enum MasterRequest {
     },
     /// A page of the files that `Mutation::AdoptPolicy` would change. Earlier builds refuse it with `BadBody`.
     Survey(Box<super::space::PolicySurvey>),
+    /// A page of the directories with a schedule of snapshots. Earlier builds refuse it with `BadBody`.
+    Schedules {
+        after: FileId,
+    },
+    /// Checks that the quotas allow a rollback to this snapshot, and that the stores have space for what it
+    /// copies. Nothing is reserved. Earlier builds refuse it with `BadBody`.
+    RoomToRollBack {
+        snapshot: u64,
+        copied_bytes: u64,
+    },
 }
 
 impl MasterRequest {
@@ -559,6 +569,7 @@ pub enum MasterReply {
     Mirrors(Vec<snapshots::MirrorStatus>),
     Parent(FileId),
     Survey(super::space::SurveyPage),
+    Schedules(Vec<snapshots::DirectorySchedule>),
 }
 
 impl MasterReply {

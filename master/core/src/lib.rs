@@ -354,6 +354,10 @@ impl Metadata {
             }
             Command::Rules { number } => {
                 assert!(*number <= RULES, "the caller stops at a version that this build does not know");
+                if Rules(*number).has(Feature::GuardedTransfers) && !self.has(Feature::GuardedTransfers) {
+                    // Nothing has recorded whether others have written beside them.
+                    self.retention.forbid_resuming();
+                }
                 self.rules = Rules(self.rules.0.max(*number));
                 Reply::Client(MasterReply::Done)
             }

@@ -16,6 +16,7 @@ pub(crate) mod unnamed;
 
 use crate::chunks::placement::PlacementHint;
 use crate::requests::{UsedPath, describe_mutation};
+use crate::snapshots::transfers;
 use crate::tree::inode::{Body, Inode, is_symlink_target};
 use crate::tree::totals::Totals;
 use crate::tree::{or_not_found, refuse, require_at, route};
@@ -61,8 +62,11 @@ impl Metadata {
         let moves_links = self.may_move_links(mutation, &change);
         let before = (undoes || moves_links).then(|| self.clone());
         let answer = change.refuse_in_snapshot().and_then(|()| {
+            let sender = entry.command.request().map(|request| request.client);
+            let disturbed = transfers::admit(self, sender, by, mutation, &change)?;
             let reply = self.try_mutate(entry, mutation, by)?;
             self.reassign_links(before.as_ref().filter(|_| moves_links), &change)?;
+            disturbed.into_iter().for_each(|directory| self.retention.disturb(directory));
             Ok(reply)
         });
         if let (Err(_), Some(before)) = (&answer, before) {
@@ -180,7 +184,7 @@ impl Metadata {
             }
             Mutation::Snapshot { path, name } => self.take_snapshot(path, name, now),
             Mutation::DeleteSnapshot { path, name } => self.delete_snapshot(path, name, now),
-            Mutation::ManageSnapshots { path, change } => self.manage_snapshots(path, change, now),
+            Mutation::ManageSnapshots { path, change } => self.manage_snapshots(path, change, sender, now),
             Mutation::RestoreAttributes { path, attributes, adds_xattrs } => {
                 self.restore_attributes(path, attributes, *adds_xattrs, now)
             }

@@ -11,7 +11,9 @@
 
 pub(crate) mod comparison;
 pub(crate) mod retention;
+pub(crate) mod rollbacks;
 pub(crate) mod table;
+pub(crate) mod transfers;
 mod walk;
 
 use crate::tree::inode::{Body, FilePart, Inode};
@@ -19,6 +21,7 @@ use crate::tree::{Tree, or_not_found, refuse, require_at, route};
 use crate::{Answer, Chunk, ClientScope, Metadata, page};
 use common::wire::ChunkConfig;
 use common::wire::chunk_master::StoreReply;
+use common::wire::client_master::snapshots::is_snapshot_of_mirror;
 use common::wire::client_master::{Attr, FileKind, MasterReply, SNAPSHOT_DIR, SnapshotInfo};
 use common::wire::path::{Route, is_name};
 use common::{ChunkHandle, Code, Epoch, Feature, FileId, Refusal, StoreId};
@@ -40,6 +43,9 @@ impl Metadata {
         require_snapshot_name(name)?;
         let root = self.tree.directory_at(path)?;
         require_at(self.tree.is_live(root), Code::NotFound, path)?;
+        if is_snapshot_of_mirror(name) {
+            transfers::refuse_beside_rollback(self, root)?;
+        }
         let next_chunk = self.chunks.tables().next_chunk;
         let name = name.to_vec();
         let head = SnapshotHead { root, name, taken_ns: now, next_chunk, kept_chunks: 0, kept_bytes: 0 };

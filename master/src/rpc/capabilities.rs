@@ -72,6 +72,7 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Events(_)
         | MasterReply::Unfinished(_)
         | MasterReply::Survey(_)
+        | MasterReply::Schedules(_)
         | MasterReply::Version(_)
         | MasterReply::Xattrs(_)
         | MasterReply::Orphans(_)

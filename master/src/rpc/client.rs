@@ -91,7 +91,9 @@ impl Rpc {
     ) -> RpcResult {
         let limits = caller.limits;
         match request {
-            MasterRequest::Quotas { .. } => {
+            MasterRequest::Quotas { .. }
+            | MasterRequest::Schedules { .. }
+            | MasterRequest::RoomToRollBack { .. } => {
                 self.slow_query(move |s, _| s.answer(limits.as_ref(), request)).await
             }
             MasterRequest::Accounts { after, limit } => {

@@ -15,6 +15,8 @@ const RESENT_BYTES_MAX: u64 = 4 * 1024 * 1024;
 pub struct Part {
     pub range: Range<u64>,
     pub handle: ChunkHandle,
+    /// Whether another file of the cluster can get it by reference.
+    pub can_be_shared: bool,
 }
 
 impl Part {
@@ -31,6 +33,8 @@ pub enum Action {
     /// Reads both versions, and sends the blocks that differ.
     Compare,
     Hole,
+    /// Names a whole chunk, which the receiver clones.
+    Share,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -71,6 +75,37 @@ impl FilePlan {
         plan
     }
 
+    /// The plan of a rollback. A clone can only extend a file. So the file is built anew from the first chunk from
+    /// which on at least half of the data may differ, unless that would copy a large chunk that may be right.
+    pub fn with_clones(base: &[Part], goal: &[Part]) -> FilePlan {
+        let mut plan = FilePlan::new(base, goal);
+        let old_length = base.last().map_or(0, |part| part.range.end);
+        let kept = plan.truncation.unwrap_or(old_length);
+        let mut first = goal.len();
+        let mut surplus = 0i128;
+        for (index, part) in goal.iter().enumerate().rev().filter(|(_, part)| !part.is_hole()) {
+            let Range { start, end } = part.range;
+            if !part.can_be_shared && start < kept && end - start > RESENT_BYTES_MAX {
+                break;
+            }
+            let next = plan.spans.get(plan.spans.partition_point(|(range, _)| range.end <= start));
+            let differs = next.is_some_and(|(range, _)| range.start < end);
+            surplus += i128::from(end - start) * if differs { 1 } else { -1 };
+            if differs && part.can_be_shared && surplus >= 0 {
+                first = index;
+            }
+        }
+        let Some(from) = goal.get(first).map(|part| part.range.start) else { return plan };
+        plan.truncation = Some(kept.min(from)).filter(|length| *length < old_length);
+        plan.spans.retain(|(range, _)| range.start < from);
+        plan.spans.iter_mut().for_each(|(range, _)| range.end = range.end.min(from));
+        for part in goal[first..].iter().filter(|part| !part.range.is_empty()) {
+            let with_data = if part.can_be_shared { Action::Share } else { Action::Copy };
+            plan.spans.push((part.range.clone(), if part.is_hole() { Action::Hole } else { with_data }));
+        }
+        plan
+    }
+
     fn add(&mut self, range: Range<u64>, action: Action) {
         match self.spans.last_mut() {
             _ if range.is_empty() => {}
@@ -82,7 +117,8 @@ impl FilePlan {
     /// The ranges from an offset on, with data in pieces that fit into an extent.
     pub fn pieces(self, from: u64) -> impl Iterator<Item = (Range<u64>, Action)> {
         self.spans.into_iter().flat_map(move |(range, action)| {
-            let unit = if action == Action::Hole { u64::MAX } else { EXTENT_BYTES_MAX };
+            let unit =
+                if matches!(action, Action::Hole | Action::Share) { u64::MAX } else { EXTENT_BYTES_MAX };
             let piece_at = move |start: u64| {
                 (start < range.end).then(|| start..range.end.min(start - start % unit + unit))
             };
@@ -139,11 +175,15 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// The parts of a file, from handles and lengths in MiB. Handle 0 is a hole.
+    /// The parts of a file, from handles and lengths in MiB. Handle 0 is a hole, and those from 100 on cannot be shared.
     fn file(parts: &[(u64, u64)]) -> Vec<Part> {
         let next = |end: &mut u64, (handle, mib): &(u64, u64)| {
             *end += mib * MIB;
-            Some(Part { range: *end - mib * MIB..*end, handle: ChunkHandle(*handle) })
+            Some(Part {
+                range: *end - mib * MIB..*end,
+                handle: ChunkHandle(*handle),
+                can_be_shared: *handle < 100,
+            })
         };
         parts.iter().scan(0, next).collect()
     }
@@ -158,6 +198,24 @@ mod tests {
         let pieces: Vec<_> =
             plan.pieces(65 * MIB).map(|(at, action)| (at.start / MIB, at.end / MIB, action)).collect();
         assert_eq!(pieces, [(65, 66, Action::Compare), (67, 157, Action::Hole), (157, 158, Action::Copy)]);
+    }
+
+    #[test]
+    fn a_rollback_clones_what_is_missing_or_mostly_rewritten_and_patches_the_rest() {
+        use Action::{Compare, Copy, Hole, Share};
+        let plan = |base: &[_], goal: &[_]| {
+            let FilePlan { truncation, spans } = FilePlan::with_clones(&file(base), &file(goal));
+            (
+                truncation.map(|at| at / MIB),
+                Vec::from_iter(spans.into_iter().map(|(at, how)| (at.start / MIB, how))),
+            )
+        };
+        assert_eq!(plan(&[], &[(1, 8), (0, 8), (100, 8)]), (None, vec![(0, Share), (8, Hole), (16, Copy)]));
+        let goal = [(1, 8), (2, 8), (3, 8)];
+        assert_eq!(plan(&[(1, 8), (9, 8), (3, 8)], &goal), (Some(8), vec![(8, Share), (16, Share)]));
+        assert_eq!(plan(&[(9, 8), (2, 8), (3, 8)], &goal), (None, vec![(0, Compare)]));
+        assert_eq!(plan(&[(9, 8), (100, 8)], &[(1, 8), (100, 8)]), (None, vec![(0, Compare)]));
+        assert_eq!(plan(&goal, &goal), (None, vec![]));
     }
 
     #[test]

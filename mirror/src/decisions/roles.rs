@@ -9,7 +9,7 @@
 //!
 //! So after a crash at any point, both sides have a snapshot in common.
 
-use anyhow::{Context, Result, ensure};
+use crate::error::{Result, refused, require};
 use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::client_master::snapshots::{
@@ -34,6 +34,9 @@ fn record<'a>(
     peer: &Peer,
     role: MirrorRole,
 ) -> (&'a mut Mirror, Option<MirrorEvent>) {
+    state
+        .mirrors
+        .retain(|mirror| mirror.peer != SiteId::UNREACHED || mirror.peer_name != recorded_name(&peer.name));
     let known = state.mirrors.iter().position(|mirror| mirror.peer == peer.site);
     let index = known.unwrap_or(state.mirrors.len());
     if known.is_none() {
@@ -49,17 +52,41 @@ fn record<'a>(
         });
     }
     let mirror = &mut state.mirrors[index];
-    mirror.peer_name = peer.name[..peer.name.floor_char_boundary(NAME_BYTES_MAX)].into();
+    mirror.peer_name = recorded_name(&peer.name).into();
     mirror.period_ms = peer.period_ms.unwrap_or(mirror.period_ms);
     (mirror, known.is_none().then_some(MirrorEvent::Began))
 }
 
+fn recorded_name(name: &str) -> &str {
+    &name[..name.floor_char_boundary(NAME_BYTES_MAX)]
+}
+
+/// Records the period of a process whose rounds fail, so that health warns.
+pub fn record_period(
+    state: &mut MirrorState,
+    role: MirrorRole,
+    name: &str,
+    period_ms: u64,
+) -> Option<MirrorEvent> {
+    let is_meant = |mirror: &&mut Mirror| match (role, mirror.role) {
+        (MirrorRole::Copy, _) | (_, MirrorRole::Copy) => role == mirror.role,
+        _ => mirror.peer_name == recorded_name(name),
+    };
+    if let Some(mirror) = state.mirrors.iter_mut().find(is_meant) {
+        mirror.period_ms = period_ms;
+        return None;
+    }
+    let is_free = if role == MirrorRole::Copy { state.mirrors.is_empty() } else { !state.is_copy() };
+    let peer = Peer { site: SiteId::UNREACHED, name: name.into(), period_ms: Some(period_ms) };
+    if is_free { record(state, &peer, role).1 } else { None }
+}
+
 pub fn require_source(state: &MirrorState) -> Result<()> {
-    ensure!(
-        state.mirrors.iter().all(|mirror| mirror.role != MirrorRole::Copy),
+    require!(
+        !state.is_copy(),
         "it is the copy of a mirror; to make it a source, type `cairn mirror promote` for it"
     );
-    ensure!(state.transfer.is_none(), UNFINISHED);
+    require!(state.transfer.is_none(), refused(UNFINISHED));
     Ok(())
 }
 
@@ -72,8 +99,9 @@ pub fn record_at_source(
     goal: Option<SnapshotId>,
 ) -> Result<Option<MirrorEvent>> {
     require_source(&all.state)?;
-    let find =
-        |identity| all.identified(identity).context("a snapshot of the transfer was deleted; try again");
+    let find = |identity| {
+        all.identified(identity).ok_or_else(|| refused("a snapshot of the transfer was deleted; try again"))
+    };
     let (received, goal) =
         (received.map(find).transpose()?, goal.map(find).transpose()?.map(|goal| goal.number));
     // A second process of the same mirror may have been faster.
@@ -104,12 +132,17 @@ pub fn record_promotion(all: &mut DirectorySnapshots) -> Result<Option<u64>> {
     let with_role = |role| mirrors.iter().rposition(|mirror| mirror.role == role);
     let Some(index) = with_role(MirrorRole::Copy).or(with_role(MirrorRole::Promoted)) else {
         return Ok(transfer
-            .context("it is not the copy of a mirror; `cairn mirror status` lists the mirrors")?
+            .ok_or_else(|| {
+                refused("it is not the copy of a mirror; `cairn mirror status` lists the mirrors")
+            })?
             .base);
     };
     let Mirror { role, latest, .. } = mirrors[index];
     // After a promotion, a rollback to another snapshot is that of a user.
-    ensure!(role == MirrorRole::Copy || transfer.is_none_or(|transfer| transfer.base == latest), UNFINISHED);
+    require!(
+        role == MirrorRole::Copy || transfer.is_none_or(|transfer| transfer.base == latest),
+        refused(UNFINISHED)
+    );
     let latest = latest.filter(|number| all.numbered(*number).is_some()).or(transfer.and_then(|it| it.base));
     let mirror = &mut all.state.mirrors[index];
     (mirror.role, mirror.period_ms, mirror.latest) = (MirrorRole::Promoted, 0, latest);

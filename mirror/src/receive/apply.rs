@@ -3,9 +3,9 @@
 use super::steps::{Extents, Target};
 use crate::decisions::order::{depends_on, needed_from};
 use crate::decisions::tally::Tally;
+use crate::error::{Error, Result, require};
 use crate::record::{Record, digest};
 use crate::stream::Records;
-use anyhow::{Context, Result, ensure};
 use common::wire::client_master::differences::Change;
 use common::wire::client_master::snapshots::StreamPosition;
 use futures::future::{RemoteHandle, Shared};
@@ -22,10 +22,6 @@ const QUEUED_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// What an extent counts besides its data.
 const EXTENT_OVERHEAD_BYTES: usize = 256;
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
-
-#[derive(Debug, thiserror::Error)]
-#[error("the stream differs from the one that was interrupted; the next attempt begins anew")]
-pub(super) struct OtherStream;
 
 /// What the position waits for next.
 enum Pending {
@@ -52,9 +48,10 @@ pub(super) async fn apply(
     let applied = tokio::try_join!(dispatch, tracker.run(pending));
     // A stream that breaks off also fails the file that it was filling, and is the better explanation.
     let done = dispatched.transpose().and_then(|tally| applied.map(|_| tally.expect("the stream has ended")));
-    if done.is_err() {
-        // Otherwise the next attempt repeats a little more.
-        let _ = tracker.save().await;
+    if done.is_err()
+        && let Err(error) = tracker.save().await
+    {
+        tracing::debug!(%error, "cannot save the position, so the next attempt repeats a little more");
     }
     done
 }
@@ -73,12 +70,15 @@ impl Dispatcher {
         let mut next = records.try_next().await?;
         while let Some(Record::Change(change)) = next {
             tally.expect(&change);
-            ensure!(position.changes != start.changes || position.digest == start.digest, OtherStream);
+            require!(
+                position.changes != start.changes || position.digest == start.digest,
+                Error::OtherStream
+            );
             if std::mem::replace(&mut was_in_base, change.step.is_in_base()) && !was_in_base {
                 // The paths of the base get other meanings now, so their changes must never be repeated.
                 let (saved, wait) = oneshot::channel();
                 self.enqueue(Pending::Save(saved)).await?;
-                wait.await?;
+                wait.await.or(Err(Error::Aborted))?;
             }
             let from = needed_from(start, position.changes);
             position = StreamPosition {
@@ -96,13 +96,13 @@ impl Dispatcher {
                     let room =
                         memory.clone().acquire_many_owned((extent.data_len() + EXTENT_OVERHEAD_BYTES) as u32);
                     // If the change has failed, the tracker reports that.
-                    let _ = file.send(Some((extent, room.await?)));
+                    let _ = file.send(Some((extent, room.await.expect("it is never closed"))));
                 }
                 next = records.try_next().await?;
             }
             let _ = file.send(None);
         }
-        ensure!(position.changes > start.changes || position == start, OtherStream);
+        require!(position.changes > start.changes || position == start, Error::OtherStream);
         Ok(tally)
     }
 
@@ -121,7 +121,7 @@ impl Dispatcher {
         let target = self.target.clone();
         let (task, result) = async move {
             for done in earlier {
-                done.await.context("an earlier change has failed")?;
+                done.await.or(Err(Error::Aborted))?;
             }
             Box::pin(target.apply(change, extents)).await?;
             let _ = succeeded.send(());
@@ -133,7 +133,7 @@ impl Dispatcher {
     }
 
     async fn enqueue(&self, pending: Pending) -> Result<()> {
-        self.queue.send(pending).await.ok().context("an earlier change has failed")
+        self.queue.send(pending).await.or(Err(Error::Aborted))
     }
 }
 
@@ -174,6 +174,7 @@ impl<F: AsyncFn(StreamPosition) -> Result<()>> Tracker<F> {
     async fn save(&mut self) -> Result<()> {
         if self.position != self.saved {
             (self.save)(self.position).await?;
+            tracing::debug!(self.position.changes, self.position.offset, "the position is saved");
             self.saved = self.position;
         }
         Ok(())

@@ -1,24 +1,26 @@
 //! The one process that may change a directory, and its record of the unfinished transfer.
 
-use super::apply::{OtherStream, apply};
-use super::steps::{Disturbed, Target};
-use super::{CONCURRENT_CHANGE, interruption, restored_data};
-use crate::decisions::start::DIVERGED_PREFIX;
+use super::apply::apply;
+use super::steps::Target;
+use crate::decisions::start::{DIVERGED_PREFIX, UNDONE_SNAPSHOT, diverged_notice, is_interruption};
 use crate::decisions::tally::Tally;
 use crate::directory::{Directory, name_with_time};
+use crate::error::{Error, Result, require};
+use crate::pipeline::with_reminder;
 use crate::record::{digest, shown};
 use crate::send::Versions;
 use crate::stream::Stream;
-use anyhow::{Context, Result, anyhow, ensure};
 use common::wire::client_master::differences::Change;
 use common::wire::client_master::snapshots::{
-    Adoption, MirrorEvent, MirrorRole, MirrorState, SnapshotChange, SnapshotDetails, StreamPosition,
+    Adoption, MirrorEvent, MirrorRole, MirrorState, SnapshotChange, StreamPosition, TRANSFER_SILENCE_MS,
     UNCHECKED_SNAPSHOT, UnfinishedTransfer,
 };
 use common::{ClientId, Code};
 use futures::TryStreamExt;
+use std::time::Duration;
 
-const TAKEN_OVER: &str = "another process has taken over, or the copy was promoted";
+/// A receiver shows the masters at this interval that it is alive.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(TRANSFER_SILENCE_MS / 4);
 /// How many paths a message names.
 const NAMED_PATHS_MAX: usize = 10;
 
@@ -45,6 +47,24 @@ pub(super) async fn first_paths(
     Ok((!paths.is_empty()).then(|| paths.join(", ")))
 }
 
+/// Deletes the snapshots that stopped receivers have taken for their own use.
+pub(super) async fn drop_leftovers(directory: &Directory) -> Result<()> {
+    for snapshot in directory.snapshots().await?.snapshots {
+        if is_interruption(&snapshot.name)
+            || [UNCHECKED_SNAPSHOT, UNDONE_SNAPSHOT].contains(&&snapshot.name[..])
+        {
+            directory.drop_snapshot(&snapshot.name).await?;
+        }
+    }
+    Ok(())
+}
+
+fn require_undisturbed(state: &MirrorState) -> Result<()> {
+    let is_disturbed = state.transfer.is_some_and(|transfer| transfer.is_disturbed);
+    require!(!is_disturbed, Error::Disturbed("the masters have seen a change of another client".into()));
+    Ok(())
+}
+
 impl Receiver {
     /// Becomes the receiver of a directory whose last one is stopped, and does `work`. `state` must be the
     /// latest version, and `plan` fills in the record of the transfer.
@@ -64,63 +84,98 @@ impl Receiver {
             position,
             is_disturbed: false,
         }));
-        ensure!(directory.try_update(state, None, event).await?, CONCURRENT_CHANGE);
+        tracing::debug!(base = state.transfer.and_then(|it| it.base), "taking over as the receiver");
         let receiver = Receiver { directory: directory.through(client.clone()), fence };
-        interruption::forget_all(&receiver.directory).await?;
-        let mut done = Box::pin(work(&receiver)).await;
-        if let Err(error) = &done {
-            // If these notes fail, the next attempt finds the same.
-            if error.is::<Disturbed>() {
-                let _ = receiver.update(|transfer| transfer.is_disturbed = true).await;
-            } else if error.is::<OtherStream>() {
-                let _ = receiver.update(|transfer| transfer.goal = None).await;
-            } else if error.downcast_ref().and_then(client::Error::code) == Some(Code::ClientEnded) {
-                done = Err(anyhow!(TAKEN_OVER));
-            }
-        }
+        let all = async {
+            require!(receiver.directory.try_update(state, None, event).await?, Error::ConcurrentChange);
+            drop_leftovers(&receiver.directory).await?;
+            work(&receiver).await
+        };
+        let done = match with_reminder(all, HEARTBEAT_INTERVAL, || receiver.send_heartbeat()).await {
+            Err(error) => Err(receiver.record_failure(error).await),
+            done => done,
+        };
         client.close().await;
-        if done.is_err()
-            && let Err(error) = interruption::record(directory, fence).await
-        {
-            tracing::warn!(%error, "cannot record where the transfer has stopped; do not write to the copy, since the next transfer could overwrite that");
-        }
         done
     }
 
-    async fn update_state(
+    pub fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    async fn send_heartbeat(&self) {
+        if let Err(error) = self.update(|_| ()).await {
+            tracing::debug!(%error, "cannot tell the masters that the receiver is alive");
+        }
+    }
+
+    /// Keeps the next receiver from continuing a transfer that cannot succeed. Returns the error for the user.
+    async fn record_failure(&self, error: Error) -> Error {
+        tracing::debug!(%error, "the receiver has failed");
+        let recorded = match error.reason() {
+            Error::Disturbed(_) => self.update(|transfer| transfer.is_disturbed = true).await,
+            Error::OtherStream => self.update(|transfer| transfer.goal = None).await,
+            _ if error.code() == Some(Code::ClientEnded) => return Error::TakenOver,
+            _ => Ok(()),
+        };
+        if let Err(why) = recorded {
+            self.directory
+                .tell(&format!("cannot record why the transfer has failed, so it may fail once more: {why}"));
+        }
+        error
+    }
+
+    pub async fn update_state(
         &self,
         adoption: Option<Adoption>,
         event: Option<MirrorEvent>,
-        change: impl Fn(&mut MirrorState),
+        change: impl Fn(&mut MirrorState) -> Result<()>,
     ) -> Result<()> {
         let updated = self.directory.update(adoption, |all| {
-            ensure!(all.state.transfer.is_some_and(|transfer| transfer.receiver == self.fence), TAKEN_OVER);
-            change(&mut all.state);
-            Ok(event)
+            require!(
+                all.state.transfer.is_some_and(|transfer| transfer.receiver == self.fence),
+                Error::TakenOver
+            );
+            change(&mut all.state).map(|()| event)
         });
         updated.await
     }
 
     pub async fn update(&self, change: impl Fn(&mut UnfinishedTransfer)) -> Result<()> {
-        self.update_state(None, None, |state| state.transfer.iter_mut().for_each(&change)).await
+        let change = |state: &mut MirrorState| {
+            state.transfer.iter_mut().for_each(&change);
+            Ok(())
+        };
+        self.update_state(None, None, change).await
+    }
+
+    /// Like `update`, but fails if others have written. The transfer must stop before it overwrites that.
+    pub async fn advance(&self, change: impl Fn(&mut UnfinishedTransfer)) -> Result<()> {
+        let change = |state: &mut MirrorState| {
+            require_undisturbed(state).map(|()| state.transfer.iter_mut().for_each(&change))
+        };
+        self.update_state(None, None, change).await
     }
 
     pub async fn end(&self) -> Result<()> {
         self.directory.drop_snapshot(UNCHECKED_SNAPSHOT).await?;
-        self.update_state(None, None, |state| state.transfer = None).await
+        self.update_state(None, None, |state| require_undisturbed(state).map(|()| state.transfer = None))
+            .await
     }
 
-    /// Applies a stream from a position on, and ends the transfer with its snapshot.
+    /// Applies a stream, and ends the transfer with its snapshot. `resumed` is the position of an earlier attempt.
     pub async fn receive(
         &self,
         stream: Stream<'_>,
         base: Option<u64>,
-        position: StreamPosition,
+        resumed: Option<StreamPosition>,
     ) -> Result<()> {
         let Stream { header, records } = stream;
-        let save = async |position| self.update(|transfer| transfer.position = position).await;
-        let tally =
-            apply(Target::new(&self.directory, digest(&header.goal)), records, position, save).await?;
+        tracing::debug!(snapshot = shown(&header.goal_name), ?resumed, "applying the stream");
+        let save = async |position| self.advance(|transfer| transfer.position = position).await;
+        let reuses_files = resumed.is_some() && self.directory.is_guarded().await?;
+        let target = Target::new(&self.directory, digest(&header.goal), reuses_files);
+        let tally = apply(target, records, resumed.unwrap_or_default(), save).await?;
         let number = self.take_checked_snapshot(base, tally).await?;
         let adoption = Adoption {
             name: header.goal_name,
@@ -129,65 +184,30 @@ impl Receiver {
             replaces: false,
         };
         let end = |state: &mut MirrorState| {
+            require_undisturbed(state)?;
             state.transfer = None;
             let copies = state.mirrors.iter_mut().filter(|mirror| mirror.role == MirrorRole::Copy);
             copies.for_each(|mirror| mirror.latest = Some(number));
+            Ok(())
         };
+        tracing::debug!(number, "naming the snapshot, which ends the transfer");
         self.update_state(Some(adoption), None, end).await
     }
 
-    /// Keeps the present state in a snapshot, and undoes all changes since `base`. That gives some files new
-    /// ids and chunks, which a comparison with the base would show as changes. So with `replaces`, a new
-    /// snapshot takes its place. Returns the name of the first snapshot, and the number of the base afterwards.
-    pub async fn roll_back(
-        &self,
-        base: Option<&SnapshotDetails>,
-        replaces: bool,
-    ) -> Result<(Vec<u8>, Option<u64>)> {
+    /// Takes a held snapshot `diverged-TIME`, and tells the user. Returns its name and its number.
+    pub async fn keep_state(&self) -> Result<(Vec<u8>, u64)> {
         let name = name_with_time(DIVERGED_PREFIX);
-        let diverged = self.directory.take_snapshot(&name).await?;
+        let number = self.directory.take_snapshot(&name).await?;
+        self.directory.tell(&diverged_notice(&name));
         self.directory
             .manage(SnapshotChange::Hold { snapshot: name.clone(), hold: "diverged".into(), ms: None })
             .await?;
-        self.update_state(None, Some(MirrorEvent::RollsBack), |_| ()).await?;
-        let undone = self.undo(diverged, base, replaces).await;
-        let number = undone.with_context(|| {
-            format!("the rollback has stopped, and the snapshot {} has the state before it", shown(&name))
-        })?;
         Ok((name, number))
     }
 
-    async fn undo(
-        &self,
-        diverged: u64,
-        base: Option<&SnapshotDetails>,
-        replaces: bool,
-    ) -> Result<Option<u64>> {
-        let (start, old) = (StreamPosition::default(), base.map(|base| base.number));
-        let records = Versions { base: Some(diverged), goal: old }.records(&self.directory, start);
-        let tally =
-            apply(Target::new(&self.directory, rand::random()), records, start, async |_| Ok(())).await?;
-        // The transfer that follows notices what is left in a directory that should be empty.
-        let Some(SnapshotDetails { number, name, identity, taken_ns, .. }) = base.cloned() else {
-            return Ok(None);
-        };
-        let new = self.take_checked_snapshot(Some(diverged), tally).await?;
-        if !replaces {
-            return Ok(old);
-        }
-        restored_data::require_equal(&self.directory, number, new).await?;
-        let renumber = |state: &mut MirrorState| {
-            let of_mirrors =
-                state.mirrors.iter_mut().flat_map(|mirror| [&mut mirror.latest, &mut mirror.goal]);
-            let held = of_mirrors.chain(state.transfer.as_mut().map(|transfer| &mut transfer.base));
-            held.filter(|number| **number == old).for_each(|number| *number = Some(new));
-        };
-        self.update_state(Some(Adoption { name, identity, taken_ns, replaces }), None, renumber).await?;
-        Ok(Some(new))
-    }
-
     /// Takes `UNCHECKED_SNAPSHOT`, and checks that it differs from the base by the changes in the tally alone.
-    async fn take_checked_snapshot(&self, base: Option<u64>, mut tally: Tally) -> Result<u64> {
+    pub async fn take_checked_snapshot(&self, base: Option<u64>, mut tally: Tally) -> Result<u64> {
+        tracing::debug!(base, "comparing the result with the changes that were applied");
         self.directory.drop_snapshot(UNCHECKED_SNAPSHOT).await?;
         let number = self.directory.take_snapshot(UNCHECKED_SNAPSHOT).await?;
         let versions = Versions { base, goal: Some(number) };
@@ -200,6 +220,6 @@ impl Receiver {
         }
         let paths = first_paths(versions.changes(&self.directory), |change| tally.is_suspect(change)).await?;
         self.directory.drop_snapshot(UNCHECKED_SNAPSHOT).await?;
-        Err(Disturbed(paths.unwrap_or("a change is missing".into())).into())
+        Err(Error::Disturbed(paths.unwrap_or("a change is missing".into())))
     }
 }

@@ -1,11 +1,10 @@
-//! Checks the data that a rollback restores: before it begins, and when it has ended.
+//! Checks the data that a rollback has restored.
 
-use super::steps::Disturbed;
 use crate::decisions::extents::{Action, FilePlan};
 use crate::directory::Directory;
+use crate::error::{At, Error, Result, require};
 use crate::record::shown;
 use crate::send::{FILES_AHEAD, parts_of, reading};
-use anyhow::{Context, Result, ensure};
 use client::SettledFile;
 use common::FileId;
 use common::wire::client_master::differences::{Difference, Step, TreeVersion};
@@ -26,31 +25,14 @@ fn files_with_other_data(
     files.boxed()
 }
 
-/// Reads a byte of each chunk of the files to restore, since a rollback removes names before it reads any.
-pub(super) async fn require_readable(directory: &Directory, snapshot: u64) -> Result<()> {
-    let probe = |file| async move {
-        let file = SettledFile::open(directory.client(), file).await?;
-        for chunk in file.chunks() {
-            file.read(chunk.start..chunk.start + 1).await?;
-        }
-        anyhow::Ok(())
-    };
-    let files = files_with_other_data(directory, TreeVersion::Live, snapshot);
-    let probed = files.try_for_each_concurrent(FILES_AHEAD, |(path, file)| async move {
-        probe(file).await.with_context(|| reading(&path))
-    });
-    probed.await
-}
-
 /// Compares the data of two snapshots with the same names and lengths, where they do not share their chunks.
 pub(super) async fn require_equal(directory: &Directory, a: u64, b: u64) -> Result<()> {
     let [of_a, of_b] = [(b, a), (a, b)]
         .map(|(other, own)| files_with_other_data(directory, TreeVersion::Snapshot(other), own));
-    let pairs = of_a.zip(of_b).map(|(a, b)| anyhow::Ok((a?, b?)));
+    let pairs = of_a.zip(of_b).map(|(a, b)| Ok::<_, Error>((a?, b?)));
     let compared = pairs.try_for_each_concurrent(FILES_AHEAD, |((path, a), (other_path, b))| async move {
-        let is_equal =
-            path == other_path && are_equal(directory, a, b).await.with_context(|| reading(&path))?;
-        ensure!(is_equal, Disturbed(shown(&path)));
+        let is_equal = path == other_path && are_equal(directory, a, b).await.at(|| reading(&path))?;
+        require!(is_equal, Error::Disturbed(shown(&path)));
         Ok(())
     });
     compared.await

@@ -2,13 +2,14 @@
 //! done already. So a name that is gone or exists is no error here; the check at the end finds what is wrong.
 
 use crate::directory::{Directory, tolerate};
-use crate::record::{Extent, shown};
-use anyhow::{Context, Result, anyhow};
+use crate::error::{At, Error, Result};
+use crate::record::{EXTENT_BYTES_MAX, Extent, shown};
 use client::{Client, Code, FileKind, OpenFile};
 use common::FileId;
 use common::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX};
 use common::wire::client_master::ExpectedKind;
 use common::wire::client_master::differences::{Change, InodeChange, Step};
+use common::wire::client_master::snapshots::SnapshotChange;
 use common::wire::objects::UPLOADS;
 use common::wire::path::entry_path;
 use std::sync::Arc;
@@ -22,13 +23,6 @@ const REQUEST_PATH_BYTES: usize = PATH_BYTES_MAX - NAME_BYTES_MAX;
 /// Only the receiver may use new inodes until they have their attributes.
 const PRIVATE_FILE: u32 = 0o600;
 const PRIVATE_DIRECTORY: u32 = 0o700;
-
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "somebody else has changed it meanwhile, or the stream does not fit it ({0}); stop the programs that write to it, and \
-     repeat the command, a transfer with --discard-changes"
-)]
-pub(super) struct Disturbed(pub String);
 
 /// An extent with its share of the receiver's memory, or `None` after the last one.
 type Queued = Option<(Extent, OwnedSemaphorePermit)>;
@@ -51,7 +45,7 @@ impl Extents {
     }
 
     async fn next(&mut self) -> Result<Queued> {
-        self.queue.recv().await.context("the stream has broken off")
+        self.queue.recv().await.ok_or(Error::Aborted)
     }
 }
 
@@ -62,40 +56,59 @@ pub(super) struct Target {
     /// The path of the directory in which detached inodes wait for their new names.
     staging: Vec<u8>,
     has_staging: OnceCell<()>,
+    /// Whether a file that has the name of a new one can only be from an earlier attempt.
+    reuses_files: bool,
+    /// For a rollback: the directory in the snapshot that it restores.
+    original: Option<FileId>,
+    inherits_settings: bool,
 }
 
 impl Target {
     /// `transfer` is the same when a transfer is resumed. Nobody knows it before the snapshot is taken, so no file
     /// in that can have the name of the staging directory.
-    pub fn new(directory: &Directory, transfer: u64) -> Target {
+    pub fn new(directory: &Directory, transfer: u64, reuses_files: bool) -> Target {
         let top = directory.site().directory;
         let staging = entry_path(top, format!(".cairn-transfer-{transfer:016x}").as_bytes());
-        Target { client: directory.client().clone(), top, staging, has_staging: OnceCell::new() }
+        Target {
+            client: directory.client().clone(),
+            top,
+            staging,
+            has_staging: OnceCell::new(),
+            reuses_files,
+            original: None,
+            inherits_settings: false,
+        }
+    }
+
+    pub fn of_rollback(directory: &Directory, snapshot: Option<u64>, inherits_settings: bool) -> Target {
+        let target = Target::new(directory, rand::random(), false);
+        Target {
+            original: snapshot.map(|number| target.top.in_snapshot(number)),
+            inherits_settings,
+            ..target
+        }
     }
 
     pub async fn apply(&self, Change { path, step }: Change, extents: Extents) -> Result<()> {
         use Code::{Exists, IsADirectory, NotADirectory, NotEmpty, NotFound};
         let is_in_base = step.is_in_base();
         let Err(error) = self.apply_step(&path, step, extents).await else { return Ok(()) };
-        match error.downcast_ref::<client::Error>() {
-            Some(client::Error::Refused(refusal)) => match refusal.code {
+        match &error {
+            Error::Cluster(client::Error::Refused(refusal)) => match refusal.code {
                 NotFound if is_in_base => Ok(()),
                 code @ (NotFound | Exists | NotEmpty | NotADirectory | IsADirectory) => {
-                    Err(Disturbed(format!("{}: {code}", shown(&path))).into())
+                    Err(Error::Disturbed(format!("{}: {code}", shown(&path))))
                 }
                 // The path of the request begins at an inode, which means nothing to a user.
-                code if refusal.about.starts_with('@') => {
-                    Err(anyhow!(client::Error::from(code)).context(shown(&path)))
-                }
-                _ => Err(error.context(shown(&path))),
+                code if refusal.about.starts_with('@') => Err(client::Error::from(code)).at(|| shown(&path)),
+                _ => Err(error).at(|| shown(&path)),
             },
-            _ => Err(error.context(shown(&path))),
+            _ => Err(error).at(|| shown(&path)),
         }
     }
 
     /// The path for a request. A long one begins at a directory further down.
-    async fn locate(&self, mut path: &[u8]) -> client::Result<Vec<u8>> {
-        let mut directory = self.top;
+    async fn locate(&self, mut directory: FileId, mut path: &[u8]) -> client::Result<Vec<u8>> {
         while path.len() > REQUEST_PATH_BYTES {
             let end =
                 path[..REQUEST_PATH_BYTES].iter().rposition(|byte| *byte == b'/').expect("names are shorter");
@@ -110,7 +123,7 @@ impl Target {
     }
 
     async fn apply_step(&self, relative: &[u8], step: Step, extents: Extents) -> Result<()> {
-        let (client, path) = (&self.client, self.locate(relative).await?);
+        let (client, path) = (&self.client, self.locate(self.top, relative).await?);
         match step {
             Step::Shrink { length } => {
                 if client.stat(&path).await?.length > length {
@@ -134,12 +147,15 @@ impl Target {
             Step::Attach { slot } => {
                 tolerate(&[Code::NotFound], client.move_name(self.slot(slot), path, false, None).await)?
             }
-            Step::MakeDirectory => tolerate(
-                &[Code::Exists],
-                client.make_directory(path, PRIVATE_DIRECTORY, client.owner()).await,
-            )?,
+            Step::MakeDirectory => {
+                tolerate(
+                    &[Code::Exists],
+                    client.make_directory(path.clone(), PRIVATE_DIRECTORY, client.owner()).await,
+                )?;
+                self.inherit(relative, &path, false).await?;
+            }
             Step::Link { existing } => {
-                tolerate(&[Code::Exists], client.link(self.locate(&existing).await?, path).await)?
+                tolerate(&[Code::Exists], client.link(self.locate(self.top, &existing).await?, path).await)?
             }
             Step::Inode(inode) => {
                 if relative.is_empty() {
@@ -148,11 +164,40 @@ impl Target {
                         client.remove(self.staging.clone(), ExpectedKind::Directory, None).await,
                     )?;
                 }
-                self.set_contents(&path, &inode, extents).await?;
+                self.set_contents(relative, &path, &inode, extents).await?;
                 client.restore_attributes(&path, inode.attributes).await?;
+                if inode.is_new && inode.kind == FileKind::Directory {
+                    self.inherit(relative, &path, true).await?;
+                }
             }
         }
         Ok(())
+    }
+
+    /// Policies must precede the files, whose chunks could not be cloned otherwise. A quota must follow them,
+    /// since it may have been exceeded.
+    async fn inherit(&self, relative: &[u8], path: &[u8], is_filled: bool) -> Result<()> {
+        if self.inherits_settings {
+            let original = self.locate_original(relative).await?;
+            let (old, new) = tokio::try_join!(self.client.lookup(&original), self.client.lookup(path))?;
+            self.client
+                .manage_snapshots(new.file, SnapshotChange::Inherit { from: old.file, is_filled })
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn locate_original(&self, relative: &[u8]) -> client::Result<Vec<u8>> {
+        self.locate(self.original.ok_or(Code::Unexpected)?, relative).await
+    }
+
+    /// Empties a file that an earlier attempt has begun, and returns whether there is one. A put would move its
+    /// data into the trash, in each attempt anew.
+    async fn reuse(&self, path: &[u8]) -> client::Result<bool> {
+        match self.client.truncate(path, 0).await {
+            Err(error) if error.code() == Some(Code::NotFound) => Ok(false),
+            emptied => emptied.map(|_| true),
+        }
     }
 
     async fn remove_directory(&self, path: Vec<u8>) -> client::Result<()> {
@@ -168,10 +213,16 @@ impl Target {
         }
     }
 
-    async fn set_contents(&self, path: &[u8], inode: &InodeChange, extents: Extents) -> Result<()> {
+    async fn set_contents(
+        &self,
+        relative: &[u8],
+        path: &[u8],
+        inode: &InodeChange,
+        extents: Extents,
+    ) -> Result<()> {
         let (client, owner) = (&self.client, self.client.owner());
         let made = match inode.kind {
-            FileKind::File if inode.has_new_data => return self.fill(path, inode, extents).await,
+            FileKind::File if inode.has_new_data => return self.fill(relative, path, inode, extents).await,
             FileKind::File | FileKind::Directory => return Ok(()),
             _ if !inode.is_new => return Ok(()),
             FileKind::Symlink => client.make_symlink(path.into(), &inode.target, owner).await,
@@ -180,10 +231,16 @@ impl Target {
         Ok(tolerate(&[Code::Exists], made)?)
     }
 
-    async fn fill(&self, path: &[u8], inode: &InodeChange, mut extents: Extents) -> Result<()> {
+    async fn fill(
+        &self,
+        relative: &[u8],
+        path: &[u8],
+        inode: &InodeChange,
+        mut extents: Extents,
+    ) -> Result<()> {
         let mut end = extents.durable_offset.load(Ordering::Acquire);
         let mut next = extents.next().await?;
-        if inode.is_new && end == 0 {
+        if inode.is_new && end == 0 && !(self.reuses_files && self.reuse(path).await?) {
             // A put needs the fewest requests for a small file. It also moves any file that has the name
             // already into the trash, and takes over its other names.
             let mut writer = self.client.put(path);
@@ -201,8 +258,13 @@ impl Target {
             return Err(client::Error::from(Code::Exists).into());
         }
         let (file, mut unsynced) = (OpenFile::new(&self.client, &seen), 0);
+        let mut original = None;
         while let Some((extent, room)) = next {
-            write_extent(&file, &extent).await?;
+            if matches!(extent, Extent::Shared { .. }) && original.is_none() {
+                let seen = self.client.stat_with_layout(&self.locate_original(relative).await?).await?;
+                original = Some(OpenFile::new(&self.client, &seen));
+            }
+            write_extent(&file, &extent, original.as_ref()).await?;
             (end, unsynced) = (extent.range().end, unsynced + extent.data_len());
             drop((extent, room));
             let following = extents.next().await;
@@ -212,6 +274,9 @@ impl Target {
                 unsynced = 0;
             }
             next = following?;
+        }
+        if let Some(original) = original {
+            self.client.confirm_reads(original.file()).await?;
         }
         // A later report would change the time, and drop the tag.
         file.report().await?;
@@ -224,7 +289,7 @@ impl Target {
     }
 }
 
-async fn write_extent(file: &OpenFile, extent: &Extent) -> client::Result<()> {
+async fn write_extent(file: &OpenFile, extent: &Extent, original: Option<&OpenFile>) -> client::Result<()> {
     let mut range = extent.range();
     match extent {
         Extent::Truncate { length } => {
@@ -238,6 +303,15 @@ async fn write_extent(file: &OpenFile, extent: &Extent) -> client::Result<()> {
             while !range.is_empty() {
                 range.start += file.room_for(range.start, (range.end - range.start) as usize).await? as u64;
                 file.write(range.start - 1, &[0]).await?;
+            }
+        }
+        Extent::Shared { .. } => {
+            let original = original.ok_or(Code::Unexpected)?;
+            range.start += file.clone_range(original, range.clone(), range.start).await?;
+            // What the masters refuse to clone is copied.
+            for at in range.clone().step_by(EXTENT_BYTES_MAX as usize) {
+                let parts = original.read(at, EXTENT_BYTES_MAX.min(range.end - at)).await?;
+                file.write(at, &parts.concat()).await?;
             }
         }
         Extent::Hole { .. } => {

@@ -1,8 +1,8 @@
 //! Runs `cairn mirror serve` on another host.
 
 use super::endpoint::Call;
+use crate::error::{Error, Result};
 use crate::frames::{FrameReader, FrameWriter};
-use anyhow::{Context, Result};
 use common::units::printable;
 use std::process::Stdio;
 use std::time::Duration;
@@ -39,7 +39,8 @@ impl Connection {
         command.args(["-c", &format!("exec {} \"$@\"", ssh.command), "sh"]).args(OPTIONS);
         command.arg(format!("ssh://{}", ssh.destination)).arg(format!("{} mirror serve", ssh.remote_command));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-        let mut child = command.spawn().context("start a shell for ssh")?;
+        let mut child =
+            command.spawn().map_err(|error| Error::Remote(format!("start a shell for ssh: {error}")))?;
         Ok(Connection {
             reader: FrameReader::new(child.stdout.take().expect("it is a pipe")),
             writer: FrameWriter::new(child.stdin.take().expect("it is a pipe")),

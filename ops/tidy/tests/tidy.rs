@@ -150,7 +150,7 @@ const LAYERS: &[Layers] = &[
     Layers { krate: "s3", order: "server dispatch sweep ops web model body auth http edit", exceptions: &[] },
     Layers {
         krate: "mirror",
-        order: "pair sites receive manifest send directory stream frames pipeline decisions record",
+        order: "pair sites receive manifest send directory stream frames pipeline decisions record error",
         exceptions: &[],
     },
     Layers { krate: "common/net", order: "http masters connection tls credentials host", exceptions: &[] },

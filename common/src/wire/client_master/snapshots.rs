@@ -9,6 +9,8 @@ use std::fmt;
 pub const HOLDS_MAX: usize = 8;
 /// Maximum number of mirrors of one directory.
 pub const MIRRORS_MAX: usize = 16;
+/// A transfer counts as stopped if its receiver has sent no change for this time.
+pub const TRANSFER_SILENCE_MS: u64 = 20_000;
 /// The name of a received snapshot until its receiver has checked it.
 pub const UNCHECKED_SNAPSHOT: &[u8] = b".unchecked";
 
@@ -30,6 +32,9 @@ pub struct SiteId {
 }
 
 impl SiteId {
+    /// The peer of a mirror whose process has never reached it. Such a record only makes health warn.
+    pub const UNREACHED: SiteId = SiteId { cluster: ClusterId(0), directory: FileId(0) };
+
     /// How the names of the snapshots of a mirror between two directories begin, in either direction.
     pub fn snapshot_prefix(self, other: SiteId) -> String {
         let pair = crate::wire::to_vec(&(self.min(other), self.max(other)));
@@ -87,6 +92,14 @@ impl fmt::Display for Schedule {
     }
 }
 
+/// An entry of the list of schedules.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct DirectorySchedule {
+    pub directory: FileId,
+    pub path: PathBytes,
+    pub schedule: Schedule,
+}
+
 /// The part that a directory plays in a mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum MirrorRole {
@@ -140,11 +153,11 @@ pub struct UnfinishedTransfer {
     /// `None` if the directory has to be rolled back to the base.
     pub goal: Option<SnapshotId>,
     pub position: StreamPosition,
-    /// Whether the receiver has found changes of others.
+    /// Whether the masters or the receiver have found changes of others.
     pub is_disturbed: bool,
 }
 
-/// The mirrors of a directory. Clients decide all of it, and replace it as a whole.
+/// The mirrors of a directory. Clients replace it as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct MirrorState {
     /// Increases with each change. A change that names another version is refused with `ConditionFailed`.
@@ -154,6 +167,15 @@ pub struct MirrorState {
 }
 
 impl MirrorState {
+    pub fn is_copy(&self) -> bool {
+        self.mirrors.iter().any(|mirror| mirror.role == MirrorRole::Copy && mirror.peer != SiteId::UNREACHED)
+    }
+
+    /// Whether the directory is the copy of a mirror, or a stream or a rollback is being applied to it.
+    pub fn receives(&self) -> bool {
+        self.transfer.is_some() || self.is_copy()
+    }
+
     /// The numbers of the snapshots that are held. Some may have been deleted by force.
     pub fn held(&self) -> impl Iterator<Item = u64> {
         let of_mirrors = self.mirrors.iter().flat_map(|mirror| [mirror.latest, mirror.goal]);
@@ -202,6 +224,12 @@ pub enum SnapshotChange {
         state: MirrorState,
         adoption: Option<Adoption>,
         event: Option<MirrorEvent>,
+    },
+    /// Gives a directory that a rollback has made the settings of its original, an inode of a snapshot: its
+    /// policies while it is empty, and its quota when it is filled.
+    Inherit {
+        from: FileId,
+        is_filled: bool,
     },
 }
 

@@ -3,6 +3,7 @@
 use crate::namespace::parents::parent_within;
 use crate::objects::lifecycle;
 use crate::requests::PathRewrites;
+use crate::snapshots::rollbacks;
 use crate::{Answer, ClientScope, Metadata, require};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::ChunkConfig;
@@ -35,6 +36,7 @@ impl Metadata {
             MasterRequest::ListPlus { path, after, limit } => self.list_plus(&path, &after, limit),
             MasterRequest::Layout { file, from, limit } => self.layout(file, from, limit),
             MasterRequest::Config { handle, snapshot } => {
+                self.snapshots.require_readable(snapshot)?;
                 self.config_unless_lost(self.chunk_as_of(snapshot, handle)).map(MasterReply::Config)
             }
             MasterRequest::Policy { path } => {
@@ -47,6 +49,10 @@ impl Metadata {
                 let hide = |refusal: Refusal| if by.is_some() { refusal.code.into() } else { refusal };
                 self.check_space_for(file, length, start..end).map(|()| MasterReply::Done).map_err(hide)
             }
+            MasterRequest::RoomToRollBack { snapshot, copied_bytes } => {
+                rollbacks::check_room(self, snapshot, copied_bytes).map(|()| MasterReply::Done)
+            }
+            MasterRequest::Schedules { after } => Ok(MasterReply::Schedules(self.schedules_for(by, after))),
             MasterRequest::Orphans { files } => {
                 require(files.len() <= ORPHANS_MAX, Code::BadArgument, "at most 1000 files")?;
                 Ok(MasterReply::Orphans(self.orphans_among(&files)))

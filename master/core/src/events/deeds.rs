@@ -179,6 +179,7 @@ fn snapshots_action(path: &[u8], change: &SnapshotChange) -> Option<AuditedActio
         SnapshotChange::DeleteByForce { snapshot } => {
             snapshot_action("SNAPSHOT_DELETED", DELETE, "by force ", path, snapshot)
         }
+        SnapshotChange::Inherit { .. } => return None,
         SnapshotChange::Schedule(schedule) => {
             setting_action("SNAPSHOT_SCHEDULE", "schedule of snapshots", path, Some(schedule.to_string()))
         }

@@ -256,6 +256,7 @@ impl HealthCheck<'_> {
         }
         problems.extend(quotas::low_quotas(self.state, view));
         problems.extend(snapshots::late_mirrors(self.state, view));
+        problems.extend(snapshots::stopped_transfers(self.state, view));
         problems.extend(snapshots::many_snapshots(self.state, view));
         problems.extend(self.late_scrubs(view));
         problems.extend(self.mixed_versions(view));

@@ -29,7 +29,7 @@ impl ProblemSet {
             for item in items {
                 let object = match code.as_str() {
                     // Identify the directory by its id, which survives a rename.
-                    "QUOTA_LOW" | "MIRROR_LATE" => {
+                    "QUOTA_LOW" | "MIRROR_LATE" | "TRANSFER_STOPPED" => {
                         item.rsplit_once("): ").and_then(|(directory, _)| directory.rsplit('(').next())
                     }
                     _ => item.split(' ').next(),
@@ -79,7 +79,7 @@ fn item_suffix(code: &str) -> Option<&'static str> {
         "MASTER_DOWN" => " does not answer",
         "MASTER_FULL" => " has a full disk",
         "MASTERS_DIFFER" => " has another state than the leader",
-        "CLOCKS_DIFFER" | "QUOTA_LOW" | "MIRROR_LATE" => "",
+        "CLOCKS_DIFFER" | "QUOTA_LOW" | "MIRROR_LATE" | "TRANSFER_STOPPED" => "",
         _ => return None,
     })
 }

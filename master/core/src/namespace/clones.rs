@@ -38,6 +38,9 @@ impl Metadata {
         file: FileId,
         at: u64,
     ) -> Answer<MasterReply> {
+        if self.rules.has(Feature::NoClonesOfDeleted) {
+            self.snapshots.require_readable(snapshot)?;
+        }
         let of = self.chunk_as_of(snapshot, of);
         let chunk = self.chunks.find(of)?;
         let (epoch, primary, members) =

@@ -72,6 +72,18 @@ impl Metadata {
         })
     }
 
+    /// The last two inodes that exist on the path of each key which the request may use.
+    pub(crate) fn ends_of_keys<'a>(
+        &self,
+        by: Option<&ClientScope>,
+        bucket: &BucketRef,
+        keys: impl Iterator<Item = UsedKey<'a>>,
+    ) -> Vec<FileId> {
+        let Ok(bucket) = self.resolve_bucket(by, bucket) else { return vec![] };
+        let paths = keys.filter_map(|(names, _)| self.walk_allowed(&bucket, &names, b"").ok());
+        paths.flat_map(|inodes| inodes.into_iter().rev().take(2)).collect()
+    }
+
     /// The first delegation on the paths of these keys. Keys outside the directory of the request's S3 key
     /// are ignored.
     pub(crate) fn conflict_of_keys<'a>(

@@ -3,7 +3,6 @@
 
 use super::place::{AccessIntent, Bucket, KeyPath};
 use crate::small_map::SmallMap;
-use crate::snapshots::retention::DirectoryPlan;
 use crate::tree::Tree;
 use crate::{Answer, ClientScope, Metadata, Requester, describe_mutation, require, require_rules};
 use bincode::{Decode, Encode};
@@ -189,6 +188,8 @@ fn delete(state: &mut Metadata, bucket: &Bucket, deletion: &Deletion, trash: boo
         }
         Deletion::Upload(name) => {
             let place = state.resolve_upload(bucket, name)?;
+            let is_guarded = state.rules.has(common::Feature::GuardedTransfers) && is_received(state, &place);
+            require(!is_guarded, Code::Busy, place.inodes[0])?;
             // Like an abandoned upload, it goes into the trash: a program may have moved files into it.
             let (path, (parent, _)) = (entry_path(place.inodes[0], &place.names.join(&b'/')), place.entry());
             state.change_keeping_origin(parent, |state| state.delete_entry(parent, name, &path, now));
@@ -202,6 +203,6 @@ fn delete(state: &mut Metadata, bucket: &Bucket, deletion: &Deletion, trash: boo
 /// Whether a key lies in a tree that only transfers may change. A bucket with rules becomes one when the sites of
 /// a mirror swap their roles.
 fn is_received(state: &Metadata, place: &KeyPath) -> bool {
-    let above = state.tree.ancestors(place.inodes[0]).chain(place.inodes.iter().copied());
-    above.filter_map(|at| state.retention.plans().get(&at)).any(DirectoryPlan::receives)
+    let mut above = state.tree.ancestors(place.inodes[0]).chain(place.inodes.iter().copied());
+    above.any(|at| state.retention.receiving().contains(&at))
 }

@@ -279,9 +279,10 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                     any.also_on_full_disk().event(true)
                 }
                 SnapshotChange::Schedule(_) => any.event(true),
-                SnapshotChange::Mirrors { adoption, event, .. } => {
-                    any.event(event.is_some() || adoption.as_ref().is_some_and(|adoption| adoption.replaces))
-                }
+                SnapshotChange::Mirrors { state: new, adoption, event } => any
+                    .event(event.is_some() || adoption.as_ref().is_some_and(|adoption| adoption.replaces))
+                    .conflicts(|state, _| state.conflict_of_mirrors(path, new)),
+                SnapshotChange::Inherit { .. } => any.requires(Feature::GuardedTransfers),
             }
         }
         // Limited clients receive no snapshots.

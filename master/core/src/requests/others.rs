@@ -47,6 +47,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         MasterRequest::Trash { .. }
         | MasterRequest::Snapshots { .. }
         | MasterRequest::Quotas { .. }
+        | MasterRequest::Schedules { .. }
         | MasterRequest::ChangedByOthers { .. } => for_readers(State),
         MasterRequest::Accounts { .. } => for_readers(Process),
         MasterRequest::Cache(_) => for_readers(LongPoll),
@@ -55,6 +56,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         }
         MasterRequest::Events(_) => for_readers(Process).requires(Feature::Events),
         MasterRequest::Mirrors => for_readers(Process).requires(Feature::Mirrors),
+        MasterRequest::RoomToRollBack { .. } => Description::new(Need::Write, State),
         MasterRequest::SnapshotsOf { directory } => {
             for_readers(Process).requires(Feature::Mirrors).file(*directory, FileUse::Reads)
         }

@@ -309,10 +309,14 @@ impl Metadata {
                     contended.is_none_or(|at| self.clock_ns >= at.saturating_add(CONTENTION_BACKOFF_NS));
                 require(is_calm, Code::Locked, directory)?;
                 let known = &self.delegations.holders[&holder];
+                // The masters must see each change beside a receiver before it succeeds.
+                let is_received = self.rules.has(Feature::GuardedTransfers)
+                    && self.tree.upwards(directory).any(|at| self.retention.receiving().contains(&at));
                 let can_be_delegated = attr.mode & STICKY == 0
                     && attr.device == 0
                     && attr.count <= DELEGATED_ENTRIES_MAX
                     && has_headroom
+                    && !is_received
                     && !self.may_use_crowded_store(directory)
                     && self.refuse_with_snapshots(directory, &path).is_ok()
                     && known.directory_count < DIRECTORIES_MAX;

@@ -9,12 +9,12 @@ use common::limits::{NAME_BYTES_MAX, SNAPSHOTS_MAX};
 use common::units::printable;
 use common::wire::client_master::MasterReply;
 use common::wire::client_master::snapshots::{
-    Adoption, DirectorySnapshots, HOLDS_MAX, Interval, MIRRORS_MAX, MirrorRole, MirrorState, MirrorStatus,
-    Schedule, SnapshotChange, SnapshotDetails, SnapshotId, UNCHECKED_SNAPSHOT,
+    Adoption, DirectorySchedule, DirectorySnapshots, HOLDS_MAX, Interval, MIRRORS_MAX, MirrorState,
+    MirrorStatus, Schedule, SnapshotChange, SnapshotDetails, SnapshotId, UNCHECKED_SNAPSHOT,
 };
 use common::wire::path::inode_path;
 use common::{ClientId, ClusterId, Code, FileId};
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use std::collections::BTreeMap;
 
 /// The name under which the snapshots of mirrors and transfers appear to be held.
@@ -39,19 +39,13 @@ pub(crate) struct DirectoryPlan {
     state: MirrorState,
 }
 
-impl DirectoryPlan {
-    /// Whether the directory is the copy of a mirror, or a stream or a rollback is being applied to it.
-    pub fn receives(&self) -> bool {
-        self.state.transfer.is_some()
-            || self.state.mirrors.iter().any(|mirror| mirror.role == MirrorRole::Copy)
-    }
-}
-
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Retention {
     marks: SmallMap<u64, SnapshotMarks>,
     /// A plan stays as long as its directory, so that `MirrorState::version` never repeats.
     plans: OrdMap<FileId, DirectoryPlan>,
+    /// The directories for which `MirrorState::receives` holds.
+    receiving: OrdSet<FileId>,
 }
 
 impl Retention {
@@ -68,6 +62,7 @@ impl Retention {
     }
 
     pub fn restore_plans(&mut self, rows: Vec<(FileId, DirectoryPlan)>) {
+        self.receiving.extend(rows.iter().filter(|(_, plan)| plan.state.receives()).map(|(at, _)| *at));
         self.plans.extend(rows);
     }
 
@@ -77,6 +72,35 @@ impl Retention {
 
     pub fn forget_directory(&mut self, directory: FileId) {
         self.plans.remove(&directory);
+        self.receiving.remove(&directory);
+    }
+
+    pub fn receiving(&self) -> &OrdSet<FileId> {
+        &self.receiving
+    }
+
+    pub fn mirrors_of(&self, directory: FileId) -> Option<&MirrorState> {
+        self.plans.get(&directory).map(|plan| &plan.state)
+    }
+
+    fn set_mirrors(&mut self, directory: FileId, state: MirrorState) {
+        if state.receives() {
+            self.receiving.insert(directory);
+        } else {
+            self.receiving.remove(&directory);
+        }
+        self.plans.entry(directory).or_default().state = state;
+    }
+
+    /// Records that another client than the receiver has changed a directory. The new version keeps the receiver
+    /// from overwriting that.
+    pub fn disturb(&mut self, directory: FileId) {
+        if let Some(DirectoryPlan { state, .. }) = self.plans.get_mut(&directory)
+            && let Some(transfer) = state.transfer.as_mut().filter(|transfer| !transfer.is_disturbed)
+        {
+            transfer.is_disturbed = true;
+            state.version += 1;
+        }
     }
 
     /// A recovery can change the data of snapshots and files. So no snapshot counts as the copy of another
@@ -86,6 +110,11 @@ impl Retention {
         self.marks = marks
             .map(|(number, marks)| (*number, SnapshotMarks { identity: None, ..marks.clone() }))
             .collect();
+        self.forbid_resuming();
+    }
+
+    /// Makes the next receiver of each unfinished transfer keep the present state, and begin anew.
+    pub fn forbid_resuming(&mut self) {
         for (directory, mut plan) in std::mem::take(&mut self.plans) {
             plan.state.transfer.iter_mut().for_each(|transfer| transfer.goal = None);
             self.plans.insert(directory, plan);
@@ -129,6 +158,7 @@ impl Metadata {
         &mut self,
         path: &[u8],
         change: &SnapshotChange,
+        sender: Option<ClientId>,
         now: i64,
     ) -> Answer<MasterReply> {
         let directory = self.tree.directory_at(path)?;
@@ -155,7 +185,10 @@ impl Metadata {
             SnapshotChange::Mirrors { state, adoption, event: _ } => {
                 let state = self.next_mirror_state(directory, state, now)?;
                 adoption.iter().try_for_each(|adoption| self.adopt_snapshot(directory, adoption))?;
-                self.retention.plans.entry(directory).or_default().state = state;
+                self.retention.set_mirrors(directory, state);
+            }
+            SnapshotChange::Inherit { from, is_filled } => {
+                super::rollbacks::inherit(self, sender, directory, *from, *is_filled)?
             }
         }
         Ok(MasterReply::Done)
@@ -165,6 +198,7 @@ impl Metadata {
     fn next_mirror_state(&self, directory: FileId, wanted: &MirrorState, now: i64) -> Answer<MirrorState> {
         let old = self.retention.plans.get(&directory).map(|plan| plan.state.clone()).unwrap_or_default();
         require(old.version == wanted.version, Code::ConditionFailed, "the state of the mirrors")?;
+        super::transfers::refuse_nested_copies(self, directory, &old, wanted)?;
         let fits = wanted.mirrors.len() <= MIRRORS_MAX
             && wanted.mirrors.iter().all(|mirror| mirror.peer_name.len() <= NAME_BYTES_MAX);
         require(fits, Code::BadArgument, format_args!("a directory has at most {MIRRORS_MAX} mirrors"))?;
@@ -208,8 +242,7 @@ impl Metadata {
     fn is_snapshot_due(&self, directory: FileId, interval: Interval, now: i64) -> bool {
         self.retention.plans.get(&directory).is_some_and(|DirectoryPlan { schedule, last_taken, state }| {
             // During a transfer, a copy is in a state that its source never had.
-            let is_receiving =
-                state.transfer.is_some() && state.mirrors.iter().any(|m| m.role == MirrorRole::Copy);
+            let is_receiving = state.transfer.is_some() && state.is_copy();
             schedule.0[interval as usize] > 0
                 && last_taken[interval as usize] != Some(interval.number_at(now))
                 && !is_receiving
@@ -282,6 +315,20 @@ impl Metadata {
         by.map_or(Ok(()), |by| self.limit_inode(by, directory))?;
         require(self.tree.inodes().contains_key(&directory), Code::NoSuchFileId, directory)?;
         require(self.tree.is_directory(directory), Code::NotADirectory, directory)
+    }
+
+    /// A page of the schedules that a client may see.
+    pub(crate) fn schedules_for(&self, by: Option<&ClientScope>, after: FileId) -> Vec<DirectorySchedule> {
+        let plans = &self.retention.plans;
+        let is_listed = |at: &FileId| {
+            *at > after
+                && plans[at].schedule != Schedule::default()
+                && by.is_none_or(|by| self.is_within(by.root, *at))
+        };
+        let directories: Vec<FileId> = plans.keys().copied().filter(is_listed).collect();
+        let entry =
+            |(directory, path)| DirectorySchedule { directory, path, schedule: plans[&directory].schedule };
+        page(self.tree.paths_of(&directories).map(entry), usize::MAX, |entry| entry.path.len())
     }
 
     /// All mirrors at the time `now`, without their paths, for which whole directories are searched.

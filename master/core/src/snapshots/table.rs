@@ -95,6 +95,15 @@ impl std::ops::Deref for Snapshots {
 }
 
 impl Snapshots {
+    /// Refuses the chunks of a deleted snapshot, since later writes have left no forks. 0 is the live tree.
+    pub fn require_readable(&self, number: u64) -> Answer<()> {
+        crate::require(
+            number == 0 || self.contains_key(&number),
+            Code::NoSuchChunk,
+            "its snapshot has been deleted",
+        )
+    }
+
     pub fn restore(tables: SnapshotTables) -> Snapshots {
         Snapshots { fork_origins: tables.forks.iter().map(|(key, fork)| (*fork, *key)).collect(), tables }
     }

@@ -1,7 +1,8 @@
-//! Finds mirrors that lag, and warns before no snapshot can be taken any more.
+//! Finds mirrors that lag and transfers that have stopped, and warns before no snapshot can be taken any more.
 
 use super::{LeaderView, problem};
 use crate::Metadata;
+use crate::snapshots::transfers;
 use common::FileId;
 use common::limits::SNAPSHOTS_MAX;
 use common::units::{format_age, printable};
@@ -20,11 +21,39 @@ pub(super) fn late_mirrors(state: &Metadata, view: &LeaderView) -> Option<Proble
     let items = late.iter().map(|MirrorStatus { directory, path, mirror, age_ms, .. }| {
         let direction = if mirror.role == MirrorRole::Copy { "from" } else { "to" };
         let (path, age) = (printable(path), format_age(*age_ms));
+        if mirror.latest.is_none() {
+            return format!("{path} ({directory}): its mirror has no complete copy after {age}");
+        }
         format!("{path} ({directory}): the mirror {direction} {} is {age} behind", mirror.peer)
     });
     let remedy = "Check that `cairn mirror` runs, and read its log. If the mirror is not needed any more, type `cairn \
                   mirror end DIRECTORY`.";
     Some(problem("MIRROR_LATE", Severity::Warning, count, ms, items.collect(), remedy))
+}
+
+pub(super) fn stopped_transfers(state: &Metadata, view: &LeaderView) -> Option<Problem> {
+    const CODE: &str = "TRANSFER_STOPPED";
+    let all = Some(transfers::abandoned(state, view.now_ns)).filter(|all| !all.is_empty())?;
+    let items = state.tree.paths_of(&all[..all.len().min(PROBLEM_ITEMS_MAX)]).map(|(directory, path)| {
+        format!(
+            "{} ({directory}): a transfer or a rollback is half done, and has no process",
+            printable(&path)
+        )
+    });
+    let remedy = "Type its command again, or start its mirror. Only if the source is lost or the rollback is not \
+                  wanted, `cairn mirror end DIRECTORY` says how to give it up.";
+    Some(problem(
+        CODE,
+        Severity::Warning,
+        all.len() as u64,
+        age_ms(state, view, CODE),
+        items.collect(),
+        remedy,
+    ))
+}
+
+fn age_ms(state: &Metadata, view: &LeaderView, code: &str) -> u64 {
+    state.events.problem_since(code).map_or(0, |since_ns| view.now_ns.saturating_sub(since_ns) / 1_000_000)
 }
 
 pub(super) fn many_snapshots(state: &Metadata, view: &LeaderView) -> Option<Problem> {
@@ -45,9 +74,6 @@ pub(super) fn many_snapshots(state: &Metadata, view: &LeaderView) -> Option<Prob
     ];
     let (used, max, what, remedy) =
         limits.into_iter().find(|(used, max, ..)| used * 100 >= max * WARN_USED_PERCENT)?;
-    let ms = state
-        .events
-        .problem_since(CODE)
-        .map_or(0, |since_ns| view.now_ns.saturating_sub(since_ns) / 1_000_000);
+    let ms = age_ms(state, view, CODE);
     Some(problem(CODE, Severity::Warning, 1, ms, vec![format!("{used} of {max} {what} are used")], remedy))
 }

@@ -2,6 +2,7 @@
 
 use crate::requests::PathUse;
 use crate::{DelegationConflict, Description, Metadata, ROOT, Requester, describe, describe_mutation};
+use common::wire::client_master::snapshots::MirrorState;
 use common::wire::client_master::{MasterRequest, Mutation};
 use common::wire::path::Route;
 use common::{Feature, FileId, Mutant};
@@ -73,6 +74,12 @@ impl Metadata {
             }
             PathUse::ReadsTree | PathUse::RemovesTree => self.conflict_below(at),
         }
+    }
+
+    /// A delegation that must end before the directory at a path gets this record of mirrors.
+    pub(crate) fn conflict_of_mirrors(&self, path: &[u8], new: &MirrorState) -> Option<DelegationConflict> {
+        let is_guarded = new.receives() && self.rules.has(Feature::GuardedTransfers);
+        self.conflict_below(self.tree.resolve(path).ok().filter(|_| is_guarded)?)
     }
 
     /// Any delegation at or below a directory, even the requester's own: an operation on a tree must see all
