@@ -29,7 +29,8 @@ pub async fn quiesce<'a>(mount: &Arc<Mount>, admission: &'a Admission) -> Result
                 Ok(closed) => return closed,
                 Err(why) => obstacle = why,
             }
-            // Otherwise `close_gate` lets the programs go on, and must not miss the end of their overwrites.
+            // The pause lets programs go on. During overwrites, `close_gate` does that as it waits for their
+            // end, which a pause could miss.
             if !admission.has_overwrites() {
                 tokio::time::sleep(drain_timeout).await;
             }
