@@ -1,7 +1,7 @@
 //! Decides on the arrival of a call whether it relies on locks, and stops it when they are lost.
 
 use super::Locks;
-use crate::kernel::CallingProcess;
+use crate::kernel::{CallingProcess, check_not_killed};
 use client::LockTicket;
 use common::{ClientId, Code, FileId, Refusal};
 use std::sync::Arc;
@@ -19,7 +19,9 @@ impl LockTicket for CallUnderLocks {
     fn holder(&self) -> client::Result<ClientId> {
         let lost =
             || Refusal::new(Code::ClientEnded, "a lock is lost: close its file, and lock it again").into();
-        self.locks.table.holder().filter(|present| Some(*present) == self.holder).ok_or_else(lost)
+        // The locks of a killed program pass on, although the lease lasts.
+        let is_alive = check_not_killed().is_ok();
+        self.locks.table.holder().filter(|present| is_alive && Some(*present) == self.holder).ok_or_else(lost)
     }
 }
 

@@ -152,8 +152,8 @@ impl Mount {
         let id = request.id;
         let race = match step {
             SlowWriteStep::ClearSetIds(data) => {
-                self.clear_set_ids(id, false).await?;
-                check_ticket()?;
+                let cleared = self.clear_set_ids(id, false).await;
+                cleared.and_then(|()| Ok(check_ticket()?)).inspect_err(|_| self.forget_contents(id))?;
                 let request = WriteRequest { keeps_set_ids: true, ..request };
                 let next = match self.try_buffer(request, &data) {
                     Gathered::Not => Some(SlowWriteStep::WriteUnbuffered(data)),
@@ -235,7 +235,7 @@ impl Mount {
             // The dirty mark is that of an append, which is durable before its reply.
             request.flags = request.flags & !libc::O_APPEND | libc::O_DSYNC;
         }
-        self.clear_set_ids(id, keeps_set_ids).await?;
+        self.clear_set_ids(id, keeps_set_ids).await.inspect_err(|_| self.forget_contents(id))?;
         let range = offset..offset.saturating_add(data.len() as u64);
         let overwriting = request
             .can_overwrite()

@@ -1,11 +1,13 @@
 //! Tests of programs that are killed while they wait on a mount for servers that do not answer.
 
+use super::workers::{Paused, open, small_cluster};
 use crate::support::mounted_cluster::MountedCluster;
 use crate::support::needs::{Need, require};
 use crate::support::wait::until;
 use ops::cluster::signal;
 use std::fs;
 use std::io::{Read, Write};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -120,4 +122,32 @@ fn a_killed_program_does_not_wait_for_servers() {
     fs::write(m.at("remove").join("g"), "").unwrap();
     assert_eq!(fs::read(m.at("remove").join("f")).unwrap(), b"remove");
     m.end();
+}
+
+#[test]
+fn the_waiting_truncation_of_a_killed_holder_of_a_lock_is_dropped() {
+    const HOLDER: &str = r#"exec python3 -uc '
+import fcntl, os, sys
+fcntl.lockf(os.open(sys.argv[1] + ".lock", os.O_RDWR | os.O_CREAT), fcntl.LOCK_EX)
+file = os.open(sys.argv[1], os.O_WRONLY)
+input("?")
+os.pwrite(file, b"k", 0)
+os.ftruncate(file, 0)' "$0""#;
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = small_cluster(&[]);
+    fs::write(m.at("f"), "kept").unwrap();
+    let mut holder = prepared(&m.at("f"), HOLDER, ":");
+
+    let store = Paused::new(m.cluster.worker_pid("cs1"));
+    holder.stdin.take().unwrap().write_all(b"\n").unwrap();
+    waits(&holder);
+    assert!(ends(&mut holder, "KILL"));
+    drop(store);
+
+    // This write queues behind the truncation.
+    let file = open(&m.at("f"));
+    file.write_all_at(b"!", 4).and_then(|()| file.sync_all()).unwrap();
+    assert_eq!(m.runtime.block_on(m.client.read("/f")).unwrap(), b"kept!");
 }
