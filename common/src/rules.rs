@@ -195,6 +195,8 @@ features! {
 
     /// The masters accept `Condition::Holder`.
     HolderConditions = 15,
+    /// The masters accept `Condition::Rights`.
+    RightsConditions = 15,
     /// A chunk that wants more replicas than it has ever had remembers how many those were.
     WishedReplicas = 15,
     /// Old copies that no repair can use are deleted even while their chunk lacks a replica or strip, and

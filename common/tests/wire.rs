@@ -524,6 +524,9 @@ fn conditions_nest_only_as_epochs_within_a_holder() {
         let change = from_within.iter().copied().fold(Mutation::EndClient, Mutation::only_if);
         wire::from_slice::<Mutation>(&wire::to_vec(&change)).ok() == Some(change)
     };
+    let rights =
+        Condition::Rights(wire::client_master::AssumedRights { file: FileId(2), owner: Some(1), mode: None });
+    assert!(decodes(&[rights, holder]) && !decodes(&[rights, rights, holder]));
     assert!(decodes(&[holder]) && decodes(&[epochs, holder]));
     assert!(
         !decodes(&[holder, holder]) && !decodes(&[holder, epochs]) && !decodes(&[epochs, epochs, holder])

@@ -363,11 +363,11 @@ impl Filesystem for Dispatcher {
         let owner =
             non_root_uid(req).filter(|_| size.is_none() && (mode.or(uid).or(gid).is_some() || sets_time));
         let set = call.run(async move |mount| {
-            mount.check_still_owner(id, owner, CallingProcess(thread)).await?;
+            let caller = mount.check_still_owner(id, owner, thread).await?;
             if size.is_some() {
                 mount.check_no_lost_data(id).await?;
             }
-            mount.set_attr(id, size, changes, !kill_suid_gid, thread).await
+            mount.set_attr(id, size, changes, !kill_suid_gid, caller).await
         });
         call.spawn(async move |mount| mount.view().reply_setattr(reply, id, size, began, set.await));
     }
@@ -827,10 +827,13 @@ impl Filesystem for Dispatcher {
             libc::XATTR_REPLACE => Some(true),
             _ => None,
         };
-        let caller = XattrCaller { thread: req.pid(), gid: req.gid(), keeps_set_ids: keeps_set_ids(req) };
-        let owner = non_root_uid(req).filter(|_| ACL_XATTRS.contains(&&name[..]));
+        let caller = XattrCaller {
+            thread: req.pid(),
+            uid: non_root_uid(req),
+            gid: req.gid(),
+            keeps_set_ids: keeps_set_ids(req),
+        };
         call.run_and_reply(reply, async move |mount| {
-            mount.check_still_owner(id, owner, CallingProcess(caller.thread)).await?;
             mount.set_xattr(id, &name, &value, exists, caller).await
         });
     }
@@ -880,12 +883,9 @@ impl Filesystem for Dispatcher {
         if !self.supports_xattr(&name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
-        let owner = non_root_uid(req).filter(|_| ACL_XATTRS.contains(&&name[..]));
-        let caller = call.caller;
-        call.run_and_reply(reply, async move |mount| {
-            mount.check_still_owner(id, owner, caller).await?;
-            mount.remove_xattr(id, &name).await
-        });
+        let uid = non_root_uid(req);
+        let thread = req.pid();
+        call.run_and_reply(reply, async move |mount| mount.remove_xattr(id, &name, uid, thread).await);
     }
 
     fn fallocate(

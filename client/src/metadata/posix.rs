@@ -5,12 +5,25 @@ use crate::stat::ReportedLength;
 use crate::{Attr, CachedStat, Client, ExactStat, Result};
 use common::limits::XATTR_VALUE_BYTES_MAX;
 use common::wire::client_master::{
-    ExpectedKind, FileKind, MasterRequest, Mutation, NameChange, ORPHANS_MAX, Owner,
+    AssumedRights, Condition, ExpectedKind, FileKind, MasterReply, MasterRequest, Mutation, NameChange,
+    ORPHANS_MAX, Owner,
 };
+use common::wire::path::inode_path;
 use common::{Code, FileId, Refusal};
 use std::time::Instant;
 
 pub use client_core::write_behind::AttrChange as Changes;
+
+fn attr_mutation(path: Vec<u8>, Changes { mode, uid, gid, atime, mtime }: Changes) -> Mutation {
+    Mutation::SetAttr { path, mode, atime, mtime, uid, gid }
+}
+
+fn xattr_mutation(path: Vec<u8>, name: &[u8], value: Option<&[u8]>, there: Option<bool>) -> Result<Mutation> {
+    if value.is_some_and(|value| value.len() > XATTR_VALUE_BYTES_MAX) {
+        return Err(Refusal::new(Code::AttributesTooBig, String::from_utf8_lossy(name)).into());
+    }
+    Ok(Mutation::SetXattr { path, name: name.to_vec(), value: value.map(<[u8]>::to_vec), there })
+}
 
 /// A change of names on behalf of `user`. `None` stands for a privileged user, who may also replace or remove
 /// files of others.
@@ -115,8 +128,38 @@ impl Client {
 
     /// Changes attributes, and returns all of them.
     pub async fn change(&self, path: Vec<u8>, changes: Changes) -> Result<CachedStat> {
-        let Changes { mode, uid, gid, atime, mtime } = changes;
-        self.mutate_file(Mutation::SetAttr { path, mode, atime, mtime, uid, gid }).await
+        self.mutate_file(attr_mutation(path, changes)).await
+    }
+
+    /// Like [`Self::change`], for an inode that must still have these rights.
+    #[doc(hidden)]
+    pub async fn change_assuming(&self, rights: AssumedRights, changes: Changes) -> Result<CachedStat> {
+        let change = attr_mutation(inode_path(rights.file), changes);
+        CachedStat::of_reply(self.mutate_assuming(rights, change).await?, "change of a file")
+    }
+
+    /// Like [`Self::set_xattr`], for an inode that must still have these rights.
+    #[doc(hidden)]
+    pub async fn set_xattr_assuming(
+        &self,
+        rights: AssumedRights,
+        name: &[u8],
+        value: Option<&[u8]>,
+        there: Option<bool>,
+    ) -> Result<()> {
+        let change = xattr_mutation(inode_path(rights.file), name, value, there)?;
+        self.mutate_assuming(rights, change).await.map(drop)
+    }
+
+    async fn mutate_assuming(&self, rights: AssumedRights, change: Mutation) -> Result<MasterReply> {
+        if rights.owner.is_some() || rights.mode.is_some() {
+            match self.mutate(change.clone().only_if(Condition::Rights(rights))).await {
+                // With old masters, the mount's own check has to do.
+                Err(error) if error.is_unsupported() => {}
+                done => return done,
+            }
+        }
+        self.mutate(change).await
     }
 
     /// Extended attributes: names and values.
@@ -133,11 +176,7 @@ impl Client {
         value: Option<&[u8]>,
         there: Option<bool>,
     ) -> Result<()> {
-        if value.is_some_and(|value| value.len() > XATTR_VALUE_BYTES_MAX) {
-            return Err(Refusal::new(Code::AttributesTooBig, String::from_utf8_lossy(name)).into());
-        }
-        let (name, value) = (name.to_vec(), value.map(<[u8]>::to_vec));
-        self.mutate(Mutation::SetXattr { path, name, value, there }).await.map(drop)
+        self.mutate(xattr_mutation(path, name, value, there)?).await.map(drop)
     }
 
     /// Checks that a range of a file with this length could be filled with data now. Nothing is reserved, and

@@ -2,7 +2,7 @@
 //! hold.
 
 use super::mutations::Mutation;
-use crate::{ChunkHandle, ClientId, Epoch};
+use crate::{ChunkHandle, ClientId, Epoch, FileId};
 use bincode::de::Decoder;
 use bincode::de::read::Reader;
 use bincode::error::DecodeError;
@@ -15,7 +15,7 @@ pub const CONDITION_RULES: u16 = crate::Feature::Conditions.version();
 #[derive(Clone, Debug, PartialEq, Eq, Encode)]
 pub struct Conditional {
     pub condition: Condition,
-    /// No `Mutation::Conditional` itself, except for one with `Epochs` within one with `Holder`.
+    /// No `Mutation::Conditional` itself, except for one with `Epochs` or `Rights` within one with `Holder`.
     pub change: Box<Mutation>,
 }
 
@@ -32,6 +32,19 @@ pub enum Condition {
     /// This holder still has its locks. Otherwise the change is refused with `ClientEnded`. For the changes
     /// of `Mutation::can_undo_later_changes`, with `Feature::HolderConditions`.
     Holder(ClientId),
+    /// For `SetAttr` and `SetXattr`, with `Feature::RightsConditions`.
+    Rights(AssumedRights),
+}
+
+/// What a mount took for the rights of an inode when it allowed or computed a change. `None` matches anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct AssumedRights {
+    /// The inode that is changed.
+    pub file: FileId,
+    /// If it has another owner, the change is refused with `NotYours`.
+    pub owner: Option<u32>,
+    /// If its mode differs in more than the set-id bits, the change is refused with `ConditionFailed`.
+    pub mode: Option<u32>,
 }
 
 /// A hash of the handles and epochs of chunks, in the order of their file.
@@ -98,9 +111,11 @@ impl<Context> Decode<Context> for Conditional {
         const ONE_BYTE_VARINT_MAX: u8 = 250;
         /// The variant index of `Condition::Epochs`.
         const EPOCHS: u8 = 1;
+        /// The variant index of `Condition::Rights`.
+        const RIGHTS: u8 = 3;
         let condition = Decode::decode(decoder)?;
         let may_nest = matches!(condition, Condition::Holder(_))
-            && decoder.reader().peek_read(2) == Some(&[CONDITIONAL, EPOCHS][..]);
+            && matches!(decoder.reader().peek_read(2), Some([CONDITIONAL, EPOCHS | RIGHTS]));
         if !may_nest
             && decoder
                 .reader()

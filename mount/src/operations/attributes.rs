@@ -2,8 +2,10 @@
 
 use crate::kernel::{Errno, Outcome, check_not_killed, unless_killed};
 use crate::operations::Mount;
+use crate::operations::rights::{AttrCaller, send_change};
 use client::{Attr, Changes, ExactStat, SetTime, Unsaved};
 use common::FileId;
+use common::wire::client_master::AssumedRights;
 use common::wire::path::inode_path;
 use std::time::Instant;
 
@@ -16,7 +18,7 @@ impl Mount {
         size: Option<u64>,
         changes: Changes,
         keeps_set_ids: bool,
-        thread: u32,
+        caller: AttrCaller,
     ) -> Outcome<Attr> {
         let unsaved = match size {
             // A truncation is durable before its reply. A crash makes the call fail, and loses no data.
@@ -25,7 +27,7 @@ impl Mount {
             // Write-behind has its own dirty mark in the journal for the changes that it delays.
             None => Unsaved::Nothing,
         };
-        self.with_dirty_mark(id, unsaved, Box::pin(self.apply_attr(id, size, changes, keeps_set_ids, thread)))
+        self.with_dirty_mark(id, unsaved, Box::pin(self.apply_attr(id, size, changes, keeps_set_ids, caller)))
             .await
     }
 
@@ -35,14 +37,16 @@ impl Mount {
         size: Option<u64>,
         mut changes: Changes,
         keeps_set_ids: bool,
-        thread: u32,
+        caller: AttrCaller,
     ) -> Outcome<Attr> {
         self.clear_set_ids(id, keeps_set_ids || size.is_none()).await?;
         // `chown(-1, -1)` changes no owner, but also clears the set-id bits. It arrives as an empty change.
         let is_chown =
             changes.uid.is_some() || changes.gid.is_some() || size.is_none() && changes.is_nothing();
+        let mut assumed = AssumedRights { file: id, owner: caller.owner, mode: None };
         if is_chown && changes.mode.is_none() {
             changes.mode = self.mode_without_set_ids(id).await?;
+            assumed.mode = changes.mode;
         }
         let (_guard, truncated) = if let Some(size) = size {
             let guard = self.pending.flush_for_change(&[], &[id]).await?;
@@ -68,16 +72,14 @@ impl Mount {
             };
         }
         if truncated.is_none()
-            && let Some(attr) = self.pending.defer_attrs(id, changes, thread).await?
+            && let Some(attr) = self.pending.defer_attrs(id, changes, caller.thread).await?
         {
             return Ok(attr);
         }
         self.pending.send_deferred(id).await;
         let change = async {
             let requested_at = Instant::now();
-            unless_killed(self.client.change(inode_path(id), changes))
-                .await
-                .map(|known| (known, requested_at))
+            send_change(&self.client, assumed, changes).await.map(|known| (known, requested_at))
         };
         let (known, requested_at) = match self.handles.get(id) {
             _ if changes.mtime == SetTime::Keep => change.await?,

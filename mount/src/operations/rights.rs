@@ -2,12 +2,13 @@
 //! on a descriptor, although another machine may have changed them.
 
 use crate::handles::RightsRequest::{Answered, Overdue};
-use crate::kernel::{CallingProcess, Errno, Outcome, unless_killed};
+use crate::kernel::{CallingProcess, Errno, Outcome, check_not_killed, unless_killed};
 use crate::operations::Mount;
 use crate::view::inodes::cleared_mode;
-use client::{Attr, Changes, FileKind};
-use common::FileId;
+use client::{Attr, CachedStat, Changes, Client, FileKind};
+use common::wire::client_master::AssumedRights;
 use common::wire::path::inode_path;
+use common::{Code, FileId};
 use std::time::{Duration, Instant};
 
 /// A write waits this long for the mode of its file. It may not need the masters otherwise.
@@ -17,6 +18,31 @@ const RECENT_RIGHTS: Duration = Duration::from_millis(100);
 
 fn mode_after_write(attr: &Attr) -> Option<u32> {
     cleared_mode(attr.mode).filter(|_| attr.kind != FileKind::Directory)
+}
+
+/// The thread that changes the attributes of an inode.
+#[derive(Clone, Copy)]
+pub struct AttrCaller {
+    pub thread: u32,
+    /// Its user, if that may make the change only as the owner.
+    pub owner: Option<u32>,
+}
+
+/// Sends a change that must not undo a `chmod` or `chown` that overtakes it. If `assumed` has a mode, that of
+/// the change only removes set-id bits, and is computed again for a newer one.
+pub(super) async fn send_change(
+    client: &Client,
+    mut assumed: AssumedRights,
+    mut changes: Changes,
+) -> client::Result<CachedStat> {
+    loop {
+        match unless_killed(client.change_assuming(assumed, changes)).await {
+            Err(error) if error.code() == Some(Code::ConditionFailed) && assumed.mode.is_some() => {}
+            done => return done,
+        }
+        changes.mode = mode_after_write(&client.lookup_with_chunk(&inode_path(assumed.file)).await?.attr);
+        assumed.mode = changes.mode;
+    }
 }
 
 impl Mount {
@@ -104,34 +130,38 @@ impl Mount {
         } else {
             Box::pin(self.find_new_set_ids(id)).await
         };
-        let Some(left) = left else { return Ok(()) };
+        // Later writes can overtake these waits, so the call of a killed program ends after them.
+        let Some(mut left) = left else { return check_not_killed() };
         self.pending.send_deferred(id).await;
         let changes = Changes { mode: Some(left), ..Changes::default() };
         if self.try_set_attr_delayed(id, changes).await?.is_none() {
             let _guard = self.pending.flush_for_change(&[], &[id]).await?;
-            unless_killed(self.client.change(inode_path(id), changes)).await?;
+            let assumed = AssumedRights { file: id, owner: None, mode: changes.mode };
+            left = Box::pin(send_change(&self.client, assumed, changes)).await?.attr.mode;
         }
         self.view.inodes().record_mode(id, left);
         // After a direct write, the kernel would otherwise keep the old mode cached.
         self.view.invalidate_open_attr(id);
-        Ok(())
+        check_not_killed()
     }
 
     /// Refuses a change that the kernel has allowed because it takes `user` for the owner, if the inode has
     /// another one by now. `None` stands for root.
-    pub async fn check_still_owner(
-        &self,
-        id: FileId,
-        user: Option<u32>,
-        caller: CallingProcess,
-    ) -> Outcome<()> {
-        let Some(user) = user else { return Ok(()) };
+    pub async fn check_still_owner(&self, id: FileId, user: Option<u32>, thread: u32) -> Outcome<AttrCaller> {
+        let privileged = AttrCaller { thread, owner: None };
+        let Some(user) = user else { return Ok(privileged) };
         // This is unknown for a file that the kernel has from an earlier worker.
         let assumed = self.view.kernel_owner(id);
-        let is_allowed = assumed.is_some_and(|owner| owner != user)
-            || self.leased_rights(id).map(|attr| attr.uid).or_else(|| self.recent_owner(id)) == Some(user)
+        if assumed.is_some_and(|owner| owner != user) {
+            return Ok(privileged);
+        }
+
+        if self.leased_rights(id).map(|attr| attr.uid).or_else(|| self.recent_owner(id)) == Some(user)
             || Box::pin(self.current_rights(id)).await?.uid == user
-            || assumed.is_none() && caller.may_act_as_owner().await;
-        if is_allowed { Ok(()) } else { Err(Errno::EPERM) }
+        {
+            return Ok(AttrCaller { thread, owner: Some(user) });
+        }
+        let is_allowed = assumed.is_none() && CallingProcess(thread).may_act_as_owner().await;
+        if is_allowed { Ok(privileged) } else { Err(Errno::EPERM) }
     }
 }

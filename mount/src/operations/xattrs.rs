@@ -2,15 +2,18 @@
 
 use crate::kernel::{CallingProcess, Errno, Outcome, unless_killed};
 use crate::operations::Mount;
+use crate::operations::rights::AttrCaller;
 use client::{Attr, Changes, FileKind};
 use common::FileId;
 use common::acl::Acl;
-use common::wire::client_master::ACL_XATTRS;
+use common::wire::client_master::{ACL_XATTRS, AssumedRights};
 use common::wire::path::inode_path;
 
-/// The thread that sets an extended attribute, and its group.
+/// The thread that sets an extended attribute, with its user and group.
 pub struct XattrCaller {
     pub thread: u32,
+    /// `None` for root.
+    pub uid: Option<u32>,
     pub gid: Option<u32>,
     pub keeps_set_ids: bool,
 }
@@ -35,19 +38,21 @@ impl Mount {
         exists: Option<bool>,
         caller: XattrCaller,
     ) -> Outcome<()> {
-        let XattrCaller { thread, gid, keeps_set_ids } = caller;
+        let XattrCaller { thread, uid, gid, keeps_set_ids } = caller;
+        let caller = self.check_still_owner(id, uid.filter(|_| ACL_XATTRS.contains(&name)), thread).await?;
         if name == ACL_XATTRS[0] && !keeps_set_ids {
-            self.clear_foreign_set_gid(id, thread, gid).await?;
+            self.clear_foreign_set_gid(id, caller, gid).await?;
         }
-        if self.set_mode_for_acl(id, name, value, thread).await? {
+        if self.set_mode_for_acl(id, name, value, caller).await? {
             self.view.getattr_cache().forget(id);
             return Ok(());
         }
-        self.change_xattr(id, name, Some(value), exists).await
+        self.change_xattr(id, name, Some(value), exists, caller).await
     }
 
-    pub async fn remove_xattr(&self, id: FileId, name: &[u8]) -> Outcome<()> {
-        match self.change_xattr(id, name, None, Some(true)).await {
+    pub async fn remove_xattr(&self, id: FileId, name: &[u8], uid: Option<u32>, thread: u32) -> Outcome<()> {
+        let caller = self.check_still_owner(id, uid.filter(|_| ACL_XATTRS.contains(&name)), thread).await?;
+        match self.change_xattr(id, name, None, Some(true), caller).await {
             // Each file has an access control list, if only in its permission bits.
             Err(Errno::ENODATA) if ACL_XATTRS.contains(&name) => Ok(()),
             removed => removed,
@@ -62,9 +67,11 @@ impl Mount {
         name: &[u8],
         value: Option<&[u8]>,
         exists: Option<bool>,
+        caller: AttrCaller,
     ) -> Outcome<()> {
+        let assumed = AssumedRights { file: id, owner: caller.owner, mode: None };
         let _guard = self.pending.flush_for_change(&[], &[id]).await?;
-        unless_killed(self.client.set_xattr(inode_path(id), name, value, exists)).await?;
+        unless_killed(self.client.set_xattr_assuming(assumed, name, value, exists)).await?;
         if value.is_some() {
             self.view.inodes().record_xattr(id, name);
         }
@@ -82,7 +89,7 @@ impl Mount {
     /// Called when a user other than root sets an access control list. As with `chmod`, clears the
     /// set-group-ID bit unless the user is in the inode's group. Otherwise anybody could create a setgid
     /// program of another group.
-    async fn clear_foreign_set_gid(&self, id: FileId, thread: u32, gid: Option<u32>) -> Outcome<()> {
+    async fn clear_foreign_set_gid(&self, id: FileId, caller: AttrCaller, gid: Option<u32>) -> Outcome<()> {
         let attr = match self.unsent_attr(id).await? {
             Some(attr) => attr,
             None => {
@@ -92,25 +99,31 @@ impl Mount {
         };
         if attr.mode & libc::S_ISGID == 0
             || gid == Some(attr.gid)
-            || CallingProcess(thread).is_in_group(attr.gid).await
+            || CallingProcess(caller.thread).is_in_group(attr.gid).await
             // The groups of a user of the kernel's NFS server are unknown. On a directory, the bit grants nothing.
-            || attr.kind == FileKind::Directory && CallingProcess(thread).is_kernel_thread().await
+            || attr.kind == FileKind::Directory && CallingProcess(caller.thread).is_kernel_thread().await
         {
             return Ok(());
         }
         let changes = Changes { mode: Some(attr.mode & !libc::S_ISGID), ..Changes::default() };
-        self.set_attr(id, None, changes, true, thread).await.map(drop)
+        self.set_attr(id, None, changes, true, caller).await.map(drop)
     }
 
     /// Applies an ACL that only repeats permission bits as a change of mode, which can be deferred. `cp -a`
     /// and `rsync -A` set such an ACL on each file. Returns `false` if the ACL must go to the masters.
-    async fn set_mode_for_acl(&self, id: FileId, name: &[u8], value: &[u8], thread: u32) -> Outcome<bool> {
+    async fn set_mode_for_acl(
+        &self,
+        id: FileId,
+        name: &[u8],
+        value: &[u8],
+        caller: AttrCaller,
+    ) -> Outcome<bool> {
         let has_none = name == ACL_XATTRS[0] && self.view.inodes().lacks_acl(id, name);
         let Some(acl) = Acl::parse(value).filter(|acl| has_none && !acl.names_others()) else {
             return Ok(false);
         };
         let Some(Attr { mode, .. }) = self.unsent_attr(id).await? else { return Ok(false) };
         let changes = Changes { mode: Some((mode & 0o7000) | u32::from(acl.mode())), ..Changes::default() };
-        self.set_attr(id, None, changes, true, thread).await.map(|_| true)
+        self.set_attr(id, None, changes, true, caller).await.map(|_| true)
     }
 }

@@ -1,12 +1,17 @@
 //! Checks the conditions of changes.
 
-use crate::{Answer, LogCommand, Metadata};
-use common::wire::client_master::{Condition, Conditional, EpochDigest, Mutation};
+use crate::{Answer, ClientScope, LogCommand, Metadata, require};
+use common::wire::client_master::{AssumedRights, Condition, Conditional, EpochDigest, Mutation};
 use common::{Code, Mutant, Refusal};
 
 impl Metadata {
     /// Refuses a change whose condition does not hold at this entry of the log.
-    pub(crate) fn check_condition(&self, entry: &LogCommand, mutation: &Mutation) -> Answer<()> {
+    pub(crate) fn check_condition(
+        &self,
+        entry: &LogCommand,
+        by: Option<&ClientScope>,
+        mutation: &Mutation,
+    ) -> Answer<()> {
         let Mutation::Conditional(Conditional { condition, change }) = mutation else { return Ok(()) };
         match *condition {
             Condition::Before(ns) if entry.wall_ns >= ns => {
@@ -24,9 +29,22 @@ impl Metadata {
                 if !Mutant::HolderIgnored.on() {
                     self.locks.require_holder(holder)?;
                 }
-                self.check_condition(entry, change)
+                self.check_condition(entry, by, change)
             }
-            Condition::Before(_) | Condition::Epochs(_) => Ok(()),
+            // A limited client must learn nothing about inodes outside its directory.
+            Condition::Rights(AssumedRights { file, owner, mode })
+                if self.tree.inodes().contains_key(&file)
+                    && by.is_none_or(|by| self.is_within(by.root, file)) =>
+            {
+                let present = self.attr(file);
+                require(owner.is_none_or(|owner| owner == present.uid), Code::NotYours, file)?;
+                require(
+                    mode.is_none_or(|mode| (mode ^ present.mode) & 0o1777 == 0),
+                    Code::ConditionFailed,
+                    file,
+                )
+            }
+            Condition::Before(_) | Condition::Epochs(_) | Condition::Rights(_) => Ok(()),
         }
     }
 

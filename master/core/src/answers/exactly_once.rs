@@ -128,7 +128,7 @@ impl Metadata {
         {
             return MasterReply::refused(Code::ClientEnded, request);
         }
-        let reply = match (self.check_condition(entry, whole), by) {
+        let reply = match (self.check_condition(entry, by, whole), by) {
             // This refusal is remembered, so no duplicate of the request is applied, whatever clock the next
             // leader has.
             (Err(refusal), _) => MasterReply::refused(refusal.code, refusal.about),

@@ -70,10 +70,17 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                     )
                 }
                 Condition::Holder(_) => change.can_undo_later_changes(),
+                Condition::Rights(_) => {
+                    matches!(**change, Mutation::SetAttr { .. } | Mutation::SetXattr { .. })
+                }
             };
-            let has_holder = matches!(condition, Condition::Holder(_));
+            let feature = match condition {
+                Condition::Before(_) | Condition::Epochs(_) => Feature::Conditions,
+                Condition::Holder(_) => Feature::HolderConditions,
+                Condition::Rights(_) => Feature::RightsConditions,
+            };
             describe_mutation(change)
-                .requires(if has_holder { Feature::HolderConditions } else { Feature::Conditions })
+                .requires(feature)
                 .invalid_if(!is_allowed, "this change cannot have this condition")
         }
 

@@ -1,7 +1,9 @@
 //! Lock delegations: no two clients ever have conflicting claims. The random test prints its seed.
 
 use crate::driver::{Driver, Queries, code, create, image};
-use common::wire::client_master::{Condition, ExpectedKind, LockItem, MasterReply, Mutation};
+use common::wire::client_master::{
+    AssumedRights, Condition, ExpectedKind, LockItem, MasterReply, Mutation, SetTime,
+};
 use common::*;
 use master_core::{Command, LogCommand};
 use rand::rngs::StdRng;
@@ -212,5 +214,35 @@ fn a_change_under_locks_takes_effect_only_while_they_are_held() {
     for change in [truncate(&[]), unlink] {
         let codes = [FIRST, SECOND, THIRD].map(|holder| under(holder, &change));
         assert_eq!(codes, [Some(Code::ClientEnded), Some(Code::ClientEnded), None], "{change:?}");
+    }
+}
+
+#[test]
+fn a_late_change_does_not_undo_a_newer_mode_or_owner() {
+    let mut d = Driver::new();
+    d.servers(&["a", "b", "c"], |_| 0);
+    d.mutate(create("/f", false));
+    d.mutate(begin(FIRST));
+    let file = d.state.stat(b"/f").unwrap().file;
+    let set = |mode, uid| Mutation::SetAttr {
+        path: "/f".into(),
+        mode: Some(mode),
+        atime: SetTime::Keep,
+        mtime: SetTime::Keep,
+        uid,
+        gid: None,
+    };
+    d.mutate(set(0o4700, Some(5)));
+
+    for (owner, mode, refusal, left) in [
+        (4, 0o700, Some(Code::NotYours), 0o4700),
+        (5, 0o777, Some(Code::ConditionFailed), 0o4700),
+        (5, 0o700, None, 0o700),
+    ] {
+        let assumed = AssumedRights { file, owner: Some(owner), mode: Some(mode) };
+        let change = set(mode, None).only_if(Condition::Rights(assumed));
+        assert_eq!(code(&d.mutate(change.clone())), refusal);
+        assert_eq!(code(&d.mutate(change.only_if(Condition::Holder(FIRST)))), refusal);
+        assert_eq!(d.state.stat(b"/f").unwrap().mode, left);
     }
 }
