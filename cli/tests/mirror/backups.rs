@@ -95,7 +95,7 @@ fn a_rollback_checks_quotas_first_and_brings_back_the_settings_of_a_directory() 
         run(&c, line);
     }
     refused(&c, "snapshot rollback /a 1", "has changed nothing: the quota of /a is too small");
-    assert_eq!([run(&c, "ls /a"), run(&c, "ls /a/.snapshot")], ["new\n", "1\n"]);
+    assert_eq!([run(&c, "ls /a"), run(&c, "ls /a/.snapshot")], ["new/\n", "1/\n"]);
 
     run(&c, "admin quota /a --bytes 1GiB");
     assert!(printed(&c.cairn(&["snapshot", "rollback", "/a", "1"])).contains("made anew: d;"));

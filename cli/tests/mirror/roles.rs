@@ -180,7 +180,7 @@ fn a_copy_is_read_only_and_keeps_nothing_of_a_transfer_that_is_skipped() {
     }
     let latest = field(&c, "mirror /a /b", "snapshot");
     assert_equal(&list(&c, "/a"), &list(&c, "/b"), "after the round");
-    assert_eq!(run(&c, "ls /b/.snapshot").trim(), latest);
+    assert_eq!(run(&c, "ls /b/.snapshot"), format!("{latest}/\n"));
     for line in ["mirror promote /b", "mkdir /b/d"] {
         run(&c, line);
     }

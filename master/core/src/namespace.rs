@@ -159,7 +159,9 @@ impl Metadata {
             }
             Mutation::ReportWrites { files } => {
                 for report in files {
-                    self.apply_write_report(report, sender, now);
+                    if !transfers::is_of_refused_write(self, sender, report) {
+                        self.apply_write_report(report, sender, now);
+                    }
                 }
                 Ok(MasterReply::Done)
             }

@@ -5,8 +5,8 @@ use crate::requests::keys::{keys_of_deletions, keys_of_put};
 use crate::requests::{Description, FileUse, PathUse};
 use crate::{Answer, ClientScope, Metadata};
 use common::fence::{WriterIds, fence_covers};
-use common::wire::client_master::Mutation;
 use common::wire::client_master::snapshots::{MirrorState, TRANSFER_SILENCE_MS};
+use common::wire::client_master::{Mutation, WriteReport};
 use common::{ClientId, Code, Feature, FileId, Refusal};
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ pub(crate) fn admit(
     }
     // A report is about data that the stores have taken already.
     let can_be_refused = !matches!(mutation, Mutation::ReportWrites { .. });
-    for inode in changed_inodes(state, by, mutation, change) {
+    for inode in changed_inodes(state, sender, by, mutation, change) {
         for (directory, mirrors) in receiving_above(state, inode) {
             if is_receiver(mirrors, sender) {
                 continue;
@@ -39,6 +39,17 @@ pub(crate) fn admit(
         }
     }
     Ok(disturbed)
+}
+
+/// Whether a report must be ignored. Clients also report the time of a write that then fails, and in a copy only
+/// an append to an open chunk can succeed.
+pub(crate) fn is_of_refused_write(state: &Metadata, sender: Option<ClientId>, report: &WriteReport) -> bool {
+    let grows = |(handle, length)| state.chunks.find(handle).is_ok_and(|chunk| length > chunk.length);
+    !state.retention.receiving().is_empty()
+        && state.rules.has(Feature::GuardedTransfers)
+        && !report.open.is_some_and(grows)
+        && receiving_above(state, report.file)
+            .any(|(_, mirrors)| mirrors.is_copy() && !is_receiver(mirrors, sender))
 }
 
 pub(super) fn is_receiver(mirrors: &MirrorState, sender: Option<ClientId>) -> bool {
@@ -54,6 +65,7 @@ fn receiving_above(state: &Metadata, inode: FileId) -> impl Iterator<Item = (Fil
 
 fn changed_inodes(
     state: &Metadata,
+    sender: Option<ClientId>,
     by: Option<&ClientScope>,
     mutation: &Mutation,
     change: &Description,
@@ -62,7 +74,11 @@ fn changed_inodes(
         Mutation::PutObject(put) => state.ends_of_keys(by, &put.bucket, keys_of_put(put)),
         Mutation::DeleteObjects(all) => state.ends_of_keys(by, &all.bucket, keys_of_deletions(all)),
         Mutation::ReportWrites { files } => {
-            files.iter().filter(|report| report.mtime_ns.is_some()).map(|report| report.file).collect()
+            let timed = files.iter().filter(|report| report.mtime_ns.is_some());
+            timed
+                .filter(|report| !is_of_refused_write(state, sender, report))
+                .map(|report| report.file)
+                .collect()
         }
         // A put is refused before its data is sent.
         Mutation::BeginPut { path, .. } | Mutation::CreateUnnamed { like: path, .. } => {

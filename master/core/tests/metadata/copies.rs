@@ -102,7 +102,25 @@ fn a_change_of_others_is_refused_in_a_copy_and_disturbs_any_other_transfer() {
         assert_eq!(code(&copy.mutate(allowed.clone())), None, "{allowed:?}");
     }
     assert!(!is_disturbed(&copy));
-    copy.mutate(Mutation::ReportWrites { files: vec![WriteReport { file, open: None, mtime_ns: Some(1) }] });
+}
+
+#[test]
+fn a_copy_ignores_the_time_of_a_refused_write_and_notices_an_append() {
+    let mut copy = cluster(true);
+    assert_eq!(by_receiver(&mut copy, 1, create("/in/open", true)), None);
+    let before = copy.state.stat(b"/in/open").unwrap();
+    let report = |length: Option<u64>| {
+        let open = before.open.zip(length);
+        Mutation::ReportWrites {
+            files: vec![WriteReport { file: before.file, open, mtime_ns: Some(i64::MAX / 2) }],
+        }
+    };
+    copy.mutate(report(None));
+    copy.mutate(report(Some(0)));
+    assert_eq!(copy.state.stat(b"/in/open").unwrap(), before);
+    assert!(!is_disturbed(&copy));
+
+    copy.mutate(report(Some(1)));
     assert!(is_disturbed(&copy), "an append is not noticed");
 }
 
