@@ -161,7 +161,7 @@ impl Pair {
             }
         }
         Err(refused(format!(
-            "{} and {} have no snapshot in common; run `cairn mirror` first",
+            "{} and {} have no snapshot in common; run `cairn mirror` first, or mount both and use `diff -r`",
             self.source.name(),
             self.copy.name()
         )))

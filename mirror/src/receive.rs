@@ -13,7 +13,7 @@ mod steps;
 use crate::decisions::roles::{Peer, record_at_copy};
 use crate::decisions::start::{
     DISCARD_ADVICE, Keep, Start, has_only_received, has_room_for_precaution, is_interruption, latest_before,
-    name_of_goal, require_room_for_rollback, start_of,
+    name_of_goal, require_room_for_rollback, start_of, warn_of_older,
 };
 use crate::directory::Directory;
 use crate::error::{Error, Result, refused, require};
@@ -88,8 +88,8 @@ pub(crate) async fn require_unchanged(directory: &Directory, base: Option<&Snaps
             shown(&base.name)
         ))),
         (Some(paths), None) => Err(refused(format!(
-            "it is not empty ({paths}), and the stream builds on none of its snapshots; name another directory, or add \
-             --discard-changes, which keeps these files only in a snapshot `diverged-TIME`"
+            "it is not empty ({paths}), and what is sent builds on none of its snapshots; check which side is which, or \
+             name another directory. --discard-changes removes all these files, and keeps them only in a snapshot `diverged-TIME`"
         ))),
     }
 }
@@ -112,7 +112,9 @@ async fn rollback_before(
     }
     let latest = latest_before(seen, header).filter(|_| !may_roll_back);
     if !may_roll_back {
-        require_unchanged(directory, latest.or(base)).await?;
+        require_unchanged(directory, latest.or(base))
+            .await
+            .map_err(|error| warn_of_older(error, seen, header.taken_ns))?;
     }
     // Without a base in common, the source may have lost what has arrived.
     let is_own = latest.is_some() || base.is_some_and(|base| has_only_received(seen, base.number));

@@ -58,7 +58,7 @@ fn print_status(status: &MirrorStatus, diverged: &[SnapshotInfo], json: bool) {
     }
     diverged.for_each(|snapshot| println!("  undone   {}", path_of(snapshot)));
     if *is_unfinished {
-        println!("  a transfer is running, or was interrupted");
+        println!("  a transfer is running, or was interrupted or refused");
     }
 }
 

@@ -77,6 +77,7 @@ fn the_check_passes_the_chains_that_can_be_restored() {
         }
     }
     assert_equal(&list(&c, "/a"), &list(&c, "/b0"), "after both weeks");
+    assert_fails(receive(&c, "/b0", &streams[0]), "older than its snapshot friday");
     assert!(receive(&c, "--check", &streams[1]).unwrap().contains("also needs the snapshot monday"));
 }
 

@@ -120,6 +120,13 @@ fn a_mirror_continues_when_the_source_lacks_the_latest_snapshot_of_the_copy() {
     assert_equal(&list(&c, "/a"), &list(&c, "/b"), "after the round");
 }
 
+/// The first half of a full stream, which empties a directory, and then leaves its transfer unfinished.
+fn half_a_stream(c: &TestCluster) -> Vec<u8> {
+    write(c, "/other/z/f", seeded(3 << 20, 1));
+    run(c, "snapshot create /other full");
+    c.ok(&["send", "/other", "full"])[..2 << 20].to_vec()
+}
+
 #[test]
 fn a_rollback_that_has_stopped_is_not_mirrored() {
     let c = TestCluster::smallest();
@@ -133,7 +140,14 @@ fn a_rollback_that_has_stopped_is_not_mirrored() {
     ] {
         run(&c, line);
     }
+    let before = list(&c, "/b");
+    let half = half_a_stream(&c);
     refused(&c, "snapshot rollback /b old", "has snapshots");
+    assert_fails(receive(&c, "/b --discard-changes", &half), "has snapshots");
+    assert_equal(&before, &list(&c, "/b"), "after the refusals");
+
+    run(&c, "snapshot delete /b/z s");
+    assert_fails(receive(&c, "/b --discard-changes", &half), "ends early");
     refused(&c, "mirror /b /a", "has not ended");
     refused(&c, "mirror /b/z /c", "a rollback of /b has not ended");
     until("health does not warn", || printed(&c.cairn(&["admin", "health"])).contains("TRANSFER_STOPPED"));
@@ -152,9 +166,15 @@ fn a_copy_whose_rollbacks_fail_takes_few_snapshots_and_can_be_promoted() {
         run(&c, line);
     }
     refused(&c, "mirror /a /b", "may be newer than the source");
-    (0..16).for_each(|_| refused(&c, "mirror /a /b --discard-changes", "has snapshots"));
-    refused(&c, "mirror /a /b", "has 16 snapshots");
+    refused(&c, "mirror /a /b --discard-changes", "has snapshots");
+    assert!(!run(&c, "snapshot list /b").contains("diverged"));
+
     run(&c, "snapshot delete /b/z s");
+    assert_fails(receive(&c, "/b --discard-changes", &half_a_stream(&c)), "ends early");
+    for number in 1..16 {
+        run(&c, &format!("snapshot create /b diverged-{number}"));
+    }
+    refused(&c, "mirror /a /b --discard-changes", "has 16 snapshots");
     assert_eq!(field(&c, "mirror promote /b", "snapshot"), latest);
     assert_equal(&before, &list(&c, "/b"), "after the promotion");
 }

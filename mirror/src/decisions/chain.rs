@@ -20,7 +20,8 @@ impl Chain {
             [&header.goal_name, &header.base_name, &last.goal_name].map(|name| shown(name));
         require!(
             header.base.is_some(),
-            "{name} is a full stream, and cannot follow {before}; put it first, or check each chain by itself"
+            "{name} is a full stream, and cannot follow {before}; a chain is one full stream with the differences that were \
+             sent after it, and a restore needs only the newest chain"
         );
         require!(
             header.base == Some(last.goal) || base != before,

@@ -17,7 +17,7 @@ use common::wire::client_master::snapshots::{
 };
 
 const UNFINISHED: &str = "a rollback or a transfer into it has not ended; if that was interrupted, type its command \
-                          again, or keep the present state by `cairn snapshot rollback` to a new snapshot";
+                          again, or undo it by `cairn snapshot rollback` to the snapshot from before it";
 
 /// The other side of a mirror.
 #[derive(Clone, Debug, Encode, Decode)]
@@ -84,7 +84,8 @@ pub fn record_period(
 pub fn require_source(state: &MirrorState) -> Result<()> {
     require!(
         !state.is_copy(),
-        "it is the copy of a mirror; to make it a source, type `cairn mirror promote` for it"
+        "it is the copy of a mirror, so the sides may be exchanged: the source comes first. Only to switch over to \
+         this site, type `cairn mirror promote` for it"
     );
     require!(state.transfer.is_none(), refused(UNFINISHED));
     Ok(())

@@ -9,8 +9,8 @@ use common::wire::client_master::snapshots::{
 };
 
 /// The remedy if a copy has changes of its own.
-pub const DISCARD_ADVICE: &str =
-    "--discard-changes keeps its present state in a snapshot `diverged-TIME`, and then undoes them";
+pub const DISCARD_ADVICE: &str = "only if this is the side to be overwritten, add --discard-changes, which undoes them, and keeps \
+     the present state in a snapshot `diverged-TIME`";
 
 /// How the name of a snapshot begins that keeps what a rollback has undone.
 pub const DIVERGED_PREFIX: &str = "diverged-";
@@ -115,6 +115,17 @@ pub fn latest_before<'a>(copy: &'a DirectorySnapshots, header: &Header) -> Optio
     copy.numbered(mirror.latest?).filter(|latest| header.base.is_some() && latest.taken_ns < header.taken_ns)
 }
 
+/// Adds to a refusal that a stream of this time would take the directory back behind one of its snapshots.
+pub fn warn_of_older(refusal: Error, copy: &DirectorySnapshots, taken_ns: i64) -> Error {
+    let later = copy.snapshots.iter().rfind(|it| it.taken_ns > taken_ns && !is_diverged(&it.name));
+    match (&refusal, later) {
+        (Error::Refused(_), Some(later)) => {
+            refused(format!("the stream is older than its snapshot {}, and {refusal}", shown(&later.name)))
+        }
+        _ => refusal,
+    }
+}
+
 /// The name that the snapshot of a stream has or gets here. If another one has its name, its time is added.
 pub fn name_of_goal(copy: &DirectorySnapshots, header: &Header) -> Result<Vec<u8>> {
     if let Some(received) = copy.identified(header.goal) {
@@ -188,8 +199,10 @@ pub fn lost_history(copy: &DirectorySnapshots) -> Option<Error> {
     let mirror = copy.state.mirrors.iter().find(|it| it.role == MirrorRole::Copy)?;
     let latest = shown(&copy.numbered(mirror.latest?)?.name);
     Some(refused(format!(
-        "it is not empty, and has no snapshot in common with the source, as after a restore of masters. Its last copy, \
-         {latest}, may be newer than the source, so compare the two. If the copy is the better side, type `cairn mirror \
-         promote` for it, and exchange the sides. Only for the round from the better side, add --discard-changes"
+        "it is not empty, and has no snapshot in common with the source. It is the copy of {}. If that is the \
+         source that you have named, masters were probably restored, and the last copy, {latest}, may be newer than the \
+         source. Mount both, and compare them. If the copy is the better side, type `cairn mirror promote` for it, and \
+         exchange the sides. Only for the round from the better side, add --discard-changes",
+        shown(mirror.peer_name.as_bytes())
     )))
 }

@@ -4,7 +4,7 @@ use super::receiver::{Receiver, drop_leftovers};
 use super::rollback::Rollback;
 use super::{Outcome, Received, changed_paths, is_watched, require_unchanged, stop_receiver};
 use crate::decisions::roles::record_promotion;
-use crate::decisions::start::{Keep, has_only_received};
+use crate::decisions::start::{Keep, has_only_received, warn_of_older};
 use crate::directory::Directory;
 use crate::error::{Error, Result, refused, require};
 use common::wire::client_master::snapshots::{
@@ -32,7 +32,7 @@ pub async fn require_reached(
         {
             return_to(directory, snapshot, true).await.map(Some)
         }
-        compared => compared.map(|()| None),
+        compared => compared.map(|()| None).map_err(|error| warn_of_older(error, &seen, snapshot.taken_ns)),
     }
 }
 
@@ -151,9 +151,14 @@ async fn require_whole(directory: &Directory, seen: &DirectorySnapshots) -> Resu
     let Some(transfer) = seen.state.transfer else { return Ok(()) };
     let base = transfer.base.and_then(|number| seen.numbered(number));
     let Some(paths) = changed_paths(directory, base).await? else { return Ok(()) };
+    let way_back = if seen.state.is_copy() {
+        "return to the last complete snapshot with `cairn mirror promote`"
+    } else {
+        "undo it by `cairn snapshot rollback` to the snapshot from before it"
+    };
     Err(refused(format!(
         "a transfer or a rollback has not ended, so files may be missing or incomplete ({paths}); type its command \
-         again, or return to the last complete snapshot with `cairn mirror promote`. --force keeps the files as they are"
+         again, or {way_back}. --force keeps the files as they are"
     )))
 }
 

@@ -7,7 +7,7 @@ use super::restored_data;
 use super::steps::Target;
 use crate::decisions::start::{Keep, UNDONE_GOAL, UNDONE_SNAPSHOT};
 use crate::directory::Directory;
-use crate::error::{At, Error, Result};
+use crate::error::{At, Error, Result, require};
 use crate::record::{Record, shown};
 use crate::send::{FILES_AHEAD, LIVE, Versions};
 use common::Code;
@@ -42,6 +42,7 @@ impl Rollback {
         keep: Keep,
     ) -> Result<Rollback> {
         let mut rollback = Rollback { base, keeps_state: keep != Keep::Never, copied_bytes: 0 };
+        rollback.refuse_inner_snapshots(directory).await.at(|| NOT_BEGUN)?;
         let Some(number) = rollback.number() else { return Ok(rollback) };
         let mut records = Versions { base: Some(LIVE), goal: Some(number) }.records_with_clones(directory);
         while let Some(record) = records.try_next().await.at(|| NOT_BEGUN)? {
@@ -72,6 +73,22 @@ impl Rollback {
 
     fn number(&self) -> Option<u64> {
         self.base.as_ref().map(|base| base.number)
+    }
+
+    /// A directory with snapshots cannot be removed, and the snapshot of the present state would not keep those.
+    async fn refuse_inner_snapshots(&self, directory: &Directory) -> Result<()> {
+        let check = |Difference { change, file, .. }| async move {
+            require!(
+                change.step != (Step::Remove { is_directory: true })
+                    || directory.client().snapshots_of(file).await?.snapshots.is_empty(),
+                "it would remove {}, which has snapshots; if you have named the right directory, move that one \
+                 elsewhere, or delete its snapshots for good",
+                shown(&change.path)
+            );
+            Ok(())
+        };
+        let all = directory.differences(TreeVersion::Live, self.number().into());
+        all.try_for_each_concurrent(FILES_AHEAD, check).await
     }
 
     async fn check_room(&self, directory: &Directory, freed_bytes: u64) -> Result<()> {
@@ -124,7 +141,7 @@ impl Rollback {
         }
         let (name, present) = receiver.keep_state().await?;
         let stopped =
-            || format!("the rollback has stopped, and the snapshot {} has the state before it", shown(&name));
+            || format!("the rollback has stopped; `cairn snapshot rollback` to {} undoes it", shown(&name));
         let number = self.undo(receiver, present, replaces).await.at(stopped)?;
         Ok((Some(name), number))
     }

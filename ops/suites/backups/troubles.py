@@ -3,7 +3,7 @@
 import errno
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from signal import SIGINT, SIGKILL, SIGTERM
 
 from changes import write_at
@@ -195,7 +195,8 @@ def switch_over(mirror: Mirror) -> None:
     stalled = None if moment == "idle" else mirror.stall()
     if stalled and moment == "cut":
         mirror.cut(stalled)
-    with only_receiver_writes(mirror):
+    # A promotion keeps what an unfinished transfer has brought, since the source may be lost.
+    with nullcontext() if stalled else only_receiver_writes(mirror):
         mirror.promote()
     if stalled and moment == "running":
         require(not mirror.release(stalled).is_ok, "a transfer outlives a promotion")

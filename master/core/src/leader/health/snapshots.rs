@@ -41,7 +41,7 @@ pub(super) fn stopped_transfers(state: &Metadata, view: &LeaderView) -> Option<P
         )
     });
     let remedy = "Type its command again, or start its mirror. Only if the source is lost or the rollback is not \
-                  wanted, `cairn mirror end DIRECTORY` says how to give it up.";
+                  wanted, `cairn mirror end DIRECTORY` gives it up, or says how to.";
     Some(problem(
         CODE,
         Severity::Warning,
