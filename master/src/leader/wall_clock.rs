@@ -9,6 +9,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::Notify;
 
+/// How often a round is asked for while the log waits for the first comparison.
+const URGENT_INTERVAL: Duration = Duration::from_millis(100);
+
 #[derive(Default)]
 pub struct WallClock {
     agreed: Mutex<AgreedClock>,
@@ -36,12 +39,15 @@ impl WallClock {
         self.agreed.lock().is_set()
     }
 
-    /// Asks for a round and waits for it, if this process has not compared the clocks yet.
+    /// Asks for rounds until this process has compared the clocks.
     pub async fn wait_for_comparison(&self) {
-        let settled = self.round_settled.notified();
-        if !self.is_set() {
+        loop {
+            let settled = self.round_settled.notified();
+            if self.is_set() {
+                return;
+            }
             self.round_requested.notify_one();
-            settled.await;
+            let _ = tokio::time::timeout(URGENT_INTERVAL, settled).await;
         }
     }
 
@@ -64,7 +70,7 @@ impl WallClock {
 
     pub fn end_round(&self, is_urgent: bool) {
         self.agreed.lock().end_round(now(), is_urgent);
-        if is_urgent || self.is_set() {
+        if self.is_set() {
             self.round_settled.notify_waiters();
         }
     }

@@ -1,6 +1,7 @@
 //! Keeps the group's records of its masters up to date: their data directories, and their addresses after all
 //! masters have moved. Reads their clocks for `WallClock`, and warns about those that differ.
 
+use crate::leader::wall_clock::uncorrected_ns;
 use crate::raft::peers::identity_mismatch;
 use crate::raft::{RaftNode, members};
 use crate::server::Master;
@@ -55,10 +56,8 @@ pub async fn watch(master: Arc<Master>) {
                     Some(conn) => (conn.clone(), conn.identify(POLL_INTERVAL).await.ok()?),
                     None => peers.dial(*id, POLL_INTERVAL).await.ok()?,
                 };
-                // Masters of early builds do not tell their time.
-                if found.wall_ns != 0 {
-                    clock.on_reading(*id, found.wall_ns);
-                }
+                // Masters of early builds do not tell their time. Their clusters have no rules that delete by it.
+                clock.on_reading(*id, if found.wall_ns == 0 { uncorrected_ns() } else { found.wall_ns });
                 Some((*id, conn, found))
             }
         });

@@ -24,6 +24,8 @@ const JITTER_NS_MAX: u64 = 1_000_000_000;
 const JUMP_NS_MAX: u64 = 24 * 3600 * 1_000_000_000;
 /// How long an administrator has to correct such a jump.
 const PAUSE_AFTER_JUMP: Span = Span::from_ms(3_600_000);
+/// How long the log waits for the clocks of a majority. Raft can work over a link that is too slow for a round.
+const FIRST_READING_WAIT_MAX: Span = Span::from_ms(10_000);
 
 /// Why lifecycle rules and schedules pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +49,10 @@ pub struct AgreedClock {
     agreed_at: Option<Time>,
     disputed_since: Option<Time>,
     jumped_at: Option<Time>,
+    /// The offset before the jumps of the present pause. No stamp is earlier, in case the clocks return.
+    offset_before_jump_ns: i64,
+    /// Since when each round has been urgent.
+    awaited_since: Option<Time>,
 }
 
 impl AgreedClock {
@@ -66,19 +72,24 @@ impl AgreedClock {
         let before = self.agreed_at.and(self.offset_ns).unwrap_or(median);
         let step_ns = before.abs_diff(median);
         if step_ns > JUMP_NS_MAX {
+            if self.recent_jump(now).is_none() {
+                self.offset_before_jump_ns = before;
+            }
             self.jumped_at = Some(now);
         }
         self.offset_ns = Some(if step_ns < JITTER_NS_MAX { median.max(before) } else { median });
         (self.agreed_at, self.disputed_since) = (Some(now), None);
     }
 
-    /// Ends a round. If a log entry waits for it (`is_urgent`), even the answers of a minority give a time.
+    /// Ends a round. It is urgent if a log entry waits for it. After a long wait, even a minority gives a time.
     pub fn end_round(&mut self, now: Time, is_urgent: bool) {
         let is_disputed = self.answers.len() >= self.majority() && self.median_of_majority().is_none();
         if is_disputed {
             self.disputed_since = self.disputed_since.or(Some(now));
         }
-        if self.agreed_at.is_none() && (is_disputed || (is_urgent && !self.is_set())) {
+        self.awaited_since = self.awaited_since.or(Some(now)).filter(|_| is_urgent);
+        let is_overdue = self.awaited_since.is_some_and(|at| now.since(at) >= FIRST_READING_WAIT_MAX);
+        if self.agreed_at.is_none() && (is_disputed || (is_overdue && !self.is_set())) {
             self.offset_ns = self.answers.values().copied().max();
         }
     }
@@ -91,7 +102,8 @@ impl AgreedClock {
     /// The time for stamps, in nanoseconds since 1970. `own_ns` is this master's clock, which may have jumped
     /// since the last round.
     pub fn wall_ns(&self, now: Time, own_ns: i64) -> i64 {
-        let agreed_ns = self.offset_ns.map_or(own_ns, |offset| offset.saturating_add_unsigned(now.0));
+        let offset_ns = self.offset_ns.max(self.recent_jump(now).map(|_| self.offset_before_jump_ns));
+        let agreed_ns = offset_ns.map_or(own_ns, |offset| offset.saturating_add_unsigned(now.0));
         if are_close(own_ns, agreed_ns) || Mutant::OwnClock.on() { own_ns } else { agreed_ns }
     }
 
@@ -103,9 +115,13 @@ impl AgreedClock {
     /// What is wrong with the clocks, and for how many milliseconds it has been. Silence is not their fault.
     pub fn doubt(&self, now: Time) -> Option<(ClockDoubt, u64)> {
         let disputed = self.disputed_since.filter(|_| !self.is_agreed(now));
-        let jumped = self.jumped_at.filter(|at| now.since(*at) < PAUSE_AFTER_JUMP);
+        let jumped = self.recent_jump(now);
         let doubt = if disputed.is_some() { ClockDoubt::Disputed } else { ClockDoubt::Jumped };
         Some((doubt, now.since(disputed.or(jumped)?).ms_up()))
+    }
+
+    fn recent_jump(&self, now: Time) -> Option<Time> {
+        self.jumped_at.filter(|at| now.since(*at) < PAUSE_AFTER_JUMP)
     }
 
     fn is_agreed(&self, now: Time) -> bool {

@@ -236,7 +236,17 @@ impl Metadata {
     /// The scheduled snapshots that are due at this time, in nanoseconds since 1970.
     pub fn due_snapshots(&self, now: i64) -> Vec<(FileId, Interval)> {
         let all = self.retention.plans.keys().flat_map(|directory| Interval::ALL.map(|of| (*directory, of)));
-        all.filter(|(directory, interval)| self.is_snapshot_due(*directory, *interval, now)).collect()
+        // If the clock returns to a period, a second snapshot of it would push an older one out.
+        let exists = |directory, of: Interval| {
+            self.retention.marks.iter().any(|(number, marks)| {
+                let head = &self.snapshots[number].head;
+                marks.interval == Some(of)
+                    && head.root == directory
+                    && of.number_at(head.taken_ns) == of.number_at(now)
+            })
+        };
+        all.filter(|(directory, of)| self.is_snapshot_due(*directory, *of, now) && !exists(*directory, *of))
+            .collect()
     }
 
     fn is_snapshot_due(&self, directory: FileId, interval: Interval, now: i64) -> bool {

@@ -65,8 +65,10 @@ fn late_answers_and_masters_without_a_vote_confirm_nothing() {
         clock.on_reading(at(second), master, wall(second));
     }
     clock.end_round(at(4), true);
+    assert!(!clock.is_set(), "one lost answer leaves the time to a minority");
+    clock.end_round(at(14), true);
     assert!(clock.is_set(), "the log must go on");
-    assert_eq!(clock.confirmed_ns(at(4), wall(4)), None);
+    assert_eq!(clock.confirmed_ns(at(14), wall(14)), None);
 }
 
 #[test]
@@ -88,7 +90,7 @@ fn nothing_is_deleted_for_an_hour_after_all_clocks_have_jumped() {
         for (second, is_paused) in [(1, true), (3600, true), (3601, false)] {
             round(&mut clock, second, voters, &[jump_s; 3]);
             let (now, own_ns) = (at(second), wall(second + jump_s));
-            assert_eq!(clock.wall_ns(now, own_ns), own_ns);
+            assert_eq!(clock.wall_ns(now, own_ns), if is_paused { own_ns.max(wall(second)) } else { own_ns });
             assert_eq!(clock.confirmed_ns(now, own_ns).is_none(), is_paused);
             assert_eq!(matches!(clock.doubt(now), Some((ClockDoubt::Jumped, _))), is_paused);
         }

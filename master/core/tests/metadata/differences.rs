@@ -238,6 +238,7 @@ fn a_schedule_deletes_only_its_own_snapshots_that_are_not_held() {
     let names =
         Vec::from_iter(all_snapshots(&d).snapshots.iter().map(|it| it.name.escape_ascii().to_string()));
     assert_eq!(names, ["hourly-by-hand", "hourly-21", "daily-24", "hourly-25", "hourly-26"]);
+    assert!(d.state.due_snapshots(25 * HOUR_NS).is_empty(), "a clock that goes back repeats an hour");
 }
 
 #[test]
