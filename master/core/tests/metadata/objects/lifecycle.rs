@@ -267,7 +267,7 @@ fn at_the_limit_of_buckets_only_rules_without_effect_make_room() {
 fn survivors_of_a_wrong_clock(ahead_ns: i64) -> [bool; 2] {
     let (mut o, clocks) = (Objects::new(), [0, ahead_ns, 0].map(|ns| 100 * DAY_NS + ns));
     o.set_rules(vec![rule(Expiration::AfterDays(30), below(""))]).unwrap();
-    let change = Box::new(SnapshotChange::Schedule(Schedule([2, 0, 0])));
+    let change = Box::new(SnapshotChange::Schedule(Schedule([1, 0, 0])));
     o.other(Mutation::ManageSnapshots { path: "/b".into(), change });
     for (name, own_ns) in ["first", "second", "third"].into_iter().zip(clocks) {
         let mut clock = AgreedClock::default();
