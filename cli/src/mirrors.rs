@@ -166,7 +166,8 @@ async fn run_rounds(
     json: bool,
 ) -> mirror::Result<()> {
     loop {
-        let (began, meter) = (Instant::now(), Meter::new());
+        let began = Instant::now();
+        let meter = Meter::new();
         let round = meter.show_during(pair.round(args.every, args.discard_changes, meter.progress())).await?;
         *unrecorded = None;
         meter.print(&round.received, json);

@@ -31,9 +31,11 @@ pub async fn status(client: Client, dir: Option<OsString>, json: bool) -> Result
 
 fn print_status(status: &MirrorStatus, diverged: &[SnapshotInfo], json: bool) {
     let MirrorStatus { path, mirror, latest, age_ms, is_unfinished, .. } = status;
-    let (dir, peer_name, latest) =
-        (printable(path), printable(mirror.peer_name.as_bytes()), latest.as_deref().map(printable));
-    let (role, peer) = (mirror.role.name(), mirror.peer.to_string());
+    let dir = printable(path);
+    let peer_name = printable(mirror.peer_name.as_bytes());
+    let latest = latest.as_deref().map(printable);
+    let role = mirror.role.name();
+    let peer = mirror.peer.to_string();
     let diverged = diverged.iter().filter(|snapshot| snapshot.path == *path);
     if json {
         let diverged = Vec::from_iter(diverged.map(|snapshot| printable(&snapshot.name)));

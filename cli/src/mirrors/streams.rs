@@ -100,7 +100,8 @@ pub async fn send(client: Client, args: Send) -> Result<()> {
              before the restore; begin a new chain with a full stream"
         ));
     }
-    let (meter, mut writer) = (Meter::new(), FrameWriter::new(output.try_clone().await?));
+    let meter = Meter::new();
+    let mut writer = FrameWriter::new(output.try_clone().await?);
     let stream = mirror::send(&directory, from).await.with_context(|| printable(&path))?;
     let header = stream.header.clone();
     let written = meter.show_during(stream.counted(meter.progress()).write(&mut writer));

@@ -78,11 +78,14 @@ impl ExpiryWarning {
             return;
         }
         for dir in directories_above(path) {
-            let (key, mut rules) = (&path[dir.len()..], self.rules.get(dir).into_iter().flatten());
+            let key = &path[dir.len()..];
+            let mut rules = self.rules.get(dir).into_iter().flatten();
             if let Some(rule) = rules.find(|rule| rule.expires(key, length, mtime_ns, now_ns() + SOON_NS))
                 && names_of_key(key).is_ok()
             {
-                let (path, bucket, id) = (printable(path), printable(without_slash(dir)), &rule.id);
+                let path = printable(path);
+                let bucket = printable(without_slash(dir));
+                let id = &rule.id;
                 let when =
                     if rule.expires(key, length, mtime_ns, now_ns()) { "at once" } else { "within a day" };
                 notice(format_args!(

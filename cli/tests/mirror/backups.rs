@@ -99,7 +99,9 @@ fn a_rollback_checks_quotas_first_and_brings_back_the_settings_of_a_directory() 
     assert_eq!([run(&c, "ls /a"), run(&c, "ls /a/.snapshot")], ["new/\n", "1/\n"]);
 
     run(&c, "admin quota /a --bytes 1GiB");
-    assert!(printed(&c.cairn(&["snapshot", "rollback", "/a", "1"])).contains("made anew: d;"));
+    assert!(
+        printed(&c.cairn(&["snapshot", "rollback", "/a", "1"])).contains("recreated these directories: d;")
+    );
     assert_equal(&whole, &list(&c, "/a"), "after the rollback");
     assert_eq!(run(&c, "admin policy /a/d"), settings);
     assert!(run(&c, "admin quota").contains("/a/d"));

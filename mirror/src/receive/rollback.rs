@@ -162,8 +162,8 @@ impl Rollback {
             first_paths(versions.changes(directory), |it| it.step == Step::MakeDirectory).await?
         {
             directory.tell(&format!(
-                "these directories were made anew: {paths}; check their quotas and policies, and set their lifecycle \
-                 rules, schedules and limited clients again"
+                "the rollback has recreated these directories: {paths}; check their quotas and policies, and set their \
+                 lifecycle rules, schedules and limited clients again"
             ));
         }
         let new = receiver.take_checked_snapshot(Some(present), tally).await?;

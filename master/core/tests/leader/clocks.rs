@@ -89,7 +89,8 @@ fn nothing_is_deleted_for_an_hour_after_all_clocks_have_jumped() {
         round(&mut clock, 0, voters, &[0; 3]);
         for (second, is_paused) in [(1, true), (3600, true), (3601, false)] {
             round(&mut clock, second, voters, &[jump_s; 3]);
-            let (now, own_ns) = (at(second), wall(second + jump_s));
+            let now = at(second);
+            let own_ns = wall(second + jump_s);
             assert_eq!(clock.wall_ns(now, own_ns), if is_paused { own_ns.max(wall(second)) } else { own_ns });
             assert_eq!(clock.confirmed_ns(now, own_ns).is_none(), is_paused);
             assert_eq!(matches!(clock.doubt(now), Some((ClockDoubt::Jumped, _))), is_paused);
