@@ -1,7 +1,7 @@
 //! What `send`, `receive` and a rollback report is what they have done.
 
 use crate::listing::assert_equal;
-use crate::streams::{assert_fails, list, receive, send, write};
+use crate::streams::{assert_fails, list, receive, send, write, write_secretly};
 use crate::support::files::seeded;
 use crate::support::test_cluster::TestCluster;
 use crate::{printed, refused, run};
@@ -50,6 +50,27 @@ fn a_stream_that_was_received_before_restores_the_directory_or_fails() {
         assert_eq!(receive(&c, dir, &stream).unwrap(), "1: already received\n");
     }
     assert_eq!(run(&c, "mirror status").matches("/.snapshot/diverged-").count(), 2);
+}
+
+/// A file without a content tag gets its ETag from its version. An ETag that was the same at both sites could
+/// only come from the length and the modification time, and would miss the write of this test.
+#[test]
+fn the_etag_of_a_plain_file_at_a_copy_changes_exactly_when_the_file_does() {
+    let c = TestCluster::smallest();
+    let bucket = c.client.bucket(b"/b");
+    let info = |key: &str| c.runtime.block_on(bucket.stat(key.as_bytes())).unwrap().info;
+    write(&c, "/a/kept", "data");
+    write(&c, "/a/changed", "data");
+    receive(&c, "/b", &send(&c, "1", None)).unwrap();
+    let kept = info("kept");
+    let before = info("changed");
+
+    write_secretly(&c, "/a/changed");
+    receive(&c, "/b", &send(&c, "2", Some("1"))).unwrap();
+    let after = info("changed");
+    assert_eq!((after.tag, after.mtime_ns, after.version.length), (None, before.mtime_ns, 4));
+    assert_ne!(after.version, before.version);
+    assert_eq!(info("kept"), kept);
 }
 
 #[test]

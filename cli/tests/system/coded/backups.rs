@@ -7,6 +7,7 @@ use crate::support::files::seeded;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;
 use client::Client;
+use common::Feature;
 use ops::cluster::{Spec, signal};
 use ops::erasure;
 use serde_json::{Value, json};
@@ -113,12 +114,11 @@ fn files_are_whole_after_a_recovery_from_after_their_conversion() {
     recover_from_backup(Taken::After);
 }
 
-/// With two of four servers drained, an overwritten chunk gets only two replicas. Before
-/// `Feature::NeedlessCopies` its old strips then stay, as they still do on stores that miss their deletion.
-#[test]
-fn a_recovery_lists_a_file_whose_strips_were_overwritten_on_stores_that_are_lost() {
+/// With two of four servers drained, an overwritten chunk gets only two replicas. Both are lost with the master.
+/// Returns what the recovery reports.
+fn recover_without_the_overwrite(rules: u16) -> Value {
     let mut c = TestCluster::start_prepared(&cairn(), Spec::small(1, 4), |cluster| {
-        let (config, rules) = (cluster.config_path("m1"), common::Feature::NeedlessCopies.version() - 1);
+        let config = cluster.config_path("m1");
         let others = std::fs::read_to_string(&config).unwrap();
         std::fs::write(config, format!("rules = {rules}\n{others}")).unwrap();
     });
@@ -147,7 +147,19 @@ fn a_recovery_lists_a_file_whose_strips_were_overwritten_on_stores_that_are_lost
     }
     let out = recover.output().unwrap();
     let said = String::from_utf8(out.stdout).unwrap();
-    let done: Value = serde_json::from_str(said.lines().last().unwrap_or_default())
-        .unwrap_or_else(|_| panic!("{said}{}", String::from_utf8_lossy(&out.stderr)));
+    serde_json::from_str(said.lines().last().unwrap_or_default())
+        .unwrap_or_else(|_| panic!("{said}{}", String::from_utf8_lossy(&out.stderr)))
+}
+
+/// Before `Feature::NeedlessCopies` the old strips stay, as they still do on stores that miss their deletion.
+#[test]
+fn a_recovery_lists_a_file_whose_strips_were_overwritten_on_stores_that_are_lost() {
+    let done = recover_without_the_overwrite(Feature::NeedlessCopies.version() - 1);
     assert_eq!(json!([done["outdated"], done["missing"]]), json!([["/f"], ["/f"]]), "{done}");
+}
+
+#[test]
+fn a_recovery_lists_a_file_whose_overwritten_strips_are_being_deleted() {
+    let done = recover_without_the_overwrite(Feature::NeedlessCopies.version());
+    assert_eq!(done["missing"], json!(["/f"]), "{done}");
 }
