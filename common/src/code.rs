@@ -55,7 +55,7 @@ codes! {
     NotInTrash = 29, "nothing in the trash matches";
     QuotaExceeded = 30, "the quota is used up";
     ReadOnly = 31, "snapshots are read-only, and so is a copy until `cairn mirror promote`";
-    HasSnapshots = 32, "it has snapshots; delete them first (`cairn snapshot delete`)";
+    HasSnapshots = 32, "it has snapshots (`cairn snapshot list`), whose data may be nowhere else; save each to a new file with `cairn send` before `cairn snapshot delete`, which is final";
     TooManySnapshots = 33, "the cluster has the maximum number of snapshots";
     TooManyLinks = 34, "the file has the maximum number of hard links";
     NoSuchAttribute = 35, "it has no extended attribute of this name";

@@ -81,8 +81,8 @@ impl Rollback {
             require!(
                 change.step != (Step::Remove { is_directory: true })
                     || directory.client().snapshots_of(file).await?.snapshots.is_empty(),
-                "it would remove {}, which has snapshots; if you have named the right directory, move that one \
-                 elsewhere, or delete its snapshots for good",
+                "it would remove {}, which has snapshots (`cairn snapshot list`) that nothing else keeps; if the command is \
+                 right, save each to a new file with `cairn send` before `cairn snapshot delete`, which is final",
                 shown(&change.path)
             );
             Ok(())
