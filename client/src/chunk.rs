@@ -4,6 +4,7 @@
 //! The time limits in this folder are those for a local network. They grow with the round trip to the store,
 //! which includes the delay of a slow link.
 
+mod configs;
 pub(crate) mod connections;
 pub(crate) mod control;
 pub(crate) mod direct_read;
@@ -22,6 +23,7 @@ use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::{ChunkConfig, StoreInfo};
 use common::{ChunkHandle, Code, Refusal, StoreId};
 use common_net::{Conn, Frame, NetError, Patience, Payload, Progress};
+use configs::SharedConfigs;
 use connections::{ConnClass, StoreConns, is_far};
 use direct_read::LocalStores;
 use futures::FutureExt;
@@ -98,6 +100,7 @@ pub(crate) struct ChunkIo {
     masters: Arc<Masters>,
     conns: StoreConns,
     store_table: StoreTableCopy,
+    configs: SharedConfigs,
     writer: WriterIdentity,
     hedge_delay: Mutex<HedgeDelay>,
     retries: AtomicU64,
@@ -115,6 +118,7 @@ impl ChunkIo {
         ChunkIo {
             conns: StoreConns::new(introduction, certificate, masters.group().distances().clone()),
             store_table: StoreTableCopy::default(),
+            configs: SharedConfigs::default(),
             config,
             masters,
             writer: WriterIdentity::new(),
@@ -200,18 +204,24 @@ impl ChunkIo {
             if silent && snapshot > 0 && answer.is_ok() {
                 answer = self.masters.ask_until(&MasterRequest::Config { handle, snapshot }, deadline).await;
             }
-            match answer {
+            let answer = match answer {
                 Ok(MasterReply::Config(now)) => {
                     let sealed = config.sealed.or(now.sealed);
-                    *config = ChunkConfig { sealed, ..now };
+                    *config = ChunkConfig { sealed, ..now.clone() };
+                    Some(now)
                 }
                 Ok(_) => return Err(Error::Unexpected("config")),
                 // Too few replicas are live. They may return before the deadline.
-                Err(Error::Refused(r)) if r.code == Code::Frozen => {}
+                Err(Error::Refused(r)) if r.code == Code::Frozen => None,
                 Err(e) => return Err(e),
-            }
+            };
+
             if config.members.iter().any(|m| self.conns.rack(*m).is_none()) || silent {
                 self.refresh_addresses().await?;
+            }
+            // Other readers get the answer only now that the addresses of its stores are known.
+            if let Some(answer) = answer {
+                self.configs.newest().record(handle, snapshot, answer);
             }
             if silent && config.primary == before {
                 self.conns.reconnect_soon(self.masters.cluster(), before);

@@ -53,6 +53,8 @@ impl ChunkIo {
             if config.handle == ChunkHandle::HOLE {
                 continue;
             }
+            let newer = self.configs.newest().for_read(config, 0, span.offset + span.len);
+            let config = newer.as_ref().unwrap_or(config);
             let order = self.direct_read_order(config, span.offset, 0);
             if !self.locate_chunk_range(config, &order, span.offset, span.len as u32).await {
                 return false;

@@ -28,6 +28,8 @@ const READ_TIMEOUTS: Patience =
 const LARGE_READ_BYTES: u32 = INLINE_BYTES_MAX as u32;
 /// How long a large read that makes progress goes without a hedged request.
 const LARGE_READ_HEDGE_DELAY: Duration = Duration::from_millis(1000);
+/// How long a read waits for another one that is asking the masters about the same chunk.
+const SHARED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) struct ReadFailure {
     /// The refusal's code, if a store has refused the read.
@@ -119,7 +121,9 @@ impl ChunkIo {
     ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
         Box::pin(async move {
             let deadline = self.masters.deadline();
-            let mut config = config.clone();
+            let end = offset + u64::from(len);
+            let newer_than = |known: &ChunkConfig| self.configs.newest().for_read(known, snapshot, end);
+            let mut config = newer_than(config).unwrap_or_else(|| config.clone());
             let mut backoff = Backoff::until(deadline);
             let mut tries = 0;
             loop {
@@ -139,10 +143,21 @@ impl ChunkIo {
                     return Err(Error::Unreadable { what: config.handle.to_string(), last });
                 }
                 self.retries.fetch_add(1, Ordering::Relaxed);
+
+                let limit = self.conns.round_trip(&order).for_reply(SHARED_LOOKUP_TIMEOUT);
+                let lookup = self.configs.begin_or_wait(config.handle, snapshot, limit).await;
+                if let Some(newer) = newer_than(&config) {
+                    config = newer;
+                    continue;
+                }
+
+                let tried = (config.handle, config.epoch);
                 // Replicas may be waiting for the primary's commit point, so report the primary as
                 // unresponsive on every second attempt. The masters replace it only if it is really down.
                 let known = config.sealed.take();
                 self.refresh_config(&mut config, snapshot, tries % 2 == 1, deadline).await?;
+                drop(lookup);
+
                 let left = config.sealed.map(|sealed| sealed.saturating_sub(offset));
                 match left.filter(|left| *left < len.into()) {
                     None => {}
@@ -156,6 +171,10 @@ impl ChunkIo {
                     Some(left) => len = left as u32,
                 }
                 config.sealed = known.or(config.sealed);
+                if config.handle != tried.0 || config.epoch > tried.1 {
+                    continue;
+                }
+
                 // No replica has answered. The servers may have restarted with other addresses.
                 self.refresh_addresses().await?;
                 order.iter().for_each(|store| self.conns.reconnect_soon(self.masters.cluster(), *store));
@@ -304,3 +323,6 @@ pub(crate) fn verified_data(pieces: &[Piece], payload: Bytes, len: u32) -> Optio
     }
     (rest.is_empty() && total <= len).then_some(out)
 }
+
+#[cfg(test)]
+mod tests;
