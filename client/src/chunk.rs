@@ -17,7 +17,7 @@ pub(crate) mod writer;
 use crate::masters::store_table::StoreTableCopy;
 use crate::masters::{Masters, unpack};
 use crate::{Config, Error, Result};
-use client_core::{HedgeDelay, RetryAction, Timeout, retry_action};
+use client_core::{HedgeBudget, HedgeDelay, RetryAction, Timeout, retry_action};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply, LimitedRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::{ChunkConfig, StoreInfo};
@@ -103,6 +103,7 @@ pub(crate) struct ChunkIo {
     configs: SharedConfigs,
     writer: WriterIdentity,
     hedge_delay: Mutex<HedgeDelay>,
+    hedge_budget: Mutex<HedgeBudget>,
     retries: AtomicU64,
     hedged_reads: AtomicU64,
     /// Timeout for sending data along a chain of stores.
@@ -123,6 +124,7 @@ impl ChunkIo {
             masters,
             writer: WriterIdentity::new(),
             hedge_delay: Mutex::default(),
+            hedge_budget: Mutex::default(),
             retries: AtomicU64::new(0),
             hedged_reads: AtomicU64::new(0),
             push_timeout: Mutex::new(Timeout::new(PUSH_STALL_MS)),

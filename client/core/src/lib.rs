@@ -18,7 +18,7 @@ pub mod strip_choice;
 mod timeout;
 pub mod write_behind;
 
-pub use hedge::HedgeDelay;
+pub use hedge::{HedgeBudget, HedgeDelay};
 pub use in_flight_limit::InFlightLimit;
 pub use layout::{ChunkRange, Layout};
 pub use newest_configs::NewestConfigs;

@@ -20,9 +20,11 @@ impl Outages {
         self.0.remove(&store);
     }
 
-    /// Moves the stores that are down to the end. They stay in the order, since all others may fail, too.
-    pub fn put_last(&self, order: &mut [StoreId], now: Time) {
-        order.sort_by_key(|store| self.0.get(store).is_some_and(|at| now.since(*at) < OUTAGE_TTL));
+    /// Moves the silent stores to the end, and those that are down behind them. They stay in the order, since all
+    /// others may fail, too.
+    pub fn put_last(&self, order: &mut [StoreId], now: Time, is_silent: impl Fn(StoreId) -> bool) {
+        let is_down = |store: &StoreId| self.0.get(store).is_some_and(|at| now.since(*at) < OUTAGE_TTL);
+        order.sort_by_cached_key(|store| (is_down(store), is_silent(*store)));
     }
 }
 
@@ -34,7 +36,7 @@ mod tests {
     fn a_store_that_is_down_is_asked_last_until_it_may_be_back() {
         let order = |outages: &Outages, now| {
             let mut order = [3, 1, 2].map(StoreId);
-            outages.put_last(&mut order, now);
+            outages.put_last(&mut order, now, |_| false);
             order.map(|store| store.0)
         };
         let (mut outages, now) = (Outages::default(), Time(7));
@@ -42,5 +44,14 @@ mod tests {
         assert_eq!([order(&outages, now), order(&outages, now + OUTAGE_TTL)], [[1, 2, 3], [3, 1, 2]]);
         outages.on_connected(StoreId(3));
         assert_eq!(order(&outages, now), [3, 1, 2]);
+    }
+
+    #[test]
+    fn a_silent_store_is_asked_only_before_those_that_are_down() {
+        let mut outages = Outages::default();
+        outages.on_connect_failed(StoreId(1), Time(7));
+        let mut order = [1, 2, 4, 3].map(StoreId);
+        outages.put_last(&mut order, Time(7), |store| store == StoreId(2));
+        assert_eq!(order, [4, 3, 2, 1].map(StoreId));
     }
 }

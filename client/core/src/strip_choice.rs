@@ -15,14 +15,8 @@ pub const HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
 /// The stores of a coded chunk in the order in which they are asked; `None` if the chunk has replicas.
 ///
 /// The store that holds the middle of the range comes first, whatever its rack and load. The other stores,
-/// which must fetch or decode the data, follow in round-robin order. Unresponsive stores come last.
-pub fn store_order(
-    config: &ChunkConfig,
-    offset: u64,
-    len: u32,
-    attempt: usize,
-    is_silent: impl Fn(StoreId) -> bool,
-) -> Option<Vec<StoreId>> {
+/// which must fetch or decode the data, follow in round-robin order.
+pub fn store_order(config: &ChunkConfig, offset: u64, len: u32, attempt: usize) -> Option<Vec<StoreId>> {
     let code = config.code()?;
     // Only an estimate: the strips of a truncated chunk are longer.
     let strip_bytes = code.strip_bytes(config.sealed?.try_into().ok()?).max(1);
@@ -31,7 +25,6 @@ pub fn store_order(
     let first = others.remove((position as usize).min(code.data() - 1));
     let mut order = round_robin(config.handle, &others, offset, PIECE_BYTES_MAX as u64, attempt);
     order.insert(0, first);
-    order.sort_by_cached_key(|store| is_silent(*store));
     Some(order)
 }
 
@@ -51,7 +44,7 @@ mod tests {
     }
 
     fn first(config: &ChunkConfig, offset: u64, len: u32) -> StoreId {
-        store_order(config, offset, len, 0, |_| false).unwrap()[0]
+        store_order(config, offset, len, 0).unwrap()[0]
     }
 
     #[test]
@@ -72,15 +65,15 @@ mod tests {
         let mut firsts = BTreeSet::new();
         for fragment in 0..5 {
             let offset = fragment * PIECE_BYTES_MAX as u64;
-            let order = store_order(&coded(64 * MIB), offset, 4096, 0, |store| store == StoreId(10)).unwrap();
-            assert_eq!((order.iter().collect::<BTreeSet<_>>().len(), order[5]), (6, StoreId(10)));
-            firsts.insert(order[0]);
+            let order = store_order(&coded(64 * MIB), offset, 4096, 0).unwrap();
+            assert_eq!((order.iter().collect::<BTreeSet<_>>().len(), order[0]), (6, StoreId(10)));
+            firsts.insert(order[1]);
         }
         assert_eq!(firsts.len(), 5);
     }
 
     #[test]
     fn replicas_have_no_such_order() {
-        assert_eq!(store_order(&ChunkConfig { wait_ms: 0, ..coded(MIB) }, 0, 1, 0, |_| false), None);
+        assert_eq!(store_order(&ChunkConfig { wait_ms: 0, ..coded(MIB) }, 0, 1, 0), None);
     }
 }

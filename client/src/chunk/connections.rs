@@ -82,8 +82,12 @@ pub(crate) fn is_far(round_trip: RoundTrip) -> bool {
 
 /// Whether requests have waited on a connection for too long without the arrival of any data.
 fn is_silent(conn: &Conn) -> bool {
+    is_silent_for(conn, SILENCE_TIMEOUT)
+}
+
+fn is_silent_for(conn: &Conn, limit: Duration) -> bool {
     let silent_for = conn.silent_for();
-    silent_for >= SILENCE_TIMEOUT && silent_for >= conn.round_trip().for_transfer(SILENCE_TIMEOUT)
+    silent_for >= limit && silent_for >= conn.round_trip().for_transfer(limit)
 }
 
 impl StoreConns {
@@ -132,9 +136,12 @@ impl StoreConns {
         all.min_by_key(|round_trip| round_trip.time()).unwrap_or_default()
     }
 
-    /// Moves the stores to which the client has just failed to connect to the end of `order`.
-    pub fn put_down_stores_last(&self, order: &mut [StoreId]) {
-        self.outages.lock().expect("never poisoned").put_last(order, boot_time());
+    /// Moves stores to the end of `order` if the client has just failed to connect to them, or if requests have
+    /// waited for them for `patience` without the arrival of any data.
+    pub fn put_unresponsive_last(&self, order: &mut [StoreId], patience: Duration) {
+        let is_late = |conn: &Conn| is_silent_for(conn, patience);
+        let is_silent = |store| self.peek(store, ConnClass::Bulk, is_late) == Some(true);
+        self.outages.lock().expect("never poisoned").put_last(order, boot_time(), is_silent);
     }
 
     /// Records that a chain with this store is broken.
@@ -175,12 +182,6 @@ impl StoreConns {
     /// Number of unanswered requests on the connection to a store.
     pub fn pending_requests(&self, store: StoreId, class: ConnClass) -> usize {
         self.peek(store, class, Conn::waiting).unwrap_or(0)
-    }
-
-    /// Whether requests have waited for a store for this time without the arrival of any data.
-    pub fn is_stalled(&self, store: StoreId, class: ConnClass, after: Duration) -> bool {
-        let is_late = |conn: &Conn| conn.silent_for() > conn.round_trip().for_transfer(after);
-        self.peek(store, class, is_late) == Some(true)
     }
 
     pub fn has_received(&self, store: StoreId, class: ConnClass, within: Duration) -> bool {

@@ -134,7 +134,7 @@ impl ChunkIo {
                     }
                 }
                 let mut order = self.remote_read_order(&config, offset, len, tries);
-                self.conns.put_down_stores_last(&mut order);
+                self.conns.put_unresponsive_last(&mut order, self.hedge_after(&config));
                 let last = match self.read_hedged(&config, &order, offset, len).await {
                     Ok(data) => return Ok(data),
                     Err(failure) => failure,
@@ -190,8 +190,7 @@ impl ChunkIo {
     }
 
     fn remote_read_order(&self, config: &ChunkConfig, offset: u64, len: u32, tries: usize) -> Vec<StoreId> {
-        let is_late = |store| self.conns.is_stalled(store, ConnClass::Bulk, self.hedge_after(config));
-        if let Some(order) = strip_choice::store_order(config, offset, len, tries, is_late) {
+        if let Some(order) = strip_choice::store_order(config, offset, len, tries) {
             return order;
         }
         let order = round_robin(config.handle, &config.members, offset, PIECE_BYTES_MAX as u64, tries);
@@ -207,7 +206,8 @@ impl ChunkIo {
         order
     }
 
-    /// Reads from the replicas in `order`, moving on whenever a replica refuses, is unreachable, or is slow.
+    /// Reads from the replicas in `order`. Moves on whenever a replica refuses or is unreachable, and within the
+    /// budget for hedges also if it is slow.
     async fn read_hedged(
         &self,
         config: &ChunkConfig,
@@ -215,30 +215,38 @@ impl ChunkIo {
         offset: u64,
         len: u32,
     ) -> std::result::Result<Vec<Bytes>, String> {
-        let mut in_flight = FuturesUnordered::new();
-        let mut rest = order.iter();
-        let mut last = ReadFailure::new("no replica is known");
-        let mut asked = None;
+        let ask = |index: usize| async move {
+            let sent = Instant::now();
+            let answer = self.read_from(config, order[index], offset, len).await;
+            (index, sent.elapsed(), answer)
+        };
         let began = Instant::now();
-        let mut asked_at = began;
         let hedge_after = self.hedge_after(config);
+        let mut in_flight = FuturesUnordered::new();
+        let mut last = ReadFailure::new("no replica is known");
+        let mut asked = 0;
+        let mut asked_at = began;
+        let mut hedges = 0;
         let mut wait = hedge_after;
         loop {
-            if in_flight.is_empty() {
-                (asked, asked_at, wait) = (rest.next(), Instant::now(), hedge_after);
-                match asked {
-                    Some(store) => in_flight.push(self.read_from(config, *store, offset, len)),
-                    None => return Err(last.why),
-                }
+            // A request that replaces a failed one adds no load, and so costs nothing.
+            if in_flight.len() <= hedges && asked < order.len() {
+                in_flight.push(ask(asked));
+                asked += 1;
+                asked_at = Instant::now();
+                wait = hedge_after;
             }
-            match tokio::time::timeout(wait, in_flight.next()).await {
-                Ok(Some(Ok(data))) => {
-                    let us = began.elapsed().as_micros() as u64;
-                    self.hedge_delay.lock().expect("never poisoned").record_latency(us);
+
+            let next = in_flight.next();
+            let ended =
+                if asked < order.len() { tokio::time::timeout(wait, next).await } else { Ok(next.await) };
+            match ended {
+                Ok(Some((index, took, Ok(data)))) => {
+                    self.record_answer(began, took, &order[..index], hedges);
                     return Ok(data);
                 }
-                Ok(Some(Err(failure))) => last.merge(failure),
-                Ok(None) => {}
+                Ok(Some((_, _, Err(failure)))) => last.merge(failure),
+                Ok(None) => return Err(last.why),
                 Err(_) => {
                     let round_trip = self.conns.round_trip(order);
                     let cost = self.masters.group().distances().cost_of_repeating(len);
@@ -246,25 +254,37 @@ impl ChunkIo {
                     let early = quiet.saturating_sub(asked_at.elapsed());
                     // `quiet` shrinks when a slow link falls idle, so it is looked at again soon.
                     wait = if early.is_zero() { hedge_after } else { early.min(hedge_after) };
-                    let comes = |store: &StoreId| self.conns.has_received(*store, ConnClass::Bulk, quiet);
+
                     let may_be_slow = is_far(round_trip)
                         || len > LARGE_READ_BYTES && began.elapsed() < LARGE_READ_HEDGE_DELAY;
-                    if !early.is_zero() || may_be_slow && asked.is_some_and(comes) {
-                        continue;
-                    }
-                    if let Some(store) = rest.next() {
-                        self.hedged_reads.fetch_add(1, Ordering::Relaxed);
-                        (asked, asked_at) = (Some(store), Instant::now());
-                        in_flight.push(self.read_from(config, *store, offset, len));
-                    } else if let Some(answer) = in_flight.next().await {
-                        match answer {
-                            Ok(data) => return Ok(data),
-                            Err(failure) => last.merge(failure),
-                        }
+                    let is_coming =
+                        may_be_slow && self.conns.has_received(order[asked - 1], ConnClass::Bulk, quiet);
+                    if early.is_zero() && !is_coming && self.try_hedge() {
+                        hedges += 1;
                     }
                 }
             }
         }
+    }
+
+    /// Pays for a hedge and counts it, if the budget allows one.
+    fn try_hedge(&self) -> bool {
+        let is_allowed = self.hedge_budget.lock().expect("never poisoned").try_spend();
+        self.hedged_reads.fetch_add(is_allowed.into(), Ordering::Relaxed);
+        is_allowed
+    }
+
+    /// Records the end of a read. `took` is the time of the store that has answered, and `passed` are the stores
+    /// that were asked before it.
+    fn record_answer(&self, began: Instant, took: Duration, passed: &[StoreId], hedges: usize) {
+        let latency = began.elapsed();
+        self.hedge_delay.lock().expect("never poisoned").record_latency(latency.as_micros() as u64);
+
+        // A store may have answered earlier reads just before it stopped.
+        let lately = took.max(latency / 2);
+        let is_silent = |store: &&StoreId| !self.conns.has_received(**store, ConnClass::Bulk, lately);
+        let overtaken = passed.iter().filter(is_silent).take(hedges).count();
+        self.hedge_budget.lock().expect("never poisoned").on_answer(took.as_micros() as u64, overtaken);
     }
 
     /// Reads from one replica. If the store refuses, the error contains the code.

@@ -99,3 +99,14 @@ async fn only_the_first_read_of_a_moved_chunk_is_repeated_and_a_snapshot_keeps_i
     }
     assert_eq!(io.repeated_requests().retries, 2);
 }
+
+#[tokio::test]
+async fn busy_stores_do_not_get_each_read_several_times() {
+    let client = start(Duration::from_millis(300)).await;
+    let io = &client.inner.io;
+    let config = present(CHUNK);
+    let reads = (0..100).map(|offset| io.read_chunk(&config, 0, offset, 1));
+    futures::future::try_join_all(reads).await.unwrap();
+    let hedges = io.repeated_requests().hedged_reads;
+    assert!(hedges <= 32 + 100 / 20, "{hedges} hedges");
+}
