@@ -11,6 +11,7 @@ pub(crate) mod direct_read;
 pub(crate) mod early_read;
 pub(crate) mod locate;
 pub(crate) mod read;
+pub(crate) mod stream_memory;
 pub(crate) mod write;
 pub(crate) mod writer;
 
@@ -31,6 +32,7 @@ use futures::future::BoxFuture;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
+use stream_memory::StreamMemory;
 use tokio::sync::oneshot;
 use write::PUSH_STALL_MS;
 use writer::WriterIdentity;
@@ -101,6 +103,7 @@ pub(crate) struct ChunkIo {
     conns: StoreConns,
     store_table: StoreTableCopy,
     configs: SharedConfigs,
+    stream_memory: StreamMemory,
     writer: WriterIdentity,
     hedge_delay: Mutex<HedgeDelay>,
     hedge_budget: Mutex<HedgeBudget>,
@@ -122,6 +125,7 @@ impl ChunkIo {
             configs: SharedConfigs::default(),
             config,
             masters,
+            stream_memory: StreamMemory::default(),
             writer: WriterIdentity::new(),
             hedge_delay: Mutex::default(),
             hedge_budget: Mutex::default(),
@@ -141,6 +145,10 @@ impl ChunkIo {
     /// The ids under which this client writes.
     pub fn writer(&self) -> &WriterIdentity {
         &self.writer
+    }
+
+    pub fn stream_memory(&self) -> &StreamMemory {
+        &self.stream_memory
     }
 
     pub fn set_before_sending(&self, callback: Box<dyn Fn() + Send + Sync>) {

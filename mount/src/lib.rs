@@ -30,7 +30,7 @@ use std::sync::Arc;
 use tokio::runtime::Runtime;
 
 /// Limits the kernel's concurrent asynchronous requests, such as read-ahead.
-const BACKGROUND_REQUESTS_MAX: u16 = 64;
+const BACKGROUND_REQUESTS_MAX: u16 = 256;
 /// Maximum of data in one read or write request of the kernel, in bytes.
 const REQUEST_BYTES_MAX: u32 = 1024 * 1024;
 

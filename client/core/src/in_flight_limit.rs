@@ -1,103 +1,263 @@
-//! Adapts the number of a stream's reads or writes in flight: enough to fill a fast path, but fewer when
-//! latency rises, since further requests would only queue and delay other traffic. (Brakmo and Peterson, "TCP
-//! Vegas", IEEE JSAC 1995.)
+//! Adapts the bytes that a stream has in flight: twice what its path delivers within the lowest latency. More
+//! would mostly queue, and delay other traffic. But a disk that seeks gets faster with a longer queue, so the
+//! stream tries the double now and then. (Cardwell and others, "BBR", ACM Queue 2016.)
 
+use common::limits::{CHUNK_CLIENT_WINDOW, LOCATED_BYTES_MAX, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
+use common::{Span, Time};
+
+/// The limit ends at what the path delivers in this time, which is well below the time limits of requests.
+const QUEUE_TIME_MAX: Span = Span::from_ms(200);
+/// A distant path holds more than that without any queue. It gets up to this multiple of the lowest limit.
+const DISTANT_FACTOR_MAX: u64 = 3;
+/// A round lasts for a whole window, and for one of these. A shorter one could fall between two seeks.
+const ROUND_TIME_MIN: Span = Span::from_ms(10);
+const ROUND_BYTES_MIN: u64 = LOCATED_BYTES_MAX as u64;
+const ROUNDS_BEFORE_FIRST_PROBE: u32 = 3;
+const ROUNDS_BETWEEN_PROBES: u32 = 7;
+/// The first round of a probe still has answers to requests from before it.
+const PROBE_ROUNDS: u32 = 2;
+
+#[derive(Debug)]
+struct Bounds {
+    /// The size of a full request.
+    request_bytes: u64,
+    /// This many full requests keep one link busy.
+    requests_min: u64,
+    requests_max: u64,
+    /// The limit covers at least this time, for which even a fast path pauses: for a flush, or for a processor.
+    pause: Span,
+}
+
+const WRITES: Bounds = Bounds {
+    request_bytes: WRITE_BYTES_MAX as u64,
+    requests_min: 2,
+    // All files of a client share that window, and one stream must not make the others wait.
+    requests_max: CHUNK_CLIENT_WINDOW / 2,
+    pause: Span::from_ms(25),
+};
+const READS: Bounds = Bounds {
+    request_bytes: PIECE_BYTES_MAX as u64,
+    requests_min: 4,
+    requests_max: 256,
+    pause: Span::from_ms(4),
+};
+
+impl Bounds {
+    /// A small request counts as a quarter of a full one, since it costs a store more than its bytes.
+    fn weight(&self, bytes: u64) -> u64 {
+        bytes.max(self.request_bytes / 4)
+    }
+
+    fn bytes_min(&self) -> u64 {
+        self.requests_min * self.request_bytes
+    }
+}
+
+/// The answers since the limit was last set.
+#[derive(Clone, Debug, Default)]
+struct Round {
+    bytes: u64,
+    answers: u64,
+    latencies_ns: u64,
+    /// The time with a request in flight. Pauses of the program say nothing about the path.
+    busy_ns: u64,
+}
+
+impl Round {
+    fn mean_latency(&self) -> Span {
+        Span(self.latencies_ns / self.answers)
+    }
+
+    /// The bytes that are delivered in `time`. Answers that arrive in a burst have still taken their latency.
+    fn delivered_in(&self, time: Span) -> u64 {
+        self.bytes.saturating_mul(time.0) / self.busy_ns.max(self.mean_latency().0).max(1)
+    }
+}
+
+/// Finds out whether a path gets faster with more in flight than its latency explains.
+#[derive(Clone, Debug)]
+struct Probe {
+    is_running: bool,
+    /// The rounds until the probe ends, or the next one begins.
+    rounds_left: u32,
+    /// The highest rate since the last probe, in bytes per second. Chance would often beat the mean.
+    best_rate: u64,
+    /// The limit that has last proved faster. Each failed probe lowers it, since the path may have changed.
+    proven_bytes: u64,
+}
+
+impl Probe {
+    /// Records the rate of a round under `limit`. Returns the lowest limit for the next round.
+    fn on_round(&mut self, rate: u64, limit: u64) -> u64 {
+        self.rounds_left -= 1;
+        if !self.is_running {
+            self.best_rate = self.best_rate.max(rate);
+            return if self.rounds_left == 0 { self.begin(limit) } else { self.proven_bytes };
+        }
+        if rate.saturating_sub(self.best_rate) > self.best_rate / 10 {
+            self.best_rate = rate;
+            self.proven_bytes = limit;
+            return self.begin(limit);
+        }
+        if self.rounds_left > 0 {
+            return limit;
+        }
+
+        *self = Probe::after(ROUNDS_BETWEEN_PROBES, self.proven_bytes / 8 * 7);
+        self.proven_bytes
+    }
+
+    fn after(rounds_left: u32, proven_bytes: u64) -> Probe {
+        Probe { is_running: false, rounds_left, best_rate: 0, proven_bytes }
+    }
+
+    fn begin(&mut self, limit: u64) -> u64 {
+        self.is_running = true;
+        self.rounds_left = PROBE_ROUNDS;
+        2 * limit
+    }
+}
+
+/// The window of one stream. Each `on_sent` needs an `on_ended` with the same size.
 #[derive(Clone, Debug)]
 pub struct InFlightLimit {
-    limit: usize,
-    /// The minimum limit, which keeps one link busy.
-    min: usize,
-    /// The maximum limit while requests are slow, but do not queue behind each other.
-    max_if_slow: usize,
-    /// A request faster than this is bound by disks, which serve many requests in parallel, and not by a
-    /// shared link. The limit may then grow to `max_if_fast`.
-    fast_latency_ms: u64,
-    max_if_fast: usize,
-    /// Latency of the fastest request so far, taken as the latency without queueing.
-    latency_min_ms: u64,
+    bounds: &'static Bounds,
+    limit_bytes: u64,
+    bytes: u64,
+    requests: u64,
+    round: Round,
+    /// The end of the latest request. Earlier time has been counted as busy or idle.
+    counted_until: Time,
+    /// The lowest mean latency of a round. Single requests can be much faster, if they hit a cache.
+    latency_min: Span,
+    /// The latency of the fastest request, which has not waited behind others on a slow link.
+    fastest: Span,
+    probe: Probe,
 }
 
 impl InFlightLimit {
     /// For writes of at most 1 MiB (`WRITE_BYTES_MAX`).
     pub fn of_writes() -> InFlightLimit {
-        InFlightLimit {
-            limit: 2,
-            min: 2,
-            max_if_slow: 6,
-            fast_latency_ms: 50,
-            max_if_fast: 12,
-            latency_min_ms: u64::MAX,
-        }
+        InFlightLimit::within(&WRITES)
     }
 
     /// For reads of at most 256 KiB (`PIECE_BYTES_MAX`).
     pub fn of_reads() -> InFlightLimit {
+        InFlightLimit::within(&READS)
+    }
+
+    fn within(bounds: &'static Bounds) -> InFlightLimit {
         InFlightLimit {
-            limit: 4,
-            min: 4,
-            max_if_slow: 4,
-            fast_latency_ms: 12,
-            max_if_fast: 8,
-            latency_min_ms: u64::MAX,
+            bounds,
+            limit_bytes: bounds.bytes_min(),
+            bytes: 0,
+            requests: 0,
+            round: Round::default(),
+            counted_until: Time(0),
+            latency_min: Span(u64::MAX),
+            fastest: Span(u64::MAX),
+            probe: Probe::after(ROUNDS_BEFORE_FIRST_PROBE, 0),
         }
     }
 
-    pub fn is_full(&self, in_flight: usize) -> bool {
-        in_flight >= self.limit
+    pub fn is_full(&self) -> bool {
+        self.bytes >= self.limit_bytes || self.requests >= self.bounds.requests_max
     }
 
-    pub fn record_latency(&mut self, ms: u64) {
-        self.latency_min_ms = self.latency_min_ms.min(ms);
-        if ms < self.fast_latency_ms {
-            self.limit = (self.limit + 1).min(self.max_if_fast);
-            return;
+    pub fn on_sent(&mut self, bytes: u64) {
+        self.bytes += self.bounds.weight(bytes);
+        self.requests += 1;
+    }
+
+    pub fn on_ended(&mut self, bytes: u64, began: Time, ended: Time) {
+        let weight = self.bounds.weight(bytes);
+        self.bytes -= weight;
+        self.requests -= 1;
+
+        let latency = ended.since(began);
+        self.fastest = self.fastest.min(latency);
+        self.round.bytes += weight;
+        self.round.answers += 1;
+        self.round.latencies_ns += latency.0;
+        self.round.busy_ns += ended.since(began.max(self.counted_until)).0;
+        self.counted_until = self.counted_until.max(ended);
+
+        let is_long = self.round.bytes >= ROUND_BYTES_MIN || self.round.busy_ns >= ROUND_TIME_MIN.0;
+        if is_long && self.round.bytes >= self.limit_bytes {
+            self.end_round();
         }
-        // Estimate how many of the requests in flight were merely queued.
-        let waited = self.limit as f64 * (1.0 - self.latency_min_ms as f64 / ms as f64);
-        self.limit = match waited {
-            ..0.5 => self.limit + 1,
-            1.5.. => self.limit - 1,
-            _ => self.limit,
-        };
-        self.limit = self.limit.clamp(self.min, self.max_if_slow);
+    }
+
+    fn end_round(&mut self) {
+        let round = std::mem::take(&mut self.round);
+        self.latency_min = self.latency_min.min(round.mean_latency());
+        let needed = round.delivered_in(Span(2 * self.latency_min.0).max(self.bounds.pause));
+        let probed = self.probe.on_round(round.delivered_in(Span::from_ms(1000)), self.limit_bytes);
+
+        let bytes_min = self.bounds.bytes_min();
+        let bytes_max = self.bounds.requests_max * self.bounds.request_bytes;
+        let queue = round.delivered_in(QUEUE_TIME_MAX);
+        let distant = queue.saturating_add(round.delivered_in(self.fastest));
+        let allowed = queue.max(distant.min(DISTANT_FACTOR_MAX * bytes_min));
+        self.limit_bytes = needed.max(probed).min(allowed).clamp(bytes_min, bytes_max);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::VecDeque;
 
-    #[test]
-    fn two_writes_keep_a_link_busy_and_more_only_wait() {
-        let mut window = InFlightLimit::of_writes();
-        assert!(!window.is_full(1) && window.is_full(2));
-        // On a single link, each request takes as long as all requests in flight together.
-        for _ in 0..50 {
-            window.record_latency(100 * window.limit as u64);
-            assert!(window.limit <= 3);
+    /// Sends 3,000 full requests, and returns how many were in flight before each answer, sorted. The path serves
+    /// one at a time, in `service_us` of the number in flight. Its answer then travels for `delay_ms`.
+    fn depths(window: &mut InFlightLimit, delay_ms: u64, service_us: fn(u64) -> u64) -> Vec<u64> {
+        let bytes = window.bounds.request_bytes;
+        let mut now = window.counted_until;
+        let mut served = now;
+        let mut sent = VecDeque::from(vec![now; window.requests as usize]);
+        let mut depths = vec![];
+        for _ in 0..3000 {
+            while !window.is_full() {
+                window.on_sent(bytes);
+                sent.push_back(now);
+            }
+            depths.push(window.requests);
+
+            let began = sent.pop_front().unwrap();
+            served = served.max(began) + Span(1000 * service_us(window.requests));
+            now = served + Span::from_ms(delay_ms);
+            window.on_ended(bytes, began, now);
         }
-        (0..10).for_each(|_| window.record_latency(5000));
-        assert!(window.is_full(2) && !window.is_full(1), "other streams use the link, too");
+        depths.sort_unstable();
+        depths
     }
 
     #[test]
-    fn more_are_under_way_where_none_waits_for_another() {
-        let mut window = InFlightLimit::of_writes();
-        (0..20).for_each(|_| window.record_latency(100));
-        assert!(window.is_full(6) && !window.is_full(5));
-        (0..20).for_each(|_| window.record_latency(10));
-        assert!(window.is_full(12) && !window.is_full(11));
-        window.record_latency(100);
-        assert!(window.is_full(6));
+    fn a_slow_link_keeps_the_lowest_limit() {
+        assert_eq!(depths(&mut InFlightLimit::of_writes(), 1, |_| 800_000), [2; 3000]);
+        assert_eq!(depths(&mut InFlightLimit::of_reads(), 1, |_| 200_000), [4; 3000]);
     }
 
     #[test]
-    fn a_few_reads_are_enough_for_a_busy_link() {
+    fn a_long_path_is_filled() {
+        assert!(depths(&mut InFlightLimit::of_reads(), 20, |_| 500)[100] > 40);
+        assert_eq!(depths(&mut InFlightLimit::of_writes(), 450, |_| 1000)[100], 6);
+    }
+
+    #[test]
+    fn busy_processors_get_no_long_queue() {
+        assert!(depths(&mut InFlightLimit::of_reads(), 0, |_| 1000)[1500] <= 8);
+    }
+
+    #[test]
+    fn a_disk_that_gains_from_a_queue_gets_one() {
+        assert!(depths(&mut InFlightLimit::of_writes(), 0, |depth| 4000 + 32_000 / depth)[1500] >= 16);
+    }
+
+    #[test]
+    fn the_limit_is_bounded_and_falls_when_the_path_gets_slow() {
         let mut window = InFlightLimit::of_reads();
-        assert!(!window.is_full(3) && window.is_full(4), "a read of the kernel is sent in one round");
-        (0..20).for_each(|_| window.record_latency(80));
-        assert!(window.is_full(4) && !window.is_full(3));
-        (0..20).for_each(|_| window.record_latency(1));
-        assert!(window.is_full(8) && !window.is_full(7));
+        assert_eq!(depths(&mut window, 50, |_| 10)[2999], 256);
+        assert_eq!(depths(&mut window, 50, |_| 200_000)[2000], 4);
     }
 }

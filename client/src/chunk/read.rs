@@ -3,7 +3,9 @@
 
 use super::ChunkIo;
 use crate::chunk::connections::{ConnClass, is_far};
+use crate::chunk::stream_memory::RequestMemory;
 use crate::support::backoff::Backoff;
+use crate::support::boot_time::boot_time;
 use crate::{Error, Result};
 use bytes::Bytes;
 use client_core::replica_choice::{preferred_index, round_robin};
@@ -11,7 +13,7 @@ use client_core::{ChunkRange, InFlightLimit, Layout, strip_choice};
 use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
-use common::{ChunkHandle, Code, Refusal, StoreId};
+use common::{ChunkHandle, Code, Refusal, StoreId, Time};
 use common_net::{NetError, Patience};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, FuturesUnordered};
@@ -50,6 +52,15 @@ impl ReadFailure {
     }
 }
 
+/// A read of a stream that waits for the stream's reader.
+struct EndedRead {
+    parts: Result<Vec<Bytes>>,
+    bytes: u64,
+    began: Time,
+    ended: Time,
+    _memory: RequestMemory,
+}
+
 impl ChunkIo {
     /// Reads a range in parts, or less at the end of the file.
     pub async fn read_spans(
@@ -69,25 +80,26 @@ impl ChunkIo {
         layout: Arc<Layout>,
         spans: S,
     ) -> impl Stream<Item = Result<Vec<Bytes>>> + Send + use<S> {
-        let io = self.clone();
-        let read = move |span| {
-            let (io, layout) = (io.clone(), layout.clone());
+        let read = move |io: Arc<ChunkIo>, span: ChunkRange, memory: RequestMemory| {
+            let layout = layout.clone();
             async move {
-                let began = Instant::now();
-                let read = io.read_span(&layout, span).await;
-                (began.elapsed(), read)
+                let began = boot_time();
+                let parts = io.read_span(&layout, span).await;
+                EndedRead { parts, bytes: span.len, began, ended: boot_time(), _memory: memory }
             }
         };
-        let begun = (read, spans, FuturesOrdered::new(), InFlightLimit::of_reads());
-        stream::unfold(begun, async |(read, mut rest, mut in_flight, mut window)| {
-            while !window.is_full(in_flight.len())
+        let begun = (self.clone(), read, spans, FuturesOrdered::new(), InFlightLimit::of_reads());
+        stream::unfold(begun, async |(io, read, mut rest, mut in_flight, mut window)| {
+            while !window.is_full()
+                && let Some(memory) = io.stream_memory.for_read(in_flight.len())
                 && let Some(span) = rest.next()
             {
-                in_flight.push_back(read(span));
+                window.on_sent(span.len);
+                in_flight.push_back(read(io.clone(), span, memory));
             }
-            let (took, parts) = in_flight.next().await?;
-            window.record_latency(took.as_millis() as u64);
-            Some((parts, (read, rest, in_flight, window)))
+            let done: EndedRead = in_flight.next().await?;
+            window.on_ended(done.bytes, done.began, done.ended);
+            Some((done.parts, (io, read, rest, in_flight, window)))
         })
     }
 

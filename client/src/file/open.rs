@@ -507,8 +507,7 @@ impl FileState {
     /// Whether data for this range can be sent only after other writes.
     fn must_wait(&self, range: &Range<u64>) -> bool {
         !range.is_empty()
-            && (self.window.is_full(self.in_flight_ranges.len())
-                || self.in_flight_ranges.iter().any(|r| overlap(r, range)))
+            && (self.window.is_full() || self.in_flight_ranges.iter().any(|r| overlap(r, range)))
     }
 
     /// End of the writes in flight; 0 if there are none.

@@ -2,17 +2,17 @@
 
 use super::holds::OrphanHold;
 use crate::masters::unpack;
+use crate::support::boot_time::boot_time;
 use crate::{CachedStat, Client, Error, Result};
 use bytes::{Bytes, BytesMut};
 use client_core::InFlightLimit;
 use common::limits::WRITE_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_master::{Attr, ChunkInfo, KEEP_ATTRIBUTES, MasterReply, Mutation};
-use common::{ChunkHandle, Feature, FileId};
+use common::{ChunkHandle, Feature, FileId, Time};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// Shorter holes are stored as zeros, since each hole costs several requests to the masters.
@@ -36,10 +36,17 @@ pub struct FileWriter {
     chunk_start: u64,
     chunk_length: u64,
     buffer: BytesMut,
-    in_flight: JoinSet<(Duration, Result<ChunkConfig>)>,
+    in_flight: JoinSet<EndedWrite>,
     window: InFlightLimit,
     /// Tells `Client::close` that this writer exists.
     _writer_count: Arc<()>,
+}
+
+struct EndedWrite {
+    outcome: Result<ChunkConfig>,
+    bytes: u64,
+    began: Time,
+    ended: Time,
 }
 
 impl Drop for FileWriter {
@@ -167,16 +174,25 @@ impl FileWriter {
             if self.chunk_length == self.chunk_bytes || !self.chunk.as_ref().is_some_and(takes_more) {
                 self.next_chunk().await?;
             }
-            while self.window.is_full(self.in_flight.len()) {
+            let memory = loop {
+                if !self.window.is_full()
+                    && let Some(memory) = self.client.inner.io.stream_memory().for_write(self.in_flight.len())
+                {
+                    break memory;
+                }
                 self.wait_for_write().await?;
-            }
+            };
+
             let mut config = self.chunk.as_ref().expect("just made").config.clone();
             let (io, offset) = (self.client.inner.io.clone(), self.chunk_length);
-            self.chunk_length += data.len() as u64;
+            let bytes = data.len() as u64;
+            self.chunk_length += bytes;
+            self.window.on_sent(bytes);
             self.in_flight.spawn(async move {
-                let began = Instant::now();
+                let began = boot_time();
                 let written = io.write_chunk(&mut config, Some(offset), data).await;
-                (began.elapsed(), written.map(|_| config))
+                drop(memory);
+                EndedWrite { outcome: written.map(|_| config), bytes, began, ended: boot_time() }
             });
             Ok(())
         })
@@ -184,9 +200,9 @@ impl FileWriter {
 
     async fn wait_for_write(&mut self) -> Result<()> {
         match self.in_flight.join_next().await {
-            Some(Ok((took, done))) => {
-                self.window.record_latency(took.as_millis() as u64);
-                let config = done?;
+            Some(Ok(done)) => {
+                self.window.on_ended(done.bytes, done.began, done.ended);
+                let config = done.outcome?;
                 let chunk = self.chunk.as_mut().expect("it was written to");
                 if chunk.config.handle == config.handle && chunk.config.epoch < config.epoch {
                     chunk.config = config;

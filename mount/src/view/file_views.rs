@@ -16,7 +16,8 @@ use tokio::sync::Semaphore;
 
 /// Limits the writes that wait for a page invalidation without a timeout. Asynchronous writes could otherwise
 /// fill the kernel's background slots, and starve the reads and write-backs that the invalidation waits for.
-static INVALIDATION_PERMITS: Semaphore = Semaphore::const_new(crate::BACKGROUND_REQUESTS_MAX as usize / 2);
+/// A connection that a worker takes over from version 0.5 or earlier has only 64 slots.
+static INVALIDATION_PERMITS: Semaphore = Semaphore::const_new(32);
 /// Timeout of the invalidation for a direct write that gets no permit from `INVALIDATION_PERMITS`.
 const CONGESTED_INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// A buffered write keeps its last page locked until the reply if that page was not cached, so the

@@ -5,25 +5,27 @@ use crate::chunk::write::locks_lost_refusal;
 use crate::layout::has_chunk_changed;
 use crate::masters::lock_ticket::with_ticket;
 use crate::support::backoff::FIRST_PAUSE;
+use crate::support::boot_time::boot_time;
 use crate::support::inline_start::begin;
 use crate::{Error, Result};
 use bytes::Bytes;
-use common::ChunkHandle;
 use common::limits::{INLINE_BYTES_MAX, WRITE_BYTES_MAX};
 use common::wire::ChunkConfig;
+use common::{ChunkHandle, Time};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::RecvError;
 use tokio::time::timeout;
 
 pub(super) struct WriteOutcome {
-    latency: Duration,
+    /// From when the write was sent until it ended.
+    time: Range<Time>,
     cancel: Arc<AtomicBool>,
     range: Range<u64>,
     data: Bytes,
@@ -115,13 +117,14 @@ impl OpenFile {
                     self.client.inner.write_budget.in_flight_permits.clone().acquire_many_owned(units).await;
                 let room = room.expect("it is never closed");
                 state.in_flight_ranges.push(range.clone());
+                state.window.on_sent(range.end - range.start);
                 let (io, mut config, cancel) = (self.client.inner.io.clone(), config, cancel.clone());
                 let (persistent, ended) = (self.persist_guards.clone(), self.write_ended.clone());
                 let (sender, done) = oneshot::channel();
                 state.in_flight.push(done);
                 let is_small = part.len() <= INLINE_BYTES_MAX;
                 let write = async move {
-                    let began = Instant::now();
+                    let began = boot_time();
                     let mut written =
                         io.write_cancellable(&cancel, &mut config, Some(within), part.clone()).await;
                     while matches!(written, Err(Error::Unknown { .. }))
@@ -129,13 +132,13 @@ impl OpenFile {
                     {
                         written = io.write_under_new_id(&cancel, &mut config, within, part.clone()).await;
                     }
-                    let took = began.elapsed();
+                    let time = began..boot_time();
                     drop(room);
                     // The data is needed again only if the write failed.
                     let data = if written.is_ok() { Bytes::new() } else { part };
                     // If the file was closed without a `sync`, nobody waits for the result.
                     let _ = sender.send(WriteOutcome {
-                        latency: took,
+                        time,
                         cancel,
                         range,
                         data,
@@ -229,11 +232,11 @@ impl OpenFile {
         done: Option<std::result::Result<WriteOutcome, RecvError>>,
     ) {
         let done = done.expect("each range has a write in flight");
-        let WriteOutcome { latency: took, cancel, range, data, outcome } =
+        let WriteOutcome { time, cancel, range, data, outcome } =
             done.expect("a write that has begun tells how it ended");
         let known = state.in_flight_ranges.iter().position(|r| *r == range);
         state.in_flight_ranges.swap_remove(known.expect("it was under way"));
-        state.window.record_latency(took.as_millis() as u64);
+        state.window.on_ended(range.end - range.start, time.start, time.end);
         state.bump_version();
         match outcome {
             Ok(config) => {
