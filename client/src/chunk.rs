@@ -18,6 +18,7 @@ pub(crate) mod writer;
 use crate::masters::store_table::StoreTableCopy;
 use crate::masters::{Masters, unpack};
 use crate::{Config, Error, Result};
+use client_core::replica_choice::RunChoices;
 use client_core::{HedgeBudget, HedgeDelay, RetryAction, Timeout, retry_action};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply, LimitedRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
@@ -105,6 +106,7 @@ pub(crate) struct ChunkIo {
     configs: SharedConfigs,
     stream_memory: StreamMemory,
     writer: WriterIdentity,
+    runs: Mutex<RunChoices>,
     hedge_delay: Mutex<HedgeDelay>,
     hedge_budget: Mutex<HedgeBudget>,
     retries: AtomicU64,
@@ -127,6 +129,7 @@ impl ChunkIo {
             masters,
             stream_memory: StreamMemory::default(),
             writer: WriterIdentity::new(),
+            runs: Mutex::default(),
             hedge_delay: Mutex::default(),
             hedge_budget: Mutex::default(),
             retries: AtomicU64::new(0),

@@ -2,7 +2,8 @@
 //! would mostly queue, and delay other traffic. But a disk that seeks gets faster with a longer queue, so the
 //! stream tries the double now and then. (Cardwell and others, "BBR", ACM Queue 2016.)
 
-use common::limits::{CHUNK_CLIENT_WINDOW, LOCATED_BYTES_MAX, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
+use crate::replica_choice::RUN_BYTES;
+use common::limits::{CHUNK_CLIENT_WINDOW, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
 use common::{Span, Time};
 
 /// The limit ends at what the path delivers in this time, which is well below the time limits of requests.
@@ -11,7 +12,7 @@ const QUEUE_TIME_MAX: Span = Span::from_ms(200);
 const DISTANT_FACTOR_MAX: u64 = 3;
 /// A round lasts for a whole window, and for one of these. A shorter one could fall between two seeks.
 const ROUND_TIME_MIN: Span = Span::from_ms(10);
-const ROUND_BYTES_MIN: u64 = LOCATED_BYTES_MAX as u64;
+const ROUND_BYTES_MIN: u64 = RUN_BYTES;
 const ROUNDS_BEFORE_FIRST_PROBE: u32 = 3;
 const ROUNDS_BETWEEN_PROBES: u32 = 7;
 /// The first round of a probe still has answers to requests from before it.

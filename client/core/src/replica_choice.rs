@@ -3,7 +3,17 @@
 //! All clients prefer the same replica for a range, so that only one store caches the data. A lagging replica
 //! is skipped, since other clients may be loading its link or disk.
 
-use common::{ChunkHandle, StoreId};
+use crate::recent::Recent;
+use common::limits::{INLINE_BYTES_MAX, LOCATED_BYTES_MAX};
+use common::{ChunkHandle, Span, StoreId, Time};
+
+/// A stream reads this many bytes from one replica, so that a hard disk seeks only once for them.
+pub const RUN_BYTES: u64 = LOCATED_BYTES_MAX as u64;
+/// Smaller reads are mostly random, and gain more from the shortest queue than from staying with a replica.
+const STREAM_READ_BYTES_MIN: u64 = INLINE_BYTES_MAX as u64;
+/// The choice for a run ends when it was not used for this time.
+const RUN_IDLE_MAX: Span = Span::from_ms(2000);
+const RUNS_KEPT: usize = 2048;
 
 /// The replicas in round-robin order for an offset. The order rotates every `stripe_bytes`, so that a stream
 /// uses all replicas, and with each attempt.
@@ -24,6 +34,57 @@ pub fn round_robin(
 pub fn preferred_index(waiting: &[usize]) -> usize {
     let Some((least, fewest)) = waiting.iter().enumerate().min_by_key(|(_, count)| **count) else { return 0 };
     if waiting[0] - fewest > waiting.iter().sum::<usize>() / 4 { least } else { 0 }
+}
+
+/// The replicas from which runs are being read. A stream's own requests make its replica look busy, so a new
+/// choice for each fragment would scatter the run.
+#[derive(Debug, Default)]
+pub struct RunChoices(Recent<(ChunkHandle, u64), RunChoice, RUNS_KEPT>);
+
+#[derive(Debug)]
+struct RunChoice {
+    store: StoreId,
+    /// The choice ends after `RUN_BYTES`, so that a run which is read all the time can use all replicas.
+    requested_bytes: u64,
+    used_at: Time,
+}
+
+impl RunChoices {
+    /// The index in `order` of the replica for a read. `preferred` is the best one by the present load.
+    pub fn choose(
+        &mut self,
+        handle: ChunkHandle,
+        offset: u64,
+        len: u64,
+        order: &[StoreId],
+        preferred: usize,
+        now: Time,
+    ) -> usize {
+        let key = (handle, offset / RUN_BYTES);
+        if let Some(run) = self.0.get(key)
+            && run.requested_bytes < RUN_BYTES
+            && now.since(run.used_at) < RUN_IDLE_MAX
+            && let Some(index) = order.iter().position(|store| *store == run.store)
+        {
+            run.requested_bytes += len;
+            run.used_at = now;
+            return index;
+        }
+
+        if len >= STREAM_READ_BYTES_MIN
+            && let Some(&store) = order.get(preferred)
+        {
+            self.0.insert(key, RunChoice { store, requested_bytes: len, used_at: now });
+        }
+        preferred
+    }
+
+    /// Gives the rest of a run to a store that has answered in place of the first one.
+    pub fn move_to(&mut self, handle: ChunkHandle, offset: u64, store: StoreId) {
+        if let Some(run) = self.0.get((handle, offset / RUN_BYTES)) {
+            run.store = store;
+        }
+    }
 }
 
 #[cfg(test)]
@@ -71,5 +132,33 @@ mod tests {
             let (asked, _) = stream(in_flight, [1, 10, 1]);
             assert!(asked[1] < 250, "{in_flight} in flight: {asked:?}");
         }
+    }
+
+    const CHUNK: ChunkHandle = ChunkHandle(7);
+    const ORDER: [StoreId; 3] = [StoreId(0), StoreId(1), StoreId(2)];
+
+    #[test]
+    fn each_pass_over_a_run_stays_with_its_first_replica() {
+        let mut runs = RunChoices::default();
+        for fragment in 0..64_usize {
+            let offset = fragment as u64 % 32 * STRIPE;
+            assert_eq!(runs.choose(CHUNK, offset, STRIPE, &ORDER, fragment % 3, Time(0)), fragment / 16 % 3);
+        }
+    }
+
+    #[test]
+    fn small_reads_follow_the_load() {
+        let mut runs = RunChoices::default();
+        assert_eq!([2, 0, 1].map(|best| runs.choose(CHUNK, 0, 4096, &ORDER, best, Time(0))), [2, 0, 1]);
+    }
+
+    #[test]
+    fn a_run_leaves_a_replica_that_was_overtaken_or_removed_and_ends_when_idle() {
+        let mut runs = RunChoices::default();
+        runs.choose(CHUNK, 0, STRIPE, &ORDER, 0, Time(0));
+        runs.move_to(CHUNK, 0, ORDER[2]);
+        assert_eq!(runs.choose(CHUNK, 0, STRIPE, &ORDER, 0, Time(0)), 2);
+        assert_eq!(runs.choose(CHUNK, 0, STRIPE, &ORDER[..2], 1, Time(0)), 1);
+        assert_eq!(runs.choose(CHUNK, 0, STRIPE, &ORDER, 0, Time(0) + RUN_IDLE_MAX), 0);
     }
 }

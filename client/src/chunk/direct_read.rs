@@ -73,7 +73,8 @@ impl Default for LocalStores {
 }
 
 enum Locality {
-    /// The store is on another host, or its connection broke. No new attempt is made before this time.
+    /// The store is on another host, refuses direct reads, or its connection broke. No new attempt is made
+    /// before this time.
     RemoteUntil(Instant),
     Local(Arc<LocalStore>),
 }
@@ -477,6 +478,13 @@ impl LocalStores {
         self.stores.lock().expect("never poisoned").insert(store, away);
     }
 
+    /// Treats a store that wants all reads in its own queue like one on another host.
+    pub fn on_direct_reads_refused(&self, store: StoreId) {
+        self.mark_remote(store);
+        let mut windows = self.located_ranges.write().expect("never poisoned");
+        windows.by_start.retain(|_, window| window.store.id != store);
+    }
+
     /// The store, if it is on this host. May block, and needs a tokio runtime.
     pub fn store(
         self: &Arc<LocalStores>,
@@ -606,6 +614,19 @@ mod tests {
             pause.as_millis()
         };
         assert_eq!([(); 9].map(|()| pause()), [20, 40, 80, 160, 320, 640, 1280, 2000, 2000]);
+    }
+
+    #[test]
+    fn a_refusal_of_direct_reads_holds_for_all_chunks_of_the_store() {
+        let (window, _segment, _server) = one_block(2, 3);
+        window.store.liveness_socket.set_nonblocking(true).unwrap();
+        let local = LocalStores::default();
+        local.add_range(window);
+        assert!(local.is_located(ChunkHandle(1), 0, 1));
+
+        local.on_direct_reads_refused(StoreId(1));
+        assert!(!local.is_located(ChunkHandle(1), 0, 1));
+        assert!(local.are_all_remote(&[StoreId(1)]) && !local.are_all_remote(&[StoreId(2)]));
     }
 
     /// Buffers are reused. Their old content must not be returned as data of the file.

@@ -7,12 +7,11 @@ use crate::chunk::control::STAT_TIMEOUT;
 use crate::chunk::direct_read::{LocalRead, LocatedRange, Uncached};
 use bytes::Bytes;
 use client_core::Layout;
-use client_core::replica_choice::round_robin;
 use common::limits::LOCATED_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::local::FileTicket;
-use common::{ChunkHandle, StoreId};
+use common::{ChunkHandle, Code, StoreId};
 use common_net::Buffer;
 use std::sync::Arc;
 
@@ -55,7 +54,7 @@ impl ChunkIo {
             }
             let newer = self.configs.newest().for_read(config, 0, span.offset + span.len);
             let config = newer.as_ref().unwrap_or(config);
-            let order = self.direct_read_order(config, span.offset, 0);
+            let order = self.read_order(config, span.offset, span.len as u32, 0);
             if !self.locate_chunk_range(config, &order, span.offset, span.len as u32).await {
                 return false;
             }
@@ -67,12 +66,6 @@ impl ChunkIo {
     /// clients, so stores refuse that to a client that is limited to a directory.
     pub(super) fn may_read_directly(&self) -> bool {
         self.config.reads_here && !self.masters.capabilities().are_needed()
-    }
-
-    /// The order of stores for direct reads, which is constant within each `LOCATED_BYTES_MAX` of a chunk.
-    pub(super) fn direct_read_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
-        let order = round_robin(config.handle, &config.members, offset, LOCATED_BYTES_MAX.into(), tries);
-        self.own_rack_first(order)
     }
 
     /// Whether a range of a chunk can be read from a local disk. Requests its location if necessary.
@@ -152,6 +145,10 @@ impl ChunkIo {
             let len = LOCATED_BYTES_MAX - from % LOCATED_BYTES_MAX;
             let msg = ClientChunk::Locate { handle, offset: from.into(), len };
             let (reply, frame) = conn.call(&msg, config.epoch.0, vec![], STAT_TIMEOUT).await.ok()?;
+            // Other refusals concern only this range, or this moment.
+            if matches!(&reply, ClientChunkReply::Refused(refusal) if refusal.code == Code::Unexpected) {
+                self.local_stores.on_direct_reads_refused(id);
+            }
             let ClientChunkReply::Located { session, token, len, places } = reply else { return None };
             let store = match store {
                 Some(store) => store,

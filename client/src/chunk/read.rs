@@ -8,7 +8,7 @@ use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
 use crate::{Error, Result};
 use bytes::Bytes;
-use client_core::replica_choice::{preferred_index, round_robin};
+use client_core::replica_choice::{RUN_BYTES, preferred_index, round_robin};
 use client_core::{ChunkRange, InFlightLimit, Layout, strip_choice};
 use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -139,13 +139,17 @@ impl ChunkIo {
             let mut backoff = Backoff::until(deadline);
             let mut tries = 0;
             loop {
-                if self.may_read_directly() && snapshot == 0 {
-                    let order = self.direct_read_order(&config, offset, tries);
-                    if let Some(data) = self.read_directly(&config, &order, offset, len).await {
-                        return Ok(vec![data]);
-                    }
+                let mut order = self.read_order(&config, offset, len, tries);
+                if self.may_read_directly()
+                    && snapshot == 0
+                    && let Some(data) = self.read_directly(&config, &order, offset, len).await
+                {
+                    return Ok(vec![data]);
                 }
-                let mut order = self.remote_read_order(&config, offset, len, tries);
+
+                if config.code().is_none() && tries == 0 {
+                    self.put_replica_of_run_first(&mut order, config.handle, offset, len);
+                }
                 self.conns.put_unresponsive_last(&mut order, self.hedge_after(&config));
                 let last = match self.read_hedged(&config, &order, offset, len).await {
                     Ok(data) => return Ok(data),
@@ -201,21 +205,31 @@ impl ChunkIo {
         if config.code().is_some() { usual.max(strip_choice::HEDGE_DELAY_MIN) } else { usual }
     }
 
-    fn remote_read_order(&self, config: &ChunkConfig, offset: u64, len: u32, tries: usize) -> Vec<StoreId> {
-        if let Some(order) = strip_choice::store_order(config, offset, len, tries) {
-            return order;
-        }
-        let order = round_robin(config.handle, &config.members, offset, PIECE_BYTES_MAX as u64, tries);
-        let mut order = self.own_rack_first(order);
+    /// The stores for a read, whatever their load. The order of replicas is constant within a run.
+    pub(super) fn read_order(
+        &self,
+        config: &ChunkConfig,
+        offset: u64,
+        len: u32,
+        tries: usize,
+    ) -> Vec<StoreId> {
+        strip_choice::store_order(config, offset, len, tries).unwrap_or_else(|| {
+            self.own_rack_first(round_robin(config.handle, &config.members, offset, RUN_BYTES, tries))
+        })
+    }
+
+    fn put_replica_of_run_first(&self, order: &mut [StoreId], handle: ChunkHandle, offset: u64, len: u32) {
         let (conns, rack) = (&self.conns, &self.config.rack);
         let near = |store: &StoreId| conns.rack(*store).as_ref() == Some(rack);
         let as_near = order.iter().take_while(|store| rack.is_empty() || near(store) == near(&order[0]));
         let waiting: Vec<usize> =
             as_near.map(|store| conns.pending_requests(*store, ConnClass::Bulk)).collect();
-        if let Some(passed) = order.get_mut(..=preferred_index(&waiting)) {
+
+        let mut runs = self.runs.lock().expect("never poisoned");
+        let chosen = runs.choose(handle, offset, len.into(), order, preferred_index(&waiting), boot_time());
+        if let Some(passed) = order.get_mut(..=chosen) {
             passed.rotate_right(1);
         }
-        order
     }
 
     /// Reads from the replicas in `order`. Moves on whenever a replica refuses or is unreachable, and within the
@@ -255,6 +269,13 @@ impl ChunkIo {
             match ended {
                 Ok(Some((index, took, Ok(data)))) => {
                     self.record_answer(began, took, &order[..index], hedges);
+                    if index > 0 {
+                        self.runs.lock().expect("never poisoned").move_to(
+                            config.handle,
+                            offset,
+                            order[index],
+                        );
+                    }
                     return Ok(data);
                 }
                 Ok(Some((_, _, Err(failure)))) => last.merge(failure),

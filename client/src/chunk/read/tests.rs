@@ -110,3 +110,10 @@ async fn busy_stores_do_not_get_each_read_several_times() {
     let hedges = io.repeated_requests().hedged_reads;
     assert!(hedges <= 32 + 100 / 20, "{hedges} hedges");
 }
+
+#[tokio::test]
+async fn replicas_take_turns_by_runs() {
+    let client = start(Duration::ZERO).await;
+    let first = |fragment: u64| client.inner.io.read_order(&present(CHUNK), fragment << 18, 1 << 18, 0)[0];
+    assert_eq!([0, 1, 15, 16, 31, 32].map(first), [2, 2, 2, 3, 3, 1].map(StoreId));
+}
