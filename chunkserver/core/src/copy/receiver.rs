@@ -162,7 +162,7 @@ impl IncomingCopy {
         cx.lists.corrupt.remove(&handle);
         let mut held = std::mem::take(&mut self.allocated);
         held.extend(chunks.get(handle).iter().flat_map(|old| old.state.blocks()));
-        let free = cx.store.exchange_references(held, self.state.blocks());
+        let free = cx.store.alloc.exchange_references(held, self.state.blocks());
         cx.store.record(&record, OnDurable::Installed(self.id, free));
         chunks.replace(Chunk::new(self.state.clone()), cx).chunk.expire_clients_if_many(cx);
         true

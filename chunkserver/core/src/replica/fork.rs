@@ -32,9 +32,7 @@ impl ChunkMut<'_> {
         }
         let state = Box::new(self.state.fork(config.clone()));
         for blocks in state.blocks() {
-            for block in blocks.block..blocks.block + blocks.count {
-                cx.store.alloc.add_reference(blocks.segment, block);
-            }
+            cx.store.alloc.add_reference(blocks);
         }
         cx.store.record(&Record::Fork { handle, point, config }, ticket);
         cx.defer(Task::AddFork { state, has_unsaved_checksums: self.has_unsaved_checksums });

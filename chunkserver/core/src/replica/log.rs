@@ -3,6 +3,7 @@
 use crate::context::{Context, Task};
 use crate::replica::{ChunkMut, ReplicaMut};
 use crate::store::OnDurable;
+use crate::store::alloc::Blocks;
 use crate::store::format::{Record, RecordPlace};
 use common::limits::{CHUNK_CLIENTS_MAX, COMMIT_LOGGED_EVERY};
 use common::wire::ChunkConfig;
@@ -78,7 +79,7 @@ impl ChunkMut<'_> {
         }
         let freed = self.state_mut().commit(serial);
         for (segment, block) in freed.shared {
-            cx.store.alloc.add_reference(segment, block);
+            cx.store.alloc.add_reference(Blocks { segment, block, count: 1 });
         }
         self.expire_clients_if_many(cx);
         let overdue = serial.0 - self.logged_commit.0 >= COMMIT_LOGGED_EVERY;

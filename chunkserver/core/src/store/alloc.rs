@@ -1,6 +1,7 @@
 //! Allocation of blocks in extent segments. The free runs are in memory only, and are rebuilt from the index
 //! at start.
 
+use super::block_counts::BlockCounts;
 use super::format::{PAGE_CRCS, PAGE_PAIR_BYTES};
 use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,11 @@ pub struct Blocks {
 }
 
 impl Blocks {
+    /// The block after the last one.
+    pub(crate) fn end(self) -> u32 {
+        self.block + self.count
+    }
+
     /// The window of the first block.
     pub(crate) fn window(self) -> Window {
         Window { segment: self.segment, number: self.block / WINDOW_BLOCKS }
@@ -72,7 +78,7 @@ pub struct Alloc {
     /// Where the next search for a short run starts.
     short_cursor: (u32, u32),
     /// Blocks to which several extents refer: the number of references beyond the first.
-    extra_references: BTreeMap<(u32, u32), u32>,
+    extra_references: BlockCounts,
 }
 
 impl Alloc {
@@ -362,39 +368,59 @@ impl Alloc {
 
     /// Number of extents that refer to this block, which must be in use.
     pub fn references(&self, segment: u32, block: u32) -> u32 {
-        self.extra_references.get(&(segment, block)).map_or(1, |more| more + 1)
+        self.extra_references.get(segment, block) + 1
     }
 
-    /// Increments the reference count of a block.
-    pub fn add_reference(&mut self, segment: u32, block: u32) {
-        *self.extra_references.entry((segment, block)).or_insert(0) += 1;
+    /// How many of these blocks, which must be in use, have only one reference.
+    pub(crate) fn unshared_blocks(&self, at: Blocks) -> u32 {
+        self.extra_references.parts(at).filter(|(_, extra)| *extra == 0).map(|(part, _)| part.count).sum()
+    }
+
+    /// Adds a reference to each of these blocks, which must be in use.
+    pub fn add_reference(&mut self, at: Blocks) {
+        self.extra_references.add(at, 1);
+    }
+
+    /// Allocates the blocks of an extent. A block that is allocated already is shared, and gets one more
+    /// reference.
+    pub(super) fn allocate_or_share(&mut self, at: Blocks) {
+        if at.count == 0 || self.allocate_at(at) {
+            return;
+        }
+        self.add_reference(at);
+        for unshared in self.allocate_free_within(at) {
+            self.extra_references.decrement(unshared);
+        }
+    }
+
+    /// Gives each of the newly allocated blocks `to` as many references as its counterpart in `from` has.
+    pub(crate) fn copy_references(&mut self, from: Blocks, to: Blocks) {
+        let shared: Vec<_> = self.extra_references.parts(from).filter(|(_, extra)| *extra > 0).collect();
+        for (part, extra) in shared {
+            let block = to.block + (part.block - from.block);
+            self.extra_references.add(Blocks { block, count: part.count, ..to }, extra);
+        }
+    }
+
+    /// Replaces the references to the blocks `held` by references to `wanted`. Additional references are
+    /// counted at once. Returns the references to give up when the change is durable.
+    pub(crate) fn exchange_references(&mut self, held: Vec<Blocks>, wanted: Vec<Blocks>) -> Vec<Blocks> {
+        let mut surplus: BlockCounts = held.into_iter().collect();
+        for missing in wanted.into_iter().flat_map(|at| surplus.decrement(at)) {
+            self.add_reference(missing);
+        }
+        surplus.runs().flat_map(|(run, count)| std::iter::repeat_n(run, count as usize)).collect()
     }
 
     /// Removes a reference from each of these blocks, and frees those without another one.
     pub fn free(&mut self, at: Blocks) {
-        let mut from = at.block;
-        let end = at.block + at.count;
-        for block in at.block..end {
-            if self.extra_references.is_empty() {
-                break;
-            }
-            if let Some(more) = self.extra_references.get_mut(&(at.segment, block)) {
-                *more -= 1;
-                if *more == 0 {
-                    self.extra_references.remove(&(at.segment, block));
-                }
-                self.free_run(at.segment, from, block);
-                from = block + 1;
-            }
+        for unshared in self.extra_references.decrement(at) {
+            self.free_run(unshared.segment, unshared.block, unshared.end());
         }
-        self.free_run(at.segment, from, end);
     }
 
     /// Frees the blocks from `from` up to `end`, and joins them with the free runs around them.
     fn free_run(&mut self, segment: u32, mut from: u32, mut end: u32) {
-        if from == end {
-            return;
-        }
         let free = &self.free[segment as usize];
         let before = free.range(..end).next_back().map(|(b, c)| (*b, b + c));
         assert!(before.is_none_or(|(_, e)| e <= from), "blocks {segment}:{from}-{end} are free already");
@@ -481,7 +507,7 @@ mod tests {
         let mut alloc = alloc();
         let all = alloc.free_bytes();
         let a = alloc.take(1, false).unwrap();
-        alloc.add_reference(a.segment, a.block);
+        alloc.add_reference(a);
         alloc.free(a);
         assert!(alloc.free_bytes() < all);
         alloc.free(a);

@@ -3,6 +3,7 @@
 
 pub mod alloc;
 mod answers;
+mod block_counts;
 pub mod checkpoint;
 pub mod crc;
 mod disk_read;
@@ -395,31 +396,6 @@ impl Store {
             OnDurable::Installed(CopyId { handle, .. }, _) | OnDurable::Built(handle, ..) => Some(*handle),
             _ => None,
         })
-    }
-
-    /// Replaces the references to the blocks `held` by references to `wanted`. Additional references are
-    /// counted at once. Returns the references to give up when the change is durable.
-    pub fn exchange_references(&mut self, held: Vec<Blocks>, wanted: Vec<Blocks>) -> Vec<Blocks> {
-        let mut balance: BTreeMap<(u32, u32), i64> = BTreeMap::new();
-        let mut count = |list: Vec<Blocks>, by: i64| {
-            for b in list {
-                for block in b.block..b.block + b.count {
-                    *balance.entry((b.segment, block)).or_insert(0) += by;
-                }
-            }
-        };
-        count(held, 1);
-        count(wanted, -1);
-        let mut free = vec![];
-        for ((segment, block), n) in balance {
-            for _ in 0..-n {
-                self.alloc.add_reference(segment, block);
-            }
-            for _ in 0..n {
-                free.push(Blocks { segment, block, count: 1 });
-            }
-        }
-        free
     }
 
     /// Frees blocks as soon as no earlier read can touch them.

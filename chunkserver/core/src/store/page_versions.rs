@@ -7,6 +7,7 @@
 //! and do not look.
 
 use super::alloc::Blocks;
+use super::block_counts::BlockCounts;
 use super::crc::{CrcTable, PageKey, page_of};
 use super::format::{CHECKPOINT_HEAD_BYTES, PAGE_PAIR_BYTES, Page};
 use super::recover::{Reader, RecoverError};
@@ -69,8 +70,10 @@ impl PageVersions {
         // Check only pages with a needed checksum that the log lacks. The segment of any other page may have
         // been released since the checkpoint.
         let segments: BTreeSet<u32> = self.0.iter().map(|((segment, _), _)| *segment).collect();
+        // Look at each block once, however many clones share it.
+        let used: BlockCounts = used.filter(|blocks| segments.contains(&blocks.segment)).collect();
         let mut needed = BTreeSet::new();
-        for Blocks { segment, block, count } in used.filter(|blocks| segments.contains(&blocks.segment)) {
+        for (Blocks { segment, block, count }, _) in used.runs() {
             let on_disk = (block..block + count).filter(|block| crcs.get(segment, *block).is_err());
             needed.extend(on_disk.map(|block| page_of(segment, block).0));
         }

@@ -236,11 +236,7 @@ impl Conversion {
 /// The bytes that the deletion of a replica would free. Forks may share its blocks.
 fn unshared_bytes(state: &ChunkState, cx: &Context) -> u64 {
     let of_extent = |extent: &Extent| match extent.blocks() {
-        Some(blocks) => {
-            let all = blocks.block..blocks.block + blocks.count;
-            all.filter(|block| cx.store.alloc.references(blocks.segment, *block) == 1).count() as u64
-                * BLOCK_BYTES as u64
-        }
+        Some(blocks) => u64::from(cx.store.alloc.unshared_blocks(blocks)) * BLOCK_BYTES as u64,
         None => extent.len.into(),
     };
     state.extents.iter().map(of_extent).sum()

@@ -132,12 +132,7 @@ impl LiveRun {
             replica.chunk.state_mut().extents.put_extent(moved, &mut freed);
         }
         assert!(freed.shared.is_empty(), "extents are cut between blocks");
-        let alloc = &mut cx.store.alloc;
-        for index in 0..target.count {
-            for _ in 1..alloc.references(self.run.segment, self.run.block + index) {
-                alloc.add_reference(target.segment, target.block + index);
-            }
-        }
+        cx.store.alloc.copy_references(self.run.blocks(), target);
         Some(freed.free)
     }
 }
