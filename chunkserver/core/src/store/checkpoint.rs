@@ -13,6 +13,7 @@ use crate::store::state::ChunkState;
 use common::checksum::crc32c;
 use common::{ChunkHandle, Epoch};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A file is rewritten with a full checkpoint once its incremental checkpoints have this many blocks, and are
 /// as large as its full one. So large files are at most twice as long as necessary.
@@ -82,7 +83,8 @@ pub(super) struct LoadedCheckpoint {
     pub position: u64,
     /// Number of extent segments.
     pub segments: u32,
-    pub chunks: BTreeMap<ChunkHandle, ChunkState>,
+    /// The states are allocated as the node keeps them, so that the index is never copied.
+    pub chunks: BTreeMap<ChunkHandle, Arc<ChunkState>>,
     pub tombstones: BTreeMap<ChunkHandle, Epoch>,
     pub horizon: ChunkHandle,
     pub page_versions: PageVersions,
@@ -91,25 +93,28 @@ pub(super) struct LoadedCheckpoint {
 }
 
 impl LoadedCheckpoint {
+    pub fn chunk_mut(&mut self, handle: ChunkHandle) -> Option<&mut ChunkState> {
+        self.chunks.get_mut(&handle).map(Arc::make_mut)
+    }
+
     /// Applies an entry. Returns false if it is not allowed here.
     fn apply(&mut self, entry: CheckpointEntry) -> bool {
         let handle = self.current_chunk;
         match entry {
             CheckpointEntry::Chunk(dump) => {
                 self.current_chunk = dump.config.handle;
-                self.chunks.insert(self.current_chunk, ChunkState::restore(dump));
+                self.chunks.insert(self.current_chunk, Arc::new(ChunkState::restore(dump)));
                 true
             }
             CheckpointEntry::Extents(list) => {
-                self.chunks.get_mut(&handle).is_some_and(|chunk| chunk.extents.restore(list))
+                self.chunk_mut(handle).is_some_and(|chunk| chunk.extents.restore(list))
             }
             CheckpointEntry::Tail(op, place) => {
-                self.chunks.get_mut(&handle).is_some_and(|chunk| chunk.restore_tail(op, place))
+                self.chunk_mut(handle).is_some_and(|chunk| chunk.restore_tail(op, place))
             }
-            CheckpointEntry::Label(label) => self
-                .chunks
-                .get_mut(&handle)
-                .is_some_and(|chunk| chunk.label.replace(Box::new(label)).is_none()),
+            CheckpointEntry::Label(label) => {
+                self.chunk_mut(handle).is_some_and(|chunk| chunk.label.replace(Box::new(label)).is_none())
+            }
             CheckpointEntry::ChunkRemoved(handle) => {
                 self.chunks.remove(&handle);
                 true

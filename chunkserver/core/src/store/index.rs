@@ -174,7 +174,12 @@ fn end_of(leaf: &[Extent]) -> u32 {
 impl Extents {
     /// Appends extents from a checkpoint. Returns false if they are out of order or overlap.
     pub fn restore(&mut self, list: Vec<ExtentDump>) -> bool {
-        for extent in list.into_iter().map(Extent::restore) {
+        let count = list.len();
+        if self.leaves.is_empty() {
+            self.leaves.reserve_exact(count.div_ceil(LEAF_EXTENTS_MAX));
+        }
+
+        for (index, extent) in list.into_iter().map(Extent::restore).enumerate() {
             let sound = extent.len > 0
                 && extent.run_offset.checked_add(extent.len).is_some_and(|end| end <= extent.run_len);
             if !sound || self.leaves.last().is_some_and(|leaf| end_of(leaf) > extent.offset) {
@@ -183,7 +188,11 @@ impl Extents {
             self.inline_count += count_inline(std::slice::from_ref(&extent));
             match self.leaves.last_mut().filter(|leaf| leaf.len() < LEAF_EXTENTS_MAX) {
                 Some(leaf) => leaf.push(extent),
-                None => self.leaves.push(vec![extent]),
+                None => {
+                    let mut leaf = Vec::with_capacity(LEAF_EXTENTS_MAX.min(count - index));
+                    leaf.push(extent);
+                    self.leaves.push(leaf);
+                }
             }
         }
         true

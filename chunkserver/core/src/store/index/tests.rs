@@ -135,3 +135,20 @@ proptest! {
         }
     }
 }
+
+/// A store can have millions of chunks, and most of them never change again.
+#[test]
+fn restored_extents_have_no_spare_capacity() {
+    for count in [1u32, 9, 300] {
+        let mut written = Extents::default();
+        for index in 0..count {
+            written.put(index * BLOCK, &run(2 * index, BLOCK), point(u64::from(index)));
+        }
+
+        let mut restored = Extents::default();
+        assert!(restored.restore(written.iter().map(Extent::dump).collect()));
+        assert_eq!(restored, written);
+        assert_eq!(restored.leaves.capacity(), restored.leaves.len());
+        assert_eq!(restored.leaves.iter().map(Vec::capacity).sum::<usize>(), count as usize);
+    }
+}
