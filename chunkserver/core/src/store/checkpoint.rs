@@ -2,6 +2,7 @@
 //! contains only what changed since the one before it.
 
 use super::StoreConfig;
+use super::alloc::Blocks;
 use super::format::{
     CHECKPOINT_BLOCK_BYTES, CHECKPOINT_HEAD_BYTES, CheckpointEntry, CheckpointHead, FormatVersion,
     decode_records, encode_records,
@@ -11,6 +12,7 @@ use super::recover::{Reader, RecoverError};
 use crate::io::FileRef;
 use crate::store::state::ChunkState;
 use common::checksum::crc32c;
+use common::limits::BLOCK_BYTES;
 use common::{ChunkHandle, Epoch};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,6 +74,13 @@ pub fn checkpoint_block(sequence: u64, index: u32, last: bool, entries: &[Vec<u8
     out
 }
 
+/// What recovery must know of a file's last checkpoint to choose between the two files.
+#[derive(Clone, Copy)]
+pub(super) struct CheckpointSummary {
+    pub sequence: u64,
+    pub is_full: bool,
+}
+
 pub(super) struct LoadedCheckpoint {
     /// Sequence number of the last checkpoint in the file.
     pub sequence: u64,
@@ -93,6 +102,15 @@ pub(super) struct LoadedCheckpoint {
 }
 
 impl LoadedCheckpoint {
+    pub fn summary(&self) -> CheckpointSummary {
+        CheckpointSummary { sequence: self.sequence, is_full: self.is_full }
+    }
+
+    /// The blocks of all chunks. Shared ones are listed once for each reference.
+    pub fn blocks(&self) -> impl Iterator<Item = Blocks> {
+        self.chunks.values().flat_map(|chunk| chunk.blocks())
+    }
+
     pub fn chunk_mut(&mut self, handle: ChunkHandle) -> Option<&mut ChunkState> {
         self.chunks.get_mut(&handle).map(Arc::make_mut)
     }
@@ -169,6 +187,30 @@ impl CheckpointBlock {
 }
 
 impl Reader<'_, '_> {
+    /// Predicts what `checkpoint` will find, from the heads of the blocks alone. Damage, read errors and the
+    /// remains of earlier checkpoints can make the prediction wrong.
+    pub(super) fn predict_checkpoint(&mut self, slot: u32) -> Option<CheckpointSummary> {
+        let mut last: Option<CheckpointSummary> = None;
+        let mut sequence = 0;
+        let mut index = 0;
+        while let Some(head) = self.block_head(slot, index)
+            && head.sequence >= sequence
+        {
+            if head.is_last {
+                last = Some(CheckpointSummary { sequence: head.sequence, is_full: last.is_none() });
+            }
+            sequence = head.sequence;
+            index += 1;
+        }
+        last
+    }
+
+    fn block_head(&mut self, slot: u32, index: u32) -> Option<CheckpointHead> {
+        let offset = u64::from(index) * CHECKPOINT_BLOCK_BYTES as u64;
+        let start = self.read_bytes(FileRef::Checkpoint(slot), offset, BLOCK_BYTES as u32).ok()?;
+        CheckpointHead::decode(&start).filter(|head| head.block_index == index)
+    }
+
     /// The last complete checkpoint in a file, if there is one.
     pub(super) fn checkpoint(&mut self, slot: u32) -> Result<Option<LoadedCheckpoint>, RecoverError> {
         match self.checkpoints(slot, u32::MAX)? {
