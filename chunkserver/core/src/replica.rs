@@ -6,6 +6,7 @@
 //! own replica and the `Context`, and can reach no other chunk. This folder imports only `context` and what
 //! lies below that.
 
+mod activity;
 mod changes;
 mod chunk;
 mod corruption;
@@ -108,6 +109,6 @@ mod tests {
     /// A store can have millions of replicas.
     #[test]
     fn a_replica_at_rest_is_small() {
-        assert!(size_of::<super::Replica>() <= 144, "{} bytes", size_of::<super::Replica>());
+        assert!(size_of::<super::Replica>() <= 72, "{} bytes", size_of::<super::Replica>());
     }
 }

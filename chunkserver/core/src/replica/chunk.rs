@@ -2,17 +2,15 @@
 
 use crate::context::{ClientRequest, Completeness, Context, Task};
 use crate::io::QueryKind;
+use crate::replica::activity::Activity;
 use crate::replica::changes::{ChangeTracker, TrackedState};
 use crate::replica::fetch::RecordFetch;
-use crate::replica::reads::PendingRead;
-use crate::replica::secondary::QueuedApply;
 use crate::store::state::ChunkState;
 use common::limits::CHUNK_WAITING_MAX;
 use common::wire::ChunkConfig;
 use common::wire::chunk_chunk::LogPoint;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{ChunkHandle, Code, Epoch, Mutant, Serial, SessionId, StoreId};
-use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -35,15 +33,10 @@ pub(crate) struct Chunk {
     pub durable: Serial,
     /// The highest commit point that is in the log or on its way there.
     pub(super) logged_commit: Serial,
-    /// Writes from the primary that are not in the log yet.
-    pub(super) apply_queue: VecDeque<QueuedApply>,
+    pub(super) activity: Activity,
     pub(super) fetch: Option<Box<RecordFetch>>,
     /// Number of the request to the masters that is in progress. A chunk has only one at a time.
     pub(super) open_query: Option<NonZeroU32>,
-    /// Requests of clients that wait, for example for the masters or for the end of a takeover.
-    pub(super) waiting: Vec<ClientRequest>,
-    /// Reads that wait for the primary's commit point.
-    pub(super) pending_reads: Vec<PendingRead>,
 }
 
 impl Chunk {
@@ -57,11 +50,9 @@ impl Chunk {
             has_unsaved_checksums: false,
             confirmed_in: None,
             completeness: Completeness::Unchecked,
-            apply_queue: VecDeque::new(),
+            activity: Activity::default(),
             fetch: None,
             open_query: None,
-            waiting: vec![],
-            pending_reads: vec![],
         }
     }
 
@@ -73,8 +64,10 @@ impl Chunk {
     }
 
     /// Takes over the waiting requests and the open query of the chunk that this one replaces.
-    pub fn inherit_requests(&mut self, old: Chunk) {
-        (self.waiting, self.open_query) = (old.waiting, old.open_query);
+    pub fn inherit_requests(&mut self, mut old: Chunk) {
+        let waiting = old.activity.take_waiting_if(|_| true);
+        self.activity.change(|queues| queues.waiting = waiting);
+        self.open_query = old.open_query;
     }
 
     pub fn config(&self) -> &ChunkConfig {
@@ -129,7 +122,9 @@ impl Chunk {
 
     /// Whether a primary waits for this store's disk, or a client for the chunk.
     pub fn has_waiters(&self) -> bool {
-        self.durable < self.state.last_point().1 || !self.apply_queue.is_empty() || !self.waiting.is_empty()
+        self.durable < self.state.last_point().1
+            || !self.activity.applies.is_empty()
+            || !self.activity.waiting.is_empty()
     }
 
     pub fn durable_point(&self) -> LogPoint {
@@ -182,25 +177,12 @@ impl<'a> ChunkMut<'a> {
         self.chunk.completeness = completeness;
     }
 
-    /// Frees the memory of empty queues. A store can have millions of chunks, most of them idle.
-    pub(super) fn shrink_queues(&mut self) {
-        if self.waiting.is_empty() {
-            self.waiting = vec![];
-        }
-        if self.pending_reads.is_empty() {
-            self.pending_reads = vec![];
-        }
-        if self.apply_queue.is_empty() {
-            self.apply_queue = VecDeque::new();
-        }
-    }
-
     /// Keeps a client's request until `resume` or `refuse_waiting`.
     pub(super) fn park(&mut self, request: ClientRequest, cx: &mut Context) {
-        if self.waiting.len() >= CHUNK_WAITING_MAX {
+        if self.activity.waiting.len() >= CHUNK_WAITING_MAX {
             return cx.refuse(&request, Code::Busy);
         }
-        self.waiting.push(request);
+        self.activity.change(|queues| queues.waiting.push(request));
     }
 
     /// Keeps a client's request until the masters have answered this query.
@@ -211,21 +193,20 @@ impl<'a> ChunkMut<'a> {
 
     /// Schedules the waiting requests to be handled again after the current handler.
     pub fn resume(&self, cx: &mut Context) {
-        if !self.waiting.is_empty() {
+        if !self.activity.waiting.is_empty() {
             cx.defer(Task::ResumeRequests(self.handle()));
         }
     }
 
     pub fn take_waiting(&mut self) -> Vec<ClientRequest> {
-        std::mem::take(&mut self.waiting)
+        self.activity.change(|queues| std::mem::take(&mut queues.waiting))
     }
 
     /// Takes the waiting requests that change nothing.
     pub fn take_waiting_reads(&mut self) -> Vec<ClientRequest> {
         use ClientChunk::{Locate, Read, Stat};
-        self.waiting
-            .extract_if(.., |request| matches!(request.msg, Read { .. } | Stat { .. } | Locate { .. }))
-            .collect()
+        self.activity
+            .take_waiting_if(|request| matches!(request.msg, Read { .. } | Stat { .. } | Locate { .. }))
     }
 
     pub fn refuse_waiting(&mut self, refusal: ClientChunkReply, cx: &mut Context) {

@@ -64,7 +64,7 @@ impl ReplicaMut<'_> {
         let chunk = &mut self.chunk;
         let is_stuck = self.primary.as_ref().is_some_and(|primary| primary.is_stuck(chunk, cx.now));
         let is_unsettled =
-            (cx.lists.busy.contains(&chunk.handle()) || !chunk.waiting.is_empty()) && !is_stuck;
+            (cx.lists.busy.contains(&chunk.handle()) || !chunk.activity.waiting.is_empty()) && !is_stuck;
         // A removed strip still matters: a recovery of the masters can put it back into use.
         let is_used = !chunk.state.removed || chunk.handle().is_strip();
         if is_used && !is_unsettled && cx.current_lease().is_some() {

@@ -183,7 +183,7 @@ impl ReplicaMut<'_> {
         if op.serial != chunk.state.last_point().1.next() {
             return cx.store.free(blocks_of(&place));
         }
-        chunk.apply_queue.pop_front_if(|front| front.op.serial == op.serial);
+        chunk.activity.change(|queues| queues.applies.pop_front_if(|front| front.op.serial == op.serial));
         chunk.append(op, place, cx);
         chunk.append_queued(cx);
         if let Some(primary) = self.primary {

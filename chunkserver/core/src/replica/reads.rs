@@ -160,10 +160,10 @@ impl ReplicaMut<'_> {
 impl ChunkMut<'_> {
     fn await_commit(&mut self, request: ClientRequest, cx: &mut Context) {
         let nonce = cx.store.next_nonce();
-        if self.pending_reads.len() >= CHUNK_WAITING_MAX {
+        if self.activity.reads.len() >= CHUNK_WAITING_MAX {
             return cx.refuse(&request, Code::Busy);
         }
-        self.pending_reads.push(PendingRead { nonce, request });
+        self.activity.change(|queues| queues.reads.push(PendingRead { nonce, request }));
         self.request_commit_point(self.config().primary, self.epoch(), nonce, cx);
         cx.timer_in(COMMIT_POINT_TIMEOUT_MS, Timer::ReadTimeout(self.handle()));
     }
@@ -174,9 +174,8 @@ impl ChunkMut<'_> {
         if self.completeness() == Completeness::Incomplete {
             return self.fail_reads(Code::Reconfiguring, cx);
         }
-        let answered: Vec<_>;
-        (answered, self.pending_reads) =
-            std::mem::take(&mut self.pending_reads).into_iter().partition(|r| r.nonce <= nonce);
+        let answered: Vec<PendingRead> =
+            self.activity.change(|queues| queues.reads.extract_if(.., |read| read.nonce <= nonce).collect());
         if self.completeness() == Completeness::PossiblyBehind && !answered.is_empty() {
             self.set_completeness(Completeness::Complete);
         }
@@ -185,7 +184,8 @@ impl ChunkMut<'_> {
 
     /// Refuses the reads that wait for the commit point.
     pub fn fail_reads(&mut self, code: Code, cx: &mut Context) {
-        std::mem::take(&mut self.pending_reads).iter().for_each(|read| cx.refuse(&read.request, code));
+        let reads = self.activity.change(|queues| std::mem::take(&mut queues.reads));
+        reads.iter().for_each(|read| cx.refuse(&read.request, code));
     }
 
     /// The comparison with the other replicas (`comparison.rs`) has ended.

@@ -13,7 +13,6 @@ use common::limits::CHUNK_WINDOW;
 use common::wire::chunk_chunk::{Origin, Peer, WriteOp};
 use common::wire::{ChunkConfig, Piece};
 use common::{Code, Epoch, Mutant, Serial, StoreId};
-use std::collections::VecDeque;
 
 /// A write from the primary that waits for an earlier one, or for its own data.
 #[derive(Clone, Debug)]
@@ -67,8 +66,11 @@ impl ChunkMut<'_> {
         // Otherwise two replicas with different records could acknowledge all later ones, and the
         // difference would stay undetected.
         let serial = write.op.serial;
-        let before =
-            self.apply_queue.back().map_or(self.state.last_point(), |last| (last.op.origin, last.op.serial));
+        let before = self
+            .activity
+            .applies
+            .back()
+            .map_or(self.state.last_point(), |last| (last.op.origin, last.op.serial));
         if serial.0 == before.1.0 + 1 && after != before.0 && !Mutant::LedAsNew.on() {
             return Err(Code::Reconfiguring);
         }
@@ -82,7 +84,7 @@ impl ChunkMut<'_> {
             cx.lists.acks_due.insert(self.handle());
             return Ok(());
         }
-        let expected = last.0 + 1 + self.apply_queue.len() as u64;
+        let expected = last.0 + 1 + self.activity.applies.len() as u64;
         if serial.0 < expected {
             // The primary has sent a queued write again. If its data is being fetched, the request may be
             // lost. If the data or the space for it was missing, it may be available now.
@@ -96,7 +98,7 @@ impl ChunkMut<'_> {
         if serial.0 > expected {
             return Err(Code::Gap);
         }
-        if self.apply_queue.len() >= CHUNK_WINDOW {
+        if self.activity.applies.len() >= CHUNK_WINDOW {
             return Err(Code::Busy);
         }
         if write.inline.is_some() {
@@ -104,14 +106,14 @@ impl ChunkMut<'_> {
             // now, the write must be refused now.
             cx.store.check_space(write.op.len, SpaceClass::Reserved)?;
         }
-        self.apply_queue.push_back(write);
+        self.activity.change(|queues| queues.applies.push_back(write));
         self.append_queued(cx);
         Ok(())
     }
 
     /// Adds the queued writes to the log in order, up to the first one whose data is missing.
     pub fn append_queued(&mut self, cx: &mut Context) {
-        while let Some(QueuedApply { op, from, inline }) = self.apply_queue.front() {
+        while let Some(QueuedApply { op, from, inline }) = self.activity.applies.front() {
             let place = match inline {
                 Some((piece, data)) => {
                     RecordPlace::Inline { data: Inline(data.clone()), crcs: piece.crcs.clone() }
@@ -123,7 +125,7 @@ impl ChunkMut<'_> {
                 None if cx.staged.register_waiter(op.request, op.len, self.handle()) => return,
                 None => return self.start_fetch(*from, op.serial, cx),
             };
-            let op = self.apply_queue.pop_front().expect("there is a front").op;
+            let op = self.activity.change(|queues| queues.applies.pop_front()).expect("there is a front").op;
             self.append(op, place, cx);
         }
     }
@@ -131,7 +133,7 @@ impl ChunkMut<'_> {
     /// Drops the writes of a primary that are not in the log yet.
     pub fn discard_queued_applies(&mut self, cx: &mut Context) {
         self.end_fetch(cx);
-        self.apply_queue = VecDeque::new();
+        self.activity.change(|queues| queues.applies.clear());
     }
 
     /// The primary has sent its commit point, in response to a request if `nonce` is not 0.
@@ -147,7 +149,6 @@ impl ChunkMut<'_> {
             return;
         }
         self.commit_up_to(committed, cx);
-        self.shrink_queues();
         if self.state.tail.is_empty() && self.logged_commit < self.state.committed() {
             // Log the commit point, so that after a restart the store can serve reads without asking the
             // primary.

@@ -117,9 +117,11 @@ impl Primary {
                 }
                 self.checked_snapshot = Some(snapshot);
                 self.pauses.forking = None;
-                for request in chunk.waiting.iter_mut().filter(|request| request.snapshot <= wanted) {
-                    request.snapshot = 0;
-                }
+                chunk.activity.change(|queues| {
+                    for request in queues.waiting.iter_mut().filter(|request| request.snapshot <= wanted) {
+                        request.snapshot = 0;
+                    }
+                });
                 chunk.resume(cx);
             }
         }

@@ -115,7 +115,7 @@ impl ChunkMut<'_> {
         let (handle, epoch, is_replica) = (self.handle(), self.epoch(), !self.state.removed);
         let was_never_here = self.is_placeholder() && cx.may_be_created(handle);
         for request in
-            self.waiting.extract_if(.., |request| matches!(request.msg, ClientChunk::Truncated { .. }))
+            self.activity.take_waiting_if(|request| matches!(request.msg, ClientChunk::Truncated { .. }))
         {
             let code = match was_never_here && request.epoch.number() == 1 {
                 true => remember_early_truncation(handle, cx),

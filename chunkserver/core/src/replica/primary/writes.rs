@@ -194,7 +194,6 @@ impl Primary {
         for to in chunk.other_replicas(cx.id) {
             cx.send(to, Peer::Commit { handle, epoch, committed, nonce: 0 });
         }
-        chunk.shrink_queues();
         if chunk.logged_commit < committed {
             chunk.log_commit(OnDurable::None, cx);
         }
