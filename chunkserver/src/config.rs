@@ -90,6 +90,11 @@ fn default_log_segment() -> u64 {
 }
 
 impl Config {
+    /// The label of the store at this position in `data`; empty if it has none.
+    pub(crate) fn label_of(&self, store: usize) -> String {
+        self.labels.get(&self.data[store]).cloned().unwrap_or_default()
+    }
+
     /// Parses a configuration. The error names the line.
     pub fn parse(text: &str) -> Result<Config, String> {
         let config: Config = config::parse(text)?;

@@ -1,5 +1,8 @@
 //! The control thread, which uses ordinary tokio: all communication with the masters, and its metrics. This
 //! folder owns `Server`, which the stores share. It reaches a shard only through its `ShardHandle`.
+//!
+//! This thread sends the heartbeats of all stores, so it never waits for a disk. It reaches a data directory only
+//! through its `DirThreads`.
 
 pub(crate) mod callers_file;
 pub(crate) mod certificate;
@@ -19,7 +22,9 @@ use crate::config::Config;
 use crate::directory::capacity::StoreDevices;
 use crate::directory::credential::{self, CredentialCopy, OwnCredential};
 use crate::io::descriptors::FdLimits;
+use crate::io::dir_threads::DirThreads;
 use crate::now;
+use crate::shard::ShardHandle;
 use callers_file::KnownCallers;
 use chunkserver_core::server::LogThrottle;
 use common::ClusterId;
@@ -66,6 +71,8 @@ pub(crate) fn boot_id() -> u128 {
 /// What the stores of a server share.
 pub struct Server {
     pub config: Arc<Config>,
+    /// The data directories, in the order of the configuration.
+    pub dirs: Vec<DirThreads>,
     /// Limits on the open files of each store.
     pub fd_limits: FdLimits,
     /// Which stores share a file system.
@@ -95,6 +102,7 @@ impl Server {
     /// `credential` also comes from these directories, and is `None` in an open cluster.
     pub fn new(
         config: Arc<Config>,
+        dirs: Vec<DirThreads>,
         discovered_masters: Vec<String>,
         cluster: ClusterId,
         uuid: Option<u128>,
@@ -106,7 +114,7 @@ impl Server {
         let masters = || Arc::new(credential::masters(cluster, credential.to_masters.clone(), addrs.clone()));
         Server {
             devices: StoreDevices::default(),
-            fd_limits: FdLimits::for_stores(config.data.len()),
+            fd_limits: FdLimits::for_stores(dirs.len()),
             uuid: uuid.unwrap_or_else(rand::random),
             lease_conn: masters(),
             masters: masters(),
@@ -114,10 +122,16 @@ impl Server {
             callers: Mutex::default(),
             has_access_lists,
             no_answer_log: Mutex::default(),
-            monitor: Arc::new(Monitor::new(config.data.len())),
+            monitor: Arc::new(Monitor::new(dirs.len())),
             credential,
             config,
+            dirs,
         }
+    }
+
+    /// The data directory of a store.
+    pub(crate) fn dir_of(&self, shard: &ShardHandle) -> &DirThreads {
+        &self.dirs[shard.store_index]
     }
 
     /// Logs from time to time that no master answers, and which ones were asked. Returns the response
@@ -133,5 +147,37 @@ impl Server {
             Ok(_) => reminder.reset(),
         }
         answer
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    /// Code that has no path cannot wait for a disk, not even within a function that it calls. Tokio's pool is no
+    /// way out, since all stores need it for name lookups and handshakes.
+    #[test]
+    fn the_control_thread_gets_paths_only_within_jobs_of_their_directory() {
+        const BANNED: [&str; 8] = [
+            "config.data",
+            ".path",
+            ".dir()",
+            "PathBuf",
+            "Path::new",
+            "spawn_blocking",
+            "tokio::fs",
+            "println!",
+        ];
+        let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+        let own = std::fs::read_dir(src.join("control")).unwrap().map(|entry| entry.unwrap().path());
+        let others = ["control.rs", "shard/direct_read.rs"].map(|name| src.join(name));
+
+        for file in own.filter(|file| file.is_file()).chain(others) {
+            let text = std::fs::read_to_string(&file).unwrap();
+            let product = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap();
+            for word in BANNED {
+                assert!(!product.contains(word), "{} has `{word}`: use `DirThreads`", file.display());
+            }
+        }
     }
 }

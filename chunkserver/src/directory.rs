@@ -24,6 +24,7 @@ use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Version of the directory's format, see `chunkserver/FORMAT.md`. Directories of earlier versions are
@@ -106,7 +107,7 @@ pub struct DataDir {
     /// The store's files, watched for deletion, replacement and truncation.
     pub files: KnownFiles,
     /// The lock on the file `LOCK`, which names the process that holds the directory.
-    pub lock: File,
+    pub lock: Arc<File>,
     pub dev_ino: (u64, u64),
 }
 
@@ -230,7 +231,7 @@ pub fn open(
         meta,
         recovered,
         locked_files: vec![(FileRef::Log(0), log)],
-        lock,
+        lock: Arc::new(lock),
         dev_ino,
     })
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod buffers;
 pub(crate) mod descriptors;
+pub(crate) mod dir_threads;
 pub(crate) mod disk;
 pub(crate) mod engine;
 pub(crate) mod known_files;

@@ -8,6 +8,7 @@ use crate::control::monitor::{self, Monitor};
 use crate::control::{self, Server, certificate, enrolment};
 use crate::directory::credential::{self, CredentialCopy};
 use crate::directory::{self, Meta};
+use crate::io::dir_threads::DirThreads;
 use crate::now;
 use crate::shard::{self, ShardHandle};
 use anyhow::Context;
@@ -17,12 +18,12 @@ use common_net::http;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 
 /// If a starting server waits longer than this for its disks, it logs that.
 const SLOW_DISK_WARN_AFTER: Duration = Duration::from_secs(3);
@@ -46,10 +47,14 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
         let addr = http::parse_address(addr).map_err(anyhow::Error::msg)?;
         http::start(addr, monitor::routes(monitor.clone()))?;
     }
+    let dirs: std::io::Result<Vec<_>> = config.data.iter().map(|path| DirThreads::start(path)).collect();
+    let dirs = dirs.context("start the threads of the data directories")?;
     let ServerIdentity { cluster, uuid, credential, has_pending_key, discovered_masters } =
-        identity(&config.data, &config.masters).await?;
-    let server =
-        Server { monitor, ..Server::new(config.clone(), discovered_masters, cluster, uuid, credential) };
+        identity(&dirs, &config.masters).await?;
+    let server = Server {
+        monitor,
+        ..Server::new(config.clone(), dirs, discovered_masters, cluster, uuid, credential)
+    };
     let server = Arc::new(server);
     if has_pending_key {
         enrolment::resume_pending(&server).await;
@@ -82,17 +87,18 @@ struct ServerIdentity {
     discovered_masters: Vec<String>,
 }
 
-async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<ServerIdentity> {
+async fn identity(dirs: &[DirThreads], masters: &[String]) -> anyhow::Result<ServerIdentity> {
     let mut reads = JoinSet::new();
-    for (at, path) in dirs.iter().cloned().enumerate() {
+    for (at, dir) in dirs.iter().cloned().enumerate() {
         let masters = masters.to_vec();
-        reads.spawn_blocking(move || {
+        let read = move |path: &Path| {
             let has_pending_key = path.join(credential::PENDING_KEY_FILE).exists();
-            let discovered_masters = MasterAddrs::saved(&path, &masters);
-            (at, read_identity(&path), credential::read(&path), has_pending_key, discovered_masters)
-        });
+            let discovered_masters = MasterAddrs::saved(path, &masters);
+            (at, read_identity(path), credential::read(path), has_pending_key, discovered_masters)
+        };
+        reads.spawn(async move { dir.run(read).await });
     }
-    let mut unanswered: BTreeMap<usize, &PathBuf> = dirs.iter().enumerate().collect();
+    let mut unanswered: BTreeMap<usize, &DirThreads> = dirs.iter().enumerate().collect();
     let (mut clusters, mut owners, mut copies) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     let belongs =
         |owners: &BTreeMap<usize, DirOwner>| -> Vec<DirOwner> { owners.values().copied().collect() };
@@ -118,7 +124,7 @@ async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<Server
             Ok(_) => break,
             Err(_) => {
                 if quiet_for.take().is_some() {
-                    let paths: Vec<_> = unanswered.values().collect();
+                    let paths: Vec<_> = unanswered.values().map(ToString::to_string).collect();
                     tracing::warn!(
                         ?paths,
                         "waits for disks that do not answer: they may say which server this is; check them with dmesg"
@@ -211,18 +217,19 @@ async fn supervise_store(
     }
 }
 
-/// Opens a store and starts its shard. This includes recovery, so it can take long.
+/// Opens a store and starts its shard. This includes recovery, so it can take long. It begins after all
+/// writes of state files that the store has left behind when it failed.
 async fn open(server: Arc<Server>, store: usize) -> anyhow::Result<ShardHandle> {
-    let open = move || {
+    let threads = server.dirs[store].clone();
+    let open = move |path: &Path| -> anyhow::Result<ShardHandle> {
         let config = &server.config;
-        let path = &config.data[store];
         let dir =
             directory::open(path, config, server.fd_limits, server.uuid, server.credential.copy().as_ref())
                 .with_context(|| format!("open data directory {}", path.display()))?;
         let credentials = server.credential.to_peers.clone();
         shard::start(store, dir, config, server.fd_limits, credentials, server.devices.clone())
     };
-    spawn_blocking(open).await.context("a thread that opens a store has ended")?
+    threads.run(open).await
 }
 
 #[cfg(test)]
@@ -260,6 +267,7 @@ mod tests {
             std::fs::write(slow, meta(5)).unwrap();
         });
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let dirs = dirs.map(|dir| DirThreads::start(&dir).unwrap());
         let found = runtime.block_on(identity(&dirs, &[])).unwrap();
         answers.join().unwrap();
         assert_eq!((found.cluster, found.uuid), (ClusterId(0x1f), Some(5)));

@@ -16,7 +16,7 @@ pub(crate) mod slow;
 
 use crate::config::Config;
 use crate::directory::capacity::{DiskShare, StoreDevices};
-use crate::directory::{DataDir, Meta};
+use crate::directory::{DataDir, Meta, accepts_loss, write_meta};
 use crate::io::descriptors::FdLimits;
 use crate::io::disk::{Disk, Engine};
 use crate::io::engine::ring;
@@ -48,9 +48,10 @@ use queue::{SendQueue, UnsentReplies};
 use slow::{PendingRequest, SlowEntry};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs::File;
 use std::net::SocketAddr;
 use std::ops::Bound;
-use std::path::PathBuf;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc as std_mpsc;
@@ -124,7 +125,10 @@ pub struct ShardHandle {
     /// Address of the store's data port.
     pub addr: SocketAddr,
     pub meta: Meta,
-    pub path: PathBuf,
+    /// Whether an administrator has accepted that the store lacks writes.
+    pub accepts_loss: bool,
+    /// The lock on the data directory.
+    lock: Arc<File>,
     /// The files in the data directory, watched for loss.
     pub files: KnownFiles,
     pub last_scrub: SystemTime,
@@ -141,6 +145,19 @@ pub struct ShardHandle {
     pub store_table: common::wire::chunk_master::store_table::StoreTable,
     /// Receives a value when the thread has ended and all its files are closed.
     pub thread_ended: oneshot::Receiver<()>,
+}
+
+impl ShardHandle {
+    /// A job for `DirThreads::run` that replaces `meta.toml`. It keeps the directory locked, since it can outlast
+    /// the shard, and must not undo what the next process writes.
+    pub fn meta_writer(&self, meta: Meta) -> impl FnOnce(&Path) -> anyhow::Result<()> + Send + use<> {
+        let lock = self.lock.clone();
+        move |dir: &Path| {
+            let written = write_meta(dir, &meta);
+            drop(lock);
+            written.with_context(|| format!("write meta.toml in {}", dir.display()))
+        }
+    }
 }
 
 pub struct Shard {
@@ -212,7 +229,8 @@ pub fn start(
         receiver: from,
         addr,
         meta: dir.meta.clone(),
-        path: dir.path.clone(),
+        accepts_loss: accepts_loss(&dir.path),
+        lock: dir.lock.clone(),
         files: dir.files.clone(),
         last_scrub: crate::directory::last_scrub::read(&dir.path),
         validity_table: validity_table.clone(),

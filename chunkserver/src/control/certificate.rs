@@ -162,13 +162,15 @@ pub async fn in_data_directories<T: Send + 'static>(
     work: impl Fn(&Path) -> anyhow::Result<T> + Clone + Send + 'static,
 ) -> anyhow::Result<T> {
     let mut all = JoinSet::new();
-    for dir in &server.config.data {
-        let (dir, work) = (dir.clone(), work.clone());
-        all.spawn_blocking(move || {
+    for dir in &server.dirs {
+        let dir = dir.clone();
+        let work = work.clone();
+        let job = move |path: &Path| -> anyhow::Result<T> {
             // Without this file, the disk may not be mounted.
-            ensure!(dir.join("meta.toml").exists(), "{} has no store", dir.display());
-            work(&dir).with_context(|| dir.display().to_string())
-        });
+            ensure!(path.join("meta.toml").exists(), "{} has no store", path.display());
+            work(path).with_context(|| path.display().to_string())
+        };
+        all.spawn(async move { dir.run(job).await });
     }
     let (mut first, mut last) = (None, anyhow!("no data directory answers"));
     let until = tokio::time::Instant::now() + DISK_TIMEOUT;

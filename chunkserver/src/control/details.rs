@@ -3,6 +3,7 @@
 
 use crate::control::{REQUEST_TIMEOUT, ask, fetch_rules};
 use crate::directory::Meta;
+use crate::io::dir_threads::DirThreads;
 use common::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use common::wire::chunk_master::{StoreDetails, StoreReply, StoreRequest};
 use common::{Feature, StoreId};
@@ -22,10 +23,10 @@ const LABEL_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Sends the details once. Masters of earlier builds do not understand the request, so this asks for their
 /// state machine version first.
-pub async fn report(masters: &Masters, meta: &Meta, dir: &Path) {
+pub async fn report(masters: &Masters, meta: &Meta, dir: &DirThreads) {
     let Ok(uuid) = u128::from_str_radix(&meta.uuid, 16) else { return };
-    let request =
-        StoreRequest::Details { uuid, incarnation: meta.incarnation, details: collect_details(dir) };
+    let details = dir.look(collect_details).await;
+    let request = StoreRequest::Details { uuid, incarnation: meta.incarnation, details };
     let mut pause = RETRY_PAUSE_MIN;
     loop {
         let knows = fetch_rules(masters, Instant::now() + REQUEST_TIMEOUT)

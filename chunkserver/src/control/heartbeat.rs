@@ -4,7 +4,7 @@
 use crate::control::callers_file::KnownCallers;
 use crate::control::master_state_file::MasterStateFile;
 use crate::control::{HEARTBEAT_TIMEOUT, REJOIN_HINT, REQUEST_TIMEOUT, Server, ask};
-use crate::directory::{FORMAT_WITH_STRIPS, Meta, write_meta};
+use crate::directory::{FORMAT_WITH_STRIPS, Meta};
 use crate::now;
 use crate::shard::{LeaseEvent, ShardHandle, ShardReport, ToShard};
 use chunkserver_core::Stats;
@@ -122,7 +122,9 @@ impl Lease<'_> {
             }
             // The store takes neither a renewal nor a job before it knows all other stores.
             let Some(stores) = &known.stores else { continue };
-            self.prepare_for_strips(!answer.jobs.is_empty(), stores)?;
+            if !self.prepare_for_strips(!answer.jobs.is_empty(), stores).await? {
+                return Ok(());
+            }
             self.send(Input::HeartbeatAnswered(answer));
             let Some(renewed) = self.wait_for_renewal().await? else { return Ok(()) };
             self.server.monitor.on_renewed(self.shard.store_index, renewed.until);
@@ -222,16 +224,28 @@ impl Lease<'_> {
     }
 
     /// Keeps `meta.toml` current if the store has strips or may get some. Earlier builds would take a strip
-    /// in the log for damage, so they must refuse the directory from then on.
-    fn prepare_for_strips(&mut self, has_jobs: bool, stores: &[u32]) -> anyhow::Result<()> {
+    /// in the log for damage, so they must refuse the directory from then on. Returns when the file is
+    /// durable, with false if the store has ended its lease meanwhile.
+    async fn prepare_for_strips(&mut self, has_jobs: bool, stores: &[u32]) -> anyhow::Result<bool> {
         let meta = &self.shard.meta;
         let is_due = if meta.format < FORMAT_WITH_STRIPS { has_jobs } else { meta.stores != stores };
-        if is_due {
-            let meta = Meta { format: FORMAT_WITH_STRIPS, stores: stores.to_vec(), ..meta.clone() };
-            write_meta(&self.shard.path, &meta)?;
-            self.shard.meta = meta;
+        if !is_due {
+            return Ok(true);
         }
-        Ok(())
+
+        let meta = Meta { format: FORMAT_WITH_STRIPS, stores: stores.to_vec(), ..meta.clone() };
+        let dir = self.server.dir_of(self.shard).clone();
+        let job = self.shard.meta_writer(meta.clone());
+        let mut write = std::pin::pin!(dir.run(job));
+        let mut has_lease = true;
+        loop {
+            if let Ok(written) = timeout(STALL_POLL, &mut write).await {
+                written?;
+                self.shard.meta = meta;
+                return Ok(has_lease);
+            }
+            has_lease = has_lease && !self.end_if_stalled().await?;
+        }
     }
 
     fn on_access_list(&self, list: AccessList) {
@@ -255,15 +269,19 @@ impl Lease<'_> {
                 Ok(None) => return Ok(None),
                 // The disk may be stalled while it writes removals, or have failed.
                 Err(_) => {
-                    self.end_if_failed().await?;
-                    if let Some(report) = probe(self.shard).await
-                        && self.self_fence_if_late(&report).await
-                    {
+                    if self.end_if_stalled().await? {
                         return Ok(None);
                     }
                 }
             }
         }
+    }
+
+    /// Looks at the disk while a renewal waits for it. Returns whether that has ended the lease.
+    async fn end_if_stalled(&mut self) -> anyhow::Result<bool> {
+        self.end_if_failed().await?;
+        let Some(report) = probe(self.shard).await else { return Ok(false) };
+        Ok(self.self_fence_if_late(&report).await)
     }
 
     /// If the disk has failed, ends the lease at the masters. The core has ended it here.
@@ -392,7 +410,7 @@ impl LoggedProgress {
         let before = std::mem::replace(&mut self.log_bytes, stats.log_bytes);
         if stats.log_bytes < before / 2 && before > HEAP_TRIM_LOG_BYTES {
             // A checkpoint has freed the memory of many small writes.
-            common_net::task::spawn_blocking(crate::io::buffers::trim_heap);
+            crate::io::buffers::trim_heap_in_background();
         }
     }
 }

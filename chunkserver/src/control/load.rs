@@ -43,8 +43,8 @@ pub async fn report(
         }
         pause = REPORT_INTERVAL;
         if let Some(at) = server.monitor.scrub_to_record(index) {
-            let dir = server.config.data[index].clone();
-            common_net::task::spawn_blocking(move || last_scrub::record(&dir, at));
+            let dir = server.dirs[index].clone();
+            common_net::task::spawn(async move { dir.run(move |path| last_scrub::record(path, at)).await });
         }
         let may_send_late = takes_late_fields.load(Ordering::Relaxed);
         let Some(figures) = server.monitor.load_figures(index, server.config.scrub_period_s) else {

@@ -3,12 +3,13 @@
 
 use crate::control::{ask, fetch_rules};
 use crate::directory::write_atomically;
+use crate::io::dir_threads::DirThreads;
 use chunkserver_core::master_state::MasterState;
 use common::wire::chunk_master::{LogEntry, StoreReply, StoreRequest};
 use common::{ChunkHandle, Feature, SessionId, StoreId};
 use common_net::Masters;
 use serde::{Deserialize, Serialize};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
@@ -43,8 +44,11 @@ impl MasterAddrs {
     /// The masters' addresses saved in this directory. Empty if the configured addresses have changed since,
     /// so that only the new ones are used.
     pub fn saved(dir: &Path, configured: &[String]) -> Vec<String> {
-        let MasterAddrs { configured: before, masters } = read(dir).addrs;
-        if before == configured { masters } else { vec![] }
+        read(dir).addrs.valid_for(configured)
+    }
+
+    fn valid_for(&self, configured: &[String]) -> Vec<String> {
+        if self.configured == configured { self.masters.clone() } else { vec![] }
     }
 }
 
@@ -67,12 +71,12 @@ impl From<StateFileContent> for MasterState {
 
 /// The newest state that is known, and what the file contains.
 pub struct MasterStateFile {
-    dir: PathBuf,
+    dir: DirThreads,
     newest: MasterState,
     addrs: MasterAddrs,
     on_disk: (MasterState, MasterAddrs),
     written_at: Instant,
-    /// The file is written on a thread of its own, since a slow disk must not end the leases of other stores.
+    /// The latest write. Heartbeats do not wait for it.
     write_task: Option<JoinHandle<()>>,
     masters_support_log_check: bool,
     next_log_check: Instant,
@@ -84,14 +88,14 @@ pub struct MasterStateFile {
 impl MasterStateFile {
     /// Reads the file from the directory of a store. An earlier build may have left none, or an old one.
     /// `configured` are the masters in the chunkserver's configuration.
-    pub fn open(dir: &Path, configured: &[String]) -> MasterStateFile {
-        let content = read(dir);
+    pub async fn open(dir: &DirThreads, configured: &[String]) -> MasterStateFile {
+        let content = dir.run(read).await;
         let before = content.addrs.clone();
         let newest = MasterState::from(content);
-        let masters = MasterAddrs::saved(dir, configured);
+        let masters = before.valid_for(configured);
         let written_at = Instant::now();
         MasterStateFile {
-            dir: dir.into(),
+            dir: dir.clone(),
             newest,
             addrs: MasterAddrs { configured: configured.to_vec(), masters },
             on_disk: (newest, before),
@@ -196,7 +200,7 @@ impl MasterStateFile {
     }
 
     fn log_stale_masters(&self, what: std::fmt::Arguments) {
-        tracing::error!(%what, path = %self.dir.display(), "these masters have forgotten what they told this store: one was started from an old \
+        tracing::error!(%what, path = %self.dir, "these masters have forgotten what they told this store: one was started from an old \
             copy of its directory. Stop it, and start it from the newest, or recover it (docs/backup.md)");
     }
 
@@ -215,9 +219,10 @@ impl MasterStateFile {
         }
         (self.on_disk, self.written_at) = (now.clone(), Instant::now());
         let (dir, (newest, addrs)) = (self.dir.clone(), now);
-        self.write_task = Some(tokio::task::spawn_blocking(move || {
-            if let Err(error) = write(&dir, &StateFileContent::new(newest, addrs)) {
-                tracing::warn!(%error, path = %dir.display(), "cannot write masters.toml");
+        self.write_task = Some(common_net::task::spawn(async move {
+            let content = StateFileContent::new(newest, addrs);
+            if let Err(error) = dir.run(move |path| write(path, &content)).await {
+                tracing::warn!(%error, path = %dir, "cannot write masters.toml");
             }
         }));
     }
@@ -226,7 +231,7 @@ impl MasterStateFile {
     pub async fn close(mut self) {
         for _ in 0..2 {
             if let Some(writing) = self.write_task.take() {
-                // This thread does not panic and is not cancelled.
+                // This task does not panic and is not cancelled.
                 let _ = writing.await;
             }
             self.write();
@@ -259,7 +264,8 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("cairn-newest-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         let configured = ["a:1".to_owned()];
-        let mut remembered = MasterStateFile::open(&dir, &configured);
+        let threads = DirThreads::start(&dir).unwrap();
+        let mut remembered = MasterStateFile::open(&threads, &configured).await;
         remembered.addrs.masters = vec!["b:1".into()];
         assert!(remembered.accept_renewal(SessionId(4), ChunkHandle(100)));
         remembered.write();
@@ -277,7 +283,7 @@ mod tests {
             MasterAddrs::saved(&dir, &["c:1".into()]).is_empty(),
             "somebody has changed the configuration"
         );
-        let mut again = MasterStateFile::open(&dir, &configured);
+        let mut again = MasterStateFile::open(&threads, &configured).await;
         assert_eq!(again.newest.last_entry, entry);
         std::fs::remove_dir_all(&dir).unwrap();
         assert!(!again.accept_renewal(SessionId(5), ChunkHandle(99)));

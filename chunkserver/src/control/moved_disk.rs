@@ -14,9 +14,9 @@ use std::time::Instant;
 /// Asks the masters to transfer a store to this chunkserver. Returns false if its disk does not hold the
 /// credential of another chunkserver.
 pub async fn take_over(server: &Server, shard: &ShardHandle) -> anyhow::Result<bool> {
-    let (Some(own), Some(former)) = (server.credential.copy(), credential::read(&shard.path)?) else {
-        return Ok(false);
-    };
+    let dir = server.dir_of(shard);
+    let Some(former) = dir.run(credential::read).await? else { return Ok(false) };
+    let Some(own) = server.credential.copy() else { return Ok(false) };
     let (Some(Principal::Server(to)), Some(from)) =
         (own.latest.credential.principal(), former.latest.credential.principal())
     else {
@@ -39,7 +39,7 @@ pub async fn take_over(server: &Server, shard: &ShardHandle) -> anyhow::Result<b
         other => bail!("unexpected answer of the masters: {other:?}"),
     }
     // If this fails, the next start repeats it.
-    credential::replace(&shard.path, &own)?;
-    tracing::info!(path = %shard.path.display(), %from, "this disk was in another machine: its store belongs to this chunkserver now");
+    dir.run(move |path| credential::replace(path, &own)).await?;
+    tracing::info!(path = %dir, %from, "this disk was in another machine: its store belongs to this chunkserver now");
     Ok(true)
 }

@@ -3,14 +3,15 @@
 
 use crate::control::heartbeat::probe_channel;
 use crate::control::{HEARTBEAT_TIMEOUT, REQUEST_TIMEOUT, Server, ask, fetch_rules};
-use crate::directory::{ACCEPT_LOSS_FILE, accepts_loss};
+use crate::directory::ACCEPT_LOSS_FILE;
+use crate::io::dir_threads::DirThreads;
 use crate::shard::{ShardHandle, ToShard};
 use chunkserver_core::position::{POSITION_REPORT_MS, PositionCheck, RecordedPosition};
 use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
 use common::{Refusal, SessionId, StoreId};
 use common_net::{Masters, Unanswered};
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
@@ -18,7 +19,7 @@ use tokio::sync::mpsc;
 const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub struct PositionReports {
-    dir: PathBuf,
+    dir: DirThreads,
     to_shard: mpsc::UnboundedSender<ToShard>,
     recorded: RecordedPosition,
     /// The store's last lease.
@@ -28,13 +29,13 @@ pub struct PositionReports {
 }
 
 impl PositionReports {
-    pub fn new(shard: &ShardHandle) -> PositionReports {
+    pub fn new(shard: &ShardHandle, dir: &DirThreads) -> PositionReports {
         PositionReports {
-            dir: shard.path.clone(),
+            dir: dir.clone(),
             to_shard: shard.sender.clone(),
             recorded: RecordedPosition::default(),
             lease: None,
-            accepts_loss: accepts_loss(&shard.path),
+            accepts_loss: shard.accepts_loss,
         }
     }
 
@@ -50,7 +51,7 @@ impl PositionReports {
         register: Register,
     ) -> anyhow::Result<Result<StoreReply, Option<Refusal>>> {
         let answer = ask_for_lease(server, StoreRequest::AskPosition { uuid: register.uuid }).await;
-        let path = self.dir.display();
+        let path = &self.dir;
         match self.recorded.compare(position, &answer) {
             PositionCheck::Complete => {}
             PositionCheck::Behind(recorded) if self.accepts_loss => {
@@ -87,13 +88,8 @@ impl PositionReports {
         loop {
             let next = tokio::time::sleep(Duration::from_millis(POSITION_REPORT_MS));
             if self.report(masters).await && std::mem::take(&mut self.accepts_loss) {
-                // Delete the marker file, so that it does not also accept a future loss.
-                let file = self.dir.join(ACCEPT_LOSS_FILE);
-                common_net::task::spawn_blocking(move || {
-                    if let Err(error) = std::fs::remove_file(&file) {
-                        tracing::error!(%error, path = %file.display(), "cannot delete this file; delete it by hand");
-                    }
-                });
+                let dir = self.dir.clone();
+                common_net::task::spawn(async move { dir.run(delete_loss_marker).await });
             }
             next.await;
         }
@@ -113,6 +109,14 @@ impl PositionReports {
         ask(masters, &request, REQUEST_TIMEOUT)
             .await
             .is_ok_and(|reply| self.recorded.on_reply(position, &reply))
+    }
+}
+
+/// Deletes `ACCEPT_LOSS_FILE`, so that it does not also accept a future loss.
+fn delete_loss_marker(dir: &Path) {
+    let file = dir.join(ACCEPT_LOSS_FILE);
+    if let Err(error) = std::fs::remove_file(&file) {
+        tracing::error!(%error, path = %file.display(), "cannot delete this file; delete it by hand");
     }
 }
 

@@ -52,15 +52,21 @@ pub async fn store(
     mut shard: ShardHandle,
     mut stopped: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
+    let dir = server.dir_of(&shard);
+    let mut newest = tokio::select! {
+        newest = MasterStateFile::open(dir, &server.config.masters) => newest,
+        // The shard ends when its handle is dropped.
+        _ = stopped.wait_for(|stop| *stop) => return Ok(()),
+    };
+
     let (to_renew, events) = mpsc::unbounded_channel();
     let shared = SharedState::default();
     let share = shard.share.clone();
     let trust = relay_trust_changes(&server.credential, shard.sender.clone());
     let to = shard.sender.clone();
     let fail = move |why| drop(to.send(ToShard::Node(Input::FileLost(why))));
-    let files = shard.files.clone().watch(fail);
-    let mut newest = MasterStateFile::open(&shard.path, &server.config.masters);
-    let mut positions = PositionReports::new(&shard);
+    let files = shard.files.clone().watch(dir, fail);
+    let mut positions = PositionReports::new(&shard, dir);
     let session = async {
         let from = std::mem::replace(&mut shard.receiver, mpsc::unbounded_channel().1);
         let answering = relay_shard_messages(&server.masters, shard.sender.clone(), from, to_renew, &shared);
@@ -71,7 +77,7 @@ pub async fn store(
                 Some(why) => Err(anyhow::anyhow!("the disk has failed: {why}")),
                 None => Err(anyhow::anyhow!("the store's thread has ended; see the log")),
             },
-            never = share.watch() => match never {},
+            never = share.watch(dir) => match never {},
             never = files => match never {},
             never = trust => match never {},
         }
@@ -196,7 +202,7 @@ async fn keep_session(
                 continue;
             }
             NextStep::Retry(reason, pause) => {
-                log_retry_reason(&reason, shard, registration.has_certificate);
+                log_retry_reason(&reason, server, shard, registration.has_certificate);
                 match reason {
                     RetryReason::PlainConnection(_) => masters.reconnect(),
                     RetryReason::OldMasters(_) => report_refusal(masters, StoreId(shard.meta.store)).await,
@@ -228,23 +234,25 @@ async fn keep_session(
             shard.meta.generation = generation;
             shard.meta.store = store.0;
             shard.meta.cluster = masters.cluster().to_string();
-            crate::directory::write_meta(&shard.path, &shard.meta)?;
+            server.dir_of(shard).run(shard.meta_writer(shard.meta.clone())).await?;
         }
         tracing::info!(%store, %session, addr = %shard.addr, "in session");
         server.monitor.on_registered(shard.store_index, store, session);
         *current.lock() = (store, session);
         let _ = shard.sender.send(ToShard::Registered(store, masters.cluster(), session, next_chunk));
         if local.is_empty() {
-            let (dir, validity_table) = (shard.path.clone(), shard.validity_table.clone());
-            let (conn, meta, path) = (server.masters.clone(), shard.meta.clone(), shard.path.clone());
-            local.spawn(async move { details::report(&conn, &meta, &path).await });
+            let dir = server.dir_of(shard).clone();
+            let conn = server.masters.clone();
+            let meta = shard.meta.clone();
+            local.spawn(async move { details::report(&conn, &meta, &dir).await });
+
             let credentials = server.credential.to_peers.clone();
             let conns_max = server.fd_limits.local_conns;
             local.spawn(direct_read::serve(
                 masters.cluster(),
                 store,
-                dir,
-                validity_table,
+                server.dir_of(shard).clone(),
+                shard.validity_table.clone(),
                 shard.ticket,
                 credentials,
                 conns_max,
@@ -253,7 +261,7 @@ async fn keep_session(
         // Other masters may answer in the next lease, for example after a restore.
         let takes_late_fields = &AtomicBool::new(true);
         let reports = load::report(server, shard.store_index, store, session, takes_late_fields);
-        let label = config.labels.get(&config.data[shard.store_index]).cloned().unwrap_or_default();
+        let label = config.label_of(shard.store_index);
         let lease = Lease {
             server,
             shard,
@@ -276,7 +284,7 @@ async fn keep_session(
     }
 }
 
-fn log_retry_reason(reason: &RetryReason, shard: &ShardHandle, has_certificate: bool) {
+fn log_retry_reason(reason: &RetryReason, server: &Server, shard: &ShardHandle, has_certificate: bool) {
     match reason {
         // Logged for all stores together.
         RetryReason::NoAnswer | RetryReason::StoreInUse { is_new: false, .. } => {}
@@ -290,7 +298,8 @@ fn log_retry_reason(reason: &RetryReason, shard: &ShardHandle, has_certificate: 
             tracing::warn!(%refusal, "the masters refuse this server; {remedy}")
         }
         RetryReason::OldMasters(generation) => {
-            let (known, path) = (shard.meta.generation, shard.path.display());
+            let known = shard.meta.generation;
+            let path = server.dir_of(shard);
             tracing::error!(generation, known, %path, "these masters are older than the last recovery: stop them for good")
         }
     }

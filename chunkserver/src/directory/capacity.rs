@@ -1,13 +1,13 @@
 //! The capacity of a store. It can change at any time, since other programs may use the same disk.
 
 use crate::directory::DataDir;
+use crate::io::dir_threads::DirThreads;
 use crate::io::disk::usable_space;
 use chunkserver_core::Stats;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -33,7 +33,6 @@ impl StoreDevices {
 /// The share of its disk that a store can use.
 #[derive(Clone)]
 pub struct DiskShare {
-    dir: PathBuf,
     segment_bytes: u64,
     /// The configured number of stores on the disk. If this server has opened more stores there, the higher
     /// number counts.
@@ -47,7 +46,6 @@ pub struct DiskShare {
 impl DiskShare {
     pub fn new(dir: &DataDir, stores_on_disk: u32, devices: StoreDevices) -> io::Result<DiskShare> {
         Ok(DiskShare {
-            dir: dir.path.clone(),
             segment_bytes: dir.meta.segment_bytes,
             stores_on_disk: stores_on_disk.into(),
             device: dir.dev_ino.0,
@@ -70,12 +68,11 @@ impl DiskShare {
     }
 
     /// Checks the free space periodically.
-    pub async fn watch(self) -> Infallible {
+    pub async fn watch(self, dir: &DirThreads) -> Infallible {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let dir = self.dir.clone();
             // Ignore errors here: if the disk has failed, its next operation reports that.
-            if let Ok(Ok(free)) = common_net::task::spawn_blocking(move || usable_space(&dir)).await {
+            if let Ok(free) = dir.look(usable_space).await {
                 self.free_bytes.store(free, Ordering::Relaxed);
             }
         }
@@ -91,7 +88,6 @@ mod tests {
         let free = Arc::new(AtomicU64::new(1000));
         let devices = StoreDevices::default();
         let share = DiskShare {
-            dir: PathBuf::new(),
             segment_bytes: 100,
             stores_on_disk: 3,
             device: 7,

@@ -236,6 +236,11 @@ pub fn trim_heap() {
     unsafe { libc::malloc_trim(0) };
 }
 
+/// Runs `trim_heap` on another thread, since it takes long for a large heap.
+pub fn trim_heap_in_background() {
+    common_net::task::spawn_blocking(trim_heap);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

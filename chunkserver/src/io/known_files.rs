@@ -1,6 +1,7 @@
 //! Notices that files of a running store were deleted, moved, replaced or truncated. The store has them open,
 //! so its reads and writes would go on without an error, and their data would be gone at its next start.
 
+use crate::io::dir_threads::DirThreads;
 use crate::io::disk::SUBDIRECTORIES;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -123,14 +124,11 @@ impl KnownFiles {
     }
 
     /// Calls `on_lost` with the reason when a file of the store is gone or too short.
-    pub async fn watch(self, on_lost: impl Fn(String)) -> Infallible {
+    pub async fn watch(self, dir: &DirThreads, on_lost: impl Fn(String)) -> Infallible {
         let mut has_warned = false;
         loop {
             let known = self.clone();
-            // The thread is only cancelled when the process ends.
-            let Ok(looked) = common_net::task::spawn_blocking(move || known.check()).await else {
-                return std::future::pending().await;
-            };
+            let looked = dir.look(move |_| known.check()).await;
             match looked {
                 // Report the loss at every check, since a shard ignores events before its first lease.
                 Ok(Some(why)) => on_lost(why),

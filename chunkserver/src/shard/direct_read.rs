@@ -7,6 +7,7 @@
 //! The listener uses tokio, not io_uring. That way, when the process ends, its connections are closed before
 //! its parent learns of the end, and so before anybody can report the process as dead.
 
+use crate::io::dir_threads::DirThreads;
 use crate::io::disk::{open_cached, path_of};
 use chunkserver_core::io::FileRef;
 use common::wire::local::{
@@ -24,7 +25,6 @@ use std::os::fd::AsFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::FileExt;
 use std::os::unix::net as unix;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
@@ -64,7 +64,7 @@ impl ValidityTable {
 pub async fn serve(
     cluster: ClusterId,
     store: StoreId,
-    dir: PathBuf,
+    dir: DirThreads,
     validity_table: Arc<ValidityTable>,
     ticket: FileTicket,
     credentials: Credentials,
@@ -113,7 +113,7 @@ fn listen(cluster: ClusterId, store: StoreId) -> io::Result<UnixListener> {
 /// Serves a connection until it ends. In a cluster with certificates, the client must show a ticket.
 async fn answer(
     mut stream: UnixStream,
-    dir: &Path,
+    dir: &DirThreads,
     validity_table: &ValidityTable,
     ticket: &FileTicket,
     credentials: &Credentials,
@@ -123,7 +123,10 @@ async fn answer(
     let (wanted, answer) = tokio::time::timeout(REQUEST_TIMEOUT, asked).await??;
     match wanted {
         FileRequest::ValidityTable => send(&stream, &answer, &validity_table.0)?,
-        FileRequest::Segment(n) => send(&stream, &answer, &open_cached(&path_of(dir, FileRef::Extents(n)))?)?,
+        FileRequest::Segment(n) => {
+            let segment = dir.look(move |path| open_cached(&path_of(path, FileRef::Extents(n)))).await?;
+            send(&stream, &answer, &segment)?
+        }
     }
     // The connection stays open until the client closes it. The client must send nothing more.
     let more = stream.read(&mut [0]).await?;
@@ -177,8 +180,8 @@ mod tests {
         let table = ValidityTable::new().unwrap();
         ours.write_all(request).await.unwrap();
         let credentials = credentials.clone();
-        let served =
-            tokio::spawn(async move { answer(theirs, Path::new("/"), &table, &ticket, &credentials).await });
+        let dir = DirThreads::start(std::path::Path::new("/")).unwrap();
+        let served = tokio::spawn(async move { answer(theirs, &dir, &table, &ticket, &credentials).await });
         let mut got = vec![0; 2 * TICKET_ANSWER_BYTES];
         let len = ours.read(&mut got).await.unwrap_or(0);
         got.truncate(len);

@@ -139,6 +139,44 @@ fn a_server_continues_without_a_failed_and_an_unmounted_disk() {
 }
 
 #[test]
+fn a_state_file_that_hangs_stops_only_its_own_store() {
+    let dir = TempDir::new().unwrap();
+    let [hung, second, third] = ["hung", "second", "third"].map(|name| dir.path().join(name));
+    std::fs::create_dir(&hung).unwrap();
+    let mut cluster = with_more_disks(dir.path(), &[&hung, &second, &third]);
+    let runtime = crate::support::runtime();
+    cluster.start_all().unwrap();
+    let client = runtime.block_on(cluster.wait_until_healthy()).unwrap();
+    let stores = || runtime.block_on(client.stores()).unwrap();
+    let meta = || chunkserver::dir::read_meta(&hung);
+    until("the disk does not register", || meta().is_ok_and(|meta| meta.store != 0));
+
+    // A store with strips records all stores of the cluster.
+    cluster.stop_server("cs3").unwrap();
+    let mut with_strips = meta().unwrap();
+    with_strips.format = chunkserver::dir::FORMAT_WITH_STRIPS;
+    chunkserver::dir::write_meta(&hung, &with_strips).unwrap();
+    cluster.start("cs3").unwrap();
+    until("the stores are not recorded", || meta().is_ok_and(|meta| meta.stores.len() == 4));
+
+    // Whoever opens a pipe for writing waits for a reader.
+    let pipe = hung.join("meta.toml.tmp");
+    std::fs::remove_file(&pipe).unwrap();
+    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
+    for (added, count) in [(&second, 5), (&third, 6)] {
+        std::fs::create_dir(added).unwrap();
+        within(crate::HANG, || {
+            let stores = stores();
+            let is_right = stores.iter().all(|info| info.up == (info.store.0 != with_strips.store));
+            ensure(stores.len() == count && is_right, || format!("{stores:?}"))
+        });
+    }
+
+    let _reader = File::options().read(true).write(true).open(&pipe).unwrap();
+    std::fs::remove_file(&pipe).unwrap();
+}
+
+#[test]
 fn a_store_whose_files_are_deleted_fails_and_its_replicas_are_replaced() {
     let c = TestCluster::start(1, 4);
     c.ok(&["append", "/file", "data"]);

@@ -6,6 +6,7 @@ use crate::control::Server;
 use crate::control::certificate;
 use crate::control::enrolment;
 use crate::directory::credential::{self, EARLIER_FILE, FILE, PENDING_KEY_FILE};
+use crate::io::dir_threads::DirThreads;
 use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{ClusterId, Code, PeerIdentity, Principal, PublicKey, ServerId};
@@ -83,7 +84,8 @@ async fn start(dirs: &[&TempDir], master: &Arc<Master>, credentials: Credentials
     let mut config = Config::parse(&format!("masters = [{addr:?}]\nrack = \"r1\"\ndata = [\"x\"]")).unwrap();
     config.data = dirs.iter().map(|dir| dir.path().to_owned()).collect();
     let copy = credential::read(dirs[0].path()).unwrap();
-    Server::new(Arc::new(config), vec![], CLUSTER, Some(7), copy)
+    let threads = dirs.iter().map(|dir| DirThreads::start(dir.path()).unwrap()).collect();
+    Server::new(Arc::new(config), threads, vec![], CLUSTER, Some(7), copy)
 }
 
 fn new_dirs<const N: usize>() -> [TempDir; N] {
