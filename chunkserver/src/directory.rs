@@ -6,7 +6,6 @@ pub mod credential;
 pub(crate) mod last_scrub;
 
 use crate::config::Config;
-use crate::io::descriptors::FdLimits;
 use crate::io::disk::{SUBDIRECTORIES, allocate, path_of, private_file_options, total_and_free_bytes};
 use crate::io::known_files::KnownFiles;
 use anyhow::{Context, bail, ensure};
@@ -133,7 +132,6 @@ fn lock_with_retry(file: &File) -> bool {
 pub fn open(
     path: &Path,
     config: &Config,
-    files: FdLimits,
     server: u128,
     credential: Option<&CredentialCopy>,
 ) -> anyhow::Result<DataDir> {
@@ -198,18 +196,14 @@ pub fn open(
         tracing::warn!(%error, path = %path.display(), "cannot write a copy of the server's credential");
     }
     let (total, free) = total_and_free_bytes(path)?;
-    let used = used_bytes(path)?;
+    let files = KnownFiles::new(path.into());
+    let used = files.find_all().context("list the files of the store")?;
     let room = (free + used).min(total) * 15 / 16;
     let capacity = match config.capacity_bytes {
         0 => room,
         asked => asked.min(room),
     };
     let segments_max = (capacity / meta.segment_bytes).clamp(1, u32::MAX as u64) as u32;
-    if segments_max > files.segments {
-        let (path, open) = (path.display(), files.segments);
-        tracing::warn!(%path, segments_max, open, "the disk has room for more segments than can be open, and counts as full \
-            then; raise LimitNOFILE, or make the store with larger `segment_bytes`");
-    }
     let store = StoreConfig {
         tag: u128::from_str_radix(&meta.uuid, 16).context("uuid in meta.toml")? as u64,
         accepts_loss,
@@ -217,14 +211,13 @@ pub fn open(
         log_segment_bytes: meta.log_segment_bytes,
         log_segments: LOG_SEGMENTS,
         extent_segment_bytes: meta.segment_bytes,
-        segments_max: segments_max.min(files.segments),
+        segments_max,
         scrub_period_s: config.scrub_period_s,
         ..StoreConfig::default()
     };
     let recovered = recover_store(path, store)?;
     let stat = std::fs::metadata(path)?;
     let dev_ino = (stat.dev(), stat.ino());
-    let files = KnownFiles::new(path.into());
     Ok(DataDir {
         path: path.into(),
         files,
@@ -275,13 +268,14 @@ pub fn make_durable(log: &File) -> std::io::Result<()> {
 }
 
 fn recover_store(path: &Path, store: StoreConfig) -> anyhow::Result<Recovered> {
-    let mut open: std::collections::BTreeMap<FileRef, File> = Default::default();
+    // Only one file is open at a time, since the log can refer to any number of segments.
+    let mut last: Option<(FileRef, File)> = None;
     let mut read = |file: FileRef, offset: u64, len: u32| -> Result<Bytes, String> {
         let mut buf = vec![0; len as usize];
-        let handle = match open.entry(file) {
-            std::collections::btree_map::Entry::Occupied(e) => e.into_mut(),
-            std::collections::btree_map::Entry::Vacant(e) => match File::open(path_of(path, file)) {
-                Ok(file) => e.insert(file),
+        let handle = match last.take().filter(|(open, _)| *open == file) {
+            Some((_, handle)) => handle,
+            None => match File::open(path_of(path, file)) {
+                Ok(handle) => handle,
                 Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(buf.into()),
                 Err(e) => return Err(e.to_string()),
             },
@@ -293,6 +287,7 @@ fn recover_store(path: &Path, store: StoreConfig) -> anyhow::Result<Recovered> {
                 n => at += n,
             }
         }
+        last = Some((file, handle));
         Ok(buf.into())
     };
     let read: &mut ReadFn = &mut read;
@@ -415,16 +410,6 @@ fn write_durably(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn used_bytes(path: &Path) -> anyhow::Result<u64> {
-    let mut sum = 0;
-    for sub in SUBDIRECTORIES {
-        for entry in std::fs::read_dir(path.join(sub))? {
-            sum += entry?.metadata()?.len();
-        }
-    }
-    Ok(sum)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -435,7 +420,7 @@ mod tests {
         std::fs::create_dir_all(&path).unwrap();
         let text = format!("masters = []\nrack = \"r1\"\ndata = [{path:?}]\nlog_segment_bytes = {}", 4 << 20);
         let config: Config = toml::from_str(&text).unwrap();
-        let opened = || open(&path, &config, FdLimits::for_stores(1), 7, None).map(|dir| dir.meta);
+        let opened = || open(&path, &config, 7, None).map(|dir| dir.meta);
         let made = opened().unwrap();
         let with_format = |format| write_meta(&path, &Meta { format, ..made.clone() }).unwrap();
         with_format(1);
@@ -458,7 +443,7 @@ mod tests {
     }
 
     fn opened(path: &Path, config: &Config) -> anyhow::Result<DataDir> {
-        open(path, config, FdLimits::for_stores(1), 7, None)
+        open(path, config, 7, None)
     }
 
     #[test]
@@ -498,7 +483,7 @@ mod tests {
         std::fs::write(old.path().join(credential::FILE), text(1)).unwrap();
         let copy = credential::read(old.path()).unwrap().unwrap();
         let (new, _) = small();
-        let opened = || drop(open(new.path(), &config, FdLimits::for_stores(1), 7, Some(&copy)).unwrap());
+        let opened = || drop(open(new.path(), &config, 7, Some(&copy)).unwrap());
         opened();
         assert_eq!(std::fs::read_to_string(new.path().join(credential::FILE)).unwrap(), copy.latest.text);
         let other = text(2);
@@ -553,7 +538,7 @@ mod tests {
         for file in [FileRef::Log(2), FileRef::Checkpoint(0), FileRef::Extents(3)] {
             let at = path_of(dir.path(), file);
             File::options().write(true).create(true).truncate(false).open(&at).unwrap();
-            let before = Disk::new(Engine::Threads, KnownFiles::new(dir.path().into()), vec![]).unwrap();
+            let before = Disk::new(Engine::Threads, KnownFiles::new(dir.path().into()), vec![], 1);
             let write = DiskKind::Write { offset: 0, data: vec![0; BLOCK_BYTES].into(), durable: false };
             runtime.block_on(before.perform(file, write)).unwrap();
             let landed = AtomicBool::new(false);
@@ -568,5 +553,17 @@ mod tests {
                 assert!(next.join().unwrap(), "{file:?} was not waited for");
             });
         }
+    }
+
+    #[test]
+    fn the_capacity_does_not_depend_on_the_limit_on_open_files() {
+        let name = "directory::tests::the_capacity_does_not_depend_on_the_limit_on_open_files";
+        if !crate::tests::is_alone_with_few_files(name) {
+            return;
+        }
+        let (dir, config) = small();
+        let config = Config { segment_bytes: 16 << 20, capacity_bytes: 1 << 30, ..config };
+        let store = opened(dir.path(), &config).unwrap();
+        assert_eq!(chunkserver_core::Stats::of(&store.recovered.store).segments_left, 64);
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod dir_threads;
 pub(crate) mod disk;
 pub(crate) mod engine;
 pub(crate) mod known_files;
+mod open_files;
 pub(crate) mod ring;
 pub(crate) mod socket;
 pub(crate) mod tls;

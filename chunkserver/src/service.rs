@@ -223,9 +223,8 @@ async fn open(server: Arc<Server>, store: usize) -> anyhow::Result<ShardHandle> 
     let threads = server.dirs[store].clone();
     let open = move |path: &Path| -> anyhow::Result<ShardHandle> {
         let config = &server.config;
-        let dir =
-            directory::open(path, config, server.fd_limits, server.uuid, server.credential.copy().as_ref())
-                .with_context(|| format!("open data directory {}", path.display()))?;
+        let dir = directory::open(path, config, server.uuid, server.credential.copy().as_ref())
+            .with_context(|| format!("open data directory {}", path.display()))?;
         let credentials = server.credential.to_peers.clone();
         shard::start(store, dir, config, server.fd_limits, credentials, server.devices.clone())
     };

@@ -314,13 +314,7 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
             Some(_) => {}
         }
     };
-    let disk = match Disk::new(engine, known_files, locked) {
-        Ok(disk) => disk,
-        Err(e) => {
-            let _ = control.send(FromShard::DiskFailed(format!("open the log: {e}")));
-            return;
-        }
-    };
+    let disk = Disk::new(engine, known_files, locked, files.segments);
     let shard = Rc::new(Shard {
         id: Cell::new(id),
         cluster,
@@ -566,6 +560,12 @@ impl Shard {
                         tracing::warn!(%why, "{consequence}");
                     }
                     shard.disk_ops.borrow_mut().remove(&op.token);
+                    // The node would take a failed read for the damage of a single replica.
+                    if result.is_err()
+                        && let Some(why) = shard.disk.loss()
+                    {
+                        shard.feed(Input::FileLost(why));
+                    }
                     shard.feed(Input::Disk(DiskDone { token: op.token, result }));
                 });
             }

@@ -251,7 +251,7 @@ async fn keep_session(
             local.spawn(direct_read::serve(
                 masters.cluster(),
                 store,
-                server.dir_of(shard).clone(),
+                direct_read::Segments::new(server.dir_of(shard).clone(), shard.files.clone()),
                 shard.validity_table.clone(),
                 shard.ticket,
                 credentials,

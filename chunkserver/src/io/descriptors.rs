@@ -6,6 +6,8 @@ use common_net::files;
 
 /// A segment is open twice: for direct writes, and for reads through the page cache.
 const FDS_PER_SEGMENT: u64 = 2;
+/// What a store needs besides segments and connections: its log, checkpoints, lock, listeners and runtime.
+const FDS_PER_STORE: u64 = 24;
 
 /// Whether an error means that no more files can be open.
 pub fn is_fd_exhaustion(error: &std::io::Error) -> bool {
@@ -19,7 +21,7 @@ pub struct FdLimits {
     pub conns: usize,
     /// Connections of clients on this host to each store's socket for direct reads.
     pub local_conns: usize,
-    /// Extent segments of each store.
+    /// Extent segments that each store keeps open.
     pub segments: u32,
 }
 
@@ -29,13 +31,14 @@ impl FdLimits {
         FdLimits::divide(files::open_max(), stores.max(1) as u64)
     }
 
-    /// Half of the descriptors are for segments, a quarter for connections, and an eighth for direct reads.
-    /// The rest is for connections to other stores, logs and checkpoints.
+    /// Half of the descriptors are for the stores' files, a quarter for connections, and an eighth for direct
+    /// reads. The rest is for connections to masters and other stores.
     fn divide(limit: u64, stores: u64) -> FdLimits {
+        let for_segments = (limit / 2 / stores).saturating_sub(FDS_PER_STORE);
         FdLimits {
             conns: files::conns_max(CONNS_MAX, limit, stores),
             local_conns: files::conns_max(LOCAL_CONNS_MAX, limit, 2 * stores),
-            segments: (limit / 2 / FDS_PER_SEGMENT / stores).clamp(1, u32::MAX.into()) as u32,
+            segments: (for_segments / FDS_PER_SEGMENT).clamp(2, u32::MAX.into()) as u32,
         }
     }
 }
@@ -50,11 +53,14 @@ mod tests {
             let files = FdLimits::divide(limit, stores);
             let each =
                 files.conns as u64 + files.local_conns as u64 + FDS_PER_SEGMENT * u64::from(files.segments);
-            assert!(each * stores <= limit / 8 * 7 + 7, "{files:?} of {limit} for {stores}");
+            assert!(
+                (each + FDS_PER_STORE) * stores <= limit / 8 * 7 + 7,
+                "{files:?} of {limit} for {stores}"
+            );
         }
         assert_eq!(
             FdLimits::divide(1 << 20, 1),
-            FdLimits { conns: CONNS_MAX, local_conns: LOCAL_CONNS_MAX, segments: 1 << 18 }
+            FdLimits { conns: CONNS_MAX, local_conns: LOCAL_CONNS_MAX, segments: (1 << 18) - 12 }
         );
     }
 }

@@ -2,29 +2,24 @@
 //! `O_DIRECT`. Reads use the page cache, which keeps frequently read data in memory.
 
 use crate::io::buffers::AlignedBuf;
-use crate::io::descriptors::is_fd_exhaustion;
 use crate::io::known_files::KnownFiles;
+use crate::io::open_files::{FileInUse, OpenFiles};
 use crate::io::ring;
 use bytes::Bytes;
 use chunkserver_core::io::{DiskKind, DiskOp, FileRef};
 use common::limits::{BLOCK_BYTES, DISK_RESERVE_BYTES};
 use rustix::fs::{FallocateFlags, FlockOperation};
 use rustix::io::{Errno, retry_on_intr};
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Subdirectories with the files that a running store writes.
 pub const SUBDIRECTORIES: [&str; 3] = ["log", "extents", "checkpoint"];
 
-/// Pause before another attempt to open a file when no file descriptor was free.
-const OUT_OF_FDS_PAUSE: Duration = Duration::from_millis(200);
 /// Pause before another attempt to write a checkpoint when the disk was full.
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(1);
 
@@ -37,20 +32,11 @@ pub enum Engine {
     Threads,
 }
 
-/// An open file of the store, twice: for direct writes, and for reads through the page cache.
-struct OpenFile {
-    direct: Rc<SharedFile>,
-    cached: Rc<SharedFile>,
-}
-
-/// A file that an operation on another thread can use as well.
-type SharedFile = Arc<File>;
-
 pub struct Disk {
     engine: Engine,
     dir: PathBuf,
     known_files: KnownFiles,
-    files: RefCell<BTreeMap<FileRef, Rc<OpenFile>>>,
+    files: OpenFiles,
 }
 
 pub fn path_of(dir: &Path, file: FileRef) -> PathBuf {
@@ -70,7 +56,7 @@ pub fn private_file_options() -> OpenOptions {
 
 /// Opens a file for direct writes, with a shared lock. Writes can outlive a killed process, and keep the file
 /// open and locked. So the next process can wait for them (`directory::open`).
-fn open_direct(path: &Path, make: bool, empty: bool) -> io::Result<File> {
+pub(super) fn open_direct(path: &Path, make: bool, empty: bool) -> io::Result<File> {
     let file = common_net::disk::open_direct(private_file_options().create(make).truncate(empty), 0, path)?;
     rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared)?;
     Ok(file)
@@ -131,46 +117,16 @@ pub fn usable_space(dir: &Path) -> io::Result<u64> {
 }
 
 impl Disk {
-    /// Access to the files of a store. `locked` are files that are already open and locked.
-    pub fn new(engine: Engine, known: KnownFiles, locked: Vec<(FileRef, File)>) -> io::Result<Disk> {
-        let disk = Disk {
-            engine,
-            dir: known.dir().into(),
-            known_files: known,
-            files: RefCell::new(BTreeMap::new()),
-        };
-        for (file, direct) in locked {
-            let cached = open_cached(&path_of(&disk.dir, file))?;
-            disk.files.borrow_mut().insert(file, open_pair(direct, cached));
-        }
-        Ok(disk)
+    /// Access to the files of a store. `locked` are files that are already open and locked. At most
+    /// `open_segments` extent segments are open at a time.
+    pub fn new(engine: Engine, known: KnownFiles, locked: Vec<(FileRef, File)>, open_segments: u32) -> Disk {
+        let files = OpenFiles::new(known.clone(), locked, open_segments);
+        Disk { engine, dir: known.dir().into(), known_files: known, files }
     }
 
-    async fn open(&self, file: FileRef) -> io::Result<Rc<OpenFile>> {
-        loop {
-            match self.try_open(file) {
-                // Retry: many connections can exhaust the descriptors, but the disk is intact. A long
-                // shortage looks like a stalled disk, and suspends the store's lease.
-                Err(error) if is_fd_exhaustion(&error) => {
-                    let path = path_of(&self.dir, file);
-                    tracing::warn!(%error, path = %path.display(), "too many open files: waiting; raise LimitNOFILE");
-                    tokio::time::sleep(OUT_OF_FDS_PAUSE).await;
-                }
-                done => return done,
-            }
-        }
-    }
-
-    fn try_open(&self, file: FileRef) -> io::Result<Rc<OpenFile>> {
-        if let Some(open) = self.files.borrow().get(&file) {
-            return Ok(open.clone());
-        }
-        let path = path_of(&self.dir, file);
-        let direct = open_direct(&path, is_checkpoint(file), false)?;
-        let cached = open_cached(&path)?;
-        let open = open_pair(direct, cached);
-        self.files.borrow_mut().insert(file, open.clone());
-        Ok(open)
+    /// Why the store must go out of service, if one of its files has lost data.
+    pub fn loss(&self) -> Option<String> {
+        self.known_files.loss()
     }
 
     pub async fn perform(&self, file: FileRef, kind: DiskKind) -> Result<Bytes, String> {
@@ -182,23 +138,19 @@ impl Disk {
     async fn try_perform(&self, file: FileRef, kind: DiskKind) -> io::Result<Bytes> {
         match kind {
             DiskKind::Allocate { len } => {
-                let (known, path) = (self.known_files.clone(), path_of(&self.dir, file));
-                blocking(move || known.resize(&path, len, || allocate(known.dir(), file, len))).await?;
+                let known = self.known_files.clone();
+                blocking(move || known.resize(file, len, || allocate(known.dir(), file, len))).await?;
             }
             // Truncate the file through its open descriptor, since it will be used again.
             DiskKind::Release => {
-                let (known, path) = (self.known_files.clone(), path_of(&self.dir, file));
-                let file = Arc::clone(&self.open(file).await?.direct);
-                blocking(move || known.resize(&path, 0, || file.set_len(0))).await?;
+                let known = self.known_files.clone();
+                let open = self.files.get(file).await?;
+                let direct = Arc::clone(open.direct());
+                blocking(move || known.resize(file, 0, || direct.set_len(0))).await?;
             }
             DiskKind::Sync => {
-                let open = self.open(file).await?;
-                match self.engine {
-                    Engine::Uring => ring::sync(open.direct.clone()).await?,
-                    Engine::Threads => {
-                        let file = Arc::clone(&open.direct);
-                        blocking(move || file.sync_data()).await?
-                    }
+                if let Some(open) = self.files.get_for_flush(file).await? {
+                    open.flush_by(self.flush(&open)).await?;
                 }
             }
             DiskKind::Read { offset, len } => return self.read(file, offset, len as usize).await,
@@ -207,20 +159,30 @@ impl Disk {
         Ok(Bytes::new())
     }
 
+    async fn flush(&self, open: &FileInUse) -> io::Result<()> {
+        match self.engine {
+            Engine::Uring => ring::sync(open.direct().clone()).await,
+            Engine::Threads => {
+                let file = Arc::clone(open.direct());
+                blocking(move || file.sync_data()).await
+            }
+        }
+    }
+
     async fn read(&self, file: FileRef, offset: u64, len: usize) -> io::Result<Bytes> {
-        let open = self.open(file).await?;
+        let open = self.files.get(file).await?;
         let mut buf = AlignedBuf::new(len);
         let mut got = 0;
         while got < len {
             let n = match self.engine {
                 Engine::Uring if got == 0 => {
                     let result;
-                    (result, buf) = ring::read_at(open.cached.clone(), buf, len, offset).await;
+                    (result, buf) = ring::read_at(open.cached().clone(), buf, len, offset).await;
                     result?
                 }
                 _ => {
                     // Short reads are rare, so a thread may read the rest.
-                    let file = Arc::clone(&open.cached);
+                    let file = Arc::clone(open.cached());
                     let at = offset + got as u64;
                     let rest = blocking(move || {
                         let mut rest = vec![0; len - got];
@@ -257,7 +219,7 @@ impl Disk {
     }
 
     async fn try_write(&self, file: FileRef, offset: u64, data: Bytes, durable: bool) -> io::Result<()> {
-        let open = self.open(file).await?;
+        let open = self.files.get(file).await?;
         let aligned =
             (data.as_ptr() as usize).is_multiple_of(BLOCK_BYTES) && data.len().is_multiple_of(BLOCK_BYTES);
         let data = if aligned {
@@ -271,28 +233,33 @@ impl Disk {
                 let mut rest = data;
                 let mut at = offset;
                 while !rest.is_empty() {
-                    let n = ring::write_at(open.direct.clone(), rest.clone(), at, durable).await?;
+                    let n = ring::write_at(open.direct().clone(), rest.clone(), at, durable).await?;
                     if n == 0 {
                         return Err(io::ErrorKind::WriteZero.into());
                     }
                     rest = rest.slice(n..);
                     at += n as u64;
                 }
-                Ok(())
             }
             Engine::Threads => {
-                let file = Arc::clone(&open.direct);
+                let file = Arc::clone(open.direct());
                 let write = move || {
                     file.write_all_at(&data, offset)?;
                     if durable { file.sync_data() } else { Ok(()) }
                 };
-                blocking(write).await
+                blocking(write).await?;
             }
         }
+
+        if !durable {
+            open.on_written();
+        }
+        self.known_files.on_written(file);
+        Ok(())
     }
 }
 
-fn is_checkpoint(file: FileRef) -> bool {
+pub(super) fn is_checkpoint(file: FileRef) -> bool {
     matches!(file, FileRef::Checkpoint(_))
 }
 
@@ -311,12 +278,10 @@ pub fn open_cached(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-fn open_pair(direct: File, cached: File) -> Rc<OpenFile> {
-    let shared = |file| Rc::new(Arc::new(file));
-    Rc::new(OpenFile { direct: shared(direct), cached: shared(cached) })
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+/// Runs work in the pool of this store's runtime, which no other store uses.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
@@ -333,21 +298,13 @@ fn verb(kind: &DiskKind) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::process::Command;
-
-    /// Set in a child process that may open only few files. The limit applies to a whole process.
-    const FEW_FILES: &str = "CAIRN_TEST_FEW_FILES";
+    use crate::io::open_files::OUT_OF_FDS_PAUSE;
+    use crate::tests::is_alone_with_few_files;
+    use std::rc::Rc;
 
     #[test]
     fn an_operation_waits_until_its_file_can_be_opened() {
-        if std::env::var_os(FEW_FILES).is_none() {
-            let name = "io::disk::tests::an_operation_waits_until_its_file_can_be_opened";
-            let mut command = Command::new("sh");
-            command.args(["-c", "ulimit -n 64; exec \"$0\" --exact \"$1\""]);
-            command.arg(std::env::current_exe().unwrap()).arg(name).env(FEW_FILES, "1");
-            let output = command.output().unwrap();
-            let said = String::from_utf8_lossy(&output.stdout);
-            assert!(output.status.success() && said.contains("1 passed"), "{said}");
+        if !is_alone_with_few_files("io::disk::tests::an_operation_waits_until_its_file_can_be_opened") {
             return;
         }
         let dir = std::env::temp_dir().join(format!("cairn-few-files-{}", std::process::id()));
@@ -356,7 +313,7 @@ mod tests {
         std::fs::write(path_of(&dir, file), [7; BLOCK_BYTES]).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let read = async {
-            let disk = Disk::new(Engine::Threads, KnownFiles::new(dir.clone()), vec![]).unwrap();
+            let disk = Disk::new(Engine::Threads, KnownFiles::new(dir.clone()), vec![], 1);
             let others: Vec<File> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
             assert!(others.len() > 8);
             let kind = DiskKind::Read { offset: 0, len: BLOCK_BYTES as u32 };
@@ -377,5 +334,43 @@ mod tests {
             assert!(is_out_of_space(&io::Error::from_raw_os_error(errno)));
         }
         assert!(!is_out_of_space(&io::Error::from_raw_os_error(libc::EIO)));
+    }
+
+    #[test]
+    fn a_store_uses_more_segments_at_once_than_it_has_descriptors() {
+        if !is_alone_with_few_files(
+            "io::disk::tests::a_store_uses_more_segments_at_once_than_it_has_descriptors",
+        ) {
+            return;
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        tokio::task::LocalSet::new().block_on(&runtime, use_many_segments(Engine::Threads));
+        if let Some(ring) = crate::io::engine::ring(crate::config::EngineChoice::Auto).unwrap() {
+            ring.block_on(use_many_segments(Engine::Uring));
+        }
+    }
+
+    async fn use_many_segments(engine: Engine) {
+        let dir = tempfile::TempDir::new().unwrap();
+        std::fs::create_dir(dir.path().join("extents")).unwrap();
+        let disk = Rc::new(Disk::new(engine, KnownFiles::new(dir.path().into()), vec![], 4));
+
+        let mut tasks = tokio::task::JoinSet::new();
+        for number in 0..70_u8 {
+            let file = FileRef::Extents(number.into());
+            File::create(path_of(dir.path(), file)).unwrap();
+            let disk = disk.clone();
+            tasks.spawn_local(async move {
+                let data = Bytes::from(vec![number; BLOCK_BYTES]);
+                disk.perform(file, DiskKind::Write { offset: 0, data: data.clone(), durable: false })
+                    .await
+                    .unwrap();
+                disk.perform(file, DiskKind::Sync).await.unwrap();
+                let read = disk.perform(file, DiskKind::Read { offset: 0, len: BLOCK_BYTES as u32 }).await;
+                assert_eq!(read.unwrap(), data);
+                disk.perform(file, DiskKind::Release).await.unwrap();
+            });
+        }
+        tokio::time::timeout(Duration::from_secs(60), tasks.join_all()).await.unwrap();
     }
 }

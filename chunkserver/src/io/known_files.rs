@@ -1,32 +1,45 @@
-//! Notices that files of a running store were deleted, moved, replaced or truncated. The store has them open,
-//! so its reads and writes would go on without an error, and their data would be gone at its next start.
+//! Notices that files of a running store were deleted, moved, replaced or truncated. If the store has them
+//! open, its reads and writes would go on without an error, and their data would be gone at its next start.
+//! Otherwise it would later open a file that lacks its data.
 
 use crate::io::dir_threads::DirThreads;
-use crate::io::disk::SUBDIRECTORIES;
+use crate::io::disk::{SUBDIRECTORIES, path_of};
+use chunkserver_core::io::FileRef;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// Interval between checks of the directory against the expected files.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// A check looks at so many segments in turn, besides those that were written since the last one.
+const SEGMENTS_PER_CHECK: usize = 256;
 
-/// A file as it is in the directory.
-#[derive(Clone, Copy, Debug)]
-struct FoundFile {
+/// What tells a file from a later one with its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Identity {
     inode: u64,
-    bytes: u64,
+    /// A new file can get the inode number of a deleted one that was not open. `None` if the file system does not
+    /// record this time.
+    created: Option<SystemTime>,
 }
 
-/// The expected inode and minimum size of a file.
+impl Identity {
+    fn of(found: &Metadata) -> Identity {
+        Identity { inode: found.ino(), created: found.created().ok() }
+    }
+}
+
+/// The expected identity and minimum size of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct ExpectedFile {
     /// `None` as long as the store has not succeeded in creating the file.
-    inode: Option<u64>,
+    identity: Option<Identity>,
     bytes_min: u64,
     /// How often the store has begun to resize the file, and whether it is doing so now.
     resizes: u64,
@@ -35,92 +48,195 @@ struct ExpectedFile {
 
 impl ExpectedFile {
     /// Describes how the file differs from the expectation, if it does.
-    fn mismatch(&self, found: Option<&FoundFile>) -> Option<&'static str> {
-        let inode = self.inode?;
-        match found.filter(|found| found.inode == inode) {
+    fn mismatch(&self, found: Option<&Metadata>) -> Option<&'static str> {
+        let identity = self.identity?;
+        match found.filter(|found| Identity::of(found) == identity) {
             None => Some(GONE_REASON),
-            Some(found) => (found.bytes < self.bytes_min).then_some("truncated"),
+            Some(found) => (found.len() < self.bytes_min).then_some("truncated"),
         }
     }
 }
 
 const GONE_REASON: &str = "deleted, moved or replaced";
 
+#[derive(Default)]
+struct State {
+    files: BTreeMap<FileRef, ExpectedFile>,
+    /// The segments that were written since the last check.
+    written: BTreeSet<FileRef>,
+    /// The next check begins with this segment.
+    next_segment: u32,
+    /// The first loss that was noticed.
+    loss: Option<String>,
+}
+
+impl State {
+    /// The files for the next check: the log, the checkpoints, the written segments, and some others in turn.
+    fn take_due(&mut self) -> BTreeSet<FileRef> {
+        let mut due = std::mem::take(&mut self.written);
+        let from = |kind: fn(u32) -> FileRef, first: u32| {
+            self.files.range(kind(first)..=kind(u32::MAX)).map(|(file, _)| *file)
+        };
+        due.extend(from(FileRef::Log, 0).chain(from(FileRef::Checkpoint, 0)));
+
+        let mut segments = from(FileRef::Extents, self.next_segment);
+        due.extend(segments.by_ref().take(SEGMENTS_PER_CHECK));
+        self.next_segment = if let Some(FileRef::Extents(next)) = segments.next() { next } else { 0 };
+        due
+    }
+}
+
 /// The files that a store needs at its next start. It never deletes or replaces any of them, except
 /// `meta.toml`, and shortens them only within `resize`. Clones share their state.
 #[derive(Clone)]
 pub struct KnownFiles {
     dir: PathBuf,
-    files: Arc<Mutex<BTreeMap<PathBuf, ExpectedFile>>>,
+    /// Never locked during a call to the disk.
+    state: Arc<Mutex<State>>,
 }
 
 impl KnownFiles {
-    /// The files of the store in this directory. The first check finds them.
+    /// The files of the store in this directory. Each becomes known when it is found, opened or resized.
     pub fn new(dir: PathBuf) -> KnownFiles {
-        KnownFiles { dir, files: Arc::default() }
+        KnownFiles { dir, state: Arc::default() }
     }
 
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
+    /// Finds the files that the store has at its start, and returns the sum of their lengths. This blocks.
+    pub(crate) fn find_all(&self) -> io::Result<u64> {
+        let mut bytes = 0;
+        for sub in SUBDIRECTORIES {
+            for entry in std::fs::read_dir(self.dir.join(sub))? {
+                let path = entry?.path();
+                // Other programs may leave files here for a while.
+                let Some(file) = self.file_at(&path) else { continue };
+                let found = std::fs::metadata(&path)?;
+                self.compare(file, self.expected(file), Some(&found));
+                bytes += found.len();
+            }
+        }
+        Ok(bytes)
+    }
+
+    fn file_at(&self, path: &Path) -> Option<FileRef> {
+        let number: u32 = path.file_name()?.to_str()?.parse().ok()?;
+        let candidates = [FileRef::Extents(number), FileRef::Log(number), FileRef::Checkpoint(number)];
+        candidates.into_iter().find(|file| path_of(&self.dir, *file) == path)
+    }
+
+    /// Opens a file by `open`, and fails if it is not the expected one. This blocks.
+    pub(crate) fn open(
+        &self,
+        file: FileRef,
+        open: impl FnOnce(&Path) -> io::Result<File>,
+    ) -> io::Result<File> {
+        let before = self.expected(file);
+        let opened = open(&path_of(&self.dir, file));
+        match &opened {
+            Ok(opened) => self.compare(file, before, Some(&opened.metadata()?)),
+            Err(error) if error.kind() == ErrorKind::NotFound => self.compare(file, before, None),
+            Err(_) => {}
+        }
+        self.ensure_no_loss()?;
+        opened
+    }
+
     /// Runs an operation of the store that gives a file this length, and may create it. This blocks.
     pub fn resize(
         &self,
-        path: &Path,
+        file: FileRef,
         bytes: u64,
         operation: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
-        self.update_expected(path, |known| {
+        self.update_expected(file, |known| {
             *known = ExpectedFile { bytes_min: 0, resizes: known.resizes + 1, is_resizing: true, ..*known }
         });
-        let inode = operation().and_then(|()| Ok(std::fs::metadata(path)?.ino()));
-        self.update_expected(path, |known| {
+        let found = operation().and_then(|()| std::fs::metadata(path_of(&self.dir, file)));
+        self.update_expected(file, |known| {
             known.is_resizing = false;
-            if let Ok(inode) = inode {
-                (known.inode, known.bytes_min) = (known.inode.or(Some(inode)), bytes);
+            if let Ok(found) = &found {
+                known.identity = known.identity.or(Some(Identity::of(found)));
+                known.bytes_min = bytes;
             }
         });
-        inode.map(drop)
+        self.on_written(file);
+        found.map(drop)
     }
 
-    fn update_expected(&self, path: &Path, how: impl FnOnce(&mut ExpectedFile)) {
-        how(self.files.lock().entry(path.into()).or_default());
+    /// Makes the next check look at this file.
+    pub(crate) fn on_written(&self, file: FileRef) {
+        if matches!(file, FileRef::Extents(_)) {
+            self.state.lock().written.insert(file);
+        }
     }
 
-    /// Returns a message about the first lost or truncated file. If there is none, records the new files and
-    /// lengths.
+    /// Why the files no longer have all that the store has written, if that was noticed.
+    pub(crate) fn loss(&self) -> Option<String> {
+        self.state.lock().loss.clone()
+    }
+
+    pub(crate) fn ensure_no_loss(&self) -> io::Result<()> {
+        self.loss().map_or(Ok(()), |why| Err(io::Error::other(why)))
+    }
+
+    /// Records a loss, which holds until the store is opened again.
+    pub(crate) fn record_loss(&self, why: String) {
+        self.state.lock().loss.get_or_insert(why);
+    }
+
+    fn record_harm(&self, path: &Path, harm: &str) {
+        self.record_loss(format!("{} was {harm} while the store ran", path.display()));
+    }
+
+    fn expected(&self, file: FileRef) -> ExpectedFile {
+        self.state.lock().files.get(&file).copied().unwrap_or_default()
+    }
+
+    fn update_expected(&self, file: FileRef, how: impl FnOnce(&mut ExpectedFile)) {
+        how(self.state.lock().files.entry(file).or_default());
+    }
+
+    /// Compares what a look has found with what was expected `before` it. Records a loss, or the new length.
+    fn compare(&self, file: FileRef, before: ExpectedFile, found: Option<&Metadata>) {
+        // The length says nothing if the store has resized the file meanwhile.
+        let is_settled = |now: &ExpectedFile| !before.is_resizing && now.resizes == before.resizes;
+        let bytes_min = if is_settled(&self.expected(file)) { before.bytes_min } else { 0 };
+        let expected = ExpectedFile { bytes_min, ..before };
+
+        if let Some(harm) = expected.mismatch(found) {
+            self.record_harm(&path_of(&self.dir, file), harm);
+        } else if let Some(found) = found {
+            self.update_expected(file, |known| {
+                if is_settled(known) {
+                    known.identity = known.identity.or(Some(Identity::of(found)));
+                    known.bytes_min = known.bytes_min.max(found.len());
+                }
+            });
+        }
+    }
+
+    /// Looks at the files that are due, and returns the first loss.
     fn check(&self) -> io::Result<Option<String>> {
-        let loss = |path: &Path, harm| Some(format!("{} was {harm} while the store ran", path.display()));
-        let before = self.files.lock().clone();
-        let mut found = BTreeMap::new();
-        for sub in SUBDIRECTORIES.map(|sub| self.dir.join(sub)) {
-            match list_files(&sub, &mut found) {
-                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(loss(&sub, GONE_REASON)),
-                listed => listed?,
+        for name in SUBDIRECTORIES.into_iter().chain(["meta.toml"]) {
+            let path = self.dir.join(name);
+            if !path.try_exists()? {
+                self.record_harm(&path, GONE_REASON);
             }
         }
-        let meta = self.dir.join("meta.toml");
-        if !meta.try_exists()? {
-            return Ok(loss(&meta, GONE_REASON));
-        }
-        let mut files = self.files.lock();
-        for path in found.keys() {
-            files.entry(path.clone()).or_default();
-        }
-        for (path, known) in files.iter_mut() {
-            // The listing says nothing about a file that the store has resized meanwhile.
-            if known.is_resizing || known.resizes != before.get(path).map_or(0, |known| known.resizes) {
-                continue;
-            }
-            if let Some(harm) = known.mismatch(found.get(path)) {
-                return Ok(loss(path, harm));
-            }
-            if let Some(found) = found.get(path) {
-                (known.inode, known.bytes_min) = (Some(found.inode), found.bytes);
+
+        let due = self.state.lock().take_due();
+        let mut outcome = Ok(None);
+        for file in due {
+            let before = self.expected(file);
+            match std::fs::metadata(path_of(&self.dir, file)) {
+                Err(error) if error.kind() != ErrorKind::NotFound => outcome = Err(error),
+                found => self.compare(file, before, found.ok().as_ref()),
             }
         }
-        Ok(None)
+        self.loss().map_or(outcome, |why| Ok(Some(why)))
     }
 
     /// Calls `on_lost` with the reason when a file of the store is gone or too short.
@@ -142,18 +258,6 @@ impl KnownFiles {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-fn list_files(dir: &Path, found: &mut BTreeMap<PathBuf, FoundFile>) -> io::Result<()> {
-    for entry in std::fs::read_dir(dir)? {
-        let entry = entry?;
-        // The store's own files have numbers as names. Other programs may leave files here for a while.
-        if entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit) {
-            let file = entry.metadata()?;
-            found.insert(entry.path(), FoundFile { inode: file.ino(), bytes: file.len() });
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -184,8 +288,8 @@ mod tests {
         SUBDIRECTORIES.iter().for_each(|sub| fs::create_dir(dir.path().join(sub)).unwrap());
         for new in ["meta.toml", "log/0000", "checkpoint/1", "extents/000001"] {
             fs::write(dir.path().join(new), "data").unwrap();
-            assert_eq!(known.check().unwrap(), None);
         }
+        assert_eq!(known.find_all().unwrap(), 12);
         (dir, known)
     }
 
@@ -216,6 +320,7 @@ mod tests {
             let (dir, known) = store();
             let foreign = dir.path().join("extents/.notes.swp");
             fs::write(&foreign, "").unwrap();
+            known.find_all().unwrap();
             assert_eq!(known.check().unwrap(), None);
             delete(&foreign);
             assert_eq!(known.check().unwrap(), None);
@@ -231,7 +336,7 @@ mod tests {
         for (harm, said) in harms {
             let (dir, known) = store();
             let path = dir.path().join("extents/000002");
-            known.resize(&path, 4, || fs::write(&path, "data")).unwrap();
+            known.resize(FileRef::Extents(2), 4, || fs::write(&path, "data")).unwrap();
             harm(&path);
             assert_lost(&known, &path, said);
         }
@@ -240,16 +345,48 @@ mod tests {
     #[test]
     fn the_store_may_empty_its_segments_and_fail_to_allocate_them() {
         let (dir, known) = store();
-        let (old, new) = (dir.path().join("extents/000001"), dir.path().join("extents/000002"));
+        let old = dir.path().join("extents/000001");
         let empty = || {
             fs::write(&old, "")?;
             assert_eq!(known.check()?, None);
             Ok(())
         };
-        known.resize(&old, 0, empty).unwrap();
-        for path in [&old, &new] {
-            assert!(known.resize(path, 4, || Err(ErrorKind::StorageFull.into())).is_err());
+        known.resize(FileRef::Extents(1), 0, empty).unwrap();
+        for file in [1, 2].map(FileRef::Extents) {
+            assert!(known.resize(file, 4, || Err(ErrorKind::StorageFull.into())).is_err());
             assert_eq!(known.check().unwrap(), None);
+        }
+    }
+
+    #[test]
+    fn a_check_looks_at_the_written_segments_and_at_few_others_in_turn() {
+        let mut state = State::default();
+        let always = [FileRef::Log(3), FileRef::Checkpoint(1), FileRef::Extents(777)];
+        state.files.extend(
+            (0..1000).map(FileRef::Extents).chain(always).map(|file| (file, ExpectedFile::default())),
+        );
+        for _ in 0..2 {
+            let mut seen = BTreeSet::new();
+            for _ in 0..1000_usize.div_ceil(SEGMENTS_PER_CHECK) {
+                state.written.insert(FileRef::Extents(777));
+                let due = state.take_due();
+                assert!(due.len() <= SEGMENTS_PER_CHECK + always.len());
+                assert!(always.iter().all(|file| due.contains(file)));
+                seen.extend(due);
+            }
+            assert_eq!(seen, state.files.keys().copied().collect::<BTreeSet<FileRef>>());
+        }
+    }
+
+    #[test]
+    fn a_harmed_file_cannot_be_opened_even_before_the_next_check() {
+        let harms: [Harm; 3] = [delete, replace, shorten];
+        for harm in harms {
+            let (dir, known) = store();
+            let open = |number| known.open(FileRef::Extents(number), crate::io::disk::open_cached);
+            assert!(open(9).is_err() && open(1).is_ok(), "a segment that never existed is no loss");
+            harm(&dir.path().join("extents/000001"));
+            assert!(open(1).is_err() && known.loss().is_some());
         }
     }
 }

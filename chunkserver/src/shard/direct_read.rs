@@ -8,7 +8,8 @@
 //! its parent learns of the end, and so before anybody can report the process as dead.
 
 use crate::io::dir_threads::DirThreads;
-use crate::io::disk::{open_cached, path_of};
+use crate::io::disk::open_cached;
+use crate::io::known_files::KnownFiles;
 use chunkserver_core::io::FileRef;
 use common::wire::local::{
     FileRequest, FileTicket, REQUEST_BYTES, TICKET_REQUEST_BYTES, VALIDITY_TABLE_BYTES, ValidityUpdate,
@@ -59,12 +60,31 @@ impl ValidityTable {
     }
 }
 
+/// Opens segments for clients. Each gets a descriptor of its own, which has no lock, and stays valid when the store
+/// closes the segment.
+#[derive(Clone)]
+pub struct Segments {
+    dir: DirThreads,
+    known: KnownFiles,
+}
+
+impl Segments {
+    pub fn new(dir: DirThreads, known: KnownFiles) -> Segments {
+        Segments { dir, known }
+    }
+
+    async fn open(&self, number: u32) -> io::Result<File> {
+        let known = self.known.clone();
+        self.dir.look(move |_| known.open(FileRef::Extents(number), open_cached)).await
+    }
+}
+
 /// Serves clients on this host until this future is dropped. That closes their connections, after which they
 /// close the store's files.
 pub async fn serve(
     cluster: ClusterId,
     store: StoreId,
-    dir: DirThreads,
+    segments: Segments,
     validity_table: Arc<ValidityTable>,
     ticket: FileTicket,
     credentials: Credentials,
@@ -93,9 +113,11 @@ pub async fn serve(
             }
         };
         let Ok(place) = room.clone().try_acquire_owned() else { continue };
-        let (dir, validity_table, credentials) = (dir.clone(), validity_table.clone(), credentials.clone());
+        let segments = segments.clone();
+        let validity_table = validity_table.clone();
+        let credentials = credentials.clone();
         conns.spawn(async move {
-            if let Err(error) = answer(stream, &dir, &validity_table, &ticket, &credentials).await {
+            if let Err(error) = answer(stream, &segments, &validity_table, &ticket, &credentials).await {
                 tracing::debug!(%error, %store, "a local read request failed");
             }
             drop(place);
@@ -113,7 +135,7 @@ fn listen(cluster: ClusterId, store: StoreId) -> io::Result<UnixListener> {
 /// Serves a connection until it ends. In a cluster with certificates, the client must show a ticket.
 async fn answer(
     mut stream: UnixStream,
-    dir: &DirThreads,
+    segments: &Segments,
     validity_table: &ValidityTable,
     ticket: &FileTicket,
     credentials: &Credentials,
@@ -124,7 +146,7 @@ async fn answer(
     match wanted {
         FileRequest::ValidityTable => send(&stream, &answer, &validity_table.0)?,
         FileRequest::Segment(n) => {
-            let segment = dir.look(move |path| open_cached(&path_of(path, FileRef::Extents(n)))).await?;
+            let segment = segments.open(n).await?;
             send(&stream, &answer, &segment)?
         }
     }
@@ -181,7 +203,9 @@ mod tests {
         ours.write_all(request).await.unwrap();
         let credentials = credentials.clone();
         let dir = DirThreads::start(std::path::Path::new("/")).unwrap();
-        let served = tokio::spawn(async move { answer(theirs, &dir, &table, &ticket, &credentials).await });
+        let segments = Segments::new(dir, KnownFiles::new("/".into()));
+        let served =
+            tokio::spawn(async move { answer(theirs, &segments, &table, &ticket, &credentials).await });
         let mut got = vec![0; 2 * TICKET_ANSWER_BYTES];
         let len = ours.read(&mut got).await.unwrap_or(0);
         got.truncate(len);
