@@ -215,7 +215,10 @@ pub fn open(
         scrub_period_s: config.scrub_period_s,
         ..StoreConfig::default()
     };
-    let recovered = recover_store(path, store)?;
+    let recovered = recover_store(path, store);
+    // Other stores of the server may need the memory for their recovery, also if this one has failed.
+    crate::io::buffers::trim_heap();
+    let recovered = recovered?;
     let stat = std::fs::metadata(path)?;
     let dev_ino = (stat.dev(), stat.ino());
     Ok(DataDir {

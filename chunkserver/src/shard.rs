@@ -346,6 +346,8 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
         deadline: Cell::new(None),
         deadline_changed: Notify::new(),
     });
+    // The node has moved the recovered chunks into its own tables, and freed those of the recovery.
+    crate::io::buffers::trim_heap_in_background();
     tokio::task::spawn_local(timer(shard.clone()));
     tokio::task::spawn_local(incoming::accept(shard.clone(), listener));
     shard.feed(Input::Registered { session, next_chunk });
@@ -608,5 +610,51 @@ async fn timer(shard: Rc<Shard>) {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn resident_mib() -> u64 {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let line = status.lines().find(|line| line.starts_with("RssAnon:")).unwrap();
+        line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() / 1024
+    }
+
+    /// Frees 126 MiB between allocations that stay, as a recovery does. `step` must return most of that.
+    fn assert_returns_memory<T>(step: impl FnOnce() -> T) -> T {
+        let pieces: Vec<Vec<u8>> = (0..4096).map(|_| vec![1; 32 << 10]).collect();
+        let kept: Vec<Vec<u8>> = pieces.into_iter().skip(63).step_by(64).collect();
+        let before = resident_mib();
+        let result = step();
+
+        let began = Instant::now();
+        while resident_mib() + 64 > before {
+            assert!(began.elapsed() < Duration::from_secs(30), "{} of {before} MiB stay", resident_mib());
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        drop(std::hint::black_box(kept));
+        result
+    }
+
+    #[test]
+    fn a_store_returns_free_memory_when_it_starts() {
+        if !crate::tests::is_alone_with_few_files("shard::tests::a_store_returns_free_memory_when_it_starts")
+        {
+            return;
+        }
+        let dir = tempfile::TempDir::new().unwrap();
+        let text =
+            "masters = []\nrack = 'r1'\ndata = []\nlog_segment_bytes = '8MiB'\nsegment_bytes = '16MiB'";
+        let config: Config = toml::from_str(text).unwrap();
+
+        let opened = assert_returns_memory(|| crate::directory::open(dir.path(), &config, 7, None).unwrap());
+        let limits = FdLimits::for_stores(1);
+        let shard =
+            start(0, opened, &config, limits, Credentials::default(), StoreDevices::default()).unwrap();
+        let registered = ToShard::Registered(StoreId(1), ClusterId(1), SessionId(1), ChunkHandle(1));
+        assert_returns_memory(|| assert!(shard.sender.send(registered).is_ok()));
     }
 }
