@@ -1,8 +1,8 @@
 //! The control thread, which uses ordinary tokio: all communication with the masters, and its metrics. This
 //! folder owns `Server`, which the stores share. It reaches a shard only through its `ShardHandle`.
 //!
-//! This thread sends the heartbeats of all stores, so it never waits for a disk. It reaches a data directory only
-//! through its `DirThreads`.
+//! This thread sends the heartbeats of all stores, so it never waits for a disk. It reaches a data directory
+//! only through its `DirThreads`.
 
 pub(crate) mod callers_file;
 pub(crate) mod certificate;
@@ -154,8 +154,8 @@ impl Server {
 mod tests {
     use std::path::Path;
 
-    /// Code that has no path cannot wait for a disk, not even within a function that it calls. Tokio's pool is no
-    /// way out, since all stores need it for name lookups and handshakes.
+    /// Code that has no path cannot wait for a disk, not even within a function that it calls. Tokio's pool
+    /// is no way out, since all stores need it for name lookups and handshakes.
     #[test]
     fn the_control_thread_gets_paths_only_within_jobs_of_their_directory() {
         const BANNED: [&str; 8] = [

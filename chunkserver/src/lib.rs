@@ -30,8 +30,8 @@ pub fn now() -> common::Time {
 mod tests {
     use std::process::Command;
 
-    /// Whether the test of this name has a process of its own, which may open only 64 files. If not, this runs it in
-    /// such a process, where it must pass.
+    /// Whether the test of this name has a process of its own, which may open only 64 files. If not, this
+    /// runs it in such a process, where it must pass.
     pub fn is_alone_with_few_files(name: &str) -> bool {
         const MARK: &str = "CAIRN_TEST_FEW_FILES";
         if std::env::var_os(MARK).is_some() {

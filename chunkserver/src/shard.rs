@@ -141,15 +141,16 @@ pub struct ShardHandle {
     pub share: DiskShare,
     /// The position of the last truncation that the masters have reported to this store.
     pub truncation_cursor: TruncationCursor,
-    /// The masters' table of stores. It outlasts a lease, since an outage can end those of all stores at once.
+    /// The masters' table of stores. It outlasts a lease, since an outage can end those of all stores at
+    /// once.
     pub store_table: common::wire::chunk_master::store_table::StoreTable,
     /// Receives a value when the thread has ended and all its files are closed.
     pub thread_ended: oneshot::Receiver<()>,
 }
 
 impl ShardHandle {
-    /// A job for `DirThreads::run` that replaces `meta.toml`. It keeps the directory locked, since it can outlast
-    /// the shard, and must not undo what the next process writes.
+    /// A job for `DirThreads::run` that replaces `meta.toml`. It keeps the directory locked, since it can
+    /// outlast the shard, and must not undo what the next process writes.
     pub fn meta_writer(&self, meta: Meta) -> impl FnOnce(&Path) -> anyhow::Result<()> + Send + use<> {
         let lock = self.lock.clone();
         move |dir: &Path| {

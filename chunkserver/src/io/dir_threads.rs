@@ -1,12 +1,13 @@
-//! The threads that wait for a data directory in place of the control thread, which sends the heartbeats of all
-//! stores. Each directory has its own, so a disk that hangs takes nothing that other stores need.
+//! The threads that wait for a data directory in place of the control thread, which sends the heartbeats of
+//! all stores. Each directory has its own, so a disk that hangs takes nothing that other stores need.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 use tokio::sync::{mpsc, oneshot};
 
-/// So many jobs can wait for a thread. Further callers wait with their jobs, and take them along if they give up.
+/// So many jobs can wait for a thread. Further callers wait with their jobs, and take them along if they give
+/// up.
 const QUEUED_JOBS_MAX: usize = 64;
 
 type Job = Box<dyn FnOnce(&Path) + Send>;

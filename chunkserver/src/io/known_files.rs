@@ -24,8 +24,8 @@ const SEGMENTS_PER_CHECK: usize = 256;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Identity {
     inode: u64,
-    /// A new file can get the inode number of a deleted one that was not open. `None` if the file system does not
-    /// record this time.
+    /// A new file can get the inode number of a deleted one that was not open. `None` if the file system does
+    /// not record this time.
     created: Option<SystemTime>,
 }
 

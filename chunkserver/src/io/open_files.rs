@@ -1,8 +1,8 @@
-//! The open files of a store. The log and the checkpoints stay open, but only recently used extent segments do,
-//! so the limit on descriptors does not limit the size of a store.
+//! The open files of a store. The log and the checkpoints stay open, but only recently used extent segments
+//! do, so the limit on descriptors does not limit the size of a store.
 //!
-//! A segment is closed only after its operations have ended, and its writes are flushed. So its lock covers all
-//! writes, and the kernel cannot forget an error of theirs together with the closed file.
+//! A segment is closed only after its operations have ended, and its writes are flushed. So its lock covers
+//! all writes, and the kernel cannot forget an error of theirs together with the closed file.
 
 use crate::io::descriptors::is_fd_exhaustion;
 use crate::io::disk::{blocking, is_checkpoint, open_cached, open_direct, path_of};
@@ -83,8 +83,9 @@ pub struct OpenFiles {
     /// Files that were opened for direct writes and locked before the store began.
     locked: BTreeMap<FileRef, SharedFile>,
     slots: RefCell<BTreeMap<FileRef, Rc<Slot>>>,
-    /// The segments in `slots`, in the order in which they are considered for closing. This is locked while one is
-    /// being closed, so whoever misses a segment in `slots` waits here for the result of its last flush.
+    /// The segments in `slots`, in the order in which they are considered for closing. This is locked while
+    /// one is being closed, so whoever misses a segment in `slots` waits here for the result of its last
+    /// flush.
     segments: Mutex<VecDeque<FileRef>>,
     segments_max: usize,
 }
@@ -157,8 +158,8 @@ impl OpenFiles {
         Ok(self.add_slot(file))
     }
 
-    /// Chooses the segment to close, by the clock algorithm. If all are in use, it takes one of them all the same,
-    /// so that busy segments cannot keep another one out for ever.
+    /// Chooses the segment to close, by the clock algorithm. If all are in use, it takes one of them all the
+    /// same, so that busy segments cannot keep another one out for ever.
     fn take_victim(&self, segments: &mut VecDeque<FileRef>) -> FileRef {
         let slots = self.slots.borrow();
         for _ in 0..2 * segments.len() {
@@ -171,8 +172,8 @@ impl OpenFiles {
         segments.pop_front().expect("the cache is full")
     }
 
-    /// Waits for the operations of a segment, flushes it if necessary, and closes it. Waiting for the store's own
-    /// flush would not do: a checkpoint writes to any number of segments before it flushes the first.
+    /// Waits for the operations of a segment, flushes it if necessary, and closes it. Waiting for the store's
+    /// own flush would not do: a checkpoint writes to any number of segments before it flushes the first.
     async fn close(&self, file: FileRef) {
         let slot = self.slots.borrow_mut().remove(&file).expect("each listed segment has a slot");
         while Rc::strong_count(&slot) > 1 {

@@ -60,8 +60,8 @@ impl ValidityTable {
     }
 }
 
-/// Opens segments for clients. Each gets a descriptor of its own, which has no lock, and stays valid when the store
-/// closes the segment.
+/// Opens segments for clients. Each gets a descriptor of its own, which has no lock, and stays valid when the
+/// store closes the segment.
 #[derive(Clone)]
 pub struct Segments {
     dir: DirThreads,
