@@ -15,6 +15,8 @@ pub const PIECE_BYTES_MAX: usize = 256 * 1024;
 pub const PIECES_MAX: usize = 16;
 /// Maximum size of a write, in bytes.
 pub const WRITE_BYTES_MAX: usize = PIECE_BYTES_MAX * 4;
+/// Streams read this many bytes from one replica, and a disk that seeks transfers as many in one turn.
+pub const RUN_BYTES: u64 = LOCATED_BYTES_MAX as u64;
 /// Maximum length of the range in one `ClientChunk::Locate` (direct reads on the same host), in bytes.
 pub const LOCATED_BYTES_MAX: u32 = 4 * 1024 * 1024;
 /// A write of at most this many bytes is sent inside the `Write` message. Larger ones are sent to the

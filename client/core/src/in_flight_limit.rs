@@ -2,8 +2,7 @@
 //! would mostly queue, and delay other traffic. But a disk that seeks gets faster with a longer queue, so the
 //! stream tries the double now and then. (Cardwell and others, "BBR", ACM Queue 2016.)
 
-use crate::replica_choice::RUN_BYTES;
-use common::limits::{CHUNK_CLIENT_WINDOW, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
+use common::limits::{CHUNK_CLIENT_WINDOW, PIECE_BYTES_MAX, RUN_BYTES, WRITE_BYTES_MAX};
 use common::{Span, Time};
 
 /// The limit ends at what the path delivers in this time, which is well below the time limits of requests.

@@ -4,11 +4,9 @@
 //! is skipped, since other clients may be loading its link or disk.
 
 use crate::recent::Recent;
-use common::limits::{INLINE_BYTES_MAX, LOCATED_BYTES_MAX};
+use common::limits::{INLINE_BYTES_MAX, RUN_BYTES};
 use common::{ChunkHandle, Span, StoreId, Time};
 
-/// A stream reads this many bytes from one replica, so that a hard disk seeks only once for them.
-pub const RUN_BYTES: u64 = LOCATED_BYTES_MAX as u64;
 /// Smaller reads are mostly random, and gain more from the shortest queue than from staying with a replica.
 const STREAM_READ_BYTES_MIN: u64 = INLINE_BYTES_MAX as u64;
 /// The choice for a run ends when it was not used for this time.
