@@ -178,7 +178,8 @@ pub fn open(
         }
     }
     let log = path_of(path, FileRef::Log(0));
-    let log = common_net::disk::open_direct(&mut OpenOptions::new(), 0, &log).context("open the log")?;
+    let log =
+        common_net::disk::open_direct(OpenOptions::new().read(true), 0, &log).context("open the log")?;
     ensure!(lock_with_retry(&log), "another process holds its log");
     make_durable(&log).context("flush the disk")?;
     // From now on, earlier builds refuse the directory, since they could not read it.

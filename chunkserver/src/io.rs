@@ -8,6 +8,7 @@ pub(crate) mod disk;
 pub(crate) mod engine;
 pub(crate) mod known_files;
 mod open_files;
+mod page_cache;
 pub(crate) mod ring;
 pub(crate) mod socket;
 pub(crate) mod tls;

@@ -198,8 +198,6 @@ pub struct Shard {
     pub table_changed: Notify,
     /// Requests and disk operations since the store was opened.
     pub counters: RefCell<Counters>,
-    /// When each disk operation in progress began.
-    disk_ops: RefCell<BTreeMap<u64, Time>>,
     deadline: Cell<Option<Time>>,
     deadline_changed: Notify,
 }
@@ -343,7 +341,6 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
         refusal_log: RefCell::default(),
         table_changed: Notify::new(),
         counters: RefCell::default(),
-        disk_ops: RefCell::default(),
         deadline: Cell::new(None),
         deadline_changed: Notify::new(),
     });
@@ -353,6 +350,7 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
     tokio::task::spawn_local(incoming::accept(shard.clone(), listener));
     shard.feed(Input::Registered { session, next_chunk });
     shard.feed(Input::BeginInventories);
+    shard.feed(Input::BeginProbes);
     while let Some(message) = inbox.recv().await {
         match message {
             ToShard::Registered(_, _, session, next_chunk) => {
@@ -457,12 +455,11 @@ impl Shard {
     }
 
     fn report(&self) -> ShardReport {
-        let oldest = self.disk_ops.borrow().values().min().copied();
         let age_ms = |since: Option<Time>| since.map_or(0, |since| now().since(since).0 / 1_000_000);
         ShardReport {
             stats: self.node.borrow().stats(),
             health: Health {
-                oldest_disk_op_ms: age_ms(oldest),
+                stalled_ms: age_ms(self.node.borrow().disk_stalled_since()),
                 not_accepting_ms: age_ms(self.not_accepting_since.get()),
             },
             counters: *self.counters.borrow(),
@@ -489,7 +486,12 @@ impl Shard {
         let mut out = vec![];
         let deadline = {
             let mut node = self.node.borrow_mut();
+            let was_seeking = node.is_disk_seeking();
             node.step(now(), input, &mut out);
+            if node.is_disk_seeking() != was_seeking {
+                let kind = if was_seeking { "fast" } else { "seeking" };
+                tracing::info!(store = %self.id.get(), kind, "measured the kind of the disk");
+            }
             node.deadline()
         };
         for output in &out {
@@ -545,12 +547,8 @@ impl Shard {
             // `feed` has already applied these updates, before all other outputs.
             Output::Validity(_) => {}
             Output::Disk(op) => {
-                self.disk_ops.borrow_mut().insert(op.token, now());
                 let shard = self.clone();
                 tokio::task::spawn_local(async move {
-                    if crate::io::disk::may_be_slow(&op) {
-                        shard.disk_ops.borrow_mut().remove(&op.token);
-                    }
                     let consequence = match op.kind {
                         DiskKind::Allocate { .. } => Some("the store counts as full"),
                         DiskKind::Release => Some("an empty segment keeps its room"),
@@ -562,7 +560,6 @@ impl Shard {
                     if let (Some(consequence), Err(why)) = (consequence, &result) {
                         tracing::warn!(%why, "{consequence}");
                     }
-                    shard.disk_ops.borrow_mut().remove(&op.token);
                     // The node would take a failed read for the damage of a single replica.
                     if result.is_err()
                         && let Some(why) = shard.disk.loss()

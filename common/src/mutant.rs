@@ -39,6 +39,8 @@ mutants! {
     NoFlushOfExtents,
     /// If a batch needs flushes of several extent segments, one of them is left out (I1).
     OneSegmentSynced,
+    /// A flush counts for all writes that were queued before it, although it can overtake them (I1).
+    FlushOvertakesWrite,
     /// The primary counts its own copy of a record before it is durable (I1).
     SelfAckEarly,
     /// A write is committed as soon as one replica has it (I1).
@@ -75,6 +77,8 @@ mutants! {
     FreeAtCommit,
     /// Blocks are reused while a read of them is in progress (I8).
     FreeUnderRead,
+    /// Blocks are reused while a read of them waits in the disk's queue (I8).
+    FreeUnderQueuedRead,
     /// The index of a checkpoint is written before its checksum pages are durable (I8).
     PagesUnsynced,
     /// Small writes that were overwritten while they were written back replace the newer data (I8).

@@ -111,7 +111,7 @@ impl MemDisk {
 
     /// Performs an operation, and may inject a transient read error.
     pub fn try_perform(&mut self, op: DiskOp, rng: &mut StdRng) -> DiskDone {
-        if let DiskKind::Read { offset, len } = op.kind {
+        if let DiskKind::Read { offset, len } | DiskKind::ReadDirect { offset, len } = op.kind {
             let file = op.file;
             let pages = || pages(offset, len as usize).map(move |page| (file, page));
             if rng.random_bool(READ_ERROR_CHANCE)
@@ -128,7 +128,10 @@ impl MemDisk {
         let DiskOp { token, file, kind } = op;
         self.writes_in_flight.remove(&token);
         let result = match kind {
-            DiskKind::Read { offset, len } => self.try_read(file, offset, len),
+            DiskKind::Read { offset, len }
+            | DiskKind::ReadCached { offset, len }
+            | DiskKind::ReadDirect { offset, len } => self.try_read(file, offset, len),
+            DiskKind::Prefetch { .. } | DiskKind::Probe { .. } => Ok(Bytes::new()),
             DiskKind::Write { offset, data, durable } => {
                 self.write(file, offset, data, durable);
                 Ok(Bytes::new())

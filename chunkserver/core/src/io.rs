@@ -114,6 +114,12 @@ pub enum Input {
     /// A file of the store was deleted, replaced or truncated, as this text says. The store fails as if its
     /// disk had.
     FileLost(String),
+    /// The store finds out whether its disk seeks, now and from time to time. Until then it counts as fast.
+    BeginProbes,
+    /// Replaces the guess of the disk's kind until probes say otherwise. For simulations.
+    AssumeDisk(DiskProfile),
+    /// A connection has ended, so nobody waits for its reads any more.
+    ConnClosed(ConnId),
     /// A disk operation is complete.
     Disk(DiskDone),
     /// The process is about to stop. A checkpoint now makes the next start quick.
@@ -371,6 +377,15 @@ pub enum DiskKind {
         /// Number of bytes, a multiple of the block size.
         len: u32,
     },
+    /// Like `Read` if all of the range is in the page cache. Otherwise it returns nothing, and leaves the disk
+    /// alone.
+    ReadCached { offset: u64, len: u32 },
+    /// Like `Read`, but neither uses nor fills the page cache.
+    ReadDirect { offset: u64, len: u32 },
+    /// Brings a range into the page cache, and returns nothing when it is there.
+    Prefetch { offset: u64, len: u32 },
+    /// Reads the block at this offset directly, and then the next one. Returns encoded `ProbeTimes`.
+    Probe { offset: u64 },
     /// Writes whole blocks. Zeros fill the last one.
     Write {
         /// Offset of the first byte, a multiple of the block size.
@@ -393,6 +408,35 @@ pub struct DiskDone {
     pub token: Token,
     /// The data of a read, nothing for other operations, or the error.
     pub result: Result<Bytes, String>,
+}
+
+/// The kind of a disk. A wrong guess costs only speed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DiskProfile {
+    #[default]
+    Fast,
+    /// A jump to another place takes milliseconds.
+    Seeking,
+}
+
+/// How long the two reads of a probe took. The I/O layer measures that, since the node's own clock would
+/// include the wait for the store's thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProbeTimes {
+    pub distant: Span,
+    pub adjacent: Span,
+}
+
+impl ProbeTimes {
+    pub fn encode(self) -> Bytes {
+        [self.distant.0.to_le_bytes(), self.adjacent.0.to_le_bytes()].concat().into()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<ProbeTimes> {
+        let distant = Span(u64::from_le_bytes(*bytes.first_chunk()?));
+        let adjacent = Span(u64::from_le_bytes(*bytes.last_chunk()?));
+        Some(ProbeTimes { distant, adjacent })
+    }
 }
 
 /// Collects the outputs of a step.

@@ -89,6 +89,7 @@ impl Node {
     pub fn step(&mut self, now: Time, input: Input, out: &mut Outbox) {
         self.cx.now = self.cx.now.max(now);
         self.cx.out = std::mem::take(out);
+        self.cx.store.queue.set_time(self.cx.now);
         match input {
             Input::Client { conn, request, epoch, snapshot, msg, data } => {
                 let reply_to = ReplyTo(conn, request);
@@ -124,6 +125,13 @@ impl Node {
                 self.on_fork_answer(handle, number, epoch, to, snapshot)
             }
             Input::ChunkWithoutFile { handle, number } => self.on_chunk_without_file(handle, number),
+            Input::BeginProbes => self.cx.store.queue.begin_probes(),
+            Input::AssumeDisk(profile) => self.cx.store.queue.assume(profile),
+            Input::ConnClosed(conn) => {
+                for event in self.cx.store.cancel_reads(conn) {
+                    self.on_store_event(event);
+                }
+            }
             Input::Disk(done) => {
                 for event in self.cx.store.on_disk_done(self.cx.now, done, &mut self.cx.out) {
                     self.on_store_event(event);
@@ -145,9 +153,9 @@ impl Node {
     /// When `step` must be called again at the latest.
     pub fn deadline(&self) -> Option<Time> {
         let held = (self.cx.staged.bytes() > 0).then_some(self.next_staging_check);
-        let log = self.cx.store.log.next_due(self.cx.now);
+        let disk = self.cx.store.log.next_due(self.cx.now).into_iter().chain(self.cx.store.queue.deadline());
         let upkeep = self.upkeep.scrub.due().into_iter().chain(self.upkeep.inventory.due());
-        self.cx.timers.next_deadline().into_iter().chain(held).chain(upkeep).chain(log).min()
+        self.cx.timers.next_deadline().into_iter().chain(held).chain(upkeep).chain(disk).min()
     }
 
     /// Runs a handler of a replica, if the store has it.

@@ -86,7 +86,7 @@ impl Lease<'_> {
                 // If the shard has ended, the next probe notices that.
                 let _ = self.shard.sender.send(ToShard::Node(Input::DiskHasSpace { segments }));
             }
-            if report.health.oldest_disk_op_ms >= STALL_POLL.as_millis() as u64 {
+            if report.health.stalled_ms >= STALL_POLL.as_millis() as u64 {
                 ticks.reset_after(STALL_POLL);
             }
             if self.self_fence_if_late(&report).await {
@@ -302,7 +302,7 @@ impl Lease<'_> {
     /// ends first here and then at the masters, and after that the store refuses everything that waits for
     /// it. Returns whether this happened.
     async fn self_fence_if_late(&mut self, report: &ShardReport) -> bool {
-        let (store, session, ms) = (self.store, self.session, report.health.oldest_disk_op_ms);
+        let (store, session, ms) = (self.store, self.session, report.health.stalled_ms);
         if !report.health.is_disk_late() {
             return false;
         }
@@ -343,7 +343,7 @@ impl Lease<'_> {
         match fitness {
             Ok(()) => tracing::info!(%store, "the store works again, and sends heartbeats"),
             Err(Unhealthy::DiskStalled) => {
-                tracing::warn!(%store, ms = health.oldest_disk_op_ms, "a disk operation is stalled")
+                tracing::warn!(%store, ms = health.stalled_ms, "a disk operation is stalled")
             }
             Err(Unhealthy::NotAccepting) => {
                 let ms = health.not_accepting_ms;
@@ -422,8 +422,7 @@ mod tests {
     #[test]
     fn a_stall_is_logged_when_it_begins_and_when_it_ends() {
         let mut fitness = LoggedHealth(Ok(()));
-        let stall =
-            (0..100).map(|look| Health { oldest_disk_op_ms: look * DISK_HUNG_MS, not_accepting_ms: 0 });
+        let stall = (0..100).map(|look| Health { stalled_ms: look * DISK_HUNG_MS, not_accepting_ms: 0 });
         let events: Vec<_> = stall.clone().chain(stall).filter_map(|health| fitness.update(health)).collect();
         assert_eq!(events, [Err(Unhealthy::DiskStalled), Ok(()), Err(Unhealthy::DiskStalled)]);
     }

@@ -195,7 +195,7 @@ fn export(page: &mut Page, id: &str, report: &ShardReport) {
         page.add_histogram(&STORE_DISK_TIME, &[id, op], times);
     }
     page.add_histogram(&STORE_BATCH, &[id], &stats.batch_sizes);
-    page.add(&STORE_DISK_OLDEST, &[id], report.health.oldest_disk_op_ms as f64 / 1e3);
+    page.add(&STORE_DISK_OLDEST, &[id], report.health.stalled_ms as f64 / 1e3);
     page.add(&STORE_DISK_ERRORS, &[id], counters.disk_errors);
     page.add(&STORE_SLOW_REPLICAS, &[id], counters.slow_replica_reports);
     page.add(&STORE_LOG, &[id], stats.log_bytes);
@@ -226,7 +226,7 @@ fn figures(report: &ShardReport) -> StoreFigures {
         written_bytes: stats.written_bytes,
         read_us: counters.read_times.counts,
         write_us: counters.write_times.counts,
-        disk_oldest_ms: report.health.oldest_disk_op_ms,
+        disk_oldest_ms: report.health.stalled_ms,
         copied_bytes: stats.copied_bytes,
         corrupt: stats.corrupt_reads,
         ..StoreFigures::default()

@@ -4,9 +4,10 @@
 use crate::io::buffers::AlignedBuf;
 use crate::io::known_files::KnownFiles;
 use crate::io::open_files::{FileInUse, OpenFiles};
-use crate::io::ring;
+use crate::io::{page_cache, ring};
 use bytes::Bytes;
-use chunkserver_core::io::{DiskKind, DiskOp, FileRef};
+use chunkserver_core::io::{DiskKind, FileRef, ProbeTimes};
+use common::Span;
 use common::limits::{BLOCK_BYTES, DISK_RESERVE_BYTES};
 use rustix::fs::{FallocateFlags, FlockOperation};
 use rustix::io::{Errno, retry_on_intr};
@@ -14,8 +15,9 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Subdirectories with the files that a running store writes.
 pub const SUBDIRECTORIES: [&str; 3] = ["log", "extents", "checkpoint"];
@@ -54,10 +56,14 @@ pub fn private_file_options() -> OpenOptions {
     options
 }
 
-/// Opens a file for direct writes, with a shared lock. Writes can outlive a killed process, and keep the file
+/// Opens a file for direct I/O, with a shared lock. Writes can outlive a killed process, and keep the file
 /// open and locked. So the next process can wait for them (`directory::open`).
 pub(super) fn open_direct(path: &Path, make: bool, empty: bool) -> io::Result<File> {
-    let file = common_net::disk::open_direct(private_file_options().create(make).truncate(empty), 0, path)?;
+    let file = common_net::disk::open_direct(
+        private_file_options().read(true).create(make).truncate(empty),
+        0,
+        path,
+    )?;
     rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared)?;
     Ok(file)
 }
@@ -153,7 +159,31 @@ impl Disk {
                     open.flush_by(self.flush(&open)).await?;
                 }
             }
-            DiskKind::Read { offset, len } => return self.read(file, offset, len as usize).await,
+            DiskKind::Read { offset, len } => {
+                let open = self.files.get(file).await?;
+                return self.read(open.cached(), offset, len as usize).await;
+            }
+            DiskKind::ReadCached { offset, len } => {
+                if let Some(open) = self.files.get_if_open(file)
+                    && page_cache::contains(open.cached(), offset, len)
+                {
+                    return self.read(open.cached(), offset, len as usize).await;
+                }
+            }
+            DiskKind::ReadDirect { offset, len } => {
+                let open = self.files.get(file).await?;
+                return self.read(open.direct(), offset, len as usize).await;
+            }
+            DiskKind::Prefetch { offset, len } => {
+                let open = self.files.get(file).await?;
+                let cached = Arc::clone(open.cached());
+                blocking(move || page_cache::load(&cached, offset, len)).await?;
+            }
+            DiskKind::Probe { offset } => {
+                let open = self.files.get(file).await?;
+                let direct = Arc::clone(open.direct());
+                return blocking(move || probe(&direct, offset)).await.map(ProbeTimes::encode);
+            }
             DiskKind::Write { offset, data, durable } => self.write(file, offset, data, durable).await?,
         }
         Ok(Bytes::new())
@@ -169,27 +199,26 @@ impl Disk {
         }
     }
 
-    async fn read(&self, file: FileRef, offset: u64, len: usize) -> io::Result<Bytes> {
-        let open = self.files.get(file).await?;
+    async fn read(&self, file: &Rc<Arc<File>>, offset: u64, len: usize) -> io::Result<Bytes> {
         let mut buf = AlignedBuf::new(len);
         let mut got = 0;
         while got < len {
             let n = match self.engine {
                 Engine::Uring if got == 0 => {
                     let result;
-                    (result, buf) = ring::read_at(open.cached().clone(), buf, len, offset).await;
+                    (result, buf) = ring::read_at(file.clone(), buf, len, offset).await;
                     result?
                 }
                 _ => {
                     // Short reads are rare, so a thread may read the rest.
-                    let file = Arc::clone(open.cached());
+                    let file: Arc<File> = Arc::clone(file);
                     let at = offset + got as u64;
                     let rest = blocking(move || {
-                        let mut rest = vec![0; len - got];
-                        file.read_at(&mut rest, at).map(|n| (n, rest))
+                        let n = file.read_at(&mut buf[got..len], at)?;
+                        Ok((n, buf))
                     });
-                    let (n, rest) = rest.await?;
-                    buf[got..got + n].copy_from_slice(&rest[..n]);
+                    let (n, filled) = rest.await?;
+                    buf = filled;
                     n
                 }
             };
@@ -263,15 +292,18 @@ pub(super) fn is_checkpoint(file: FileRef) -> bool {
     matches!(file, FileRef::Checkpoint(_))
 }
 
-/// Whether this operation may take long without the disk counting as hung: allocation and release of
-/// segments, and checkpoints.
-pub fn may_be_slow(op: &DiskOp) -> bool {
-    is_checkpoint(op.file) || matches!(op.kind, DiskKind::Allocate { .. } | DiskKind::Release)
+/// Times the direct reads of two successive blocks. This blocks.
+fn probe(file: &File, offset: u64) -> io::Result<ProbeTimes> {
+    let mut block = AlignedBuf::new(BLOCK_BYTES);
+    let mut time = |at: u64| {
+        let began = Instant::now();
+        file.read_exact_at(&mut block[..BLOCK_BYTES], at).map(|()| Span(began.elapsed().as_nanos() as u64))
+    };
+    Ok(ProbeTimes { distant: time(offset)?, adjacent: time(offset + BLOCK_BYTES as u64)? })
 }
 
-/// Opens a file for reads through the page cache, without read-ahead by the kernel. Clients read streams
-/// ahead by themselves, from all replicas in turn, so what the kernel would read here is requested from
-/// another replica.
+/// Opens a file for reads through the page cache, without read-ahead by the kernel. Only the node knows which
+/// blocks a stream needs next.
 pub fn open_cached(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().read(true).open(path)?;
     rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random)?;
@@ -287,7 +319,11 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 fn verb(kind: &DiskKind) -> &'static str {
     match kind {
-        DiskKind::Read { .. } => "read",
+        DiskKind::Read { .. }
+        | DiskKind::ReadCached { .. }
+        | DiskKind::ReadDirect { .. }
+        | DiskKind::Prefetch { .. }
+        | DiskKind::Probe { .. } => "read",
         DiskKind::Write { .. } => "write",
         DiskKind::Sync => "flush",
         DiskKind::Allocate { .. } => "allocate",
@@ -300,7 +336,6 @@ mod tests {
     use super::*;
     use crate::io::open_files::OUT_OF_FDS_PAUSE;
     use crate::tests::is_alone_with_few_files;
-    use std::rc::Rc;
 
     #[test]
     fn an_operation_waits_until_its_file_can_be_opened() {
@@ -348,6 +383,26 @@ mod tests {
         if let Some(ring) = crate::io::engine::ring(crate::config::EngineChoice::Auto).unwrap() {
             ring.block_on(use_many_segments(Engine::Uring));
         }
+    }
+
+    #[tokio::test]
+    async fn all_kinds_of_reads_see_what_was_written() {
+        let dir = tempfile::TempDir::new().unwrap();
+        std::fs::create_dir(dir.path().join("extents")).unwrap();
+        let file = FileRef::Extents(0);
+        File::create(path_of(dir.path(), file)).unwrap();
+        let disk = Disk::new(Engine::Threads, KnownFiles::new(dir.path().into()), vec![], 1);
+        let offset = BLOCK_BYTES as u64;
+        let len: u32 = 300 << 10;
+        let data = Bytes::from(vec![7; len as usize]);
+        disk.perform(file, DiskKind::Write { offset, data: data.clone(), durable: true }).await.unwrap();
+
+        assert!(disk.perform(file, DiskKind::ReadDirect { offset, len }).await.unwrap() == data);
+        disk.perform(file, DiskKind::Prefetch { offset, len }).await.unwrap();
+        assert!(disk.perform(file, DiskKind::ReadCached { offset, len }).await.unwrap() == data);
+        assert!(disk.perform(file, DiskKind::ReadCached { offset: 1 << 30, len }).await.unwrap().is_empty());
+        let times = disk.perform(file, DiskKind::Probe { offset }).await.unwrap();
+        assert!(ProbeTimes::decode(&times).is_some());
     }
 
     async fn use_many_segments(engine: Engine) {

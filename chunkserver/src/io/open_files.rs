@@ -110,6 +110,11 @@ impl OpenFiles {
         }
     }
 
+    /// Returns a file if that needs no access to the disk.
+    pub fn get_if_open(&self, file: FileRef) -> Option<FileInUse> {
+        self.find(file).filter(|used| used.0.descriptors.initialized())
+    }
+
     async fn get_closed(&self, file: FileRef, found: Option<FileInUse>) -> io::Result<FileInUse> {
         let used = match (found, file) {
             (Some(used), _) => used,

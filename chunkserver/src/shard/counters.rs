@@ -13,13 +13,16 @@ use std::time::Instant;
 pub const DISK_OPS: [&str; 3] = ["read", "write", "sync"];
 
 /// The position of a kind in `DISK_OPS`. Allocations and releases are not measured: they wait for free space,
-/// not for the disk.
+/// not for the disk. Neither are probes, and reads that only try the page cache.
 pub fn disk_op_index(kind: &DiskKind) -> Option<usize> {
     match kind {
-        DiskKind::Read { .. } => Some(0),
+        DiskKind::Read { .. } | DiskKind::ReadDirect { .. } | DiskKind::Prefetch { .. } => Some(0),
         DiskKind::Write { .. } => Some(1),
         DiskKind::Sync => Some(2),
-        DiskKind::Allocate { .. } | DiskKind::Release => None,
+        DiskKind::Allocate { .. }
+        | DiskKind::Release
+        | DiskKind::ReadCached { .. }
+        | DiskKind::Probe { .. } => None,
     }
 }
 

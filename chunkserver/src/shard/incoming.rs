@@ -81,6 +81,7 @@ async fn serve(shard: Rc<Shard>, sock: Sock, place: HandshakeSlot) {
         queue.push(wire::frame(shard.cluster, 0, 0, &refusal, 0), vec![]);
     }
     shard.conns.borrow_mut().remove(&conn);
+    shard.feed(Input::ConnClosed(conn));
     queue.close();
     // The writer ends by itself: the queue is closed.
     let _ = writer.await;

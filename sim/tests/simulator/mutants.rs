@@ -166,7 +166,7 @@ fn is_about_places(mutant: Mutant) -> bool {
 /// runs hardly ever reach; scenarios in `chunkserver/core/tests` show them. The third is tried on real
 /// mounts, in `cli/tests/servers`. The simulation of one store finds the next two (`store/compaction.rs`),
 /// `page_files.rs` those of pages, `ops/suites/upgrade` the new format, the tests of lifecycle rules in
-/// `master/core` the wrong clock, and the model check the last.
+/// `master/core` the wrong clock, those of the disk's queue its two faults, and the model check the last.
 fn is_found_elsewhere(mutant: Mutant) -> bool {
     matches!(
         mutant,
@@ -180,6 +180,8 @@ fn is_found_elsewhere(mutant: Mutant) -> bool {
             | Mutant::PageFileDeletedEarly
             | Mutant::NewSnapshotFormat
             | Mutant::OwnClock
+            | Mutant::FlushOvertakesWrite
+            | Mutant::FreeUnderQueuedRead
             | Mutant::ReplacedStillServes
     )
 }

@@ -5,6 +5,7 @@ use crate::context::copy_throttle::{LatencyKind, SMALL_READ_BYTES};
 use crate::context::{ClientRequest, Context, ReplyTo, Task};
 use crate::io::Output;
 use crate::store::crc::PageKey;
+use crate::store::queue::Class;
 use crate::store::read::{Part, ReadResult, join_pieces};
 use common::wire::chunk_chunk::{CopyId, LogPoint, Peer, WriteOp};
 use common::wire::client_chunk::ClientChunkReply;
@@ -25,11 +26,24 @@ pub(crate) enum ReadFor {
     Scrub,
     Move(usize),
     Client { to: ReplyTo, began: Time, len: u32 },
-    Copy { request: CopyRequestId, at: u32, committed: LogPoint, length: u32 },
+    Copy { request: CopyRequestId, at: u32, committed: LogPoint, length: u32, is_last_round: bool },
     Fetch { to: StoreId, epoch: Epoch, op: WriteOp, index: u16 },
     Locate(Box<ClientRequest>),
     Gather { number: u64, position: usize },
     ReadBack { handle: ChunkHandle, number: u64 },
+}
+
+impl ReadFor {
+    fn class(&self) -> Class {
+        match self {
+            ReadFor::Client { to: ReplyTo(conn, _), .. } => Class::Read(*conn),
+            ReadFor::Gather { .. } | ReadFor::Locate(_) => Class::SharedRead,
+            ReadFor::Fetch { .. } | ReadFor::Copy { is_last_round: true, .. } => Class::Replication,
+            ReadFor::Copy { .. } | ReadFor::ReadBack { .. } => Class::Copy,
+            ReadFor::Move(_) => Class::Upkeep,
+            ReadFor::Scrub => Class::Scrub,
+        }
+    }
 }
 
 /// The reads that wait for the disk, by the number of their job.
@@ -38,7 +52,12 @@ pub(super) type Reads = BTreeMap<u64, (ChunkHandle, ReadFor)>;
 impl Context {
     /// Reads these parts of a chunk. If all of them are in memory, the data is sent at once.
     pub fn read(&mut self, handle: ChunkHandle, parts: Vec<Part>, reader: ReadFor) {
-        let job = self.store.read(parts, &mut self.out);
+        if matches!(reader, ReadFor::Client { .. } | ReadFor::Gather { .. })
+            && self.store.has_too_many_reads()
+        {
+            return self.deliver_read(handle, reader, Err(Code::Busy));
+        }
+        let job = self.store.read(parts, reader.class(), &mut self.out);
         match self.store.take_finished_read(job) {
             Some(result) => self.deliver_read(handle, reader, result),
             None => drop(self.reads.insert(job, (handle, reader))),
@@ -79,15 +98,15 @@ impl Context {
                 };
                 self.out.push(Output::Reply { conn, request, msg, data });
             }
-            ReadFor::Copy { request: CopyRequestId { peer: to, copy, nonce }, at, committed, length } => {
-                match result.map(join_pieces) {
-                    Ok((piece, data)) => {
-                        let msg = Peer::CopyData { copy, nonce, piece: Some((at, piece)), committed, length };
-                        self.send_data(to, msg, vec![data]);
-                    }
-                    Err(code) => self.send(to, Peer::CopyRefused { copy, code }),
+            ReadFor::Copy {
+                request: CopyRequestId { peer: to, copy, nonce }, at, committed, length, ..
+            } => match result.map(join_pieces) {
+                Ok((piece, data)) => {
+                    let msg = Peer::CopyData { copy, nonce, piece: Some((at, piece)), committed, length };
+                    self.send_data(to, msg, vec![data]);
                 }
-            }
+                Err(code) => self.send(to, Peer::CopyRefused { copy, code }),
+            },
             ReadFor::Fetch { to, epoch, op, index } => {
                 let (piece, data) = result.map(join_pieces).ok().unzip();
                 self.send_data(to, Peer::Fetched { handle, epoch, op, index, piece }, Vec::from_iter(data));

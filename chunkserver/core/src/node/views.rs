@@ -165,6 +165,16 @@ impl Node {
         }
     }
 
+    /// Since when the disk owes a result. Time in the store's own queue does not count.
+    pub fn disk_stalled_since(&self) -> Option<Time> {
+        self.cx.store.queue.stalled_since()
+    }
+
+    /// Whether the store takes its disk for one that seeks.
+    pub fn is_disk_seeking(&self) -> bool {
+        self.cx.store.queue.is_seeking()
+    }
+
     /// Whether the disk has failed. The store does not use it any more.
     pub fn has_failed(&self) -> bool {
         self.cx.store.failure().is_some()

@@ -21,6 +21,10 @@ const CRC_BYTES: usize = 5;
 impl ReplicaMut<'_> {
     /// A client on this host asks where data is.
     pub fn locate(&mut self, request: ClientRequest, cx: &mut Context) {
+        if cx.store.queue.is_seeking() {
+            // Direct reads would bypass the queue. After this code, clients read over the network for a while.
+            return cx.refuse(&request, Code::Unexpected);
+        }
         let Some(request) = self.admit_read(request, cx) else { return };
         let Some(extents) = self.stable_extents(&request) else { return cx.refuse(&request, Code::Busy) };
         let missing = extents.iter().flat_map(|e| cx.store.missing_pages(e)).collect::<Vec<_>>();

@@ -10,8 +10,8 @@ const ACCEPT_FAILURE_MS_MAX: u64 = 1000;
 /// The state of a store's disk and of its data port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// Age of the oldest disk operation in progress, in milliseconds.
-    pub oldest_disk_op_ms: u64,
+    /// For how many milliseconds the disk has owed a result (`Node::disk_stalled_since`).
+    pub stalled_ms: u64,
     /// For how many milliseconds the store has failed to accept connections for lack of file descriptors.
     pub not_accepting_ms: u64,
 }
@@ -27,12 +27,12 @@ impl Health {
     /// Whether the store reports its disk to the masters, and asks them whether to take itself out of
     /// service.
     pub fn is_disk_late(self) -> bool {
-        self.oldest_disk_op_ms >= DISK_LATE_MS
+        self.stalled_ms >= DISK_LATE_MS
     }
 
     /// Whether the store may send a heartbeat.
     pub fn may_renew(self) -> Result<(), Unhealthy> {
-        if self.oldest_disk_op_ms > DISK_HUNG_MS {
+        if self.stalled_ms > DISK_HUNG_MS {
             return Err(Unhealthy::DiskStalled);
         }
         if self.not_accepting_ms > ACCEPT_FAILURE_MS_MAX {
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn a_store_that_would_keep_clients_waiting_gets_no_renewal() {
-        let health = |oldest_disk_op_ms, not_accepting_ms| Health { oldest_disk_op_ms, not_accepting_ms };
+        let health = |stalled_ms, not_accepting_ms| Health { stalled_ms, not_accepting_ms };
         assert_eq!(health(DISK_HUNG_MS, ACCEPT_FAILURE_MS_MAX).may_renew(), Ok(()));
         assert_eq!(health(DISK_HUNG_MS + 1, 0).may_renew(), Err(Unhealthy::DiskStalled));
         assert_eq!(health(0, ACCEPT_FAILURE_MS_MAX + 1).may_renew(), Err(Unhealthy::NotAccepting));

@@ -38,6 +38,8 @@ pub struct CrcTable {
     cache: BTreeMap<PageKey, (Page, u64)>,
     lru: BTreeSet<(u64, PageKey)>,
     lru_clock: u64,
+    /// Pages that are not evicted, and how many reads need each.
+    pins: BTreeMap<PageKey, u32>,
     pub(crate) versions: PageVersions,
 }
 
@@ -88,9 +90,26 @@ impl CrcTable {
             self.lru.remove(&(used, key));
         }
         self.lru.insert((self.lru_clock, key));
-        while self.cache.len() > CACHED_PAGES_MAX {
-            let (_, oldest) = self.lru.pop_first().expect("each cached page is in `by_use`");
-            self.cache.remove(&oldest);
+        while self.cache.len() > CACHED_PAGES_MAX + self.pins.len() {
+            let unpinned = self.lru.iter().find(|(_, key)| !self.pins.contains_key(key));
+            let oldest = *unpinned.expect("there are more pages than pins");
+            self.lru.remove(&oldest);
+            self.cache.remove(&oldest.1);
+        }
+    }
+
+    /// Keeps these pages in the cache, from when they get there until `unpin`.
+    pub(super) fn pin(&mut self, pages: &[PageKey]) {
+        for key in pages {
+            *self.pins.entry(*key).or_default() += 1;
+        }
+    }
+
+    pub(super) fn unpin(&mut self, pages: &[PageKey]) {
+        for key in pages {
+            if let Some(count @ 2..) = self.pins.remove(key) {
+                self.pins.insert(*key, count - 1);
+            }
         }
     }
 

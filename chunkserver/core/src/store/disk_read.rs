@@ -1,6 +1,7 @@
 //! Reads of files. A read that fails is repeated block by block. So an error that happens once costs nothing,
 //! and a bad sector no more than its block.
 
+use super::queue::Class;
 use bytes::Bytes;
 use common::Mutant;
 use common::limits::BLOCK_BYTES;
@@ -11,6 +12,7 @@ const UNREADABLE_BLOCK: [u8; BLOCK_BYTES] = [0xff; BLOCK_BYTES];
 
 #[derive(Clone, Debug)]
 pub struct DiskRead {
+    pub class: Class,
     offset: u64,
     len: u32,
     /// The data read so far in the block-by-block retry. `None` until the first attempt has failed.
@@ -19,9 +21,9 @@ pub struct DiskRead {
 
 impl DiskRead {
     /// A read of whole blocks.
-    pub fn new(offset: u64, len: u32) -> DiskRead {
+    pub fn new(offset: u64, len: u32, class: Class) -> DiskRead {
         assert!((len as usize).is_multiple_of(BLOCK_BYTES));
-        DiskRead { offset, len, retried_data: None }
+        DiskRead { class, offset, len, retried_data: None }
     }
 
     /// What to read next: offset and length.

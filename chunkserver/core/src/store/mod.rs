@@ -11,12 +11,13 @@ pub mod format;
 pub mod index;
 pub mod log;
 mod page_versions;
+pub mod queue;
 pub mod read;
 pub mod recover;
 pub(crate) mod reservation;
 pub mod state;
 
-use crate::io::{DiskDone, DiskKind, DiskOp, FileRef, Outbox, Output, Token};
+use crate::io::{ConnId, DiskDone, DiskKind, DiskOp, FileRef, Outbox, Token};
 use alloc::{Alloc, Blocks};
 use bytes::Bytes;
 use common::Mutant;
@@ -33,7 +34,8 @@ use disk_read::DiskRead;
 use format::{PAGE_PAIR_BYTES, Page, Record};
 use index::{Extent, Location};
 use log::Log;
-use read::{Part, ReadJob, ReadResult, blocks_of};
+use queue::{Class, DiskQueue};
+use read::{Part, ReadJob, ReadResult, blocks_of, pages_of};
 use state::ChunkState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -43,6 +45,12 @@ const PREALLOCATE_DIVISOR: u64 = 2;
 /// After the file system has refused a new segment, try again this much later: other programs may have freed
 /// space.
 const ALLOCATE_RETRY: Span = Span::from_ms(5000);
+
+/// A store whose disk seeks refuses reads beyond this number. It is high, since a client that all replicas
+/// refuse turns to the masters.
+const READS_MAX: usize = 4096;
+/// Checkpoints go first when this many eighths of the log are in use. At four, writes are refused.
+const URGENT_LOG_EIGHTHS: u64 = 3;
 
 /// Bits of the counter in the ids of reads and requests. They last for four months at 100,000 per second. The
 /// other 24 bits hold the incarnation, enough for 16 million starts.
@@ -181,10 +189,21 @@ enum PendingOp {
     Batch,
     Piece(OnWritten),
     Read(DiskRead, ReadPurpose),
+    Probe,
     Allocate,
     Release,
     CheckpointWrite,
     CheckpointSync,
+}
+
+impl PendingOp {
+    /// The read job that alone needs this operation.
+    fn job(&self) -> Option<u64> {
+        match self {
+            PendingOp::Read(_, ReadPurpose::Data { job, .. }) => Some(*job),
+            _ => None,
+        }
+    }
 }
 
 /// The purpose of a disk read.
@@ -216,6 +235,7 @@ pub struct Store {
     pub log: Log<OnDurable>,
     pub alloc: Alloc,
     pub crcs: CrcTable,
+    pub(crate) queue: DiskQueue,
     next_token: Token,
     ops: BTreeMap<Token, (FileRef, PendingOp)>,
     next_job: u64,
@@ -249,6 +269,7 @@ impl Store {
             log,
             alloc,
             crcs,
+            queue: DiskQueue::default(),
             next_token: 1,
             ops: BTreeMap::new(),
             next_job,
@@ -407,7 +428,10 @@ impl Store {
     }
 
     fn free_deferred(&mut self) {
-        let oldest = self.reads.keys().next().copied().unwrap_or(self.next_job);
+        let is_queued =
+            |job: u64| self.queue.waiting_tokens().any(|token| self.ops[&token].1.job() == Some(job));
+        let is_forgotten = |job: u64| Mutant::FreeUnderQueuedRead.on() && is_queued(job);
+        let oldest = self.reads.keys().copied().find(|job| !is_forgotten(*job)).unwrap_or(self.next_job);
         while self
             .deferred_frees
             .front()
@@ -438,13 +462,54 @@ impl Store {
 
     /// Writes a fragment into newly allocated blocks.
     pub fn write_piece(&mut self, at: Blocks, data: Bytes, ticket: OnWritten, out: &mut Outbox) {
+        let class = match ticket {
+            OnWritten::Staged(request, _) => Class::Write(request.client),
+            OnWritten::Fetched(..) => Class::Replication,
+            OnWritten::Copied(..) | OnWritten::Built(..) => Class::Copy,
+            OnWritten::WrittenBack(_) | OnWritten::Moved => self.checkpoint_class(),
+        };
+        self.write_piece_as(class, at, data, ticket, out);
+    }
+
+    fn write_piece_as(&mut self, class: Class, at: Blocks, data: Bytes, ticket: OnWritten, out: &mut Outbox) {
+        if Mutant::FlushOvertakesWrite.on() {
+            self.unflushed_segments.insert(at.segment, self.next_token);
+        }
         let offset = at.block as u64 * BLOCK_BYTES as u64;
         let kind = DiskKind::Write { offset, data, durable: false };
-        self.submit(FileRef::Extents(at.segment), kind, PendingOp::Piece(ticket), out);
+        self.submit(FileRef::Extents(at.segment), kind, PendingOp::Piece(ticket), class, out);
+    }
+
+    /// The class of a checkpoint's own operations.
+    fn checkpoint_class(&self) -> Class {
+        if self.log.used_bytes() > self.log.capacity() / 8 * URGENT_LOG_EIGHTHS {
+            Class::Commit
+        } else {
+            Class::Upkeep
+        }
+    }
+
+    pub(crate) fn has_too_many_reads(&self) -> bool {
+        self.queue.is_seeking() && self.reads.len() >= READS_MAX
+    }
+
+    /// Drops the waiting reads of a connection. A job with another operation at the disk ends after that.
+    pub(crate) fn cancel_reads(&mut self, conn: ConnId) -> Vec<StoreEvent> {
+        let cancelled = self.queue.cancel(Class::Read(conn), |token| self.ops[&token].1.job().is_some());
+        let mut events = vec![];
+        for token in cancelled {
+            let job =
+                self.ops.remove(&token).and_then(|(_, op)| op.job()).expect("it was chosen for its job");
+            if let Some(read) = self.reads.get_mut(&job) {
+                read.error.get_or_insert(Code::Busy);
+            }
+            events.extend(self.on_read_op_done(job));
+        }
+        events
     }
 
     /// Starts to read these parts. `StoreEvent::Read` returns the result under the number of this job.
-    pub fn read(&mut self, parts: Vec<Part>, out: &mut Outbox) -> u64 {
+    pub fn read(&mut self, parts: Vec<Part>, class: Class, out: &mut Outbox) -> u64 {
         let job = self.next_job;
         self.next_job += 1;
         let mut pending = 0;
@@ -458,7 +523,7 @@ impl Store {
             };
             pending += 1;
             let offset = block as u64 * BLOCK_BYTES as u64;
-            let read = DiskRead::new(offset, blocks_of(extent) * BLOCK_BYTES as u32);
+            let read = DiskRead::new(offset, blocks_of(extent) * BLOCK_BYTES as u32, class);
             self.submit_read(segment, read, ReadPurpose::Data { job, part: at }, out);
             pages.extend(self.missing_pages(extent));
         }
@@ -466,9 +531,14 @@ impl Store {
         pages.dedup();
         for key in pages {
             pending += 1;
-            self.load_page(key, job, out);
+            self.load_page(key, job, class.for_pages(), out);
         }
-        self.reads.insert(job, ReadJob { parts, pending_ops: pending, error: None });
+
+        // More reads can wait for a seeking disk than the cache has pages.
+        let pinned_pages: Vec<_> =
+            if self.queue.is_seeking() { parts.iter().flat_map(pages_of).collect() } else { vec![] };
+        self.crcs.pin(&pinned_pages);
+        self.reads.insert(job, ReadJob { parts, pending_ops: pending, error: None, pinned_pages });
         job
     }
 
@@ -478,6 +548,7 @@ impl Store {
             return None;
         }
         let read = self.reads.remove(&job)?;
+        self.crcs.unpin(&read.pinned_pages);
         let crcs = &mut self.crcs;
         let mut unknown = false;
         let result = read.finish(|segment, block| {
@@ -497,9 +568,9 @@ impl Store {
         self.next_job += 1;
         pages.sort_unstable();
         pages.dedup();
-        self.reads.insert(job, ReadJob { parts: vec![], pending_ops: pages.len(), error: None });
+        self.reads.insert(job, ReadJob { pending_ops: pages.len(), ..ReadJob::default() });
         for key in pages {
-            self.load_page(key, job, out);
+            self.load_page(key, job, Class::SharedRead, out);
         }
         job
     }
@@ -525,17 +596,22 @@ impl Store {
         missing
     }
 
-    fn load_page(&mut self, key: crc::PageKey, job: u64, out: &mut Outbox) {
+    fn load_page(&mut self, key: crc::PageKey, job: u64, class: Class, out: &mut Outbox) {
         let waiters = self.page_waiters.entry(key).or_default();
         waiters.push(job);
         if waiters.len() == 1 {
-            self.submit_read(key.0, page_read(key), ReadPurpose::Page(key), out);
+            self.submit_read(key.0, page_read(key, class), ReadPurpose::Page(key), out);
         }
     }
 
     /// For the checkpoint: reads a checksum page.
     pub fn checkpoint_read_page(&mut self, key: crc::PageKey, out: &mut Outbox) {
-        self.submit_read(key.0, page_read(key), ReadPurpose::CheckpointPage(key), out);
+        self.submit_read(
+            key.0,
+            page_read(key, self.checkpoint_class()),
+            ReadPurpose::CheckpointPage(key),
+            out,
+        );
     }
 
     /// Called when a checkpoint is durable: the log before `position` can be reused.
@@ -551,47 +627,57 @@ impl Store {
     /// For the checkpoint: writes a block of a file.
     pub fn checkpoint_write(&mut self, file: FileRef, offset: u64, data: Bytes, out: &mut Outbox) {
         let kind = DiskKind::Write { offset, data, durable: false };
-        self.submit(file, kind, PendingOp::CheckpointWrite, out);
+        self.submit(file, kind, PendingOp::CheckpointWrite, self.checkpoint_class(), out);
     }
 
     /// For the checkpoint: flushes a file.
     pub fn checkpoint_sync(&mut self, file: FileRef, out: &mut Outbox) {
-        self.submit(file, DiskKind::Sync, PendingOp::CheckpointSync, out);
+        self.submit(file, DiskKind::Sync, PendingOp::CheckpointSync, self.checkpoint_class(), out);
     }
 
     /// For the checkpoint: flushes the extent segments that need it. Returns the number of flushes.
     pub fn checkpoint_sync_extents(&mut self, out: &mut Outbox) -> usize {
-        self.sync_extents(PendingOp::CheckpointSync, out)
+        self.sync_extents(PendingOp::CheckpointSync, self.checkpoint_class(), out)
     }
 
     /// Flushes each extent segment with writes that may not be durable. Returns the number of flushes.
-    fn sync_extents(&mut self, op: PendingOp, out: &mut Outbox) -> usize {
+    fn sync_extents(&mut self, op: PendingOp, class: Class, out: &mut Outbox) -> usize {
         let segments: Vec<u32> = self.unflushed_segments.keys().copied().collect();
         let skipped = (Mutant::OneSegmentSynced.on() && segments.len() > 1) as usize;
         for segment in &segments[skipped..] {
-            self.submit(FileRef::Extents(*segment), DiskKind::Sync, op.clone(), out);
+            self.submit(FileRef::Extents(*segment), DiskKind::Sync, op.clone(), class, out);
         }
         segments.len() - skipped
     }
 
     fn submit_read(&mut self, segment: u32, read: DiskRead, of: ReadPurpose, out: &mut Outbox) {
         let (offset, len) = read.next_range();
-        self.submit(
-            FileRef::Extents(segment),
-            DiskKind::Read { offset, len },
-            PendingOp::Read(read, of),
-            out,
-        );
+        let class = read.class;
+        let is_direct = class == Class::Scrub && self.queue.is_seeking();
+        let kind =
+            if is_direct { DiskKind::ReadDirect { offset, len } } else { DiskKind::Read { offset, len } };
+        self.submit(FileRef::Extents(segment), kind, PendingOp::Read(read, of), class, out);
     }
 
-    fn submit(&mut self, file: FileRef, kind: DiskKind, op: PendingOp, out: &mut Outbox) {
+    /// Probes a place in the log, all of whose blocks are written even in an empty store.
+    fn submit_probe(&mut self, out: &mut Outbox) {
+        // Multiples of the golden ratio lie far from each other.
+        let fraction = self.next_token.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let position = ((u128::from(fraction) * u128::from(self.log.capacity())) >> 64) as u64;
+        let (file, offset) = log::locate(position, self.config.log_segment_bytes, self.config.log_segments);
+        let offset = (offset / BLOCK_BYTES as u64).saturating_sub(1) * BLOCK_BYTES as u64;
+        self.submit(file, DiskKind::Probe { offset }, PendingOp::Probe, Class::Upkeep, out);
+    }
+
+    fn submit(&mut self, file: FileRef, kind: DiskKind, op: PendingOp, class: Class, out: &mut Outbox) {
         let token = self.next_token;
         self.next_token += 1;
         self.ops.insert(token, (file, op));
-        out.push(Output::Disk(DiskOp { token, file, kind }));
+        self.queue.push(DiskOp { token, file, kind }, class, out);
     }
 
-    /// Starts what is due: the next log batch, and the allocation or release of an extent segment.
+    /// Starts what is due: the next log batch, the allocation or release of an extent segment, a probe, and
+    /// operations that have waited.
     pub fn start_due_ops(&mut self, now: Time, out: &mut Outbox) {
         if self.failure.is_some() {
             return;
@@ -601,10 +687,10 @@ impl Store {
             let kind = DiskKind::Write { offset: batch.offset, data: batch.data, durable };
             let writes = self.log.in_flight_tickets().iter().any(|t| matches!(t, OnDurable::Write(..)));
             self.flush_start = writes.then_some((now, batch.has_extents));
-            self.submit(batch.file, kind, PendingOp::Batch, out);
+            self.submit(batch.file, kind, PendingOp::Batch, Class::Commit, out);
             self.batch_ops_left = 1;
             if batch.has_extents && !Mutant::NoFlushOfExtents.on() {
-                self.batch_ops_left += self.sync_extents(PendingOp::Batch, out);
+                self.batch_ops_left += self.sync_extents(PendingOp::Batch, Class::Commit, out);
             }
         }
         let len = self.config.extent_segment_bytes;
@@ -619,9 +705,14 @@ impl Store {
         if !self.resizing && may_grow && is_short {
             self.resizing = true;
             let segment = FileRef::Extents(self.alloc.next_segment());
-            self.submit(segment, DiskKind::Allocate { len }, PendingOp::Allocate, out);
+            self.submit(segment, DiskKind::Allocate { len }, PendingOp::Allocate, Class::Upkeep, out);
         }
         self.release_segment(now, out);
+
+        if self.queue.wants_probe(self.ops.is_empty()) {
+            self.submit_probe(out);
+        }
+        self.queue.dispatch(out);
     }
 
     /// Releases an empty segment to the file system once the store has had surplus space for
@@ -642,12 +733,15 @@ impl Store {
             // disk has none.
             self.crcs.forget_segment(segment);
             self.resizing = true;
-            self.submit(FileRef::Extents(segment), DiskKind::Release, PendingOp::Release, out);
+            self.submit(FileRef::Extents(segment), DiskKind::Release, PendingOp::Release, Class::Upkeep, out);
         }
     }
 
     /// Takes the result of a disk operation, and returns the events for the node.
     pub fn on_disk_done(&mut self, now: Time, done: DiskDone, out: &mut Outbox) -> Vec<StoreEvent> {
+        if !self.queue.on_done(&done, out) {
+            return vec![];
+        }
         let (file, op) = self.ops.remove(&done.token).expect("an operation is done once");
         if let PendingOp::Allocate | PendingOp::Release = op {
             self.resizing = false;
@@ -668,6 +762,7 @@ impl Store {
             (PendingOp::Read(read, of), FileRef::Extents(segment)) => {
                 return self.on_read(segment, read, of, done.result, out);
             }
+            (PendingOp::Probe, _) => return vec![],
             (op, _) => op,
         };
         if let Err(why) = done.result {
@@ -678,6 +773,7 @@ impl Store {
             return vec![];
         }
         match (file, &op) {
+            (_, PendingOp::Piece(_)) if Mutant::FlushOvertakesWrite.on() => {}
             (FileRef::Extents(segment), PendingOp::Piece(_) | PendingOp::CheckpointWrite) => {
                 self.unflushed_segments.insert(segment, self.next_token);
             }
@@ -706,7 +802,9 @@ impl Store {
             PendingOp::Piece(ticket) => vec![StoreEvent::Written(ticket)],
             PendingOp::CheckpointWrite => vec![StoreEvent::Checkpoint(CheckpointDone::Wrote)],
             PendingOp::CheckpointSync => vec![StoreEvent::Checkpoint(CheckpointDone::Synced)],
-            PendingOp::Read(..) | PendingOp::Allocate | PendingOp::Release => unreachable!("handled above"),
+            PendingOp::Read(..) | PendingOp::Probe | PendingOp::Allocate | PendingOp::Release => {
+                unreachable!("handled above")
+            }
         }
     }
 
@@ -736,7 +834,7 @@ impl Store {
                 self.on_read_op_done(job)
             }
             ReadPurpose::Page(key) if self.stale_pages.remove(&key) => {
-                self.submit_read(key.0, page_read(key), ReadPurpose::Page(key), out);
+                self.submit_read(key.0, page_read(key, read.class), ReadPurpose::Page(key), out);
                 vec![]
             }
             ReadPurpose::Page(key) => {
@@ -771,8 +869,8 @@ impl Store {
 }
 
 /// A checksum page and its twin lie together at the head of their segment.
-fn page_read(key: crc::PageKey) -> DiskRead {
-    DiskRead::new(key.1 as u64 * PAGE_PAIR_BYTES, PAGE_PAIR_BYTES as u32)
+fn page_read(key: crc::PageKey, class: Class) -> DiskRead {
+    DiskRead::new(key.1 as u64 * PAGE_PAIR_BYTES, PAGE_PAIR_BYTES as u32, class)
 }
 
 pub struct Recovered {

@@ -1,5 +1,7 @@
 //! Reads of committed data, from extents or from memory. Each checksum block is verified.
 
+use super::crc::PageKey;
+use super::format::PAGE_CRCS;
 use super::index::{Extent, Location};
 use bytes::Bytes;
 use common::Code;
@@ -48,12 +50,14 @@ pub enum Part {
 }
 
 /// A read that waits for disk operations.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ReadJob {
     /// The parts of the range, by offset.
     pub parts: Vec<Part>,
     pub pending_ops: usize,
     pub error: Option<Code>,
+    /// The checksum pages that stay in memory until the read ends.
+    pub pinned_pages: Vec<PageKey>,
 }
 
 /// Splits a range into these extents and the gaps between them.
@@ -76,6 +80,14 @@ pub fn parts_of(extents: Vec<Extent>, from: u32, to: u32) -> Vec<Part> {
 /// Number of blocks to read for an extent, from the first block of its run on.
 pub fn blocks_of(extent: &Extent) -> u32 {
     (extent.run_offset + extent.len).div_ceil(BLOCK)
+}
+
+/// The checksum pages of the blocks that a read of this part needs.
+pub(super) fn pages_of(part: &Part) -> Vec<PageKey> {
+    let Part::Extent(extent, _) = part else { return vec![] };
+    let Location::Disk { segment, block } = extent.location else { return vec![] };
+    let number = |block: u32| block / PAGE_CRCS as u32;
+    (number(block)..=number(block + blocks_of(extent) - 1)).map(|page| (segment, page)).collect()
 }
 
 impl ReadJob {

@@ -2,9 +2,10 @@
 
 use super::alloc::Alloc;
 use super::*;
+use crate::io::Output;
 use common::limits::WRITE_BYTES_MAX;
 
-fn store(segments_max: u32) -> Store {
+pub(super) fn store(segments_max: u32) -> Store {
     let extent_segment_bytes = 16 << 20;
     let config = StoreConfig { extent_segment_bytes, segments_max, ..StoreConfig::default() };
     let log = Log::new(config.log_segment_bytes, config.log_segments, 0, 1, 0, 0);
@@ -12,7 +13,7 @@ fn store(segments_max: u32) -> Store {
 }
 
 /// Lets the file system allocate the requested segments, or refuse them.
-fn settle(store: &mut Store, now: Time, has_space: bool) {
+pub(super) fn settle(store: &mut Store, now: Time, has_space: bool) {
     let mut out = vec![];
     store.start_due_ops(now, &mut out);
     for output in out {

@@ -65,12 +65,17 @@ impl Disk {
     pub fn perform(&mut self, op: &DiskOp) -> DiskDone {
         let mut result = Bytes::new();
         match &op.kind {
-            DiskKind::Read { offset, len } => result = self.read(op.file, *offset, *len),
+            DiskKind::Read { offset, len } | DiskKind::ReadDirect { offset, len } => {
+                result = self.read(op.file, *offset, *len)
+            }
             DiskKind::Write { offset, data, .. } => self.write(op.file, *offset, data),
             DiskKind::Allocate { .. } | DiskKind::Release => {
                 self.blocks.retain(|(file, _), _| *file != op.file)
             }
-            DiskKind::Sync => {}
+            DiskKind::Sync
+            | DiskKind::ReadCached { .. }
+            | DiskKind::Prefetch { .. }
+            | DiskKind::Probe { .. } => {}
         }
         DiskDone { token: op.token, result: Ok(result) }
     }

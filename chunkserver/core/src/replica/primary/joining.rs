@@ -118,7 +118,11 @@ impl Primary {
         };
         self.last_copy_sent = Some(SentCopyData { peer: to, nonce, at: cx.now });
         let parts = parts_of(extents.range(at, end), at, end);
-        cx.read(copy.handle, parts, ReadFor::Copy { request, at, committed, length });
+        cx.read(
+            copy.handle,
+            parts,
+            ReadFor::Copy { request, at, committed, length, is_last_round: self.is_joined_by(to) },
+        );
     }
 
     /// Pauses writes for the last round of this copy. Returns true if no write is in flight any more, or if

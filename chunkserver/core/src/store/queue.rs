@@ -1,0 +1,273 @@
+//! The queue before a store's disk, and the only source of `Output::Disk`. A fast disk gets its operations at
+//! once. A disk that seeks gets a few at a time, so that the log never waits behind hundreds of reads.
+//!
+//! The queue only delays and reorders operations, as a disk may do anyway. For the rest of the store, an
+//! operation runs from the moment at which it gets its token. So a waiting read keeps its blocks, and a flush
+//! counts only for writes that had ended before it was queued.
+
+mod prober;
+mod turns;
+
+use crate::io::{
+    ConnId, DiskDone, DiskKind, DiskOp, DiskProfile, FileRef, Outbox, Output, ProbeTimes, Token,
+};
+use common::limits::{BLOCK_BYTES, RUN_BYTES};
+use common::{ClientId, Span, Time};
+use prober::Prober;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use turns::Turns;
+
+/// Maximum numbers of operations at a fast disk, and of turns at one that seeks. Commits wait for neither.
+const FAST_OPS_MAX: usize = 1024;
+const SEEKING_TURNS_MAX: usize = 8;
+/// When an operation has been at a seeking disk for this long, no other follows until it ends. A busy disk
+/// then gets to it, while one that hangs soon completes nothing any more.
+const OVERDUE: Span = Span::from_ms(50);
+
+/// Who waits for an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Class {
+    /// All writers: a log batch with its flushes, or a checkpoint of a log that is filling up.
+    Commit,
+    Write(ClientId),
+    /// The writers of a chunk: a replica fetches a record, or a copy is in its last round.
+    Replication,
+    Read(ConnId),
+    /// Perhaps a client, whose connection is unknown: a read of a strip or of a checksum page.
+    SharedRead,
+    Copy,
+    Scrub,
+    Upkeep,
+}
+
+impl Class {
+    fn is_background(self) -> bool {
+        matches!(self, Class::Copy | Class::Scrub | Class::Upkeep)
+    }
+
+    /// The class for the checksum pages of a read, for which clients may come to wait, too.
+    pub(super) fn for_pages(self) -> Class {
+        if self.is_background() { Class::SharedRead } else { self }
+    }
+}
+
+/// An operation at the disk.
+#[derive(Clone, Copy, Debug)]
+struct Running {
+    since: Time,
+    /// The bytes that count against the limit of a seeking disk.
+    bytes: u64,
+    ends_turn: bool,
+}
+
+/// A prefetch that waits or runs.
+#[derive(Clone, Debug)]
+struct Prefetch {
+    file: FileRef,
+    range: Range<u64>,
+    class: Class,
+    /// Reads within the range, which need no turn of their own.
+    followers: Vec<(DiskOp, Class)>,
+}
+
+impl Prefetch {
+    fn serves(&self, read: &DiskOp, class: Class) -> bool {
+        self.file == read.file
+            && range_of(read)
+                .is_some_and(|range| self.range.start <= range.start && range.end <= self.range.end)
+            && (class.is_background() || !self.class.is_background())
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DiskQueue {
+    now: Time,
+    waiting: Turns,
+    /// The operations by which the disk's health is judged.
+    running: BTreeMap<Token, Running>,
+    /// When a seeking disk last completed one of these.
+    progress_at: Time,
+    /// Reads that are being tried as `ReadCached`, under the same token.
+    cache_tries: BTreeMap<Token, (DiskOp, Class)>,
+    prefetches: BTreeMap<Token, Prefetch>,
+    prober: Prober,
+    probe: Option<Token>,
+}
+
+impl DiskQueue {
+    /// Begins a step of the node.
+    pub fn set_time(&mut self, now: Time) {
+        self.now = now;
+    }
+
+    pub fn begin_probes(&mut self) {
+        self.prober.begin(self.now);
+    }
+
+    pub fn assume(&mut self, profile: DiskProfile) {
+        self.prober.assume(profile);
+    }
+
+    pub fn is_seeking(&self) -> bool {
+        self.prober.profile() == DiskProfile::Seeking
+    }
+
+    /// Since when the disk owes a result. A fast disk owes each one, and a seeking disk only the next.
+    pub fn stalled_since(&self) -> Option<Time> {
+        let oldest = self.oldest_start()?;
+        Some(if self.is_seeking() { oldest.max(self.progress_at) } else { oldest })
+    }
+
+    /// When waiting operations can go on although none has ended.
+    pub fn deadline(&self) -> Option<Time> {
+        self.prober.holds_until().filter(|until| *until > self.now)
+    }
+
+    fn oldest_start(&self) -> Option<Time> {
+        self.running.values().map(|op| op.since).min()
+    }
+
+    /// Adds an operation. Those for a seeking disk wait for `dispatch`, so that neighbours leave together.
+    pub(super) fn push(&mut self, op: DiskOp, class: Class, out: &mut Outbox) {
+        let is_held = self.is_seeking() || self.prober.holds_until().is_some();
+        match op.kind {
+            // A store has at most one of each at a time. They can wait long for free space on a healthy disk.
+            DiskKind::Allocate { .. } | DiskKind::Release => out.push(Output::Disk(op)),
+            _ if matches!(op.file, FileRef::Checkpoint(_)) => out.push(Output::Disk(op)),
+            DiskKind::Probe { .. } => {
+                self.probe = Some(op.token);
+                out.push(Output::Disk(op));
+            }
+            DiskKind::Read { offset, len } if is_held => {
+                let kind = DiskKind::ReadCached { offset, len };
+                out.push(Output::Disk(DiskOp { token: op.token, file: op.file, kind }));
+                self.cache_tries.insert(op.token, (op, class));
+            }
+            DiskKind::Prefetch { offset, len } => {
+                let range = offset..offset + u64::from(len);
+                self.prefetches.insert(op.token, Prefetch { file: op.file, range, class, followers: vec![] });
+                self.waiting.push(op, class);
+            }
+            _ if is_held || !self.waiting.is_empty() || !self.has_room() => self.waiting.push(op, class),
+            _ => self.start(op, 0, true, out),
+        }
+    }
+
+    /// Whether a probe must be pushed now. `is_idle` says that the store has no operation of any kind.
+    pub(super) fn wants_probe(&mut self, is_idle: bool) -> bool {
+        self.prober.end_series_if_stuck(self.now);
+        if self.probe.is_some() {
+            return false;
+        }
+        self.prober.begin_series_if_due(self.now, is_idle);
+        self.prober.holds_until().is_some() && self.running.is_empty()
+    }
+
+    /// Hands the disk as many waiting operations as it may have.
+    pub(super) fn dispatch(&mut self, out: &mut Outbox) {
+        if self.waiting.is_empty() || self.prober.holds_until().is_some() {
+            return;
+        }
+        if self.is_seeking() && self.oldest_start().is_some_and(|since| self.now.since(since) >= OVERDUE) {
+            return;
+        }
+
+        // Commits take no room, or a steady flow of them would keep all others out.
+        for op in self.waiting.take_class(Class::Commit) {
+            self.start(op, 0, false, out);
+        }
+        while self.has_room()
+            && let Some(mut turn) = self.waiting.take_turn()
+        {
+            while let Some(op) = turn.pop_front() {
+                let bytes = bytes_of(&op);
+                self.start(op, bytes, turn.is_empty(), out);
+            }
+        }
+    }
+
+    /// Whether another turn may begin. It adds at most a run, so a seeking disk has at most two.
+    fn has_room(&self) -> bool {
+        if !self.is_seeking() {
+            return self.running.len() < FAST_OPS_MAX;
+        }
+        self.running.values().filter(|op| op.ends_turn).count() < SEEKING_TURNS_MAX
+            && self.running.values().map(|op| op.bytes).sum::<u64>() <= RUN_BYTES
+    }
+
+    fn start(&mut self, op: DiskOp, bytes: u64, ends_turn: bool, out: &mut Outbox) {
+        self.running.insert(op.token, Running { since: self.now, bytes, ends_turn });
+        out.push(Output::Disk(op));
+    }
+
+    /// Takes a result. Returns false if the operation goes on, because its data was not in the page cache.
+    pub(super) fn on_done(&mut self, done: &DiskDone, out: &mut Outbox) -> bool {
+        if let Some((read, class)) = self.cache_tries.remove(&done.token) {
+            let is_hit = done.result.as_ref().is_ok_and(|data| !data.is_empty());
+            if !is_hit {
+                self.on_cache_miss(read, class);
+            }
+            return is_hit;
+        }
+
+        if self.probe.take_if(|token| *token == done.token).is_some() {
+            self.prober.on_probe(self.now, done.result.as_deref().ok().and_then(ProbeTimes::decode));
+        }
+        if let Some(op) = self.running.remove(&done.token) {
+            self.prober.on_op_done(self.now, self.now.since(op.since));
+            if self.is_seeking() {
+                self.progress_at = self.now;
+            }
+        }
+        if let Some(prefetch) = self.prefetches.remove(&done.token) {
+            for (read, class) in prefetch.followers {
+                self.push(read, class, out);
+            }
+        }
+        true
+    }
+
+    fn on_cache_miss(&mut self, read: DiskOp, class: Class) {
+        // A read that followed later prefetches, too, could wait for ever.
+        let mut earlier = self.prefetches.range_mut(..read.token).map(|(_, prefetch)| prefetch);
+        match earlier.find(|prefetch| prefetch.serves(&read, class)) {
+            Some(prefetch) => prefetch.followers.push((read, class)),
+            None => self.waiting.push(read, class),
+        }
+    }
+
+    /// Removes the chosen ones of a class's waiting operations, and returns their tokens.
+    pub(super) fn cancel(&mut self, class: Class, is_chosen: impl Fn(Token) -> bool) -> Vec<Token> {
+        let mut cancelled = vec![];
+        for op in self.waiting.take_class(class) {
+            if is_chosen(op.token) { cancelled.push(op.token) } else { self.waiting.push(op, class) }
+        }
+        cancelled
+    }
+
+    pub(super) fn waiting_tokens(&self) -> impl Iterator<Item = Token> {
+        self.waiting.tokens()
+    }
+}
+
+/// The bytes of its file that an operation transfers.
+fn range_of(op: &DiskOp) -> Option<Range<u64>> {
+    match op.kind {
+        DiskKind::Read { offset, len }
+        | DiskKind::ReadCached { offset, len }
+        | DiskKind::ReadDirect { offset, len }
+        | DiskKind::Prefetch { offset, len } => Some(offset..offset + u64::from(len)),
+        DiskKind::Write { offset, ref data, .. } => {
+            Some(offset..offset + data.len().next_multiple_of(BLOCK_BYTES) as u64)
+        }
+        DiskKind::Probe { .. } | DiskKind::Sync | DiskKind::Allocate { .. } | DiskKind::Release => None,
+    }
+}
+
+fn bytes_of(op: &DiskOp) -> u64 {
+    range_of(op).map_or(0, |range| range.end - range.start)
+}
+
+#[cfg(test)]
+mod tests;
