@@ -10,6 +10,7 @@ pub(crate) mod copy_throttle;
 mod idle_clients;
 mod overwrites;
 mod queries;
+mod read_ahead;
 mod reads;
 mod request;
 mod staging;
@@ -40,6 +41,7 @@ use copy_throttle::CopyThrottle;
 use idle_clients::IdleClients;
 use overwrites::Overwrites;
 use queries::QueryNumbers;
+use read_ahead::Streams;
 use reads::Reads;
 use staging::StagedPieces;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -76,6 +78,7 @@ pub(crate) struct Context {
     idle_clients: IdleClients,
     overwrites: Overwrites,
     reads: Reads,
+    streams: Streams,
     pub tasks: VecDeque<Task>,
     /// The outputs of the present step. It is empty between steps.
     pub out: Outbox,
@@ -157,6 +160,7 @@ impl Context {
             idle_clients: IdleClients::default(),
             overwrites: Overwrites::default(),
             reads: Reads::default(),
+            streams: Streams::default(),
             tasks: VecDeque::new(),
             out: vec![],
         }

@@ -25,6 +25,7 @@ pub(crate) struct CopyRequestId {
 pub(crate) enum ReadFor {
     Scrub,
     Move(usize),
+    Prefetch(Class),
     Client { to: ReplyTo, began: Time, len: u32 },
     Copy { request: CopyRequestId, at: u32, committed: LogPoint, length: u32, is_last_round: bool },
     Fetch { to: StoreId, epoch: Epoch, op: WriteOp, index: u16 },
@@ -34,7 +35,7 @@ pub(crate) enum ReadFor {
 }
 
 impl ReadFor {
-    fn class(&self) -> Class {
+    pub(super) fn class(&self) -> Class {
         match self {
             ReadFor::Client { to: ReplyTo(conn, _), .. } => Class::Read(*conn),
             ReadFor::Gather { .. } | ReadFor::Locate(_) => Class::SharedRead,
@@ -42,6 +43,7 @@ impl ReadFor {
             ReadFor::Copy { .. } | ReadFor::ReadBack { .. } => Class::Copy,
             ReadFor::Move(_) => Class::Upkeep,
             ReadFor::Scrub => Class::Scrub,
+            ReadFor::Prefetch(class) => *class,
         }
     }
 }
@@ -82,6 +84,7 @@ impl Context {
             self.defer(Task::ReportCorrupt(handle));
         }
         match reader {
+            ReadFor::Prefetch(_) => {}
             ReadFor::Scrub => self.defer(Task::ScrubRead(result)),
             ReadFor::Gather { number, position } => self.defer(Task::RangeRead { number, position, result }),
             ReadFor::ReadBack { handle, number } => self.defer(Task::ReadBack { handle, number, result }),

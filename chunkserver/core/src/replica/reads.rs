@@ -216,7 +216,9 @@ impl Chunk {
             return cx.refuse(request, Code::BeyondEnd);
         }
         let parts = parts_of(self.state.extents.range(from, to), from, to);
-        cx.read(handle, parts, ReadFor::Client { to: request.reply_to, began: cx.now, len: to - from });
+        let reader = ReadFor::Client { to: request.reply_to, began: cx.now, len: to - from };
+        cx.read_ahead(handle, &self.state.extents, from..to, &reader);
+        cx.read(handle, parts, reader);
     }
 
     fn stat_now(&self, request: &ClientRequest, cx: &mut Context) {

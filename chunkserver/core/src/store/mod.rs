@@ -11,6 +11,7 @@ pub mod format;
 pub mod index;
 pub mod log;
 mod page_versions;
+mod prefetch;
 pub mod queue;
 pub mod read;
 pub mod recover;
@@ -189,6 +190,8 @@ enum PendingOp {
     Batch,
     Piece(OnWritten),
     Read(DiskRead, ReadPurpose),
+    /// A part of the read job with this number.
+    Prefetch(u64),
     Probe,
     Allocate,
     Release,
@@ -197,7 +200,7 @@ enum PendingOp {
 }
 
 impl PendingOp {
-    /// The read job that alone needs this operation.
+    /// The read job that alone needs this operation. Others can wait for a page or a prefetch.
     fn job(&self) -> Option<u64> {
         match self {
             PendingOp::Read(_, ReadPurpose::Data { job, .. }) => Some(*job),
@@ -762,6 +765,8 @@ impl Store {
             (PendingOp::Read(read, of), FileRef::Extents(segment)) => {
                 return self.on_read(segment, read, of, done.result, out);
             }
+            // If a prefetch fails, the reads find out why.
+            (PendingOp::Prefetch(job), _) => return self.on_read_op_done(job),
             (PendingOp::Probe, _) => return vec![],
             (op, _) => op,
         };
@@ -802,7 +807,11 @@ impl Store {
             PendingOp::Piece(ticket) => vec![StoreEvent::Written(ticket)],
             PendingOp::CheckpointWrite => vec![StoreEvent::Checkpoint(CheckpointDone::Wrote)],
             PendingOp::CheckpointSync => vec![StoreEvent::Checkpoint(CheckpointDone::Synced)],
-            PendingOp::Read(..) | PendingOp::Probe | PendingOp::Allocate | PendingOp::Release => {
+            PendingOp::Read(..)
+            | PendingOp::Prefetch(_)
+            | PendingOp::Probe
+            | PendingOp::Allocate
+            | PendingOp::Release => {
                 unreachable!("handled above")
             }
         }

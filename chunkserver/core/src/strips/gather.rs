@@ -65,8 +65,13 @@ pub(super) enum GatherFor {
 
 impl GatherFor {
     /// How long to wait for a reply before hedging with reads of other strips, which costs several reads.
-    fn hedge_delay(self) -> Span {
-        Span::from_ms(if matches!(self, GatherFor::Client(_)) { 20 } else { 250 })
+    /// If this store's disk seeks, those of the other strips probably do, too.
+    fn hedge_delay(self, cx: &Context) -> Span {
+        Span::from_ms(if matches!(self, GatherFor::Client(_)) && !cx.store.queue.is_seeking() {
+            20
+        } else {
+            250
+        })
     }
 }
 
@@ -270,7 +275,7 @@ impl Gathers {
                         len,
                     };
                     cx.send(store, Peer::Strips(read));
-                    if self.is_silent(store, cx) { cx.now } else { cx.now + gather.purpose.hedge_delay() }
+                    if self.is_silent(store, cx) { cx.now } else { cx.now + gather.purpose.hedge_delay(cx) }
                 }
             };
             gather.in_flight.insert(position, expected);
@@ -374,6 +379,8 @@ fn read_local(number: u64, position: usize, gather: &Gather, chunks: &Chunks, cx
     // Zeros follow the end of a replica.
     let end = (from + len).min(length);
     let extents = if from < end { state.extents.range(from, end) } else { vec![] };
-    cx.read(state.config.handle, parts_of(extents, from, from + len), ReadFor::Gather { number, position });
+    let reader = ReadFor::Gather { number, position };
+    cx.read_ahead(state.config.handle, &state.extents, from..end, &reader);
+    cx.read(state.config.handle, parts_of(extents, from, from + len), reader);
     true
 }

@@ -118,11 +118,9 @@ impl Primary {
         };
         self.last_copy_sent = Some(SentCopyData { peer: to, nonce, at: cx.now });
         let parts = parts_of(extents.range(at, end), at, end);
-        cx.read(
-            copy.handle,
-            parts,
-            ReadFor::Copy { request, at, committed, length, is_last_round: self.is_joined_by(to) },
-        );
+        let reader = ReadFor::Copy { request, at, committed, length, is_last_round: self.is_joined_by(to) };
+        cx.read_ahead(copy.handle, extents, at..end, &reader);
+        cx.read(copy.handle, parts, reader);
     }
 
     /// Pauses writes for the last round of this copy. Returns true if no write is in flight any more, or if

@@ -176,6 +176,23 @@ fn a_waiting_read_keeps_its_checksums() {
     assert!(matches!(rig.complete(0)[..], [StoreEvent::Read(_, Ok(_))]));
 }
 
+#[test]
+fn a_read_waits_for_its_prefetch_and_both_keep_their_blocks() {
+    let mut rig = Rig::new();
+    let first = rig.allocate(PIECE);
+    let second = rig.allocate(PIECE);
+    rig.store.prefetch(&[extent(second), extent(first)], Class::Read(1), &mut rig.out).unwrap();
+    rig.store.free(vec![second]);
+    assert!(!rig.store.alloc.allocate_at(second));
+
+    rig.store.read(vec![Part::Extent(extent(first), None)], Class::Read(1), &mut rig.out);
+    rig.end_step();
+    assert_eq!(rig.at_disk.iter().map(bytes_of).collect::<Vec<_>>(), [2 * u64::from(PIECE)]);
+    rig.complete(0);
+    assert!(matches!(rig.complete(0)[..], [StoreEvent::Read(_, Ok(_))]));
+    assert!(rig.store.alloc.allocate_at(second));
+}
+
 #[cfg(debug_assertions)]
 mod mutants {
     use super::*;
