@@ -103,7 +103,9 @@ impl StagedPieces {
         let piece = fragment.piece.clone();
         let awaited_store = fragment.chain.first().copied();
         let write = self.writes.entry(request).or_insert_with(|| {
-            let contiguous_blocks = store.allocate_contiguous(total);
+            let contiguous_blocks = store
+                .allocate_in_run(fragment.handle, total, None)
+                .or_else(|| store.allocate_contiguous(total));
             StagedWrite {
                 total_bytes: total,
                 staged_at: now,

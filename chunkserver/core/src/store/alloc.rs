@@ -126,7 +126,7 @@ impl Alloc {
         self.victim_windows.contains(&window)
     }
 
-    fn touches_victim(&self, at: Blocks) -> bool {
+    pub(super) fn touches_victim(&self, at: Blocks) -> bool {
         self.has_victims() && at.by_window().any(|part| self.is_victim(part.window()))
     }
 

@@ -37,6 +37,7 @@ use index::{Extent, Location};
 use log::Log;
 use queue::{Class, DiskQueue};
 use read::{Part, ReadJob, ReadResult, blocks_of, pages_of};
+use reservation::GrowingChunks;
 use state::ChunkState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -239,6 +240,7 @@ pub struct Store {
     pub alloc: Alloc,
     pub crcs: CrcTable,
     pub(crate) queue: DiskQueue,
+    growing: GrowingChunks,
     next_token: Token,
     ops: BTreeMap<Token, (FileRef, PendingOp)>,
     next_job: u64,
@@ -273,6 +275,7 @@ impl Store {
             alloc,
             crcs,
             queue: DiskQueue::default(),
+            growing: GrowingChunks::default(),
             next_token: 1,
             ops: BTreeMap::new(),
             next_job,
@@ -696,6 +699,8 @@ impl Store {
                 self.batch_ops_left += self.sync_extents(PendingOp::Batch, Class::Commit, out);
             }
         }
+
+        self.end_reservations(now);
         let len = self.config.extent_segment_bytes;
         let is_due = self.disk_full_at.is_none_or(|since| now >= since + ALLOCATE_RETRY);
         let may_grow = is_due && self.alloc.present_segments() < self.config.segments_max;
