@@ -1002,4 +1002,5 @@ mod gather;
 mod log_end;
 mod read_errors;
 mod room;
+mod seeking;
 mod trim;

@@ -13,6 +13,8 @@ const WINDOW_MS: u64 = 1000;
 const WAIT_PERCENT_MIN: u64 = 50;
 /// Minimum mean duration of the waits for a replica to count as slow, in milliseconds.
 const MEAN_WAIT_MS_MIN: u64 = 20;
+/// The minimum for a primary whose own disk seeks. Commits of runs take long there, and not equally long.
+const SEEKING_MEAN_WAIT_MS_MIN: u64 = 100;
 
 /// How long writes have waited for one replica alone.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,7 +36,7 @@ pub(crate) struct Stragglers(BTreeMap<StoreId, StragglerWaits>);
 
 impl Stragglers {
     /// Writes have waited for a replica alone, from `since` until now. Returns whether it is slow.
-    pub fn record_wait(&mut self, member: StoreId, since: Time, now: Time) -> bool {
+    pub fn record_wait(&mut self, member: StoreId, since: Time, now: Time, is_seeking: bool) -> bool {
         let first = StragglerWaits { window_start: since, counted_until: since, ..StragglerWaits::default() };
         let waits = self.0.entry(member).or_insert(first);
         if now.since(waits.counted_until) > Span::from_ms(WINDOW_MS) && since > waits.counted_until {
@@ -48,7 +50,8 @@ impl Stragglers {
         if window >= Span::from_ms(WINDOW_MS) {
             let share = waits.total_ns * 100 / window.0;
             let mean = waits.total_ns / waits.count;
-            let holds_up = share >= WAIT_PERCENT_MIN && mean >= Span::from_ms(MEAN_WAIT_MS_MIN).0;
+            let least_ms = if is_seeking { SEEKING_MEAN_WAIT_MS_MIN } else { MEAN_WAIT_MS_MIN };
+            let holds_up = share >= WAIT_PERCENT_MIN && mean >= Span::from_ms(least_ms).0;
             waits.is_slow = holds_up && waits.was_lagging;
             (waits.was_lagging, waits.window_start, waits.total_ns, waits.count) = (holds_up, now, 0, 0);
         }
@@ -69,7 +72,7 @@ mod tests {
         let mut slow = Stragglers::default();
         (1..10_000 / every_ms).map(|n| n * every_ms).find(|at| {
             let now = Time(at * MS);
-            slow.record_wait(A, Time((at - wait_ms) * MS), now)
+            slow.record_wait(A, Time((at - wait_ms) * MS), now, false)
         })
     }
 
@@ -80,11 +83,20 @@ mod tests {
     }
 
     #[test]
+    fn disks_that_seek_may_differ_more() {
+        let is_slow = |wait: u64| {
+            let mut slow = Stragglers::default();
+            (0..100).any(|n| slow.record_wait(A, Time(n * wait), Time((n + 1) * wait), true))
+        };
+        assert!(!is_slow(90 * MS) && is_slow(200 * MS));
+    }
+
+    #[test]
     fn one_long_delay_does_not_make_a_replica_slow() {
         let mut slow = Stragglers::default();
-        assert!(!slow.record_wait(A, Time(0), Time(1100 * MS)), "a packet was lost, twice");
+        assert!(!slow.record_wait(A, Time(0), Time(1100 * MS), false), "a packet was lost, twice");
         for at in (1200..5000).step_by(100) {
-            assert!(!slow.record_wait(A, Time((at - 5) * MS), Time(at * MS)), "at {at} ms");
+            assert!(!slow.record_wait(A, Time((at - 5) * MS), Time(at * MS), false), "at {at} ms");
         }
     }
 
@@ -101,7 +113,7 @@ mod tests {
         for n in 1..100 {
             for _chunk in 0..10 {
                 assert!(
-                    !slow.record_wait(A, Time((n * 100 - 25) * MS), Time(n * 100 * MS)),
+                    !slow.record_wait(A, Time((n * 100 - 25) * MS), Time(n * 100 * MS), false),
                     "a quarter of the time"
                 );
             }

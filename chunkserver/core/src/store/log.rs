@@ -169,6 +169,15 @@ impl<T> Log<T> {
         self.queue.iter().map(|queued| &queued.ticket)
     }
 
+    /// Whether records are queued, and each is lazy, or refers to extents and has a ticket that `may_wait`.
+    pub(super) fn has_only_bulk(&self, may_wait: impl Fn(&T) -> bool) -> bool {
+        !self.queue.is_empty()
+            && self
+                .queue
+                .iter()
+                .all(|queued| queued.lazy_until.is_some() || queued.has_extents && may_wait(&queued.ticket))
+    }
+
     /// Whether no record is queued or being written.
     pub fn is_idle(&self) -> bool {
         self.in_flight.is_none() && self.queue.is_empty()

@@ -5,6 +5,7 @@ pub mod alloc;
 mod answers;
 mod block_counts;
 pub mod checkpoint;
+mod commit_delay;
 pub mod crc;
 mod disk_read;
 pub mod format;
@@ -21,6 +22,7 @@ pub mod state;
 use crate::io::{ConnId, DiskDone, DiskKind, DiskOp, FileRef, Outbox, Token};
 use alloc::{Alloc, Blocks};
 use bytes::Bytes;
+use commit_delay::CommitDelay;
 use common::Mutant;
 use common::limits::{
     BLOCK_BYTES, CHUNK_ANSWERS_MS, EXTENT_SEGMENT_BYTES, HORIZON_MS, LOG_SEGMENT_BYTES, LOG_SEGMENTS,
@@ -253,6 +255,7 @@ pub struct Store {
     /// to cover these writes.
     unflushed_segments: BTreeMap<u32, Token>,
     batch_ops_left: usize,
+    commit_delay: CommitDelay,
     /// When the current log batch was submitted, if it contains writes, and whether it refers to extents.
     flush_start: Option<(Time, bool)>,
     /// An extent segment is being allocated or released.
@@ -285,6 +288,7 @@ impl Store {
             deferred_frees: VecDeque::new(),
             unflushed_segments: BTreeMap::new(),
             batch_ops_left: 0,
+            commit_delay: CommitDelay::default(),
             flush_start: None,
             resizing: false,
             surplus_since: None,
@@ -468,6 +472,9 @@ impl Store {
 
     /// Writes a fragment into newly allocated blocks.
     pub fn write_piece(&mut self, at: Blocks, data: Bytes, ticket: OnWritten, out: &mut Outbox) {
+        if let OnWritten::Staged(..) = ticket {
+            self.commit_delay.on_fragment_queued();
+        }
         let class = match ticket {
             OnWritten::Staged(request, _) => Class::Write(request.client),
             OnWritten::Fetched(..) => Class::Replication,
@@ -688,7 +695,12 @@ impl Store {
         if self.failure.is_some() {
             return;
         }
-        if let Some(batch) = self.log.next_batch(now) {
+        let is_delayed = self.queue.is_seeking()
+            && self.batch_ops_left == 0
+            && self.log.has_only_bulk(|ticket| matches!(ticket, OnDurable::Write(..)))
+            && self.commit_delay.holds(now);
+        if !is_delayed && let Some(batch) = self.log.next_batch(now) {
+            self.commit_delay.on_batch();
             let durable = !Mutant::AckBeforeFlush.on();
             let kind = DiskKind::Write { offset: batch.offset, data: batch.data, durable };
             let writes = self.log.in_flight_tickets().iter().any(|t| matches!(t, OnDurable::Write(..)));
@@ -809,7 +821,12 @@ impl Store {
                     .chain(self.log.on_batch_durable().into_iter().map(StoreEvent::Durable))
                     .collect()
             }
-            PendingOp::Piece(ticket) => vec![StoreEvent::Written(ticket)],
+            PendingOp::Piece(ticket) => {
+                if let OnWritten::Staged(..) = ticket {
+                    self.commit_delay.on_fragment_written();
+                }
+                vec![StoreEvent::Written(ticket)]
+            }
             PendingOp::CheckpointWrite => vec![StoreEvent::Checkpoint(CheckpointDone::Wrote)],
             PendingOp::CheckpointSync => vec![StoreEvent::Checkpoint(CheckpointDone::Synced)],
             PendingOp::Read(..)

@@ -124,7 +124,7 @@ impl Primary {
     pub(super) fn report_if_slow(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         let Some((suspect, since)) = self.followers.end_straggler_wait(cx.now) else { return };
         let is_due = cx.now.since(self.followers.slow_reported_at) >= Span::from_ms(SLOW_REPORT_INTERVAL_MS);
-        if cx.peers.stragglers.record_wait(suspect, since, cx.now) && is_due {
+        if cx.peers.stragglers.record_wait(suspect, since, cx.now, cx.store.queue.is_seeking()) && is_due {
             self.followers.slow_reported_at = cx.now;
             chunk.query_masters(QueryKind::Slow { epoch: chunk.epoch(), suspect }, cx);
         }
