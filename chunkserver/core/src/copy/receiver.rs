@@ -11,6 +11,8 @@ use crate::context::{Context, CopyRequestId, Timer};
 use crate::replica::Chunk;
 use crate::store::alloc::Blocks;
 use crate::store::format::{Record, RecordPlace, Run};
+use crate::store::queue::Class;
+use crate::store::run_writer::RunWriter;
 use crate::store::state::ChunkState;
 use crate::store::{OnDurable, OnWritten, SpaceClass};
 use crate::upkeep::Upkeep;
@@ -43,24 +45,15 @@ pub(crate) struct CopyData {
     pub length: u32,
 }
 
-/// Copied data that is being written to disk, with the primary's commit point when it was read.
-#[derive(Clone, Debug)]
-struct PendingWrite {
-    offset: u32,
-    run: Run,
-    committed: LogPoint,
-}
-
 /// A chunk that is being copied to this store.
 #[derive(Clone, Debug)]
 struct IncomingCopy {
     id: CopyId,
     /// The copy so far. It starts with the extents of the old copy, if there is one.
     state: ChunkState,
-    /// The blocks that were allocated for the copy, and the data that was written to them.
-    allocated: Vec<Blocks>,
+    /// All data that has arrived, each run in blocks of its own. `writer` knows which is not written yet.
     runs: Vec<Run>,
-    writing: Option<PendingWrite>,
+    writer: RunWriter,
     /// This round copies what was written after this record.
     changed_since: Serial,
     /// The last committed record when the round began.
@@ -85,10 +78,21 @@ struct IncomingCopy {
 }
 
 impl IncomingCopy {
+    /// Writes the collected fragments if that is due. Returns whether the next request must wait for the disk.
+    /// A disk that seeks writes one run while the next arrives, but no round begins or ends before all writes.
+    fn write_collected(&mut self, cx: &mut Context) -> bool {
+        let is_between_rounds = self.next_offset == 0 || self.reply_cache.is_some();
+        if !self.writer.is_writing() && (is_between_rounds || !self.writer.wants_more(&cx.store)) {
+            let class = if self.is_last_round { Class::Replication } else { Class::Copy };
+            self.writer.write(class, |blocks| OnWritten::Copied(self.id, blocks), &mut cx.store, &mut cx.out);
+        }
+        self.writer.is_writing() && (is_between_rounds || !self.writer.wants_more(&cx.store))
+    }
+
     /// Sends the next request, or repeats the open one.
     fn send_request(&mut self, chunks: &Chunks, cx: &mut Context) {
         let (copy, handle) = (self.id, self.id.handle);
-        if self.writing.is_some() {
+        if self.write_collected(cx) {
             return;
         }
         if self.reply_cache.is_none() && !self.is_last_round {
@@ -143,6 +147,7 @@ impl IncomingCopy {
     /// many extents for one record.
     fn install(&mut self, answers: Vec<Answers>, chunks: &mut Chunks, cx: &mut Context) -> bool {
         let handle = self.id.handle;
+        assert!(self.writer.is_idle(), "{handle}: the record of a copy would refer to unwritten data");
         discard_queued_applies(handle, chunks, cx);
         if !Mutant::NoAnswersCopied.on() {
             self.state.set_answers(answers);
@@ -160,7 +165,7 @@ impl IncomingCopy {
         }
         self.installed = true;
         cx.lists.corrupt.remove(&handle);
-        let mut held = std::mem::take(&mut self.allocated);
+        let mut held: Vec<Blocks> = self.runs.iter().map(Run::to_blocks).collect();
         held.extend(chunks.get(handle).iter().flat_map(|old| old.state.blocks()));
         let free = cx.store.alloc.exchange_references(held, self.state.blocks());
         cx.store.record(&record, OnDurable::Installed(self.id, free));
@@ -253,9 +258,8 @@ impl IncomingCopies {
         let incoming = IncomingCopy {
             id,
             state,
-            allocated: vec![],
             runs: vec![],
-            writing: None,
+            writer: RunWriter::default(),
             changed_since: since,
             round_start: None,
             rounds: 0,
@@ -281,8 +285,7 @@ impl IncomingCopies {
             return discard_queued_applies(handle, chunks, cx);
         }
         // Blocks that are being written to are freed when the write has ended (`on_written`).
-        let landing = incoming.writing.map(|write| write.run.to_blocks());
-        cx.store.free(incoming.allocated.into_iter().filter(|b| Some(*b) != landing).collect());
+        incoming.writer.abandon(&incoming.runs, &mut cx.store);
     }
 
     /// Ends a copy for an older epoch. Either this store is a replica now, or that attempt can no longer
@@ -328,8 +331,7 @@ impl IncomingCopies {
     /// Writes the primary's data to disk, or ends a round.
     pub fn on_data(&mut self, request: CopyRequestId, reply: CopyData, chunks: &Chunks, cx: &mut Context) {
         let CopyData { piece, data, committed, length } = reply;
-        let wants_data =
-            |incoming: &&mut IncomingCopy| incoming.writing.is_none() && incoming.reply_cache.is_none();
+        let wants_data = |incoming: &&mut IncomingCopy| incoming.reply_cache.is_none();
         let Some(incoming) = self.awaiting_reply(request).filter(wants_data) else { return };
         // The request is answered. A second answer to it is ignored.
         incoming.nonce = 0;
@@ -346,36 +348,40 @@ impl IncomingCopies {
             incoming.end_round(committed, length);
             return incoming.send_request(chunks, cx);
         };
-        let Ok(blocks) = cx.store.allocate(piece.len, SpaceClass::Normal) else {
+
+        // Only a copy of the whole chunk knows how much is to come.
+        let bytes_left = (incoming.changed_since == Serial(0)).then_some(length.saturating_sub(at));
+        let in_run = cx.store.allocate_in_run(incoming.id.handle, piece.len, bytes_left);
+        let Ok(blocks) = in_run.map_or_else(|| cx.store.allocate(piece.len, SpaceClass::Normal), Ok) else {
             // There is no space now, perhaps because the next segment is still being allocated. The request
             // is repeated. If the disk is full, this goes on until the masters end the attempt and choose
             // another store.
             return;
         };
         let run = Run { segment: blocks.segment, block: blocks.block, len: piece.len, crcs: piece.crcs };
-        incoming.allocated.push(blocks);
-        incoming.writing = Some(PendingWrite { offset: at, run, committed });
+        // Blocks that this replaces are freed when the copy is installed.
+        incoming.state.extents.put(at, &RecordPlace::Runs(vec![run.clone()]), committed);
+        incoming.runs.push(run.clone());
+        incoming.writer.add(run, data);
+
+        incoming.next_offset = at + piece.len;
         incoming.round_bytes += piece.len as u64;
         cx.counters.copied_bytes += piece.len as u64;
-        cx.store.write_piece(blocks, data, OnWritten::Copied(incoming.id, blocks), &mut cx.out);
+        incoming.send_request(chunks, cx);
     }
 
     /// A fragment of the copy has been written to disk.
     pub fn on_written(&mut self, copy: CopyId, blocks: Blocks, chunks: &Chunks, cx: &mut Context) {
         // The copy may have ended and started again in the meantime, with the same id. So compare the blocks,
         // too.
-        let landed =
-            |incoming: &mut IncomingCopy| incoming.writing.take_if(|write| write.run.to_blocks() == blocks);
-        let Some((write, incoming)) = self.get_mut(copy).and_then(|i| Some((landed(i)?, i))) else {
+        let Some(incoming) = self.get_mut(copy) else { return cx.store.free(vec![blocks]) };
+        if !incoming.writer.on_written(blocks, &mut cx.store) {
             return cx.store.free(vec![blocks]);
-        };
-        let PendingWrite { offset, run, committed } = write;
-        cx.store.crcs.set(run.segment, run.block, &run.crcs);
-        // Blocks that this replaces are freed when the copy is installed.
-        incoming.state.extents.put(offset, &RecordPlace::Runs(vec![run.clone()]), committed);
-        incoming.next_offset = offset + run.len;
-        incoming.runs.push(run);
-        incoming.send_request(chunks, cx);
+        }
+        // The timer repeats an open request, unless it has fired while the copy was waiting for the disk.
+        if incoming.nonce == 0 || incoming.retry_at <= cx.now {
+            incoming.send_request(chunks, cx);
+        }
     }
 
     /// Receives a page of the chunk's reply cache, the last part of a copy.

@@ -17,6 +17,7 @@ pub mod queue;
 pub mod read;
 pub mod recover;
 pub(crate) mod reservation;
+pub(crate) mod run_writer;
 pub mod state;
 
 use crate::io::{ConnId, DiskDone, DiskKind, DiskOp, FileRef, Outbox, Token};

@@ -13,8 +13,10 @@ use crate::context::{Context, ReadFor, Task, Timer};
 use crate::replica::Chunk;
 use crate::store::alloc::Blocks;
 use crate::store::format::{Record, RecordPlace, Run};
+use crate::store::queue::Class;
 use crate::store::read::{ReadResult, lost_block, parts_of};
 use crate::store::reservation::Reservation;
+use crate::store::run_writer::RunWriter;
 use crate::store::state::ChunkState;
 use crate::store::{OnDurable, OnWritten};
 use bytes::Bytes;
@@ -41,8 +43,8 @@ enum Step {
     Fetch(Time),
     /// The fragment is being fetched by the gather with this number.
     Fetching(u64),
-    /// The fragment is being written to these blocks.
-    Writing(Blocks),
+    /// The fetched fragments are being written.
+    Writing,
     /// The fragment is being read back for verification, by the read with this number.
     ReadingBack(u64),
     /// The `Install` record is queued in the log, but not durable yet.
@@ -53,15 +55,18 @@ enum Step {
 /// A strip or replica that is being built on this store.
 #[derive(Clone, Debug)]
 pub(super) struct Build {
-    /// What has been written so far, with the handle of the strip or chunk and the epoch of the job.
+    /// What has been fetched so far, with the handle of the strip or chunk and the epoch of the job.
     state: ChunkState,
     runs: Vec<Run>,
+    writer: RunWriter,
     reservation: Reservation,
     source: BuildSource,
     is_urgent: bool,
     label: Option<Label>,
     step: Step,
-    /// Number of bytes read back so far, and the running checksum of the current strip.
+    fetched_bytes: u32,
+    /// Numbers of runs and bytes read back so far, and the running checksum of the current strip.
+    verified_runs: usize,
     verified_bytes: u32,
     crc: Crc64,
     /// The position of the strip that is built again on its own store, because it is damaged.
@@ -85,11 +90,14 @@ impl Build {
         Build {
             state: ChunkState::new(config),
             runs: vec![],
+            writer: RunWriter::default(),
             reservation: Reservation::default(),
             source,
             is_urgent,
             label: None,
             step: Step::AskLabel { at: cx.now, attempts: 0 },
+            fetched_bytes: 0,
+            verified_runs: 0,
             verified_bytes: 0,
             crc: Crc64::default(),
             replaced_strip: replaced,
@@ -111,16 +119,16 @@ impl Build {
         }
     }
 
-    /// The range that follows the verified bytes, and how many of its bytes are stored: a replica has no
+    /// The range that begins at this byte, and how many of its bytes are stored: a replica has no
     /// padding.
-    fn next_range(&self, label: &Label) -> (StripRange, u32) {
+    fn range_at(&self, at: u32, label: &Label) -> (StripRange, u32) {
         let (handle, strip_bytes) = (self.id().0, label.strip_bytes());
-        let position = handle.position().unwrap_or((self.verified_bytes / strip_bytes) as usize);
-        let offset = self.verified_bytes % strip_bytes;
+        let position = handle.position().unwrap_or((at / strip_bytes) as usize);
+        let offset = at % strip_bytes;
         let len = (strip_bytes - offset).min(PIECE_BYTES_MAX as u32);
         let range =
             StripRange { code: label.code, strip: handle.strip(position), label: label.epoch, offset, len };
-        (range, len.min(self.state.length - self.verified_bytes))
+        (range, len.min(self.state.length - at))
     }
 
     /// Sends the request or report of the current step, or sets a timer for it.
@@ -154,12 +162,12 @@ impl Build {
                         Sources::Stores { stores: coded.stores.clone(), suspected }
                     }
                 };
-                let (range, _) = self.next_range(label);
+                let (range, _) = self.range_at(self.fetched_bytes, label);
                 self.step =
                     Step::Fetching(env.gathers.begin(range, sources, GatherFor::Build, env.chunks, env.cx));
             }
             Step::Ended(report) => env.reports.report_job(handle.chunk(), epoch, report, env.cx),
-            Step::Fetching(_) | Step::Writing(_) | Step::ReadingBack(_) | Step::Installing => {}
+            Step::Fetching(_) | Step::Writing | Step::ReadingBack(_) | Step::Installing => {}
         }
     }
 
@@ -200,12 +208,11 @@ impl Build {
         if *awaited != number {
             return;
         }
-        let len = self.next_range(label).1.min(range.len);
+        let len = self.range_at(self.fetched_bytes, label).1.min(range.len);
         let is_left_out = is_lost && !self.id().0.is_strip() && self.lost_blocks.len() < LOST_BLOCKS_MAX;
         let read =
             if is_left_out { Ok(lost_block(len)) } else { result.map(|parts| parts.into_range(range)) };
-        let left = self.state.length - self.verified_bytes;
-        let fetched = read.and_then(|read| Ok((read, self.reservation.take(len, left, &mut env.cx.store)?)));
+        let fetched = read.and_then(|read| Ok((read, self.allocate(len, env.cx)?)));
         let ((mut piece, mut data), blocks) = match (fetched, &self.source) {
             (Ok(fetched), _) => fetched,
             // Give up on persistent errors, since retries would block other jobs.
@@ -218,36 +225,65 @@ impl Build {
             }
         };
         if is_left_out {
-            self.lost_blocks.push(self.verified_bytes);
+            self.lost_blocks.push(self.fetched_bytes);
         } else if len < range.len {
             data.truncate(len as usize);
             piece = Piece::of(&data);
         }
-        self.runs.push(Run { segment: blocks.segment, block: blocks.block, len, crcs: piece.crcs });
-        self.step = Step::Writing(blocks);
-        env.cx.counters.copied_bytes += u64::from(len);
-        env.cx.store.write_piece(
-            blocks,
+        self.add_fragment(
+            Run { segment: blocks.segment, block: blocks.block, len, crcs: piece.crcs },
             data,
-            OnWritten::Built(self.id().0.chunk(), blocks),
+            env,
+        );
+    }
+
+    fn allocate(&mut self, bytes: u32, cx: &mut Context) -> Result<Blocks, Code> {
+        let left = self.state.length - self.fetched_bytes;
+        let in_run = cx.store.allocate_in_run(self.id().0, bytes, Some(left));
+        in_run.map_or_else(|| self.reservation.take(bytes, left, &mut cx.store), Ok)
+    }
+
+    /// Takes a fragment. Then fetches the next one, or writes those that are collected.
+    fn add_fragment(&mut self, run: Run, data: Bytes, env: &mut JobContext) {
+        let len = run.len;
+        self.state.extents.put(
+            self.fetched_bytes,
+            &RecordPlace::Runs(vec![run.clone()]),
+            self.state.last_committed,
+        );
+        self.runs.push(run.clone());
+        self.writer.add(run, data);
+        self.fetched_bytes += len;
+        env.cx.counters.copied_bytes += u64::from(len);
+        if self.fetched_bytes < self.state.length && self.writer.wants_more(&env.cx.store) {
+            return self.fetch(len, env);
+        }
+
+        let handle = self.id().0.chunk();
+        self.step = Step::Writing;
+        self.writer.write(
+            Class::Copy,
+            |blocks| OnWritten::Built(handle, blocks),
+            &mut env.cx.store,
             &mut env.cx.out,
         );
     }
 
-    /// A fragment is on disk, and is read back. Returns false if these blocks are of a build that has ended.
+    /// A fragment is on disk. When all are, they are read back. Returns false if these blocks are of a build
+    /// that has ended.
     pub fn on_written(&mut self, blocks: Blocks, cx: &mut Context) -> bool {
-        if !matches!(self.step, Step::Writing(awaited) if awaited == blocks) {
-            return false;
+        let is_own = self.writer.on_written(blocks, &mut cx.store);
+        if is_own && self.writer.is_idle() {
+            cx.prefetch(&self.state.extents.range(self.verified_bytes, self.fetched_bytes), Class::Copy);
+            self.read_back(cx);
         }
-        let run = self.runs.last().expect("it was added before the write").clone();
-        let (from, to) = (self.verified_bytes, self.verified_bytes + run.len);
-        cx.store.crcs.set(run.segment, run.block, &run.crcs);
-        self.state.extents.put(from, &RecordPlace::Runs(vec![run]), self.state.last_committed);
-        self.read_back(from, to, cx);
-        true
+        is_own
     }
 
-    fn read_back(&mut self, from: u32, to: u32, cx: &mut Context) {
+    /// Reads the first fragment that is not verified.
+    fn read_back(&mut self, cx: &mut Context) {
+        let from = self.verified_bytes;
+        let to = from + self.runs[self.verified_runs].len;
         let (handle, number) = (self.id().0.chunk(), cx.store.next_nonce());
         self.step = Step::ReadingBack(number);
         // Read under no chunk's handle, so that a mismatch does not mark the strip or replica being replaced
@@ -261,26 +297,34 @@ impl Build {
         if *awaited != number {
             return;
         }
-        let (range, _) = self.next_range(label);
-        let len = self.runs.last().expect("it was written").len;
+        let (range, _) = self.range_at(self.verified_bytes, label);
+        let len = self.runs[self.verified_runs].len;
         let position = range.strip.position().expect("it is a strip");
         let data = match read {
             Ok((_, data)) => data,
-            Err(Code::Busy) => return self.read_back(self.verified_bytes, self.verified_bytes + len, env.cx),
-            Err(Code::Corrupt) if self.lost_blocks.last() == Some(&self.verified_bytes) => vec![],
+            Err(Code::Busy) => return self.read_back(env.cx),
+            Err(Code::Corrupt) if self.lost_blocks.contains(&self.verified_bytes) => vec![],
             Err(_) => return self.restart(position, env),
         };
         data.iter().for_each(|part| self.crc.add(part));
         self.verified_bytes += len;
+        self.verified_runs += 1;
         let (is_all, in_strip) = (self.verified_bytes == self.state.length, range.offset + len);
         if is_all || in_strip == label.strip_bytes() {
             self.crc.add(&vec![0; (label.strip_bytes() - in_strip) as usize]);
-            let is_whole = self.lost_blocks.last().is_none_or(|at| *at < self.verified_bytes - in_strip);
+            let strip = self.verified_bytes - in_strip..self.verified_bytes;
+            let is_whole = !self.lost_blocks.iter().any(|at| strip.contains(at));
             if std::mem::take(&mut self.crc).value() != label.crcs[position] && is_whole {
                 return self.restart(position, env);
             }
         }
-        if is_all { self.install(env) } else { self.fetch(len, env) }
+        if is_all {
+            self.install(env)
+        } else if self.verified_bytes < self.fetched_bytes {
+            self.read_back(env.cx)
+        } else {
+            self.fetch(len, env)
+        }
     }
 
     /// Restarts the build, or gives up, because the strip at this position does not match the label's
@@ -289,6 +333,8 @@ impl Build {
         let strips = self.label.as_ref().expect("the label comes first").code.strips();
         self.free_blocks(env.cx);
         (self.state.extents, self.verified_bytes, self.crc, self.lost_blocks) = Default::default();
+        self.fetched_bytes = 0;
+        self.verified_runs = 0;
         self.suspect_strip = Some((position + self.crc_mismatches) % strips);
         self.crc_mismatches += 1;
         if self.crc_mismatches <= strips && matches!(self.source, BuildSource::Strips(_)) {
@@ -348,10 +394,8 @@ impl Build {
     /// has ended.
     pub fn free_blocks(&mut self, cx: &mut Context) {
         self.reservation.release(&mut cx.store);
-        if matches!(self.step, Step::Writing(_)) {
-            self.runs.pop();
-        }
-        cx.store.free(self.runs.drain(..).map(|run| run.to_blocks()).collect());
+        std::mem::take(&mut self.writer).abandon(&self.runs, &mut cx.store);
+        self.runs.clear();
     }
 }
 
