@@ -4,6 +4,7 @@
 pub(crate) mod capacity;
 pub mod credential;
 pub(crate) mod last_scrub;
+pub(crate) mod scrub_cursor;
 
 use crate::config::Config;
 use crate::io::disk::{SUBDIRECTORIES, allocate, path_of, private_file_options, total_and_free_bytes};

@@ -281,6 +281,8 @@ struct ShardSetup {
 
 async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setup: ShardSetup) {
     let ShardSetup { files, credentials, ticket, validity_table, mut inbox, control } = setup;
+    // The thread has no other task yet, so it may wait for the disk.
+    let scrub_cursor = crate::directory::scrub_cursor::read(&dir.path);
     let DataDir { files: known_files, recovered, locked_files: locked, lock, .. } = dir;
     let (id, cluster, session, next_chunk) = loop {
         match inbox.recv().await {
@@ -348,6 +350,9 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
     crate::io::buffers::trim_heap_in_background();
     tokio::task::spawn_local(timer(shard.clone()));
     tokio::task::spawn_local(incoming::accept(shard.clone(), listener));
+    if let Some(cursor) = scrub_cursor {
+        shard.feed(Input::ResumeScrub(cursor));
+    }
     shard.feed(Input::Registered { session, next_chunk });
     shard.feed(Input::BeginInventories);
     shard.feed(Input::BeginProbes);

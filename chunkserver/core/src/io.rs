@@ -118,6 +118,8 @@ pub enum Input {
     BeginProbes,
     /// Replaces the guess of the disk's kind until probes say otherwise. For simulations.
     AssumeDisk(DiskProfile),
+    /// The scrub continues where that of an earlier process was.
+    ResumeScrub(ScrubCursor),
     /// A connection has ended, so nobody waits for its reads any more.
     ConnClosed(ConnId),
     /// A disk operation is complete.
@@ -167,6 +169,15 @@ pub enum Output {
     Disk(DiskOp),
     /// A write or flush has failed, so the store is out of service.
     Failed(String),
+}
+
+/// How far a pass of the scrub has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScrubCursor {
+    /// All chunks before this one have been read.
+    pub chunk: ChunkHandle,
+    /// The steps so far, from which the progress is estimated.
+    pub steps: u64,
 }
 
 /// A request to the masters about a chunk.

@@ -127,6 +127,7 @@ impl Node {
             Input::ChunkWithoutFile { handle, number } => self.on_chunk_without_file(handle, number),
             Input::BeginProbes => self.cx.store.queue.begin_probes(),
             Input::AssumeDisk(profile) => self.cx.store.queue.assume(profile),
+            Input::ResumeScrub(cursor) => self.upkeep.scrub.resume(cursor),
             Input::ConnClosed(conn) => {
                 for event in self.cx.store.cancel_reads(conn) {
                     self.on_store_event(event);

@@ -1,7 +1,7 @@
 //! Reports the load of a store to the leading master, which keeps an hour of it for plots.
 
 use crate::control::{Server, ask, fetch_rules};
-use crate::directory::last_scrub;
+use crate::directory::{last_scrub, scrub_cursor};
 use common::wire::Late;
 use common::wire::chunk_master::StoreRequest;
 use common::wire::figures::FIGURES_MS;
@@ -45,6 +45,12 @@ pub async fn report(
         if let Some(at) = server.monitor.scrub_to_record(index) {
             let dir = server.dirs[index].clone();
             common_net::task::spawn(async move { dir.run(move |path| last_scrub::record(path, at)).await });
+        }
+        if let Some(cursor) = server.monitor.scrub_cursor_to_record(index) {
+            let dir = server.dirs[index].clone();
+            common_net::task::spawn(
+                async move { dir.run(move |path| scrub_cursor::record(path, cursor)).await },
+            );
         }
         let may_send_late = takes_late_fields.load(Ordering::Relaxed);
         let Some(figures) = server.monitor.load_figures(index, server.config.scrub_period_s) else {

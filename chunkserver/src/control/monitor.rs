@@ -6,6 +6,7 @@ use crate::io::disk::Engine;
 use crate::now;
 use crate::shard::ShardReport;
 use crate::shard::counters::DISK_OPS;
+use chunkserver_core::io::ScrubCursor;
 use common::metrics::*;
 use common::wire::figures::StoreFigures;
 use common::wire::slow::SlowRequest;
@@ -13,7 +14,7 @@ use common::{SessionId, StoreId, Time};
 use common_net::http::{self, Routes};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 /// A store, as far as the control thread knows.
 #[derive(Clone, Copy, Default)]
@@ -33,6 +34,8 @@ struct StoreView {
     last_scrub: Option<SystemTime>,
     /// The time of a scrub that is recorded in the store's directory.
     saved_last_scrub: Option<SystemTime>,
+    /// When the scrub's cursor was last saved, or first asked for.
+    cursor_saved_at: Option<Instant>,
     slow_requests_sent: u64,
 }
 
@@ -64,6 +67,16 @@ impl Monitor {
         let (recorded, scrubbed) = (view.saved_last_scrub?, view.last_scrub?);
         let is_due = scrubbed.duration_since(recorded).is_ok_and(|later| later >= RECORD_EVERY);
         is_due.then(|| *view.saved_last_scrub.insert(scrubbed))
+    }
+
+    /// The cursor of the scrub, if it is due to be saved in the store's directory.
+    pub fn scrub_cursor_to_record(&self, store: usize) -> Option<ScrubCursor> {
+        let view = &mut self.0.lock()[store];
+        if view.cursor_saved_at.get_or_insert_with(Instant::now).elapsed() < RECORD_EVERY {
+            return None;
+        }
+        view.cursor_saved_at = Some(Instant::now());
+        Some(view.report?.stats.scrub_cursor)
     }
 
     /// The masters have registered a store under this id, and given it this lease.

@@ -1,5 +1,6 @@
 //! Read-only views of a node between its steps: statistics, chunks, and a check of its invariants.
 
+use crate::io::ScrubCursor;
 use crate::node::Node;
 use crate::store::Store;
 use crate::store::alloc::Blocks;
@@ -59,6 +60,7 @@ pub struct Stats {
     pub scrubbed_bytes: u64,
     /// How much of the scrub's present pass is done, in thousandths.
     pub scrub_per_mille: u16,
+    pub scrub_cursor: ScrubCursor,
     pub corrupt_reads: u64,
     pub tombstones: u64,
     /// Writes that were committed since the process started: as primary, and as secondary.
@@ -155,6 +157,7 @@ impl Node {
             defragmented_bytes: cx.counters.defragmented_bytes,
             compacted_bytes: cx.counters.compacted_bytes,
             scrubs: scrub.passes,
+            scrub_cursor: scrub.cursor(),
             scrubbed_bytes: scrub.scrubbed_bytes,
             scrub_per_mille: scrub.progress(&self.chunks, cx),
             corrupt_reads: cx.counters.corrupt_reads,

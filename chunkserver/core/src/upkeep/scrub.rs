@@ -1,6 +1,6 @@
-//! The scrub reads and verifies all data of a store once in a period, a fragment at a time. The masters
-//! replace a copy that does not match its checksums (`corruption.rs`). After a restart of the chunkserver, it
-//! begins again.
+//! The scrub reads and verifies all data of a store once in a period: a fragment at a time, or a run if the
+//! disk seeks. The masters replace a copy that does not match its checksums (`corruption.rs`). After a restart
+//! of the chunkserver, it goes on from the cursor that was last saved.
 //!
 //! A strip is also compared with its checksum in the label. That finds a write that was lost together with
 //! the checksum of its block.
@@ -11,9 +11,11 @@
 
 use crate::chunks::Chunks;
 use crate::context::{Context, ReadFor, Task};
+use crate::io::ScrubCursor;
+use crate::store::index::Extents;
 use crate::store::read::{ReadResult, parts_of};
 use common::checksum::Crc64;
-use common::limits::PIECE_BYTES_MAX;
+use common::limits::{PIECE_BYTES_MAX, RUN_BYTES};
 use common::{ChunkHandle, Epoch, Serial, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +25,8 @@ const PAUSE_MS_MAX: u64 = 1000;
 /// Longest pause while there are urgent chunks. It amounts to 12.5 MiB per second, less than the minimum rate
 /// of copies.
 const PAUSE_URGENT_MS: u64 = 20;
+/// A run with more extents is read by fragments, since no block is freed while an earlier read goes on.
+const RUN_EXTENTS_MAX: usize = 32;
 
 /// The checksum of the first bytes of a strip.
 #[derive(Clone, Debug)]
@@ -45,6 +49,9 @@ pub(crate) struct Scrub {
     reading: bool,
     reading_bytes: u32,
     next_read_at: Time,
+    /// A read of several fragments is followed by as many pauses. One long pause would not do, since other
+    /// upkeep of an idle store relies on these steps.
+    pauses_owed: u32,
     /// How often all data has been read since the start.
     pub passes: u64,
     /// Bytes that were read since the start.
@@ -56,6 +63,16 @@ impl Scrub {
     pub fn recovered(noted: &BTreeSet<ChunkHandle>) -> Scrub {
         let urgent = noted.iter().map(|handle| (*handle, 0)).collect();
         Scrub { urgent_chunks: urgent, ..Scrub::default() }
+    }
+
+    pub fn cursor(&self) -> ScrubCursor {
+        ScrubCursor { chunk: self.cursor.0, steps: self.steps_in_pass }
+    }
+
+    /// Continues the pass of an earlier process.
+    pub fn resume(&mut self, cursor: ScrubCursor) {
+        self.cursor = (cursor.chunk, 0);
+        self.steps_in_pass = cursor.steps;
     }
 
     /// When the next read is due, unless one is in progress.
@@ -99,19 +116,27 @@ impl Scrub {
         let pause = cx.store.config().scrub_period_s.saturating_mul(1000) / steps_of_pass(chunks, cx).max(1);
         let longest = if self.urgent_chunks.is_empty() { PAUSE_MS_MAX } else { PAUSE_URGENT_MS };
         self.next_read_at = cx.now + Span::from_ms(pause.clamp(PAUSE_MS_MIN, longest));
+        if self.pauses_owed > 0 {
+            self.pauses_owed -= 1;
+            return;
+        }
+
         let Some((handle, from)) = next else { return self.end_pass() };
         let mut replica = chunks.open(handle).expect("it was just found");
         if from == 0 {
             replica.resolve_uncommitted(cx);
         }
         let extents = &replica.chunk.state.extents;
-        let Some((at, end)) = extents.next_changed_range(from, Serial(0), PIECE_BYTES_MAX as u32) else {
+        let Some((at, end)) = next_range(extents, from, cx) else {
             if self.urgent_chunks.contains_key(&handle) {
                 cx.lists.corrupt_before_restart.remove(&handle);
             }
             return self.advance(handle, None);
         };
-        self.advance(handle, Some(end));
+        self.pauses_owed = (end - at).saturating_sub(1) / PIECE_BYTES_MAX as u32;
+        for _ in 0..=self.pauses_owed {
+            self.advance(handle, Some(end));
+        }
         let strip_id = (handle, replica.chunk.epoch());
         self.strip = match at {
             0 if handle.is_strip() => Some(StripChecksum { strip_id, bytes: 0, crc: Crc64::default() }),
@@ -160,6 +185,17 @@ impl Scrub {
             cx.defer(Task::ReportCorrupt(handle));
         }
     }
+}
+
+/// The start and end of the next read in a chunk.
+fn next_range(extents: &Extents, from: u32, cx: &Context) -> Option<(u32, u32)> {
+    if cx.store.queue.is_seeking() {
+        let (at, end) = extents.next_changed_range(from, Serial(0), RUN_BYTES as u32)?;
+        if extents.range(at, end).len() <= RUN_EXTENTS_MAX {
+            return Some((at, end));
+        }
+    }
+    extents.next_changed_range(from, Serial(0), PIECE_BYTES_MAX as u32)
 }
 
 /// Estimated number of steps in a pass: one for each whole fragment, and two more for each chunk, to read its

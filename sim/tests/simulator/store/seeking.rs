@@ -1,7 +1,7 @@
 //! Tests what a store does differently on a disk that seeks.
 
 use super::*;
-use chunkserver_core::io::DiskProfile;
+use chunkserver_core::io::{DiskProfile, ScrubCursor};
 
 const MIB: usize = 1 << 20;
 
@@ -37,4 +37,17 @@ fn local_clients_are_sent_to_the_queue() {
     one.step(Input::Client { conn: 1, request: 0, epoch: Epoch(0), snapshot: 0, msg, data: Bytes::new() });
     let (_, reply, _) = one.replies.pop().expect("an answer");
     assert!(matches!(reply, ClientChunkReply::Refused(refusal) if refusal.code == Code::Unexpected));
+}
+
+#[test]
+fn the_scrub_resumes_at_its_cursor_and_reads_runs_past_the_cache() {
+    let mut one = seeking();
+    one.write(2, None, &bytes(2, MIB));
+    one.step(Input::ResumeScrub(ScrubCursor { chunk: ChunkHandle(2), steps: 5 }));
+    one.now = one.now + Span::from_ms(1000);
+    one.step(Input::Wake);
+
+    let offset = u64::from(one.node.blocks_of(ChunkHandle(2))[0].block) * 4096;
+    assert!(one.asks.iter().any(|op| op.kind == DiskKind::ReadDirect { offset, len: MIB as u32 }));
+    assert_eq!(one.node.stats().scrub_cursor, ScrubCursor { chunk: ChunkHandle(2), steps: 9 });
 }
