@@ -13,6 +13,7 @@ mod clones;
 mod damage;
 mod direct_reads;
 mod fences;
+mod hard_disks;
 mod images;
 mod leases;
 mod masters;
@@ -271,6 +272,8 @@ struct Server {
     id: StoreId,
     config: StoreConfig,
     disk: MemDisk,
+    /// The times of the disk with `Options::hard_disks`.
+    mechanics: Option<hard_disks::Mechanics>,
     node: Option<Node>,
     incarnation: u64,
     session: SessionId,
@@ -482,7 +485,15 @@ impl World {
             }
             let disk = empty_disk(&config);
             let drift_ppm = world.rng.random_range(-DRIFT_PPM_MAX..=DRIFT_PPM_MAX);
-            world.servers.push(Server { id: StoreId(n + 1), config, disk, drift_ppm, ..Server::default() });
+            let mechanics = options.hard_disks.then(|| hard_disks::Mechanics::new(world.plan.seed, n));
+            world.servers.push(Server {
+                id: StoreId(n + 1),
+                config,
+                disk,
+                mechanics,
+                drift_ppm,
+                ..Server::default()
+            });
             world.restart(n as usize);
         }
         // Only these options may draw a random number here. Another draw would shift the random sequence, and
@@ -655,6 +666,9 @@ impl World {
         server.truncation_cursor = TruncationCursor::default();
         self.trace.push(format!("{} restart {n}", self.now.0));
         self.register(n);
+        if self.plan.options.hard_disks {
+            self.send_input(n, Input::BeginProbes);
+        }
     }
 
     /// Kills a store's process and breaks its connections.
@@ -809,6 +823,11 @@ impl World {
                 if self.plan.options.rough_disks {
                     self.servers[n].disk.begin_write(&op);
                 }
+                if let Some(at) =
+                    self.servers[n].mechanics.as_mut().and_then(|disk| disk.end_of(&op, self.now))
+                {
+                    return self.schedule(at, Event::Disk { store: n, incarnation, op });
+                }
                 let read = matches!(op.kind, DiskKind::Read { .. });
                 let slow = self.rng.random_bool(if read { SLOW_READ_CHANCE } else { SLOW_CHANCE });
                 let doubled = self.plan.options.slow_disks;
@@ -880,6 +899,21 @@ impl World {
                 panic!("a store reports a failed disk, although disks do not fail here: {why}")
             }
         }
+    }
+
+    fn complete_disk_op(&mut self, store: usize, op: DiskOp) {
+        let Server { disk, mechanics, .. } = &mut self.servers[store];
+        let guess = mechanics.as_mut().and_then(hard_disks::Mechanics::next_guess);
+        let done = match mechanics.as_mut().and_then(|mechanics| mechanics.result_of(&op)) {
+            Some(done) => done,
+            None if self.plan.options.rough_disks => disk.try_perform(op, &mut self.rng),
+            None => disk.perform(op),
+        };
+
+        if let Some(guess) = guess {
+            self.send_input(store, Input::AssumeDisk(guess));
+        }
+        self.step(store, Input::Disk(done));
     }
 
     // --- the run ---------------------------------------------------------------------------
@@ -1015,15 +1049,7 @@ impl World {
                 let at = self.servers[store].hung_until + Span(1);
                 self.schedule(at, Event::Disk { store, incarnation, op });
             }
-            Event::Disk { store, op, .. } => {
-                let disk = &mut self.servers[store].disk;
-                let done = if self.plan.options.rough_disks {
-                    disk.try_perform(op, &mut self.rng)
-                } else {
-                    disk.perform(op)
-                };
-                self.step(store, Input::Disk(done));
-            }
+            Event::Disk { store, op, .. } => self.complete_disk_op(store, op),
             Event::Wake { store, .. } => {
                 self.servers[store].wake_at = None;
                 self.step(store, Input::Wake);

@@ -143,6 +143,9 @@ pub struct Options {
     /// Number of servers that have a second store. `Plan::new` adds these stores to `stores`.
     #[serde(default)]
     pub second_disks: u32,
+    /// Whether most disks seek, and stores guess the kind of their disk, at times wrongly.
+    #[serde(default)]
+    pub hard_disks: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -435,6 +435,23 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 ..coded.clone()
             },
         ),
+        // Disks that seek beside fast ones, and wrong guesses of the kind.
+        ("hard-disks", Options { hard_disks: true, ..varied.clone() }),
+        (
+            "hard-disks-power",
+            Options {
+                hard_disks: true,
+                append: false,
+                power: true,
+                span_ms: 3000,
+                hangs: 1,
+                ..repair.clone()
+            },
+        ),
+        (
+            "hard-disks-coded",
+            Options { hard_disks: true, power: true, losses: 1, drains: 1, ..coded.clone() },
+        ),
         // Like `varied`, but replicas and strips also move between the disks of a server.
         ("disks", Options { stores: 5, second_disks: 3, ..varied }),
     ]
