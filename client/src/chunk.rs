@@ -11,6 +11,7 @@ pub(crate) mod direct_read;
 pub(crate) mod early_read;
 pub(crate) mod locate;
 pub(crate) mod read;
+mod segment_files;
 pub(crate) mod stream_memory;
 pub(crate) mod write;
 pub(crate) mod writer;

@@ -6,6 +6,7 @@
 //! a dead store before its lease is over. So all of this was true when the client looked at the lease. The
 //! client also verifies the checksums. If any check fails, it reads over the network instead.
 
+use crate::chunk::segment_files::SegmentFiles;
 use crate::support::boot_time::boot_time;
 use common::checksum::first_mismatch;
 use common::limits::{BLOCK_BYTES, LOCATED_BYTES_MAX};
@@ -31,8 +32,6 @@ use tokio::sync::oneshot;
 
 /// Maximum number of cached disk locations; the oldest is evicted first. Each takes at most 6 KiB.
 const LOCATED_RANGES_MAX: usize = 4096;
-/// Maximum number of open segment files per store. On overflow, all are closed, and reopened on demand.
-const SEGMENTS_MAX: usize = 1024;
 /// Maximum size of `LocalStores::locate_states`, which is cleared on overflow.
 const LOCATE_STATES_MAX: usize = 8192;
 /// Pauses before another local connection attempt: to a store on another host, and after a disconnect.
@@ -87,7 +86,7 @@ pub(crate) struct LocalStore {
     validity_table: File,
     /// A connection that carries no data. Its EOF shows that the store's process has ended.
     liveness_socket: UnixStream,
-    segments: RwLock<HashMap<u32, Arc<File>>>,
+    segments: SegmentFiles,
     /// Dropping this sender ends the task that watches the store's process.
     _stop_watcher: oneshot::Sender<()>,
 }
@@ -206,7 +205,7 @@ impl LocalStore {
             request_descriptor(cluster, id, FileRequest::ValidityTable, ticket)?;
         liveness_socket.set_nonblocking(true)?;
         let (_stop_watcher, dropped) = oneshot::channel();
-        let segments = RwLock::default();
+        let segments = SegmentFiles::default();
         let store =
             LocalStore { id, cluster, ticket, validity_table, liveness_socket, segments, _stop_watcher };
         Ok((store, dropped))
@@ -218,19 +217,15 @@ impl LocalStore {
 
     /// The file of a segment. The first call requests the descriptor from the store, which may block.
     fn segment(&self, number: u32, uncached: Uncached) -> Result<Arc<File>, DirectReadError> {
-        if let Some(file) = self.segments.read().expect("never poisoned").get(&number) {
-            return Ok(file.clone());
+        if let Some(file) = self.segments.get(number) {
+            return Ok(file);
         }
         if uncached == Uncached::Leave {
             return Err(DirectReadError::WouldBlock);
         }
         let asked = request_descriptor(self.cluster, self.id, FileRequest::Segment(number), self.ticket);
         let file = Arc::new(asked.map_err(|_| DirectReadError::Unreadable)?.0);
-        let mut segments = self.segments.write().expect("never poisoned");
-        if segments.len() >= SEGMENTS_MAX {
-            segments.clear();
-        }
-        segments.insert(number, file.clone());
+        self.segments.insert(number, file.clone());
         Ok(file)
     }
 
@@ -569,7 +564,7 @@ mod tests {
             ticket: None,
             validity_table: board,
             liveness_socket,
-            segments: RwLock::default(),
+            segments: SegmentFiles::default(),
             _stop_watcher,
         });
         let (handle, session, places) = (ChunkHandle(1), SessionId(1), vec![place]);
@@ -598,7 +593,7 @@ mod tests {
             matches!(window.read(0, &mut out, Uncached::Wait), Err(DirectReadError::Unreadable)),
             "nobody listens"
         );
-        window.store.segments.write().expect("never poisoned").insert(3, Arc::new(segment));
+        window.store.segments.insert(3, Arc::new(segment));
         assert!(window.read(0, &mut out, Uncached::Wait).is_ok() && out == [7; BLOCK_BYTES]);
     }
 
@@ -633,7 +628,7 @@ mod tests {
     #[test]
     fn holes_are_zeros_whatever_was_in_memory() {
         let (window, segment, _server) = one_block(1, 3);
-        window.store.segments.write().expect("never poisoned").insert(3, Arc::new(segment));
+        window.store.segments.insert(3, Arc::new(segment));
         let mut out = [9; 3 * BLOCK_BYTES];
         assert!(window.read(0, &mut out, Uncached::Wait).is_ok());
         let expected = [[0; BLOCK_BYTES], [7; BLOCK_BYTES], [0; BLOCK_BYTES]].concat();
