@@ -2,6 +2,9 @@
 //!
 //! Owners of S3 keys, users of presigned URLs or forms, and anonymous callers have separate pools, so one
 //! class cannot starve another. All three share the connections to the stores.
+//!
+//! Beyond the memory that is counted here, all streams of the gateway's client share 128 MiB for longer windows.
+//! A stream that gets none of that goes on without it.
 
 use crate::http::error::{Kind, Result};
 use common::ClientNumber;
@@ -12,7 +15,8 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 const REQUESTS_MAX: usize = 512;
-/// Maximum number of concurrent anonymous reads. Each prefetches up to 2 MiB.
+/// Maximum number of concurrent anonymous reads. Each prefetches up to 2 MiB, and more only from the shared
+/// 128 MiB.
 const PUBLIC_REQUESTS_MAX: usize = 128;
 /// Extra permits, reserved for callers with at most `LIGHT_CALLER_REQUESTS` running.
 const SPARE_REQUESTS: usize = 128;
@@ -22,6 +26,7 @@ const POOL_MEMORY_KIB: usize = 1024 * 1024;
 /// The part of `POOL_MEMORY_KIB` that one caller can take.
 const CALLER_MEMORY_KIB: usize = POOL_MEMORY_KIB / 8 * 7;
 /// Maximum memory of one upload: its writes in flight, and the blocks that wait to be hashed.
+/// Further writes come from the shared 128 MiB.
 const RESERVED_BYTES_MAX: u64 = 16 << 20;
 /// Smaller bodies reserve no memory, so they never wait behind large ones. The request limit bounds their
 /// total size.
