@@ -388,8 +388,8 @@ pub enum DiskKind {
         /// Number of bytes, a multiple of the block size.
         len: u32,
     },
-    /// Like `Read` if all of the range is in the page cache. Otherwise it returns nothing, and leaves the disk
-    /// alone.
+    /// Like `Read` if all of the range is in the page cache. Otherwise it returns nothing, and leaves the
+    /// disk alone.
     ReadCached { offset: u64, len: u32 },
     /// Like `Read`, but neither uses nor fills the page cache.
     ReadDirect { offset: u64, len: u32 },

@@ -3,8 +3,8 @@
 //! Owners of S3 keys, users of presigned URLs or forms, and anonymous callers have separate pools, so one
 //! class cannot starve another. All three share the connections to the stores.
 //!
-//! Beyond the memory that is counted here, all streams of the gateway's client share 128 MiB for longer windows.
-//! A stream that gets none of that goes on without it.
+//! Beyond the memory that is counted here, all streams of the gateway's client share 128 MiB for longer
+//! windows. A stream that gets none of that goes on without it.
 
 use crate::http::error::{Kind, Result};
 use common::ClientNumber;

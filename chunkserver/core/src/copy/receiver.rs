@@ -78,8 +78,9 @@ struct IncomingCopy {
 }
 
 impl IncomingCopy {
-    /// Writes the collected fragments if that is due. Returns whether the next request must wait for the disk.
-    /// A disk that seeks writes one run while the next arrives, but no round begins or ends before all writes.
+    /// Writes the collected fragments if that is due. Returns whether the next request must wait for the
+    /// disk. A disk that seeks writes one run while the next arrives, but no round begins or ends before all
+    /// writes.
     fn write_collected(&mut self, cx: &mut Context) -> bool {
         let is_between_rounds = self.next_offset == 0 || self.reply_cache.is_some();
         if !self.writer.is_writing() && (is_between_rounds || !self.writer.wants_more(&cx.store)) {

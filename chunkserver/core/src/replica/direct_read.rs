@@ -22,7 +22,8 @@ impl ReplicaMut<'_> {
     /// A client on this host asks where data is.
     pub fn locate(&mut self, request: ClientRequest, cx: &mut Context) {
         if cx.store.queue.is_seeking() {
-            // Direct reads would bypass the queue. After this code, clients read over the network for a while.
+            // Direct reads would bypass the queue. After this code, clients read over the network for a
+            // while.
             return cx.refuse(&request, Code::Unexpected);
         }
         let Some(request) = self.admit_read(request, cx) else { return };

@@ -1,5 +1,6 @@
-//! Lets commits follow runs. A log batch takes a disk's head away from the extents several times. So on a disk
-//! that seeks, a batch of large writes waits for the fragments that have arrived, and then covers more writes.
+//! Lets commits follow runs. A log batch takes a disk's head away from the extents several times. So on a
+//! disk that seeks, a batch of large writes waits for the fragments that have arrived, and then covers more
+//! writes.
 
 use common::limits::{PIECE_BYTES_MAX, RUN_BYTES};
 use common::{Span, Time};

@@ -1,5 +1,5 @@
-//! Reads into the page cache. A prefetch is a read job like any other, so its blocks are not written to before
-//! it has ended.
+//! Reads into the page cache. A prefetch is a read job like any other, so its blocks are not written to
+//! before it has ended.
 
 use super::alloc::Blocks;
 use super::format::PAGE_PAIR_BYTES;

@@ -2,8 +2,9 @@
 //! If each fragment got the next free blocks, the deletion of one strip would leave only runs that are too
 //! short for a large write.
 //!
-//! On a disk that seeks, all growing chunks and copies get longer runs, so that they can be read in few turns.
-//! Reserved blocks are in no record and no operation, so they can be freed at any time, as a crash does.
+//! On a disk that seeks, all growing chunks and copies get longer runs, so that they can be read in few
+//! turns. Reserved blocks are in no record and no operation, so they can be freed at any time, as a crash
+//! does.
 
 use super::alloc::Blocks;
 use super::{SpaceClass, Store};

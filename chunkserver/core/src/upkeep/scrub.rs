@@ -1,6 +1,6 @@
 //! The scrub reads and verifies all data of a store once in a period: a fragment at a time, or a run if the
-//! disk seeks. The masters replace a copy that does not match its checksums (`corruption.rs`). After a restart
-//! of the chunkserver, it goes on from the cursor that was last saved.
+//! disk seeks. The masters replace a copy that does not match its checksums (`corruption.rs`). After a
+//! restart of the chunkserver, it goes on from the cursor that was last saved.
 //!
 //! A strip is also compared with its checksum in the label. That finds a write that was lost together with
 //! the checksum of its block.
