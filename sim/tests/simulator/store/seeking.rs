@@ -2,6 +2,7 @@
 
 use super::*;
 use chunkserver_core::io::{DiskProfile, ScrubCursor};
+use common::wire::chunk_master::RepairInstruction;
 
 const MIB: usize = 1 << 20;
 
@@ -50,4 +51,70 @@ fn the_scrub_resumes_at_its_cursor_and_reads_runs_past_the_cache() {
     let offset = u64::from(one.node.blocks_of(ChunkHandle(2))[0].block) * 4096;
     assert!(one.asks.iter().any(|op| op.kind == DiskKind::ReadDirect { offset, len: MIB as u32 }));
     assert_eq!(one.node.stats().scrub_cursor, ScrubCursor { chunk: ChunkHandle(2), steps: 9 });
+}
+
+/// The answer of a primary with this data to a request of a copy.
+fn answer_to_copy(request: &Peer, chunk: &Bytes) -> Option<Input> {
+    let committed = (Origin { epoch: Epoch::first(0), incarnation: 1 }, Serial(1));
+    let (msg, data) = match *request {
+        Peer::Copy { copy, nonce, since, from, .. } => {
+            let start = if since == Serial(0) { from as usize } else { chunk.len() };
+            let data = chunk.slice(start..chunk.len().min(start + PIECE_BYTES_MAX));
+            let piece = (!data.is_empty()).then(|| (from, Piece::of(&data)));
+            (Peer::CopyData { copy, nonce, piece, committed, length: chunk.len() as u32 }, data)
+        }
+        Peer::CopyAnswers { copy, nonce, .. } => {
+            (Peer::CopiedAnswers { copy, nonce, answers: vec![], more: false }, Bytes::new())
+        }
+        _ => return None,
+    };
+    Some(Input::Peer { from: StoreId(2), snapshot: 0, msg, data })
+}
+
+/// Copies chunk 9 to the store, until that reports the copy. The disk is slower than the network, and ends
+/// its operations in any order. Returns the most that it had at once.
+fn receive_copy(one: &mut One, chunk: &Bytes, rng: &mut StdRng) -> usize {
+    let config = ChunkConfig { members: vec![StoreId(2)], ..led_by_other(9) };
+    let mut answer = HeartbeatAnswer::extending(SessionId(1), one.now, u64::MAX, ChunkHandle(0));
+    answer.renewal.repairs = vec![RepairInstruction { config, attempt: 1 }];
+    let mut inputs = vec![Input::HeartbeatAnswered(answer)];
+    let mut most = 0;
+    for _ in 0..10_000 {
+        let input = inputs.pop().unwrap_or_else(|| {
+            let index = rng.random_range(0..one.asks.len().max(1));
+            one.asks.remove(index).map_or(Input::Wake, |op| Input::Disk(one.disk.perform(op)))
+        });
+        let mut out = vec![];
+        one.now = one.now + Span::from_ms(1);
+        one.node.step(one.now, input, &mut out);
+
+        for output in out {
+            match output {
+                Output::Disk(op) => one.asks.push_back(op),
+                Output::Peer { msg: Peer::Copied { .. }, .. } => return most,
+                Output::Peer { msg, .. } => inputs.extend(answer_to_copy(&msg, chunk)),
+                _ => {}
+            }
+        }
+        most = most.max(one.asks.len());
+    }
+    panic!("the copy does not end");
+}
+
+#[test]
+fn a_copy_is_written_in_runs_and_is_durable_when_it_is_reported() {
+    for seed in crate::seeds::seeds(20) {
+        println!("SEED={seed}");
+        let mut one = seeking();
+        let chunk = Bytes::from(bytes(seed, 9 * MIB));
+        assert!(receive_copy(&mut one, &chunk, &mut StdRng::seed_from_u64(seed)) >= 16);
+
+        one.disk.lose_unflushed();
+        let mut stored: Vec<u8> = vec![];
+        for at in one.node.blocks_of(ChunkHandle(9)) {
+            let file = FileRef::Extents(at.segment);
+            stored.extend_from_slice(&one.disk.read(file, u64::from(at.block) * 4096, at.count * 4096));
+        }
+        assert!(chunk == stored);
+    }
 }
