@@ -147,6 +147,14 @@ pub enum Command {
         /// Shell
         shell: clap_complete::Shell,
     },
+    /// Show an image as a file with the speed of a hard disk, for drills and benchmarks
+    #[command(hide = true)]
+    HardDisk {
+        /// Existing file that holds the data
+        image: PathBuf,
+        /// New file, which works until the standard input ends
+        file: PathBuf,
+    },
     /// Write the manual pages of all commands, for packages
     #[command(hide = true)]
     ManPages {

@@ -5,6 +5,7 @@ pub mod cluster;
 pub mod drill;
 pub mod erasure;
 pub mod files;
+pub mod hard_disk;
 pub mod linear;
 pub mod net;
 pub mod process;

@@ -1,6 +1,8 @@
-//! A file system in a file on a loop device, which can fail, hang or be removed.
+//! A file system in a file on a loop device, which can fail, hang or be removed. The file may be a
+//! `HardDisk`.
 
 use crate::cluster::Cluster;
+use crate::hard_disk::HardDisk;
 use crate::net::run_tool;
 use anyhow::Context;
 use std::os::unix::fs::MetadataExt;
@@ -58,6 +60,8 @@ pub struct LoopDisk {
     image: PathBuf,
     mount: PathBuf,
     file_system: FileSystem,
+    /// The model between the loop device and the image, if any.
+    hard_disk: Option<HardDisk>,
 }
 
 /// Thaws the disk when dropped, so that an interrupted drill leaves no unkillable processes.
@@ -65,7 +69,7 @@ pub struct FreezeGuard<'a>(&'a LoopDisk);
 
 impl Drop for FreezeGuard<'_> {
     fn drop(&mut self) {
-        if let Err(error) = run_tool("xfs_io", &["-x", "-c", "thaw", &self.0.mount.to_string_lossy()]) {
+        if let Err(error) = self.0.set_frozen(false) {
             tracing::error!(%error, mount = %self.0.mount.display(), "the drill's disk stays frozen");
         }
     }
@@ -110,12 +114,39 @@ impl Drop for ThrottleGuard {
 impl LoopDisk {
     /// Creates a disk of this size in the new directory `home`. Its file is sparse.
     pub fn new(home: &Path, bytes: u64, file_system: FileSystem) -> anyhow::Result<LoopDisk> {
-        let disk = LoopDisk { image: home.join("disk.img"), mount: home.join("disk"), file_system };
-        std::fs::create_dir_all(&disk.mount).with_context(|| format!("make {}", disk.mount.display()))?;
-        std::fs::File::create(&disk.image)?.set_len(bytes)?;
-        file_system.make(&disk.image.to_string_lossy())?;
+        LoopDisk::create(home, bytes, file_system, None)
+    }
+
+    /// Like `new`, with the speed of a hard disk. `binary` is the program `cairn`.
+    pub fn new_hard(
+        home: &Path,
+        bytes: u64,
+        file_system: FileSystem,
+        binary: &Path,
+    ) -> anyhow::Result<LoopDisk> {
+        LoopDisk::create(home, bytes, file_system, Some(binary))
+    }
+
+    fn create(
+        home: &Path,
+        bytes: u64,
+        file_system: FileSystem,
+        hard_disk_binary: Option<&Path>,
+    ) -> anyhow::Result<LoopDisk> {
+        let image = home.join("disk.img");
+        let mount = home.join("disk");
+        std::fs::create_dir_all(&mount).with_context(|| format!("make {}", mount.display()))?;
+        std::fs::File::create(&image)?.set_len(bytes)?;
+        file_system.make(&image.to_string_lossy())?;
+
+        let hard_disk = hard_disk_binary.map(|binary| HardDisk::start(&image, binary)).transpose()?;
+        let disk = LoopDisk { image, mount, file_system, hard_disk };
         disk.mount()?;
         Ok(disk)
+    }
+
+    pub fn hard_disk(&self) -> Option<&HardDisk> {
+        self.hard_disk.as_ref()
     }
 
     /// The mount point.
@@ -150,10 +181,19 @@ impl LoopDisk {
         run_tool("xfs_io", &["-x", "-c", "shutdown", &self.mount.to_string_lossy()])
     }
 
-    /// Blocks all writes until the disk is thawed (FIFREEZE).
+    /// Blocks all writes until the disk is thawed (FIFREEZE). A hard disk hangs below its file system
+    /// instead, which also blocks the reads that miss the page cache.
     pub fn freeze(&self) -> anyhow::Result<FreezeGuard<'_>> {
-        run_tool("xfs_io", &["-x", "-c", "freeze", &self.mount.to_string_lossy()])?;
+        self.set_frozen(true)?;
         Ok(FreezeGuard(self))
+    }
+
+    fn set_frozen(&self, is_frozen: bool) -> anyhow::Result<()> {
+        if let Some(hard_disk) = &self.hard_disk {
+            return hard_disk.set_hung(is_frozen);
+        }
+        let command = if is_frozen { "freeze" } else { "thaw" };
+        run_tool("xfs_io", &["-x", "-c", command, &self.mount.to_string_lossy()])
     }
 
     /// Limits the writes of a process to this disk.
@@ -202,6 +242,13 @@ impl LoopDisk {
     }
 
     fn mount(&self) -> anyhow::Result<()> {
+        if let Some(hard_disk) = &self.hard_disk {
+            // Without direct I/O, the page cache of the file would hide its times.
+            let device = losetup(&["--find", "--show", "--direct-io=on"], hard_disk.file())?;
+            let mounted = run_tool("mount", &[device.trim(), &self.mount.to_string_lossy()]);
+            // The kernel puts this off until the device is unmounted.
+            return mounted.and(run_tool("losetup", &["--detach", device.trim()]));
+        }
         let options = self.file_system.mount_options();
         run_tool("mount", &["-o", options, &self.image.to_string_lossy(), &self.mount.to_string_lossy()])
     }
