@@ -34,6 +34,7 @@ use client::Client;
 use coded::CodedFault;
 use common::StoreId;
 use common::wire::health::events::{EventKind, EventQuery};
+use disk::servers::ServerDisks;
 pub use disk::{FileSystem, LoopDisk};
 use faults::{DrillKind, FaultContext, wait_until_repaired};
 use futures::future::LocalBoxFuture;
@@ -61,7 +62,7 @@ const fn drill(name: &'static str, kind: DrillKind, description: &'static str) -
 /// All drills. Those with a network of their own (`needs_network`) need root or user namespaces, `unshare`,
 /// `nsenter` and `ip`; `bad-cable` also needs `nft`. Those with disks of their own need root, loop devices,
 /// `mkfs.ext4` and `xfs_io`; `disk-slow` also needs the block I/O controller of control groups version 1.
-/// `mount`, `files` and `crowd` need root and `/dev/fuse`.
+/// `mount`, `files` and `crowd`, and all drills on hard disks, need root and `/dev/fuse`.
 pub const DRILLS: &[Drill] = &[
     drill("leader-kill", DrillKind::LeaderKill, "kill -9 of the leading master"),
     drill("leader-pause", DrillKind::LeaderPause, "SIGSTOP of the leading master for 6 s"),
@@ -237,6 +238,12 @@ impl Drill {
         !matches!(self.kind, DrillKind::ManyChunks | DrillKind::ManyClients | DrillKind::ManyNames)
     }
 
+    /// Whether the drill follows `DiskOptions::are_hard`.
+    pub fn supports_hard_disks(&self) -> bool {
+        use DrillKind::*;
+        matches!(self.kind, RollingRestart | Drain | StoreLost | KillAll | PowerLoss | DiskHang | DiskPulled)
+    }
+
     fn puts(&self) -> PutPattern {
         match self.kind {
             DrillKind::AddServer => PutPattern::SLOW,
@@ -298,14 +305,22 @@ const BUSY_LINKS: LinkRates = LinkRates { host_mbit: 40, trunk_mbit: 40 };
 /// Size of the disk of a cluster that loses its power, in bytes.
 const POWER_LOSS_DISK_BYTES: u64 = 24 << 30;
 
+/// The disks that a drill creates.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskOptions {
+    pub file_system: FileSystem,
+    /// Whether each chunkserver gets a model of a hard disk.
+    pub are_hard: bool,
+}
+
 /// Runs a drill `repeats` times on a new cluster below `dir`, whose directory is removed after a success. A
-/// signal ends the drill and all its processes; after Ctrl-C, the directory stays. `disks` is the file system
-/// of the disks that some drills create. A drill that fails has an outcome, too.
+/// signal ends the drill and all its processes; after Ctrl-C, the directory stays. A drill that fails has an
+/// outcome, too.
 pub fn run<'a>(
     drill: &'static Drill,
     repeats: u32,
     dir: &'a Path,
-    disks: FileSystem,
+    disks: DiskOptions,
     binary: &'a Path,
 ) -> LocalBoxFuture<'a, anyhow::Result<Outcome>> {
     Box::pin(async move {
@@ -313,6 +328,9 @@ pub fn run<'a>(
         let course = async {
             let mut outcome = Outcome::new(drill, repeats);
             let setup = Setup { home: &home, binary, repeats, disks };
+            if disks.are_hard {
+                outcome.notes.push("each chunkserver has a model of a hard disk".into());
+            }
             timeline::begin();
             let done = match drill.kind {
                 DrillKind::FullDisk => full_disk::run(setup, &mut outcome).await,
@@ -371,7 +389,7 @@ struct Setup<'a> {
     home: &'a Path,
     binary: &'a Path,
     repeats: u32,
-    disks: FileSystem,
+    disks: DiskOptions,
 }
 
 impl Setup<'_> {
@@ -386,7 +404,7 @@ impl Setup<'_> {
 
 /// Runs a drill with the common load.
 async fn run_under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
-    let Setup { home, binary, repeats, disks: file_system } = setup;
+    let Setup { home, binary, repeats, .. } = setup;
     let spec = drill.spec();
     let net = match drill.kind {
         DrillKind::BusyLinks => Some(Net::shaped(spec.names(), vec![], BUSY_LINKS)?),
@@ -394,30 +412,16 @@ async fn run_under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) 
         _ => None,
     };
     std::fs::create_dir_all(home)?;
-    let (bytes, on_disks) = match drill.kind {
-        DrillKind::PowerLoss => (POWER_LOSS_DISK_BYTES, vec![spec.names()]),
-        DrillKind::DiskPulled | DrillKind::DiskHang | DrillKind::SlowDisk => {
-            (disk_faults::DISK_BYTES, vec![vec![disk_faults::VICTIM.to_owned()]])
-        }
-        DrillKind::LeaderHang => {
-            let masters = spec.names().into_iter().filter(|name| name.starts_with('m'));
-            (disk_faults::MASTER_DISK_BYTES, masters.map(|name| vec![name]).collect())
-        }
-        _ => (0, vec![]),
-    };
     // The disks are dropped after the cluster, whose servers use them.
-    let new = |(n, _)| LoopDisk::new(&home.join(format!("disk{n}")), bytes, file_system);
-    let disks = on_disks.iter().enumerate().map(new).collect::<anyhow::Result<Vec<_>>>()?;
+    let disks = ServerDisks::new(drill.kind, &spec, setup)?;
     let mut cluster = Cluster::open_on(&home.join("cluster"), &spec, binary, net)?;
-    for (disk, names) in disks.iter().zip(&on_disks) {
-        names.iter().try_for_each(|name| disk.move_data_here(&cluster, name))?;
-    }
+    disks.move_data_here(&cluster)?;
     cluster.start_all()?;
     cluster.wait_until_healthy().await?;
     // For 3 s after its start, a leader does not remove replicas of stores that have not registered yet.
     tokio::time::sleep(Duration::from_secs(3)).await;
     for round in 0..repeats {
-        let done = run_round(drill, &spec, &mut cluster, &disks, round, outcome).await;
+        let done = run_round(drill, &spec, &mut cluster, disks.all(), round, outcome).await;
         done.with_context(|| format!("round {round}"))?;
     }
     outcome.events = cluster.wait_until_healthy().await?.events(EventQuery::default()).await?.events;
@@ -470,11 +474,11 @@ async fn run_round(
         load.mark_end_of_fault();
         timeline::mark_recovery(MarkKind::Step, "the failure is over");
     }
+    if drill.kind == DrillKind::PowerLoss {
+        disks.iter().try_for_each(LoopDisk::unplug)?;
+        disks.iter().try_for_each(LoopDisk::remount)?;
+    }
     if drill.errors_allowed() {
-        for disk in disks {
-            disk.unplug()?;
-            disk.remount()?;
-        }
         let began = Instant::now();
         cluster.start_all()?;
         cluster.wait_until_healthy().await?;

@@ -36,6 +36,9 @@ pub struct Drill {
     /// File system of the disks that it makes: ext4, xfs or btrfs
     #[arg(long, default_value = "ext4")]
     pub file_system: FileSystem,
+    /// Give each chunkserver a model of a hard disk (needs root); `all` runs the drills that allow this
+    #[arg(long)]
+    pub hard_disks: bool,
     /// File in which to update the table of results: NAME.csv, or Markdown
     #[arg(long)]
     pub table: Option<PathBuf>,

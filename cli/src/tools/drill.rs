@@ -6,7 +6,7 @@ use crate::support::find_cluster::find;
 use crate::support::output::{eprint_line, local_time, now_ns, print_line};
 use crate::support::paths::parse_path;
 use anyhow::{Context, bail, ensure};
-use ops::drill::{DRILLS, Drill, Outcome, WatchDrill};
+use ops::drill::{DRILLS, DiskOptions, Drill, Outcome, WatchDrill};
 use std::time::Duration;
 
 /// Maximum duration of `cairn drill watch`, which records every write in memory and reads it back at the end.
@@ -23,9 +23,10 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
         !is_watch || args.repeats == 1 && args.dir.is_none() && args.table.is_none(),
         "`cairn drill watch` takes none of --repeats, --dir and --table; --path names a directory in the cluster"
     );
+    let fits_disks = |drill: &&Drill| !args.hard_disks || drill.supports_hard_disks();
     let chosen: Vec<&'static Drill> = match args.name.as_str() {
         "list" => {
-            for drill in DRILLS {
+            for drill in DRILLS.iter().filter(fits_disks) {
                 let (name, what) = (drill.name, drill.description);
                 let line = if json {
                     serde_json::json!({"name": name, "what": what}).to_string()
@@ -37,9 +38,14 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
             return Ok(());
         }
         "watch" => vec![],
-        "all" => DRILLS.iter().filter(|drill| drill.is_in_default_set()).collect(),
+        "all" => DRILLS.iter().filter(|drill| drill.is_in_default_set()).filter(fits_disks).collect(),
         one => vec![Drill::named(one)?],
     };
+    ensure!(
+        !args.hard_disks || !is_watch && chosen.iter().all(fits_disks),
+        "the drill {} does not take --hard-disks; `cairn drill list --hard-disks` shows those that do",
+        args.name
+    );
     // Check the output paths before the drill, which takes minutes.
     args.report.iter().try_for_each(|path| ops::files::check_writable(path))?;
     args.table.iter().try_for_each(|path| ops::drill::check_table(path))?;
@@ -48,6 +54,7 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
     }
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let binary = std::env::current_exe()?;
+    let disks = DiskOptions { file_system: args.file_system, are_hard: args.hard_disks };
     // Run drills on the main thread, since servers live only as long as the thread that starts them.
     let runtime = runtime()?;
     let mut outcomes = vec![];
@@ -56,8 +63,7 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
     }
     for drill in chosen {
         if outcomes.iter().all(|outcome| outcome.failure().is_none()) {
-            let outcome =
-                runtime.block_on(ops::drill::run(drill, args.repeats, &dir, args.file_system, &binary))?;
+            let outcome = runtime.block_on(ops::drill::run(drill, args.repeats, &dir, disks, &binary))?;
             outcomes.push(print_outcome(outcome, json));
         }
     }

@@ -46,7 +46,7 @@ pub(super) async fn run(fault: CodedFault, setup: Setup<'_>, outcome: &mut Outco
     let mut disk = None;
     if fault == CodedFault::PowerLoss {
         spec.chunkserver_extra += &format!("capacity_bytes = {}\n", POWER_LOSS_DISK_BYTES / 8);
-        disk = Some(LoopDisk::new(&setup.home.join("disk"), POWER_LOSS_DISK_BYTES, setup.disks)?);
+        disk = Some(LoopDisk::new(&setup.home.join("disk"), POWER_LOSS_DISK_BYTES, setup.disks.file_system)?);
     }
     let mut cluster = Cluster::open(&setup.home.join("cluster"), &spec, setup.binary)?;
     if let Some(disk) = &disk {

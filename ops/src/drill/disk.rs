@@ -1,6 +1,8 @@
 //! A file system in a file on a loop device, which can fail, hang or be removed. The file may be a
 //! `HardDisk`.
 
+pub(super) mod servers;
+
 use crate::cluster::Cluster;
 use crate::hard_disk::HardDisk;
 use crate::net::run_tool;
@@ -166,6 +168,8 @@ impl LoopDisk {
                 std::fs::remove_file(entry.path())?;
             }
             std::fs::remove_dir(&from)?;
+            // The originals were durable, so the copies must survive a loss of power, too.
+            rustix::fs::syncfs(std::fs::File::open(&to)?)?;
         }
         std::os::unix::fs::symlink(&to, &from).with_context(|| format!("link {}", from.display()))
     }

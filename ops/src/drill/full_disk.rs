@@ -92,7 +92,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
 }
 
 async fn run_round(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
-    let disk = LoopDisk::new(home, DISK_BYTES, setup.disks)?;
+    let disk = LoopDisk::new(home, DISK_BYTES, setup.disks.file_system)?;
     let others = disk.path().join("others");
     rustix::fs::fallocate(std::fs::File::create(&others)?, FallocateFlags::empty(), 0, FOREIGN_FILE_BYTES)?;
     let (mut cluster, client) = setup.start(&disk.path().join("cluster"), &Spec::small(3, 3)).await?;

@@ -52,7 +52,7 @@ fn path(directory: usize, file: usize, renames: u32) -> Vec<u8> {
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     std::fs::create_dir_all(setup.home)?;
     // The disk is dropped after the cluster, whose servers use it.
-    let disk = LoopDisk::new(&setup.home.join("disk"), POWER_LOSS_DISK_BYTES, setup.disks)?;
+    let disk = LoopDisk::new(&setup.home.join("disk"), POWER_LOSS_DISK_BYTES, setup.disks.file_system)?;
     let spec = Spec::small(3, 1);
     let mut cluster = Cluster::open(&setup.home.join("cluster"), &spec, setup.binary)?;
     spec.names().iter().try_for_each(|name| disk.move_data_here(&cluster, name))?;
