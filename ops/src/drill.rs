@@ -139,6 +139,11 @@ pub const DRILLS: &[Drill] = &[
     drill("leader-disk-hang", DrillKind::LeaderHang, "the leading master's disk completes no write for 6 s"),
     drill("disk-slow", DrillKind::SlowDisk, "a chunkserver's disk does 20 writes a second, for 10 s"),
     drill("disk-pulled", DrillKind::DiskPulled, "a chunkserver's disk answers every request with an error"),
+    drill(
+        "busy-disks",
+        DrillKind::BusyDisks,
+        "128 reads wait for each hard disk, beside synced writes, the scrub and a repair; then one hangs",
+    ),
     drill("store-lost", DrillKind::StoreLost, "a chunkserver is killed and never comes back"),
     drill(
         "coded-server-kill",
@@ -241,7 +246,10 @@ impl Drill {
     /// Whether the drill follows `DiskOptions::are_hard`.
     pub fn supports_hard_disks(&self) -> bool {
         use DrillKind::*;
-        matches!(self.kind, RollingRestart | Drain | StoreLost | KillAll | PowerLoss | DiskHang | DiskPulled)
+        matches!(
+            self.kind,
+            RollingRestart | Drain | StoreLost | KillAll | PowerLoss | DiskHang | DiskPulled | BusyDisks
+        )
     }
 
     fn puts(&self) -> PutPattern {
@@ -335,6 +343,7 @@ pub fn run<'a>(
             let done = match drill.kind {
                 DrillKind::FullDisk => full_disk::run(setup, &mut outcome).await,
                 DrillKind::Coded(fault) => coded::run(fault, setup, &mut outcome).await,
+                DrillKind::BusyDisks => disk_faults::busy::run(setup, &mut outcome).await,
                 DrillKind::AgedCluster => aged::run(setup, &mut outcome).await,
                 DrillKind::ServerAway => away::run(setup, &mut outcome).await,
                 DrillKind::Snapshots => snapshots::run(setup, &mut outcome).await,

@@ -3,6 +3,8 @@
 //! another drill, the disk of the leading master hangs, and the disks of the other two masters must be
 //! enough.
 
+pub(super) mod busy;
+
 use super::disk::LoopDisk;
 use super::faults::{SLOW_DETECTION_TIME, wait_until_repaired};
 use super::load::Load;

@@ -36,6 +36,7 @@ pub(super) enum DrillKind {
     DiskHang,
     LeaderHang,
     SlowDisk,
+    BusyDisks,
     ClientKill,
     StoreLost,
     FullDisk,
