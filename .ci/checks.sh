@@ -99,7 +99,7 @@ advisories() {
 typed_python() {
     local bin=$tools/python/bin
     local folder folders=(ops/suites/{backups,kernels,upgrade,mount/{crash_order,databases,locked_files,refusals,restarts,safeguards}})
-    local peers=(bench/peers/{mirror,objects,trees,shared_tree}.py)
+    local peers=(bench/peers/{hard_disks,mirror,objects,trees,shared_tree}.py)
     [ -x "$bin/pip" ] || python3 -m venv "$tools/python"
     "$bin/pip" install -q ruff==0.17.8 mypy==2.5.0
     "$bin/ruff" check "${folders[@]}" "${peers[@]}" .ci ops/{harness,kubernetes,suites/{mount/run.py,s3,sharing}} client/python
