@@ -161,8 +161,7 @@ impl Bench {
         Ok(all.iter().filter(|config| config.members.contains(&store)).count() as u64)
     }
 
-    /// Measures the rate at which a store receives the first half of its chunks, and all of them. The rates
-    /// differ because rebalancing waits seconds for usage reports before its last moves.
+    /// Measures the rate at which a store receives the first half of its chunks, and all of them.
     async fn megabytes_per_s(&self, store: StoreId) -> anyhow::Result<[f64; 2]> {
         let began = Instant::now();
         let growth = watch_counter(async || self.chunks_on(store).await).await?;

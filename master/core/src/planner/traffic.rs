@@ -1,6 +1,7 @@
 //! The bytes that are on their way between stores. Stores report their use seconds late, and many moves end
 //! within that time. A planner that went by the reports alone would fill a store beyond its share, and then
-//! move chunks back.
+//! move chunks back. One that added all recent moves to the reports would count most of them twice, and pause
+//! long before the stores are even. So each change of a report is set off against the moves.
 
 use crate::{Chunk, CodingJob, JobPlan, Metadata, RepairAttempt};
 use common::{ChunkHandle, Epoch, Mutant, Span, StoreId, Time};
@@ -23,41 +24,95 @@ pub(super) type Transfer = Vec<(StoreId, ByteFlow)>;
 /// The chunk and epoch of a transfer, and the number of the attempt, which is 0 for a job.
 type TransferKey = (ChunkHandle, Epoch, u64);
 
+/// The part of a store's transfers that its reports have not shown yet. This is an estimate, since the writes
+/// and deletions of clients change the reports, too.
+#[derive(Clone, Copy, Debug)]
+struct Unreported {
+    /// The used bytes in the last report that was set off.
+    used: u64,
+    flow: ByteFlow,
+}
+
+impl Unreported {
+    /// Sets a report off. No more than the `recent` transfers remain, since some never show: an attempt may
+    /// fail, or build on an old copy.
+    fn on_report(&mut self, used: u64, recent: ByteFlow) {
+        let grown = used.saturating_sub(self.used);
+        let shrunk = self.used.saturating_sub(used);
+        self.flow.incoming = self.flow.incoming.saturating_sub(grown).min(recent.incoming);
+        self.flow.outgoing = self.flow.outgoing.saturating_sub(shrunk).min(recent.outgoing);
+        self.used = used;
+    }
+}
+
 /// The attempts and jobs that are in progress, or have just ended.
 #[derive(Clone, Debug, Default)]
 pub struct Traffic {
     running: BTreeMap<TransferKey, Transfer>,
     /// Summed flows of recently finished transfers, in buckets by the time at which the first one finished.
     ended: VecDeque<(Time, BTreeMap<StoreId, ByteFlow>)>,
+    /// Has an entry for each store in `running` and `ended`.
+    unreported: BTreeMap<StoreId, Unreported>,
 }
 
 impl Traffic {
     /// The transfers in progress in a state, without the history of finished ones.
     pub fn of(state: &Metadata) -> Traffic {
-        let attempts = state.repairs().map(|(handle, repair)| of_attempt(state, handle, repair));
-        let jobs = state.jobs.iter().filter_map(|(handle, job)| of_job(state, *handle, job));
-        Traffic { running: attempts.chain(jobs).collect(), ended: VecDeque::new() }
+        let mut traffic = Traffic::default();
+        for (key, transfer) in transfers(state) {
+            traffic.record(state, key, transfer);
+        }
+        traffic
+    }
+
+    /// Records a transfer in progress, and returns whether it is new.
+    fn record(&mut self, state: &Metadata, key: TransferKey, transfer: Transfer) -> bool {
+        if !self.running.contains_key(&key) {
+            for &(store, flow) in &transfer {
+                let first = || Unreported { used: reported_use(state, store), flow: ByteFlow::default() };
+                let sum = &mut self.unreported.entry(store).or_insert_with(first).flow;
+                sum.incoming += flow.incoming;
+                sum.outgoing += flow.outgoing;
+            }
+        }
+        self.running.insert(key, transfer).is_none()
     }
 
     /// Records the transfer that has just begun for a chunk, and returns it. `None` if there is no new one.
     pub(super) fn observe_chunk(&mut self, state: &Metadata, handle: ChunkHandle) -> Option<Transfer> {
         let attempt = state.repair(handle).map(|repair| of_attempt(state, handle, repair));
         let (key, transfer) = attempt.or_else(|| of_job(state, handle, state.jobs.get(&handle)?))?;
-        self.running.insert(key, transfer.clone()).is_none().then_some(transfer)
+        self.record(state, key, transfer.clone()).then_some(transfer)
     }
 
-    /// Records the transfers that have begun or finished since the last call.
+    /// Records the transfers that have begun or finished since the last call, and the stores' reports.
     pub fn observe(&mut self, now: Time, state: &Metadata) {
-        let before = std::mem::replace(&mut self.running, Traffic::of(state).running);
+        let current = transfers(state);
         self.ended.retain(|(at, _)| now < *at + BUCKET_SPAN + REPORT_DELAY && !Mutant::TrafficForgotten.on());
-        for (_, transfer) in before.into_iter().filter(|(key, _)| !self.running.contains_key(key)) {
+        for (_, transfer) in self.running.extract_if(.., |key, _| !current.contains_key(key)) {
             if self.ended.back().is_none_or(|(at, _)| now >= *at + BUCKET_SPAN) {
                 self.ended.push_back((now, BTreeMap::new()));
             }
             add_flows(&mut self.ended.back_mut().expect("it was just added").1, transfer);
         }
+
+        // The reports come first, since they are older than the transfers that have just begun.
+        let recent = self.by_store();
+        self.unreported.retain(|store, _| recent.contains_key(store));
+        for (store, unreported) in &mut self.unreported {
+            unreported.on_report(reported_use(state, *store), recent[store]);
+        }
+        for (key, transfer) in current {
+            self.record(state, key, transfer);
+        }
     }
 
+    /// The bytes that the last report of a store probably lacks.
+    pub(super) fn unreported(&self, store: StoreId) -> ByteFlow {
+        self.unreported.get(&store).map(|unreported| unreported.flow).unwrap_or_default()
+    }
+
+    /// The most that the last report of each store can lack.
     pub(super) fn by_store(&self) -> BTreeMap<StoreId, ByteFlow> {
         let mut sums = BTreeMap::new();
         add_flows(&mut sums, self.running.values().flatten().copied());
@@ -67,6 +122,16 @@ impl Traffic {
         );
         sums
     }
+}
+
+fn reported_use(state: &Metadata, store: StoreId) -> u64 {
+    state.store(store).map_or(0, |record| record.register.used)
+}
+
+fn transfers(state: &Metadata) -> BTreeMap<TransferKey, Transfer> {
+    let attempts = state.repairs().map(|(handle, repair)| of_attempt(state, handle, repair));
+    let jobs = state.jobs.iter().filter_map(|(handle, job)| of_job(state, *handle, job));
+    attempts.chain(jobs).collect()
 }
 
 pub(super) fn bytes_per_store(state: &Metadata, handle: ChunkHandle, chunk: &Chunk) -> u64 {

@@ -80,11 +80,13 @@ pub struct Store {
     pub(super) rebuilds: usize,
     pub(super) decodes: usize,
     capacity: u64,
-    /// Used bytes as last reported, and their lower and upper bounds given the transfers that the report may
-    /// lack.
+    /// Used bytes as last reported, and their upper bound given the transfers that the report may lack. These
+    /// decide whether data fits.
     used: u64,
-    used_min: u64,
     used_max: u64,
+    /// The expected use after the outgoing transfers, and after the incoming ones. These compare stores.
+    used_as_source: u64,
+    used_as_target: u64,
 }
 
 /// A store that the masters have forgotten.
@@ -106,8 +108,9 @@ static FORGOTTEN_STORE: Store = Store {
     decodes: 0,
     capacity: 0,
     used: 0,
-    used_min: 0,
     used_max: 0,
+    used_as_source: 0,
+    used_as_target: 0,
 };
 
 impl Store {
@@ -115,14 +118,14 @@ impl Store {
         ((bytes as f64 * FULL_PPM as f64 / self.capacity.max(1) as f64) as u64).min(2 * FULL_PPM)
     }
 
-    /// A lower bound on the utilization after removing these bytes, in millionths.
+    /// The expected utilization after removing these bytes, in millionths.
     pub(super) fn ppm_without(&self, bytes: u64) -> u64 {
-        self.to_ppm(self.used_min.saturating_sub(bytes))
+        self.to_ppm(self.used_as_source.saturating_sub(bytes))
     }
 
-    /// An upper bound on the utilization after adding these bytes, in millionths.
+    /// The expected utilization after adding these bytes, in millionths.
     pub(super) fn ppm_with(&self, bytes: u64) -> u64 {
-        self.to_ppm(self.used_max.saturating_add(bytes))
+        self.to_ppm(self.used_as_target.saturating_add(bytes))
     }
 
     pub(super) fn fit(&self, bytes: u64, fill: FillLimit) -> Fit {
@@ -219,6 +222,7 @@ impl StoreView {
             });
             let (flow, is_up) = (flows.get(&id).copied().unwrap_or_default(), record.session().is_some());
             let is_lost = state.is_declared_lost(id);
+            let unreported = traffic.unreported(id);
             let store = Store {
                 server: record.server,
                 rack: rack as u32,
@@ -234,7 +238,8 @@ impl StoreView {
                 recent_chunks: record.recent_chunks(state.clock_ns),
                 capacity: record.register.capacity,
                 used,
-                used_min: used.saturating_sub(flow.outgoing),
+                used_as_source: used.saturating_sub(unreported.outgoing),
+                used_as_target: used.saturating_add(unreported.incoming),
                 used_max: used.saturating_add(flow.incoming),
                 ..FORGOTTEN_STORE
             };
@@ -270,7 +275,8 @@ impl StoreView {
         let Some(transfer) = traffic.observe_chunk(state, handle) else { return };
         for (id, flow) in transfer {
             self.change(id, |store| {
-                store.used_min = store.used_min.saturating_sub(flow.outgoing);
+                store.used_as_source = store.used_as_source.saturating_sub(flow.outgoing);
+                store.used_as_target = store.used_as_target.saturating_add(flow.incoming);
                 store.used_max = store.used_max.saturating_add(flow.incoming);
                 store.recent_chunks =
                     state.store(id).map_or(0, |record| record.recent_chunks(state.clock_ns));

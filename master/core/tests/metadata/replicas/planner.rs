@@ -1,5 +1,6 @@
 //! The planner's steps, and the entry that swaps one replica for another.
 
+mod balance;
 mod old_copies;
 mod wishes;
 
