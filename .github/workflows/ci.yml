@@ -24,7 +24,7 @@ jobs:
           - drills simulator
           - soak
           - upgrade objects mounts
-          - kernels power-cuts nfs
+          - kernels power-cuts nfs hard-disks
           - kubernetes
     container:
       image: rust:1.95-bookworm

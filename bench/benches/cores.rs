@@ -133,7 +133,7 @@ impl SingleStore {
         let mut read = |file, offset, len| {
             let mut out = vec![0; len as usize];
             if file == chunkserver_core::io::FileRef::Checkpoint(1) && offset == 0 {
-                out[..first.len()].copy_from_slice(&first);
+                out.iter_mut().zip(&first[..]).for_each(|(to, from)| *to = *from);
             }
             Ok(out.into())
         };
@@ -175,6 +175,10 @@ impl SingleStore {
                                 Bytes::new()
                             }
                             DiskKind::Sync | DiskKind::Release => Bytes::new(),
+                            DiskKind::ReadCached { .. }
+                            | DiskKind::ReadDirect { .. }
+                            | DiskKind::Prefetch { .. }
+                            | DiskKind::Probe { .. } => unreachable!("the disk counts as fast"),
                         };
                         todo.push_back(Input::Disk(DiskDone { token: op.token, result: Ok(result) }));
                     }

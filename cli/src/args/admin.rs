@@ -69,7 +69,7 @@ pub enum Admin {
     /// (its data moves to other servers), `down` (it does not answer the masters) or `gone` (declared lost).
     ///
     /// The scrub compares all data of a store with its checksums, again and again. `scrub` estimates how much
-    /// of the present pass is done; a restart begins it anew. `scrubbed` is when the last pass ended, or when
+    /// of the present pass is done; it goes on after a restart. `scrubbed` is when the last pass ended, or when
     /// the store was new. They are `?` for a store that is down or has not reported yet, which takes 5 s.
     ///
     /// JSON, one object per store: `store`, `server`, `rack`, `label`, `addr`, `up`, `doubted` (suspected,
