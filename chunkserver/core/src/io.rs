@@ -421,7 +421,7 @@ pub struct DiskDone {
     pub result: Result<Bytes, String>,
 }
 
-/// The kind of a disk. A wrong guess costs only speed.
+/// The kind of a disk. A wrong guess costs speed, and under load perhaps a lease, but no data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DiskProfile {
     #[default]

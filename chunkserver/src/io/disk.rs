@@ -199,6 +199,7 @@ impl Disk {
         }
     }
 
+    #[expect(clippy::redundant_allocation, reason = "the ring takes an `Rc`, and other threads the `Arc`")]
     async fn read(&self, file: &Rc<Arc<File>>, offset: u64, len: usize) -> io::Result<Bytes> {
         let mut buf = AlignedBuf::new(len);
         let mut got = 0;
@@ -305,7 +306,12 @@ fn probe(file: &File, offset: u64) -> io::Result<ProbeTimes> {
 /// Opens a file for reads through the page cache, without read-ahead by the kernel. Only the node knows which
 /// blocks a stream needs next.
 pub fn open_cached(path: &Path) -> io::Result<File> {
-    let file = OpenOptions::new().read(true).open(path)?;
+    // Otherwise `mmap` updates the access time, and can wait for the journal while it locks the address space of
+    // all stores. Only the owner of a file may set the flag.
+    let file = match OpenOptions::new().read(true).custom_flags(libc::O_NOATIME).open(path) {
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => File::open(path)?,
+        opened => opened?,
+    };
     rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random)?;
     Ok(file)
 }
@@ -361,6 +367,17 @@ mod tests {
         let read = runtime.block_on(read);
         std::fs::remove_dir_all(&dir).unwrap();
         assert!(read == [7; BLOCK_BYTES][..]);
+    }
+
+    /// Proves nothing on a file system that is mounted with `noatime`.
+    #[test]
+    fn a_look_into_the_page_cache_writes_no_inode() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), [7; BLOCK_BYTES]).unwrap();
+        file.as_file().set_times(std::fs::FileTimes::new().set_accessed(std::time::UNIX_EPOCH)).unwrap();
+        let cached = open_cached(file.path()).unwrap();
+        page_cache::contains(&cached, 0, BLOCK_BYTES as u32);
+        assert_eq!(cached.metadata().unwrap().accessed().unwrap(), std::time::UNIX_EPOCH);
     }
 
     #[test]

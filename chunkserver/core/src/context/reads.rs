@@ -72,6 +72,21 @@ impl Context {
         self.reads.insert(job, (request.handle(), ReadFor::Locate(Box::new(request))));
     }
 
+    /// Refuses the reads of clients and of strips that wait for the disk. Their jobs go on like prefetches, and so
+    /// keep their blocks.
+    pub fn refuse_reads(&mut self, code: Code) {
+        let mut refused = vec![];
+        for (handle, reader) in self.reads.values_mut() {
+            if matches!(reader, ReadFor::Client { .. } | ReadFor::Gather { .. }) {
+                let unawaited = ReadFor::Prefetch(reader.class());
+                refused.push((*handle, std::mem::replace(reader, unawaited)));
+            }
+        }
+        for (handle, reader) in refused {
+            self.deliver_read(handle, reader, Err(code));
+        }
+    }
+
     /// The disk has completed a read.
     pub fn on_read(&mut self, job: u64, result: ReadResult) {
         let (handle, reader) = self.reads.remove(&job).expect("a read is done once");

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 impl Node {
     pub(super) fn self_fence(&mut self) {
         self.is_self_fenced = true;
+        self.cx.refuse_reads(Code::NotInSession);
         let unwritten = self.cx.staged.abort_unwritten();
         self.cx.break_chains(unwritten);
         let awaited = self.chunks.iter().filter(|chunk| chunk.has_waiters()).map(|chunk| chunk.handle());

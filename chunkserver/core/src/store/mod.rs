@@ -615,6 +615,14 @@ impl Store {
         waiters.push(job);
         if waiters.len() == 1 {
             self.submit_read(key.0, page_read(key, class), ReadPurpose::Page(key), out);
+        } else if self.queue.is_seeking() {
+            for (token, (_, op)) in &self.ops {
+                if let PendingOp::Read(read, ReadPurpose::Page(page)) = op
+                    && *page == key
+                {
+                    self.queue.share(*token, read.class, class);
+                }
+            }
         }
     }
 

@@ -36,6 +36,8 @@ pub enum Class {
     Read(ConnId),
     /// Perhaps a client, whose connection is unknown: a read of a strip or of a checksum page.
     SharedRead,
+    /// A prefetch or checksum page for which several classes wait.
+    Awaited,
     Copy,
     Scrub,
     Upkeep,
@@ -88,8 +90,9 @@ pub(crate) struct DiskQueue {
     running: BTreeMap<Token, Running>,
     /// When a seeking disk last completed one of these.
     progress_at: Time,
-    /// Reads that are being tried as `ReadCached`, under the same token.
-    cache_tries: BTreeMap<Token, (DiskOp, Class)>,
+    /// Reads that are being tried as `ReadCached`, under the same token, and since when. Their end is no
+    /// progress, but they can hang.
+    cache_tries: BTreeMap<Token, (DiskOp, Class, Time)>,
     prefetches: BTreeMap<Token, Prefetch>,
     prober: Prober,
     probe: Option<Token>,
@@ -116,7 +119,9 @@ impl DiskQueue {
     /// Since when the disk owes a result. A fast disk owes each one, and a seeking disk only the next.
     pub fn stalled_since(&self) -> Option<Time> {
         let oldest = self.oldest_start()?;
-        Some(if self.is_seeking() { oldest.max(self.progress_at) } else { oldest })
+        let progress =
+            if self.is_seeking() { Some(self.progress_at) } else { self.prober.drained_at(oldest) };
+        Some(progress.map_or(oldest, |at| oldest.max(at)))
     }
 
     /// When waiting operations can go on although none has ended.
@@ -125,7 +130,11 @@ impl DiskQueue {
     }
 
     fn oldest_start(&self) -> Option<Time> {
-        self.running.values().map(|op| op.since).min()
+        self.running
+            .values()
+            .map(|op| op.since)
+            .chain(self.cache_tries.values().map(|(.., since)| *since))
+            .min()
     }
 
     /// Adds an operation. Those for a seeking disk wait for `dispatch`, so that neighbours leave together.
@@ -142,7 +151,7 @@ impl DiskQueue {
             DiskKind::Read { offset, len } if is_held => {
                 let kind = DiskKind::ReadCached { offset, len };
                 out.push(Output::Disk(DiskOp { token: op.token, file: op.file, kind }));
-                self.cache_tries.insert(op.token, (op, class));
+                self.cache_tries.insert(op.token, (op, class, self.now));
             }
             DiskKind::Prefetch { offset, len } => {
                 let range = offset..offset + u64::from(len);
@@ -203,7 +212,7 @@ impl DiskQueue {
 
     /// Takes a result. Returns false if the operation goes on, because its data was not in the page cache.
     pub(super) fn on_done(&mut self, done: &DiskDone, out: &mut Outbox) -> bool {
-        if let Some((read, class)) = self.cache_tries.remove(&done.token) {
+        if let Some((read, class, _)) = self.cache_tries.remove(&done.token) {
             let is_hit = done.result.as_ref().is_ok_and(|data| !data.is_empty());
             if !is_hit {
                 self.on_cache_miss(read, class);
@@ -230,10 +239,24 @@ impl DiskQueue {
 
     fn on_cache_miss(&mut self, read: DiskOp, class: Class) {
         // A read that followed later prefetches, too, could wait for ever.
-        let mut earlier = self.prefetches.range_mut(..read.token).map(|(_, prefetch)| prefetch);
-        match earlier.find(|prefetch| prefetch.serves(&read, class)) {
-            Some(prefetch) => prefetch.followers.push((read, class)),
+        let mut earlier = self.prefetches.range_mut(..read.token);
+        match earlier.find(|(_, prefetch)| prefetch.serves(&read, class)) {
+            Some((token, prefetch)) => {
+                prefetch.followers.push((read, class));
+                let (token, owner) = (*token, prefetch.class);
+                self.share(token, owner, class);
+            }
             None => self.waiting.push(read, class),
+        }
+    }
+
+    /// `waiter` needs an operation of `owner`, too, and must not wait behind the others of that class.
+    pub(super) fn share(&mut self, token: Token, owner: Class, waiter: Class) {
+        if waiter != owner
+            && !waiter.is_background()
+            && let Some(op) = self.waiting.remove(owner, token)
+        {
+            self.waiting.push(op, Class::Awaited);
         }
     }
 

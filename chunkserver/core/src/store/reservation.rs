@@ -117,7 +117,7 @@ impl Store {
 
     /// Ends the reservations of idle chunks, and all of them when space is short.
     pub(super) fn end_reservations(&mut self, now: Time) {
-        let is_short = self.unreserved_bytes() < RUN_BYTES;
+        let is_short = self.remaining_space().0 < RUN_BYTES;
         if self.growing.chunks.is_empty() || now < self.growing.next_check && !is_short {
             return;
         }
@@ -162,6 +162,15 @@ mod tests {
         assert_eq!(store.used_bytes(), 32 << 20);
         store.end_reservations(Time(0) + IDLE_CHECK);
         assert_eq!(store.used_bytes(), 18 << 20);
+    }
+
+    #[test]
+    fn reservations_end_when_only_holes_are_left() {
+        let (mut store, _) = two_streams();
+        let rest: Vec<Blocks> = std::iter::from_fn(|| store.alloc.take(32, false)).collect();
+        rest.into_iter().step_by(2).for_each(|blocks| store.alloc.free(blocks));
+        store.end_reservations(Time(0));
+        assert_eq!(store.allocate(PIECE_BYTES_MAX as u32, SpaceClass::Normal).err(), None);
     }
 
     #[test]

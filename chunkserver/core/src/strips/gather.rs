@@ -12,7 +12,7 @@ use crate::context::{Context, ReadFor, Timer};
 use crate::store::read::parts_of;
 use crate::store::state::ChunkState;
 use bytes::Bytes;
-use common::limits::BLOCK_BYTES;
+use common::limits::{BLOCK_BYTES, DISK_HUNG_MS};
 use common::wire::Piece;
 use common::wire::chunk_chunk::{LogPoint, Peer};
 use common::wire::strips::{Label, StripMessage};
@@ -153,6 +153,22 @@ impl Gather {
             || self.parts.row.len() + in_time().count() >= self.range.code.data()
     }
 
+    /// Extends the time while a local read waits for a busy disk. It would stay in the queue anyway, and a retry
+    /// would wait behind it.
+    fn extend_for_busy_disk(&mut self, cx: &Context) {
+        let queue = &cx.store.queue;
+        let is_hung = queue.stalled_since().is_some_and(|at| cx.now.since(at) > Span::from_ms(DISK_HUNG_MS));
+        if cx.now < self.deadline || !queue.is_seeking() || is_hung || cx.store.failure().is_some() {
+            return;
+        }
+        let local: Vec<usize> =
+            self.in_flight.keys().copied().filter(|at| self.store_of(*at, cx.id) == cx.id).collect();
+        for position in local {
+            self.deadline = cx.now + GATHER_TIMEOUT;
+            self.in_flight.insert(position, self.deadline);
+        }
+    }
+
     /// Whether a shorter range may avoid damaged blocks.
     fn may_be_halved(&self) -> bool {
         self.damaged_strips > 0
@@ -256,7 +272,9 @@ impl Gathers {
     /// Requests as many more strips as are needed now, or completes the gather.
     fn advance(&mut self, number: u64, chunks: &Chunks, cx: &mut Context) {
         let Some(mut gather) = self.pending.remove(&number) else { return };
+        gather.extend_for_busy_disk(cx);
         while !gather.is_complete()
+            && cx.now < gather.deadline
             && !gather.expects_enough(cx.now)
             && let Some(position) = gather.untried_strips.pop_front()
         {

@@ -32,6 +32,21 @@ fn large_writes_that_have_arrived_share_a_commit() {
 }
 
 #[test]
+fn a_store_that_leaves_refuses_the_reads_that_wait_for_its_disk() {
+    let mut one = seeking();
+    one.read(1, 0, 4096).unwrap();
+    let msg = ClientChunk::Read { handle: ChunkHandle(1), offset: 8192, len: 4096, stale: false };
+    one.step(Input::Client { conn: 1, request: 0, epoch: Epoch(0), snapshot: 0, msg, data: Bytes::new() });
+    assert!(one.replies.is_empty());
+
+    one.step(Input::EndSession);
+    one.step(Input::SelfFenced);
+    assert!(matches!(one.replies[..], [(_, ClientChunkReply::Refused(_), _)]));
+    one.settle();
+    assert_eq!(one.replies.len(), 1);
+}
+
+#[test]
 fn local_clients_are_sent_to_the_queue() {
     let mut one = seeking();
     let msg = ClientChunk::Locate { handle: ChunkHandle(1), offset: 0, len: 4096 };

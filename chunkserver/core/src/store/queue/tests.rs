@@ -193,6 +193,56 @@ fn a_read_waits_for_its_prefetch_and_both_keep_their_blocks() {
     assert!(rig.store.alloc.allocate_at(second));
 }
 
+#[test]
+fn a_busy_disk_that_is_taken_for_fast_does_not_stall() {
+    let mut rig = Rig::new();
+    rig.store.queue.assume(DiskProfile::Fast);
+    rig.store.queue.begin_probes();
+    for _ in 0..128 {
+        rig.read(Class::Read(1));
+    }
+    rig.end_step();
+    for _ in 0..127 {
+        rig.complete(0);
+        let stalled = rig.now.since(rig.store.queue.stalled_since().unwrap());
+        assert!(stalled < Span::from_ms(common::limits::SELF_FENCE_MS));
+    }
+}
+
+/// Whether a read for replication ends within 40 operations.
+fn is_read_soon(mut rig: Rig, at: Blocks) -> bool {
+    rig.end_step();
+    let job = rig.store.read(vec![Part::Extent(extent(at), None)], Class::Replication, &mut rig.out);
+    rig.end_step();
+    (0..40)
+        .flat_map(|_| rig.complete(0))
+        .any(|event| matches!(event, StoreEvent::Read(ended, _) if ended == job))
+}
+
+#[test]
+fn no_class_waits_behind_a_connection_for_its_prefetch() {
+    let mut rig = Rig::with_reads(128);
+    let at = rig.allocate(PIECE);
+    rig.store.prefetch(&[extent(at)], Class::Read(1), &mut rig.out).unwrap();
+    assert!(is_read_soon(rig, at));
+}
+
+#[test]
+fn no_class_waits_behind_a_connection_for_its_checksums() {
+    let mut rig = Rig::with_reads(128);
+    let at = Blocks { segment: 1, block: 100, count: 1 };
+    rig.store.read(vec![Part::Extent(extent(at), None)], Class::Read(1), &mut rig.out);
+    assert!(is_read_soon(rig, at));
+}
+
+#[test]
+fn a_read_that_hangs_in_the_page_cache_stalls_the_disk() {
+    let mut rig = Rig::new();
+    rig.read(Class::Read(1));
+    rig.store.queue.set_time(Time(0) + Span::from_ms(5000));
+    assert_eq!(rig.store.queue.stalled_since(), Some(Time(0)));
+}
+
 #[cfg(debug_assertions)]
 mod mutants {
     use super::*;

@@ -31,7 +31,7 @@ pub(super) struct Turns {
 fn share_of(class: Class) -> usize {
     match class {
         Class::Commit | Class::Write(_) | Class::Replication => 0,
-        Class::Read(_) | Class::SharedRead => 1,
+        Class::Read(_) | Class::SharedRead | Class::Awaited => 1,
         Class::Copy | Class::Scrub | Class::Upkeep => 2,
     }
 }
@@ -51,6 +51,12 @@ impl Turns {
             self.shares[share_of(class)].classes.push_back(class);
         }
         ops.push_back(op);
+    }
+
+    pub fn remove(&mut self, class: Class, token: Token) -> Option<DiskOp> {
+        let ops = self.waiting.get_mut(&class)?;
+        let index = ops.iter().position(|op| op.token == token)?;
+        if ops.len() > 1 { ops.remove(index) } else { self.take_class(class).pop_front() }
     }
 
     /// Removes all operations of a class.
