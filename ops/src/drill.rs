@@ -466,7 +466,9 @@ async fn run_round(
     let mut down = vec![];
     match (drill.kind, disks.first()) {
         (DrillKind::AddServer, _) => outcome.notes.push(grow::run(cluster, spec, &client, round).await?),
-        (DrillKind::DiskHang, Some(disk)) => disk_faults::hang_disk(cluster, disk, &client).await?,
+        (DrillKind::DiskHang, Some(disk)) => {
+            outcome.notes.push(disk_faults::hang_disk(cluster, disk, &client).await?)
+        }
         (DrillKind::LeaderHang, _) => {
             let leader = leader(&client).await?;
             let its = disks.iter().find(|disk| disk.has_data_of(&leader));

@@ -38,11 +38,24 @@ async fn wait_until_unsuspected(cluster: &Cluster, client: &Client) -> anyhow::R
     Ok(())
 }
 
-pub(super) async fn hang_disk(cluster: &Cluster, disk: &LoopDisk, client: &Client) -> anyhow::Result<()> {
+/// Hangs the disk, and says when its store went out of service.
+pub(super) async fn hang_disk(cluster: &Cluster, disk: &LoopDisk, client: &Client) -> anyhow::Result<String> {
     wait_until_unsuspected(cluster, client).await?;
+    let store = store_of(cluster, VICTIM)?;
     let _frozen = disk.freeze()?;
-    tokio::time::sleep(HANG_DURATION).await;
-    Ok(())
+    let began = Instant::now();
+    let mut left_after = None;
+    while began.elapsed() < HANG_DURATION {
+        if left_after.is_none() && !client.stores().await?.iter().any(|s| s.store == store && s.up) {
+            left_after = Some(began.elapsed());
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    // A store that gets no write does not notice that its disk hangs.
+    Ok(match left_after {
+        Some(time) => format!("out of service after {} ms", time.as_millis()),
+        None => format!("{store} stayed in service"),
+    })
 }
 
 /// Freezes the leader's disk. Another master must take over long before the election timeout, and lead while

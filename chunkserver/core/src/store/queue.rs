@@ -243,7 +243,8 @@ impl DiskQueue {
         match earlier.find(|(_, prefetch)| prefetch.serves(&read, class)) {
             Some((token, prefetch)) => {
                 prefetch.followers.push((read, class));
-                let (token, owner) = (*token, prefetch.class);
+                let token = *token;
+                let owner = prefetch.class;
                 self.share(token, owner, class);
             }
             None => self.waiting.push(read, class),
