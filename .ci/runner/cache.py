@@ -15,9 +15,13 @@ BUILDS = ["debug", "check/debug", "csi/debug", "python/build/debug"]
 WORKSPACES = [Path("."), Path("client/python")]
 
 
-def own_packages() -> set[str]:
+def locked_packages() -> list[dict[str, str]]:
     locks = [tomllib.loads((workspace / "Cargo.lock").read_text()) for workspace in WORKSPACES]
-    return {package["name"] for lock in locks for package in lock["package"] if "source" not in package}
+    return [package for lock in locks for package in lock["package"]]
+
+
+def own_packages() -> set[str]:
+    return {package["name"] for package in locked_packages() if "source" not in package}
 
 
 def dependencies_in(build: Path) -> set[str]:
@@ -45,8 +49,9 @@ def copy_dependencies(source: Path, destination: Path) -> None:
 class Cache:
     def __init__(self, home: Path) -> None:
         key = hashlib.sha256(subprocess.check_output(["rustc", "--version"]))
-        for workspace in WORKSPACES:
-            key.update((workspace / "Cargo.lock").read_bytes())
+        # Cairn's own crates have no checksum, so their changes keep the cache.
+        for package in locked_packages():
+            key.update(package.get("checksum", "").encode())
         self._home = home
         self._builds = home / f"dependencies-{key.hexdigest()[:16]}"
 
