@@ -5,9 +5,10 @@ use common::limits::{
     SCRUB_PERIOD_S,
 };
 use common_net::config;
+use common_net::resolver::{self, FIRST_LOOKUP_TIMEOUT};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 /// A scrub period below this many seconds causes a warning, since it was probably meant in another unit.
@@ -125,8 +126,9 @@ impl Config {
             let bound = UdpSocket::bind((addr.ip(), 0));
             !addr.ip().is_loopback() && bound.is_err_and(|e| e.kind() == std::io::ErrorKind::AddrNotAvailable)
         };
+        resolver::prefetch(&self.masters);
         let is_remote = |master: &String| {
-            let addrs: Vec<SocketAddr> = master.to_socket_addrs().into_iter().flatten().collect();
+            let addrs = resolver::resolve_blocking(master, FIRST_LOOKUP_TIMEOUT).unwrap_or_default();
             !addrs.is_empty() && addrs.into_iter().all(is_elsewhere)
         };
         if self.masters.iter().any(is_remote) { Err(self.bind_error()) } else { Ok(()) }

@@ -75,7 +75,7 @@ pub use client_core::{ReadAhead, file_view, names::KernelInvalidation, names::Ke
 #[doc(hidden)]
 pub use common::wire::client_master::{ChangedFiles, ChunkInfo, HEALTH_RULES, MasterIdentity};
 #[doc(hidden)]
-pub use common_net::task;
+pub use common_net::{resolver, task};
 #[doc(hidden)]
 pub use file::open::{Gathered, KnownErrors, PersistentWrites, StateVersion, Unsaved};
 #[doc(hidden)]

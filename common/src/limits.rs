@@ -163,7 +163,7 @@ pub const CHUNK_LEASE_MS: u64 = 60_000;
 /// Interval between Raft heartbeats, in milliseconds.
 pub const RAFT_HEARTBEAT_MS: u64 = 100;
 /// If nothing comes from the leading master for this time while a request is open, the other masters are
-/// asked, too. In milliseconds.
+/// asked, too. A client that has just heard from the leader waits longer. In milliseconds.
 pub const MASTER_SILENT_MS: u64 = 3 * RAFT_HEARTBEAT_MS;
 /// Shortest election timeout, in milliseconds. A follower begins an election this long after the leader's
 /// lease (`ELECTION_MS_MAX`) has ended, so 750-900 ms after it last heard from the leader. It does not wait

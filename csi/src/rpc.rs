@@ -8,16 +8,12 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use messages::{Capabilities, Empty, PluginInfo};
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::{UnixListener, UnixStream};
 use tonic::Status;
 
 pub type Request = hyper::Request<Incoming>;
 pub type Response = hyper::Response<tonic::body::Body>;
 pub type Reply = BoxFuture<'static, Response>;
-
-/// Pause after an error of a socket, such as a lack of descriptors.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The gRPC methods of one role of the driver.
 pub trait Service: Send + Sync + 'static {
@@ -38,7 +34,7 @@ pub async fn accept<F: Future<Output: Send> + Send + 'static>(
     loop {
         match listener.accept().await {
             Ok((stream, _)) => drop(tokio::spawn(serve(stream))),
-            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+            Err(error) => common_net::accept_failures::pause_after(error).await,
         }
     }
 }

@@ -180,10 +180,10 @@ impl Prepare {
         }
         for other in &self.masters[1..] {
             let host = other.rsplit_once(':').map_or(other.as_str(), |(host, _)| host);
-            if !matches!(
-                timeout(REPLY_TIMEOUT, TcpStream::connect((host, UNINITIALIZED_PORT))).await,
-                Ok(Ok(_))
-            ) {
+            // An earlier address could lead to another pod, so wait for the name server, however slow it is.
+            let found = tokio::net::lookup_host((host, UNINITIALIZED_PORT)).await;
+            let addrs: Vec<_> = found.into_iter().flatten().collect();
+            if !matches!(timeout(REPLY_TIMEOUT, TcpStream::connect(&addrs[..])).await, Ok(Ok(_))) {
                 return Ok(false);
             }
         }

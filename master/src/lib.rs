@@ -170,7 +170,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         master.images.clone(),
         state,
     ));
-    common_net::task::spawn(tasks::handover::watch_disk_space(leader.clone(), disk_space));
+    common_net::task::spawn(tasks::handover::watch_resources(leader.clone(), disk_space));
     common_net::task::spawn(segments.clone().keep_end_recorded());
     tokio::spawn(tasks::version_upgrade::run(master.clone(), config.rules, version_limits));
     common_net::task::spawn(tasks::membership::watch(master.clone()));

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 const CONNECTIONS_MAX: usize = 4096;
 const HEADERS_MAX: usize = 256;
@@ -46,10 +46,7 @@ pub async fn serve(shared: &Arc<GatewayState>, listener: TcpListener, stop: impl
                     let task = Box::pin(run(connection, stream, stopping.subscribe()));
                     places.add(connections.spawn(task), activity);
                 }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    sleep(Duration::from_millis(200)).await;
-                }
+                Err(error) => common_net::accept_failures::pause_after(error).await,
             },
         }
     }

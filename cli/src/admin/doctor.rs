@@ -250,13 +250,15 @@ fn try_bind(addr: &str) -> io::Result<()> {
 }
 
 async fn try_connect(addr: &str) -> io::Result<()> {
-    match tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(addr)).await {
+    let addrs = client::resolver::resolve(addr).await?;
+    match tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(&addrs[..])).await {
         Ok(connected) => connected.map(drop),
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer")),
     }
 }
 
 async fn examine_network(targets: &CheckTargets, config: Config, report: &mut dyn FnMut(Finding)) {
+    client::resolver::prefetch(&targets.masters);
     let mut is_any_reachable = false;
     for addr in targets.masters.iter().filter(|addr| !targets.listen_addrs.contains(addr)) {
         let connected = try_connect(addr).await;

@@ -2,10 +2,11 @@
 
 use crate::support::output::eprint_line;
 use anyhow::{Context, bail};
+use client::resolver::{self, FIRST_LOOKUP_TIMEOUT};
 use client::{Config, Owner};
 use ops::cluster;
 use ops::shell::shell_quote;
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,6 +22,8 @@ pub fn find(cluster: &Option<String>) -> anyhow::Result<Config> {
     if let Some(warning) = warning {
         eprint_line(format_args!("{warning}"));
     }
+    // Commands with a short time limit would take a slow name server for an outage of the masters.
+    resolver::wait_for_any_blocking(&config.masters);
     Ok(Config { owner: process_owner()?, ..config })
 }
 
@@ -87,6 +90,7 @@ fn load_config(dir: &Path, file: &Path) -> anyhow::Result<(Config, Option<String
     }
     let path = file;
     let file = read_client_file(path)?;
+    resolver::prefetch(&file.masters);
     // The servers may also have been started one by one, without `cairn up`.
     if matches!(cluster::running_pid(dir), Ok(None)) && !file.masters.iter().any(|addr| is_listening(addr)) {
         bail!(
@@ -110,16 +114,20 @@ fn warning_of_readable_key(path: &Path, file: &client::ClientFile) -> Option<Str
 
 /// Whether a program on this machine listens at an address.
 pub fn is_listening(addr: &str) -> bool {
-    let mut addrs = addr.to_socket_addrs().into_iter().flatten();
+    let mut addrs = resolver::resolve_blocking(addr, FIRST_LOOKUP_TIMEOUT).into_iter().flatten();
     addrs.any(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_ok())
 }
 
 /// Whether connections to `addr` definitely fail. A timeout does not count, since the host may just be far
 /// away.
 pub fn refuses_connections(addr: &str) -> bool {
-    let mut addrs = addr.to_socket_addrs().into_iter().flatten();
     let is_certain = |error: std::io::Error| error.kind() != std::io::ErrorKind::TimedOut;
-    addrs.all(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_err_and(is_certain))
+    match resolver::resolve_blocking(addr, CONNECT_TIMEOUT) {
+        Ok(addrs) => {
+            addrs.iter().all(|addr| TcpStream::connect_timeout(addr, CONNECT_TIMEOUT).is_err_and(is_certain))
+        }
+        Err(error) => is_certain(error),
+    }
 }
 
 /// The absolute directory of a running `cairn up`, if `cluster` names that directory or a file in it.

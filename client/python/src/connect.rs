@@ -1,11 +1,11 @@
 //! Finds a cluster by the values that `cairn --cluster` takes.
 
 use crate::errors::os_error;
-use client::{Config, Owner, read_client_file};
+use client::{Config, Owner, read_client_file, resolver};
 use pyo3::PyResult;
 use rustix::process::{getgid, getuid};
 use std::ffi::OsStr;
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -35,12 +35,16 @@ fn of_file(path: &Path) -> PyResult<Config> {
 /// Fails at once if the cluster is not running, since nothing would start it while a program waits.
 fn of_local_cluster(dir: &Path) -> PyResult<Config> {
     let config = of_file(&dir.join("cluster.toml"))?;
-    let mut addrs = config.masters.iter().flat_map(|addr| addr.to_socket_addrs().into_iter().flatten());
+    resolver::prefetch(&config.masters);
     let is_refused = |addr| {
         let connection = TcpStream::connect_timeout(&addr, ACCEPTS_WITHIN);
         connection.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
     };
-    if addrs.all(is_refused) {
+    let is_down = |master: &String| {
+        resolver::resolve_blocking(master, ACCEPTS_WITHIN)
+            .is_ok_and(|addrs| addrs.into_iter().all(is_refused))
+    };
+    if config.masters.iter().all(is_down) {
         let why = "the cluster is not running; `cairn up --detach --dir DIRECTORY` starts it";
         return Err(os_error(libc::ECONNREFUSED, why, dir.as_os_str()));
     }

@@ -13,6 +13,7 @@ pub mod local_socket;
 pub(crate) mod newcomers;
 pub(crate) mod out;
 pub(crate) mod progress;
+pub mod resolver;
 pub(crate) mod serve;
 pub(crate) mod stream;
 pub(crate) mod untaken;

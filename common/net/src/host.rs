@@ -1,6 +1,7 @@
 //! Helpers for the local machine: host name, addresses, files, buffers and socket options. This module
 //! imports no other module of the crate, and does not use the network.
 
+pub mod accept_failures;
 pub mod address;
 pub(crate) mod buffers;
 pub mod config;

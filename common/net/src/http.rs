@@ -35,7 +35,6 @@ const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES: u64 = 64 * 1024;
 /// Pause before another attempt to listen, or to accept a connection.
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(1);
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A GET or HEAD request.
 #[derive(Clone, Debug)]
@@ -182,10 +181,7 @@ async fn accept(listener: TcpListener, routes: Routes) {
                 });
                 silent.push_back((task.abort_handle(), has_request));
             }
-            Err(error) => {
-                tracing::debug!(%error, "accept failed");
-                sleep(ACCEPT_RETRY_DELAY).await;
-            }
+            Err(error) => crate::accept_failures::pause_after(error).await,
         }
     }
 }

@@ -25,6 +25,7 @@ pub use connection::greeting::Peer;
 pub use connection::local_socket;
 pub use connection::newcomers::{HandshakeSlot, HandshakeSlots};
 pub use connection::progress::{Patience, Progress};
+pub use connection::resolver;
 pub use connection::serve::{Handler, Reply, ReplyFuture, serve, serve_as};
 pub use credentials::authority::{Authority, new_key, public_key};
 pub use credentials::capability;
@@ -36,7 +37,7 @@ pub use host::private_file::{change_private, write_for_owner_of_directory, write
 #[doc(hidden)]
 pub use host::task;
 pub use host::tune::{listen, socket, time_namespace, tune};
-pub use host::{address, config, disk, files, host_name, paths};
+pub use host::{accept_failures, address, config, disk, files, host_name, paths};
 #[cfg(feature = "http")]
 pub use http::process;
 pub use masters::join::{CertificateStatus, JoinError, certificate_status, join};

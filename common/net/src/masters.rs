@@ -6,11 +6,12 @@
 mod addresses;
 mod identity;
 pub(crate) mod join;
+mod leader_pace;
 mod search;
 mod spares;
 pub(crate) mod statuses;
 
-use crate::{Conn, Distances, Expected, Frame, Introduction, NetError, Patience};
+use crate::{Conn, Distances, Expected, Frame, Introduction, NetError, Patience, resolver};
 use addresses::Addresses;
 use common::limits::{LOCK_WAIT_MS, MASTER_SILENT_MS, SESSION_MS};
 use common::round_trip::RoundTrip;
@@ -18,6 +19,7 @@ use common::wire::frame::Kind;
 use common::wire::{self, Caller, Encoded, FromMaster, Message};
 use common::{ClusterId, Code, Refusal};
 use futures::future::BoxFuture;
+use leader_pace::{LeaderPace, SUCCESSOR_AFTER};
 use spares::Spares;
 use std::any::Any;
 use std::sync::atomic::AtomicU64;
@@ -146,6 +148,7 @@ pub struct Masters {
     /// The task that holds this lock searches for the leader. Others wait for its result.
     search: tokio::sync::Mutex<()>,
     spares: Spares,
+    pace: Mutex<LeaderPace>,
     /// Empty if the caller is a server.
     distances: Distances,
 }
@@ -160,6 +163,7 @@ impl Masters {
 
     /// Like `new`, but by TLS if the caller has a credential.
     pub fn new_as(who: Introduction, addrs: Vec<String>) -> Masters {
+        resolver::prefetch(&addrs);
         Masters {
             addrs: Arc::new(Addresses::new(addrs)),
             members_refreshed_at: Mutex::default(),
@@ -168,6 +172,7 @@ impl Masters {
             leader: watch::Sender::new(None),
             search: tokio::sync::Mutex::new(()),
             spares: Spares::default(),
+            pace: Mutex::default(),
             distances: Distances::default(),
         }
     }
@@ -206,6 +211,7 @@ impl Masters {
     /// Connects to one master.
     pub fn dial<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, Result<Conn, NetError>> {
         Box::pin(async move {
+            resolver::wait_for_first_lookup(addr).await;
             let who = Introduction { cluster: self.cluster(), ..self.introduction.clone() };
             if who.caller == Caller::Client {
                 Conn::dial_measuring(addr, &who, Expected::Master, DIAL_TIMEOUT, &self.distances).await
@@ -267,6 +273,9 @@ impl Masters {
                 let last = last.unwrap_or_else(|| "nobody was asked".into());
                 Err(Unanswered::Late { ms: began.elapsed().as_millis() as u64, last })
             };
+            let is_short = patience == Wait::Short.patience();
+            // The address of a leader that has kept this request waiting.
+            let mut slow_leader: Option<String> = None;
             loop {
                 let round_trip = self.round_trip();
                 let earliest = began + round_trip.for_transfer(Duration::ZERO);
@@ -274,22 +283,46 @@ impl Masters {
                 if left.is_zero() || deadline <= began {
                     return late(last);
                 }
+                let leader = self.leader();
+                let patience =
+                    leader.as_ref().map_or(patience, |conn| self.patience_with(conn, patience, now));
                 let patience = Patience {
                     quiet: round_trip.for_reply(patience.quiet).min(left),
                     most: round_trip.for_transfer(patience.most).min(left),
                 };
-                let asked = match self.leader() {
-                    Some(leader) => self.ask_leader(&leader, request, patience, now).await,
+                let asked = match leader {
+                    Some(leader) => {
+                        let asked = self.ask_leader(&leader, request, patience, now).await;
+                        if is_short && now.elapsed() >= round_trip.for_transfer(SUCCESSOR_AFTER) {
+                            slow_leader = Some(leader.addr().into());
+                        }
+                        asked
+                    }
                     None => Box::pin(self.search(None, None, request, patience, left)).await,
                 };
                 match asked {
-                    Attempt::Answered(answer) => return Ok(answer),
+                    Attempt::Answered(answer) => {
+                        if slow_leader
+                            .is_some_and(|slow| self.leader().is_some_and(|conn| conn.addr() == slow))
+                        {
+                            self.pace.lock().expect("never poisoned").on_late_answer(Instant::now());
+                        }
+                        return Ok(answer);
+                    }
                     Attempt::Refused(refusal) => return Err(refusal.into()),
                     Attempt::Cancelled => return late(last),
                     Attempt::Retry(why) => (now, last) = (Instant::now(), Some(why)),
                 }
             }
         })
+    }
+
+    /// The timeouts for a request to `leader`. Servers keep the usual ones, on which their leases depend.
+    fn patience_with(&self, leader: &Conn, usual: Patience, now: Instant) -> Patience {
+        if self.introduction.caller != Caller::Client {
+            return usual;
+        }
+        self.pace.lock().expect("never poisoned").patience(usual, leader.receive_progress().quiet(), now)
     }
 
     /// Whether further requests can use a connection.
@@ -341,6 +374,7 @@ impl Masters {
                 && status.leader == Some(status.id)
                 && !status.masters.is_empty()
             {
+                resolver::prefetch(status.masters.iter().map(|(_, addr, _)| addr));
                 addrs.set_members(status);
             }
         }))

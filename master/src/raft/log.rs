@@ -468,7 +468,7 @@ impl Writer {
         }
         if let Err(why) = &result {
             // A failed write is never repeated, because it is unknown what is durable.
-            tracing::error!(%why, "the Raft log has failed; see dmesg. If the disk is broken, replace this master (docs/replace.md)");
+            tracing::error!(%why, "the Raft log has failed; see dmesg. If the disk is broken, replace this master (docs/replace.md). If too many files are open, raise LimitNOFILE instead");
             self.failed = Some(why.clone());
         }
         result

@@ -4,7 +4,7 @@ use super::RaftNode;
 use common::wire::Caller;
 use common::wire::client_master::MasterIdentity;
 use common::{ClusterId, Code, PeerIdentity, Principal, Refusal};
-use common_net::{Conn, Credentials, Expected, Introduction, NetError};
+use common_net::{Conn, Credentials, Expected, Introduction, NetError, resolver};
 use futures::future::{Either, select_ok};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +40,7 @@ impl Peers {
         credentials: Credentials,
         configured: BTreeMap<u64, String>,
     ) -> Peers {
+        resolver::prefetch(configured.values());
         let introduction =
             Introduction { caller: Caller::Master(own), cluster, credentials, snapshot: Arc::default() };
         let (recorded, using_tls, problems) = Default::default();
@@ -56,6 +57,7 @@ impl Peers {
     pub fn record(&self, id: u64, node: &RaftNode) {
         let mut recorded = self.recorded_nodes.lock();
         if recorded.get(&id) != Some(node) {
+            resolver::prefetch([&node.addr]);
             recorded.insert(id, node.clone());
         }
     }
@@ -90,13 +92,19 @@ impl Peers {
     }
 
     async fn dial_at(&self, id: u64, addr: &str, directory: Option<u128>, limit: Duration) -> DialResult {
-        let (conn, identity) = self.identify(addr, limit).await?;
+        let (conn, identity) = self.identify_within(addr, limit).await?;
         identity_mismatch(id, directory, &identity)
             .map_or(Ok((conn, identity)), |why| wrong_master(addr, why))
     }
 
-    /// Connects to an address, and finds out which master answers there.
+    /// Connects to an address, and finds out which master answers there. The first lookup of a name does not
+    /// count towards `limit`.
     pub async fn identify(&self, addr: &str, limit: Duration) -> DialResult {
+        resolver::wait_for_first_lookup(addr).await;
+        self.identify_within(addr, limit).await
+    }
+
+    async fn identify_within(&self, addr: &str, limit: Duration) -> DialResult {
         let conn = Conn::dial_as(addr, &self.introduction, Expected::Master, limit).await?;
         let found = conn.identify(limit).await?;
         if is_certified(conn.identity(), found.id) {

@@ -1,6 +1,6 @@
 //! The calling side of a connection, which carries many requests at a time.
 
-use crate::connection::dial::{EstablishedConn, Introduction, dial};
+use crate::connection::dial::{EstablishedConn, Introduction, dial, dial_timeout};
 use crate::connection::distances::{DialTimer, Distances, SharedRtt, growing_timeout};
 use crate::connection::link::{Downloads, Uploads};
 use crate::connection::out::{FrameWriter, QueuedFrame};
@@ -90,7 +90,7 @@ impl Conn {
             let credential = who.credentials.get();
             let watch = DialTimer::default();
             let dialled = tokio::time::timeout(limit, dial(addr, who, expected, &watch)).await;
-            Ok(Conn::start(dialled.map_err(|_| timeout_error(addr, limit))??, addr, who, credential, None))
+            Ok(Conn::start(dialled.map_err(|_| dial_timeout(addr, limit))??, addr, who, credential, None))
         })
     }
 
@@ -141,7 +141,7 @@ impl Conn {
         };
         let Some(dialled) = growing_timeout(|| limit(&watch), &mut attempt).await else {
             watch.finish_in_background(attempt);
-            return Err(timeout_error(addr, limit(&watch)));
+            return Err(dial_timeout(addr, limit(&watch)));
         };
         Ok(Conn::start(dialled?, addr, who, credential, watch.rtt()))
     }

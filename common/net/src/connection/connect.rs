@@ -9,9 +9,9 @@ use tokio::net::TcpSocket;
 /// If an address has not answered for this time, the next one is tried in parallel (RFC 8305, section 5).
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(100);
 
-/// Connects to the first address of `addr` that answers. On the same host, it uses a unix socket.
-pub async fn connect(addr: &str) -> io::Result<TcpStream> {
-    connect_first(tokio::net::lookup_host(addr).await?, crate::connection::local_socket::connect).await
+/// Connects to the first address of `addrs` that answers. On the same host, it uses a unix socket.
+pub async fn connect(addrs: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    connect_first(addrs.into_iter(), crate::connection::local_socket::connect).await
 }
 
 /// Connects to the first of `addrs` that answers by TCP.

@@ -3,6 +3,7 @@
 use crate::connection::connect::{connect, connect_by_tcp};
 use crate::connection::distances::DialTimer;
 use crate::connection::local_socket;
+use crate::connection::resolver::{resolve, why_unresolved};
 use crate::connection::stream::{self, ReadHalf, WriteHalf};
 use crate::{Credential, Credentials, Expected, NetError, Progress, ReadFrame, Tls, TlsError, read_frame};
 use common::wire::frame::{Kind, MAGIC};
@@ -55,6 +56,12 @@ fn refused(addr: &str, refusal: impl Into<Refusal>) -> NetError {
 
 fn dial_error(addr: &str) -> impl Fn(io::Error) -> NetError {
     move |source| NetError::Dial { addr: addr.into(), source }
+}
+
+/// The error of an attempt to connect that has outlasted `limit`. Without an address, no server was asked.
+pub(crate) fn dial_timeout(addr: &str, limit: Duration) -> NetError {
+    let silent = || NetError::Timeout { addr: addr.into(), ms: limit.as_millis() as u64 };
+    why_unresolved(addr).map_or_else(silent, dial_error(addr))
 }
 
 /// Connects to the server at `addr`, which must be the `expected` one if the caller has a credential.
@@ -111,8 +118,9 @@ async fn dial_plain(
     who: &Introduction,
     stopwatch: &DialTimer,
 ) -> Result<EstablishedConn, NetError> {
+    let addrs = resolve(addr).await.map_err(dial_error(addr))?;
     let began = Instant::now();
-    let stream = connect(addr).await.map_err(dial_error(addr))?;
+    let stream = connect(addrs).await.map_err(dial_error(addr))?;
     stopwatch.on_handshake(began);
     Connecting::new(addr, stream, stopwatch)?.greet(who, who.cluster, PeerIdentity::Open).await
 }
@@ -124,7 +132,7 @@ async fn dial_by_tls(
     expected: Expected,
     stopwatch: &DialTimer,
 ) -> Result<EstablishedConn, NetError> {
-    let addrs: Vec<_> = tokio::net::lookup_host(addr).await.map_err(dial_error(addr))?.collect();
+    let addrs = resolve(addr).await.map_err(dial_error(addr))?;
     let unix = addrs.iter().find_map(|addr| local_socket::connect_any_user(*addr));
     let tcp = async {
         let began = Instant::now();

@@ -153,12 +153,7 @@ pub(crate) async fn serve_up_to(
                     serve_connection(read, write, cluster, &credentials, handler, place, &limits).await
                 });
             }
-            Err(error) => {
-                // The process has no free descriptors, or the caller is already gone. Pause before the next
-                // attempt, so that this loop does not use a whole core.
-                tracing::debug!(%error, "accept failed");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
+            Err(error) => crate::accept_failures::pause_after(error).await,
         }
     }
 }

@@ -2,6 +2,7 @@
 //! request.
 
 use super::{AnyReply, Attempt, DIAL_TIMEOUT, Masters, Request};
+use crate::connection::dial::dial_timeout;
 use crate::connection::distances::growing_timeout;
 use crate::{Conn, Introduction, NetError, Patience, Progress};
 use common::{Code, Refusal};
@@ -237,7 +238,7 @@ impl Masters {
             Conn::dial_busy_master(addr.into(), who, DIAL_TIMEOUT, self.distances.clone())
         };
         let limit = || self.distances.to(addr).for_reply(DIAL_TIMEOUT);
-        let late = || NetError::Timeout { addr: addr.into(), ms: limit().as_millis() as u64 };
+        let late = || dial_timeout(addr, limit());
         let conn =
             growing_timeout(limit, self.spares.take(addr, is_usable, dial)).await.ok_or_else(late)??;
         self.check_cluster(&conn)?;

@@ -162,6 +162,18 @@ async fn the_others_are_asked_while_the_leader_is_silent() {
 }
 
 #[tokio::test]
+async fn a_client_looks_for_no_successor_before_there_can_be_one() {
+    let group = group(0, usize::MAX).await;
+    let masters = Masters::new(Caller::Client, group.addrs.clone(), CLUSTER);
+    let began = Instant::now();
+    ask(&masters).await.expect("it leads");
+    group.silent.store(0, Ordering::SeqCst);
+    group.leader.store(2, Ordering::SeqCst);
+    ask(&masters).await.expect("the third one leads");
+    assert!(began.elapsed() >= SUCCESSOR_AFTER, "{:?}", began.elapsed());
+}
+
+#[tokio::test]
 async fn a_master_that_is_named_as_leader_is_asked_and_remembered() {
     let group = group(2, 1).await;
     // Only the second master is known. It names the first one, and later the third.

@@ -1,0 +1,3 @@
+//! Servers that run, but cannot do their work, and what is remembered of them.
+
+mod net;
