@@ -9,6 +9,7 @@ pub(crate) mod connections;
 pub(crate) mod control;
 pub(crate) mod direct_read;
 pub(crate) mod early_read;
+mod failover;
 pub(crate) mod locate;
 pub(crate) mod read;
 mod segment_files;
@@ -18,11 +19,11 @@ pub(crate) mod writer;
 
 use crate::masters::store_table::StoreTableCopy;
 use crate::masters::{Masters, unpack};
-use crate::{Config, Error, Result};
+use crate::{Config, Result};
 use client_core::replica_choice::RunChoices;
 use client_core::{HedgeBudget, HedgeDelay, RetryAction, Timeout, retry_action};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply, LimitedRequest};
-use common::wire::client_master::{MasterReply, MasterRequest};
+use common::wire::client_master::MasterRequest;
 use common::wire::{ChunkConfig, StoreInfo};
 use common::{ChunkHandle, Code, Refusal, StoreId};
 use common_net::{Conn, Frame, NetError, Patience, Payload, Progress};
@@ -30,7 +31,6 @@ use configs::SharedConfigs;
 use connections::{ConnClass, StoreConns, is_far};
 use direct_read::LocalStores;
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -196,52 +196,6 @@ impl ChunkIo {
         } else {
             near
         }
-    }
-
-    /// Asks the masters for the current configuration of a chunk. If `snapshot` is not 0, the result is the
-    /// chunk with the data of that snapshot. `silent` reports that the primary could not be reached.
-    fn refresh_config<'a>(
-        &'a self,
-        config: &'a mut ChunkConfig,
-        snapshot: u64,
-        silent: bool,
-        deadline: Instant,
-    ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let (handle, before) = (config.handle, config.primary);
-            let request = if silent {
-                MasterRequest::PrimarySilent { handle, epoch: config.epoch }
-            } else {
-                MasterRequest::Config { handle, snapshot }
-            };
-            let mut answer = self.masters.ask_until(&request, deadline).await;
-            if silent && snapshot > 0 && answer.is_ok() {
-                answer = self.masters.ask_until(&MasterRequest::Config { handle, snapshot }, deadline).await;
-            }
-            let answer = match answer {
-                Ok(MasterReply::Config(now)) => {
-                    let sealed = config.sealed.or(now.sealed);
-                    *config = ChunkConfig { sealed, ..now.clone() };
-                    Some(now)
-                }
-                Ok(_) => return Err(Error::Unexpected("config")),
-                // Too few replicas are live. They may return before the deadline.
-                Err(Error::Refused(r)) if r.code == Code::Frozen => None,
-                Err(e) => return Err(e),
-            };
-
-            if config.members.iter().any(|m| self.conns.rack(*m).is_none()) || silent {
-                self.refresh_addresses().await?;
-            }
-            // Other readers get the answer only now that the addresses of its stores are known.
-            if let Some(answer) = answer {
-                self.configs.newest().record(handle, snapshot, answer);
-            }
-            if silent && config.primary == before {
-                self.conns.reconnect_soon(self.masters.cluster(), before);
-            }
-            Ok(())
-        })
     }
 
     /// Sends a request about a chunk to one of its stores, with the capability for it if there is one. The

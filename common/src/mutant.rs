@@ -289,6 +289,10 @@ mutants! {
     NewSnapshotFormat,
     /// The leader stamps and deletes by its own clock, although most masters agree on another time.
     OwnClock,
+    /// A client's report returns the role of primary to a store from which another report has just taken it.
+    PrimaryMovesBack,
+    /// A client's report moves a primary although the chunk could not do without the old one.
+    MovesWithoutSpare,
 }
 
 impl Mutant {

@@ -8,10 +8,12 @@
 //! image from before the last position that its store has reported, or to any image if all other stores work.
 
 mod check;
+mod client_links;
 mod clients;
 mod clones;
 mod damage;
 mod direct_reads;
+mod events;
 mod fences;
 mod hard_disks;
 mod images;
@@ -31,9 +33,8 @@ use crate::fingerprint::Fingerprint;
 use crate::stats::RunStats;
 use bytes::Bytes;
 use chunkserver_core::Node;
-use chunkserver_core::io::{DiskKind, DiskOp, FileRef, Input, MasterQuery, Output};
+use chunkserver_core::io::{DiskKind, DiskOp, FileRef, Input, Output};
 use chunkserver_core::position::RecordedPosition;
-use chunkserver_core::renewal::HeartbeatAnswer;
 use chunkserver_core::store::checkpoint::first_checkpoint;
 use chunkserver_core::store::recover::{RecoverError, recover};
 use chunkserver_core::store::{Recovered, StoreConfig};
@@ -47,7 +48,7 @@ use common::wire::client_master::{MasterReply, Mutation, Owner, Policy};
 use common::wire::frame::Kind;
 use common::wire::strips::StripMessage;
 use common::{ChunkHandle, ClientId, Code, RequestId, SessionId, Span, StoreId, Time};
-use direct_reads::DataLocation;
+use events::Event;
 use master_core::{Command, LogCommand};
 use masters::Masters;
 use plan::{FaultKind, Plan};
@@ -119,151 +120,6 @@ pub(crate) fn create(path: String, chunk: bool) -> Mutation {
         parents: false,
         chunk,
         near: String::new(),
-    }
-}
-
-/// An event in virtual time. `incarnation` changes with each kill and restart of the store's process.
-enum Event {
-    /// A fault, by its number in the plan.
-    Fault {
-        number: usize,
-    },
-    StoreInput {
-        store: usize,
-        incarnation: u64,
-        input: Box<Input>,
-    },
-    /// A disk carries out an operation.
-    Disk {
-        store: usize,
-        incarnation: u64,
-        op: DiskOp,
-    },
-    /// The deadline of a store has come.
-    Wake {
-        store: usize,
-        incarnation: u64,
-    },
-    /// A killed store is started again.
-    Restart {
-        store: usize,
-    },
-    /// A writer begins its next write, or repeats the last one.
-    WriterStep {
-        client: usize,
-    },
-    /// A reader asks for acknowledged data.
-    Read,
-    /// A reader asks for a longer range.
-    RangeRead,
-    /// A reader asks where data is on a store's disk.
-    Locate,
-    /// A client that knows where data is on a store's disk reads it directly.
-    DirectRead {
-        store: usize,
-        incarnation: u64,
-        location: Box<DataLocation>,
-    },
-    Register {
-        store: usize,
-        incarnation: u64,
-    },
-    /// The next heartbeat of a store is due.
-    SendHeartbeat {
-        store: usize,
-        incarnation: u64,
-        session: SessionId,
-    },
-    /// An extra heartbeat is due, so that erasure coding jobs and fences advance sooner.
-    EarlyHeartbeat {
-        store: usize,
-        incarnation: u64,
-        session: SessionId,
-    },
-    /// A heartbeat arrives at the masters.
-    Heartbeat {
-        store: usize,
-        incarnation: u64,
-        session: SessionId,
-        sent: Time,
-        confirmed: Vec<ReplicaRemoval>,
-        snapshot: u64,
-        fences: EnforcedFences,
-    },
-    /// The reply to a heartbeat arrives at the store.
-    HeartbeatAnswer {
-        store: usize,
-        incarnation: u64,
-        answer: Box<HeartbeatAnswer>,
-    },
-    /// The store learns that its lease has ended.
-    LeaseExpired {
-        store: usize,
-        incarnation: u64,
-        session: SessionId,
-    },
-    /// A request to the masters, sent under this lease.
-    MasterRequest {
-        store: usize,
-        incarnation: u64,
-        session: SessionId,
-        ask: MasterQuery,
-        since: Time,
-    },
-    /// A request reaches the masters after it has timed out at the store.
-    AbandonedRequest {
-        store: usize,
-        session: SessionId,
-        ask: MasterQuery,
-    },
-    /// A client's clone request times out.
-    CloneTimeout {
-        number: u64,
-    },
-    /// A truncating client's request times out.
-    TruncationTimeout {
-        number: usize,
-    },
-    /// The leader runs its background tasks.
-    LeaderTick,
-    /// The store's disk has been hanging for so long that it goes out of service.
-    SelfFence {
-        store: usize,
-        incarnation: u64,
-    },
-    /// The drain of a server ends.
-    Undrain {
-        store: usize,
-    },
-    /// A store is declared lost.
-    DeclareLost {
-        store: usize,
-    },
-    /// The image replaces the store's disk.
-    RollBackDisk {
-        store: usize,
-        image: Box<images::DiskImage>,
-    },
-    /// A new master recovers the cluster after the loss of all masters.
-    RecoverMasters,
-}
-
-impl Event {
-    /// The store and incarnation that must still be running for the event to take effect.
-    fn target_process(&self) -> Option<(usize, u64)> {
-        match self {
-            Event::StoreInput { store, incarnation, .. }
-            | Event::Disk { store, incarnation, .. }
-            | Event::Wake { store, incarnation }
-            | Event::Register { store, incarnation }
-            | Event::SelfFence { store, incarnation }
-            | Event::SendHeartbeat { store, incarnation, .. }
-            | Event::EarlyHeartbeat { store, incarnation, .. }
-            | Event::HeartbeatAnswer { store, incarnation, .. }
-            | Event::LeaseExpired { store, incarnation, .. } => Some((*store, *incarnation)),
-            // `Heartbeat` and `MasterRequest` name a process, but happen at the masters.
-            _ => None,
-        }
     }
 }
 
@@ -386,6 +242,7 @@ pub struct World {
     handles: Vec<ChunkHandle>,
     writers: Vec<Writer>,
     link_faults: Vec<ConnectionFault>,
+    client_links: client_links::ClientLinks,
     faults_left: usize,
     snapshots: Vec<SnapshotRecord>,
     clones: Vec<clones::ChunkClone>,
@@ -455,6 +312,7 @@ impl World {
             handles: vec![],
             writers: vec![],
             link_faults: vec![],
+            client_links: client_links::ClientLinks::default(),
             faults_left: plan.faults.len(),
             snapshots: vec![],
             clones: vec![],
@@ -563,6 +421,12 @@ impl World {
     fn schedule_soon(&mut self, event: Event) {
         let delay = self.link_delay();
         self.schedule(self.now + delay, event);
+    }
+
+    /// Draws whether a disk or the masters are slow. They never are beside faulty clients, so that nothing
+    /// else can make a store suspected there.
+    fn is_slow(&mut self, chance: f64) -> bool {
+        self.rng.random_bool(chance) && self.plan.options.client_cuts == 0
     }
 
     /// How long a message takes.
@@ -735,6 +599,7 @@ impl World {
                     self.send_input(from, Input::PeerUnreachable { peer });
                 }
             }
+            FaultKind::ClientCut { writer, store, ms } => self.cut_client_link(writer, store, ms),
             FaultKind::Deaf { store, ms } => {
                 self.servers[store].masters_unreachable_until = self.now + Span::from_ms(ms)
             }
@@ -829,7 +694,7 @@ impl World {
                     return self.schedule(at, Event::Disk { store: n, incarnation, op });
                 }
                 let read = matches!(op.kind, DiskKind::Read { .. });
-                let slow = self.rng.random_bool(if read { SLOW_READ_CHANCE } else { SLOW_CHANCE });
+                let slow = self.is_slow(if read { SLOW_READ_CHANCE } else { SLOW_CHANCE });
                 let doubled = self.plan.options.slow_disks;
                 let delay = if slow { SLOW_DISK_NS } else { (30_000 << doubled)..(900_000 << doubled) };
                 let delay = Span(self.rng.random_range(delay));
@@ -885,7 +750,7 @@ impl World {
                 if self.disturb_job(n, ask) {
                     return;
                 }
-                let slow = self.rng.random_bool(SLOW_CHANCE);
+                let slow = self.is_slow(SLOW_CHANCE);
                 let delay = if slow { SLOW_MASTERS_NS } else { 200_000..2_000_000 };
                 let at = self.now + Span(self.rng.random_range(delay));
                 let session = self.servers[n].session;

@@ -52,10 +52,11 @@ fn describe(o: &Options) -> String {
     let up_to = if o.varied { "up to " } else { "" };
     let kind = if o.append { "appends" } else { "overwrites" };
     let power = if o.power { " (power)" } else { "" };
+    let clients = if o.client_cuts > 0 { ", faulty clients" } else { "" };
     format!(
         "{up_to}{stores} stores, {chunks} chunks x {replicas}, {writers} writers x {writes} {kind}, {span_ms} ms; \
          {kills} kills{power}, {pauses} pauses, {cuts} cuts, {deafs} deaf, {islands} islands, \
-         {elections} elections, {drains} drains, {checkpoints} checkpoints"
+         {elections} elections, {drains} drains, {checkpoints} checkpoints{clients}"
     )
 }
 

@@ -381,6 +381,11 @@ impl Hostile {
                 limit: self.number() as u32,
             },
             3 => MasterRequest::Config { handle: self.handle(), snapshot: self.number() },
+            4 if self.flag() => MasterRequest::PrimaryUnreachable {
+                handle: self.handle(),
+                epoch: self.epoch(),
+                to: self.store(),
+            },
             4 => MasterRequest::PrimarySilent { handle: self.handle(), epoch: self.epoch() },
             5 => MasterRequest::Trash { after: (self.number(), self.file()), limit: self.number() as u32 },
             6 => MasterRequest::Policy { path },

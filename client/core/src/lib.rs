@@ -9,6 +9,7 @@ mod layout;
 pub mod names;
 mod newest_configs;
 mod outages;
+pub mod reachability;
 mod read_ahead;
 mod recent;
 pub mod replica_choice;

@@ -3,13 +3,16 @@
 
 use crate::masters::certificate::Certificate;
 use crate::support::boot_time::boot_time;
+use bytes::Bytes;
 use client_core::Outages;
+use client_core::reachability::{Reach, Reachability};
 use common::round_trip::RoundTrip;
 use common::wire::StoreInfo;
-use common::{ClusterId, Code, ServerId, StoreId};
+use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
+use common::{ChunkHandle, ClusterId, Code, ServerId, StoreId};
 use common_net::{Conn, Distances, Expected, Introduction, NetError, Progress};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
@@ -21,8 +24,6 @@ pub(crate) enum ConnClass {
     Bulk,
 }
 
-/// How long writes bypass a store after a forwarding chain with that store has timed out.
-const SUSPICION_TTL: Duration = Duration::from_secs(3);
 /// A connection with outstanding requests that receives nothing for this long is replaced at the next
 /// request. So a busy store costs only a reconnect, and an unreachable store is detected.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -34,6 +35,11 @@ const URGENT_RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// If a store cannot be reached, the masters are asked for its address this often.
 const ADDRESS_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time limit for connecting for a probe, and then for its answer.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The payload of a probe. It exceeds a jumbo frame, so that a wrong MTU stalls it as it stalls a write.
+const PROBE_BYTES: usize = 10 * 1024;
 
 /// With this many tracked chains, the chains without a pending request are evicted.
 const TRACKED_CHAINS_MAX: usize = 256;
@@ -60,11 +66,17 @@ struct UnresponsiveStore {
     pause: Duration,
 }
 
+/// What has gone wrong between the client and one store.
+#[derive(Default)]
+struct Link {
+    unresponsive: Option<UnresponsiveStore>,
+    reachability: Reachability,
+}
+
 pub(crate) struct StoreConns {
     stores: Mutex<HashMap<StoreId, KnownStore>>,
     slots: Mutex<HashMap<(StoreId, ConnClass), ConnSlot>>,
-    unresponsive: Arc<Mutex<HashMap<StoreId, UnresponsiveStore>>>,
-    suspects: Mutex<HashMap<StoreId, Instant>>,
+    links: Arc<Mutex<HashMap<StoreId, Link>>>,
     outages: Mutex<Outages>,
     /// When the masters were last asked for the address of a store whose connection had broken.
     address_lookups: Mutex<HashMap<StoreId, Instant>>,
@@ -90,6 +102,16 @@ fn is_silent_for(conn: &Conn, limit: Duration) -> bool {
     silent_for >= limit && silent_for >= conn.round_trip().for_transfer(limit)
 }
 
+/// Sends a `Stat` with a payload, which every store reads to its end and refuses, without its disk or other
+/// servers. The connection is a new one, so that the probe neither waits behind requests nor stalls them.
+async fn probe(store: &KnownStore, who: &Introduction, distances: &Distances) -> Result<(), NetError> {
+    let expected = Expected::Server(store.server);
+    let conn = Conn::dial_measuring(&store.addr, who, expected, PROBE_TIMEOUT, distances).await?;
+    let request = ClientChunk::Stat { handle: ChunkHandle::HOLE };
+    let payload = vec![Bytes::from(vec![0_u8; PROBE_BYTES])];
+    conn.call::<_, ClientChunkReply>(&request, 0, payload, PROBE_TIMEOUT).await.map(drop)
+}
+
 impl StoreConns {
     pub fn new(
         introduction: Introduction,
@@ -99,8 +121,7 @@ impl StoreConns {
         StoreConns {
             stores: Mutex::default(),
             slots: Mutex::default(),
-            unresponsive: Arc::default(),
-            suspects: Mutex::default(),
+            links: Arc::default(),
             outages: Mutex::default(),
             address_lookups: Mutex::default(),
             chains: Mutex::default(),
@@ -108,6 +129,10 @@ impl StoreConns {
             certificate,
             distances,
         }
+    }
+
+    fn links(&self) -> MutexGuard<'_, HashMap<StoreId, Link>> {
+        self.links.lock().expect("never poisoned")
     }
 
     /// Whether a connection can be reused. A plaintext one is replaced once the client has a certificate.
@@ -121,7 +146,8 @@ impl StoreConns {
     pub fn set_stores(&self, stores: &[StoreInfo]) {
         let known =
             |s: &StoreInfo| KnownStore { addr: s.addr.to_string(), rack: s.rack.clone(), server: s.server };
-        let table = stores.iter().map(|s| (s.store, known(s))).collect();
+        let table: HashMap<_, _> = stores.iter().map(|s| (s.store, known(s))).collect();
+        self.links().retain(|store, _| table.contains_key(store));
         *self.stores.lock().expect("never poisoned") = table;
     }
 
@@ -146,18 +172,45 @@ impl StoreConns {
 
     /// Records that a chain with this store is broken.
     pub fn suspect(&self, store: StoreId) {
-        self.suspects.lock().expect("never poisoned").insert(store, Instant::now());
+        self.links().entry(store).or_default().reachability.on_broken_chain(boot_time());
     }
 
-    /// Whether a store is unresponsive, or was recently part of a broken chain. Also starts a reconnect when
-    /// one is due, since no request is sent to an unresponsive store.
+    /// Whether a store is unresponsive or unreachable, or was recently part of a broken chain. Also starts a
+    /// reconnect when one is due, since no request is sent to an unresponsive store.
     pub fn is_suspect(&self, cluster: ClusterId, store: StoreId) -> bool {
-        if self.unresponsive.lock().expect("never poisoned").contains_key(&store) {
+        let is_faulty =
+            |link: &Link| link.unresponsive.is_some() || link.reachability.breaks_chains(boot_time());
+        let is_suspect = self.links().get(&store).is_some_and(is_faulty);
+        if is_suspect {
             self.reconnect_in_background(cluster, store, None);
-            return true;
         }
-        let suspects = self.suspects.lock().expect("never poisoned");
-        suspects.get(&store).is_some_and(|since| since.elapsed() < SUSPICION_TTL)
+        is_suspect
+    }
+
+    /// Whether probes have lately found the store unreachable.
+    pub fn is_marked(&self, store: StoreId) -> bool {
+        self.links().get(&store).is_some_and(|link| link.reachability.is_marked(boot_time()))
+    }
+
+    /// What recent probes say about a store. Starts the next one in the background, if it is due.
+    pub fn reach(&self, cluster: ClusterId, store: StoreId) -> Reach {
+        let known = self.stores.lock().expect("never poisoned").get(&store).cloned();
+        let Some(known) = known else { return Reach::Unreachable };
+        let is_due = self.links().entry(store).or_default().reachability.begin_probe(boot_time());
+        if is_due {
+            let who = Introduction { cluster, ..self.introduction.clone() };
+            let links = self.links.clone();
+            let distances = self.distances.clone();
+            common_net::task::spawn(async move {
+                let probed = probe(&known, &who, &distances).await;
+                if let Err(error) = &probed {
+                    tracing::debug!(%store, %error, "a probe has failed");
+                }
+                let mut links = links.lock().expect("never poisoned");
+                links.entry(store).or_default().reachability.end_probe(boot_time(), probed.is_ok());
+            });
+        }
+        self.links().entry(store).or_default().reachability.reach(boot_time())
     }
 
     /// The progress of fragments along a chain of stores, which tells a slow chain from a broken chain.
@@ -214,7 +267,7 @@ impl StoreConns {
             |conn: &&Conn| silent_since.is_none_or(|since| conn.receive_progress().quiet() < since.elapsed());
         if let Some(conn) = conn.as_ref().filter(|conn| self.is_usable(conn, &addr)).filter(has_received) {
             if silent_since.is_some() {
-                self.unresponsive.lock().expect("never poisoned").remove(&store);
+                self.links().entry(store).or_default().unresponsive = None;
             }
             return Ok(conn.clone());
         }
@@ -249,7 +302,7 @@ impl StoreConns {
                 let pause = RECONNECT_PAUSE_MIN;
                 let silence =
                     UnresponsiveStore { addr, since: now, last_attempt: now, is_reconnecting: false, pause };
-                self.unresponsive.lock().expect("never poisoned").insert(store, silence);
+                self.links().entry(store).or_default().unresponsive = Some(silence);
             }
             _ => {}
         }
@@ -278,11 +331,10 @@ impl StoreConns {
     }
 
     fn silent_since(&self, store: StoreId, addr: &str) -> Option<Instant> {
-        let mut silent = self.unresponsive.lock().expect("never poisoned");
-        if silent.get(&store)?.addr != addr {
-            silent.remove(&store);
-        }
-        silent.get(&store).map(|silence| silence.since)
+        let mut links = self.links();
+        let unresponsive = &mut links.get_mut(&store)?.unresponsive;
+        unresponsive.take_if(|silence| silence.addr != addr);
+        unresponsive.as_ref().map(|silence| silence.since)
     }
 
     /// Reconnects to an unresponsive store without the usual backoff, because no other store can serve.
@@ -295,7 +347,7 @@ impl StoreConns {
     fn reconnect_in_background(&self, cluster: ClusterId, store: StoreId, pause: Option<Duration>) {
         let known = self.stores.lock().expect("never poisoned").get(&store).cloned();
         let Some(KnownStore { addr, server, .. }) = known else { return };
-        match self.unresponsive.lock().expect("never poisoned").get_mut(&store) {
+        match self.links().get_mut(&store).and_then(|link| link.unresponsive.as_mut()) {
             Some(silence)
                 if !silence.is_reconnecting
                     && silence.last_attempt.elapsed() >= pause.unwrap_or(silence.pause) =>
@@ -305,7 +357,8 @@ impl StoreConns {
             _ => return,
         }
         let who = Introduction { cluster, ..self.introduction.clone() };
-        let (silent, distances) = (self.unresponsive.clone(), self.distances.clone());
+        let links = self.links.clone();
+        let distances = self.distances.clone();
         let slot = self
             .slots
             .lock()
@@ -321,10 +374,11 @@ impl StoreConns {
             if let Ok(conn) = dialled {
                 *slot.lock().await = Some(conn);
             }
-            let mut silent = silent.lock().expect("never poisoned");
+            let mut links = links.lock().expect("never poisoned");
+            let link = links.entry(store).or_default();
             if answers {
-                silent.remove(&store);
-            } else if let Some(silence) = silent.get_mut(&store) {
+                link.unresponsive = None;
+            } else if let Some(silence) = &mut link.unresponsive {
                 silence.is_reconnecting = false;
                 if pause.is_none() {
                     silence.pause = (silence.pause * 2).min(RECONNECT_PAUSE_MAX);
@@ -340,7 +394,6 @@ mod tests {
     use crate::Config;
     use common::PeerIdentity;
     use common::wire::Caller;
-    use common::wire::client_chunk::ClientChunk;
     use common_net::{Frame, Handler, ReplyFuture, serve};
     use std::net::SocketAddr;
     use tokio::net::TcpListener;
@@ -421,7 +474,7 @@ mod tests {
         let (conns, (hangs, addr)) = (conns(), listen().await);
         conns.set_stores(&store_at(addr));
         conns.get(CLUSTER, STORE, ConnClass::Control).await.map(drop).unwrap_err();
-        let is_reconnecting = || conns.unresponsive.lock().unwrap()[&STORE].is_reconnecting;
+        let is_reconnecting = || conns.links()[&STORE].unresponsive.as_ref().unwrap().is_reconnecting;
         for _ in 0..4 {
             tokio::time::sleep(URGENT_RECONNECT_PAUSE).await;
             conns.reconnect_soon(CLUSTER, STORE);
@@ -485,8 +538,7 @@ mod tests {
         // From now on, new connections get no answer.
         server.abort();
         server.await.unwrap_err();
-        let _answer =
-            first.send(&ClientChunk::Stat { handle: common::ChunkHandle(7) }, 0, vec![]).await.unwrap();
+        let _answer = first.send(&ClientChunk::Stat { handle: ChunkHandle(7) }, 0, vec![]).await.unwrap();
         while !is_silent(&first) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -504,8 +556,7 @@ mod tests {
         let first = conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap();
         tokio::time::sleep(SILENCE_TIMEOUT).await;
         assert!(conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap().is(&first), "nothing was asked");
-        let _answer =
-            first.send(&ClientChunk::Stat { handle: common::ChunkHandle(7) }, 0, vec![]).await.unwrap();
+        let _answer = first.send(&ClientChunk::Stat { handle: ChunkHandle(7) }, 0, vec![]).await.unwrap();
         while !is_silent(&first) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

@@ -4,9 +4,11 @@ use super::{Attempt, ChunkIo, FailedAttempt};
 use crate::chunk::connections::ConnClass;
 use crate::chunk::write::WRITE_TIMEOUT;
 use crate::support::backoff::Backoff;
+use crate::support::boot_time::boot_time;
 use crate::support::error::needs_upgrade;
 use crate::{Error, Result};
 use client_core::RetryAction;
+use client_core::reachability::Failover;
 use common::limits::{APPLY_TIMEOUT_MS, CUT_KNOWN_MS};
 use common::wire::ChunkConfig;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -58,6 +60,7 @@ impl ChunkIo {
         Box::pin(async move {
             let deadline = self.masters.deadline();
             let mut backoff = Backoff::until(deadline);
+            let mut failover = Failover::new(boot_time());
             loop {
                 if let Some(sealed) = config.sealed {
                     return Ok((sealed, Serial(0)));
@@ -75,7 +78,7 @@ impl ChunkIo {
                     let subject = format!("for the length of {}", config.handle);
                     return Err(Error::unanswered_query(subject, backoff.elapsed_ms(), last));
                 }
-                self.refresh_config(config, snapshot, silent, deadline).await?;
+                self.refresh_config(config, snapshot, silent, &mut failover, deadline).await?;
                 backoff.pause().await;
             }
         })
@@ -87,6 +90,7 @@ impl ChunkIo {
         Box::pin(async move {
             let deadline = self.masters.deadline();
             let mut backoff = Backoff::until(deadline);
+            let mut failover = Failover::new(boot_time());
             while config.code().is_none() {
                 let (primary, msg) = (config.primary, ClientChunk::Settle { handle: config.handle });
                 let answer = self.call_store(config, primary, msg, vec![], STAT_TIMEOUT).await;
@@ -100,7 +104,8 @@ impl ChunkIo {
                     let subject = format!("whether the writes to {} have ended", config.handle);
                     return Err(Error::unanswered_query(subject, backoff.elapsed_ms(), failure.reason));
                 }
-                self.refresh_config(config, snapshot, failure.is_unreachable, deadline).await?;
+                self.refresh_config(config, snapshot, failure.is_unreachable, &mut failover, deadline)
+                    .await?;
                 backoff.pause().await;
             }
             Ok(())
@@ -129,6 +134,7 @@ impl ChunkIo {
         Box::pin(async move {
             let deadline = self.masters.deadline();
             let mut backoff = Backoff::until(deadline);
+            let mut failover = Failover::new(boot_time());
             let mut config = self.chunk_config(handle).await?;
             loop {
                 if let Some(sealed) = config.sealed {
@@ -144,7 +150,7 @@ impl ChunkIo {
                 if backoff.is_over() {
                     return Err(backoff.timeout_error(format!("seal {handle}"), failure.reason));
                 }
-                self.refresh_config(&mut config, 0, failure.is_unreachable, deadline).await?;
+                self.refresh_config(&mut config, 0, failure.is_unreachable, &mut failover, deadline).await?;
                 backoff.pause().await;
             }
         })
@@ -184,7 +190,9 @@ impl ChunkIo {
         within: bool,
         deadline: Instant,
     ) -> Result<()> {
-        let (handle, mut backoff) = (config.handle, Backoff::until(deadline));
+        let handle = config.handle;
+        let mut backoff = Backoff::until(deadline);
+        let mut failover = Failover::new(boot_time());
         loop {
             let answer = self.request_sealed_length(&config, ClientChunk::Truncated { handle, within }).await;
             let Err(failure) = answer else { return Ok(()) };
@@ -194,7 +202,7 @@ impl ChunkIo {
             if backoff.is_over() {
                 return Err(backoff.timeout_error(format!("tell of a cut of {handle}"), failure.reason));
             }
-            match self.refresh_config(&mut config, 0, failure.is_unreachable, deadline).await {
+            match self.refresh_config(&mut config, 0, failure.is_unreachable, &mut failover, deadline).await {
                 Err(Error::Refused(r)) if r.code == Code::NoSuchChunk => {}
                 refreshed => refreshed?,
             }

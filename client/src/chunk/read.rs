@@ -8,6 +8,7 @@ use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
 use crate::{Error, Result};
 use bytes::Bytes;
+use client_core::reachability::Failover;
 use client_core::replica_choice::{preferred_index, round_robin};
 use client_core::{ChunkRange, InFlightLimit, Layout, strip_choice};
 use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX, RUN_BYTES};
@@ -137,6 +138,7 @@ impl ChunkIo {
             let newer_than = |known: &ChunkConfig| self.configs.newest().for_read(known, snapshot, end);
             let mut config = newer_than(config).unwrap_or_else(|| config.clone());
             let mut backoff = Backoff::until(deadline);
+            let mut failover = Failover::new(boot_time());
             let mut tries = 0;
             loop {
                 let mut order = self.read_order(&config, offset, len, tries);
@@ -169,9 +171,9 @@ impl ChunkIo {
 
                 let tried = (config.handle, config.epoch);
                 // Replicas may be waiting for the primary's commit point, so report the primary as
-                // unresponsive on every second attempt. The masters replace it only if it is really down.
+                // unresponsive on every second attempt. That alone does not replace a healthy primary.
                 let known = config.sealed.take();
-                self.refresh_config(&mut config, snapshot, tries % 2 == 1, deadline).await?;
+                self.refresh_config(&mut config, snapshot, tries % 2 == 1, &mut failover, deadline).await?;
                 drop(lookup);
 
                 let left = config.sealed.map(|sealed| sealed.saturating_sub(offset));

@@ -1,10 +1,10 @@
 use super::*;
 use crate::support::fakes;
-use crate::{Client, Config, ExactStat, OpenFile};
+use crate::{Client, Config, Error, ExactStat, OpenFile};
 use bytes::Bytes;
 use client_core::Layout;
 use common::wire::client_chunk::{Capability, LimitedRequest};
-use common::wire::client_master::{Attr, ChunkInfo, Mutation};
+use common::wire::client_master::{Attr, ChunkInfo, MasterReply, Mutation};
 use common::wire::frame::Kind;
 use common::{ClusterId, PeerIdentity, Serial};
 use common_net::{Frame, Handler, Reply, ReplyFuture, serve};

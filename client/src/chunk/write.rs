@@ -7,6 +7,7 @@ use crate::support::boot_time::boot_time;
 use crate::support::in_flight::OpenRequest;
 use crate::{Error, Result};
 use bytes::Bytes;
+use client_core::reachability::Failover;
 use client_core::{Attempts, RequestTicket, RetryAction};
 use common::limits::{CHUNK_CLIENT_WINDOW, INLINE_BYTES_MAX, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -153,6 +154,7 @@ impl ChunkIo {
         let request = open.id();
         let (began, deadline) = (Instant::now(), self.masters.deadline());
         let mut backoff = Backoff::until(deadline);
+        let mut failover = Failover::new(boot_time());
         let mut chain = self.push_chain(config);
         let mut pushed = inline.is_some();
         let mut attempts = Attempts::of_write();
@@ -236,7 +238,10 @@ impl ChunkIo {
                 }
                 RetryAction::RefreshConfig => {
                     let before = (config.epoch, config.primary);
-                    match self.refresh_config(config, 0, failure.is_unreachable, deadline).await {
+                    match self
+                        .refresh_config(config, 0, failure.is_unreachable, &mut failover, deadline)
+                        .await
+                    {
                         Err(Error::Refused(r))
                             if may_be_done && offset.is_none() && is_dedup_state_lost(&r) =>
                         {

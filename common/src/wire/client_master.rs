@@ -395,6 +395,15 @@ pub enum MasterRequest {
         snapshot: u64,
         copied_bytes: u64,
     },
+    /// Reports that the primary of a chunk answers no probes, and asks for another one. The answer is the
+    /// chunk's configuration. Earlier builds refuse it with `BadBody`.
+    PrimaryUnreachable {
+        handle: ChunkHandle,
+        /// The epoch in which the client tried to reach the primary.
+        epoch: Epoch,
+        /// A replica that has just answered the client.
+        to: StoreId,
+    },
 }
 
 impl MasterRequest {

@@ -40,6 +40,8 @@ pub use problem_watch::ProblemWatch;
 pub use recalls::{EvictionStep, Recalls};
 pub use renewals::{Heartbeat, RenewedLease};
 pub use repairs::{NextRepair, QueuedChunk, RepairTimes, Repairs};
+pub use reports::complaints::UnreachableStore;
+pub use reports::moves::{PrimaryFailure, PrimaryReport, Reporter};
 pub use reports::{CorruptionReport, Judgement, ReplicaReport};
 pub use stops::StopCheck;
 pub use strip_requests::StoreObservations;
@@ -71,6 +73,8 @@ pub struct Leadership {
     lock_holder_contacts: BTreeMap<ClientId, Time>,
     failed_jobs: strip_requests::FailedJobs,
     blocked_chunks: reports::BlockedChunks,
+    primary_moves: reports::moves::PrimaryMoves,
+    complaints: reports::complaints::Complaints,
 }
 
 impl Default for Leadership {
@@ -94,6 +98,8 @@ impl Leadership {
             lock_holder_contacts: BTreeMap::new(),
             failed_jobs: strip_requests::FailedJobs::default(),
             blocked_chunks: reports::BlockedChunks::default(),
+            primary_moves: reports::moves::PrimaryMoves::default(),
+            complaints: reports::complaints::Complaints::default(),
         }
     }
 

@@ -213,6 +213,7 @@ impl Observations {
         let (now_ns, led_ms) = (leader.log_time_ns(), leader.led_for().as_millis() as u64);
         let masters = leader.members().map(|members| members.all).unwrap_or_default();
         let (repairs, _) = leader.repairs.lock().clone();
+        let unreachable_stores = leader.decide(|leadership, _, now| leadership.unreachable_stores(now));
         let observed = self.0.lock();
         let down = state.all_stores().map(|(id, _)| id).filter(|id| !live.contains(id));
         let corrupt = |(id, copies): (&StoreId, &BTreeMap<ChunkHandle, CorruptCopy>)| {
@@ -229,6 +230,7 @@ impl Observations {
             wall_ns: leader.wall_ns(),
             clock_doubt: leader.clock.doubt(),
             term_age_ms: led_ms,
+            unreachable_stores,
             down_ms: down.map(|id| (id, observed.down_stores.get(&id).map_or(0, elapsed_ms))).collect(),
             out_of_service: observed.out_of_service.clone(),
             refusing_ms: observed.refusing.iter().map(|(id, (first, _))| (*id, elapsed_ms(first))).collect(),

@@ -14,6 +14,7 @@ use common::wire::access::{AccessReply, AccessRequest, Applicant, MemberItem, Ro
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation};
 use common::{Code, Feature, FileId, PeerIdentity, Principal, PublicKey, Refusal, ServerId};
 use common_net::Authority;
+use master_core::leader::PrimaryFailure;
 use master_core::{
     AccessCommand, Answerer, AuthorityKey, ClientScope, Command, Description, Need, Reply, Requester,
     describe, require,
@@ -210,6 +211,14 @@ impl Rpc {
             }
             MasterRequest::Stop { who, wish } => Box::pin(self.stop(connected, who, wish)).await,
             MasterRequest::Cache(request) => self.on_cache_request(limits.as_ref(), request).await,
+            MasterRequest::PrimarySilent { handle, epoch } => {
+                Box::pin(self.on_primary_report(connected, handle, epoch, PrimaryFailure::Silent)).await
+            }
+            MasterRequest::PrimaryUnreachable { handle, epoch, to } => {
+                let may_write = self.authorize(&caller, Need::Write).await.is_ok();
+                let failure = PrimaryFailure::Unreachable { to, may_write };
+                Box::pin(self.on_primary_report(connected, handle, epoch, failure)).await
+            }
             MasterRequest::Activity(activity) => {
                 // The empty query redirects the client to the leader, which collects the activity reports.
                 let done = self.query(|_| Ok(MasterReply::Done)).await;

@@ -6,12 +6,12 @@ use super::denied::{RpcResult, deny};
 use super::events::PendingEvent;
 use super::{Rpc, admin};
 use crate::server::LOG_RESERVED_BYTES;
+use crate::server::callers::PeerConn;
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation, Remaining};
 use common::{ChunkHandle, Code, Epoch, Feature, PeerIdentity, Refusal, RequestId};
-use master_core::leader::Leadership;
-use master_core::leader::WantedRange;
+use master_core::leader::{Leadership, PrimaryFailure, PrimaryReport, Reporter, WantedRange};
 use master_core::{
     Answerer, ClientScope, Command, Decision, Description, Metadata, Reply, Requester, describe_mutation,
     largest_entries, paths_of_directories, require, survey_policies,
@@ -164,7 +164,6 @@ impl Rpc {
                 })
                 .await
             }
-            MasterRequest::PrimarySilent { handle, epoch } => self.on_silent_primary(handle, epoch).await,
             MasterRequest::Repairs => {
                 let (items, count) = self.leader.repairs.lock().clone();
                 self.query(|_| Ok(MasterReply::Repairs { items, count })).await
@@ -331,19 +330,31 @@ impl Rpc {
         }
     }
 
-    /// A client cannot reach a primary. Replaces the primary if the leader also finds it dead or silent.
-    async fn on_silent_primary(&self, handle: ChunkHandle, epoch: Epoch) -> RpcResult {
+    /// Carries out the leader's decision about a primary that a client cannot reach.
+    pub(super) async fn on_primary_report(
+        &self,
+        caller: &PeerConn,
+        handle: ChunkHandle,
+        epoch: Epoch,
+        failure: PrimaryFailure,
+    ) -> RpcResult {
+        let principal = match caller.peer.identity {
+            PeerIdentity::Member { who, .. } => Some(who),
+            PeerIdentity::Open | PeerIdentity::Stranger => None,
+        };
+        let report =
+            PrimaryReport { reporter: Reporter { principal, host: caller.host() }, handle, epoch, failure };
+
         let term = self.leader.begin_term_if_new();
         self.leader.ensure_linearizable().await?;
-        let decided = self
-            .leader
-            .decide(|leadership, state, now| leadership.on_silent_primary(now, state, handle, epoch));
+        let decided =
+            self.leader.decide(|leadership, state, now| leadership.on_primary_report(now, state, &report));
         let command = match decided? {
             Decision::Propose(command) => command,
             Decision::Answer(reply) => return Ok(for_client(reply)),
             Decision::NeedsLeader => unreachable!("this leader has just decided it"),
         };
-        tracing::debug!(%handle, %epoch, "a client cannot reach a primary, which is silent here too");
+        tracing::debug!(?report, ?command, "replacing a primary that a client cannot reach");
         match self.leader.propose(command, term).await? {
             Reply::Store(reply) => Ok(for_client(reply)),
             other => unreachable!("a reconfiguration has a store's reply, not {other:?}"),

@@ -95,6 +95,9 @@ impl World {
                 return self.abandon_write(c);
             }
             self.writers[c].config = self.report_silent_primary(handle);
+            if self.plan.options.client_cuts > 0 {
+                self.fail_over(c);
+            }
         }
         // The masters do not remove an unresponsive store from a coded chunk, so the forwarding chain would
         // stay broken. Send the data to the primary only.
@@ -155,6 +158,9 @@ impl World {
     }
 
     fn send_to_store(&mut self, c: usize, to: StoreId, epoch: Epoch, msg: ClientChunk, data: Bytes) {
+        if self.is_client_link_cut(c, to) {
+            return;
+        }
         let n = self.store_index(to);
         // Replies carry the request number, so that duplicate replies to a retried write can be ignored.
         let request = self.writers[c].seq;

@@ -302,7 +302,7 @@ impl World {
         }
     }
 
-    fn carry_out(&mut self, decision: Answer<Decision>) -> StoreReply {
+    pub(super) fn carry_out(&mut self, decision: Answer<Decision>) -> StoreReply {
         match decision {
             Ok(Decision::Answer(reply)) => reply,
             Ok(Decision::Propose(command)) => self.apply_for_store(command),
@@ -407,6 +407,9 @@ impl World {
         }
         self.repair();
         self.disturb_repairs();
+        if self.plan.options.client_cuts > 0 {
+            self.report_falsely();
+        }
     }
 
     /// One round of repairs, as the leader decides.

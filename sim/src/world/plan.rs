@@ -146,6 +146,10 @@ pub struct Options {
     /// Whether most disks seek, and stores guess the kind of their disk, at times wrongly.
     #[serde(default)]
     pub hard_disks: bool,
+    /// Number of network failures between one writer and one store. If nonzero, another client reports primaries
+    /// at random, and every fourth seed has two replicas. No store may be suspected then, so none may fail.
+    #[serde(default)]
+    pub client_cuts: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -181,6 +185,8 @@ pub enum FaultKind {
         /// Whether the connection breaks. If not, the messages arrive at the end.
         breaks: bool,
     },
+    /// Messages from a writer to a store are lost.
+    ClientCut { writer: usize, store: usize, ms: u64 },
     /// A store is cut off from the masters.
     Deaf { store: usize, ms: u64 },
     /// A store is cut off from the masters and all other stores, but not from clients.
@@ -349,6 +355,9 @@ impl Plan {
         if std::mem::take(&mut options.varied_writes) {
             options.append = seed.is_multiple_of(3);
         }
+        if options.client_cuts > 0 && seed % 4 == 3 {
+            options.replicas = 2;
+        }
         // Faults have their own generator, so that removing one from the plan does not change the rest.
         let mut rng = StdRng::seed_from_u64(seed ^ 0x5eed_fa17);
         let mut faults = vec![];
@@ -421,6 +430,11 @@ impl Plan {
         });
         add(options.damages, &|rng| FaultKind::Damage { chunk: rng.random_range(0..chunks) });
         add(options.uploads, &|rng| FaultKind::Complete { chunk: rng.random_range(0..chunks) });
+        add(options.client_cuts, &|rng| FaultKind::ClientCut {
+            writer: rng.random_range(0..options.writers as usize),
+            store: rng.random_range(0..stores),
+            ms: rng.random_range(2000..7000),
+        });
         // Some files are truncated by two clients at the same time.
         for n in 0..faults.len() {
             let FaultKind::Truncate { chunk } = faults[n].what else { continue };
@@ -562,6 +576,7 @@ impl Plan {
             }
             let there = match &fault.what {
                 FaultKind::Fence { writer, .. } => o.fences > 0 && *writer < o.writers as usize,
+                FaultKind::ClientCut { writer, store, .. } => *writer < o.writers as usize && *store < stores,
                 FaultKind::Kill { store, .. }
                 | FaultKind::Pause { store, .. }
                 | FaultKind::Hang { store, .. }

@@ -454,5 +454,19 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         ),
         // Like `varied`, but replicas and strips also move between the disks of a server.
         ("disks", Options { stores: 5, second_disks: 3, ..varied }),
+        // Writers miss single stores, and a client reports primaries at random while a drain copies chunks.
+        (
+            "client-links",
+            Options {
+                chunks: 3,
+                writers: 4,
+                writes: 12,
+                span_ms: 100,
+                client_cuts: 8,
+                drains: 1,
+                varied_writes: true,
+                ..calm
+            },
+        ),
     ]
 }

@@ -75,6 +75,8 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::StripReadShort => Some(("coded", 5)),
         Mutant::OldReplicaRecovered => Some(("coded-recovery", 223)),
         Mutant::StripsStillServe => Some(("coded-net", 56)),
+        Mutant::PrimaryMovesBack => Some(("client-links", 0)),
+        Mutant::MovesWithoutSpare => Some(("client-links", 3)),
         Mutant::LabelForgotten => Some(("years", 8)),
         Mutant::DecodedThin => Some(("years", 22)),
         _ => None,

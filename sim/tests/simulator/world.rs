@@ -47,6 +47,7 @@ fn check(scenario: &str, default: u64) {
             "no replica has moved within its server"
         );
         assert!(all.uploads > 0 || options.uploads == 0, "no upload was ever completed");
+        assert!(all.primary_moves > 0 || options.client_cuts == 0, "no writer ever got another primary");
         let refuses = options.set_backs > 0 && !options.positions_unreported;
         assert!(all.refused_stores > 0 || !refuses, "no store was ever refused");
         assert!(repairs > 0 || !options.positions_unreported, "no incomplete replica was ever replaced");
@@ -129,6 +130,7 @@ worlds! {
     disks_seek_while_stores_lose_power: "hard-disks-power", 30;
     chunks_are_coded_on_disks_that_seek: "hard-disks-coded", 30;
     replicas_move_between_the_disks_of_a_server: "disks", 60;
+    clients_miss_stores_and_report_at_random: "client-links", 40;
 }
 
 #[test]

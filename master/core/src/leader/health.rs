@@ -7,6 +7,7 @@ mod next_failure;
 mod quotas;
 mod racks;
 mod snapshots;
+mod unreachable;
 
 use super::ClockDoubt;
 use crate::chunks::attempts::RepairAttempts;
@@ -58,6 +59,8 @@ pub struct LeaderView {
     pub clock_doubt: Option<(ClockDoubt, u64)>,
     /// How long this master has been the leader.
     pub term_age_ms: u64,
+    /// The stores that clients have lately reported as unreachable.
+    pub unreachable_stores: Vec<super::UnreachableStore>,
     /// How long each store that is not live has been down, including stores that are declared lost.
     pub down_ms: BTreeMap<StoreId, u64>,
     /// Stores that went out of service by themselves, because their disk had failed or was stalled.
@@ -246,6 +249,7 @@ impl HealthCheck<'_> {
         problems.extend(self.different_replicas(view));
         problems.extend(master_problems(view));
         problems.extend(self.store_problems(view));
+        problems.extend(self.unreachable_stores(view));
         // More servers or space are no remedy while stores stay away from the masters.
         if view.refusing_ms.is_empty() {
             problems.extend(match self.too_few_servers() {

@@ -75,6 +75,7 @@ fn item_suffix(code: &str) -> Option<&'static str> {
         "DISK_FAILED" => " is out of service because of its disk",
         "DISK_SLOW" => " is slow or unreachable again and again",
         "CORRUPTION" => " has had damaged copies",
+        "STORE_UNREACHABLE" => "",
         "SCRUB_LATE" => " has not checked all its data in time",
         "MASTER_DOWN" => " does not answer",
         "MASTER_FULL" => " has a full disk",

@@ -1,6 +1,9 @@
 //! Decides which replicas to remove from a chunk, by comparing the failure reports of stores and clients with
 //! the heartbeats that the leader has received.
 
+pub(super) mod complaints;
+pub(super) mod moves;
+
 use super::Leadership;
 use crate::planner::{Planner, StoreView};
 use crate::{Answer, Command, Decision, FailureKind, Metadata, StoreLiveness, require};
@@ -95,8 +98,8 @@ impl Leadership {
         Judgement { new_suspects: verdict.suspect, decision }
     }
 
-    /// Handles a client's report that a primary is unreachable. If the leader misses its heartbeats, too,
-    /// another replica becomes the primary.
+    /// Removes a primary that a client has reported, if the leader misses its heartbeats, too.
+    /// `on_primary_report` adds the rules for a live one.
     ///
     /// # Errors
     /// The chunk does not exist, or is lost.

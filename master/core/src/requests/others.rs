@@ -88,6 +88,8 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         MasterRequest::PrimarySilent { handle, .. } => for_readers(Process)
             .chunk(*handle, 0)
             .limited(Confinement::Request(Metadata::limit_silence_report)),
+        // Health shows the report of a reader, too. The leader checks the right to write before a move.
+        MasterRequest::PrimaryUnreachable { handle, .. } => for_readers(Process).chunk(*handle, 0),
         MasterRequest::Orphans { .. } => {
             for_readers(State).limited(Confinement::Request(Metadata::limit_orphans))
         }

@@ -5,6 +5,7 @@ mod cluster;
 mod leases;
 mod locks;
 mod many_stores;
+mod primary_moves;
 mod repairs;
 mod reports;
 mod stops;

@@ -115,7 +115,7 @@ fn requests_reach_only_what_lies_within_the_root() {
     let gone = Place { dir: "/none".into(), file: FileId(900), chunk: ChunkHandle(900) };
     let (after, range) = (vec![], LockRange { first: 0, last: 9, exclusive: true });
     type Make<'a> = &'a dyn Fn(&Place) -> MasterRequest;
-    let by_place: [(Code, Make); 12] = [
+    let by_place: [(Code, Make); 13] = [
         (Code::NoRight, &|p| MasterRequest::Stat { path: p.at("a") }),
         (Code::NoRight, &|p| MasterRequest::Lookup { path: p.at("a") }),
         (Code::NoRight, &|p| MasterRequest::List { path: p.at(""), after: after.clone(), limit: 9 }),
@@ -127,6 +127,11 @@ fn requests_reach_only_what_lies_within_the_root() {
         (Code::NoSuchFileId, &|p| MasterRequest::Layout { file: p.file, from: 0, limit: 9 }),
         (Code::NoSuchChunk, &|p| MasterRequest::Config { handle: p.chunk, snapshot: 0 }),
         (Code::NoSuchChunk, &|p| MasterRequest::PrimarySilent { handle: p.chunk, epoch: Epoch(1) }),
+        (Code::NoSuchChunk, &|p| MasterRequest::PrimaryUnreachable {
+            handle: p.chunk,
+            epoch: Epoch(1),
+            to: StoreId(2),
+        }),
         (Code::NoSuchFileId, &|p| {
             let of = Lockable { file: p.file, flock: false };
             MasterRequest::LockConflict { holder: HOLDER, of, range, patient: false }

@@ -1,0 +1,97 @@
+use crate::support::fakes;
+use crate::{Client, Config};
+use bytes::Bytes;
+use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
+use common::wire::client_master::{MasterReply, MasterRequest};
+use common::wire::{ChunkConfig, StoreInfo, decode};
+use common::{ClusterId, Code, PeerIdentity, Serial, StoreId};
+use common_net::{Frame, Handler, Reply, ReplyFuture, serve};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use tokio::net::TcpListener;
+
+const CLUSTER: ClusterId = ClusterId(5);
+
+enum Fake {
+    /// A master that accepts only the third store as the new primary.
+    Master { stores: Vec<StoreInfo>, config: Mutex<ChunkConfig> },
+    /// A store that gets no larger payload than this.
+    Store { bytes_max: usize },
+}
+
+fn as_master(frame: &Frame, stores: &[StoreInfo], config: &mut ChunkConfig) -> MasterReply {
+    match decode(&frame.body).unwrap() {
+        MasterRequest::Stores => MasterReply::Stores { version: 1, stores: stores.to_vec() },
+        MasterRequest::Config { .. } | MasterRequest::PrimarySilent { .. } => {
+            MasterReply::Config(config.clone())
+        }
+        MasterRequest::PrimaryUnreachable { epoch, to: to @ StoreId(3), .. } => {
+            config.epoch = epoch.next();
+            config.primary = to;
+            MasterReply::Config(config.clone())
+        }
+        _ => MasterReply::refused(Code::BadBody, "as from an earlier build"),
+    }
+}
+
+fn as_store(frame: &Frame) -> ClientChunkReply {
+    match decode(&frame.body).unwrap() {
+        ClientChunk::Push { .. } => ClientChunkReply::Staged,
+        ClientChunk::Write { .. } => {
+            ClientChunkReply::Written { offset: 0, len: 6, serial: Serial(1), replicas: 3 }
+        }
+        _ => ClientChunkReply::Refused(Code::Unexpected.into()),
+    }
+}
+
+impl Handler for Fake {
+    type State = ();
+
+    fn connected(&self, _: &PeerIdentity) {}
+
+    fn handle(&self, _: &mut (), frame: Frame) -> ReplyFuture {
+        let reply = match self {
+            Fake::Master { stores, config } => {
+                Reply::new(as_master(&frame, stores, &mut config.lock().unwrap()), vec![])
+            }
+            Fake::Store { bytes_max } if frame.payload.len() > *bytes_max => {
+                return Box::pin(std::future::pending());
+            }
+            Fake::Store { .. } => Reply::new(as_store(&frame), vec![]),
+        };
+        Box::pin(std::future::ready(reply))
+    }
+}
+
+async fn start(fake: Fake) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap();
+    tokio::spawn(serve(listener, CLUSTER, Arc::new(fake)));
+    addr
+}
+
+/// Writes to a chunk whose primary has this address, and whose other replicas are healthy.
+async fn write_past(primary: SocketAddr, len: usize) {
+    let MasterReply::Stores { mut stores, .. } = fakes::stores(primary) else { unreachable!() };
+    let addr = start(Fake::Store { bytes_max: usize::MAX }).await;
+    let others = [2, 3].map(|id| StoreInfo { store: StoreId(id), addr, ..stores[0].clone() });
+    stores.extend(others);
+    let mut config = ChunkConfig { members: (1..=3).map(StoreId).collect(), ..fakes::config(7) };
+    let master = start(Fake::Master { stores, config: Mutex::new(config.clone()) }).await;
+    let settings = Config { cluster: Some(CLUSTER), ..Config::new(vec![master.to_string()]) };
+    let client = Client::connect(settings).await.unwrap();
+
+    client.inner.io.write_chunk(&mut config, None, Bytes::from(vec![1_u8; len])).await.unwrap();
+    assert_eq!(config.primary, StoreId(3));
+    assert!(client.inner.io.conns.is_marked(StoreId(1)));
+}
+
+#[tokio::test]
+async fn writes_leave_a_primary_with_a_closed_port_lost_packets_or_a_wrong_mtu() {
+    let closed = SocketAddr::from(([127, 0, 0, 1], 1));
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let narrow = start(Fake::Store { bytes_max: 1400 }).await;
+    let primaries = [closed, silent.local_addr().unwrap(), narrow];
+    let writes = primaries.into_iter().flat_map(|addr| [3000, 100_000].map(|len| write_past(addr, len)));
+    futures::future::join_all(writes).await;
+}

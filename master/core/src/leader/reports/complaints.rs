@@ -1,0 +1,67 @@
+//! Remembers for the health report which clients could not reach which stores.
+
+use common::{Span, StoreId, Time};
+use std::collections::BTreeMap;
+
+/// How long a report is shown. A client has nothing more to report once its primaries have moved.
+const COMPLAINT_TTL: Span = Span::from_ms(600_000);
+/// Maximum number of clients that are named for a store.
+const CLIENTS_MAX: usize = 3;
+
+/// A store that clients could not reach, although it sent heartbeats.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnreachableStore {
+    pub store: StoreId,
+    /// The clients that have reported it last, the latest first.
+    pub clients: Vec<String>,
+    pub refused_moves: u64,
+    /// The time since the first report.
+    pub age_ms: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Complaint {
+    began: Time,
+    /// Each client with the time of its last report, the latest first.
+    clients: Vec<(String, Time)>,
+    refused_moves: u64,
+}
+
+impl Complaint {
+    fn recent_clients(&self, now: Time) -> impl Iterator<Item = &String> {
+        self.clients.iter().filter(move |(_, at)| now.since(*at) < COMPLAINT_TTL).map(|(name, _)| name)
+    }
+
+    fn is_current(&self, now: Time) -> bool {
+        self.recent_clients(now).next().is_some()
+    }
+}
+
+/// The reports of clients, with at most one entry for each store.
+#[derive(Clone, Debug, Default)]
+pub(in crate::leader) struct Complaints(BTreeMap<StoreId, Complaint>);
+
+impl Complaints {
+    pub(super) fn add(&mut self, now: Time, store: StoreId, client: String, is_refused: bool) {
+        let complaint = self.0.entry(store).or_default();
+        if !complaint.is_current(now) {
+            *complaint = Complaint { began: now, ..Complaint::default() };
+        }
+        complaint.clients.retain(|(name, _)| *name != client);
+        complaint.clients.insert(0, (client, now));
+        complaint.clients.truncate(CLIENTS_MAX);
+        complaint.refused_moves += u64::from(is_refused);
+    }
+
+    pub(super) fn list(&self, now: Time) -> Vec<UnreachableStore> {
+        let current = self.0.iter().filter(|(_, complaint)| complaint.is_current(now));
+        current
+            .map(|(store, complaint)| UnreachableStore {
+                store: *store,
+                clients: complaint.recent_clients(now).cloned().collect(),
+                refused_moves: complaint.refused_moves,
+                age_ms: now.since(complaint.began).ms_up(),
+            })
+            .collect()
+    }
+}

@@ -1,0 +1,116 @@
+//! Reports of clients that cannot reach a live primary.
+
+use crate::cluster::{Cluster, ms};
+use common::wire::ChunkConfig;
+use common::{ChunkHandle, Code, StoreId};
+use master_core::leader::{PrimaryFailure, PrimaryReport, Reporter};
+use master_core::{Command, Decision, LeaderView};
+
+/// Sends a report while all stores are live, and returns the primary afterwards.
+fn report(
+    cluster: &mut Cluster,
+    at: u64,
+    host: &str,
+    handle: ChunkHandle,
+    failure: PrimaryFailure,
+) -> Result<StoreId, Code> {
+    cluster.heard(ms(at), &[1, 2, 3]);
+    let before = cluster.state.config(handle).unwrap();
+    let reporter = Reporter { principal: None, host: host.into() };
+    let report = PrimaryReport { reporter, handle, epoch: before.epoch, failure };
+    let decision = cluster.leader.on_primary_report(ms(at), &cluster.state, &report);
+    if let Decision::Propose(command) = decision.map_err(|refusal| refusal.code)? {
+        cluster.apply(command);
+    }
+    let after = cluster.state.config(handle).unwrap();
+    assert_eq!(after.members.len(), before.members.len());
+    Ok(after.primary)
+}
+
+fn wish(to: StoreId) -> PrimaryFailure {
+    PrimaryFailure::Unreachable { to, may_write: true }
+}
+
+/// The replicas of a chunk, with the primary first.
+fn replicas(config: &ChunkConfig) -> [StoreId; 3] {
+    let mut members = config.members.clone();
+    members.sort_by_key(|member| *member != config.primary);
+    members.try_into().unwrap()
+}
+
+#[test]
+fn the_role_returns_to_a_store_only_after_ten_minutes() {
+    let mut cluster = Cluster::new(3);
+    let config = cluster.chunk("/f");
+    let [a, b, c] = replicas(&config);
+    let mut ask = |at, to| report(&mut cluster, at, "h", config.handle, wish(to));
+    assert_eq!(ask(0, b), Ok(b));
+    assert_eq!(ask(1, a), Err(Code::Frozen));
+    assert_eq!(ask(2, c), Ok(c));
+    assert_eq!(ask(599_999, a), Err(Code::Frozen));
+    assert_eq!(ask(600_000, a), Ok(a));
+}
+
+#[test]
+fn a_move_needs_a_writer_a_healthy_secondary_and_a_spare_replica() {
+    let mut cluster = Cluster::new(3);
+    let config = cluster.chunk("/f");
+    let [a, b, c] = replicas(&config);
+    cluster.apply(Command::Suspect { store: c, suspected: true });
+    for (failure, code) in [
+        (PrimaryFailure::Unreachable { to: b, may_write: false }, Code::NoRight),
+        (wish(a), Code::BadArgument),
+        (wish(StoreId(9)), Code::BadArgument),
+        (wish(c), Code::Frozen),
+    ] {
+        assert_eq!(report(&mut cluster, 0, "h", config.handle, failure), Err(code));
+    }
+    cluster.remove(&config, c);
+    assert_eq!(report(&mut cluster, 0, "h", config.handle, wish(b)), Err(Code::Frozen));
+}
+
+#[test]
+fn a_client_of_an_earlier_build_moves_only_a_suspected_primary() {
+    let mut cluster = Cluster::new(3);
+    let config = cluster.chunk("/f");
+    let [a, b, _] = replicas(&config);
+    assert_eq!(report(&mut cluster, 0, "h", config.handle, PrimaryFailure::Silent), Ok(a));
+    cluster.apply(Command::Suspect { store: a, suspected: true });
+    assert_eq!(report(&mut cluster, 0, "h", config.handle, PrimaryFailure::Silent), Ok(b));
+    assert!(cluster.leader.unreachable_stores(ms(0)).is_empty());
+}
+
+#[test]
+fn each_client_gets_fifty_moves_in_a_second() {
+    let mut cluster = Cluster::new(3);
+    let mut ask = |n: u32, at: u64, host: &str| {
+        let config = cluster.chunk(&format!("/f{n}"));
+        report(&mut cluster, at, host, config.handle, wish(replicas(&config)[1])).err()
+    };
+    (0..50).for_each(|n| assert_eq!(ask(n, 0, "eager"), None));
+    assert_eq!(ask(50, 999, "eager"), Some(Code::Busy));
+    assert_eq!(ask(51, 999, "other"), None);
+    assert_eq!(ask(52, 1000, "eager"), None);
+}
+
+#[test]
+fn health_names_the_store_and_three_clients_for_ten_minutes() {
+    let mut cluster = Cluster::new(3);
+    let config = cluster.chunk("/f");
+    let [a, b, c] = replicas(&config);
+    cluster.remove(&config, c);
+    for host in ["h1", "h2", "h3", "h4", "h4"] {
+        report(&mut cluster, 0, host, config.handle, wish(b)).unwrap_err();
+    }
+    let problem = |at| {
+        let view = LeaderView {
+            unreachable_stores: cluster.leader.unreachable_stores(ms(at)),
+            ..LeaderView::default()
+        };
+        cluster.state.health().report(&view).problems.into_iter().find(|p| p.code == "STORE_UNREACHABLE")
+    };
+    let item = problem(599_999).unwrap().items.concat();
+    assert!(item.starts_with(&format!("{a} of cs")), "{item}");
+    assert!(item.ends_with("from h4, h3, h2 (refused moves of a primary: 5)"), "{item}");
+    assert!(problem(600_000).is_none());
+}
