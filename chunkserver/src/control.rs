@@ -64,8 +64,7 @@ pub(crate) async fn fetch_rules(masters: &Masters, deadline: Instant) -> Option<
 
 /// The kernel's random id for this boot of the machine; 0 if it is unknown.
 pub(crate) fn boot_id() -> u128 {
-    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    u128::from_str_radix(&text.trim().replace('-', ""), 16).unwrap_or(0)
+    common_net::boot_id().unwrap_or(0)
 }
 
 /// What the stores of a server share.

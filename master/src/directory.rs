@@ -3,6 +3,7 @@
 
 pub mod backup;
 pub mod credential;
+pub(crate) mod last_majority;
 pub(crate) mod recover;
 pub(crate) mod seed;
 pub(crate) mod version_limits;

@@ -6,6 +6,7 @@
 pub(crate) mod batcher;
 pub(crate) mod cache_waits;
 pub(crate) mod delegation_waits;
+pub(crate) mod group_watch;
 pub(crate) mod lock_waits;
 pub(crate) mod observations;
 pub(crate) mod wall_clock;
@@ -21,6 +22,7 @@ use common::metrics::SharedHistogram;
 use common::wire::client_master::RepairItem;
 use common::{ClientId, Code, Secret, SessionId, StoreId, Time};
 use futures::{FutureExt, StreamExt};
+use group_watch::GroupWatch;
 use lock_waits::LockQueues;
 use master_core::leader::{EvictionStep, Heartbeat, Leadership, PROPOSAL_TIMEOUT, RenewedLease};
 use master_core::members::{Member, Members};
@@ -81,6 +83,8 @@ pub struct Leader {
     pub observations: Observations,
     /// The time of day on which the masters agree.
     pub clock: WallClock,
+    /// The progress of the masters, and this master's contact with a majority.
+    pub group: GroupWatch,
     /// When deleted files last occupied space that can become free.
     pub reclaimable_space_seen: Mutex<Option<Instant>>,
     /// The log time up to which the trash has nothing that could free space on the crowded stores, or 0.
@@ -129,6 +133,7 @@ impl Leader {
         state: SharedState,
         acknowledged: Arc<FollowerAcks>,
         followers: Arc<Followers>,
+        group: GroupWatch,
         time_scale: u64,
     ) -> io::Result<Arc<Leader>> {
         let (proposals, queue) = mpsc::channel(PROPOSALS_MAX);
@@ -139,6 +144,7 @@ impl Leader {
             awaiting_conversion: Mutex::default(),
             observations: Observations::default(),
             clock: WallClock::default(),
+            group,
             reclaimable_space_seen: Mutex::default(),
             trash_searched_ns: AtomicU64::default(),
             space_requested_at: Mutex::default(),
@@ -224,6 +230,7 @@ impl Leader {
         let matched = |id: &u64| metrics.replication.as_ref()?.get(id)?.map(|log_id| log_id.index);
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
+        let progress = self.group.progress.lock();
         let member = |(id, node): (&u64, &RaftNode)| {
             let is_leader = *id == leader;
             let member = Member {
@@ -231,6 +238,8 @@ impl Leader {
                 votes: voters.contains(id),
                 live: is_leader || self.acknowledged.is_recent(*id, term, now, within),
                 lag_entries: if is_leader { 0 } else { last.saturating_sub(matched(id).unwrap_or(0)) },
+                is_running: is_leader || progress.is_running(now.time(), *id),
+                behind_ms: progress.behind_ms(now.time(), term, *id),
             };
             (*id, member)
         };

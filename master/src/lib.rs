@@ -107,6 +107,8 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     disk_space.balance();
     let version_limits = directory::version_limits::load(&config.dir)?;
     let is_new = log.is_new();
+    let last_majority = directory::last_majority::load(&config.dir, raft::last_term(log.clone()).await?);
+    let group = leader::group_watch::GroupWatch::new(last_majority, config.time_scale);
     let (state, images, last_entry) =
         (state_machine.shared(), state_machine.images(), state_machine.last_entry());
     if credentials.get().is_none() && state.read().access().has_authority() {
@@ -122,8 +124,14 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         Network { peers: peers.clone(), acknowledged: acknowledged.clone(), followers: followers.clone() };
     let raft =
         openraft::Raft::new(config.id, raft::config(config.time_scale), network, log, state_machine).await?;
-    let leader =
-        leader::Leader::start(raft.clone(), state.clone(), acknowledged, followers, config.time_scale)?;
+    let leader = leader::Leader::start(
+        raft.clone(),
+        state.clone(),
+        acknowledged,
+        followers,
+        group,
+        config.time_scale,
+    )?;
     let rules_max = config.rules.map_or(RULES, |rules| rules.min(RULES));
     let master = Arc::new(Master {
         leader: leader.clone(),
@@ -180,6 +188,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         common_net::task::spawn(tasks::join_group::join_group(master.clone()));
     }
     common_net::task::spawn(tasks::run(master.clone()));
+    common_net::task::spawn(tasks::outages::run(master.clone()));
     common_net::task::spawn(tasks::reclaim::run(master.clone()));
     common_net::task::spawn(tasks::watch::run(master.clone()));
     common_net::task::spawn(tasks::schedules::run(master.clone(), delegations.clone()));

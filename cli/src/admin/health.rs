@@ -57,7 +57,7 @@ async fn replication_hint(client: &Client) -> Option<String> {
 }
 
 /// Shows the problems that have lasted for `lasting` minutes. A missing leader is always shown, since its
-/// duration is unknown.
+/// duration is unknown if no master answers.
 pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()> {
     // `Client::new` does not wait for a leader, so the command also works without one.
     let client = Client::new(config)?;

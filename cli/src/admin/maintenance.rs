@@ -1,20 +1,25 @@
 //! `cairn admin maintenance`: planned stops of masters and chunkservers.
 
-use super::{replicas, stores};
+mod host;
+
+use super::replicas;
 use crate::args::ServerName;
-use crate::support::output::print_json;
+use crate::support::output::{print_json, printable};
+use anyhow::{bail, ensure};
 use client::{Client, StopAction, StopCost, StopVerdict};
 use common::Principal;
 use serde_json::json;
+use std::collections::BTreeSet;
 
-/// Begins or ends the maintenance of a server. Without a server, lists the announced maintenance windows.
+/// Begins or ends the maintenance of a server, or of all servers of a host. Without a name, lists the
+/// announced maintenance windows.
 pub async fn run(
     client: &Client,
     name: Option<ServerName>,
     request: StopAction,
     json: bool,
 ) -> anyhow::Result<()> {
-    let Some(who) = resolve_server(client, name).await? else {
+    let Some(name) = name else {
         let all = client.planned_stops().await?;
         all.iter().for_each(|verdict| print_verdict(verdict, false, json));
         if all.is_empty() && !json {
@@ -22,35 +27,43 @@ pub async fn run(
         }
         return Ok(());
     };
-    let StopAction::Begin { accepts, .. } = request else {
-        let was_away = client.planned_stops().await?.iter().any(|verdict| verdict.who == who);
-        client.plan_stop(who, request).await?;
-        if !json {
-            println!("{who} {}", if was_away { "is out of maintenance" } else { "was not in maintenance" });
+    let servers = resolve(client, name).await?;
+    let StopAction::Begin { ms, accepts } = request else {
+        let away = client.planned_stops().await?;
+        for who in servers {
+            client.plan_stop(who, request).await?;
+            let was_away = away.iter().any(|verdict| verdict.who == who);
+            if !json {
+                println!(
+                    "{who} {}",
+                    if was_away { "is out of maintenance" } else { "was not in maintenance" }
+                );
+            }
         }
         return Ok(());
     };
-    let verdict = client.plan_stop(who, request).await?;
-    print_verdict(&verdict, accepts > StopCost::Nothing, json);
-    match (verdict.allows(accepts), verdict.maintenance_ms) {
-        (true, _) => Ok(()),
-        (false, 0) => anyhow::bail!(
-            "it is not safe to stop {who}, so no maintenance was announced; --force announces it anyway"
-        ),
-        (false, _) => anyhow::bail!("it is not safe to stop {who}"),
-    }
+    let verdicts = client.plan_joint_stop(&servers, ms, accepts).await?;
+    verdicts.iter().for_each(|verdict| print_verdict(verdict, accepts > StopCost::Nothing, json));
+    let Some(refused) = verdicts.iter().find(|verdict| !verdict.allows(accepts)) else { return Ok(()) };
+    let names = Vec::from_iter(servers.iter().map(Principal::to_string)).join(", ");
+    let what = if servers.len() == 1 { names } else { format!("the host of {names}") };
+    ensure!(refused.maintenance_ms == 0, "it is not safe to stop {what}");
+    bail!("it is not safe to stop {what}, so no maintenance was announced; --force announces it anyway")
 }
 
-/// Resolves a server's name. A name such as `m2` means a master, unless a chunkserver's host has that name.
-async fn resolve_server(client: &Client, name: Option<ServerName>) -> anyhow::Result<Option<Principal>> {
-    let master = match &name {
-        Some(ServerName::Host(host)) => host.strip_prefix('m').and_then(|id| id.parse().ok()),
-        _ => None,
+/// The servers for which a name on the command line stands; at least one.
+async fn resolve(client: &Client, name: ServerName) -> anyhow::Result<BTreeSet<Principal>> {
+    let name = match name {
+        ServerName::Id(id) => return Ok([Principal::Server(id)].into()),
+        ServerName::Host(name) => name,
     };
-    match (stores::resolve_server(client, name).await, master) {
-        (Err(error), Some(id)) if !error.is::<client::Error>() => Ok(Some(Principal::Master(id))),
-        (server, _) => Ok(server?.map(Principal::Server)),
-    }
+    let servers = host::servers_of(client, &name).await?;
+    ensure!(
+        !servers.is_empty(),
+        "{}: no chunkserver has this name or host, and no master; `cairn admin servers` and `cairn admin status` list them",
+        printable(name.as_bytes())
+    );
+    Ok(servers)
 }
 
 fn print_verdict(verdict: &StopVerdict, is_forced: bool, json: bool) {

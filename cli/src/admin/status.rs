@@ -61,6 +61,20 @@ fn legacy_replica_problem(leader: &Status) -> Option<String> {
     (*degraded > 0).then(|| format!("{degraded} of {chunks} chunks have too few replicas"))
 }
 
+/// Describes the masters that do not keep up. If their logs differ, only the leader knows whether that lasts.
+async fn masters_behind(client: &Client, answers: &BTreeMap<u64, Status>) -> Option<String> {
+    let applied = latest_status(answers)?.applied;
+    if answers.values().all(|status| status.applied >= applied) {
+        return None;
+    }
+    let report = client.within(LEADER_TIMEOUT, client.health_report()).await?.ok()?;
+    let behind = report.problems.iter().find(|problem| problem.code == "MASTER_BEHIND")?;
+    Some(format!(
+        "{} cannot keep up with the log: `cairn admin health` says what to do",
+        behind.items.join(", ")
+    ))
+}
+
 impl MasterAnswers {
     /// Concurrently queries the configured masters, and any further masters listed in their replies.
     async fn query(config: &Config) -> anyhow::Result<MasterAnswers> {
@@ -89,7 +103,7 @@ impl MasterAnswers {
             (answers, versions, findings)
         };
         let mut asked = std::pin::pin!(client.health());
-        let ((answers, versions, findings), mut health) =
+        let ((answers, versions, mut findings), mut health) =
             tokio::join!(all, client.within(LEADER_TIMEOUT, &mut asked));
         if health.is_none() && can_elect_leader(&answers) {
             health = tokio::time::timeout(ELECTION_TIMEOUT, asked).await.ok();
@@ -106,6 +120,7 @@ impl MasterAnswers {
         let health = health.and_then(Result::ok);
         let (mut security, mut erasure) = (None, None);
         if health.is_some() {
+            findings.problems.extend(masters_behind(&client, &answers).await);
             security = client.within(LEADER_TIMEOUT, client.security()).await.and_then(Result::ok);
             erasure = client.within(LEADER_TIMEOUT, client.erasure(b"/")).await.and_then(Result::ok);
         }

@@ -53,34 +53,41 @@ pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
 
 /// Resolves a chunkserver's id, host name or IP address from the command line.
 pub async fn resolve_server(client: &Client, name: Option<ServerName>) -> anyhow::Result<Option<ServerId>> {
+    let Some(name) = name else { return Ok(None) };
+    let mut stores = client.stores().await?;
+    stores.retain(|store| !store.given_up);
+    server_among(client, &stores, name).await.map(Some)
+}
+
+/// Like `resolve_server`, but a host must have one of these stores.
+async fn server_among(client: &Client, stores: &[StoreInfo], name: ServerName) -> anyhow::Result<ServerId> {
     let host = match name {
-        None => return Ok(None),
-        Some(ServerName::Id(id)) => return Ok(Some(id)),
-        Some(ServerName::Host(host)) => host,
+        ServerName::Id(id) => return Ok(id),
+        ServerName::Host(host) => host,
     };
     let details: BTreeMap<_, _> = client.store_details().await?.into_iter().collect();
     let is_there = |store: &&StoreInfo| {
         let name = details.get(&store.store).map_or("", |details| &details.host);
-        !store.given_up && (name.eq_ignore_ascii_case(&host) || store.addr.ip().to_string() == host)
+        name.eq_ignore_ascii_case(&host) || store.addr.ip().to_string() == host
     };
-    let servers: BTreeSet<ServerId> =
-        client.stores().await?.iter().filter(is_there).map(|store| store.server).collect();
+    let servers: BTreeSet<ServerId> = stores.iter().filter(is_there).map(|store| store.server).collect();
     let (host, names) = (printable(host.as_bytes()), Vec::from_iter(servers.iter().map(ServerId::to_string)));
     ensure!(
         !servers.is_empty(),
         "{host}: no chunkserver has this name or host; `cairn admin servers` lists them, such as cs2"
     );
     ensure!(servers.len() == 1, "{host} has several chunkservers; name one of them: {}", names.join(", "));
-    Ok(servers.first().copied())
+    Ok(*servers.first().expect("there is exactly one"))
 }
 
-/// Resolves a store's or a chunkserver's name from the command line to store ids.
+/// Resolves the name of a store, a chunkserver or its host from the command line to store ids.
 pub async fn resolve_stores(client: &Client, name: StoreName) -> anyhow::Result<Vec<StoreId>> {
     let server = match name {
         StoreName::Store(store) => return Ok(vec![store]),
         StoreName::AllOf(server) => server,
     };
     let mut stores = client.stores().await?;
+    let server = server_among(client, &stores, server).await?;
     stores.retain(|store| store.server == server);
     ensure!(!stores.is_empty(), "{server}: no such chunkserver; `cairn admin servers` lists them");
     // Running stores first: the masters refuse to forget them, so the command fails before any change.

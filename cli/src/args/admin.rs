@@ -331,7 +331,8 @@ pub enum Admin {
     /// announcements
     ///
     /// Refused if some chunks would have too few live replicas, or the masters no majority. Other servers in
-    /// maintenance count as stopped.
+    /// maintenance count as stopped. The servers of a host are announced together or not at all; a refusal
+    /// shows those that are needed.
     ///
     /// JSON, one object per server: `server` or `master`, `left_ms`, `chunks`, `at_risk`, `safe` (can be
     /// stopped now), `why` (the reason if not), `up`.
@@ -339,7 +340,7 @@ pub enum Admin {
         after_help = "Examples:\n  cairn admin maintenance cs2 --minutes 60\n  cairn admin maintenance cs2 --end"
     )]
     Maintenance {
-        /// Chunkserver or its host, as in `admin servers`: cs2; or a master: m2
+        /// Host, for all its masters and chunkservers; or one of them: cs2, m2
         #[arg(value_parser = server_name)]
         server: Option<ServerName>,
         /// Announce it even if the cluster cannot spare the server
@@ -388,7 +389,7 @@ pub enum Admin {
     },
     /// Remove a store from the list for good; it must be down, and no chunk may need it
     Forget {
-        /// Store, as in `admin servers`: s3; or a server, for all its stores: cs2
+        /// Store, as in `admin servers`: s3; or a chunkserver or its host, for all its stores: cs2
         #[arg(value_parser = store_name)]
         store: StoreName,
     },

@@ -1,3 +1,4 @@
 //! Servers that run, but cannot do their work, and what is remembered of them.
 
+mod masters;
 mod net;

@@ -2,9 +2,10 @@
 
 use crate::support::error::needs_upgrade;
 use crate::{Client, Error, Result};
-use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
+use common::wire::client_master::{MasterReply, MasterRequest, Mutation, Status};
 use common::wire::health::HealthReport;
 use common::{Code, Feature, no_leader};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
@@ -36,17 +37,13 @@ impl Client {
         let masters = &self.inner.masters;
         let mut asked =
             pin!(masters.in_foreground(masters.ask_until(&MasterRequest::HealthReport, deadline)));
-        let without_leader = |answers| {
-            let problem = no_leader::problem(&answers, self.masters(), began.elapsed());
-            HealthReport { problems: vec![problem], ..HealthReport::default() }
-        };
         let answer = match self.within(QUORUM_CHECK_AFTER, &mut asked).await {
             Some(answer) => answer,
             None => {
                 // Without a quorum no leader can be elected, so there is no point in waiting.
                 let answers = self.statuses().await;
                 if !no_leader::has_majority(&answers) {
-                    return Ok(without_leader(answers));
+                    return Ok(self.report_without_leader(answers, began).await);
                 }
                 asked.await
             }
@@ -60,7 +57,14 @@ impl Client {
                 Err(needs_upgrade(why))
             }
             Err(Error::Refused(refusal)) if !refusal.code.is_of_no_leader() => Err(refusal.into()),
-            Err(_) => Ok(without_leader(self.statuses().await)),
+            Err(_) => Ok(self.report_without_leader(self.statuses().await, began).await),
         }
+    }
+
+    /// The report if no leader has answered since `began`. The masters know for how much longer they had none.
+    async fn report_without_leader(&self, answers: BTreeMap<u64, Status>, began: Instant) -> HealthReport {
+        let age = self.inner.masters.group().outage_age(&answers).await.max(began.elapsed());
+        let problem = no_leader::problem(&answers, self.masters(), age);
+        HealthReport { problems: vec![problem], ..HealthReport::default() }
     }
 }

@@ -32,6 +32,11 @@ impl Client {
         }
     }
 
+    /// The name of one master's machine; `None` if it does not answer, or is of an earlier build.
+    pub async fn host_of_master(&self, addr: &str) -> Option<String> {
+        Some(self.inner.masters.group().vitals_of(addr).await?.host)
+    }
+
     /// The states of all masters that answer, by id. This needs no leader.
     pub async fn statuses(&self) -> BTreeMap<u64, Status> {
         self.inner.masters.group().statuses(self.masters()).await

@@ -37,7 +37,7 @@ pub use host::private_file::{change_private, write_for_owner_of_directory, write
 #[doc(hidden)]
 pub use host::task;
 pub use host::tune::{listen, socket, time_namespace, tune};
-pub use host::{accept_failures, address, config, disk, files, host_name, paths};
+pub use host::{accept_failures, address, boot_id, config, disk, files, host_name, paths};
 #[cfg(feature = "http")]
 pub use http::process;
 pub use masters::join::{CertificateStatus, JoinError, certificate_status, join};

@@ -404,6 +404,9 @@ pub enum MasterRequest {
         /// A replica that has just answered the client.
         to: StoreId,
     },
+    /// The host of the master that is asked, and its contact with a majority. Every master answers. Earlier
+    /// builds refuse it with `BadBody`.
+    Vitals,
 }
 
 impl MasterRequest {
@@ -579,6 +582,7 @@ pub enum MasterReply {
     Parent(FileId),
     Survey(super::space::SurveyPage),
     Schedules(Vec<snapshots::DirectorySchedule>),
+    Vitals(MasterVitals),
 }
 
 impl MasterReply {

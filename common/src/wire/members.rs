@@ -44,3 +44,32 @@ pub enum MasterChange {
     /// Makes another master the leader.
     Lead { id: u64 },
 }
+
+/// What one master says of itself, also while there is no leader.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct MasterVitals {
+    /// The name of the master's machine; empty for a client that is limited to a directory.
+    pub host: String,
+    /// Whether the master leads, and a majority takes its log entries.
+    pub leads_majority: bool,
+    /// `None` if the master knows of no contact with a majority, as in a new cluster.
+    pub contact: Option<MajorityContact>,
+}
+
+/// A master's contact with a majority: it leads one, or reaches a master that does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct MajorityContact {
+    /// Milliseconds since the last contact, which may have been before the master's start.
+    pub silent_ms: u64,
+    /// The last time without contact that was longer than an election.
+    pub last_gap: Option<ContactGap>,
+}
+
+/// A time in which a master had no contact with a majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ContactGap {
+    /// Milliseconds since the last contact before the gap.
+    pub began_ms_ago: u64,
+    /// Milliseconds since the first contact after the gap; 0 while it lasts.
+    pub ended_ms_ago: u64,
+}

@@ -4,7 +4,7 @@
 
 use crate::leader::Leader;
 use common::{ChunkHandle, Epoch, StoreId};
-use master_core::members::Member;
+use master_core::members::{Member, Standing};
 use master_core::{CORRUPTION_WINDOW_MS, LeaderView, MasterView, Metadata};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,7 +104,11 @@ impl Observations {
     /// Refreshes the observations from the current state. Every master calls this periodically.
     pub fn update(&self, leader: &Leader) {
         let masters = leader.members().map(|members| members.all).unwrap_or_default();
-        let silent_masters = masters.iter().filter(|(_, master)| !master.live).map(|(id, _)| *id).collect();
+        let silent_masters = masters
+            .iter()
+            .filter(|(_, master)| master.standing() == Standing::Down)
+            .map(|(id, _)| *id)
+            .collect();
         let state = leader.state();
         let down = state.all_stores().filter(|(_, store)| store.session().is_none());
         let down: BTreeSet<StoreId> = down.map(|(id, _)| id).collect();
@@ -258,6 +262,7 @@ impl Observed {
     fn voters(&self, masters: BTreeMap<u64, Member>) -> BTreeMap<u64, MasterView> {
         let master = |(id, member): (u64, Member)| {
             let silent_ms = self.silent_masters.get(&id).map(elapsed_ms);
+            let behind_ms = if let Standing::Behind(ms) = member.standing() { Some(ms) } else { None };
             let differs_ms = self.diverged_masters.get(&id).map(elapsed_ms);
             let clock = self.clock_offsets.get(&id).map(|(ahead_s, since)| (*ahead_s, elapsed_ms(since)));
             let full_ms = self.full_masters.get(&id).map(elapsed_ms);
@@ -266,6 +271,7 @@ impl Observed {
                 MasterView {
                     addr: member.addr,
                     silent_ms,
+                    behind_ms,
                     refusal: None,
                     diverged_ms: differs_ms,
                     disk_full_ms: full_ms,

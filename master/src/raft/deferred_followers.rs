@@ -55,6 +55,8 @@ struct State {
     /// The followers that get entries at once. With the leader they form a majority.
     quorum: BTreeSet<u64>,
     answers: BTreeMap<u64, FollowerReplies>,
+    /// The masters that cannot take over, however fast they answer.
+    unfit: BTreeSet<u64>,
 }
 
 /// The leader's record of its followers' latencies.
@@ -95,11 +97,21 @@ impl Followers {
         self.state.lock().answers.entry(to).or_default().connected = false;
     }
 
-    /// The follower that answers fastest, and how long it takes.
+    /// Sets the masters that have not caught up.
+    pub fn set_unfit(&self, unfit: BTreeSet<u64>) {
+        self.state.lock().unfit = unfit;
+    }
+
+    /// The best successor, and how long it takes to answer: the fastest of the followers that have caught up,
+    /// or else of all.
     pub fn fastest(&self, now: Instant) -> Option<(u64, Duration)> {
         let state = self.state.lock();
         let of = |id: &u64| state.answers.get(id).copied().unwrap_or_default().latency(now);
-        state.followers.iter().map(|id| (*id, of(id))).min_by_key(|(_, latency)| *latency)
+        state
+            .followers
+            .iter()
+            .map(|id| (*id, of(id)))
+            .min_by_key(|(id, latency)| (state.unfit.contains(id), *latency))
     }
 
     pub fn on_sent(&self, to: u64, now: Instant) {
@@ -216,6 +228,8 @@ mod tests {
         followers.on_disconnected(3);
         assert!(!followers.is_deferred(2, now));
         assert_eq!(followers.fastest(now).map(|(id, _)| id), Some(2));
+        followers.set_unfit(group(&[2]));
+        assert_eq!(followers.fastest(now).map(|(id, _)| id), Some(3), "a fast answer is no progress");
     }
 
     #[test]

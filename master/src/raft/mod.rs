@@ -24,6 +24,7 @@ pub use node::RaftNode;
 use common::limits::{ELECTION_MS_MAX, ELECTION_MS_MIN, RAFT_HEARTBEAT_MS};
 use master_core::{LogCommand, Reply};
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::storage::RaftLogStorage;
 use openraft::{Config, SnapshotPolicy};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
@@ -146,6 +147,11 @@ fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<(T, usize)> {
     const LIMIT: usize = 64 * 1024 * 1024;
     let config = bincode::config::standard().with_limit::<LIMIT>();
     bincode::serde::decode_from_slice(bytes, config).ok()
+}
+
+/// The term of the last entry of a log, or 0.
+pub(crate) async fn last_term(mut store: log::LogStore) -> std::io::Result<u64> {
+    Ok(store.get_log_state().await?.last_log_id.map_or(0, |id| id.leader_id.term))
 }
 
 /// The members that this master knows.

@@ -74,6 +74,7 @@ fn chunk_configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Survey(_)
         | MasterReply::Schedules(_)
         | MasterReply::Version(_)
+        | MasterReply::Vitals(_)
         | MasterReply::Xattrs(_)
         | MasterReply::Orphans(_)
         | MasterReply::Claimed { .. }

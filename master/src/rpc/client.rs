@@ -225,6 +225,7 @@ impl Rpc {
                 self.change_masters_for_old_client(MasterChange::Lead { id }).await
             }
             MasterRequest::Identify => Ok(MasterReply::Identity(self.master.identity())),
+            MasterRequest::Vitals => Ok(MasterReply::Vitals(self.leader.vitals(limits.is_some()))),
             MasterRequest::Version => Ok(MasterReply::Version(common::version().into())),
             MasterRequest::SlowRequests => Ok(MasterReply::SlowRequests(self.slow.list())),
             MasterRequest::HasSpace => {

@@ -63,7 +63,7 @@ impl Rpc {
         }
     }
 
-    /// Returns the group once all masters have answered, `is_enough` holds, or a short timeout expires. Only
+    /// Returns the group once all masters have caught up, `is_enough` holds, or a short timeout expires. Only
     /// answers from now on make a master live, since it may have just died.
     pub(super) async fn members_when(
         &self,
@@ -73,7 +73,7 @@ impl Rpc {
         let limit = Duration::from_millis(MISSED_HEARTBEATS_MAX * RAFT_HEARTBEAT_MS * self.master.time_scale);
         loop {
             let members = self.leader.members_within(began.elapsed()).ok_or(Code::NotLeader)?;
-            if is_enough(&members) || members.are_live() || began.elapsed() > limit {
+            if is_enough(&members) || members.have_caught_up() || began.elapsed() > limit {
                 return Ok(members);
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,5 +1,6 @@
 //! Keeps the group's records of its masters up to date: their data directories, and their addresses after all
-//! masters have moved. Reads their clocks for `WallClock`, and warns about those that differ.
+//! masters have moved. Reads their clocks for `WallClock`, and warns about those that differ. The same
+//! probes tell `GroupWatch` which masters run, and whether one of them leads a majority.
 
 use crate::leader::wall_clock::uncorrected_ns;
 use crate::raft::peers::identity_mismatch;
@@ -63,6 +64,12 @@ pub async fn watch(master: Arc<Master>) {
         });
         let answers: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
         clock.end_round(is_urgent);
+        master.leader.group.on_probes(answers.iter().map(|(id, ..)| *id).collect());
+        for (id, conn, found) in &answers {
+            if found.leader == Some(*id) {
+                super::outages::check_leader(&master, conn).await;
+            }
+        }
         check_own_id(&master, answers.iter().map(|(_, _, found)| found), &mut logged.id_conflict);
         if master.leader.leading_term().is_some() {
             compare_clocks(&master, answers.iter().map(|(_, _, found)| found), &mut logged.skewed_clocks);

@@ -13,10 +13,10 @@ pub enum ServerName {
 }
 
 /// A store, or all stores of a chunkserver, as named on the command line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreName {
     Store(StoreId),
-    AllOf(ServerId),
+    AllOf(ServerName),
 }
 
 fn server_id(text: &str) -> Option<ServerId> {
@@ -32,10 +32,10 @@ pub fn server_name(text: &str) -> Result<ServerName, String> {
     }
 }
 
-/// Parses a store (`s3`, `3`) or a chunkserver (`cs2`).
+/// Parses a store (`s3`, `3`), a chunkserver (`cs2`) or a host name.
 pub fn store_name(text: &str) -> Result<StoreName, String> {
     let store = store_id(text).map(|id| StoreName::Store(StoreId(id)));
-    store.or_else(|why| server_id(text).map(StoreName::AllOf).ok_or(why))
+    store.or_else(|why| server_name(text).map(StoreName::AllOf).map_err(|_| why))
 }
 
 /// Parses a count such as `5000`, `200k` or `1M`.
@@ -78,8 +78,9 @@ mod tests {
         assert_eq!(server_name("cs2.example"), Ok(ServerName::Host("cs2.example".into())));
         assert_eq!(
             ["S3", "cs3"].map(store_name),
-            [Ok(StoreName::Store(StoreId(3))), Ok(StoreName::AllOf(ServerId(3)))]
+            [Ok(StoreName::Store(StoreId(3))), Ok(StoreName::AllOf(ServerName::Id(ServerId(3))))]
         );
+        assert_eq!(store_name("store3"), Ok(StoreName::AllOf(ServerName::Host("store3".into()))));
         let [day, minute, second] =
             ["2026-01-05", "2026-01-05 00:01", "2026-01-05T00:01:01"].map(|text| since_ns(text).unwrap());
         assert_eq!([minute - day, second - day], [60_000_000_000, 61_000_000_000]);

@@ -1,7 +1,9 @@
 //! Asks a master for its identity.
 
 use crate::{Conn, NetError};
-use common::wire::client_master::{KnownMaster, MasterIdentity, MasterReply, MasterRequest, Status};
+use common::wire::client_master::{
+    KnownMaster, MasterIdentity, MasterReply, MasterRequest, MasterVitals, Status,
+};
 use common::{Code, Refusal};
 use futures::future::BoxFuture;
 use std::time::Duration;
@@ -12,6 +14,16 @@ impl Conn {
         Box::pin(async move {
             let (reply, _) = self.call(&MasterRequest::Status, 0, vec![], limit).await.ok()?;
             if let MasterReply::Status(status) = reply { Some(status) } else { None }
+        })
+    }
+
+    /// What the master on the other side says of itself. Earlier builds refuse this with `BadBody`.
+    pub fn vitals(&self, limit: Duration) -> BoxFuture<'_, Result<MasterVitals, NetError>> {
+        Box::pin(async move {
+            match self.call::<_, MasterReply>(&MasterRequest::Vitals, 0, vec![], limit).await? {
+                (MasterReply::Vitals(vitals), _) => Ok(vitals),
+                (reply, _) => Err(self.unexpected(reply)),
+            }
         })
     }
 

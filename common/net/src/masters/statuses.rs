@@ -2,7 +2,7 @@
 
 use crate::masters::Masters;
 use common::no_leader::latest;
-use common::wire::client_master::Status;
+use common::wire::client_master::{MasterVitals, Status};
 use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -47,6 +47,23 @@ impl Masters {
             let others: Vec<String> = others.collect();
             answers.extend(self.statuses_at(&others).await);
             answers
+        })
+    }
+
+    /// What one master says of itself; `None` if it does not answer, or is of an earlier build.
+    pub fn vitals_of<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, Option<MasterVitals>> {
+        Box::pin(async move { self.dial(addr).await.ok()?.vitals(STATUS_TIMEOUT).await.ok() })
+    }
+
+    /// For how long none of the masters that gave these answers has had contact with a majority. Zero if none
+    /// of them can tell.
+    pub fn outage_age<'a>(&'a self, answers: &'a BTreeMap<u64, Status>) -> BoxFuture<'a, Duration> {
+        let members = latest(answers).into_iter().flat_map(|status| &status.masters);
+        let answering = members.filter(|(id, ..)| answers.contains_key(id));
+        let asked = join_all(answering.map(|(_, addr, _)| self.vitals_of(addr)));
+        Box::pin(async move {
+            let silences = asked.await.into_iter().filter_map(|vitals| Some(vitals?.contact?.silent_ms));
+            Duration::from_millis(silences.min().unwrap_or(0))
         })
     }
 

@@ -98,6 +98,8 @@ pub struct MasterView {
     pub addr: String,
     /// How long the master has not responded, if it is silent.
     pub silent_ms: Option<u64>,
+    /// How long the master has not kept up with the log, although it runs.
+    pub behind_ms: Option<u64>,
     /// Why the master does not take part, although a process responds at its address.
     pub refusal: Option<String>,
     /// How long the master's state has been known to differ from the leader's.
@@ -107,6 +109,13 @@ pub struct MasterView {
     /// If the master's clock is skewed: the seconds by which it is ahead of the leader's, and how long that
     /// has been known.
     pub clock_skew: Option<(i64, u64)>,
+}
+
+impl MasterView {
+    /// Whether the master counts towards a majority.
+    fn is_working(&self) -> bool {
+        self.silent_ms.is_none() && self.behind_ms.is_none()
+    }
 }
 
 #[derive(Default)]
@@ -679,7 +688,8 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
     };
     let (silent, silent_id) = list(|master| master.silent_ms);
     // Whether the live masters would still be a majority after one more failure.
-    let is_spare_left = view.masters.len() - silent.len() > view.masters.len() / 2 + 1;
+    let working = view.masters.values().filter(|master| master.is_working()).count();
+    let is_spare_left = working > view.masters.len() / 2 + 1;
     let (severity, then) = if is_spare_left {
         (Severity::Warning, "")
     } else {
@@ -689,6 +699,10 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
     let start = how_to_start("master", &hosts.map(|master| host_of(&master.addr).into()).collect(), view);
     let start = format!(
         "{start} If its disk is lost, remove it with `cairn admin master remove {silent_id}`, and let another one join with `cairn admin token --master`. If it has another address now, `cairn admin master move {silent_id} ADDRESS` tells the others.{then}"
+    );
+    let (behind, behind_id) = list(|master| master.behind_ms);
+    let check = format!(
+        "The master runs, but does not keep up with the Raft log, so it does not count. Read its own log: its disk may hang, or be too slow or too full for the leader's state. Also check the network to it. If it has just returned, it may only need time. To replace it, use `cairn admin master remove {behind_id}` and `cairn admin token --master`.{then}"
     );
     let (differ, different_id) = list(|master| master.diverged_ms);
     let (full, _) = list(|master| master.disk_full_ms);
@@ -700,8 +714,7 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
     let free = format!(
         "Free some space on the disks of these masters, or move their data to larger ones. {refused}"
     );
-    let next =
-        view.masters.iter().find(|(_, master)| master.diverged_ms.is_some() && master.silent_ms.is_none());
+    let next = view.masters.iter().find(|(_, master)| master.diverged_ms.is_some() && master.is_working());
     let replace = match next {
         Some((id, _)) if differ.len() > view.masters.len() / 2 => format!(
             "Most masters differ from the leader, so the leader is the damaged one. Make another master the leader: `cairn admin master transfer {id}`. The report then names the damaged one, and how to replace it."
@@ -727,6 +740,7 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
     let problems = [
         problem_of("MASTERS_DIFFER", Severity::Critical, differ, replace),
         problem_of("MASTER_DOWN", severity, silent, start),
+        problem_of("MASTER_BEHIND", severity, behind, check),
         problem_of("MASTER_FULL", full_severity, full, free),
         problem_of("CLOCKS_DIFFER", Severity::Warning, clocks, synchronize),
     ];

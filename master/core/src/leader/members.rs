@@ -1,4 +1,11 @@
-//! Decides which changes of the group of masters are allowed.
+//! Decides which masters count, and which changes of their group are allowed. Health, planned stops, changes
+//! of members and the choice of a successor all rely on `Member::standing`.
+
+mod outages;
+mod progress;
+
+pub use outages::{ContactWatch, GapVerdict, Moment, Outage};
+pub use progress::{ProgressWatch, Replication};
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,19 +61,44 @@ pub fn common_rules(own_id: u64, own_rules: u16, others: &[(u64, bool, Option<u1
 }
 
 /// A master of the group, as the leader sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     pub addr: String,
     pub votes: bool,
     /// Whether the master has responded to this leader recently.
     pub live: bool,
     pub lag_entries: u64,
+    /// Whether the master's process answers requests that need neither Raft nor a disk.
+    pub is_running: bool,
+    /// For how long the master has not kept up with the log (`ProgressWatch`), in milliseconds.
+    pub behind_ms: Option<u64>,
+}
+
+/// Whether the cluster can rely on a master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// The master follows the log. Only such a master counts.
+    CaughtUp,
+    /// The master runs, and has lagged for too short a time to call that a problem.
+    CatchingUp,
+    /// The master runs, but has not kept up for this many milliseconds.
+    Behind(u64),
+    Down,
 }
 
 impl Member {
+    pub fn standing(&self) -> Standing {
+        match self.behind_ms {
+            _ if !self.live && !self.is_running => Standing::Down,
+            Some(ms) => Standing::Behind(ms),
+            None if self.live && self.lag_entries <= LAG_ENTRIES_MAX => Standing::CaughtUp,
+            None => Standing::CatchingUp,
+        }
+    }
+
     /// Whether the master follows the leader's log closely enough to vote or to lead.
     pub fn has_caught_up(&self) -> bool {
-        self.live && self.lag_entries <= LAG_ENTRIES_MAX
+        self.standing() == Standing::CaughtUp
     }
 }
 
@@ -83,9 +115,15 @@ impl Members {
         self.all.get(&id).ok_or_else(|| format!("there is no master {id}; the masters are {}", ids()))
     }
 
-    /// Whether all members answer.
-    pub fn are_live(&self) -> bool {
-        self.all.values().all(|member| member.live)
+    /// Whether all members follow the log.
+    pub fn have_caught_up(&self) -> bool {
+        self.all.values().all(Member::has_caught_up)
+    }
+
+    /// Whether most voters take log entries. A short lag is no obstacle, since a large batch causes one.
+    pub fn has_working_majority(&self) -> bool {
+        let voters = || self.all.values().filter(|member| member.votes);
+        voters().filter(|member| member.live && member.behind_ms.is_none()).count() > voters().count() / 2
     }
 
     /// Checks that a master can take over leadership now.
@@ -100,13 +138,18 @@ impl Members {
         if !member.votes {
             return Err(format!("master {id} does not vote, so it cannot lead"));
         }
-        if !member.live {
-            return Err(format!("master {id} does not answer at {}", member.addr));
+        match member.standing() {
+            Standing::CaughtUp => Ok(()),
+            Standing::CatchingUp if member.live => {
+                Err(format!("master {id} still lacks {} entries; try again later", member.lag_entries))
+            }
+            Standing::CatchingUp | Standing::Down => {
+                Err(format!("master {id} does not answer at {}", member.addr))
+            }
+            Standing::Behind(_) => Err(format!(
+                "master {id} does not keep up with the log; `cairn admin health` says what to do"
+            )),
         }
-        if member.lag_entries > LAG_ENTRIES_MAX {
-            return Err(format!("master {id} still lacks {} entries; try again later", member.lag_entries));
-        }
-        Ok(())
     }
 
     /// Whether this member does not vote, and so can leave without a change of voters.
@@ -128,7 +171,7 @@ impl Members {
             return Ok(());
         }
         let voters = self.all.iter().filter(|(_, member)| member.votes);
-        let live = voters.clone().filter(|(_, member)| member.live).count() + 1;
+        let live = voters.clone().filter(|(_, member)| member.has_caught_up()).count() + 1;
         self.check_majority(live, voters.count() + 1, force)
     }
 
@@ -148,7 +191,8 @@ impl Members {
             return Ok(());
         }
         let rest = self.all.iter().filter(|(other, member)| **other != id && member.votes);
-        let (live, voters) = (rest.clone().filter(|(_, member)| member.live).count(), rest.count());
+        let live = rest.clone().filter(|(_, member)| member.has_caught_up()).count();
+        let voters = rest.count();
         if voters == 0 {
             return Err(format!("master {id} is the only one that votes; add another one first"));
         }
@@ -173,11 +217,11 @@ impl Members {
         if force || live > voters / 2 {
             return Ok(());
         }
-        let down = self.all.iter().filter(|(_, member)| member.votes && !member.live);
+        let down = self.all.iter().filter(|(_, member)| member.votes && !member.has_caught_up());
         let down = down.map(|(id, member)| format!("{id} at {}", member.addr)).collect::<Vec<_>>().join(", ");
         Err(format!(
             "only {live} of {voters} voting masters would be live, which is no majority: nothing could be read or changed. \
-             These do not answer: {down}. Start or remove them first, or add --force"
+             These are behind or do not answer: {down}. Follow `cairn admin health` first, or add --force"
         ))
     }
 }
@@ -188,7 +232,8 @@ mod tests {
 
     /// Three voters, of which the first is the leader, and a master that does not vote.
     fn members() -> Members {
-        let member = |id: u64| Member { addr: format!("h{id}:1"), votes: id < 4, live: true, lag_entries: 0 };
+        let member =
+            |id: u64| Member { addr: format!("h{id}:1"), votes: id < 4, live: true, ..Member::default() };
         Members { leader: 1, all: (1..=4).map(|id| (id, member(id))).collect() }
     }
 
@@ -237,6 +282,21 @@ mod tests {
         members.all.remove(&3);
         members.all.remove(&2);
         assert!(members.can_remove(1, true).expect_err("it is the last").contains("the only one that votes"));
+    }
+
+    #[test]
+    fn a_master_that_answers_without_progress_does_not_count() {
+        let mut members = members();
+        members.all.get_mut(&3).expect("it is there").behind_ms = Some(6000);
+        assert!(members.can_take_over(3).is_err() && members.can_remove(2, false).is_err());
+        assert_eq!(members.can_remove(3, false), Ok(()));
+        assert!(members.has_working_majority());
+        members.all.get_mut(&2).expect("it is there").live = false;
+        assert!(!members.has_working_majority());
+
+        let hung = Member { is_running: true, behind_ms: Some(6000), ..Member::default() };
+        assert_eq!(hung.standing(), Standing::Behind(6000));
+        assert_eq!(Member { is_running: false, ..hung }.standing(), Standing::Down);
     }
 
     #[test]

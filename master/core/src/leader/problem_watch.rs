@@ -78,6 +78,7 @@ fn item_suffix(code: &str) -> Option<&'static str> {
         "STORE_UNREACHABLE" => "",
         "SCRUB_LATE" => " has not checked all its data in time",
         "MASTER_DOWN" => " does not answer",
+        "MASTER_BEHIND" => " runs, but does not keep up with the log",
         "MASTER_FULL" => " has a full disk",
         "MASTERS_DIFFER" => " has another state than the leader",
         "CLOCKS_DIFFER" | "QUOTA_LOW" | "MIRROR_LATE" | "TRANSFER_STOPPED" => "",

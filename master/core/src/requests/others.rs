@@ -103,7 +103,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         // The cluster.
         MasterRequest::Stores | MasterRequest::StoresSince(_) => for_readers(State),
         MasterRequest::SpaceExpected | MasterRequest::Health => for_readers(Process),
-        MasterRequest::Status | MasterRequest::Identify | MasterRequest::Version => {
+        MasterRequest::Status | MasterRequest::Identify | MasterRequest::Version | MasterRequest::Vitals => {
             not_for_limited(Need::Certificate).limited(Confinement::Within)
         }
         MasterRequest::SlowRequests | MasterRequest::HasSpace => not_for_limited(Need::Certificate),

@@ -9,13 +9,15 @@ use master_core::Command;
 use master_core::leader::StopCheck;
 use master_core::members::{Member, Members};
 
-/// Each letter is a master: live, behind, down, or one without a vote.
+/// Each letter is a master: live, behind, stuck, down, or one without a vote.
 fn stops(cluster: &Cluster, masters: &str) -> StopCheck {
     let member = |letter| Member {
         addr: String::new(),
         votes: letter != 'n',
         live: letter != 'd',
         lag_entries: if letter == 'b' { 1_000_000 } else { 0 },
+        is_running: letter != 'd',
+        behind_ms: (letter == 's').then_some(6000),
     };
     let masters = Members { leader: 1, all: (1..).zip(masters.chars().map(member)).collect() };
     let live = cluster.state.all_stores().filter(|(_, store)| store.session().is_some()).map(|(id, _)| id);
@@ -52,6 +54,7 @@ fn a_master_can_be_spared_if_the_others_are_a_majority() {
         ("nld", Nothing),
         ("lld", Avoidable),
         ("llb", Avoidable),
+        ("lls", Avoidable),
         ("lldn", Avoidable),
         ("lllbd", Avoidable),
         ("l", Unavoidable),

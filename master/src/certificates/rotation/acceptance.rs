@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn the_leader_waits_a_while_for_all_masters_that_answer_and_always_for_a_majority() {
         let member =
-            |id: u64| (id, Member { addr: String::new(), votes: id < 4, live: id != 3, lag_entries: 0 });
+            |id: u64| (id, Member { addr: String::new(), votes: id < 4, live: id != 3, ..Member::default() });
         let group = Members { leader: 1, all: (1..=4).map(member).collect() };
         assert!(may_sign(&group, &[3], Duration::ZERO), "it does not answer");
         assert!(!may_sign(&group, &[3, 4], Duration::ZERO) && may_sign(&group, &[3, 4], ALL_MASTERS_TIMEOUT));

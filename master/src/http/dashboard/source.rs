@@ -42,8 +42,6 @@ struct ReplyCache {
     store_histories: Cached<Vec<StoreHistory>>,
     largest_entries: Cached<Vec<SizedEntry>>,
     admin_states: Cached<BTreeMap<ServerId, AdminState>>,
-    /// Since when there has been no leader.
-    leaderless_since: Option<Instant>,
 }
 
 /// A cached value with its expiry time.
@@ -109,11 +107,8 @@ impl DataSource {
         }
         let found = match self.fetch_report(&mut last).await {
             Ok(found) => Ok(found),
-            Err(why) => Err(self.explain_failure(why, addrs, &mut last.leaderless_since).await),
+            Err(why) => Err(self.explain_failure(why, addrs).await),
         };
-        if found.is_ok() {
-            last.leaderless_since = None;
-        }
         last.view.put(
             Arc::new(View { master: self.master_id, cluster: self.cluster.clone(), report: found }),
             VIEW_TTL,
@@ -121,19 +116,14 @@ impl DataSource {
     }
 
     /// Asks the masters at these addresses why none answers as the leader.
-    async fn explain_failure(
-        &self,
-        why: String,
-        addrs: &[String],
-        leaderless_since: &mut Option<Instant>,
-    ) -> NoReport {
+    async fn explain_failure(&self, why: String, addrs: &[String]) -> NoReport {
         let answers = self.masters.statuses(addrs).await;
+        let age = self.masters.outage_age(&answers).await;
         let leads = |status: &Status| status.leader == Some(status.id);
-        if answers.values().any(leads) && answers.len() > addrs.len() / 2 {
+        if answers.values().any(leads) && answers.len() > addrs.len() / 2 && age < REQUEST_TIMEOUT {
             return NoReport { why, problem: None };
         }
-        let since = leaderless_since.get_or_insert_with(Instant::now);
-        NoReport { why, problem: Some(no_leader::problem(&answers, addrs, since.elapsed())) }
+        NoReport { why, problem: Some(no_leader::problem(&answers, addrs, age.max(REQUEST_TIMEOUT))) }
     }
 
     async fn fetch_report(&self, last: &mut ReplyCache) -> Result<ClusterReport, String> {

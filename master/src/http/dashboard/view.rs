@@ -188,10 +188,12 @@ pub fn title_of(problem: &Problem) -> String {
 impl ClusterReport {
     /// The state of a master in a word, and whether it needs attention.
     pub fn state_of_master(&self, id: u64, votes: bool) -> (&'static str, bool) {
-        let down = self.health.problems.iter().filter(|problem| problem.code == "MASTER_DOWN");
         let name = format!("m{id} at ");
-        if down.flat_map(|problem| &problem.items).any(|item| item.starts_with(&name)) {
-            return ("down", true);
+        for (code, state) in [("MASTER_DOWN", "down"), ("MASTER_BEHIND", "behind")] {
+            let problems = self.health.problems.iter().filter(|problem| problem.code == code);
+            if problems.flat_map(|problem| &problem.items).any(|item| item.starts_with(&name)) {
+                return (state, true);
+            }
         }
         match (self.leader == Some(id), votes) {
             (true, _) => ("leads", false),

@@ -28,7 +28,7 @@ pub(super) fn is_loopback(host: &str) -> Option<bool> {
 /// Whether most of the voting masters still answer if this host fails.
 pub(super) fn has_majority_without(host: &str, view: &LeaderView) -> bool {
     let others = view.masters.values().filter(|master| host_of(&master.addr) != host);
-    others.filter(|master| master.silent_ms.is_none()).count() > view.masters.len() / 2
+    others.filter(|master| master.is_working()).count() > view.masters.len() / 2
 }
 
 impl HealthCheck<'_> {

@@ -170,6 +170,7 @@ fn requests_reach_only_what_lies_within_the_root() {
         MasterRequest::HealthReport,
         MasterRequest::Identify,
         MasterRequest::Version,
+        MasterRequest::Vitals,
         access(AccessRequest::Certify),
     ];
     for mut request in free {

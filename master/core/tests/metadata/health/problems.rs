@@ -256,6 +256,10 @@ fn a_silent_master_is_critical_if_no_other_may_end() {
     assert_eq!((of_three.severity, &of_three.items[..]), (Severity::Critical, &["m2 at h2:7000".into()][..]));
     assert!(of_three.remedy.contains("If one more ends"));
     assert_eq!(named(&d, &view(5, Some(MINUTE), None), "MASTER_DOWN").severity, Severity::Warning);
+    let mut stuck = view(5, Some(MINUTE), None);
+    stuck.masters.get_mut(&3).unwrap().behind_ms = Some(MINUTE);
+    let behind = named(&d, &stuck, "MASTER_BEHIND");
+    assert!(behind.severity == Severity::Critical && !behind.remedy.contains("Start"), "{behind:?}");
     let different = named(&d, &view(3, None, Some(0)), "MASTERS_DIFFER");
     assert_eq!((different.severity, different.count), (Severity::Critical, 1));
     assert!(different.remedy.contains("Then remove this master"), "{}", different.remedy);
