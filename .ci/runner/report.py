@@ -11,7 +11,7 @@ from table import Check
 TOTALS = r"^test result: .* [1-9]\d* passed|^ +Summary \[|^\d+ passed"
 NOISE = r"^ +(Compiling|Checking|Running|Doc-tests|PASS) |^test .* ok$|^running |^test result: ok|^$"
 # The lines by which drills, suites and tests say what has failed.
-CAUSES = r"^(?:failed: |wrong: |cairn: |.*\bFAIL(?:ED)?\b|.* panicked at .*\n).{0,300}"
+CAUSES = r"^(?:failed: |could not run: |wrong: |cairn: |.*\bFAIL(?:ED)?\b|.* panicked at .*\n).{0,300}"
 CAUSES_MAX = 4
 TAIL_LINES = 60
 PANICS_MAX = 20

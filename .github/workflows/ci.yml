@@ -22,7 +22,7 @@ jobs:
           - tests system
           - clients packages containers
           - drills simulator
-          - soak
+          - soak partial-failures
           - upgrade objects mounts
           - kernels power-cuts nfs hard-disks
           - kubernetes

@@ -128,6 +128,8 @@ pub struct Cluster {
     pub net: Option<Net>,
     /// Messages for the user about changes that were made when the cluster was opened, one line each.
     pub notices: Vec<String>,
+    /// Additional environment variables of the servers.
+    variables: Vec<(&'static str, PathBuf)>,
     lock: File,
 }
 
@@ -152,7 +154,7 @@ impl Cluster {
         }
         join::remove_leftovers(&dir);
         let notices = moved::fix_data_paths(&dir, &layout::names(&dir)?)?;
-        Ok(Cluster { dir, binary: binary.into(), processes: vec![], net, notices, lock })
+        Ok(Cluster { dir, binary: binary.into(), processes: vec![], net, notices, variables: vec![], lock })
     }
 
     /// Records that the new cluster has got its first settings.
@@ -192,6 +194,11 @@ impl Cluster {
         Ok(self.names()?.into_iter().filter(|n| n.starts_with("cs")).collect())
     }
 
+    /// Sets an environment variable for the servers that start from now on.
+    pub(crate) fn set_variable(&mut self, name: &'static str, value: &Path) {
+        self.variables.push((name, value.into()));
+    }
+
     /// Starts a server. The calling thread must outlive the cluster, because the server dies with it.
     pub fn start(&mut self, name: &str) -> anyhow::Result<()> {
         let home = self.dir.join(name);
@@ -204,6 +211,7 @@ impl Cluster {
             None => Command::new(&self.binary),
         };
         let child = command
+            .envs(self.variables.iter().cloned())
             .arg(verb)
             .arg("--config")
             .arg(home.join("config.toml"))
@@ -416,6 +424,7 @@ impl Cluster {
                 // Skip servers whose store id is unknown because the user has moved their data.
                 let mut own = chunkservers.iter().filter_map(|name| self.store(name).ok()?);
                 if up.len() >= chunkservers.len() && own.all(|store| up.contains(&store)) {
+                    timeline::mark_cluster_started();
                     return Ok(Client::connect(config).await?);
                 }
             }

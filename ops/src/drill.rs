@@ -33,13 +33,15 @@ use anyhow::{Context, bail};
 use client::Client;
 use coded::CodedFault;
 use common::StoreId;
-use common::wire::health::events::{EventKind, EventQuery};
+use common::wire::health::events::{Event, EventKind, EventQuery};
 use disk::servers::ServerDisks;
 pub use disk::{FileSystem, LoopDisk};
+use faults::sick::{self, SickFault};
 use faults::{DrillKind, FaultContext, wait_until_repaired};
 use futures::future::LocalBoxFuture;
 use load::{Load, LoadPlan, PutPattern, Report};
 pub use outcome::Outcome;
+use outcome::verdict::classify;
 use rand::RngExt;
 pub use report::report;
 use std::path::Path;
@@ -60,8 +62,9 @@ const fn drill(name: &'static str, kind: DrillKind, description: &'static str) -
 }
 
 /// All drills. Those with a network of their own (`needs_network`) need root or user namespaces, `unshare`,
-/// `nsenter` and `ip`; `bad-cable` also needs `nft`. Those with disks of their own need root, loop devices,
-/// `mkfs.ext4` and `xfs_io`; `disk-slow` also needs the block I/O controller of control groups version 1.
+/// `nsenter` and `ip`; those that filter packets also need `nft`, and `wrong-clock` needs `cc`.
+/// Those with disks of their own need root, loop devices, `mkfs.ext4` and `xfs_io`; `disk-slow` also needs
+/// the block I/O controller of control groups version 1.
 /// `mount`, `files` and `crowd`, and all drills on hard disks, need root and `/dev/fuse`.
 pub const DRILLS: &[Drill] = &[
     drill("leader-kill", DrillKind::LeaderKill, "kill -9 of the leading master"),
@@ -128,6 +131,41 @@ pub const DRILLS: &[Drill] = &[
         "bad-cable",
         DrillKind::BadCable,
         "a chunkserver's cable loses one packet in 20 each way, for 10 s",
+    ),
+    drill(
+        "closed-port",
+        DrillKind::Sick(SickFault::ClosedPort),
+        "a firewall closes a chunkserver's data port; its heartbeats go on",
+    ),
+    drill(
+        "wrong-mtu",
+        DrillKind::Sick(SickFault::WrongMtu),
+        "a chunkserver receives no packet of more than 1,400 bytes",
+    ),
+    drill(
+        "client-misses-server",
+        DrillKind::Sick(SickFault::ClientMissesServer),
+        "one host of clients cannot reach a chunkserver, which all servers can",
+    ),
+    drill(
+        "silent-name-server",
+        DrillKind::Sick(SickFault::SilentNameServer),
+        "the first of two name servers falls silent, and the leading master is killed",
+    ),
+    drill(
+        "wrong-clock",
+        DrillKind::Sick(SickFault::WrongClock),
+        "the clocks of the leading master and of a chunkserver jump two days ahead, and back",
+    ),
+    drill(
+        "flapping-link",
+        DrillKind::Sick(SickFault::FlappingLink),
+        "a chunkserver's link goes down and up, again and again",
+    ),
+    drill(
+        "no-descriptors",
+        DrillKind::Sick(SickFault::NoDescriptors),
+        "a chunkserver can open no more files or sockets, and then the leading master",
     ),
     drill("kill-all", DrillKind::KillAll, "kill -9 of every process at once, then a start"),
     drill(
@@ -222,7 +260,8 @@ impl Drill {
 
     /// Whether the drill needs a network namespace of its own.
     pub fn needs_network(&self) -> bool {
-        self.is_partition() || matches!(self.kind, DrillKind::BusyLinks | DrillKind::BadCable)
+        self.is_partition()
+            || matches!(self.kind, DrillKind::BusyLinks | DrillKind::BadCable | DrillKind::Sick(_))
     }
 
     fn is_partition(&self) -> bool {
@@ -301,6 +340,9 @@ impl Drill {
 /// How long the load runs before the fault.
 const WARM_UP: Duration = Duration::from_millis(1000);
 
+/// For this long after its start, a leader does not remove replicas of stores that have not registered yet.
+const LEADER_GRACE: Duration = Duration::from_secs(3);
+
 /// Time limit after a fault until every chunk has all its replicas again.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -322,8 +364,8 @@ pub struct DiskOptions {
 }
 
 /// Runs a drill `repeats` times on a new cluster below `dir`, whose directory is removed after a success. A
-/// signal ends the drill and all its processes; after Ctrl-C, the directory stays. A drill that fails has an
-/// outcome, too.
+/// signal ends the drill and all its processes; after Ctrl-C, the directory stays. A drill that fails or
+/// cannot run has an outcome, too.
 pub fn run<'a>(
     drill: &'static Drill,
     repeats: u32,
@@ -343,6 +385,7 @@ pub fn run<'a>(
             let done = match drill.kind {
                 DrillKind::FullDisk => full_disk::run(setup, &mut outcome).await,
                 DrillKind::Coded(fault) => coded::run(fault, setup, &mut outcome).await,
+                DrillKind::Sick(fault) => sick::run(fault, setup, &mut outcome).await,
                 DrillKind::BusyDisks => disk_faults::busy::run(setup, &mut outcome).await,
                 DrillKind::AgedCluster => aged::run(setup, &mut outcome).await,
                 DrillKind::ServerAway => away::run(setup, &mut outcome).await,
@@ -366,8 +409,8 @@ pub fn run<'a>(
             } else {
                 String::new()
             };
-            let failed = |error| anyhow::anyhow!("{} in {}: {error:#}{left}", drill.name, dir.display());
-            Ok(outcome.finish(done.map_err(failed)))
+            let done = done.map_err(|error| classify(error, dir, timeline::has_cluster_started()));
+            Ok(outcome.finish(done.with_context(|| format!("{} in {}", drill.name, dir.display())), &left))
         };
         let shutdown = crate::shutdown::shutdown_signal()?;
         let signal = tokio::select! {
@@ -427,16 +470,20 @@ async fn run_under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) 
     disks.move_data_here(&cluster)?;
     cluster.start_all()?;
     cluster.wait_until_healthy().await?;
-    // For 3 s after its start, a leader does not remove replicas of stores that have not registered yet.
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    tokio::time::sleep(LEADER_GRACE).await;
     for round in 0..repeats {
         let done = run_round(drill, &spec, &mut cluster, disks.all(), round, outcome).await;
         done.with_context(|| format!("round {round}"))?;
     }
-    outcome.events = cluster.wait_until_healthy().await?.events(EventQuery::default()).await?.events;
-    // Omit administrative changes, which the drill has made itself.
-    outcome.events.retain(|event| event.note.kind != EventKind::Change);
+    outcome.events = unprompted_events(&cluster.wait_until_healthy().await?).await?;
     cluster.stop_all()
+}
+
+/// The masters' events without administrative changes, which the drill has made itself.
+async fn unprompted_events(client: &Client) -> anyhow::Result<Vec<Event>> {
+    let mut events = client.events(EventQuery::default()).await.context("fetch the events")?.events;
+    events.retain(|event| event.note.kind != EventKind::Change);
+    Ok(events)
 }
 
 async fn run_round(
@@ -450,7 +497,7 @@ async fn run_round(
     let client = cluster.wait_until_healthy().await?;
     let plan =
         LoadPlan { fails_on_error: !drill.errors_allowed(), ..LoadPlan::of_round(round, drill.puts()) };
-    let load = Load::start(cluster.client_config()?, plan.clone()).await?;
+    let load = Load::start(cluster.client_config()?, plan.clone()).await.context("start the load")?;
     let settle = match drill.errors_allowed() {
         true => Duration::from_millis(rand::rng().random_range(50..800)),
         // Run longer, to get a baseline for the throughput during the fault.
@@ -479,7 +526,12 @@ async fn run_round(
         (DrillKind::DiskPulled, Some(disk)) => {
             outcome.notes.push(disk_faults::unplug_disk(cluster, disk, &client).await?)
         }
-        (fault, _) => down = FaultContext { cluster, client: &client, load: &load }.inject(fault).await?,
+        (fault, _) => {
+            down = FaultContext { cluster, client: &client, load: &load }
+                .inject(fault)
+                .await
+                .context("during the fault")?
+        }
     }
     if drill.stalls_a_server() {
         load.mark_end_of_fault();
@@ -499,18 +551,20 @@ async fn run_round(
     for name in down.iter().filter(|_| drill.kind != DrillKind::StoreLost) {
         cluster.start(name)?;
     }
-    let Report { percent_during_fault: during_fault, op_stats, acked, registers, .. } = load.stop().await?;
+    let Report { percent_during_fault: during_fault, op_stats, acked, registers, .. } =
+        load.stop().await.context("finish the load")?;
     outcome.count(load::LINEARIZABLE_LABEL, registers.check(cluster.dir())?);
     let client = match drill.kind {
         DrillKind::StoreLost => client,
         _ => cluster.wait_until_healthy().await?,
     };
-    wait_until_repaired(&client).await?;
+    wait_until_repaired(&client).await.context("wait for the repair")?;
     outcome.repair_times.push(struck.elapsed());
     outcome.add_op_stats(op_stats);
     during_fault.into_iter().for_each(|(kind, percent)| outcome.add_load_during_fault(kind, percent));
     outcome.count("operations acknowledged", acked.len() as u64);
-    outcome.count("operations verified", load::verify(&client, &plan, &acked).await?);
+    outcome
+        .count("operations verified", load::verify(&client, &plan, &acked).await.context("verify the data")?);
     for name in down.iter().filter(|_| drill.kind == DrillKind::StoreLost) {
         cluster.start(name)?;
     }

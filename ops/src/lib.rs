@@ -1,6 +1,7 @@
 //! Operates local clusters of real processes, and runs drills on them. The crate knows servers only as
 //! processes.
 
+mod cannot_run;
 pub mod cluster;
 pub mod drill;
 pub mod erasure;

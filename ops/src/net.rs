@@ -2,7 +2,9 @@
 //! hosts can be disconnected and single directions blocked. It needs `unshare`, `ip` and `nsenter`. The
 //! network disappears when the process that created it ends.
 
+use crate::cannot_run::CannotRun;
 use anyhow::{Context, bail};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -26,12 +28,14 @@ pub fn enter_namespace() -> anyhow::Result<()> {
         run_tool("mount", &["-t", "tmpfs", "tmpfs", NETNS_DIR])?;
         return run_tool("ip", &["link", "set", "lo", "up"]);
     }
-    let mut command = Command::new("unshare");
-    command.args(["--net", "--mount"]);
+    let mut options = vec!["--net", "--mount"];
     if !is_root() {
-        command.arg("--map-root-user");
+        options.push("--map-root-user");
     }
-    command.arg("--").arg(std::env::current_exe()?).args(std::env::args_os().skip(1));
+    // After `exec`, this program could not report a refusal any more.
+    run_tool("unshare", &[&options[..], &["true"][..]].concat())?;
+    let mut command = Command::new("unshare");
+    command.args(options).arg("--").arg(std::env::current_exe()?).args(std::env::args_os().skip(1));
     command.env(IN_NAMESPACE_VARIABLE, "1");
     Err(command.exec()).context("start unshare (of util-linux): this drill needs a network of its own")
 }
@@ -42,13 +46,19 @@ fn is_root() -> bool {
 
 /// Runs a tool and waits for its end.
 pub fn run_tool(name: &str, args: &[&str]) -> anyhow::Result<()> {
-    let out = Command::new(name).args(args).output().with_context(|| format!("start {name}"))?;
+    tool_output(name, args).map(drop)
+}
+
+/// Runs a tool, and returns what it has printed.
+fn tool_output(name: &str, args: &[&str]) -> anyhow::Result<String> {
+    let out = Command::new(name).args(args).output();
+    let out = out.with_context(|| CannotRun(format!("start {name}, which must be installed and in PATH")))?;
     if !out.status.success() {
         let why = String::from_utf8_lossy(&out.stderr);
         let remedy = if is_root() { "" } else { "; this drill needs root" };
-        bail!("{name} {}: {}{remedy}", args.join(" "), why.trim());
+        bail!(CannotRun(format!("{name} {}: {}{remedy}", args.join(" "), why.trim())));
     }
-    Ok(())
+    Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
 /// The bridge for hosts behind the trunk.
@@ -76,13 +86,15 @@ pub struct LinkRates {
 pub struct Net {
     hosts: Vec<String>,
     bridges: Vec<&'static str>,
+    /// Whether DNS knows the hosts.
+    has_names: bool,
 }
 
 impl Net {
     pub fn new(hosts: Vec<String>) -> anyhow::Result<Net> {
-        let mut net = Net { hosts: vec![], bridges: vec![] };
+        let mut net = Net { hosts: vec![], bridges: vec![], has_names: false };
         net.add_bridge(BRIDGE)?;
-        run_tool("ip", &["addr", "add", &format!("{}/24", address(0)), "dev", BRIDGE])?;
+        run_tool("ip", &["addr", "add", &format!("{}/24", Net::own_addr()), "dev", BRIDGE])?;
         hosts.into_iter().try_for_each(|host| net.add_host(host, BRIDGE))?;
         Ok(net)
     }
@@ -127,6 +139,29 @@ impl Net {
         address(at + 1)
     }
 
+    /// The address from which this process reaches the hosts.
+    pub(crate) fn own_addr() -> IpAddr {
+        address(0)
+    }
+
+    /// Gives this process the address after that of the last host, too.
+    pub(crate) fn add_second_own_addr(&self) -> anyhow::Result<IpAddr> {
+        let addr = address(self.hosts.len() + 1);
+        run_tool("ip", &["addr", "add", &format!("{addr}/24"), "dev", BRIDGE])?;
+        Ok(addr)
+    }
+
+    /// Gives each host a name in DNS. The caller must serve the returned records.
+    pub(crate) fn assign_names(&mut self) -> BTreeMap<String, IpAddr> {
+        self.has_names = true;
+        self.hosts.iter().map(|host| (self.name_or_addr(host), self.addr(host))).collect()
+    }
+
+    /// How configurations refer to a host.
+    pub(crate) fn name_or_addr(&self, host: &str) -> String {
+        if self.has_names { format!("{host}.test") } else { self.addr(host).to_string() }
+    }
+
     /// A command that runs a program on a host.
     pub fn command(host: &str, binary: &Path) -> Command {
         let mut command = Command::new("nsenter");
@@ -161,6 +196,21 @@ impl Net {
         apply_nft_rules(host, &format!("add table inet spoilt; {} {}", chain("input"), chain("output")))
     }
 
+    /// Drops the packets to a host that match an expression of nftables.
+    pub(crate) fn drop_incoming(&self, host: &str, expression: &str) -> anyhow::Result<()> {
+        let chain = "add chain inet spoilt input { type filter hook input priority 0; }";
+        let rule = format!("add rule inet spoilt input {expression} counter drop");
+        apply_nft_rules(host, &format!("add table inet spoilt; {chain}; {rule}"))
+    }
+
+    /// How many packets `drop_incoming` has dropped.
+    pub(crate) fn dropped_packets(&self, host: &str) -> anyhow::Result<u64> {
+        let rules = run_nft(host, "list table inet spoilt")?;
+        let count = rules.split_whitespace().skip_while(|word| *word != "packets").nth(1);
+        count.and_then(|count| count.parse().ok()).with_context(|| format!("nft shows no counter: {rules}"))
+    }
+
+    /// Undoes `add_packet_loss` or `drop_incoming`.
     pub fn remove_packet_loss(&self, host: &str) -> anyhow::Result<()> {
         apply_nft_rules(host, "delete table inet spoilt")
     }
@@ -174,9 +224,11 @@ impl Net {
 impl Drop for Net {
     fn drop(&mut self) {
         let delete = |args: &[&str]| run_tool("ip", args).err();
+        // A namespace outlives its name while sockets linger, and the next drill needs the cables' names.
+        let cables = self.hosts.iter().filter_map(|host| delete(&["link", "del", &veth_name(host)]));
         let hosts = self.hosts.iter().filter_map(|host| delete(&["netns", "del", host]));
         let bridges = self.bridges.iter().filter_map(|bridge| delete(&["link", "del", bridge]));
-        for error in hosts.chain(bridges) {
+        for error in cables.chain(hosts).chain(bridges) {
             tracing::warn!(%error, "a part of the drill's network stays until this process ends");
         }
     }
@@ -184,7 +236,11 @@ impl Drop for Net {
 
 /// Changes the packet filter of a host.
 fn apply_nft_rules(host: &str, rules: &str) -> anyhow::Result<()> {
-    run_tool("nsenter", &[&format!("--net={NETNS_DIR}/{host}"), "nft", rules])
+    run_nft(host, rules).map(drop)
+}
+
+fn run_nft(host: &str, commands: &str) -> anyhow::Result<String> {
+    tool_output("nsenter", &[&format!("--net={NETNS_DIR}/{host}"), "nft", commands])
 }
 
 /// Limits the rate at which a device sends.

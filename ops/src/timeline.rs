@@ -2,11 +2,16 @@
 //! process runs one drill at a time and many threads contribute. Outside a drill nothing is recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
 /// An operation that takes this long is a pause.
 pub const PAUSE_MIN: Duration = Duration::from_millis(500);
+/// If writes are tried, and none succeeds for this long, that is a standstill.
+pub const STANDSTILL_MIN: Duration = Duration::from_secs(5);
+/// The kind of the operations that neither begin nor end a standstill.
+const READS: &str = "reads";
 /// Operations are counted in periods of this length.
 pub const TIME_SLOT: Duration = Duration::from_millis(100);
 /// Marks of one kind within this time count as one.
@@ -53,6 +58,13 @@ pub struct Timeline {
     /// The operations under way by their numbers, which is the order in which they began.
     running_ops: BTreeMap<u64, (&'static str, Duration)>,
     ops_begun: u64,
+    longest_wait: Duration,
+    /// When a write has last succeeded.
+    last_write: Duration,
+    standstills: Vec<Range<Duration>>,
+    has_cluster_started: bool,
+    /// When the recording has stopped.
+    length: Duration,
 }
 
 fn with_current<T>(work: impl FnOnce(&mut Timeline) -> T) -> Option<T> {
@@ -64,9 +76,37 @@ pub fn begin() {
     *CURRENT.lock().expect("never poisoned") = Some(Timeline::default());
 }
 
-/// Stops recording, and returns the timeline.
+/// Stops recording, and returns the timeline. Operations that still run count with their wait so far.
 pub fn end() -> Timeline {
-    CURRENT.lock().expect("never poisoned").take().unwrap_or_default()
+    let mut timeline = CURRENT.lock().expect("never poisoned").take().unwrap_or_default();
+    let now = timeline.now();
+    for (kind, from) in std::mem::take(&mut timeline.running_ops).into_values() {
+        timeline.add_wait(kind, from, now);
+    }
+    Timeline { length: now, ..timeline }
+}
+
+/// Records that a cluster is healthy.
+pub fn mark_cluster_started() {
+    with_current(|timeline| timeline.has_cluster_started = true);
+}
+
+/// Whether a cluster has been healthy since the recording began.
+pub fn has_cluster_started() -> bool {
+    with_current(|timeline| timeline.has_cluster_started).unwrap_or(false)
+}
+
+/// The length of the standstill with this index, and whether it has ended; `None` if it has not begun.
+pub fn standstill(index: usize) -> Option<(Duration, bool)> {
+    let find = |timeline: &mut Timeline| {
+        if timeline.running_ops.values().any(|(kind, _)| *kind != READS) {
+            let now = timeline.now();
+            timeline.extend_standstill(now);
+        }
+        let found = timeline.standstills.get(index)?;
+        Some((found.end - found.start, found.start < timeline.last_write))
+    };
+    with_current(find).flatten()
 }
 
 /// Records an injected fault.
@@ -120,10 +160,8 @@ impl Operation {
     /// Records the operation's success, and returns its duration.
     pub fn done(self) -> Duration {
         with_current(|timeline| {
-            let slot = (timeline.now().as_millis() / TIME_SLOT.as_millis()) as usize;
-            let counts = timeline.counts.entry(self.kind).or_default();
-            counts.resize(counts.len().max(slot + 1), 0);
-            counts[slot] += 1;
+            let now = timeline.now();
+            timeline.add_success(self.kind, now);
         });
         self.began.elapsed()
     }
@@ -155,8 +193,33 @@ impl Timeline {
         }
     }
 
+    fn add_success(&mut self, kind: &'static str, now: Duration) {
+        let slot = (now.as_millis() / TIME_SLOT.as_millis()) as usize;
+        let counts = self.counts.entry(kind).or_default();
+        counts.resize(counts.len().max(slot + 1), 0);
+        counts[slot] += 1;
+        if kind != READS {
+            self.extend_standstill(now);
+            self.last_write = now;
+        }
+    }
+
+    /// Records that a write was under way until `now`.
+    fn extend_standstill(&mut self, now: Duration) {
+        let from = self.last_write;
+        match self.standstills.last_mut() {
+            Some(last) if last.start == from => last.end = now,
+            _ if now - from >= STANDSTILL_MIN => self.standstills.push(from..now),
+            _ => {}
+        }
+    }
+
     /// Records a long wait as a pause, merging overlaps. Waits must be added in the order of `to`.
-    fn add_wait(&mut self, kind: &'static str, from: Duration, to: Duration) {
+    pub(crate) fn add_wait(&mut self, kind: &'static str, from: Duration, to: Duration) {
+        self.longest_wait = self.longest_wait.max(to - from);
+        if kind != READS {
+            self.extend_standstill(to);
+        }
         if to - from >= PAUSE_MIN {
             let mut pause = Pause { from, to, kinds: [kind].into() };
             while let Some(earlier) = self.pauses.pop_if(|earlier| earlier.to >= pause.from) {
@@ -187,11 +250,38 @@ impl Timeline {
     pub fn pauses(&self) -> &[Pause] {
         &self.pauses
     }
+
+    /// The longest time that a single operation took. A pause is longer if waits overlap.
+    pub fn longest_wait(&self) -> Duration {
+        self.longest_wait
+    }
+
+    /// The standstills, the earliest first. They mean something only if the load writes all the time.
+    pub fn standstills(&self) -> &[Range<Duration>] {
+        &self.standstills
+    }
+
+    pub fn length(&self) -> Duration {
+        self.length
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_successful_write_ends_a_standstill() {
+        let mut timeline = Timeline::default();
+        let s = Duration::from_secs;
+        timeline.add_success("appends", s(4));
+        timeline.add_success(READS, s(20));
+        timeline.add_wait("appends", s(4), s(34));
+        timeline.add_success("appends", s(51));
+        timeline.add_success("appends", s(52));
+        timeline.add_wait("appends", s(60), s(60));
+        assert_eq!(timeline.standstills(), [s(4)..s(51), s(52)..s(60)]);
+    }
 
     #[test]
     fn waits_that_overlap_are_one_pause() {

@@ -31,7 +31,7 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
                 let line = if json {
                     serde_json::json!({"name": name, "what": what}).to_string()
                 } else {
-                    format!("{name:<16} {what}")
+                    format!("{name:<20} {what}")
                 };
                 print_line(format_args!("{line}"));
             }
@@ -49,9 +49,11 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
     // Check the output paths before the drill, which takes minutes.
     args.report.iter().try_for_each(|path| ops::files::check_writable(path))?;
     args.table.iter().try_for_each(|path| ops::drill::check_table(path))?;
-    if chosen.iter().any(|drill| drill.needs_network()) {
-        ops::net::enter_namespace()?;
-    }
+    let network = if chosen.iter().any(|drill| drill.needs_network()) {
+        ops::net::enter_namespace().context("create the drill's network")
+    } else {
+        Ok(())
+    };
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let binary = std::env::current_exe()?;
     let disks = DiskOptions { file_system: args.file_system, are_hard: args.hard_disks };
@@ -63,7 +65,10 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
     }
     for drill in chosen {
         if outcomes.iter().all(|outcome| outcome.failure().is_none()) {
-            let outcome = runtime.block_on(ops::drill::run(drill, args.repeats, &dir, disks, &binary))?;
+            let outcome = match &network {
+                Err(error) if drill.needs_network() => Outcome::could_not_run(drill, args.repeats, error),
+                _ => runtime.block_on(ops::drill::run(drill, args.repeats, &dir, disks, &binary))?,
+            };
             outcomes.push(print_outcome(outcome, json));
         }
     }
@@ -71,10 +76,11 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
         std::fs::write(path, ops::drill::report(&outcomes))
             .with_context(|| format!("write {}", path.display()))?;
     }
+    args.table.iter().try_for_each(|path| ops::drill::write_table(path, &outcomes))?;
     if let Some(why) = outcomes.iter().find_map(Outcome::failure) {
         bail!("{why}");
     }
-    args.table.map_or(Ok(()), |path| ops::drill::write_table(&path, &outcomes))
+    Ok(())
 }
 
 fn print_outcome(outcome: Outcome, json: bool) -> Outcome {

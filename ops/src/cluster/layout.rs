@@ -222,7 +222,7 @@ fn chunkserver_config(spec: &Spec, n: u32, port: u16, masters: &[String], net: O
 
 fn master_addrs(spec: &Spec, net: Option<&Net>) -> anyhow::Result<Vec<String>> {
     if let Some(net) = net {
-        let addr = |n| SocketAddr::new(net.addr(&format!("m{n}")), MASTER_PORT).to_string();
+        let addr = |n| format!("{}:{MASTER_PORT}", net.name_or_addr(&format!("m{n}")));
         return Ok((1..=spec.masters).map(addr).collect());
     }
     spec.ports.master_addresses(spec.bind, spec.masters)

@@ -3,6 +3,7 @@
 
 pub(super) mod servers;
 
+use crate::cannot_run::CannotRun;
 use crate::cluster::Cluster;
 use crate::hard_disk::HardDisk;
 use crate::net::run_tool;
@@ -206,8 +207,9 @@ impl LoopDisk {
         let device = format!("{}:{}", libc::major(device), libc::minor(device));
         // Control groups belong to the whole machine, where a process id of a namespace is not unique.
         let group = Path::new(BLKIO).join(format!("cairn-drill-{pid}-{:08x}", rand::random::<u32>()));
-        std::fs::create_dir(&group)
-            .with_context(|| format!("make {}; it needs control groups of version 1", group.display()))?;
+        std::fs::create_dir(&group).with_context(|| {
+            CannotRun(format!("make {}; it needs control groups of version 1", group.display()))
+        })?;
         let throttled = ThrottleGuard { pid, device, cgroup: group };
         throttled.limit(writes_per_s)?;
         let path = throttled.cgroup.join("cgroup.procs");

@@ -1,5 +1,7 @@
 //! Injects the faults of the drills.
 
+pub(super) mod sick;
+
 use super::coded::CodedFault;
 use super::load::Load;
 use super::{REPAIR_TIMEOUT, kill_and_report, leader, store_of};
@@ -8,6 +10,7 @@ use crate::net::Net;
 use crate::timeline::{self, MarkKind};
 use anyhow::{Context, bail};
 use client::Client;
+use sick::SickFault;
 use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +56,7 @@ pub(super) enum DrillKind {
     ServerAway,
     Watch,
     Coded(CodedFault),
+    Sick(SickFault),
 }
 
 /// How long a process is paused, or a host disconnected.

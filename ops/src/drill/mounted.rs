@@ -6,6 +6,7 @@ use super::faults::wait_until_repaired;
 use super::load::{fill_seeded, seeded_bytes};
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader};
+use crate::cannot_run::CannotRun;
 use crate::cluster::{Cluster, Spec, signal};
 use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
@@ -91,7 +92,7 @@ impl DrillMount {
         let began = Instant::now();
         while !mount.is_mounted()? {
             if let Some(status) = mount.process.try_wait()? {
-                bail!("the mount ended: {status}");
+                bail!(CannotRun(format!("start a mount, which needs root and /dev/fuse: {status}")));
             }
             ensure!(began.elapsed() <= MOUNTED_WITHIN, "the mount does not come to stand");
             std::thread::sleep(Duration::from_millis(10));

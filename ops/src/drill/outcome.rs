@@ -1,13 +1,18 @@
 //! The results of a drill, and their output as text or JSON.
 
+pub(super) mod verdict;
+
 use super::Drill;
+use super::faults::DrillKind;
 use super::load::{ERRORS_LABEL, LINEARIZABLE_LABEL, OpStats};
 use crate::timeline::{self, PAUSE_MIN, Timeline};
 use common::wire::health::events::Event;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::ops::Range;
 use std::time::Duration;
+use verdict::Verdict;
 
 /// The waits of one kind of operation.
 #[derive(Default)]
@@ -44,8 +49,8 @@ pub struct Outcome {
     pub(super) repeats: u32,
     /// A short description of the cluster.
     pub(super) cluster: String,
-    /// Why the drill has failed.
-    pub(super) failure: Option<String>,
+    /// The verdict and its reason, if the drill has not passed.
+    failure: Option<(Verdict, String)>,
     pub(super) timeline: Timeline,
     /// The entries of the masters' event log during the drill.
     pub(super) events: Vec<Event>,
@@ -105,20 +110,41 @@ impl Outcome {
         *self.counters.entry(what).or_default() += more;
     }
 
-    /// Stops recording the timeline, and stores the drill's verdict.
-    pub(super) fn finish(self, done: anyhow::Result<()>) -> Outcome {
-        let failure = done.err().map(|error| format!("{error:#}"));
+    /// Stops recording the timeline, and stores the drill's verdict. `left` follows the text of an error.
+    pub(super) fn finish(self, done: anyhow::Result<()>, left: &str) -> Outcome {
+        let failure = done.err().map(|error| (Verdict::of_error(&error), format!("{error:#}{left}")));
         Outcome { failure, timeline: timeline::end(), ..self }
     }
 
-    /// Why the drill has failed; `None` if it has passed.
-    pub fn failure(&self) -> Option<&str> {
-        self.failure.as_deref()
+    /// The outcome of a drill that could not even begin.
+    pub fn could_not_run(drill: &'static Drill, repeats: u32, error: &anyhow::Error) -> Outcome {
+        let failure = Some((Verdict::CouldNotRun, format!("{}: {error:#}", drill.name)));
+        Outcome { failure, ..Outcome::new(drill, repeats) }
     }
 
-    /// Why the drill has passed or failed.
+    pub(super) fn verdict(&self) -> Verdict {
+        match &self.failure {
+            Some((verdict, _)) => *verdict,
+            None if self.counters.contains_key(ERRORS_LABEL) || !self.standstills().is_empty() => {
+                Verdict::PassedWithWarnings
+            }
+            None => Verdict::Passed,
+        }
+    }
+
+    /// The standstills of `watch`. Other drills interrupt their writes on purpose.
+    pub(super) fn standstills(&self) -> &[Range<Duration>] {
+        if self.drill.kind == DrillKind::Watch { self.timeline.standstills() } else { &[] }
+    }
+
+    /// Why the drill has failed or could not run; `None` if it has passed.
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.as_ref().map(|(_, why)| why.as_str())
+    }
+
+    /// The reason for the verdict.
     pub(super) fn reason(&self) -> String {
-        if let Some(why) = &self.failure {
+        if let Some((_, why)) = &self.failure {
             return why.clone();
         }
         let errors = match self.counters.get(ERRORS_LABEL) {
@@ -126,15 +152,33 @@ impl Outcome {
             None if self.drill.errors_allowed() => String::new(),
             None => ", and no client saw an unexpected error".into(),
         };
+        format!("all acknowledged data is there once and unchanged{errors}; {}", self.describe_waits())
+    }
+
+    fn describe_waits(&self) -> String {
+        let still: Duration = self.standstills().iter().map(|time| time.end - time.start).sum();
+        if !still.is_zero() {
+            return format!(
+                "all writes stood still for {} of {}",
+                format_seconds(still),
+                format_seconds(self.timeline.length())
+            );
+        }
         let pauses = self.timeline.pauses();
-        let pauses = match pauses.iter().map(|pause| pause.to - pause.from).max() {
+        let longest_wait = self.timeline.longest_wait();
+        match pauses.iter().map(|pause| pause.to - pause.from).max() {
             None => format!("no operation waited for {}", format_seconds(PAUSE_MIN)),
+            // Under overload, short waits overlap without a gap, although operations complete all the time.
+            Some(longest) if longest > longest_wait + PAUSE_MIN => format!(
+                "some operations were slow during {}, but none waited for more than {}",
+                format_seconds(longest),
+                format_seconds(longest_wait)
+            ),
             Some(only) if pauses.len() == 1 => format!("there was one pause, of {}", format_seconds(only)),
             Some(longest) => {
                 format!("the longest of {} pauses took {}", pauses.len(), format_seconds(longest))
             }
-        };
-        format!("all acknowledged data is there once and unchanged{errors}; {pauses}")
+        }
     }
 
     /// One line of text for each counter.
@@ -171,18 +215,19 @@ impl Outcome {
             if let Some(percent) = gaps.percent_during_fault() {
                 more += &format!("; {percent} % of the load during the fault");
             }
-            line(format!("longest wait of {kind:<10} {}{more}", shown(&gaps.longest_after)));
+            line(format!("longest wait of {kind:<12} {}{more}", shown(&gaps.longest_after)));
         }
         for (what, times) in
             [("healthy again after", &self.recovery_times), ("all replicas again after", &self.repair_times)]
         {
             if !times.is_empty() {
-                line(format!("{what:<26} {}", shown(times)));
+                line(format!("{what:<28} {}", shown(times)));
             }
         }
         self.notes.iter().for_each(|note| line(note.clone()));
+        let last_line = format!("{}: {}\n", self.verdict().text(), self.reason());
         if self.failure.is_some() {
-            return text + &format!("failed: {}\n", self.reason());
+            return text + &last_line;
         }
         let errors = if self.drill.errors_allowed() {
             "errors allowed".into()
@@ -190,7 +235,7 @@ impl Outcome {
             format!("errors {}", self.counters.get(ERRORS_LABEL).unwrap_or(&0))
         };
         line(format!("{}; lost 0, duplicated 0, corrupt 0, {errors}", self.counter_lines().join(", ")));
-        text + &format!("passed: {}\n", self.reason())
+        text + &last_line
     }
 
     /// The results as one line of JSON.
@@ -212,9 +257,14 @@ impl Outcome {
         let pauses = pauses.map(
             |pause| json!({"at_ms": ms(pause.from), "ms": ms(pause.to - pause.from), "kinds": pause.kinds}),
         );
+        let standstills = self
+            .standstills()
+            .iter()
+            .map(|time| json!({"at_ms": ms(time.start), "ms": ms(time.end - time.start)}));
         let damaged = self.failure.is_none().then_some(0);
         json!({
             "passed": self.failure.is_none(), "reason": self.reason(), "pauses": Vec::from_iter(pauses),
+            "verdict": self.verdict().text(), "standstills": Vec::from_iter(standstills),
             "drill": self.drill.name, "repeats": self.repeats, "gap_ms": gaps, "counts": self.counters,
             "healthy_ms": spread_of(&self.recovery_times), "all_members_ms": spread_of(&self.repair_times),
             "notes": self.notes, "lost": damaged, "duplicated": damaged, "corrupt": damaged,
@@ -242,7 +292,42 @@ pub(super) fn percentiles_ms(times: &[Duration]) -> (u64, u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::drill::report;
     use crate::drill::table::HEADINGS;
+
+    #[test]
+    fn a_drill_without_its_tool_could_not_run() {
+        let error = crate::net::run_tool("cairn-no-such-tool", &[]).unwrap_err().context("round 0");
+        let outcome = Outcome::new(Drill::named("closed-port").unwrap(), 1).finish(Err(error), "");
+        assert!(outcome.failure().is_some());
+        let cells = outcome.cells().unwrap();
+        assert_eq!(cells.len(), HEADINGS.len());
+        assert!(cells.iter().any(|cell| cell == "could not run"), "{cells:?}");
+        for text in [outcome.text(), report(&[outcome])] {
+            assert!(text.contains("could not run: round 0: start cairn-no-such-tool"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_report_with_errors_is_not_green() {
+        let mut outcome = Outcome::new(Drill::named("leader-kill").unwrap(), 1);
+        outcome.count(ERRORS_LABEL, 17);
+        let page = report(&[outcome]);
+        assert!(
+            page.contains("<section class=\"reduced\">") && page.contains("Passed with warnings"),
+            "{page}"
+        );
+    }
+
+    #[test]
+    fn short_waits_that_overlap_are_not_called_one_long_pause() {
+        let mut outcome = Outcome::new(Drill::named("busy-disks").unwrap(), 1);
+        for second in 0..14 {
+            outcome.timeline.add_wait("reads", Duration::from_secs(second), Duration::from_secs(second + 2));
+        }
+        let expected = "some operations were slow during 15.0 s, but none waited for more than 2.0 s";
+        assert_eq!(outcome.describe_waits(), expected);
+    }
 
     #[test]
     fn the_load_during_a_fault_is_compared_with_that_before() {

@@ -1,5 +1,6 @@
 //! The report of drills as one HTML file.
 
+use super::outcome::verdict::Verdict;
 use super::outcome::{Outcome, format_seconds, percentiles_ms};
 use crate::timeline::{MarkKind, PAUSE_MIN, TIME_SLOT};
 use common::wire::health::events::{Event, EventKind};
@@ -30,7 +31,7 @@ pub fn report(outcomes: &[Outcome]) -> String {
         [only] => format!("Cairn drill: {}", only.drill.name),
         _ => format!(
             "Cairn drills: {} of {} passed",
-            outcomes.iter().filter(|o| o.failure.is_none()).count(),
+            outcomes.iter().filter(|o| o.failure().is_none()).count(),
             outcomes.len()
         ),
     };
@@ -47,16 +48,21 @@ fn drill_section(outcome: &Outcome) -> Markup {
         ("Run on", host.trim().into()),
         ("Repeats", outcome.repeats.to_string()),
     ];
+    let state = match outcome.verdict() {
+        Verdict::Passed => "safe",
+        Verdict::PassedWithWarnings | Verdict::CouldNotRun => "reduced",
+        Verdict::Failed => "at-risk",
+    };
     html! {
-        section class=(if outcome.failure.is_none() { "safe" } else { "at-risk" }) {
+        section class=(state) {
             h2 { (outcome.drill.name) ": " (outcome.drill.description) }
-            p.answer { @if outcome.failure.is_none() { "Passed" } @else { "Failed" } }
-            p.item { (sentence(&outcome.reason())) }
+            p.answer { (capitalized(outcome.verdict().text())) }
+            p.item { (capitalized(&outcome.reason())) "." }
             (definition_list(&about))
         }
         section.timeline {
             h2 { "Timeline" }
-            (chart(outcome, &rows))
+            @if timeline.length() >= TIME_SLOT { (chart(outcome, &rows)) }
             table.story {
                 @for TimelineRow { from, kind, text, .. } in rows.iter().take(ROWS_MAX) {
                     tr { td.time.number { (format_seconds(*from)) } td.state { span class=(kind) { (kind) } } td.item { (text) } }
@@ -64,6 +70,7 @@ fn drill_section(outcome: &Outcome) -> Markup {
             }
             p.note {
                 "A pause is a time in which an operation waited for " (format_seconds(PAUSE_MIN)) " or more. "
+                "Waits that overlap are one pause, and other operations may complete during it. "
                 "Events are what the masters have recorded; a problem becomes one after a second or two."
                 @if rows.len() > ROWS_MAX { " " (rows.len() - ROWS_MAX) " later rows are left out." }
             }
@@ -72,15 +79,21 @@ fn drill_section(outcome: &Outcome) -> Markup {
             @if !outcome.waits.is_empty() { (waits_section(outcome)) }
             section {
                 h2 { "Checks" }
+                @if outcome.failure().is_some() {
+                    p.item {
+                        "The drill ended early. Only the checks listed here were completed, "
+                        "so it is not known whether other data is intact."
+                    }
+                }
                 ul { @for line in outcome.counter_lines().iter().chain(&outcome.notes) { li.item { (line) } } }
             }
         }
     }
 }
 
-fn sentence(text: &str) -> String {
+fn capitalized(text: &str) -> String {
     let mut letters = text.chars();
-    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
 }
 
 fn rows(outcome: &Outcome) -> Vec<TimelineRow> {
@@ -113,7 +126,16 @@ fn rows(outcome: &Outcome) -> Vec<TimelineRow> {
         };
         Some(TimelineRow { from: at, to: at, kind, text: note.to_string() })
     });
-    let mut rows: Vec<TimelineRow> = marks.chain(pauses).chain(events).collect();
+    let failure = |at: Duration, text: String| TimelineRow { from: at, to: at, kind: "failure", text };
+    let standstills = outcome.standstills().iter().map(|still| {
+        let length = format_seconds(still.end - still.start);
+        failure(still.start, format!("standstill: no write succeeded for {length}"))
+    });
+    let fatal = outcome
+        .failure()
+        .map(|why| failure(timeline.length(), format!("{}: {why}", outcome.verdict().text())));
+    let mut rows: Vec<TimelineRow> =
+        marks.chain(standstills).chain(pauses).chain(events).chain(fatal).collect();
     rows.sort_by_key(|row| row.from);
     rows
 }

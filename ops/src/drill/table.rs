@@ -6,8 +6,17 @@ use anyhow::Context;
 use std::path::Path;
 
 impl Outcome {
-    /// The results as the cells below `HEADINGS`; `None` if the drill measures no times.
+    /// The results as the cells below `HEADINGS`; `None` if the drill measures no times. A drill that has
+    /// not passed shows its verdict in place of them.
     pub(super) fn cells(&self) -> Option<Vec<String>> {
+        let drill: Vec<String> =
+            vec![self.drill.name.into(), self.drill.description.into(), self.repeats.to_string()];
+        if self.failure().is_some() {
+            let mut cells = drill;
+            cells.push(self.verdict().text().into());
+            cells.resize(HEADINGS.len(), "-".into());
+            return Some(cells);
+        }
         if self.waits.is_empty() && self.repair_times.is_empty() {
             return None;
         }
@@ -26,7 +35,6 @@ impl Outcome {
         let during = |kind: &&str| self.waits.get(*kind)?.percent_during_fault();
         let during: Vec<String> =
             COLUMNS.iter().filter_map(during).map(|percent| percent.to_string()).collect();
-        let drill = vec![self.drill.name.into(), self.drill.description.into(), self.repeats.to_string()];
         Some([drill, columns, vec![whole, others.join("; "), during.join(" / ")]].concat())
     }
 }

@@ -23,6 +23,7 @@ const PUTS: PutPattern = PutPattern { blocks: 1, pause: Duration::from_secs(4) }
 /// Polling intervals for stalled operations and for the masters' events.
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EVENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const STANDSTILL_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How long the verification waits for servers that are still away.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -101,6 +102,7 @@ impl WatchDrill<'_> {
         let verified = tokio::select! {
             verified = course => verified,
             never = self.report_pauses() => match never {},
+            never = self.report_standstills() => match never {},
             never = self.follow_events(&client, &mut query, &mut events) => match never {},
         };
         if verified.is_ok() {
@@ -110,7 +112,7 @@ impl WatchDrill<'_> {
             }
         }
         outcome.events = events;
-        Ok(outcome.finish(verified.map_err(|error| anyhow!("{error:#}; the files are left in {place}"))))
+        Ok(outcome.finish(verified, &format!("; the files are left in {place}")))
     }
 
     async fn report_pauses(&self) -> Infallible {
@@ -132,6 +134,24 @@ impl WatchDrill<'_> {
                     &format!("ended after {}: {kinds}", format_seconds(pause.to - pause.from)),
                 );
                 reported_until = pause.to;
+            }
+        }
+    }
+
+    async fn report_standstills(&self) -> Infallible {
+        let mut index = 0;
+        let mut next_report = Duration::ZERO;
+        loop {
+            tokio::time::sleep(STALL_POLL_INTERVAL).await;
+            let Some((length, has_ended)) = timeline::standstill(index) else { continue };
+            let time = format_seconds(length);
+            if has_ended {
+                (self.on_progress)("ended", &format!("writes succeed again, after a standstill of {time}"));
+                index += 1;
+                next_report = Duration::ZERO;
+            } else if length >= next_report {
+                (self.on_progress)("critical", &format!("standstill: no write has succeeded for {time}"));
+                next_report = length + STANDSTILL_REPORT_INTERVAL;
             }
         }
     }

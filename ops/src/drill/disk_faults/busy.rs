@@ -4,6 +4,7 @@
 mod load;
 
 use super::VICTIM;
+use crate::cannot_run::CannotRun;
 use crate::cluster::{Cluster, Spec};
 use crate::drill::disk::servers::ServerDisks;
 use crate::drill::faults::{DrillKind, wait_until_repaired};
@@ -180,7 +181,9 @@ async fn repair_under_load(
     let percent = 100 * busy.as_millis() / (began.elapsed() * DISKS).as_millis();
     ensure!(
         percent >= BUSY_PERCENT_MIN,
-        "the disks were only {percent} % busy, which is no overload; run the drill on an idle machine"
+        CannotRun(format!(
+            "the disks were only {percent} % busy, which is no overload; run the drill on an idle machine"
+        ))
     );
     Ok(format!(
         "no lease or replica lost in {} s, with the disks {percent} % busy and {} MiB scrubbed",
