@@ -6,6 +6,7 @@
 
 pub(crate) mod callers_file;
 pub(crate) mod certificate;
+mod condition;
 pub(crate) mod details;
 pub(crate) mod enrolment;
 pub(crate) mod heartbeat;

@@ -3,6 +3,7 @@
 
 pub(crate) mod capacity;
 pub mod credential;
+pub(crate) mod faults;
 pub(crate) mod last_scrub;
 pub(crate) mod scrub_cursor;
 

@@ -17,7 +17,7 @@ pub(crate) mod slow;
 use crate::config::Config;
 use crate::directory::capacity::{DiskShare, StoreDevices};
 use crate::directory::{DataDir, Meta, accepts_loss, write_meta};
-use crate::io::descriptors::FdLimits;
+use crate::io::descriptors::{FdLimits, FdShortage};
 use crate::io::disk::{Disk, Engine};
 use crate::io::engine::ring;
 use crate::io::known_files::KnownFiles;
@@ -31,6 +31,7 @@ use chunkserver_core::server::LogThrottle;
 use chunkserver_core::{Node, Stats};
 use common::limits::REPORTED_CHUNKS_MAX;
 use common::wire::access::AccessList;
+use common::wire::chunk_master::condition::FaultRecord;
 use common::wire::chunk_master::{ReportedChunk, StoreRequest, TruncationCursor};
 use common::wire::client_chunk::ClientChunkReply;
 use common::wire::local::FileTicket;
@@ -109,6 +110,8 @@ pub struct ShardReport {
     pub stats: Stats,
     /// Whether the store's disk and data port work.
     pub health: Health,
+    /// Whether the store cannot accept a connection or open a file, for lack of descriptors.
+    pub lacks_descriptors: bool,
     /// Requests and disk operations since the store was opened.
     pub counters: Counters,
     /// Incoming connections.
@@ -132,6 +135,8 @@ pub struct ShardHandle {
     /// The files in the data directory, watched for loss.
     pub files: KnownFiles,
     pub last_scrub: SystemTime,
+    /// The faults that were recorded in the directory when it was opened.
+    pub faults: Vec<FaultRecord>,
     /// The validity table, for clients on this host.
     pub validity_table: Arc<ValidityTable>,
     /// Proves to the store that a client may read its files, and to the client that this is the store. Only
@@ -172,8 +177,8 @@ pub struct Shard {
     /// Connection slots: for authenticated callers, and for those that have not sent their `Hello` yet.
     pub conn_slots: Semaphore,
     handshake_slots: Arc<HandshakeSlots>,
-    /// Since when no connection could be accepted for lack of file descriptors.
-    not_accepting_since: Cell<Option<Time>>,
+    /// The attempts to accept a connection that fail for lack of file descriptors.
+    failed_accepts: RefCell<FdShortage>,
     node: RefCell<Node>,
     disk: Disk,
     validity_table: Arc<ValidityTable>,
@@ -232,6 +237,7 @@ pub fn start(
         lock: dir.lock.clone(),
         files: dir.files.clone(),
         last_scrub: crate::directory::last_scrub::read(&dir.path),
+        faults: crate::directory::faults::read(&dir.path),
         validity_table: validity_table.clone(),
         ticket,
         dev_ino: dir.dev_ino,
@@ -294,6 +300,7 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
                 let _ = answer.send(ShardReport {
                     stats,
                     health: Health::default(),
+                    lacks_descriptors: false,
                     counters: Counters::default(),
                     connections: 0,
                     engine,
@@ -324,7 +331,7 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
         ticket,
         conn_slots: Semaphore::new(files.conns),
         handshake_slots: HandshakeSlots::sized_for(files.conns),
-        not_accepting_since: Cell::new(None),
+        failed_accepts: RefCell::default(),
         node: RefCell::new(Node::new(id, recovered)),
         disk,
         validity_table,
@@ -461,12 +468,14 @@ impl Shard {
 
     fn report(&self) -> ShardReport {
         let age_ms = |since: Option<Time>| since.map_or(0, |since| now().since(since).0 / 1_000_000);
+        let not_accepting = self.failed_accepts.borrow().duration(Instant::now());
         ShardReport {
             stats: self.node.borrow().stats(),
             health: Health {
                 stalled_ms: age_ms(self.node.borrow().disk_stalled_since()),
-                not_accepting_ms: age_ms(self.not_accepting_since.get()),
+                not_accepting_ms: not_accepting.map_or(0, |time| time.as_millis() as u64),
             },
+            lacks_descriptors: not_accepting.is_some() || self.disk.lacks_descriptors(),
             counters: *self.counters.borrow(),
             connections: self.conns.borrow().len(),
             engine: self.engine,

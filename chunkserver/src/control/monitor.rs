@@ -92,6 +92,11 @@ impl Monitor {
         Some((view.id?, view.session))
     }
 
+    /// When the lease of a store expires.
+    pub fn leased_until(&self, store: usize) -> Time {
+        self.0.lock()[store].leased_until
+    }
+
     /// The masters have renewed the lease of a store until this time.
     pub fn on_renewed(&self, store: usize, until: Time) {
         // A renewal that only brings instructions does not extend the lease.

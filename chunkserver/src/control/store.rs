@@ -1,6 +1,7 @@
 //! The control task of one store: registers it with the masters, and passes on its requests and their
 //! responses. `heartbeat.rs` renews its lease (session).
 
+use crate::control::condition::ConditionReports;
 use crate::control::heartbeat::{Lease, STALL_POLL, probe};
 use crate::control::master_state_file::{MasterStateFile, report_refusal};
 use crate::control::position::PositionReports;
@@ -14,6 +15,7 @@ use crate::shard::{FromShard, LeaseEvent, ShardHandle, ToShard, direct_read};
 use anyhow::Context;
 use chunkserver_core::io::Input;
 use chunkserver_core::registration::{NextStep, Registration, RetryReason};
+use common::wire::chunk_master::condition::OutageCause;
 use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
 use common::wire::strips::RememberedCluster;
 use common::{ChunkHandle, Code, Refusal, SessionId, Span, StoreId};
@@ -21,7 +23,7 @@ use common_net::{Masters, Unanswered};
 use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -44,6 +46,8 @@ struct SharedState {
     last_lease: Mutex<(StoreId, SessionId)>,
     disk_error: Mutex<Option<String>>,
     heartbeat_now: Notify,
+    /// Whether a damaged copy was reported since the store last fetched its faults from the leader.
+    has_new_damage: Arc<AtomicBool>,
 }
 
 /// Registers a store, renews its lease and passes on its requests, until the server stops or the store fails.
@@ -67,19 +71,22 @@ pub async fn store(
     let fail = move |why| drop(to.send(ToShard::Node(Input::FileLost(why))));
     let files = shard.files.clone().watch(dir, fail);
     let mut positions = PositionReports::new(&shard, dir);
+    let condition = ConditionReports::new(server, &shard, &shared.last_lease);
     let session = async {
         let from = std::mem::replace(&mut shard.receiver, mpsc::unbounded_channel().1);
         let answering = relay_shard_messages(&server.masters, shard.sender.clone(), from, to_renew, &shared);
         let keeping = keep_session(server, &mut shard, &mut newest, &mut positions, events, &shared);
         tokio::select! {
             done = keeping => done,
-            _ = answering => match shared.disk_error.lock().take() {
+            _ = answering => match shared.disk_error.lock().clone() {
                 Some(why) => Err(anyhow::anyhow!("the disk has failed: {why}")),
                 None => Err(anyhow::anyhow!("the store's thread has ended; see the log")),
             },
             never = share.watch(dir) => match never {},
             never = files => match never {},
             never = trust => match never {},
+            never = condition.keep_reporting(&shared.has_new_damage) => match never {},
+            never = condition.keep_saving() => match never {},
         }
     };
     let outcome = tokio::select! {
@@ -91,9 +98,12 @@ pub async fn store(
     }
     // The send fails only if the shard has already ended.
     let _ = shard.sender.send(ToShard::Stop);
+    let has_disk_failed = shared.disk_error.lock().is_some();
     // A write to a disk that has failed may take for ever.
     if outcome.is_ok() {
-        newest.close().await;
+        tokio::join!(condition.close(OutageCause::Stopped), newest.close());
+    } else if has_disk_failed {
+        condition.close(OutageCause::DiskFailed).await;
     }
     outcome
 }
@@ -124,13 +134,14 @@ async fn relay_shard_messages(
     to: mpsc::UnboundedSender<ToShard>,
     mut from: mpsc::UnboundedReceiver<FromShard>,
     events: mpsc::UnboundedSender<LeaseEvent>,
-    SharedState { last_lease: current, disk_error: failed, heartbeat_now }: &SharedState,
+    SharedState { last_lease: current, disk_error: failed, heartbeat_now, has_new_damage }: &SharedState,
 ) {
     while let Some(message) = from.recv().await {
         match message {
             FromShard::Query(query) => {
                 let (masters, to) = (masters.clone(), to.clone());
                 let (store, session) = *current.lock();
+                let has_new_damage = has_new_damage.clone();
                 common_net::task::spawn(async move {
                     let request = query.request(store, session);
                     let began = Instant::now();
@@ -141,6 +152,9 @@ async fn relay_shard_messages(
                         }
                         Err(_) => query.unanswered(),
                     };
+                    if matches!(request, StoreRequest::Corrupt { .. }) {
+                        has_new_damage.store(true, Ordering::Relaxed);
+                    }
                     let _ = to.send(ToShard::Node(answer));
                 });
             }
@@ -164,7 +178,7 @@ async fn keep_session(
     newest: &mut MasterStateFile,
     positions: &mut PositionReports,
     mut events: mpsc::UnboundedReceiver<LeaseEvent>,
-    SharedState { last_lease: current, disk_error: failed, heartbeat_now }: &SharedState,
+    SharedState { last_lease: current, disk_error: failed, heartbeat_now, .. }: &SharedState,
 ) -> anyhow::Result<()> {
     let boot_id = boot_id();
     let (config, masters) = (&server.config, &server.lease_conn);

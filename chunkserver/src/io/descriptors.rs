@@ -3,15 +3,56 @@
 
 use common::limits::{CONNS_MAX, LOCAL_CONNS_MAX};
 use common_net::files;
+use std::time::{Duration, Instant};
 
 /// A segment is open twice: for direct writes, and for reads through the page cache.
 const FDS_PER_SEGMENT: u64 = 2;
 /// What a store needs besides segments and connections: its log, checkpoints, lock, listeners and runtime.
 const FDS_PER_STORE: u64 = 24;
+/// Failed calls are repeated several times a second, so a shortage is over after this time without a failure.
+/// A success may never come: nobody connects to a store that is out of service.
+const SHORTAGE_OVER_AFTER: Duration = Duration::from_secs(1);
+/// How often a shortage is logged.
+const SHORTAGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Whether an error means that no more files can be open.
 pub fn is_fd_exhaustion(error: &std::io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
+}
+
+/// Tracks the calls of one kind that fail for lack of descriptors.
+#[derive(Debug, Default)]
+pub struct FdShortage {
+    /// The first and the last failure of the present series.
+    failures: Option<(Instant, Instant)>,
+    logged_at: Option<Instant>,
+}
+
+impl FdShortage {
+    /// Records a failed call. Returns whether to log it.
+    pub fn on_failure(&mut self, now: Instant) -> bool {
+        let first = self.series(now).map_or(now, |(first, _)| first);
+        self.failures = Some((first, now));
+
+        let is_due = self.logged_at.is_none_or(|at| now.duration_since(at) >= SHORTAGE_LOG_INTERVAL);
+        if is_due {
+            self.logged_at = Some(now);
+        }
+        is_due
+    }
+
+    pub fn on_success(&mut self) {
+        self.failures = None;
+    }
+
+    /// For how long calls have failed, if they still do.
+    pub fn duration(&self, now: Instant) -> Option<Duration> {
+        self.series(now).map(|(first, last)| last.duration_since(first))
+    }
+
+    fn series(&self, now: Instant) -> Option<(Instant, Instant)> {
+        self.failures.filter(|(_, last)| now.duration_since(*last) < SHORTAGE_OVER_AFTER)
+    }
 }
 
 /// Limits on open files and connections.
@@ -46,6 +87,17 @@ impl FdLimits {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shortage_is_logged_once_a_minute_and_ends_with_its_failures() {
+        let began = Instant::now();
+        let at = |ms: u64| began + Duration::from_millis(ms);
+        let mut shortage = FdShortage::default();
+        let logged: Vec<u64> = (0..=130_000).step_by(50).filter(|ms| shortage.on_failure(at(*ms))).collect();
+        assert_eq!(logged, [0, 60_000, 120_000]);
+        assert_eq!(shortage.duration(at(130_999)), Some(Duration::from_secs(130)));
+        assert_eq!(shortage.duration(at(131_000)), None);
+    }
 
     #[test]
     fn all_files_together_stay_within_the_limit() {

@@ -135,6 +135,11 @@ impl Disk {
         self.known_files.loss()
     }
 
+    /// Whether an operation waits for a free descriptor.
+    pub fn lacks_descriptors(&self) -> bool {
+        self.files.lacks_descriptors()
+    }
+
     pub async fn perform(&self, file: FileRef, kind: DiskKind) -> Result<Bytes, String> {
         let verb = verb(&kind);
         let about = |e| format!("{verb} {}: {e}", path_of(&self.dir, file).display());

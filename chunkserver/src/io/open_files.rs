@@ -4,7 +4,7 @@
 //! A segment is closed only after its operations have ended, and its writes are flushed. So its lock covers
 //! all writes, and the kernel cannot forget an error of theirs together with the closed file.
 
-use crate::io::descriptors::is_fd_exhaustion;
+use crate::io::descriptors::{FdShortage, is_fd_exhaustion};
 use crate::io::disk::{blocking, is_checkpoint, open_cached, open_direct, path_of};
 use crate::io::known_files::KnownFiles;
 use chunkserver_core::io::FileRef;
@@ -14,7 +14,7 @@ use std::fs::File;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Notify, OnceCell};
 
 /// Pause before another attempt to open a file when no file descriptor was free.
@@ -88,6 +88,7 @@ pub struct OpenFiles {
     /// flush.
     segments: Mutex<VecDeque<FileRef>>,
     segments_max: usize,
+    shortage: RefCell<FdShortage>,
 }
 
 impl OpenFiles {
@@ -98,7 +99,13 @@ impl OpenFiles {
             slots: RefCell::default(),
             segments: Mutex::default(),
             segments_max: segments_max.max(1) as usize,
+            shortage: RefCell::default(),
         }
+    }
+
+    /// Whether an operation waits for a free descriptor.
+    pub fn lacks_descriptors(&self) -> bool {
+        self.shortage.borrow().duration(Instant::now()).is_some()
     }
 
     /// Returns a file, after opening it on another thread if necessary.
@@ -211,8 +218,10 @@ impl OpenFiles {
                 // Retry: many connections can exhaust the descriptors, but the disk is intact. A long
                 // shortage looks like a stalled disk, and suspends the store's lease.
                 Err(error) if is_fd_exhaustion(&error) => {
-                    let path = path_of(self.known.dir(), file);
-                    tracing::warn!(%error, path = %path.display(), "too many open files: waiting; raise LimitNOFILE");
+                    if self.shortage.borrow_mut().on_failure(Instant::now()) {
+                        let path = path_of(self.known.dir(), file);
+                        tracing::warn!(%error, path = %path.display(), "too many open files: waiting; raise LimitNOFILE");
+                    }
                     tokio::time::sleep(OUT_OF_FDS_PAUSE).await;
                 }
                 Err(error) => return Err(error),

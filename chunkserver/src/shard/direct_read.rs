@@ -7,6 +7,7 @@
 //! The listener uses tokio, not io_uring. That way, when the process ends, its connections are closed before
 //! its parent learns of the end, and so before anybody can report the process as dead.
 
+use crate::io::descriptors::{FdShortage, is_fd_exhaustion};
 use crate::io::dir_threads::DirThreads;
 use crate::io::disk::open_cached;
 use crate::io::known_files::KnownFiles;
@@ -27,7 +28,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::FileExt;
 use std::os::unix::net as unix;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::AsyncReadExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
@@ -99,6 +100,7 @@ pub async fn serve(
     };
     let room = Arc::new(Semaphore::new(conns_max));
     let mut conns = JoinSet::new();
+    let mut shortage = FdShortage::default();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -107,7 +109,11 @@ pub async fn serve(
         let stream = match accepted {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::debug!(%error, "accept failed");
+                if !is_fd_exhaustion(&error) {
+                    tracing::debug!(%error, "accept failed");
+                } else if shortage.on_failure(Instant::now()) {
+                    tracing::warn!(%error, %store, "cannot accept a client for direct reads; raise LimitNOFILE");
+                }
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }

@@ -52,16 +52,19 @@ pub async fn accept(shard: Rc<Shard>, listener: std::net::TcpListener) {
 
 async fn admit(shard: &Rc<Shard>, accepted: std::io::Result<TcpStream>) {
     let accepted = accepted.and_then(|stream| Sock::new(stream, shard.engine));
-    // Other errors affect only this caller, for example if it has closed the connection already.
-    let is_out_of_fds = accepted.as_ref().is_err_and(descriptors::is_fd_exhaustion);
-    shard.not_accepting_since.set(is_out_of_fds.then(|| shard.not_accepting_since.get().unwrap_or_else(now)));
     match accepted {
         Ok(sock) => {
+            shard.failed_accepts.borrow_mut().on_success();
             let place = shard.handshake_slots.acquire().await;
             tokio::task::spawn_local(serve(shard.clone(), sock, place));
         }
         Err(error) => {
-            tracing::debug!(%error, "accept failed");
+            if !descriptors::is_fd_exhaustion(&error) {
+                // Other errors affect only this caller, for example if it has closed the connection already.
+                tracing::debug!(%error, "accept failed");
+            } else if shard.failed_accepts.borrow_mut().on_failure(Instant::now()) {
+                tracing::warn!(%error, store = %shard.id.get(), "cannot accept a connection; raise LimitNOFILE");
+            }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }

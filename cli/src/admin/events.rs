@@ -4,6 +4,7 @@ use crate::support::failures::with_remedy;
 use crate::support::output::{eprint_line, format_age, local_time, print_json, with_split_times};
 use client::Client;
 use common::Feature;
+use common::wire::health::UNSEEN_PROBLEM_TEXT;
 use common::wire::health::events::{Event, EventKind, EventQuery};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -68,17 +69,20 @@ fn format_events(events: &[Event]) -> Vec<String> {
     let mut open = BTreeMap::<_, Vec<(usize, i64)>>::new();
     for Event { wall_ns, note, .. } in events {
         let key = (&note.code, &note.object);
+        let is_unseen = note.kind == EventKind::ProblemEnded && note.text.starts_with(UNSEEN_PROBLEM_TEXT);
+        let kind = if is_unseen { "unknown" } else { note.kind.text() };
         if let EventKind::ProblemBegan(_) = note.kind {
             open.entry(key).or_default().push((lines.len(), *wall_ns));
         }
         match (note.kind == EventKind::ProblemEnded).then(|| open.remove(&key)).flatten() {
             Some(beginnings) => {
+                let outcome = if is_unseen { "unknown to a new leader" } else { "ended" };
                 for (line, began_ns) in beginnings {
                     let ms = wall_ns.saturating_sub(began_ns).max(0) as u64 / 1_000_000;
-                    lines[line] += &format!("; ended after {}", format_age(ms));
+                    lines[line] += &format!("; {outcome} after {}", format_age(ms));
                 }
             }
-            None => lines.push(format!("{}  {:<8}  {note}", local_time(*wall_ns), note.kind.text())),
+            None => lines.push(format!("{}  {kind:<8}  {note}", local_time(*wall_ns))),
         }
     }
     lines
@@ -116,5 +120,22 @@ mod tests {
         let lines = format_events(&Vec::from_iter((0..).zip(story).map(event)));
         let ends: Vec<&str> = lines.iter().map(|line| &line[31..]).collect();
         assert_eq!(ends, ["s9", "s1 (DOWN); ended after 2 s", "s2 (DOWN)", "s1 (DOWN)"]);
+    }
+
+    #[test]
+    fn a_problem_that_a_new_leader_does_not_see_is_not_called_ended() {
+        let event = |kind, text: &str| Event {
+            number: 1,
+            wall_ns: 0,
+            note: EventNote::new(kind, "SLOW", "s1", text),
+        };
+        let events = [
+            event(EventKind::ProblemBegan(Severity::Warning), "s1 is slow"),
+            event(EventKind::ProblemEnded, "the new leader does not see SLOW for s1"),
+        ];
+        for shown in [&events[..], &events[1..]] {
+            let text = format_events(shown).concat();
+            assert!(text.contains("unknown") && !text.contains("ended"), "{text}");
+        }
     }
 }

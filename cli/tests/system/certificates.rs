@@ -4,6 +4,6 @@ mod access;
 pub mod clocks;
 mod closing_open_clusters;
 mod keep_history;
-mod limited_clients;
+pub mod limited_clients;
 mod removed_clients;
 mod rotation;

@@ -2,3 +2,5 @@
 
 mod masters;
 mod net;
+mod reports;
+mod stores;

@@ -44,6 +44,8 @@ pub struct Reachability {
     /// When the running probe began.
     probing_since: Option<Time>,
     last_probe: Option<LastProbe>,
+    /// The failure of a probe that began before this time does not count.
+    doubted_at: Time,
     marked_until: Time,
     chain_broken_until: Time,
 }
@@ -73,6 +75,19 @@ impl Reachability {
         self.chain_broken_until = now + BROKEN_CHAIN_TTL;
     }
 
+    /// Whether the last probe has failed.
+    pub fn is_failing(&self) -> bool {
+        matches!(self.last_probe, Some(LastProbe::Failed { .. }))
+    }
+
+    /// Another store answers again, so the fault may have been the client's. A new probe must confirm a mark.
+    pub fn doubt(&mut self, now: Time) {
+        if self.is_marked(now) {
+            self.last_probe = None;
+            self.doubted_at = now;
+        }
+    }
+
     /// Returns whether a probe is due. If so, the caller sends it, and passes its result to `end_probe`.
     pub fn begin_probe(&mut self, now: Time) -> bool {
         let due_at = match self.last_probe {
@@ -92,6 +107,9 @@ impl Reachability {
         if is_answered {
             self.last_probe = Some(LastProbe::Answered { at: now });
             self.marked_until = Time(0);
+            return;
+        }
+        if began < self.doubted_at {
             return;
         }
 
@@ -219,6 +237,19 @@ mod tests {
         assert!(path.breaks_chains(ms(129_999)) && !path.breaks_chains(ms(130_000)));
         assert_eq!(probe(&mut path, 71_000, true), Reach::Reachable);
         assert!(!path.breaks_chains(ms(71_000)));
+    }
+
+    #[test]
+    fn only_a_new_probe_confirms_a_doubted_mark() {
+        let mut path = Reachability::default();
+        for at in [0, 1000, 2000, 3000] {
+            probe(&mut path, at, false);
+        }
+        assert!(path.begin_probe(ms(3100)));
+        path.doubt(ms(3200));
+        path.end_probe(ms(3600), false);
+        assert_eq!(path.reach(ms(3600)), Reach::Unknown);
+        assert_eq!(probe(&mut path, 3600, false), Reach::Unreachable);
     }
 
     #[test]

@@ -57,6 +57,16 @@ impl Client {
             }
         }
 
+        // Early versions do not record the maintenance of a master, so each was judged as the only one.
+        let unrecorded_masters = announced
+            .iter()
+            .filter(|verdict| matches!(verdict.who, Principal::Master(_)) && verdict.maintenance_ms == 0)
+            .count();
+        if unrecorded_masters > 1 && ms > 0 && accepts != StopCost::Avoidable {
+            self.restore_maintenance(&before).await?;
+            return Err(needs_upgrade("several masters can be judged together only after their upgrade"));
+        }
+
         // The earlier verdicts did not count the later servers as stopped.
         if announced.iter().any(|verdict| verdict.cost == StopCost::Avoidable) {
             for verdict in announced.iter_mut().rev().skip(1) {

@@ -207,6 +207,9 @@ impl StoreConns {
                     tracing::debug!(%store, %error, "a probe has failed");
                 }
                 let mut links = links.lock().expect("never poisoned");
+                if probed.is_ok() && links.get(&store).is_some_and(|link| link.reachability.is_failing()) {
+                    links.values_mut().for_each(|link| link.reachability.doubt(boot_time()));
+                }
                 links.entry(store).or_default().reachability.end_probe(boot_time(), probed.is_ok());
             });
         }

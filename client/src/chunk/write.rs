@@ -155,6 +155,10 @@ impl ChunkIo {
         let (began, deadline) = (Instant::now(), self.masters.deadline());
         let mut backoff = Backoff::until(deadline);
         let mut failover = Failover::new(boot_time());
+        // An attempt at an unreachable primary would only wait for its time limit.
+        if config.members.len() > 1 && self.conns.is_marked(config.primary) {
+            self.refresh_config(config, 0, true, &mut failover, deadline).await?;
+        }
         let mut chain = self.push_chain(config);
         let mut pushed = inline.is_some();
         let mut attempts = Attempts::of_write();
@@ -251,6 +255,8 @@ impl ChunkIo {
                         Err(Error::Refused(r)) if may_be_done && r.code == Code::UnknownVersion => {
                             return unknown(r.to_string());
                         }
+                        // The error of the query would not warn that the write may have been done.
+                        Err(Error::Unknown { last, .. }) if may_be_done => return unknown(last),
                         refreshed => refreshed?,
                     }
                     if config.primary != before.1 {

@@ -1,5 +1,6 @@
 //! Messages between chunkservers and masters.
 
+pub mod condition;
 pub mod store_table;
 
 use super::access::AccessList;
@@ -12,6 +13,7 @@ use crate::fence::{EnforcedFences, Fence};
 use crate::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::{ChunkHandle, ClientNumber, Epoch, Refusal, Serial, ServerId, SessionId, StoreId};
 use bincode::{Decode, Encode};
+use condition::{FaultRecord, StoreCondition};
 use std::net::SocketAddr;
 use store_table::{TableCursor, TableUpdate};
 
@@ -431,6 +433,9 @@ pub enum StoreRequest {
         /// Empty if the store has no label.
         label: String,
     },
+    /// Why a store is out of service, and its saved faults. This needs no lease. Masters of earlier
+    /// builds answer `BadBody`.
+    Condition { store: StoreId, condition: StoreCondition },
 }
 
 pub const OVERWRITTEN_RULES: u16 = crate::Feature::Overwritten.version();
@@ -505,6 +510,8 @@ pub enum StoreReply {
     /// Takes the place of `Config` for a coded chunk.
     Coded(CodedConfig),
     Copies(CopyList),
+    /// Answer to `Condition`: the faults that the store keeps from now on, in place of its earlier list.
+    Faults(Vec<FaultRecord>),
 }
 
 impl Message for StoreRequest {

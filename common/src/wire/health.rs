@@ -8,6 +8,10 @@ use bincode::{Decode, Encode};
 /// Maximum number of affected items that a problem names.
 pub const PROBLEM_ITEMS_MAX: usize = 10;
 
+/// The first words of the event with which a leader closes a problem that only its predecessor has seen. Such
+/// a problem may still exist. Stored events have no other mark for this, so the words must stay.
+pub const UNSEEN_PROBLEM_TEXT: &str = "the new leader does not see";
+
 /// How serious a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Severity {

@@ -39,6 +39,7 @@ pub use image::saved_pages::{CommitStep, PageList, PageLocation, SavedPages};
 pub use image::{PART_BYTES_MAX, backup, bounded_parts, disk_budget, recovery};
 pub use leader::decisions::Decision;
 pub use leader::failure_detector::{FailureDetector, FailureKind, StoreLiveness, Verdict};
+pub use leader::health::conditions::StoreConditions;
 pub use leader::health::{CORRUPTION_WINDOW_MS, HealthCheck, LeaderView, MasterView};
 pub use leader::members;
 pub use namespace::ledger::crowded::{ReclaimFinding, ReclaimSearch};

@@ -3,9 +3,11 @@
 //! stores report to it.
 
 use crate::leader::Leader;
+use common::wire::chunk_master::condition::{FaultRecord, OutageCause, StoreCondition};
+use common::wire::health::events::EventNote;
 use common::{ChunkHandle, Epoch, StoreId};
 use master_core::members::{Member, Standing};
-use master_core::{CORRUPTION_WINDOW_MS, LeaderView, MasterView, Metadata};
+use master_core::{LeaderView, MasterView, Metadata, StoreConditions};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -76,6 +78,8 @@ struct Observed {
     failure_risks: StartTimes<String>,
     /// Stores that went out of service because of their disk.
     out_of_service: BTreeSet<StoreId>,
+    /// What stores have reported about themselves.
+    conditions: StoreConditions,
     /// Stores that refuse the masters as outdated, and when they first and last said so.
     refusing: BTreeMap<StoreId, (Instant, Instant)>,
     /// Copies that did not match their checksums.
@@ -88,7 +92,6 @@ struct Observed {
 /// A replica that was reported as corrupt. It may have been replaced since.
 #[derive(Clone, Copy)]
 struct CorruptCopy {
-    first_report: Instant,
     /// Start of the current uninterrupted series of reports.
     reported_since: Instant,
     last_report: Instant,
@@ -109,6 +112,7 @@ impl Observations {
             .filter(|(_, master)| master.standing() == Standing::Down)
             .map(|(id, _)| *id)
             .collect();
+        let wall_ns = leader.wall_ns();
         let state = leader.state();
         let down = state.all_stores().filter(|(_, store)| store.session().is_none());
         let down: BTreeSet<StoreId> = down.map(|(id, _)| id).collect();
@@ -128,6 +132,7 @@ impl Observations {
         let codes = state.health().cost_of_next_failure(&view).into_iter().map(|problem| problem.code);
         update(&mut observed.failure_risks, codes.collect());
         observed.forget_corruption(&state);
+        observed.conditions.expire(&state, wall_ns);
         // A new epoch means that a replica was replaced, unless it belongs to a new conversion job that is
         // still running.
         observed.different_replicas.retain(|handle, (_, epoch)| {
@@ -154,6 +159,32 @@ impl Observations {
         }
     }
 
+    /// Takes a store's report about itself. Returns the faults that the store has to keep.
+    pub fn on_condition(
+        &self,
+        leader: &Leader,
+        store: StoreId,
+        condition: &StoreCondition,
+    ) -> Vec<FaultRecord> {
+        let now_ns = leader.log_time_ns();
+        let wall_ns = leader.wall_ns();
+        let mut observed = self.0.lock();
+        // A store that cannot open a file ends its lease as if its disk were stalled.
+        if condition.outage == Some(OutageCause::NoDescriptors) {
+            observed.out_of_service.remove(&store);
+        }
+        observed.conditions.on_report(store, condition, now_ns, wall_ns)
+    }
+
+    /// Marks those of these events that are planned outages of servers.
+    pub fn mark_planned(&self, leader: &Leader, mut notes: Vec<EventNote>) -> Vec<EventNote> {
+        let now_ns = leader.log_time_ns();
+        let state = leader.state();
+        let observed = self.0.lock();
+        notes.iter_mut().for_each(|note| observed.conditions.mark_if_planned(note, &state, now_ns));
+        notes
+    }
+
     /// A store has asked whether the log has an entry. If that is missing, the store refuses the masters.
     pub fn on_log_checked(&self, store: StoreId, is_entry_missing: bool) {
         let (mut observed, now) = (self.0.lock(), Instant::now());
@@ -166,8 +197,10 @@ impl Observations {
     }
 
     /// A store reports that its copy of a chunk does not match its checksums.
-    pub fn on_corruption(&self, store: StoreId, handle: ChunkHandle) {
-        self.0.lock().on_corruption(store, handle, Instant::now());
+    pub fn on_corruption(&self, store: StoreId, handle: ChunkHandle, wall_ns: i64) {
+        let mut observed = self.0.lock();
+        observed.on_corruption(store, handle, Instant::now());
+        observed.conditions.on_damage(store, handle, wall_ns);
     }
 
     /// The stores that report their copies of a chunk as corrupt now.
@@ -218,18 +251,11 @@ impl Observations {
         let masters = leader.members().map(|members| members.all).unwrap_or_default();
         let (repairs, _) = leader.repairs.lock().clone();
         let unreachable_stores = leader.decide(|leadership, _, now| leadership.unreachable_stores(now));
-        let observed = self.0.lock();
+        let mut observed = self.0.lock();
+        // Otherwise a quick restart could count as an outage until the next `update`.
+        observed.silent_masters.retain(|id, _| masters.get(id).is_none_or(|member| !member.live));
         let down = state.all_stores().map(|(id, _)| id).filter(|id| !live.contains(id));
-        let corrupt = |(id, copies): (&StoreId, &BTreeMap<ChunkHandle, CorruptCopy>)| {
-            (
-                *id,
-                (
-                    copies.len() as u64,
-                    copies.values().map(|copy| elapsed_ms(&copy.first_report)).max().unwrap_or(0),
-                ),
-            )
-        };
-        LeaderView {
+        let view = LeaderView {
             now_ns,
             wall_ns: leader.wall_ns(),
             clock_doubt: leader.clock.doubt(),
@@ -239,7 +265,6 @@ impl Observations {
             out_of_service: observed.out_of_service.clone(),
             refusing_ms: observed.refusing.iter().map(|(id, (first, _))| (*id, elapsed_ms(first))).collect(),
             suspected_ms: ages(&observed.suspected),
-            corrupt_counts: observed.corrupt.iter().map(corrupt).collect(),
             still_corrupt: observed.still_corrupt(Instant::now()),
             different_replicas: observed
                 .different_replicas
@@ -253,7 +278,9 @@ impl Observations {
             low_space_ms: observed.low_space.as_ref().map(elapsed_ms),
             few_racks_ms: observed.few_racks.as_ref().map(elapsed_ms),
             next_failure_ms: ages(&observed.failure_risks),
-        }
+            ..LeaderView::default()
+        };
+        observed.conditions.complete(view, state)
     }
 }
 
@@ -289,11 +316,7 @@ impl Observed {
             let Some(replaced) = replaced.map(|(handle, _)| *handle) else { return };
             copies.remove(&replaced);
         }
-        let copy = copies.entry(handle).or_insert(CorruptCopy {
-            first_report: now,
-            reported_since: now,
-            last_report: now,
-        });
+        let copy = copies.entry(handle).or_insert(CorruptCopy { reported_since: now, last_report: now });
         if !copy.is_still_reported(now) {
             copy.reported_since = now;
         }
@@ -309,10 +332,10 @@ impl Observed {
         reported.map(|(id, copy)| (id, now.duration_since(copy.reported_since).as_millis() as u64)).collect()
     }
 
-    /// Forgets old corrupt copies, and those of stores that were forgotten or declared lost.
+    /// Forgets corrupt copies that were replaced, and those of stores that were forgotten or declared lost.
     fn forget_corruption(&mut self, state: &Metadata) {
         self.corrupt.retain(|id, copies| {
-            copies.retain(|_, copy| copy.last_report.elapsed() < Duration::from_millis(CORRUPTION_WINDOW_MS));
+            copies.retain(|_, copy| copy.is_still_reported(Instant::now()));
             !copies.is_empty() && state.store(*id).is_some() && !state.is_declared_lost(*id)
         });
     }
@@ -377,7 +400,7 @@ mod tests {
     fn corrupt_copies_are_counted_once() {
         let observations = Observations::default();
         for handle in [1, 2, 2, 1] {
-            observations.on_corruption(StoreId(1), ChunkHandle(handle));
+            observations.on_corruption(StoreId(1), ChunkHandle(handle), 0);
         }
         assert_eq!(observations.0.lock().corrupt[&StoreId(1)].len(), 2);
     }

@@ -149,6 +149,10 @@ impl Rpc {
                 self.leader.observations.on_out_of_service(store);
                 reply
             }
+            StoreRequest::Condition { store, condition } => {
+                self.read(|state| require(state.store(store).is_some(), Code::NoSuchStore, store)).await?;
+                StoreReply::Faults(self.leader.observations.on_condition(&self.leader, store, &condition))
+            }
             StoreRequest::Late { store, session, ms } => self.on_slow_disk(store, session, ms).await?,
             StoreRequest::Details { uuid, incarnation, details } => {
                 self.on_store_details(uuid, incarnation, details).await?
@@ -397,7 +401,7 @@ impl Rpc {
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let report = CorruptionReport { store, handle, epoch, is_self_reported: by_itself };
         if report.is_damage(&self.leader.state()) {
-            self.leader.observations.on_corruption(store, handle);
+            self.leader.observations.on_corruption(store, handle, self.leader.wall_ns());
         }
         let corrupt = self.leader.observations.corrupt_copies_of(handle);
         let decided = self

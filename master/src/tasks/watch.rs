@@ -52,7 +52,7 @@ async fn monitor_term(master: &Master, term: u64) {
             if master.keeps_events() {
                 problems.set_open_problems(master.leader.state().events().open_problems());
             }
-            for note in problems.on_report(&report) {
+            for note in master.leader.observations.mark_planned(&master.leader, problems.on_report(&report)) {
                 master.record_event(note, Some(term)).await;
             }
             record_load(master, term).await;

@@ -240,7 +240,9 @@ async fn wait_until_stable(client: &Client, files: &Files) -> anyhow::Result<()>
             config.members.iter().map(|id| servers.get(id)).collect();
         ensure!(of_chunk.len() == 3 && config.members.len() == 3, "{config:?} is not on three servers");
     }
-    let problems = client.health_report().await?.problems;
+    let mut problems = client.health_report().await?.problems;
+    // This drill kills the same servers several times.
+    problems.retain(|problem| problem.code != "SERVERS_FLAPPING");
     ensure!(problems.is_empty(), "health reports {problems:?}");
     Ok(())
 }

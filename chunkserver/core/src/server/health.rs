@@ -1,7 +1,8 @@
 //! Whether a store is healthy enough for a lease. With a lease, clients are sent to the store, and a store
 //! that hangs would keep them waiting.
 
-use common::limits::{DEAD_MS, DISK_HUNG_MS, DISK_LATE_MS};
+use common::limits::{DEAD_MS, DISK_HUNG_MS, DISK_LATE_MS, HEARTBEAT_MS, SESSION_HELD_MS};
+use common::wire::chunk_master::condition::OutageCause;
 use common::{Span, Time};
 
 /// A store that has failed to accept connections for this long gets no renewal, in milliseconds.
@@ -30,6 +31,15 @@ impl Health {
         self.stalled_ms >= DISK_LATE_MS
     }
 
+    /// What keeps a store whose renewal is overdue from serving. A lack of descriptors comes first, since an
+    /// operation that waits for one looks like a stalled disk.
+    pub fn outage(self, lacks_descriptors: bool) -> Option<OutageCause> {
+        if lacks_descriptors {
+            return Some(OutageCause::NoDescriptors);
+        }
+        self.is_disk_late().then_some(OutageCause::DiskStalled)
+    }
+
     /// Whether the store may send a heartbeat.
     pub fn may_renew(self) -> Result<(), Unhealthy> {
         if self.stalled_ms > DISK_HUNG_MS {
@@ -40,6 +50,12 @@ impl Health {
         }
         Ok(())
     }
+}
+
+/// Whether a store whose lease ends at this time has missed two renewals, so that the masters will soon count
+/// it as down.
+pub fn is_renewal_overdue(now: Time, leased_until: Time) -> bool {
+    now + Span::from_ms(SESSION_HELD_MS - 2 * HEARTBEAT_MS) > leased_until
 }
 
 /// Whether a store whose lease ended at this time is cut off from the masters. They may have removed another

@@ -25,7 +25,7 @@ const SEEKING_TURNS_MAX: usize = 8;
 /// then gets to it, while one that hangs soon completes nothing any more.
 const OVERDUE: Span = Span::from_ms(50);
 
-/// Who waits for an operation.
+/// The scheduling class of an operation, which says who waits for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
     /// All writers: a log batch with its flushes, or a checkpoint of a log that is filling up.

@@ -35,7 +35,24 @@ pub async fn servers_of(client: &Client, host: &str) -> anyhow::Result<BTreeSet<
     }
     let masters = client.status().await?.masters;
     places.extend(join_all(masters.into_iter().map(|(id, addr, _)| place_of_master(client, id, addr))).await);
-    Ok(select(&places, host))
+    let servers = select(&places, host);
+    for place in places.iter().filter(|place| !servers.contains(&place.who)) {
+        if is_unplaced_master(place, &places) {
+            eprint_line(format_args!(
+                "cairn: {} at {} does not tell the name of its machine. If it runs on this host, name it separately",
+                place.who, place.addr_host
+            ));
+        }
+    }
+    Ok(servers)
+}
+
+/// Whether neither a name nor an address links a master to other servers. An earlier build tells no name.
+fn is_unplaced_master(place: &Place, places: &[Place]) -> bool {
+    matches!(place.who, Principal::Master(_))
+        && place.machine.is_empty()
+        && !place.ips.is_empty()
+        && places.iter().all(|other| other.who == place.who || other.ips.is_disjoint(&place.ips))
 }
 
 async fn places_of_stores(client: &Client) -> client::Result<Vec<Place>> {

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(10);
 
-fn introduction(file: &ClientFile) -> Introduction {
+pub fn introduction(file: &ClientFile) -> Introduction {
     let credential = Credential::of(file).unwrap().unwrap();
     let cluster = credential.cluster();
     let credentials = Some(credential).into();

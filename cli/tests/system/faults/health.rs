@@ -159,7 +159,8 @@ fn add_disk(c: &mut TestCluster, disk: &LoopDisk) -> StoreId {
     std::fs::create_dir(&data).unwrap();
     let config = c.cluster.config_path("cs3");
     let text = std::fs::read_to_string(&config).unwrap();
-    c.cluster.kill("cs3").unwrap();
+    // The test kills this server twice later on, and a third crash would count as flapping.
+    c.cluster.stop_server("cs3").unwrap();
     std::fs::write(&config, text.replace("data = [\"data\"", &format!("data = [\"data\", {data:?}")))
         .unwrap();
     c.cluster.start("cs3").unwrap();

@@ -47,6 +47,7 @@ impl Metadata {
             | StoreRequest::Overwritten { store, .. }
             | StoreRequest::ListCopies { store, .. }
             | StoreRequest::Label { store, .. }
+            | StoreRequest::Condition { store, .. }
             | StoreRequest::Figures { store, .. }
             | StoreRequest::SlowRequests { store, .. }
             | StoreRequest::RecordPosition { store, .. }

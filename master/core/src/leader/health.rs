@@ -3,9 +3,12 @@
 //! (`ChunkIndex`). So the answer takes time by the number of sets, also right after a failure, and not by
 //! the number of chunks.
 
+pub(crate) mod conditions;
+mod flapping;
 mod next_failure;
 mod quotas;
 mod racks;
+mod sick_stores;
 mod snapshots;
 mod unreachable;
 
@@ -17,12 +20,15 @@ use crate::planner::{BUSY_TEXT, OLD_COPY_DOWN_TEXT, REPLICA_DOWN_TEXT};
 use crate::tree::Tree;
 use crate::{Access, ChunkStores, Metadata, ROOT, Stores};
 use common::limits::{MIN_REPLICAS, REPLICATION_DEFAULT};
+use common::wire::chunk_master::condition::OutageCause;
 use common::wire::client_master::{Policy, RepairItem, ReplicaCount, Space};
 use common::wire::health::{HealthReport, PROBLEM_ITEMS_MAX, Problem, Severity};
 use common::wire::space::ColdPolicy;
 use common::{ChunkHandle, FileId, ServerId, StoreId};
+use flapping::FlappingServers;
 use imbl::OrdMap;
 use next_failure::{has_majority_without, host_of, is_loopback};
+use sick_stores::is_explained;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -65,6 +71,8 @@ pub struct LeaderView {
     pub down_ms: BTreeMap<StoreId, u64>,
     /// Stores that went out of service by themselves, because their disk had failed or was stalled.
     pub out_of_service: BTreeSet<StoreId>,
+    /// Why stores are out of service, as far as their chunkservers have just said so.
+    pub outage_causes: BTreeMap<StoreId, OutageCause>,
     /// How long each store has refused the masters, because they lack changes that it knows of.
     pub refusing_ms: BTreeMap<StoreId, u64>,
     /// How long each suspected store has been suspected.
@@ -72,6 +80,8 @@ pub struct LeaderView {
     /// For each store with corrupt copies within `CORRUPTION_WINDOW_MS`: their number, and the age of the
     /// first.
     pub corrupt_counts: BTreeMap<StoreId, (u64, u64)>,
+    /// Like `corrupt_counts`, for the errors of disks that have taken stores out of service.
+    pub disk_error_counts: BTreeMap<StoreId, (u64, u64)>,
     /// Copies that their stores still report as corrupt, and for how long they have done so.
     pub still_corrupt: BTreeMap<(StoreId, ChunkHandle), u64>,
     /// Chunks whose replicas were found to differ during erasure coding, and how long ago.
@@ -255,6 +265,7 @@ impl HealthCheck<'_> {
         problems.extend(self.stalled_repair(view));
         problems.extend(self.corruption_problem(view));
         problems.extend(self.lasting_corruption(view));
+        problems.extend(self.repeated_disk_errors(view));
         problems.extend(self.different_replicas(view));
         problems.extend(master_problems(view));
         problems.extend(self.store_problems(view));
@@ -455,6 +466,7 @@ impl HealthCheck<'_> {
     fn restart_instructions(&self, stores: &BTreeSet<StoreId>, view: &LeaderView) -> String {
         let has_failed_disk = self.has_failed_disk(view);
         let may_return = stores.iter().copied().filter(|id| !self.stores.is_declared_lost(*id));
+        let may_return = may_return.filter(|id| !is_explained(*id, view));
         let (disks, others): (Vec<StoreId>, Vec<StoreId>) = may_return.partition(|id| has_failed_disk(*id));
         let servers = others.iter().filter_map(|id| self.stores.get(id)).map(|store| store.server);
         let (revoked, servers): (BTreeSet<ServerId>, BTreeSet<ServerId>) =
@@ -468,7 +480,8 @@ impl HealthCheck<'_> {
         let replace = (!disks.is_empty())
             .then(|| format!("return the {disk} of {}", short_list(disks.iter().map(place))));
         let join = (!revoked.is_empty()).then(|| format!("let {} join again", short_list(&revoked)));
-        start.into_iter().chain(join).chain(replace).collect::<Vec<_>>().join(", and ")
+        let running = self.steps_for_running(stores, view);
+        start.into_iter().chain(join).chain(replace).chain(running).collect::<Vec<_>>().join(", and ")
     }
 
     /// Whether the certificate of a chunkserver was revoked, so that it cannot start.
@@ -593,8 +606,9 @@ impl HealthCheck<'_> {
         let missed =
             view.down_ms.iter().filter(|(id, _)| !is_expected(**id) && !view.refusing_ms.contains_key(id));
         let has_failed_disk = self.has_failed_disk(view);
-        let (failed, down): (Vec<_>, Vec<_>) =
-            missed.map(|(id, ms)| (*id, *ms)).partition(|(id, _)| has_failed_disk(*id));
+        let (explained, missed): (Vec<_>, Vec<_>) =
+            missed.map(|(id, ms)| (*id, *ms)).partition(|(id, _)| is_explained(*id, view));
+        let (failed, down): (Vec<_>, Vec<_>) = missed.into_iter().partition(|(id, _)| has_failed_disk(*id));
         let is_revoked =
             |id: StoreId| self.stores.get(&id).is_some_and(|store| self.is_revoked(store.server));
         let (revoked, down): (Vec<_>, Vec<_>) = down.into_iter().partition(|(id, _)| is_revoked(*id));
@@ -602,10 +616,13 @@ impl HealthCheck<'_> {
             .suspected_ms
             .iter()
             .filter(|(id, ms)| **ms >= PERSISTENT_AFTER_MS && !view.down_ms.contains_key(*id));
+        // Each outage of a server makes its stores suspected, which says nothing about their disks.
+        let flapping = FlappingServers::find(self.state, view);
+        let slow = slow.filter(|(id, _)| !flapping.has_store(**id, self.state));
         let slow: Vec<_> = slow.map(|(id, ms)| (*id, *ms)).collect();
         let only_store = |stores: &[(StoreId, u64)]| sole_id_or(stores.iter().map(|(id, _)| *id), "STORE");
         let replace = format!(
-            "Check the disk with `dmesg` and `smartctl`, and replace it. Its chunks get new replicas on other disks: after `cairn admin repair --wait`, `cairn admin forget {}` removes the store.",
+            "The chunkserver's log names the cause, which can also be a missing mount or a lack of file descriptors. Check the disk with `dmesg` and `smartctl`, and replace it if it is broken. Its chunks get new replicas on other disks: after `cairn admin repair --wait`, `cairn admin forget {}` removes the store.",
             only_store(&failed)
         );
         let hosts =
@@ -628,8 +645,9 @@ impl HealthCheck<'_> {
             problem_of("STORE_DOWN", Severity::Warning, self.with_store_names(down.into_iter()), start),
             problem_of("STORE_DOWN", Severity::Warning, self.with_store_names(revoked.into_iter()), forget),
             problem_of("DISK_SLOW", Severity::Warning, self.with_store_names(slow.into_iter()), check),
+            flapping.problem(self.state, view),
         ];
-        problems.into_iter().flatten()
+        self.explained_outages(explained, view).into_iter().chain(problems.into_iter().flatten())
     }
 
     fn late_scrubs(&self, view: &LeaderView) -> Option<Problem> {
@@ -764,8 +782,10 @@ fn few_servers_problem(few: ServerShortage, view: &LeaderView) -> Option<Problem
     };
     let servers = if needed == 1 { "server" } else { "servers" };
     let found = format!("{usable} of {needed} {servers}{racks}");
+    let has_running = view.down_ms.keys().any(|id| is_explained(*id, view));
+    let bring_back = if has_running { "Bring the stores back into service," } else { "Start" };
     let remedy = format!(
-        "No new chunk can be placed: that takes {needed} {servers}{racks}, up and not drained. Start or add servers{or_change}."
+        "No new chunk can be placed: that takes {needed} {servers}{racks}, up and not drained. {bring_back} or add servers{or_change}."
     );
     Some(problem("SERVERS_FEW", Severity::Critical, 1, ms, vec![found], remedy))
 }

@@ -2,7 +2,7 @@
 
 use crate::events::ProblemKey;
 use common::wire::health::events::{EventKind, EventNote};
-use common::wire::health::{HealthReport, Problem, Severity};
+use common::wire::health::{HealthReport, Problem, Severity, UNSEEN_PROBLEM_TEXT};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Event code for under-replicated chunks. The health report omits them while their repair progresses, but
@@ -75,6 +75,9 @@ fn item_suffix(code: &str) -> Option<&'static str> {
         "DISK_FAILED" => " is out of service because of its disk",
         "DISK_SLOW" => " is slow or unreachable again and again",
         "CORRUPTION" => " has had damaged copies",
+        "DISK_ERRORS" => " has had repeated errors of its disk",
+        "STORE_NO_DESCRIPTORS" => " is out of service for lack of file descriptors",
+        "SERVERS_FLAPPING" => " is down again and again",
         "STORE_UNREACHABLE" => "",
         "SCRUB_LATE" => " has not checked all its data in time",
         "MASTER_DOWN" => " does not answer",
@@ -168,7 +171,7 @@ fn end_note(key: &ProblemKey, was_seen: bool) -> EventNote {
     let text = match (code.as_str(), was_seen) {
         (REPLICAS_MISSING, _) => "all chunks have their live replicas again".into(),
         (_, true) => format!("health no longer reports {code}{of}"),
-        (_, false) => format!("the new leader does not see {code}{of}"),
+        (_, false) => format!("{UNSEEN_PROBLEM_TEXT} {code}{of}"),
     };
     EventNote::new(EventKind::ProblemEnded, code, object, &text)
 }

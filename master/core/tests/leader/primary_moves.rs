@@ -76,8 +76,11 @@ fn a_client_of_an_earlier_build_moves_only_a_suspected_primary() {
     let [a, b, _] = replicas(&config);
     assert_eq!(report(&mut cluster, 0, "h", config.handle, PrimaryFailure::Silent), Ok(a));
     cluster.apply(Command::Suspect { store: a, suspected: true });
-    assert_eq!(report(&mut cluster, 0, "h", config.handle, PrimaryFailure::Silent), Ok(b));
-    assert!(cluster.leader.unreachable_stores(ms(0)).is_empty());
+    for at in [0, 60_000, 64_999] {
+        assert_eq!(report(&mut cluster, at, "h", config.handle, PrimaryFailure::Silent), Ok(a));
+    }
+    assert_eq!(report(&mut cluster, 65_000, "h", config.handle, PrimaryFailure::Silent), Ok(b));
+    assert!(cluster.leader.unreachable_stores(ms(65_000)).is_empty());
 }
 
 #[test]

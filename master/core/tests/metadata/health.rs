@@ -3,6 +3,7 @@
 mod next_failure;
 mod problems;
 mod racks;
+mod sick_servers;
 
 use crate::driver::{Driver, create};
 use common::StoreId;

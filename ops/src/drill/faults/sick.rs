@@ -38,8 +38,8 @@ const OP_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The other hosts send packets of up to 1,500 bytes.
 const WRONG_MTU_BYTES: u32 = 1400;
-/// The number of outages after which health must report a flapping server.
-const FLAPS: u32 = 3;
+/// Health needs three outages, and does not count one that begins right after an election.
+const FLAPS: u32 = 4;
 /// How long a flapping link keeps each state after the masters have noticed it.
 const FLAP_HOLD_TIME: Duration = Duration::from_secs(3);
 /// Every server has more descriptors open than this.

@@ -1,12 +1,17 @@
-//! Remembers for the health report which clients could not reach which stores.
+//! Remembers which clients could not reach which stores, for the health report and for moves of primaries.
 
 use common::{Span, StoreId, Time};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// How long a report is shown. A client has nothing more to report once its primaries have moved.
 const COMPLAINT_TTL: Span = Span::from_ms(600_000);
 /// Maximum number of clients that are named for a store.
 const CLIENTS_MAX: usize = 3;
+/// Failed requests count as evidence after this time. Clients that probe report sooner, so health can name them.
+const FAILING_TIME_MIN: Span = Span::from_ms(5000);
+/// A series of failed requests ends after this time without one.
+const FAILURE_GAP_MAX: Span = Span::from_ms(60_000);
 
 /// A store that clients could not reach, although it sent heartbeats.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +26,8 @@ pub struct UnreachableStore {
 
 #[derive(Clone, Debug, Default)]
 struct Complaint {
+    /// From the first to the last report in the latest series of failed requests.
+    failures: Option<Range<Time>>,
     began: Time,
     /// Each client with the time of its last report, the latest first.
     clients: Vec<(String, Time)>,
@@ -51,6 +58,15 @@ impl Complaints {
         complaint.clients.insert(0, (client, now));
         complaint.clients.truncate(CLIENTS_MAX);
         complaint.refused_moves += u64::from(is_refused);
+    }
+
+    /// Records a failed request, whose cause is unknown. Returns whether the store seems to be unreachable.
+    pub(super) fn add_failed_request(&mut self, now: Time, store: StoreId) -> bool {
+        let complaint = self.0.entry(store).or_default();
+        let series = complaint.failures.take().filter(|series| now.since(series.end) < FAILURE_GAP_MAX);
+        let since = series.map_or(now, |series| series.start);
+        complaint.failures = Some(since..now);
+        complaint.is_current(now) || now.since(since) >= FAILING_TIME_MIN
     }
 
     pub(super) fn list(&self, now: Time) -> Vec<UnreachableStore> {

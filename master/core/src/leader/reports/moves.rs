@@ -147,9 +147,10 @@ impl Leadership {
 
         match failure {
             PrimaryFailure::Silent => {
+                let should_move = is_suspected(state, config.primary)
+                    && self.complaints.add_failed_request(now, config.primary);
                 // The client has not asked for a move, and would take a refusal for the result of its request.
-                let targets = config.members.iter().filter(|_| is_suspected(state, config.primary));
-                for to in targets {
+                for to in config.members.iter().filter(|_| should_move) {
                     if let Ok(decision) = self.move_primary(now, state, &config, *to, reporter) {
                         return Ok(decision);
                     }
