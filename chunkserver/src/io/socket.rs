@@ -1,13 +1,17 @@
 //! The sockets of a shard, on io_uring or, where that is forbidden, on tokio.
 
+pub mod detached;
+
 use crate::io::buffers::AlignedBuf;
 use crate::io::disk::Engine;
 use crate::io::ring;
-use crate::io::tls::{RecvBuffer, TlsSession};
+use crate::io::tls::TlsSession;
 use bytes::Bytes;
 use common::wire::frame::MAGIC;
 use common::{ClusterId, PeerIdentity, PublicKey};
-use common_net::{Credential, Expected, TLS_FIRST_BYTE, Tls, local_socket, serve_handshake};
+use common_net::{
+    Credential, Expected, RECORD_BYTES, TLS_FIRST_BYTE, Tls, TlsError, local_socket, serve_handshake,
+};
 use rustix::io::Errno;
 use rustix::net::RecvFlags;
 use socket2::{SockRef, Socket};
@@ -15,6 +19,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::Range;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -121,6 +126,11 @@ impl RawSocket {
             data.extend(rest);
         }
         Ok(())
+    }
+
+    fn close(&self) {
+        // An error does not matter, since the connection may be closed already.
+        let _ = self.socket().shutdown(std::net::Shutdown::Both);
     }
 
     fn socket(&self) -> SockRef<'_> {
@@ -295,7 +305,7 @@ impl Sock {
     }
 
     /// Receives at least one byte into `buf[from..to]`, or all of it if `all`. Returns 0 at the end of the
-    /// connection.
+    /// connection. The range's content is arbitrary beyond the returned length, and after an error.
     pub async fn recv(
         &self,
         mut buf: AlignedBuf,
@@ -303,42 +313,51 @@ impl Sock {
         to: usize,
         all: bool,
     ) -> (io::Result<usize>, AlignedBuf) {
-        let mut at = from;
+        if !self.is_tls() {
+            return self.io.recv(buf, from, to, all).await;
+        }
+        let got = self.recv_by_tls(&mut buf, from..to, all).await;
+        (got, buf)
+    }
+
+    async fn recv_by_tls(&self, buf: &mut AlignedBuf, target: Range<usize>, all: bool) -> io::Result<usize> {
+        self.try_tls(|tls| tls.decryptor.begin(target.len(), all))?;
         loop {
-            match self.with_tls(|sealed| sealed.decrypt(&mut buf[at..to])) {
-                None => return self.io.recv(buf, from, to, all).await,
-                Some(Ok(bytes)) => at += bytes,
-                Some(Err(error)) => return (Err(io::Error::other(error)), buf),
-            }
-            if at == to || (at > from && !all) {
-                return (Ok(at - from), buf);
-            }
-            match self.recv_ciphertext(to - at, all).await {
-                Ok(0) => return (Ok(at - from), buf),
-                Ok(_) => {}
-                Err(error) => return (Err(error), buf),
+            let filled = self.try_tls(|tls| tls.decryptor.decrypt(&mut buf[target.clone()]))?;
+            let missing = target.len() - filled;
+            let is_enough = missing == 0 || (filled > 0 && !all);
+            if is_enough || self.recv_ciphertext(buf, target.clone(), missing).await? == 0 {
+                return Ok(filled);
             }
         }
     }
 
-    /// Receives ciphertext. `missing` is the number of plaintext bytes that the caller still needs.
-    async fn recv_ciphertext(&self, missing: usize, all: bool) -> io::Result<usize> {
-        let Some(RecvBuffer { buf, from, to, wait_all: all }) =
-            self.with_tls(|sealed| sealed.take_recv_buffer(missing, all))
-        else {
-            return Ok(0);
-        };
-        let (got, buf) = self.io.recv(buf, from, to, all).await;
-        self.with_tls(|sealed| sealed.on_received(buf, *got.as_ref().unwrap_or(&0)));
+    /// Receives ciphertext for a read that lacks `missing` bytes of `buf[target]`.
+    async fn recv_ciphertext(
+        &self,
+        buf: &mut AlignedBuf,
+        target: Range<usize>,
+        missing: usize,
+    ) -> io::Result<usize> {
+        let mut space = self.try_tls(|tls| Ok(tls.space(&mut buf[target.clone()], missing)))?;
+        // One wait for many records saves wake-ups. The last record is received with what follows it instead.
+        let wait_all = missing > RECORD_BYTES && space.bytes_due > 0;
+        let len = if wait_all { space.bytes_due } else { space.range.len() };
+        let from = space.range.start + if space.buffer.is_some() { 0 } else { target.start };
+        let memory = space.buffer.as_mut().unwrap_or(buf);
+        let lent = std::mem::replace(memory, AlignedBuf::empty());
+        let (got, lent) = self.io.recv(lent, from, from + len, wait_all).await;
+        *memory = lent;
+        self.with_tls(|tls| tls.decryptor.on_received(space, *got.as_ref().unwrap_or(&0)));
         got
     }
 
     /// With TLS, waits until data has arrived, or the connection has ended. Meanwhile the caller needs no
     /// buffer. Returns at once without TLS, or if there is data.
     pub async fn wait_readable(&self) {
-        if self.with_tls(|sealed| sealed.has_data()) == Some(false) {
+        if self.with_tls(|tls| !tls.has_data() && tls.decryptor.begin(0, false).is_ok()) == Some(true) {
             // Ignore the result: the next `recv` reports the same end of stream or error.
-            let _ = self.recv_ciphertext(0, false).await;
+            let _ = self.recv_ciphertext(&mut AlignedBuf::empty(), 0..0, 0).await;
         }
     }
 
@@ -350,6 +369,11 @@ impl Sock {
         self.tls.borrow_mut().as_mut().map(with)
     }
 
+    /// Like `with_tls`, for a step of a transfer that has begun with TLS.
+    fn try_tls<T>(&self, step: impl FnOnce(&mut TlsSession) -> Result<T, TlsError>) -> io::Result<T> {
+        self.with_tls(step).ok_or(io::ErrorKind::NotConnected)?.map_err(io::Error::other)
+    }
+
     pub async fn send_all(&self, data: Vec<Bytes>) -> io::Result<()> {
         if !self.is_tls() {
             return self.io.send_all(data).await;
@@ -357,18 +381,15 @@ impl Sock {
         let mut data: VecDeque<Bytes> = data.into();
         data.retain(|part| !part.is_empty());
         while !data.is_empty() {
-            let Some(records) = self.with_tls(|sealed| sealed.encrypt(&mut data)) else {
-                return Err(io::ErrorKind::NotConnected.into());
-            };
-            self.io.send_all(vec![records.map_err(io::Error::other)?]).await?;
+            let records = self.try_tls(|tls| tls.encrypt(&mut data))?;
+            self.io.send_all(vec![records]).await?;
         }
         Ok(())
     }
 
     /// Shuts down both directions, which also ends reads and writes in progress.
     pub fn close(&self) {
-        // An error does not matter, since the connection may be closed already.
-        let _ = self.io.socket().shutdown(std::net::Shutdown::Both);
+        self.io.close();
     }
 }
 

@@ -1,9 +1,8 @@
 //! A TLS connection for code that reads and writes plain sockets.
 
-use common_net::{Credential, Expected, Tls, TlsError, sealed_len};
+use common_net::{Buffer, Credential, Decryptor, Expected, Tls, TlsError, sealed_len};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
 
 /// Completes a handshake with a server. What is written to the result reaches the server encrypted, and the
 /// result returns what the server sends.
@@ -26,22 +25,21 @@ pub fn secure(server: TcpStream, with: &Credential, expected: Expected) -> Resul
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let far = listener.accept().unwrap().0;
-    let tls = Arc::new(Mutex::new(tls));
+    let decryptor = Decryptor::new(&mut tls, &received);
     let (to, from) = (server.try_clone().unwrap(), far.try_clone().unwrap());
-    let sealing = tls.clone();
     // Errors mean that one side has closed the connection.
     std::thread::spawn(move || {
-        let _ = seal_all(from, &to, &sealing);
+        let _ = seal_all(from, &to, tls);
         let _ = to.shutdown(Shutdown::Write);
     });
     std::thread::spawn(move || {
-        let _ = open_all(server, &far, &tls, received);
+        let _ = open_all(server, &far, decryptor);
         let _ = far.shutdown(Shutdown::Both);
     });
     Ok(near)
 }
 
-fn seal_all(mut from: TcpStream, mut to: &TcpStream, tls: &Mutex<Tls>) -> std::io::Result<()> {
+fn seal_all(mut from: TcpStream, mut to: &TcpStream, mut tls: Tls) -> std::io::Result<()> {
     let mut plain = vec![0; 1 << 16];
     let mut sealed = vec![0; sealed_len(plain.len()) + 1000];
     loop {
@@ -49,31 +47,25 @@ fn seal_all(mut from: TcpStream, mut to: &TcpStream, tls: &Mutex<Tls>) -> std::i
         if len == 0 {
             return Ok(());
         }
-        let Ok(len) = tls.lock().unwrap().seal(&plain[..len], &mut sealed) else { return Ok(()) };
+        let Ok(len) = tls.seal(&plain[..len], &mut sealed) else { return Ok(()) };
         to.write_all(&sealed[..len])?;
     }
 }
 
-fn open_all(
-    mut from: TcpStream,
-    mut to: &TcpStream,
-    tls: &Mutex<Tls>,
-    mut received: Vec<u8>,
-) -> std::io::Result<()> {
-    let (mut part, mut plain) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+fn open_all(mut from: TcpStream, mut to: &TcpStream, mut tls: Decryptor<Buffer>) -> std::io::Result<()> {
+    let mut plain = vec![0; 1 << 16];
     loop {
-        loop {
-            let Ok(opened) = tls.lock().unwrap().open(&mut received, &mut plain) else { return Ok(()) };
-            received.drain(..opened.consumed);
-            to.write_all(&plain[..opened.produced])?;
-            if opened.consumed == 0 && opened.produced == 0 {
-                break;
-            }
+        tls.begin(plain.len(), false).map_err(std::io::Error::other)?;
+        let len = tls.decrypt(&mut plain).map_err(std::io::Error::other)?;
+        if len > 0 {
+            to.write_all(&plain[..len])?;
+            continue;
         }
-        let len = from.read(&mut part)?;
-        if len == 0 {
-            return Ok(());
+        let mut space = tls.space(&mut plain, 1 << 16);
+        let memory = space.buffer.as_deref_mut().unwrap_or(&mut plain);
+        match from.read(&mut memory[space.range.clone()])? {
+            0 => return Ok(()),
+            len => tls.on_received(space, len),
         }
-        received.extend(&part[..len]);
     }
 }

@@ -61,10 +61,18 @@ impl FileReader {
 
     /// Reads a range, or less at the end of the file.
     pub async fn read_at(&self, offset: u64, len: u64) -> Result<Vec<u8>> {
+        let total = len.min(self.len().saturating_sub(offset)) as usize;
         let mut out = vec![];
         let mut parts = Box::pin(self.stream(offset, len));
         while let Some(part) = parts.next().await {
-            out.extend_from_slice(&part?);
+            let part = part?;
+            if part.len() == total {
+                // This takes over the memory of a small answer without a copy.
+                out = part.into();
+            } else {
+                out.reserve_exact(total.saturating_sub(out.len()));
+                out.extend_from_slice(&part);
+            }
         }
         Ok(out)
     }

@@ -42,5 +42,6 @@ pub use host::{accept_failures, address, boot_id, config, disk, files, host_name
 pub use http::process;
 pub use masters::join::{CertificateStatus, JoinError, certificate_status, join};
 pub use masters::{Masters, Unanswered, Wait};
+pub use tls::decryptor::{Decryptor, PooledBuffer, ReceiveSpace};
 pub use tls::handshake::{HandshakeStep, serve_handshake};
-pub use tls::{Decrypted, Expected, RECORD_BYTES, TLS_FIRST_BYTE, Tls, TlsError, sealed_len};
+pub use tls::{Expected, RECORD_BYTES, TLS_FIRST_BYTE, Tls, TlsError, sealed_len};

@@ -1,14 +1,15 @@
 //! TLS 1.3 without sockets: connections on tokio and those of the stores' data ports both use it. This folder
-//! owns the keys of a session, and imports only `credentials`.
+//! owns the keys of a session, and imports only `credentials` and the buffers of `host`.
 
+pub(crate) mod decryptor;
+pub(crate) mod encryptor;
 pub(crate) mod handshake;
 pub(crate) mod records;
-pub(crate) mod sealed;
 
 use crate::Credential;
 use crate::credentials::credential::member_of;
 use common::{ClusterId, PeerIdentity, Principal, PublicKey, ServerId};
-use records::{RECORD_OVERHEAD_BYTES, Records};
+use records::{Opener, RECORD_OVERHEAD_BYTES, Sealer};
 use rustls::client::UnbufferedClientConnection;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::UnbufferedServerConnection;
@@ -37,15 +38,6 @@ pub enum Expected {
     Server(ServerId),
 }
 
-/// Result of `Tls::open`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Decrypted {
-    /// Bytes of ciphertext used. The caller removes them from the front of its buffer.
-    pub consumed: usize,
-    /// Bytes of plain data written.
-    pub produced: usize,
-}
-
 /// Why a TLS operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
@@ -66,17 +58,19 @@ enum Handshake {
     Server(Box<UnbufferedServerConnection>),
 }
 
-/// One endpoint of a TLS session, without I/O.
+/// One endpoint of a TLS session, without I/O. After the handshake, a `Decryptor` takes over the receiving
+/// direction.
 pub struct Tls {
     /// Exists until the handshake is complete.
     handshake: Option<Handshake>,
     /// Exists once the handshake is complete.
-    records: Option<Box<Records>>,
+    sealer: Option<Box<Sealer>>,
+    /// Exists from the end of the handshake until the `Decryptor` takes it.
+    opener: Option<Box<Opener>>,
     /// The certificate of the other side, after the handshake.
     certificate: Option<CertificateDer<'static>>,
-    /// Decrypted data, from `plaintext_offset` on, that did not fit into the caller's buffer.
+    /// Data that rustls has decrypted with the end of the handshake. The `Decryptor` takes it.
     plaintext: Vec<u8>,
-    plaintext_offset: usize,
     /// Messages of the handshake that have to be sent.
     handshake_output: Vec<u8>,
     /// Set by the first error. rustls may panic if it is used after that.
@@ -110,10 +104,10 @@ impl Tls {
     fn new(handshake: Handshake) -> Tls {
         Tls {
             handshake: Some(handshake),
-            records: None,
+            sealer: None,
+            opener: None,
             certificate: None,
             plaintext: vec![],
-            plaintext_offset: 0,
             handshake_output: vec![],
             failed: None,
         }
@@ -124,7 +118,7 @@ impl Tls {
     /// handshake is complete. A client begins with nothing received.
     ///
     /// A client's handshake is complete before the server has checked its certificate: a refusal comes from
-    /// the first `open`.
+    /// the first read.
     pub fn step_handshake(
         &mut self,
         received: &mut [u8],
@@ -143,37 +137,12 @@ impl Tls {
     /// `Needs` if `out` is too small, which may also happen with a buffer of `sealed_len`.
     pub fn seal(&mut self, plain: &[u8], out: &mut [u8]) -> Result<usize, TlsError> {
         self.check_usable()?;
-        self.records.as_mut().ok_or_else(handshake_incomplete)?.seal(plain, out)
+        self.sealer.as_mut().ok_or_else(handshake_incomplete)?.seal(plain, out)
     }
 
-    /// Decrypts records from the front of `received` until it is exhausted or `into` is full. Plaintext that
-    /// does not fit is returned by the next call, even without new input.
-    ///
-    /// # Errors
-    /// The connection is unusable.
-    pub fn open(&mut self, received: &mut [u8], into: &mut [u8]) -> Result<Decrypted, TlsError> {
-        self.check_usable()?;
-        let mut opened = Decrypted { consumed: 0, produced: self.take_plaintext(into) };
-        let records = self.records.as_mut().ok_or_else(handshake_incomplete)?;
-        while opened.produced < into.len() {
-            match records.open(&mut received[opened.consumed..]) {
-                Ok(None) => break,
-                Ok(Some((len, data))) => {
-                    let (fits, rest) = data.split_at(data.len().min(into.len() - opened.produced));
-                    into[opened.produced..opened.produced + fits.len()].copy_from_slice(fits);
-                    self.plaintext.extend_from_slice(rest);
-                    opened.consumed += len;
-                    opened.produced += fits.len();
-                }
-                Err(error) => return Err(self.fail(map_error(error))),
-            }
-        }
-        Ok(opened)
-    }
-
-    /// Whether decrypted data waits for the next call of `open`.
-    pub fn has_plaintext(&self) -> bool {
-        self.plaintext_offset < self.plaintext.len()
+    /// Whether the other side has shown a certificate of a trusted authority.
+    pub(crate) fn has_certified_peer(&self) -> bool {
+        self.certificate.is_some()
     }
 
     /// The peer's identity according to its certificate. A member of another cluster counts as `Stranger`;
@@ -197,16 +166,6 @@ impl Tls {
     fn fail(&mut self, error: TlsError) -> TlsError {
         self.failed = Some(error.clone());
         error
-    }
-
-    fn take_plaintext(&mut self, into: &mut [u8]) -> usize {
-        let len = into.len().min(self.plaintext.len() - self.plaintext_offset);
-        into[..len].copy_from_slice(&self.plaintext[self.plaintext_offset..self.plaintext_offset + len]);
-        self.plaintext_offset += len;
-        if self.plaintext_offset == self.plaintext.len() {
-            (self.plaintext, self.plaintext_offset) = (vec![], 0);
-        }
-        len
     }
 
     /// Drives the handshake until rustls needs more input. Returns the number of bytes consumed, and whether
@@ -248,16 +207,18 @@ impl Tls {
         let certificates = handshake.common().peer_certificates();
         self.certificate =
             certificates.and_then(<[_]>::first).map(|certificate| certificate.clone().into_owned());
-        self.records = Some(Box::new(match handshake {
+        let (sealer, opener) = match handshake {
             Handshake::Client(conn) => {
                 let (keys, rustls) = conn.dangerous_into_kernel_connection()?;
-                Records::new(keys, rustls)?
+                records::take_over(keys, rustls)?
             }
             Handshake::Server(conn) => {
                 let (keys, rustls) = conn.dangerous_into_kernel_connection()?;
-                Records::new(keys, rustls)?
+                records::take_over(keys, rustls)?
             }
-        }));
+        };
+        self.sealer = Some(Box::new(sealer));
+        self.opener = Some(Box::new(opener));
         Ok(())
     }
 }

@@ -114,6 +114,32 @@ fn data_arrives_whole_and_in_order_whatever_the_sizes_of_its_parts() {
 }
 
 #[test]
+fn a_connection_moves_to_another_thread_with_what_it_has_buffered() {
+    let server = credential(&Authority::new(), SERVER);
+    for engine in ENGINES {
+        let [caller, served] = run(engine, async {
+            let (caller, served) = pair(engine, &server, &server).await.unwrap();
+            caller.send_all(vec![Bytes::from_static(b"ab"), Bytes::from_static(b"c")]).await.unwrap();
+            assert_eq!(served.recv(AlignedBuf::new(1), 0, 1, true).await.0.unwrap(), 1);
+            // The timer of the handshake has a clone until its task has ended.
+            while std::rc::Rc::strong_count(&caller.tls) > 1 {
+                tokio::task::yield_now().await;
+            }
+            [caller, served].map(|sock| sock.detach().unwrap())
+        });
+        let other = std::thread::spawn(move || {
+            run(engine, async move {
+                let [caller, served] = [caller, served].map(|sock| sock.attach(engine).unwrap());
+                caller.send_all(vec![Bytes::from_static(b"d")]).await.unwrap();
+                let (got, buf) = served.recv(AlignedBuf::new(3), 0, 3, true).await;
+                assert_eq!((got.unwrap(), &buf[..3]), (3, &b"bcd"[..]));
+            })
+        });
+        other.join().unwrap();
+    }
+}
+
+#[test]
 fn a_caller_finds_out_that_it_has_reached_another_server() {
     let authority = Authority::new();
     let client = credential(&authority, Principal::Client(ClientNumber(7)));

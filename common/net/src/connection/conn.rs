@@ -18,7 +18,6 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::BufReader;
 use tokio::sync::{mpsc, oneshot};
 
 /// Capacity of a connection's send queue. Senders wait while it is full.
@@ -407,12 +406,12 @@ impl Conn {
 }
 
 /// Receives answers until the connection ends. A client measures its link meanwhile.
-async fn read_loop(mut read: BufReader<ReadHalf>, shared: Arc<ConnState>) {
+async fn read_loop(mut read: ReadHalf, shared: Arc<ConnState>) {
     let Some(link) = shared.rtt.as_ref().filter(|_| !shared.is_local).map(SharedRtt::link) else {
         return read_answers(read, &shared).await;
     };
-    read.get_mut().measure(Downloads::new(link.clone()));
-    let socket = read.get_ref().socket().clone();
+    read.measure(Downloads::new(link.clone()));
+    let socket = read.socket().clone();
     let mut answers = std::pin::pin!(read_answers(read, &shared));
     tokio::select! {
         biased;
@@ -422,9 +421,9 @@ async fn read_loop(mut read: BufReader<ReadHalf>, shared: Arc<ConnState>) {
     }
 }
 
-async fn read_answers(mut read: BufReader<ReadHalf>, shared: &ConnState) {
+async fn read_answers(mut read: ReadHalf, shared: &ConnState) {
     while let ReadFrame::Frame(frame) = read_frame(&mut read).await {
-        read.get_mut().on_frame_end();
+        read.on_frame_end();
         shared.last_snapshot.fetch_max(frame.header.snapshot, Ordering::AcqRel);
         if frame.header.request == 0 && frame.header.kind == Kind::Refused {
             // Request number 0 is not a reply: it carries the peer's reason for closing the connection.

@@ -15,10 +15,8 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::AsyncWriteExt;
 
-/// Size of a connection's read buffer in bytes. One system call reads many small messages.
-const BUFFER_BYTES: usize = 32 * 1024;
 /// If a server on this host has not answered for this time, TCP is tried in parallel. Any process can take
 /// the server's abstract name and then never answer.
 const UNIX_SOCKET_HEAD_START: Duration = Duration::from_millis(100);
@@ -39,7 +37,7 @@ pub struct Introduction {
 
 /// A connection whose server has answered the greeting.
 pub(crate) struct EstablishedConn {
-    pub read: BufReader<ReadHalf>,
+    pub read: ReadHalf,
     pub write: WriteHalf,
     /// When data last arrived.
     pub last_received: Progress,
@@ -75,7 +73,7 @@ pub(crate) async fn dial(
     if who.caller == Caller::Client {
         // Discard unsent data on close. Otherwise the kernel would keep sending a dead process's changes,
         // which could undo later changes by other clients. Sockets without this option have no such queue.
-        let _ = SockRef::from(dialled.read.get_ref().socket()).set_linger(Some(Duration::ZERO));
+        let _ = SockRef::from(dialled.read.socket()).set_linger(Some(Duration::ZERO));
     }
     Ok(dialled)
 }
@@ -158,7 +156,7 @@ async fn dial_by_tls(
 /// A connection before the greeting.
 struct Connecting<'a> {
     addr: &'a str,
-    read: BufReader<ReadHalf>,
+    read: ReadHalf,
     write: WriteHalf,
     last_received: Progress,
     stopwatch: &'a DialTimer,
@@ -169,13 +167,7 @@ impl<'a> Connecting<'a> {
         let (mut read, write) = stream::split(stream).map_err(dial_error(addr))?;
         let last_received = Progress::default();
         read.record_arrivals(last_received.clone());
-        Ok(Connecting {
-            addr,
-            read: BufReader::with_capacity(BUFFER_BYTES, read),
-            write,
-            last_received,
-            stopwatch,
-        })
+        Ok(Connecting { addr, read, write, last_received, stopwatch })
     }
 
     /// Introduces the caller by TLS.
@@ -188,7 +180,7 @@ impl<'a> Connecting<'a> {
         let cluster = credential.cluster();
         let (tls, received) = self.handshake(credential, expected).await?;
         let identity = tls.identity(cluster);
-        stream::enable_tls(self.read.get_mut(), &mut self.write, tls, received);
+        stream::enable_tls(&mut self.read, &mut self.write, tls, received);
         self.greet(who, cluster, identity).await
     }
 
@@ -220,7 +212,7 @@ impl<'a> Connecting<'a> {
             if is_complete {
                 return Ok((tls, received));
             }
-            let arrived = self.read.fill_buf().await.map_err(dial_error(addr))?;
+            let arrived = self.read.peek_raw().await.map_err(dial_error(addr))?;
             if arrived.is_empty() {
                 return Err(NetError::Closed { addr: addr.into() });
             }
@@ -231,7 +223,7 @@ impl<'a> Connecting<'a> {
             }
             received.extend_from_slice(arrived);
             let len = arrived.len();
-            self.read.consume(len);
+            self.read.consume_raw(len);
         }
     }
 
@@ -245,7 +237,7 @@ impl<'a> Connecting<'a> {
         let Connecting { addr, read, write, stopwatch, .. } = &mut self;
         let addr = *addr;
         let by_tls = identity != PeerIdentity::Open;
-        let process = if by_tls { local_socket::peer_fingerprint(read.get_ref().socket()) } else { 0 };
+        let process = if by_tls { local_socket::peer_fingerprint(read.socket()) } else { 0 };
         let hello = wire::frame(cluster, process, 0, &Hello::new(who.caller.clone()), 0);
         let began = Instant::now();
         let sent = match write.write_all(&hello).await {
@@ -253,13 +245,12 @@ impl<'a> Connecting<'a> {
             error => error,
         };
         // A server that refuses the certificate says so after the handshake, and may not read the greeting.
-        if let Err(error) = read.fill_buf().await
-            && error.kind() == io::ErrorKind::PermissionDenied
-        {
+        let answer = read_frame(read).await;
+        if let Some(error) = read.tls_refusal() {
             return Err(refused(addr, Refusal::new(Code::CredentialRemoved, error)));
         }
         sent.map_err(dial_error(addr))?;
-        let frame = match read_frame(read).await {
+        let frame = match answer {
             ReadFrame::Frame(frame) => frame,
             ReadFrame::Closed => return Err(NetError::Closed { addr: addr.into() }),
             ReadFrame::Bad(code) => return Err(refused(addr, code)),
@@ -280,7 +271,7 @@ impl<'a> Connecting<'a> {
         if process != 0 && frame.header.request == process {
             stream::disable_tls(read, write).map_err(dial_error(addr))?;
         }
-        let is_near = !read.get_ref().is_encrypted() && local_socket::is_unix_socket(read.get_ref().socket());
+        let is_near = !read.is_encrypted() && local_socket::is_unix_socket(read.socket());
         let Connecting { read, write, last_received, .. } = self;
         Ok(EstablishedConn { read, write, last_received, cluster: ok.cluster, identity, is_local: is_near })
     }

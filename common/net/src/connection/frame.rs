@@ -1,10 +1,10 @@
 //! Reads frames from a stream.
 
 use crate::Buffer;
+use crate::connection::stream::ReadHalf;
 use bytes::Bytes;
 use common::Code;
 use common::wire::frame::{HEADER_BYTES, Header, Kind};
-use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// A received frame. Header and body are verified, the payload is not.
 #[derive(Clone, Debug)]
@@ -24,13 +24,13 @@ pub(crate) enum ReadFrame {
     Bad(Code),
 }
 
-pub(crate) async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> ReadFrame {
+pub(crate) async fn read_frame(stream: &mut ReadHalf) -> ReadFrame {
     read_frame_if(stream, |_| Ok(())).await
 }
 
 /// Reads a frame if `allow` accepts its kind. The check precedes the allocation of body and payload.
 pub(crate) async fn read_frame_if(
-    stream: &mut (impl AsyncRead + Unpin),
+    stream: &mut ReadHalf,
     allow: impl FnOnce(Kind) -> Result<(), Code>,
 ) -> ReadFrame {
     let mut head = [0; HEADER_BYTES];

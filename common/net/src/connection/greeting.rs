@@ -10,7 +10,7 @@ use common::{ClusterId, Code, PeerIdentity, Principal, PublicKey, Refusal};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Mutex;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::AsyncWriteExt;
 
 /// Maximum number of other clusters whose callers are logged.
 const FOREIGN_CLUSTERS_LOGGED_MAX: usize = 16;
@@ -30,7 +30,7 @@ pub struct Peer {
 
 /// Reads a caller's greeting and answers it. An error closes the connection.
 pub(crate) async fn greet(
-    read: &mut BufReader<ReadHalf>,
+    read: &mut ReadHalf,
     write: &mut WriteHalf,
     cluster: ClusterId,
     credentials: &Credentials,
@@ -38,11 +38,11 @@ pub(crate) async fn greet(
     let credential = credentials.get();
     let (mut caller, mut authority) = (PeerIdentity::Open, None);
     if let Some(credential) = &credential
-        && read.fill_buf().await?.first() == Some(&TLS_FIRST_BYTE)
+        && read.peek_raw().await?.first() == Some(&TLS_FIRST_BYTE)
     {
         let (tls, received) = handshake(read, write, credential).await?;
         (caller, authority) = (tls.identity(cluster), tls.signer(credential));
-        stream::enable_tls(read.get_mut(), write, tls, received);
+        stream::enable_tls(read, write, tls, received);
     }
     let is_hello = |kind| if kind == Kind::Hello { Ok(()) } else { Err(Code::Unexpected) };
     let (hello, process) = match read_frame_if(read, is_hello).await {
@@ -54,8 +54,7 @@ pub(crate) async fn greet(
         ReadFrame::Bad(code) => (Err(code.into()), 0),
         ReadFrame::Closed => return Err(io::ErrorKind::UnexpectedEof.into()),
     };
-    let is_direct =
-        caller != PeerIdentity::Open && local_socket::is_this_process(read.get_ref().socket(), process);
+    let is_direct = caller != PeerIdentity::Open && local_socket::is_this_process(read.socket(), process);
     let process = if is_direct { process } else { 0 };
     let answer = match &hello {
         Ok((version, _)) => wire::frame(cluster, process, 0, &HelloOk { cluster, version: *version }, 0),
@@ -67,27 +66,27 @@ pub(crate) async fn greet(
     if is_direct {
         stream::disable_tls(read, write)?;
     }
-    let addr = read.get_ref().socket().peer_addr().ok();
+    let addr = read.socket().peer_addr().ok();
     Ok(Peer { identity: caller, authority, caller: kind, addr })
 }
 
 /// Runs the server side of the TLS handshake. Also returns any bytes received after the handshake.
 async fn handshake(
-    read: &mut BufReader<ReadHalf>,
+    read: &mut ReadHalf,
     write: &mut WriteHalf,
     credential: &Credential,
 ) -> io::Result<(Tls, Vec<u8>)> {
     let mut tls = Tls::server(credential).map_err(io::Error::other)?;
     let mut received = vec![];
     loop {
-        let arrived = read.fill_buf().await?;
+        let arrived = read.peek_raw().await?;
         if arrived.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         received.extend_from_slice(arrived);
         let len = arrived.len();
-        read.consume(len);
-        let socket = read.get_ref().socket().clone();
+        read.consume_raw(len);
+        let socket = read.socket().clone();
         let hung_up = move || matches!(socket.peek(&mut [0]), Ok(0));
         match serve_handshake(tls, received, hung_up).await {
             Ok(step) => {

@@ -17,7 +17,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use tokio::io::BufReader;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -199,7 +198,7 @@ impl ReplyQueue {
 /// Serves a connection until it ends. The caller occupies the slot `place` until it has authenticated as a
 /// member.
 async fn serve_connection(
-    read: ReadHalf,
+    mut read: ReadHalf,
     mut write: WriteHalf,
     cluster: ClusterId,
     credentials: &Credentials,
@@ -207,7 +206,6 @@ async fn serve_connection(
     place: HandshakeSlot,
     limits: &Limits,
 ) {
-    let mut read = BufReader::with_capacity(32 * 1024, read);
     let greeted = tokio::select! {
         greeted = tokio::time::timeout(HELLO_TIMEOUT, greet(&mut read, &mut write, cluster, credentials)) => greeted,
         () = place.evicted() => return,
@@ -215,7 +213,7 @@ async fn serve_connection(
     let peer = match greeted {
         Ok(Ok(peer)) => peer,
         Ok(Err(error)) => {
-            let from = read.get_ref().socket().peer_addr().ok();
+            let from = read.socket().peer_addr().ok();
             return tracing::debug!(%error, ?from, "a connection ended before or in its greeting");
         }
         Err(_late) => return,
@@ -230,7 +228,7 @@ async fn serve_connection(
         drop(place);
         (None, permit.ok())
     };
-    let socket = read.get_ref().socket().clone();
+    let socket = read.socket().clone();
     let (queue, queued) = mpsc::channel(IN_FLIGHT_MAX);
     let out = Arc::new(FrameWriter::new(write));
     let mut writer = tokio::spawn(write_answers(out.clone(), queued));
@@ -259,12 +257,7 @@ async fn serve_connection(
 }
 
 /// Answers requests until the caller sends no more.
-async fn answer_requests(
-    read: &mut BufReader<ReadHalf>,
-    peer: &Peer,
-    answers: ReplyQueue,
-    handler: &dyn AnyHandler,
-) {
+async fn answer_requests(read: &mut ReadHalf, peer: &Peer, answers: ReplyQueue, handler: &dyn AnyHandler) {
     let mut handle = handler.for_connection(peer);
     let requests_max =
         if peer.identity == PeerIdentity::Stranger { ANONYMOUS_REQUESTS_MAX } else { usize::MAX };
@@ -284,7 +277,7 @@ async fn answer_requests(
         let begun = served.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         match begun {
             Poll::Ready(reply) => {
-                answers.send(request, reply, !read.buffer().is_empty()).await;
+                answers.send(request, reply, read.has_buffered()).await;
                 drop(permit);
             }
             Poll::Pending => {

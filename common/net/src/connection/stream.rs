@@ -2,23 +2,28 @@
 //! registered only while the socket is full: a unix socket reports free space whenever the other side has
 //! read something, and this would wake tasks that only wait for answers.
 
-use crate::Progress;
 use crate::connection::link::Downloads;
-use crate::tls::Tls;
-use crate::tls::sealed::{Decryptor, Encryptor, SharedTls};
+use crate::tls::encryptor::Encryptor;
+use crate::{Buffer, Decryptor, Progress, Tls, TlsError};
+use common::limits::PIECE_BYTES_MAX;
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 use std::io::{self, IoSlice, Read};
 use std::net::{Shutdown, TcpStream};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::unix::AsyncFd;
-use tokio::io::{AsyncRead, AsyncWrite, BufReader, Interest, ReadBuf};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, BufReader, Interest, ReadBuf};
 
+/// Size of a connection's read buffer in bytes. One system call reads many small messages.
+const BUFFER_BYTES: usize = 32 * 1024;
+
+/// The reading direction.
 pub(crate) struct ReadHalf {
-    socket: Socket,
+    /// With TLS, only the handshake uses the buffer of this reader.
+    socket: BufReader<Socket>,
     /// Exists if the connection uses TLS.
-    tls: Option<Box<Decryptor>>,
+    tls: Option<Box<TlsReader>>,
 }
 
 /// The writing direction. When it is dropped, the other side learns that no more data follows.
@@ -44,24 +49,26 @@ pub(crate) fn split(stream: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
         last_received: None,
         downloads: None,
     };
+    let socket = BufReader::with_capacity(BUFFER_BYTES, socket);
     Ok((ReadHalf { socket, tls: None }, WriteHalf { stream, writable: None, tls: None }))
 }
 
 /// Switches both directions to TLS. `received` holds any bytes that arrived after the handshake.
-pub(crate) fn enable_tls(read: &mut ReadHalf, write: &mut WriteHalf, tls: Tls, received: Vec<u8>) {
-    let tls: SharedTls = Arc::new(Mutex::new(tls));
-    read.tls = Some(Box::new(Decryptor::new(tls.clone(), received)));
+pub(crate) fn enable_tls(read: &mut ReadHalf, write: &mut WriteHalf, mut tls: Tls, received: Vec<u8>) {
+    // A peer that stops within a record keeps the buffer, so one without a certificate gets a small one.
+    let buffer_bytes = if tls.has_certified_peer() { PIECE_BYTES_MAX } else { BUFFER_BYTES };
+    read.tls = Some(Box::new(TlsReader { decryptor: Decryptor::new(&mut tls, &received), buffer_bytes }));
     write.tls = Some(Box::new(Encryptor::new(tls)));
 }
 
 /// Switches both directions back to plaintext. Fails if any data is buffered, since nothing may be sent
 /// between the greeting and the switch.
-pub(crate) fn disable_tls(read: &mut BufReader<ReadHalf>, write: &mut WriteHalf) -> io::Result<()> {
-    let is_read = read.buffer().is_empty() && read.get_ref().tls.as_ref().is_none_or(|tls| tls.is_empty());
-    if !is_read || write.has_unsent() {
+pub(crate) fn disable_tls(read: &mut ReadHalf, write: &mut WriteHalf) -> io::Result<()> {
+    if read.has_buffered() || write.has_unsent() {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "unexpected data after the greeting"));
     }
-    (read.get_mut().tls, write.tls) = (None, None);
+    read.tls = None;
+    write.tls = None;
     Ok(())
 }
 
@@ -105,16 +112,16 @@ impl ReadHalf {
     /// Records in `last_received` when data arrives. With TLS, a part of a record counts, too: on a slow
     /// link, the rest can take long.
     pub fn record_arrivals(&mut self, last_received: Progress) {
-        self.socket.last_received = Some(last_received);
+        self.socket.get_mut().last_received = Some(last_received);
     }
 
     /// Reports all further arrivals to `downloads`.
     pub fn measure(&mut self, downloads: Downloads) {
-        self.socket.downloads = Some(downloads);
+        self.socket.get_mut().downloads = Some(downloads);
     }
 
     pub fn on_frame_end(&mut self) {
-        if let Some(downloads) = &mut self.socket.downloads {
+        if let Some(downloads) = &mut self.socket.get_mut().downloads {
             downloads.on_frame_end();
         }
     }
@@ -124,17 +131,73 @@ impl ReadHalf {
     }
 
     pub fn socket(&self) -> &Arc<TcpStream> {
-        self.socket.stream.get_ref()
+        self.socket.get_ref().stream.get_ref()
+    }
+
+    /// Whether bytes have arrived that were not read yet.
+    pub fn has_buffered(&self) -> bool {
+        !self.socket.buffer().is_empty() || self.tls.as_ref().is_some_and(|tls| tls.decryptor.has_data())
+    }
+
+    /// The reason, if a read has failed because the other side refuses the TLS connection.
+    pub fn tls_refusal(&self) -> Option<&TlsError> {
+        self.tls.as_ref()?.decryptor.failure().filter(|failure| matches!(failure, TlsError::Refused(_)))
+    }
+
+    /// Waits for bytes before TLS is enabled, and shows them. There are none at the end of the connection.
+    pub async fn peek_raw(&mut self) -> io::Result<&[u8]> {
+        self.socket.fill_buf().await
+    }
+
+    /// Removes the first bytes of those that `peek_raw` has shown.
+    pub fn consume_raw(&mut self, len: usize) {
+        self.socket.consume(len);
+    }
+
+    /// Fills `target`, whose content is arbitrary after an error. Dropping the future loses what it has put
+    /// there, and nothing else.
+    pub async fn read_exact(&mut self, target: &mut [u8]) -> io::Result<()> {
+        let Some(tls) = &mut self.tls else { return self.socket.read_exact(target).await.map(drop) };
+        let socket = self.socket.get_mut();
+        tls.decryptor.begin(target.len(), true).map_err(io::Error::other)?;
+        std::future::poll_fn(|cx| {
+            let filled = tls.poll_fill(socket, cx, target);
+            tls.decryptor.release_buffer();
+            filled
+        })
+        .await
     }
 }
 
-impl AsyncRead for ReadHalf {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context, buf: &mut ReadBuf) -> Poll<io::Result<()>> {
-        let ReadHalf { socket, tls } = &mut *self;
-        match tls {
-            None => Pin::new(socket).poll_read(cx, buf),
-            Some(tls) => tls.poll_read(Pin::new(socket), cx, buf),
+/// Feeds a `Decryptor` from a socket.
+struct TlsReader {
+    decryptor: Decryptor<Buffer>,
+    /// Size of the decryptor's buffer. The larger it is, the less often a partial record moves to its front.
+    buffer_bytes: usize,
+}
+
+impl TlsReader {
+    fn poll_fill(
+        &mut self,
+        socket: &mut Socket,
+        cx: &mut Context,
+        target: &mut [u8],
+    ) -> Poll<io::Result<()>> {
+        while self.decryptor.decrypt(target).map_err(io::Error::other)? < target.len() {
+            // Take no buffer from the pool before there is something to receive.
+            ready!(socket.stream.poll_read_ready(cx))?.retain_ready();
+            let mut space = self.decryptor.space(target, self.buffer_bytes);
+            let memory = space.buffer.as_deref_mut().unwrap_or(&mut *target);
+            let mut arrived = ReadBuf::new(&mut memory[space.range.clone()]);
+            let polled = Pin::new(&mut *socket).poll_read(cx, &mut arrived);
+            let bytes = arrived.filled().len();
+            self.decryptor.on_received(space, bytes);
+            ready!(polled)?;
+            if bytes == 0 {
+                return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+            }
         }
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -2,10 +2,12 @@
 //! agreed on. rustls could do this itself, but it copies each byte twice more, which takes longer than the
 //! encryption.
 
-use crate::tls::{RECORD_BYTES, TlsError, sealed_len};
+use crate::tls::{RECORD_BYTES, TlsError, map_error, sealed_len};
 use ring::aead::{AES_128_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use rustls::kernel::KernelConnection;
 use rustls::{ConnectionTrafficSecrets, Error, ExtractedSecrets};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// Size of a TLS record header: type, version and length.
 const HEAD_BYTES: usize = 5;
@@ -67,86 +69,136 @@ impl Key {
     }
 }
 
-/// The TLS record layer for both directions of a connection.
-pub(crate) struct Records {
-    pub send_key: Key,
-    receive_key: Key,
-    /// Calculates the next key for sending if the argument is true, otherwise for receiving.
-    next_key: Box<dyn FnMut(bool) -> Result<Key, Error> + Send>,
-    /// With one key, more records than this would be unsafe.
-    records_max: u64,
+/// Calculates the next key for sending if the argument is true, otherwise for receiving.
+type KeySchedule = Box<dyn FnMut(bool) -> Result<Key, Error> + Send>;
+
+/// What the two directions share. Only a change of keys takes a lock, so neither waits for the other's data.
+struct Shared {
+    schedule: Mutex<KeySchedule>,
     /// Whether the other side has asked for a new key.
-    key_update_requested: bool,
+    key_update_requested: AtomicBool,
+    /// Set by the first record that is refused. It ends both directions.
+    failure: OnceLock<TlsError>,
 }
 
-impl Records {
-    /// Takes over the traffic keys from rustls after the handshake.
-    pub fn new<Side: Send + 'static>(
-        keys: ExtractedSecrets,
-        mut rustls: KernelConnection<Side>,
-    ) -> Result<Records, Error> {
-        let suite = rustls.negotiated_cipher_suite().tls13().expect("a cluster speaks only TLS 1.3");
-        Ok(Records {
-            send_key: Key::new(keys.tx.0, keys.tx.1)?,
-            receive_key: Key::new(keys.rx.0, keys.rx.1)?,
-            records_max: suite.common.confidentiality_limit,
-            next_key: Box::new(move |sends| {
-                let (records, secrets) =
-                    if sends { rustls.update_tx_secret() } else { rustls.update_rx_secret() }?;
-                Key::new(records, secrets)
-            }),
-            key_update_requested: false,
-        })
+impl Shared {
+    fn next_key(&self, sends: bool) -> Result<Key, Error> {
+        let mut schedule = self.schedule.lock().expect("never poisoned");
+        (*schedule)(sends)
     }
+}
 
+/// Takes over the traffic keys from rustls after the handshake.
+pub(crate) fn take_over<Side: Send + 'static>(
+    keys: ExtractedSecrets,
+    mut rustls: KernelConnection<Side>,
+) -> Result<(Sealer, Opener), Error> {
+    let suite = rustls.negotiated_cipher_suite().tls13().expect("a cluster speaks only TLS 1.3");
+    let records_max = suite.common.confidentiality_limit;
+    let schedule: KeySchedule = Box::new(move |sends| {
+        let (records, secrets) = if sends { rustls.update_tx_secret() } else { rustls.update_rx_secret() }?;
+        Key::new(records, secrets)
+    });
+    let shared = Arc::new(Shared {
+        schedule: Mutex::new(schedule),
+        key_update_requested: AtomicBool::new(false),
+        failure: OnceLock::new(),
+    });
+    let sealer = Sealer { key: Key::new(keys.tx.0, keys.tx.1)?, records_max, shared: shared.clone() };
+    Ok((sealer, Opener { key: Key::new(keys.rx.0, keys.rx.1)?, shared }))
+}
+
+/// The sending direction of the record layer.
+pub(crate) struct Sealer {
+    pub key: Key,
+    /// With one key, more records than this would be unsafe.
+    records_max: u64,
+    shared: Arc<Shared>,
+}
+
+impl Sealer {
     /// Encrypts all of `data` into `out`, and returns the number of bytes to send.
     pub fn seal(&mut self, data: &[u8], out: &mut [u8]) -> Result<usize, TlsError> {
+        if let Some(failure) = self.shared.failure.get() {
+            return Err(failure.clone());
+        }
         let records = data.len().div_ceil(RECORD_BYTES) as u64;
-        let is_used_up = self.send_key.sequence > 0 && self.send_key.sequence + records >= self.records_max;
-        let update: &[u8] = if is_used_up || self.key_update_requested { &KEY_UPDATE } else { &[] };
+        let is_used_up = self.key.sequence > 0 && self.key.sequence + records >= self.records_max;
+        let is_requested = self.shared.key_update_requested.load(Ordering::Relaxed);
+        let update: &[u8] = if is_used_up || is_requested { &KEY_UPDATE } else { &[] };
         let needed = sealed_len(update.len()) + sealed_len(data.len());
         if out.len() < needed {
             return Err(TlsError::Needs(needed));
         }
         let mut at = 0;
         if !update.is_empty() {
-            at = self.send_key.seal(HANDSHAKE, update, out);
-            self.send_key = (self.next_key)(true).map_err(|error| TlsError::Broken(error.to_string()))?;
-            self.key_update_requested = false;
+            self.shared.key_update_requested.store(false, Ordering::Relaxed);
+            at = self.key.seal(HANDSHAKE, update, out);
+            self.key = self.shared.next_key(true).map_err(|error| TlsError::Broken(error.to_string()))?;
         }
         for part in data.chunks(RECORD_BYTES) {
-            at += self.send_key.seal(DATA, part, &mut out[at..]);
+            at += self.key.seal(DATA, part, &mut out[at..]);
         }
         Ok(at)
     }
 
-    /// Decrypts the first record of `received`. Returns its length, and its data, which is empty if the
-    /// record is for TLS itself. `None` if a part of the record is missing.
-    pub fn open<'a>(&mut self, received: &'a mut [u8]) -> Result<Option<(usize, &'a [u8])>, Error> {
+    #[cfg(test)]
+    pub fn request_key_update(&self) {
+        self.shared.key_update_requested.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The lengths of a record that has proved authentic.
+pub(crate) struct Opened {
+    pub wire_bytes: usize,
+    /// Zero if the record is for TLS itself.
+    pub data_bytes: usize,
+}
+
+/// The receiving direction of the record layer.
+pub(crate) struct Opener {
+    key: Key,
+    shared: Arc<Shared>,
+}
+
+impl Opener {
+    /// The first error of `open`, which must not be called again after it.
+    pub fn failure(&self) -> Option<&TlsError> {
+        self.shared.failure.get()
+    }
+
+    /// Decrypts the record at `memory[start..]`, and writes its data to the front of `memory`. Bytes behind
+    /// the record stay as they are. Returns `None`, and changes nothing, if a part of the record is missing.
+    pub fn open(&mut self, memory: &mut [u8], start: usize) -> Result<Option<Opened>, TlsError> {
+        let opened = self.open_record(memory, start);
+        opened.map_err(|error| self.shared.failure.get_or_init(|| map_error(error)).clone())
+    }
+
+    fn open_record(&mut self, memory: &mut [u8], start: usize) -> Result<Option<Opened>, Error> {
         let invalid = |why: &str| Err(Error::General(format!("the other side has sent {why}")));
-        let Some((head, rest)) = received.split_first_chunk_mut::<HEAD_BYTES>() else { return Ok(None) };
+        let Some(&head) = memory[start..].first_chunk::<HEAD_BYTES>() else { return Ok(None) };
         let len = usize::from(u16::from_be_bytes([head[3], head[4]]));
         if head[0] != DATA || len > SEALED_BYTES_MAX {
             return invalid("something that is no TLS record");
         }
-        let Some(sealed) = rest.get_mut(..len) else { return Ok(None) };
-        let nonce = self.receive_key.nonce();
-        let opened = self.receive_key.key.open_in_place(nonce, Aad::from(*head), sealed);
+        let Some(memory) = memory.get_mut(..start + HEAD_BYTES + len) else { return Ok(None) };
+        let nonce = self.key.nonce();
+        let opened = self.key.key.open_within(nonce, Aad::from(head), memory, start + HEAD_BYTES..);
         let padded: &[u8] = opened.map_err(|_| Error::DecryptError)?;
         // Strip the zero padding that may follow the content type.
         let end = padded.iter().rposition(|&byte| byte != 0);
         let (content, data) = end.map_or((0, padded), |end| (padded[end], &padded[..end]));
-        let data = match (content, data) {
-            (DATA, data) if data.len() <= RECORD_BYTES => data,
+        let data_bytes = match (content, data) {
+            (DATA, data) if data.len() <= RECORD_BYTES => data.len(),
             (ALERT, [_, why]) => return Err(Error::AlertReceived((*why).into())),
             (HANDSHAKE, [update @ .., asks @ (0 | 1)]) if *update == KEY_UPDATE[..4] => {
-                self.key_update_requested |= *asks == 1;
-                self.receive_key = (self.next_key)(false)?;
-                &[]
+                self.shared.key_update_requested.fetch_or(*asks == 1, Ordering::Relaxed);
+                self.key = self.shared.next_key(false)?;
+                0
             }
             // Cairn uses no other messages after the handshake, and never splits one.
             _ => return invalid("a TLS message that must not follow the handshake"),
         };
-        Ok(Some((HEAD_BYTES + len, data)))
+        Ok(Some(Opened { wire_bytes: HEAD_BYTES + len, data_bytes }))
     }
 }

@@ -1,5 +1,7 @@
 //! Two sides in memory, without sockets.
 
+use super::decryptor::Decryptor;
+use super::decryptor::tests::{Used, receive};
 use super::*;
 use crate::Authority;
 use common::ClientNumber;
@@ -22,9 +24,15 @@ fn member(authority: &Authority, who: Principal) -> Arc<Credential> {
 struct End {
     tls: Tls,
     received: Vec<u8>,
+    /// Exists from the first read on.
+    decryptor: Option<Decryptor<Used>>,
 }
 
 impl End {
+    fn new(tls: Tls) -> End {
+        End { tls, received: vec![], decryptor: None }
+    }
+
     fn shake(&mut self, other: &mut End) -> Result<bool, TlsError> {
         let result = self.tls.step_handshake(&mut self.received, &mut other.received);
         let (taken, complete) = result?;
@@ -46,22 +54,37 @@ impl End {
 
     /// All data that has arrived, read with a buffer of this size.
     fn read(&mut self, size: usize) -> Result<Vec<u8>, TlsError> {
-        let (mut all, mut into) = (vec![], vec![0; size]);
+        let decryptor = self.decryptor.get_or_insert_with(|| Decryptor::new(&mut self.tls, &[]));
+        let mut all = vec![];
+        let mut into = vec![0; size];
         loop {
-            let opened = self.tls.open(&mut self.received, &mut into)?;
-            self.received.drain(..opened.consumed);
-            all.extend(&into[..opened.produced]);
-            if opened == Decrypted::default() {
-                return Ok(all);
+            decryptor.begin(size, false)?;
+            match decryptor.decrypt(&mut into)? {
+                0 if self.received.is_empty() => return Ok(all),
+                0 => {
+                    let space = decryptor.space(&mut into, 2 * RECORD_BYTES);
+                    let len = receive(decryptor, space, &mut into, &self.received);
+                    self.received.drain(..len);
+                }
+                len => all.extend(&into[..len]),
             }
         }
     }
 }
 
+/// New sessions after their handshake, each as a sender and a receiver that has no decryptor yet.
+pub(super) fn sessions() -> impl Iterator<Item = (Tls, Tls)> {
+    let master = member(&Authority::new(), Principal::Master(1));
+    std::iter::repeat_with(move || {
+        let (caller, server) = connect(&master, Expected::Master, &master).unwrap();
+        (caller.tls, server.tls)
+    })
+}
+
 /// Completes a handshake, and has the caller read once: only that shows whether the server accepts it.
 fn connect(caller: &Credential, expected: Expected, server: &Credential) -> Result<(End, End), TlsError> {
-    let mut caller = End { tls: Tls::client(caller, expected)?, received: vec![] };
-    let mut server = End { tls: Tls::server(server)?, received: vec![] };
+    let mut caller = End::new(Tls::client(caller, expected)?);
+    let mut server = End::new(Tls::server(server)?);
     assert!(!caller.shake(&mut server)?);
     assert!(!server.shake(&mut caller)?);
     assert!(caller.shake(&mut server)?);
@@ -113,10 +136,7 @@ fn any_cut_of_the_ciphertext_gives_the_same_data() {
         100_000,
     ] {
         for size in [1, 1000, RECORD_BYTES - 1, RECORD_BYTES, 2 * RECORD_BYTES, 100_000] {
-            let mut network = End {
-                tls: Tls::server(&member(&authority, Principal::Master(1))).unwrap(),
-                received: vec![],
-            };
+            let mut network = End::new(Tls::server(&member(&authority, Principal::Master(1))).unwrap());
             caller.send(&plain, &mut network);
             caller.send(b"x", &mut network);
             assert_eq!(network.received.len(), sealed_len(plain.len()) + sealed_len(1));
@@ -125,7 +145,7 @@ fn any_cut_of_the_ciphertext_gives_the_same_data() {
                 server.received.extend(piece);
                 all.extend(server.read(size).unwrap());
             }
-            assert!(server.received.is_empty() && !server.tls.has_plaintext());
+            assert!(server.received.is_empty() && !server.decryptor.as_ref().unwrap().has_data());
             assert!(all.strip_suffix(b"x") == Some(&plain), "cut {cut}, buffer {size}");
         }
     }
@@ -154,7 +174,7 @@ fn rustls_itself_can_be_the_other_side() {
     let [client, master] = [1, 2].map(|id| with_short_lived_keys(&authority, Principal::Master(id)));
     let name = ServerName::try_from(Principal::Master(2).name(CLUSTER)).unwrap();
     let mut caller = ClientConnection::new(client.client_config.clone(), name).unwrap();
-    let mut server = End { tls: Tls::server(&master).unwrap(), received: vec![] };
+    let mut server = End::new(Tls::server(&master).unwrap());
     // Lets rustls receive what our side sends.
     let deliver = |caller: &mut ClientConnection, mut sealed: &[u8]| {
         while !sealed.is_empty() {
@@ -229,7 +249,7 @@ fn a_split_handshake_message_closes_the_connection() {
     let (mut caller, mut server) = connect(&master, Expected::Master, &master).unwrap();
     let mut send = |server: &mut End, message: &[u8]| {
         let mut record = vec![0; sealed_len(message.len())];
-        caller.tls.records.as_mut().unwrap().send_key.seal(22, message, &mut record);
+        caller.tls.sealer.as_mut().unwrap().key.seal(22, message, &mut record);
         server.received.extend(record);
     };
     // The beginning of a `KeyUpdate`.
@@ -312,7 +332,9 @@ fn speed() {
     let authority = Authority::new();
     let master = member(&authority, Principal::Master(1));
     let (mut caller, mut server) = connect(&master, Expected::Master, &master).unwrap();
-    let (plain, mut into) = (vec![7; PIECE], vec![0; PIECE]);
+    let mut decryptor = Decryptor::<Used>::new(&mut server.tls, &[]);
+    let plain = vec![7; PIECE];
+    let mut into = vec![0; PIECE];
     let mut sealed = vec![0; sealed_len(PIECE) + 100];
     let now = || {
         let time = clock_gettime(ClockId::ThreadCPUTime);
@@ -324,10 +346,15 @@ fn speed() {
             let began = now();
             let len = caller.tls.seal(&plain, &mut sealed).unwrap();
             let sent = now();
-            let opened = server.tls.open(&mut sealed[..len], &mut into).unwrap();
+            let mut arrived = 0;
+            decryptor.begin(PIECE, true).unwrap();
+            while decryptor.decrypt(&mut into).unwrap() < PIECE {
+                let space = decryptor.space(&mut into, 2 * RECORD_BYTES);
+                arrived += receive(&mut decryptor, space, &mut into, &sealed[arrived..len]);
+            }
             seal += sent - began;
             open += now() - sent;
-            assert_eq!(opened, Decrypted { consumed: len, produced: PIECE });
+            assert_eq!(arrived, len);
         }
         println!("CPU-seconds per GiB: seal {:.3}, open {:.3}", seal.as_secs_f64(), open.as_secs_f64());
     }

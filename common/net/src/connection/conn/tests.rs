@@ -11,7 +11,6 @@ use common::wire::client_chunk::ClientChunk;
 use common::{ChunkHandle, ClientNumber, Principal};
 use futures::FutureExt;
 use std::ops::Range;
-use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -44,10 +43,9 @@ async fn listen(near: bool) -> (String, Listeners) {
 }
 
 /// Accepts a connection and answers its greeting.
-async fn greet(listeners: Listeners, with: Credentials) -> (BufReader<ReadHalf>, WriteHalf) {
+async fn greet(listeners: Listeners, with: Credentials) -> (ReadHalf, WriteHalf) {
     let stream = local_socket::accept_any(&listeners.tcp, &listeners.unix).await.and_then(stream::split);
-    let (read, mut write) = stream.expect("a connection");
-    let mut read = BufReader::new(read);
+    let (mut read, mut write) = stream.expect("a connection");
     greeting::greet(&mut read, &mut write, ClusterId(7), &with).await.expect("a greeting");
     (read, write)
 }
@@ -87,7 +85,8 @@ async fn frames_stay_whole_and_in_order(near: bool, by_tls: bool) {
             next[sender as usize] += 1;
             assert!(frame.payload[..] == content(sender, n)[..], "frame {n} of sender {sender}");
         }
-        assert_eq!(stream.read(&mut [0]).await.expect("it is closed in order"), 0);
+        let end = stream.read_exact(&mut [0]).await.expect_err("nothing follows");
+        assert_eq!(end.kind(), std::io::ErrorKind::UnexpectedEof, "it is closed in order");
     });
     let conn = Conn::dial_as(&addr, &caller, Expected::Master, LIMIT).await.expect("it answers");
     assert_eq!(conn.is_near(), near);
@@ -121,7 +120,7 @@ async fn frames_stay_whole_and_in_order(near: bool, by_tls: bool) {
 }
 
 /// A connection and its other side, which reads only when the test does.
-async fn connected(near: bool, by_tls: bool) -> (Conn, BufReader<ReadHalf>, WriteHalf) {
+async fn connected(near: bool, by_tls: bool) -> (Conn, ReadHalf, WriteHalf) {
     let (addr, listeners) = listen(near).await;
     let (caller, server) = members(by_tls);
     let dialled = Conn::dial_as(&addr, &caller, Expected::Master, LIMIT);
@@ -140,7 +139,7 @@ fn send_without_yielding(conn: &Conn, n: u64, payload: Payload) -> Option<onesho
     Some(sent.expect("it is open"))
 }
 
-async fn expect_frame(n: u64, read: &mut BufReader<ReadHalf>) {
+async fn expect_frame(n: u64, read: &mut ReadHalf) {
     let frame = tokio::time::timeout(LIMIT, read_frame(read)).await.expect("in time");
     let ReadFrame::Frame(frame) = frame else { panic!("no frame") };
     assert_eq!(wire::decode::<ClientChunk>(&frame.body).expect("it is one"), stat(n));
