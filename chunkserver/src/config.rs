@@ -14,6 +14,20 @@ use std::path::{Path, PathBuf};
 /// A scrub period below this many seconds causes a warning, since it was probably meant in another unit.
 const SCRUB_PERIOD_WARN_S: u64 = 3600;
 
+/// The most lanes that a store can have.
+const LANES_MAX: usize = 16;
+
+/// The number of lanes that the environment forces on each store, for tests and benchmarks.
+pub(crate) fn forced_lanes() -> Result<Option<usize>, String> {
+    let Some(value) = std::env::var_os("CAIRN_LANES").filter(|value| !value.is_empty()) else {
+        return Ok(None);
+    };
+    match value.to_string_lossy().parse::<usize>() {
+        Ok(lanes) if lanes <= LANES_MAX => Ok(Some(lanes)),
+        _ => Err(format!("CAIRN_LANES is {value:?}; give a number from 0 to {LANES_MAX}, or unset it")),
+    }
+}
+
 /// How data is moved between disk, memory and network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -62,6 +76,9 @@ pub struct Config {
     /// How data is moved: "auto", "uring" or "threads".
     #[serde(default)]
     pub engine: EngineChoice,
+    /// The number of further threads that each store uses under load. By default it follows from the cores.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lanes: Option<usize>,
     /// Address on which the chunkserver serves its metrics by HTTP: "address:port". By default it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
@@ -205,6 +222,9 @@ impl Config {
         if self.stores_on_disk == 0 {
             return Some("stores_on_disk: 1, or as many as lie on one disk".into());
         }
+        if self.lanes.is_some_and(|lanes| lanes > LANES_MAX) {
+            return Some(format!("lanes: from 0 to {LANES_MAX}, which counts for each store"));
+        }
         let segments = 16 * mib..=4096 * mib;
         if !segments.contains(&self.segment_bytes) || !self.segment_bytes.is_multiple_of(mib) {
             return Some("segment_bytes: a multiple of 1 MiB from 16 MiB to 4 GiB".into());
@@ -254,6 +274,7 @@ mod tests {
         let sized = with("data = ['a']\ncapacity_bytes = '100GiB'\nsegment_bytes = 33554432").unwrap();
         assert_eq!((sized.capacity_bytes, sized.segment_bytes), (100 << 30, 32 << 20));
         assert!(with("data = ['a']\ncapacity_bytes = '100 cows'").unwrap_err().contains("1.5GiB"));
+        assert!(with("data = ['a']\nlanes = 17").unwrap_err().starts_with("lanes: "));
         let found = with("data = ['d1', 'd1/']\nscrub_period_s = 14").unwrap().mistakes();
         assert!(found.len() == 2 && found[0].contains("the same directory"), "{found:?}");
         assert!(found[1].contains("every 14 seconds"), "{found:?}");

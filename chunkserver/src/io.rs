@@ -7,6 +7,7 @@ pub(crate) mod dir_threads;
 pub(crate) mod disk;
 pub(crate) mod engine;
 pub(crate) mod known_files;
+pub(crate) mod lane;
 mod open_files;
 mod page_cache;
 pub(crate) mod ring;

@@ -1,6 +1,6 @@
 //! A shard: one store with a thread and an io_uring of its own. It passes events to the node, and carries out
 //! what the node requests. The tasks on this thread share their state without locks, and none of them may
-//! block it.
+//! block it. Under load, further threads take over sockets and disk operations (`lanes`).
 //!
 //! This folder owns the node and the store's connections. It reaches the masters only through messages to
 //! `control`.
@@ -9,23 +9,26 @@ pub(crate) mod callers;
 pub(crate) mod counters;
 pub(crate) mod direct_read;
 pub(crate) mod incoming;
+mod lane_socket;
+mod lanes;
 pub(crate) mod outgoing;
 mod queue;
 pub(crate) mod reader;
+mod received;
 pub(crate) mod slow;
+mod transport;
 
 use crate::config::Config;
 use crate::directory::capacity::{DiskShare, StoreDevices};
 use crate::directory::{DataDir, Meta, accepts_loss, write_meta};
 use crate::io::descriptors::{FdLimits, FdShortage};
 use crate::io::disk::{Disk, Engine};
-use crate::io::engine::ring;
 use crate::io::known_files::KnownFiles;
 use crate::now;
 use anyhow::Context;
 use callers::ServedCallers;
 use chunkserver_core::health::{self, Health};
-use chunkserver_core::io::{ConnId, DiskDone, DiskKind, Input, MasterQuery, Output};
+use chunkserver_core::io::{ConnId, DiskDone, DiskKind, DiskOp, Input, MasterQuery, Output};
 use chunkserver_core::renewal::Renewed;
 use chunkserver_core::server::LogThrottle;
 use chunkserver_core::{Node, Stats};
@@ -44,6 +47,7 @@ use common::{
 use common_net::{Credentials, HandshakeSlots};
 use counters::Counters;
 use direct_read::ValidityTable;
+use lanes::{LaneReport, Lanes, NewLanes};
 use outgoing::LinkClass;
 use queue::{SendQueue, UnsentReplies};
 use slow::{PendingRequest, SlowEntry};
@@ -116,6 +120,7 @@ pub struct ShardReport {
     pub counters: Counters,
     /// Incoming connections.
     pub connections: usize,
+    pub lanes: LaneReport,
     pub engine: Engine,
 }
 
@@ -181,6 +186,7 @@ pub struct Shard {
     failed_accepts: RefCell<FdShortage>,
     node: RefCell<Node>,
     disk: Disk,
+    lanes: Lanes,
     validity_table: Arc<ValidityTable>,
     control: mpsc::UnboundedSender<FromShard>,
     pub conns: RefCell<HashMap<ConnId, Rc<SendQueue>>>,
@@ -248,26 +254,16 @@ pub fn start(
     };
     let (up, is_up) = std_mpsc::channel();
     let choice = config.engine;
-    let serve = move || {
-        let setup = ShardSetup { files, credentials, ticket, validity_table, inbox, control: outbox };
-        let main = |engine| run(dir, listener, engine, setup);
-        let ring = match ring(choice) {
-            Ok(ring) => ring,
-            Err(error) => return drop(up.send(Err(error))),
-        };
-        // The send cannot fail, since `start` waits for it.
-        let _ = up.send(Ok(()));
-        match ring {
-            Some(ring) => ring.block_on(main(Engine::Uring)),
-            None => {
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-                let runtime = runtime.expect("a runtime without io_uring can be created");
-                tokio::task::LocalSet::new().block_on(&runtime, main(Engine::Threads));
+    let (lanes, lane_threads) = NewLanes::start(store, config)?;
+    std::thread::Builder::new().name(format!("shard-{store}")).spawn(move || {
+        let setup = ShardSetup { files, credentials, ticket, validity_table, lanes, inbox, control: outbox };
+        crate::io::engine::run(choice, up, |engine| run(dir, listener, engine, setup));
+        // The lanes end with this thread's runtime. Until then, they can have sockets and files open.
+        for thread in lane_threads {
+            if thread.join().is_err() {
+                tracing::error!("a lane has panicked; report this defect");
             }
         }
-    };
-    std::thread::Builder::new().name(format!("shard-{store}")).spawn(move || {
-        serve();
         // If the server has ended, nobody receives this.
         let _ = ends.send(());
     })?;
@@ -281,12 +277,13 @@ struct ShardSetup {
     credentials: Credentials,
     ticket: FileTicket,
     validity_table: Arc<ValidityTable>,
+    lanes: NewLanes,
     inbox: mpsc::UnboundedReceiver<ToShard>,
     control: mpsc::UnboundedSender<FromShard>,
 }
 
 async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setup: ShardSetup) {
-    let ShardSetup { files, credentials, ticket, validity_table, mut inbox, control } = setup;
+    let ShardSetup { files, credentials, ticket, validity_table, lanes, mut inbox, control } = setup;
     // The thread has no other task yet, so it may wait for the disk.
     let scrub_cursor = crate::directory::scrub_cursor::read(&dir.path);
     let DataDir { files: known_files, recovered, locked_files: locked, lock, .. } = dir;
@@ -303,6 +300,7 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
                     lacks_descriptors: false,
                     counters: Counters::default(),
                     connections: 0,
+                    lanes: LaneReport::default(),
                     engine,
                 });
             }
@@ -322,7 +320,8 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
             Some(_) => {}
         }
     };
-    let disk = Disk::new(engine, known_files, locked, files.segments);
+    let lanes = lanes.connect(engine);
+    let disk = Disk::new(engine, known_files, locked, files.segments_beside(lanes.count()));
     let shard = Rc::new(Shard {
         id: Cell::new(id),
         cluster,
@@ -334,6 +333,7 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
         failed_accepts: RefCell::default(),
         node: RefCell::new(Node::new(id, recovered)),
         disk,
+        lanes,
         validity_table,
         control,
         conns: RefCell::default(),
@@ -384,7 +384,7 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
                 shard.end_conns(|conn| conn.authority.get().is_some_and(|by| !is_trusted(&by)));
             }
             ToShard::Probe(answer) => {
-                let _ = answer.send(shard.report());
+                lanes::answer_probe(&shard, answer);
                 crate::io::buffers::free_unused(std::time::Instant::now());
             }
             ToShard::ListChunks { uuid, cluster, after, answer } => {
@@ -478,6 +478,7 @@ impl Shard {
             lacks_descriptors: not_accepting.is_some() || self.disk.lacks_descriptors(),
             counters: *self.counters.borrow(),
             connections: self.conns.borrow().len(),
+            lanes: self.lanes.report(),
             engine: self.engine,
         }
     }
@@ -497,6 +498,11 @@ impl Shard {
 
     /// Passes an event to the node, and carries out what it requests.
     pub fn feed(self: &Rc<Self>, input: Input) {
+        self.feed_from(None, input);
+    }
+
+    /// Like `feed`, for a message that has arrived through this lane.
+    fn feed_from(self: &Rc<Self>, lane: Option<usize>, input: Input) {
         let mut out = vec![];
         let deadline = {
             let mut node = self.node.borrow_mut();
@@ -514,14 +520,14 @@ impl Shard {
             }
         }
         for output in out {
-            self.perform(output);
+            self.perform(output, lane);
         }
         if deadline != self.deadline.replace(deadline) {
             self.deadline_changed.notify_one();
         }
     }
 
-    fn perform(self: &Rc<Self>, output: Output) {
+    fn perform(self: &Rc<Self>, output: Output, origin: Option<usize>) {
         match output {
             Output::Reply { conn, request, msg, data } => {
                 // The client may have closed its connection.
@@ -561,29 +567,42 @@ impl Shard {
             // `feed` has already applied these updates, before all other outputs.
             Output::Validity(_) => {}
             Output::Disk(op) => {
-                let shard = self.clone();
-                tokio::task::spawn_local(async move {
-                    let consequence = match op.kind {
-                        DiskKind::Allocate { .. } => Some("the store counts as full"),
-                        DiskKind::Release => Some("an empty segment keeps its room"),
-                        _ => None,
-                    };
-                    let (measured, began) = (counters::disk_op_index(&op.kind), Instant::now());
-                    let result = shard.disk.perform(op.file, op.kind).await;
-                    shard.counters.borrow_mut().on_disk_op(measured, began, result.is_ok());
-                    if let (Some(consequence), Err(why)) = (consequence, &result) {
-                        tracing::warn!(%why, "{consequence}");
-                    }
-                    // The node would take a failed read for the damage of a single replica.
-                    if result.is_err()
-                        && let Some(why) = shard.disk.loss()
-                    {
-                        shard.feed(Input::FileLost(why));
-                    }
-                    shard.feed(Input::Disk(DiskDone { token: op.token, result }));
-                });
+                self.lanes.on_disk_op_requested();
+                tokio::task::spawn_local(self.clone().perform_disk_op(op, origin));
             }
         }
+    }
+
+    /// Carries out a disk operation. `origin` is the lane of the message that has caused it.
+    async fn perform_disk_op(self: Rc<Self>, op: DiskOp, origin: Option<usize>) {
+        let consequence = match op.kind {
+            DiskKind::Allocate { .. } => Some("the store counts as full"),
+            DiskKind::Release => Some("an empty segment keeps its room"),
+            _ => None,
+        };
+        let measured = counters::disk_op_index(&op.kind);
+        let began = Instant::now();
+        // A seeking disk needs its operations in the order of the queue, which several rings would not keep.
+        let may_leave = self.lanes.count() > 0 && !self.node.borrow().is_disk_seeking();
+        let (result, crcs) = if may_leave && let Some(lane) = self.lanes.for_disk_op(&op, origin) {
+            self.disk.perform_on(lane, op.file, op.kind).await
+        } else {
+            (self.disk.perform(op.file, op.kind).await, vec![])
+        };
+
+        self.lanes.on_disk_op_done();
+        self.counters.borrow_mut().on_disk_op(measured, began, result.is_ok());
+        if let (Some(consequence), Err(why)) = (consequence, &result) {
+            tracing::warn!(%why, "{consequence}");
+        }
+        // The node would take a failed read for the damage of a single replica.
+        if result.is_err()
+            && let Some(why) = self.disk.loss()
+        {
+            self.feed(Input::FileLost(why));
+        }
+        let done = DiskDone { token: op.token, result };
+        self.feed(if crcs.is_empty() { Input::Disk(done) } else { Input::DiskWithCrcs(done, crcs) });
     }
 
     /// Encodes a frame. Its header contains the latest snapshot that the store knows of.

@@ -113,6 +113,9 @@ metrics! {
     STORE_USED = Gauge "cairn_store_used_bytes" ["store"], "Bytes that the store uses.";
     STORE_CHUNKS = Gauge "cairn_store_chunks" ["store"], "Chunks on the store.";
     STORE_CONNECTIONS = Gauge "cairn_store_connections" ["store"], "Incoming connections.";
+    STORE_LANES = Gauge "cairn_store_lanes" ["store"], "Further threads that the store uses under load.";
+    STORE_LANE_CONNECTIONS = Gauge "cairn_store_lane_connections" ["store"], "Incoming connections that are on a lane.";
+    STORE_LANE_MOVES = Counter "cairn_store_lane_moves_total" ["store"], "Moves of connections to a lane or back.";
     STORE_STAGED = Gauge "cairn_store_staged_bytes" ["store"], "Received data whose write has not begun.";
     STORE_READS = Counter "cairn_store_reads_total" ["store"], "Reads that were answered with data.";
     STORE_READ_BYTES = Counter "cairn_store_read_bytes_total" ["store"], "Data in the answers to reads.";

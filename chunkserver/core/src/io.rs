@@ -124,6 +124,9 @@ pub enum Input {
     ConnClosed(ConnId),
     /// A disk operation is complete.
     Disk(DiskDone),
+    /// Like `Disk`, for a read of which the I/O layer has computed the checksum of each block. The node then
+    /// only compares them with the stored ones.
+    DiskWithCrcs(DiskDone, Vec<u32>),
     /// The process is about to stop. A checkpoint now makes the next start quick.
     Checkpoint {
         /// Whether the checkpoint defragments. Otherwise it ends soon.

@@ -20,7 +20,7 @@ use crate::context::tombstones::Tombstones;
 use crate::context::{ClientRequest, Context, ReplyTo, Task, Timer};
 use crate::copy::receiver::IncomingCopies;
 use crate::copy::sender::OutgoingCopies;
-use crate::io::{Input, Outbox, Output};
+use crate::io::{DiskDone, Input, Outbox, Output};
 use crate::replica::{Chunk, ChunkMut, Primary, ReplicaMut};
 use crate::store::{OnDurable, OnWritten, Recovered, StoreEvent};
 use crate::strips::Strips;
@@ -133,11 +133,10 @@ impl Node {
                     self.on_store_event(event);
                 }
             }
-            Input::Disk(done) => {
-                for event in self.cx.store.on_disk_done(self.cx.now, done, &mut self.cx.out) {
-                    self.on_store_event(event);
-                    self.run_tasks();
-                }
+            Input::Disk(done) => self.on_disk_done(done),
+            Input::DiskWithCrcs(done, crcs) => {
+                self.cx.store.on_crcs_computed(done.token, crcs);
+                self.on_disk_done(done)
             }
             Input::Checkpoint { defragments } => self.upkeep.request_checkpoint(defragments),
             Input::Compact => {
@@ -149,6 +148,13 @@ impl Node {
         }
         self.finish_step();
         *out = std::mem::take(&mut self.cx.out);
+    }
+
+    fn on_disk_done(&mut self, done: DiskDone) {
+        for event in self.cx.store.on_disk_done(self.cx.now, done, &mut self.cx.out) {
+            self.on_store_event(event);
+            self.run_tasks();
+        }
     }
 
     /// When `step` must be called again at the latest.

@@ -2,6 +2,7 @@
 //! and the registration and lease of each store. This folder imports nothing else of the crate.
 
 pub mod health;
+pub mod lanes;
 pub mod master_state;
 pub mod position;
 pub mod registration;

@@ -76,8 +76,8 @@ impl Lease<'_> {
                 _ = self.heartbeat_now.notified() => {}
             }
             self.end_if_failed().await?;
-            // Renew only a store whose shard answers through its own event loop. Otherwise the masters could
-            // not notice that it hangs.
+            // Renew only a store whose shard and lanes answer through their event loops. Otherwise the
+            // masters could not notice that it hangs.
             let Some(report) = probe(self.shard).await else { continue };
             let capacity = self.shard.share.capacity(&report.stats);
             self.server.monitor.on_report(self.shard.store_index, report, capacity);

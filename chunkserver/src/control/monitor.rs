@@ -200,6 +200,9 @@ fn export(page: &mut Page, id: &str, report: &ShardReport) {
     page.add(&STORE_USED, &[id], stats.used_bytes);
     page.add(&STORE_CHUNKS, &[id], stats.chunks);
     page.add(&STORE_CONNECTIONS, &[id], report.connections);
+    page.add(&STORE_LANES, &[id], report.lanes.count);
+    page.add(&STORE_LANE_CONNECTIONS, &[id], report.lanes.connections);
+    page.add(&STORE_LANE_MOVES, &[id], report.lanes.moves);
     page.add(&STORE_STAGED, &[id], stats.staged_bytes);
     page.add(&STORE_READS, &[id], counters.read_times.count());
     page.add(&STORE_READ_BYTES, &[id], counters.read_bytes);

@@ -5,11 +5,12 @@
 
 use bytes::Bytes;
 use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX};
+use parking_lot::Mutex;
 use std::alloc::{Layout, alloc, alloc_zeroed, dealloc, handle_alloc_error};
 use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// Maximum number of buffers for whole fragments that a thread keeps for reuse.
@@ -31,8 +32,16 @@ const HUGE_PAGE_LAYOUT: Layout = match Layout::from_size_align(HUGE_PAGE_BYTES, 
     Err(_) => panic!("a power of two"),
 };
 
+/// A thread's buffers for whole fragments that other threads have used last. Without their return, a lane
+/// that receives would allocate all the time, while the pools of the other threads overflow.
+type Returned = Mutex<Vec<AlignedBuf>>;
+
 /// Memory of several buffers. It is freed with the last of them.
-struct HugePage(NonNull<u8>);
+struct HugePage {
+    start: NonNull<u8>,
+    /// Leads to the thread that has allocated the page.
+    owner: Weak<Returned>,
+}
 
 // SAFETY: only the buffers use the memory, each its own part.
 unsafe impl Send for HugePage {}
@@ -52,7 +61,7 @@ impl HugePage {
             libc::madvise(start.as_ptr().cast(), HUGE_PAGE_BYTES, libc::MADV_HUGEPAGE);
             start.write_bytes(0, HUGE_PAGE_BYTES);
         }
-        let huge_page = Arc::new(HugePage(start));
+        let huge_page = Arc::new(HugePage { start, owner: RETURNED.with(Arc::downgrade) });
         (0..HUGE_PAGE_BYTES / PIECE_BYTES_MAX).map(move |n| AlignedBuf {
             // SAFETY: the offset lies within the area.
             ptr: unsafe { start.add(n * PIECE_BYTES_MAX) },
@@ -67,8 +76,8 @@ impl Drop for HugePage {
         // SAFETY: allocated with this layout, in whole pages, and no buffer is left. The allocator alone
         // would keep the pages.
         unsafe {
-            libc::madvise(self.0.as_ptr().cast(), HUGE_PAGE_BYTES, libc::MADV_DONTNEED);
-            dealloc(self.0.as_ptr(), HUGE_PAGE_LAYOUT);
+            libc::madvise(self.start.as_ptr().cast(), HUGE_PAGE_BYTES, libc::MADV_DONTNEED);
+            dealloc(self.start.as_ptr(), HUGE_PAGE_LAYOUT);
         }
     }
 }
@@ -96,8 +105,14 @@ impl Pool {
 }
 
 thread_local! {
+    static RETURNED: Arc<Returned> = Arc::default();
     static POOL: RefCell<Pool> =
         const { RefCell::new(Pool { pieces: vec![], idle_pieces: 0, idle_since: None, small_buffers: [const { vec![] }; SMALL_BUFFER_BLOCKS] }) };
+}
+
+fn take_returned(pieces: &mut Vec<AlignedBuf>) {
+    RETURNED.with(|returned| pieces.append(&mut returned.lock()));
+    pieces.truncate(POOLED_PIECES_MAX);
 }
 
 /// Initialised memory that is aligned to a block.
@@ -124,7 +139,10 @@ impl AlignedBuf {
             pool.idle_pieces = pool.idle_pieces.min(pool.pieces.len().saturating_sub(is_piece.into()));
             let (list, _) = pool.free_list(capacity)?;
             if is_piece && list.is_empty() {
-                list.extend(HugePage::buffers());
+                take_returned(list);
+                if list.is_empty() {
+                    list.extend(HugePage::buffers());
+                }
             }
             list.pop()
         });
@@ -163,8 +181,15 @@ impl AlignedBuf {
         Bytes::from_owner(PooledBuf(Some(self))).slice(..len)
     }
 
-    /// Keeps the buffer for reuse by this thread, or frees it.
+    /// Keeps the buffer for reuse, or frees it. That of a whole fragment returns to the thread that made it.
     pub fn recycle(self) {
+        if let Some(owner) = self.other_owner() {
+            let mut returned = owner.lock();
+            if returned.len() < POOLED_PIECES_MAX {
+                returned.push(self);
+            }
+            return;
+        }
         // If the thread is ending, its pool is gone, and the memory is freed.
         let _ = POOL.try_with(|pool| {
             if let Some((list, max)) = pool.borrow_mut().free_list(self.capacity)
@@ -173,6 +198,12 @@ impl AlignedBuf {
                 list.push(self);
             }
         });
+    }
+
+    fn other_owner(&self) -> Option<Arc<Returned>> {
+        let owner = &self.huge_page.as_ref()?.owner;
+        let is_own = RETURNED.try_with(|own| std::ptr::eq(Arc::as_ptr(own), owner.as_ptr())).ok()?;
+        if is_own { None } else { owner.upgrade() }
     }
 
     pub fn as_mut_ptr(&mut self) -> *mut u8 {
@@ -224,6 +255,7 @@ pub fn free_unused(now: Instant) {
     POOL.with_borrow_mut(|pool| {
         if pool.idle_since.is_none_or(|then| now.duration_since(then) >= POOL_IDLE_TIMEOUT) {
             pool.pieces.drain(..pool.idle_pieces);
+            take_returned(&mut pool.pieces);
             (pool.idle_pieces, pool.idle_since) = (pool.pieces.len(), Some(now));
         }
     });
@@ -244,6 +276,16 @@ pub fn trim_heap_in_background() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn buffers_return_to_the_thread_that_made_them() {
+        let first = AlignedBuf::new(PIECE_BYTES_MAX);
+        for _ in 0..3 * HUGE_PAGE_BYTES / PIECE_BYTES_MAX {
+            let buf = AlignedBuf::new(PIECE_BYTES_MAX);
+            assert!(Arc::ptr_eq(buf.huge_page.as_ref().unwrap(), first.huge_page.as_ref().unwrap()));
+            std::thread::spawn(move || buf.recycle()).join().unwrap();
+        }
+    }
 
     #[test]
     fn areas_are_freed_when_fewer_buffers_are_needed() {

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 const FDS_PER_SEGMENT: u64 = 2;
 /// What a store needs besides segments and connections: its log, checkpoints, lock, listeners and runtime.
 const FDS_PER_STORE: u64 = 24;
+/// What the runtime and the ring of a lane need.
+const FDS_PER_LANE: u64 = 6;
 /// Failed calls are repeated several times a second, so a shortage is over after this time without a failure.
 /// A success may never come: nobody connects to a store that is out of service.
 const SHORTAGE_OVER_AFTER: Duration = Duration::from_secs(1);
@@ -70,6 +72,11 @@ impl FdLimits {
     /// The limits that the system allows for this many stores.
     pub fn for_stores(stores: usize) -> FdLimits {
         FdLimits::divide(files::open_max(), stores.max(1) as u64)
+    }
+
+    /// The extent segments that a store with this many lanes keeps open.
+    pub fn segments_beside(self, lanes: usize) -> u32 {
+        self.segments.saturating_sub((lanes as u64 * FDS_PER_LANE / FDS_PER_SEGMENT) as u32).max(2)
     }
 
     /// Half of the descriptors are for the stores' files, a quarter for connections, and an eighth for direct

@@ -3,11 +3,14 @@
 
 use crate::io::buffers::AlignedBuf;
 use crate::io::known_files::KnownFiles;
+use crate::io::lane::Lane;
 use crate::io::open_files::{FileInUse, OpenFiles};
 use crate::io::{page_cache, ring};
 use bytes::Bytes;
 use chunkserver_core::io::{DiskKind, FileRef, ProbeTimes};
+use chunkserver_core::server::lanes::LARGE_OP_BYTES;
 use common::Span;
+use common::checksum::slice_crcs;
 use common::limits::{BLOCK_BYTES, DISK_RESERVE_BYTES};
 use rustix::fs::{FallocateFlags, FlockOperation};
 use rustix::io::{Errno, retry_on_intr};
@@ -142,8 +145,60 @@ impl Disk {
 
     pub async fn perform(&self, file: FileRef, kind: DiskKind) -> Result<Bytes, String> {
         let verb = verb(&kind);
-        let about = |e| format!("{verb} {}: {e}", path_of(&self.dir, file).display());
-        self.try_perform(file, kind).await.map_err(about)
+        self.try_perform(file, kind).await.map_err(|error| self.describe(verb, file, &error))
+    }
+
+    /// Like `perform`, but a lane reads or writes. A large read also returns the checksums of its blocks.
+    pub async fn perform_on(
+        &self,
+        lane: &Lane,
+        file: FileRef,
+        kind: DiskKind,
+    ) -> (Result<Bytes, String>, Vec<u32>) {
+        let verb = verb(&kind);
+        match self.try_perform_on(lane, file, kind).await {
+            Ok((data, crcs)) => (Ok(data), crcs),
+            Err(error) => (Err(self.describe(verb, file, &error)), vec![]),
+        }
+    }
+
+    fn describe(&self, verb: &str, file: FileRef, error: &io::Error) -> String {
+        format!("{verb} {}: {error}", path_of(&self.dir, file).display())
+    }
+
+    /// The file stays in use on this thread until the lane has answered, so it is not closed before that.
+    async fn try_perform_on(
+        &self,
+        lane: &Lane,
+        file: FileRef,
+        kind: DiskKind,
+    ) -> io::Result<(Bytes, Vec<u32>)> {
+        let engine = lane.engine();
+        match kind {
+            DiskKind::Read { offset, len } => {
+                let open = self.files.get(file).await?;
+                let cached: Arc<File> = Arc::clone(open.cached());
+                let call = lane.call(move || async move {
+                    let data = read(engine, &Rc::new(cached), offset, len as usize).await?;
+                    let crcs = if data.len() >= LARGE_OP_BYTES { slice_crcs(&data) } else { vec![] };
+                    io::Result::Ok((data, crcs))
+                });
+                call.result().await?
+            }
+            DiskKind::Write { offset, data, durable } if !is_checkpoint(file) => {
+                let open = self.files.get(file).await?;
+                let direct: Arc<File> = Arc::clone(open.direct());
+                let call =
+                    lane.call(
+                        move || async move { write(engine, &Rc::new(direct), offset, data, durable).await },
+                    );
+                call.result().await??;
+                self.on_written(file, &open, durable);
+                Ok((Bytes::new(), vec![]))
+            }
+            // The box keeps the state of these cases out of the task of each operation.
+            other => Ok((Box::pin(self.try_perform(file, other)).await?, vec![])),
+        }
     }
 
     async fn try_perform(&self, file: FileRef, kind: DiskKind) -> io::Result<Bytes> {
@@ -166,18 +221,18 @@ impl Disk {
             }
             DiskKind::Read { offset, len } => {
                 let open = self.files.get(file).await?;
-                return self.read(open.cached(), offset, len as usize).await;
+                return read(self.engine, open.cached(), offset, len as usize).await;
             }
             DiskKind::ReadCached { offset, len } => {
                 if let Some(open) = self.files.get_if_open(file)
                     && page_cache::contains(open.cached(), offset, len)
                 {
-                    return self.read(open.cached(), offset, len as usize).await;
+                    return read(self.engine, open.cached(), offset, len as usize).await;
                 }
             }
             DiskKind::ReadDirect { offset, len } => {
                 let open = self.files.get(file).await?;
-                return self.read(open.direct(), offset, len as usize).await;
+                return read(self.engine, open.direct(), offset, len as usize).await;
             }
             DiskKind::Prefetch { offset, len } => {
                 let open = self.files.get(file).await?;
@@ -204,39 +259,6 @@ impl Disk {
         }
     }
 
-    #[expect(clippy::redundant_allocation, reason = "the ring takes an `Rc`, and other threads the `Arc`")]
-    async fn read(&self, file: &Rc<Arc<File>>, offset: u64, len: usize) -> io::Result<Bytes> {
-        let mut buf = AlignedBuf::new(len);
-        let mut got = 0;
-        while got < len {
-            let n = match self.engine {
-                Engine::Uring if got == 0 => {
-                    let result;
-                    (result, buf) = ring::read_at(file.clone(), buf, len, offset).await;
-                    result?
-                }
-                _ => {
-                    // Short reads are rare, so a thread may read the rest.
-                    let file: Arc<File> = Arc::clone(file);
-                    let at = offset + got as u64;
-                    let rest = blocking(move || {
-                        let n = file.read_at(&mut buf[got..len], at)?;
-                        Ok((n, buf))
-                    });
-                    let (n, filled) = rest.await?;
-                    buf = filled;
-                    n
-                }
-            };
-            if n == 0 {
-                buf[got..len].fill(0);
-                break;
-            }
-            got += n;
-        }
-        Ok(buf.freeze(len))
-    }
-
     /// Writes data. A checkpoint file grows with the index, so its writes wait while the disk is full.
     /// Meanwhile, recovery can use the other checkpoint and the log. When half of the log is used, the store
     /// refuses clients' writes.
@@ -255,43 +277,91 @@ impl Disk {
 
     async fn try_write(&self, file: FileRef, offset: u64, data: Bytes, durable: bool) -> io::Result<()> {
         let open = self.files.get(file).await?;
-        let aligned =
-            (data.as_ptr() as usize).is_multiple_of(BLOCK_BYTES) && data.len().is_multiple_of(BLOCK_BYTES);
-        let data = if aligned {
-            data
-        } else {
-            let len = data.len().next_multiple_of(BLOCK_BYTES);
-            AlignedBuf::padded(&data).freeze(len)
-        };
-        match self.engine {
-            Engine::Uring => {
-                let mut rest = data;
-                let mut at = offset;
-                while !rest.is_empty() {
-                    let n = ring::write_at(open.direct().clone(), rest.clone(), at, durable).await?;
-                    if n == 0 {
-                        return Err(io::ErrorKind::WriteZero.into());
-                    }
-                    rest = rest.slice(n..);
-                    at += n as u64;
-                }
-            }
-            Engine::Threads => {
-                let file = Arc::clone(open.direct());
-                let write = move || {
-                    file.write_all_at(&data, offset)?;
-                    if durable { file.sync_data() } else { Ok(()) }
-                };
-                blocking(write).await?;
-            }
-        }
+        write(self.engine, open.direct(), offset, data, durable).await?;
+        self.on_written(file, &open, durable);
+        Ok(())
+    }
 
+    fn on_written(&self, file: FileRef, open: &FileInUse, durable: bool) {
         if !durable {
             open.on_written();
         }
         self.known_files.on_written(file);
-        Ok(())
     }
+}
+
+#[expect(clippy::redundant_allocation, reason = "the ring takes an `Rc`, and other threads the `Arc`")]
+async fn read(engine: Engine, file: &Rc<Arc<File>>, offset: u64, len: usize) -> io::Result<Bytes> {
+    let mut buf = AlignedBuf::new(len);
+    let mut got = 0;
+    while got < len {
+        let n = match engine {
+            Engine::Uring if got == 0 => {
+                let result;
+                (result, buf) = ring::read_at(file.clone(), buf, len, offset).await;
+                result?
+            }
+            _ => {
+                // Short reads are rare, so a thread may read the rest.
+                let file: Arc<File> = Arc::clone(file);
+                let at = offset + got as u64;
+                let rest = blocking(move || {
+                    let n = file.read_at(&mut buf[got..len], at)?;
+                    Ok((n, buf))
+                });
+                let (n, filled) = rest.await?;
+                buf = filled;
+                n
+            }
+        };
+        if n == 0 {
+            buf[got..len].fill(0);
+            break;
+        }
+        got += n;
+    }
+    Ok(buf.freeze(len))
+}
+
+#[expect(clippy::redundant_allocation, reason = "the ring takes an `Rc`, and other threads the `Arc`")]
+async fn write(
+    engine: Engine,
+    file: &Rc<Arc<File>>,
+    offset: u64,
+    data: Bytes,
+    durable: bool,
+) -> io::Result<()> {
+    let aligned =
+        (data.as_ptr() as usize).is_multiple_of(BLOCK_BYTES) && data.len().is_multiple_of(BLOCK_BYTES);
+    let data = if aligned {
+        data
+    } else {
+        let len = data.len().next_multiple_of(BLOCK_BYTES);
+        AlignedBuf::padded(&data).freeze(len)
+    };
+    match engine {
+        Engine::Uring => {
+            let mut rest = data;
+            let mut at = offset;
+            while !rest.is_empty() {
+                let n = ring::write_at(file.clone(), rest.clone(), at, durable).await?;
+                if n == 0 {
+                    return Err(io::ErrorKind::WriteZero.into());
+                }
+                rest = rest.slice(n..);
+                at += n as u64;
+            }
+        }
+        Engine::Threads => {
+            let file: Arc<File> = Arc::clone(file);
+            let write = move || {
+                file.write_all_at(&data, offset)?;
+                if durable { file.sync_data() } else { Ok(()) }
+            };
+            blocking(write).await?;
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn is_checkpoint(file: FileRef) -> bool {

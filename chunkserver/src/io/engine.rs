@@ -1,6 +1,32 @@
-//! Creates the io_uring of a store's thread, if the kernel allows it.
+//! Creates the io_uring of a store's thread or of a lane, if the kernel allows it.
 
 use crate::config::EngineChoice;
+use crate::io::disk::Engine;
+use std::sync::mpsc::Sender;
+
+/// Runs `main` on a new runtime of this thread. Before that, `up` learns the engine, or why there is none.
+pub fn run<F: Future<Output = ()>>(
+    choice: EngineChoice,
+    up: Sender<anyhow::Result<Engine>>,
+    main: impl FnOnce(Engine) -> F,
+) {
+    // The send cannot fail, since the thread that has started this one waits for it.
+    let report = |outcome: anyhow::Result<Engine>| drop(up.send(outcome));
+    match ring(choice) {
+        Ok(Some(ring)) => {
+            report(Ok(Engine::Uring));
+            ring.block_on(main(Engine::Uring));
+        }
+        Ok(None) => match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                report(Ok(Engine::Threads));
+                tokio::task::LocalSet::new().block_on(&runtime, main(Engine::Threads));
+            }
+            Err(error) => report(Err(anyhow::Error::new(error).context("create the runtime of a thread"))),
+        },
+        Err(error) => report(Err(error)),
+    }
+}
 
 /// Creates a ring for this thread. `None` if threads are configured, or if io_uring is unavailable.
 pub fn ring(choice: EngineChoice) -> anyhow::Result<Option<tokio_uring::Runtime>> {
@@ -13,7 +39,7 @@ pub fn ring(choice: EngineChoice) -> anyhow::Result<Option<tokio_uring::Runtime>
     };
     let remedy = match error.kind() {
         std::io::ErrorKind::OutOfMemory => {
-            "it takes 128 KiB of locked memory for each store (`ulimit -l`, LimitMEMLOCK)"
+            "it takes 128 KiB of locked memory for each store and lane (`ulimit -l`, LimitMEMLOCK)"
         }
         // Earlier kernels have rings, but refuse `IORING_SETUP_COOP_TASKRUN`.
         std::io::ErrorKind::InvalidInput => "stores need Linux 5.19 or later to use it",

@@ -7,11 +7,11 @@ use crate::shard::Shard;
 use crate::shard::callers::{ServedCallers, may_send};
 use crate::shard::queue::SendQueue;
 use crate::shard::reader::FrameReader;
+use crate::shard::received::{Body, Gate, Received};
 use crate::shard::slow::PendingRequest;
-use bytes::Bytes;
+use crate::shard::transport::{Inbound, Transport};
 use chunkserver_core::io::Input;
-use common::wire::chunk_chunk::Peer;
-use common::wire::client_chunk::{Capability, ClientChunk, ClientChunkReply, LimitedRequest};
+use common::wire::client_chunk::{Capability, ClientChunk, ClientChunkReply};
 use common::wire::frame::{Header, Kind};
 use common::wire::{self, Caller, Hello, HelloOk};
 use common::{Code, Epoch, PeerIdentity, Principal, Refusal, StoreId};
@@ -75,15 +75,18 @@ async fn admit(shard: &Rc<Shard>, accepted: std::io::Result<TcpStream>) {
 async fn serve(shard: Rc<Shard>, sock: Sock, place: HandshakeSlot) {
     let conn = shard.next_conn_id();
     let queue = Rc::new(SendQueue::for_client(&shard.unsent));
+    let transport = Transport::new(&shard, sock.clone());
     let writer = tokio::task::spawn_local({
-        let (queue, sock) = (queue.clone(), sock.clone());
-        async move { queue.write_to(&sock).await }
+        let queue = queue.clone();
+        let transport = transport.clone();
+        async move { queue.write_to(&transport).await }
     });
     shard.conns.borrow_mut().insert(conn, queue.clone());
-    if let Err(refusal) = connection(&shard, conn, &queue, sock.clone(), place).await {
+    if let Err(refusal) = connection(&shard, conn, &queue, &transport, sock, place).await {
         queue.push(wire::frame(shard.cluster, 0, 0, &refusal, 0), vec![]);
     }
     shard.conns.borrow_mut().remove(&conn);
+    shard.lanes.forget(conn);
     shard.feed(Input::ConnClosed(conn));
     queue.close();
     // The writer ends by itself: the queue is closed.
@@ -94,6 +97,7 @@ async fn connection(
     shard: &Rc<Shard>,
     conn: u64,
     queue: &SendQueue,
+    transport: &Rc<Transport>,
     sock: Sock,
     place: HandshakeSlot,
 ) -> Result<(), Refusal> {
@@ -146,7 +150,9 @@ async fn connection(
     } else {
         queue.push(greeting, vec![]);
     }
-    Ok(relay_frames(shard, conn, queue, &caller, &mut reader).await?)
+    // A socket cannot move to a lane while it has other users.
+    drop(sock);
+    Ok(relay_frames(shard, conn, queue, transport, &caller, reader).await?)
 }
 
 /// A caller after its greeting.
@@ -235,23 +241,28 @@ async fn relay_frames(
     shard: &Rc<Shard>,
     conn: u64,
     queue: &SendQueue,
+    transport: &Rc<Transport>,
     caller: &AuthorizedCaller,
-    reader: &mut FrameReader,
+    reader: FrameReader,
 ) -> Result<(), Code> {
-    let check_header = |header: &Header| match header.kind {
-        _ if header.cluster != shard.cluster => Err(Code::WrongCluster),
-        kind if !caller.may_send(shard, kind) => Err(Code::NoRight),
-        Kind::ClientChunk | Kind::LimitedRequest | Kind::Peer => Ok(()),
-        _ => Err(Code::Unexpected),
-    };
-    while let Some(frame) = reader.checked_frame(check_header).await? {
-        match (&caller.caller, frame.header.kind) {
-            (Caller::Store(from), Kind::Peer) => {
-                let msg: Peer = wire::decode(&frame.body)?;
-                match verify_peer(&msg, &frame.payload) {
+    let store = if let Caller::Store(store) = caller.caller { Some(store) } else { None };
+    if store.is_none() {
+        shard.lanes.allow_moves(conn, transport);
+    }
+    let gate = Gate { cluster: shard.cluster, identity: caller.identity, store };
+    let check_header = |header: &Header| gate.check_header(header, caller.may_send(shard, header.kind));
+    let mut inbound = Inbound::new(shard, transport, gate, reader);
+    while let Some(Received { header, body, payload, verified }) = inbound.receive(check_header).await? {
+        let Header { request, epoch, snapshot, .. } = header;
+        match body {
+            Body::Peer(from, msg) => {
+                if msg.is_bulk() {
+                    shard.lanes.allow_moves(conn, transport);
+                    transport.on_request(payload.len());
+                }
+                match verified {
                     Ok(()) => {
-                        let (from, snapshot) = (*from, frame.header.snapshot);
-                        shard.feed(Input::Peer { from, snapshot, msg, data: frame.payload })
+                        shard.feed_from(transport.lane(), Input::Peer { from, snapshot, msg, data: payload })
                     }
                     Err(code) => {
                         tracing::warn!(%from, %code, "invalid message: dropped");
@@ -259,19 +270,12 @@ async fn relay_frames(
                     }
                 }
             }
-            (_, kind @ (Kind::ClientChunk | Kind::LimitedRequest)) => {
-                let (msg, capability) = match kind {
-                    Kind::LimitedRequest => {
-                        let LimitedRequest { capability, request } = wire::decode(&frame.body)?;
-                        (request, Some(capability))
-                    }
-                    _ => (wire::decode(&frame.body)?, None),
-                };
-                let Header { request, epoch, snapshot, .. } = frame.header;
+            Body::Client(msg, capability) => {
                 let epoch = Epoch(epoch);
                 let checked = caller.check(shard, epoch, &msg, capability.as_ref());
-                match checked.and_then(|()| verify_client(&msg, &frame.payload)) {
+                match checked.and(verified) {
                     Ok(()) => {
+                        let mut bytes = payload.len();
                         if let ClientChunk::Read { handle, len, .. }
                         | ClientChunk::ReadStrip { handle, len, .. } = msg
                         {
@@ -279,11 +283,14 @@ async fn relay_frames(
                                 shard.conns.borrow().values().for_each(|queue| queue.exclude_if_stalled());
                             }
                             queue.begin_read(request, len as usize, handle);
+                            bytes = len as usize;
                         } else if let ClientChunk::Write { request: number, handle, .. } = msg {
                             let began = PendingRequest { at: Instant::now(), handle, write_id: Some(number) };
                             queue.writes.borrow_mut().insert(request, began);
                         }
-                        shard.feed(Input::Client { conn, request, epoch, snapshot, msg, data: frame.payload })
+                        transport.on_request(bytes);
+                        let input = Input::Client { conn, request, epoch, snapshot, msg, data: payload };
+                        shard.feed_from(transport.lane(), input)
                     }
                     Err(code) => {
                         shard.counters.borrow_mut().refusals.add(code);
@@ -293,41 +300,12 @@ async fn relay_frames(
                 }
                 queue.wait_until_drained().await;
             }
-            _ => return Err(Code::Unexpected),
         }
         if queue.is_closed() {
             return Ok(());
         }
     }
     Ok(())
-}
-
-fn verify_client(msg: &ClientChunk, payload: &Bytes) -> Result<(), Code> {
-    match msg {
-        ClientChunk::Push { piece, .. } => check(piece, payload),
-        ClientChunk::Write { inline: Some(piece), .. } => check(piece, payload),
-        _ if payload.is_empty() => Ok(()),
-        _ => Err(Code::Unexpected),
-    }
-}
-
-fn verify_peer(msg: &Peer, payload: &Bytes) -> Result<(), Code> {
-    if let Some(code) = msg.invalid() {
-        return Err(code);
-    }
-    match msg {
-        Peer::Forward { piece, .. } => check(piece, payload),
-        Peer::Apply { inline: Some(piece), .. } => check(piece, payload),
-        Peer::Fetched { piece: Some(piece), .. } => check(piece, payload),
-        Peer::CopyData { piece: Some((_, piece)), .. } => check(piece, payload),
-        Peer::Strips(message) if let Some(piece) = message.piece() => check(piece, payload),
-        _ if payload.is_empty() => Ok(()),
-        _ => Err(Code::Unexpected),
-    }
-}
-
-fn check(piece: &wire::Piece, payload: &Bytes) -> Result<(), Code> {
-    piece.invalid().map_or_else(|| piece.verify(payload), Err)
 }
 
 #[cfg(test)]

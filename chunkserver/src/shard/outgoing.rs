@@ -7,6 +7,7 @@ use crate::io::socket::Sock;
 use crate::shard::Shard;
 use crate::shard::queue::SendQueue;
 use crate::shard::reader::FrameReader;
+use crate::shard::transport::Transport;
 use bytes::Bytes;
 use chunkserver_core::io::Input;
 use common::wire::chunk_chunk::Peer;
@@ -96,7 +97,15 @@ async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, mut queue: Rc<Send
         if shard.failed_links.borrow_mut().remove(&(to, class)) || has_reconnected {
             shard.feed(Input::PeerReset { peer: to });
         }
-        send_until_closed(&sock, &queue).await;
+        let transport = Transport::new(&shard, sock);
+        // The read that waits for the end of the connection cannot be cancelled, so no later move is
+        // possible.
+        if class == LinkClass::Bulk
+            && let Some(lane) = shard.lanes.next_lane()
+        {
+            transport.move_to_lane(&shard, lane, vec![]).await;
+        }
+        send_until_closed(&transport, &queue).await;
         queue.close();
         remove_link(&shard, to, class, &queue);
         if has_reconnected {
@@ -174,15 +183,15 @@ async fn dial(shard: &Rc<Shard>, to: StoreId) -> Option<Sock> {
 
 /// Sends the queue until the connection ends. The other store sends nothing on it, so a read ends only with
 /// the connection.
-async fn send_until_closed(sock: &Sock, queue: &Rc<SendQueue>) {
+async fn send_until_closed(transport: &Rc<Transport>, queue: &Rc<SendQueue>) {
     let reader = tokio::task::spawn_local({
-        let (sock, queue) = (sock.clone(), queue.clone());
+        let transport = transport.clone();
+        let queue = queue.clone();
         async move {
-            let mut reader = FrameReader::new(sock.clone());
-            while let Ok(Some(_)) = reader.frame().await {}
+            transport.skip_to_end().await;
             queue.close();
         }
     });
-    queue.write_to(sock).await;
+    queue.write_to(transport).await;
     let _ = reader.await;
 }

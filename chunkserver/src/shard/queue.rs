@@ -1,7 +1,7 @@
 //! The frames that wait to be sent on a connection, and the limits on buffered replies to clients.
 
-use crate::io::socket::Sock;
 use crate::shard::slow::PendingRequest;
+use crate::shard::transport::Transport;
 use bytes::Bytes;
 use common::limits::{ANSWERS_BYTES_MAX, ANSWERS_WAIT_MS, CONN_ANSWERS_BYTES_MAX, CONN_QUEUE_BYTES_MAX};
 use common::{ChunkHandle, PeerIdentity, PublicKey};
@@ -207,7 +207,7 @@ impl SendQueue {
     }
 
     /// Sends the queue until it is closed or the connection breaks.
-    pub async fn write_to(&self, sock: &Sock) {
+    pub async fn write_to(&self, sock: &Transport) {
         loop {
             let parts = self.next_parts();
             if parts.is_empty() {
@@ -218,7 +218,7 @@ impl SendQueue {
                 continue;
             }
             let bytes: usize = parts.iter().map(|p| p.len()).sum();
-            let mut sending = std::pin::pin!(sock.send_all(coalesce(parts)));
+            let mut sending = std::pin::pin!(sock.send_all(parts));
             let done = tokio::select! {
                 done = &mut sending => done,
                 _ = self.abort.notified() => {
@@ -240,7 +240,7 @@ impl SendQueue {
 }
 
 /// Joins small parts that follow one another, which saves the kernel work.
-fn coalesce(parts: Vec<Bytes>) -> Vec<Bytes> {
+pub fn coalesce(parts: Vec<Bytes>) -> Vec<Bytes> {
     const SMALL: usize = 4096;
     let mut out: Vec<Bytes> = vec![];
     let mut joined: Vec<u8> = vec![];

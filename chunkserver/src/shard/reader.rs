@@ -49,6 +49,34 @@ impl FrameReader {
         }
     }
 
+    /// Continues where another reader has ended with `into_unread`.
+    pub fn resume(sock: Sock, unread: &[u8]) -> FrameReader {
+        let mut reader = FrameReader::new(sock);
+        if unread.len() > reader.buf.len() {
+            reader.buf = AlignedBuf::new(unread.len());
+        }
+        reader.buf[..unread.len()].copy_from_slice(unread);
+        reader.to = unread.len();
+        reader
+    }
+
+    /// Releases the socket, and returns what was received behind the last frame.
+    pub fn into_unread(self) -> Vec<u8> {
+        self.buf[self.from..self.to].to_vec()
+    }
+
+    /// Whether all of the next frame was received.
+    pub fn has_frame(&self) -> bool {
+        let unread = &self.buf[self.from..self.to];
+        let Some((head, rest)) = unread.split_first_chunk::<HEADER_BYTES>() else { return false };
+        Header::decode(head).is_ok_and(|header| (header.body_len + header.payload_len) as usize <= rest.len())
+    }
+
+    /// Discards all frames until the connection ends.
+    pub async fn skip_to_end(mut self) {
+        while let Ok(Some(_)) = self.frame().await {}
+    }
+
     /// The next frame, or `Ok(None)` if the connection has ended.
     pub async fn frame(&mut self) -> Result<Option<IncomingFrame>, Code> {
         self.checked_frame(|_| Ok(())).await

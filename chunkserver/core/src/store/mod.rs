@@ -460,7 +460,7 @@ impl Store {
         let pinned_pages: Vec<_> =
             if self.queue.is_seeking() { parts.iter().flat_map(pages_of).collect() } else { vec![] };
         self.crcs.pin(&pinned_pages);
-        self.reads.insert(job, ReadJob { parts, pending_ops: pending, error: None, pinned_pages });
+        self.reads.insert(job, ReadJob { parts, pending_ops: pending, pinned_pages, ..ReadJob::default() });
         job
     }
 
@@ -753,6 +753,15 @@ impl Store {
             | PendingOp::Release => {
                 unreachable!("handled above")
             }
+        }
+    }
+
+    /// Takes the checksums of the blocks that a read is about to return.
+    pub fn on_crcs_computed(&mut self, token: Token, crcs: Vec<u32>) {
+        if let Some((_, PendingOp::Read(_, ReadPurpose::Data { job, part }))) = self.ops.get(&token)
+            && let Some(read) = self.reads.get_mut(job)
+        {
+            read.computed_crcs.push((*part, crcs));
         }
     }
 

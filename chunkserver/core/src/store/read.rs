@@ -58,6 +58,8 @@ pub struct ReadJob {
     pub error: Option<Code>,
     /// The checksum pages that stay in memory until the read ends.
     pub pinned_pages: Vec<PageKey>,
+    /// The checksums that the I/O layer has computed of the blocks that it read, by the index of their part.
+    pub computed_crcs: Vec<(usize, Vec<u32>)>,
 }
 
 /// Splits a range into these extents and the gaps between them.
@@ -97,7 +99,7 @@ impl ReadJob {
             return Err(code);
         }
         let mut read = PieceCoalescer::default();
-        for part in self.parts {
+        for (index, part) in self.parts.into_iter().enumerate() {
             let (piece, bytes) = match part {
                 Part::Zeros(len) => {
                     let zeros = Bytes::from(vec![0; len as usize]);
@@ -105,7 +107,10 @@ impl ReadJob {
                 }
                 Part::Extent(extent, on_disk) => {
                     let (run, crcs) = run_of(&extent, on_disk, &mut crc);
-                    verify_and_slice(&extent, run, &crcs)?
+                    // A read that is repeated block by block has no list for the whole part.
+                    let computed =
+                        self.computed_crcs.iter().find(|(of, list)| *of == index && list.len() == crcs.len());
+                    verify_and_slice(&extent, run, &crcs, computed.map(|(_, list)| list.as_slice()))?
                 }
             };
             read.add(piece, bytes);
@@ -166,7 +171,12 @@ fn run_of(
 }
 
 /// Verifies the checksum blocks that an extent touches, and extracts its bytes from the run.
-fn verify_and_slice(extent: &Extent, run: Bytes, crcs: &[u32]) -> Result<(Piece, Bytes), Code> {
+fn verify_and_slice(
+    extent: &Extent,
+    run: Bytes,
+    crcs: &[u32],
+    computed: Option<&[u32]>,
+) -> Result<(Piece, Bytes), Code> {
     let (from, to) = (extent.run_offset as usize, (extent.run_offset + extent.len) as usize);
     let (first, last) = (from / BLOCK_BYTES, to.div_ceil(BLOCK_BYTES));
     if run.len() < to || crcs.len() < last {
@@ -174,7 +184,9 @@ fn verify_and_slice(extent: &Extent, run: Bytes, crcs: &[u32]) -> Result<(Piece,
     }
     for slice in first..last {
         let bytes = &run[slice * BLOCK_BYTES..((slice + 1) * BLOCK_BYTES).min(run.len())];
-        if crc32c(bytes) != crcs[slice] {
+        // The stored checksum of a run's last block leaves out the padding.
+        let known = computed.filter(|_| bytes.len() == BLOCK_BYTES);
+        if known.map_or_else(|| crc32c(bytes), |known| known[slice]) != crcs[slice] {
             return Err(Code::Corrupt);
         }
     }
@@ -192,6 +204,25 @@ fn verify_and_slice(extent: &Extent, run: Bytes, crcs: &[u32]) -> Result<(Piece,
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn checksums_of_the_io_layer_reveal_damage_except_in_the_padding() {
+        let len = 2 * BLOCK + 100;
+        let stored = Piece::of(&vec![7; len as usize]).crcs;
+        let read = |damaged: usize| {
+            let mut blocks = vec![7_u8; 3 * BLOCK_BYTES];
+            blocks[damaged] = 8;
+            let location = Location::Disk { segment: 0, block: 0 };
+            let last = Default::default();
+            let extent = Extent { offset: 0, len, run_offset: 0, run_len: len, location, last };
+            let computed_crcs = vec![(1, Piece::of(&blocks).crcs)];
+            let parts = vec![Part::Zeros(1), Part::Extent(extent, Some(blocks.into()))];
+            let job = ReadJob { parts, computed_crcs, ..ReadJob::default() };
+            job.finish(|_, block| stored[block as usize]).err()
+        };
+        assert_eq!([0, BLOCK_BYTES, len as usize - 1].map(read), [Some(Code::Corrupt); 3]);
+        assert_eq!(read(len as usize), None);
+    }
 
     /// A read of many one-byte records fits into a frame, and returns what was written.
     #[test]

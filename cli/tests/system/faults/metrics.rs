@@ -18,8 +18,11 @@ use std::time::{Duration, Instant};
 
 /// These stay as they are, or need a fault that other tests (`rare_health_problems`, `stores`) or drills
 /// (`disk-slow`) inject, or change only for a moment. Those of erasure coding need more servers
-/// (`erasure_reports`), and those of compaction a full disk (`full_disks`).
-const NOT_MOVED: [&str; 19] = [
+/// (`erasure_reports`), and those of compaction a full disk (`full_disks`). `parallel::lanes` has lanes.
+const NOT_MOVED: [&str; 22] = [
+    "cairn_store_lanes",
+    "cairn_store_lane_connections",
+    "cairn_store_lane_moves_total",
     "cairn_cluster_coded_chunks",
     "cairn_cluster_coded_bytes",
     "cairn_cluster_coded_stored_bytes",

@@ -31,7 +31,7 @@ fn advice_for(store: StoreId, view: &LeaderView) -> Option<Advice> {
         }),
         OutageCause::ThreadStuck => Some(Advice {
             code: "STORE_DOWN",
-            remedy: "The chunkserver runs, but the thread of this store does not answer. Check the load and the memory of its host, and look for blocked tasks with `dmesg`.",
+            remedy: "The chunkserver runs, but the thread of this store, or one of its lanes, does not answer. Check the load and the memory of its host, and look for blocked tasks with `dmesg`.",
             step: "check the load and the memory of",
         }),
         OutageCause::DiskFailed | OutageCause::Stopped => None,
