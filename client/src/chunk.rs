@@ -12,6 +12,7 @@ pub(crate) mod early_read;
 mod failover;
 pub(crate) mod locate;
 pub(crate) mod read;
+mod read_window;
 mod segment_files;
 pub(crate) mod stream_memory;
 pub(crate) mod write;
@@ -21,7 +22,7 @@ use crate::masters::store_table::StoreTableCopy;
 use crate::masters::{Masters, unpack};
 use crate::{Config, Result};
 use client_core::replica_choice::RunChoices;
-use client_core::{HedgeBudget, HedgeDelay, RetryAction, Timeout, retry_action};
+use client_core::{HedgeBudget, HedgeDelay, RetryAction, SpareWindow, Timeout, retry_action};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply, LimitedRequest};
 use common::wire::client_master::MasterRequest;
 use common::wire::{ChunkConfig, StoreInfo};
@@ -31,6 +32,7 @@ use configs::SharedConfigs;
 use connections::{ConnClass, StoreConns, is_far};
 use direct_read::LocalStores;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -102,10 +104,11 @@ pub struct RepeatedRequests {
 pub(crate) struct ChunkIo {
     config: Arc<Config>,
     masters: Arc<Masters>,
-    conns: StoreConns,
+    conns: Arc<StoreConns>,
     store_table: StoreTableCopy,
     configs: SharedConfigs,
     stream_memory: StreamMemory,
+    spare_window: Mutex<SpareWindow>,
     writer: WriterIdentity,
     runs: Mutex<RunChoices>,
     hedge_delay: Mutex<HedgeDelay>,
@@ -123,12 +126,13 @@ impl ChunkIo {
     pub fn new(config: Arc<Config>, masters: Arc<Masters>) -> ChunkIo {
         let (introduction, certificate) = (masters.introduction().clone(), masters.certificate().clone());
         ChunkIo {
-            conns: StoreConns::new(introduction, certificate, masters.group().distances().clone()),
+            conns: Arc::new(StoreConns::new(introduction, certificate, masters.group().distances().clone())),
             store_table: StoreTableCopy::default(),
             configs: SharedConfigs::default(),
             config,
             masters,
             stream_memory: StreamMemory::default(),
+            spare_window: Mutex::default(),
             writer: WriterIdentity::new(),
             runs: Mutex::default(),
             hedge_delay: Mutex::default(),
@@ -149,6 +153,10 @@ impl ChunkIo {
     /// The ids under which this client writes.
     pub fn writer(&self) -> &WriterIdentity {
         &self.writer
+    }
+
+    pub fn conns(&self) -> &StoreConns {
+        &self.conns
     }
 
     pub fn stream_memory(&self) -> &StreamMemory {
@@ -179,6 +187,15 @@ impl ChunkIo {
             self.masters.within(ADDRESS_LOOKUP_TIMEOUT, self.refresh_addresses()).boxed().await;
         }
         self.conns.get(self.masters.cluster(), store, class).await
+    }
+
+    /// Opens a connection that a request will soon need. After a failure, that request tries again.
+    fn connect_early(&self, store: StoreId, class: ConnClass) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Err(error) = self.conn(store, class).await {
+                tracing::debug!(%store, %error, "cannot connect in advance");
+            }
+        })
     }
 
     fn own_rack_first(&self, mut stores: Vec<StoreId>) -> Vec<StoreId> {

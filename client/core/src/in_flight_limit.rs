@@ -1,9 +1,10 @@
-//! Adapts the bytes that a stream has in flight: twice what its path delivers within the lowest latency. More
-//! would mostly queue, and delay other traffic. But a disk that seeks gets faster with a longer queue, so the
-//! stream tries the double now and then. (Cardwell and others, "BBR", ACM Queue 2016.)
+//! Adapts the bytes that a stream has in flight: a few times what its path delivers within the lowest latency.
+//! More would mostly queue, and delay other traffic. But a disk that seeks gets faster with a longer queue, so
+//! the stream tries the double now and then. (Cardwell and others, "BBR", ACM Queue 2016.)
 
 use common::limits::{CHUNK_CLIENT_WINDOW, PIECE_BYTES_MAX, RUN_BYTES, WRITE_BYTES_MAX};
 use common::{Span, Time};
+use std::time::Duration;
 
 /// The limit ends at what the path delivers in this time, which is well below the time limits of requests.
 const QUEUE_TIME_MAX: Span = Span::from_ms(200);
@@ -16,6 +17,17 @@ const ROUNDS_BEFORE_FIRST_PROBE: u32 = 3;
 const ROUNDS_BETWEEN_PROBES: u32 = 7;
 /// The first round of a probe still has answers to requests from before it.
 const PROBE_ROUNDS: u32 = 2;
+const LONG_WIRE: Duration = Duration::from_millis(3);
+/// The limit covers this many round trips of a long wire. A run exceeds what one connection carries in one of
+/// them, and so takes two. The third lets the limit grow.
+const LONG_WIRE_TRIPS: u64 = 3;
+/// An older measurement says too little about the path for a new stream to begin with it.
+const SPARE_AGE_MAX: Span = Span::from_ms(2000);
+
+/// Whether a round trip is so long that it limits a stream before disks and processors do.
+pub fn is_long_wire(round_trip: Duration) -> bool {
+    round_trip >= LONG_WIRE
+}
 
 #[derive(Debug)]
 struct Bounds {
@@ -26,6 +38,8 @@ struct Bounds {
     requests_max: u64,
     /// The limit covers at least this time, for which even a fast path pauses: for a flush, or for a processor.
     pause: Span,
+    /// The limit covers this multiple of the lowest latency.
+    latencies: u64,
 }
 
 const WRITES: Bounds = Bounds {
@@ -34,12 +48,15 @@ const WRITES: Bounds = Bounds {
     // All files of a client share that window, and one stream must not make the others wait.
     requests_max: CHUNK_CLIENT_WINDOW / 2,
     pause: Span::from_ms(25),
+    // A disk commits all waiting writes together, so a longer queue saves it seeks and flushes.
+    latencies: 4,
 };
 const READS: Bounds = Bounds {
     request_bytes: PIECE_BYTES_MAX as u64,
     requests_min: 4,
     requests_max: 256,
     pause: Span::from_ms(4),
+    latencies: 2,
 };
 
 impl Bounds {
@@ -53,9 +70,42 @@ impl Bounds {
     }
 }
 
+/// Counts the time with a request in flight, once for all requests that overlap.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BusyTime {
+    /// The end of the latest request. Earlier time has been counted as busy or idle.
+    counted_until: Time,
+}
+
+impl BusyTime {
+    /// Records a request, and returns the part of its time that was not counted yet.
+    pub fn add(&mut self, began: Time, ended: Time) -> Span {
+        let new = ended.since(began.max(self.counted_until));
+        self.counted_until = self.counted_until.max(ended);
+        new
+    }
+}
+
+/// The limit that a stream has left behind. Only one stream inherits it, so many new ones cannot flood the path.
+#[derive(Clone, Debug, Default)]
+pub struct SpareWindow {
+    bytes: u64,
+    measured_at: Time,
+}
+
+impl SpareWindow {
+    /// The limit, or 0 if it is outdated or taken.
+    pub fn bytes(&self, now: Time) -> u64 {
+        if now.since(self.measured_at) < SPARE_AGE_MAX { self.bytes } else { 0 }
+    }
+}
+
 /// The answers since the limit was last set.
 #[derive(Clone, Debug, Default)]
 struct Round {
+    /// What was in flight when the round began. The round covers that, even if the limit is lower now: the
+    /// latency of a long queue would make a part of it look slow, and the limit would fall further.
+    backlog_bytes: u64,
     bytes: u64,
     answers: u64,
     latencies_ns: u64,
@@ -126,8 +176,11 @@ pub struct InFlightLimit {
     bytes: u64,
     requests: u64,
     round: Round,
-    /// The end of the latest request. Earlier time has been counted as busy or idle.
-    counted_until: Time,
+    busy: BusyTime,
+    /// The end of the round from which the limit follows.
+    measured_at: Time,
+    /// The round trip of the network alone, if it is known to be long.
+    long_wire: Option<Span>,
     /// The lowest mean latency of a round. Single requests can be much faster, if they hit a cache.
     latency_min: Span,
     /// The latency of the fastest request, which has not waited behind others on a slow link.
@@ -153,11 +206,34 @@ impl InFlightLimit {
             bytes: 0,
             requests: 0,
             round: Round::default(),
-            counted_until: Time(0),
+            busy: BusyTime::default(),
+            measured_at: Time(0),
+            long_wire: None,
             latency_min: Span(u64::MAX),
             fastest: Span(u64::MAX),
             probe: Probe::after(ROUNDS_BEFORE_FIRST_PROBE, 0),
         }
+    }
+
+    /// Sets the round trip of the network to the stores that the stream uses now.
+    pub fn set_round_trip(&mut self, round_trip: Duration) {
+        self.long_wire = is_long_wire(round_trip).then_some(Span(round_trip.as_nanos() as u64));
+    }
+
+    pub fn is_on_long_wire(&self) -> bool {
+        self.long_wire.is_some()
+    }
+
+    /// Takes over the limit of an earlier stream if that is higher, which saves the round trips of growing.
+    pub fn inherit(&mut self, spare: &mut SpareWindow, now: Time) {
+        if spare.bytes(now) > self.limit_bytes {
+            self.limit_bytes = std::mem::take(&mut spare.bytes);
+            self.measured_at = spare.measured_at;
+        }
+    }
+
+    pub fn to_spare(&self) -> SpareWindow {
+        SpareWindow { bytes: self.limit_bytes, measured_at: self.measured_at }
     }
 
     pub fn is_full(&self) -> bool {
@@ -179,19 +255,21 @@ impl InFlightLimit {
         self.round.bytes += weight;
         self.round.answers += 1;
         self.round.latencies_ns += latency.0;
-        self.round.busy_ns += ended.since(began.max(self.counted_until)).0;
-        self.counted_until = self.counted_until.max(ended);
+        self.round.busy_ns += self.busy.add(began, ended).0;
 
         let is_long = self.round.bytes >= ROUND_BYTES_MIN || self.round.busy_ns >= ROUND_TIME_MIN.0;
-        if is_long && self.round.bytes >= self.limit_bytes {
+        if is_long && self.round.bytes >= self.limit_bytes.max(self.round.backlog_bytes) {
+            self.measured_at = ended;
             self.end_round();
         }
     }
 
     fn end_round(&mut self) {
         let round = std::mem::take(&mut self.round);
+        self.round.backlog_bytes = self.bytes;
         self.latency_min = self.latency_min.min(round.mean_latency());
-        let needed = round.delivered_in(Span(2 * self.latency_min.0).max(self.bounds.pause));
+        let pause = self.bounds.pause.max(Span(LONG_WIRE_TRIPS * self.long_wire.unwrap_or_default().0));
+        let needed = round.delivered_in(Span(self.bounds.latencies * self.latency_min.0).max(pause));
         let probed = self.probe.on_round(round.delivered_in(Span::from_ms(1000)), self.limit_bytes);
 
         let bytes_min = self.bounds.bytes_min();
@@ -212,7 +290,7 @@ mod tests {
     /// one at a time, in `service_us` of the number in flight. Its answer then travels for `delay_ms`.
     fn depths(window: &mut InFlightLimit, delay_ms: u64, service_us: fn(u64) -> u64) -> Vec<u64> {
         let bytes = window.bounds.request_bytes;
-        let mut now = window.counted_until;
+        let mut now = window.busy.counted_until;
         let mut served = now;
         let mut sent = VecDeque::from(vec![now; window.requests as usize]);
         let mut depths = vec![];
@@ -242,6 +320,34 @@ mod tests {
     fn a_long_path_is_filled() {
         assert!(depths(&mut InFlightLimit::of_reads(), 20, |_| 500)[100] > 40);
         assert_eq!(depths(&mut InFlightLimit::of_writes(), 450, |_| 1000)[100], 6);
+    }
+
+    fn on_wire(round_trip_ms: u64) -> InFlightLimit {
+        let mut window = InFlightLimit::of_reads();
+        window.set_round_trip(Duration::from_millis(round_trip_ms));
+        window
+    }
+
+    #[test]
+    fn a_long_wire_gets_three_round_trips_of_data_unless_it_is_slow() {
+        assert!(depths(&mut on_wire(20), 20, |_| 500)[500] >= 110);
+        assert_eq!(depths(&mut on_wire(100), 100, |_| 200_000), [4; 3000]);
+    }
+
+    #[test]
+    fn one_stream_inherits_a_window_until_its_measurement_is_old() {
+        let mut first = on_wire(20);
+        depths(&mut first, 20, |_| 500);
+        let heir = |spare: &mut SpareWindow, age_ms| {
+            let mut window = on_wire(20);
+            window.inherit(spare, first.measured_at + Span::from_ms(age_ms));
+            window
+        };
+        let mut spare = first.to_spare();
+        let second = heir(&mut spare, 1500);
+        assert_eq!(second.limit_bytes, first.limit_bytes);
+        assert_eq!(heir(&mut spare, 1500).limit_bytes, READS.bytes_min());
+        assert_eq!(heir(&mut second.to_spare(), 2500).limit_bytes, READS.bytes_min());
     }
 
     #[test]

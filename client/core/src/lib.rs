@@ -1,7 +1,8 @@
 //! The decisions of a client: request numbers, layouts of files, retries after refusals, the choice of
 //! replicas, hedged reads, timeouts, and the number of requests in flight. The crate contains no I/O, so it
-//! knows nothing of connections.
+//! knows nothing of sockets.
 
+pub mod conn_choice;
 pub mod file_view;
 mod hedge;
 mod in_flight_limit;
@@ -20,7 +21,7 @@ mod timeout;
 pub mod write_behind;
 
 pub use hedge::{HedgeBudget, HedgeDelay};
-pub use in_flight_limit::InFlightLimit;
+pub use in_flight_limit::{InFlightLimit, SpareWindow, is_long_wire};
 pub use layout::{ChunkRange, Layout};
 pub use newest_configs::NewestConfigs;
 pub use outages::Outages;

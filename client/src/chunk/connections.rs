@@ -1,5 +1,8 @@
 //! Connections to stores. All requests share two for each store: one for small messages, and one for data.
+//! A store that moves much data gets further ones (`extra`).
 //! The time limits here are those for a local network. They grow with the round trip to the store.
+
+mod extra;
 
 use crate::masters::certificate::Certificate;
 use crate::support::boot_time::boot_time;
@@ -11,6 +14,7 @@ use common::wire::StoreInfo;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{ChunkHandle, ClusterId, Code, ServerId, StoreId};
 use common_net::{Conn, Distances, Expected, Introduction, NetError, Progress};
+use extra::ExtraConns;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -76,6 +80,7 @@ struct Link {
 pub(crate) struct StoreConns {
     stores: Mutex<HashMap<StoreId, KnownStore>>,
     slots: Mutex<HashMap<(StoreId, ConnClass), ConnSlot>>,
+    extra: ExtraConns,
     links: Arc<Mutex<HashMap<StoreId, Link>>>,
     outages: Mutex<Outages>,
     /// When the masters were last asked for the address of a store whose connection had broken.
@@ -121,6 +126,7 @@ impl StoreConns {
         StoreConns {
             stores: Mutex::default(),
             slots: Mutex::default(),
+            extra: ExtraConns::from_environment(),
             links: Arc::default(),
             outages: Mutex::default(),
             address_lookups: Mutex::default(),
@@ -148,6 +154,7 @@ impl StoreConns {
             |s: &StoreInfo| KnownStore { addr: s.addr.to_string(), rack: s.rack.clone(), server: s.server };
         let table: HashMap<_, _> = stores.iter().map(|s| (s.store, known(s))).collect();
         self.links().retain(|store, _| table.contains_key(store));
+        self.extra.retain_stores(|store| table.contains_key(store));
         *self.stores.lock().expect("never poisoned") = table;
     }
 
@@ -165,8 +172,10 @@ impl StoreConns {
     /// Moves stores to the end of `order` if the client has just failed to connect to them, or if requests have
     /// waited for them for `patience` without the arrival of any data.
     pub fn put_unresponsive_last(&self, order: &mut [StoreId], patience: Duration) {
-        let is_late = |conn: &Conn| is_silent_for(conn, patience);
-        let is_silent = |store| self.peek(store, ConnClass::Bulk, is_late) == Some(true);
+        let late = |conn: &Conn| usize::from(is_silent_for(conn, patience));
+        let is_silent = |store| {
+            self.sum(store, ConnClass::Bulk, late) > 0 && !self.has_received(store, ConnClass::Bulk, patience)
+        };
         self.outages.lock().expect("never poisoned").put_last(order, boot_time(), is_silent);
     }
 
@@ -235,13 +244,27 @@ impl StoreConns {
         slot.try_lock().ok()?.as_ref().map(look)
     }
 
-    /// Number of unanswered requests on the connection to a store.
+    /// The sum of `measure` over a store's connections of one class.
+    fn sum(&self, store: StoreId, class: ConnClass, measure: impl Fn(&Conn) -> usize + Copy) -> usize {
+        let further = if class == ConnClass::Bulk { self.extra.sum(store, measure) } else { 0 };
+        self.peek(store, class, measure).unwrap_or(0) + further
+    }
+
+    /// Number of unanswered requests on the connections to a store.
     pub fn pending_requests(&self, store: StoreId, class: ConnClass) -> usize {
-        self.peek(store, class, Conn::waiting).unwrap_or(0)
+        self.sum(store, class, Conn::waiting)
     }
 
     pub fn has_received(&self, store: StoreId, class: ConnClass, within: Duration) -> bool {
-        self.peek(store, class, |conn| conn.receive_progress().quiet() < within) == Some(true)
+        self.sum(store, class, |conn| usize::from(conn.receive_progress().quiet() < within)) > 0
+    }
+
+    /// Records that a connection is about to be used. Returns whether that is its first use.
+    pub fn mark_used(&self, store: StoreId, class: ConnClass) -> bool {
+        let mut slots = self.slots.lock().expect("never poisoned");
+        let is_first = !slots.contains_key(&(store, class));
+        slots.entry((store, class)).or_default();
+        is_first
     }
 
     /// Whether to refresh a store's address: its connection broke, and there was no recent refresh.
@@ -295,7 +318,7 @@ impl StoreConns {
             Err(NetError::Refused { refusal, .. }) if refusal.code == Code::NoSuchStore => {
                 self.certificate.renew_soon();
             }
-            // The store is unresponsive only if both connections are quiet: one may be saturating the link.
+            // The store is unresponsive only if all connections are quiet: one may be saturating the link.
             Err(NetError::Timeout { .. })
                 if ![ConnClass::Control, ConnClass::Bulk]
                     .iter()

@@ -3,21 +3,23 @@
 
 use super::ChunkIo;
 use crate::chunk::connections::{ConnClass, is_far};
+use crate::chunk::read_window::{EndedRead, ReadWindow};
 use crate::chunk::stream_memory::RequestMemory;
 use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
 use crate::{Error, Result};
 use bytes::Bytes;
+use client_core::conn_choice::Transfer;
 use client_core::reachability::Failover;
 use client_core::replica_choice::{preferred_index, round_robin};
-use client_core::{ChunkRange, InFlightLimit, Layout, strip_choice};
+use client_core::{ChunkRange, Layout, strip_choice};
 use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX, RUN_BYTES};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
-use common::{ChunkHandle, Code, Refusal, StoreId, Time};
+use common::{ChunkHandle, Code, Refusal, StoreId};
 use common_net::{NetError, Patience};
 use futures::future::BoxFuture;
-use futures::stream::{FuturesOrdered, FuturesUnordered};
+use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -53,15 +55,6 @@ impl ReadFailure {
     }
 }
 
-/// A read of a stream that waits for the stream's reader.
-struct EndedRead {
-    parts: Result<Vec<Bytes>>,
-    bytes: u64,
-    began: Time,
-    ended: Time,
-    _memory: RequestMemory,
-}
-
 impl ChunkIo {
     /// Reads a range in parts, or less at the end of the file.
     pub async fn read_spans(
@@ -81,6 +74,7 @@ impl ChunkIo {
         layout: Arc<Layout>,
         spans: S,
     ) -> impl Stream<Item = Result<Vec<Bytes>>> + Send + use<S> {
+        let mut window = ReadWindow::new(self.clone(), layout.clone());
         let read = move |io: Arc<ChunkIo>, span: ChunkRange, memory: RequestMemory| {
             let layout = layout.clone();
             async move {
@@ -89,18 +83,15 @@ impl ChunkIo {
                 EndedRead { parts, bytes: span.len, began, ended: boot_time(), _memory: memory }
             }
         };
-        let begun = (self.clone(), read, spans, FuturesOrdered::new(), InFlightLimit::of_reads());
-        stream::unfold(begun, async |(io, read, mut rest, mut in_flight, mut window)| {
-            while !window.is_full()
-                && let Some(memory) = io.stream_memory.for_read(in_flight.len())
-                && let Some(span) = rest.next()
+        let io = self.clone();
+        let mut rest = spans.peekable();
+        stream::poll_fn(move |cx| {
+            while let Some(&span) = rest.peek()
+                && window.try_begin(span, |memory| read(io.clone(), span, memory))
             {
-                window.on_sent(span.len);
-                in_flight.push_back(read(io.clone(), span, memory));
+                rest.next();
             }
-            let done: EndedRead = in_flight.next().await?;
-            window.on_ended(done.bytes, done.began, done.ended);
-            Some((done.parts, (io, read, rest, in_flight, window)))
+            window.poll_oldest(cx)
         })
     }
 
@@ -343,7 +334,15 @@ impl ChunkIo {
         len: u32,
     ) -> std::result::Result<Vec<Bytes>, ReadFailure> {
         let failed = |error: NetError| ReadFailure::new(error);
-        let conn = self.conn(store, ConnClass::Bulk).await.map_err(failed)?;
+        let mut conn = self.conn(store, ConnClass::Bulk).await.map_err(failed)?;
+        if len > LARGE_READ_BYTES
+            && let ClientChunk::Read { handle, offset, .. } | ClientChunk::ReadStrip { handle, offset, .. } =
+                msg
+        {
+            conn = self.conns.spread(store, conn, Transfer::Read { handle, offset });
+        }
+
+        let began = boot_time();
         let answer = self.send_to_store(&conn, config, store, msg, vec![], None).await.map_err(failed)?;
         let answer = conn.answer_with_idle_timeout(
             answer,
@@ -351,6 +350,10 @@ impl ChunkIo {
             conn.receive_progress(),
         );
         let (reply, frame) = answer.await.map_err(failed)?;
+        if frame.payload.len() > LARGE_READ_BYTES as usize {
+            self.conns.on_transferred(self.masters.cluster(), store, frame.payload.len(), began);
+        }
+
         match reply {
             ClientChunkReply::Data { pieces } => verified_data(&pieces, frame.payload, len)
                 .ok_or_else(|| ReadFailure::new(format!("{store}: the bytes do not match their checksums"))),

@@ -7,14 +7,15 @@ use crate::support::boot_time::boot_time;
 use crate::support::in_flight::OpenRequest;
 use crate::{Error, Result};
 use bytes::Bytes;
+use client_core::conn_choice::Transfer;
 use client_core::reachability::Failover;
-use client_core::{Attempts, RequestTicket, RetryAction};
+use client_core::{Attempts, RequestTicket, RetryAction, is_long_wire};
 use common::limits::{CHUNK_CLIENT_WINDOW, INLINE_BYTES_MAX, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
 use common::{Code, Refusal, StoreId};
 use common_net::{NetError, Patience};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -31,6 +32,7 @@ const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
 /// The parts of a write that stay the same across retries.
 struct Write<'a> {
     request: OpenRequest<'a>,
+    kind: WriteKind,
     /// Set when nothing more may be sent.
     cancel: &'a AtomicBool,
     /// `None` appends.
@@ -40,11 +42,16 @@ struct Write<'a> {
     inline_checksums: Option<Piece>,
 }
 
-/// Whether a write uses the client id that all writes share, or a client id of its own.
+/// How a write relates to the other writes of its client.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ClientIdUse {
-    Shared,
-    Separate,
+enum WriteKind {
+    /// The order does not matter, so the write may take any bulk connection.
+    Independent,
+    /// The write takes the first bulk connection. On several, writes would overtake each other all the time,
+    /// and the readers of a growing file would find zeros in the gaps.
+    OfOpenFile,
+    /// Like `OfOpenFile`, but with a client id of its own in place of the one that all writes share.
+    UnderNewId,
 }
 
 /// The refusal for a write that is not sent because the client has lost its locks.
@@ -81,10 +88,10 @@ impl ChunkIo {
         offset: Option<u64>,
         data: Bytes,
     ) -> Result<u64> {
-        self.write_cancellable(&AtomicBool::new(false), config, offset, data).await
+        self.write_with_id(WriteKind::Independent, &AtomicBool::new(false), config, offset, data).await
     }
 
-    /// Like `write_chunk`, but sends nothing (more) after `cancel` was set.
+    /// Like `write_chunk`, for an open file. Sends nothing (more) after `cancel` was set.
     pub async fn write_cancellable(
         &self,
         cancel: &AtomicBool,
@@ -92,7 +99,7 @@ impl ChunkIo {
         offset: Option<u64>,
         data: Bytes,
     ) -> Result<u64> {
-        self.write_with_id(ClientIdUse::Shared, cancel, config, offset, data).await
+        self.write_with_id(WriteKind::OfOpenFile, cancel, config, offset, data).await
     }
 
     /// Repeats a write whose outcome is unknown. Uses a fresh client id, so that other writes need not wait.
@@ -103,12 +110,12 @@ impl ChunkIo {
         offset: u64,
         data: Bytes,
     ) -> Result<u64> {
-        self.write_with_id(ClientIdUse::Separate, cancel, config, Some(offset), data).await
+        self.write_with_id(WriteKind::UnderNewId, cancel, config, Some(offset), data).await
     }
 
     fn write_with_id<'a>(
         &'a self,
-        numbering: ClientIdUse,
+        kind: WriteKind,
         cancel: &'a AtomicBool,
         config: &'a mut ChunkConfig,
         offset: Option<u64>,
@@ -119,10 +126,11 @@ impl ChunkIo {
             self.masters.counts().add_written(data.len() as u64);
             loop {
                 let session = self.writer.session();
-                let separate = (numbering == ClientIdUse::Separate).then(|| session.separate_requests());
+                let separate = (kind == WriteKind::UnderNewId).then(|| session.separate_requests());
                 let open = separate.as_ref().unwrap_or(session.requests()).begin(CHUNK_CLIENT_WINDOW).await;
                 let write = Write {
                     request: open,
+                    kind,
                     cancel,
                     offset,
                     data: data.clone(),
@@ -150,11 +158,12 @@ impl ChunkIo {
     }
 
     async fn write_until_answered(&self, write: &Write<'_>, config: &mut ChunkConfig) -> Result<u64> {
-        let Write { request: open, cancel, offset, data, inline_checksums: inline } = write;
+        let Write { request: open, kind, cancel, offset, data, inline_checksums: inline } = write;
         let request = open.id();
         let (began, deadline) = (Instant::now(), self.masters.deadline());
         let mut backoff = Backoff::until(deadline);
-        let mut failover = Failover::new(boot_time());
+        let first_attempt_at = boot_time();
+        let mut failover = Failover::new(first_attempt_at);
         // An attempt at an unreachable primary would only wait for its time limit.
         if config.members.len() > 1 && self.conns.is_marked(config.primary) {
             self.refresh_config(config, 0, true, &mut failover, deadline).await?;
@@ -207,7 +216,18 @@ impl ChunkIo {
                 Ok(Err(Error::Refused(r))) if may_be_done && offset.is_none() && is_dedup_state_lost(&r) => {
                     return unknown(r.to_string());
                 }
-                Ok(done) => return done,
+                Ok(done) => {
+                    // The time includes the commit, so that the rate is no higher than that of the disks.
+                    if done.is_ok() && inline.is_none() && *kind == WriteKind::Independent {
+                        self.conns.on_transferred(
+                            self.masters.cluster(),
+                            chain[0],
+                            data.len(),
+                            first_attempt_at,
+                        );
+                    }
+                    return done;
+                }
                 Err(failure) => failure,
             };
             self.retries.fetch_add(1, Ordering::Relaxed);
@@ -289,7 +309,15 @@ impl ChunkIo {
         let timeout = || self.push_timeout.lock().expect("never poisoned");
         let (began, then) = (Instant::now(), *timeout());
         let patience = Patience { quiet: Duration::from_millis(then.current_ms()), most: PUSH_TIMEOUT };
-        let pushed = self.push(write, config, chain, patience).await;
+        // On a long wire, the connection for the commit is opened while the data travels.
+        let connect = async {
+            if self.conns.mark_used(config.primary, ConnClass::Control)
+                && is_long_wire(self.conns.round_trip(&[config.primary]).time())
+            {
+                self.connect_early(config.primary, ConnClass::Control).await;
+            }
+        };
+        let (pushed, ()) = join(self.push(write, config, chain, patience), connect).await;
         match &pushed {
             Ok(()) => timeout().record_latency(began.elapsed().as_millis() as u64),
             Err(failure) if failure.refusal.is_none() => timeout().record_timeout(then),
@@ -312,7 +340,10 @@ impl ChunkIo {
             // If the unreachable store is the primary, report it to the masters. Otherwise bypass it.
             if chain[0] == config.primary { e.into() } else { again(e.to_string()) }
         };
-        let conn = self.conn(chain[0], ConnClass::Bulk).await.map_err(first_is_away)?;
+        let mut conn = self.conn(chain[0], ConnClass::Bulk).await.map_err(first_is_away)?;
+        if write.kind == WriteKind::Independent {
+            conn = self.conns.spread(chain[0], conn, Transfer::Write);
+        }
         let (passed, patience) = (self.conns.chain_progress(chain), self.timeouts_for(&conn, patience));
         let mut answers = vec![];
         for (index, at) in (0..data.len()).step_by(PIECE_BYTES_MAX).enumerate() {

@@ -6,7 +6,7 @@ use client_core::Layout;
 use common::limits::PIECE_BYTES_MAX;
 use common::wire::client_master::{Attr, FileKind, MasterRequest};
 use common::wire::path::inode_path;
-use common::{ChunkHandle, Code, FileId, Refusal};
+use common::{ChunkHandle, Code, FileId, Refusal, StoreId};
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt, stream};
 use std::ops::Range;
@@ -145,6 +145,18 @@ impl Client {
             self.layout(attr.file).await?
         };
         Ok(FileReader::new(self.clone(), attr, layout))
+    }
+
+    /// Sets the number of bulk connections to each store for this client, as `CAIRN_CONNECTIONS` does.
+    #[doc(hidden)]
+    pub fn force_bulk_connections(&self, count: usize) {
+        self.inner.io.conns().force_bulk_conns(count);
+    }
+
+    /// The number of open bulk connections to a store.
+    #[doc(hidden)]
+    pub fn bulk_connections(&self, store: StoreId) -> usize {
+        self.inner.io.conns().bulk_conns(store)
     }
 
     /// Number of bytes that this client has read directly from stores on its host.

@@ -1,5 +1,6 @@
 //! Files for programs that read and write through the traits of tokio, as they do with `tokio::fs::File`.
 
+use crate::chunk::ChunkIo;
 use crate::file::open::{Gathered, KnownErrors, OpenFile};
 use crate::layout::allocation::FILE_MODE;
 use crate::{Client, Error, FileKind, Result};
@@ -20,6 +21,8 @@ use tokio::task::JoinHandle;
 /// Bounds of the read-ahead size, which doubles with each sequential read.
 const READ_BYTES_MIN: u64 = 64 * 1024;
 const READ_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Each fetch waits for a round trip. So on a long wire, it grows with the window of streams up to this size.
+const DISTANT_READ_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// An open file with a position, for reading and writing.
 ///
@@ -31,12 +34,13 @@ const READ_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Without `shutdown` or `sync_all`, nobody may learn of an error. The data follows within a few seconds,
 /// also after the file was dropped, but is lost if the program or its runtime ends before that.
 ///
-/// A read can return data that was fetched up to 8 MiB in advance, and so lack what others have written
-/// since. After a `seek` to another position, it is fetched again.
+/// A read can return data that was fetched up to 8 MiB in advance (32 MiB from distant stores), and so lack
+/// what others have written since. After a `seek` to another position, it is fetched again.
 ///
 /// `client/examples/copy.rs` copies files in both directions.
 pub struct File {
     file: Arc<OpenFile>,
+    chunk_io: Arc<ChunkIo>,
     /// The write errors from before this handle was opened, which it does not report.
     known_errors: KnownErrors,
     position: u64,
@@ -61,7 +65,7 @@ impl File {
         let path = path.as_ref();
         let found = client.lookup_with_chunk(path).await?;
         check_kind(path, found.attr.kind)?;
-        Ok(File::new(OpenFile::new(client, &client.exact_stat(found).await?)))
+        Ok(File::new(client, OpenFile::new(client, &client.exact_stat(found).await?)))
     }
 
     /// Opens and truncates a file, or creates it. Other clients see the file at once, and its data as it is
@@ -71,17 +75,19 @@ impl File {
         let made = client.create_file(path.into(), FILE_MODE, client.owner(), false, false).await?;
         check_kind(path, made.attr.kind)?;
         match made.attr.count {
-            0 => Ok(File::new(OpenFile::new(client, &made.into_exact_empty()))),
-            _ => {
-                Ok(File::new(OpenFile::new(client, &client.truncate(&inode_path(made.attr.file), 0).await?)))
-            }
+            0 => Ok(File::new(client, OpenFile::new(client, &made.into_exact_empty()))),
+            _ => Ok(File::new(
+                client,
+                OpenFile::new(client, &client.truncate(&inode_path(made.attr.file), 0).await?),
+            )),
         }
     }
 
-    fn new(file: OpenFile) -> File {
+    fn new(client: &Client, file: OpenFile) -> File {
         File {
             known_errors: file.known_errors(),
             file: Arc::new(file),
+            chunk_io: client.inner.io.clone(),
             position: 0,
             prefetched: VecDeque::new(),
             next_fetch_bytes: READ_BYTES_MIN,
@@ -104,7 +110,8 @@ impl File {
     fn start_fetch(&mut self, is_read_ahead: bool) {
         let (file, len) = (self.file.clone(), self.next_fetch_bytes);
         let at = self.position + self.prefetched.iter().map(|part| part.len() as u64).sum::<u64>();
-        self.next_fetch_bytes = (len * 2).min(READ_BYTES_MAX);
+        let window = self.chunk_io.spare_window_bytes().next_power_of_two();
+        self.next_fetch_bytes = (len * 2).min(window.clamp(READ_BYTES_MAX, DISTANT_READ_BYTES_MAX));
         let is_current = std::mem::replace(&mut self.is_layout_current, true);
         let read = async move {
             if !is_current {
