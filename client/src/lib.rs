@@ -52,6 +52,7 @@ pub use file::open::OpenFile;
 pub use file::reader::FileReader;
 pub use file::tokio_file::File;
 pub use file::whole_files::Copied;
+pub use file::writer::seekable::WriteFromError;
 pub use file::writer::{FileWriter, HOLE_BYTES_MIN};
 pub use masters::activity::set_program_name;
 pub use masters::credentials::{CredentialFile as ClientFile, credentials_dir, read_client_file};

@@ -243,6 +243,8 @@ mutants! {
     StoreOverWrite,
     /// The chunks of an upload's parts become one file although a snapshot holds the parts (I9).
     NeededPartsMoved,
+    /// A put takes a chunk for finished as soon as it has declared its length.
+    DeclaredIsFinished,
     /// A primary asks for the switch to strips although the chunk was written to after they were computed
     /// (I12).
     RecodedWithWrite,

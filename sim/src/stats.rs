@@ -23,6 +23,10 @@ pub struct RunStats {
     pub clones: u64,
     /// Uploads whose chunks were moved to another file.
     pub uploads: u64,
+    /// Replicas that joined a chunk which a put had declared but not finished.
+    pub unfinished_copies: u64,
+    /// Chunks of puts that had strips in the end.
+    pub coded_put_chunks: u64,
     /// Stores that were refused because they were set back to an earlier image.
     pub refused_stores: u64,
     /// Conversions of a chunk to strips.
@@ -52,6 +56,8 @@ impl std::ops::Add for RunStats {
             compacted_bytes: self.compacted_bytes + more.compacted_bytes,
             clones: self.clones + more.clones,
             uploads: self.uploads + more.uploads,
+            unfinished_copies: self.unfinished_copies + more.unfinished_copies,
+            coded_put_chunks: self.coded_put_chunks + more.coded_put_chunks,
             refused_stores: self.refused_stores + more.refused_stores,
             coded_chunks: self.coded_chunks + more.coded_chunks,
             decoded_chunks: self.decoded_chunks + more.decoded_chunks,

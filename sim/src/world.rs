@@ -20,6 +20,7 @@ mod images;
 mod leases;
 mod masters;
 pub mod plan;
+mod puts;
 mod range_reads;
 mod recovery;
 pub mod scenarios;
@@ -241,6 +242,7 @@ pub struct World {
     masters: Masters,
     handles: Vec<ChunkHandle>,
     writers: Vec<Writer>,
+    puts: Vec<puts::Put>,
     link_faults: Vec<ConnectionFault>,
     client_links: client_links::ClientLinks,
     faults_left: usize,
@@ -311,6 +313,7 @@ impl World {
             masters: Masters::new(),
             handles: vec![],
             writers: vec![],
+            puts: vec![],
             link_faults: vec![],
             client_links: client_links::ClientLinks::default(),
             faults_left: plan.faults.len(),
@@ -404,6 +407,7 @@ impl World {
             let at = START_TIME + Span(world.plan.faults[number].at_us * 1000);
             world.schedule(at, Event::Fault { number });
         }
+        world.schedule_puts();
         world
     }
 
@@ -725,6 +729,9 @@ impl World {
             Output::Reply { conn: check::CHECKER_CONN, request, msg, data } => {
                 self.on_checker_reply(request, msg, data)
             }
+            Output::Reply { conn, request, msg, data } if puts::PUT_CONNS.contains(&conn) => {
+                self.on_put_reply(conn, request, msg, data)
+            }
             Output::Reply { conn, msg, data, .. } if conn >= range_reads::FIRST_RANGE_READ_CONN => {
                 self.on_range_read(conn, msg, data)
             }
@@ -863,6 +870,7 @@ impl World {
             && self.servers.iter().all(|s| gone(s) || well(s) && self.is_up(s.id))
             && self.handles.iter().all(|h| self.is_fully_replicated(*h))
             && self.masters.state.forks().all(|h| self.is_fully_replicated(h))
+            && self.puts_are_over()
             && self.clones_are_over()
             && self.truncations_are_over()
             && self.cloned_chunks().into_iter().all(|h| self.is_fully_replicated(h))
@@ -925,6 +933,8 @@ impl World {
                 }
             }
             Event::WriterStep { client } => self.step_writer(client),
+            Event::BeginPut => self.begin_put(),
+            Event::PutStep { number } => self.step_put(number),
             Event::Read => self.begin_read(),
             Event::RangeRead => self.begin_range_read(),
             Event::Locate => self.begin_locate(),

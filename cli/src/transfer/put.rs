@@ -12,19 +12,23 @@ use crate::transfer::{
 };
 use anyhow::{Context, bail, ensure};
 use bytes::{Bytes, BytesMut};
-use client::Client;
+use client::{Client, FileWriter, WriteFromError};
 use common::limits::WRITE_BYTES_MAX;
 use indicatif::ProgressBar;
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, Metadata};
 use std::io::{Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Maximum of blocks read from the local disk ahead of the network.
 const READ_AHEAD_BLOCKS: usize = 4;
+/// Shorter ranges are read in order. That includes the files of `/proc` and `/sys`, whose lengths mean nothing.
+const PARALLEL_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// The mode of a file whose data comes from a pipe or a device.
 const PIPED_FILE_MODE: u32 = 0o644;
 /// Another name of standard input. It is not opened by this name, since it may be a socket.
@@ -226,10 +230,11 @@ async fn put_file(client: &Client, local: &Path, to: &[u8], bar: ProgressBar) ->
         let read = move |send: BlockSender| _ = read_blocks(&mut &file, u64::MAX, &send);
         return put_blocks(client, read, to, PIPED_FILE_MODE, now_ns(), bar).await.with_context(about);
     }
-    let again = file.try_clone().with_context(about)?;
+    let file = Arc::new(file);
+    let again = file.clone();
     let len = meta.len();
     let mode = mode_for(client, &meta);
-    let read = move |send| read_file(file, len, &send);
+    let read = move |send| read_file(&file, len, &send);
     let bytes = put_blocks(client, read, to, mode, mtime_ns(&meta), bar).await.with_context(about)?;
     let after = again.metadata().with_context(about)?;
     if (after.len(), mtime_ns(&after)) != (meta.len(), mtime_ns(&meta)) {
@@ -243,6 +248,8 @@ enum Block {
     Data(Bytes),
     /// A hole of this many bytes.
     Hole(u64),
+    /// A long range, which the writer reads in the order that suits it.
+    Range(Arc<File>, Range<u64>),
 }
 
 type BlockSender = mpsc::Sender<std::io::Result<Block>>;
@@ -269,6 +276,7 @@ async fn put_blocks(
                 bar.inc(bytes);
                 file.write_hole(bytes).await?;
             }
+            Block::Range(source, range) => write_range(&mut file, source, range, bar.clone()).await?,
         }
     }
     reading.await?;
@@ -277,13 +285,40 @@ async fn put_blocks(
     Ok(bytes)
 }
 
-/// Sends the data and holes of a regular file, and what is appended to it meanwhile.
-fn read_file(mut file: File, len: u64, send: &BlockSender) {
-    let ranges = data_ranges(&file, len);
+async fn write_range(
+    file: &mut FileWriter,
+    source: Arc<File>,
+    range: Range<u64>,
+    bar: ProgressBar,
+) -> anyhow::Result<()> {
+    let read_at = move |block: &mut [u8], offset: u64| {
+        bar.inc(block.len() as u64);
+        source.read_exact_at(block, offset)
+    };
+    match file.write_from(range, read_at).await {
+        Ok(()) => Ok(()),
+        Err(WriteFromError::Source(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
+            bail!("it became shorter while it was read, so nothing was stored; store it again")
+        }
+        Err(WriteFromError::Source(error)) => Err(error.into()),
+        Err(WriteFromError::Cluster(error)) => Err(error.into()),
+    }
+}
+
+/// Sends the data and holes of a regular file. Data at its end is read to the real end, even beyond `len`.
+fn read_file(source: &Arc<File>, len: u64, send: &BlockSender) {
+    let mut file: &File = source;
+    let ranges = data_ranges(file, len);
     let mut at = 0;
-    for range in ranges {
+    for mut range in ranges {
         if range.start > at && send.blocking_send(Ok(Block::Hole(range.start - at))).is_err() {
             return;
+        }
+        if range.end - range.start >= PARALLEL_BYTES_MIN {
+            if send.blocking_send(Ok(Block::Range(source.clone(), range.clone()))).is_err() {
+                return;
+            }
+            range.start = range.end;
         }
         if let Err(e) = file.seek(SeekFrom::Start(range.start)) {
             // A send fails only if the upload has already failed.
@@ -292,7 +327,7 @@ fn read_file(mut file: File, len: u64, send: &BlockSender) {
         }
         let wanted = if range.end == len { u64::MAX } else { range.end - range.start };
         let expected = range.end - range.start;
-        if !read_blocks(&mut (&mut file).take(wanted), expected, send) {
+        if !read_blocks(&mut file.take(wanted), expected, send) {
             return;
         }
         at = range.end;

@@ -10,6 +10,7 @@ mod layout;
 pub mod names;
 mod newest_configs;
 mod outages;
+pub mod parallel_put;
 pub mod reachability;
 mod read_ahead;
 mod recent;

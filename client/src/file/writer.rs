@@ -1,15 +1,19 @@
 //! Writes a new file as a stream, and gives it its name when all data is durable.
 
+pub(crate) mod seekable;
+
 use super::holds::OrphanHold;
+use crate::chunk::stream_memory::RequestMemory;
 use crate::masters::unpack;
 use crate::support::boot_time::boot_time;
 use crate::{CachedStat, Client, Error, Result};
 use bytes::{Bytes, BytesMut};
 use client_core::InFlightLimit;
+use client_core::parallel_put::config_after_refusal;
 use common::limits::WRITE_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_master::{Attr, ChunkInfo, KEEP_ATTRIBUTES, MasterReply, Mutation};
-use common::{ChunkHandle, Feature, FileId, Time};
+use common::{ChunkHandle, Code, Feature, FileId, Refusal, Time};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,6 +42,9 @@ pub struct FileWriter {
     buffer: BytesMut,
     in_flight: JoinSet<EndedWrite>,
     window: InFlightLimit,
+    /// Whether a write has failed, or `write_from` has not come to its end. Readers would see zeros.
+    lacks_data: bool,
+    busy_chunks_max: usize,
     /// Tells `Client::close` that this writer exists.
     _writer_count: Arc<()>,
 }
@@ -76,6 +83,8 @@ impl Client {
             buffer: BytesMut::new(),
             in_flight: JoinSet::new(),
             window: InFlightLimit::of_writes(),
+            lacks_data: false,
+            busy_chunks_max: 0,
         }
     }
 }
@@ -170,48 +179,79 @@ impl FileWriter {
 
     fn send_bytes(&mut self, data: Bytes) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let takes_more = |chunk: &ChunkInfo| chunk.config.sealed.is_none();
-            if self.chunk_length == self.chunk_bytes || !self.chunk.as_ref().is_some_and(takes_more) {
-                self.next_chunk().await?;
-            }
+            self.ensure_chunk_with_room().await?;
             let memory = loop {
-                if !self.window.is_full()
-                    && let Some(memory) = self.client.inner.io.stream_memory().for_write(self.in_flight.len())
-                {
+                if let Some(memory) = self.memory_for_write() {
                     break memory;
                 }
                 self.wait_for_write().await?;
             };
 
-            let mut config = self.chunk.as_ref().expect("just made").config.clone();
-            let (io, offset) = (self.client.inner.io.clone(), self.chunk_length);
-            let bytes = data.len() as u64;
-            self.chunk_length += bytes;
-            self.window.on_sent(bytes);
-            self.in_flight.spawn(async move {
-                let began = boot_time();
-                let written = io.write_chunk(&mut config, Some(offset), data).await;
-                drop(memory);
-                EndedWrite { outcome: written.map(|_| config), bytes, began, ended: boot_time() }
-            });
+            let config = self.chunk.as_ref().expect("just made").config.clone();
+            let offset = self.chunk_length;
+            self.chunk_length += data.len() as u64;
+            self.begin_write(config, offset, data, memory);
             Ok(())
         })
     }
 
-    async fn wait_for_write(&mut self) -> Result<()> {
-        match self.in_flight.join_next().await {
-            Some(Ok(done)) => {
-                self.window.on_ended(done.bytes, done.began, done.ended);
-                let config = done.outcome?;
-                let chunk = self.chunk.as_mut().expect("it was written to");
-                if chunk.config.handle == config.handle && chunk.config.epoch < config.epoch {
-                    chunk.config = config;
-                }
-                Ok(())
-            }
-            Some(Err(join)) => std::panic::resume_unwind(join.into_panic()),
-            None => Ok(()),
+    async fn ensure_chunk_with_room(&mut self) -> Result<()> {
+        let is_open = self.chunk.as_ref().is_some_and(|chunk| chunk.config.sealed.is_none());
+        if self.chunk_length == self.chunk_bytes || !is_open {
+            self.next_chunk().await?;
         }
+        Ok(())
+    }
+
+    /// The memory for another write, or `None` if one of those in flight must end first.
+    fn memory_for_write(&self) -> Option<RequestMemory> {
+        if self.window.is_full() {
+            return None;
+        }
+        self.client.inner.io.stream_memory().for_write(self.in_flight.len())
+    }
+
+    fn begin_write(&mut self, mut config: ChunkConfig, offset: u64, data: Bytes, memory: RequestMemory) {
+        let io = self.client.inner.io.clone();
+        let chunk_bytes = self.chunk_bytes;
+        let bytes = data.len() as u64;
+        self.window.on_sent(bytes);
+        self.in_flight.spawn(async move {
+            let began = boot_time();
+            let mut written = io.write_chunk(&mut config, Some(offset), data.clone()).await;
+            let code = written.as_ref().err().and_then(Error::code);
+            if let Some(declared) = code.and_then(|code| config_after_refusal(&config, code, chunk_bytes)) {
+                config = declared;
+                written = io.write_chunk(&mut config, Some(offset), data).await;
+            }
+            drop(memory);
+            EndedWrite { outcome: written.map(|_| config), bytes, began, ended: boot_time() }
+        });
+    }
+
+    /// Waits for one of the writes in flight, and returns the configuration of its chunk. Can be cancelled.
+    async fn wait_for_write(&mut self) -> Result<ChunkConfig> {
+        let done = match self.in_flight.join_next().await.expect("a write is in flight") {
+            Ok(done) => done,
+            Err(join) => std::panic::resume_unwind(join.into_panic()),
+        };
+        self.window.on_ended(done.bytes, done.began, done.ended);
+        self.lacks_data |= done.outcome.is_err();
+        let config = done.outcome?;
+        let chunk = self.chunk.as_mut().expect("it was written to");
+        if chunk.config.handle == config.handle && chunk.config.epoch < config.epoch {
+            chunk.config = config.clone();
+        }
+        Ok(config)
+    }
+
+    fn check_no_data_is_missing(&self) -> Result<()> {
+        if !self.lacks_data {
+            return Ok(());
+        }
+        let path = String::from_utf8_lossy(&self.path);
+        let why = format!("{path} lacks data, since a write has failed or was cancelled; store it again");
+        Err(Refusal::new(Code::BadArgument, why).into())
     }
 
     async fn next_chunk(&mut self) -> Result<()> {
@@ -270,9 +310,14 @@ impl FileWriter {
     }
 
     async fn drain(&mut self) -> Result<()> {
+        self.check_no_data_is_missing()?;
         if !self.buffer.is_empty() {
             self.send_buffer().await?;
         }
+        self.wait_for_writes().await
+    }
+
+    async fn wait_for_writes(&mut self) -> Result<()> {
         while !self.in_flight.is_empty() {
             self.wait_for_write().await?;
         }

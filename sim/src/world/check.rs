@@ -106,6 +106,7 @@ impl World {
     /// sequence number.
     pub fn check_guarantees(&mut self) {
         self.check_fences();
+        self.check_puts();
         for handle in self.handles.clone() {
             match self.is_lost(handle) {
                 true => self.check_lost(handle),

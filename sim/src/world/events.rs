@@ -38,6 +38,12 @@ pub(super) enum Event {
     WriterStep {
         client: usize,
     },
+    /// A client creates a file without a name.
+    BeginPut,
+    /// A put goes on, and a reader looks for its file.
+    PutStep {
+        number: usize,
+    },
     /// A reader asks for acknowledged data.
     Read,
     /// A reader asks for a longer range.

@@ -28,6 +28,8 @@ const LATE_REPLY_CHANCE: f64 = 0.02;
 /// Probabilities that a chunk is moved at random, and that a copy or move is aborted at random.
 const MOVE_CHANCE: f64 = 0.002;
 const ABORT_CHANCE: f64 = 0.01;
+/// The chunks of a put are unfinished only briefly, so they are moved more often.
+const UNFINISHED_MOVE_CHANCE: f64 = 0.03;
 /// Random aborts of copies stop this long after the last fault. Otherwise a fragmented chunk on a busy link
 /// might never be copied completely.
 const ABORT_PERIOD_MS: u64 = 20_000;
@@ -281,6 +283,7 @@ impl World {
                     && config.members.contains(&replica)
                 {
                     self.check_new_replica(ask.handle, replica);
+                    self.stats.unfinished_copies += u64::from(self.is_declared_but_unfinished(ask.handle));
                     self.count_disk_move(&before, config, replica);
                 }
                 reply
@@ -466,10 +469,13 @@ impl World {
             return;
         }
         let forks: Vec<ChunkHandle> = self.masters.state.forks().collect();
-        for handle in self.handles.clone().into_iter().chain(forks).chain(self.cloned_chunks()) {
+        let others = [forks, self.cloned_chunks(), self.put_chunks()].concat();
+        for handle in self.handles.clone().into_iter().chain(others) {
             let is_healthy =
                 !self.is_deleted(handle) && !self.is_lost(handle) && !self.masters.state.needs_repair(handle);
-            if is_healthy && self.rng.random_bool(MOVE_CHANCE) {
+            let chance =
+                if self.is_declared_but_unfinished(handle) { UNFINISHED_MOVE_CHANCE } else { MOVE_CHANCE };
+            if is_healthy && self.rng.random_bool(chance) {
                 let config = self.config(handle);
                 if config.members.len() < self.servers.len() {
                     let from = config.members[self.rng.random_range(0..config.members.len())];

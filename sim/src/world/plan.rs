@@ -140,6 +140,9 @@ pub struct Options {
     /// How often a writer is fenced. If nonzero, each writer is a holder of locks.
     #[serde(default)]
     pub fences: u32,
+    /// Number of puts that fill several chunks at once, beside the writers.
+    #[serde(default)]
+    pub puts: u32,
     /// Number of servers that have a second store. `Plan::new` adds these stores to `stores`.
     #[serde(default)]
     pub second_disks: u32,
@@ -545,6 +548,9 @@ impl Plan {
         }
         if o.replicas == 0 || o.replicas as u32 > o.stores.min(common::limits::REPLICATION_MAX as u32) {
             return Err("replicas: at least 1, at most as many as there are stores, and 5".into());
+        }
+        if o.puts > 16 || o.puts > 0 && (o.recoveries > 0 || o.losses + o.set_backs > 1) {
+            return Err("at most 16 puts, and none if the masters or several stores are lost".into());
         }
         if o.second_disks > o.stores / 2 {
             return Err("each second disk needs a first one".into());

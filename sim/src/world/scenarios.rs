@@ -452,6 +452,22 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
             "hard-disks-coded",
             Options { hard_disks: true, power: true, losses: 1, drains: 1, ..coded.clone() },
         ),
+        // Chunks are repaired and moved while they are declared but unfinished, and coded when they have a name.
+        (
+            "puts",
+            Options {
+                puts: 2,
+                chunks: 2,
+                kills: 6,
+                power: true,
+                cuts: 1,
+                elections: 1,
+                drains: 1,
+                snapshots: 2,
+                late_answers: true,
+                ..coded.clone()
+            },
+        ),
         // Like `varied`, but replicas and strips also move between the disks of a server.
         ("disks", Options { stores: 5, second_disks: 3, ..varied }),
         // Writers miss single stores, and a client reports primaries at random while a drain copies chunks.

@@ -138,7 +138,7 @@ impl World {
         self.expire_unused();
         let live =
             self.handles.iter().filter(|h| !self.is_truncated_away(**h)).count() + self.cloned_chunks().len();
-        let live = live as u64;
+        let live = (live + self.put_chunks().len()) as u64;
         // Stop the readers by hiding the acknowledged writes. A store without tombstones keeps a placeholder
         // for each read of a deleted chunk until the masters reply, so with late replies its chunk count
         // would never drop.

@@ -63,6 +63,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::ReadUncompared => Some(("recent-images", 2)),
         Mutant::OutdatedRecovered => Some(("recovery-losses", 22)),
         Mutant::SameNameTogether => Some(("cached names", 1661)),
+        Mutant::DeclaredIsFinished => Some(("puts", 0)),
         Mutant::NeededPartsMoved => Some(("uploads-snapshots", 0)),
         Mutant::RecodedWithWrite => Some(("coded-net", 11)),
         Mutant::RecodedGoesOn => Some(("coded-net", 212)),

@@ -48,6 +48,8 @@ fn check(scenario: &str, default: u64) {
         );
         assert!(all.uploads > 0 || options.uploads == 0, "no upload was ever completed");
         assert!(all.primary_moves > 0 || options.client_cuts == 0, "no writer ever got another primary");
+        assert!(all.unfinished_copies > 0 || options.puts == 0, "no unfinished chunk was ever copied");
+        assert!(all.coded_put_chunks > 0 || options.puts == 0, "no chunk of a put was ever coded");
         let refuses = options.set_backs > 0 && !options.positions_unreported;
         assert!(all.refused_stores > 0 || !refuses, "no store was ever refused");
         assert!(repairs > 0 || !options.positions_unreported, "no incomplete replica was ever replaced");
@@ -129,6 +131,7 @@ worlds! {
     disks_seek_and_stores_guess_their_kind: "hard-disks", 200;
     disks_seek_while_stores_lose_power: "hard-disks-power", 30;
     chunks_are_coded_on_disks_that_seek: "hard-disks-coded", 30;
+    no_reader_sees_zeros_of_an_unfinished_put: "puts", 20;
     replicas_move_between_the_disks_of_a_server: "disks", 60;
     clients_miss_stores_and_report_at_random: "client-links", 40;
 }
