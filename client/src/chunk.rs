@@ -7,6 +7,7 @@
 mod configs;
 pub(crate) mod connections;
 pub(crate) mod control;
+mod degraded;
 pub(crate) mod direct_read;
 pub(crate) mod early_read;
 mod failover;
@@ -30,6 +31,7 @@ use common::{ChunkHandle, Code, Refusal, StoreId};
 use common_net::{Conn, Frame, NetError, Patience, Payload, Progress};
 use configs::SharedConfigs;
 use connections::{ConnClass, StoreConns, is_far};
+use degraded::DegradedReads;
 use direct_read::LocalStores;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -107,6 +109,7 @@ pub(crate) struct ChunkIo {
     conns: Arc<StoreConns>,
     store_table: StoreTableCopy,
     configs: SharedConfigs,
+    degraded: DegradedReads,
     stream_memory: StreamMemory,
     spare_window: Mutex<SpareWindow>,
     writer: WriterIdentity,
@@ -129,6 +132,7 @@ impl ChunkIo {
             conns: Arc::new(StoreConns::new(introduction, certificate, masters.group().distances().clone())),
             store_table: StoreTableCopy::default(),
             configs: SharedConfigs::default(),
+            degraded: DegradedReads::default(),
             config,
             masters,
             stream_memory: StreamMemory::default(),
@@ -169,12 +173,17 @@ impl ChunkIo {
 
     /// Asks the masters for all stores, and remembers their addresses.
     pub async fn stores(&self) -> Result<Vec<StoreInfo>> {
-        self.store_table.fetch(&self.masters, |stores| self.conns.set_stores(stores)).await
+        self.store_table.fetch(&self.masters, |stores| self.on_store_table(stores)).await
     }
 
     /// Asks the masters which stores have come, gone or moved.
     async fn refresh_addresses(&self) -> Result<()> {
-        self.store_table.refresh(&self.masters, |stores| self.conns.set_stores(stores)).await
+        self.store_table.refresh(&self.masters, |stores| self.on_store_table(stores)).await
+    }
+
+    fn on_store_table(&self, stores: &[StoreInfo]) {
+        self.conns.set_stores(stores);
+        self.degraded.on_store_table(stores);
     }
 
     pub async fn chunk_config(&self, handle: ChunkHandle) -> Result<ChunkConfig> {

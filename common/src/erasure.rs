@@ -1,6 +1,10 @@
 //! Erasure codes. A coded chunk is cut into successive data strips of equal length, and has parity strips as
 //! well. With k data strips, any k strips suffice to reconstruct the chunk.
 
+mod combination;
+
+pub use combination::Combination;
+
 use crate::limits::BLOCK_BYTES;
 use bincode::{Decode, Encode};
 use std::fmt;

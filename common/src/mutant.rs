@@ -260,6 +260,8 @@ mutants! {
     CodedMadeEmpty,
     /// A store reads a strip although it has the label of another conversion (I12).
     StripsMixed,
+    /// A client that decodes a chunk names no epoch, and so mixes the strips of two conversions (I12).
+    EpochsMixed,
     /// The masters switch to strips before all of them are complete (I12).
     StripsNotAwaited,
     /// Replicas are deleted as soon as all strips are complete, before the switch (I12).

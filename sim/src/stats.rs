@@ -35,6 +35,8 @@ pub struct RunStats {
     pub decoded_chunks: u64,
     /// Strips that were built again.
     pub rebuilt_strips: u64,
+    /// Streams that have decoded a whole chunk at the client.
+    pub degraded_streams: u64,
     /// Primaries that were moved for a writer that could not reach them.
     pub primary_moves: u64,
     pub duration_ms: u64,
@@ -62,6 +64,7 @@ impl std::ops::Add for RunStats {
             coded_chunks: self.coded_chunks + more.coded_chunks,
             decoded_chunks: self.decoded_chunks + more.decoded_chunks,
             rebuilt_strips: self.rebuilt_strips + more.rebuilt_strips,
+            degraded_streams: self.degraded_streams + more.degraded_streams,
             primary_moves: self.primary_moves + more.primary_moves,
             duration_ms: self.duration_ms + more.duration_ms,
             fingerprint: self.fingerprint.wrapping_add(more.fingerprint),

@@ -12,6 +12,7 @@ mod client_links;
 mod clients;
 mod clones;
 mod damage;
+mod degraded_streams;
 mod direct_reads;
 mod events;
 mod fences;
@@ -254,6 +255,7 @@ pub struct World {
     /// Reads in progress, by connection.
     reads: BTreeMap<u64, clients::PendingRead>,
     range_reads: BTreeMap<u64, range_reads::RangeRead>,
+    degraded: degraded_streams::DegradedStreams,
     next_read: u64,
     /// Requests for the place of data on disk: chunk and first byte.
     pending_locates: BTreeMap<u64, (ChunkHandle, u64)>,
@@ -324,6 +326,7 @@ impl World {
             fencing: fences::Fencing::default(),
             reads: BTreeMap::new(),
             range_reads: BTreeMap::new(),
+            degraded: degraded_streams::DegradedStreams::default(),
             next_read: FIRST_READ_CONN,
             pending_locates: BTreeMap::new(),
             cached_configs: vec![],

@@ -9,6 +9,7 @@ mod coded;
 mod faults;
 mod hosts;
 mod mount;
+mod parallel;
 mod sick;
 #[path = "../support/mod.rs"]
 #[expect(dead_code, reason = "each program uses a part of it")]

@@ -3,6 +3,7 @@
 //! knows nothing of sockets.
 
 pub mod conn_choice;
+pub mod degraded;
 pub mod file_view;
 mod hedge;
 mod in_flight_limit;

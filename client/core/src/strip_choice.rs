@@ -17,15 +17,21 @@ pub const HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
 /// The store that holds the middle of the range comes first, whatever its rack and load. The other stores,
 /// which must fetch or decode the data, follow in round-robin order.
 pub fn store_order(config: &ChunkConfig, offset: u64, len: u32, attempt: usize) -> Option<Vec<StoreId>> {
+    let position = position_of(config, offset, len)?;
+    let mut others = config.members.clone();
+    let first = others.remove(position);
+    let mut order = round_robin(config.handle, &others, offset, PIECE_BYTES_MAX as u64, attempt);
+    order.insert(0, first);
+    Some(order)
+}
+
+/// The position of the data strip that holds the middle of a range; `None` if the chunk has replicas.
+pub fn position_of(config: &ChunkConfig, offset: u64, len: u32) -> Option<usize> {
     let code = config.code()?;
     // Only an estimate: the strips of a truncated chunk are longer.
     let strip_bytes = code.strip_bytes(config.sealed?.try_into().ok()?).max(1);
     let position = (offset + u64::from(len / 2)) / u64::from(strip_bytes);
-    let mut others = config.members.clone();
-    let first = others.remove((position as usize).min(code.data() - 1));
-    let mut order = round_robin(config.handle, &others, offset, PIECE_BYTES_MAX as u64, attempt);
-    order.insert(0, first);
-    Some(order)
+    Some((position as usize).min(code.data() - 1))
 }
 
 #[cfg(test)]

@@ -261,6 +261,7 @@ impl ChunkIo {
                 if asked < order.len() { tokio::time::timeout(wait, next).await } else { Ok(next.await) };
             match ended {
                 Ok(Some((index, took, Ok(data)))) => {
+                    self.degraded.on_read(config, offset, len, order[index]);
                     self.record_answer(began, took, &order[..index], hedges);
                     if index > 0 {
                         self.runs.lock().expect("never poisoned").move_to(

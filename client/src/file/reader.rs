@@ -3,7 +3,6 @@
 use crate::{Client, Result};
 use bytes::Bytes;
 use client_core::Layout;
-use common::limits::PIECE_BYTES_MAX;
 use common::wire::client_master::{Attr, FileKind, MasterRequest};
 use common::wire::path::inode_path;
 use common::{ChunkHandle, Code, FileId, Refusal, StoreId};
@@ -79,8 +78,7 @@ impl FileReader {
 
     /// Reads a range as a stream. Parts arrive in order, and the following ones are read in advance.
     pub fn stream(&self, offset: u64, len: u64) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
-        let spans = Layout::spans_of(self.layout.clone(), offset, len, PIECE_BYTES_MAX as u64);
-        let parts = self.client.inner.io.stream_spans(self.layout.clone(), spans);
+        let parts = self.client.inner.io.stream_range(self.layout.clone(), offset, len);
         let mut left = len.min(self.len().saturating_sub(offset));
         let of_snapshot = self.attr.file.is_in_snapshot().then(|| (self.client.clone(), self.attr.file));
         // The check comes before the last part, since a caller who knows the length asks for no more.
@@ -157,6 +155,12 @@ impl Client {
     #[doc(hidden)]
     pub fn bulk_connections(&self, store: StoreId) -> usize {
         self.inner.io.conns().bulk_conns(store)
+    }
+
+    /// Number of bytes that this client has read of coded chunks which it decoded itself.
+    #[doc(hidden)]
+    pub fn bytes_decoded_here(&self) -> u64 {
+        self.inner.io.bytes_decoded()
     }
 
     /// Number of bytes that this client has read directly from stores on its host.

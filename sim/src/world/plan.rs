@@ -126,6 +126,9 @@ pub struct Options {
     /// Whether stores compare their copies with the masters' list.
     #[serde(default)]
     pub inventories: bool,
+    /// Whether streams decode coded chunks at the client.
+    #[serde(default)]
+    pub degraded_streams: bool,
     /// Whether stores serve chunks created during their lease without confirmation from the masters. Every
     /// fourth seed confirms anyway, which exposes many more requests to the faults.
     #[serde(default)]

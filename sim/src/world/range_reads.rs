@@ -17,15 +17,18 @@ const LENGTH_MAX: u64 = 12_000;
 const RECENT_WRITES: usize = 6;
 
 pub(super) struct RangeRead {
-    handle: ChunkHandle,
-    store: StoreId,
-    range: Range<u64>,
-    begun_at: Time,
+    pub handle: ChunkHandle,
+    pub store: StoreId,
+    pub range: Range<u64>,
+    pub begun_at: Time,
 }
 
 impl World {
     pub(super) fn begin_range_read(&mut self) {
         self.schedule(self.now + READ_EVERY, Event::RangeRead);
+        if self.plan.options.degraded_streams {
+            self.step_degraded_streams();
+        }
         let n = self.rng.random_range(0..self.handles.len());
         let handle = self.handles[n];
         let recent: Vec<_> =
@@ -52,12 +55,16 @@ impl World {
     }
 
     pub(super) fn on_range_read(&mut self, conn: u64, msg: ClientChunkReply, data: Vec<Bytes>) {
-        let Some(RangeRead { handle, store, range, begun_at }) = self.range_reads.remove(&conn) else {
-            return;
+        let Some(read) = self.range_reads.remove(&conn) else {
+            return self.on_degraded_reply(conn, msg, data);
         };
-        if !matches!(msg, ClientChunkReply::Data { .. }) {
-            return;
+        if matches!(msg, ClientChunkReply::Data { .. }) {
+            self.check_range_read(read, &data);
         }
+    }
+
+    pub(super) fn check_range_read(&mut self, read: RangeRead, data: &[Bytes]) {
+        let RangeRead { handle, store, range, begun_at } = read;
         let range = range.start..range.end.min(self.length_in_file(handle, self.now)).max(range.start);
         let within = |at: u64| (at.clamp(range.start, range.end) - range.start) as usize;
         let (before, since): (Vec<_>, Vec<_>) =

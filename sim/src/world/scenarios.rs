@@ -405,6 +405,19 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
             "coded-losses",
             Options { losses: 2, set_backs: 1, power: true, drains: 1, deafs: 1, ..coded.clone() },
         ),
+        // Streams decode at the client while their chunks are overwritten, truncated and coded again.
+        (
+            "coded-streams",
+            Options {
+                degraded_streams: true,
+                varied_writes: false,
+                span_ms: 5000,
+                truncations: 2,
+                drains: 2,
+                deafs: 1,
+                ..coded.clone()
+            },
+        ),
         ("coded-recovery", Options { recoveries: 1, power: true, deafs: 2, islands: 1, ..coded.clone() }),
         // A rolled-back store finds its missing writes, even in chunks that nobody uses any more.
         (

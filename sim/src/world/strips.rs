@@ -191,7 +191,7 @@ impl World {
     }
 
     /// The bytes of a strip on the disk of a store, or `None` if the store is lost.
-    fn strip_on(&self, store: StoreId, strip: ChunkHandle) -> Option<Vec<u8>> {
+    pub(super) fn strip_on(&self, store: StoreId, strip: ChunkHandle) -> Option<Vec<u8>> {
         let server = self.servers.get(self.store_index(store))?;
         let read = server.node.as_ref()?.blocks_of(strip).into_iter().map(|blocks| {
             let offset = u64::from(blocks.block) * BLOCK_BYTES as u64;

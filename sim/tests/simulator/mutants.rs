@@ -73,6 +73,7 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
         Mutant::StripsNotAwaited => Some(("coded-power", 1)),
         Mutant::ReplicasDroppedEarly => Some(("coded-net", 1)),
         Mutant::StripsDroppedEarly => Some(("coded-recovery", 701)),
+        Mutant::EpochsMixed => Some(("coded-streams", 0)),
         Mutant::StripReadShort => Some(("coded", 5)),
         Mutant::OldReplicaRecovered => Some(("coded-recovery", 223)),
         Mutant::StripsStillServe => Some(("coded-net", 56)),

@@ -53,6 +53,7 @@ fn check(scenario: &str, default: u64) {
         let refuses = options.set_backs > 0 && !options.positions_unreported;
         assert!(all.refused_stores > 0 || !refuses, "no store was ever refused");
         assert!(repairs > 0 || !options.positions_unreported, "no incomplete replica was ever replaced");
+        assert!(all.degraded_streams > 0 || !options.degraded_streams, "no client ever decoded a chunk");
         let jobs = [all.coded_chunks, all.decoded_chunks, all.rebuilt_strips];
         assert!(!jobs.contains(&0) || options.policies == 0, "a kind of job never succeeded: {jobs:?}");
         assert!(gathered > 0 || !options.small, "nothing was ever defragmented");
@@ -125,6 +126,7 @@ worlds! {
     chunks_are_coded_while_stores_lose_power_and_data: "coded-power", 30;
     chunks_are_coded_while_the_network_fails: "coded-net", 30;
     stores_with_strips_are_lost: "coded-losses", 30;
+    clients_decode_chunks_that_change: "coded-streams", 15;
     the_masters_of_coded_chunks_are_recovered: "coded-recovery", 30;
     stores_that_were_set_back_find_what_they_lack: "inventories", 20;
     complete_stores_miss_nothing_in_their_inventories: "coded-inventories", 10;

@@ -1,10 +1,9 @@
 //! The arithmetic of erasure codes. A *row* is the same range of each strip of a chunk. Each 64 bytes are
 //! coded alone, so any row of whole blocks can be encoded and decoded by itself.
 
-mod combination;
-
 use bytes::Bytes;
 use common::ErasureCode;
+use common::erasure::Combination;
 use common::limits::BLOCK_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +31,16 @@ pub(super) fn decode(code: ErasureCode, row: &Row) -> Vec<Bytes> {
 
 /// Reconstructs the data or parity part at this position of a row.
 pub(super) fn part(code: ErasureCode, row: &Row, position: usize) -> Bytes {
-    row.get(&position).cloned().unwrap_or_else(|| combination::combine(code, row, position))
+    if let Some(part) = row.get(&position) {
+        return part.clone();
+    }
+    let sources: Vec<usize> = row.keys().copied().take(code.data()).collect();
+    let combination = Combination::new(code, &sources, position);
+    let mut sum = vec![0; row[&sources[0]].len()];
+    for (source, at) in sources.iter().enumerate() {
+        combination.add_part(source, &row[at], &mut sum);
+    }
+    sum.into()
 }
 
 /// Self-check: erases `code.parity()` data parts from position `first` on, and returns whether decoding
@@ -122,7 +130,7 @@ mod tests {
     #[test]
     fn every_strip_comes_back_after_every_pattern_of_losses() {
         for code in ErasureCode::ALL {
-            // The strips end in the middle of the second tile of `combination`.
+            // The strips end in the middle of the second tile of `Combination`.
             let data = chunk(code.data() * 3 * 4096 - 5);
             let strips = strips_of(code, &data);
             assert_eq!(strips.concat()[..data.len()], data);

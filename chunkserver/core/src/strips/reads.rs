@@ -1,7 +1,7 @@
 //! Reads of clients in coded chunks. Any store of a chunk answers any of them. An answer is whole or a
 //! refusal: clients take a short one for the end of the chunk, and fill it up with zeros.
 //!
-//! An audit reads the strips themselves, each from its own store.
+//! Audits and degraded streams read the strips themselves, each from its own store.
 
 use super::gather::{GatherFor, Gathered, Gathers, Sources, StripRange, local_strip};
 use crate::chunks::Chunks;

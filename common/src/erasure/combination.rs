@@ -2,9 +2,7 @@
 //! any `code.data()` other parts. The library's decoder would instead transform a table of 65,536 entries and
 //! a copy of the whole row for each call, which takes many times as long.
 
-use super::{Row, encode};
-use bytes::Bytes;
-use common::ErasureCode;
+use super::ErasureCode;
 use reed_solomon_simd::engine::{DefaultEngine, Engine, GF_MODULUS, GfElement, tables};
 
 /// The library codes units of this many bytes: the low bytes of 32 elements, and then their high bytes.
@@ -12,27 +10,41 @@ const UNIT_BYTES: usize = 64;
 /// The sum is computed in tiles of this many bytes, which stay in the processor's first cache.
 const TILE_BYTES: usize = 8192;
 
-/// The part at `position`, which the row lacks. The row has at least `code.data()` parts, in whole blocks.
-pub(super) fn combine(code: ErasureCode, row: &Row, position: usize) -> Bytes {
-    let (positions, parts): (Vec<usize>, Vec<&Bytes>) = row.iter().take(code.data()).unzip();
-    assert_eq!(parts.len(), code.data(), "the row has enough parts");
-    let len = parts[0].len();
-    assert!(len.is_multiple_of(UNIT_BYTES) && parts.iter().all(|part| part.len() == len));
-    // Horner's scheme needs no second buffer: `a x + b y` is `(x a / b + y) b`.
-    let weights = weights(code, &positions, position);
-    let next_weights = weights[1..].iter().chain(&[1]);
-    let factors: Vec<_> = weights.iter().zip(next_weights).map(|(a, b)| log(divide(*a, *b))).collect();
-    let (engine, mut sum) = (DefaultEngine::new(), Vec::with_capacity(len));
-    for start in (0..len).step_by(TILE_BYTES) {
-        let end = len.min(start + TILE_BYTES);
-        sum.resize(end, 0);
-        let tile = &mut sum[start..];
-        for (part, factor) in parts.iter().zip(&factors) {
-            tile.iter_mut().zip(&part[start..end]).for_each(|(sum, byte)| *sum ^= byte);
-            engine.mul(tile.as_chunks_mut().0, *factor);
+/// Computes the part at one position from the parts at `code.data()` others, for any row. A row is the same
+/// range of each strip. The parts are added one by one, so none has to be kept for the sum.
+#[derive(Clone, Debug)]
+pub struct Combination {
+    /// For each source, the logarithm of the factor by which the sum is multiplied after its part.
+    factors: Vec<GfElement>,
+}
+
+impl Combination {
+    /// # Panics
+    /// If `sources` are not `code.data()` different positions other than `wanted`.
+    pub fn new(code: ErasureCode, sources: &[usize], wanted: usize) -> Combination {
+        assert_eq!(sources.len(), code.data(), "the row has enough parts");
+        // Horner's scheme needs no second buffer: `a x + b y` is `(x a / b + y) b`.
+        let weights = weights(code, sources, wanted);
+        let next_weights = weights[1..].iter().chain(&[1]);
+        Combination { factors: weights.iter().zip(next_weights).map(|(a, b)| log(divide(*a, *b))).collect() }
+    }
+
+    /// Adds the part of the source with this index, in whole blocks. The sources must come in their order. The
+    /// first one overwrites `sum`, which is the wanted part after the last one.
+    // A generic or inlined function would be compiled in the crates of clients, which tests do not optimise.
+    #[inline(never)]
+    pub fn add_part(&self, source: usize, part: &[u8], sum: &mut [u8]) {
+        assert!(part.len().is_multiple_of(UNIT_BYTES) && part.len() == sum.len());
+        let engine = DefaultEngine::new();
+        for (tile, part) in sum.chunks_mut(TILE_BYTES).zip(part.chunks(TILE_BYTES)) {
+            if source == 0 {
+                tile.copy_from_slice(part);
+            } else {
+                tile.iter_mut().zip(part).for_each(|(sum, byte)| *sum ^= byte);
+            }
+            engine.mul(tile.as_chunks_mut().0, self.factors[source]);
         }
     }
-    sum.into()
 }
 
 /// The weight of each of the `sources` in the part at `wanted`, by Gauss-Jordan elimination. No weight is 0,
@@ -59,9 +71,10 @@ fn weights(code: ErasureCode, sources: &[usize], wanted: usize) -> Vec<GfElement
 /// they are those with which the stored parity was computed.
 fn generator(code: ErasureCode) -> Vec<Vec<GfElement>> {
     let identity = |data: usize| (0..UNIT_BYTES).map(|at| u8::from(at == data)).collect();
-    let mut units: Vec<Bytes> = (0..code.data()).map(identity).collect();
-    units.extend(encode(code, &units));
-    let element = |unit: &Bytes, at: usize| GfElement::from_le_bytes([unit[at], unit[at + UNIT_BYTES / 2]]);
+    let mut units: Vec<Vec<u8>> = (0..code.data()).map(identity).collect();
+    let parity = reed_solomon_simd::encode(code.data(), code.parity(), &units);
+    units.extend(parity.expect("there is a whole unit for each data part"));
+    let element = |unit: &[u8], at: usize| GfElement::from_le_bytes([unit[at], unit[at + UNIT_BYTES / 2]]);
     units.iter().map(|unit| (0..code.data()).map(|at| element(unit, at)).collect()).collect()
 }
 
