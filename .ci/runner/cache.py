@@ -11,7 +11,7 @@ from pathlib import Path
 TARGET = Path("target")
 DOWNLOADS = ["tools", "kernels"]
 # Cargo's directories below TARGET, and the workspaces that are built in them.
-BUILDS = ["debug", "check/debug", "csi/debug", "python/build/debug"]
+BUILDS = ["debug", "check/debug", "csi/debug", "python/build/debug", "aarch64/debug", "aarch64/aarch64-unknown-linux-gnu/debug"]
 WORKSPACES = [Path("."), Path("client/python")]
 
 

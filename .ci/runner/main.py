@@ -48,7 +48,8 @@ def run(checks: list[Check], required: list[Check], minutes: int, changes: Chang
         queue = Queue(checks, LOGS, prefix)
         try:
             for result in queue.run():
-                changes.record(result.check, result.verdict == Verdict.PASSED)
+                if result.verdict != Verdict.LEFT_OUT:
+                    changes.record(result.check, result.verdict == Verdict.PASSED)
                 report.add(result)
                 if report.seconds() < minutes * 60:
                     continue

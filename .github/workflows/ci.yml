@@ -18,7 +18,7 @@ jobs:
       fail-fast: false
       matrix:
         groups:
-          - lint clippy doc
+          - lint clippy doc aarch64
           - tests system
           - clients packages containers
           - drills simulator
@@ -40,6 +40,9 @@ jobs:
         with:
           key: ${{ matrix.groups }}
       - run: rustup component add clippy rustfmt
+      - run: rustup target add aarch64-unknown-linux-gnu
+        if: contains(matrix.groups, 'aarch64')
+        continue-on-error: true
       - run: bash .ci/run ${{ matrix.groups }}
 
   release:

@@ -9,6 +9,7 @@
 //! | Streamed writes, all clients | `servers * min(disk, link / 2) / 3` |
 //! | Metadata operations per second | `min(clients / (C + T), cores / cpu)`, with the time `C` of a batch, the time `T` until the same clients send again, and the CPU time `cpu` of an operation at the leading master |
 
+mod ceilings;
 mod compare;
 mod erasure;
 pub mod gfs;
@@ -25,6 +26,7 @@ mod stores;
 mod workloads;
 
 use anyhow::Context;
+pub use ceilings::Ceilings;
 use client::{Client, Config};
 pub use compare::Results;
 pub use erasure::erasure;

@@ -34,16 +34,8 @@ pub(crate) struct Page<'a> {
 
 impl Page<'_> {
     pub fn render(&self) -> String {
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let cores = std::thread::available_parallelism().map_or(0, usize::from);
-        let about = [
-            ("Cluster", self.cluster.into()),
-            ("Build", common::version().into()),
-            ("Date", time(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as i64)),
-            ("Run on", format!("{}, {cores} cores", host.trim())),
-        ];
         let content = html! {
-            section { h2 { "What was measured" } (definition_list(&about)) }
+            (about(self.cluster))
             section {
                 h2 { "Results beside the limits of this machine" }
                 div.figures { @for (title, row) in self.headline_rows() { (self.headline(title, row)) } }
@@ -128,6 +120,19 @@ impl Page<'_> {
             }
         }
     }
+}
+
+/// The first section of a report.
+pub(crate) fn about(cluster: &str) -> Markup {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let cores = std::thread::available_parallelism().map_or(0, usize::from);
+    let about = [
+        ("Cluster", cluster.into()),
+        ("Build", common::version().into()),
+        ("Date", time(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as i64)),
+        ("Run on", format!("{}, {cores} cores", host.trim())),
+    ];
+    html! { section { h2 { "What was measured" } (definition_list(&about)) } }
 }
 
 fn comparison(changes: &[RowComparison]) -> Markup {

@@ -195,7 +195,7 @@ impl Cluster {
     }
 
     /// Sets an environment variable for the servers that start from now on.
-    pub(crate) fn set_variable(&mut self, name: &'static str, value: &Path) {
+    pub fn set_variable(&mut self, name: &'static str, value: &Path) {
         self.variables.push((name, value.into()));
     }
 

@@ -140,7 +140,7 @@ impl Net {
     }
 
     /// The address from which this process reaches the hosts.
-    pub(crate) fn own_addr() -> IpAddr {
+    pub fn own_addr() -> IpAddr {
         address(0)
     }
 

@@ -26,6 +26,9 @@ const SMALL_BUFFERS_MAX: usize = 4;
 
 /// Buffers for whole fragments lie together in huge pages of this size: the kernel looks up each page of a
 /// buffer for every access to a disk or socket.
+///
+/// Kernels with pages of 16 or 64 KiB have huge pages of 32 or 512 MiB, which one buffer must not pin. There
+/// an area of this size consists of whole smaller pages.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 const HUGE_PAGE_LAYOUT: Layout = match Layout::from_size_align(HUGE_PAGE_BYTES, HUGE_PAGE_BYTES) {
     Ok(layout) => layout,

@@ -58,6 +58,8 @@ impl ValidityTable {
         };
         // Panic on failure: a store that cannot revoke a token must not continue.
         done.expect("a file in memory of fixed size can be written to");
+        // On aarch64, clients could otherwise see a later update or write before this one.
+        std::sync::atomic::fence(std::sync::atomic::Ordering::SeqCst);
     }
 }
 

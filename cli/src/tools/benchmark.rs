@@ -27,6 +27,10 @@ pub fn run(cluster: &Option<String>, args: Bench, json: bool) -> anyhow::Result<
             let dir = dir.unwrap_or_else(std::env::temp_dir);
             return runtime()?.block_on(bench::space(chunks, &dir, &std::env::current_exe()?, json));
         }
+        BenchCommand::Ceilings(options) => {
+            ops::net::enter_namespace()?;
+            return runtime()?.block_on(options.benchmark()?.run(json, args.report));
+        }
         BenchCommand::Gfs { servers, clients, seconds, link, trunk, unencrypted, dir } => {
             ops::net::enter_namespace()?;
             let links = ops::net::LinkRates { host_mbit: link, trunk_mbit: trunk };

@@ -233,7 +233,11 @@ impl LocalStore {
     fn is_valid(&self, window: &LocatedRange) -> bool {
         let mut head = [0; HEAD_BYTES];
         let mut slot = [0; SLOT_BYTES];
+        // The data, the lease and the slot must be read in this order. On aarch64, a system call does not
+        // ensure that.
+        std::sync::atomic::fence(Ordering::Acquire);
         let Ok(()) = self.validity_table.read_exact_at(&mut head, 0) else { return false };
+        std::sync::atomic::fence(Ordering::Acquire);
         let holds = |head: Head| head.session == window.session && boot_time() < head.until;
         Head::decode(&head).is_some_and(holds)
             && self.validity_table.read_exact_at(&mut slot, slot_at(slot_of(window.handle))).is_ok()

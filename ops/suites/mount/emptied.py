@@ -7,7 +7,7 @@ import mmap, os, sys, time
 
 directory, rounds = sys.argv[1], int(sys.argv[2])
 BYTES = 1 << 20
-PAGE = 4096
+PAGE = mmap.PAGESIZE
 
 
 def change_pages(path, changed):

@@ -326,6 +326,7 @@ fn unsafe_code_is_in_the_chunkservers_shell_and_in_five_files() {
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap();
         let others = [
+            "bench/src/ceilings/delay.rs",
             "common/net/src/host/send_queue.rs",
             "common/src/wide_crc.rs",
             "master/src/raft/heap.rs",

@@ -4,6 +4,7 @@ use super::LifetimeOptions;
 use bench::{Job, LoadPlan, S3Job};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// What to measure, and what to do with the figures.
 #[derive(Debug, Args)]
@@ -152,6 +153,9 @@ pub enum BenchCommand {
         #[arg(long)]
         dir: Option<PathBuf>,
     },
+    /// CPU time of each thread of a store, a client and a mount, the speed at which the busiest one is full,
+    /// and streams with delay, in new clusters with TLS; needs root
+    Ceilings(CeilingOptions),
     /// The benchmark of the GFS paper, in a new cluster on hosts (network namespaces) with equal links; needs
     /// root
     Gfs {
@@ -262,6 +266,46 @@ impl BenchMaster {
     }
 }
 
+/// The parameters of `bench ceilings`.
+#[derive(Debug, Args)]
+pub struct CeilingOptions {
+    /// Size of the file that is read; the mount and the streams with delay get four times as much
+    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u64).range(1..=4096))]
+    mib: u64,
+    /// Duration of each load in milliseconds; streams with delay take four times as long
+    #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(10..=4000))]
+    load_ms: u64,
+    /// Runs with and without lanes, of which the median counts
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    /// Milliseconds that the delay adds to each round trip
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=300))]
+    delay_ms: u64,
+    /// Limit of TCP's buffers in the benchmark's own network [default: that of this machine]
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..=1024))]
+    tcp_buffer_mib: Option<u32>,
+    /// Start the servers and the mount of this program, to compare builds [default: this program]
+    #[arg(long, value_name = "PATH")]
+    program: Option<PathBuf>,
+    /// Directory for the clusters [default: the temporary directory of the system]
+    #[arg(long)]
+    dir: Option<PathBuf>,
+}
+
+impl CeilingOptions {
+    pub fn benchmark(self) -> std::io::Result<bench::Ceilings> {
+        Ok(bench::Ceilings {
+            mib: self.mib,
+            duration: Duration::from_millis(self.load_ms),
+            rounds: self.rounds,
+            delay: Duration::from_millis(self.delay_ms),
+            tcp_buffer_mib: self.tcp_buffer_mib,
+            program: self.program.map_or_else(std::env::current_exe, Ok)?,
+            dir: self.dir.unwrap_or_else(std::env::temp_dir),
+        })
+    }
+}
+
 impl BenchCommand {
     /// The benchmark job and its load parameters. `None` for benchmarks that do not use a running cluster.
     pub fn job(&self) -> Option<(Job, LoadPlan)> {
@@ -290,6 +334,7 @@ impl BenchCommand {
             | BenchCommand::Erasure { .. }
             | BenchCommand::Space { .. }
             | BenchCommand::Stores { .. }
+            | BenchCommand::Ceilings(_)
             | BenchCommand::Gfs { .. }
             | BenchCommand::GfsPart { .. } => return None,
         })

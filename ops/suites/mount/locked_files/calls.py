@@ -13,7 +13,7 @@ from typing import TypeVar
 from harness import TimedOut, until
 
 MOUNT, LOCAL = 0, 1
-PAGE = 4096
+PAGE = mmap.PAGESIZE
 # Lock ranges up to here go on for ever.
 FOREVER = 1 << 62
 F_OFD_SETLKW = 38

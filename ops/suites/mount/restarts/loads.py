@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from multiprocessing.synchronize import Event
 from pathlib import Path
 
-PAGE = 4096
+PAGE = mmap.PAGESIZE
 
 
 class Wrong(Exception):

@@ -1,0 +1,40 @@
+//! `cairn bench ceilings`.
+
+use crate::support::cairn;
+use crate::support::needs::{Need, require};
+use serde_json::Value;
+use std::process::Command;
+
+#[test]
+fn the_benchmark_of_ceilings_times_stores_lanes_and_a_mount_and_delays_streams() {
+    if !require(&[Need::Root, Need::Fuse, Need::Program("ip"), Need::Program("nsenter")]) {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let report = home.path().join("report.html");
+    let mut command = Command::new(cairn());
+    command.args(["--json", "bench", "ceilings", "--mib", "2", "--load-ms", "100", "--rounds", "1"]);
+    let out = command.arg("--dir").arg(home.path()).arg("--report").arg(&report).output().unwrap();
+    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+
+    let text = String::from_utf8(out.stdout).unwrap();
+    let rows: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let of_kind = |kind: &str| Vec::from_iter(rows.iter().filter(|row| row["kind"] == kind).cloned());
+    let is_positive = |value: &Value| value.as_f64().is_some_and(|number| number > 0.0);
+    let has_lane = |row: &Value| row["store"]["threads_us"].to_string().contains("lane-");
+    for kind in ["no lanes", "two lanes", "mount"] {
+        assert_eq!(of_kind(kind).len(), 4, "{kind}: {text}");
+        for row in of_kind(kind) {
+            assert!(is_positive(&row["own_thread_share"]) && is_positive(&row["client"]["cpu_us"]), "{row}");
+        }
+    }
+    assert!(of_kind("two lanes").iter().any(has_lane), "{text}");
+    assert!(!of_kind("no lanes").iter().any(has_lane), "{text}");
+    assert_eq!(
+        of_kind("delay").iter().filter(|row| is_positive(&row["delayed_packets"])).count(),
+        2,
+        "{text}"
+    );
+    assert!(std::fs::read_to_string(&report).unwrap().contains("in shard-0"));
+    assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 1, "only the report stays");
+}
