@@ -169,8 +169,9 @@ impl Loads<'_> {
         };
         let puts =
             self.compare(&format!("put an object of {mib} MiB"), VERSUS_LIBRARY, Row::mb_per_s, put).await?;
-        // Both sides read one object, which has the gateway's checksums. A first read warms the caches.
+        // Both sides read one object, which has the gateway's checksums. Two reads warm the caches.
         once(Side::Measured, true).await?;
+        once(Side::Baseline, false).await?;
         once(Side::Baseline, false).await?;
         let get = async |side| once(side, false).await;
         let group = format!("get an object of {mib} MiB; the library reads stores on this machine directly");

@@ -4,6 +4,8 @@
 //! The time limits in this folder are those for a local network. They grow with the round trip to the store,
 //! which includes the delay of a slow link.
 
+mod batch_buffer;
+mod batches;
 mod configs;
 pub(crate) mod connections;
 pub(crate) mod control;

@@ -1,6 +1,9 @@
-//! CRC-32C (Castagnoli), used for data blocks, frames and log records, and CRC-64 for whole strips.
+//! CRC-32C (Castagnoli), used for data blocks, frames and log records; CRC-64 for whole strips; MD5 for ETags.
+
+mod md5;
 
 use crate::limits::BLOCK_BYTES;
+pub use md5::Md5;
 
 /// CRC-32C of `bytes`.
 pub fn crc32c(bytes: &[u8]) -> u32 {

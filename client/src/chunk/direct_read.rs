@@ -15,7 +15,8 @@ use common::wire::local::{
     FileRequest, FileTicket, HEAD_BYTES, Head, SLOT_BYTES, slot_at, slot_of, socket_name,
 };
 use common::{ChunkHandle, ClusterId, SessionId, StoreId};
-use rustix::io::{ReadWriteFlags, preadv2};
+use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fs::File;
@@ -87,6 +88,8 @@ pub(crate) struct LocalStore {
     /// A connection that carries no data. Its EOF shows that the store's process has ended.
     liveness_socket: UnixStream,
     segments: SegmentFiles,
+    /// Further descriptors of segments, with `O_DIRECT`.
+    unbuffered_segments: SegmentFiles,
     /// Dropping this sender ends the task that watches the store's process.
     _stop_watcher: oneshot::Sender<()>,
 }
@@ -132,6 +135,15 @@ pub enum Uncached {
     Wait,
     /// Leave the read to another thread, because this thread has other requests to serve.
     Leave,
+}
+
+/// The way from a segment into memory.
+#[derive(Clone, Copy)]
+enum Access {
+    /// Through the page cache.
+    Buffered(Uncached),
+    /// Past the page cache, where the buffer is aligned to blocks. This blocks.
+    Unbuffered,
 }
 
 enum DirectReadError {
@@ -205,9 +217,16 @@ impl LocalStore {
             request_descriptor(cluster, id, FileRequest::ValidityTable, ticket)?;
         liveness_socket.set_nonblocking(true)?;
         let (_stop_watcher, dropped) = oneshot::channel();
-        let segments = SegmentFiles::default();
-        let store =
-            LocalStore { id, cluster, ticket, validity_table, liveness_socket, segments, _stop_watcher };
+        let store = LocalStore {
+            id,
+            cluster,
+            ticket,
+            validity_table,
+            liveness_socket,
+            segments: SegmentFiles::default(),
+            unbuffered_segments: SegmentFiles::default(),
+            _stop_watcher,
+        };
         Ok((store, dropped))
     }
 
@@ -223,10 +242,50 @@ impl LocalStore {
         if uncached == Uncached::Leave {
             return Err(DirectReadError::WouldBlock);
         }
-        let asked = request_descriptor(self.cluster, self.id, FileRequest::Segment(number), self.ticket);
-        let file = Arc::new(asked.map_err(|_| DirectReadError::Unreadable)?.0);
+        let file = self.request_segment(number)?;
         self.segments.insert(number, file.clone());
         Ok(file)
+    }
+
+    /// Like `segment`, but with `O_DIRECT` if the file system has it.
+    fn unbuffered_segment(&self, number: u32) -> Result<Arc<File>, DirectReadError> {
+        if let Some(file) = self.unbuffered_segments.get(number) {
+            return Ok(file);
+        }
+        // Stores open the file anew for each request, so the flag affects no other descriptor.
+        let file = self.request_segment(number)?;
+        if let Err(error) = fcntl_getfl(&file).and_then(|flags| fcntl_setfl(&file, flags | OFlags::DIRECT)) {
+            tracing::debug!(%error, store = %self.id, "cannot use O_DIRECT; reading through the page cache");
+        }
+        self.unbuffered_segments.insert(number, file.clone());
+        Ok(file)
+    }
+
+    fn request_segment(&self, number: u32) -> Result<Arc<File>, DirectReadError> {
+        let asked = request_descriptor(self.cluster, self.id, FileRequest::Segment(number), self.ticket);
+        Ok(Arc::new(asked.map_err(|_| DirectReadError::Unreadable)?.0))
+    }
+
+    /// Fills the whole buffer. `at` is the beginning of a block.
+    fn read_segment(
+        &self,
+        number: u32,
+        out: &mut [u8],
+        at: u64,
+        access: Access,
+    ) -> Result<(), DirectReadError> {
+        let is_aligned = (out.as_ptr().addr() | out.len()).is_multiple_of(BLOCK_BYTES);
+        let uncached = match access {
+            Access::Buffered(uncached) => uncached,
+            Access::Unbuffered if !is_aligned => Uncached::Wait,
+            Access::Unbuffered => match self.unbuffered_segment(number)?.read_exact_at(out, at) {
+                // The file system demands a coarser alignment.
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => Uncached::Wait,
+                read => return read.map_err(|_| DirectReadError::Unreadable),
+            },
+        };
+        let file = self.segment(number, uncached)?;
+        read_file(&file, out, at, uncached)
     }
 
     /// Whether the lease was valid just now, and the chunk's slot has shown the token since then.
@@ -258,14 +317,21 @@ impl LocatedRange {
         end.is_some_and(|end| u64::from(end) <= u64::from(self.from) + u64::from(self.len))
     }
 
-    fn read(&self, from: u32, out: &mut [u8], uncached: Uncached) -> Result<(), DirectReadError> {
+    /// The segment and the position in it of the first stored byte at or after `from`.
+    fn position_of(&self, from: u32) -> Option<(u32, u64)> {
+        let place = self.segment_ranges.iter().find(|place| from < place.offset + place.len)?;
+        let within = place.skip + from.saturating_sub(place.offset);
+        Some((place.segment, u64::from(place.block) * u64::from(BLOCK) + u64::from(within)))
+    }
+
+    fn read(&self, from: u32, out: &mut [u8], access: Access) -> Result<(), DirectReadError> {
         let (mut at, end) = (from, from + out.len() as u32);
         let first = self.segment_ranges.partition_point(|p| p.offset + p.len <= from);
         for place in self.segment_ranges[first..].iter().take_while(|p| p.offset < end) {
             let (start, stop) = (place.offset.max(from), (place.offset + place.len).min(end));
             out[(at - from) as usize..(start - from) as usize].fill(0);
             let part = &mut out[(start - from) as usize..(stop - from) as usize];
-            self.read_segment_range(place, start, part, uncached)?;
+            self.read_segment_range(place, start, part, access)?;
             at = stop;
         }
         out[(at - from) as usize..].fill(0);
@@ -277,7 +343,7 @@ impl LocatedRange {
         place: &SegmentRange,
         from: u32,
         out: &mut [u8],
-        uncached: Uncached,
+        access: Access,
     ) -> Result<(), DirectReadError> {
         let within = place.skip + (from - place.offset);
         let end = within + out.len() as u32;
@@ -285,10 +351,9 @@ impl LocatedRange {
         let (first, last) = (within / BLOCK, end.div_ceil(BLOCK));
         let (start, stop) = (first * BLOCK, (last * BLOCK).min(place.run));
         let crcs = &place.crcs[first as usize..last as usize];
-        let file = self.store.segment(place.segment, uncached)?;
         let at = u64::from(place.block) * u64::from(BLOCK) + u64::from(start);
         let read = |out: &mut [u8]| {
-            read_file(&file, out, at, uncached)?;
+            self.store.read_segment(place.segment, out, at, access)?;
             first_mismatch(out, crcs).map_or(Ok(()), |_| Err(DirectReadError::Unreadable))
         };
         if (start, stop) == (within, end) {
@@ -304,6 +369,36 @@ impl LocatedRange {
 impl LocalStores {
     /// Reads a range of a chunk from a store's disk, if its location is known: all of it, or nothing.
     pub fn read(&self, handle: ChunkHandle, offset: u64, out: &mut [u8], uncached: Uncached) -> LocalRead {
+        self.read_and_validate(handle, offset, out, Access::Buffered(uncached))
+    }
+
+    /// Like `read`, but bypasses the page cache. This blocks.
+    pub fn read_unbuffered(&self, handle: ChunkHandle, offset: u64, out: &mut [u8]) -> LocalRead {
+        self.read_and_validate(handle, offset, out, Access::Unbuffered)
+    }
+
+    /// Whether the page at a located offset is missing from the page cache. The kernel then loads that one page,
+    /// so later callers in all processes get `false` until it is evicted. May block.
+    pub fn mark_first_read(&self, handle: ChunkHandle, offset: u64) -> bool {
+        let Ok(from) = u32::try_from(offset) else { return false };
+        let Some(window) = self.located_range(handle, from, 1) else { return false };
+        let Some((segment, at)) = window.position_of(from) else { return false };
+        let Ok(file) = window.store.segment(segment, Uncached::Wait) else {
+            // The read itself must not wait for this store a second time.
+            self.evict_ranges(&window);
+            self.back_off(handle, from);
+            return false;
+        };
+        preadv2(&file, &mut [IoSliceMut::new(&mut [0])], at, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN)
+    }
+
+    fn read_and_validate(
+        &self,
+        handle: ChunkHandle,
+        offset: u64,
+        out: &mut [u8],
+        access: Access,
+    ) -> LocalRead {
         let (mut at, mut rest) = (offset, out);
         while !rest.is_empty() {
             let len =
@@ -311,7 +406,7 @@ impl LocalStores {
             let (part, later) = rest.split_at_mut(len as usize);
             let Ok(from) = u32::try_from(at) else { return LocalRead::Not };
             let Some(window) = self.located_range(handle, from, part.len()) else { return LocalRead::Not };
-            let read = window.read(from, part, uncached);
+            let read = window.read(from, part, access);
             if matches!(read, Err(DirectReadError::WouldBlock)) {
                 return LocalRead::Waits;
             }
@@ -445,6 +540,15 @@ impl LocalStores {
         order.iter().all(away)
     }
 
+    /// The first of these stores that is on this host, if that is known without a new connection.
+    pub fn first_if_connected(&self, order: &[StoreId]) -> Option<Arc<LocalStore>> {
+        let first = order.iter().find(|store| !self.are_all_remote(&[**store]))?;
+        match self.stores.lock().expect("never poisoned").get(first)? {
+            Locality::Local(store) => Some(store.clone()),
+            Locality::RemoteUntil(_) => None,
+        }
+    }
+
     /// The first of these stores that is on this host. May block, and needs a tokio runtime.
     pub fn first_local_store(
         self: &Arc<LocalStores>,
@@ -542,133 +646,4 @@ impl LocalStores {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use rustix::fs::{Advice, fadvise, fstatfs};
-
-    /// A located range of `blocks` blocks with one block of sevens at `at`. Its segment is not open yet. The
-    /// other results must live as long as the range.
-    fn one_block(at: u32, blocks: u32) -> (LocatedRange, File, UnixStream) {
-        let bytes = [7; BLOCK_BYTES];
-        let crcs = common::checksum::slice_crcs(&bytes);
-        let place =
-            SegmentRange { offset: at * BLOCK, len: BLOCK, segment: 3, block: 0, skip: 0, run: BLOCK, crcs };
-        let name = format!("cairn-segment-{}-{at}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        std::fs::write(&path, bytes).expect("there is room");
-        let open = || File::open(&path).expect("it is there");
-        let (board, segment) = (open(), open());
-        std::fs::remove_file(&path).expect("it is there");
-        let (liveness_socket, server) = UnixStream::pair().expect("there are descriptors");
-        let (id, cluster) = (StoreId(1), ClusterId(std::process::id().into()));
-        let (_stop_watcher, _) = oneshot::channel();
-        let store = Arc::new(LocalStore {
-            id,
-            cluster,
-            ticket: None,
-            validity_table: board,
-            liveness_socket,
-            segments: SegmentFiles::default(),
-            _stop_watcher,
-        });
-        let (handle, session, places) = (ChunkHandle(1), SessionId(1), vec![place]);
-        (
-            LocatedRange {
-                store,
-                handle,
-                session,
-                validity_token: 0,
-                from: 0,
-                len: blocks * BLOCK,
-                segment_ranges: places,
-            },
-            segment,
-            server,
-        )
-    }
-
-    /// A store that hangs answers nobody. A thread with other requests to serve must not ask it for a file.
-    #[test]
-    fn only_a_thread_that_may_wait_asks_the_store_for_a_file() {
-        let (window, segment, _server) = one_block(0, 1);
-        let mut out = [0; BLOCK_BYTES];
-        assert!(matches!(window.read(0, &mut out, Uncached::Leave), Err(DirectReadError::WouldBlock)));
-        assert!(
-            matches!(window.read(0, &mut out, Uncached::Wait), Err(DirectReadError::Unreadable)),
-            "nobody listens"
-        );
-        window.store.segments.insert(3, Arc::new(segment));
-        assert!(window.read(0, &mut out, Uncached::Wait).is_ok() && out == [7; BLOCK_BYTES]);
-    }
-
-    #[test]
-    fn a_range_that_cannot_be_located_is_asked_for_ever_more_seldom() {
-        let local = LocalStores::default();
-        let pause = || {
-            local.back_off(ChunkHandle(1), BLOCK);
-            let LocateState::BackingOff(_, pause) = local.locate_states.lock().unwrap()[&(ChunkHandle(1), 0)]
-            else {
-                panic!()
-            };
-            pause.as_millis()
-        };
-        assert_eq!([(); 9].map(|()| pause()), [20, 40, 80, 160, 320, 640, 1280, 2000, 2000]);
-    }
-
-    #[test]
-    fn a_refusal_of_direct_reads_holds_for_all_chunks_of_the_store() {
-        let (window, _segment, _server) = one_block(2, 3);
-        window.store.liveness_socket.set_nonblocking(true).unwrap();
-        let local = LocalStores::default();
-        local.add_range(window);
-        assert!(local.is_located(ChunkHandle(1), 0, 1));
-
-        local.on_direct_reads_refused(StoreId(1));
-        assert!(!local.is_located(ChunkHandle(1), 0, 1));
-        assert!(local.are_all_remote(&[StoreId(1)]) && !local.are_all_remote(&[StoreId(2)]));
-    }
-
-    /// Buffers are reused. Their old content must not be returned as data of the file.
-    #[test]
-    fn holes_are_zeros_whatever_was_in_memory() {
-        let (window, segment, _server) = one_block(1, 3);
-        window.store.segments.insert(3, Arc::new(segment));
-        let mut out = [9; 3 * BLOCK_BYTES];
-        assert!(window.read(0, &mut out, Uncached::Wait).is_ok());
-        let expected = [[0; BLOCK_BYTES], [7; BLOCK_BYTES], [0; BLOCK_BYTES]].concat();
-        assert!(out[..] == expected[..]);
-    }
-
-    /// Type of tmpfs, whose files are always in memory.
-    const TMPFS_MAGIC: u64 = 0x0102_1994;
-
-    #[test]
-    fn only_a_thread_that_may_wait_reads_what_is_not_in_memory() {
-        let path = std::env::temp_dir().join(format!("cairn-uncached-{}", std::process::id()));
-        let bytes: Vec<u8> = (0..BLOCK).map(|i| i as u8).collect();
-        std::fs::write(&path, &bytes).expect("there is room");
-        let file = File::open(&path).expect("it is there");
-        std::fs::remove_file(&path).expect("it is there");
-        let read = |uncached| {
-            let mut out = vec![0; bytes.len()];
-            read_file(&file, &mut out, 0, uncached).map(|()| out)
-        };
-        file.sync_all().expect("it can be written");
-        if fstatfs(&file).expect("it is on some file system").f_type as u64 != TMPFS_MAGIC {
-            // The system may ignore the advice while another thread of the kernel uses the page.
-            let end = Instant::now() + Duration::from_secs(30);
-            loop {
-                fadvise(&file, 0, None, Advice::DontNeed).expect("it may be forgotten");
-                match read(Uncached::Leave) {
-                    Err(DirectReadError::WouldBlock) => break,
-                    Err(DirectReadError::Unreadable) => panic!("it can be read"),
-                    Ok(_) => assert!(Instant::now() < end, "it was read without waiting"),
-                }
-            }
-        }
-        assert!(read(Uncached::Wait).is_ok_and(|out| out == bytes));
-        assert!(read(Uncached::Leave).is_ok_and(|out| out == bytes));
-        let mut more = vec![0; bytes.len() + 1];
-        assert!(matches!(read_file(&file, &mut more, 0, Uncached::Wait), Err(DirectReadError::Unreadable)));
-    }
-}
+mod tests;

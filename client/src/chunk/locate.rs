@@ -127,6 +127,7 @@ impl ChunkIo {
             let (handle, cluster, order) = (config.handle, self.masters.cluster(), order.to_vec());
             let local = self.local_stores.clone();
             let is_secured = self.config.credentials.get().is_some();
+            let connected = local.first_if_connected(&order);
             // Connecting to the store's local socket may block.
             let search = move || {
                 if is_secured {
@@ -135,7 +136,10 @@ impl ChunkIo {
                     local.first_local_store(cluster, &order).map(|store| (store.id, Some(store)))
                 }
             };
-            let (id, store) = common_net::task::spawn_blocking(search).await.ok()??;
+            let (id, store) = match connected {
+                Some(store) => (store.id, Some(store)),
+                None => common_net::task::spawn_blocking(search).await.ok()??,
+            };
             let conn = self.conn(id, ConnClass::Control).await.ok()?;
             if is_secured && !conn.is_near() {
                 // The store is remote, so some other process listens under its local socket name.

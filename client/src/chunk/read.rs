@@ -2,6 +2,7 @@
 //! replica that answers first. All data is verified.
 
 use super::ChunkIo;
+use crate::chunk::batches::{Fragment, Fragments};
 use crate::chunk::connections::{ConnClass, is_far};
 use crate::chunk::read_window::{EndedRead, ReadWindow};
 use crate::chunk::stream_memory::RequestMemory;
@@ -75,19 +76,23 @@ impl ChunkIo {
         spans: S,
     ) -> impl Stream<Item = Result<Vec<Bytes>>> + Send + use<S> {
         let mut window = ReadWindow::new(self.clone(), layout.clone());
-        let read = move |io: Arc<ChunkIo>, span: ChunkRange, memory: RequestMemory| {
+        let mut rest = Fragments::new(self.clone(), layout.clone(), spans).peekable();
+        let read = move |io: Arc<ChunkIo>, fragment: Fragment, memory: RequestMemory| {
+            let span = fragment.span;
             let layout = layout.clone();
             async move {
                 let began = boot_time();
-                let parts = io.read_span(&layout, span).await;
+                let parts = match fragment.read_in_batch().await {
+                    Some(data) => Ok(vec![data]),
+                    None => io.read_span(&layout, span).await,
+                };
                 EndedRead { parts, bytes: span.len, began, ended: boot_time(), _memory: memory }
             }
         };
         let io = self.clone();
-        let mut rest = spans.peekable();
         stream::poll_fn(move |cx| {
-            while let Some(&span) = rest.peek()
-                && window.try_begin(span, |memory| read(io.clone(), span, memory))
+            while let Some(fragment) = rest.peek()
+                && window.try_begin(fragment.span, |memory| read(io.clone(), fragment.clone(), memory))
             {
                 rest.next();
             }

@@ -3,9 +3,9 @@
 use crate::http::error::{Kind, Result, quoted};
 use crate::http::request::Head;
 use client::objects::Crc;
+use common::checksum::Md5;
 use crc_fast::CrcAlgorithm;
 use data_encoding::BASE64;
-use md5::{Digest, Md5};
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256};
 
 const HEADER_PREFIX: &str = "x-amz-checksum-";
@@ -163,7 +163,7 @@ impl Hasher {
 
     pub fn update(&mut self, data: &[u8]) {
         match self {
-            Hasher::Md5(md5) => md5.update(data),
+            Hasher::Md5(md5) => md5.add(data),
             Hasher::Crc(_, crc) => crc_fast::Digest::update(crc, data),
             Hasher::Sha(sha) => sha.update(data),
         }
@@ -171,7 +171,7 @@ impl Hasher {
 
     pub fn finish(self) -> Vec<u8> {
         match self {
-            Hasher::Md5(md5) => md5.finalize().to_vec(),
+            Hasher::Md5(md5) => md5.finish().to_vec(),
             Hasher::Crc(algorithm, crc) => {
                 Checksum::from_u64(algorithm, crc_fast::Digest::finalize(&crc)).bytes
             }
@@ -297,6 +297,19 @@ pub mod tests {
         let starts = ["cbf43926", "e3069283", "ae8b14860a799888", "f7c3bc1d808e0473", "15e2b0d3c33891eb"];
         for (algorithm, start) in Algorithm::ALL.into_iter().zip(starts) {
             assert!(HEXLOWER.encode(checksum(algorithm, b"123456789").bytes()).starts_with(start));
+        }
+    }
+
+    #[test]
+    fn the_md5_agrees_with_another_implementation_however_the_bytes_are_divided() {
+        let bytes: Vec<u8> = (0..200_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+        for length in 0..bytes.len() {
+            let expected = <md5::Md5 as md5::Digest>::digest(&bytes[..length]).to_vec();
+            for part_bytes in [1, 7, 63, 64, 65, 130, 200] {
+                let mut hasher = Hasher::md5();
+                bytes[..length].chunks(part_bytes).for_each(|part| hasher.update(part));
+                assert_eq!(hasher.finish(), expected, "{length} bytes in parts of {part_bytes}");
+            }
         }
     }
 

@@ -9,8 +9,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 /// Smaller bodies are hashed inline, which is faster than a handoff to another thread.
 const BACKGROUND_BYTES_MIN: u64 = 256 * 1024;
-/// Number of blocks queued for a hashing thread, and also the size of its batches.
-const QUEUED_BLOCKS_MAX: usize = 2;
+/// Number of blocks queued for a hashing thread.
+const QUEUED_BLOCKS_MAX: usize = 3;
 
 /// One digest that is being computed.
 pub enum DigestWorker {
@@ -27,14 +27,13 @@ impl DigestWorker {
         // Take a blocking thread only while there is data, so that slow clients cannot exhaust the thread
         // pool.
         let task = tokio::spawn(async move {
-            let mut blocks = vec![];
-            while receiver.recv_many(&mut blocks, QUEUED_BLOCKS_MAX).await > 0 {
-                let blocks = std::mem::take(&mut blocks);
+            while let Some(first) = receiver.recv().await {
                 let work = spawn_blocking(move || {
-                    blocks.iter().for_each(|block| hasher.update(block));
-                    hasher
+                    let queued = std::iter::from_fn(|| receiver.try_recv().ok());
+                    std::iter::once(first).chain(queued).for_each(|block| hasher.update(&block));
+                    (hasher, receiver)
                 });
-                hasher = join_task(work).await;
+                (hasher, receiver) = join_task(work).await;
             }
             hasher
         });

@@ -15,8 +15,8 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 const REQUESTS_MAX: usize = 512;
-/// Maximum number of concurrent anonymous reads. Each prefetches up to 2 MiB, and more only from the shared
-/// 128 MiB.
+/// Maximum number of concurrent anonymous reads. Each prefetches up to 2 MiB, or 3 MiB from stores on this
+/// host, and more only from the shared 128 MiB.
 const PUBLIC_REQUESTS_MAX: usize = 128;
 /// Extra permits, reserved for callers with at most `LIGHT_CALLER_REQUESTS` running.
 const SPARE_REQUESTS: usize = 128;

@@ -8,8 +8,8 @@ use crate::http::request::parse_u64;
 use crate::http::xml::{Fields, ListDocument, malformed};
 use client::objects::Listed;
 use common::FileId;
+use common::checksum::Md5;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
-use md5::{Digest, Md5};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -105,7 +105,9 @@ impl RequestedPart {
 
 /// The MD5 in the ETag of the object that these parts make.
 pub fn multipart_md5(list: &[RequestedPart]) -> [u8; 16] {
-    list.iter().fold(Md5::new(), |md5, part| md5.chain_update(part.md5)).finalize().into()
+    let mut md5 = Md5::default();
+    list.iter().for_each(|part| md5.add(&part.md5));
+    md5.finish()
 }
 
 /// Splits an upload's files into the parts requested in `list`, and the unused files.
@@ -255,7 +257,7 @@ mod tests {
     fn request(parts: impl IntoIterator<Item = (u16, Form)>) -> (String, Vec<RequestedPart>) {
         let (mut text, mut list) = (String::new(), vec![]);
         for (number, (data, named, quote, space, first)) in parts {
-            let md5: [u8; 16] = Md5::digest([data]).into();
+            let md5: [u8; 16] = <md5::Md5 as md5::Digest>::digest([data]).into();
             let hex = if data < 128 { HEXLOWER.encode(&md5) } else { HEXLOWER.encode(&md5).to_uppercase() };
             let algorithms =
                 Algorithm::ALL.into_iter().filter(|algorithm| named >> *algorithm as u8 & 1 == 1);
