@@ -197,7 +197,7 @@ impl ChunkIo {
             // Without an answer of the masters, the known address is tried.
             self.masters.within(ADDRESS_LOOKUP_TIMEOUT, self.refresh_addresses()).boxed().await;
         }
-        self.conns.get(self.masters.cluster(), store, class).await
+        self.conns.connection(self.masters.cluster(), store, class).await
     }
 
     /// Opens a connection that a request will soon need. After a failure, that request tries again.

@@ -4,7 +4,7 @@
 //! Stores share no lanes. A disk that hangs can block a thread that submits to it, and must not stop other
 //! stores.
 
-use crate::config::Config;
+use crate::config::{Config, EngineChoice};
 use crate::io::buffers;
 use crate::io::disk::Engine;
 use crate::io::lane::{Lane, NewLane};
@@ -13,6 +13,7 @@ use crate::shard::{Shard, ShardReport};
 use anyhow::Context;
 use chunkserver_core::io::{ConnId, DiskKind, DiskOp, FileRef};
 use chunkserver_core::server::lanes::{Balancer, DiskWork, ThreadLoads, default_lanes};
+use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -24,6 +25,15 @@ use tokio::sync::oneshot;
 
 /// The shortest time over which the load is measured. The next probe ends the round.
 const ROUND_MIN: Duration = Duration::from_millis(200);
+/// Locked memory that the kernel may count for a ring.
+const RING_LOCKED_BYTES: u64 = 128 * 1024;
+
+/// How many lanes of each store fit into a limit on locked memory. With more, the lanes of the first stores
+/// would leave no rings for the last stores. Half of the limit is left to the user's other processes.
+fn lanes_within(locked_bytes: u64, stores: usize) -> usize {
+    let rings = (locked_bytes / 2 / RING_LOCKED_BYTES) as usize;
+    (rings / stores.max(1)).saturating_sub(1)
+}
 
 /// The lanes of a store whose own thread does not run yet.
 pub struct NewLanes {
@@ -36,7 +46,11 @@ impl NewLanes {
     pub fn start(store: usize, config: &Config) -> anyhow::Result<(NewLanes, Vec<JoinHandle<()>>)> {
         let forced = crate::config::forced_lanes().map_err(anyhow::Error::msg)?;
         let count = forced.or(config.lanes).unwrap_or_else(|| {
-            default_lanes(std::thread::available_parallelism().map_or(1, usize::from), config.data.len())
+            let stores = config.data.len();
+            let wanted = default_lanes(std::thread::available_parallelism().map_or(1, usize::from), stores);
+            let limit =
+                getrlimit(Resource::Memlock).current.filter(|_| config.engine != EngineChoice::Threads);
+            limit.map_or(wanted, |limit| wanted.min(lanes_within(limit, stores)))
         });
         let started: anyhow::Result<Vec<_>> =
             (0..count).map(|index| NewLane::start(store * count + index, config.engine)).collect();
@@ -212,5 +226,16 @@ async fn probe_lanes(shard: Rc<Shard>) {
         }
         // The probes stay, so none is answered any more, and this is logged once.
         Err(error) => tracing::error!(%error, store = %shard.id.get(), "the store cannot renew its lease"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lanes_leave_locked_memory_for_the_rings_of_all_stores() {
+        assert_eq!([1, 6, 16, 24].map(|stores| lanes_within(8 << 20, stores)), [31, 4, 1, 0]);
+        assert_eq!(lanes_within(64 << 10, 1), 0);
     }
 }

@@ -18,6 +18,7 @@ use extra::ExtraConns;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -280,8 +281,37 @@ impl StoreConns {
         is_due
     }
 
-    /// Returns the connection to a store, and connects if necessary.
-    pub async fn get(&self, cluster: ClusterId, store: StoreId, class: ConnClass) -> Result<Conn, NetError> {
+    /// Returns the connection to a store, and connects if necessary. A task does the waiting: a stream whose
+    /// reader pauses is not polled, and would keep the slot locked against all other requests to the store.
+    pub async fn connection(
+        self: &Arc<Self>,
+        cluster: ClusterId,
+        store: StoreId,
+        class: ConnClass,
+    ) -> Result<Conn, NetError> {
+        if let Some(conn) = self.ready(store, class) {
+            return Ok(conn);
+        }
+        let conns = self.clone();
+        // The set ends the task if the request is cancelled.
+        let mut task = JoinSet::new();
+        task.spawn(common_net::task::boxed(async move { conns.get(cluster, store, class).await }));
+        match task.join_next().await.expect("it has a task") {
+            Ok(got) => got,
+            Err(ended) if ended.is_panic() => std::panic::resume_unwind(ended.into_panic()),
+            Err(_) => Err(NetError::Closed { addr: store.to_string() }),
+        }
+    }
+
+    /// The connection to a store, if it is open and the store responds.
+    fn ready(&self, store: StoreId, class: ConnClass) -> Option<Conn> {
+        let conn = self.peek(store, class, Conn::clone)?;
+        let addr = self.stores.lock().expect("never poisoned").get(&store)?.addr.clone();
+        (self.is_usable(&conn, &addr) && self.silent_since(store, &addr).is_none()).then_some(conn)
+    }
+
+    /// Like `connection`, but the slot stays locked unless this is polled to its end or dropped.
+    async fn get(&self, cluster: ClusterId, store: StoreId, class: ConnClass) -> Result<Conn, NetError> {
         let slot = self.slots.lock().expect("never poisoned").entry((store, class)).or_default().clone();
         let mut conn = slot.lock().await;
         let known = self.stores.lock().expect("never poisoned").get(&store).cloned();
@@ -572,6 +602,17 @@ mod tests {
         answers.notify_one();
         assert!(conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap().is(&first));
         assert!(!conns.is_suspect(CLUSTER, STORE));
+    }
+
+    #[tokio::test]
+    async fn a_request_that_pauses_while_it_connects_holds_up_no_other() {
+        let (conns, (listener, addr)) = (Arc::new(conns()), listen().await);
+        tokio::spawn(serve(listener, CLUSTER, Arc::new(Hangs)));
+        conns.set_stores(&store_at(addr));
+        let mut paused = Box::pin(conns.connection(CLUSTER, STORE, ConnClass::Bulk));
+        assert!(futures::FutureExt::now_or_never(&mut paused).is_none());
+        let other = conns.connection(CLUSTER, STORE, ConnClass::Bulk);
+        assert!(tokio::time::timeout(Duration::from_secs(30), other).await.is_ok());
     }
 
     #[tokio::test]

@@ -123,6 +123,7 @@ impl Decoding {
             let added = self.chunk.on_data(number, data, Buffer::new);
             added.map_err(|WrongLength| Trouble::without_refusal(store, "its answer has a wrong length"))?;
         }
+        tracing::debug!(handle = %self.chunk.config().handle, "the client has decoded a chunk");
         Ok(None)
     }
 }
@@ -253,6 +254,7 @@ impl ChunkIo {
             let (parts, stage) = range.advance(stage).await?;
             Some((parts, (range, stage)))
         })
+        .fuse()
         .boxed()
     }
 
@@ -287,9 +289,10 @@ impl ChunkIo {
     /// Connects to the stores of a plan, and asks for the length of its strips.
     async fn begin_plan(&self, plan: DecodingPlan) -> Step<Option<DegradedChunk<Buffer>>> {
         for store in plan.stores() {
-            self.conn(store, ConnClass::Bulk)
-                .await
-                .map_err(|error| Trouble::without_refusal(store, error))?;
+            // Another stream may have paused while it was connecting, and then nobody else can connect.
+            let conn = timeout(self.stall_timeout(), self.conn(store, ConnClass::Bulk)).await;
+            let conn = conn.map_err(|late| Trouble::without_refusal(store, late))?;
+            conn.map_err(|error| Trouble::without_refusal(store, error))?;
         }
         let store = plan.store_for_stat();
         let stat = timeout(self.stall_timeout(), self.stat_replica(plan.config(), store)).await;
@@ -306,5 +309,52 @@ impl ChunkIo {
         let mut parts = parts.map_err(|failure| Trouble { store, failure })?;
         let data = if parts.len() == 1 { parts.remove(0) } else { Bytes::from(parts.concat()) };
         Ok(StripAnswer { number, store, data })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::support::fakes;
+    use crate::{Client, Config};
+    use common::wire::client_master::MasterReply;
+    use common::{ClusterId, Epoch, ErasureCode};
+    use tokio::net::TcpListener;
+
+    fn client() -> Client {
+        let config = Config { cluster: Some(ClusterId(5)), ..Config::new(vec!["127.0.0.1:1".into()]) };
+        Client::new(config).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_has_paused_while_connecting_stops_no_other() {
+        let client = client();
+        let io = &client.inner.io;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let MasterReply::Stores { stores, .. } = fakes::stores(addr) else { unreachable!() };
+        io.conns.set_stores(&[StoreInfo { store: StoreId(1), ..stores[0].clone() }]);
+        let mut paused = Box::pin(io.conn(StoreId(1), ConnClass::Bulk));
+        assert!(paused.as_mut().now_or_never().is_none());
+
+        let config = ChunkConfig {
+            epoch: Epoch(1),
+            members: (1..=6).map(StoreId).collect(),
+            sealed: Some(1 << 20),
+            wait_ms: "4+2".parse::<ErasureCode>().unwrap().number().into(),
+            ..fakes::config(7)
+        };
+        let plan = DecodingPlan::new(&config, 1 << 20, |store| store == StoreId(2)).unwrap();
+        let begun = timeout(Duration::from_secs(30), io.begin_plan(plan)).await.unwrap();
+        assert!(begun.is_err_and(|trouble| trouble.store == StoreId(1)));
+    }
+
+    #[tokio::test]
+    async fn a_stream_can_be_polled_after_its_end() {
+        let client = client();
+        let mut parts = client.inner.io.stream_range(Arc::default(), 0, 1).boxed();
+        for _ in 0..2 {
+            assert!(parts.next().await.is_none());
+        }
     }
 }

@@ -42,7 +42,7 @@ pub struct FileWriter {
     buffer: BytesMut,
     in_flight: JoinSet<EndedWrite>,
     window: InFlightLimit,
-    /// Whether a write has failed, or `write_from` has not come to its end. Readers would see zeros.
+    /// Whether a write has failed or has not come to its end. Readers would miss bytes, or see zeros.
     lacks_data: bool,
     busy_chunks_max: usize,
     /// Tells `Client::close` that this writer exists.
@@ -179,6 +179,8 @@ impl FileWriter {
 
     fn send_bytes(&mut self, data: Bytes) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            // If this fails or is cancelled, `data` is gone, with the bytes of earlier calls in it.
+            let lacked_data = std::mem::replace(&mut self.lacks_data, true);
             self.ensure_chunk_with_room().await?;
             let memory = loop {
                 if let Some(memory) = self.memory_for_write() {
@@ -191,6 +193,7 @@ impl FileWriter {
             let offset = self.chunk_length;
             self.chunk_length += data.len() as u64;
             self.begin_write(config, offset, data, memory);
+            self.lacks_data = lacked_data;
             Ok(())
         })
     }

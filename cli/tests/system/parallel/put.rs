@@ -9,6 +9,7 @@ use common::wire::client_master::Policy;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::mpsc;
+use std::task::{Context, Waker};
 
 const MIB: u64 = 1 << 20;
 
@@ -45,6 +46,16 @@ fn a_put_keeps_four_chains_busy_and_names_only_a_complete_file() {
         let range = length - 18 * MIB..length + 40 * MIB;
         let short = writer.write_from(range, move |block, at| file.read_exact_at(block, at)).await;
         assert!(matches!(short, Err(WriteFromError::Source(_))), "{short:?}");
+        assert_eq!(writer.finish(0o644, 0, false).await.unwrap_err().code(), Some(Code::BadArgument));
+
+        // A write is cancelled while it has the bytes of an earlier one.
+        let mut writer = c.client.put(b"/f");
+        writer.write(&data[..5]).await.unwrap();
+        let is_cancelled = {
+            let write = std::pin::pin!(writer.write(&data[5..]));
+            write.poll(&mut Context::from_waker(Waker::noop())).is_pending()
+        };
+        assert!(is_cancelled);
         assert_eq!(writer.finish(0o644, 0, false).await.unwrap_err().code(), Some(Code::BadArgument));
 
         // The call is cancelled while its source hangs.

@@ -49,10 +49,11 @@ struct SourceReader {
 }
 
 impl SourceReader {
-    fn start(mut read_at: ReadAt) -> SourceReader {
+    fn start(mut read_at: ReadAt) -> io::Result<SourceReader> {
         let (requests, mut requested) = mpsc::channel::<Range<u64>>(READ_AHEAD_BLOCKS);
         let (results, blocks) = mpsc::channel(READ_AHEAD_BLOCKS);
-        tokio::task::spawn_blocking(move || {
+        // The thread waits for the whole put. In the runtime's pool, it could starve work that the put needs.
+        std::thread::Builder::new().name("put-source".into()).spawn(move || {
             while let Some(range) = requested.blocking_recv() {
                 let mut data = vec![0u8; (range.end - range.start) as usize];
                 let began = boot_time();
@@ -62,8 +63,8 @@ impl SourceReader {
                     return;
                 }
             }
-        });
-        SourceReader { requests, blocks }
+        })?;
+        Ok(SourceReader { requests, blocks })
     }
 
     /// Begins a read. At most `READ_AHEAD_BLOCKS` may be outstanding.
@@ -112,12 +113,17 @@ impl FileWriter {
             if range.is_empty() {
                 return Ok(());
             }
+            self.lacks_data = true;
+            // A chunk that ends within a block takes no more, even if a failed `write_hole` has left it open.
+            if !self.chunk_length.is_multiple_of(BLOCK_BYTES) {
+                self.wait_for_writes().await?;
+                self.next_chunk().await?;
+            }
             let buffer_room = (BLOCK_BYTES - self.buffer.len() as u64) % BLOCK_BYTES;
             let blocks_start = range.start + buffer_room.min(range.end - range.start);
             let blocks_end = range.end - (range.end - blocks_start) % BLOCK_BYTES;
 
-            let mut reader = SourceReader::start(read_at);
-            self.lacks_data = true;
+            let mut reader = SourceReader::start(read_at)?;
             self.append_to_buffer(&mut reader, range.start..blocks_start).await?;
             if blocks_start < blocks_end {
                 self.append_blocks(&mut reader, blocks_start..blocks_end).await?;
