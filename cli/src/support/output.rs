@@ -4,6 +4,7 @@ pub use common::units::{format_age, format_bytes, printable};
 
 use crate::support::find_cluster::refuses_connections;
 use chrono::{DateTime, Local};
+use client::resolver::why_unresolved;
 use client::{Attr, FileKind};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Write};
@@ -40,7 +41,7 @@ pub fn print_created_dirs(dirs: &[String]) {
 }
 
 /// Returns a callback that prints, once, what the command is waiting for and its timeout. The message also
-/// says if all masters refuse connections.
+/// says if all masters refuse connections, or none of their names is resolved.
 pub fn wait_notifier(config: &client::Config) -> impl Fn(&dyn std::fmt::Display) + Send + Sync + use<> {
     let (printed, secs, masters) =
         (AtomicBool::new(false), config.deadline.as_secs(), config.masters.clone());
@@ -49,7 +50,12 @@ pub fn wait_notifier(config: &client::Config) -> impl Fn(&dyn std::fmt::Display)
             return;
         }
         let is_silent = masters.iter().all(|addr| refuses_connections(addr));
-        let why = if is_silent { ": nothing accepts connections there" } else { "" };
+        let why = match masters.iter().map(|addr| why_unresolved(addr)).collect::<Option<Vec<_>>>().as_deref()
+        {
+            Some([error, ..]) => format!(": {error}"),
+            _ if is_silent => ": nothing accepts connections there".into(),
+            _ => String::new(),
+        };
         notice(format_args!("waiting for {what}, up to {secs} s{why}"));
     }
 }

@@ -5,6 +5,7 @@ use crate::{Client, Error, Result};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation, Status};
 use common::wire::health::HealthReport;
 use common::{Code, Feature, no_leader};
+use common_net::resolver::why_unresolved;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -64,7 +65,11 @@ impl Client {
     /// The report if no leader has answered since `began`. The masters know for how much longer they had none.
     async fn report_without_leader(&self, answers: BTreeMap<u64, Status>, began: Instant) -> HealthReport {
         let age = self.inner.masters.group().outage_age(&answers).await.max(began.elapsed());
-        let problem = no_leader::problem(&answers, self.masters(), age);
+        let mut problem = no_leader::problem(&answers, self.masters(), age);
+        if let Some((addr, why)) = self.masters().iter().find_map(|addr| Some((addr, why_unresolved(addr)?)))
+        {
+            problem.remedy = format!("This machine cannot find {addr}: {why}. {}", problem.remedy);
+        }
         HealthReport { problems: vec![problem], ..HealthReport::default() }
     }
 }

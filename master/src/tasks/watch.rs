@@ -14,12 +14,28 @@ use std::time::{Duration, Instant};
 /// The shortest and the longest pause between two reports.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The pause is this multiple of the last report's duration, clamped to `PAUSE_MIN..=PAUSE_MAX`.
+/// The pause is this multiple of a report's cost, clamped to `PAUSE_MIN..=PAUSE_MAX`.
 const REPORT_PAUSE_FACTOR: u32 = 50;
 /// How often a follower checks whether it has become the leader.
 const FOLLOWER_PAUSE: Duration = Duration::from_millis(200);
 /// The code of the event that a master has become the leader.
 const LEADER_EVENT: &str = "LEADER";
+
+/// Spaces the reports by their cost, which is the shortest of their recent durations. The others include waits
+/// for followers and for a busy host. A long pause after each of those would hide short outages.
+#[derive(Default)]
+struct ReportPace {
+    recent: [Duration; 16],
+}
+
+impl ReportPace {
+    fn pause_after(&mut self, duration: Duration) -> Duration {
+        self.recent.rotate_right(1);
+        self.recent[0] = duration;
+        let cost = self.recent.into_iter().fold(duration, Duration::min);
+        (cost * REPORT_PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
+    }
+}
 
 pub async fn run(master: Arc<Master>) {
     loop {
@@ -35,7 +51,9 @@ pub async fn run(master: Arc<Master>) {
 }
 
 async fn monitor_term(master: &Master, term: u64) {
-    let (mut problems, mut was_kept) = (ProblemWatch::default(), None);
+    let mut problems = ProblemWatch::default();
+    let mut pace = ReportPace::default();
+    let mut was_kept = None;
     while master.leader.leading_term() == Some(term) {
         // A term can begin under a state machine version that keeps no events.
         if was_kept.is_none_or(|was_kept: bool| !was_kept && master.keeps_events()) {
@@ -46,7 +64,7 @@ async fn monitor_term(master: &Master, term: u64) {
         let is_known = master.live_stores().await.is_ok();
         let began = Instant::now();
         let report = if is_known { master.health_report().await.ok() } else { None };
-        let pause = (began.elapsed() * REPORT_PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        let pause = pace.pause_after(began.elapsed());
         master.last_health.lock().clone_from(&report);
         if let Some(report) = report {
             if master.keeps_events() {
@@ -91,5 +109,18 @@ async fn record_load(master: &Master, term: u64) {
     if let Some(load) = Load::of_all(&histories) {
         // Without a majority nothing is decided, and the next round tries again.
         let _ = master.leader.propose(Command::Load(load.minute_totals()), Some(term)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_reports_that_are_always_slow_become_rare() {
+        let mut pace = ReportPace::default();
+        let mut pause_after = |ms| pace.pause_after(Duration::from_millis(ms));
+        assert!([2, 200, 300, 90].repeat(10).into_iter().all(|ms| pause_after(ms) == PAUSE_MIN));
+        assert_eq!([60; 16].map(pause_after)[15], Duration::from_secs(3));
     }
 }

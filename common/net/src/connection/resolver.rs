@@ -80,7 +80,7 @@ pub fn wait_for_any_blocking(addrs: &[String]) {
 }
 
 /// Why `addr` has no address yet; `None` if it has one.
-pub(crate) fn why_unresolved(addr: &str) -> Option<io::Error> {
+pub fn why_unresolved(addr: &str) -> Option<io::Error> {
     name_of(addr)?.outcome().err()
 }
 

@@ -716,7 +716,7 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
     let hosts = view.masters.values().filter(|master| master.silent_ms.is_some());
     let start = how_to_start("master", &hosts.map(|master| host_of(&master.addr).into()).collect(), view);
     let start = format!(
-        "{start} If its disk is lost, remove it with `cairn admin master remove {silent_id}`, and let another one join with `cairn admin token --master`. If it has another address now, `cairn admin master move {silent_id} ADDRESS` tells the others.{then}"
+        "{start} If it runs, check whether its disk hangs, and its network. If its disk is lost, remove it with `cairn admin master remove {silent_id}`, and let another one join with `cairn admin token --master`. If it has another address now, `cairn admin master move {silent_id} ADDRESS` tells the others.{then}"
     );
     let (behind, behind_id) = list(|master| master.behind_ms);
     let check = format!(
