@@ -83,7 +83,11 @@ impl Leadership {
             }
         };
         let leases = &self.leases;
-        let liveness = |store| leases.liveness(now, state, store);
+        let confirmed = self.confirmed_silence(now, state, report);
+        let liveness = |store| match leases.liveness(now, state, store) {
+            StoreLiveness::Live if confirmed == Some(store) => StoreLiveness::Unreachable,
+            liveness => liveness,
+        };
         let verdict = self.suspicions.judge(now, state, report, &config.members, liveness);
         let decision = match verdict.remove {
             remove if remove.is_empty() => {

@@ -3,8 +3,8 @@
 use crate::cluster::{Cluster, ms};
 use common::wire::ChunkConfig;
 use common::{ChunkHandle, Code, StoreId};
-use master_core::leader::{PrimaryFailure, PrimaryReport, Reporter};
-use master_core::{Command, Decision, LeaderView};
+use master_core::leader::{PrimaryFailure, PrimaryReport, ReplicaReport, Reporter};
+use master_core::{Command, Decision, FailureKind, LeaderView};
 
 /// Sends a report while all stores are live, and returns the primary afterwards.
 fn report(
@@ -81,6 +81,23 @@ fn a_client_of_an_earlier_build_moves_only_a_suspected_primary() {
     }
     assert_eq!(report(&mut cluster, 65_000, "h", config.handle, PrimaryFailure::Silent), Ok(b));
     assert!(cluster.leader.unreachable_stores(ms(65_000)).is_empty());
+}
+
+#[test]
+fn a_silent_replica_is_removed_at_once_only_if_both_stores_and_clients_have_missed_it() {
+    let mut cluster = Cluster::new(3);
+    let config = cluster.chunk("/f");
+    let handle = config.handle;
+    let [a, b, c] = replicas(&config);
+    assert_eq!(report(&mut cluster, 0, "h", handle, wish(b)), Ok(b));
+
+    let epoch = cluster.state.config(handle).unwrap().epoch;
+    for (store, suspected, is_removed) in [(a, false, false), (c, true, false), (a, true, true)] {
+        cluster.apply(Command::Suspect { store, suspected });
+        let silent =
+            ReplicaReport { reporter: b, handle, epoch, suspects: vec![store], failure: FailureKind::Silent };
+        assert_eq!(cluster.leader.judge(ms(0), &cluster.state, &silent).decision.is_ok(), is_removed);
+    }
 }
 
 #[test]

@@ -69,6 +69,10 @@ impl Complaints {
         complaint.is_current(now) || now.since(since) >= FAILING_TIME_MIN
     }
 
+    pub(super) fn has(&self, now: Time, store: StoreId) -> bool {
+        self.0.get(&store).is_some_and(|complaint| complaint.is_current(now))
+    }
+
     pub(super) fn list(&self, now: Time) -> Vec<UnreachableStore> {
         let current = self.0.iter().filter(|(_, complaint)| complaint.is_current(now));
         current

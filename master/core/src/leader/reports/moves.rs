@@ -4,8 +4,8 @@
 //! old one for its takeover. If it cannot reach it either, its own reports lead to that.
 
 use super::complaints::UnreachableStore;
-use crate::leader::{Leadership, PROPOSAL_TIMEOUT};
-use crate::{Answer, Command, Decision, Metadata, StoreLiveness, require};
+use crate::leader::{Leadership, PROPOSAL_TIMEOUT, ReplicaReport};
+use crate::{Answer, Command, Decision, FailureKind, Metadata, StoreLiveness, require};
 use common::wire::ChunkConfig;
 use common::{ChunkHandle, Code, Epoch, Mutant, Principal, Refusal, Span, StoreId, Time};
 use std::collections::{BTreeMap, VecDeque};
@@ -173,6 +173,19 @@ impl Leadership {
     /// The stores that clients have lately reported as unreachable.
     pub fn unreachable_stores(&self, now: Time) -> Vec<UnreachableStore> {
         self.complaints.list(now)
+    }
+
+    /// The replica that a primary reports as silent, if stores and clients have both missed it already. Its
+    /// heartbeats then prove nothing, and each further chunk would only wait for the same verdict.
+    pub(super) fn confirmed_silence(
+        &self,
+        now: Time,
+        state: &Metadata,
+        report: &ReplicaReport,
+    ) -> Option<StoreId> {
+        let [store] = report.suspects[..] else { return None };
+        let is_credible = report.failure == FailureKind::Silent && !is_suspected(state, report.reporter);
+        (is_credible && is_suspected(state, store) && self.complaints.has(now, store)).then_some(store)
     }
 
     fn move_primary(
