@@ -16,6 +16,7 @@ pub fn run<F: Future<Output = ()>>(
         Ok(Some(ring)) => {
             report(Ok(Engine::Uring));
             ring.block_on(main(Engine::Uring));
+            super::ring::close(ring);
         }
         Ok(None) => match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {

@@ -6,23 +6,53 @@
 use crate::io::buffers::AlignedBuf;
 use bytes::Bytes;
 use io_uring::{cqueue, opcode, squeue, types};
+use std::any::Any;
+use std::cell::RefCell;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use tokio_uring::{OneshotOutputTransform, UnsubmittedOneshot};
 
+thread_local! {
+    /// What the pending operations own, while `close` ends this thread's ring.
+    static OUTLIVING: RefCell<Option<Vec<Box<dyn Any>>>> = const { RefCell::new(None) };
+}
+
+/// Ends a ring. tokio-uring drops the buffers of pending operations before it cancels them, so the kernel
+/// could still use memory that another store of this process has got since. Here they outlive the ring.
+pub fn close(ring: tokio_uring::Runtime) {
+    OUTLIVING.set(Some(vec![]));
+    drop(ring);
+    drop(OUTLIVING.take());
+}
+
+/// The buffers and descriptors of an operation, until its result is taken.
+struct Owned<K: 'static>(Option<K>);
+
+impl<K> Drop for Owned<K> {
+    fn drop(&mut self) {
+        if self.0.is_some() {
+            OUTLIVING.with_borrow_mut(|outliving| {
+                if let Some(outliving) = outliving {
+                    outliving.push(Box::new(self.0.take()));
+                }
+            });
+        }
+    }
+}
+
 struct KeepAlive<K>(std::marker::PhantomData<K>);
 
-impl<K> OneshotOutputTransform for KeepAlive<K> {
+impl<K: 'static> OneshotOutputTransform for KeepAlive<K> {
     type Output = (io::Result<usize>, K);
-    type StoredData = K;
+    type StoredData = Owned<K>;
 
-    fn transform_oneshot_output(self, data: K, cqe: cqueue::Entry) -> Self::Output {
+    fn transform_oneshot_output(self, mut data: Owned<K>, cqe: cqueue::Entry) -> Self::Output {
         let result = match cqe.result() {
             n if n >= 0 => Ok(n as usize),
             errno => Err(io::Error::from_raw_os_error(-errno)),
         };
-        (result, data)
+        (result, data.0.take().expect("an operation ends once"))
     }
 }
 
@@ -32,7 +62,7 @@ impl<K> OneshotOutputTransform for KeepAlive<K> {
 /// Everything that `sqe` points to (descriptors, buffers) must be owned by `keep` and must not
 /// move when `keep` does.
 async unsafe fn submit<K: Unpin + 'static>(sqe: squeue::Entry, keep: K) -> (io::Result<usize>, K) {
-    UnsubmittedOneshot::new(keep, KeepAlive(std::marker::PhantomData), sqe).submit().await
+    UnsubmittedOneshot::new(Owned(Some(keep)), KeepAlive(std::marker::PhantomData), sqe).submit().await
 }
 
 /// Writes at an offset. If `durable`, the data is durable when this returns.
@@ -123,4 +153,38 @@ pub async fn accept<F: AsRawFd + 'static>(listener: Rc<F>) -> io::Result<std::ne
     let fd = unsafe { submit(sqe, listener) }.await.0?;
     // SAFETY: the kernel has just created this descriptor, and nobody else owns it.
     Ok(unsafe { std::net::TcpStream::from_raw_fd(fd as i32) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::EngineChoice;
+    use std::io::{Read, Write};
+    use std::os::unix::net::UnixStream;
+
+    /// Sends a byte when it is dropped.
+    struct Farewell(UnixStream);
+
+    impl Drop for Farewell {
+        fn drop(&mut self) {
+            self.0.write_all(b"x").unwrap();
+        }
+    }
+
+    #[test]
+    fn an_operation_keeps_what_it_owns_until_the_closing_ring_has_cancelled_it() {
+        let Some(ring) = crate::io::engine::ring(EngineChoice::Auto).unwrap() else { return };
+        let (mut receiver, sender) = UnixStream::pair().unwrap();
+        let mut target = vec![0_u8];
+        let sqe = opcode::Recv::new(types::Fd(receiver.as_raw_fd()), target.as_mut_ptr(), 1).build();
+        ring.block_on(async {
+            // SAFETY: the socket and the target outlive the ring.
+            tokio_uring::spawn(unsafe { submit(sqe, Farewell(sender)) });
+            tokio_uring::no_op().await.unwrap();
+        });
+
+        close(ring);
+        assert_eq!(target, [0], "the kernel has written after the owner was dropped");
+        receiver.read_exact(&mut target).unwrap();
+    }
 }
