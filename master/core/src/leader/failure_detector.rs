@@ -87,6 +87,11 @@ impl FailureDetector {
         now.since(*since)
     }
 
+    /// Whether a store's reports about another one still continue.
+    pub fn is_reporting(&self, now: Time, reporter: StoreId, suspect: StoreId) -> bool {
+        self.reports.get(&(reporter, suspect)).is_some_and(|(_, last)| now.since(*last) < REPORT_TIMEOUT)
+    }
+
     /// Records that a store reports a corrupt copy. Returns whether it has done so for long enough.
     pub fn is_corruption_confirmed(&mut self, now: Time, store: StoreId) -> bool {
         self.record_report(now, store, store) >= FAILURE_CONFIRMED_AFTER

@@ -83,7 +83,7 @@ impl Leadership {
             }
         };
         let leases = &self.leases;
-        let confirmed = self.confirmed_silence(now, state, report);
+        let confirmed = self.confirmed_silence(now, state, report, &config.members);
         let liveness = |store| match leases.liveness(now, state, store) {
             StoreLiveness::Live if confirmed == Some(store) => StoreLiveness::Unreachable,
             liveness => liveness,

@@ -34,6 +34,10 @@ impl Suspicions {
         verdict
     }
 
+    pub(super) fn is_reporting(&self, now: Time, reporter: StoreId, suspect: StoreId) -> bool {
+        self.detector.is_reporting(now, reporter, suspect)
+    }
+
     /// Records that a store reports a corrupt copy. Returns whether it has done so for long enough.
     pub(super) fn is_corruption_confirmed(&mut self, now: Time, store: StoreId) -> bool {
         self.detector.is_corruption_confirmed(now, store)

@@ -92,12 +92,40 @@ fn a_silent_replica_is_removed_at_once_only_if_both_stores_and_clients_have_miss
     assert_eq!(report(&mut cluster, 0, "h", handle, wish(b)), Ok(b));
 
     let epoch = cluster.state.config(handle).unwrap().epoch;
-    for (store, suspected, is_removed) in [(a, false, false), (c, true, false), (a, true, true)] {
+    let cases = [
+        (0, a, false, false),
+        (2000, a, true, true),
+        (4000, c, true, false),
+        // The primary misses both secondaries.
+        (4100, a, true, false),
+        (6000, a, true, true),
+        // The client's report is too old.
+        (60_000, a, true, false),
+    ];
+    for (at, store, suspected, is_removed) in cases {
+        cluster.heard(ms(at), &[1, 2, 3]);
         cluster.apply(Command::Suspect { store, suspected });
         let silent =
             ReplicaReport { reporter: b, handle, epoch, suspects: vec![store], failure: FailureKind::Silent };
-        assert_eq!(cluster.leader.judge(ms(0), &cluster.state, &silent).decision.is_ok(), is_removed);
+        assert_eq!(cluster.leader.judge(ms(at), &cluster.state, &silent).decision.is_ok(), is_removed);
     }
+}
+
+#[test]
+fn a_client_that_may_only_read_hastens_no_removal() {
+    let mut cluster = Cluster::new(3);
+    let config = cluster.chunk("/f");
+    let ChunkConfig { handle, epoch, .. } = config;
+    let [a, b, _] = replicas(&config);
+    let failure = PrimaryFailure::Unreachable { to: b, may_write: false };
+    assert_eq!(report(&mut cluster, 0, "h", handle, failure), Err(Code::NoRight));
+
+    cluster.apply(Command::Reconfigure { handle, epoch, remove: vec![], primary: Some(b) });
+    cluster.apply(Command::Suspect { store: a, suspected: true });
+    let epoch = epoch.next();
+    let failure = FailureKind::Silent;
+    let silent = ReplicaReport { reporter: b, handle, epoch, suspects: vec![a], failure };
+    assert!(cluster.leader.judge(ms(0), &cluster.state, &silent).decision.is_err());
 }
 
 #[test]

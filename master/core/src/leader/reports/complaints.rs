@@ -6,6 +6,8 @@ use std::ops::Range;
 
 /// How long a report is shown. A client has nothing more to report once its primaries have moved.
 const COMPLAINT_TTL: Span = Span::from_ms(600_000);
+/// How long a move counts as evidence against a store. An older one says nothing about a new failure.
+const MOVE_TTL: Span = Span::from_ms(60_000);
 /// Maximum number of clients that are named for a store.
 const CLIENTS_MAX: usize = 3;
 /// Failed requests count as evidence after this time. Clients that probe report sooner, so health can name them.
@@ -32,6 +34,8 @@ struct Complaint {
     /// Each client with the time of its last report, the latest first.
     clients: Vec<(String, Time)>,
     refused_moves: u64,
+    /// When a report last moved a primary away from the store.
+    moved_at: Option<Time>,
 }
 
 impl Complaint {
@@ -69,8 +73,13 @@ impl Complaints {
         complaint.is_current(now) || now.since(since) >= FAILING_TIME_MIN
     }
 
-    pub(super) fn has(&self, now: Time, store: StoreId) -> bool {
-        self.0.get(&store).is_some_and(|complaint| complaint.is_current(now))
+    pub(super) fn add_move(&mut self, now: Time, store: StoreId) {
+        self.0.entry(store).or_default().moved_at = Some(now);
+    }
+
+    pub(super) fn has_recent_move(&self, now: Time, store: StoreId) -> bool {
+        let moved_at = self.0.get(&store).and_then(|complaint| complaint.moved_at);
+        moved_at.is_some_and(|at| now.since(at) < MOVE_TTL)
     }
 
     pub(super) fn list(&self, now: Time) -> Vec<UnreachableStore> {

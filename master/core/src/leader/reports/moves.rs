@@ -165,6 +165,9 @@ impl Leadership {
                 };
                 let is_refused = decision.as_ref().is_err_and(|refusal| refusal.code != Code::Busy);
                 self.complaints.add(now, config.primary, reporter.name(state), is_refused);
+                if decision.is_ok() {
+                    self.complaints.add_move(now, config.primary);
+                }
                 decision
             }
         }
@@ -177,15 +180,20 @@ impl Leadership {
 
     /// The replica that a primary reports as silent, if stores and clients have both missed it already. Its
     /// heartbeats then prove nothing, and each further chunk would only wait for the same verdict.
+    /// A primary that also misses another of the `members` may be the faulty one, so it has to wait.
     pub(super) fn confirmed_silence(
         &self,
         now: Time,
         state: &Metadata,
         report: &ReplicaReport,
+        members: &[StoreId],
     ) -> Option<StoreId> {
         let [store] = report.suspects[..] else { return None };
         let is_credible = report.failure == FailureKind::Silent && !is_suspected(state, report.reporter);
-        (is_credible && is_suspected(state, store) && self.complaints.has(now, store)).then_some(store)
+        let is_missed = is_suspected(state, store) && self.complaints.has_recent_move(now, store);
+        let mut others = members.iter().filter(|member| ![store, report.reporter].contains(member));
+        let misses_others = others.any(|other| self.suspicions.is_reporting(now, report.reporter, *other));
+        (is_credible && is_missed && !misses_others).then_some(store)
     }
 
     fn move_primary(
