@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 pub(super) const MIB: usize = 1 << 20;
 pub(super) const SMALL_BYTES: usize = 4096;
-const SMALL_REQUESTS_IN_FLIGHT: usize = 16;
+/// A store at its ceiling has a queue, whose requests share system calls and handoffs.
+const SMALL_REQUESTS_IN_FLIGHT: usize = 128;
 /// The name of the file that is read and overwritten, in the root directory.
 pub(super) const DATA_FILE: &str = "data";
 

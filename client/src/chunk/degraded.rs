@@ -289,7 +289,7 @@ impl ChunkIo {
     /// Connects to the stores of a plan, and asks for the length of its strips.
     async fn begin_plan(&self, plan: DecodingPlan) -> Step<Option<DegradedChunk<Buffer>>> {
         for store in plan.stores() {
-            // Another stream may have paused while it was connecting, and then nobody else can connect.
+            // A store that hangs accepts the connection, but never greets.
             let conn = timeout(self.stall_timeout(), self.conn(store, ConnClass::Bulk)).await;
             let conn = conn.map_err(|late| Trouble::without_refusal(store, late))?;
             conn.map_err(|error| Trouble::without_refusal(store, error))?;

@@ -21,7 +21,7 @@ pub const REQUEST_WORK_BYTES: u64 = 8 * 1024;
 /// A disk operation of this size is worth a handoff of its own.
 pub const LARGE_OP_BYTES: usize = 128 * 1024;
 /// Smaller reads leave if at least this many disk operations are pending, since they then share a handoff.
-const SHARED_HANDOFF_OPS_MIN: usize = 4;
+const SHARED_HANDOFF_OPS_MIN: usize = 16;
 
 /// The number of lanes of each store, if the configuration names none.
 pub fn default_lanes(cores: usize, stores: usize) -> usize {

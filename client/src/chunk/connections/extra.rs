@@ -1,5 +1,5 @@
 //! The further bulk connections to stores for which one is not enough. A task opens and closes them, so that no
-//! request waits for one. Only the first bulk connection decides whether a store is unreachable.
+//! request waits for one. If one cannot be opened, the store does not count as unreachable.
 
 use super::{ConnClass, StoreConns};
 use crate::support::boot_time::boot_time;
