@@ -196,7 +196,8 @@ impl SingleStore {
 }
 
 fn chunk() -> ChunkConfig {
-    let (handle, primary) = (ChunkHandle(1), StoreId(1));
+    let handle = ChunkHandle(1);
+    let primary = StoreId(1);
     ChunkConfig { handle, epoch: Epoch::first(0), primary, members: vec![primary], sealed: None, wait_ms: 0 }
 }
 

@@ -57,7 +57,8 @@ impl Results {
         let change = |now: &ResultRow| {
             let earlier = unused
                 .remove(unused.iter().position(|row| (&row.load, &row.kind) == (&now.load, &now.kind))?);
-            let (load, kind) = (now.load.clone(), now.kind.clone());
+            let load = now.load.clone();
+            let kind = now.kind.clone();
             Some(RowComparison {
                 load,
                 kind,
@@ -86,7 +87,8 @@ impl RowComparison {
                 if earlier > 0.0 { format!("{:+.0} %", 100.0 * (now / earlier - 1.0)) } else { "-".into() };
             [format!("{earlier:.0}"), format!("{now:.0}"), change]
         };
-        let ([a, b, c], [d, e, f]) = (texts(self.ops_per_s), texts(self.p99_us));
+        let [a, b, c] = texts(self.ops_per_s);
+        let [d, e, f] = texts(self.p99_us);
         [a, b, c, d, e, f]
     }
 

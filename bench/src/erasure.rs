@@ -91,14 +91,16 @@ impl Bench {
         self.client.set_policy(b"/", Policy { trash: Some(false), ..Policy::default() }).await?;
         self.client.mkdir(ARCHIVE_DIR, false, 0o755).await?;
         for path in [REPLICATED_FILE, CODED_FILE] {
-            let (mut file, mut block) = (self.client.put(path), vec![0; WRITE_BYTES_MAX]);
+            let mut file = self.client.put(path);
+            let mut block = vec![0; WRITE_BYTES_MAX];
             for _ in 0..self.file_bytes / WRITE_BYTES_MAX as u64 {
                 rand::rng().fill(&mut block[..]);
                 file.write(&block).await?;
             }
             file.finish(0o644, 0, false).await?;
         }
-        let (before, began) = (self.disk_io_when_settled().await?, Instant::now());
+        let before = self.disk_io_when_settled().await?;
+        let began = Instant::now();
         erasure::encode_now(&self.client, ARCHIVE_DIR).await?;
         erasure::wait_until_coded(&self.client, CODED_FILE).await?;
         self.print("conversion, MB/s", None, self.megabytes_per_s(began));
@@ -115,7 +117,9 @@ impl Bench {
     async fn measure_read(&self, client: &Client, path: &[u8]) -> anyhow::Result<(f64, f64)> {
         let mut parts = std::pin::pin!(client.open(path).await?.stream(0, self.file_bytes));
         let began = Instant::now();
-        let (mut last, mut longest, mut bytes) = (began, Duration::ZERO, 0);
+        let mut last = began;
+        let mut longest = Duration::ZERO;
+        let mut bytes = 0;
         while let Some(part) = parts.try_next().await? {
             (longest, last) = (longest.max(last.elapsed()), Instant::now());
             bytes += part.len() as u64;
@@ -126,7 +130,8 @@ impl Bench {
 
     /// Reads both files in turn. Returns the longest wait for each in milliseconds.
     async fn compare_reads(&self, name: &str, client: &Client, is_cold: bool) -> anyhow::Result<[f64; 2]> {
-        let (mut speeds, mut longest) = ([vec![], vec![]], [0f64; 2]);
+        let mut speeds = [vec![], vec![]];
+        let mut longest = [0f64; 2];
         // The first round fills the cache.
         for round in usize::from(is_cold)..=ROUNDS {
             for (n, path) in [REPLICATED_FILE, CODED_FILE].into_iter().enumerate() {

@@ -78,7 +78,8 @@ impl Experiment {
     /// The limit of the network, in MB/s.
     fn network_limit(&self, part: Phase, clients: u32) -> f64 {
         let mbs = |mbit: u32| f64::from(mbit) / 8.0;
-        let (link, trunk) = (mbs(self.links.host_mbit), mbs(self.links.trunk_mbit));
+        let link = mbs(self.links.host_mbit);
+        let trunk = mbs(self.links.trunk_mbit);
         let all = (f64::from(clients) * link).min(trunk);
         match part {
             Phase::Read => all,
@@ -241,7 +242,8 @@ pub fn run_client(
         let client = Client::connect(config).await?;
         println!("ready");
         client::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new())).await??;
-        let (began, time) = (Instant::now(), Duration::from_secs(seconds));
+        let began = Instant::now();
+        let time = Duration::from_secs(seconds);
         let bytes = match part {
             Phase::Prepare => {
                 let block: bytes::Bytes = vec![7; WRITE_BYTES_MAX].into();

@@ -141,7 +141,8 @@ async fn describe_cluster(config: &Config) -> anyhow::Result<String> {
     let servers = BTreeSet::from_iter(stores.iter().map(|store| store.server)).len();
     let hosts = BTreeSet::from_iter(stores.iter().map(|store| store.addr.ip())).len();
     let masters = count(client.status().await?.masters.len(), "master");
-    let (servers, stores, hosts) =
-        (count(servers, "chunkserver"), count(stores.len(), "store"), count(hosts, "host"));
+    let servers = count(servers, "chunkserver");
+    let stores = count(stores.len(), "store");
+    let hosts = count(hosts, "host");
     Ok(format!("{}: {masters}, {servers} with {stores} on {hosts}", client.cluster_id()))
 }

@@ -66,7 +66,8 @@ fn measure_disk(path: &Path) -> anyhow::Result<(f64, f64, f64, f64)> {
         file.sync_data()?;
         Ok(mb_per_s(FILE_MIB * MIB, began))
     };
-    let (write, rewrite) = (pass()?, pass()?);
+    let write = pass()?;
+    let rewrite = pass()?;
     let began = Instant::now();
     for i in 0..FILE_MIB {
         file.read_exact_at(block, (i * MIB) as u64)?;

@@ -200,7 +200,8 @@ pub(crate) async fn run_workers<W: Worker>(
     let share = workers.len() as f64;
     let new = || kinds.iter().map(|_| Tally::new()).collect::<Vec<_>>();
     let tallies: Vec<_> = (0..TALLY_SHARDS).map(|_| Arc::new(Mutex::new(new()))).collect();
-    let (cpu, cores) = (cpu_seconds(), CpuTicks::now());
+    let cpu = cpu_seconds();
+    let cores = CpuTicks::now();
     let start = Instant::now();
     let until = start + Duration::from_secs(plan.seconds);
     let mut running = tokio::task::JoinSet::new();
@@ -215,7 +216,9 @@ pub(crate) async fn run_workers<W: Worker>(
     while let Some(ended) = running.join_next().await {
         ended??;
     }
-    let (seconds, cpu_s, taken) = (start.elapsed().as_secs_f64(), cpu_seconds() - cpu, cores.steal_since());
+    let seconds = start.elapsed().as_secs_f64();
+    let cpu_s = cpu_seconds() - cpu;
+    let taken = cores.steal_since();
     let mut all = new();
     for tallies in tallies {
         let tallies = tallies.lock().expect("no worker panicked");

@@ -18,7 +18,8 @@ pub(crate) fn file_path(top: &str, number: u64) -> String {
 
 /// The exclusive creation of a file, optionally with its parent directories and a first chunk.
 pub(crate) fn create(path: String, parents: bool, chunk: bool) -> Mutation {
-    let (owner, near) = (Owner::default(), String::new());
+    let owner = Owner::default();
+    let near = String::new();
     Mutation::Create { path: path.into(), mode: 0o644, owner, exclusive: true, parents, chunk, near }
 }
 

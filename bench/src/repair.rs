@@ -23,7 +23,9 @@ impl Masters {
             anyhow::bail!("create a file: {created:?}");
         };
         for index in 1..chunks as u32 {
-            let (file, declare, near) = (attr.file, Some(1), String::new());
+            let file = attr.file;
+            let declare = Some(1);
+            let near = String::new();
             let added = self.mutate(Mutation::AddChunk { file, index, declare, near });
             anyhow::ensure!(matches!(added, MasterReply::Chunk(_)), "add a chunk: {added:?}");
         }

@@ -33,7 +33,10 @@ pub(crate) fn print(rows: &[Row], limits: &MachineLimits, json: bool) {
             );
         }
         let times = QUANTILES.map(|(_, q)| format!("{:>9.0}", r.latency_us(q))).join(" ");
-        let (name, mbs, ops, cpu) = (&r.name, throughput_text(r), r.ops_per_s(), cpu_per_gib_text(r));
+        let name = &r.name;
+        let mbs = throughput_text(r);
+        let ops = r.ops_per_s();
+        let cpu = cpu_per_gib_text(r);
         println!("  {name:<22} {mbs:>9} {ops:>9.0} {times} {cpu:>10} {:>9.1}", r.cpu_per_op());
         if let Some(share) = share_text(r, limits) {
             println!("  {:<22} {share}", "");

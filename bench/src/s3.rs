@@ -117,7 +117,8 @@ impl Loads<'_> {
         rate: fn(&Row) -> f64,
         measure: impl AsyncFn(Side) -> anyhow::Result<Row>,
     ) -> anyhow::Result<[Row; 2]> {
-        let (mut rows, mut order) = ([vec![], vec![]], [Side::Baseline, Side::Measured]);
+        let mut rows = [vec![], vec![]];
+        let mut order = [Side::Baseline, Side::Measured];
         for _ in 0..self.job.rounds.max(1) {
             for side in order {
                 let name = comparison.names[side as usize].into();
@@ -152,7 +153,8 @@ impl Loads<'_> {
 
     /// Measures puts and gets of a large object. `remote` is the same bucket with direct reads disabled.
     async fn measure_large(&self, remote: Bucket) -> anyhow::Result<Vec<Row>> {
-        let (mib, plan) = (self.job.mib, LoadPlan::until_done(1));
+        let mib = self.job.mib;
+        let plan = LoadPlan::until_done(1);
         let large = [ObjectSet {
             prefix: "work/large-".into(),
             block: random_bytes(WRITE_BYTES_MAX, 0),
@@ -240,7 +242,8 @@ impl Loads<'_> {
     }
 
     async fn measure_metadata(&self) -> anyhow::Result<Row> {
-        let (client, mut workers) = (self.bucket.client(), vec![]);
+        let client = self.bucket.client();
+        let mut workers = vec![];
         for n in 0..self.plan.clients {
             let dir = self.path(&format!("work/names/{n}"));
             client.mkdir(&dir, true, 0o755).await?;

@@ -108,7 +108,8 @@ impl Bench {
     }
 
     async fn measure_moves(mut self, bytes: u64) -> anyhow::Result<()> {
-        let (mut file, block) = (self.client.put(LARGE_FILE), random_bytes(WRITE_BYTES_MAX));
+        let mut file = self.client.put(LARGE_FILE);
+        let block = random_bytes(WRITE_BYTES_MAX);
         for _ in 0..bytes / WRITE_BYTES_MAX as u64 {
             file.write(&block).await?;
         }
@@ -201,9 +202,11 @@ impl Bench {
         &self,
         work: impl Future<Output = anyhow::Result<CounterHistory>>,
     ) -> anyhow::Result<(CounterHistory, Latencies)> {
-        let (config, (end, mut has_ended)) = (self.cluster.client_config()?, oneshot::channel::<()>());
+        let config = self.cluster.client_config()?;
+        let (end, mut has_ended) = oneshot::channel::<()>();
         let write = async move {
-            let (client, mut latencies) = (Client::connect(config).await?, vec![]);
+            let client = Client::connect(config).await?;
+            let mut latencies = vec![];
             let file = OpenFile::new(&client, &client.stat_with_layout(OVERWRITTEN_FILE.as_bytes()).await?);
             while has_ended.try_recv() == Err(TryRecvError::Empty) {
                 let began = Instant::now();
@@ -238,7 +241,8 @@ fn random_bytes(length: usize) -> Vec<u8> {
 
 /// Waits until a count has grown, and has then stayed the same for `QUIET_PERIOD`.
 async fn watch_counter(count: impl AsyncFn() -> anyhow::Result<u64>) -> anyhow::Result<CounterHistory> {
-    let (began, first) = (Instant::now(), count().await?);
+    let began = Instant::now();
+    let first = count().await?;
     let mut growth = CounterHistory { began, changes: vec![] };
     while growth.total() == 0 || growth.end().elapsed() < QUIET_PERIOD {
         ensure!(began.elapsed() < TIMEOUT, "the cluster does not begin its work, or does not end it");

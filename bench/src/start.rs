@@ -55,8 +55,8 @@ impl MasterSetup {
     pub(crate) fn start(&self, mut masters: Masters, files: u64) -> anyhow::Result<Start> {
         let home = tempfile::TempDir::with_prefix_in("cairn-bench-", &self.dir)
             .with_context(|| format!("make a directory in {}", self.dir.display()))?;
-        let (config_path, addr) =
-            (home.path().join("config.toml"), Ports::any_free(Ipv4Addr::LOCALHOST.into())?);
+        let config_path = home.path().join("config.toml");
+        let addr = Ports::any_free(Ipv4Addr::LOCALHOST.into())?;
         let rules = masters.state.rules();
         let config = format!(
             "id = 1\ncluster = \"{:016x}\"\nlisten = \"{addr}\"\ndir = \"data\"\nrules = {rules}\n",
@@ -65,7 +65,8 @@ impl MasterSetup {
         std::fs::write(&config_path, config).with_context(|| format!("write {}", config_path.display()))?;
         let config = master::config::Config::read(&config_path).map_err(anyhow::Error::msg)?;
 
-        let (state, mut logged_files) = (masters.state.clone(), 0);
+        let state = masters.state.clone();
+        let mut logged_files = 0;
         let mut entries = std::iter::repeat_with(|| {
             logged_files += 1;
             masters.entry_for(create(file_path("logged", logged_files), true, false))

@@ -44,7 +44,8 @@ impl Cell {
 
     fn apply(&mut self, command: Command) -> Reply {
         self.entries += 1;
-        let (log_time_ns, salt) = (self.entries * 20_000, self.entries.wrapping_mul(0x2545_f491_4f6c_dd1d));
+        let log_time_ns = self.entries * 20_000;
+        let salt = self.entries.wrapping_mul(0x2545_f491_4f6c_dd1d);
         self.state.apply(&LogCommand { log_time_ns, wall_ns: log_time_ns as i64, salt, command })
     }
 
@@ -53,7 +54,8 @@ impl Cell {
     }
 
     fn register(&mut self, store: StoreId) -> anyhow::Result<()> {
-        let (server, disk) = ((store.0 - 1) / STORES_PER_SERVER, (store.0 - 1) % STORES_PER_SERVER);
+        let server = (store.0 - 1) / STORES_PER_SERVER;
+        let disk = (store.0 - 1) % STORES_PER_SERVER;
         let reply = self.apply(Command::Register(Register {
             store: None,
             uuid: store.0.into(),
@@ -80,8 +82,12 @@ impl Cell {
 
     /// Creates a file with a chunk.
     fn create(&mut self) -> anyhow::Result<ChunkConfig> {
-        let (path, owner) = (format!("/file-{:09}", self.entries).into(), Owner::default());
-        let (exclusive, parents, chunk, near) = (true, false, true, String::new());
+        let path = format!("/file-{:09}", self.entries).into();
+        let owner = Owner::default();
+        let exclusive = true;
+        let parents = false;
+        let chunk = true;
+        let near = String::new();
         let mutation = Mutation::Create { path, mode: 0o644, owner, exclusive, parents, chunk, near };
         // Each request creates one chunk, so the handles can number the requests.
         let request = RequestId { client: ClientId(1), seq: self.state.next_chunk().0 };
@@ -100,7 +106,9 @@ impl Cell {
             let cursor = &mut self.cursors[store.0 as usize - 1];
             let mut has_more = true;
             while has_more {
-                let (capacity, used, confirmed) = (16 << 40, 8 << 40, vec![]);
+                let capacity = 16 << 40;
+                let used = 8 << 40;
+                let confirmed = vec![];
                 let heartbeat = Heartbeat {
                     beat: StoreHeartbeat { store, session, capacity, used, confirmed, table: 0, snapshot: 0 },
                     truncation_cursor: Default::default(),
@@ -149,9 +157,11 @@ impl Cell {
     /// The steps that the planner proposes per second after a server has died.
     fn repair_steps_per_s(&mut self) -> anyhow::Result<f64> {
         (1..=STORES_PER_SERVER).try_for_each(|n| self.end_lease(StoreId(n)))?;
-        let (mut repairs, mut steps) = (Repairs::default(), 0);
+        let mut repairs = Repairs::default();
+        let mut steps = 0;
         repairs.begin_round(Time(0), self.state.clock_ns(), &self.state);
-        let (mut now, began) = (Time(0) + repairs.times.dead_after, Instant::now());
+        let mut now = Time(0) + repairs.times.dead_after;
+        let began = Instant::now();
         for _ in 0..8 {
             now = now + Span::from_ms(50);
             repairs.begin_round(now, self.state.clock_ns(), &self.state);
@@ -186,7 +196,9 @@ pub fn stores(stores: u32, json: bool) -> anyhow::Result<()> {
     let restart_bytes = cell.bytes_after_restart()?;
     let idle = cell.state.clone();
     cell.begin_copies(&chunks);
-    let (copies, rounds, began) = (cell.state.repairs().count(), 10, Instant::now());
+    let copies = cell.state.repairs().count();
+    let rounds = 10;
+    let began = Instant::now();
     (0..rounds).for_each(|_| _ = cell.renew_all());
     let cores = began.elapsed().as_secs_f64() * 1000.0 / (rounds * HEARTBEAT_COPYING_MS) as f64;
     cell.state = idle;

@@ -218,7 +218,8 @@ impl JobContext<'_> {
             client.mkdir(&self.path(n, 0), false, 0o755).await?;
         }
         let mut rows = vec![];
-        let (mut made, mut renamed) = (vec![0; clients.len()], vec![0; clients.len()]);
+        let mut made = vec![0; clients.len()];
+        let mut renamed = vec![0; clients.len()];
         for (kind, op) in phases {
             let at_once = if *op == FileOp::Lookup { LOOKUPS_IN_FLIGHT } else { 1 };
             let done: Vec<_> = clients.iter().map(|_| Arc::new(AtomicU64::new(0))).collect();

@@ -169,7 +169,8 @@ impl Config {
         let mut all: Vec<String> =
             addrs.map(|why| format!("masters: {why}; correct or delete this entry")).collect();
         if self.rack != self.rack.trim() {
-            let (rack, meant) = (&self.rack, self.rack.trim());
+            let rack = &self.rack;
+            let meant = self.rack.trim();
             all.push(format!("rack: {rack:?} is another rack than {meant:?}; delete the spaces around it"));
         }
         let real = |dir: &PathBuf| dir.canonicalize().unwrap_or_else(|_| dir.clone());

@@ -362,7 +362,8 @@ fn format(path: &Path, config: &Config) -> anyhow::Result<Meta> {
 /// in its place. So this also works on a full disk.
 pub fn write_meta(path: &Path, meta: &Meta) -> anyhow::Result<()> {
     let text = toml::to_string(meta).context("encode meta.toml")?;
-    let (aside, at) = (path.join("meta.toml.tmp"), path.join("meta.toml"));
+    let aside = path.join("meta.toml.tmp");
+    let at = path.join("meta.toml");
     let file = private_file_options().write(true).create(true).truncate(false).open(&aside)?;
     overwrite(&file, text.as_bytes())?;
     file.sync_all()?;

@@ -155,7 +155,9 @@ async fn report(configured: Vec<String>, dir: PathBuf) -> anyhow::Result<()> {
     let cluster = ClusterId(u64::from_str_radix(&meta.cluster, 16).unwrap_or(0));
     let masters = credential::masters(cluster, copy.map(|copy| copy.latest.credential).into(), masters);
     let uuid = u128::from_str_radix(&meta.uuid, 16)?;
-    let (incarnation, boot_id, dev_ino) = (meta.incarnation, control::boot_id(), (stat.dev(), stat.ino()));
+    let incarnation = meta.incarnation;
+    let boot_id = control::boot_id();
+    let dev_ino = (stat.dev(), stat.ino());
     let ask = async |request| {
         control::ask(&masters, &request, REPORT_TIMEOUT.saturating_sub(began.elapsed())).await
     };

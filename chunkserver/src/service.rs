@@ -99,10 +99,14 @@ async fn identity(dirs: &[DirThreads], masters: &[String]) -> anyhow::Result<Ser
         reads.spawn(async move { dir.run(read).await });
     }
     let mut unanswered: BTreeMap<usize, &DirThreads> = dirs.iter().enumerate().collect();
-    let (mut clusters, mut owners, mut copies) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut clusters = BTreeMap::new();
+    let mut owners = BTreeMap::new();
+    let mut copies = BTreeMap::new();
     let belongs =
         |owners: &BTreeMap<usize, DirOwner>| -> Vec<DirOwner> { owners.values().copied().collect() };
-    let (began, mut quiet_for, mut has_pending_key) = (now(), Some(SLOW_DISK_WARN_AFTER), false);
+    let began = now();
+    let mut quiet_for = Some(SLOW_DISK_WARN_AFTER);
+    let mut has_pending_key = false;
     let mut discovered_masters: Vec<String> = vec![];
     while let Some(left) = wait_for_directories(&belongs(&owners), unanswered.len(), now().since(began)) {
         let left = Duration::from_nanos(left.0);
@@ -200,7 +204,8 @@ async fn supervise_store(
                 anyhow::bail!("no store is left that could serve: {}", reasons.join("; "))
             }
         };
-        let (why, again_in_s) = (format!("{why:#}"), pause.as_secs());
+        let why = format!("{why:#}");
+        let again_in_s = pause.as_secs();
         tracing::error!(%path, %why, again_in_s, "this store is out of service; trying again later. Other stores of the server are not affected");
         let pause = async {
             if let Some(ended) = ended {

@@ -389,7 +389,8 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
             }
             ToShard::ListChunks { uuid, cluster, after, answer } => {
                 let node = shard.node.borrow();
-                let (chunks, strips) = (node.chunks_after(after), node.strips_after(after));
+                let chunks = node.chunks_after(after);
+                let strips = node.strips_after(after);
                 let _ = answer.send(report(uuid, cluster, chunks, strips, |strip| node.tombstone(strip)));
             }
             ToShard::Stop => break,

@@ -17,7 +17,8 @@ fn yielding_by_the_ring_does_not_starve_it() {
     tokio_uring::start(async {
         let others_are_done = Rc::new(Cell::new(false));
         let busy = tokio_uring::spawn({
-            let (is_done, until) = (others_are_done.clone(), Instant::now() + LIMIT);
+            let is_done = others_are_done.clone();
+            let until = Instant::now() + LIMIT;
             async move {
                 while !is_done.get() && Instant::now() < until {
                     tokio_uring::no_op().await.unwrap();
@@ -98,7 +99,8 @@ fn a_dropped_read_swallows_bytes_and_closing_the_socket_ends_a_read() {
 fn a_failed_register_can_be_seen() {
     tokio_uring::start(async {
         let set = || tokio_uring::buf::fixed::FixedBufRegistry::new((0..4).map(|_| vec![0u8; 4096]));
-        let (first, second) = (set(), set());
+        let first = set();
+        let second = set();
         first.register().unwrap();
         assert!(second.register().is_err(), "the error is returned, not swallowed");
         first.unregister().unwrap();

@@ -184,7 +184,8 @@ fn print_entry(full: &[u8], entry: &Entry, form: &mut ListFormat) {
     let owner = owners.as_mut().map_or("", |owners| owners.columns(attr));
     let target =
         if attr.target.is_empty() { String::new() } else { format!(" -> {}", printable(&attr.target)) };
-    let (time, name) = (local_time(attr.mtime_ns), printable(&entry.name));
+    let time = local_time(attr.mtime_ns);
+    let name = printable(&entry.name);
     println!("{}{owner} {size:>12} {time} {name}{slash}{target}", format_mode(attr));
 }
 
@@ -305,7 +306,9 @@ async fn df(client: &Client, dir: &[u8], json: bool) -> anyhow::Result<()> {
     let space = client.space(dir).await?;
     let space =
         space.context("the masters are of an earlier build; `cairn admin servers` shows their disks")?;
-    let (total, used, free) = (space.total, space.total.saturating_sub(space.free), space.free);
+    let total = space.total;
+    let used = space.total.saturating_sub(space.free);
+    let free = space.free;
     if json {
         print_json(&json!({"path": printable(dir), "total": total, "used": used, "free": free}));
         return Ok(());

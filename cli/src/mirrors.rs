@@ -47,7 +47,8 @@ pub fn run(mut args: Mirror, cluster: &Option<String>, json: bool) -> Result<()>
         }),
         MirrorCommand::Serve { only, send_only } => with_client(find(cluster)?, async |client| {
             let directories = only.iter().map(|dir| parse_path(dir)).collect();
-            let (input, output) = (async_file(std::io::stdin())?, async_file(std::io::stdout())?);
+            let input = async_file(std::io::stdin())?;
+            let output = async_file(std::io::stdout())?;
             let allowed = Permissions { directories, is_send_only: send_only };
             Ok(mirror::serve(client, tell, allowed, FrameReader::new(input), FrameWriter::new(output))
                 .await?)
@@ -81,7 +82,8 @@ async fn connect_site(typed: &OsStr, sides: &Sides, cluster: &Option<String>) ->
         (Some(b"ssh"), [b'/', b'/', rest @ ..]) => {
             let slash = rest.iter().position(|byte| *byte == b'/').filter(|slash| *slash > 0);
             let (host, path) = rest.split_at(slash.context("name a host and a directory: ssh://HOST/DIR")?);
-            let (command, remote_command) = (sides.ssh.clone(), sides.remote_cairn.clone());
+            let command = sides.ssh.clone();
+            let remote_command = sides.remote_cairn.clone();
             let ssh = Ssh { command, destination: String::from_utf8_lossy(host).into(), remote_command };
             return Ok(Site::over_ssh(name, &ssh, parse_path(OsStr::from_bytes(path)))?);
         }
@@ -180,7 +182,8 @@ async fn run_rounds(
 }
 
 async fn verify(sides: &Sides, cluster: &Option<String>, json: bool) -> Result<()> {
-    let (mut pair, mut different) = (connect(sides, cluster).await?, 0);
+    let mut pair = connect(sides, cluster).await?;
+    let mut different = 0;
     let mut report = |path: &[u8], mismatch| {
         let what = match mismatch {
             Mismatch::OnlyAtSource => "only at the source",

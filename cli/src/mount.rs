@@ -70,15 +70,16 @@ fn run_keeper(point: PathBuf, wait: Duration, in_background: bool) -> anyhow::Re
     arguments.insert(end_of_options, format!("--worker-of={}", std::process::id()).into());
     let (mounted_tx, mounted_rx) = oneshot::channel();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (signals, shown) =
-        (runtime.block_on(async { ops::shutdown::service_signal().map(Box::pin) })?, point.clone());
+    let signals = runtime.block_on(async { ops::shutdown::service_signal().map(Box::pin) })?;
+    let shown = point.clone();
     std::thread::Builder::new()
         .name("signals".into())
         .spawn(move || runtime.block_on(handle_signals(signals, mounted_rx, shown)))?;
     let announce = |mounted| {
         // In the background, only errors are logged.
         if !in_background {
-            let (shown, word) = (point.display(), ops::shell::shell_quote(&point));
+            let shown = point.display();
+            let word = ops::shell::shell_quote(&point);
             print_line(format_args!("mounted on {shown}; `umount {word}` or Ctrl-C ends it"));
         }
         if in_background && let Err(error) = background::detach_from_session() {
@@ -192,7 +193,8 @@ fn prepare_mount_point(point: &Path) -> anyhow::Result<PathBuf> {
 fn warning_of_hidden_entries(point: &Path) -> Option<String> {
     let entries = std::fs::read_dir(point).ok()?.flatten();
     let names: Vec<_> = entries.take(HIDDEN_ENTRIES_MAX + 1).map(|entry| entry.file_name()).collect();
-    let (first, shown) = (names.iter().min()?, point.display());
+    let first = names.iter().min()?;
+    let shown = point.display();
     let what = match names.len() {
         1 => format!("{first:?}"),
         count if count > HIDDEN_ENTRIES_MAX => {
@@ -213,7 +215,8 @@ fn detach(args: &Mount, point: &Path) -> anyhow::Result<()> {
         }
     };
     background::start(log, &log_path, MOUNT_TIMEOUT, || Ok(mount::is_mounted(point)?))?;
-    let (shown, word) = (point.display(), ops::shell::shell_quote(point));
+    let shown = point.display();
+    let word = ops::shell::shell_quote(point);
     println!("mounted on {shown}; `umount {word}` unmounts it; errors are logged to {}", log_path.display());
     Ok(())
 }
@@ -221,7 +224,8 @@ fn detach(args: &Mount, point: &Path) -> anyhow::Result<()> {
 /// The default log path of a mount. Root logs to `/var/log`, which survives a reboot, unless the mount point
 /// is itself temporary. Other logs go to the temporary directory.
 fn log_path(point: &Path, user: u32) -> PathBuf {
-    let (temporary, lasting) = (std::env::temp_dir(), Path::new("/var/log"));
+    let temporary = std::env::temp_dir();
+    let lasting = Path::new("/var/log");
     match user {
         0 if lasting.is_dir() && !point.starts_with(&temporary) => lasting.join(log_name(point)),
         0 => temporary.join(log_name(point)),
@@ -251,7 +255,8 @@ mod tests {
 
     #[test]
     fn the_log_of_one_user_is_not_in_the_way_of_another() {
-        let (temporary, point) = (std::env::temp_dir(), Path::new("/mnt/a"));
+        let temporary = std::env::temp_dir();
+        let point = Path::new("/mnt/a");
         let paths = [0, 1000, 1001].map(|user| log_path(point, user));
         assert!(paths[0] != paths[1] && paths[1] != paths[2], "{paths:?}");
         assert!(!paths[0].starts_with(&temporary), "a restart of the machine would delete it");

@@ -129,7 +129,8 @@ pub(crate) struct ChunkIo {
 
 impl ChunkIo {
     pub fn new(config: Arc<Config>, masters: Arc<Masters>) -> ChunkIo {
-        let (introduction, certificate) = (masters.introduction().clone(), masters.certificate().clone());
+        let introduction = masters.introduction().clone();
+        let certificate = masters.certificate().clone();
         ChunkIo {
             conns: Arc::new(StoreConns::new(introduction, certificate, masters.group().distances().clone())),
             store_table: StoreTableCopy::default(),

@@ -255,7 +255,8 @@ impl Masters {
     ) -> std::result::Result<MasterReply, Unanswered> {
         self.counts.add_to_master(request);
         let may_send = || {
-            let (mut attempts, now) = (attempts.lock().expect("never poisoned"), boot_time());
+            let mut attempts = attempts.lock().expect("never poisoned");
+            let now = boot_time();
             if attempts.have_begun() && matches!(request, MasterRequest::Mutate { .. }) {
                 self.has_resent_change.store(true, Ordering::Release);
             }

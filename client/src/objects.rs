@@ -150,7 +150,9 @@ impl Bucket {
     ) -> Result<ObjectPage> {
         // Overlong arguments might not fit into a request. No key is that long, so truncate them.
         let cut = |text: &[u8]| text[..text.len().min(2 * KEY_BYTES_MAX)].to_vec();
-        let (bucket, prefix, after) = (self.location.clone(), cut(prefix), cut(after));
+        let bucket = self.location.clone();
+        let prefix = cut(prefix);
+        let after = cut(after);
         let request = ListObjects { bucket, prefix, after, delimited, limit };
         let reply =
             match if_supported(self.client.ask(MasterRequest::ListObjectsPlus(request.clone())).await)? {
@@ -212,7 +214,9 @@ impl Bucket {
             return Err(Refusal::new(Code::AttributesTooBig, String::from_utf8_lossy(key)).into());
         }
         self.report_length(key, condition).await?;
-        let (bucket, key, trash) = (self.location.clone(), key.into(), self.uses_trash);
+        let bucket = self.location.clone();
+        let key = key.into();
+        let trash = self.uses_trash;
         let put = PutObject { bucket, key, source, condition, tag, attributes, trash };
         match self.mutate_or_fence(Mutation::PutObject(Box::new(put))).await? {
             MasterReply::Object(ObjectReply::Put(info)) => Ok(info),
@@ -274,7 +278,8 @@ impl Bucket {
 
     /// Sends deletions in the background, with this client's rights instead of an S3 key's.
     fn delete_later(&self, deletions: Vec<Deletion>) {
-        let (client, mut request) = (self.client.clone(), self.delete_request(deletions));
+        let client = self.client.clone();
+        let mut request = self.delete_request(deletions);
         request.bucket.s3_key = None;
         self.client.inner.uploads.clean_up(async move {
             if let Err(error) = client.mutate(Mutation::DeleteObjects(request)).await {
@@ -340,7 +345,8 @@ fn deleted_name(deletion: &Deletion) -> &[u8] {
 
 /// Splits deletions into lists that each fit into one request.
 fn deletion_batches(deletions: Vec<Deletion>) -> Vec<Vec<Deletion>> {
-    let (mut batches, mut bytes): (Vec<Vec<Deletion>>, usize) = (vec![], 0);
+    let mut batches: Vec<Vec<Deletion>> = vec![];
+    let mut bytes: usize = 0;
     for deletion in deletions {
         let len = encoded_len(&deletion);
         match batches.last_mut() {

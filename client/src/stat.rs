@@ -114,7 +114,8 @@ pub struct ExactStat {
 
 impl From<Attr> for ExactStat {
     fn from(attr: Attr) -> ExactStat {
-        let (reported_times, serial) = ((attr.mtime_ns, attr.ctime_ns), Serial(0));
+        let reported_times = (attr.mtime_ns, attr.ctime_ns);
+        let serial = Serial(0);
         ExactStat { reported_times, attr, serial, read_ns: 0, layout: None }
     }
 }

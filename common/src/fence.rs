@@ -159,7 +159,8 @@ mod tests {
 
     #[test]
     fn the_fence_of_a_worker_spares_the_next_one_and_the_locks() {
-        let (first, other) = (WriterIds::first(7), WriterIds::first(6));
+        let first = WriterIds::first(7);
+        let other = WriterIds::first(6);
         let mut fences = Fences::default();
         let stopped = |fences: &Fences| {
             let ids = [first.id(3), first.next().id(0), first.holder(), other.id(3)];

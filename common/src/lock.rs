@@ -178,9 +178,11 @@ mod tests {
             steps in prop::collection::vec((0..3u8, 0..12u64, 0..12u64, any::<bool>()), 0..40),
             a in 0..12u64, b in 0..12u64, exclusive in any::<bool>(),
         ) {
-            let (mut ranges, mut model): (LockRanges, Bytes) = (LockRanges::default(), [None; 12]);
+            let mut ranges: LockRanges = LockRanges::default();
+            let mut model: Bytes = [None; 12];
             for (what, a, b, exclusive) in steps {
-                let (from, to) = (a.min(b), a.max(b));
+                let from = a.min(b);
+                let to = a.max(b);
                 let range = LockRange { first: base + from, last: base + to, exclusive };
                 match what {
                     0 => ranges.lock(range),
@@ -197,7 +199,8 @@ mod tests {
                 prop_assert!(ranges.is_sound(), "{:?}", ranges);
                 prop_assert_eq!(bytes(&ranges, base), model);
             }
-            let (from, to) = (a.min(b), a.max(b));
+            let from = a.min(b);
+            let to = a.max(b);
             let range = LockRange { first: base + from, last: base + to, exclusive };
             let part = &model[from as usize..=to as usize];
             let enough = |at: &Option<bool>| at.is_some_and(|held| held || !exclusive);

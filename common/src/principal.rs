@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn names_are_read_back_and_those_of_other_clusters_are_not() {
-        let (ours, theirs) = (ClusterId(0xaa), ClusterId(0xab));
+        let ours = ClusterId(0xaa);
+        let theirs = ClusterId(0xab);
         let all = [Principal::Master(1), Principal::Server(ServerId(2)), Principal::Client(ClientNumber(7))];
         for member in all {
             let name = member.name(ours);

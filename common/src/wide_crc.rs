@@ -22,7 +22,8 @@ static CPU_BENEFITS: LazyLock<bool> = LazyLock::new(|| {
 
 /// `x` to the power of `n` modulo the polynomial, with the bits in the order in which the checksum has them.
 const fn x_pow_mod(n: u32) -> i64 {
-    let (mut power, mut left) = (1_u32 << 31, n);
+    let mut power = 1_u32 << 31;
+    let mut left = n;
     while left > 0 {
         power = (power >> 1) ^ if power & 1 == 1 { 0x82f6_3b78 } else { 0 };
         left -= 1;

@@ -76,7 +76,9 @@ fn messages_have_just_these_bytes() {
     };
     assert_eq!(wire::encode(&apply), [2, 8, 1, 1, 2, 3, 4, 5, 5, 6, 7, 1, 1, 1, 7, 1, 252, 4, 3, 2, 1, 2, 0]);
     assert_eq!(wire::encode(&Hello::new(Caller::Store(StoreId(3)))), [1, 3, 2, 2]);
-    let (store, session, figures) = (StoreId(1), SessionId(2), StoreFigures::default());
+    let store = StoreId(1);
+    let session = SessionId(2);
+    let figures = StoreFigures::default();
     let report =
         |late| wire::encode(&StoreRequest::Figures { store, session, figures, scrub_per_mille: Late(late) });
     assert_eq!(report(None)[1..], [&[1, 2][..], &wire::to_vec(&figures)].concat(), "as in earlier builds");
@@ -207,7 +209,8 @@ fn hostile_bodies_do_no_harm() {
     let rights = Rights { root: FileId::ROOT, write: true, admin: false };
     let client = Role::Client { rights, ms: Some(9) };
     let applicant = |role| Applicant { key: PublicKey([7; 32]), role, name: "host".into() };
-    let (key, server) = (PublicKey([7; 32]), Principal::Server(ServerId(2)));
+    let key = PublicKey([7; 32]);
+    let server = Principal::Server(ServerId(2));
     let unclaim = Mutation::Unclaim { holder: ClientId(3), of, keep: ranges.clone(), recalled: true };
     let figures = StoreFigures { reads: 1 << 40, read_us: [9; 16], ..StoreFigures::default() };
     let history = StoreHistory { store: StoreId(1), samples: vec![(5, figures)] };
@@ -263,7 +266,9 @@ fn hostile_bodies_do_no_harm() {
             usable_free: 9,
         })),
     ]);
-    let (store, handle, epoch) = (StoreId(1), config.handle, config.epoch);
+    let store = StoreId(1);
+    let handle = config.handle;
+    let epoch = config.epoch;
     hostile::<StoreRequest>(&[
         wire::encode(&StoreRequest::Exited { uuid: 1, incarnation: 2 }),
         wire::encode(&StoreRequest::Corrupt { store, handle, epoch }),
@@ -393,8 +398,8 @@ fn hostile_reports_of_slow_requests_do_no_harm() {
 #[test]
 fn hostile_messages_about_objects_do_no_harm() {
     use common::wire::objects::*;
-    let (bucket, key) =
-        (BucketRef { path: b"@f7/b".to_vec(), s3_key: Some(ClientNumber(3)) }, b"a/b".to_vec());
+    let bucket = BucketRef { path: b"@f7/b".to_vec(), s3_key: Some(ClientNumber(3)) };
+    let key = b"a/b".to_vec();
     let version = Version { file: FileId(9), ctime_ns: -1, length: 5 };
     let tag = Some(ContentTag { md5: [7; 16], parts: 2, crc: Crc::Crc64Nvme(1 << 60) });
     let put = PutObject {
@@ -519,7 +524,8 @@ fn conditions_nest_only_as_epochs_within_a_holder() {
     let long_form = [&twice[..3], &[251, twice[3], 0], &twice[4..]].concat();
     assert!(wire::from_slice::<Mutation>(&long_form).is_err());
 
-    let (holder, epochs) = (Condition::Holder(ClientId(7)), Condition::Epochs([].into_iter().collect()));
+    let holder = Condition::Holder(ClientId(7));
+    let epochs = Condition::Epochs([].into_iter().collect());
     let decodes = |from_within: &[Condition]| {
         let change = from_within.iter().copied().fold(Mutation::EndClient, Mutation::only_if);
         wire::from_slice::<Mutation>(&wire::to_vec(&change)).ok() == Some(change)

@@ -113,7 +113,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         &kubernetes.cluster_uid().await?,
         args.guard_claims,
     ));
-    let ((sender, mut events), current) = (mpsc::unbounded_channel(), watch::Sender::new(None));
+    let (sender, mut events) = mpsc::unbounded_channel();
+    let current = watch::Sender::new(None);
     if let Some(path) = &args.socket {
         service::listen(path, &args.driver, current.subscribe())?;
     }
@@ -128,9 +129,10 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     if let Some(servers) = args.servers {
         tokio::spawn(join_tokens::supply_tokens(servers, kubernetes.clone(), current.subscribe()));
     }
-    let (mut objects, mut tasks) =
-        (ObjectCache::new(&args.driver, kubernetes.namespace()), TaskRunner::new());
-    let (mut rounds, mut due) = (Reconciler::new(args.secret), Instant::now());
+    let mut objects = ObjectCache::new(&args.driver, kubernetes.namespace());
+    let mut tasks = TaskRunner::new();
+    let mut rounds = Reconciler::new(args.secret);
+    let mut due = Instant::now();
     loop {
         tokio::select! {
             Some(first) = events.recv() => objects.on_event(first),

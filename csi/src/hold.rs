@@ -47,7 +47,8 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, terminated: impl Future<Output = ()> + Send + 'static) -> anyhow::Result<()> {
-    let (shown, terminated) = (args.state.display().to_string(), tokio::spawn(terminated));
+    let shown = args.state.display().to_string();
+    let terminated = tokio::spawn(terminated);
     let served = tokio::task::spawn_blocking(move || serve(&args, || terminated.is_finished()));
     served.await?.with_context(|| format!("serve in {shown}"))
 }
@@ -97,15 +98,17 @@ impl HeldMount {
 
 fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
     let mut pulse = Heartbeat::new(args.ready_file.clone());
-    let (records, hold, mut held) =
-        (MountRecords::open(&args.state)?, HoldClient::new(&args.state), BTreeMap::new());
+    let records = MountRecords::open(&args.state)?;
+    let hold = HoldClient::new(&args.state);
+    let mut held = BTreeMap::new();
     for record in records.all()? {
         held.extend(
             hold.get_connection(&record)
                 .map(|connection| (record.key().to_owned(), HeldMount::new(record, connection, None))),
         );
     }
-    let (mut listener, mut own) = (hold.listen()?, hold.socket_inode());
+    let mut listener = hold.listen()?;
+    let mut own = hold.socket_inode();
     pulse.start()?;
     // After SIGTERM, keep running while a mount has no keeper and no successor has taken over: that mount
     // would die with this process.
@@ -186,7 +189,8 @@ impl HoldClient {
 
     /// Binds a new socket, and atomically renames it over the old one.
     fn listen(&self) -> io::Result<OwnedFd> {
-        let (listener, new) = (socket()?, self.0.with_extension(format!("{:08x}", rand::random::<u32>())));
+        let listener = socket()?;
+        let new = self.0.with_extension(format!("{:08x}", rand::random::<u32>()));
         rustix::net::bind(&listener, &SocketAddrUnix::new(&new)?)?;
         rustix::net::listen(&listener, LISTEN_BACKLOG)?;
         std::fs::rename(new, &self.0).map(|()| listener)

@@ -76,7 +76,8 @@ pub async fn run(args: Args, terminated: impl Future<Output = ()>) -> anyhow::Re
         anyhow::Ok(())
     };
     tracing::info!("taking over the mounts of this node, which needs `hold` and their masters");
-    let (mut terminated, mut pause) = (std::pin::pin!(terminated), Duration::ZERO);
+    let mut terminated = std::pin::pin!(terminated);
+    let mut pause = Duration::ZERO;
     while tokio::time::timeout(pause, &mut terminated).await.is_err() {
         // Keep running after an error, since the workers would die with this process.
         let error = take_over(&mut pulse).await.err().map(|error| format!("{error:#}"));

@@ -84,7 +84,8 @@ where
     A: prost::Message + 'static,
     F: Future<Output = Result<A, Status>> + Send + 'static,
 {
-    let (mut answer, method) = (Some(answer), request.uri().path().to_owned());
+    let mut answer = Some(answer);
+    let method = request.uri().path().to_owned();
     let service = tower::service_fn(move |question: tonic::Request<Q>| {
         let task = tokio::spawn(answer.take().expect("a unary call has one message")(question.into_inner()));
         let method = method.clone();

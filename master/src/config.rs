@@ -182,7 +182,9 @@ impl Config {
                 return Some(format!("initial: id {} is there twice", member.id));
             }
             if let Some(other) = before.iter().find(|other| other.addr == member.addr) {
-                let (addr, first, second) = (&member.addr, other.id, member.id);
+                let addr = &member.addr;
+                let first = other.id;
+                let second = member.id;
                 return Some(format!("initial: masters {first} and {second} have the same address, {addr}"));
             }
         }

@@ -226,7 +226,8 @@ mod tests {
 
     #[test]
     fn an_empty_cluster_has_all_numbers() {
-        let (mut page, state) = (Page::default(), Metadata::new());
+        let mut page = Page::default();
+        let state = Metadata::new();
         export_cluster(&mut page, &state, &BTreeSet::new(), 0);
         let text = page.text();
         assert!(text.contains("cairn_cluster_stores{state=\"up\"} 0\n"), "{text}");

@@ -210,7 +210,8 @@ impl Leader {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let groups = metrics.membership_config.membership().get_joint_config();
-        let (id, term) = (metrics.id, metrics.current_term);
+        let id = metrics.id;
+        let term = metrics.current_term;
         let age = || self.acknowledged.quorum_age(id, term, SinceBoot::now(), groups);
         self.leading_term() == Some(term) && age().is_some_and(|age| age < self.liveness_timeout)
     }
@@ -225,8 +226,10 @@ impl Leader {
         self.leading_term()?;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let (term, leader) = (metrics.current_term, metrics.id);
-        let (last, now) = (metrics.last_log_index.unwrap_or(0), SinceBoot::now());
+        let term = metrics.current_term;
+        let leader = metrics.id;
+        let last = metrics.last_log_index.unwrap_or(0);
+        let now = SinceBoot::now();
         let matched = |id: &u64| metrics.replication.as_ref()?.get(id)?.map(|log_id| log_id.index);
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
@@ -404,14 +407,17 @@ impl Leader {
             return;
         }
         let term = self.leading_term();
-        let (mut entries, mut answers) = (vec![], vec![]);
+        let mut entries = vec![];
+        let mut answers = vec![];
         for proposal in batch {
             if proposal.term.is_some() && proposal.term != term {
                 // The request may have been abandoned.
                 let _ = proposal.answer.send(Err(NOT_LEADER));
                 continue;
             }
-            let (stamp_ns, wall_ns, salt) = (self.log_time_ns(), self.wall_ns(), rand::random());
+            let stamp_ns = self.log_time_ns();
+            let wall_ns = self.wall_ns();
+            let salt = rand::random();
             entries.push(Logged(Arc::new(LogCommand {
                 log_time_ns: stamp_ns,
                 wall_ns,

@@ -109,14 +109,16 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let is_new = log.is_new();
     let last_majority = directory::last_majority::load(&config.dir, raft::last_term(log.clone()).await?);
     let group = leader::group_watch::GroupWatch::new(last_majority, config.time_scale);
-    let (state, images, last_entry) =
-        (state_machine.shared(), state_machine.images(), state_machine.last_entry());
+    let state = state_machine.shared();
+    let images = state_machine.images();
+    let last_entry = state_machine.last_entry();
     if credentials.get().is_none() && state.read().access().has_authority() {
         bail!(directory::credential::missing_message(&config));
     }
     let cluster = config.cluster_id();
     let acknowledged = Arc::new(FollowerAcks::default());
-    let (watchdog, segments) = (log.disk_watchdog(), log.clone());
+    let watchdog = log.disk_watchdog();
+    let segments = log.clone();
     let followers = Arc::new(Followers::new(watchdog.clone()));
     let configured = config.initial.iter().map(|member| (member.id, member.addr.clone())).collect();
     let peers = Arc::new(Peers::new(config.id, cluster, credentials.clone(), configured));

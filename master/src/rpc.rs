@@ -117,8 +117,10 @@ impl Handler for RequestHandler {
     }
 
     fn handle(&self, state: &mut Connection, frame: Frame) -> ReplyFuture {
-        let (rpc, connected) = (self.0.clone(), state.guard.connected.clone());
-        let (received, caller) = (Instant::now(), connected.peer.identity);
+        let rpc = self.0.clone();
+        let connected = state.guard.connected.clone();
+        let received = Instant::now();
+        let caller = connected.peer.identity;
         connected.on_request(received);
         match frame.header.kind {
             Kind::Raft if !rpc.may_replicate(&caller, connected.peer.authority) => refused(Code::NoRight),

@@ -45,10 +45,12 @@ const EXPIRED_CLIENTS_MAX: usize = 64;
 /// Runs forever, and acts while this master is the leader.
 pub async fn run(master: Arc<Master>) {
     let leader = &master.leader;
-    let (mut used, mut reported) = (Instant::now(), BTreeMap::new());
+    let mut used = Instant::now();
+    let mut reported = BTreeMap::new();
     let mut crowded = false;
     let mut expired = Instant::now();
-    let (mut repairs, mut conversions) = (Repairs::default(), Conversions::default());
+    let mut repairs = Repairs::default();
+    let mut conversions = Conversions::default();
     let mut lapsed = BTreeSet::new();
     let mut are_holders_ending = false;
     loop {

@@ -262,7 +262,8 @@ async fn the_second_master_that_joins_votes_when_there_is_a_third() {
     let addrs = addresses(3);
     let dir = |id: usize| home.path().join(format!("m{id}"));
     let mut founding = Founding::new(CLUSTER, addrs[..1].to_vec());
-    let (first, admin) = (founding.admit(Principal::Master(1), ""), founding.admit(ADMIN, "root"));
+    let first = founding.admit(Principal::Master(1), "");
+    let admin = founding.admit(ADMIN, "root");
     std::fs::create_dir(dir(1)).unwrap();
     master::credential::save(&dir(1), &first).unwrap();
     founding.write(&dir(1)).unwrap();
@@ -304,7 +305,8 @@ async fn the_second_master_that_joins_votes_when_there_is_a_third() {
 #[tokio::test]
 async fn a_master_that_is_not_in_the_group_any_more_still_loses_its_certificate() {
     let home = tempfile::tempdir().unwrap();
-    let (addrs, dir) = (addresses(1), home.path().join("m1"));
+    let addrs = addresses(1);
+    let dir = home.path().join("m1");
     let mut founding = Founding::new(CLUSTER, addrs.clone());
     let [first, admin] = [Principal::Master(1), ADMIN].map(|who| founding.admit(who, "root"));
     std::fs::create_dir(&dir).unwrap();
@@ -382,8 +384,11 @@ impl Lease {
     /// store, this registers again if a stall has ended the lease.
     async fn renew(&self, masters: &Masters, access: u64, knows: u16) -> Option<AccessList> {
         loop {
-            let (store, session) = (self.store, *self.session.lock().unwrap());
-            let (capacity, used, confirmed) = (1 << 40, 0, vec![]);
+            let store = self.store;
+            let session = *self.session.lock().unwrap();
+            let capacity = 1 << 40;
+            let used = 0;
+            let confirmed = vec![];
             let beat = StoreHeartbeat { store, session, capacity, used, confirmed, table: 0, snapshot: 1 };
             let heard = TruncationCursor::default();
             match ask(
@@ -423,8 +428,10 @@ impl FakeStore {
         let masters = Masters::new_as(introduction(Caller::Server, credentials(file)), addrs.to_vec());
         let lease = Lease::begin(&masters, n).await;
         let store = lease.store;
-        let (knows, list) = (Arc::new(AtomicU16::new(1)), Arc::new(Mutex::new(AccessList::default())));
-        let (said, heard_list) = (knows.clone(), list.clone());
+        let knows = Arc::new(AtomicU16::new(1));
+        let list = Arc::new(Mutex::new(AccessList::default()));
+        let said = knows.clone();
+        let heard_list = list.clone();
         let beats = tokio::spawn(async move {
             loop {
                 let access = heard_list.lock().unwrap().version;
@@ -441,7 +448,8 @@ impl FakeStore {
 #[tokio::test]
 async fn a_limited_client_is_served_within_its_directory_and_gets_capabilities() {
     let home = tempfile::tempdir().unwrap();
-    let (addrs, dir) = (addresses(1), home.path().join("m1"));
+    let addrs = addresses(1);
+    let dir = home.path().join("m1");
     let mut founding = Founding::new(CLUSTER, addrs.clone());
     let [first, admin] = [Principal::Master(1), ADMIN].map(|who| founding.admit(who, "root"));
     let servers = [1, 2].map(|n| founding.admit(Principal::Server(ServerId(n)), "h"));

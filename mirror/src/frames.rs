@@ -133,7 +133,8 @@ impl FrameReader {
                 found => return Err(FrameError::Version { found, known: VERSION }),
             }
         }
-        let (len, checksum) = (self.read_number().await? as usize, self.read_number().await?);
+        let len = self.read_number().await? as usize;
+        let checksum = self.read_number().await?;
         if len > FRAME_BYTES_MAX {
             return Err(FrameError::Damaged(self.good_bytes, "a frame is longer than 2 MiB"));
         }

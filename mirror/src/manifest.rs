@@ -26,10 +26,8 @@ pub struct ManifestEntry {
 pub type Manifest<'a> = BoxStream<'a, Result<ManifestEntry>>;
 
 pub fn manifest(directory: &Directory, snapshot: u64) -> Manifest<'static> {
-    let (client, all) = (
-        directory.client().clone(),
-        directory.differences(TreeVersion::Empty, TreeVersion::Snapshot(snapshot)),
-    );
+    let client = directory.client().clone();
+    let all = directory.differences(TreeVersion::Empty, TreeVersion::Snapshot(snapshot));
     let names = all.try_filter(|difference| future::ready(difference.change.step != Step::MakeDirectory));
     let entries = map_ahead(names.boxed(), CONCURRENT_FILES, move |difference| {
         entry(client.clone(), snapshot, difference)
@@ -49,7 +47,8 @@ async fn entry(client: Client, snapshot: u64, mut difference: Difference) -> Res
 
 /// A digest of the CRC-32C of each MiB. Holes count like zeros, and take no time.
 async fn data_digest(file: SettledFile) -> Result<u64> {
-    let (mut all, mut read_until) = (0u64, 0);
+    let mut all = 0u64;
+    let mut read_until = 0;
     for (range, action) in FilePlan::new(&[], &parts_of(&file)).pieces(0) {
         if action != Action::Hole && range.start >= read_until {
             let start = range.start - range.start % EXTENT_BYTES_MAX;

@@ -150,7 +150,8 @@ impl Pair {
 
     async fn hold_latest(&mut self) -> Result<SnapshotDetails> {
         for _ in 0..HOLD_ATTEMPTS {
-            let (copy, source) = (self.copy.open(false).await?.all, self.source.open(false).await?.all);
+            let copy = self.copy.open(false).await?.all;
+            let source = self.source.open(false).await?.all;
             if let Some(latest) =
                 copy.snapshots.into_iter().rfind(|it| source.identified(it.identity).is_some())
             {
@@ -179,9 +180,11 @@ impl Pair {
         snapshot: SnapshotId,
         report: &mut dyn FnMut(&[u8], Mismatch),
     ) -> Result<u64> {
-        let (mut source, mut copy) =
-            (self.source.manifest(snapshot).await?, self.copy.manifest(snapshot).await?);
-        let (mut at_source, mut at_copy, mut names) = (source.try_next().await?, copy.try_next().await?, 0);
+        let mut source = self.source.manifest(snapshot).await?;
+        let mut copy = self.copy.manifest(snapshot).await?;
+        let mut at_source = source.try_next().await?;
+        let mut at_copy = copy.try_next().await?;
+        let mut names = 0;
         loop {
             let order = match (&at_source, &at_copy) {
                 (Some(a), Some(b)) => children_first(&a.path, &b.path),

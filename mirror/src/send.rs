@@ -48,7 +48,8 @@ pub async fn holding<T>(directory: &Directory, of: &Header, work: impl Future<Ou
 pub async fn send(directory: &Directory, from: ResumePoint) -> Result<Stream<'static>> {
     let all = directory.snapshots().await?;
     let find = |identity| all.identified(identity).ok_or(Error::SnapshotDeleted);
-    let (base, goal) = (from.base.map(find).transpose()?, find(from.goal)?);
+    let base = from.base.map(find).transpose()?;
+    let goal = find(from.goal)?;
     let header = Header {
         source: directory.site(),
         base: from.base,
@@ -140,7 +141,8 @@ impl Versions {
         directory: &Directory,
         position: StreamPosition,
     ) -> Records<'static> {
-        let (client, mut count) = (directory.client().clone(), 0);
+        let client = directory.client().clone();
+        let mut count = 0;
         let files = map_ahead(self.differences(directory), FILES_AHEAD, move |difference| {
             count += 1;
             self.pieces(planner, client.clone(), difference, needed_from(position, count - 1))
@@ -181,11 +183,13 @@ impl Versions {
     ) -> Result<BoxStream<'static, Result<Piece>>> {
         let new = self.open(&client, &mut difference, from.is_some()).await?;
         let Difference { change, file, .. } = difference;
-        let (mut truncation, mut ranges) = (None, None);
+        let mut truncation = None;
+        let mut ranges = None;
         if let (Step::Inode(inode), Some(new), Some(from)) = (&change.step, new, from)
             && inode.has_new_data
         {
-            let (path, mut old) = (change.path.clone(), None);
+            let path = change.path.clone();
+            let mut old = None;
             if let Some(base) = self.base.filter(|_| !inode.is_new) {
                 old = Some(SettledFile::open(&client, file.in_snapshot(base)).await.at(|| reading(&path))?);
             }
@@ -225,7 +229,8 @@ impl Piece {
             Piece::Ready(record) => return Ok(vec![record]),
             Piece::Range(files, range, action) => (files, range, action),
         };
-        let (offset, length) = (range.start, range.end - range.start);
+        let offset = range.start;
+        let length = range.end - range.start;
         if action == Action::Hole {
             return Ok(vec![Record::Extent(Extent::Hole { offset, length })]);
         }

@@ -12,7 +12,8 @@ const START: &[u8] = b"CAIRNSND\x01\0\0\0";
 /// The compressed frames of each stream in the sample.
 fn sample() -> Vec<Vec<Vec<u8>>> {
     let file = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/format-1.cairn")).unwrap();
-    let (mut streams, mut rest): (Vec<Vec<Vec<u8>>>, _) = (vec![], &file[..]);
+    let mut streams: Vec<Vec<Vec<u8>>> = vec![];
+    let mut rest: _ = &file[..];
     while !rest.is_empty() {
         if let Some(frames) = rest.strip_prefix(START) {
             streams.push(vec![]);
@@ -28,7 +29,8 @@ fn sample() -> Vec<Vec<Vec<u8>>> {
 
 /// A stream of these frames, with valid checksums.
 fn join(frames: &[Vec<u8>]) -> Vec<u8> {
-    let (mut stream, mut checksum) = (START.to_vec(), 0);
+    let mut stream = START.to_vec();
+    let mut checksum = 0;
     for frame in frames {
         let len = frame.len() as u32;
         checksum = crc32c(&[checksum, len, crc32c(frame)].map(u32::to_le_bytes).concat());
@@ -71,14 +73,18 @@ fn a_frame_does_not_decompress_beyond_its_limit() {
 #[test]
 fn changed_records_with_valid_checksums_cause_no_panic_and_no_path_that_leads_out() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let (seed, count) = (number("SEED").unwrap_or_else(rand::random), number("STREAMS").unwrap_or(1000));
+    let seed = number("SEED").unwrap_or_else(rand::random);
+    let count = number("STREAMS").unwrap_or(1000);
     println!("SEED={seed}");
-    let (mut rng, streams, mut accepted) = (StdRng::seed_from_u64(seed), sample(), 0);
+    let mut rng = StdRng::seed_from_u64(seed);
+    let streams = sample();
+    let mut accepted = 0;
     for _ in 0..count {
         let mut frames = streams[rng.random_range(0..streams.len())].clone();
         let frame = rng.random_range(0..frames.len());
         let plain = zstd::bulk::decompress(&frames[frame], 2 << 20).unwrap();
-        let (mut messages, mut rest) = (vec![], &plain[..]);
+        let mut messages = vec![];
+        let mut rest = &plain[..];
         while let Some((len, later)) = rest.split_first_chunk() {
             let (message, later) = later.split_at(u32::from_le_bytes(*len) as usize);
             messages.push(message.to_vec());

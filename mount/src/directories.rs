@@ -46,7 +46,9 @@ impl Directories {
     }
 
     fn new_listing(&self, handle: FileHandle, directory: FileId, state: ListingState) -> Arc<Listing> {
-        let (client, pending, journal) = (self.client.clone(), self.pending.clone(), self.journal.clone());
+        let client = self.client.clone();
+        let pending = self.pending.clone();
+        let journal = self.journal.clone();
         Arc::new(Listing { client, pending, journal, handle, directory, state: Mutex::new(state) })
     }
 
@@ -75,7 +77,9 @@ impl Directories {
         for (handle, listing) in self.listings.lock().iter() {
             // Only the request of a killed program can still hold this lock.
             let Ok(state) = listing.state.try_lock() else { continue };
-            let (handle, directory, page) = (handle.0, listing.directory.0, &state.page);
+            let handle = handle.0;
+            let directory = listing.directory.0;
+            let page = &state.page;
             for (position, name) in &state.seek_points {
                 std::mem::forget(journal.add(RecordKind::SeekPoint, &[handle, *position], name));
             }
@@ -206,7 +210,8 @@ impl Listing {
     /// attributes are current.
     pub async fn entries(&self, position: u64) -> Outcome<Vec<(u64, DirEntry, bool)>> {
         let mut state = self.state.lock().await;
-        let (reply_entries, is_kept) = (state.reply_entries, position > 0 && state.page.is_whole());
+        let reply_entries = state.reply_entries;
+        let is_kept = position > 0 && state.page.is_whole();
         let mut current = vec![];
         if is_kept && position < state.page.end_position() {
             let after = &state.page.entries[position as usize - 1].name;

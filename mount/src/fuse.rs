@@ -120,7 +120,8 @@ fn reply_xattr(reply: ReplyXattr, size: u32, value: &[u8]) {
 /// Replies to `readdir` with as many entries as fit. Each comes with the position after it.
 fn reply_names<'a>(mut reply: ReplyDirectory, entries: impl Iterator<Item = (u64, &'a DirEntry)>) {
     for (next, found) in entries {
-        let (ino, kind) = (INodeNo(found.known.attr.file.0), file_type(found.known.attr.kind));
+        let ino = INodeNo(found.known.attr.file.0);
+        let kind = file_type(found.known.attr.kind);
         if reply.add(ino, next + 2, kind, OsStr::from_bytes(&found.name)) {
             break;
         }
@@ -136,9 +137,12 @@ impl Dispatcher {
         identity: MountIdentity,
         options: &Options,
     ) -> io::Result<Dispatcher> {
-        let (view, reads) = (mount.view().clone(), ReadDispatcher::new(mount.clone())?);
-        let (requests, settings) = (options.metrics.clone(), FuseSettings::new(options));
-        let (runtime, interrupts) = (Handle::current(), Arc::default());
+        let view = mount.view().clone();
+        let reads = ReadDispatcher::new(mount.clone())?;
+        let requests = options.metrics.clone();
+        let settings = FuseSettings::new(options);
+        let runtime = Handle::current();
+        let interrupts = Arc::default();
         Ok(Dispatcher {
             mount,
             view,
@@ -224,7 +228,8 @@ impl Dispatcher {
         if typ == libc::F_UNLCK {
             return call.run_and_reply(reply, unlock);
         }
-        let (mount, unlocked) = (self.mount.clone(), unlock(self.mount.clone()));
+        let mount = self.mount.clone();
+        let unlocked = unlock(self.mount.clone());
         let locked = self.interrupts.watch(req.request_id().0, async move { mount.lock(wanted).await });
         // If the program is killed while it waits, release the lock as soon as it is granted.
         let locked = call.caller.run_killable(locked, |()| drop(client::task::spawn(unlocked)));
@@ -270,7 +275,8 @@ impl Filesystem for Dispatcher {
         {
             return self.view.reply_lookup(reply, &request, found);
         }
-        let (wanted, is_from_nfs) = (request.clone(), call.is_from_nfs());
+        let wanted = request.clone();
+        let is_from_nfs = call.is_from_nfs();
         let found = call.run(async move |mount| match mount.lookup(wanted).await {
             Ok(stat) if is_from_nfs => export::with_current_pages(&mount, stat).await,
             found => found,
@@ -358,7 +364,9 @@ impl Filesystem for Dispatcher {
         let (Some(atime), Some(mtime)) = (to_set_time(atime), to_set_time(mtime)) else {
             return reply.error(fuser::Errno::EINVAL);
         };
-        let (changes, thread, began) = (Changes { mode, uid, gid, atime, mtime }, req.pid(), boot_time());
+        let changes = Changes { mode, uid, gid, atime, mtime };
+        let thread = req.pid();
+        let began = boot_time();
         let sets_time = [atime, mtime].iter().any(|time| matches!(time, SetTime::At(_)));
         let owner =
             non_root_uid(req).filter(|_| size.is_none() && (mode.or(uid).or(gid).is_some() || sets_time));
@@ -420,7 +428,8 @@ impl Filesystem for Dispatcher {
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let Some((call, reply)) = self.admit(req, Op::Unlink, reply) else { return };
-        let (place, user) = (self.entry_name(parent, name), non_root_uid(req));
+        let place = self.entry_name(parent, name);
+        let user = non_root_uid(req);
         let call = call.on(place.0).under_locks(None, true);
         let thread = call.caller.0;
         call.run_and_reply(reply, async move |mount| mount.remove(&place, false, user, thread).await);
@@ -428,7 +437,8 @@ impl Filesystem for Dispatcher {
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let Some((call, reply)) = self.admit(req, Op::Rmdir, reply) else { return };
-        let (place, user) = (self.entry_name(parent, name), non_root_uid(req));
+        let place = self.entry_name(parent, name);
+        let user = non_root_uid(req);
         let call = call.on(place.0).under_locks(None, true);
         let thread = call.caller.0;
         call.run_and_reply(reply, async move |mount| mount.remove(&place, true, user, thread).await);
@@ -467,9 +477,11 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.admit(req, Op::Rename, reply) else { return };
         let user = non_root_uid(req);
-        let (old, new) = (self.entry_name(parent, name), self.entry_name(newparent, newname));
+        let old = self.entry_name(parent, name);
+        let new = self.entry_name(newparent, newname);
         let call = call.on(old.0).on(new.0).under_locks(None, true);
-        let (from, to) = (old.clone(), new.clone());
+        let from = old.clone();
+        let to = new.clone();
         let exchanges = flags.contains(RenameFlags::RENAME_EXCHANGE);
         let renamed = call.run(async move |mount| mount.rename(from, to, flags, user).await);
         call.spawn(async move |mount| match renamed.await {
@@ -480,9 +492,11 @@ impl Filesystem for Dispatcher {
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let Some((call, reply)) = self.admit(req, Op::Link, reply) else { return };
-        let (id, place) = (self.view.file_id(ino), self.entry_name(newparent, newname));
+        let id = self.view.file_id(ino);
+        let place = self.entry_name(newparent, newname);
         let call = call.on(id).on(place.0);
-        let (request, age) = (EntryRequest::new(place.clone(), call.caller), Age::Fresh(boot_time()));
+        let request = EntryRequest::new(place.clone(), call.caller);
+        let age = Age::Fresh(boot_time());
         // Use a TTL of zero: the kernel would cache these attributes even if another client has changed them
         // since.
         let stat =
@@ -494,8 +508,8 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::Open, reply) else { return };
         let id = self.view.file_id(ino);
         let call = call.on(id);
-        let (handle, open_flags) =
-            (new_handle(request_id(req).0, flags.0), self.settings.open_flags(flags.0));
+        let handle = new_handle(request_id(req).0, flags.0);
+        let open_flags = self.settings.open_flags(flags.0);
         let opened = call.checked(self.mount.clone().open(id, handle, flags.0, call.caller));
         call.answer(reply, opened, move |reply, _, ()| reply.opened(handle, open_flags));
     }
@@ -517,8 +531,10 @@ impl Filesystem for Dispatcher {
         let call = call.on(place.0);
         let mode = self.view.new_inode_mode(place.0, mode, umask);
         let owner = Owner { uid: maker.uid, gid: maker.gid };
-        let (request, began) = (EntryRequest::new(place.clone(), call.caller), boot_time());
-        let (handle, exclusive) = (new_handle(request_id(req).0, flags), flags & libc::O_EXCL != 0);
+        let request = EntryRequest::new(place.clone(), call.caller);
+        let began = boot_time();
+        let handle = new_handle(request_id(req).0, flags);
+        let exclusive = flags & libc::O_EXCL != 0;
         let open_flags = self.settings.page_cache_flags(flags, true);
         let made =
             call.checked(self.mount.clone().create(place, mode, owner, handle, exclusive, call.caller));
@@ -579,7 +595,8 @@ impl Filesystem for Dispatcher {
             keeps_set_ids: !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             caller: call.caller,
         };
-        let (path, len) = (request.path, data.len());
+        let path = request.path;
+        let len = data.len();
         let answer = move |view: &KernelView, reply: ReplyWrite, written: Result<usize, Errno>| {
             if path == WritePath::Buffered && written != Ok(len) {
                 view.inodes().with_view(id, FileView::write_failed);
@@ -644,7 +661,8 @@ impl Filesystem for Dispatcher {
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
         let wanted =
             LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, is_blocking: false };
-        let (mount, request) = (self.mount.clone(), req.request_id().0);
+        let mount = self.mount.clone();
+        let request = req.request_id().0;
         let conflict = self.interrupts.watch(request, async move { mount.find_conflict(wanted).await });
         let conflict = call.caller.run_killable(conflict, drop);
         call.answer(reply, conflict, move |reply, _, conflict| {
@@ -755,7 +773,8 @@ impl Filesystem for Dispatcher {
                 return reply.ok();
             }
         }
-        let (listed, position) = (listing.clone(), offset.saturating_sub(2));
+        let listed = listing.clone();
+        let position = offset.saturating_sub(2);
         let is_from_nfs = call.is_from_nfs();
         let entries = call.run(async move |mount| {
             if !is_from_nfs {
@@ -769,7 +788,9 @@ impl Filesystem for Dispatcher {
                 Ok(entries) => entries,
                 Err(e) => return reply.error(e.into()),
             };
-            let (view, began, given) = (mount.view(), Instant::now(), entries.len());
+            let view = mount.view();
+            let began = Instant::now();
+            let given = entries.len();
             let (fitted, sent) = view.add_entries(&mut reply, id, entries);
             listing.record_reply_size(fitted, fitted == given).await;
             reply.ok();
@@ -797,7 +818,8 @@ impl Filesystem for Dispatcher {
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let Some((call, reply)) = self.admit(req, Op::Statfs, reply) else { return };
-        let (id, root) = (self.view.file_id(ino), self.identity.root_id);
+        let id = self.view.file_id(ino);
+        let root = self.identity.root_id;
         let space = call.run(async move |mount| mount.space(id, root).await);
         call.spawn(async move |mount| {
             let space = timeout(CACHED_REPLY_AFTER, space).await;
@@ -818,7 +840,8 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::Setxattr, reply) else { return };
         let id = self.view.file_id(ino);
         let call = call.on_possibly_open(id).under_locks(Some(id), false);
-        let (name, value) = (name.as_bytes().to_vec(), value.to_vec());
+        let name = name.as_bytes().to_vec();
+        let value = value.to_vec();
         if !self.supports_xattr(&name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
@@ -840,7 +863,8 @@ impl Filesystem for Dispatcher {
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let Some((call, reply)) = self.admit(req, Op::Getxattr, reply) else { return };
-        let (id, name) = (self.view.file_id(ino), name.as_bytes().to_vec());
+        let id = self.view.file_id(ino);
+        let name = name.as_bytes().to_vec();
         let call = call.on_possibly_open(id);
         if name == IDENTITY_XATTR.as_bytes() {
             return reply_xattr(reply, size, &self.identity.encode());
@@ -866,7 +890,8 @@ impl Filesystem for Dispatcher {
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let Some((call, reply)) = self.admit(req, Op::Listxattr, reply) else { return };
-        let (id, is_root) = (self.view.file_id(ino), non_root_uid(req).is_none());
+        let id = self.view.file_id(ino);
+        let is_root = non_root_uid(req).is_none();
         let call = call.on_possibly_open(id);
         let names = call.run(async move |mount| {
             let names = mount.xattrs(id).await?.into_iter().map(|(name, _)| name);
@@ -878,7 +903,8 @@ impl Filesystem for Dispatcher {
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let Some((call, reply)) = self.admit(req, Op::Removexattr, reply) else { return };
-        let (id, name) = (self.view.file_id(ino), name.as_bytes().to_vec());
+        let id = self.view.file_id(ino);
+        let name = name.as_bytes().to_vec();
         let call = call.on_possibly_open(id).under_locks(Some(id), false);
         if !self.supports_xattr(&name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
@@ -925,7 +951,8 @@ impl Filesystem for Dispatcher {
         reply: ReplyWrite,
     ) {
         let Some((call, reply)) = self.admit(req, Op::CopyFileRange, reply) else { return };
-        let (from, to) = (self.view.file_id(ino_in), self.view.file_id(ino_out));
+        let from = self.view.file_id(ino_in);
+        let to = self.view.file_id(ino_out);
         let call = call.under_locks(Some(to), false);
         if let Err(e) = self.check_handle(ino_in, fh_in).and(self.check_handle(ino_out, fh_out)) {
             return reply.error(e);

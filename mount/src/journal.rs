@@ -250,7 +250,8 @@ impl Journal {
             slots.map_next_segment(&self.file)?;
         }
         let count = (slots.segments.0.len() * SEGMENT_SLOTS) as u32;
-        let (mut is_used, mut by_kind) = (vec![false; count as usize], HashMap::<_, Vec<_>>::new());
+        let mut is_used = vec![false; count as usize];
+        let mut by_kind = HashMap::<_, Vec<_>>::new();
         for number in 1..count {
             let kind = SlotHeader::of(slots.segments.get(number)).kind;
             if kind > CONTINUATION_KIND {
@@ -319,7 +320,8 @@ impl Journal {
     /// What the next worker would find if this one were killed now.
     #[cfg(test)]
     pub fn after_crash(&self) -> (Arc<Journal>, InheritedRecords) {
-        let (file, mut bytes) = (new_file().unwrap(), vec![0; self.file.metadata().unwrap().len() as usize]);
+        let file = new_file().unwrap();
+        let mut bytes = vec![0; self.file.metadata().unwrap().len() as usize];
         self.file.read_exact_at(&mut bytes, 0).and_then(|()| file.write_all_at(&bytes, 0)).unwrap();
         let journal = Journal::new(file);
         let inherited = journal.take_over().unwrap();
@@ -367,7 +369,8 @@ impl InheritedRecords {
         &mut self,
         kind: RecordKind,
     ) -> impl Iterator<Item = (Record, [u64; N], Vec<u8>)> + use<N> {
-        let (journal, segments) = (self.journal.clone(), self.segments.clone());
+        let journal = self.journal.clone();
+        let segments = self.segments.clone();
         self.take_slots(kind).into_iter().map(move |first| {
             let record =
                 Record { journal: journal.clone(), first_slot: segments.get(first), slot_number: first };

@@ -225,8 +225,8 @@ impl<'a> Keeper<'a> {
     /// that has served.
     fn start_standby(&mut self, is_upgrade: bool) -> io::Result<u32> {
         let last_good_binary = PathBuf::from(format!("/proc/self/fd/{}", self.last_good_binary.as_raw_fd()));
-        let (binary, events) =
-            (if is_upgrade { &self.config.program } else { &last_good_binary }, self.events.clone());
+        let binary = if is_upgrade { &self.config.program } else { &last_good_binary };
+        let events = self.events.clone();
         let on_message = move |id, message| drop(events.send(Event::WorkerMessage(id, message)));
         let environment = if self.is_mounted { &self.environment } else { &vec![] };
         let process = WorkerProcess::start(binary, &self.config.arguments, environment, on_message)?;

@@ -89,8 +89,8 @@ impl Link {
 
     /// Waits for a message. Returns `None` when the other process has ended.
     pub fn receive(&self) -> Option<Message> {
-        let (mut packet, mut space) =
-            ([0; 1 + TEXT_BYTES_MAX], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))]);
+        let mut packet = [0; 1 + TEXT_BYTES_MAX];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let length = loop {
             match recvmsg(&self.0, &mut [IoSliceMut::new(&mut packet)], &mut control, RecvFlags::CMSG_CLOEXEC)

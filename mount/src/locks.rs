@@ -44,7 +44,8 @@ pub struct Locks {
 impl Locks {
     /// Also installs a lease check in the client, so that no data written under a lost lock is sent.
     pub fn new(client: &Client, journal: Arc<Journal>, handles: Arc<Handles>, name: String) -> Arc<Locks> {
-        let (table, waits) = (LockTable::new(journal, handles.clone()), Semaphore::new(REMOTE_WAITS_MAX));
+        let table = LockTable::new(journal, handles.clone());
+        let waits = Semaphore::new(REMOTE_WAITS_MAX);
         let lease_request_lock = Default::default();
         let locks = Arc::new(Locks {
             client: client.clone(),
@@ -206,7 +207,8 @@ impl Locks {
     async fn keep_lease(self: Arc<Self>, holder: ClientId) {
         let mut pause = RENEW_BACKOFF_MIN;
         while let Some(left) = self.table.lease_time_left(holder) {
-            let (requested_at, until) = (boot_time(), Instant::now() + left);
+            let requested_at = boot_time();
+            let until = Instant::now() + left;
             let renewed = tokio::time::timeout_at(until.into(), self.client.recalls(holder, until)).await;
             match renewed {
                 Ok(Ok(recalls)) => {

@@ -67,7 +67,8 @@ impl Mount {
         options: &Options,
         name: String,
     ) -> io::Result<Mount> {
-        let (cache, handles) = (options.cache, Handles::new(journal.clone()));
+        let cache = options.cache;
+        let handles = Handles::new(journal.clone());
         let write_behind = options.write_behind.then(|| name.clone());
         let pending = Arc::new(PendingChanges::start(client.clone(), handles.clone(), write_behind).await?);
         Ok(Mount {
@@ -98,7 +99,8 @@ impl Mount {
         let flush =
             self.handles.files().into_iter().filter_map(|file| self.handles.get(file)).map(async |file| {
                 self.pending.send_deferred(file.file()).await;
-                let (synced, reported) = (file.sync().await, file.report().await);
+                let synced = file.sync().await;
+                let reported = file.report().await;
                 synced.and(reported.inspect_err(|_| self.locks.give_up_writes(&file)))
             });
         let flushed: client::Result<()> = join_all(flush).await.into_iter().collect();

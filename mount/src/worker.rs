@@ -46,8 +46,8 @@ impl Worker {
     /// # Errors
     /// No keeper has started this process.
     pub fn attach() -> io::Result<Worker> {
-        let (link, no_keeper) =
-            (Link::to_keeper()?, || io::Error::other("only `cairn mount` itself starts workers"));
+        let link = Link::to_keeper()?;
+        let no_keeper = || io::Error::other("only `cairn mount` itself starts workers");
         let mut files = link
             .receive()
             .filter(|message| message.code == link::BEGIN)
@@ -119,7 +119,8 @@ impl Worker {
 
     /// Starts a thread that forwards the codes of the keeper's messages to a channel.
     fn spawn_command_reader(&self) -> io::Result<UnboundedReceiver<u8>> {
-        let ((sender, commands), link) = (unbounded_channel(), self.link.clone());
+        let (sender, commands) = unbounded_channel();
+        let link = self.link.clone();
         let forward =
             move || while link.receive().is_some_and(|message| sender.send(message.code).is_ok()) {};
         std::thread::Builder::new().name("keeper".into()).spawn(forward)?;
@@ -154,7 +155,8 @@ impl Worker {
             options,
             origin.mount_name.clone(),
         );
-        let (mount, admission) = (Arc::new(mount.await?), Admission::new(self.journal.clone()));
+        let mount = Arc::new(mount.await?);
+        let admission = Admission::new(self.journal.clone());
         let dispatcher = Dispatcher::new(mount.clone(), admission.clone(), origin.identity.clone(), options)?;
         let (session, new_mount) = match &self.device {
             Some(device) => {

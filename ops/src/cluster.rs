@@ -367,7 +367,8 @@ impl Cluster {
             return Ok(());
         }
         file.masters = masters;
-        let (path, text) = (self.dir.join(layout::CLIENT_FILE), toml::to_string(&file)?);
+        let path = self.dir.join(layout::CLIENT_FILE);
+        let text = toml::to_string(&file)?;
         if file.key.is_some() { files::write_private(&path, &text) } else { files::replace(&path, &text) }
     }
 
@@ -389,7 +390,8 @@ impl Cluster {
         mut on_end: impl FnMut(&str, anyhow::Error) -> anyhow::Result<()>,
     ) -> anyhow::Result<Client> {
         let config = self.client_config()?;
-        let (began, mut unknown) = (Instant::now(), BTreeSet::new());
+        let began = Instant::now();
+        let mut unknown = BTreeSet::new();
         loop {
             while let Some((name, error)) = self.take_exit_error() {
                 on_end(&name, error)?;
@@ -503,8 +505,8 @@ impl Cluster {
     /// Updates `stores_on_disk` in each chunkserver's configuration, for its next start.
     pub fn set_stores_on_disk(&self, chunkservers: u32) -> anyhow::Result<()> {
         let names = self.chunkservers()?;
-        let (now, then) =
-            (layout::stores_on_disk_line(names.len() as u32), layout::stores_on_disk_line(chunkservers));
+        let now = layout::stores_on_disk_line(names.len() as u32);
+        let then = layout::stores_on_disk_line(chunkservers);
         for name in names {
             let path = self.config_path(&name);
             let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
@@ -636,7 +638,8 @@ mod tests {
         let held = loop {
             looks.lock_shared().unwrap();
             assert_eq!(running_pid(dir.path()).unwrap(), None, "a shared lock is only a check");
-            let (home, began) = (dir.path().to_owned(), Instant::now());
+            let home = dir.path().to_owned();
+            let began = Instant::now();
             let starts = std::thread::spawn(move || lock(&home));
             // The other thread tries the lock in this time, unless the machine is very busy.
             std::thread::sleep(Duration::from_millis(50));

@@ -62,7 +62,8 @@ pub async fn wait_until_coded(client: &Client, path: &[u8]) -> anyhow::Result<Ve
 pub async fn wait_until_settled(client: &Client) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
-        let (jobs, (_, repairs)) = (client.erasure(b"/").await?.jobs, client.repairs().await?);
+        let jobs = client.erasure(b"/").await?.jobs;
+        let (_, repairs) = client.repairs().await?;
         if jobs + repairs == 0 {
             return Ok(());
         }
@@ -77,7 +78,8 @@ pub fn sum_of_stores(cluster: &Cluster, metric: &Metric) -> anyhow::Result<u64> 
     for name in cluster.chunkservers()?.iter().filter(|name| cluster.worker_pid(name).is_some()) {
         let addr =
             cluster.chunkserver_config(name)?.http.with_context(|| format!("{name} has no metrics"))?;
-        let (mut stream, mut page) = (TcpStream::connect(&addr)?, String::new());
+        let mut stream = TcpStream::connect(&addr)?;
+        let mut page = String::new();
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(format!("GET /metrics HTTP/1.1\r\nHost: {addr}\r\n\r\n").as_bytes())?;
         stream.read_to_string(&mut page)?;

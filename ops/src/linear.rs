@@ -43,7 +43,8 @@ impl EventList {
         }
         // At the same moment, calls come before returns, because such operations may overlap.
         times.sort_unstable_by_key(|(at, is_call, n)| (*at, !is_call, *n));
-        let (mut call, mut end) = (vec![0; ops.len()], vec![0; ops.len()]);
+        let mut call = vec![0; ops.len()];
+        let mut end = vec![0; ops.len()];
         let mut of = vec![(usize::MAX, false)];
         for (_, is_call, n) in times {
             if is_call {
@@ -60,13 +61,15 @@ impl EventList {
     }
 
     fn unlink(&mut self, event: usize) {
-        let (before, after) = (self.prev[event], self.next[event]);
+        let before = self.prev[event];
+        let after = self.next[event];
         self.next[before] = after;
         self.prev[after] = before;
     }
 
     fn link(&mut self, event: usize) {
-        let (before, after) = (self.prev[event], self.next[event]);
+        let before = self.prev[event];
+        let after = self.next[event];
         self.next[before] = event;
         self.prev[after] = event;
     }
@@ -201,15 +204,16 @@ mod tests {
             }
             false
         }
-        let (mut yes, mut no) = (0, 0);
+        let mut yes = 0;
+        let mut no = 0;
         for seed in 0..3000 {
             let mut rng = StdRng::seed_from_u64(seed);
             let mut value = 0;
             let mut ops: Vec<RegisterOp> = vec![];
             for n in 1..8u64 {
                 // The operation takes effect at time `10 * n`, and overlaps with its neighbours.
-                let (call, end) =
-                    (10 * n - rng.random_range(0..25).min(10 * n), 10 * n + rng.random_range(0..25));
+                let call = 10 * n - rng.random_range(0..25).min(10 * n);
+                let end = 10 * n + rng.random_range(0..25);
                 let did = if rng.random_bool(0.5) {
                     value = n;
                     RegisterAccess::Write(n)

@@ -125,7 +125,8 @@ impl Net {
 
     fn add_host(&mut self, host: String, bridge: &str) -> anyhow::Result<()> {
         self.hosts.push(host.clone());
-        let (addr, cable) = (format!("{}/24", self.addr(&host)), veth_name(&host));
+        let addr = format!("{}/24", self.addr(&host));
+        let cable = veth_name(&host);
         run_tool("ip", &["netns", "add", &host])?;
         run_tool("ip", &["link", "add", &cable, "type", "veth", "peer", "name", "eth0", "netns", &host])?;
         run_tool("ip", &["link", "set", &cable, "master", bridge, "up"])?;

@@ -285,7 +285,8 @@ mod tests {
 
     #[test]
     fn waits_that_overlap_are_one_pause() {
-        let (mut timeline, ms) = (Timeline::default(), Duration::from_millis);
+        let mut timeline = Timeline::default();
+        let ms = Duration::from_millis;
         for (kind, from, to) in
             [("a", 0, 499), ("a", 600, 1200), ("b", 1300, 1900), ("c", 1000, 2000), ("a", 2001, 2600)]
         {

@@ -59,7 +59,8 @@ impl RawBody {
 
     /// The length of the body without chunk framing. Must be called before the body is read.
     pub fn decoded_length(&self, head: &Head, payload: &PayloadAuth) -> Result<u64> {
-        let (sent, decoded) = (self.remaining_length(), head.header_number("x-amz-decoded-content-length")?);
+        let sent = self.remaining_length();
+        let decoded = head.header_number("x-amz-decoded-content-length")?;
         let lacks = |name| Kind::MissingContentLength.because(format!("the request lacks the header {name}"));
         match payload {
             PayloadAuth::Chunks { .. } => decoded.ok_or_else(|| lacks("x-amz-decoded-content-length")),
@@ -109,7 +110,8 @@ impl<'a> BodyReader<'a> {
         };
         let crc = Algorithm::stored_crc(wanted.or(expected.algorithm));
         let hashing = BodyHasher::new(crc, expected.algorithm.or(wanted), length);
-        let (input, data) = (Bytes::new(), Bytes::new());
+        let input = Bytes::new();
+        let data = Bytes::new();
         BodyReader {
             raw,
             decoder,

@@ -40,8 +40,10 @@ pub async fn handle_request(
 ) -> Result<Response<AnswerBody>> {
     let mut record = RequestRecord::new(&connection.shared.metrics, connection.peer);
     let (parts, body) = request.into_parts();
-    let (is_head, expects) = (parts.method == Method::HEAD, parts.headers.contains_key("expect"));
-    let (origin, mut body) = (parts.headers.get("origin").cloned(), RawBody::new(body));
+    let is_head = parts.method == Method::HEAD;
+    let expects = parts.headers.contains_key("expect");
+    let origin = parts.headers.get("origin").cloned();
+    let mut body = RawBody::new(body);
     let result = RequestHandler { connection: &connection, record: &mut record }.run(parts, &mut body).await;
     record.received_bytes = body.received_bytes;
     let mut answer = match result {
@@ -143,7 +145,8 @@ impl RequestHandler<'_> {
         mut target: Target,
         body: &mut RawBody,
     ) -> Result<Answer> {
-        let (shared, sent) = (&self.connection.shared, body.remaining_length());
+        let shared = &self.connection.shared;
+        let sent = body.remaining_length();
         self.record.op = "PostObject";
         let body = body.stream();
         let verify = async {
@@ -162,7 +165,8 @@ impl RequestHandler<'_> {
         policy.check(&fields, &target.bucket, time::now().as_secs())?;
         check_write_access(&s3_key)?;
         target.check()?;
-        let (head, memory) = (fields.to_put_head(&request)?, self.admit(Caller::Presigned(s3_key.client))?);
+        let head = fields.to_put_head(&request)?;
+        let memory = self.admit(Caller::Presigned(s3_key.client))?;
         check_features(shared, &head, &target).await?;
         let call = OpContext::new(shared.clone(), head, target, s3_key, PayloadAuth::Unsigned, memory);
         Ok(with_sse_header(shared, ops::post::object(call, fields, form, policy.length_range, sent).await?))

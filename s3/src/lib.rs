@@ -141,7 +141,8 @@ impl Gateway {
                 _ => error.into(),
             })?;
             let mut tasks = JoinSet::new();
-            let (for_keys, for_certificate) = (shared.clone(), shared.clone());
+            let for_keys = shared.clone();
+            let for_certificate = shared.clone();
             tasks.spawn(common_net::task::boxed(async move {
                 for_keys.keys.refresh_forever(&for_keys.client).await
             }));

@@ -30,7 +30,9 @@ const LINGER_MAX: Duration = Duration::from_secs(20);
 const LINGER_IDLE_MAX: Duration = Duration::from_secs(2);
 
 pub async fn serve(shared: &Arc<GatewayState>, listener: TcpListener, stop: impl Future<Output = ()>) {
-    let (mut stop, stopping, mut connections) = (pin!(stop), watch::Sender::new(()), JoinSet::new());
+    let mut stop = pin!(stop);
+    let stopping = watch::Sender::new(());
+    let mut connections = JoinSet::new();
     let mut places = Connections::new(CONNECTIONS_MAX);
     loop {
         tokio::select! {
@@ -38,7 +40,8 @@ pub async fn serve(shared: &Arc<GatewayState>, listener: TcpListener, stop: impl
             Some(_) = connections.join_next() => {}
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    let (shared, activity) = (shared.clone(), IdleTracker::begin());
+                    let shared = shared.clone();
+                    let activity = IdleTracker::begin();
                     let connection =
                         Connection { shared, peer, activity: activity.clone(), has_unread_body: false.into() };
                     // `places` keeps finished tasks allocated. Boxing the future frees its memory as soon as

@@ -106,10 +106,13 @@ impl World {
         F: Future<Output = Option<T>> + 'static,
     {
         let reply = Rc::new(RefCell::new(None));
-        let (requester, by) = (self.tasks.current(), self.tasks.process());
+        let requester = self.tasks.current();
+        let by = self.tasks.process();
         let copies = if !self.plan.is_fault_free && self.tasks.chance(0.02) { 2 } else { 1 };
         for _ in 0..copies {
-            let (world, reply, served) = (self.clone(), reply.clone(), serve(self.clone()));
+            let world = self.clone();
+            let reply = reply.clone();
+            let served = serve(self.clone());
             self.tasks.spawn(0, async move {
                 world.transmit().await;
                 if world.is_message_lost(by) {

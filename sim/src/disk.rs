@@ -35,7 +35,8 @@ impl SparseFile {
         while !data.is_empty() {
             let skip = at as usize % PAGE;
             let (part, rest) = data.split_at(data.len().min(PAGE - skip));
-            let (number, zeros) = (at / PAGE as u64, part == &ZEROS[..part.len()]);
+            let number = at / PAGE as u64;
+            let zeros = part == &ZEROS[..part.len()];
             at += part.len() as u64;
             data = rest;
             if zeros && !self.pages.contains_key(&number) {
@@ -51,7 +52,8 @@ impl SparseFile {
         let end = offset + len as u64;
         for (number, page) in self.pages.range(offset / PAGE as u64..end.div_ceil(PAGE as u64)) {
             let start = number * PAGE as u64;
-            let (from, to) = (offset.max(start), end.min(start + PAGE as u64));
+            let from = offset.max(start);
+            let to = end.min(start + PAGE as u64);
             out[(from - offset) as usize..(to - offset) as usize]
                 .copy_from_slice(&page[(from - start) as usize..(to - start) as usize]);
         }

@@ -144,7 +144,9 @@ impl<W: Write> JsonNode<W> {
             body["msg_id"] = json!(self.next_msg);
             self.next_msg += 1;
         }
-        let (src, dest, body) = (json!(self.name), json!(dest), format_json(&body));
+        let src = json!(self.name);
+        let dest = json!(dest);
+        let body = format_json(&body);
         writeln!(self.out, "{{\"src\": {src}, \"dest\": {dest}, \"body\": {body}}}")?;
         self.out.flush()?;
         Ok(())
@@ -194,7 +196,9 @@ impl<W: Write> JsonNode<W> {
         (self.name, self.node_names) = (name, names);
         self.apply(Command::Rules { number: RULES });
         for n in 0..self.node_names.len() {
-            let (uuid, rack, addr) = (n as u128 + 1, self.node_names[n].clone(), ([127, 0, 0, 1], 1).into());
+            let uuid = n as u128 + 1;
+            let rack = self.node_names[n].clone();
+            let addr = ([127, 0, 0, 1], 1).into();
             let register = Register { uuid, server_uuid: uuid, rack, addr, ..register(n, None, 1) };
             let registered = self.apply(Command::Register(register));
             assert!(
@@ -240,7 +244,9 @@ impl<W: Write> JsonNode<W> {
         let seq = if self.next_write == 2 { 1 } else { self.next_write };
         let request = RequestId { client: ClientId(1), seq };
         let path = format!("/{:016x}/{index}", hash(file.as_bytes())).into_bytes();
-        let (mode, owner, near) = (0o644, Owner::default(), self.name.clone());
+        let mode = 0o644;
+        let owner = Owner::default();
+        let near = self.name.clone();
         let mutation =
             Mutation::Create { path, mode, owner, exclusive: true, parents: true, chunk: true, near };
         let reply = self.apply(Command::Mutate { request, lowest: seq, mutation });
@@ -271,7 +277,8 @@ impl<W: Write> JsonNode<W> {
         let store = |name: &Value| self.store_named(name.as_str()?);
         let parsed = (|| {
             let handle = handle_of(body["chunk_handle"].as_str()?);
-            let (offset, data) = (body["offset"].as_u64()?, body["data"].as_str()?.as_bytes().to_vec());
+            let offset = body["offset"].as_u64()?;
+            let data = body["data"].as_str()?.as_bytes().to_vec();
             let primary = store(&body["primary"])?;
             let mut members = vec![primary];
             for s in body["secondaries"].as_array()? {
@@ -297,7 +304,8 @@ impl<W: Write> JsonNode<W> {
         let mut chain = config.members.clone();
         common::cold::sort_by_key(&mut chain, |m| *m != me);
         let handle = config.handle;
-        let (primary, members) = (config.primary, config.members.len() as u8);
+        let primary = config.primary;
+        let members = config.members.len() as u8;
         let msg = ClientChunk::Write {
             request,
             lowest,
@@ -322,7 +330,9 @@ impl<W: Write> JsonNode<W> {
         for index in 0..pieces_left {
             let at = index * PIECE_BYTES_MAX;
             let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));
-            let (index, total, piece) = (index as u16, data.len() as u32, Piece::of(&part));
+            let index = index as u16;
+            let total = data.len() as u32;
+            let piece = Piece::of(&part);
             let push = ClientChunk::Push { request, handle, index, total, chain: chain[1..].to_vec(), piece };
             self.send_to_store(chain[0], conn, push, part)?;
         }
@@ -334,7 +344,8 @@ impl<W: Write> JsonNode<W> {
         if name == self.name {
             return self.on_request(conn, msg, data);
         }
-        let (msg, data) = (HEXLOWER.encode(&encode(&msg)), HEXLOWER.encode(&data));
+        let msg = HEXLOWER.encode(&encode(&msg));
+        let data = HEXLOWER.encode(&data);
         self.link_send(&name, json!({"client": conn, "msg": msg, "data": data}))
     }
 
@@ -352,7 +363,8 @@ impl<W: Write> JsonNode<W> {
             ClientChunkReply::Staged => {
                 write.pieces_left -= 1;
                 if write.pieces_left == 0 {
-                    let (to, msg) = (write.primary, write.msg.clone());
+                    let to = write.primary;
+                    let msg = write.msg.clone();
                     return self.send_to_store(to, conn, msg, Bytes::new());
                 }
                 Ok(())

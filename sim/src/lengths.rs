@@ -81,7 +81,8 @@ async fn write_elsewhere(world: Rc<World>, pause_ms: u64) {
 /// Like `tail -f`, or a server that uses `sendfile`.
 async fn tail_file(world: Rc<World>, pause_ms: u64) {
     world.open(false).await;
-    let (asks, mut offset) = (world.tasks.chance(0.5), 0);
+    let asks = world.tasks.chance(0.5);
+    let mut offset = 0;
     loop {
         if asks {
             world.stat().await;
@@ -99,7 +100,9 @@ async fn tail_file(world: Rc<World>, pause_ms: u64) {
 async fn reopen(world: Rc<World>, pause_ms: u64) {
     loop {
         world.sleep_up_to(pause_ms).await;
-        let (length, first, writes) = (world.length(), world.data.borrow()[0], world.tasks.chance(0.5));
+        let length = world.length();
+        let first = world.data.borrow()[0];
+        let writes = world.tasks.chance(0.5);
         let is_appending = world.kernel.is_locked();
         world.open(writes).await;
         world.stat().await;

@@ -555,7 +555,8 @@ impl World {
         } else {
             server.disk.process_lost(&mut self.rng)
         }
-        let (store, session) = (server.id, server.session);
+        let store = server.id;
+        let session = server.session;
         if told && self.has_leader() {
             self.apply(master_core::Command::StoreDown { store, session });
         }
@@ -708,7 +709,8 @@ impl World {
                 self.schedule(self.now + delay, Event::Disk { store: n, incarnation, op });
             }
             Output::Peer { to, msg, data } => {
-                let (from, to_n) = (self.servers[n].id, self.store_index(to));
+                let from = self.servers[n].id;
+                let to_n = self.store_index(to);
                 if to_n >= self.servers.len() {
                     return self.send_input(n, Input::PeerUnreachable { peer: to });
                 }
@@ -818,8 +820,8 @@ impl World {
             self.trace.push(format!("{} {:?}", server.id, server.node.as_ref().map(Node::stats)));
         }
         let state = &self.masters.state;
-        let (drained, moving): (Vec<_>, Vec<_>) =
-            (state.draining().collect(), state.moving_chunks().collect());
+        let drained: Vec<_> = state.draining().collect();
+        let moving: Vec<_> = state.moving_chunks().collect();
         self.trace.push(format!("drained {drained:?} moving {moving:?}"));
         self.trace.push(format!("jobs {:?}", state.jobs()));
         let total = self.plan.options.writers * self.plan.options.writes;

@@ -99,7 +99,8 @@ impl World {
         deadline: Time,
     ) -> Option<MasterReply> {
         while self.tasks.monotonic_now() < deadline && attempts.begin(self.tasks.now()) {
-            let (requester, process) = (self.tasks.current(), self.tasks.process());
+            let requester = self.tasks.current();
+            let process = self.tasks.process();
             let sent = Rc::new(PendingRequest { reply: RefCell::default(), requester, process });
             let copies = if self.tasks.chance(0.02) { 2 } else { 1 };
             for _ in 0..copies {
@@ -159,7 +160,8 @@ impl World {
 
     /// Writes the present bytes of a file to all replicas.
     async fn flush_file(&self, file: FileId) -> Result<(), StoreError> {
-        let (length, began) = (self.written_length(file), self.tasks.now());
+        let length = self.written_length(file);
+        let began = self.tasks.now();
         let is_slow = self.tasks.chance(self.plan.slow_store_chance);
         let ms = if is_slow { self.tasks.random(100..4000) } else { self.tasks.random(1..20) };
         self.tasks.sleep_ms(ms).await;
@@ -196,7 +198,8 @@ impl World {
 
     /// Checks that a file found by name is at least as long as when it was closed.
     fn check_length(&self, attr: &Attr) {
-        let (file, length) = (attr.file, attr.length.max(self.durable_length(attr)));
+        let file = attr.file;
+        let length = attr.length.max(self.durable_length(attr));
         let Some(FileLengths { at_close: closed, .. }) = self.files.borrow().get(&file).copied() else {
             return;
         };

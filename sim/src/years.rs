@@ -135,8 +135,8 @@ impl ClusterLifetime {
     }
 
     fn add_server(&mut self) {
-        let (server, rack) =
-            (self.cluster.disks().count() as u128, self.racks.choose(&mut self.rng).cloned());
+        let server = self.cluster.disks().count() as u128;
+        let rack = self.racks.choose(&mut self.rng).cloned();
         for _ in 0..self.rng.random_range(1..=2) {
             let capacity = self.random_capacity();
             self.cluster.add_disk(server, rack.clone().expect("there are racks"), capacity);
@@ -145,7 +145,8 @@ impl ClusterLifetime {
 
     /// Adds a disk to the server that has the store `beside`.
     fn add_disk(&mut self, beside: StoreId) -> StoreId {
-        let (capacity, other) = (self.random_capacity(), self.cluster.disk(beside).register.clone());
+        let capacity = self.random_capacity();
+        let other = self.cluster.disk(beside).register.clone();
         self.cluster.add_disk(other.server_uuid, other.rack, capacity)
     }
 
@@ -162,8 +163,8 @@ impl ClusterLifetime {
     }
 
     fn fill_directory(&mut self) {
-        let (directory, length_max) =
-            (self.random_directory(), CHUNK_BYTES_MAX >> self.rng.random_range(0..2));
+        let directory = self.random_directory();
+        let length_max = CHUNK_BYTES_MAX >> self.rng.random_range(0..2);
         self.cluster.add_trace(format!("{directory} is filled"));
         let room = CHUNKS_MAX.saturating_sub(self.cluster.files().count());
         for _ in 0..self.rng.random_range(0..=room) {
@@ -184,7 +185,8 @@ impl ClusterLifetime {
         match self.rng.random_range(0..15) {
             0 | 1 => self.fill_directory(),
             2 => {
-                let (files, share): (Vec<_>, f64) = (self.cluster.files().collect(), self.rng.random());
+                let files: Vec<_> = self.cluster.files().collect();
+                let share: f64 = self.rng.random();
                 self.cluster.add_trace(format!("{share:.2} of the files are deleted"));
                 files
                     .into_iter()
@@ -194,7 +196,8 @@ impl ClusterLifetime {
             3 => self.add_server(),
             4 => {
                 self.settle_and_check();
-                let (moved, was_well) = (self.cluster.moved_bytes, checks::is_healthy(&self.cluster));
+                let moved = self.cluster.moved_bytes;
+                let was_well = checks::is_healthy(&self.cluster);
                 let added = self.add_disk(disk);
                 self.settle_and_check();
                 if was_well {

@@ -74,7 +74,8 @@ impl Endpoint {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
         };
         let key = scope.split('/').fold(format!("AWS4{}", self.secret).into_bytes(), sign);
-        let (id, signature) = (&self.key_id, HEXLOWER.encode(&sign(key, &text)));
+        let id = &self.key_id;
+        let signature = HEXLOWER.encode(&sign(key, &text));
         format!(
             "AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={SIGNED_HEADERS}, Signature={signature}"
         )
@@ -107,7 +108,8 @@ impl Connection {
 
     /// Reads an object, and returns its length.
     pub async fn get(&mut self, key: &str) -> anyhow::Result<u64> {
-        let (mut answer, mut length) = (self.send(Method::GET, key, "", Bytes::new(), 0).await?, 0);
+        let mut answer = self.send(Method::GET, key, "", Bytes::new(), 0).await?;
+        let mut length = 0;
         while let Some(frame) =
             timeout(REPLY_TIMEOUT, answer.frame()).await.context("the gateway is silent")?
         {

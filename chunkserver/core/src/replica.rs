@@ -85,7 +85,8 @@ impl<'a> ReplicaMut<'a> {
         cx: &mut Context,
         handler: impl FnOnce(&mut Primary, &mut ChunkMut, ClientRequest, &mut Context),
     ) {
-        let (epoch, chunk) = (self.chunk.epoch(), &mut self.chunk);
+        let epoch = self.chunk.epoch();
+        let chunk = &mut self.chunk;
         match self.primary {
             _ if chunk.is_placeholder() => chunk.park(request, cx),
             _ if chunk.is_stale_epoch(request.epoch) => cx.refuse(&request, Code::StaleEpoch),

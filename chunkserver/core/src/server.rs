@@ -159,7 +159,9 @@ mod tests {
             wait_for_directories(answered, unanswered, Span::from_ms(s * 1000))
                 .map(|left| left.0 / 1_000_000_000)
         };
-        let (named, known, new) = (dir(7, true, Some(5)), dir(7, true, None), dir(7, false, None));
+        let named = dir(7, true, Some(5));
+        let known = dir(7, true, None);
+        let new = dir(7, false, None);
         for answered in [&[known][..], &[new], &[]] {
             assert_eq!(after(answered, 1, 3), Some(117), "the late disk may have the uuid");
             assert_eq!(after(answered, 1, 120), None, "it counts as absent");

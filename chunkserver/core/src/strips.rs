@@ -101,7 +101,8 @@ impl Strips {
             return true;
         }
         let Some(ended) = self.gathers.take_ended() else { return false };
-        let (handle, range) = (ended.range.strip.chunk(), ended.range);
+        let handle = ended.range.strip.chunk();
+        let range = ended.range;
         match ended.purpose {
             GatherFor::Client(number) => {
                 if ended.result.is_err() {

@@ -34,10 +34,11 @@ impl From<&AccessList> for KnownCallers {
 impl KnownCallers {
     /// Splits the list into report messages from the store with this uuid.
     fn reports(&self, uuid: u128) -> Vec<StoreRequest> {
-        let (clients, removed) =
-            (self.clients.chunks(REPORTED_MEMBERS_MAX), self.removed.chunks(REPORTED_MEMBERS_MAX));
+        let clients = self.clients.chunks(REPORTED_MEMBERS_MAX);
+        let removed = self.removed.chunks(REPORTED_MEMBERS_MAX);
         let parts = clients.len().max(removed.len()).max(1);
-        let (mut clients, mut removed) = (clients, removed);
+        let mut clients = clients;
+        let mut removed = removed;
         let report = |part| StoreRequest::ReportAccess {
             uuid,
             version: self.version,
@@ -88,7 +89,8 @@ mod tests {
             removed: vec![ServerId(3)],
             ..AccessList::default()
         };
-        let (mut told, mut ends) = (AccessList::default(), vec![]);
+        let mut told = AccessList::default();
+        let mut ends = vec![];
         let text = toml::to_string(&KnownCallers::from(&list)).unwrap();
         for part in toml::from_str::<KnownCallers>(&text).unwrap().reports(1) {
             let StoreRequest::ReportAccess { uuid: 1, version: 7, clients, removed, last } = part else {

@@ -27,7 +27,8 @@ const PROPAGATION_DELAY: Duration = Duration::from_millis(if cfg!(test) { 50 } e
 /// When the masters report a change, saves the list of callers, and renews the server's certificate or gets
 /// its first one. Runs until the server ends.
 pub async fn keep_current(server: &Server) -> Infallible {
-    let (mut problem, mut saved) = (LogThrottle::default(), None);
+    let mut problem = LogThrottle::default();
+    let mut saved = None;
     if server.credential.copy().is_some() {
         // Wait for the first access list, which comes with the first lease.
         server.access_changed.notified().await;
@@ -172,7 +173,8 @@ pub async fn in_data_directories<T: Send + 'static>(
         };
         all.spawn(async move { dir.run(job).await });
     }
-    let (mut first, mut last) = (None, anyhow!("no data directory answers"));
+    let mut first = None;
+    let mut last = anyhow!("no data directory answers");
     let until = tokio::time::Instant::now() + DISK_TIMEOUT;
     while let Ok(Some(done)) = tokio::time::timeout_at(until, all.join_next()).await {
         match done.map_err(anyhow::Error::from).flatten() {
@@ -193,8 +195,10 @@ mod tests {
 
     #[test]
     fn clients_and_stores_see_the_earlier_certificate_until_the_rotation_is_over() {
-        let (old, new) = (Authority::new(), Authority::new());
-        let (cluster, who) = (ClusterId(0xaa), Principal::Server(ServerId(1)));
+        let old = Authority::new();
+        let new = Authority::new();
+        let cluster = ClusterId(0xaa);
+        let who = Principal::Server(ServerId(1));
         let (file, key) = old.credential(cluster, &[], who);
         let text = CredentialText::parse(toml::to_string(&file).unwrap()).unwrap();
         let before = CredentialCopy { latest: text, earlier: None, modified_at: None };
@@ -203,7 +207,8 @@ mod tests {
 
         let during = renewed(&before, &names(&[&new, &old]), &der, false).unwrap();
         let parsed = |text: &CredentialText| CredentialFile::parse(&text.text).unwrap();
-        let (latest, earlier) = (parsed(&during.latest), parsed(during.earlier.as_ref().unwrap()));
+        let latest = parsed(&during.latest);
+        let earlier = parsed(during.earlier.as_ref().unwrap());
         assert_eq!(earlier.certificate, file.certificate);
         assert_ne!(latest.certificate, file.certificate);
         assert_eq!(latest.authority, names(&[&new, &old]));

@@ -25,7 +25,8 @@ pub async fn poll(server: &Server) -> anyhow::Result<Duration> {
     } else if !server.has_access_lists.load(Ordering::Relaxed) {
         // Use a separate connection: any master may answer a status request, and must not then be taken for
         // the leader.
-        let (cluster, addrs) = (server.masters.cluster(), server.masters.addresses());
+        let cluster = server.masters.cluster();
+        let addrs = server.masters.addresses();
         let masters = credential::masters(cluster, Credentials::default(), addrs);
         // A timeout needs no log message here, since the stores log that no master answers.
         if !fetch_rules(&masters, Instant::now() + REQUEST_TIMEOUT)
@@ -50,7 +51,8 @@ pub async fn resume_pending(server: &Server) {
 
 async fn enroll(server: &Server) -> anyhow::Result<()> {
     let begun = read_pending_key(server).await.unwrap_or_else(|| {
-        let (cluster, (secret, _)) = (server.masters.cluster(), new_key());
+        let cluster = server.masters.cluster();
+        let (secret, _) = new_key();
         let file = CredentialFile::of_member(cluster, &server.config.masters, &[], &[], &secret);
         CredentialFile { certificate: None, ..file }
     });

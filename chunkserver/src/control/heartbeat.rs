@@ -65,7 +65,8 @@ impl Lease<'_> {
     /// # Errors
     /// The disk has failed, or the chunkserver was removed from the cluster.
     pub async fn renew(mut self) -> anyhow::Result<()> {
-        let (mut known, mut progress) = (AckState::default(), LoggedProgress::default());
+        let mut known = AckState::default();
+        let mut progress = LoggedProgress::default();
         let mut fitness = LoggedHealth(Ok(()));
         let mut sent_segments = None;
         let mut ticks = interval(Duration::from_millis(HEARTBEAT_MS));
@@ -195,7 +196,8 @@ impl Lease<'_> {
         };
         let RenewalExtras { jobs, fences_and_table: Late((fences, Late(update))) } = extras;
         self.update_store_table(&mut renewal, update, known);
-        let (session, truncation_cursor) = (self.session, heard);
+        let session = self.session;
+        let truncation_cursor = heard;
         Ok(Some(HeartbeatAnswer { session, sent, renewal, truncated, truncation_cursor, jobs, fences }))
     }
 
@@ -206,8 +208,8 @@ impl Lease<'_> {
         update: Option<TableUpdate>,
         known: &mut AckState,
     ) {
-        let (table, has_more) =
-            (&mut self.shard.store_table, update.as_ref().is_some_and(|new| new.has_more));
+        let table = &mut self.shard.store_table;
+        let has_more = update.as_ref().is_some_and(|new| new.has_more);
         match (renewal.stores.take(), update) {
             (Some(stores), _) => *table = StoreTable::whole(renewal.table, stores),
             (None, Some(update)) => table.apply(update),
@@ -302,7 +304,9 @@ impl Lease<'_> {
     /// ends first here and then at the masters, and after that the store refuses everything that waits for
     /// it. Returns whether this happened.
     async fn self_fence_if_late(&mut self, report: &ShardReport) -> bool {
-        let (store, session, ms) = (self.store, self.session, report.health.stalled_ms);
+        let store = self.store;
+        let session = self.session;
+        let ms = report.health.stalled_ms;
         if !report.health.is_disk_late() {
             return false;
         }
@@ -328,7 +332,8 @@ impl Lease<'_> {
     /// Asks the masters to end the lease, which has already ended locally. Then the store refuses all waiting
     /// requests.
     async fn end_at_masters(&self, limit: Duration) {
-        let (store, session) = (self.store, self.session);
+        let store = self.store;
+        let session = self.session;
         let _ = ask(&self.server.lease_conn, &StoreRequest::OutOfService { store, session }, limit).await;
         self.send(Input::SelfFenced);
     }
@@ -398,7 +403,8 @@ impl LoggedProgress {
     /// Logs what was completed, and gives memory back after a checkpoint.
     fn update(&mut self, store: StoreId, stats: &Stats) {
         if stats.incoming_copies == 0 && stats.copied_bytes > self.copied_bytes {
-            let (bytes, limit) = (stats.copied_bytes - self.copied_bytes, stats.copy_rate);
+            let bytes = stats.copied_bytes - self.copied_bytes;
+            let limit = stats.copy_rate;
             tracing::info!(%store, bytes, limit, "copied data for new replicas");
             self.copied_bytes = stats.copied_bytes;
         }

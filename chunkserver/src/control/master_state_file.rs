@@ -64,7 +64,8 @@ impl From<StateFileContent> for MasterState {
         let parse = |(index, salt): (u64, String)| {
             Some(LogEntry { index, salt: u64::from_str_radix(&salt, 16).ok()? })
         };
-        let (session, next_chunk) = (SessionId(written.session), ChunkHandle(written.next_chunk));
+        let session = SessionId(written.session);
+        let next_chunk = ChunkHandle(written.next_chunk);
         MasterState { session, next_chunk, last_entry: written.entry.and_then(parse) }
     }
 }
@@ -218,7 +219,8 @@ impl MasterStateFile {
             return;
         }
         (self.on_disk, self.written_at) = (now.clone(), Instant::now());
-        let (dir, (newest, addrs)) = (self.dir.clone(), now);
+        let dir = self.dir.clone();
+        let (newest, addrs) = now;
         self.write_task = Some(common_net::task::spawn(async move {
             let content = StateFileContent::new(newest, addrs);
             if let Err(error) = dir.run(move |path| write(path, &content)).await {

@@ -64,7 +64,8 @@ impl Monitor {
     /// The time of the last complete scrub, if it is due to be saved in the store's directory.
     pub fn scrub_to_record(&self, store: usize) -> Option<SystemTime> {
         let view = &mut self.0.lock()[store];
-        let (recorded, scrubbed) = (view.saved_last_scrub?, view.last_scrub?);
+        let recorded = view.saved_last_scrub?;
+        let scrubbed = view.last_scrub?;
         let is_due = scrubbed.duration_since(recorded).is_ok_and(|later| later >= RECORD_EVERY);
         is_due.then(|| *view.saved_last_scrub.insert(scrubbed))
     }
@@ -134,7 +135,8 @@ impl Monitor {
     pub fn load_figures(&self, store: usize, scrub_period_s: u64) -> Option<StoreFigures> {
         let view = self.0.lock()[store];
         let since = view.last_scrub.and_then(|at| at.elapsed().ok()).unwrap_or_default();
-        let (scrubbed_ms, scrub_period_ms) = (since.as_millis() as u64, scrub_period_s.saturating_mul(1000));
+        let scrubbed_ms = since.as_millis() as u64;
+        let scrub_period_ms = scrub_period_s.saturating_mul(1000);
         view.report.map(|report| StoreFigures { scrubbed_ms, scrub_period_ms, ..figures(&report) })
     }
 
@@ -160,7 +162,8 @@ impl Monitor {
     /// # Errors
     /// The text names those that do not.
     fn check_ready(&self) -> Result<(), String> {
-        let (stores, now) = (self.stores(), now());
+        let stores = self.stores();
+        let now = now();
         if stores.iter().all(|store| store.has_failed) {
             return Err("no store has a working disk".into());
         }
@@ -268,7 +271,8 @@ mod tests {
 
     #[test]
     fn the_time_of_a_scrub_is_recorded_rarely() {
-        let (monitor, opened) = (Monitor::new(1), SystemTime::now() - RECORD_EVERY * 3);
+        let monitor = Monitor::new(1);
+        let opened = SystemTime::now() - RECORD_EVERY * 3;
         assert_eq!(monitor.scrub_to_record(0), None);
         monitor.on_opened(0, opened);
         assert_eq!(monitor.scrub_to_record(0), None);

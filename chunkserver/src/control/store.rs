@@ -139,7 +139,8 @@ async fn relay_shard_messages(
     while let Some(message) = from.recv().await {
         match message {
             FromShard::Query(query) => {
-                let (masters, to) = (masters.clone(), to.clone());
+                let masters = masters.clone();
+                let to = to.clone();
                 let (store, session) = *current.lock();
                 let has_new_damage = has_new_damage.clone();
                 common_net::task::spawn(async move {
@@ -181,7 +182,8 @@ async fn keep_session(
     SharedState { last_lease: current, disk_error: failed, heartbeat_now, .. }: &SharedState,
 ) -> anyhow::Result<()> {
     let boot_id = boot_id();
-    let (config, masters) = (&server.config, &server.lease_conn);
+    let config = &server.config;
+    let masters = &server.lease_conn;
     let mut local = tokio::task::JoinSet::new();
     let mut registration = Registration::default();
     server.monitor.on_opened(shard.store_index, shard.last_scrub);

@@ -187,7 +187,8 @@ mod tests {
             let who = Principal::Server(ServerId(server));
             toml::to_string(&authority.credential(ClusterId(0xaa), &[], who).0).unwrap()
         };
-        let (second, fifth) = (of(2), of(5));
+        let second = of(2);
+        let fifth = of(5);
         write_atomically(dir.path(), EARLIER_FILE, &second).unwrap();
         let shown =
             || read(dir.path()).unwrap().unwrap().presented_to_peers().principal().unwrap().to_string();

@@ -292,7 +292,8 @@ mod tests {
 
     #[test]
     fn areas_are_freed_when_fewer_buffers_are_needed() {
-        let (start, per_area) = (Instant::now(), HUGE_PAGE_BYTES / PIECE_BYTES_MAX);
+        let start = Instant::now();
+        let per_area = HUGE_PAGE_BYTES / PIECE_BYTES_MAX;
         let use_at_once = |count| {
             let buffers: Vec<_> = (0..count).map(|_| AlignedBuf::new(PIECE_BYTES_MAX)).collect();
             let areas: Vec<_> =

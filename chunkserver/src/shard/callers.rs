@@ -158,7 +158,8 @@ mod tests {
     fn stores_speak_only_for_themselves_and_only_clients_and_masters_ask_for_data() {
         let member = |who| PeerIdentity::Member { who, key: PublicKey::default() };
         let server_of = |store: StoreId| (store.0 < 10).then_some(ServerId(store.0 / 2));
-        let (store, stranger) = (Caller::Store(StoreId(4)), Caller::Store(StoreId(10)));
+        let store = Caller::Store(StoreId(4));
+        let stranger = Caller::Store(StoreId(10));
         let table = [
             // Identity, greeting, whether it may send `Peer` and `ClientChunk`.
             (PeerIdentity::Open, &store, [true, true]),
@@ -189,7 +190,8 @@ mod tests {
         let clients = rights.map(|(id, right)| (ClientNumber(id), right)).to_vec();
         let earlier = ServedCallers::from(AccessList { clients, ..AccessList::default() });
         let handle = ChunkHandle(1);
-        let (reads, writes) = (ClientChunk::Stat { handle }, ClientChunk::Seal { handle });
+        let reads = ClientChunk::Stat { handle };
+        let writes = ClientChunk::Seal { handle };
         let table = [
             (client(1), [Ok(()), Err(Code::NoRight)]),
             (client(2), [Ok(()), Ok(())]),
@@ -279,7 +281,8 @@ mod tests {
 
     #[test]
     fn limited_clients_need_a_capability_for_each_request() {
-        let (secret, old) = (Secret(vec![7; 32]), Secret(vec![8; 32]));
+        let secret = Secret(vec![7; 32]);
+        let old = Secret(vec![8; 32]);
         let key = StoreKey::derive(&secret, StoreId(1));
         let rights = [(1, StoreRight::Read), (2, StoreRight::Write), (3, StoreRight::Capability)];
         let served = ServedCallers::from(AccessList {
@@ -287,7 +290,8 @@ mod tests {
             keys: vec![(5, key.secret())],
             ..AccessList::default()
         });
-        let (handle, epoch) = (ChunkHandle(9), Epoch(4));
+        let handle = ChunkHandle(9);
+        let epoch = Epoch(4);
         let rows: Vec<_> = EXPECTED.trim().lines().skip(1).collect();
         assert_eq!(rows.len(), 12);
         for row in rows {

@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn responses_are_counted_by_their_kind() {
-        let (mut counters, began) = (Counters::default(), Some(Instant::now()));
+        let mut counters = Counters::default();
+        let began = Some(Instant::now());
         counters.on_reply(&ClientChunkReply::Data { pieces: vec![] }, 7, began);
         let written = ClientChunkReply::Written { offset: 0, len: 9, serial: Serial(1), replicas: 3 };
         counters.on_reply(&written, 0, began);

@@ -227,7 +227,8 @@ mod tests {
         let ticket = FileTicket::new([7; _]);
         let wanted = FileRequest::ValidityTable;
         let namespace = common_net::time_namespace();
-        let (with, without) = (ticket.answer(wanted, namespace), wanted.answer(namespace));
+        let with = ticket.answer(wanted, namespace);
+        let without = wanted.answer(namespace);
         assert!(with.len() == TICKET_ANSWER_BYTES && without.len() == ANSWER_BYTES);
 
         let credentials = Credentials::default();

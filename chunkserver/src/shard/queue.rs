@@ -198,7 +198,8 @@ impl SendQueue {
     /// Removes and returns the parts to send next.
     fn next_parts(&self) -> Vec<Bytes> {
         let mut parts = self.parts.borrow_mut();
-        let (mut bytes, mut n) = (0, 0);
+        let mut bytes = 0;
+        let mut n = 0;
         while n < parts.len() && (n == 0 || bytes + parts[n].len() <= SEND_BYTES_MAX) {
             bytes += parts[n].len();
             n += 1;

@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn each_request_is_reported_once_and_the_oldest_are_dropped() {
-        let (mut slow_ones, mut known) = (SlowRequests::default(), 0);
+        let mut slow_ones = SlowRequests::default();
+        let mut known = 0;
         let mut reported = |slow_ones: &SlowRequests| -> Vec<u64> {
             let new = slow_ones.added_since(&mut known, Some(StoreId(1)));
             new.iter().map(|slow| slow.chunk.unwrap().0).collect()

@@ -312,7 +312,9 @@ async fn compare_once(
         }
         at += len;
     }
-    let (handle, bytes, intact_count) = (config.handle, length, served.len());
+    let handle = config.handle;
+    let bytes = length;
+    let intact_count = served.len();
     let mut groups: BTreeMap<Vec<u8>, Vec<StoreId>> = BTreeMap::new();
     for (member, digest) in served {
         groups.entry(digest).or_default().push(member);
@@ -406,7 +408,8 @@ fn print_difference(
         .map(|group| replicas::format_stores(group))
         .collect::<Vec<_>>()
         .join(" | ");
-    let (path, at) = (printable(path), found.first_offset);
+    let path = printable(path);
+    let at = found.first_offset;
     println!("{path}: the replicas of {handle} differ, first at byte {at} of the chunk: {groups}");
     match repaired {
         Some(store) => println!("  {store} gets a new copy"),

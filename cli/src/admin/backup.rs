@@ -23,7 +23,8 @@ pub async fn run(client: &Client, path: &Path, replace: bool, json: bool) -> any
     let (bytes, made) = until_interrupted(write_verified(client, file, part, path, replace)).await?;
     let object = json!({"file": path.to_string_lossy(), "bytes": bytes, "cluster": made.cluster.to_string(),
         "taken_ns": made.taken_ns, "term": made.term, "applied": made.log_index});
-    let (file, taken) = (path.display(), format_time(made.taken_ns));
+    let file = path.display();
+    let taken = format_time(made.taken_ns);
     let text =
         format!("{file}: {}, the state of cluster {} at {taken} UTC", format_bytes(bytes), made.cluster);
     print_as(json, &with_split_times(object), text);

@@ -234,7 +234,8 @@ async fn print_members<'a>(
     members: impl Iterator<Item = &'a MemberItem> + Clone,
     json: bool,
 ) -> anyhow::Result<()> {
-    let (gateways, keepers) = (client.gateways().await?, client.history_keepers().await?);
+    let gateways = client.gateways().await?;
+    let keepers = client.history_keepers().await?;
     let roots =
         RootPaths::find(client, members.clone().filter_map(|member| Some(member.rights?.root))).await?;
     let loads = client.client_loads().await?.unwrap_or_default();

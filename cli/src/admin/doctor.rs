@@ -215,7 +215,8 @@ fn examine_directory(role: ServerRole, dir: &Path, report: &mut dyn FnMut(Findin
     }
     match rustix::fs::statvfs(existing) {
         Ok(disk) => {
-            let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+            let free = disk.f_bavail * disk.f_frsize;
+            let total = disk.f_blocks * disk.f_frsize;
             report(judge::free_space(role, free, total).about(&shown));
         }
         Err(error) => report(unreadable("space", error.into())),
@@ -231,7 +232,9 @@ fn measure_writes(dir: &Path) -> io::Result<WriteTimes> {
     let file = tempfile::tempfile_in(dir)?;
     file.write_all_at(&vec![0; (TEST_WRITES * TEST_WRITE_BYTES) as usize], 0)?;
     file.sync_all()?;
-    let (data, began, mut times) = (vec![1; TEST_WRITE_BYTES as usize], Instant::now(), vec![]);
+    let data = vec![1; TEST_WRITE_BYTES as usize];
+    let began = Instant::now();
+    let mut times = vec![];
     for write in 0..TEST_WRITES {
         if began.elapsed() > WRITE_TEST_TIMEOUT {
             break;

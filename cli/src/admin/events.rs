@@ -51,7 +51,8 @@ pub async fn run(client: &Client, since_ns: Option<i64>, follow: bool, json: boo
 
 /// Fetches all pages of events. On success, advances `query` past them.
 async fn fetch_all(client: &Client, query: &mut EventQuery) -> client::Result<Vec<Event>> {
-    let (mut events, mut next) = (vec![], *query);
+    let mut events = vec![];
+    let mut next = *query;
     loop {
         let page = client.events(next).await?;
         events.extend(page.events);

@@ -24,7 +24,8 @@ pub async fn run(client: &Client, handle: ChunkHandle, json: bool) -> anyhow::Re
     for store in &report.config.members {
         views.push((*store, client.replica(&report.config, *store).await));
     }
-    let (config, live) = (&report.config, views.iter().filter(|(_, view)| view.is_ok()).count());
+    let config = &report.config;
+    let live = views.iter().filter(|(_, view)| view.is_ok()).count();
     if json {
         let ids = |list: &[StoreId]| list.iter().map(|s| s.0).collect::<Vec<_>>();
         let code = config.code();
@@ -80,7 +81,8 @@ fn show_strips(
     views: &[(StoreId, client::Result<ReplicaView>)],
     stores: &[StoreInfo],
 ) {
-    let (length, live) = (report.length, views.iter().filter(|(_, view)| view.is_ok()).count());
+    let length = report.length;
+    let live = views.iter().filter(|(_, view)| view.is_ok()).count();
     println!(
         "It has {} ({length} bytes), coded with {code}, at {}; {live} of {} strips are live, and any {} suffice.",
         format_bytes(length),
@@ -89,7 +91,8 @@ fn show_strips(
         code.data()
     );
     for (position, (store, view)) in views.iter().enumerate() {
-        let (name, place) = (strips::name(code, position), describe_store(stores, *store));
+        let name = strips::name(code, position);
+        let place = describe_store(stores, *store);
         println!("  {store} ({name}) {place}: {}", strips::view_text(code, view));
     }
     println!("{}", describe_pending_work(report, stores).join("\n"));
@@ -124,7 +127,8 @@ fn describe_owner(handle: ChunkHandle, report: &ChunkReport) -> String {
 
 /// Describes the pending repairs and moves of the chunk, and what blocks them.
 fn describe_pending_work(report: &ChunkReport, stores: &[StoreInfo]) -> Vec<String> {
-    let (mut lines, code) = (vec![], report.config.code());
+    let mut lines = vec![];
+    let code = report.config.code();
     for (fork, number) in &report.forks {
         lines.push(format!("{fork} is its copy for snapshots up to number {number}."));
     }

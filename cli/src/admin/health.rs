@@ -23,7 +23,9 @@ fn format_problem(problem: &Problem) -> String {
         (_, false) => format!("{count}, such as {}", named.join(", ")),
     };
     let new = if *ms < NEW_PROBLEM_MS { " (new)" } else { "" };
-    let (severity, age, remedy) = (severity.text(), format_age(*ms), printable(remedy.as_bytes()));
+    let severity = severity.text();
+    let age = format_age(*ms);
+    let remedy = printable(remedy.as_bytes());
     format!("{severity} {code} for {age}{new}: {items}. {remedy}")
 }
 

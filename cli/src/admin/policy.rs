@@ -211,8 +211,11 @@ fn erasure_policy(
 }
 
 fn show(dir: &[u8], settings: &EffectivePolicy, json: bool) {
-    let (policy, erasure, cold) = (&settings.new_files, settings.erasure.as_ref(), settings.cold.as_ref());
-    let (replication, chunk) = (policy.replication.unwrap_or(0), policy.chunk_bytes.unwrap_or(0));
+    let policy = &settings.new_files;
+    let erasure = settings.erasure.as_ref();
+    let cold = settings.cold.as_ref();
+    let replication = policy.replication.unwrap_or(0);
+    let chunk = policy.chunk_bytes.unwrap_or(0);
     let label = policy.label.clone().unwrap_or_default();
     let trash = policy.trash != Some(false);
     if json {

@@ -54,7 +54,8 @@ fn as_json(dir: &[u8], usage: &Usage) -> Value {
 }
 
 fn format_row(QuotaItem { path, usage, .. }: &QuotaItem) -> String {
-    let (bytes, entries) = (format_bytes(usage.bytes), usage.entries);
+    let bytes = format_bytes(usage.bytes);
+    let entries = usage.entries;
     let bytes_max = usage.quota.bytes.map_or("none".into(), format_bytes);
     let entries_max = usage.quota.entries.map_or("none".into(), |max| max.to_string());
     format!("{bytes:>10} {bytes_max:>10}  {entries:>10} {entries_max:>10}  {}", printable(path))

@@ -184,7 +184,8 @@ pub async fn drain(
             show_drains(&items, &stores, json);
             return Ok(());
         }
-        let ((fewest, most), others) = (replication_range(client).await?, usable_servers(&stores, &servers));
+        let (fewest, most) = replication_range(client).await?;
+        let others = usable_servers(&stores, &servers);
         if left.iter().any(|i| i.chunks > 0) {
             anyhow::ensure!(
                 others >= fewest,

@@ -25,7 +25,8 @@ pub fn ensure_certificate(client: &Client) -> anyhow::Result<()> {
 
 /// An S3 key that reads and writes everything, and does not expire.
 pub fn unrestricted_key(name: String, pair: &KeyPair) -> NewS3Key {
-    let (id, secret) = (pair.id.clone(), Secret(pair.secret.clone().into_bytes()));
+    let id = pair.id.clone();
+    let secret = Secret(pair.secret.clone().into_bytes());
     NewS3Key { name, id, secret, root: FileId::ROOT, write: true, ms: None }
 }
 

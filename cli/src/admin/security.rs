@@ -323,7 +323,8 @@ async fn chunkservers_without_certificate(client: &Client) -> anyhow::Result<BTr
 /// Moves the administrator's file to `cluster.toml` in a directory of `cairn up`, and returns it if anything
 /// changed. Called only once the cluster is closed, because older builds cannot read the new file.
 fn install_admin_file(dir: &Path) -> anyhow::Result<Option<ClientFile>> {
-    let (administrator, cluster) = (dir.join(ADMINISTRATOR_FILE), dir.join(CLIENT_FILE));
+    let administrator = dir.join(ADMINISTRATOR_FILE);
+    let cluster = dir.join(CLIENT_FILE);
     if administrator.symlink_metadata().is_ok_and(|found| found.is_symlink()) {
         return Ok(None);
     }
@@ -352,7 +353,8 @@ mod tests {
     #[test]
     fn a_closed_cluster_has_one_copy_of_the_administrators_key() {
         let dir = tempfile::tempdir().unwrap();
-        let (administrator, cluster) = (dir.path().join(ADMINISTRATOR_FILE), dir.path().join(CLIENT_FILE));
+        let administrator = dir.path().join(ADMINISTRATOR_FILE);
+        let cluster = dir.path().join(CLIENT_FILE);
         let open = "cluster = \"00000000000000aa\"\nmasters = [\"127.0.0.1:7000\"]\n";
         std::fs::write(&cluster, open).unwrap();
         assert!(install_admin_file(dir.path()).unwrap().is_none());

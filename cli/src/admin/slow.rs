@@ -37,7 +37,8 @@ async fn collect(client: &Client) -> anyhow::Result<(Vec<ServerRequest>, Vec<Str
     };
     let asked = latest.masters.iter().map(|(_, addr, _)| client.list_slow_requests(addr));
     let answers = futures::future::join_all(asked).await;
-    let (mut found, mut silent) = (vec![], vec![]);
+    let mut found = vec![];
+    let mut silent = vec![];
     for ((id, addr, _), answer) in latest.masters.iter().zip(answers) {
         let server = format!("master {id}");
         match answer {

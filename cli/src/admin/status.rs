@@ -86,7 +86,8 @@ impl MasterAnswers {
         let all = async {
             let mut known = config.masters.clone();
             let mut asked: FuturesUnordered<_> = known.iter().cloned().map(query).collect();
-            let (mut answers, mut versions) = (BTreeMap::new(), BTreeMap::new());
+            let mut answers = BTreeMap::new();
+            let mut versions = BTreeMap::new();
             while let Some((answer, version)) = asked.next().await {
                 let Some(status) = answer else { continue };
                 for (_, addr, _) in status.masters.iter().filter(|(id, ..)| *id != status.id) {
@@ -118,7 +119,8 @@ impl MasterAnswers {
             _ => None,
         };
         let health = health.and_then(Result::ok);
-        let (mut security, mut erasure) = (None, None);
+        let mut security = None;
+        let mut erasure = None;
         if health.is_some() {
             findings.problems.extend(masters_behind(&client, &answers).await);
             security = client.within(LEADER_TIMEOUT, client.security()).await.and_then(Result::ok);
@@ -168,7 +170,8 @@ impl MasterAnswers {
 
     /// Returns the problems, which make the command fail, and informational notes.
     fn find_problems(&self, no_leader: Option<String>) -> (Vec<String>, Vec<String>) {
-        let (has_leader, mut notes) = (no_leader.is_none(), self.findings.notes.clone());
+        let has_leader = no_leader.is_none();
+        let mut notes = self.findings.notes.clone();
         let mut problems: Vec<String> = no_leader.into_iter().collect();
         problems.extend(self.findings.problems.iter().cloned());
         if self.digests_differ() {

@@ -71,7 +71,8 @@ async fn server_among(client: &Client, stores: &[StoreInfo], name: ServerName) -
         name.eq_ignore_ascii_case(&host) || store.addr.ip().to_string() == host
     };
     let servers: BTreeSet<ServerId> = stores.iter().filter(is_there).map(|store| store.server).collect();
-    let (host, names) = (printable(host.as_bytes()), Vec::from_iter(servers.iter().map(ServerId::to_string)));
+    let host = printable(host.as_bytes());
+    let names = Vec::from_iter(servers.iter().map(ServerId::to_string));
     ensure!(
         !servers.is_empty(),
         "{host}: no chunkserver has this name or host; `cairn admin servers` lists them, such as cs2"
@@ -260,7 +261,8 @@ mod tests {
             StoreScrub { store: info.store, scrubbed_ms: 3 * 86_400_000, period_ms: 1, per_mille: Some(214) };
         let rows =
             [StoreRow { info: &info, details: Some(&details), is_drained: false, scrub: Some(&scrub) }];
-        let (wide, narrow) = (wide_table(&rows), narrow_table(&rows));
+        let wide = wide_table(&rows);
+        let narrow = narrow_table(&rows);
         assert_eq!((wide.len(), narrow.len()), (2, 4));
         assert!(narrow.iter().all(|line| line.len() <= 80), "{narrow:#?}");
         let shown =

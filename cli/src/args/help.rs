@@ -69,7 +69,8 @@ fn with_section(command: Command, section: &str, rest: &str) -> Command {
 fn with_groups(command: Command, groups: &CommandGroups) -> Command {
     let visible = || command.get_subcommands().filter(|sub| !sub.is_hide_set());
     let is_named = |name: &str| groups.iter().any(|(_, names)| names.contains(&name));
-    let (mut list, mut firsts) = (Command::new("list").disable_help_subcommand(true), vec![]);
+    let mut list = Command::new("list").disable_help_subcommand(true);
+    let mut firsts = vec![];
     for (title, names) in groups {
         let members: Vec<&Command> = match names {
             [] => visible().filter(|sub| !is_named(sub.get_name())).collect(),

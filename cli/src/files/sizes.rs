@@ -13,7 +13,8 @@ use std::ffi::{OsStr, OsString};
 const CONCURRENT_REQUESTS: usize = 16;
 
 pub async fn run(client: &Client, paths: &[OsString], depth: u32, json: bool) -> anyhow::Result<()> {
-    let (mut all, mut failures) = (vec![], FileFailures::new(ProgressBar::hidden()));
+    let mut all = vec![];
+    let mut failures = FileFailures::new(ProgressBar::hidden());
     for path in paths {
         all.extend(failures.ok_or_print(sizes(client, path, depth).await)?.into_iter().flatten());
     }

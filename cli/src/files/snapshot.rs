@@ -127,7 +127,8 @@ async fn list(client: &Client, dir: Option<OsString>, json: bool) -> anyhow::Res
         println!("{:<20} {:>10} {:>8}  seen as", "taken", "kept", "chunks");
     }
     for s in &all {
-        let (details, mut value) = (details.get(&s.number), info_json(s, None));
+        let details = details.get(&s.number);
+        let mut value = info_json(s, None);
         let holds = details.map_or(&[][..], |details| &details.holds);
         value["identity"] = json!(details.map(|details| details.identity.to_string()));
         value["holds"] = json!(holds);
@@ -136,8 +137,9 @@ async fn list(client: &Client, dir: Option<OsString>, json: bool) -> anyhow::Res
         } else {
             format!("  (held: {})", printable(holds.join(", ").as_bytes()))
         };
-        let (taken, kept, path) =
-            (local_time(s.taken_ns), format_bytes(s.bytes), printable(&snapshot_path(s)));
+        let taken = local_time(s.taken_ns);
+        let kept = format_bytes(s.bytes);
+        let path = printable(&snapshot_path(s));
         print_as(json, &value, format_args!("{taken:<20} {kept:>10} {:>8}  {path}{held}", s.chunks));
     }
     Ok(())
@@ -189,7 +191,8 @@ async fn manage(
             )
         }
         SnapshotChange::Release { hold, .. } => {
-            let (name, shown) = (printable(&snapshot.name), printable(hold.as_bytes()));
+            let name = printable(&snapshot.name);
+            let shown = printable(hold.as_bytes());
             ensure!(
                 snapshot.holds.contains(hold),
                 "{name} has no hold {shown}; `cairn snapshot list` shows its holds"
@@ -217,7 +220,8 @@ pub fn find_snapshot<'a>(
 
 /// Prints the result of a rollback or a promotion. `words` stand between the directory and the snapshot.
 pub fn print_reached(dir: &[u8], words: &str, reached: &Received, json: bool) {
-    let (snapshot, diverged) = (printable(&reached.snapshot), reached.diverged.as_deref().map(printable));
+    let snapshot = printable(&reached.snapshot);
+    let diverged = reached.diverged.as_deref().map(printable);
     print_as(
         json,
         &json!({"snapshot": snapshot, "diverged": diverged}),
@@ -250,7 +254,9 @@ fn explain_error(error: client::Error, dir: &[u8], name: &[u8]) -> anyhow::Error
         client::Error::Refused(refused) if refused.about == String::from_utf8_lossy(name) => refused.code,
         _ => return error.into(),
     };
-    let (shown, word, name) = (printable(dir), shell_quote(OsStr::from_bytes(dir)), printable(name));
+    let shown = printable(dir);
+    let word = shell_quote(OsStr::from_bytes(dir));
+    let name = printable(name);
     let why = match code {
         Code::Exists => format!("{shown} has a snapshot {name} already; choose another name"),
         Code::NotFound => {

@@ -21,13 +21,15 @@ pub async fn tree(client: &Client, root: &[u8], json: bool) -> anyhow::Result<()
     }
     let mut stack: Vec<(Vec<u8>, String, std::vec::IntoIter<Entry>)> =
         vec![(root.to_vec(), String::new(), list(root).await?.into_iter())];
-    let (mut dirs, mut files) = (0u64, 0u64);
+    let mut dirs = 0u64;
+    let mut files = 0u64;
     while let Some((dir, indent, entries)) = stack.last_mut() {
         let Some(entry) = entries.next() else {
             stack.pop();
             continue;
         };
-        let (last, full) = (entries.len() == 0, join(dir, &entry.name));
+        let last = entries.len() == 0;
+        let full = join(dir, &entry.name);
         if json {
             print_json(&attr_json(&full, &entry.attr))
         } else {

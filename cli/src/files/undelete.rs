@@ -87,7 +87,8 @@ fn format_paths(paths: &[Vec<u8>]) -> String {
 pub async fn run(client: &Client, from: &[u8], to: &[u8], json: bool) -> anyhow::Result<()> {
     let trash = client.trash().await?;
     let mut same = trash.iter().filter(|t| Route::of(&t.path) == Route::of(from)).rev().map(|t| t.log_ns);
-    let (whole, before) = (same.next(), same.next());
+    let whole = same.next();
+    let before = same.next();
     let mut contents = DeletedContents {
         from,
         to,
@@ -159,7 +160,9 @@ struct RestoreOutcome {
 
 /// Restores the directory's last run of deletions, back to the first gap longer than `DELETION_GAP_NS_MAX`.
 async fn restore(client: &Client, contents: &DeletedContents<'_>) -> anyhow::Result<RestoreOutcome> {
-    let (mut since, mut count, mut failed) = (contents.deleted_ns, 0, vec![]);
+    let mut since = contents.deleted_ns;
+    let mut count = 0;
+    let mut failed = vec![];
     let mut tried: BTreeSet<Vec<u8>> = BTreeSet::new();
     // Loop, because older masters report an entry's path only after its directory has been restored.
     loop {

@@ -39,7 +39,8 @@ impl Meter {
     /// Shows the progress until `work` ends, if standard error is a terminal.
     pub async fn show_during<T>(&self, work: impl Future<Output = T>) -> T {
         let style = ProgressStyle::with_template("{msg}, {bytes} {bytes_per_sec}").expect("a fixed template");
-        let (bar, mut work) = (ProgressBar::no_length().with_style(style), Box::pin(work));
+        let bar = ProgressBar::no_length().with_style(style);
+        let mut work = Box::pin(work);
         loop {
             if let Ok(done) = tokio::time::timeout(REDRAW_INTERVAL, &mut work).await {
                 bar.finish_and_clear();
@@ -54,15 +55,18 @@ impl Meter {
     }
 
     pub fn print(self, received: &Received, json: bool) {
-        let (changes, bytes, took) = (self.progress.changes(), self.progress.bytes(), self.began.elapsed());
-        let (snapshot, diverged) =
-            (printable(&received.snapshot), received.diverged.as_deref().map(printable));
+        let changes = self.progress.changes();
+        let bytes = self.progress.bytes();
+        let took = self.began.elapsed();
+        let snapshot = printable(&received.snapshot);
+        let diverged = received.diverged.as_deref().map(printable);
         let line = if json {
             let ms = took.as_millis() as u64;
             json!({"snapshot": snapshot, "diverged": diverged, "changes": changes, "bytes": bytes, "ms": ms})
                 .to_string()
         } else {
-            let (changes, bytes) = (plural(changes, "change", "changes"), format_bytes(bytes));
+            let changes = plural(changes, "change", "changes");
+            let bytes = format_bytes(bytes);
             format!("{snapshot}: {changes}, {bytes} of data, {:.1} s", took.as_secs_f64())
         };
         print_line(format_args!("{line}"));

@@ -69,7 +69,8 @@ fn umount(words: Vec<OsString>) -> anyhow::Result<Infallible> {
 /// `None` for a fake mount (`-f`).
 fn to_cairn_args(words: Vec<OsString>) -> anyhow::Result<Option<Vec<OsString>>> {
     let mut words = words.into_iter();
-    let (mut places, mut options) = (vec![], vec![]);
+    let mut places = vec![];
+    let mut options = vec![];
     while let Some(word) = words.next() {
         match word.to_str() {
             Some("-o") => {

@@ -28,7 +28,8 @@ pub fn run(mut args: Mount) -> anyhow::Result<()> {
     for list in &mut args.options {
         *list = options::split(list).filter(|word| *word != REMOUNT).collect::<Vec<_>>().join(",");
     }
-    let (named, wanted) = (explicit_options(&args), effective_options(args)?);
+    let named = explicit_options(&args);
+    let wanted = effective_options(args)?;
     if is_remount || !named.is_empty() {
         let present = effective_options(parse_mount_args(keeper.command_line().with_context(about)?)?)?;
         // A remount lists all options. With `--restart`, compare only the options that the user gave.

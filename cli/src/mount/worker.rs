@@ -30,7 +30,8 @@ pub fn run(args: Mount, cluster: &Option<String>, keeper: u32) -> anyhow::Result
     if let Err(error) = rustix::process::configure_io_flusher_behavior(true) {
         tracing::debug!(%error, "the kernel gives this only to root");
     }
-    let (worker, runtime) = (Worker::attach()?, mount::runtime()?);
+    let worker = Worker::attach()?;
+    let runtime = mount::runtime()?;
     let served = runtime.block_on(serve(&worker, args, cluster));
     // This does not wait for threads: after a second signal, one is still blocked on `/dev/fuse`.
     runtime.shutdown_background();
@@ -59,7 +60,9 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
             (config, canonical_point(&args.point)?.context("the directory was removed")?)
         }
     };
-    let (owner, reads_here, file) = (config.owner, !args.no_local_reads, config.credential_file.clone());
+    let owner = config.owner;
+    let reads_here = !args.no_local_reads;
+    let file = config.credential_file.clone();
     let connect = |config| Client::connect(Config { deadline: wait, reads_here, owner, ..config });
     let client = match connect(config).await {
         // Fall back to the saved credentials only after a refusal. A timeout does not prove the file invalid,

@@ -89,7 +89,8 @@ fn print_joined(role: &str, config: &Path, dirs: &[PathBuf]) {
     for dir in dirs.iter().filter(|_| rustix::process::geteuid().is_root()) {
         let owner = |dir: &Path| Some(std::fs::metadata(dir).ok()?.uid()).filter(|owner| *owner != 0);
         if let Some(owner) = owner(dir).or_else(|| owner(dir.parent()?)) {
-            let (shown, word) = (dir.display(), ops::shell::shell_quote(dir));
+            let shown = dir.display();
+            let word = ops::shell::shell_quote(dir);
             eprint_line(format_args!(
                 "warning: the new files in {shown} belong to root. If the {role} runs as the user {owner}: chown -R {owner}: {word}"
             ));

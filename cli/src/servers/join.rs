@@ -275,7 +275,8 @@ fn join_chunkserver(
     token: &Token,
     former: Option<Principal>,
 ) -> anyhow::Result<()> {
-    let (mut stores, given) = (vec![], token.to_string());
+    let mut stores = vec![];
+    let given = token.to_string();
     for dir in &config.data {
         if !dir.is_dir() {
             bail!(
@@ -295,7 +296,8 @@ fn join_chunkserver(
             );
         }
     }
-    let (first, role) = (&config.data[0], Role::Server { stores });
+    let first = &config.data[0];
+    let role = Role::Server { stores };
     let file = first.join(CREDENTIAL_FILE);
     let Some(former) = former else { return join_as(token, role, &file).map(|_| ()) };
     let new = first.join(REJOIN_FILE);
@@ -329,7 +331,8 @@ fn join_as(token: &Token, role: Role, file: &Path) -> anyhow::Result<Principal> 
 }
 
 async fn request_certificates(token: &Token, joining: &JoiningHost) -> anyhow::Result<AdmittedServers> {
-    let (master, chunkserver) = (joining.temp_path("master"), joining.temp_path("chunkserver"));
+    let master = joining.temp_path("master");
+    let chunkserver = joining.temp_path("chunkserver");
     let master = match join(token, Role::Master { id: None }, &master).await {
         Ok(Principal::Master(id)) => Some((id, read_client_file(&master)?)),
         // The cluster has enough masters, or the token admits only chunkservers. An invalid token fails the

@@ -81,7 +81,8 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
             "cairn: {error:#}. Programs must name this cluster by its directory, not by addresses"
         ));
     }
-    let (began, is_new) = (Instant::now(), cluster::is_new(cluster.dir()));
+    let began = Instant::now();
+    let is_new = cluster::is_new(cluster.dir());
     let mut has_dashboard = true;
     let started = async {
         cluster.check_addresses_free().await?;
@@ -144,7 +145,8 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
     let mut masters = tokio::time::interval(RECORD_MASTERS_INTERVAL);
     let mut ticks = tokio::time::interval(Duration::from_millis(20));
     let mut dir_checks = tokio::time::interval(DIR_CHECK_INTERVAL);
-    let (mut shown, mut answered) = (Instant::now(), Instant::now());
+    let mut shown = Instant::now();
+    let mut answered = Instant::now();
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
@@ -206,7 +208,8 @@ async fn record_masters(cluster: &Cluster, client: &Client) {
 
 /// Records whether the cluster is up. The file is renamed, which needs no space on a full disk.
 fn record_ready(dir: &Path, is_ready: bool) -> std::io::Result<()> {
-    let (starting, ready) = (dir.join("up.starting"), dir.join(READY_FILE));
+    let starting = dir.join("up.starting");
+    let ready = dir.join(READY_FILE);
     let (from, to) = if is_ready { (starting, ready) } else { (ready, starting) };
     match std::fs::rename(from, &to) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound && !to.exists() => std::fs::write(to, ""),

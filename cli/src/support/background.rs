@@ -41,7 +41,8 @@ pub fn open_log(path: &Path) -> anyhow::Result<File> {
 /// Deletes this process's log if it is empty and no other process has replaced it.
 pub fn remove_empty_log() -> io::Result<()> {
     let own = Path::new("/proc/self/fd/2");
-    let (path, log) = (own.read_link()?, own.metadata()?);
+    let path = own.read_link()?;
+    let log = own.metadata()?;
     let there = path.symlink_metadata()?;
     if log.is_file() && log.len() == 0 && (there.dev(), there.ino()) == (log.dev(), log.ino()) {
         std::fs::remove_file(path)?;
@@ -95,7 +96,8 @@ pub fn start(
         .stderr(log)
         .spawn()
         .context("start the background process")?;
-    let (began, pid) = (Instant::now(), Pid::from_child(&child));
+    let began = Instant::now();
+    let pid = Pid::from_child(&child);
     // The child has detached once it leads a process group. `getpgid` cannot check that, since a group
     // created outside a container has no id inside it.
     while !ready()? || test_kill_process_group(pid).is_err() {
@@ -139,7 +141,8 @@ mod tests {
     #[test]
     fn a_new_log_is_written_nowhere_else() {
         let dir = tempfile::tempdir().unwrap();
-        let (precious, log) = (dir.path().join("precious"), dir.path().join("log"));
+        let precious = dir.path().join("precious");
+        let log = dir.path().join("log");
         std::fs::write(&precious, "kept").unwrap();
         std::os::unix::fs::symlink(&precious, &log).unwrap();
         new_log(&log).unwrap();

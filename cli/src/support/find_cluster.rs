@@ -107,7 +107,8 @@ fn load_config(dir: &Path, file: &Path) -> anyhow::Result<(Config, Option<String
 fn warning_of_readable_key(path: &Path, file: &client::ClientFile) -> Option<String> {
     let mode = std::fs::metadata(path).ok()?.mode();
     (file.key.is_some() && mode & 0o004 != 0).then(|| {
-        let (shown, word) = (path.display(), shell_quote(path));
+        let shown = path.display();
+        let word = shell_quote(path);
         format!("warning: all users of this machine can read the private key in {shown}: `chmod o= {word}`")
     })
 }

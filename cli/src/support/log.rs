@@ -148,7 +148,8 @@ impl Log {
 
     /// Makes a panic end the process: with one of its tasks gone, a server would only seem to work.
     pub fn abort_on_panic(&self) {
-        let (report, lines) = (std::panic::take_hook(), self.0.clone());
+        let report = std::panic::take_hook();
+        let lines = self.0.clone();
         std::panic::set_hook(Box::new(move |info| {
             lines.drain();
             report(info);
@@ -185,7 +186,8 @@ mod tests {
 
     #[test]
     fn logging_does_not_wait_for_the_disk() {
-        let ((go, waits), (wrote, written)) = (mpsc::channel(), mpsc::channel());
+        let (go, waits) = mpsc::channel();
+        let (wrote, written) = mpsc::channel();
         let mut lines = LineQueue::start(Slow(waits, wrote)).expect("a thread");
         let (said, all_said) = mpsc::channel();
         std::thread::spawn(move || {
@@ -207,12 +209,14 @@ mod tests {
     #[test]
     fn the_journal_gets_the_priority_of_each_line() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, other) = (dir.path().metadata().unwrap(), std::fs::metadata("/").unwrap());
+        let file = dir.path().metadata().unwrap();
+        let other = std::fs::metadata("/").unwrap();
         let stream = OsString::from(format!("{}:{}", file.dev(), file.ino()));
         assert!(is_journal(&file, Some(stream.clone())));
         assert!(!is_journal(&other, Some(stream)) && !is_journal(&file, None));
 
-        let ((go, waits), (wrote, written)) = (mpsc::channel(), mpsc::channel());
+        let (go, waits) = mpsc::channel();
+        let (wrote, written) = mpsc::channel();
         let lines = LineQueue::start(Slow(waits, wrote)).expect("a thread");
         let output = LogOutput { lines: lines.clone(), is_journal: true };
         let log = tracing_subscriber::fmt().with_writer(output).with_ansi(false).finish();
@@ -225,7 +229,8 @@ mod tests {
 
     #[test]
     fn dropped_lines_are_counted() {
-        let ((go, waits), (wrote, written)) = (mpsc::channel(), mpsc::channel());
+        let (go, waits) = mpsc::channel();
+        let (wrote, written) = mpsc::channel();
         let mut lines = LineQueue::start(Slow(waits, wrote)).expect("a thread");
         let say = |lines: &mut LineQueue, what: &str| {
             lines.write_all(what.as_bytes()).expect("logging does not wait")

@@ -43,8 +43,9 @@ pub fn print_created_dirs(dirs: &[String]) {
 /// Returns a callback that prints, once, what the command is waiting for and its timeout. The message also
 /// says if all masters refuse connections, or none of their names is resolved.
 pub fn wait_notifier(config: &client::Config) -> impl Fn(&dyn std::fmt::Display) + Send + Sync + use<> {
-    let (printed, secs, masters) =
-        (AtomicBool::new(false), config.deadline.as_secs(), config.masters.clone());
+    let printed = AtomicBool::new(false);
+    let secs = config.deadline.as_secs();
+    let masters = config.masters.clone();
     move |what| {
         if printed.swap(true, Ordering::Relaxed) {
             return;

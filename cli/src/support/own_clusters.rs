@@ -67,7 +67,8 @@ mod tests {
             path: None,
         };
         let text = |id: &str| std::fs::read_to_string(dir.join(format!("{id}.toml"))).ok();
-        let (a, b) = (cluster("a"), cluster("b"));
+        let a = cluster("a");
+        let b = cluster("b");
         link_in(&dir, &a, &file("1")).unwrap();
         link_in(&dir, &a, &file("1")).unwrap();
         std::fs::write(dir.join("web.toml"), "a copied file").unwrap();

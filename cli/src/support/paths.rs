@@ -55,7 +55,8 @@ pub fn parent(path: &[u8]) -> &[u8] {
 
 /// Runs a command that creates the missing parent directories of `target`, and reports which it created.
 pub async fn report_new_parents<T>(client: &Client, target: &[u8], command: impl Future<Output = T>) -> T {
-    let (mut missing, mut dir) = (vec![], parent(target));
+    let mut missing = vec![];
+    let mut dir = parent(target);
     while dir != b"/" && is_missing(client, dir).await {
         missing.insert(0, dir);
         dir = parent(dir);
@@ -79,8 +80,9 @@ pub async fn with_parent_hint<T>(client: &Client, path: &[u8], done: client::Res
     let dir = parent(path);
     match done {
         Err(error) if error.code() == Some(Code::NotFound) && is_missing(client, dir).await => {
-            let (path, shown, word) =
-                (printable(path), printable(dir), ops::shell::shell_quote(OsStr::from_bytes(dir)));
+            let path = printable(path);
+            let shown = printable(dir);
+            let word = ops::shell::shell_quote(OsStr::from_bytes(dir));
             let why = format!("{path}: there is no directory {shown}; `cairn mkdir -p {word}` makes it");
             Err(refusal(Code::NotFound, why))
         }
@@ -184,7 +186,8 @@ impl Target {
     /// # Errors
     /// The path must refer to a directory, but something else exists there.
     pub async fn find(client: &Client, typed: &OsStr, links: FollowLinks) -> anyhow::Result<Target> {
-        let (mut path, wants_directory) = (resolve(client, typed).await?, has_dir_suffix(typed));
+        let mut path = resolve(client, typed).await?;
+        let wants_directory = has_dir_suffix(typed);
         let attr = match client.lookup(&path).await {
             Ok(attr) => attr,
             Err(e) if e.code() == Some(Code::NotFound) => {

@@ -93,7 +93,8 @@ impl<'a> PathTranslator<'a> {
 
     /// The longest prefix of `path` that exists in the cluster, and the number of remaining components.
     async fn existing_prefix<'p>(&self, path: &'p [u8]) -> anyhow::Result<(&'p [u8], usize)> {
-        let (mut at, mut missing) = (path, 0);
+        let mut at = path;
+        let mut missing = 0;
         while at != b"/" {
             // `resolve` fails on a dangling symbolic link. The lookup of the unresolved path then fails, too.
             let resolved = paths::resolve(&self.client, OsStr::from_bytes(at)).await;
@@ -192,7 +193,8 @@ impl<'a> PathTranslator<'a> {
         };
         // If the mounted directory was renamed, its id still leads to it.
         let by_id = id_of(&mount.point)?.map(inode_path);
-        let (id, mut is_forbidden) = (id_of(dir)?, false);
+        let id = id_of(dir)?;
+        let mut is_forbidden = false;
         for top in roots.iter().map(|root| join_components(root, &mount.bind_root)).chain(by_id) {
             let path = join_components(&top, dir.strip_prefix(&mount.point)?);
             let found = self.lookup(&path).await?;

@@ -38,7 +38,9 @@ fn walk_until(
     follows: impl Fn(&Path) -> bool,
     stops: impl Fn(&Path) -> bool,
 ) -> io::Result<ResolvedPath> {
-    let (mut at, mut left, mut links) = (start.to_owned(), reversed_components(typed), 0);
+    let mut at = start.to_owned();
+    let mut left = reversed_components(typed);
+    let mut links = 0;
     while let Some(name) = left.pop() {
         if name == ".." {
             at.pop();

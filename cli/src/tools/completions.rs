@@ -37,7 +37,8 @@ const ZSH_FIRST_COMPLETION: &[u8] =
 
 /// Prints the script that registers this program as a shell's completer.
 pub fn print_script(shell: clap_complete::Shell) -> io::Result<()> {
-    let (shells, mut script) = (Shells::builtins(), vec![]);
+    let shells = Shells::builtins();
+    let mut script = vec![];
     let shell = shells.completer(&shell.to_string()).expect("both lists have the same shells");
     shell.write_registration(SHELL_ENV_VAR, "cairn", "cairn", "cairn", &mut script)?;
     script.extend_from_slice(match shell.name() {
@@ -77,7 +78,8 @@ fn with_path_completion(command: Command) -> Command {
 
 /// Completes `typed` with cluster paths, if a master replies in time, and optionally with local paths.
 fn complete_path(typed: &OsStr, also_local: bool) -> Vec<CompletionCandidate> {
-    let (cluster, plain) = (named_cluster(std::env::args_os()), without_backslashes(typed.as_bytes()));
+    let cluster = named_cluster(std::env::args_os());
+    let plain = without_backslashes(typed.as_bytes());
     let names = completion_source(OsStr::from_bytes(&plain));
     if names == CompletionSource::Mount {
         return PathCompleter::any().complete(typed);

@@ -27,7 +27,8 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
     let chosen: Vec<&'static Drill> = match args.name.as_str() {
         "list" => {
             for drill in DRILLS.iter().filter(fits_disks) {
-                let (name, what) = (drill.name, drill.description);
+                let name = drill.name;
+                let what = drill.description;
                 let line = if json {
                     serde_json::json!({"name": name, "what": what}).to_string()
                 } else {

@@ -140,7 +140,9 @@ impl Copier {
     }
 
     async fn copy_tree(&mut self, from: Vec<u8>, to: Vec<u8>) -> anyhow::Result<()> {
-        let (client, options, mut left) = (self.client.clone(), self.options, vec![(from, to)]);
+        let client = self.client.clone();
+        let options = self.options;
+        let mut left = vec![(from, to)];
         while let Some((from, to)) = left.pop() {
             let begun = self.failures.ok_or_print(begin_directory(&client, &from, &to, options).await)?;
             let Some((attr, entries, is_new)) = begun else { continue };
@@ -149,7 +151,8 @@ impl Copier {
             }
             let present = ExistingEntries::list(&client, &to, options.skip_unchanged && !is_new).await;
             for DirEntry { name, known, .. } in entries {
-                let (from, to) = (join(&from, &name), join(&to, &name));
+                let from = join(&from, &name);
+                let to = join(&to, &name);
                 let Attr { kind, length, mtime_ns, target, .. } = &known.attr;
                 let is_present = match kind {
                     FileKind::Directory => {
@@ -191,7 +194,8 @@ impl Copier {
         {
             self.record_result(file)?;
         }
-        let (client, keep) = (self.client.clone(), self.preserve);
+        let client = self.client.clone();
+        let keep = self.preserve;
         self.in_flight.spawn(attr.length, async move {
             if keep == Preserve::ForRestore && !restore::prepare_target(&client, &attr, &to).await? {
                 return Ok((attr.file, None));
@@ -247,14 +251,16 @@ impl Copier {
     }
 
     fn report(self, json: bool) -> anyhow::Result<()> {
-        let (secs, Copied { bytes, by_reference }) = (self.began.elapsed().as_secs_f64(), self.copied);
+        let secs = self.began.elapsed().as_secs_f64();
+        let Copied { bytes, by_reference } = self.copied;
         if json {
             print_json(
                 &json!({"files": self.files, "bytes": bytes, "by_reference": by_reference, "seconds": secs,
                 "skipped": self.skipped, "failed": self.failures.count}),
             );
         } else if std::io::stderr().is_terminal() {
-            let (bytes, by_reference) = (format_bytes(bytes), format_bytes(by_reference));
+            let bytes = format_bytes(bytes);
+            let by_reference = format_bytes(by_reference);
             let files = format_file_counts(self.files, self.skipped);
             eprintln!("{files}, {bytes}, of which {by_reference} by reference, in {secs:.1} s");
         }

@@ -114,7 +114,8 @@ impl PartialFile {
             }
         }
         let Ok(_overwriting) = OVERWRITE_LOCK.try_read() else { bail!("interrupted") };
-        let (from, len) = (File::open(&self.path)?, file.metadata()?.len());
+        let from = File::open(&self.path)?;
+        let len = file.metadata()?.len();
         let to = OpenOptions::new().write(true).open(&self.destination)?;
         let parts = data_ranges(&from, len);
         if let Err(error) = preallocate(&to, &parts) {
@@ -123,7 +124,8 @@ impl PartialFile {
             return Err(error.into());
         }
         if let Err(error) = overwrite(&from, &to, parts, len) {
-            let (to, whole) = (printable_path(&self.destination), self.path.keep()?);
+            let to = printable_path(&self.destination);
+            let whole = self.path.keep()?;
             let whole = printable_path(&whole);
             return Err(error).context(format!("{to} has only a part of its new contents; {whole} has all"));
         }
@@ -164,12 +166,14 @@ fn preallocate(file: &File, parts: &[Range<u64>]) -> rustix::io::Result<()> {
 /// Overwrites `to` in place with `from`, which is `len` bytes long and has holes outside `parts`.
 fn overwrite(from: &File, to: &File, parts: Vec<Range<u64>>, len: u64) -> io::Result<()> {
     let copy = |part: Range<u64>| {
-        let (mut from, mut to) = (from, to);
+        let mut from = from;
+        let mut to = to;
         from.seek(SeekFrom::Start(part.start))?;
         to.seek(SeekFrom::Start(part.start))?;
         io::copy(&mut from.take(part.end - part.start), &mut to)
     };
-    let (holes, mut at) = (FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0);
+    let holes = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    let mut at = 0;
     for part in parts.into_iter().chain(std::iter::once(len..len)) {
         if part.start > at && fallocate(to, holes, at, part.start - at).is_err() {
             copy(at..part.start)?;
@@ -235,7 +239,8 @@ mod tests {
         file.set_len(4 << 20).unwrap();
         file.write_all_at(b"data", 2 << 20).unwrap();
         partial.replace(file).unwrap();
-        let (now, hole) = (std::fs::read(at("b")).unwrap(), vec![0; 2 << 20]);
+        let now = std::fs::read(at("b")).unwrap();
+        let hole = vec![0; 2 << 20];
         assert!(now == [&hole[..], b"data", &hole[4..]].concat());
     }
 

@@ -176,7 +176,8 @@ async fn get_tree(
             list_source(client, &from, options).await.with_context(|| format!("list {}", printable(&from)));
         let Some(listing) = total.failures.ok_or_print(listing)? else { continue };
         for entry in listing {
-            let (full, local) = (join(&from, &entry.name), to.join(OsStr::from_bytes(&entry.name)));
+            let full = join(&from, &entry.name);
+            let local = to.join(OsStr::from_bytes(&entry.name));
             if entry.known.attr.kind == FileKind::Directory {
                 dirs.push((full, entry.known.attr, local));
                 continue;
@@ -190,7 +191,8 @@ async fn get_tree(
                 continue;
             }
             total.wait_for_slot(&mut in_flight).await?;
-            let (client, bar) = (client.clone(), total.bar.clone());
+            let client = client.clone();
+            let bar = total.bar.clone();
             in_flight.spawn(entry.known.attr.length, async move {
                 let about = || format!("fetch {} to {}", printable(&full), printable_path(&local));
                 get_entry(&client, entry.known.attr, &local, bar).await.with_context(about)

@@ -81,7 +81,8 @@ async fn put_source(
         if source == "-" && to.is_directory {
             bail!("{}: it is a directory; standard input needs a file's name", printable(&to.path));
         }
-        let (target, bar) = (to.path_for(b"stdin", false)?, total.bar.clone());
+        let target = to.path_for(b"stdin", false)?;
+        let bar = total.bar.clone();
         let read = |send: BlockSender| _ = read_blocks(&mut std::io::stdin(), u64::MAX, &send);
         let bytes = put_blocks(client, read, &target, PIPED_FILE_MODE, now_ns(), bar).await;
         if let Ok(length) = bytes {
@@ -142,7 +143,8 @@ async fn put_tree(
         for entry in listing {
             let entry = entry.with_context(|| format!("read {}", printable_path(&dir)));
             let Some(entry) = total.failures.ok_or_print(entry)? else { break };
-            let (local, name) = (entry.path(), entry.file_name());
+            let local = entry.path();
+            let name = entry.file_name();
             let target = join(&to, name.as_bytes());
             let meta = entry.metadata().with_context(|| format!("read {}", printable_path(&local)));
             let Some(meta) = total.failures.ok_or_print(meta)? else { continue };
@@ -173,7 +175,8 @@ async fn put_tree(
                 expiry.check_file(client, &target, meta.len(), mtime_ns(&meta)).await;
             }
             total.wait_for_slot(&mut in_flight).await?;
-            let (client, bar) = (client.clone(), total.bar.clone());
+            let client = client.clone();
+            let bar = total.bar.clone();
             in_flight.spawn(meta.len(), async move {
                 if meta.is_symlink() {
                     put_link(&client, &local, &target).await
@@ -238,7 +241,8 @@ async fn put_file(client: &Client, local: &Path, to: &[u8], bar: ProgressBar) ->
     let bytes = put_blocks(client, read, to, mode, mtime_ns(&meta), bar).await.with_context(about)?;
     let after = again.metadata().with_context(about)?;
     if (after.len(), mtime_ns(&after)) != (meta.len(), mtime_ns(&meta)) {
-        let (local, copy) = (printable_path(local), printable(to));
+        let local = printable_path(local);
+        let copy = printable(to);
         bail!("{local}: changed while it was read, so {copy} may lack a part of it; store it again");
     }
     Ok(bytes)

@@ -22,7 +22,9 @@ pub async fn refuse_put(client: &Client, from: &Path, to: &[u8]) -> anyhow::Resu
     }
     for at in std::iter::successors(Some(to), |at| (*at != b"/").then(|| parent(at))) {
         if is_same_dir(client, from, at).await? {
-            let (to, from, at) = (printable(to), printable_path(from), printable(at));
+            let to = printable(to);
+            let from = printable_path(from);
+            let at = printable(at);
             bail!("{to}: is inside {from}, which is a mount of {at}");
         }
     }

@@ -13,7 +13,8 @@ pub fn data_ranges(file: &File, len: u64) -> Vec<Range<u64>> {
         return vec![whole];
     }
     let mut ranges: Vec<Range<u64>> = vec![];
-    let (mut at, mut kept) = (0, 0);
+    let mut at = 0;
+    let mut kept = 0;
     while at < len {
         let start = match seek(file, SeekFrom::Data(at)) {
             Ok(start) => start.min(len),

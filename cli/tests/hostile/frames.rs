@@ -175,7 +175,9 @@ impl Hostile {
 
     pub fn client_chunk(&mut self) -> Vec<u8> {
         let payload = self.payload();
-        let (handle, request, piece) = (self.handle(), self.request(), self.piece(&payload));
+        let handle = self.handle();
+        let request = self.request();
+        let piece = self.piece(&payload);
         let msg = match self.rng.random_range(0..9) {
             0 => ClientChunk::Push {
                 request,
@@ -232,10 +234,13 @@ impl Hostile {
 
     pub fn peer(&mut self) -> Vec<u8> {
         let mut payload = vec![];
-        let (handle, epoch, serial) = (self.handle(), self.epoch(), self.serial());
+        let handle = self.handle();
+        let epoch = self.epoch();
+        let serial = self.serial();
         let code = *Code::ALL.choose(&mut self.rng).unwrap();
         let copy = CopyId { handle, epoch, attempt: self.number() };
-        let (nonce, committed) = (self.number(), (self.op().origin, serial));
+        let nonce = self.number();
+        let committed = (self.op().origin, serial);
         let msg = match self.rng.random_range(0..21) {
             0 => {
                 payload = vec![9; self.rng.random_range(1..5000)];
@@ -266,7 +271,8 @@ impl Hostile {
                 }
             }
             3 => {
-                let (op, after) = (self.op(), self.op().origin);
+                let op = self.op();
+                let after = self.op().origin;
                 Peer::Apply { handle, epoch, op, after, inline: None, committed: serial, create: None }
             }
             4 => Peer::Applied { handle, epoch, serial },
@@ -434,7 +440,10 @@ impl Hostile {
     }
 
     fn delegated_change(&mut self) -> Change {
-        let (inode, place, mode, owner) = (self.file(), self.place(), self.number() as u32, self.owner());
+        let inode = self.file();
+        let place = self.place();
+        let mode = self.number() as u32;
+        let owner = self.owner();
         let kind = match self.rng.random_range(0..6) {
             0 => {
                 let node = match self.rng.random_range(0..3) {
@@ -445,12 +454,15 @@ impl Hostile {
                 ChangeKind::Make { inode, place, node, mode, owner }
             }
             1 => {
-                let (atime_ns, mtime_ns, ctime_ns) = (i64::MIN, self.number() as i64, i64::MAX);
+                let atime_ns = i64::MIN;
+                let mtime_ns = self.number() as i64;
+                let ctime_ns = i64::MAX;
                 let length = self.number();
                 ChangeKind::Name { file: inode, place, length, mode, owner, atime_ns, mtime_ns, ctime_ns }
             }
             2 => {
-                let (atime, mtime) = (self.time(), self.time());
+                let atime = self.time();
+                let mtime = self.time();
                 ChangeKind::SetAttr { inode, mode: Some(mode), uid: None, gid: None, atime, mtime }
             }
             3 => ChangeKind::Rename { from: place, to: self.place() },
@@ -470,8 +482,11 @@ impl Hostile {
     }
 
     fn mutation(&mut self) -> Mutation {
-        let (path, file, mode) = (self.path(), self.file(), self.number() as u32);
-        let (near, index) = (self.text(), self.number() as u32);
+        let path = self.path();
+        let file = self.file();
+        let mode = self.number() as u32;
+        let near = self.text();
+        let index = self.number() as u32;
         match self.rng.random_range(0..39) {
             37 | 38 => Mutation::Delegation(self.delegation()),
             0 => Mutation::Mkdir { path, parents: self.flag(), mode, owner: self.owner() },
@@ -596,8 +611,10 @@ impl Hostile {
     }
 
     pub fn store_request(&mut self) -> Vec<u8> {
-        let (store, session, handle, epoch) =
-            (self.store(), SessionId(self.number()), self.handle(), self.epoch());
+        let store = self.store();
+        let session = SessionId(self.number());
+        let handle = self.handle();
+        let epoch = self.epoch();
         let msg = match self.rng.random_range(0..14) {
             n @ (0 | 11) => {
                 let beat = StoreHeartbeat {

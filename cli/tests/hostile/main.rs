@@ -54,7 +54,8 @@ fn begin_as(dir: &Path, spec: Spec) -> (tokio::runtime::Runtime, Cluster, client
 
 fn frames_and_seed() -> (u64, u64) {
     let number = |name, default| std::env::var(name).ok().and_then(|v| v.parse().ok()).unwrap_or(default);
-    let (frames, seed) = (number("FRAMES", 100_000), number("SEED", 21));
+    let frames = number("FRAMES", 100_000);
+    let seed = number("SEED", 21);
     println!("seed {seed}, {frames} well-formed frames");
     (frames, seed)
 }
@@ -74,7 +75,8 @@ fn hostile_frames_do_no_harm_to_any_port() {
     let mut ports: Vec<(SocketAddr, bool)> = stores.iter().map(|s| (s.addr, false)).collect();
     ports.extend(file.masters.iter().map(|m| (m.parse().unwrap(), true)));
     let before: Vec<(u32, u64)> = pids(&servers).into_iter().map(|pid| (pid, resident(pid))).collect();
-    let (mut understood, mut garbage) = (0, 0);
+    let mut understood = 0;
+    let mut garbage = 0;
     while understood < frames {
         let (addr, master) = *ports.choose(&mut hostile.rng).unwrap();
         let many = hostile.rng.random_range(1..500);

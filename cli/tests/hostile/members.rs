@@ -119,7 +119,8 @@ fn members_do_no_harm_to_what_they_may_not_change() {
     };
     let before = look();
     let mut hostile = Hostile::new(seed, limited.cluster(), file, config.handle);
-    let (mut sent, mut judged) = (0, 0);
+    let mut sent = 0;
+    let mut judged = 0;
     // Each frame takes more time than in an open cluster.
     while sent < frames / 5 {
         hostile.aims = true;

@@ -38,7 +38,9 @@ impl Hostile {
     }
 
     pub fn object_request(&mut self) -> MasterRequest {
-        let (bucket, key, after) = (self.bucket(), self.key(), self.client());
+        let bucket = self.bucket();
+        let key = self.key();
+        let after = self.client();
         MasterRequest::Access(match self.rng.random_range(0..10) {
             0 => AccessRequest::S3Keys { after },
             1 => AccessRequest::S3KeyItems { known_to: self.client(), after },
@@ -53,7 +55,9 @@ impl Hostile {
             }),
             4 | 5 => return MasterRequest::StatObject(StatObject { bucket, key, to_write: self.flag() }),
             _ => {
-                let (after, delimited, limit) = (self.key(), self.flag(), self.number() as u32);
+                let after = self.key();
+                let delimited = self.flag();
+                let limit = self.number() as u32;
                 return MasterRequest::ListObjects(ListObjects {
                     bucket,
                     prefix: key,
@@ -66,12 +70,15 @@ impl Hostile {
     }
 
     pub fn object_mutation(&mut self) -> Mutation {
-        let (bucket, trash) = (self.bucket(), self.flag());
+        let bucket = self.bucket();
+        let trash = self.flag();
         if self.rng.random_bool(0.3) {
             let deletions = (0..self.rng.random_range(0..4)).map(|_| self.deletion()).collect();
             return Mutation::DeleteObjects(DeleteObjects { bucket, deletions, trash });
         }
-        let (file, length, other) = (self.file(), self.number(), self.key());
+        let file = self.file();
+        let length = self.number();
+        let other = self.key();
         let source = match self.rng.random_range(0..7) {
             0 => Source::File { file, length },
             1 => Source::Present,
@@ -83,7 +90,8 @@ impl Hostile {
         let tag = self.maybe().map(|n| ContentTag { md5: [7; 16], parts: n as u16, crc: Crc::Crc64Nvme(n) });
         let name = format!("{}{}", if self.flag() { "user.s3." } else { "" }, self.text());
         let attributes = vec![(name.into(), self.text().into()); self.rng.random_range(0..3)];
-        let (key, condition) = (self.key(), self.condition());
+        let key = self.key();
+        let condition = self.condition();
         Mutation::PutObject(Box::new(PutObject { bucket, key, source, condition, tag, attributes, trash }))
     }
 

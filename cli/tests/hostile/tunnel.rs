@@ -8,7 +8,9 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 /// result returns what the server sends.
 pub fn secure(server: TcpStream, with: &Credential, expected: Expected) -> Result<TcpStream, TlsError> {
     let mut tls = Tls::client(with, expected)?;
-    let (mut received, mut out, mut part) = (vec![], vec![], [0; 4096]);
+    let mut received = vec![];
+    let mut out = vec![];
+    let mut part = [0; 4096];
     loop {
         let (taken, is_complete) = tls.step_handshake(&mut received, &mut out)?;
         received.drain(..taken);
@@ -26,7 +28,8 @@ pub fn secure(server: TcpStream, with: &Credential, expected: Expected) -> Resul
     let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let far = listener.accept().unwrap().0;
     let decryptor = Decryptor::new(&mut tls, &received);
-    let (to, from) = (server.try_clone().unwrap(), far.try_clone().unwrap());
+    let to = server.try_clone().unwrap();
+    let from = far.try_clone().unwrap();
     // Errors mean that one side has closed the connection.
     std::thread::spawn(move || {
         let _ = seal_all(from, &to, tls);

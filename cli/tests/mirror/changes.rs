@@ -33,8 +33,9 @@ pub async fn change(client: &Client, tops: &[&str], count: usize, rng: &mut StdR
         let is_inner = |path: &str, _: &Attr| !tops.contains(&path);
         let is_inner_directory =
             |path: &str, attr: &Attr| is_inner(path, attr) && attr.kind == FileKind::Directory;
-        let (any, other, file) =
-            (pick(&is_inner), pick(&is_inner), pick(&|_, attr| attr.kind == FileKind::File));
+        let any = pick(&is_inner);
+        let other = pick(&is_inner);
+        let file = pick(&|_, attr| attr.kind == FileKind::File);
         let directories = [pick(&is_inner_directory), pick(&is_inner_directory)];
         let parent = pick(&|_, attr| attr.kind == FileKind::Directory);
         let new = [&parent[..], format!("/{}", rng.random_range('a'..='h')).as_bytes()].concat();
@@ -117,7 +118,8 @@ async fn change_names(client: &Client, kind: u32, paths: Paths, rng: &mut StdRng
 }
 
 pub async fn put_object(client: &Client, bucket: &[u8], rng: &mut StdRng) -> client::Result<()> {
-    let (bucket, key) = (client.bucket(bucket), ["a", "b/c", "d/"][rng.random_range(0..3)].as_bytes());
+    let bucket = client.bucket(bucket);
+    let key = ["a", "b/c", "d/"][rng.random_range(0..3)].as_bytes();
     let tag = ContentTag { md5: rng.random(), parts: 0, crc: Crc::Crc32c(rng.random()) };
     let put =
         Put { tag: Some(tag), attributes: vec![(b"user.s3.meta".into(), random(5, rng))], ..Put::default() };

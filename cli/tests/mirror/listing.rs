@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 /// All paths below a directory, with a leading slash, and the empty one for the directory itself.
 pub async fn walk(client: &Client, top: &str) -> BTreeMap<String, Attr> {
-    let (mut all, mut unseen) =
-        (BTreeMap::new(), vec![(String::new(), client.lookup(top.as_bytes()).await.unwrap())]);
+    let mut all = BTreeMap::new();
+    let mut unseen = vec![(String::new(), client.lookup(top.as_bytes()).await.unwrap())];
     while let Some((path, attr)) = unseen.pop() {
         if attr.kind == FileKind::Directory && attr.count > 0 {
             let entries = client.list(&inode_path(attr.file)).await.unwrap().into_iter();
@@ -21,7 +21,8 @@ pub async fn walk(client: &Client, top: &str) -> BTreeMap<String, Attr> {
 
 /// One line for each name, with all that a copy must keep.
 pub async fn listing(client: &Client, top: &str) -> Vec<String> {
-    let (mut first_names, mut lines) = (BTreeMap::new(), vec![]);
+    let mut first_names = BTreeMap::new();
+    let mut lines = vec![];
     for (path, attr) in walk(client, top).await {
         let first: String = first_names.entry(attr.file).or_insert(path.clone()).clone();
         lines.push(async move {

@@ -26,7 +26,8 @@ fn a_rollback_to_a_scheduled_snapshot_keeps_what_it_undoes() {
     assert_eq!(run(&c, "snapshot schedule"), "/a: 2 weekly\n");
     until("no snapshot is taken", || run(&c, "snapshot list /a").contains("weekly-"));
     run(&c, "snapshot schedule /a --weekly 0");
-    let (name, before) = (field(&c, "snapshot list /a", "name"), list(&c, "/a"));
+    let name = field(&c, "snapshot list /a", "name");
+    let before = list(&c, "/a");
     // This also waits until the store knows of the snapshot.
     assert_eq!(run(&c, &format!("snapshot diff /a {name}")), "");
     write_secretly(&c, "/a/changed");
@@ -49,7 +50,8 @@ fn a_rollback_to_a_scheduled_snapshot_keeps_what_it_undoes() {
 
 #[test]
 fn both_sides_warn_of_a_mirror_that_has_stopped() {
-    let (c, copy) = (TestCluster::smallest(), TestCluster::smallest());
+    let c = TestCluster::smallest();
+    let copy = TestCluster::smallest();
     write(&c, "/a/f", "data");
     let to = format!("{}:/b", copy.cluster.dir().display());
     let mirror = c.within(c.scratch(), &["mirror", "/a", &to, "--every", "1s"]).stdout(Stdio::null()).spawn();
@@ -77,7 +79,8 @@ fn a_promotion_undoes_an_unfinished_transfer_and_stops_its_receiver() {
     write(&c, "/a/old", "old");
     refused(&c, "mirror /a /a", "within the other");
     refused(&c, "mirror /a other.toml:b", "CLUSTER:/DIR");
-    let (latest, before) = (field(&c, "mirror /a /b", "snapshot"), list(&c, "/a"));
+    let latest = field(&c, "mirror /a /b", "snapshot");
+    let before = list(&c, "/a");
     refused(&c, "mirror /b /a --discard-changes", "cairn mirror promote");
     refused(&c, "mirror promote /a", "not the copy");
     run(&c, "mv /a/old /a/z");
@@ -161,7 +164,8 @@ fn a_rollback_that_has_stopped_is_not_mirrored() {
 fn a_copy_whose_rollbacks_fail_takes_few_snapshots_and_can_be_promoted() {
     let c = TestCluster::smallest();
     write(&c, "/a/z/f", "data");
-    let (latest, before) = (field(&c, "mirror /a /b", "snapshot"), list(&c, "/a"));
+    let latest = field(&c, "mirror /a /b", "snapshot");
+    let before = list(&c, "/a");
     for line in [&format!("snapshot delete /a {latest} --force"), "snapshot create /b/z s"] {
         run(&c, line);
     }

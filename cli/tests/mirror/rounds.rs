@@ -103,9 +103,12 @@ impl Lane {
     }
 
     async fn round(&self, round: u64, rng: &mut StdRng) {
-        let (path, outside, [source, copy]) = (self.path(), format!("/{}/out", self.number), &self.clients);
-        let (tops, has_kills, discards) =
-            ([&path[..], &outside], rng.random_bool(0.13), rng.random_bool(0.04));
+        let path = self.path();
+        let outside = format!("/{}/out", self.number);
+        let [source, copy] = &self.clients;
+        let tops = [&path[..], &outside];
+        let has_kills = rng.random_bool(0.13);
+        let discards = rng.random_bool(0.04);
         change(source, &tops, if has_kills || round == 0 { 40 } else { rng.random_range(0..12) }, rng).await;
         if discards {
             if round > 0 {
@@ -171,8 +174,8 @@ impl Lane {
         let Some(transfer) = self.snapshots(1).await.state.transfer else { return };
         // A receiver that still ended the transfer would have a snapshot that the source lacks.
         self.clients[1].revoke(transfer.receiver).await.unwrap();
-        let (goal, all) =
-            (self.snapshots(1).await.state.transfer.and_then(|it| it.goal), self.snapshots(0).await);
+        let goal = self.snapshots(1).await.state.transfer.and_then(|it| it.goal);
+        let all = self.snapshots(0).await;
         if let Some(goal) = goal.and_then(|goal| all.identified(goal)) {
             let delete = SnapshotChange::DeleteByForce { snapshot: goal.name.clone() };
             self.directory(0).await.manage(delete).await.unwrap();
@@ -180,7 +183,8 @@ impl Lane {
     }
 
     async fn run(self, seed: u64, rounds: u64) {
-        let (mut rng, source) = (StdRng::seed_from_u64(seed.wrapping_add(self.number)), &self.clients[0]);
+        let mut rng = StdRng::seed_from_u64(seed.wrapping_add(self.number));
+        let source = &self.clients[0];
         let top = format!("/{}", self.number);
         for (client, name) in [(source, "in"), (source, "out"), (&self.clients[1], "in")] {
             client.mkdir(format!("{top}/{name}").as_bytes(), true, 0o755).await.unwrap();
@@ -201,7 +205,8 @@ impl Lane {
     }
 
     async fn add_coded_file(&self, rng: &mut StdRng) {
-        let (source, path) = (&self.clients[0], format!("{}/coded", self.path()));
+        let source = &self.clients[0];
+        let path = format!("{}/coded", self.path());
         if walk(source, &self.path()).await.get("/coded").is_some_and(|attr| attr.kind != FileKind::File) {
             source.unlink(path.as_bytes(), true).await.unwrap();
         }
@@ -214,14 +219,18 @@ impl Lane {
 #[test]
 fn random_changes_arrive_through_kills() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let (seed, rounds) = (number("SEED").unwrap_or_else(rand::random), number("MIRROR_ROUNDS").unwrap_or(60));
+    let seed = number("SEED").unwrap_or_else(rand::random);
+    let rounds = number("MIRROR_ROUNDS").unwrap_or(60);
     println!("SEED={seed}");
     let mut sites = [TestCluster::start_by(&cairn(), ops::erasure::spec(3)), TestCluster::start(3, 4)];
-    let ((server_kills, wanted), counts) = (mpsc::channel(), Arc::default());
+    let (server_kills, wanted) = mpsc::channel();
+    let counts = Arc::default();
     let clients = sites.each_ref().map(|site| site.client.clone());
     let clusters = sites.each_ref().map(|site| site.cluster.dir().to_owned());
     let lanes = (0..LANES).map(|number| {
-        let (clients, clusters, server_kills) = (clients.clone(), clusters.clone(), server_kills.clone());
+        let clients = clients.clone();
+        let clusters = clusters.clone();
+        let server_kills = server_kills.clone();
         Box::pin(
             Lane { number, clients, clusters, server_kills, counts: Arc::clone(&counts) }
                 .run(seed, rounds.div_ceil(LANES)),

@@ -68,7 +68,8 @@ pub fn write_secretly(c: &TestCluster, path: &str) {
     c.runtime.block_on(async {
         let before = c.client.stat(path.as_bytes()).await.unwrap();
         c.client.write_at(path.as_bytes(), 0, b"#").await.unwrap();
-        let (atime, mtime) = (client::SetTime::At(before.atime_ns), client::SetTime::At(before.mtime_ns));
+        let atime = client::SetTime::At(before.atime_ns);
+        let mtime = client::SetTime::At(before.mtime_ns);
         c.client.change(path.into(), client::Changes { atime, mtime, ..Default::default() }).await.unwrap();
     });
 }
@@ -180,7 +181,8 @@ fn bad_streams_are_refused_and_reach_nothing_outside() {
     run(&c, "ln -s /outside /a/link");
     receive(&c, "/b", &send(&c, "1", None)).unwrap();
     write(&c, "/a/new", seeded(2 * MIB, 1));
-    let (good, outside) = (send(&c, "2", Some("1")), list(&c, "/outside"));
+    let good = send(&c, "2", Some("1"));
+    let outside = list(&c, "/outside");
     let flipped = |at: usize| [&good[..at], &[good[at] ^ 0x40], &good[at + 1..]].concat();
     let with = |path: &str, step| forge(&c, &good, vec![Record::Change(Change { path: path.into(), step })]);
     let remove = || Step::Remove { is_directory: false };
@@ -312,8 +314,8 @@ fn a_receiver_that_was_replaced_changes_nothing() {
 /// Streams on tape must stay readable, so the sample is never made again. `SAMPLE=NAME` adds another one.
 #[test]
 fn the_sample_of_format_1_is_received() {
-    let (c, samples) =
-        (TestCluster::smallest(), Path::new(env!("CARGO_MANIFEST_DIR")).join("../mirror/tests"));
+    let c = TestCluster::smallest();
+    let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../mirror/tests");
     let both = |top: &str| {
         ["1", "2"].map(|name| list(&c, &format!("{top}/.snapshot/{name}")).join("\n") + "\n").concat()
     };

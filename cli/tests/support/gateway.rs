@@ -27,11 +27,14 @@ pub fn start_gateway(cluster: &Cluster, runtime: &Runtime, client: &Client) -> (
         let gateway =
             Gateway::start(Client::connect(config).await.unwrap(), Options::default()).await.unwrap();
         // The gateway has fetched its S3 keys already, and must ask again.
-        let (name, id, secret) = ("key".into(), "TESTKEYID".into(), Secret(SECRET.into()));
+        let name = "key".into();
+        let id = "TESTKEYID".into();
+        let secret = Secret(SECRET.into());
         let key = NewS3Key { name, id, secret, root: FileId::ROOT, write: true, ms: None };
         client.add_s3_key(key).await.unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (addr, serving) = (listener.local_addr().unwrap(), gateway.clone());
+        let addr = listener.local_addr().unwrap();
+        let serving = gateway.clone();
         tokio::spawn(async move { serving.serve(listener, std::future::pending()).await });
         (gateway, addr)
     })

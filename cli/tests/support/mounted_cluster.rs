@@ -104,7 +104,8 @@ impl MountedCluster {
 
 impl MountedDirectory {
     pub fn new(args: &[&str]) -> MountedDirectory {
-        let (SharedClient { cluster, runtime, client }, dir) = (SharedClient::new(), TempDir::new().unwrap());
+        let SharedClient { cluster, runtime, client } = SharedClient::new();
+        let dir = TempDir::new().unwrap();
         let point = dir.path().join("mnt");
         let process = mount(&cluster, &point, args);
         Mounted { point, process, cluster, client, runtime, _dir: dir, _permit: None }

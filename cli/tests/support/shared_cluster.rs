@@ -66,7 +66,8 @@ pub struct SharedClient {
 impl SharedClient {
     pub fn new() -> SharedClient {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
-        let (path, runtime) = (format!("/test{}", NEXT.fetch_add(1, Ordering::Relaxed)), runtime());
+        let path = format!("/test{}", NEXT.fetch_add(1, Ordering::Relaxed));
+        let runtime = runtime();
         let client = runtime.block_on(connect(CLUSTER.1.clone()));
         runtime.block_on(client.mkdir(path.as_bytes(), false, 0o755)).unwrap();
         SharedClient { cluster: SharedDirectory { path }, runtime, client }

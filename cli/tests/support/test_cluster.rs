@@ -24,7 +24,8 @@ pub fn start_servers(cluster: &mut Cluster, runtime: &Runtime) -> Client {
     cluster.start_all().unwrap();
     runtime.block_on(async {
         cluster.wait_until_healthy().await.unwrap();
-        let (client, Owner { uid, gid }) = (connect(cluster.client_config().unwrap()).await, owner());
+        let client = connect(cluster.client_config().unwrap()).await;
+        let Owner { uid, gid } = owner();
         let changes = Changes { uid: Some(uid), gid: Some(gid), ..Changes::default() };
         client.change(b"/".into(), changes).await.unwrap();
         client
@@ -68,7 +69,9 @@ impl TestCluster {
 
     /// Starts a cluster after `prepare` has changed its new directory.
     pub fn start_prepared(binary: &Path, spec: Spec, prepare: impl FnOnce(&Cluster)) -> TestCluster {
-        let (permit, dir, runtime) = (Permit::take(), TempDir::new().unwrap(), runtime());
+        let permit = Permit::take();
+        let dir = TempDir::new().unwrap();
+        let runtime = runtime();
         let mut cluster = Cluster::open(&dir.path().join("c"), &spec, binary).unwrap();
         prepare(&cluster);
         let client = start_servers(&mut cluster, &runtime);

@@ -408,7 +408,8 @@ impl CachedNames {
 
     /// Evicts the least recently used directories above the limit. The next poll reports the evictions.
     fn evict_excess(&mut self, now: Time) {
-        let (count, limit) = (self.tables.directories.len(), self.directories_max);
+        let count = self.tables.directories.len();
+        let limit = self.directories_max;
         if count <= limit {
             return;
         }
@@ -538,7 +539,9 @@ impl CachedNames {
 
     fn begin_request(&self) -> CacheBegin {
         let directories = self.carried_over_dirs.iter().take(CACHE_DIRECTORIES_MAX).copied().collect();
-        let (mount, attempt, lease) = (self.mount, self.lease_attempt, self.lease);
+        let mount = self.mount;
+        let attempt = self.lease_attempt;
+        let lease = self.lease;
         CacheBegin { mount, attempt, lease, directories, known_ns: self.current_as_of_ns }
     }
 
@@ -639,7 +642,8 @@ impl CachedNames {
         self.last_invalidation = drop.number;
         let CacheDrop { directory, name, inode, .. } = drop;
         let from_ns = drop.sent_ns + 1;
-        let (mut names, mut inodes) = (vec![], vec![*directory]);
+        let mut names = vec![];
+        let mut inodes = vec![*directory];
         if drop.is_all {
             self.unregister(*directory);
         }

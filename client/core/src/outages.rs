@@ -39,7 +39,8 @@ mod tests {
             outages.put_last(&mut order, now, |_| false);
             order.map(|store| store.0)
         };
-        let (mut outages, now) = (Outages::default(), Time(7));
+        let mut outages = Outages::default();
+        let now = Time(7);
         outages.on_connect_failed(StoreId(3), now);
         assert_eq!([order(&outages, now), order(&outages, now + OUTAGE_TTL)], [[1, 2, 3], [3, 1, 2]]);
         outages.on_connected(StoreId(3));

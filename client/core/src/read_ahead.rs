@@ -110,10 +110,13 @@ mod tests {
     /// Opens files of directories with 1,000 files each, whose names are their numbers. Returns how many were
     /// not read ahead, and how many reads were useless.
     fn open_all(files: impl IntoIterator<Item = u64>) -> (usize, usize) {
-        let (mut predictor, mut ahead, mut seen) = (ReadAhead::default(), BTreeSet::new(), BTreeSet::new());
+        let mut predictor = ReadAhead::default();
+        let mut ahead = BTreeSet::new();
+        let mut seen = BTreeSet::new();
         let mut missed = 0;
         for file in files {
-            let (first, was_ahead) = (file / 1000 * 1000, ahead.remove(&file));
+            let first = file / 1000 * 1000;
+            let was_ahead = ahead.remove(&file);
             missed += usize::from(!was_ahead);
             seen.insert(file);
             let read = |next: FileId| !seen.contains(&next.0) && ahead.insert(next.0);

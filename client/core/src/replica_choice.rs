@@ -95,7 +95,9 @@ mod tests {
     /// Replicas answer one request in this many steps.
     fn stream(in_flight: usize, steps: [usize; 3]) -> ([usize; 3], usize) {
         let members = [0, 1, 2].map(StoreId);
-        let (mut waiting, mut asked, mut out_of_turn) = ([0; 3], [0; 3], 0);
+        let mut waiting = [0; 3];
+        let mut asked = [0; 3];
+        let mut out_of_turn = 0;
         let mut fragment = 0;
         for step in 1.. {
             while fragment < 3000 && waiting.iter().sum::<usize>() < in_flight {

@@ -44,7 +44,8 @@ mod tests {
 
     /// A chunk under `4+2` on the stores 10 to 15.
     fn coded(length: u64) -> ChunkConfig {
-        let (handle, members) = (ChunkHandle(7), (10..16).map(StoreId).collect());
+        let handle = ChunkHandle(7);
+        let members = (10..16).map(StoreId).collect();
         let wait_ms = "4+2".parse::<common::ErasureCode>().unwrap().number().into();
         ChunkConfig { handle, epoch: Epoch(1), primary: StoreId(12), members, sealed: Some(length), wait_ms }
     }

@@ -137,7 +137,8 @@ impl Cluster {
     }
 
     fn copy(&self, py: Python<'_>, path: OsString, to: OsString) -> PyResult<()> {
-        let (from, to) = (self.place(&path)?, self.place(&to)?);
+        let from = self.place(&path)?;
+        let to = self.place(&to)?;
         self.0.session.run(py, &path, async move { from.copy_to(to).await })
     }
 
@@ -148,7 +149,8 @@ impl Cluster {
     }
 
     fn reopen(&self, py: Python<'_>, inherited: &Reader) -> PyResult<Reader> {
-        let (path, object) = (inherited.path.clone(), inherited.object.clone());
+        let path = inherited.path.clone();
+        let object = inherited.object.clone();
         let (object, reader) = self.run(py, &path, |client, _| async move {
             let reader = client.bucket(client.directory()).open(&object).await?;
             Ok((object, reader))
@@ -176,7 +178,9 @@ impl Cluster {
         let mut files = BTreeMap::<_, Arc<OnceCell<_>>>::new();
         let mut reads: Vec<BoxFuture<'static, client::Result<Vec<Bytes>>>> = vec![];
         for (path, start, end) in &ranges {
-            let (place, start, end) = (self.place(path)?, *start, *end);
+            let place = self.place(path)?;
+            let start = *start;
+            let end = *end;
             let file = files.entry(path).or_default().clone();
             reads.push(Box::pin(async move {
                 let opened = file.get_or_init(|| place.open()).await;

@@ -66,7 +66,8 @@ impl Place {
     /// Starts a draft of the file's new contents. Fails early if the draft could not be committed later.
     pub async fn create(self, mode: Mode) -> Result<Draft> {
         let present = self.bucket.stat_to_write(&self.key).await?;
-        let (mut writer, mut put) = (self.bucket.writer(&self.key), Put::default());
+        let mut writer = self.bucket.writer(&self.key);
+        let mut put = Put::default();
         match (mode, present) {
             (_, Some(object)) if object.attr.kind != FileKind::File => {
                 return Err(self.refusal(Code::IsADirectory));

@@ -62,7 +62,8 @@ impl Client {
         proposed: Option<Policy>,
     ) -> Result<Option<SpaceLack>> {
         let directory = self.directory_to_adopt(path).await?;
-        let (mut labels, mut next) = (BTreeMap::<String, TotalGrowth>::new(), Some(FileId(0)));
+        let mut labels = BTreeMap::<String, TotalGrowth>::new();
+        let mut next = Some(FileId(0));
         while let Some(from) = next {
             let survey = PolicySurvey { directory, proposed: proposed.clone(), from };
             let Some(page) = if_supported(self.survey_page(survey).await)? else { return Ok(None) };
@@ -111,7 +112,9 @@ impl Client {
 
     /// Makes one pass. Returns the number of names, and that of the files which had another policy.
     async fn adopt_by_survey(&self, directory: FileId) -> Result<(u64, usize)> {
-        let (mut names, mut adopted, mut next) = (0, 0, Some(FileId(0)));
+        let mut names = 0;
+        let mut adopted = 0;
+        let mut next = Some(FileId(0));
         while let Some(from) = next {
             let page = self.survey_page(PolicySurvey { directory, proposed: None, from }).await?;
             for files in page.files.chunks(ADOPTING_FILES_MAX) {
@@ -124,7 +127,8 @@ impl Client {
 
     /// Walks the tree, for masters that know no survey. This can miss files that are renamed meanwhile.
     async fn adopt_by_listing(&self, root: FileId) -> Result<u64> {
-        let (mut directories, mut names) = (vec![(root, vec![])], 0);
+        let mut directories = vec![(root, vec![])];
+        let mut names = 0;
         while let Some((directory, after)) = directories.pop() {
             let (entries, has_more) =
                 match self.list_page(&inode_path(directory), &after, LIST_PAGE_MAX).await {

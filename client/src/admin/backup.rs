@@ -19,7 +19,8 @@ impl Client {
     pub async fn backup(&self) -> Result<Backup<'_>> {
         let status = self.status().await?;
         if !status.knows(Feature::Backups) {
-            let (known, needed) = (status.rules.1, Feature::Backups.version());
+            let known = status.rules.1;
+            let needed = Feature::Backups.version();
             let why = format!("the leading master knows rules {known}, backups need {needed}: update it");
             return Err(needs_upgrade(why));
         }

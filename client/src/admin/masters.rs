@@ -56,7 +56,8 @@ impl Client {
 
     /// The requests that took long at the master at an address, the latest first.
     pub async fn list_slow_requests(&self, addr: &str) -> Result<Vec<SlowRequest>> {
-        let (began, request) = (Instant::now(), MasterRequest::SlowRequests);
+        let began = Instant::now();
+        let request = MasterRequest::SlowRequests;
         let late = |last: String| {
             let ms = began.elapsed().as_millis() as u64;
             Error::unanswered_query(format!("the master at {addr}"), ms, last)

@@ -36,7 +36,8 @@ impl Client {
 
     /// Changes the holds, the schedule or the mirrors of a directory's snapshots.
     pub async fn manage_snapshots(&self, directory: FileId, change: SnapshotChange) -> Result<()> {
-        let (path, change) = (inode_path(directory), Box::new(change));
+        let path = inode_path(directory);
+        let change = Box::new(change);
         self.mutate(Mutation::ManageSnapshots { path, change }).await.map(drop)
     }
 
@@ -63,7 +64,8 @@ impl Client {
     /// The changes between two versions of a directory's tree. With the live tree, a change of the leader can
     /// end the list with `Code::Busy`.
     pub fn differences(&self, query: DifferenceQuery) -> BoxStream<'static, Result<Difference>> {
-        let (client, id) = (self.clone(), rand::random());
+        let client = self.clone();
+        let id = rand::random();
         let pages = stream::try_unfold(Some(0), move |after: Option<u64>| {
             let client = client.clone();
             async move {
@@ -83,7 +85,8 @@ impl Client {
         let mut rest = std::mem::take(&mut attributes.xattrs).into_iter();
         let mut adds_xattrs = false;
         while !adds_xattrs || rest.len() > 0 {
-            let (mut attributes, mut bytes) = (Box::new(attributes.clone()), 0);
+            let mut attributes = Box::new(attributes.clone());
+            let mut bytes = 0;
             while bytes < XATTR_BATCH_BYTES
                 && let Some(xattr) = rest.next()
             {

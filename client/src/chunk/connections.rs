@@ -478,7 +478,11 @@ mod tests {
     }
 
     fn store_at(addr: SocketAddr) -> [StoreInfo; 1] {
-        let (server, rack, up, capacity, used) = (ServerId(1), "r".to_owned(), true, 1 << 40, 0);
+        let server = ServerId(1);
+        let rack = "r".to_owned();
+        let up = true;
+        let capacity = 1 << 40;
+        let used = 0;
         [StoreInfo { store: STORE, server, rack, addr, up, capacity, used, doubted: false, given_up: false }]
     }
 
@@ -527,7 +531,8 @@ mod tests {
     #[tokio::test]
     #[ignore = "second tier: it asserts a duration"]
     async fn a_store_that_was_needed_often_is_used_soon_after_its_return() {
-        let (conns, (hangs, addr)) = (conns(), listen().await);
+        let conns = conns();
+        let (hangs, addr) = listen().await;
         conns.set_stores(&store_at(addr));
         conns.get(CLUSTER, STORE, ConnClass::Control).await.map(drop).unwrap_err();
         let is_reconnecting = || conns.links()[&STORE].unresponsive.as_ref().unwrap().is_reconnecting;
@@ -548,8 +553,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_masters_are_not_asked_for_an_address_by_each_request() {
-        let (conns, (listener, addr)) = (conns(), listen().await);
-        let (listener, server) = (listener.into_std().unwrap(), tokio::runtime::Runtime::new().unwrap());
+        let conns = conns();
+        let (listener, addr) = listen().await;
+        let listener = listener.into_std().unwrap();
+        let server = tokio::runtime::Runtime::new().unwrap();
         server
             .spawn(async { serve(TcpListener::from_std(listener).unwrap(), CLUSTER, Arc::new(Hangs)).await });
         conns.set_stores(&store_at(addr));
@@ -584,7 +591,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_that_was_only_busy_is_used_again() {
-        let (conns, (listener, addr)) = (conns(), listen().await);
+        let conns = conns();
+        let (listener, addr) = listen().await;
         let listener = listener.into_std().unwrap();
         let accepts = TcpListener::from_std(listener.try_clone().unwrap()).unwrap();
         let answers = Arc::new(Notify::new());
@@ -606,7 +614,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_that_pauses_while_it_connects_holds_up_no_other() {
-        let (conns, (listener, addr)) = (Arc::new(conns()), listen().await);
+        let conns = Arc::new(conns());
+        let (listener, addr) = listen().await;
         tokio::spawn(serve(listener, CLUSTER, Arc::new(Hangs)));
         conns.set_stores(&store_at(addr));
         let mut paused = Box::pin(conns.connection(CLUSTER, STORE, ConnClass::Bulk));
@@ -617,7 +626,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_without_answers_is_replaced() {
-        let (conns, (listener, addr)) = (conns(), listen().await);
+        let conns = conns();
+        let (listener, addr) = listen().await;
         tokio::spawn(serve(listener, CLUSTER, Arc::new(Hangs)));
         conns.set_stores(&store_at(addr));
         let first = conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap();

@@ -92,7 +92,8 @@ impl ChunkIo {
             let mut backoff = Backoff::until(deadline);
             let mut failover = Failover::new(boot_time());
             while config.code().is_none() {
-                let (primary, msg) = (config.primary, ClientChunk::Settle { handle: config.handle });
+                let primary = config.primary;
+                let msg = ClientChunk::Settle { handle: config.handle };
                 let answer = self.call_store(config, primary, msg, vec![], STAT_TIMEOUT).await;
                 let Err(failure) = answer.and_then(|answer| parse_stat_reply(answer, primary)) else { break };
                 if failure.refusal.is_some_and(|refusal| refusal.code == Code::BadBody) {

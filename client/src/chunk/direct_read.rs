@@ -325,10 +325,12 @@ impl LocatedRange {
     }
 
     fn read(&self, from: u32, out: &mut [u8], access: Access) -> Result<(), DirectReadError> {
-        let (mut at, end) = (from, from + out.len() as u32);
+        let mut at = from;
+        let end = from + out.len() as u32;
         let first = self.segment_ranges.partition_point(|p| p.offset + p.len <= from);
         for place in self.segment_ranges[first..].iter().take_while(|p| p.offset < end) {
-            let (start, stop) = (place.offset.max(from), (place.offset + place.len).min(end));
+            let start = place.offset.max(from);
+            let stop = (place.offset + place.len).min(end);
             out[(at - from) as usize..(start - from) as usize].fill(0);
             let part = &mut out[(start - from) as usize..(stop - from) as usize];
             self.read_segment_range(place, start, part, access)?;
@@ -348,8 +350,10 @@ impl LocatedRange {
         let within = place.skip + (from - place.offset);
         let end = within + out.len() as u32;
         // Only whole checksum blocks can be verified.
-        let (first, last) = (within / BLOCK, end.div_ceil(BLOCK));
-        let (start, stop) = (first * BLOCK, (last * BLOCK).min(place.run));
+        let first = within / BLOCK;
+        let last = end.div_ceil(BLOCK);
+        let start = first * BLOCK;
+        let stop = (last * BLOCK).min(place.run);
         let crcs = &place.crcs[first as usize..last as usize];
         let at = u64::from(place.block) * u64::from(BLOCK) + u64::from(start);
         let read = |out: &mut [u8]| {
@@ -399,7 +403,8 @@ impl LocalStores {
         out: &mut [u8],
         access: Access,
     ) -> LocalRead {
-        let (mut at, mut rest) = (offset, out);
+        let mut at = offset;
+        let mut rest = out;
         while !rest.is_empty() {
             let len =
                 (u64::from(LOCATED_BYTES_MAX) - at % u64::from(LOCATED_BYTES_MAX)).min(rest.len() as u64);
@@ -622,7 +627,8 @@ impl LocalStores {
     /// Closes a store's files when its process ends, even if they are idle, so its disk can be unmounted.
     fn watch_process(self: &Arc<LocalStores>, store: &Arc<LocalStore>, dropped: oneshot::Receiver<()>) {
         let liveness_socket = store.liveness_socket.try_clone().and_then(tokio::net::UnixStream::from_std);
-        let (local, store) = (Arc::downgrade(self), Arc::downgrade(store));
+        let local = Arc::downgrade(self);
+        let store = Arc::downgrade(store);
         tokio::spawn(async move {
             let ends = async {
                 // The socket is readable only at EOF. If it cannot be watched, the next read sees the exit.

@@ -41,7 +41,9 @@ impl ChunkIo {
         len: u32,
     ) -> BoxFuture<'a, Option<(ReplicaView, EarlyRead)>> {
         Box::pin(async move {
-            let (store, handle, began) = (config.primary, config.handle, Instant::now());
+            let store = config.primary;
+            let handle = config.handle;
+            let began = Instant::now();
             if self.conns.pending_requests(store, ConnClass::Bulk) > QUEUE_DEPTH_MAX {
                 return None;
             }

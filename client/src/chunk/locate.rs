@@ -27,7 +27,8 @@ impl ChunkIo {
         if layout.snapshot() != 0 || !self.may_read_directly() {
             return LocalRead::Not;
         }
-        let (len, mut rest) = (out.len(), out);
+        let len = out.len();
+        let mut rest = out;
         for span in layout.spans(offset, len as u64, u64::MAX) {
             let (part, later) = rest.split_at_mut(span.len as usize);
             rest = later;
@@ -76,7 +77,9 @@ impl ChunkIo {
         offset: u64,
         len: u32,
     ) -> bool {
-        let (handle, local, len) = (config.handle, &self.local_stores, len as usize);
+        let handle = config.handle;
+        let local = &self.local_stores;
+        let len = len as usize;
         if local.is_located(handle, offset, len) {
             return true;
         }
@@ -87,7 +90,9 @@ impl ChunkIo {
         let Some(from) = local.offset_to_locate(handle, offset, len) else { return false };
         // One task locates a range while other tasks wait for its lock. So spawn that task: a stream whose
         // reader pauses would otherwise keep the lock.
-        let (io, config, order) = (self.clone(), config.clone(), order.to_vec());
+        let io = self.clone();
+        let config = config.clone();
+        let order = order.to_vec();
         let asked = tokio::spawn(async move {
             let local = &io.local_stores;
             let _turn = local.locate_lock(handle, from).lock().await;
@@ -111,7 +116,8 @@ impl ChunkIo {
         if !self.locate_chunk_range(config, order, offset, len).await {
             return None;
         }
-        let (handle, local) = (config.handle, self.local_stores.clone());
+        let handle = config.handle;
+        let local = self.local_stores.clone();
         // The read may have to wait for the disk.
         let read = move || {
             let mut out = Buffer::new(len as usize);
@@ -124,7 +130,9 @@ impl ChunkIo {
     /// Requests and caches the disk location of the range at `from`, from the first local store in `order`.
     async fn locate(&self, config: &ChunkConfig, order: &[StoreId], from: u32) {
         let located = async {
-            let (handle, cluster, order) = (config.handle, self.masters.cluster(), order.to_vec());
+            let handle = config.handle;
+            let cluster = self.masters.cluster();
+            let order = order.to_vec();
             let local = self.local_stores.clone();
             let is_secured = self.config.credentials.get().is_some();
             let connected = local.first_if_connected(&order);

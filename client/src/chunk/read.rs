@@ -217,7 +217,8 @@ impl ChunkIo {
     }
 
     fn put_replica_of_run_first(&self, order: &mut [StoreId], handle: ChunkHandle, offset: u64, len: u32) {
-        let (conns, rack) = (&self.conns, &self.config.rack);
+        let conns = &self.conns;
+        let rack = &self.config.rack;
         let near = |store: &StoreId| conns.rack(*store).as_ref() == Some(rack);
         let as_near = order.iter().take_while(|store| rack.is_empty() || near(store) == near(&order[0]));
         let waiting: Vec<usize> =

@@ -136,7 +136,8 @@ impl ChunkIo {
                     data: data.clone(),
                     inline_checksums: inline.clone(),
                 };
-                let (primary, handle) = (config.primary, config.handle);
+                let primary = config.primary;
+                let handle = config.handle;
                 let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
                 let written = self
                     .masters
@@ -160,7 +161,8 @@ impl ChunkIo {
     async fn write_until_answered(&self, write: &Write<'_>, config: &mut ChunkConfig) -> Result<u64> {
         let Write { request: open, kind, cancel, offset, data, inline_checksums: inline } = write;
         let request = open.id();
-        let (began, deadline) = (Instant::now(), self.masters.deadline());
+        let began = Instant::now();
+        let deadline = self.masters.deadline();
         let mut backoff = Backoff::until(deadline);
         let first_attempt_at = boot_time();
         let mut failover = Failover::new(first_attempt_at);
@@ -307,7 +309,8 @@ impl ChunkIo {
     /// Sends data along the chain, and measures the time that it takes.
     async fn push_timed(&self, write: &Write<'_>, config: &ChunkConfig, chain: &[StoreId]) -> Attempt<()> {
         let timeout = || self.push_timeout.lock().expect("never poisoned");
-        let (began, then) = (Instant::now(), *timeout());
+        let began = Instant::now();
+        let then = *timeout();
         let patience = Patience { quiet: Duration::from_millis(then.current_ms()), most: PUSH_TIMEOUT };
         // On a long wire, the connection for the commit is opened while the data travels.
         let connect = async {
@@ -334,7 +337,8 @@ impl ChunkIo {
         chain: &[StoreId],
         patience: Patience,
     ) -> Attempt<()> {
-        let (request, data) = (write.request.id(), &write.data);
+        let request = write.request.id();
+        let data = &write.data;
         let again = |last: String| FailedAttempt::new(last, RetryAction::PushAgain);
         let first_is_away = |e: NetError| {
             // If the unreachable store is the primary, report it to the masters. Otherwise bypass it.
@@ -344,7 +348,8 @@ impl ChunkIo {
         if write.kind == WriteKind::Independent {
             conn = self.conns.spread(chain[0], conn, Transfer::Write);
         }
-        let (passed, patience) = (self.conns.chain_progress(chain), self.timeouts_for(&conn, patience));
+        let passed = self.conns.chain_progress(chain);
+        let patience = self.timeouts_for(&conn, patience);
         let mut answers = vec![];
         for (index, at) in (0..data.len()).step_by(PIECE_BYTES_MAX).enumerate() {
             let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));
@@ -379,12 +384,14 @@ impl ChunkIo {
     }
 
     async fn commit(&self, write: &Write<'_>, config: &ChunkConfig, limit: Duration) -> Attempt<Result<u64>> {
-        let (RequestTicket { request, lowest_unanswered: lowest }, inline) =
-            (write.request.ticket(), write.inline_checksums.clone());
+        let RequestTicket { request, lowest_unanswered: lowest } = write.request.ticket();
+        let inline = write.inline_checksums.clone();
         let payload = if inline.is_some() { vec![write.data.clone()] } else { vec![] };
         // Without `create`, the primary assumes unreported overwrites by an old client, and asks the masters.
         let create = Some(config.clone());
-        let (handle, offset, len) = (config.handle, write.offset, write.data.len() as u32);
+        let handle = config.handle;
+        let offset = write.offset;
+        let len = write.data.len() as u32;
         let msg = ClientChunk::Write { request, lowest, handle, offset, len, inline, create };
         match self.call_store(config, config.primary, msg, payload, limit).await? {
             ClientChunkReply::Written { offset, .. } => Ok(Ok(offset)),

@@ -100,7 +100,8 @@ impl Appender {
                     let offset = chunk.start + within;
                     self.used_bytes = within + data.len() as u64;
                     if self.sends_reports {
-                        let (open, now) = (Some((chunk.config.handle, self.used_bytes)), SystemTime::now());
+                        let open = Some((chunk.config.handle, self.used_bytes));
+                        let now = SystemTime::now();
                         let report = WriteReport { file: self.file, open, mtime_ns: Some(unix_nanos(now)) };
                         self.receipt =
                             self.client.inner.reports.queue_within(APPEND_BATCH_DELAY, report).await;

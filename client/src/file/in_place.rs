@@ -80,7 +80,8 @@ async fn add_missing_chunk(
     layout: &Layout,
     range: Range<u64>,
 ) -> Result<bool> {
-    let (layouts, chunks) = (&client.inner.layouts, layout.chunks());
+    let layouts = &client.inner.layouts;
+    let chunks = layout.chunks();
     let is_hole = |c: &&ChunkInfo| {
         c.config.handle == ChunkHandle::HOLE && range.start.max(c.start) < range.end.min(c.start + c.length)
     };

@@ -32,7 +32,8 @@ impl KnownMtime {
         file: FileId,
         has_object_metadata: bool,
     ) -> crate::Result<()> {
-        let (reports, mtime_ns) = (&client.inner.reports, Some(unix_nanos(SystemTime::now())));
+        let reports = &client.inner.reports;
+        let mtime_ns = Some(unix_nanos(SystemTime::now()));
         if has_object_metadata {
             reports.begin_write(file).await?;
         } else {

@@ -49,7 +49,8 @@ impl FileReader {
     pub fn data_ranges(&self) -> Vec<Range<u64>> {
         let mut ranges: Vec<Range<u64>> = vec![];
         for chunk in self.layout.chunks().iter().filter(|chunk| chunk.config.handle != ChunkHandle::HOLE) {
-            let (start, end) = (chunk.start, chunk.start + chunk.length);
+            let start = chunk.start;
+            let end = chunk.start + chunk.length;
             match ranges.last_mut() {
                 Some(last) if last.end == start => last.end = end,
                 _ => ranges.push(start..end),

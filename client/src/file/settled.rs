@@ -46,7 +46,8 @@ impl SettledFile {
 
     async fn settle(&self, index: usize) -> Result<&Arc<Layout>> {
         let settle = || async {
-            let (mut chunk, snapshot) = (self.chunks()[index].clone(), self.layout.snapshot());
+            let mut chunk = self.chunks()[index].clone();
+            let snapshot = self.layout.snapshot();
             if chunk.config.handle != ChunkHandle::HOLE {
                 let is_open = chunk.config.sealed.is_none();
                 self.client.inner.io.settle(&mut chunk.config, snapshot).await?;

@@ -108,7 +108,8 @@ impl File {
 
     /// Begins to read what follows the fetched data.
     fn start_fetch(&mut self, is_read_ahead: bool) {
-        let (file, len) = (self.file.clone(), self.next_fetch_bytes);
+        let file = self.file.clone();
+        let len = self.next_fetch_bytes;
         let at = self.position + self.prefetched.iter().map(|part| part.len() as u64).sum::<u64>();
         let window = self.chunk_io.spare_window_bytes().next_power_of_two();
         self.next_fetch_bytes = (len * 2).min(window.clamp(READ_BYTES_MAX, DISTANT_READ_BYTES_MAX));
@@ -157,7 +158,8 @@ impl File {
                 return Poll::Ready(self.file.errors_since(self.known_errors).map_err(io::Error::from));
             }
             self.is_synced = true;
-            let (file, known) = (self.file.clone(), self.known_errors);
+            let file = self.file.clone();
+            let known = self.known_errors;
             self.start_operation(async move {
                 file.sync_for(known).await?;
                 file.report().await.map(|()| None)
@@ -196,7 +198,8 @@ impl AsyncRead for File {
                 this.start_fetch(false);
                 continue;
             };
-            let (done, is_read_ahead) = (ready!(Pin::new(reading).poll(cx)), *is_read_ahead);
+            let done = ready!(Pin::new(reading).poll(cx));
+            let is_read_ahead = *is_read_ahead;
             this.running_fetch = None;
             this.prefetched = done.map_err(io::Error::other)??.into();
             this.prefetched.retain(|part| !part.is_empty());
@@ -218,7 +221,8 @@ impl AsyncWrite for File {
             return Poll::Ready(Ok(0));
         }
         this.forget_fetched();
-        let (at, data) = (this.position, &data[..data.len().min(WRITE_BYTES_MAX)]);
+        let at = this.position;
+        let data = &data[..data.len().min(WRITE_BYTES_MAX)];
         let file = this.file.clone();
         match file.try_gather(at, data) {
             Gathered::Taken => {}
@@ -293,7 +297,8 @@ impl AsyncSeek for File {
 
 impl Drop for File {
     fn drop(&mut self) {
-        let (file, operation) = (self.file.clone(), self.operation.take());
+        let file = self.file.clone();
+        let operation = self.operation.take();
         if !self.is_synced {
             let known = self.known_errors;
             self.runtime.spawn(async move {

@@ -71,7 +71,8 @@ impl Client {
         let CachedStat { attr, chunk, .. } =
             self.inner.layouts.create(path, self.owner(), true, !data.is_empty()).await?;
         let Some(chunk) = chunk.filter(|_| !data.is_empty()) else { return Ok(()) };
-        let (mut config, length) = (chunk.config, data.len() as u64);
+        let mut config = chunk.config;
+        let length = data.len() as u64;
         for (at, part) in (0..).step_by(WRITE_BYTES_MAX).zip(data.chunks(WRITE_BYTES_MAX)) {
             if let Err(error) =
                 self.inner.io.write_chunk(&mut config, Some(at), Bytes::copy_from_slice(part)).await

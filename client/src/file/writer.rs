@@ -118,8 +118,9 @@ impl FileWriter {
     fn create(&self, chunk: bool) -> BoxFuture<'_, Result<MasterReply>> {
         Box::pin(async move {
             let inner = &self.client.inner;
-            let (path, near, known) =
-                (self.path.clone(), inner.config.rack.clone(), &inner.uploads.supports_begin_put);
+            let path = self.path.clone();
+            let near = inner.config.rack.clone();
+            let known = &inner.uploads.supports_begin_put;
             // Check for support first: the oldest masters end a client whose first mutation they
             // cannot decode.
             if let Some(length) = self.expected_length

@@ -33,7 +33,8 @@ impl Layouts {
         exclusive: bool,
         chunk: bool,
     ) -> Result<CachedStat> {
-        let (path, near) = (path.into(), self.rack.clone());
+        let path = path.into();
+        let near = self.rack.clone();
         let create =
             Mutation::Create { path, mode: FILE_MODE, owner, exclusive, parents: false, chunk, near };
         CachedStat::of_reply(self.make_chunk(create, false).await?, "create")
@@ -43,7 +44,8 @@ impl Layouts {
     /// servers are down, retries until the deadline with `waits`, and otherwise only briefly.
     pub fn make_chunk(&self, mutation: Mutation, waits: bool) -> BoxFuture<'_, Result<MasterReply>> {
         Box::pin(async move {
-            let (deadline, mut for_leases) = (self.masters.deadline(), 0..NO_SERVER_RETRIES);
+            let deadline = self.masters.deadline();
+            let mut for_leases = 0..NO_SERVER_RETRIES;
             loop {
                 let refusal = match self.masters.mutate(mutation.clone()).await {
                     Err(Error::Refused(r)) if r.code == Code::NoServers => r,
@@ -120,7 +122,8 @@ impl Layouts {
             // Fallback for old masters. `AddHole` never removes data either, but the file can become too long
             // if another client changes its length concurrently.
             Err(error) if error.is_unsupported() => {
-                let (index, length) = (layout.chunks().len() as u32, length - layout.len());
+                let index = layout.chunks().len() as u32;
+                let length = length - layout.len();
                 self.masters.mutate(Mutation::AddHole { file, index, length }).await
             }
             done => done,

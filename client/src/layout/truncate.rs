@@ -104,7 +104,8 @@ impl Layouts {
         mut chunks: Vec<ChunkInfo>,
     ) -> BoxFuture<'_, Result<MasterReply>> {
         Box::pin(async move {
-            let (deadline, loses_data) = (self.masters.deadline(), change.removes_data_from());
+            let deadline = self.masters.deadline();
+            let loses_data = change.removes_data_from();
             for _ in 0..CONDITIONAL_ATTEMPTS {
                 chunks.retain(|chunk| loses_data(chunk.config.handle, chunk.start + chunk.length));
                 let epochs = chunks.iter().map(|chunk| (chunk.config.handle, chunk.config.epoch)).collect();

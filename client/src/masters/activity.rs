@@ -26,7 +26,8 @@ pub fn set_program_name(name: &str) {
 
 fn process_info() -> Process {
     let own_name = || std::fs::read_to_string("/proc/self/comm").unwrap_or_default().trim().into();
-    let (program, host) = (PROGRAM_NAME.get_or_init(own_name).clone(), common_net::host_name());
+    let program = PROGRAM_NAME.get_or_init(own_name).clone();
+    let host = common_net::host_name();
     Process { program, pid: std::process::id(), host, build: common::version().into() }
 }
 
@@ -45,7 +46,8 @@ impl ReportedCounts {
 
 /// Sends activity reports periodically, until the client is dropped.
 pub(super) async fn report_periodically(weak: Weak<Masters>) {
-    let (mut pause, mut described) = (REPORT_EVERY, None::<Instant>);
+    let mut pause = REPORT_EVERY;
+    let mut described = None::<Instant>;
     loop {
         tokio::time::sleep(pause).await;
         let Some(masters) = weak.upgrade() else { return };

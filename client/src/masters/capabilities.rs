@@ -47,7 +47,9 @@ mod tests {
 
     #[test]
     fn the_latest_capability_is_sent_and_their_number_is_bounded() {
-        let (all, chunk, store) = (Capabilities::default(), ChunkHandle(7), StoreId(1));
+        let all = Capabilities::default();
+        let chunk = ChunkHandle(7);
+        let store = StoreId(1);
         assert_eq!((all.are_needed(), all.get(chunk, store)), (false, None));
         for n in [1, 2] {
             all.add(vec![(chunk, store, Capability([n; 16]))]);

@@ -81,7 +81,8 @@ impl Certificate {
         if self.exists() {
             return true;
         }
-        let (turn, own) = (self.search_lock.clone().lock_owned().await, self.clone());
+        let turn = self.search_lock.clone().lock_owned().await;
+        let own = self.clone();
         let looked = spawn_blocking(move || {
             let _turn = turn;
             own.exists() || own.find_file(cluster)
@@ -225,7 +226,8 @@ impl Certificate {
         let Ok(MasterReply::Status(status)) = status else { return Err("the masters do not answer".into()) };
         let credentials = Credentials::from(Some(credential.clone()));
         let who = Introduction { credentials, ..masters.introduction.clone() };
-        let (mut last, distances) = (String::new(), masters.group.distances());
+        let mut last = String::new();
+        let distances = masters.group.distances();
         loop {
             for (_, addr, _) in &status.masters {
                 match Conn::dial_measuring(addr, &who, Expected::Master, CONNECT_TIMEOUT, distances).await {
@@ -275,7 +277,8 @@ impl LoadedCredential {
 /// Puts the certificate of `new` into the file's current `text`, keeping the list of masters. `None` if the
 /// certificate in `text` differs from that in `read`, the earlier text.
 fn with_certificate(text: &str, read: &str, new: CredentialFile) -> Result<Option<String>, String> {
-    let (now, before) = (CredentialFile::parse(text)?, CredentialFile::parse(read)?);
+    let now = CredentialFile::parse(text)?;
+    let before = CredentialFile::parse(read)?;
     if (&now.authority, &now.certificate, &now.key) != (&before.authority, &before.certificate, &before.key) {
         return Ok(None);
     }
@@ -348,9 +351,11 @@ async fn refresh_certificate(
     wake: Arc<Notify>,
     mut first: Option<Arc<OwnedMutexGuard<()>>>,
 ) {
-    let (mut loaded, mut reported) = (LoadedCredential::default(), String::new());
+    let mut loaded = LoadedCredential::default();
+    let mut reported = String::new();
     while let Some(masters) = masters.upgrade() {
-        let (certificate, began) = (&masters.certificate, Instant::now());
+        let certificate = &masters.certificate;
+        let began = Instant::now();
         let pause = if certificate.find_if_missing(masters.cluster()).await {
             certificate.renew_certificate(&masters, &mut loaded, false).await.unwrap_or_else(|error| {
                 if error != reported {
@@ -441,11 +446,14 @@ mod tests {
 
     #[test]
     fn a_rotation_has_two_steps_and_an_end() {
-        let (old, new) = (Authority::new(), Authority::new());
-        let (cluster, who) = (ClusterId(0xaa), Principal::Client(ClientNumber(1)));
+        let old = Authority::new();
+        let new = Authority::new();
+        let cluster = ClusterId(0xaa);
+        let who = Principal::Client(ClientNumber(1));
         let (file, key) = old.credential(cluster, &[], who);
         let name = |authority: &Authority| authority.public().to_string();
-        let (both, der) = (vec![name(&new), name(&old)], new.sign(cluster, who, &key));
+        let both = vec![name(&new), name(&old)];
+        let der = new.sign(cluster, who, &key);
 
         let same = RenewalStep::of(&file, Duration::ZERO, vec![name(&old)], &old.sign(cluster, who, &key));
         assert!(same.file.is_none() && same.next_check == RENEW_EVERY, "there is no rotation");

@@ -139,7 +139,8 @@ pub(crate) fn warn_once(problem: String) {
 fn load_credential(path: PathBuf, file: &CredentialFile) -> Result<Option<UserCredential>, Refusal> {
     let credential = Credential::of(file)
         .map_err(|error| Refusal::new(Code::NoRight, format!("{}: {error}", path.display())))?;
-    let (directory, masters) = (default_directory(file), file.masters.clone());
+    let directory = default_directory(file);
+    let masters = file.masters.clone();
     Ok(credential.map(|credential| UserCredential { path, directory, masters, credential }))
 }
 

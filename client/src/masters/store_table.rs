@@ -96,7 +96,8 @@ mod tests {
                     MasterReply::Stores { version: 1, stores: (1..=100).map(|id| store(id, 1)).collect() }
                 }
                 MasterRequest::StoresSince(since) if self.knows_changes => {
-                    let (stores, cursor) = (vec![store(1, 2)], TableCursor { version: 2, next_page: None });
+                    let stores = vec![store(1, 2)];
+                    let cursor = TableCursor { version: 2, next_page: None };
                     let update =
                         TableUpdate { stores, forgotten: vec![], page: None, cursor, has_more: false };
                     MasterReply::StoresSince((since != cursor).then_some(update))
@@ -116,7 +117,8 @@ mod tests {
             let client = Client::connect(Config { cluster: Some(ClusterId(5)), ..Config::new(masters) })
                 .await
                 .unwrap();
-            let (copy, ports) = (StoreTableCopy::default(), Mutex::new(vec![]));
+            let copy = StoreTableCopy::default();
+            let ports = Mutex::new(vec![]);
             let on_change = |stores: &[StoreInfo]| {
                 assert_eq!(stores.len(), 100);
                 ports.lock().unwrap().push(stores[0].addr.port());

@@ -63,7 +63,8 @@ struct QueuedReport {
 
 /// Merges two reports for one file. The values of the later report take precedence.
 fn merge(earlier: &WriteReport, later: &WriteReport) -> WriteReport {
-    let (open, mtime_ns) = (later.open.or(earlier.open), later.mtime_ns.or(earlier.mtime_ns));
+    let open = later.open.or(earlier.open);
+    let mtime_ns = later.mtime_ns.or(earlier.mtime_ns);
     WriteReport { file: later.file, open, mtime_ns }
 }
 
@@ -172,7 +173,8 @@ impl WriteReports {
                 return receipt;
             }
             let (receipt, now, is_due, is_full) = {
-                let (mut reports, now) = (self.state(), Instant::now());
+                let mut reports = self.state();
+                let now = Instant::now();
                 reports.queued_at.insert(report.file, now);
                 if report.mtime_ns.is_some() {
                     // Writes from now on are not part of this report, and need one of their own.

@@ -41,7 +41,8 @@ impl Client {
     /// meantime, it is looked up again.
     #[doc(hidden)]
     pub async fn exact_stat(&self, mut known: CachedStat) -> Result<ExactStat> {
-        let (file, deadline) = (known.attr.file, self.inner.masters.deadline());
+        let file = known.attr.file;
+        let deadline = self.inner.masters.deadline();
         loop {
             match self.try_exact_stat(known).await {
                 Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {
@@ -60,7 +61,8 @@ impl Client {
                 with_last_length(Layout::new(vec![chunk], 0), reported.length, reported.serial)
             }
             (Some(chunk), None) => {
-                let (last, asked) = (chunk.clone(), Instant::now());
+                let last = chunk.clone();
+                let asked = Instant::now();
                 let layout = self.inner.layouts.with_exact_length(Layout::new(vec![chunk], 0)).await?;
                 if let Some(now) = layout.chunks().last() {
                     if now.config.epoch != last.config.epoch {

@@ -45,7 +45,8 @@ impl Client {
         let Some(cache) = self.name_cache() else { return self.lookup_with_chunk(&path).await };
         let absent = || Refusal::new(Code::NotFound, String::from_utf8_lossy(name)).into();
         let known = {
-            let (mut names, now) = (cache.names(), boot_time());
+            let mut names = cache.names();
+            let now = boot_time();
             match names.look_up(now, directory, name) {
                 NameLookup::Absent => return Err(absent()),
                 NameLookup::Found(inode) => names.attr(now, inode).cloned(),
@@ -65,7 +66,8 @@ impl Client {
     /// Looks a name up in the cache only. Returns the attributes and the log time at which they were read,
     /// `Some(None)` if the name is known to be absent, or `None` on a cache miss.
     pub fn known_name(&self, directory: FileId, name: &[u8]) -> Option<Option<(Attr, u64)>> {
-        let (mut names, now) = (self.name_cache()?.names(), boot_time());
+        let mut names = self.name_cache()?.names();
+        let now = boot_time();
         match names.look_up(now, directory, name) {
             NameLookup::Found(inode) => {
                 names.attr(now, inode).map(|known| Some((known.attr.clone(), known.read_ns)))
@@ -113,7 +115,8 @@ impl Client {
 
     /// Lists a directory, so that its names need not be requested one by one.
     async fn list_for_cache(&self, directory: FileId) {
-        let (path, mut after) = (inode_path(directory), vec![]);
+        let path = inode_path(directory);
+        let mut after = vec![];
         while let Ok((entries, more)) = self.list_page_plus(&path, &after, LIST_PAGE_MAX).await {
             match entries.into_iter().next_back() {
                 Some(last) if more => after = last.name,

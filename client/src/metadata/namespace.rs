@@ -11,7 +11,8 @@ use std::time::Instant;
 impl Client {
     /// Creates a directory. With `parents`, behaves like `mkdir -p`.
     pub async fn mkdir(&self, path: &[u8], parents: bool, mode: u32) -> Result<()> {
-        let (path, owner) = (path.into(), self.inner.config.owner);
+        let path = path.into();
+        let owner = self.inner.config.owner;
         self.mutate(Mutation::Mkdir { path, parents, mode, owner }).await.map(drop)
     }
 
@@ -54,7 +55,8 @@ impl Client {
 
     /// Moves a file or directory into the trash.
     pub async fn unlink(&self, path: &[u8], recursive: bool) -> Result<()> {
-        let (path, only) = (path.into(), ExpectedKind::Anything);
+        let path = path.into();
+        let only = ExpectedKind::Anything;
         self.inner.masters.mutate_with_deadline(Mutation::Unlink { path, recursive, only }).await.map(drop)
     }
 

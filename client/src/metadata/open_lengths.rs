@@ -72,7 +72,8 @@ impl Client {
     /// Requests the length of an open last chunk from its primary, once. `exact_stat` does the retries.
     pub async fn ask_length(&self, known: &mut CachedStat) {
         if let Some(chunk) = known.chunk.as_ref().filter(|_| known.lacks_length()) {
-            let (chunk, asked) = (chunk.clone(), Instant::now());
+            let chunk = chunk.clone();
+            let asked = Instant::now();
             if let Ok((seen, sealed)) = self.inner.io.stat_primary(&chunk.config).await {
                 self.set_length(known, &chunk, seen, asked);
                 sealed.inspect(|length| self.on_sealed(known.attr.file, chunk.config.handle, *length));
@@ -113,7 +114,8 @@ impl Client {
         let Some(then) = self.inner.last_chunks.config(file) else {
             return self.lookup_with_chunk(path).await;
         };
-        let (mut reported, began) = (None, Instant::now());
+        let mut reported = None;
+        let began = Instant::now();
         let mut asked = std::pin::pin!(self.inner.io.stat_replica(&then, then.primary));
         let mut look = std::pin::pin!(self.lookup_with_chunk(path));
         let mut known = loop {
@@ -124,7 +126,8 @@ impl Client {
             }
         };
         let holds = |now: &ChunkInfo| {
-            let (now, then) = (&now.config, &then);
+            let now = &now.config;
+            let then = &then;
             now.sealed.is_none()
                 && (now.handle, now.epoch, now.primary) == (then.handle, then.epoch, then.primary)
         };

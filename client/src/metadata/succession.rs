@@ -45,8 +45,8 @@ impl Client {
         // A mutation under the ended client's id declares all lower request numbers answered. `EndLocks`
         // suits: it has no effect, since lock holders have other ids, and it needs no write permission.
         let skip_to = |seq| {
-            let (request, mutation) =
-                (RequestId { client: ended, seq }, Mutation::EndLocks { holder: ended });
+            let request = RequestId { client: ended, seq };
+            let mutation = Mutation::EndLocks { holder: ended };
             self.ask(MasterRequest::Mutate { request, lowest: seq, mutation })
         };
         match skip_to(FENCE_REQUEST_NUMBER).await {

@@ -21,7 +21,8 @@ impl Client {
     /// # Errors
     /// A master does not know the version, or the time limit of this client is over.
     pub async fn wait_for_rules(&self, rules: u16, mut waits: impl FnMut(&str)) -> Result<Vec<String>> {
-        let (until, mut last) = (Instant::now() + self.time_limit(), String::new());
+        let until = Instant::now() + self.time_limit();
+        let mut last = String::new();
         loop {
             let status = self.status().await?;
             if status.rules.0 >= rules {

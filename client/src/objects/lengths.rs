@@ -70,7 +70,8 @@ impl Bucket {
                 Err(Error::Refused(_)) => return Ok(()),
                 Err(error) => return Err(error),
             };
-            let (file, reported) = (object.attr.file, object.attr.length);
+            let file = object.attr.file;
+            let reported = object.attr.length;
             let (Some(handle), Some(chunk)) = (object.attr.open, &object.chunk) else { return Ok(()) };
             if file != version.file {
                 return Ok(());

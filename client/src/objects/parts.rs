@@ -84,7 +84,8 @@ impl Bucket {
     }
 
     async fn copy_parts(&self, key: &[u8], upload: &str, used: &[Listed]) -> Result<Staged> {
-        let (parts, mut writer) = (self.upload(upload), self.writer(key));
+        let parts = self.upload(upload);
+        let mut writer = self.writer(key);
         let refused = |code| Error::from(Refusal::new(code, upload));
         for listed in used {
             let part = match parts.stat(listed.key.as_bytes()).await {

@@ -82,7 +82,8 @@ impl Bucket {
 
     /// Opens an object that was just looked up, without a further request if it has one sealed chunk.
     pub async fn open(&self, object: &Object) -> Result<ObjectReader> {
-        let (client, attr) = (&self.client, object.attr.clone());
+        let client = &self.client;
+        let attr = object.attr.clone();
         let hold = Arc::new(OrphanHold::new(client, attr.file));
         let layout = match attr.kind {
             FileKind::File if attr.count == 1 => {

@@ -76,7 +76,8 @@ impl ObjectWriter {
         }
         let layout = from.file.layout();
         for chunk in layout.chunks() {
-            let (start, end) = (chunk.start.max(range.start), (chunk.start + chunk.length).min(range.end));
+            let start = chunk.start.max(range.start);
+            let end = (chunk.start + chunk.length).min(range.end);
             if start >= end {
                 continue;
             }

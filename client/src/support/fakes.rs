@@ -26,13 +26,21 @@ pub(crate) fn attr(length: u64, count: u64, chunk_bytes: u64) -> Attr {
 }
 
 pub(crate) fn config(handle: u64) -> ChunkConfig {
-    let (handle, epoch, primary) = (ChunkHandle(handle), Epoch(2), StoreId(1));
+    let handle = ChunkHandle(handle);
+    let epoch = Epoch(2);
+    let primary = StoreId(1);
     ChunkConfig { handle, epoch, primary, members: vec![primary], sealed: None, wait_ms: 0 }
 }
 
 pub(crate) fn stores(addr: SocketAddr) -> MasterReply {
-    let (store, server, rack) = (StoreId(1), ServerId(1), "r".to_owned());
-    let (up, capacity, used, doubted, given_up) = (true, 1 << 40, 0, false, false);
+    let store = StoreId(1);
+    let server = ServerId(1);
+    let rack = "r".to_owned();
+    let up = true;
+    let capacity = 1 << 40;
+    let used = 0;
+    let doubted = false;
+    let given_up = false;
     let info = StoreInfo { store, server, rack, addr, up, capacity, used, doubted, given_up };
     MasterReply::Stores { version: 1, stores: vec![info] }
 }

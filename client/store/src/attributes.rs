@@ -24,7 +24,8 @@ const HEADERS: [(Attribute, &str); 5] = [
 
 /// The extended attributes of the object at `path`. Names of metadata become lower case, as in S3.
 pub(crate) fn to_xattrs(path: &Path, attributes: &Attributes) -> Result<Stored> {
-    let (mut stored, mut bytes) = (vec![], 0);
+    let mut stored = vec![];
+    let mut bytes = 0;
     for (attribute, value) in attributes {
         let value: &str = value;
         let name = match (attribute, HEADERS.iter().find(|(known, _)| known == attribute)) {
@@ -72,7 +73,8 @@ mod tests {
 
     #[test]
     fn attributes_are_stored_as_by_a_gateway() {
-        let (text, meta) = ((Attribute::ContentType, "text/plain"), Attribute::Metadata("a".into()));
+        let text = (Attribute::ContentType, "text/plain");
+        let meta = Attribute::Metadata("a".into());
         let given = Attributes::from_iter([text, (meta.clone(), "b")]);
         let pair = |name: &str, value: &str| (name.into(), value.into());
         let all: Stored = vec![pair("user.s3.content-type", "text/plain"), pair("user.s3.meta.a", "b")];

@@ -17,7 +17,9 @@ pub(crate) fn generic_error(source: impl Into<Box<dyn std::error::Error + Send +
 
 /// The error of a request about a path.
 pub(crate) fn path_error(path: impl ToString, error: client::Error) -> Error {
-    let (path, code, source) = (path.to_string(), error.code(), Box::new(error));
+    let path = path.to_string();
+    let code = error.code();
+    let source = Box::new(error);
     match code {
         Some(Code::NotFound | Code::NoBucket | Code::NoSuchFileId) => Error::NotFound { path, source },
         Some(Code::NoRight | Code::NotYours | Code::ReadOnly) => Error::PermissionDenied { path, source },

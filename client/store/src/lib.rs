@@ -178,8 +178,8 @@ impl ObjectStore for CairnStore {
             Some(reader) => range_stream(path, &reader, &range),
             None => stream::empty().boxed(),
         };
-        let (payload, attributes) =
-            (GetResultPayload::Stream(data), attributes::from_xattrs(path, &object.attributes));
+        let payload = GetResultPayload::Stream(data);
+        let attributes = attributes::from_xattrs(path, &object.attributes);
         Ok(GetResult { payload, meta, range, attributes, extensions: Default::default() })
     }
 
@@ -216,7 +216,8 @@ impl ObjectStore for CairnStore {
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
         let prefix = directory_key(prefix);
         let mut items = self.bucket.list(prefix.as_bytes(), b"", true).boxed();
-        let (mut common_prefixes, mut objects) = (vec![], vec![]);
+        let mut common_prefixes = vec![];
+        let mut objects = vec![];
         while let Some(item) = items.try_next().await.map_err(|error| path_error(&prefix, error))? {
             if item.is_prefix {
                 common_prefixes.push(Path::parse(&item.key)?);

@@ -44,7 +44,8 @@ struct RunningUpload {
 
 impl Upload {
     pub fn begin(bucket: Bucket, path: Path, put: Put) -> Upload {
-        let ((parts, queue), mut task) = (mpsc::unbounded_channel(), JoinSet::new());
+        let (parts, queue) = mpsc::unbounded_channel();
+        let mut task = JoinSet::new();
         task.spawn(write_parts(bucket.writer(key(&path)), queue));
         Upload { bucket, path, running: Some(RunningUpload { put, parts, task }) }
     }
@@ -75,7 +76,8 @@ fn ended_error(path: &Path) -> Error {
 #[async_trait]
 impl MultipartUpload for Upload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let ((waiting, written), path) = (oneshot::channel(), self.path.clone());
+        let (waiting, written) = oneshot::channel();
+        let path = self.path.clone();
         if let Some(running) = &self.running {
             // If the task has ended, `written` fails.
             let _ = running.parts.send((data, waiting));
@@ -86,7 +88,8 @@ impl MultipartUpload for Upload {
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        let (bucket, path) = (&self.bucket, &self.path);
+        let bucket = &self.bucket;
+        let path = &self.path;
         let RunningUpload { put, parts, mut task } = self.running.take().ok_or_else(|| ended_error(path))?;
         drop(parts);
         let staged = task.join_next().await.expect("one task was spawned").map_err(generic_error)?;

@@ -171,7 +171,8 @@ async fn accept(listener: TcpListener, routes: Routes) {
                     oldest.abort();
                 }
                 let Ok(permit) = slots.clone().acquire_owned().await else { return };
-                let (routes, has_request) = (routes.clone(), Arc::new(AtomicBool::new(false)));
+                let routes = routes.clone();
+                let has_request = Arc::new(AtomicBool::new(false));
                 let asks = has_request.clone();
                 let task = tokio::spawn(async move {
                     if let Err(error) = serve_connection(stream, from, routes, &asks).await {

@@ -268,7 +268,8 @@ impl Masters {
     ) -> BoxFuture<'a, Result<Box<dyn AnyReply>, Unanswered>> {
         Box::pin(async move {
             let began = Instant::now();
-            let (mut now, mut last) = (began, None);
+            let mut now = began;
+            let mut last = None;
             let late = |last: Option<String>| {
                 let last = last.unwrap_or_else(|| "nobody was asked".into());
                 Err(Unanswered::Late { ms: began.elapsed().as_millis() as u64, last })
@@ -367,7 +368,8 @@ impl Masters {
             }
             *asked = Some(Instant::now());
         }
-        let (leader, addrs) = (leader.clone(), self.addrs.clone());
+        let leader = leader.clone();
+        let addrs = self.addrs.clone();
         Some(tokio::spawn(async move {
             // A master that was removed, or leads no more, may know an old list.
             if let Some(status) = leader.status(DIAL_TIMEOUT).await

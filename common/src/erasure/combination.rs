@@ -50,7 +50,8 @@ impl Combination {
 /// The weight of each of the `sources` in the part at `wanted`, by Gauss-Jordan elimination. No weight is 0,
 /// since fewer than `code.data()` parts determine no other part.
 fn weights(code: ErasureCode, sources: &[usize], wanted: usize) -> Vec<GfElement> {
-    let (k, generator) = (code.data(), generator(code));
+    let k = code.data();
+    let generator = generator(code);
     // Each data part gives one equation, with a column for each source and the wanted part on the right.
     let equation = |data: usize| sources.iter().chain([&wanted]).map(|at| generator[*at][data]).collect();
     let mut equations: Vec<Vec<GfElement>> = (0..k).map(equation).collect();

@@ -209,11 +209,10 @@ mod tests {
 
     #[test]
     fn a_head_that_is_half_written_is_none() {
-        let (old, new) = (
-            Head { session: SessionId(7), until: Time(0x00ff_ffff) },
-            Head { session: SessionId(7), until: Time(0x0100_0000) },
-        );
-        let (a, b) = (old.encode(), new.encode());
+        let old = Head { session: SessionId(7), until: Time(0x00ff_ffff) };
+        let new = Head { session: SessionId(7), until: Time(0x0100_0000) };
+        let a = old.encode();
+        let b = new.encode();
         assert_eq!((Head::decode(&a), Head::decode(&b)), (Some(old), Some(new)));
         for cut in 1..HEAD_BYTES {
             let torn: Vec<u8> = a[..cut].iter().chain(&b[cut..]).copied().collect();

@@ -373,7 +373,8 @@ mod tests {
     #[test]
     fn a_digest_depends_on_each_version_and_on_their_order() {
         let version = |file, length| Version { file: FileId(file), ctime_ns: 5, length };
-        let (a, b) = (version(7, 1), version(8, 1));
+        let a = version(7, 1);
+        let b = version(8, 1);
         let lists = [vec![], vec![a], vec![a, b], vec![b, a], vec![a, version(8, 2)]];
         let digests: std::collections::BTreeSet<u128> = lists.iter().cloned().map(Version::digest).collect();
         assert_eq!(digests.len(), lists.len());

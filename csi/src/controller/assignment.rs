@@ -26,7 +26,8 @@ pub struct ClaimUser {
 
 impl ClaimUser {
     pub fn of(pod: Pod) -> Option<ClaimUser> {
-        let (ObjectKey { namespace, name }, spec) = (ObjectKey::of(&pod), pod.spec?);
+        let ObjectKey { namespace, name } = ObjectKey::of(&pod);
+        let spec = pod.spec?;
         let uses = spec.volumes?.into_iter().filter_map(|volume| {
             let (name, only_reads) = match (volume.persistent_volume_claim, volume.ephemeral) {
                 (Some(claim), _) => (claim.claim_name, claim.read_only == Some(true)),
@@ -57,7 +58,8 @@ impl ClaimUser {
 /// The assignment that the volume's Secret should contain. A node keeps the volume as long as one of its pods
 /// uses it.
 pub fn desired_assignment(volume: &Volume, present: &NodeAssignment, users: &[ClaimUser]) -> NodeAssignment {
-    let (claim, admits_readers) = (volume::claim_key(&volume.object), volume.has_access_mode("ReadOnlyMany"));
+    let claim = volume::claim_key(&volume.object);
+    let admits_readers = volume.has_access_mode("ReadOnlyMany");
     let needs_it = |user: &&ClaimUser| {
         user.claim_mounts
             .iter()

@@ -139,7 +139,8 @@ async fn populate_volume(
     handle: VolumeHandle,
     source: Option<SnapshotHandle>,
 ) -> anyhow::Result<()> {
-    let (client, path) = (context.cluster.client(), handle.inode_path());
+    let client = context.cluster.client();
+    let path = handle.inode_path();
     if request.policy != Policy::default() {
         client.set_policy(&path, request.policy.clone()).await.context("set the policy")?;
     }
@@ -148,8 +149,8 @@ async fn populate_volume(
         .await
         .context("set the mode")?;
     if let Some(source) = source {
-        let (volume, is_clone) =
-            (source.volume.inode_path(), matches!(request.source, Some(DataSource::Volume(_))));
+        let volume = source.volume.inode_path();
+        let is_clone = matches!(request.source, Some(DataSource::Volume(_)));
         if is_clone {
             client
                 .take_snapshot(&volume, source.name.as_bytes())
@@ -179,7 +180,8 @@ async fn copy_snapshot(
     source: &SnapshotHandle,
     to: VolumeHandle,
 ) -> anyhow::Result<()> {
-    let (client, credential) = (context.cluster.client(), context.cluster.credential_file()?);
+    let client = context.cluster.client();
+    let credential = context.cluster.credential_file()?;
     let all = client.usage(source.path().as_bytes()).await.context("look at the source")?.entries;
     let mut command = tokio::process::Command::new(crate::cairn_program()?);
     command.arg("--cluster").arg(credential.path()).args(["cp", "-a", "--"]);
@@ -231,7 +233,8 @@ pub async fn move_into_place(context: &Context, attempt: &str, volume: &Volume) 
 /// Removes an unfinished volume. Deletes its temporary snapshot first, since a retry could not find the
 /// snapshot without the directory's name.
 pub async fn remove_attempt(context: &Context, attempt: &str) -> anyhow::Result<()> {
-    let (client, name) = (context.cluster.client(), snapshot_name(attempt));
+    let client = context.cluster.client();
+    let name = snapshot_name(attempt);
     for snapshot in client.snapshots().await?.iter().filter(|snapshot| snapshot.name == name.as_bytes()) {
         client
             .delete_snapshot(&snapshot.path, &snapshot.name)

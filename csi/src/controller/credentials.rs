@@ -91,7 +91,8 @@ async fn store_credential(context: &Context, mut secret: Secret, file: &ClientFi
 
 /// Removes the clients that `issue_credential` has added.
 pub async fn remove_clients(context: &Context, volume: &Volume) -> anyhow::Result<()> {
-    let (client, prefix) = (context.cluster.client(), format!("{}.", volume.name));
+    let client = context.cluster.client();
+    let prefix = format!("{}.", volume.name);
     for member in client.members().await.context("list the clients")? {
         if member.name.starts_with(&prefix)
             && member.rights.is_some_and(|rights| rights.root == volume.handle.directory)

@@ -16,7 +16,8 @@ use serde_json::json;
 pub async fn delete_volume(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     let Context { kubernetes, cluster, .. } = context;
     cluster.check_same_cluster(volume.handle)?;
-    let (object, name) = (&volume.object, &volume.name);
+    let object = &volume.object;
+    let name = &volume.name;
     if !volume.owns_directory() {
         ensure!(
             none_if_missing(cluster.client().lookup(volume.path.as_bytes()).await)?.is_none(),
@@ -63,7 +64,8 @@ async fn request_deletion(context: &Context, object: &PersistentVolume) -> anyho
 }
 
 async fn delete_directory(context: &Context, volume: &Volume) -> anyhow::Result<()> {
-    let (client, path) = (context.cluster.client(), volume.path.as_bytes());
+    let client = context.cluster.client();
+    let path = volume.path.as_bytes();
     match client.unlink(path, true).await {
         Err(error) if error.code() == Some(Code::HasSnapshots) => {
             let deleted = context.layout.deleted_dir();
@@ -108,7 +110,8 @@ async fn set_finalizers(
 /// Removes the directories in `.deleted` that have no snapshots left. Only `delete_directory` moves
 /// directories there, so any installation may purge them.
 pub async fn purge_deleted(context: &Context) -> anyhow::Result<()> {
-    let (client, deleted) = (context.cluster.client(), context.layout.deleted_dir());
+    let client = context.cluster.client();
+    let deleted = context.layout.deleted_dir();
     let entries = context.cluster.list_directory(&deleted).await?;
     let snapshots = if entries.is_empty() { vec![] } else { client.snapshots().await? };
     for (name, _) in entries.iter().filter(|(name, _)| volume::is_valid_name(name)) {

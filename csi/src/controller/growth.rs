@@ -21,9 +21,12 @@ pub async fn expand_volume(
 ) -> anyhow::Result<()> {
     let Context { kubernetes, cluster, .. } = context;
     cluster.check_same_cluster(volume.handle)?;
-    let (client, path, bytes) = (cluster.client(), volume.handle.inode_path(), Some(quantity::bytes(size)?));
+    let client = cluster.client();
+    let path = volume.handle.inode_path();
+    let bytes = Some(quantity::bytes(size)?);
     let claims = kubernetes.claims(&claim.namespace().unwrap_or_default());
-    let (options, storage) = (PatchParams::default(), json!({"storage": size}));
+    let options = PatchParams::default();
+    let storage = json!({"storage": size});
     // Kubernetes' resource quotas count `allocatedResources`, even if the request is lowered again.
     let now = Timestamp::now().strftime("%FT%TZ").to_string();
     let resizing = json!({"type": "Resizing", "status": "True", "lastTransitionTime": now});

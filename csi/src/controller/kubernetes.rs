@@ -91,7 +91,8 @@ impl Kubernetes {
         fn whole<K>(object: K) -> Option<Box<K>> {
             Some(Box::new(object))
         }
-        let (driver, credentials) = (self.driver.clone(), format!("type%3D{}", credential::SECRET_TYPE));
+        let driver = self.driver.clone();
+        let credentials = format!("type%3D{}", credential::SECRET_TYPE);
         let own = move |volume: PersistentVolume| {
             let is_ours = volume.spec.as_ref()?.csi.as_ref()?.driver == driver;
             is_ours.then(|| Box::new(volume))

@@ -112,7 +112,8 @@ impl<K: Kind, T> ObjectQuery<K, T> {
     }
 
     async fn list_with_version(&self, client: &Client) -> anyhow::Result<(BTreeMap<ObjectKey, T>, String)> {
-        let (mut all, mut after) = (BTreeMap::new(), String::new());
+        let mut all = BTreeMap::new();
+        let mut after = String::new();
         loop {
             // The continuation token is URL-safe, and needs no escaping.
             let text = client
@@ -170,7 +171,8 @@ impl<K: Kind, T> ObjectQuery<K, T> {
         version: &mut String,
         on_change: &impl Fn(ListChange<T>),
     ) -> anyhow::Result<bool> {
-        let (url, seconds) = (&self.url, WATCH_TIMEOUT.as_secs());
+        let url = &self.url;
+        let seconds = WATCH_TIMEOUT.as_secs();
         let url = format!(
             "{url}&watch=true&allowWatchBookmarks=true&timeoutSeconds={seconds}&resourceVersion={version}"
         );
@@ -185,7 +187,8 @@ impl<K: Kind, T> ObjectQuery<K, T> {
                 return Ok(false);
             }
             let object: K = parse_object(object)?;
-            let (key, next) = (ObjectKey::of(&object), object.resource_version());
+            let key = ObjectKey::of(&object);
+            let next = object.resource_version();
             match r#type {
                 "BOOKMARK" => {}
                 "DELETED" => on_change(ListChange::Updated(key, None)),
@@ -201,11 +204,13 @@ impl<K: Kind, T> ObjectQuery<K, T> {
 fn parse_object<K: Kind>(fields: RawFields) -> serde_json::Result<K> {
     let mut metadata: RawFields = serde_json::from_str(fields.get("metadata").map_or("{}", |raw| raw.get()))?;
     metadata.remove("managedFields");
-    let (rest, mut fields) = (to_raw_value(&metadata)?, fields);
+    let rest = to_raw_value(&metadata)?;
+    let mut fields = fields;
     fields.insert("metadata", &rest);
     serde_json::from_str(&serde_json::to_string(&fields)?).or_else(|error| {
         metadata.retain(|name, _| ["name", "namespace", "uid", "resourceVersion"].contains(name));
-        let (names, mut object) = (serde_json::to_string(&metadata)?, K::default());
+        let names = serde_json::to_string(&metadata)?;
+        let mut object = K::default();
         tracing::warn!(%error, "cannot read this {}, so nothing is done for it: {names}", K::kind(&()));
         *object.meta_mut() = serde_json::from_str(&names)?;
         Ok(object)

@@ -223,9 +223,10 @@ impl ObjectCache {
         let volume = |name: &str| {
             self.volumes.objects.get(&ObjectKey::cluster_scoped(name)).map(|volume| (**volume).clone())
         };
-        let (own, waiting) = (volume(name), self.claim_for(name).filter(|claim| claims::needs_volume(claim)));
-        let (bound, source) =
-            (own.as_ref().and_then(volume::claim_key), waiting.and_then(claims::source_key));
+        let own = volume(name);
+        let waiting = self.claim_for(name).filter(|claim| claims::needs_volume(claim));
+        let bound = own.as_ref().and_then(volume::claim_key);
+        let source = waiting.and_then(claims::source_key);
         let clones = bound
             .iter()
             .filter_map(|key| self.claims.objects.get(key))

@@ -154,7 +154,8 @@ fn plan(view: &VolumeView, layout: &VolumeLayout, namespace: &str) -> Vec<Task> 
     let waiting = waiting.filter_map(|claim| Some((volume::name_for(claim)?, claim)));
     let waiting: BTreeMap<String, _> = waiting.filter(|(name, _)| !existing.contains(name)).collect();
 
-    let (mut tasks, mut unplaced) = (vec![], BTreeSet::new());
+    let mut tasks = vec![];
+    let mut unplaced = BTreeSet::new();
     for (attempt, directory) in &view.attempt_dirs {
         let (Some(name), attempt) = (volume_of_attempt(attempt), attempt.clone()) else { continue };
         match ours.get(name) {
@@ -252,7 +253,8 @@ fn next_volume_task(
             return Some(Task::Delete(volume.clone()));
         }
         let why = volume.not_owner_message();
-        let (name, object) = (volume.name.clone(), volume.object.object_ref(&()));
+        let name = volume.name.clone();
+        let object = volume.object.object_ref(&());
         return Some(Task::Refuse { name, object, reason: "VolumeFailedDelete", why });
     }
     if access.is_some() {

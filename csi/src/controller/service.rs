@@ -104,7 +104,8 @@ impl ControllerService {
                     ))
                 })?;
         let cluster = self.cluster_of(handle.volume)?;
-        let (client, mut taken) = (cluster.client(), None);
+        let client = cluster.client();
+        let mut taken = None;
         let is_of_volume = |path: &[u8]| {
             path.rsplit(|byte| *byte == b'/')
                 .next()

@@ -14,7 +14,8 @@ pub async fn find_source(
     name: &str,
 ) -> anyhow::Result<SnapshotHandle> {
     let kind = |kind| ApiResource::from_gvk(&GroupVersionKind::gvk(SNAPSHOT_GROUP, "v1", kind));
-    let (client, namespace) = (context.kubernetes.client(), request.claim.namespace().unwrap_or_default());
+    let client = context.kubernetes.client();
+    let namespace = request.claim.namespace().unwrap_or_default();
     let snapshots =
         Api::<DynamicObject>::namespaced_with(client.clone(), &namespace, &kind("VolumeSnapshot"));
     let snapshot =

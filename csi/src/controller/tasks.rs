@@ -133,19 +133,18 @@ impl TaskRunner {
             {
                 continue;
             }
-            let (copy_namespace, is_copy) = (task.copy_namespace(), task.copy_namespace().is_some());
+            let copy_namespace = task.copy_namespace();
+            let is_copy = task.copy_namespace().is_some();
             let alike = self.running.values().filter(|running| running.copy_namespace == copy_namespace);
             if is_copy && alike.count() >= NAMESPACE_COPIES_MAX {
                 // Postpone the retry, which would otherwise stay due and trigger rounds in a busy loop.
                 self.failures.entry(subject).and_modify(|last| last.retry_at = Instant::now() + BACKOFF_MAX);
                 continue;
             }
-            let (is_creation, triggers_round) = (
-                matches!(task, Task::Create(_)),
-                !matches!(task, Task::RenewCredentials { .. } | Task::PurgeDeleted),
-            );
-            let (context, slots) =
-                (context.clone(), if is_copy { &self.copy_slots } else { &self.task_slots }.clone());
+            let is_creation = matches!(task, Task::Create(_));
+            let triggers_round = !matches!(task, Task::RenewCredentials { .. } | Task::PurgeDeleted);
+            let context = context.clone();
+            let slots = if is_copy { &self.copy_slots } else { &self.task_slots }.clone();
             let task = self.join_set.spawn(async move {
                 let _slot = slots.acquire().await;
                 run_and_report(&context, PlannedTask { task, planned_from }, last).await
@@ -221,7 +220,8 @@ async fn run_and_report(
         Task::Refuse { .. } if !why.is_empty() => BACKOFF_MAX,
         _ => last.map_or(BACKOFF_MIN, |last| (2 * last.backoff).min(longest)),
     };
-    let (kind, reported_at) = (std::mem::discriminant(&task), *reported_at.get_or_insert_with(Instant::now));
+    let kind = std::mem::discriminant(&task);
+    let reported_at = *reported_at.get_or_insert_with(Instant::now);
     Some(TaskFailure {
         task_kind: kind,
         error: why,

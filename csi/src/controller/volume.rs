@@ -172,9 +172,10 @@ pub struct Volume {
 impl Volume {
     /// `None` for other drivers' volumes, static volumes, and renamed copies of this driver's volumes.
     pub fn of(object: &PersistentVolume, driver: &str) -> Option<Volume> {
-        let (name, csi) = (object.name_any(), object.spec.as_ref()?.csi.as_ref()?);
-        let (handle, path) =
-            (VolumeHandle::parse(&csi.volume_handle)?, csi.volume_attributes.as_ref()?.get("path")?.clone());
+        let name = object.name_any();
+        let csi = object.spec.as_ref()?.csi.as_ref()?;
+        let handle = VolumeHandle::parse(&csi.volume_handle)?;
+        let path = csi.volume_attributes.as_ref()?.get("path")?.clone();
         let is_ours = csi.driver == driver
             && object.annotations().get(PROVISIONED_BY)? == driver
             && is_valid_name(&name)

@@ -72,8 +72,8 @@ impl Keepers {
         settings: &MountSettings,
         credential: &str,
     ) -> io::Result<(MountRecord, MountResult)> {
-        let ((record, owner), (sender, receiver)) =
-            (self.records.add(settings, credential)?, oneshot::channel());
+        let (record, owner) = self.records.add(settings, credential)?;
+        let (sender, receiver) = oneshot::channel();
         let mut mount_lock = RecordLock::new(self, &record);
         (mount_lock.owner_lock, mount_lock.result_sender) = (Some(owner), Some(sender));
         self.start(mount_lock, None)?;
@@ -144,7 +144,8 @@ struct RecordLock {
 
 impl RecordLock {
     fn new(keepers: &Arc<Keepers>, record: &MountRecord) -> RecordLock {
-        let (keepers, record) = (keepers.clone(), record.clone());
+        let keepers = keepers.clone();
+        let record = record.clone();
         RecordLock {
             _held_lock: record.lock_as_holder(),
             keepers,

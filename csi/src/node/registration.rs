@@ -72,12 +72,13 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 async fn serve_connection(mut socket: UnixStream, answer: Arc<[u8]>) -> io::Result<()> {
     socket.read_exact(&mut [0; PREFACE_BYTES]).await?;
     socket.write_all(&frame(SETTINGS_FRAME, 0, 0, &[])).await?;
-    let (mut requests, mut received) = (BTreeMap::<u32, Vec<u8>>::new(), 0);
+    let mut requests = BTreeMap::<u32, Vec<u8>>::new();
+    let mut received = 0;
     loop {
-        let ([high, middle, low, kind], flags) =
-            (socket.read_u32().await?.to_be_bytes(), socket.read_u8().await?);
-        let (length, stream) =
-            (u32::from_be_bytes([0, high, middle, low]) as usize, socket.read_u32().await?);
+        let [high, middle, low, kind] = socket.read_u32().await?.to_be_bytes();
+        let flags = socket.read_u8().await?;
+        let length = u32::from_be_bytes([0, high, middle, low]) as usize;
+        let stream = socket.read_u32().await?;
         received += if kind == DATA_FRAME { length + 1 } else { 0 };
         if length.max(received) > FRAME_BYTES_MAX {
             return Err(io::ErrorKind::InvalidData.into());

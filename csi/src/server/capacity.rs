@@ -14,7 +14,8 @@ pub fn limit_applies(dir: &Path, limit: u64) -> io::Result<bool> {
     }
     let used = bytes_in(dir)?;
     if used > limit / 2 {
-        let (used, limit) = (used >> 20, limit >> 20);
+        let used = used >> 20;
+        let limit = limit >> 20;
         tracing::warn!(
             "servers.chunkserver.size ({limit} MiB) is no limit here until it is twice the {used} MiB in use"
         );

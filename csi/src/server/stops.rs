@@ -48,7 +48,8 @@ struct StopIntent {
 impl StopIntent {
     /// Takes the pod's name from the environment, since the kubelet expands no variables in a hook's command.
     async fn read(api: &kube::Client) -> anyhow::Result<StopIntent> {
-        let (name, uid) = (std::env::var("POD")?, std::env::var("POD_UID")?);
+        let name = std::env::var("POD")?;
+        let uid = std::env::var("POD_UID")?;
         let pod = Api::<Pod>::default_namespaced(api.clone()).get_opt(&name).await?;
         // The kubelet does not end a hook when the grace period is shortened later.
         let is_overdue =
@@ -56,7 +57,8 @@ impl StopIntent {
         let is_forced = pod.is_none_or(|pod| pod.metadata.uid != Some(uid) || is_overdue(&pod));
         let (set, number) = name.rsplit_once('-').context("the pod is of no StatefulSet")?;
         let set = Api::<StatefulSet>::default_namespaced(api.clone()).get_opt(set).await?;
-        let (replicas, number) = (set.and_then(|set| set.spec?.replicas), number.parse::<i32>()?);
+        let replicas = set.and_then(|set| set.spec?.replicas);
+        let number = number.parse::<i32>()?;
         let is_final = replicas.is_some_and(|replicas| number >= replicas);
         Ok(StopIntent { is_scale_down: is_final, is_urgent: is_forced || replicas == Some(0) })
     }
@@ -86,7 +88,8 @@ impl Server {
         let file = client::read_client_file(&self.credential).map_err(anyhow::Error::msg)?;
         let credential = Credential::of(&file).map_err(anyhow::Error::msg)?;
         let cluster = credential.as_ref().map(|credential| credential.cluster()).unwrap_or_default();
-        let (caller, credentials) = (Caller::Server, credential.into());
+        let caller = Caller::Server;
+        let credentials = credential.into();
         Ok(Masters::new_as(
             Introduction { caller, cluster, credentials, snapshot: Arc::default() },
             self.masters.clone(),
@@ -94,7 +97,8 @@ impl Server {
     }
 
     async fn request_verdict(&self, wish: StopAction) -> anyhow::Result<StopVerdict> {
-        let (request, deadline) = (MasterRequest::Stop { who: None, wish }, Instant::now() + REPLY_TIMEOUT);
+        let request = MasterRequest::Stop { who: None, wish };
+        let deadline = Instant::now() + REPLY_TIMEOUT;
         match self.masters()?.ask(&request, Wait::Agreement, deadline).await? {
             MasterReply::Stops(mut verdicts) => verdicts.pop().context("the masters have given no verdict"),
             MasterReply::Refused { code, about, .. } => {
@@ -108,7 +112,9 @@ impl Server {
     /// anyway.
     pub async fn prepare_stop(&self, away_for: Duration) -> anyhow::Result<()> {
         let api = crate::api::connect().await;
-        let (mut silent_since, mut last_line, mut last_api_line) = (None, String::new(), String::new());
+        let mut silent_since = None;
+        let mut last_line = String::new();
+        let mut last_api_line = String::new();
         loop {
             let intent = match &api {
                 Ok(api) => StopIntent::read(api).await.map_err(|error| format!("{error:#}")),

@@ -508,7 +508,8 @@ impl Metadata {
         self.access.authorities = vec![authority.clone()];
         self.access.next_client = self.access.next_client.max(1);
         for InitialMember { who, key, name } in members {
-            let (key, name) = (*key, name.clone());
+            let key = *key;
+            let name = name.clone();
             match *who {
                 Principal::Master(id) => self.access.put_master(id, MemberRecord { key, name }),
                 Principal::Server(id) => self.put_server(id, MemberRecord { key, name }),

@@ -248,7 +248,8 @@ impl Metadata {
     }
 
     fn emit_head(&self, out: &mut Sink<Part>) -> Result<(), Stopped> {
-        let (chunks, stores) = (self.chunks.tables(), self.stores.tables());
+        let chunks = self.chunks.tables();
+        let stores = self.stores.tables();
         out(Part::Head(StateHeader {
             version: EncodingVersion::V2 as u16,
             clock_ns: self.clock_ns,
@@ -284,9 +285,12 @@ impl Metadata {
     }
 
     fn emit_other_tables(&self, out: &mut Sink<Part>) -> Result<(), Stopped> {
-        let (chunks, stores, removals) = (self.chunks.tables(), self.stores.tables(), self.removals.tables());
-        let (repairs, snapshots, locks) =
-            (self.repairs.tables(), self.snapshots.tables(), self.locks.tables());
+        let chunks = self.chunks.tables();
+        let stores = self.stores.tables();
+        let removals = self.removals.tables();
+        let repairs = self.repairs.tables();
+        let snapshots = self.snapshots.tables();
+        let locks = self.locks.tables();
         parts(rows_of(self.tree.policies()), Part::Policies, out)?;
         parts(rows_of(&self.quotas), Part::Quotas, out)?;
         parts(rows_of(&*self.file_policies), Part::FilePolicies, out)?;
@@ -395,12 +399,15 @@ impl Metadata {
     ) -> Result<Metadata, Code> {
         let mut state = Metadata { tree: Tree::restore(tree), ..Metadata::new() };
         let mut stores = state.stores.tables().clone();
-        let (mut repairs, mut snapshots) = (state.repairs.tables().clone(), state.snapshots.tables().clone());
-        let (mut removals, mut locks) = (RemovalTables::default(), LockTables::default());
+        let mut repairs = state.repairs.tables().clone();
+        let mut snapshots = state.snapshots.tables().clone();
+        let mut removals = RemovalTables::default();
+        let mut locks = LockTables::default();
         let mut has_head = false;
         // Policies that inodes refer to, in all trees. Snapshots are encoded as differences, so this does not
         // visit every inode of every tree.
-        let (mut policies, mut last_policy) = (BTreeSet::new(), None);
+        let mut policies = BTreeSet::new();
+        let mut last_policy = None;
         let mut name_policy = |inode: &Inode| {
             if matches!(inode.body, Body::File(_)) && last_policy.replace(inode.policy) != Some(inode.policy)
             {

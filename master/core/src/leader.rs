@@ -86,7 +86,8 @@ impl Default for Leadership {
 
 impl Leadership {
     fn new(term: u64, began: Time, clock_ns: u64) -> Leadership {
-        let (leases, suspicions) = (StoreLeases::new(began), Suspicions::default());
+        let leases = StoreLeases::new(began);
+        let suspicions = Suspicions::default();
         let caches = CacheLeases::new(term, CacheBounds::default());
         Leadership {
             term,

@@ -386,7 +386,8 @@ impl Metadata {
         self.tree.refuse_move_into_itself(other, one_parent, a)?;
         let weights = [one, other].map(|id| self.quota_cost(id));
         let both = |at: FileId| self.tree.upwards(at).collect::<Vec<_>>();
-        let (above_one, above_other) = (both(one_parent), both(other_parent));
+        let above_one = both(one_parent);
+        let above_other = both(other_parent);
         self.within_quotas(other_parent, weights[1], weights[0], |dir| above_one.contains(&dir))?;
         self.within_quotas(one_parent, weights[0], weights[1], |dir| above_other.contains(&dir))?;
         let one = self.tree.take_name(one_parent, &one_name, now);

@@ -187,8 +187,8 @@ impl<'a> Planner<'a> {
     fn for_chunk(self, handle: ChunkHandle) -> Option<ChunkPlanner<'a>> {
         let Planner { state, stores } = self;
         let chunk = state.chunk(handle)?;
-        let (holders, label) =
-            (state.chunks.holders(chunk), state.wanted_label(handle, chunk, stores.now_wall_ns()));
+        let holders = state.chunks.holders(chunk);
+        let label = state.wanted_label(handle, chunk, stores.now_wall_ns());
         Some(ChunkPlanner { state, stores, handle, chunk, holders, label })
     }
 

@@ -117,7 +117,8 @@ impl Metadata {
         let SnapshotHead { root, name, taken_ns, kept_chunks, kept_bytes, .. } =
             &self.snapshots[&number].head;
         let path = self.tree.path_of(*root).expect("a directory with snapshots stays");
-        let (chunks, bytes) = (*kept_chunks, *kept_bytes);
+        let chunks = *kept_chunks;
+        let bytes = *kept_bytes;
         SnapshotInfo { number, path, name: name.clone(), taken_ns: *taken_ns, chunks, bytes }
     }
 
@@ -221,7 +222,8 @@ impl Metadata {
         if chunk.epoch != epoch || chunk.code().is_some() {
             return self.config_for_store(handle);
         }
-        let (members, primary) = (self.chunks.holders(chunk).replicas().to_vec(), chunk.primary);
+        let members = self.chunks.holders(chunk).replicas().to_vec();
+        let primary = chunk.primary;
         self.refuse_write_if_dropped(handle)?;
         if self.snapshots.latest_needing(handle, &self.chunks).is_none() {
             self.snapshots.abandon_fork(handle, &mut self.removals);

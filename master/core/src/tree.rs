@@ -117,7 +117,8 @@ impl Tree {
     /// The last inode on a path that exists, after the directory through which the path reaches it.
     pub fn existing_end(&self, path: &[u8]) -> Answer<(Option<FileId>, FileId)> {
         let route = route(path)?;
-        let (mut above, mut at) = (None, self.walk(route.from, &[], path)?);
+        let mut above = None;
+        let mut at = self.walk(route.from, &[], path)?;
         for name in route.names {
             let Some(child) = self.child(at, name) else { break };
             (above, at) = (Some(at), child);
@@ -133,7 +134,8 @@ impl Tree {
     /// Refuses to let an unprivileged user remove an entry of a directory with the sticky bit, unless the
     /// user owns the entry or the directory. Without `user`, nothing is refused. `path` is for the refusal.
     pub fn check_sticky_bit(&self, user: Option<u32>, dir: FileId, id: FileId, path: &[u8]) -> Answer<()> {
-        let (of_dir, of_it) = (&self.inodes[&dir], &self.inodes[&id]);
+        let of_dir = &self.inodes[&dir];
+        let of_it = &self.inodes[&id];
         let is_sticky = of_dir.mode() & STICKY != 0;
         let may_remove = user.is_none_or(|user| !is_sticky || of_dir.uid == user || of_it.uid == user);
         require_at(may_remove, Code::NotYours, path)
@@ -262,8 +264,9 @@ impl Tree {
 
     /// Moves an inode's usage to another owning directory, without recording a change for the mounts' caches.
     pub fn move_usage_to(&mut self, id: FileId, parent: FileId) {
-        let (weight, attributes, before) =
-            (self.subtree_totals(id), self.attribute_bytes(id), self.inodes[&id].parent);
+        let weight = self.subtree_totals(id);
+        let attributes = self.attribute_bytes(id);
+        let before = self.inodes[&id].parent;
         if before != NO_PARENT {
             self.update_totals(before, weight, Totals::NOTHING);
             self.update_attribute_totals(before, attributes, 0);
@@ -360,7 +363,8 @@ impl Tree {
             SetTime::Now => Some(now),
             SetTime::At(ns) => Some(ns),
         };
-        let (atime, mtime) = (at(atime), at(mtime));
+        let atime = at(atime);
+        let mtime = at(mtime);
         if let Some(mtime) = mtime {
             // An inode without a stored access time reports its modification time instead. Store the old
             // value, so that the access time does not change.

@@ -183,7 +183,8 @@ fn is_signed_by(file: &CredentialFile, authority: &PublicKey) -> bool {
 
 /// Background task that enables certificates once the file `founding` appears.
 pub async fn run(master: Arc<Master>, rollout: Arc<TlsRollout>) {
-    let (mut last, mut refused_since) = (String::new(), None);
+    let mut last = String::new();
+    let mut refused_since = None;
     let mut is_followed = master.credentials.get().is_some();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -259,7 +260,8 @@ async fn install_certificate(master: &Master, file: &CredentialFile) -> anyhow::
     let credential = Credential::of(file).map_err(anyhow::Error::msg)?.context("there is no certificate")?;
     // Write the file `plain` first: without it, a master that has a certificate makes only TLS connections.
     set_plain(master, Plain::Used).await?;
-    let (dir, file) = (master.dir.clone(), file.clone());
+    let dir = master.dir.clone();
+    let file = file.clone();
     common_net::task::spawn_blocking(move || credential::save(&dir, &file)).await??;
     master.credentials.set(credential);
     Ok(())

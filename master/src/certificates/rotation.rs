@@ -38,7 +38,8 @@ const RENEWED_PER_ENTRY_MAX: usize = 1024;
 /// Background task that keeps this master's credential up to date. Returns at once if there is no credential.
 pub async fn follow(master: Arc<Master>) {
     let Some(mut seen) = master.credentials.get().map(|own| own.authorities().to_vec()) else { return };
-    let (mut last, mut ended) = (String::new(), RetiredAuthorities::default());
+    let mut last = String::new();
+    let mut ended = RetiredAuthorities::default();
     loop {
         wait_for_change(&master, &mut seen).await;
         // Local steps come first. All steps run even if one fails: a rotation must also end for a master that
@@ -240,6 +241,7 @@ async fn replace_credential(master: &Master, file: &CredentialFile) -> anyhow::R
 
 /// Writes a file with a private key. The disk may be slow, and Raft must not wait for it.
 async fn save(dir: &Path, name: &'static str, file: &CredentialFile) -> anyhow::Result<()> {
-    let (dir, file) = (dir.to_owned(), file.clone());
+    let dir = dir.to_owned();
+    let file = file.clone();
     common_net::task::spawn_blocking(move || credential::save_as(&dir, name, &file)).await?
 }

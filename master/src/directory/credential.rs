@@ -73,7 +73,8 @@ fn load_plain(dir: &Path) -> anyhow::Result<Plain> {
 /// # Errors
 /// The file is lost, damaged, or belongs to another master.
 pub(crate) fn load(config: &Config) -> anyhow::Result<Credentials> {
-    let (path, closed) = (config.dir.join(CREDENTIAL_FILE), config.dir.join(CLOSED_FILE));
+    let path = config.dir.join(CREDENTIAL_FILE);
+    let closed = config.dir.join(CLOSED_FILE);
     let Some(text) = read_if_exists(&path, std::fs::read_to_string)? else {
         let exists = |path: &Path| path.try_exists().with_context(|| format!("read {}", path.display()));
         // A master that has run without a certificate is about to get one (`certificates/enable.rs`).
@@ -84,7 +85,8 @@ pub(crate) fn load(config: &Config) -> anyhow::Result<Credentials> {
         return Ok(Credentials::default());
     };
     let credential = parse(&text).with_context(|| path.display().to_string())?;
-    let (cluster, owner) = (credential.cluster(), credential.principal());
+    let cluster = credential.cluster();
+    let owner = credential.principal();
     ensure!(cluster == config.cluster_id(), "{} is of another cluster, {cluster}", path.display());
     if owner != Some(Principal::Master(config.id)) && !is_borrowed_from(&config.dir, owner) {
         let owner = owner.map_or("nobody".into(), |owner| owner.to_string());

@@ -79,7 +79,8 @@ pub fn recover(
     std::fs::create_dir_all(&config.dir).with_context(|| format!("make {}", config.dir.display()))?;
     ensure!(!super::belongs_to_master(config)?, "{} has a master already: start it", config.dir.display());
     // Existing files may belong to anybody: a chunkserver's directory has a `log`, too.
-    let (is_empty, dir) = (std::fs::read_dir(&config.dir)?.next().is_none(), config.dir.display());
+    let is_empty = std::fs::read_dir(&config.dir)?.next().is_none();
+    let dir = config.dir.display();
     ensure!(is_empty, "{dir} is not empty: a recovered master begins in a directory of its own");
     // The lock is held until the new directory is complete.
     let (mut old, _lock) = if from.is_file() {
@@ -193,7 +194,9 @@ async fn survey_stores(
     let listener = listener.with_context(|| format!("bind {}; is the port in use?", config.listen))?;
     let is_awaited = |id: &StoreId| !lost.contains(id) && !state.is_declared_lost(*id);
     let known: BTreeSet<StoreId> = state.all_stores().map(|(id, _)| id).filter(is_awaited).collect();
-    let (state, lost, listings) = (state.clone(), lost.to_vec(), Mutex::default());
+    let state = state.clone();
+    let lost = lost.to_vec();
+    let listings = Mutex::default();
     let server = Arc::new(SurveyServer { state, lost_stores: lost, joining, listings });
     let serving = common_net::task::spawn(common_net::serve_as(
         listener,
@@ -463,7 +466,8 @@ mod tests {
 
     /// Creates a directory, or sets a long attribute of one, so that the log has several segments.
     fn entry(index: u64) -> LogCommand {
-        let (path, name) = (format!("/d{index}").into_bytes(), b"user.a".to_vec());
+        let path = format!("/d{index}").into_bytes();
+        let name = b"user.a".to_vec();
         let mutation = match index % 2 {
             0 => Mutation::Mkdir { path, parents: false, mode: 0o755, owner: Owner::default() },
             _ => {
@@ -508,7 +512,8 @@ mod tests {
     async fn recovery_works_from_everything_that_a_master_can_start_from() {
         const ENTRIES: u64 = 3000;
         let home = tempfile::TempDir::new().expect("a directory");
-        let (dir, images) = (home.path(), home.path().join("snapshot"));
+        let dir = home.path();
+        let images = home.path().join("snapshot");
         let is_after = |entries: u64, what: &str| {
             let old = read_old_directory(dir).unwrap_or_else(|error| panic!("{what}: {error:#}"));
             assert_eq!(old.last_log_id.index, entries - 1, "{what}");

@@ -51,7 +51,9 @@ pub struct Batcher<T> {
 
 impl<T> Batcher<T> {
     pub fn new(queue: mpsc::Receiver<(T, usize)>) -> io::Result<Batcher<T>> {
-        let (expected, max_wait, began) = (1, Duration::ZERO, Instant::now());
+        let expected = 1;
+        let max_wait = Duration::ZERO;
+        let began = Instant::now();
         Ok(Batcher {
             queue,
             timer: PreciseTimer::new()?,

@@ -187,7 +187,8 @@ impl Observations {
 
     /// A store has asked whether the log has an entry. If that is missing, the store refuses the masters.
     pub fn on_log_checked(&self, store: StoreId, is_entry_missing: bool) {
-        let (mut observed, now) = (self.0.lock(), Instant::now());
+        let mut observed = self.0.lock();
+        let now = Instant::now();
         if is_entry_missing {
             observed.refusing.entry(store).or_insert((now, now)).1 = now;
             observed.out_of_service.remove(&store);
@@ -205,7 +206,8 @@ impl Observations {
 
     /// The stores that report their copies of a chunk as corrupt now.
     pub fn corrupt_copies_of(&self, handle: ChunkHandle) -> BTreeSet<StoreId> {
-        let (observed, now) = (self.0.lock(), Instant::now());
+        let observed = self.0.lock();
+        let now = Instant::now();
         let is_corrupt = |copies: &BTreeMap<ChunkHandle, CorruptCopy>| {
             copies.get(&handle).is_some_and(|copy| copy.is_still_reported(now))
         };
@@ -247,7 +249,8 @@ impl Observations {
         live: &BTreeSet<StoreId>,
         scrubs: BTreeMap<StoreId, (u64, u64)>,
     ) -> LeaderView {
-        let (now_ns, led_ms) = (leader.log_time_ns(), leader.led_for().as_millis() as u64);
+        let now_ns = leader.log_time_ns();
+        let led_ms = leader.led_for().as_millis() as u64;
         let masters = leader.members().map(|members| members.all).unwrap_or_default();
         let (repairs, _) = leader.repairs.lock().clone();
         let unreachable_stores = leader.decide(|leadership, _, now| leadership.unreachable_stores(now));
@@ -382,7 +385,8 @@ mod tests {
 
     #[test]
     fn a_store_that_is_suspected_again_and_again_was_not_well_in_between() {
-        let (mut observed, began) = (Observed::default(), Instant::now());
+        let mut observed = Observed::default();
+        let began = Instant::now();
         let mut at = |s: u64, stores: &[u32]| {
             observed
                 .on_suspected(stores.iter().copied().map(StoreId).collect(), began + Duration::from_secs(s));
@@ -407,8 +411,10 @@ mod tests {
 
     #[test]
     fn a_copy_stays_corrupt_while_its_store_repeats_the_report() {
-        let (mut observed, began) = (Observed::default(), Instant::now());
-        let (copy, at) = ((StoreId(1), ChunkHandle(1)), |s| began + Duration::from_secs(s));
+        let mut observed = Observed::default();
+        let began = Instant::now();
+        let copy = (StoreId(1), ChunkHandle(1));
+        let at = |s| began + Duration::from_secs(s);
         for s in [0, 4, 8] {
             observed.on_corruption(copy.0, copy.1, at(s));
         }
@@ -420,7 +426,8 @@ mod tests {
 
     #[test]
     fn a_copy_that_is_corrupt_now_takes_the_place_of_one_that_was_replaced() {
-        let (mut observed, began) = (Observed::default(), Instant::now());
+        let mut observed = Observed::default();
+        let began = Instant::now();
         let later = began + CORRUPT_REPORT_TTL;
         (0..=CORRUPT_COPIES_MAX as u64)
             .for_each(|n| observed.on_corruption(StoreId(1), ChunkHandle(n), began));

@@ -68,7 +68,8 @@ async fn compact_if_due(
     };
     let most = log_bytes_between(size);
     let catch_up = ((size.new_pages + size.earlier_pages) / CATCH_UP_DIVISOR).min(CATCH_UP_BYTES_MAX);
-    let (budget, has_paused) = (disk_space.budget(), disk_space.has_paused());
+    let budget = disk_space.budget();
+    let has_paused = disk_space.has_paused();
     let frees_segment = log.purge_point(1).is_some_and(|last| last > image);
     let (is_due, stays) = match disk_space.pressure() {
         // Only a snapshot tells how large the state is, and frees the space of what was deleted.

@@ -140,7 +140,8 @@ impl Followers {
         let of = |id: &u64| state.answers.get(id).copied().unwrap_or_default();
         let slowest = state.quorum.iter().copied().max_by_key(|id| of(id).latency(now));
         let slowest = slowest.expect("a majority needs at least one other follower");
-        let (needed, spare) = (of(&slowest).latency(now), of(&follower));
+        let needed = of(&slowest).latency(now);
+        let spare = of(&follower);
         // A follower that has not answered anything yet may be the slowest of all.
         if spare.mean_latency > Duration::ZERO
             && needed > spare.latency(now).saturating_mul(SWAP_LATENCY_FACTOR)
@@ -178,7 +179,8 @@ mod tests {
 
     #[test]
     fn followers_that_the_fastest_majority_does_not_need_are_deferred() {
-        let (followers, now) = (Followers::default(), Instant::now());
+        let followers = Followers::default();
+        let now = Instant::now();
         assert!(!followers.is_deferred(2, now), "no other follower is known");
         vote(&followers, &[1, 2, 3]);
         assert!(!followers.is_deferred(2, now) && followers.is_deferred(3, now));
@@ -198,7 +200,8 @@ mod tests {
 
     #[test]
     fn no_follower_is_deferred_while_a_needed_one_is_late() {
-        let (followers, began) = (Followers::default(), Instant::now());
+        let followers = Followers::default();
+        let began = Instant::now();
         vote(&followers, &[1, 2, 3]);
         answers(&followers, 2, MS, began);
         answers(&followers, 3, 9 * MS, began);
@@ -215,7 +218,8 @@ mod tests {
 
     #[test]
     fn no_follower_is_deferred_while_a_needed_one_has_no_connection() {
-        let (followers, now) = (Followers::default(), Instant::now());
+        let followers = Followers::default();
+        let now = Instant::now();
         followers.set_voters(1, &[group(&[1, 2, 3])]);
         followers.on_connected(3);
         assert!(!followers.is_deferred(3, now), "there is no connection to the other one");
@@ -235,7 +239,8 @@ mod tests {
     #[test]
     fn no_follower_is_deferred_while_the_leaders_own_write_is_late() {
         let own = Arc::new(DiskWatchdog::default());
-        let (followers, now) = (Followers::new(own.clone()), Instant::now());
+        let followers = Followers::new(own.clone());
+        let now = Instant::now();
         vote(&followers, &[1, 2, 3]);
         assert!(followers.is_deferred(3, now));
         own.measure(|| {
@@ -247,7 +252,8 @@ mod tests {
 
     #[test]
     fn appends_on_an_ended_connection_do_not_make_a_follower_late() {
-        let (followers, now) = (Followers::default(), Instant::now());
+        let followers = Followers::default();
+        let now = Instant::now();
         vote(&followers, &[1, 2, 3]);
         followers.on_sent(2, now);
         followers.on_connected(2);
@@ -257,7 +263,8 @@ mod tests {
 
     #[test]
     fn no_follower_is_deferred_while_voters_change_or_all_are_needed() {
-        let (followers, now) = (Followers::default(), Instant::now());
+        let followers = Followers::default();
+        let now = Instant::now();
         vote(&followers, &[1, 2, 3, 4]);
         let none = |groups: &[BTreeSet<u64>]| {
             followers.set_voters(1, groups);

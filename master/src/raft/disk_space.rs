@@ -136,7 +136,8 @@ impl DiskSpace {
     pub fn balance(&self) {
         let _alone = self.segment_lock.lock();
         // In this order, the budget already counts a spare segment that the log has just taken.
-        let (has_spare, budget) = (self.spares.len() > 0, self.budget());
+        let has_spare = self.spares.len() > 0;
+        let budget = self.budget();
         let mut lacks_segment = false;
         if budget.needs_spare()
             && !has_spare
@@ -218,7 +219,8 @@ impl DiskSpace {
         image_lock: impl FnOnce() -> Option<MutexGuard<'a, ()>>,
     ) -> io::Result<()> {
         // Right after an image, the space of the next reserve is free for a moment.
-        let (free, reserved) = (self.free_bytes(), self.reserve_len());
+        let free = self.free_bytes();
+        let reserved = self.reserve_len();
         let owed = floor.min(self.budget().wanted_reserve().unwrap_or(0)).saturating_sub(reserved);
         if free >= SEGMENT_BYTES + owed {
             match self.spares.create() {

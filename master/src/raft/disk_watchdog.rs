@@ -37,7 +37,8 @@ impl DiskWatchdog {
     /// Starts a thread that logs when the disk of `dir` hangs. The thread ends when the watchdog is dropped.
     pub fn watch(dir: &Path) -> std::io::Result<Arc<DiskWatchdog>> {
         let watchdog = Arc::new(DiskWatchdog::default());
-        let (watched, dir) = (Arc::downgrade(&watchdog), dir.to_owned());
+        let watched = Arc::downgrade(&watchdog);
+        let dir = dir.to_owned();
         std::thread::Builder::new().name("raft-disk".into()).spawn(move || log_stalls(&watched, &dir))?;
         Ok(watchdog)
     }
@@ -90,7 +91,8 @@ mod tests {
 
     #[test]
     fn only_an_operation_in_progress_is_measured() {
-        let (watchdog, pause) = (DiskWatchdog::default(), Duration::from_millis(20));
+        let watchdog = DiskWatchdog::default();
+        let pause = Duration::from_millis(20);
         std::thread::sleep(pause);
         assert_eq!(watchdog.stalled_for(), Duration::ZERO, "no operation is in progress");
         watchdog.measure(|| {

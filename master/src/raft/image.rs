@@ -67,7 +67,8 @@ pub struct Images {
 impl Images {
     /// Opens the images in the directory of `disk_space`, and decodes the current one, if there is one.
     pub fn open(disk_space: Arc<DiskSpace>) -> anyhow::Result<(Arc<Images>, Option<Content>)> {
-        let (dir, path) = (disk_space.dir().to_owned(), disk_space.image_path());
+        let dir = disk_space.dir().to_owned();
+        let path = disk_space.image_path();
         for number in numbered_files::<u64>(&dir, INCOMING_PREFIX)? {
             std::fs::remove_file(dir.join(format!("{INCOMING_PREFIX}{number}")))?;
         }
@@ -225,7 +226,8 @@ impl Images {
     /// Makes the file at `new` the current image on disk. After an error that says that the disk is full, the
     /// former image is still the current one.
     fn commit(&self, new: &Path, steps: Vec<CommitStep>) -> io::Result<()> {
-        let (dir, current) = (self.disk_space.dir(), self.disk_space.image_path());
+        let dir = self.disk_space.dir();
+        let current = self.disk_space.image_path();
         for step in steps {
             match step {
                 CommitStep::KeepCurrentAs(file) => {
@@ -258,7 +260,8 @@ impl Images {
     pub fn receive(&self, meta: &SnapshotMeta) -> io::Result<IncomingImage> {
         let number = self.next_incoming.fetch_add(1, Ordering::Relaxed);
         let path = self.disk_space.dir().join(format!("{INCOMING_PREFIX}{number}"));
-        let (_loan, temporary) = (self.disk_space.lend_reserve(&path), TemporaryFile(path));
+        let _loan = self.disk_space.lend_reserve(&path);
+        let temporary = TemporaryFile(path);
         let file = direct::open(&temporary.0)?;
         Ok(IncomingImage { out: Image::begin_whole(file, meta)?, temporary, _loan })
     }

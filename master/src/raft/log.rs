@@ -153,7 +153,8 @@ impl LogStore {
         };
         writer.report_usage(0);
         end_file.record(writer.end());
-        let (writer, queued) = (Arc::new(Mutex::new(writer)), Arc::new(AtomicUsize::new(0)));
+        let writer = Arc::new(Mutex::new(writer));
+        let queued = Arc::new(AtomicUsize::new(0));
         let log = LogStore {
             master_id: id,
             dir: dir.into(),
@@ -324,7 +325,8 @@ impl LogStore {
             anyhow::bail!("{dir}: the Raft log is missing, but there is a Raft snapshot; {REPLACE_ADVICE}");
         }
         if after(cache.purged) > after(image) {
-            let (begin, end) = (after(cache.purged), after(image));
+            let begin = after(cache.purged);
+            let end = after(image);
             anyhow::bail!(
                 "{dir}: the Raft log begins with entry {begin}, and the Raft snapshot ends before entry {end}; {REPLACE_ADVICE}"
             );
@@ -350,7 +352,8 @@ type SegmentPaths = Vec<(u64, PathBuf)>;
 
 /// The segments in a directory, and all other files.
 fn segments_in(dir: &Path) -> io::Result<(SegmentPaths, Vec<PathBuf>)> {
-    let (mut found, mut others) = (vec![], vec![]);
+    let mut found = vec![];
+    let mut others = vec![];
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         let name = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
@@ -663,7 +666,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         // One call can have more entries than fit into a batch, or even into a segment.
         let mut full = vec![];
-        let (mut records, mut bytes) = (vec![], 0);
+        let mut records = vec![];
+        let mut bytes = 0;
         let mut range: Option<RangeInclusive<u64>> = None;
         {
             let mut cache = self.cache.lock();

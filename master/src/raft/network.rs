@@ -257,7 +257,8 @@ fn next_batch(
     parts: &mut Peekable<impl Iterator<Item = io::Result<Vec<u8>>>>,
 ) -> io::Result<Vec<serde_bytes::ByteBuf>> {
     const BYTES: usize = 4 * 1024 * 1024;
-    let (mut batch, mut bytes) = (vec![], 0);
+    let mut batch = vec![];
+    let mut bytes = 0;
     while let Some(part) =
         parts.next_if(|part| bytes == 0 || part.as_ref().map_or(0, Vec::len) + bytes <= BYTES).transpose()?
     {
@@ -293,17 +294,21 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
     {
         async move {
             let limit = option.soft_ttl().max(Duration::from_millis(300));
-            let (target, followers) = (self.target, self.followers.clone());
+            let target = self.target;
+            let followers = self.followers.clone();
             followers.on_disconnected(target);
             let conn = self.conn(limit).await.map_err(|e| unreachable(&e))?;
             let peers = self.peers.clone();
             followers.on_connected(target);
             let sent = coalesce_appends(input, target, followers.clone()).then(move |request| {
                 // Appends are sent here, one after another, so that they are in the order of the log.
-                let (conn, peers, followers) = (conn.clone(), peers.clone(), followers.clone());
+                let conn = conn.clone();
+                let peers = peers.clone();
+                let followers = followers.clone();
                 async move {
-                    let (term, since_boot, now) =
-                        (request.vote.leader_id.term, SinceBoot::now(), Instant::now());
+                    let term = request.vote.leader_id.term;
+                    let since_boot = SinceBoot::now();
+                    let now = Instant::now();
                     let first = request.prev_log_id;
                     let last = request.entries.last().map(|e| e.log_id).or(first);
                     let payload = vec![to_bytes(&request).into()];
@@ -318,9 +323,11 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                     (conn, (first, last), (term, since_boot, now), answer)
                 }
             });
-            let (acknowledged, followers) = (self.acknowledged.clone(), self.followers.clone());
+            let acknowledged = self.acknowledged.clone();
+            let followers = self.followers.clone();
             let answers = sent.map(move |(conn, (first, last), (term, since_boot, sent), answer)| {
-                let (acknowledged, followers) = (acknowledged.clone(), followers.clone());
+                let acknowledged = acknowledged.clone();
+                let followers = followers.clone();
                 async move {
                     let frame = match answer {
                         Ok(answer) => conn.answer::<RaftReply>(answer, APPEND_TIMEOUT).await,
@@ -481,7 +488,8 @@ pub fn handle(raft: &Raft, votes: bool, state: &mut InboundState, frame: Frame) 
         }
         RaftCall::SnapshotBegin => {
             let (vote, meta): (Vote, SnapshotMeta) = arguments(&frame)?;
-            let (slot, images) = (state.snapshot.clone(), state.images.clone());
+            let slot = state.snapshot.clone();
+            let images = state.images.clone();
             answer(async move {
                 let mut slot = slot.lock().await;
                 // An unfinished image would keep the reserve.
@@ -544,7 +552,8 @@ mod tests {
     #[test]
     fn parts_of_any_length_are_sent_in_calls_that_fit_a_frame() {
         let lengths = [10, 3 << 20, master_core::PART_BYTES_MAX, 10, 17 << 20, 10];
-        let (mut parts, mut sent) = (split_long_parts(lengths.into_iter().map(|len| Ok(vec![7; len]))), 0);
+        let mut parts = split_long_parts(lengths.into_iter().map(|len| Ok(vec![7; len])));
+        let mut sent = 0;
         for batch in
             std::iter::repeat_with(|| next_batch(&mut parts).unwrap()).take_while(|batch| !batch.is_empty())
         {

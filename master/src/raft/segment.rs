@@ -201,7 +201,8 @@ mod tests {
 
     /// The last entry, and whether the vote is known.
     fn replay_both(segments: &[Vec<u8>]) -> Result<(Option<u64>, bool), String> {
-        let (mut cache, mut batch) = (LogCache::default(), 0);
+        let mut cache = LogCache::default();
+        let mut batch = 0;
         for (bytes, sequence) in segments.iter().zip(1..) {
             cache.begin_segment(sequence);
             (batch, _) = replay(bytes, sequence, batch, ReplayMode::Entries, &mut cache)?;

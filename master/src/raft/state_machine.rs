@@ -84,7 +84,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let (mut began, mut answered, mut last) = (false, false, None);
+        let mut began = false;
+        let mut answered = false;
+        let mut last = None;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             if responder.is_none() && !began {
@@ -144,7 +146,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: Arc<Image>) -> Result<(), io::Error> {
-        let (images, header, state) = (self.images.clone(), meta.clone(), self.state.clone());
+        let images = self.images.clone();
+        let header = meta.clone();
+        let state = self.state.clone();
         // Decoding and freeing the state of millions of files takes seconds. The follower continues
         // meanwhile.
         let installed = common_net::task::spawn_blocking(move || {
@@ -175,7 +179,8 @@ impl RaftSnapshotBuilder<TypeConfig> for ImageBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let Position { applied, membership } = self.position.clone();
         let meta = SnapshotMeta { last_log_id: applied, last_membership: membership };
-        let (images, state) = (self.images.clone(), Box::new(std::mem::take(&mut self.state)));
+        let images = self.images.clone();
+        let state = Box::new(std::mem::take(&mut self.state));
         // The background thread also frees the clone, which may be the last user of much memory.
         let made = run_in_background(move || match images.write(&meta, &state) {
             // An error would stop Raft, but it ignores an image that is not later than the last one.

@@ -500,7 +500,8 @@ impl Rpc {
     }
 
     fn members_after(&self, after: Option<Principal>) -> MasterReply {
-        let (now, latest) = (self.leader.log_time_ns(), self.master.rotation_target());
+        let now = self.leader.log_time_ns();
+        let latest = self.master.rotation_target();
         let state = self.leader.state();
         let mut rest =
             state.access().members_after(after, now).map(|item| self.master.last_uses.describe(item, latest));

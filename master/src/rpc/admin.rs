@@ -16,7 +16,8 @@ impl Rpc {
         ask: impl FnOnce(&Metadata, u64) -> Answer<T> + Send + 'static,
     ) -> RpcResult<T> {
         self.leader.ensure_linearizable().await?;
-        let (now_ns, state) = (self.leader.log_time_ns(), self.leader.state().clone());
+        let now_ns = self.leader.log_time_ns();
+        let state = self.leader.state().clone();
         let answer = common_net::task::spawn_blocking(move || ask(&state, now_ns)).await;
         Ok(answer.map_err(|error| Refusal::new(Code::Unavailable, error))??)
     }

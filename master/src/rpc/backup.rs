@@ -160,13 +160,16 @@ mod tests {
     use super::*;
 
     fn copy() -> (BackupHeader, Metadata) {
-        let (cluster, masters, build) = (common::ClusterId(1), Default::default(), String::new());
+        let cluster = common::ClusterId(1);
+        let masters = Default::default();
+        let build = String::new();
         (BackupHeader { cluster, taken_ns: 0, term: 1, log_index: 1, masters, build }, Metadata::new())
     }
 
     #[tokio::test]
     async fn only_unfinished_backups_keep_another_one_from_beginning() {
-        let (backups, most) = (Backups::default(), BACKUPS_MAX as u64);
+        let backups = Backups::default();
+        let most = BACKUPS_MAX as u64;
         for id in 0..2 * most {
             let MasterReply::Backup(all) = backups.piece(id, 0, copy).await else {
                 panic!("{id} is refused")

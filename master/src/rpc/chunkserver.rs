@@ -165,7 +165,8 @@ impl Rpc {
                     .await?
             }
             StoreRequest::Slow { store: reporter, handle, epoch, suspect } => {
-                let (suspects, what) = (vec![suspect], FailureKind::Slow);
+                let suspects = vec![suspect];
+                let what = FailureKind::Slow;
                 self.on_failure_report(ReplicaReport { reporter, handle, epoch, suspects, failure: what })
                     .await?
             }

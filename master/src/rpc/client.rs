@@ -148,7 +148,8 @@ impl Rpc {
                 if let Some(refusal) = self.recall_for(caller.asker, &request).await? {
                     return Ok(refusal);
                 }
-                let (survey, wall_ns) = (survey.clone(), self.leader.wall_ns());
+                let survey = survey.clone();
+                let wall_ns = self.leader.wall_ns();
                 self.slow_query(move |state, _| survey_policies(state, &survey, wall_ns, SURVEY_STEPS_MAX))
                     .await
                     .map(MasterReply::Survey)
@@ -201,7 +202,8 @@ impl Rpc {
                 self.differences(limits, query, id, after).await
             }
             MasterRequest::SnapshotsOf { directory } => {
-                let (cluster, wall_ns) = (self.master.cluster, self.leader.wall_ns());
+                let cluster = self.master.cluster;
+                let wall_ns = self.leader.wall_ns();
                 let found = self
                     .query(|state| state.snapshots_of(limits.as_ref(), cluster, directory, wall_ns))
                     .await;

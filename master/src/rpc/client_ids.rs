@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn a_certificate_has_a_limited_number_of_ids_that_are_remembered() {
-        let (ids, who) = (ClientIds::default(), Principal::Client(ClientNumber(1)));
+        let ids = ClientIds::default();
+        let who = Principal::Client(ClientNumber(1));
         let all = 0..IDS_MAX as u128;
         // Commands end their id when they are done.
         assert!(all.clone().chain(all.clone()).all(|id| ids.may_use(who, ClientId(id), |_| false)));

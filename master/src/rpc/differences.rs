@@ -45,7 +45,9 @@ impl List {
             crate::raft::state_machine::lower_priority();
             let comparison = state.compare(&query);
             drop(state);
-            let (mut skipped, mut page, mut bytes) = (0..after, DifferencePage::default(), 0);
+            let mut skipped = 0..after;
+            let mut page = DifferencePage::default();
+            let mut bytes = 0;
             let listed = comparison.list(&mut |difference| {
                 if skipped.next().is_none() {
                     bytes += encoded_len(&difference);
@@ -126,7 +128,8 @@ impl Rpc {
         id: u64,
         after: u64,
     ) -> RpcResult {
-        let (key, until) = ((limits.map(|limits| limits.client), id, query), Instant::now() + WAIT_MAX);
+        let key = (limits.map(|limits| limits.client), id, query);
+        let until = Instant::now() + WAIT_MAX;
         let snapshot = self.query(|state| state.check_comparison(limits.as_ref(), &query)).await?;
         let mut list = self.difference_lists.find(&key);
         if list.is_none() {

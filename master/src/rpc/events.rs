@@ -54,7 +54,8 @@ pub(super) struct PendingEvent {
 impl PendingEvent {
     /// Wraps `change` with the event, if both go into one log entry.
     pub fn wrap(&self, change: Command) -> Command {
-        let (note, path) = (self.note.clone(), self.path.clone());
+        let note = self.note.clone();
+        let path = self.path.clone();
         if self.shares_log_entry {
             Command::Event(Box::new(NewEvent { note, path, change: Some(change) }))
         } else {
@@ -163,7 +164,8 @@ mod tests {
 
     #[test]
     fn a_caller_that_is_refused_all_the_time_is_an_event_now_and_then() {
-        let (refusals, began) = (RecentRefusals::default(), Instant::now());
+        let refusals = RecentRefusals::default();
+        let began = Instant::now();
         let member =
             |id| PeerIdentity::Member { who: Principal::Client(ClientNumber(id)), key: PublicKey([7; 32]) };
         let admits = |caller, s| refusals.admit(&caller, began + Duration::from_secs(s));

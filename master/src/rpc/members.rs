@@ -167,7 +167,8 @@ impl Rpc {
     /// Waits until a new member has applied everything that existed when it was added, and can follow the log
     /// entry by entry.
     async fn wait_for_catch_up(&self, id: u64, addr: &str) -> Result<(), Refusal> {
-        let (began, mut heard) = (Instant::now(), Instant::now());
+        let began = Instant::now();
+        let mut heard = Instant::now();
         let there = self.master.status().await.applied;
         loop {
             let members = self.leader.members().ok_or(Code::NotLeader)?;

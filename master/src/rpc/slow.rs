@@ -119,13 +119,17 @@ mod tests {
     use common::{FileId, RequestId};
 
     fn named(kind: &str) -> SlowRequest {
-        let (store, request, file, chunk) = (None, None, None, None);
+        let store = None;
+        let request = None;
+        let file = None;
+        let chunk = None;
         SlowRequest { store, kind: kind.into(), request, file, chunk, ago_ms: 0, steps: vec![] }
     }
 
     #[test]
     fn only_slow_requests_are_remembered_and_the_latest_replace_the_oldest() {
-        let (slow, state) = (SlowRequests::default(), SharedState::default());
+        let slow = SlowRequests::default();
+        let state = SharedState::default();
         let body = wire::encode(&MasterRequest::Stores);
         slow.on_answered(RequestTimes::new(Instant::now()), &body, &state);
         assert!(slow.list().is_empty());

@@ -170,7 +170,8 @@ impl Callers {
 
     /// The busiest clients, without their names.
     pub fn clients(&self, now: Instant) -> Vec<ClientLoad> {
-        let (table, second) = (self.table.lock(), (now - self.clock_origin).as_secs());
+        let table = self.table.lock();
+        let second = (now - self.clock_origin).as_secs();
         let mut sums = BTreeMap::<_, (u32, IoCounts)>::new();
         let mut add = |key, connections, counts| {
             let sum = sums.entry(key).or_default();
@@ -202,7 +203,8 @@ impl Callers {
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        let (mut table, now) = (self.callers.table.lock(), self.callers.clock_origin.elapsed().as_secs());
+        let mut table = self.callers.table.lock();
+        let now = self.callers.clock_origin.elapsed().as_secs();
         table.open.remove(&self.number);
         let Some(client) = self.connected.client() else { return };
         if table.ended_load.len() >= ENDED_CLIENTS_MAX && !table.ended_load.contains_key(&client) {

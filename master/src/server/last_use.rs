@@ -49,15 +49,22 @@ mod tests {
 
     #[test]
     fn the_last_connection_of_a_member_counts() {
-        let (uses, who, key) = (LastUses::default(), Principal::Server(ServerId(1)), PublicKey([9; 32]));
-        let (old, new) = (PublicKey([1; 32]), PublicKey([2; 32]));
+        let uses = LastUses::default();
+        let who = Principal::Server(ServerId(1));
+        let key = PublicKey([9; 32]);
+        let old = PublicKey([1; 32]);
+        let new = PublicKey([2; 32]);
         let connect = |authority| {
-            let (identity, addr) = (PeerIdentity::Member { who, key }, "10.0.0.1:5".parse().ok());
+            let identity = PeerIdentity::Member { who, key };
+            let addr = "10.0.0.1:5".parse().ok();
             let peer = Peer { identity, authority: Some(authority), caller: Caller::Server, addr };
             uses.add(&Arc::new(Callers::default()).add(&peer).connected)
         };
         let described = |latest| {
-            let (rights, ms, last_use, is_outdated) = (None, None, None, false);
+            let rights = None;
+            let ms = None;
+            let last_use = None;
+            let is_outdated = false;
             let item = MemberItem { who, key, name: String::new(), rights, ms, last_use, is_outdated };
             uses.describe(item, latest)
         };

@@ -126,8 +126,10 @@ mod tests {
 
     #[test]
     fn an_hour_is_kept_and_the_last_minutes_in_full() {
-        let (histories, began) = (LoadHistories::default(), Instant::now());
-        let (every, store) = (Duration::from_millis(FIGURES_MS), StoreId(1));
+        let histories = LoadHistories::default();
+        let began = Instant::now();
+        let every = Duration::from_millis(FIGURES_MS);
+        let store = StoreId(1);
         let now = began + every * 1500;
         for n in 0..=1500 {
             histories.add(store, figures(n), None, began + every * n as u32);
@@ -150,7 +152,8 @@ mod tests {
 
     #[test]
     fn the_time_since_a_scrub_goes_on_after_the_report() {
-        let (histories, began) = (LoadHistories::default(), Instant::now());
+        let histories = LoadHistories::default();
+        let began = Instant::now();
         for (store, scrubbed_ms) in [(1, 500), (2, 7)] {
             let figures = StoreFigures { scrubbed_ms, scrub_period_ms: 9, ..StoreFigures::default() };
             histories.add(StoreId(store), figures, Some(40), began);
@@ -164,8 +167,10 @@ mod tests {
 
     #[test]
     fn a_long_answer_ends_at_the_same_age_for_all_stores() {
-        let (histories, began) = (LoadHistories::default(), Instant::now());
-        let (every, stores) = (Duration::from_millis(FIGURES_MS), 1 + FIGURES_SAMPLES_MAX as u32 / 100);
+        let histories = LoadHistories::default();
+        let began = Instant::now();
+        let every = Duration::from_millis(FIGURES_MS);
+        let stores = 1 + FIGURES_SAMPLES_MAX as u32 / 100;
         for n in 0..110 {
             (0..stores).for_each(|store| histories.add(StoreId(store), figures(1), None, began + every * n));
         }

@@ -29,7 +29,8 @@ pub async fn watch_disk_stalls(leader: Arc<Leader>, watchdog: Arc<DiskWatchdog>,
     let late = Duration::from_millis(HANDOVER_MS * time_scale);
     loop {
         tokio::time::sleep(TICK).await;
-        let (stands, now) = (watchdog.stalled_for(), Instant::now());
+        let stands = watchdog.stalled_for();
+        let now = Instant::now();
         // If nobody accepts the offer, there is an election: a leader that has offered leadership does not
         // prevent one.
         if stands < late || leader.leading_term().is_none() {

@@ -21,7 +21,9 @@ const RECALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs forever, and acts while this master is the leader.
 pub async fn run(master: Arc<Master>, delegations: Arc<DelegationRecaller>) {
-    let (leader, mut scan, mut pause) = (&master.leader, LifecycleScan::default(), IDLE_PAUSE);
+    let leader = &master.leader;
+    let mut scan = LifecycleScan::default();
+    let mut pause = IDLE_PAUSE;
     loop {
         tokio::time::sleep(std::mem::replace(&mut pause, IDLE_PAUSE)).await;
         let is_log_full = master.disk_space.is_low() && master.disk_space.log_left() < LOG_RESERVED_BYTES;
@@ -30,7 +32,9 @@ pub async fn run(master: Arc<Master>, delegations: Arc<DelegationRecaller>) {
             continue;
         }
         let Some(wall_ns) = leader.clock.confirmed_ns() else { continue };
-        let (began, now, state) = (Instant::now(), leader.now(), leader.state().clone());
+        let began = Instant::now();
+        let now = leader.now();
+        let state = leader.state().clone();
         let step = common_net::task::spawn_blocking(move || (scan.step(now, wall_ns, state), scan));
         // The step is cancelled only when the master ends.
         let Ok((batch, advanced)) = step.await else { return };
@@ -59,7 +63,8 @@ async fn delete(
     delegations: &DelegationRecaller,
     batch: &ExpiredBatch,
 ) -> Result<Reply, NotServing> {
-    let (mutation, until) = (batch.as_mutation(), Instant::now() + RECALL_TIMEOUT);
+    let mutation = batch.as_mutation();
+    let until = Instant::now() + RECALL_TIMEOUT;
     let conflict = || master.leader.state().mutation_conflict(Requester::Other, &mutation);
     // If a delegation stays, the state machine refuses the entry.
     while let Some(conflict) = conflict().filter(|_| Instant::now() < until) {

@@ -33,9 +33,11 @@ struct LoggedProblems {
 
 pub async fn watch(master: Arc<Master>) {
     let mut conns: BTreeMap<u64, Conn> = BTreeMap::new();
-    let (mut logged, mut own_address) = (LoggedProblems::default(), OwnAddressWatch::default());
+    let mut logged = LoggedProblems::default();
+    let mut own_address = OwnAddressWatch::default();
     let mut round = 0u64;
-    let (raft, clock) = (&master.leader.raft, &master.leader.clock);
+    let raft = &master.leader.raft;
+    let clock = &master.leader.clock;
     loop {
         let is_urgent = clock.wait_for_round(POLL_INTERVAL).await;
         round += 1;
@@ -51,7 +53,8 @@ pub async fn watch(master: Arc<Master>) {
         });
         let others = members.keys().filter(|id| **id != master.id);
         let requests = others.map(|id| {
-            let (conn, peers) = (conns.get(id).cloned(), &master.peers);
+            let conn = conns.get(id).cloned();
+            let peers = &master.peers;
             async move {
                 let (conn, found) = match conn {
                     Some(conn) => (conn.clone(), conn.identify(POLL_INTERVAL).await.ok()?),

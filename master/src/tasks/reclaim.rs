@@ -25,7 +25,8 @@ const ENTRIES_PER_ROUND_MAX: usize = 20;
 /// Runs forever, and acts while this master is the leader.
 pub async fn run(master: Arc<Master>) {
     let leader = &master.leader;
-    let (mut search, mut search_at) = (ReclaimSearch::default(), Instant::now());
+    let mut search = ReclaimSearch::default();
+    let mut search_at = Instant::now();
     let mut recorded: Option<Instant> = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

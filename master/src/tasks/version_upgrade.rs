@@ -41,7 +41,9 @@ pub async fn run(master: Arc<Master>, configured: Option<u16>, mut saved: Versio
 
 /// Runs until the latest version is in effect that this master may use.
 async fn raise(master: &Master, configured: Option<u16>, saved: &mut VersionLimits) {
-    let (mut logged, mut limits, mut next_poll) = (None, saved.clone(), Instant::now());
+    let mut logged = None;
+    let mut limits = saved.clone();
+    let mut next_poll = Instant::now();
     loop {
         let is_awaited = master.first_version.is_pending(&master.leader);
         tokio::time::sleep(if is_awaited { FIRST_POLL_INTERVAL } else { POLL_INTERVAL }).await;
@@ -104,7 +106,8 @@ async fn save(master: &Master, saved: &mut VersionLimits, limits: &VersionLimits
     if saved == limits {
         return;
     }
-    let (dir, copy) = (master.dir.clone(), limits.clone());
+    let dir = master.dir.clone();
+    let copy = limits.clone();
     let written = common_net::task::spawn_blocking(move || version_limits::save(&dir, &copy)).await;
     match written.map_err(anyhow::Error::from).flatten() {
         Ok(()) => saved.clone_from(limits),

@@ -80,7 +80,8 @@ async fn monitor_term(master: &Master, term: u64) {
 }
 
 fn new_leader_note(master: &Master, term: u64) -> EventNote {
-    let (state, own) = (master.leader.state(), Principal::Master(master.id).to_string());
+    let state = master.leader.state();
+    let own = Principal::Master(master.id).to_string();
     let last = state
         .events()
         .after(0)

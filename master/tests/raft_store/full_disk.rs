@@ -80,7 +80,9 @@ impl Master {
         let log = LogStore::open(&home.join("log"), 1, space.clone()).unwrap();
         log.ensure_continues(machine.applied()).unwrap();
         log.report_entries_after(machine.applied());
-        let (state, images, is_new) = (machine.shared(), machine.images(), log.is_new());
+        let state = machine.shared();
+        let images = machine.images();
+        let is_new = log.is_new();
         let network = Network {
             peers: Arc::new(Peers::new(1, ClusterId(7), Default::default(), BTreeMap::new())),
             acknowledged: Arc::default(),
@@ -129,7 +131,8 @@ impl Master {
 
     /// Adds 32 KB to the log, and to the state if the number is new.
     async fn write(&self, number: u64) {
-        let (path, value) = (format!("/d/{number}").into_bytes(), Some(vec![7; 32_000]));
+        let path = format!("/d/{number}").into_bytes();
+        let value = Some(vec![7; 32_000]);
         self.mutate(Mutation::Mkdir {
             path: path.clone(),
             parents: true,

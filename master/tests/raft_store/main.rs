@@ -253,7 +253,8 @@ async fn a_long_log_returns_what_was_written_and_keeps_little_in_memory() {
     let mut rng = StdRng::seed_from_u64(seed);
     let dir = TempDir::new().unwrap();
     let mut log = open_log(dir.path()).unwrap();
-    let (mut expected, mut term) = (Expected::default(), 1);
+    let mut expected = Expected::default();
+    let mut term = 1;
     // Sometimes nothing is committed for a while, so that a truncation affects many segments.
     let mut lags = false;
     for _ in 0..8_000u32 {
@@ -329,7 +330,8 @@ async fn reading_entries_during_a_purge_returns_them_or_the_later_ones() {
         let mut rng = StdRng::seed_from_u64(7);
         let mut reads = 0;
         loop {
-            let (purged, end) = (seen.0.load(Ordering::Acquire), seen.1.load(Ordering::Acquire));
+            let purged = seen.0.load(Ordering::Acquire);
+            let end = seen.1.load(Ordering::Acquire);
             if end == u64::MAX {
                 return reads;
             }
@@ -516,7 +518,8 @@ async fn a_missing_or_shortened_file_is_refused() {
 async fn a_master_that_starts_from_an_old_copy_of_its_directory_votes_again_in_the_same_term() {
     use master::raft::network::{FollowerAcks, Network};
     let dir = TempDir::new().unwrap();
-    let (home, copy) = (dir.path().join("master"), dir.path().join("copy"));
+    let home = dir.path().join("master");
+    let copy = dir.path().join("copy");
     std::fs::create_dir(&home).unwrap();
     // Starts the master, and has two others ask for its vote in term 5.
     let votes = async |candidates: &[u64]| {

@@ -54,7 +54,8 @@ impl Master {
     fn grow(&mut self, mib: u64) {
         for _ in 0..mib * 32 {
             let path = format!("/large-{}", self.entries).into_bytes();
-            let (owner, value) = (Owner::default(), Some(vec![7; 32 << 10]));
+            let owner = Owner::default();
+            let value = Some(vec![7; 32 << 10]);
             self.mutate(Mutation::Mkdir { path: path.clone(), parents: false, mode: 0o755, owner });
             self.mutate(Mutation::SetXattr { path, name: b"user.a".to_vec(), value, there: None });
         }
@@ -290,12 +291,14 @@ fn a_raft_snapshot_is_sent_whole_although_its_files_are_deleted_meanwhile() {
     let mut sender = Master::with_an_earlier_file();
     sender.mutate(Mutation::Snapshot { path: b"/3".to_vec(), name: b"s".to_vec() });
     sender.create(500);
-    let (sent, sent_state) = (sender.write(), sender.state.clone());
+    let sent = sender.write();
+    let sent_state = sender.state.clone();
     sender.images.write(&sender.meta(), &Master::new(RULES, 1).state).unwrap();
     assert!(sender.earlier_files().is_empty());
 
     let mut receiver = Master::with_an_earlier_file();
-    let (outdated_meta, outdated) = (receiver.meta(), receiver.state.clone());
+    let outdated_meta = receiver.meta();
+    let outdated = receiver.state.clone();
     receiver.state = receiver.images.install(&sent.meta, &sent.snapshot).unwrap();
     receiver.entries = sender.entries;
     assert!(encoded(&receiver.state) == encoded(&sent_state));

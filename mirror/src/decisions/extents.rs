@@ -156,9 +156,11 @@ pub fn extents_of(offset: u64, new: Vec<u8>, old: Option<&[u8]>) -> Vec<Extent> 
     if !sent.contains(&false) {
         return vec![Extent::Data { offset, bytes: new }];
     }
-    let (mut extents, mut start) = (vec![], 0);
+    let mut extents = vec![];
+    let mut start = 0;
     for run in sent.chunk_by(|a, b| a == b) {
-        let (offset, end) = (offset + start as u64, new.len().min(start + run.len() * BLOCK_BYTES));
+        let offset = offset + start as u64;
+        let end = new.len().min(start + run.len() * BLOCK_BYTES);
         if run[0] {
             extents.push(Extent::Data { offset, bytes: new[start..end].to_vec() });
         } else if old.is_none() {

@@ -40,7 +40,8 @@ fn record<'a>(
     let known = state.mirrors.iter().position(|mirror| mirror.peer == peer.site);
     let index = known.unwrap_or(state.mirrors.len());
     if known.is_none() {
-        let (peer, peer_name) = (peer.site, String::new());
+        let peer = peer.site;
+        let peer_name = String::new();
         state.mirrors.push(Mirror {
             role,
             peer,
@@ -103,8 +104,8 @@ pub fn record_at_source(
     let find = |identity| {
         all.identified(identity).ok_or_else(|| refused("a snapshot of the transfer was deleted; try again"))
     };
-    let (received, goal) =
-        (received.map(find).transpose()?, goal.map(find).transpose()?.map(|goal| goal.number));
+    let received = received.map(find).transpose()?;
+    let goal = goal.map(find).transpose()?.map(|goal| goal.number);
     // A second process of the same mirror may have been faster.
     let known = all.state.mirrors.iter().find(|mirror| mirror.peer == peer.site);
     let known = known.and_then(|mirror| all.numbered(mirror.latest?));
@@ -129,7 +130,8 @@ pub fn record_at_copy(state: &mut MirrorState, peer: &Peer, base: Option<u64>) -
 
 /// Ends the role of a copy. Returns the number of its last complete snapshot.
 pub fn record_promotion(all: &mut DirectorySnapshots) -> Result<Option<u64>> {
-    let (mirrors, transfer) = (&all.state.mirrors, all.state.transfer);
+    let mirrors = &all.state.mirrors;
+    let transfer = all.state.transfer;
     let with_role = |role| mirrors.iter().rposition(|mirror| mirror.role == role);
     let Some(index) = with_role(MirrorRole::Copy).or(with_role(MirrorRole::Promoted)) else {
         return Ok(transfer

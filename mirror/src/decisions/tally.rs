@@ -45,14 +45,16 @@ impl Tally {
 
     /// Adds a change of the stream.
     pub fn expect(&mut self, change: &Change) {
-        let ((amount, bits), sum) = (marks_of(change), &mut self.sums[sum_index(change)]);
+        let (amount, bits) = marks_of(change);
+        let sum = &mut self.sums[sum_index(change)];
         *sum = sum.wrapping_add(amount);
         bits.into_iter().for_each(|bit| self.written[bit / 8] |= 1 << (bit % 8));
     }
 
     /// Takes off a change that the copy has had.
     pub fn find(&mut self, change: &Change) {
-        let ((amount, bits), sum) = (marks_of(change), &mut self.sums[sum_index(change)]);
+        let (amount, bits) = marks_of(change);
+        let sum = &mut self.sums[sum_index(change)];
         let has_foreign_data = bits.into_iter().any(|bit| self.written[bit / 8] & (1 << (bit % 8)) == 0);
         *sum = sum.wrapping_sub(amount).wrapping_add(has_foreign_data.into());
     }

@@ -96,7 +96,8 @@ fn check_path(path: &[u8], is_directory: bool) -> Result<()> {
 }
 
 fn check_inode(inode: &InodeChange) -> Result<()> {
-    let (is_file, xattrs) = (inode.kind == FileKind::File, &inode.attributes.xattrs);
+    let is_file = inode.kind == FileKind::File;
+    let xattrs = &inode.attributes.xattrs;
     require!(is_file || !inode.has_new_data, "only files have data");
     require!(inode.length <= i64::MAX as u64, "the file is too long");
     require!(inode.target.len() <= PATH_BYTES_MAX, "the target of the symlink is too long");

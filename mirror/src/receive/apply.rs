@@ -40,7 +40,8 @@ pub(super) async fn apply(
 ) -> Result<Tally> {
     let (queue, pending) = mpsc::channel(CHANGES_IN_FLIGHT);
     let dispatcher = Dispatcher { target: Arc::new(target), queue, running: VecDeque::new() };
-    let (mut tracker, mut dispatched) = (Tracker { position: start, saved: start, save }, None);
+    let mut tracker = Tracker { position: start, saved: start, save };
+    let mut dispatched = None;
     let dispatch = async {
         dispatched = Some(dispatcher.run(records, start).await);
         Ok(())
@@ -65,7 +66,9 @@ struct Dispatcher {
 
 impl Dispatcher {
     async fn run(mut self, mut records: Records<'_>, start: StreamPosition) -> Result<Tally> {
-        let (mut tally, mut position, mut was_in_base) = (Tally::new(), StreamPosition::default(), false);
+        let mut tally = Tally::new();
+        let mut position = StreamPosition::default();
+        let mut was_in_base = false;
         let memory = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
         let mut next = records.try_next().await?;
         while let Some(Record::Change(change)) = next {
@@ -116,7 +119,8 @@ impl Dispatcher {
         }
         let earlier = self.running.iter().filter(|(path, _)| depends_on(&change, path));
         let earlier: Vec<_> = earlier.map(|(_, done)| done.clone()).collect();
-        let ((succeeded, done), durable_offset) = (oneshot::channel(), extents.durable_offset());
+        let (succeeded, done) = oneshot::channel();
+        let durable_offset = extents.durable_offset();
         self.running.push_back((change.path.clone(), done.shared()));
         let target = self.target.clone();
         let (task, result) = async move {

@@ -39,8 +39,8 @@ pub(super) async fn require_equal(directory: &Directory, a: u64, b: u64) -> Resu
 }
 
 async fn are_equal(directory: &Directory, a: FileId, b: FileId) -> Result<bool> {
-    let (a, b) =
-        (SettledFile::open(directory.client(), a).await?, SettledFile::open(directory.client(), b).await?);
+    let a = SettledFile::open(directory.client(), a).await?;
+    let b = SettledFile::open(directory.client(), b).await?;
     let pieces = |old, new| FilePlan::new(&parts_of(old), &parts_of(new)).pieces(0);
     let with_data_in_b = pieces(&a, &b).filter(|(_, action)| *action != Action::Hole);
     for (range, _) in with_data_in_b.chain(pieces(&b, &a).filter(|(_, action)| *action == Action::Copy)) {

@@ -123,7 +123,8 @@ impl Target {
     }
 
     async fn apply_step(&self, relative: &[u8], step: Step, extents: Extents) -> Result<()> {
-        let (client, path) = (&self.client, self.locate(self.top, relative).await?);
+        let client = &self.client;
+        let path = self.locate(self.top, relative).await?;
         match step {
             Step::Shrink { length } => {
                 if client.stat(&path).await?.length > length {
@@ -220,7 +221,8 @@ impl Target {
         inode: &InodeChange,
         extents: Extents,
     ) -> Result<()> {
-        let (client, owner) = (&self.client, self.client.owner());
+        let client = &self.client;
+        let owner = self.client.owner();
         let made = match inode.kind {
             FileKind::File if inode.has_new_data => return self.fill(relative, path, inode, extents).await,
             FileKind::File | FileKind::Directory => return Ok(()),
@@ -257,7 +259,8 @@ impl Target {
         if seen.attr.kind != FileKind::File {
             return Err(client::Error::from(Code::Exists).into());
         }
-        let (file, mut unsynced) = (OpenFile::new(&self.client, &seen), 0);
+        let file = OpenFile::new(&self.client, &seen);
+        let mut unsynced = 0;
         let mut original = None;
         while let Some((extent, room)) = next {
             if matches!(extent, Extent::Shared { .. }) && original.is_none() {

@@ -105,7 +105,8 @@ impl Endpoint {
             }
             Request::RequireEmpty => require_unchanged(self.directory()?, None).await?,
             Request::Verify { snapshot, is_running } => {
-                let (directory, ms) = (self.directory()?, Some(if is_running { VERIFY_HOLD_MS } else { 0 }));
+                let directory = self.directory()?;
+                let ms = Some(if is_running { VERIFY_HOLD_MS } else { 0 });
                 // If the snapshot is gone, the caller sees that in the answer.
                 if let Some(found) = directory.snapshots().await?.identified(snapshot) {
                     let hold =
@@ -161,7 +162,8 @@ impl Endpoint {
 
     async fn prune(&self, peer: SiteId, newest: SnapshotId, spared: Option<SnapshotId>) -> Result<()> {
         let directory = self.directory()?;
-        let (all, prefix) = (directory.snapshots().await?, directory.site().snapshot_prefix(peer));
+        let all = directory.snapshots().await?;
+        let prefix = directory.site().snapshot_prefix(peer);
         for name in outdated(&all, &prefix, newest, spared) {
             directory.drop_snapshot(name).await?;
         }

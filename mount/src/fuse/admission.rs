@@ -235,10 +235,8 @@ mod tests {
     #[tokio::test]
     async fn the_gate_closes_only_when_awaited_requests_are_answered() {
         let admission = Admission::new(Journal::empty());
-        let (_waits, read) = (
-            admit(&admission, 2, false, ReplayPolicy::SafeUndrained),
-            admit(&admission, 4, false, ReplayPolicy::Safe),
-        );
+        let _waits = admit(&admission, 2, false, ReplayPolicy::SafeUndrained);
+        let read = admit(&admission, 4, false, ReplayPolicy::Safe);
         assert!(admission.close_gate(Duration::ZERO).await.is_none());
         assert!(admit(&admission, 6, false, ReplayPolicy::Safe).is_ok(), "it is open again");
         drop(read);

@@ -80,7 +80,8 @@ impl FuseCall<'_> {
         self,
         answer: impl FnOnce(Arc<Mount>) -> F + Send + 'static,
     ) {
-        let (mount, ticket) = (self.mount.clone(), self.ticket);
+        let mount = self.mount.clone();
+        let ticket = self.ticket;
         begin(self.runtime, async move {
             answer(mount).await;
             drop(ticket);
@@ -108,7 +109,8 @@ impl FuseCall<'_> {
         if self.exported_inodes.is_empty() {
             return operation.left_future();
         }
-        let (mount, inodes) = (self.mount.clone(), self.exported_inodes.clone());
+        let mount = self.mount.clone();
+        let inodes = self.exported_inodes.clone();
         let checked = async move {
             for inode in inodes {
                 export::prepare_use(&mount, inode).await?;

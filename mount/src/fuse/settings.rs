@@ -92,7 +92,8 @@ impl FuseSettings {
     /// - Writes with `O_DIRECT`. Without `FOPEN_DIRECT_IO`, a failed synchronous write beyond the end makes
     ///   the kernel truncate the file to its cached length, which removes other clients' appends.
     pub fn page_cache_flags(&self, flags: i32, is_new: bool) -> FopenFlags {
-        let (mode, drops) = (flags & libc::O_ACCMODE, self.direct_io_invalidates);
+        let mode = flags & libc::O_ACCMODE;
+        let drops = self.direct_io_invalidates;
         let is_direct = flags & libc::O_APPEND != 0
             || drops && (is_new && mode == libc::O_WRONLY || flags & libc::O_DIRECT != 0);
         if self.cache == CacheMode::Strict || mode != libc::O_RDONLY && is_direct {

@@ -190,7 +190,8 @@ mod tests {
 
     #[test]
     fn a_loss_stays_until_the_kernel_has_got_it_for_fsync() {
-        let (first, file) = (WriteLosses::new(Journal::empty()), FileId(7));
+        let first = WriteLosses::new(Journal::empty());
+        let file = FileId(7);
         first.add(file, Errno::EDQUOT);
         let second = after_crash(&first);
         (1..=2).for_each(|handle| second.on_opened(file, handle));

@@ -50,7 +50,9 @@ impl Handles {
             .collect();
         let mut reported: HashMap<u64, KnownErrors> = HashMap::new();
         let resume = |(record, [id, number, lost, chunk_bytes, error], _): (Record, [u64; 5], _)| {
-            let (file, handle, mut table) = (FileId(id), FileHandle(number), self.table());
+            let file = FileId(id);
+            let handle = FileHandle(number);
+            let mut table = self.table();
             let fresh = || {
                 let opened = open(file, chunk_bytes);
                 reported.extend(errors.get(&id).map(|error| (id, opened.inherit_error(error.clone()))));

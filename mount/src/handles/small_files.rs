@@ -58,7 +58,9 @@ impl SmallFiles {
     }
 
     fn prefetch(&self, client: &Client, known: CachedStat) -> bool {
-        let (file, version, mut reads) = (known.attr.file, data_version(&known.attr), self.reads.lock());
+        let file = known.attr.file;
+        let version = data_version(&known.attr);
+        let mut reads = self.reads.lock();
         if reads.iter().any(|read| read.file == file) {
             return false;
         }

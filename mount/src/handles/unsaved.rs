@@ -102,7 +102,8 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         let mark = DirtyMark::new(journal.clone(), FileId(7));
-        let (write, append) = (mark.begin_change(Unsaved::Data), mark.begin_change(Unsaved::Time));
+        let write = mark.begin_change(Unsaved::Data);
+        let append = mark.begin_change(Unsaved::Time);
         drop(write);
         assert!(!mark.lower_mark(|| Unsaved::Nothing));
         assert_eq!(found(), [(7, Unsaved::Data)]);

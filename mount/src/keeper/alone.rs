@@ -63,7 +63,8 @@ impl<F: FnOnce(MountHandle)> MountLock for StandaloneLock<F> {
     }
 
     fn on_mounted(&mut self, _connection: Option<MountConnection>) -> io::Result<()> {
-        let (unmounter, events) = (Unmounter::new(&self.point)?, self.events.clone());
+        let unmounter = Unmounter::new(&self.point)?;
+        let events = self.events.clone();
         if let Err(error) =
             control::listen(unmounter.device(), move |client| drop(events.send(Event::Restart(client))))
         {

@@ -57,7 +57,8 @@ pub fn listen(device: &str, on_restart: impl Fn(RestartClient) + Send + 'static)
     let name = format!("{}{:x}", socket_name_prefix(device), client::boot_time().0);
     let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
     let is_restart_request = |stream: &mut UnixStream| -> io::Result<bool> {
-        let (user, mut request) = (peer_credentials(stream)?.uid(), [0]);
+        let user = peer_credentials(stream)?.uid();
+        let mut request = [0];
         if user != 0 && user != rustix::process::geteuid().as_raw() {
             return Ok(false);
         }
@@ -96,7 +97,8 @@ impl KeeperConnection {
                 "another user has mounted it; only that user and root can restart it",
             ));
         }
-        let (sockets, prefix) = (std::fs::read("/proc/net/unix")?, socket_name_prefix(&entry.device));
+        let sockets = std::fs::read("/proc/net/unix")?;
+        let prefix = socket_name_prefix(&entry.device);
         let sockets = String::from_utf8_lossy(&sockets);
         let names = sockets.lines().filter_map(|line| line.split_once(" @")).map(|(_, name)| name);
         let names: BTreeSet<&str> = names.filter(|name| name.starts_with(&prefix)).collect();

@@ -38,7 +38,8 @@ pub fn without_mount(point: &Path) -> EnvChanges {
 fn leads_into(path: &Path, point: &Path) -> bool {
     let Ok(mut path) = std::path::absolute(path) else { return false };
     'links: for _ in 0..SYMLINKS_MAX {
-        let (mut reached, mut rest) = (PathBuf::new(), path.components());
+        let mut reached = PathBuf::new();
+        let mut rest = path.components();
         while let Some(part) = rest.next() {
             if part == Component::ParentDir {
                 reached.pop();

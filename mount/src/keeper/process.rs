@@ -70,7 +70,8 @@ impl WorkerProcess {
             };
         }
         let child = command.arg0(&arguments[0]).args(&arguments[1..]).stdin(input).spawn()?;
-        let (link, pid) = (Arc::new(link), child.id());
+        let link = Arc::new(link);
+        let pid = child.id();
         let mut worker = WorkerProcess {
             proc_dir: directory_in_proc(&child),
             child,

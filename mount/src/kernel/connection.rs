@@ -44,7 +44,8 @@ pub struct InitTerms {
 
 impl InitOffer {
     pub fn of(config: &KernelConfig) -> InitOffer {
-        let (version, features) = (config.kernel_abi(), config.capabilities());
+        let version = config.kernel_abi();
+        let features = config.capabilities();
         // fuser hides `FUSE_INIT_EXT`, which signals more than 32 feature bits.
         let extended = if features.bits() >> 32 == 0 { InitFlags::empty() } else { InitFlags::FUSE_INIT_EXT };
         InitOffer { version: (version.0, version.1), features: (features | extended).bits() }
@@ -69,7 +70,9 @@ impl InitOffer {
 
     fn encode_request(&self) -> Vec<u8> {
         let length = REQUEST_HEADER_BYTES + INIT_BYTES;
-        let (read_ahead, low, high) = (u32::MAX, self.features as u32, (self.features >> 32) as u32);
+        let read_ahead = u32::MAX;
+        let low = self.features as u32;
+        let high = (self.features >> 32) as u32;
         let mut request: Vec<u8> =
             [length as u32, INIT_OPCODE].into_iter().flat_map(u32::to_ne_bytes).collect();
         request.resize(REQUEST_HEADER_BYTES, 0);

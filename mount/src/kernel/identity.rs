@@ -52,7 +52,8 @@ impl MountIdentity {
     /// The fields, separated by zero bytes. Later builds may append others.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let file = self.credential_file.as_deref().unwrap_or(Path::new("")).as_os_str();
-        let (cluster, root_id) = (self.cluster.to_string(), self.root_id.0.to_string());
+        let cluster = self.cluster.to_string();
+        let root_id = self.root_id.0.to_string();
         [cluster.as_bytes(), root_id.as_bytes(), &self.root_path, self.masters.as_bytes(), file.as_bytes()]
             .join(&0)
     }

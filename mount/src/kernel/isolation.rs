@@ -53,8 +53,9 @@ impl NotifierPool {
 
     /// Starts an isolated thread. On `None`, the caller sends the notification itself.
     fn start_thread(&self) -> Option<Sender<Job>> {
-        let (clone, session_fd, (sender, jobs)) =
-            (self.device_clone.as_ref()?.as_raw_fd(), self.session_fd, channel::<Job>());
+        let clone = self.device_clone.as_ref()?.as_raw_fd();
+        let session_fd = self.session_fd;
+        let (sender, jobs) = channel::<Job>();
         let serve = move || {
             if let Err(error) = isolate_fd_table(clone, session_fd) {
                 tracing::debug!(%error, "a thread has descriptors of its own only since Linux 5.9");
@@ -70,8 +71,8 @@ impl NotifierPool {
 }
 
 fn clone_device(connection: RawFd) -> io::Result<File> {
-    let (clone, mut session_fd) =
-        (File::options().read(true).write(true).open("/dev/fuse")?, connection as u32);
+    let clone = File::options().read(true).write(true).open("/dev/fuse")?;
+    let mut session_fd = connection as u32;
     #[expect(unsafe_code, reason = "fuser does not offer its clones")]
     // SAFETY: the kernel reads one `u32` at the address, which lives during the call.
     let done = unsafe { libc::ioctl(clone.as_raw_fd(), CLONE_IOCTL as _, &raw mut session_fd) };

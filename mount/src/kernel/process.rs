@@ -413,7 +413,8 @@ mod tests {
     fn signals(pending: &[i32], handled: &[i32], is_exiting: bool) -> Signals {
         let set = |all: &[i32]| all.iter().fold(0u64, |set, signal| set | 1 << (signal - 1));
         let memory = if is_exiting { "" } else { "VmSize:\t    5600 kB\n" };
-        let (pending, blocked) = (set(pending), set(&[libc::SIGHUP]));
+        let pending = set(pending);
+        let blocked = set(&[libc::SIGHUP]);
         Signals::of(&format!(
             "Name:\ta\n{memory}SigPnd:\t{:016x}\nShdPnd:\t{pending:016x}\nSigBlk:\t{blocked:016x}\nSigIgn:\t{:016x}\nSigCgt:\t{:016x}\n",
             0,
@@ -437,7 +438,8 @@ mod tests {
 
     #[test]
     fn a_program_that_exits_waits_a_while_for_its_written_data() {
-        let (short, long) = (Duration::from_secs(1), Duration::from_secs(60));
+        let short = Duration::from_secs(1);
+        let long = Duration::from_secs(60);
         let ends = |pending, is_exiting, waited| signals(pending, &[], is_exiting).should_abort_close(waited);
         assert!(ends(&[libc::SIGTERM], false, short) && !ends(&[], false, long));
         assert!(!ends(&[libc::SIGTERM], true, short) && ends(&[libc::SIGTERM], true, KILLED_CLOSE_TIMEOUT));

@@ -40,7 +40,8 @@ impl Locks {
             let last = earlier.iter().filter(|ids| ids.belong_to(holder)).max();
             last.map_or(WriterIds::of_holder(holder), |ids| ids.next())
         });
-        let (locks, journal) = (Arc::downgrade(self), journal.clone());
+        let locks = Arc::downgrade(self);
+        let journal = journal.clone();
         self.client.write_under(ids, move |ids| {
             locks.upgrade().inspect(|locks| locks.table.on_new_writer(ids));
             let id = ids.id(0).0;

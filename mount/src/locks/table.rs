@@ -226,7 +226,8 @@ impl LockState {
 
     /// Whether one of `others` waits for `owner`, directly or not: to wait for them would be a deadlock.
     fn is_deadlock(&self, owner: u64, others: &[u64]) -> bool {
-        let (mut seen, mut todo) = (HashSet::new(), others.to_vec());
+        let mut seen = HashSet::new();
+        let mut todo = others.to_vec();
         while let Some(other) = todo.pop() {
             if other == owner {
                 return true;
@@ -655,7 +656,8 @@ mod tests {
 
     #[test]
     fn a_process_relies_on_its_lock_until_it_unlocks_or_closes_it() {
-        let (locks, me) = (locks(), CallingProcess(std::process::id()));
+        let locks = locks();
+        let me = CallingProcess(std::process::id());
         let lock = || locks.try_lock(&LockRequest { pid: me.0, ..request(2, 20, 29, true) }).unwrap();
         let lease = |locks: &LockTable| locks.lease_relied_on(None, Some(me));
         lock();

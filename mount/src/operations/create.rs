@@ -65,7 +65,9 @@ impl Mount {
         exclusive: bool,
         caller: CallingProcess,
     ) -> Outcome<Attr> {
-        let (mount, unused, name) = (self.clone(), self.clone(), place.clone());
+        let mount = self.clone();
+        let unused = self.clone();
+        let name = place.clone();
         let delayed = async move {
             let with_chunk = mount.handles.expects_data();
             let seen = match mount.pending.try_create_delayed(&name, mode, owner, with_chunk).await {
@@ -76,7 +78,8 @@ impl Mount {
             let Some(seen) = seen else { return Ok(None) };
             mount.open_new(&seen, handle).await;
             // No other client can see the file until its name is sent.
-            let (id, pending) = (seen.attr.file, Arc::downgrade(&mount.pending));
+            let id = seen.attr.file;
+            let pending = Arc::downgrade(&mount.pending);
             let is_unnamed = move || pending.upgrade().is_some_and(|pending| pending.has_unsent_name(id));
             mount.open_file(id)?.keep_private_while(is_unnamed);
             mount.begin_change(seen.attr.file, Unsaved::Data);
@@ -89,7 +92,8 @@ impl Mount {
         if let Some(attr) = caller.run_killable(delayed, close).await? {
             return Ok(attr);
         }
-        let (mount, name) = (self.clone(), place.clone());
+        let mount = self.clone();
+        let name = place.clone();
         let made = async move { mount.make_file(&name, mode, owner, exclusive, caller.0).await };
         let seen = caller.run_killable(made, drop).await?;
         if self.cache != CacheMode::Strict {
@@ -153,7 +157,8 @@ mod tests {
 
     #[test]
     fn a_thread_gets_estale_once_in_a_call() {
-        let (threads, now) = (CreateRetries::default(), Instant::now());
+        let threads = CreateRetries::default();
+        let now = Instant::now();
         assert!(threads.gets_estale(1, now) && threads.gets_estale(2, now));
         assert!(!threads.gets_estale(1, now), "the file was deleted and created again meanwhile");
         assert!(threads.gets_estale(1, now), "that is another call");

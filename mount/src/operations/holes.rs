@@ -24,7 +24,8 @@ impl Mount {
             if start >= end || end <= written_back {
                 return Ok(found);
             }
-            let (at, len) = (start as i64, (end - start) as i64);
+            let at = start as i64;
+            let len = (end - start) as i64;
             self.view.invalidate_pages(id, at, len).await;
             written_back = end;
         }

@@ -36,7 +36,8 @@ impl Mount {
 
     /// Brings the kernel's cached length of a file up to date, before it gets these attributes.
     pub(super) async fn refresh_length(&self, stat: &KernelAttr, wants_length: impl Future<Output = bool>) {
-        let (file, found) = (stat.attr.file, measurement_of(&stat.attr, stat.length_age));
+        let file = stat.attr.file;
+        let found = measurement_of(&stat.attr, stat.length_age);
         let need = self.view.inodes().with_view(file, |view| view.needs_refresh(&found));
         if need == Some(Invalidation::Needed)
             || need == Some(Invalidation::IfLengthIsWanted) && wants_length.await

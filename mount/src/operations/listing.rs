@@ -29,7 +29,8 @@ impl Mount {
             let entries = listing.entries_without_attrs(position).await?.into_iter();
             return Ok(entries.map(|(next, found)| self.entry_to_remove(directory, next, found)).collect());
         }
-        let (requested_at, since) = (Instant::now(), boot_time());
+        let requested_at = Instant::now();
+        let since = boot_time();
         let entries = listing.entries(position).await?;
         let until = tokio::time::Instant::now() + LENGTH_REQUESTS_TIMEOUT;
         let listed = |(next, found, is_current): (u64, DirEntry, bool)| async move {
@@ -55,7 +56,8 @@ impl Mount {
     /// answer, so that it needs none before `unlink`. That is only so for files with one name. By the lookups of
     /// subdirectories, the mount follows the program through the tree.
     fn entry_to_remove(&self, directory: FileId, next_position: u64, found: DirEntry) -> ListedEntry {
-        let (place, listed) = ((directory, found.name), found.known.attr);
+        let place = (directory, found.name);
+        let listed = found.known.attr;
         let is_known = self.pending.has_delegated_name(&place, listed.file);
         let (attr, validity) = match is_known.then(|| self.attr_as_listed(listed.file)).flatten() {
             Some(attr) => {

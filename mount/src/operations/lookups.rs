@@ -50,7 +50,8 @@ impl Mount {
             return Ok(KernelAttr::exact(attr, 0).with_age(Age::Fresh(began)));
         }
         self.pending.flush_inode(id).await?;
-        let (requested_at, since) = (Instant::now(), boot_time());
+        let requested_at = Instant::now();
+        let since = boot_time();
         let mut known = self.client.look_up_inode(id).await?;
         let mut age = Age::Fresh(since);
         if may_be_recent && !self.handles.is_written(id) {
@@ -79,7 +80,9 @@ impl Mount {
 
     /// The result of a lookup, if the client's cache has it.
     pub fn cached_lookup(&self, request: &EntryRequest) -> Option<Outcome<KernelAttr>> {
-        let (place, thread, recent_names) = (&request.name, request.thread, self.view.recent_names());
+        let place = &request.name;
+        let thread = request.thread;
+        let recent_names = self.view.recent_names();
         let found = self.client.known_name(place.0, &place.1).filter(|_| !self.pending.has_write_behind())?;
         let Some((attr, read_ns)) = found else {
             recent_names.on_failed_lookup(thread);
@@ -107,7 +110,9 @@ impl Mount {
 
     async fn look_up_name(&self, place: &EntryName, thread: u32) -> Outcome<KernelAttr> {
         path_of(place)?;
-        let (directory, name, began) = (place.0, &place.1, boot_time());
+        let directory = place.0;
+        let name = &place.1;
+        let began = boot_time();
         if self.pending.has_write_behind()
             && let Some(stat) = self.try_look_up_delegated(place, thread).await?
         {
@@ -118,7 +123,8 @@ impl Mount {
         let (known, requested_at) = self.with_deferred_attrs(known, requested_at).await?;
         // The kernel holds the directory's lock, which can block other clients' changes. So wait only briefly
         // for the length: the kernel sends `getattr` if it needs exact attributes.
-        let (attr, mut known) = (known.attr.clone(), known);
+        let attr = known.attr.clone();
+        let mut known = known;
         let may_be_recent = self.cache != CacheMode::Strict && self.handles.get(attr.file).is_none();
         let exact = async {
             if may_be_recent {
@@ -142,7 +148,8 @@ impl Mount {
 
     /// Looks a name up in a delegated directory. Returns `None` if the masters have to do it.
     async fn try_look_up_delegated(&self, place: &EntryName, thread: u32) -> Outcome<Option<KernelAttr>> {
-        let (directory, since) = (place.0, boot_time());
+        let directory = place.0;
+        let since = boot_time();
         match self.pending.look_up_delegated(place, thread).await? {
             Found::Attr(attr) => return Ok(Some(KernelAttr::exact(attr, 0))),
             Found::Absent => return Err(Errno::ENOENT),

@@ -112,7 +112,8 @@ impl Mount {
         let closed = rest.await;
         self.locks.table().on_closed(handle.0, Some(caller));
         let Err(errno) = closed else { return Ok(()) };
-        let (losses, is_lost) = (self.handles.losses(), self.check_handle(id, handle).is_err());
+        let losses = self.handles.losses();
+        let is_lost = self.check_handle(id, handle).is_err();
         if is_writer(handle) {
             match ClosingProcess::of(caller).await {
                 ClosingProcess::Running => losses.on_reported_to(id, caller.0),

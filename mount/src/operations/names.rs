@@ -96,7 +96,9 @@ impl Mount {
         flags: RenameFlags,
         user: Option<u32>,
     ) -> Outcome<()> {
-        let (from, to, replace) = (path_of(&old)?, path_of(&new)?, flags.is_empty());
+        let from = path_of(&old)?;
+        let to = path_of(&new)?;
+        let replace = flags.is_empty();
         let moves = replace || flags == RenameFlags::RENAME_NOREPLACE;
         if moves && let Some(moved) = self.pending.try_rename_delayed(&old, &new, replace).await? {
             self.view.recent_names().record(&moved, new, None);
@@ -122,7 +124,8 @@ impl Mount {
     }
 
     pub async fn link(&self, id: FileId, place: EntryName) -> Outcome<Attr> {
-        let (from, to) = (inode_path(id), path_of(&place)?);
+        let from = inode_path(id);
+        let to = path_of(&place)?;
         if let Some(linked) = self.pending.try_link_delayed(id, &place).await? {
             return Ok(linked);
         }

@@ -50,7 +50,8 @@ impl Mount {
             self.open_with_stat(&seen, requested_at, handle, open, first).await;
             return Ok(());
         }
-        let (open, began) = (self.handles.get(id), boot_time());
+        let open = self.handles.get(id);
+        let began = boot_time();
         let mut first = None;
         let seen = if flags & libc::O_ACCMODE == libc::O_RDONLY {
             let requested_at = Instant::now();

@@ -71,7 +71,8 @@ impl Mount {
 
     /// Spares further writes to a file the wait for its mode, until the masters answer again.
     fn on_rights_overdue(&self, id: FileId) {
-        let (client, handles) = (self.client.clone(), self.handles.clone());
+        let client = self.client.clone();
+        let handles = self.handles.clone();
         handles.set_rights_request(id, Some(Overdue));
         client::task::spawn(async move {
             let _ = client.look_up_inode(id).await;

@@ -340,7 +340,8 @@ impl Mount {
         self.forget_contents(to);
         self.pending.flush_inode(from).await?;
         let _guard = self.pending.flush_for_change(&[], &[to]).await?;
-        let (from, to) = (self.open_file(from)?, self.open_file(to)?);
+        let from = self.open_file(from)?;
+        let to = self.open_file(to)?;
         check_not_killed()?;
         if self.cache == CacheMode::Strict {
             from.revalidate(None).await;

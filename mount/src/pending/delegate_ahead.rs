@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn more_directories_are_requested_the_more_were_needed_just_before() {
-        let (mut early, now) = (DelegationPredictor::default(), Instant::now());
+        let mut early = DelegationPredictor::default();
+        let now = Instant::now();
         let [root, large, parent, directory] = [1, 2, 3, 4].map(FileId);
         early.record_directory(&Attr { file: large, count: EARLY_ENTRIES_MAX + 1, ..ATTR }, root);
         early.record_directory(&Attr { file: parent, count: EARLY_ENTRIES_MAX, ..ATTR }, large);

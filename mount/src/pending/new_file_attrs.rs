@@ -254,7 +254,8 @@ impl PendingChanges {
     pub async fn send_deferred(&self, id: FileId) -> bool {
         let Some(new) = self.new_files.get(id) else { return false };
         let send = |changes: Changes| {
-            let (client, handles) = (self.client.clone(), self.handles.clone());
+            let client = self.client.clone();
+            let handles = self.handles.clone();
             let hides_data = changes.mode.is_some_and(|mode| mode & READ_BY_ALL != READ_BY_ALL);
             client::task::spawn(async move {
                 match (client.change(inode_path(id), changes).await, handles.get(id)) {
@@ -305,11 +306,13 @@ mod tests {
 
     #[tokio::test]
     async fn changes_are_sent_once_even_if_nobody_waits_for_the_answer() {
-        let (attrs, keep) = (DeferredAttrs::default(), Changes::default());
+        let attrs = DeferredAttrs::default();
+        let keep = Changes::default();
         attrs.on_created(ATTR, (FileId(1), b"a".to_vec()), 3);
         let new = attrs.get(ATTR.file).unwrap();
         new.state.lock().await.merge(Changes { mode: Some(0o600), ..keep }, 6);
-        let (sent, answer) = (Mutex::new(vec![]), Arc::new(Notify::new()));
+        let sent = Mutex::new(vec![]);
+        let answer = Arc::new(Notify::new());
         let send = |changes: Changes| {
             sent.lock().push(changes.mode);
             let answer = answer.clone();
@@ -338,7 +341,8 @@ mod tests {
 
     #[test]
     fn answers_from_before_the_changes_were_sent_are_outdated() {
-        let (attrs, requested_at) = (DeferredAttrs::default(), Instant::now());
+        let attrs = DeferredAttrs::default();
+        let requested_at = Instant::now();
         let sent = requested_at + NO_OP_WINDOW;
         attrs.record_sent(FileId(7), sent);
         assert!(
@@ -354,7 +358,8 @@ mod tests {
 
     #[test]
     fn a_file_without_changes_ends_its_deferral_when_it_is_closed() {
-        let (attrs, file) = (DeferredAttrs::default(), ATTR.file);
+        let attrs = DeferredAttrs::default();
+        let file = ATTR.file;
         let place = |name: &str| (FileId(1), name.into());
         attrs.on_created(ATTR, place("a"), 0);
         assert!(attrs.get(file).is_none(), "the thread is not known");

@@ -337,7 +337,8 @@ impl WriteBehindSender {
             (unsent, is_lost)
         };
         if is_lost {
-            let (mount, oldest_ms) = (&self.mount_name, oldest.ms_up());
+            let mount = &self.mount_name;
+            let oldest_ms = oldest.ms_up();
             tracing::error!(%mount, changes, oldest_ms, %error, "delayed changes are lost, because the masters have ended the delegations of this mount: unmount, mount again, and repeat what was done from `oldest_ms` before this line on");
         }
         self.forget_contents();
@@ -368,7 +369,8 @@ impl WriteBehindSender {
             self.has_lost_changes.store(true, Ordering::Release);
             unsent
         };
-        let (mount, oldest_ms) = (&self.mount_name, oldest.ms_up());
+        let mount = &self.mount_name;
+        let oldest_ms = oldest.ms_up();
         tracing::error!(%mount, changes, oldest_ms, %error, %file, "the chunkservers refuse the data of a closed file, so it and later changes are lost: unmount, mount again, and repeat what was done from `oldest_ms` before this line on");
         self.batch_sent.notify_waiters();
     }
@@ -507,7 +509,8 @@ impl WriteBehindSender {
         }
         if sent.is_err() && self.check_not_lost().is_ok() {
             let (changes, oldest) = self.core().unsent(boot_time());
-            let (mount, oldest_ms) = (&self.mount_name, oldest.ms_up());
+            let mount = &self.mount_name;
+            let oldest_ms = oldest.ms_up();
             tracing::error!(%mount, changes, oldest_ms, "delayed changes are lost, because the mount ends and the masters do not take them: repeat what was done from `oldest_ms` before this line on");
         }
         if sent.is_ok() {

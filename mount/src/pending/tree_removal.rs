@@ -48,7 +48,9 @@ mod tests {
 
     #[test]
     fn only_a_thread_that_has_just_removed_a_directory_is_expected_to_remove_the_next() {
-        let (mut removal, now, next) = (TreeRemoval::default(), Instant::now(), FileId(2));
+        let mut removal = TreeRemoval::default();
+        let now = Instant::now();
+        let next = FileId(2);
         removal.on_removed(7, false, now);
         assert!(!removal.on_entered(7, next, now), "that was a file");
         removal.on_removed(7, true, now);

@@ -107,7 +107,8 @@ impl PendingChanges {
     /// The kernel's TTLs for a name and an inode that delegations of this mount cover.
     pub fn delegated_ttls(&self, place: Option<EntryNameRef>, inode: FileId) -> Ttls {
         let Some(sender) = &self.sender else { return Ttls::default() };
-        let (now, mut core) = (boot_time(), sender.core());
+        let now = boot_time();
+        let mut core = sender.core();
         let until: Time = core.valid_until().min(now + DELEGATED_TTL);
         let left = duration(until.since(now));
         let mut ttls = Ttls::default();

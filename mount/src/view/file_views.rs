@@ -67,8 +67,11 @@ impl WriteGuard {
         let written = |view: &mut FileView| view.written(boot_time(), self.end, self.path);
         let stale = self.view.inodes.with_view(self.id, written).flatten();
         self.is_written = true;
-        let (kernel, id, stale) = (self.view.clone(), self.id, stale?);
-        let (start, len) = (stale.range.start as i64, (stale.range.end - stale.range.start) as i64);
+        let kernel = self.view.clone();
+        let id = self.id;
+        let stale = stale?;
+        let start = stale.range.start as i64;
+        let len = (stale.range.end - stale.range.start) as i64;
         Some(async move {
             let dropped = tokio::spawn(async move {
                 kernel.invalidate_pages(id, start, len).await;
@@ -181,7 +184,8 @@ impl KernelView {
     /// Replaces the length in `stat` by the length that the kernel may be given now.
     pub(super) fn with_kernel_length(&self, mut stat: KernelAttr) -> KernelAttr {
         if stat.attr.kind == FileKind::File {
-            let (id, found) = (stat.attr.file, measurement_of(&stat.attr, stat.length_age));
+            let id = stat.attr.file;
+            let found = measurement_of(&stat.attr, stat.length_age);
             let answer =
                 self.inodes.with_view_or_new(id, found.length, |view| view.answer(boot_time(), &found));
             if let Some(answer) = answer {

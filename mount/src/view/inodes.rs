@@ -331,7 +331,8 @@ impl KernelInodes {
     /// Records that the kernel moves a name onto another one, or exchanges the two.
     pub fn rename(&self, old: &EntryName, new: &EntryName, exchanges: bool) {
         let mut table = self.table();
-        let (moved, other) = (table.remove_name(old), table.remove_name(new));
+        let moved = table.remove_name(old);
+        let other = table.remove_name(new);
         moved.into_iter().for_each(|id| table.add_name(new, id));
         other.filter(|_| exchanges).into_iter().for_each(|id| table.add_name(old, id));
     }
@@ -385,7 +386,8 @@ impl KernelInodes {
     }
 
     fn set_mode(&self, inode: &mut Inode, mode: u32) {
-        let (old, new) = (inode.cleared_mode(), cleared_mode(mode));
+        let old = inode.cleared_mode();
+        let new = cleared_mode(mode);
         if old != new {
             inode.update_rare(|rare| rare.cleared_mode = new);
         }

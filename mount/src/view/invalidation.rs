@@ -42,7 +42,8 @@ impl KernelNotifier {
         /// `FUSE_NOTIFY_INVAL_INODE`
         const INVAL_INODE: i32 = 2;
         const LENGTH: u32 = 40;
-        let (offset, length) = (-1_i64, 0_i64);
+        let offset = -1_i64;
+        let length = 0_i64;
         let mut message = Vec::with_capacity(LENGTH as usize);
         message.extend(LENGTH.to_ne_bytes());
         message.extend(INVAL_INODE.to_ne_bytes());
@@ -63,7 +64,8 @@ impl KernelView {
         offer: InitOffer,
     ) -> io::Result<()> {
         let isolation = Arc::new(NotifierPool::new(device.as_fd()));
-        let (device, can_expire_names) = (device.as_fd().try_clone_to_owned()?, offer.can_expire_names());
+        let device = device.as_fd().try_clone_to_owned()?;
+        let can_expire_names = offer.can_expire_names();
         if !can_expire_names {
             tracing::info!(
                 "this kernel cannot expire names, so it caches none; with Linux 6.5, paths are faster"
@@ -162,7 +164,8 @@ impl KernelView {
     /// Invalidates a name that no longer leads to the cached inode. The notification waits for the
     /// directory's lock, even if this future is cancelled.
     pub async fn invalidate_name(&self, directory: FileId, name: Vec<u8>) {
-        let (place, directory) = ((directory, name), self.ino(directory));
+        let place = (directory, name);
+        let directory = self.ino(directory);
         self.inodes.remove_name(&place);
         self.notify_kernel(move |kernel| kernel.inval_entry(directory, OsStr::from_bytes(&place.1))).await;
     }
@@ -184,7 +187,8 @@ impl KernelView {
     ) {
         if began.elapsed() > LATE_REPLY_AFTER {
             let place = place.filter(|_| self.caches_names()).cloned();
-            let (view, inode) = (self.clone(), attr.map(|attr| attr.file));
+            let view = self.clone();
+            let inode = attr.map(|attr| attr.file);
             client::task::spawn(async move {
                 if let Some(inode) = inode {
                     view.invalidate_pages(inode, -1, 0).await;
@@ -217,7 +221,8 @@ impl KernelView {
     /// requests. An error only means that the kernel has forgotten the entry already.
     async fn notify_kernel(&self, what: impl Fn(Notifier) -> io::Result<()> + Send + 'static) {
         let Some(kernel) = self.kernel.get() else { return };
-        let (notifier, isolation) = (kernel.notifier.clone(), kernel.pool.clone());
+        let notifier = kernel.notifier.clone();
+        let isolation = kernel.pool.clone();
         let notify = move || isolation.run(move || what(notifier.clone()));
         if let Ok(Err(error)) = client::task::spawn_blocking(notify).await {
             tracing::debug!(%error, "the kernel had dropped this entry already");

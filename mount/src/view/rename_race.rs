@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn a_name_is_outdated_if_the_thread_reaches_the_file_by_another_one() {
-        let (names, soon) = (RecentNames::default(), Duration::ZERO);
+        let names = RecentNames::default();
+        let soon = Duration::ZERO;
         let stale_name = |attr: &Attr, thread, took| names.stale_name(attr, &entry_name("run"), thread, took);
         assert_eq!(stale_name(&ATTR, 1, soon), None, "it was told no name");
         names.record(&ATTR, entry_name("new"), Some(1));

@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn answers_from_before_a_change_are_not_repeated() {
-        let (repeated_getattr, stat) = (GetattrCache::default(), KernelAttr::exact(ATTR, 1));
+        let repeated_getattr = GetattrCache::default();
+        let stat = KernelAttr::exact(ATTR, 1);
         let requested_at = Instant::now();
         repeated_getattr.record(7, requested_at, stat.clone());
         repeated_getattr.forget(ATTR.file);

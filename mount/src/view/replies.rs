@@ -145,7 +145,8 @@ impl KernelView {
     }
 
     pub fn reply_entry(self: &Arc<Self>, reply: ReplyEntry, request: &EntryRequest, stat: &KernelAttr) {
-        let (began, (attr, ttls)) = (Instant::now(), self.prepare_entry(&request.name, stat));
+        let began = Instant::now();
+        let (attr, ttls) = self.prepare_entry(&request.name, stat);
         if ttls.attr.is_zero() && stat.read_at_ns > 0 {
             self.getattr_cache.record(request.thread, request.requested_at, stat.clone());
         }
@@ -156,7 +157,8 @@ impl KernelView {
     /// Replies to a lookup of `.` or `..`, which gives the kernel an inode, but no name.
     pub fn reply_unnamed(self: &Arc<Self>, reply: ReplyEntry, stat: &KernelAttr) {
         self.inodes.count_lookup(stat.attr.file);
-        let (began, (attr, ttls)) = (Instant::now(), self.prepare_inode(None, stat));
+        let began = Instant::now();
+        let (attr, ttls) = self.prepare_inode(None, stat);
         reply.entry_with_ttls(&ttls.attr, &Duration::ZERO, &attr, self.generations.of(attr.ino));
         self.invalidate_if_late(began, None, Some(&stat.attr));
     }
@@ -175,8 +177,8 @@ impl KernelView {
         handle: FileHandle,
         flags: FopenFlags,
     ) {
-        let (began, stat) =
-            (Instant::now(), self.new_inode_attr(&request.name, attr).with_age(Age::Fresh(requested_at)));
+        let began = Instant::now();
+        let stat = self.new_inode_attr(&request.name, attr).with_age(Age::Fresh(requested_at));
         let (attr, ttls) = self.prepare_entry(&request.name, &stat);
         let time = ttls.name.min(ttls.attr);
         if time.is_zero() {
@@ -190,7 +192,8 @@ impl KernelView {
         if stat.attr.file == self.root {
             self.root_attr.lock().clone_from(&stat.attr);
         }
-        let (began, (attr, ttls)) = (Instant::now(), self.prepare_attr(None, stat));
+        let began = Instant::now();
+        let (attr, ttls) = self.prepare_attr(None, stat);
         self.inodes.record_attr(stat.attr.file, &attr);
         reply.attr(&ttls.attr, &attr);
         self.invalidate_if_late(began, None, Some(&stat.attr));
@@ -283,7 +286,8 @@ impl KernelView {
         // Expire a moved name if the masters would send no invalidation for it.
         let must_expire =
             |from, to: &EntryName| self.client.has_moved(from, to) && !self.pending.holds_delegation(to.0);
-        let (expires_new, expires_old) = (must_expire(&old, &new), exchanges && must_expire(&new, &old));
+        let expires_new = must_expire(&old, &new);
+        let expires_old = exchanges && must_expire(&new, &old);
         self.inodes.rename(&old, &new, exchanges);
         reply.ok();
         if expires_new {
@@ -313,9 +317,11 @@ impl KernelView {
         directory: FileId,
         entries: Vec<ListedEntry>,
     ) -> (usize, Vec<(EntryName, Attr)>) {
-        let (mut fitted, mut sent) = (0, vec![]);
+        let mut fitted = 0;
+        let mut sent = vec![];
         for ListedEntry { next_position: next, name, stat, validity } in entries {
-            let (place, id) = ((directory, name), stat.attr.file);
+            let place = (directory, name);
+            let id = stat.attr.file;
             self.inodes.count_lookup(id);
             let (attr, ttls) = match validity {
                 NameValidity::Unknown => (rejected_attr(&stat.attr), Ttls::default()),
@@ -326,7 +332,8 @@ impl KernelView {
                 }
                 NameValidity::Delegated => self.prepare_inode(Some(&place), &stat),
             };
-            let (name, generation) = (OsStr::from_bytes(&place.1), self.generations.of(attr.ino));
+            let name = OsStr::from_bytes(&place.1);
+            let generation = self.generations.of(attr.ino);
             if reply.add_with_ttls(attr.ino, next + 2, name, &ttls.attr, &ttls.name, &attr, generation) {
                 self.inodes.forget(id, 1);
                 break;
@@ -347,7 +354,8 @@ impl KernelView {
         let Some(StatfsSpace { total, free }) = space.or(*last) else {
             return reply.error(fuser::Errno::EIO);
         };
-        let (blocks, free) = (total / u64::from(BLOCK_BYTES), free / u64::from(BLOCK_BYTES));
+        let blocks = total / u64::from(BLOCK_BYTES);
+        let free = free / u64::from(BLOCK_BYTES);
         let inodes = u32::MAX.into();
         reply.statfs(blocks, free, free, inodes, inodes, BLOCK_BYTES, NAME_BYTES_MAX as u32, BLOCK_BYTES);
     }

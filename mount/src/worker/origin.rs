@@ -69,7 +69,8 @@ impl MountParameters {
         let agreed =
             tokio::time::timeout(MASTER_VERSION_TIMEOUT, client.wait_for_feature(Feature::Acls, |_| {}))
                 .await;
-        let (name, has_acls) = (kernel::mount_name(point), matches!(agreed, Ok(Ok(_))));
+        let name = kernel::mount_name(point);
+        let has_acls = matches!(agreed, Ok(Ok(_)));
         let credential =
             identity.credential_file.as_ref().map(std::fs::read_to_string).transpose()?.unwrap_or_default();
         Ok(MountParameters {

@@ -43,7 +43,8 @@ impl JoiningHost {
     /// # Errors
     /// The directory contains other files that would be in the way, or has begun to join another cluster.
     pub fn begin(dir: &Path, cluster: ClusterId) -> anyhow::Result<JoiningHost> {
-        let (joining, text) = (dir.join(JOINING_DIR), format!("{cluster}\n"));
+        let joining = dir.join(JOINING_DIR);
+        let text = format!("{cluster}\n");
         let begun = joining.join(CLUSTER_ID_FILE);
         let is_stale = match std::fs::read_to_string(&begun) {
             Ok(found) if found == text => false,

@@ -166,7 +166,8 @@ pub(super) fn make_joined_master(
 ) -> anyhow::Result<()> {
     let home = dir.join(format!("m{id}"));
     std::fs::create_dir_all(&home).with_context(|| format!("make {}", home.display()))?;
-    let (scale, http) = (spec.time_scale, http_line(dir, spec, &format!("m{id}"), None)?);
+    let scale = spec.time_scale;
+    let http = http_line(dir, spec, &format!("m{id}"), None)?;
     let config = format!(
         "{http}id = {id}\ncluster = \"{cluster}\"\nlisten = \"{listen}\"\ndir = \"data\"\ntime_scale = {scale}\n"
     );

@@ -110,7 +110,9 @@ mod tests {
     #[test]
     fn data_that_was_moved_to_another_disk_stays_there() {
         let home = tempfile::tempdir().unwrap();
-        let (dir, disk, gone) = (home.path().join("t"), home.path().join("disk"), home.path().join("gone"));
+        let dir = home.path().join("t");
+        let disk = home.path().join("disk");
+        let gone = home.path().join("gone");
         std::fs::create_dir_all(disk.join("m1/data")).unwrap();
         assert!(corrected(&dir, &disk, &dir).is_empty());
         assert!(corrected(&dir, &disk, &disk).is_empty(), "the disk of the chunkserver is not mounted");
@@ -121,7 +123,8 @@ mod tests {
     #[test]
     fn a_directory_that_was_moved_or_copied_has_its_own_data() {
         let home = tempfile::tempdir().unwrap();
-        let (dir, original) = (home.path().join("t"), home.path().join("original"));
+        let dir = home.path().join("t");
+        let original = home.path().join("original");
         assert_eq!(corrected(&dir, &original, &original), ["m1", "cs1"], "it was moved");
         std::fs::create_dir(&original).unwrap();
         std::fs::write(original.join(CLIENT_FILE), "").unwrap();

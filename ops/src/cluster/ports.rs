@@ -159,7 +159,8 @@ mod tests {
 
     #[test]
     fn each_server_has_another_port_for_its_metrics() {
-        let (bind, dir) = (own(), tempfile::tempdir().unwrap());
+        let bind = own();
+        let dir = tempfile::tempdir().unwrap();
         for (name, port) in [("m1", 7200), ("cs1", 7201), ("cs2", 7202)] {
             let addr = Ports::Fixed.metrics_address(bind, dir.path(), name, None).unwrap();
             assert_eq!(addr, SocketAddr::new(bind, port));
@@ -180,7 +181,8 @@ mod tests {
 
     #[test]
     fn a_server_that_restarts_finds_its_port_free() {
-        let (bind, mut given) = (own(), vec![]);
+        let bind = own();
+        let mut given = vec![];
         let chosen = Ports::Any.master_addresses(bind, 3).unwrap();
         for _ in 0..1000 {
             given.push(TcpListener::bind((bind, 0)).unwrap());

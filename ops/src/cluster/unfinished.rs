@@ -80,7 +80,8 @@ pub(super) fn find(dir: &Path) -> anyhow::Result<InterruptedStart> {
     };
     let mut configs = vec![];
     for name in server_directories(dir)? {
-        let (config, data) = (dir.join(&name).join("config.toml"), dir.join(&name).join("data"));
+        let config = dir.join(&name).join("config.toml");
+        let data = dir.join(&name).join("data");
         let is_master = name.starts_with('m');
         let is_begun = |client: &ClientFile| {
             if is_master {
@@ -138,11 +139,13 @@ fn foreign_server_message(dir: &Path, found: &Path, is_begun: bool) -> String {
         );
     };
     let cluster = &first.cluster;
-    let (found, lost) = (found.display(), dir.join(CLIENT_FILE));
+    let found = found.display();
+    let lost = dir.join(CLIENT_FILE);
     let credential = first.dir.join(credential::CREDENTIAL_FILE);
     let remedy = if credential.exists() {
         // A master's credential has all rights of an administrator, but nothing renews a copy of it.
-        let (credential, word) = (credential.display(), crate::shell::shell_quote(&credential));
+        let word = crate::shell::shell_quote(&credential);
+        let credential = credential.display();
         format!(
             "copy {credential} to that file. When the cluster runs, replace the copy, or you lose your access with the next \
              `cairn admin certs rotate`: `cairn --cluster {word} admin client add NAME --admin` makes NAME.toml, \

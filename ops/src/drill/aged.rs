@@ -60,8 +60,8 @@ async fn run_round(setup: Setup<'_>, round: u32, seed: u64, outcome: &mut Outcom
     let is_emptied = async || Ok(client.stores().await?[0].used < full.used / 3 * 2);
     wait("the deleted files keep their space", is_emptied).await?;
 
-    let (mut life, is_over) =
-        (AgingCluster { cluster, client: &client, rng: StdRng::seed_from_u64(!seed) }, Cell::new(false));
+    let mut life = AgingCluster { cluster, client: &client, rng: StdRng::seed_from_u64(!seed) };
+    let is_over = Cell::new(false);
     let events = async {
         life.run_phases(&full).await?;
         is_over.set(true);
@@ -99,8 +99,8 @@ async fn wait(what: &str, is_done: impl AsyncFn() -> anyhow::Result<bool>) -> an
 async fn fill(client: &Client, rng: &mut StdRng) -> anyhow::Result<Files> {
     let mut files = Files::new();
     while files.len() < DISK_CAPACITIES[2] as usize / FILE_LENGTHS.start {
-        let (path, data) =
-            (format!("/{}", files.len()), seeded_bytes(rng.random(), rng.random_range(FILE_LENGTHS)));
+        let path = format!("/{}", files.len());
+        let data = seeded_bytes(rng.random(), rng.random_range(FILE_LENGTHS));
         let put = async {
             let mut writer = client.put(path.as_bytes());
             writer.write(&data).await?;
@@ -125,13 +125,14 @@ async fn overwrite(
     rng: &mut StdRng,
     is_over: &Cell<bool>,
 ) -> anyhow::Result<(u64, Duration)> {
-    let (mut writes, mut longest) = (0, Duration::ZERO);
+    let mut writes = 0;
+    let mut longest = Duration::ZERO;
     while !is_over.get() {
         let index = rng.random_range(0..files.len());
         let (path, content) = files.iter_mut().nth(index).expect("there are so many");
         let data = seeded_bytes(rng.random(), rng.random_range(1..20_000));
-        let (at, operation) =
-            (rng.random_range(0..content.len() - data.len()), Operation::begin("overwrites"));
+        let at = rng.random_range(0..content.len() - data.len());
+        let operation = Operation::begin("overwrites");
         client
             .write_at(path.as_bytes(), at as u64, &data)
             .await

@@ -48,7 +48,8 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
 async fn run_round(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> anyhow::Result<()> {
     let client = cluster.wait_until_healthy().await?;
     // Each round uses new names, because files of earlier rounds were overwritten.
-    let (first, last) = (round * (FILES + 1), round * (FILES + 1) + FILES);
+    let first = round * (FILES + 1);
+    let last = round * (FILES + 1) + FILES;
     let mut held = 0;
     for n in first..last {
         held += put_blocks(&client, &path(n), n, FILE_BLOCKS).await?;

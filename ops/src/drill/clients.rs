@@ -84,7 +84,8 @@ async fn append_until_stopped(
 ) -> anyhow::Result<(Duration, Vec<u64>)> {
     let client = Client::connect(config).await?;
     let mut appender = client.appender(log.as_bytes()).await?;
-    let (mut longest, mut offsets) = (Duration::ZERO, vec![]);
+    let mut longest = Duration::ZERO;
+    let mut offsets = vec![];
     while !stop.load(Ordering::Relaxed) {
         let operation = Operation::begin("appends");
         let offset = appender.append(record(SURVIVOR_ID, offsets.len() as u64).as_bytes()).await;
@@ -125,9 +126,11 @@ impl Clients<'_> {
         let first = self.last_client_id + 1;
         for me in first..first + APPENDERS {
             // One input file per client: a client may still be reading when the next file is written.
-            let (input, output) = (self.home.join(format!("in-{me}")), self.output_path(me));
+            let input = self.home.join(format!("in-{me}"));
+            let output = self.output_path(me);
             std::fs::write(&input, (0..RECORDS).map(|n| record(me, n)).collect::<String>())?;
-            let (from, to) = (File::open(&input)?.into(), File::create(&output)?.into());
+            let from = File::open(&input)?.into();
+            let to = File::create(&output)?.into();
             begin(self.start(&["append", "--lines", log], from, to)?);
         }
         self.last_client_id += APPENDERS;

@@ -42,7 +42,8 @@ async fn run_round(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outc
     let plan = LoadPlan::of_round(round, PutPattern::USUAL);
     let load = Load::start(cluster.client_config()?, plan.clone()).await?;
     let mount = DrillMount::new(home, "mnt", &cluster, setup.binary, &[])?;
-    let (path, stop) = (mount.point().join("written"), Arc::new(AtomicBool::new(false)));
+    let path = mount.point().join("written");
+    let stop = Arc::new(AtomicBool::new(false));
     let stops = stop.clone();
     let writer = tokio::task::spawn_blocking(move || write(&path, &stops));
     tokio::time::sleep(STEP_INTERVAL).await;

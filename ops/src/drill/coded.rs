@@ -133,7 +133,8 @@ impl DrillRound<'_> {
     async fn lose_store(&mut self, load: &CodedLoad) -> anyhow::Result<String> {
         tokio::time::sleep(WARM_UP).await;
         let store = self.stores_with_data(1).await?[0];
-        let (name, struck) = (self.cluster.server_of(store)?, load.mark_fault());
+        let name = self.cluster.server_of(store)?;
+        let struck = load.mark_fault();
         kill_and_report(self.cluster, &name).await?;
         erasure::declare_lost(&self.client, store).await?;
         for path in load::paths() {

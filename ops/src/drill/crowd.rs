@@ -163,8 +163,8 @@ async fn run_round(cluster: &Cluster, setup: Setup<'_>, outcome: &mut Outcome) -
     let mount = DrillMount::new(setup.home, "mnt", cluster, setup.binary, &[])?;
     let mut watched = server_pids(cluster)?;
     watched.push(("mount".into(), mount.pid()));
-    let (stop_watching, stop_appending) =
-        (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let stop_watching = Arc::new(AtomicBool::new(false));
+    let stop_appending = Arc::new(AtomicBool::new(false));
     let watching = tokio::spawn(watch_peak_memory(watched, stop_watching.clone()));
     let appending: Vec<_> =
         (0..CLIENTS).map(|n| tokio::spawn(append(config.clone(), n, stop_appending.clone()))).collect();

@@ -159,7 +159,8 @@ impl LoopDisk {
 
     /// Moves the data directory of a server to this disk.
     pub fn move_data_here(&self, cluster: &Cluster, name: &str) -> anyhow::Result<()> {
-        let (from, to) = (cluster.dir().join(name).join("data"), self.mount.join(name));
+        let from = cluster.dir().join(name).join("data");
+        let to = self.mount.join(name);
         std::fs::create_dir_all(&to)?;
         if from.exists() {
             // The directory of a new master already contains a file with its identity.

@@ -62,7 +62,8 @@ pub(super) async fn hang_disk(cluster: &Cluster, disk: &LoopDisk, client: &Clien
 /// the disk hangs.
 pub(super) async fn hang_leader(disk: &LoopDisk, client: &Client) -> anyhow::Result<String> {
     let before = client.status().await?.leader;
-    let (_frozen, began) = (disk.freeze()?, Instant::now());
+    let _frozen = disk.freeze()?;
+    let began = Instant::now();
     let mut changed = None;
     while began.elapsed() < HANG_DURATION {
         if changed.is_none() && client.status().await?.leader != before {
@@ -87,7 +88,9 @@ pub(super) async fn slow_disk(
     tokio::time::sleep(SLOW_DETECTION_TIME).await;
     load.mark_fault();
     // The masters must suspect the store, since a minute of suspicion raises a warning for administrators.
-    let (store, began, mut is_suspected) = (store_of(cluster, VICTIM)?, Instant::now(), false);
+    let store = store_of(cluster, VICTIM)?;
+    let began = Instant::now();
+    let mut is_suspected = false;
     while began.elapsed() < HANG_DURATION {
         is_suspected |= client.stores().await?.iter().any(|s| s.store == store && s.doubted);
         tokio::time::sleep(Duration::from_millis(100)).await;

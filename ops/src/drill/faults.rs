@@ -123,7 +123,8 @@ impl FaultContext<'_> {
             DrillKind::PartitionLeader => self.disconnect(&[leader(self.client).await?]).await?,
             DrillKind::PartitionRack => {
                 let leader = leader(self.client).await?;
-                let (victim, servers) = (self.victim().await?, self.cluster.chunkservers()?);
+                let victim = self.victim().await?;
+                let servers = self.cluster.chunkservers()?;
                 let at = servers.iter().position(|n| *n == victim).context("the victim is a chunkserver")?;
                 // The racks are assigned to chunkservers in turn.
                 let rack = |i: usize| i % 3 == at % 3;
@@ -228,7 +229,8 @@ impl FaultContext<'_> {
         let attr = self.client.lookup(&self.load.log_path()).await?;
         let layout = self.client.layout(attr.file).await?;
         let config = &layout.chunks().last().context("the log has no chunk yet")?.config;
-        let (mut primary, mut others) = (None, vec![]);
+        let mut primary = None;
+        let mut others = vec![];
         for name in self.cluster.chunkservers()? {
             let store = store_of(self.cluster, &name)?;
             if store == config.primary {

@@ -31,8 +31,8 @@ pub(super) async fn run(
     let mut first = None;
     loop {
         let used: Vec<u64> = client.stores().await?.iter().filter(|s| s.up).map(|s| s.used).collect();
-        let (least, most) =
-            (used.iter().min().copied().unwrap_or(0), used.iter().max().copied().unwrap_or(0));
+        let least = used.iter().min().copied().unwrap_or(0);
+        let most = used.iter().max().copied().unwrap_or(0);
         // Usage reaches the masters with a delay, so remember the extremes.
         let known = first.get_or_insert((least, most));
         *known = (least.min(known.0), most.max(known.1));

@@ -134,7 +134,8 @@ struct LoadState {
 impl LoadState {
     fn record_success(&self, operation: Operation, acked: Option<AckedOp>) {
         self.acked.lock().expect("never poisoned").extend(acked);
-        let (kind, took) = (operation.kind(), operation.done());
+        let kind = operation.kind();
+        let took = operation.done();
         if took > SLOW_OP_THRESHOLD {
             tracing::debug!(kind, ms = took.as_millis() as u64, "a slow operation ended");
         }
@@ -226,7 +227,8 @@ pub fn block(seed: u64) -> Vec<u8> {
 pub async fn put_blocks(client: &Client, path: &[u8], n: u64, blocks: u64) -> client::Result<u64> {
     let mut file = client.put(path);
     for i in 0..blocks {
-        let (data, operation) = (block(n * blocks + i), Operation::begin("put"));
+        let data = block(n * blocks + i);
+        let operation = Operation::begin("put");
         file.write_block(data.into()).await?;
         operation.done();
     }
@@ -441,7 +443,8 @@ async fn use_registers(client: Client, state: Arc<LoadState>, me: u64) -> anyhow
 
 /// Checks that all acknowledged data exists once and is unchanged. Returns the number of operations.
 pub async fn verify(client: &Client, plan: &LoadPlan, acked: &[AckedOp]) -> anyhow::Result<u64> {
-    let (log, put_blocks) = (client.open(&plan.path("log")).await?, plan.puts.blocks);
+    let log = client.open(&plan.path("log")).await?;
+    let put_blocks = plan.puts.blocks;
     ensure!(
         log.len().is_multiple_of(RECORD_BYTES as u64),
         "the log has {} bytes: a record is torn",

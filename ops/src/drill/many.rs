@@ -43,7 +43,8 @@ where
     let next = Arc::new(AtomicU64::new(0));
     let mut workers = vec![];
     for _ in 0..clients {
-        let (client, next) = (Client::connect(config.clone()).await?, next.clone());
+        let client = Client::connect(config.clone()).await?;
+        let next = next.clone();
         workers.push(tokio::spawn(async move {
             loop {
                 let n = next.fetch_add(1, Ordering::Relaxed);

@@ -185,7 +185,9 @@ fn read_concurrently(
     phase: &AtomicU8,
     progress: &Progress,
 ) -> anyhow::Result<u64> {
-    let (mut read, mut bytes, mut found) = (0, vec![], vec![0; program.block_bytes]);
+    let mut read = 0;
+    let mut bytes = vec![];
+    let mut found = vec![0; program.block_bytes];
     while phase.load(Ordering::Relaxed) != PHASE_STOPPED {
         let synced = progress.blocks_synced.load(Ordering::Acquire);
         if synced == 0 {
@@ -194,7 +196,8 @@ fn read_concurrently(
         }
         // Mostly the last block, because outdated data would be noticed there first.
         let back = if read % 4 == 0 { read % synced.min(program.blocks) } else { 0 };
-        let (first, slot) = (synced - 1 - back, (synced - 1 - back) % program.blocks);
+        let first = synced - 1 - back;
+        let slot = (synced - 1 - back) % program.blocks;
         let file = File::open(path)?;
         file.read_exact_at(&mut found, slot * program.block_bytes as u64).with_context(|| {
             let bytes = file.metadata().map(|m| m.len());
@@ -261,10 +264,13 @@ async fn run_round(
 ) -> anyhow::Result<()> {
     let name = |program: &WritePattern| format!("{}-{fault}-{round}", program.name);
     let phase = Arc::new(AtomicU8::new(PHASE_BEFORE_FAULT));
-    let (mut running, mut reading) = (vec![], vec![]);
+    let mut running = vec![];
+    let mut reading = vec![];
     for program in &PROGRAMS {
-        let (path, along) = (point.join(name(program)), second.join(name(program)));
-        let (ours, theirs) = (phase.clone(), phase.clone());
+        let path = point.join(name(program));
+        let along = second.join(name(program));
+        let ours = phase.clone();
+        let theirs = phase.clone();
         let progress = Arc::new(Progress::default());
         let seen = progress.clone();
         running.push(tokio::task::spawn_blocking(move || write(&path, program, &ours, &seen)));

@@ -39,7 +39,8 @@ pub fn report(outcomes: &[Outcome]) -> String {
 }
 
 fn drill_section(outcome: &Outcome) -> Markup {
-    let (rows, timeline) = (rows(outcome), &outcome.timeline);
+    let rows = rows(outcome);
+    let timeline = &outcome.timeline;
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let about = [
         ("Date", time(timeline.began_ns())),
@@ -149,7 +150,8 @@ fn chart(outcome: &Outcome, rows: &[TimelineRow]) -> Chart {
     let in_a_point = slots
         .div_ceil(CHART_POINTS_MAX)
         .max((OPS_PER_POINT_MIN * slots).div_ceil(operations).min(slots / 10));
-    let (points, step) = (slots.div_ceil(in_a_point), TIME_SLOT * in_a_point as u32);
+    let points = slots.div_ceil(in_a_point);
+    let step = TIME_SLOT * in_a_point as u32;
     let line = |(kind, counts): (&&str, &Vec<u32>)| {
         let rate = |slots: &[u32]| {
             Some(f64::from(slots.iter().sum::<u32>()) / (TIME_SLOT * slots.len() as u32).as_secs_f64())

@@ -103,8 +103,10 @@ async fn run_round(
     dir: &str,
     outcome: &mut Outcome,
 ) -> Result<()> {
-    let (early, late) = (format!("{dir}/early"), format!("{dir}/late"));
-    let (forward, back) = (format!("first:{dir} second:{dir}"), format!("second:{dir} first:{dir}"));
+    let early = format!("{dir}/early");
+    let late = format!("{dir}/late");
+    let forward = format!("first:{dir} second:{dir}");
+    let back = format!("second:{dir} first:{dir}");
     let client = first.wait_until_healthy().await?;
     client.mkdir(early.as_bytes(), true, 0o755).await?;
     take_step(&client, &early, 0).await?;
@@ -130,7 +132,8 @@ async fn run_round(
 
     cairn(setup, &format!("--cluster second mirror promote {dir}")).await?;
     timeline::mark_recovery(MarkKind::Step, "the copy is promoted");
-    let (promoted_after, copied) = (lost_at.elapsed(), steps_in(second, &early).await?);
+    let promoted_after = lost_at.elapsed();
+    let copied = steps_in(second, &early).await?;
     second.mkdir(late.as_bytes(), false, 0o755).await?;
     for step in 0..STEPS_AT_SECOND_SITE {
         take_step(second, &late, step).await?;

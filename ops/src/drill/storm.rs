@@ -28,7 +28,8 @@ type ClientResult = (Vec<u64>, Duration);
 async fn append(config: Config, me: u64, left: Arc<AtomicU64>) -> anyhow::Result<ClientResult> {
     let client = Client::connect(config).await?;
     let mut appender = client.appender(LOG_PATH).await?;
-    let (mut offsets, mut longest) = (vec![], Duration::ZERO);
+    let mut offsets = vec![];
+    let mut longest = Duration::ZERO;
     while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
         let operation = Operation::begin("appends");
         let offset = appender.append(&record_of(me, offsets.len() as u64, RECORD_BYTES)).await;
@@ -48,7 +49,8 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     let began = Instant::now();
     let tasks: Vec<JoinHandle<_>> =
         (0..APPENDERS).map(|n| tokio::spawn(append(config.clone(), n, left.clone()))).collect();
-    let (mut primaries_killed, mut leaders_killed) = (0, 0);
+    let mut primaries_killed = 0;
+    let mut leaders_killed = 0;
     while left.load(Ordering::Relaxed) > 0 && !tasks.iter().any(|t| t.is_finished()) {
         tokio::time::sleep(FAULT_INTERVAL).await;
         if (primaries_killed + leaders_killed) % 3 == 2 {

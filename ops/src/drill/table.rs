@@ -93,7 +93,8 @@ pub fn check_table(path: &Path) -> anyhow::Result<()> {
 }
 
 fn updated_text(path: &Path, outcomes: &[Outcome]) -> anyhow::Result<String> {
-    let (is_csv, headings) = (path.extension().is_some_and(|end| end == "csv"), HEADINGS.map(String::from));
+    let is_csv = path.extension().is_some_and(|end| end == "csv");
+    let headings = HEADINGS.map(String::from);
     let text = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
         read => read.with_context(|| format!("read {}", path.display()))?,
@@ -131,7 +132,8 @@ mod tests {
             [outcome]
         };
         let dir = tempfile::tempdir().unwrap();
-        let (csv, page) = (dir.path().join("drills.csv"), dir.path().join("drills.md"));
+        let csv = dir.path().join("drills.csv");
+        let page = dir.path().join("drills.md");
         std::fs::write(&page, format!("before\n{}\n{}\nafter\n", TABLE_MARKERS[0], TABLE_MARKERS[1]))
             .unwrap();
         for (path, lines) in [(&csv, 3), (&page, 8), (&dir.path().join("new.md"), 6)] {

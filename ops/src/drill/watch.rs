@@ -76,7 +76,8 @@ impl WatchDrill<'_> {
                 return Err(error.context(format!("begin the load in {}", printable(&home))));
             }
         };
-        let (place, time) = (printable(&home), self.duration.as_secs());
+        let place = printable(&home);
+        let time = self.duration.as_secs();
         (self.on_progress)(
             "load",
             &format!("runs in {place} for {time} s, or until Ctrl-C; cause the failures now"),
@@ -116,7 +117,8 @@ impl WatchDrill<'_> {
     }
 
     async fn report_pauses(&self) -> Infallible {
-        let (mut reported_until, mut is_paused) = (Duration::ZERO, false);
+        let mut reported_until = Duration::ZERO;
+        let mut is_paused = false;
         loop {
             tokio::time::sleep(STALL_POLL_INTERVAL).await;
             let (waiting, ended) = timeline::stalls_and_pauses(reported_until);

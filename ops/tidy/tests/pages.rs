@@ -39,7 +39,8 @@ fn files(is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
             }
         }
     }
-    let (root, mut all) = (root(), vec![]);
+    let root = root();
+    let mut all = vec![];
     walk(&root, &mut all);
     let mut names: Vec<String> =
         all.iter().map(|path| path.strip_prefix(&root).unwrap().to_str().unwrap().to_owned()).collect();

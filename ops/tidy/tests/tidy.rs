@@ -197,7 +197,8 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 
 /// The first name of a path, or of each path in a group such as `{a::B, c::{D, E}}`.
 fn first_names(paths: &str) -> Vec<&str> {
-    let (mut starts, mut depth) = (vec![0], 0);
+    let mut starts = vec![0];
+    let mut depth = 0;
     for (at, c) in paths.char_indices() {
         depth += i32::from(c == '{') - i32::from(c == '}');
         match (depth, c) {
@@ -366,7 +367,8 @@ fn all_sources() -> impl Iterator<Item = (String, String)> {
 
 /// Whether a function unpacks a tuple in its parameters. `function` is the text behind `fn `.
 fn has_tuple_pattern(function: &str) -> bool {
-    let (mut open, mut last) = (String::new(), ' ');
+    let mut open = String::new();
+    let mut last = ' ';
     for c in function.chars().filter(|c| !c.is_whitespace() && *c != '&') {
         match c {
             '(' if open == "(" && matches!(last, '(' | ',') => return true,

@@ -75,7 +75,8 @@ impl KeyCache {
         if let Some(key) = self.get_cached(id)? {
             return Ok(key);
         }
-        let (now, mut lists) = (Instant::now(), self.list.subscribe());
+        let now = Instant::now();
+        let mut lists = self.list.subscribe();
         self.refresh_requested.notify_one();
         let is_fresh =
             timeout(UNKNOWN_KEY_TIMEOUT, lists.wait_for(|list| list.fetched_at >= now)).await.is_ok();
@@ -110,8 +111,8 @@ impl KeyCache {
 
     pub fn why_not_ready(&self) -> Option<String> {
         let list = self.list.borrow();
-        let (age, cause) =
-            (list.fetched_at.elapsed(), list.fetch_error.as_deref().unwrap_or("the masters do not answer"));
+        let age = list.fetched_at.elapsed();
+        let cause = list.fetch_error.as_deref().unwrap_or("the masters do not answer");
         let is_old = list.fetch_error.is_some() || age > READY_CACHE_AGE_MAX;
         is_old.then(|| format!("the gateway's S3 keys are {} s old: {cause}", age.as_secs()))
     }
@@ -125,7 +126,9 @@ mod tests {
     #[tokio::test]
     async fn a_list_that_is_older_than_30_seconds_refuses_every_request() {
         let keys_of = |fetched_at| {
-            let (name, id, secret) = ("name".into(), "known".into(), Secret(vec![]));
+            let name = "name".into();
+            let id = "known".into();
+            let secret = Secret(vec![]);
             let key = S3Key { client: ClientNumber(1), name, id, secret, write: true };
             let list =
                 KeyList { by_id: [(key.id.clone(), Arc::new(key))].into(), fetched_at, fetch_error: None };

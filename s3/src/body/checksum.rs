@@ -316,7 +316,8 @@ pub mod tests {
     #[test]
     fn a_checksum_that_is_wrong_missing_or_not_announced_is_refused() {
         let found = checksum(Algorithm::Crc32, b"data");
-        let (name, right) = ("x-amz-checksum-crc32", found.base64());
+        let name = "x-amz-checksum-crc32";
+        let right = found.base64();
         let check = |headers: &[(&str, &str)], trailer: Option<&str>| {
             let trailer = trailer.map(|value| (name.into(), value.into()));
             let expected = DeclaredDigests::of(&head("PUT /b/k", headers));

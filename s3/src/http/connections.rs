@@ -67,11 +67,14 @@ mod tests {
     async fn a_new_connection_ends_the_oldest_one_without_a_request() {
         let mut connections = Connections::new(3);
         let mut connect = || {
-            let (task, activity) = (tokio::spawn(std::future::pending::<()>()), IdleTracker::begin());
+            let task = tokio::spawn(std::future::pending::<()>());
+            let activity = IdleTracker::begin();
             connections.add(task.abort_handle(), activity.clone());
             (task, activity)
         };
-        let (working, silent, later) = (connect(), connect(), connect());
+        let working = connect();
+        let silent = connect();
+        let later = connect();
         let _busy = working.1.mark_busy();
         let newest = connect();
         let ended = tokio::time::timeout(std::time::Duration::from_secs(60), silent.0).await;

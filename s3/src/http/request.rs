@@ -267,7 +267,8 @@ pub mod tests {
     proptest! {
         #[test]
         fn keys_and_parameters_arrive_as_they_were_encoded(key in ".*", value in ".*") {
-            let (path, query) = (utf8_percent_encode(&key, PATH_ENCODE_SET), utf8_percent_encode(&value, QUERY_ENCODE_SET));
+            let path = utf8_percent_encode(&key, PATH_ENCODE_SET);
+            let query = utf8_percent_encode(&value, QUERY_ENCODE_SET);
             let head = head(&format!("GET /b/{path}?p={query}&q=a+b"), &[]);
             prop_assert_eq!(Target::of(&head, None).unwrap().key, key);
             prop_assert_eq!((head.param("p"), head.param("q")), (Some(&*value), Some("a b")));

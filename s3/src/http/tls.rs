@@ -69,7 +69,8 @@ fn acceptor(
     key_file: &Path,
     PemFiles { chain, key }: &PemFiles,
 ) -> Result<TlsAcceptor, String> {
-    let (chain_file, key_file) = (chain_file.display(), key_file.display());
+    let chain_file = chain_file.display();
+    let key_file = key_file.display();
     let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>().ok();
     let chain = chain.filter(|chain| !chain.is_empty());
     let chain = chain.ok_or_else(|| format!("{chain_file} has no certificate in PEM"))?;
@@ -105,7 +106,8 @@ mod tests {
     async fn a_new_certificate_is_used_as_soon_as_its_key_is_there() {
         let dir = tempfile::tempdir().unwrap();
         let [chain_file, key_file] = ["cert", "key"].map(|name| dir.path().join(name));
-        let (old, new) = (new_pems(), new_pems());
+        let old = new_pems();
+        let new = new_pems();
         std::fs::write(&chain_file, &old.chain).unwrap();
         std::fs::write(&key_file, &old.key).unwrap();
         let certificate = Certificate::read(chain_file.clone(), key_file.clone()).await.unwrap();

@@ -132,8 +132,11 @@ impl ListDocument {
     pub fn parse(body: &[u8], root: &str, item: &str, max_items: usize) -> Result<ListDocument> {
         let mut reader = Reader::from_str(str::from_utf8(body).map_err(malformed)?);
         reader.config_mut().expand_empty_elements = true;
-        let (mut document, mut text) = (ListDocument::default(), String::new());
-        let (mut depth, mut is_in_item, mut has_ended) = (0, false, false);
+        let mut document = ListDocument::default();
+        let mut text = String::new();
+        let mut depth = 0;
+        let mut is_in_item = false;
+        let mut has_ended = false;
         let mut text_bytes = 0;
         loop {
             match reader.read_event().map_err(malformed)? {
@@ -156,7 +159,8 @@ impl ListDocument {
                     text.clear();
                 }
                 Event::End(end) => {
-                    let (name, text) = (end.local_name().into_inner(), std::mem::take(&mut text));
+                    let name = end.local_name().into_inner();
+                    let text = std::mem::take(&mut text);
                     text_bytes += text.len();
                     if text_bytes > TEXT_BYTES_MAX {
                         return Err(malformed("it has more than 2 MiB of text"));
@@ -211,7 +215,10 @@ fn read_elements(
 ) -> Result<Vec<(String, String)>> {
     let mut reader = Reader::from_str(str::from_utf8(body).map_err(malformed)?);
     reader.config_mut().expand_empty_elements = true;
-    let (mut found, mut path, mut text, mut has_ended) = (vec![], Vec::<String>::new(), String::new(), false);
+    let mut found = vec![];
+    let mut path = Vec::<String>::new();
+    let mut text = String::new();
+    let mut has_ended = false;
     loop {
         match reader.read_event().map_err(malformed)? {
             Event::Start(start) => {
@@ -309,7 +316,8 @@ mod tests {
             read("<a><b>1</b></a>").unwrap(),
             [("a/b".into(), "1".into()), ("a".into(), String::new())]
         );
-        let (deep, long) = ("<a>".repeat(6) + &"</a>".repeat(6), format!("<{}/>", "a".repeat(65)));
+        let deep = "<a>".repeat(6) + &"</a>".repeat(6);
+        let long = format!("<{}/>", "a".repeat(65));
         for wrong in [deep, long, "<a/>".repeat(201), "</D><D>".into()] {
             assert_eq!(read(&wrong).unwrap_err().kind, Kind::MalformedXML, "{wrong}");
         }

@@ -100,7 +100,8 @@ pub mod tests {
 
     #[test]
     fn conditions_on_etags_override_those_on_times() {
-        let (before, same) = (time::format_http(4_000_000_000), time::format_http(5_000_000_000));
+        let before = time::format_http(4_000_000_000);
+        let same = time::format_http(5_000_000_000);
         let modified = |headers: &[(&str, &str)]| {
             is_modified(&head("GET /b/k", headers), "", "\"e\"", 5_900_000_000).ok()
         };
@@ -137,8 +138,11 @@ pub mod tests {
                 1..4,
             ),
         ) {
-            let (info, mut list) = (info(ctime_ns), vec![]);
-            let (etag, mut has_strong, mut has_weak) = (etag("k", &info), false, false);
+            let info = info(ctime_ns);
+            let mut list = vec![];
+            let etag = etag("k", &info);
+            let mut has_strong = false;
+            let mut has_weak = false;
             let own = etag.trim_matches('"');
             for (form, edit, space) in items {
                 let tag = edit.of(own);

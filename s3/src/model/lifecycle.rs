@@ -28,7 +28,9 @@ fn invalid(message: impl Into<String>) -> Error {
 }
 
 pub fn parse(body: &[u8]) -> Result<Vec<LifecycleRule>> {
-    let (mut rules, mut ids, mut reader) = (vec![], BTreeSet::new(), RuleReader::default());
+    let mut rules = vec![];
+    let mut ids = BTreeSet::new();
+    let mut reader = RuleReader::default();
     for (path, text) in xml::parse_elements_strictly(body, ROOT, ELEMENTS_MAX)? {
         let in_rule =
             |error: Error| error.kind.because(format!("rule {}: {}", rules.len() + 1, error.message));

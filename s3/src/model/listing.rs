@@ -65,7 +65,8 @@ impl<'a> Pager<'a> {
     }
 
     pub fn on_page(&mut self, page: ObjectPage) {
-        let (before, last) = (self.items.len(), page.items.last().map(|listed| listed.key.clone()));
+        let before = self.items.len();
+        let last = page.items.last().map(|listed| listed.key.clone());
         for listed in page.items.into_iter().filter(|listed| !is_reserved(&listed.key)) {
             let item = match common_prefix(&listed.key, self.prefix, self.delimiter) {
                 Some(group) => ListItem { key: group.into(), info: None },
@@ -145,7 +146,8 @@ mod tests {
             efforts in vec(0..9usize, 0..5),
         ) {
             let mut efforts = efforts.into_iter().chain([900]).cycle();
-            let (mut found, mut marker) = (vec![], start.clone());
+            let mut found = vec![];
+            let mut marker = start.clone();
             for _ in 0..=keys.len() {
                 let mut pager = Pager::new(&prefix, &delimiter, &marker, max_items);
                 while let Some(question) = pager.next_request() {
@@ -166,7 +168,8 @@ mod tests {
     fn a_large_group_is_skipped_and_uploads_are_hidden() {
         let keys =
             (0..5000).map(|n| format!("a-{n}")).chain(["b".into(), ".cairn-uploads/1".into()]).collect();
-        let (mut pager, mut questions) = (Pager::new("", "-", "", 1000), 0);
+        let mut pager = Pager::new("", "-", "", 1000);
+        let mut questions = 0;
         while let Some(question) = pager.next_request() {
             pager.on_page(answer(&keys, "", question, 900));
             questions += 1;

@@ -102,7 +102,8 @@ pub fn new_object_xattrs(head: &Head, key: &str) -> Result<Attributes> {
 
 /// Converts the headers of the object `key` into extended attributes.
 pub fn headers_to_xattrs(headers: &HeaderMap, key: &str) -> Result<Attributes> {
-    let (mut attributes, mut bytes) = (vec![], 0);
+    let mut attributes = vec![];
+    let mut bytes = 0;
     for header in headers.keys() {
         let name = match header.as_str().strip_prefix("x-amz-meta-") {
             Some(name) => format!("{XATTR_PREFIX}{USER_META_PREFIX}{name}"),
@@ -195,9 +196,12 @@ mod tests {
             value_bytes in prop_oneof![0..9usize, 8100..8200usize],
         ) {
             sent.insert(format!("x-amz-meta-{}", "n".repeat(name_bytes)), vec!["v".repeat(value_bytes)]);
-            let (mut all, mut kept, mut bytes) = (HeaderMap::new(), HeaderMap::new(), 0);
+            let mut all = HeaderMap::new();
+            let mut kept = HeaderMap::new();
+            let mut bytes = 0;
             for (name, lines) in &sent {
-                let (header, value) = (HeaderName::try_from(name).unwrap(), lines.join(","));
+                let header = HeaderName::try_from(name).unwrap();
+                let value = lines.join(",");
                 for line in lines {
                     all.append(&header, line.as_bytes().try_into().unwrap());
                 }
@@ -253,7 +257,8 @@ mod tests {
             data: u32,
             parts in prop_oneof![Just(0), 1..=10_000usize],
         ) {
-            let (sha, mut attributes) = (checksum_of(Algorithm::ALL[kind], &data.to_le_bytes()), vec![]);
+            let sha = checksum_of(Algorithm::ALL[kind], &data.to_le_bytes());
+            let mut attributes = vec![];
             Xattr::Sha.add(&mut attributes, Some(sha_xattr(&sha, parts)));
             let tag = Some(ContentTag { md5: [0; 16], parts: parts as u16, crc: Crc::Crc32(0) });
             let expected = match parts {

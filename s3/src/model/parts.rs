@@ -51,8 +51,10 @@ impl Part {
             Checksum::new(Algorithm::from_name(algorithm).ok()?, HEXLOWER.decode(hex.as_bytes()).ok()?)
         };
         let mut fields = file.key.split('-');
-        let (part, length) = (part_number(fields.next()).ok()?, parse_u64(fields.next()?)?);
-        let (md5, crc) = (parse_md5(fields.next()?)?, checksum(fields.next()?)?);
+        let part = part_number(fields.next()).ok()?;
+        let length = parse_u64(fields.next()?)?;
+        let md5 = parse_md5(fields.next()?)?;
+        let crc = checksum(fields.next()?)?;
         let digests = Digests { md5, crc, client_checksum: fields.next().and_then(checksum) };
         let is_intact = file.info.version.length == length && file.key == file_name(part, length, &digests);
         is_intact.then(|| Part { number: part, length, digests, file: file.clone() })
@@ -112,7 +114,8 @@ pub fn multipart_md5(list: &[RequestedPart]) -> [u8; 16] {
 
 /// Splits an upload's files into the parts requested in `list`, and the unused files.
 pub fn select_requested(list: &[RequestedPart], files: &[Listed]) -> Result<(Vec<Part>, Vec<FileId>)> {
-    let (mut found, mut unused) = (BTreeMap::new(), vec![]);
+    let mut found = BTreeMap::new();
+    let mut unused = vec![];
     for file in files {
         let is_chosen = |part: &Part| {
             let at = list.binary_search_by_key(&part.number, |chosen| chosen.number);
@@ -175,10 +178,12 @@ pub fn encode_sizes(parts: &[Part]) -> Option<String> {
 /// Decodes the attribute `Xattr::PartSizes` into byte ranges. `None` if it is malformed, or does not add up
 /// to `length`.
 pub fn decode_ranges(sizes: &str, length: u64) -> Option<Vec<Range<u64>>> {
-    let (mut ranges, mut end) = (vec![], 0u64);
+    let mut ranges = vec![];
+    let mut end = 0u64;
     for run in sizes.split(',') {
         let (count, bytes) = run.split_once('x')?;
-        let (count, bytes) = (parse_u64(count)?, parse_u64(bytes)?);
+        let count = parse_u64(count)?;
+        let bytes = parse_u64(bytes)?;
         if count > u64::from(PARTS_MAX) - ranges.len() as u64 {
             return None;
         }
@@ -203,7 +208,8 @@ mod tests {
 
     /// The file of a part whose digests are made of `data`.
     fn file(number: u16, length: u64, data: u8) -> Listed {
-        let (crc, sha) = (checksum(Algorithm::Crc32, &[data]), checksum(Algorithm::Sha256, &[data]));
+        let crc = checksum(Algorithm::Crc32, &[data]);
+        let sha = checksum(Algorithm::Sha256, &[data]);
         let mut info = info(0);
         (info.version.file, info.version.length) = (FileId(data.into()), length);
         let key = file_name(number, length, &Digests { md5: [data; 16], crc, client_checksum: Some(sha) });
@@ -255,7 +261,8 @@ mod tests {
 
     /// A request to complete an upload, and what it says.
     fn request(parts: impl IntoIterator<Item = (u16, Form)>) -> (String, Vec<RequestedPart>) {
-        let (mut text, mut list) = (String::new(), vec![]);
+        let mut text = String::new();
+        let mut list = vec![];
         for (number, (data, named, quote, space, first)) in parts {
             let md5: [u8; 16] = <md5::Md5 as md5::Digest>::digest([data]).into();
             let hex = if data < 128 { HEXLOWER.encode(&md5) } else { HEXLOWER.encode(&md5).to_uppercase() };
@@ -307,7 +314,8 @@ mod tests {
         #[test]
         fn sizes_give_the_ranges_back(lengths in vec(0..3u64, 1..30)) {
             let parts: Vec<Part> = lengths.iter().map(|length| Part::of(&file(1, *length, 0)).unwrap()).collect();
-            let (sizes, length) = (encode_sizes(&parts).unwrap(), lengths.iter().sum());
+            let sizes = encode_sizes(&parts).unwrap();
+            let length = lengths.iter().sum();
             let found: Vec<u64> = decode_ranges(&sizes, length).unwrap().iter().map(|r| r.end - r.start).collect();
             prop_assert_eq!(found, lengths);
             prop_assert_eq!(decode_ranges(&sizes, length + 1), None);

@@ -20,7 +20,8 @@ const BUCKETS_MAX: usize = 10_000;
 const CONCURRENT_LOOKUPS: usize = 16;
 
 pub async fn list(call: OpContext) -> Result<Answer> {
-    let (prefix, most) = (call.head.param("prefix"), call.head.page_size("max-buckets", BUCKETS_MAX)?.max(1));
+    let prefix = call.head.param("prefix");
+    let most = call.head.page_size("max-buckets", BUCKETS_MAX)?.max(1);
     let after = call.head.param("continuation-token").map(list::marker_of_token).transpose()?;
     let entries =
         call.shared.root().list(prefix.unwrap_or("").as_bytes(), after.unwrap_or_default().as_bytes(), true);
@@ -78,7 +79,8 @@ pub async fn create(call: OpContext, body: &mut RawBody) -> Result<Answer> {
     check_new_bucket(name)?;
     let mut put = Put { condition: Condition::Absent, ..Put::default() };
     Xattr::BucketCreatedAt.add(&mut put.attributes, Some(time::now().as_nanos().to_string()));
-    let (root, key) = (call.shared.root().for_s3_key(call.s3_key.client), format!("{name}/"));
+    let root = call.shared.root().for_s3_key(call.s3_key.client);
+    let key = format!("{name}/");
     match root.put(key.as_bytes(), Content::Empty, put).await {
         Ok(_) => Ok(Answer::ok().with_header("location", format!("/{name}"))),
         Err(error) if error.code() == Some(Code::ConditionFailed) => Err(exists()),

@@ -43,7 +43,8 @@ pub async fn upload(call: OpContext, body: &mut RawBody) -> Result<Answer> {
 }
 
 async fn complete(call: &OpContext, list: &[RequestedPart]) -> Result<(ObjectInfo, Attributes)> {
-    let (key, commit) = (call.key(), ObjectCommit::of(call)?);
+    let key = call.key();
+    let commit = ObjectCommit::of(call)?;
     let upload = Upload::open(call).await?;
     let composed = composite_algorithm(&call.head, &upload)?;
     for _ in 0..CONFLICT_ATTEMPTS_MAX {
@@ -110,7 +111,8 @@ fn check_declared_totals(head: &Head, used: &[Part], crc: &Checksum) -> Result<(
 }
 
 fn result_xml(call: &OpContext, info: &ObjectInfo, attributes: &Attributes) -> Xml {
-    let (bucket, key) = (&call.target.bucket, call.key());
+    let bucket = &call.target.bucket;
+    let key = call.key();
     let mut xml = Xml::new("CompleteMultipartUploadResult");
     xml.text("Location", utf8_percent_encode(&format!("/{bucket}/{key}"), PATH_ENCODE_SET));
     xml.text("Bucket", bucket).text("Key", key).text("ETag", etag(key, info));

@@ -61,7 +61,9 @@ impl CopyOverrides {
 }
 
 pub async fn object(call: OpContext) -> Result<Xml> {
-    let (from, commit, changes) = (parse_source(&call)?, ObjectCommit::of(&call)?, CopyOverrides::of(&call)?);
+    let from = parse_source(&call)?;
+    let commit = ObjectCommit::of(&call)?;
+    let changes = CopyOverrides::of(&call)?;
     let key = call.key();
     let is_itself = from.bucket == call.target.bucket && from.key == key && !key.ends_with('/');
     let (info, attributes) = if is_itself && changes.algorithm.is_none() {
@@ -83,7 +85,8 @@ async fn copy_with_data(
     commit: &ObjectCommit<'_>,
     changes: &CopyOverrides,
 ) -> Result<(ObjectInfo, Attributes)> {
-    let (key, source) = (call.key(), open_source(call, from, true).await?);
+    let key = call.key();
+    let source = open_source(call, from, true).await?;
     let length = source.length();
     check_directory_key(key, length)?;
     let mut attributes = changes.attributes(call, from, &source)?;
@@ -143,7 +146,8 @@ async fn copy_onto_itself(
 }
 
 pub async fn part(call: OpContext) -> Result<Xml> {
-    let (from, number) = (parse_source(&call)?, part_number(call.head.param("partNumber"))?);
+    let from = parse_source(&call)?;
+    let number = part_number(call.head.param("partNumber"))?;
     let upload = Upload::open(&call).await?;
     let source = open_source(&call, &from, true).await?;
     let range = match call.head.header("x-amz-copy-source-range") {

@@ -31,9 +31,11 @@ pub async fn object(call: OpContext) -> Result<Answer> {
 }
 
 async fn try_get(call: &OpContext) -> Result<Answer> {
-    let (head, needs_data) = (&call.head, call.head.method == Method::GET);
+    let head = &call.head;
+    let needs_data = call.head.method == Method::GET;
     let source = SourceObject::open(call, &call.target, needs_data).await?;
-    let (etag, modified) = (etag(call.key(), &source.info), time::format_http(source.info.mtime_ns));
+    let etag = etag(call.key(), &source.info);
+    let modified = time::format_http(source.info.mtime_ns);
     let mut answer =
         Answer { headers: metadata::xattrs_to_headers(&source.attributes, call.key()), ..Answer::ok() };
     answer = answer

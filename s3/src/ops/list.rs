@@ -33,7 +33,8 @@ impl<'a> ListQuery<'a> {
             Some("url") => true,
             Some(_) => return Err(Kind::InvalidArgument.because("the only encoding-type is `url`")),
         };
-        let (prefix, delimiter) = (head.param("prefix").unwrap_or(""), head.param("delimiter").unwrap_or(""));
+        let prefix = head.param("prefix").unwrap_or("");
+        let delimiter = head.param("delimiter").unwrap_or("");
         Ok(ListQuery {
             prefix,
             delimiter,
@@ -146,7 +147,8 @@ pub async fn objects_v1(call: OpContext) -> Result<Answer> {
 }
 
 pub async fn objects_v2(call: OpContext) -> Result<Answer> {
-    let (given, start) = (call.head.param("continuation-token"), call.head.param("start-after"));
+    let given = call.head.param("continuation-token");
+    let start = call.head.param("start-after");
     let marker = match given.filter(|token| !token.is_empty()) {
         Some(token) => marker_of_token(token)?,
         None => start.unwrap_or("").into(),

@@ -88,7 +88,8 @@ async fn uploads_after(
     call.bucket.list_page(query.prefix.as_bytes(), b"", true, 1).await?;
     let keyed = uploads::list_ids(&call.unrestricted_bucket())
         .map_ok(|(id, _)| lookup_upload_key(call, query.prefix, id));
-    let (mut keyed, mut page) = (pin!(keyed.try_buffered(CONCURRENT_LOOKUPS)), BTreeSet::new());
+    let mut keyed = pin!(keyed.try_buffered(CONCURRENT_LOOKUPS));
+    let mut page = BTreeSet::new();
     while let Some(upload) = keyed.try_next().await? {
         let Some((key, id)) = upload else { continue };
         let (key, id) = match common_prefix(&key, query.prefix, query.delimiter) {

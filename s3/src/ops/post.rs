@@ -28,7 +28,9 @@ pub async fn object(
     lengths: RangeInclusive<u64>,
     sent: Option<u64>,
 ) -> Result<Answer> {
-    let (key, commit, expected) = (call.key(), ObjectCommit::of(&call)?, DeclaredDigests::of(&call.head)?);
+    let key = call.key();
+    let commit = ObjectCommit::of(&call)?;
+    let expected = DeclaredDigests::of(&call.head)?;
     check_directory_key(key, 1)?;
     let attributes = metadata::new_object_xattrs(&call.head, key)?;
     let max_bytes = sent.unwrap_or(BODY_BYTES_MAX).min(*lengths.end());
@@ -52,7 +54,8 @@ async fn receive(
     let _memory = call.memory.reserve(max_bytes).await?;
     let mut hashing =
         BodyHasher::new(Algorithm::stored_crc(expected.algorithm), expected.algorithm, max_bytes);
-    let (mut writer, mut length) = (call.bucket.writer(call.key().as_bytes()), 0);
+    let mut writer = call.bucket.writer(call.key().as_bytes());
+    let mut length = 0;
     while let Some(data) = form.next().await? {
         length += data.len() as u64;
         check_size(length)?;
@@ -79,7 +82,8 @@ async fn receive(
 
 /// The answer that the form asks for.
 fn success_answer(call: &OpContext, fields: &Fields, etag: &str) -> Answer {
-    let (bucket, key) = (&call.target.bucket, call.key());
+    let bucket = &call.target.bucket;
+    let key = call.key();
     let scheme = if call.shared.certificate.is_some() { "https" } else { "http" };
     let host = call.head.header("host").map_or(String::new(), |host| format!("{scheme}://{host}"));
     let path = if call.target.is_virtual_hosted { format!("/{key}") } else { format!("/{bucket}/{key}") };

@@ -20,9 +20,10 @@ pub const BODY_BYTES_MAX: u64 = 5 << 30;
 pub const PRECHECK_BYTES_MIN: u64 = 1 << 20;
 
 pub async fn object(call: OpContext, body: &mut RawBody) -> Result<Answer> {
-    let (key, commit) = (call.key(), ObjectCommit::of(&call)?);
-    let (length, expected) =
-        (body.decoded_length(&call.head, &call.payload)?, DeclaredDigests::of(&call.head)?);
+    let key = call.key();
+    let commit = ObjectCommit::of(&call)?;
+    let length = body.decoded_length(&call.head, &call.payload)?;
+    let expected = DeclaredDigests::of(&call.head)?;
     check_size(length)?;
     check_directory_key(key, length)?;
     let attributes = metadata::new_object_xattrs(&call.head, key)?;
@@ -51,8 +52,8 @@ pub async fn publish(
 
 pub async fn part(call: OpContext, body: &mut RawBody) -> Result<Answer> {
     let number = part_number(call.head.param("partNumber"))?;
-    let (length, expected) =
-        (body.decoded_length(&call.head, &call.payload)?, DeclaredDigests::of(&call.head)?);
+    let length = body.decoded_length(&call.head, &call.payload)?;
+    let expected = DeclaredDigests::of(&call.head)?;
     check_size(length)?;
     let upload = Upload::open(&call).await?;
     let algorithm = expected.algorithm.or(upload.algorithm);

@@ -137,7 +137,8 @@ fn bucket_op(head: &Head) -> Option<Op> {
 
 fn object_op(head: &Head) -> Option<Op> {
     let has = |name| head.param(name).is_some();
-    let (is_upload, is_copy) = (has("uploadId"), head.header("x-amz-copy-source").is_some());
+    let is_upload = has("uploadId");
+    let is_copy = head.header("x-amz-copy-source").is_some();
     Some(match head.method {
         Method::GET if is_upload => Op::ListParts,
         Method::GET if has("attributes") => Op::GetObjectAttributes,

@@ -151,7 +151,9 @@ fn asks_for_public_acl(head: &Head, document: &[u8]) -> Result<bool> {
     if let Some(canned) = head.header("x-amz-acl").filter(|_| document.is_empty()) {
         return Ok(canned.eq_ignore_ascii_case("public-read"));
     }
-    let (mut grants, mut grantee, mut permission) = (vec![], "", "");
+    let mut grants = vec![];
+    let mut grantee = "";
+    let mut permission = "";
     let elements = xml::parse_elements(document, "AccessControlPolicy")?;
     for (path, text) in &elements {
         match path.strip_prefix("AccessControlList/Grant") {

@@ -24,14 +24,16 @@ pub struct SourceObject {
 
 impl SourceObject {
     pub async fn open(call: &OpContext, target: &Target, needs_data: bool) -> Result<SourceObject> {
-        let (bucket, key) = (call.bucket_named(&target.bucket), &target.key);
+        let bucket = call.bucket_named(&target.bucket);
+        let key = &target.key;
         let found = if needs_data {
             bucket.get(key.as_bytes()).await.map(|(object, reader)| (object, Some(reader)))
         } else {
             bucket.stat(key.as_bytes()).await.map(|object| (object, None))
         };
         let (Object { info, attributes, .. }, reader) = found.map_err(|error| lookup_error(error, key))?;
-        let (target, counts) = (target.clone(), call.shared.metrics.clone());
+        let target = target.clone();
+        let counts = call.shared.metrics.clone();
         Ok(SourceObject { bucket, target, metrics: counts, info, attributes, reader })
     }
 

@@ -133,8 +133,8 @@ pub(super) async fn create(call: OpContext) -> Result<Answer> {
     call.bucket.stat_to_write(key.as_bytes()).await?;
     let random = rand::random::<u128>() >> (4 * UPLOAD_TIME_DIGITS);
     let id = format!("{:0UPLOAD_TIME_DIGITS$x}{random:020x}", time::now().as_millis());
-    let (name, put) =
-        (format!("{UPLOADS}/{id}/"), Put { condition: Condition::Absent, tag: None, attributes });
+    let name = format!("{UPLOADS}/{id}/");
+    let put = Put { condition: Condition::Absent, tag: None, attributes };
     call.unrestricted_bucket()
         .put(name.as_bytes(), Content::Empty, put)
         .await
@@ -172,7 +172,8 @@ pub(super) fn list_ids(bucket: &Bucket) -> impl Stream<Item = client::Result<(St
 /// Moves uploads whose last part is older than `before_ns` to the trash, and returns their number. Deleting
 /// them for good would let a client bypass the trash, by moving files into an upload and backdating it.
 pub async fn abort_older_than(bucket: &Bucket, before_ns: i64) -> client::Result<usize> {
-    let (mut uploads, mut ended) = (pin!(list_ids(bucket)), 0);
+    let mut uploads = pin!(list_ids(bucket));
+    let mut ended = 0;
     while let Some((id, changed_ns)) = uploads.try_next().await? {
         if changed_ns < before_ns {
             match bucket.discard_upload(&id).await {

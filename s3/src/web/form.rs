@@ -149,7 +149,8 @@ impl<'a> Form<'a> {
         let (to_parser, input) = unbounded();
         let mut feeder =
             ParserFeeder { body, buffered: Bytes::new(), to_parser, bytes_allowed: FIELDS_BYTES_MAX };
-        let (mut parser, mut fields) = (Multipart::new(input, boundary), Fields::default());
+        let mut parser = Multipart::new(input, boundary);
+        let mut fields = Fields::default();
         while let Some(mut field) = feeder.drive(parser.next_field()).await? {
             let name = field.name().ok_or_else(|| malformed("a field has no name"))?.to_ascii_lowercase();
             if name == "file" {

@@ -118,9 +118,11 @@ impl World {
         masters.serving_term(now)?;
         let found = masters.state.cacheable_lookup(&path)?;
         let may = masters.caches.may_cache(now, lease, &masters.state, &found);
-        let (attr, read_ns) = (masters.state.stat(&path).ok(), masters.state.clock_ns());
+        let attr = masters.state.stat(&path).ok();
+        let read_ns = masters.state.clock_ns();
         self.add_trace(|| {
-            let (path, inode) = (String::from_utf8_lossy(&path), attr.as_ref().map(|attr| attr.file));
+            let path = String::from_utf8_lossy(&path);
+            let inode = attr.as_ref().map(|attr| attr.file);
             format!("masters: {path} is {inode:?}, {may:?} under {:?}", lease.map(|lease| lease.number))
         });
         let known = attr.map(|attr| CachedInode { attr, chunk: None, lacks_xattrs: false, read_ns });
@@ -291,7 +293,8 @@ impl World {
 
     pub fn apply(&self, request: RequestId, command: Command) -> (MasterReply, usize) {
         let now = self.tasks.now();
-        let (masters, mut states) = (&mut *self.masters.borrow_mut(), self.states.borrow_mut());
+        let masters = &mut *self.masters.borrow_mut();
+        let mut states = self.states.borrow_mut();
         let stamp_ns = now.0.max(masters.state.clock_ns() + 1);
         let is_first = !masters.state.is_answered(request);
         let entry = LogCommand { log_time_ns: stamp_ns, wall_ns: stamp_ns as i64, salt: 1, command };

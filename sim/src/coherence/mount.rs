@@ -82,7 +82,9 @@ impl Mount {
     /// Runs `work` in the mount's process, so that it stalls while that process is paused.
     async fn run_in_process<T: 'static>(&self, work: impl Future<Output = T> + 'static) -> T {
         let done = Rc::new(RefCell::new(None));
-        let (world, requester, result) = (self.world.clone(), self.world.tasks.current(), done.clone());
+        let world = self.world.clone();
+        let requester = self.world.tasks.current();
+        let result = done.clone();
         self.world.tasks.spawn(self.process, async move {
             let answer = work.await;
             *result.borrow_mut() = Some(answer);
@@ -108,7 +110,8 @@ impl Mount {
         self.maybe_stall().await;
         let now = self.now();
         let place = place.map(|(directory, name)| (*directory, &name[..]));
-        let (inode, read_ns) = (known.map(|known| known.attr.file), known.map_or(0, |known| known.read_ns));
+        let inode = known.map(|known| known.attr.file);
+        let read_ns = known.map_or(0, |known| known.read_ns);
         let times = self.names.borrow_mut().on_kernel_reply(now, place, inode, read_ns);
         self.maybe_stall().await;
         if self.now().since(now) > DELIVERY_TIMEOUT { KernelTimes::default() } else { times }
@@ -119,7 +122,8 @@ impl Mount {
     /// Looks up a name in the mount's cache. `None` is a miss, and `Some(None)` a negative entry.
     fn cached_entry(&self, place: &NameIn) -> Option<Option<CachedInode>> {
         let (directory, name) = place;
-        let (names, now) = (&mut *self.names.borrow_mut(), self.now());
+        let names = &mut *self.names.borrow_mut();
+        let now = self.now();
         match names.look_up(now, *directory, name) {
             NameLookup::Found(inode) => names.attr(now, inode).cloned().map(Some),
             NameLookup::Absent => Some(None),
@@ -128,7 +132,8 @@ impl Mount {
     }
 
     pub async fn look_up(self: &Rc<Self>, place: &NameIn) -> (Option<Attr>, KernelTimes) {
-        let (mount, place) = (self.clone(), place.clone());
+        let mount = self.clone();
+        let place = place.clone();
         self.run_in_process(async move {
             let known = match mount.cached_entry(&place) {
                 Some(known) => {
@@ -295,7 +300,8 @@ impl Mount {
     }
 
     async fn invalidate(self: Rc<Self>, drop: KernelInvalidation) {
-        let (began, until) = (self.world.tasks.now(), self.global_time(drop.until));
+        let began = self.world.tasks.now();
+        let until = self.global_time(drop.until);
         if !self.world.plan.is_fault_free && self.world.tasks.chance(0.002) {
             // The invalidating thread hangs, while the mount keeps polling.
             self.world.tasks.sleep_ms(5000).await;

@@ -110,7 +110,8 @@ impl UncachedClient {
                     self.change(Mutation::Unlink { path: path(), recursive: true, only }).await;
                 }
                 1 => {
-                    let (from, to) = (path(), [&path()[..], b"/", name()].concat());
+                    let from = path();
+                    let to = [&path()[..], b"/", name()].concat();
                     self.change(Mutation::Rename { from, to, replace: true }).await;
                 }
                 2 => _ = self.change(mkdir(path())).await,
@@ -137,7 +138,8 @@ impl UncachedClient {
         let Some(directory) = inode(path) else { return };
         let request = |request| Mutation::Delegation(request);
         self.change(request(DelegationRequest::Delegate { holder: HOLDER, directory })).await;
-        let (like, near) = (directory, String::new());
+        let like = directory;
+        let near = String::new();
         let reserve = DelegationRequest::Reserve { holder: HOLDER, numbers: 1, files: 0, like, near };
         let reserved = self.change(request(reserve)).await;
         world.tasks.sleep_ms(world.tasks.random(0..200)).await;
@@ -148,7 +150,9 @@ impl UncachedClient {
             && has_directory
             && is_free
         {
-            let (node, mode, owner) = (NewNode::Directory, 0o755, Owner { uid: 0, gid: 0 });
+            let node = NewNode::Directory;
+            let mode = 0o755;
+            let owner = Owner { uid: 0, gid: 0 };
             let kind = ChangeKind::Make { inode, place, node, mode, owner };
             let changes = vec![Change { time_ns: world.tasks.now().0 as i64, kind }];
             self.last_batch += 1;
@@ -192,7 +196,8 @@ impl Program {
     }
 
     async fn step(&mut self) {
-        let (tasks, place) = (&self.mount.world.tasks, self.random_name());
+        let tasks = &self.mount.world.tasks;
+        let place = self.random_name();
         let only = ExpectedKind::Anything;
         match tasks.random(0..40) {
             0..20 => {
@@ -211,8 +216,10 @@ impl Program {
                 self.list(place.0).await;
             }
             23..27 => {
-                let (path, owner) = (entry_path(place.0, &place.1), Owner { uid: 0, gid: 0 });
-                let (target, parents) = (b"t".to_vec(), false);
+                let path = entry_path(place.0, &place.1);
+                let owner = Owner { uid: 0, gid: 0 };
+                let target = b"t".to_vec();
+                let parents = false;
                 self.make(place, Mutation::Symlink { path, target, parents, owner }).await;
             }
             27..29 => self.make(place.clone(), mkdir(entry_path(place.0, &place.1))).await,
@@ -231,7 +238,8 @@ impl Program {
 
     /// Looks up a name, as `fuse_dentry_revalidate` and `fuse_lookup` do.
     async fn resolve(&self, call: ReadCall, place: &NameIn, is_locked: bool) -> Option<FileId> {
-        let (mount, world) = (&self.mount, &self.mount.world);
+        let mount = &self.mount;
+        let world = &self.mount.world;
         let inode = loop {
             let known = mount.kernel.names.borrow().get(place).copied();
             match known {
@@ -283,10 +291,11 @@ impl Program {
 
     /// Checks that a cached listing is as fresh as a lookup of each name would be.
     async fn list(&self, directory: FileId) {
-        let (mount, call) = (&self.mount, self.mount.world.begin_call());
+        let mount = &self.mount;
+        let call = self.mount.world.begin_call();
         let Some(entries) = mount.list(directory).await else { return };
-        let (own, by) =
-            (mount.own_changes_since(call.began), format!("the listing of mount {}", mount.process));
+        let own = mount.own_changes_since(call.began);
+        let by = format!("the listing of mount {}", mount.process);
         for name in NAMES {
             let inode = entries.iter().find(|(listed, _)| listed == name).map(|(_, known)| known.attr.file);
             mount.world.check_name(call, &own, directory, name, inode, &by);
@@ -311,7 +320,8 @@ impl Program {
     }
 
     async fn attr(&self, call: ReadCall, inode: FileId) -> Option<Attr> {
-        let (mount, world) = (&self.mount, &self.mount.world);
+        let mount = &self.mount;
+        let world = &self.mount.world;
         let known = mount.kernel.inodes.borrow_mut().entry(inode).or_default().clone();
         let attr = match known.attr.filter(|_| known.valid_until > mount.now()) {
             Some(attr) => {
@@ -344,7 +354,8 @@ impl Program {
         inodes: Vec<FileId>,
         then: DentryUpdate,
     ) -> Option<(MasterReply, KernelTimes)> {
-        let (mount, world) = (&self.mount, &self.mount.world);
+        let mount = &self.mount;
+        let world = &self.mount.world;
         let directories: Vec<FileId> = names.iter().map(|(directory, _)| *directory).collect();
         let answer = mount.change(mutation, names, inodes.clone(), then).await;
         // Like Linux, invalidate the attributes of all inodes that the change touches.
@@ -357,7 +368,8 @@ impl Program {
     }
 
     async fn make(&self, place: NameIn, mutation: Mutation) {
-        let (mount, world) = (&self.mount, &self.mount.world);
+        let mount = &self.mount;
+        let world = &self.mount.world;
         let call = world.begin_call();
         mount.kernel.lock(world, place.0, true, Time::NEVER).await;
         if self.resolve(call, &place, true).await.is_none() {
@@ -375,7 +387,8 @@ impl Program {
     }
 
     async fn remove(&self, place: NameIn, mutation: Mutation) {
-        let (mount, world) = (&self.mount, &self.mount.world);
+        let mount = &self.mount;
+        let world = &self.mount.world;
         let call = world.begin_call();
         mount.kernel.lock(world, place.0, true, Time::NEVER).await;
         if let Some(inode) = self.resolve(call, &place, true).await
@@ -387,7 +400,8 @@ impl Program {
     }
 
     async fn rename(&self, from: NameIn, to: NameIn) {
-        let (mount, world) = (&self.mount, &self.mount.world);
+        let mount = &self.mount;
+        let world = &self.mount.world;
         let call = world.begin_call();
         let mut locks = vec![from.0.min(to.0)];
         if from.0 != to.0 {
@@ -399,7 +413,8 @@ impl Program {
         let inode = self.resolve(call, &from, true).await;
         let replaced = self.resolve(call, &to, true).await;
         if let Some(inode) = inode.filter(|inode| Some(*inode) != replaced) {
-            let (a, b) = (entry_path(from.0, &from.1), entry_path(to.0, &to.1));
+            let a = entry_path(from.0, &from.1);
+            let b = entry_path(to.0, &to.1);
             let mutation = Mutation::Rename { from: a, to: b, replace: true };
             let inodes = [Some(inode), replaced].into_iter().flatten().collect();
             let then = DentryUpdate::Moves(from.clone(), to.clone());
@@ -417,7 +432,8 @@ impl Program {
     }
 
     async fn link(&self, from: NameIn, to: NameIn) {
-        let (mount, world) = (&self.mount, &self.mount.world);
+        let mount = &self.mount;
+        let world = &self.mount.world;
         let call = world.begin_call();
         let Some(inode) = self.resolve(call, &from, false).await else { return };
         mount.kernel.lock(world, to.0, true, Time::NEVER).await;
@@ -434,10 +450,12 @@ impl Program {
     }
 
     async fn set_mode(&self, place: NameIn) {
-        let (mount, world) = (&self.mount, &self.mount.world);
+        let mount = &self.mount;
+        let world = &self.mount.world;
         let Some(inode) = self.resolve(world.begin_call(), &place, false).await else { return };
         let mode = Some(0o700 + world.tasks.random(0..64) as u32);
-        let (atime, mtime) = (SetTime::Keep, SetTime::Keep);
+        let atime = SetTime::Keep;
+        let mtime = SetTime::Keep;
         let path = inode_path(inode);
         let mutation = Mutation::SetAttr { path, mode, atime, mtime, uid: None, gid: None };
         self.change(mutation, vec![], vec![inode], DentryUpdate::Nothing).await;

@@ -142,14 +142,16 @@ impl World {
 
     /// Reads a byte through the pages. `None` at the end of the file.
     pub async fn read(&self, offset: u64) -> Option<u8> {
-        let (kernel, (index, within)) = (&self.kernel, page_and_offset(offset));
+        let kernel = &self.kernel;
+        let (index, within) = page_and_offset(offset);
         if offset >= kernel.length() {
             return None;
         }
         self.wait_until(|| kernel.is_page_unlocked(index)).await;
         if !kernel.pages.borrow().contains_key(&index) {
             kernel.pages.borrow_mut().insert(index, Page { is_locked: true, ..Page::default() });
-            let (events, start) = (kernel.attr_version.get(), index * PAGE as u64);
+            let events = kernel.attr_version.get();
+            let start = index * PAGE as u64;
             self.delay().await;
             let data = self.on_read(start).await;
             self.delay().await;

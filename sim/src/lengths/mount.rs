@@ -53,7 +53,9 @@ impl World {
     async fn fetch_length(&self) -> (Measured, Option<Version>) {
         let asked = self.now();
         self.delay().await;
-        let (length, serial, times) = (self.length(), Serial(self.write_count.get()), (0, 0));
+        let length = self.length();
+        let serial = Serial(self.write_count.get());
+        let times = (0, 0);
         self.delay().await;
         (
             Measured { length, times, rights: RIGHTS, age: Age::Fresh(asked) },

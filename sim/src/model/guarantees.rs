@@ -21,7 +21,8 @@ impl State {
         for store in self.stores() {
             let Some(bytes) = self.read(store) else { continue };
             for AckedAppend { offset, writer, seq } in &self.acked {
-                let (wanted, at) = (record(*writer, *seq), *offset as usize);
+                let wanted = record(*writer, *seq);
+                let at = *offset as usize;
                 let got = bytes.get(at..at + wanted.len());
                 assert_eq!(got, Some(&wanted[..]), "{store} serves a read without {writer}/{seq} at {at}");
             }

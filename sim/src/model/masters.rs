@@ -64,7 +64,8 @@ impl Masters {
         match entry.command {
             Command::Copy { .. } => next.copies.attempts += 1,
             Command::Join { .. } => {
-                let (before, after) = (&self.config().members, next.config().members.clone());
+                let before = &self.config().members;
+                let after = next.config().members.clone();
                 next.copies.has_added |= after.len() > before.len();
                 next.copies.has_replaced |= before.iter().any(|store| !after.contains(store));
             }

@@ -83,7 +83,8 @@ impl Server {
         let perform = || Input::Disk(next.disk.perform(next.ops.pop_front().expect("an operation waits")));
         let mut inputs = VecDeque::from([input.unwrap_or_else(perform)]);
         let node = next.node.as_mut().expect("it runs");
-        let (mut out, mut sent) = (vec![], vec![]);
+        let mut out = vec![];
+        let mut sent = vec![];
         while let Some(input) = inputs.pop_front() {
             node.step(now, input, &mut out);
             node.check();
@@ -127,7 +128,8 @@ impl Server {
 
     /// The whole chunk, if this replica serves it; `None` if it refuses or needs an answer of another store.
     pub fn read(&self, mut now: Time, config: &ChunkConfig) -> Option<Rc<[u8]>> {
-        let (mut node, mut disk) = (self.node.clone()?, self.disk.clone());
+        let mut node = self.node.clone()?;
+        let mut disk = self.disk.clone();
         let epoch = node.chunk_view(config.handle)?.config.epoch;
         let msg = ClientChunk::Read { handle: config.handle, offset: 0, len: 4096, stale: false };
         let read =

@@ -56,7 +56,8 @@ impl State {
     /// Gets the configuration of the chunk from the masters, and sends an append to its primary.
     fn send_write(&mut self, w: u8) {
         let config = self.masters.config();
-        let (store, seq) = (config.primary, self.writers[w as usize].seq);
+        let store = config.primary;
+        let seq = self.writers[w as usize].seq;
         let data = record(w, seq);
         let msg = ClientChunk::Write {
             request: RequestId { client: ClientId(w as u128 + 1), seq },

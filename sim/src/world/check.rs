@@ -88,7 +88,8 @@ impl World {
         }
         self.checker_reply = match msg {
             ClientChunkReply::Data { pieces } => {
-                let (mut at, all) = (0, data.concat());
+                let mut at = 0;
+                let all = data.concat();
                 for piece in &pieces {
                     let end = at + piece.len as usize;
                     piece.verify(&all[at..end]).expect("served bytes match their checksums");
@@ -142,7 +143,8 @@ impl World {
     pub(super) fn read_replicas(&mut self, handle: ChunkHandle, left: u64) -> Vec<u8> {
         for _ in 0..REPLICA_CHANGES_MAX {
             self.run();
-            let (members, code) = (self.config(handle).members, self.config(handle).code());
+            let members = self.config(handle).members;
+            let code = self.config(handle).code();
             let live: Vec<_> = members.iter().copied().filter(|m| !self.is_store_lost(*m)).collect();
             let read: Vec<_> = live.iter().map(|m| (*m, self.read_from(handle, *m))).collect();
             if self.has_damage() && read.iter().any(|(_, read)| *read == Err(Code::Corrupt)) {
@@ -195,7 +197,8 @@ impl World {
             let mut ends: BTreeMap<u64, u64> = BTreeMap::new();
             for a in acked.iter().filter(|a| a.offset < left) {
                 let end = left.min(a.offset + a.data.len() as u64);
-                let (offset, len) = (a.offset as usize, (end - a.offset) as usize);
+                let offset = a.offset as usize;
+                let len = (end - a.offset) as usize;
                 assert!(
                     first.get(offset..offset + len) == Some(&a.data[..len]),
                     "an acknowledged record at {} is not there",

@@ -71,7 +71,8 @@ impl World {
 
     /// Begins a write under the writer's current request number.
     pub(super) fn begin_write(&mut self, c: usize, offset: Option<u64>, data: Bytes) {
-        let (client, seq) = (self.writers[c].id, self.writers[c].seq);
+        let client = self.writers[c].id;
+        let seq = self.writers[c].seq;
         let inline = data.len() <= common::limits::INLINE_BYTES_MAX && self.rng.random_bool(0.6);
         self.writers[c].pending = Some(PendingWrite {
             request: RequestId { client, seq },
@@ -298,7 +299,8 @@ impl World {
             return;
         }
         let acked = &self.acked[self.rng.random_range(0..self.acked.len())];
-        let (handle, at) = (acked.handle, acked.end() - 1);
+        let handle = acked.handle;
+        let at = acked.end() - 1;
         let byte = *acked.data.last().expect("not empty");
         let n = self.handles.iter().position(|h| *h == handle).expect("it is one of them");
         if self.rng.random_bool(CONFIG_REFRESH_CHANCE) && !self.is_deleted(handle) {

@@ -66,10 +66,13 @@ impl World {
             is_finished: false,
         };
         self.clones.push(begun);
-        let (handle, number) = (of.handle, clone);
+        let handle = of.handle;
+        let number = clone;
         let n = self.store_index(of.primary);
         let msg = ClientChunk::Fork { handle, to };
-        let (conn, epoch, data) = (FIRST_CLONE_CONN + number, of.epoch, Bytes::new());
+        let conn = FIRST_CLONE_CONN + number;
+        let epoch = of.epoch;
+        let data = Bytes::new();
         let input = Input::Client { conn, request: number, epoch, snapshot: 0, msg, data };
         if self.rng.random_bool(DUPLICATE_CHANCE) {
             let late = Span::from_ms(self.rng.random_range(0..TIMEOUT_MS.end));
@@ -140,7 +143,8 @@ impl World {
     /// the snapshot.
     pub fn check_clones(&mut self) {
         for clone in self.clones.clone() {
-            let (of, to) = (clone.source, clone.target.handle);
+            let of = clone.source;
+            let to = clone.target.handle;
             if !clone.has_succeeded || self.is_lost(to) {
                 continue;
             }
@@ -170,7 +174,8 @@ impl World {
     /// Checks that writes to a clone do not change the original.
     pub fn write_to_clones(&mut self) {
         for clone in self.clones.clone() {
-            let (of, to) = (clone.source, clone.target.handle);
+            let of = clone.source;
+            let to = clone.target.handle;
             if !clone.has_succeeded
                 || self.is_without_file(of)
                 || self.is_lost(to)
@@ -179,7 +184,8 @@ impl World {
                 continue;
             }
             let left = self.length_in_file(of, self.now);
-            let (other, mut model) = (self.read_replicas(of, left), self.read_replicas(to, u64::MAX));
+            let other = self.read_replicas(of, left);
+            let mut model = self.read_replicas(to, u64::MAX);
             let len = model.len().min(FINAL_WRITE_BYTES);
             let mut data = vec![0; len];
             self.rng.fill(&mut data[..]);

@@ -46,7 +46,8 @@ impl World {
 
     /// Flips a bit of a chunk's data, possibly in an old copy, but always on the same store.
     pub(super) fn damage(&mut self, chunk: usize) {
-        let (handle, store) = (self.handles[chunk], chunk % self.servers.len());
+        let handle = self.handles[chunk];
+        let store = chunk % self.servers.len();
         let blocks = self.servers[store].node.as_ref().map(|node| node.blocks_of(handle)).unwrap_or_default();
         if blocks.is_empty() {
             return;
@@ -55,7 +56,8 @@ impl World {
         let block = u64::from(run.block + self.rng.random_range(0..run.count));
         let bit = self.rng.random_range(0..8);
         self.trace.push(format!("{} damage {handle} on {store}: {run:?}, {block}", self.now.0));
-        let (segment, offset) = (run.segment, block * BLOCK_BYTES as u64);
+        let segment = run.segment;
+        let offset = block * BLOCK_BYTES as u64;
         let disk = &mut self.servers[store].disk;
         disk.flip_bit(FileRef::Extents(segment), offset, bit);
         let bytes = disk.read(FileRef::Extents(segment), offset, BLOCK_BYTES as u32);

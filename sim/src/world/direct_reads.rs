@@ -59,7 +59,8 @@ impl World {
     pub(super) fn begin_locate(&mut self) {
         self.schedule(self.now + LOCATE_EVERY, Event::Locate);
         let n = self.rng.random_range(0..self.handles.len());
-        let (handle, config) = (self.handles[n], self.cached_configs[n].clone());
+        let handle = self.handles[n];
+        let config = self.cached_configs[n].clone();
         let member = config.members[self.rng.random_range(0..config.members.len())];
         let store = self.store_index(member);
         let ends = self.acked.iter().filter(|a| a.handle == handle).map(|a| a.offset + a.data.len() as u64);
@@ -144,7 +145,8 @@ impl World {
     fn bytes_at(&self, store: usize, location: &DataLocation, at: u64) -> Option<Vec<u8>> {
         let mut out = vec![0; COMPARED_BYTES as usize];
         for place in &location.places {
-            let (from, to) = (u64::from(place.offset), u64::from(place.offset + place.len));
+            let from = u64::from(place.offset);
+            let to = u64::from(place.offset + place.len);
             for (i, byte) in out.iter_mut().enumerate() {
                 let pos = at + i as u64;
                 if !(from..to).contains(&pos) {

@@ -27,7 +27,8 @@ impl World {
         self.writers[writer].id = ids.id(0);
         // Each holder locks a different byte of its writer's first file.
         let Some(chunk) = self.masters.state.chunk(self.handles[writer % self.handles.len()]) else { return };
-        let (holder, of) = (ids.holder(), Lockable { file: chunk.file, flock: false });
+        let holder = ids.holder();
+        let of = Lockable { file: chunk.file, flock: false };
         let range =
             LockRange { first: self.fencing.holder_count, last: self.fencing.holder_count, exclusive: true };
         self.mutate(Mutation::Claim { holder, of, range, patient: false });
@@ -60,7 +61,8 @@ impl World {
 
     /// Releases locks and lets new workers begin, as the leader decides.
     pub(super) fn confirm_fences(&mut self) {
-        let (state, leader) = (&self.masters.state, &mut self.masters.leader);
+        let state = &self.masters.state;
+        let leader = &mut self.masters.leader;
         state.locks().holders().for_each(|holder| leader.on_holder_contact(holder, self.now));
         let is_enforced = |last: &mut ClientId| {
             state

@@ -113,7 +113,8 @@ impl World {
         // it may have a chunk's last good copy.
         let reports = !self.has_damage() && !self.plan.options.positions_unreported;
         let Some(position) = self.log_position(n).filter(|_| reports) else { return };
-        let (server, state) = (&mut self.servers[n], &mut self.masters.state);
+        let server = &mut self.servers[n];
+        let state = &mut self.masters.state;
         if let Some(request) = server.recorded.report(server.id, session, position)
             && let Ok(Decision::Propose(command)) = state.decide(&request)
             && let Reply::Store(reply) =

@@ -79,7 +79,9 @@ impl World {
     /// Tells the masters that a store has given up its lease, and schedules its next registration.
     pub(super) fn on_session_over(&mut self, n: usize, session: SessionId) {
         let server = &mut self.servers[n];
-        let (store, hung_until, incarnation) = (server.id, server.hung_until, server.incarnation);
+        let store = server.id;
+        let hung_until = server.hung_until;
+        let incarnation = server.incarnation;
         server.session = SessionId(0);
         self.apply(Command::StoreDown { store, session });
         self.send_input(n, Input::SelfFenced);

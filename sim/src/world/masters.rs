@@ -142,7 +142,8 @@ impl World {
 
     /// Registers a store with the masters, retrying until a leader is reachable.
     pub(super) fn register(&mut self, n: usize) {
-        let (id, incarnation) = (self.servers[n].id, self.servers[n].incarnation);
+        let id = self.servers[n].id;
+        let incarnation = self.servers[n].incarnation;
         if !self.has_leader() || self.is_cut_off_from_masters(n) {
             return self.schedule(self.now + RETRY_INTERVAL, Event::Register { store: n, incarnation });
         }
@@ -180,7 +181,8 @@ impl World {
         known: u64,
         fences: EnforcedFences,
     ) {
-        let (store, incarnation) = (self.servers[n].id, self.servers[n].incarnation);
+        let store = self.servers[n].id;
+        let incarnation = self.servers[n].incarnation;
         if !self.has_leader() || self.is_cut_off_from_masters(n) {
             return;
         }

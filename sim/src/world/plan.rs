@@ -367,7 +367,8 @@ impl Plan {
         // Faults have their own generator, so that removing one from the plan does not change the rest.
         let mut rng = StdRng::seed_from_u64(seed ^ 0x5eed_fa17);
         let mut faults = vec![];
-        let (stores, chunks) = (options.stores as usize, options.chunks as usize);
+        let stores = options.stores as usize;
+        let chunks = options.chunks as usize;
         let mut add = |count: u32, what: &dyn Fn(&mut StdRng) -> FaultKind| {
             for _ in 0..count {
                 let at_us = rng.random_range(1000..options.span_ms * 1000);
@@ -476,7 +477,8 @@ impl Plan {
             let FaultKind::Lose { .. } = faults[n].what else { continue };
             for _ in 0..if options.losses_unsaid && options.kills > 0 { 3 } else { 0 } {
                 let at_us = faults[n].at_us + rng.random_range(300_000..1_500_000);
-                let (store, power) = (rng.random_range(0..stores), power && rng.random());
+                let store = rng.random_range(0..stores);
+                let power = power && rng.random();
                 let back_ms = rng.random_range(500..3000);
                 faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told: true, back_ms } });
             }
@@ -496,7 +498,8 @@ impl Plan {
         // The following faults are drawn last, so that the other faults of a seed do not depend on them.
         for _ in 0..options.set_backs {
             let at_us = rng.random_range(1000..options.span_ms * 1000);
-            let (store, after_ms) = (rng.random_range(0..stores), rng.random_range(0..=options.span_ms));
+            let store = rng.random_range(0..stores);
+            let after_ms = rng.random_range(0..=options.span_ms);
             faults.push(Fault { at_us, what: FaultKind::SetBack { store, after_ms } });
         }
         for n in 0..options.policies {
@@ -515,7 +518,8 @@ impl Plan {
                 continue;
             };
             if lost.is_empty() && rng.random() {
-                let (at_us, store) = (rng.random_range(0..*lost_us), rng.random_range(0..stores));
+                let at_us = rng.random_range(0..*lost_us);
+                let store = rng.random_range(0..stores);
                 let back_ms = (lost_us - at_us) / 1000 + 100;
                 faults[n].what = FaultKind::LoseMasters { behind_ms: back_ms, stores: vec![] };
                 faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told: true, back_ms } });
@@ -523,7 +527,8 @@ impl Plan {
         }
         for _ in 0..options.fences {
             let at_us = rng.random_range(1000..options.span_ms * 1000);
-            let (writer, crashed) = (rng.random_range(0..options.writers as usize), rng.random());
+            let writer = rng.random_range(0..options.writers as usize);
+            let crashed = rng.random();
             faults.push(Fault { at_us, what: FaultKind::Fence { writer, crashed } });
         }
         // A kill usually also hits the other store of the same server.

@@ -43,7 +43,8 @@ impl World {
             self.cached_configs[n] = self.config(handle);
         }
         let config = &self.cached_configs[n];
-        let (store, epoch) = (config.members[self.rng.random_range(0..config.members.len())], config.epoch);
+        let store = config.members[self.rng.random_range(0..config.members.len())];
+        let epoch = config.epoch;
         let msg = ClientChunk::Read { handle, offset, len: (range.end - offset) as u32, stale: false };
         self.next_read += 1;
         let conn = FIRST_RANGE_READ_CONN + self.next_read;
@@ -70,7 +71,8 @@ impl World {
         let (before, since): (Vec<_>, Vec<_>) =
             self.acked_in(handle).into_iter().partition(|acked| acked.acked_at < begun_at);
         let length = before.iter().map(|acked| within(acked.end())).max().unwrap_or(0);
-        let (mut expected, mut got) = (vec![0; length], data.concat());
+        let mut expected = vec![0; length];
+        let mut got = data.concat();
         assert!(
             got.len() >= length,
             "a read of {handle} at {range:?} from {store} has only {} bytes",

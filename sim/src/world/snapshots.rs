@@ -42,7 +42,8 @@ impl World {
 
     /// Records which snapshots all stores know by now.
     pub(super) fn finish_snapshots(&mut self) {
-        let (now, masters) = (self.now, &self.masters);
+        let now = self.now;
+        let masters = &self.masters;
         for taken in self.snapshots.iter_mut().filter(|taken| taken.finished_at.is_none()) {
             if masters.leader.leases.all_know_snapshot(&masters.state, taken.number) {
                 taken.finished_at = Some(now);

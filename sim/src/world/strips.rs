@@ -59,7 +59,8 @@ impl World {
 
     /// One round of conversions, as the leader decides.
     pub(super) fn run_conversions(&mut self) {
-        let (now, goes_on) = (self.now, self.elapsed_ms() < self.plan.options.span_ms + CONVERSION_PERIOD_MS);
+        let now = self.now;
+        let goes_on = self.elapsed_ms() < self.plan.options.span_ms + CONVERSION_PERIOD_MS;
         let Masters { state, leader, repairs, conversions, .. } = &mut self.masters;
         let news = leader.take_store_observations(now, state);
         repairs.on_store_observations(&news);
@@ -83,7 +84,8 @@ impl World {
         };
         self.trace.push(format!("{} {command:?}", self.now.0));
         let state = &self.masters.state;
-        let (job, epoch) = (state.jobs().get(&handle).cloned(), state.chunk(handle).map(|chunk| chunk.epoch));
+        let job = state.jobs().get(&handle).cloned();
+        let epoch = state.chunk(handle).map(|chunk| chunk.epoch);
         let reply = apply(self);
         let has_switched = self.masters.state.chunk(handle).map(|chunk| chunk.epoch) != epoch;
         if let (Command::Recoded { .. }, Some(CodingJob::Building { plan, .. }), true) =
@@ -146,7 +148,8 @@ impl World {
         }
         let delay = self.rng.random_range(SLOW_MASTERS_NS);
         let at = self.now + Span(delay);
-        let (incarnation, session) = (self.servers[n].incarnation, self.servers[n].session);
+        let incarnation = self.servers[n].incarnation;
+        let session = self.servers[n].session;
         if self.rng.random_bool(ABORT_CHANCE) {
             self.schedule(self.now + Span(delay / 2), self.input_event(n, ask.unanswered()));
             self.schedule(at, Event::AbandonedRequest { store: n, session, ask });

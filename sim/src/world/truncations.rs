@@ -66,7 +66,8 @@ impl World {
         if !self.has_leader() || self.is_without_file(handle) {
             return;
         }
-        let (current, cached) = (self.config(handle), &self.cached_configs[chunk % self.handles.len()]);
+        let current = self.config(handle);
+        let cached = &self.cached_configs[chunk % self.handles.len()];
         let is_outdated = cached.primary != current.primary && self.rng.random_bool(STALE_CONFIG_CHANCE);
         let config = if is_outdated { cached.clone() } else { current };
         let file = self.masters.state.chunk(handle).expect("it has a file").file;
@@ -130,14 +131,17 @@ impl World {
     /// Asks the primary to seal the chunk, or informs it of the truncation.
     fn send_to_primary(&mut self, number: usize) {
         let Truncation { handle, config, applied, .. } = &self.truncations[number];
-        let (handle, epoch, primary) = (*handle, config.epoch, config.primary);
+        let handle = *handle;
+        let epoch = config.epoch;
+        let primary = config.primary;
         let (msg, snapshot) = match applied {
             None => (ClientChunk::Seal { handle }, 0),
             Some(AppliedTruncation { length, snapshot, .. }) => {
                 (ClientChunk::Truncated { handle, within: *length > 0 }, *snapshot)
             }
         };
-        let (conn, request) = (FIRST_TRUNCATE_CONN + number as u64, applied.is_some() as u64);
+        let conn = FIRST_TRUNCATE_CONN + number as u64;
+        let request = applied.is_some() as u64;
         let input = Input::Client { conn, request, epoch, snapshot, msg, data: Bytes::new() };
         self.send_input(self.store_index(primary), input);
         self.schedule(self.now + RETRY_TIMEOUT, Event::TruncationTimeout { number });

@@ -37,7 +37,8 @@ impl Client {
 
     /// Sends a change to the masters with retries. The change takes effect at most once.
     pub async fn mutate(&self, mutation: Mutation, limit: Span) -> Result<MasterReply, NoReply> {
-        let (world, change) = (&self.world, self.world.tasks.unique_id());
+        let world = &self.world;
+        let change = self.world.tasks.unique_id();
         let deadline = world.tasks.monotonic_now() + limit;
         let mut attempts = if world.plan.expires_clients {
             Attempts::with_dedup_window(RETRY_WINDOW)

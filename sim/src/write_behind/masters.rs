@@ -207,7 +207,8 @@ impl World {
                 return unavailable("delegated meanwhile");
             }
             if let Mutation::Delegation(about) = &mutation {
-                let (holder, masters) = (about.holder(), &mut *self.masters.borrow_mut());
+                let holder = about.holder();
+                let masters = &mut *self.masters.borrow_mut();
                 masters.leases.on_returned(holder, |at| masters.state.delegated_to(at) == Some(holder));
             }
             return reply;
@@ -215,7 +216,8 @@ impl World {
     }
 
     async fn poll_recalls(&self, term: u64, holder: ClientId) -> MasterReply {
-        let (heard, until) = (self.tasks.now(), self.tasks.now() + Span::from_ms(LOCK_WAIT_MS));
+        let heard = self.tasks.now();
+        let until = self.tasks.now() + Span::from_ms(LOCK_WAIT_MS);
         if !self.masters.borrow().state.is_delegation_holder(holder) {
             return MasterReply::refused(Code::ClientEnded, holder);
         }
@@ -456,7 +458,8 @@ impl World {
 
     /// Checks that the masters have all changes within a tree before they remove it or take a snapshot of it.
     fn check_tree(&self, request: RequestId, mutation: &Mutation) {
-        let (model, by) = (self.model.borrow(), Requester::Client(request.client));
+        let model = self.model.borrow();
+        let by = Requester::Client(request.client);
         let root = match mutation {
             Mutation::Unlink { path, recursive: true, .. } => model.look_up(&place(path)),
             Mutation::Snapshot { path, .. } => Some(Route::of(path).expect("a valid path").from),
@@ -476,7 +479,8 @@ impl World {
             entries.iter().map(|entry| (entry.name.clone(), entry.attr.file)).collect();
         assert_eq!(found, known.entries, "names in {directory} at the masters");
         for entry in &entries {
-            let (attr, node) = (&entry.attr, model.node(entry.attr.file).expect("just compared"));
+            let attr = &entry.attr;
+            let node = model.node(entry.attr.file).expect("just compared");
             assert_eq!((attr.kind, attr.mode), (node.kind, node.mode), "attributes of {}", attr.file);
             if attr.kind == FileKind::Directory {
                 self.compare_tree(model, attr.file);

@@ -182,7 +182,8 @@ impl Mount {
             let asked = MasterRequest::DelegationRecalls { holder: self.holder.get() };
             match self.world.query(Requester::Other, asked, Span::from_ms(5000)).await {
                 Some(MasterReply::Delegation(DelegationReply::Recalls(recalls))) => {
-                    let (core, now) = (&mut *self.core.borrow_mut(), self.now());
+                    let core = &mut *self.core.borrow_mut();
+                    let now = self.now();
                     core.renewed(sent);
                     if !recalls.is_empty() {
                         core.recalled(&recalls, now);
@@ -234,8 +235,9 @@ impl Mount {
     }
 
     async fn reserve_inode_numbers(self: Rc<Self>) {
-        let (holder, numbers, losses) =
-            (self.holder.get(), RESERVED_NUMBERS_MAX, self.core.borrow().losses());
+        let holder = self.holder.get();
+        let numbers = RESERVED_NUMBERS_MAX;
+        let losses = self.core.borrow().losses();
         let request =
             DelegationRequest::Reserve { holder, numbers, files: 0, like: FileId::ROOT, near: String::new() };
         let reserved = self.call_delegation(request).await;
@@ -253,7 +255,8 @@ impl Mount {
         if let Some(taken) = self.reserved.borrow_mut().pop_front() {
             return Some(taken);
         }
-        let (holder, like) = (self.holder.get(), FileId::ROOT);
+        let holder = self.holder.get();
+        let like = FileId::ROOT;
         let request = DelegationRequest::Reserve { holder, numbers: 0, files: 16, like, near: String::new() };
         let Ok(Some(DelegationReply::Reserved { files, chunk_bytes, .. })) =
             self.call_delegation(request).await
@@ -289,7 +292,8 @@ impl Mount {
     }
 
     pub async fn send_all(&self) -> Outcome<()> {
-        let (last, losses) = (self.core.borrow().last_change(), self.core.borrow().losses());
+        let last = self.core.borrow().last_change();
+        let losses = self.core.borrow().losses();
         self.wait(|core, _| core.losses() != losses || core.is_sent(last)).await?;
         if self.core.borrow().losses() == losses {
             self.world.with_progress(self.holder.get(), |known| {

@@ -92,7 +92,8 @@ impl Mount {
             NewNode::Symlink { .. } => FileKind::Symlink,
         };
         if self.may_change(place.directory).await? {
-            let (now, ns) = (self.now(), self.now_ns());
+            let now = self.now();
+            let ns = self.now_ns();
             let made = self.core.borrow_mut().make(place.clone(), node, (mode, OWNER), now, ns);
             let op = |attr: &Attr| Op::Make { place: place.clone(), inode: attr.file, kind, mode };
             if let Some(made) = self.check_local(made, op) {
@@ -101,7 +102,8 @@ impl Mount {
         }
         let _change = self.begin_remote_change(&[place], &[]).await?;
         let path = entry_path(place.directory, &place.name);
-        let (owner, parents) = (OWNER, false);
+        let owner = OWNER;
+        let parents = false;
         let mutation = match kind {
             FileKind::Directory => Mutation::Mkdir { path, parents, mode, owner },
             FileKind::Symlink => Mutation::Symlink { path, target: b"x".into(), parents, owner },
@@ -131,7 +133,8 @@ impl Mount {
         if self.may_change(place.directory).await?
             && let Some(reserved) = self.take_file().await
         {
-            let (now, ns) = (self.now(), self.now_ns());
+            let now = self.now();
+            let ns = self.now_ns();
             let outcome = self.core.borrow_mut().make_file(place.clone(), reserved, (mode, OWNER), now, ns);
             let kind = FileKind::File;
             let op = |attr: &Attr| Op::Make { place: place.clone(), inode: attr.file, kind, mode };
@@ -154,7 +157,8 @@ impl Mount {
 
     pub async fn unlink(&self, place: &Place, is_directory: bool) -> Outcome<()> {
         if self.may_change(place.directory).await? {
-            let (now, ns) = (self.now(), self.now_ns());
+            let now = self.now();
+            let ns = self.now_ns();
             let removed = self.core.borrow_mut().unlink(place.clone(), is_directory, now, ns);
             if let Some(removed) =
                 self.check_local(removed, |_| Op::Remove { place: place.clone(), recursive: false })
@@ -173,7 +177,8 @@ impl Mount {
 
     pub async fn rename(&self, from: &Place, to: &Place, replace: bool) -> Outcome<()> {
         if self.may_change(from.directory).await? && self.may_change(to.directory).await? {
-            let (now, ns) = (self.now(), self.now_ns());
+            let now = self.now();
+            let ns = self.now_ns();
             let renamed = self.core.borrow_mut().rename(from.clone(), to.clone(), replace, now, ns);
             let op = |_: &_| Op::Rename { from: from.clone(), to: to.clone(), replace };
             if let Some(renamed) = self.check_local(renamed, op) {
@@ -208,7 +213,8 @@ impl Mount {
         };
         self.check_not_lost()?;
         let change = AttrChange { mode: Some(mode), ..AttrChange::default() };
-        let (now, ns) = (self.now(), self.now_ns());
+        let now = self.now();
+        let ns = self.now_ns();
         let before = self.core.borrow().last_change();
         let changed = self.core.borrow_mut().set_attr(inode, change, known, now, ns);
         let last = self.core.borrow().last_change();
@@ -217,7 +223,8 @@ impl Mount {
             return changed.map(drop);
         }
         let _change = self.begin_remote_change(&[], &[inode]).await?;
-        let (path, keep) = (inode_path(inode), SetTime::Keep);
+        let path = inode_path(inode);
+        let keep = SetTime::Keep;
         let mutation =
             Mutation::SetAttr { path, mode: Some(mode), atime: keep, mtime: keep, uid: None, gid: None };
         self.change(mutation).await.map(drop)
@@ -299,7 +306,8 @@ impl Mount {
             self.flush_for(&[file]).await?;
             let attr = self.stat(file).await?;
             if attr.count > 0 && attr.open.is_none() {
-                let (index, near) = (attr.count as u32, String::new());
+                let index = attr.count as u32;
+                let near = String::new();
                 self.change(Mutation::AddChunk { file, index, declare: None, near }).await?;
             }
         }

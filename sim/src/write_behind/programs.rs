@@ -93,7 +93,8 @@ impl PlainClient {
                     self.change(Mutation::Unlink { path, recursive: true, only }).await;
                 }
                 _ => {
-                    let (path, name) = (inode_path(directory), b"s".to_vec());
+                    let path = inode_path(directory);
+                    let name = b"s".to_vec();
                     self.change(Mutation::Snapshot { path: path.clone(), name: name.clone() }).await;
                     self.change(Mutation::DeleteSnapshot { path, name }).await;
                 }
@@ -170,7 +171,8 @@ impl Program {
     }
 
     async fn step(&mut self, plan: &Workload) -> Outcome<()> {
-        let (mount, place) = (self.mount.clone(), self.random_place(plan));
+        let mount = self.mount.clone();
+        let place = self.random_place(plan);
         let world = &mount.world;
         match world.tasks.random(0..20) {
             0..5 => match self.open_file {
@@ -328,7 +330,8 @@ async fn run_workload(world: Rc<World>, left: Rc<Cell<bool>>) {
         made.push(other.mkdir(format!("@{}/{name}", FileId::ROOT).into_bytes()).await.expect("it is new"));
     }
     let mounts = world.tasks.random(2..4) as usize;
-    let (shared, own) = (made[..2].to_vec(), made[2..2 + mounts].to_vec());
+    let shared = made[..2].to_vec();
+    let own = made[2..2 + mounts].to_vec();
     let plan = Rc::new(Workload {
         shared_dirs: shared,
         private_dirs: own.clone(),

@@ -39,7 +39,8 @@ impl<'a> Placement<'a> {
     fn losses_until_unreadable<K: Ord>(&self, place: impl Fn(StoreId) -> K) -> usize {
         let mut groups = BTreeMap::<K, usize>::new();
         self.live_stores().for_each(|id| *groups.entry(place(id)).or_default() += 1);
-        let (mut sizes, mut lost): (Vec<usize>, usize) = (groups.into_values().collect(), 0);
+        let mut sizes: Vec<usize> = groups.into_values().collect();
+        let mut lost: usize = 0;
         sizes.sort_unstable();
         while sizes.iter().sum::<usize>() >= self.code.map_or(1, ErasureCode::data) {
             sizes.pop();
@@ -132,8 +133,8 @@ pub fn check_command(cluster: &Cluster, command: &Command) {
         }
         _ => return,
     };
-    let (replicas, is_decoded) =
-        (cluster.file(*handle).replicas, before.code.is_some() && after.code.is_none());
+    let replicas = cluster.file(*handle).replicas;
+    let is_decoded = before.code.is_some() && after.code.is_none();
     let asked = if is_decoded { replicas } else { usize::MAX };
     let is_asked = before.code != after.code || from.is_some_and(|from| before.must_leave(from));
     let racks_min =
@@ -215,7 +216,9 @@ fn check_no_copy_left(cluster: &Cluster) {
 
 /// Checks that no repair or move is left that would clearly improve this chunk's placement.
 fn check_no_move_left(chunk: &Placement) {
-    let (cluster, handle, bytes) = (chunk.cluster, chunk.handle, chunk.bytes_per_store());
+    let cluster = chunk.cluster;
+    let handle = chunk.handle;
+    let bytes = chunk.bytes_per_store();
     let server = |id: StoreId| cluster.disk(id).register.server_uuid;
     let dead: Vec<StoreId> = chunk.stores.iter().copied().filter(|id| !is_up(cluster, *id)).collect();
     let is_candidate =
@@ -242,8 +245,8 @@ fn check_no_move_left(chunk: &Placement) {
             continue;
         }
         for from in chunk.stores.iter().copied().filter(|from| neighbours.iter().all(|id| id == from)) {
-            let (racks, after) =
-                (chunk.fatal_rack_losses(), chunk.with_move(Some(from), to).fatal_rack_losses());
+            let racks = chunk.fatal_rack_losses();
+            let after = chunk.with_move(Some(from), to).fatal_rack_losses();
             assert!(
                 !chunk.must_leave(from) || after < racks,
                 "{handle} stays on {from}, and {to} could take it"
@@ -252,7 +255,8 @@ fn check_no_move_left(chunk: &Placement) {
             let is_spread = after <= racks || chunk.code.is_some() && racks > 1;
             assert!(is_spread, "{handle} would survive more lost racks on {to} instead of {from}");
             let share = |id, used: u64| used as f64 / cluster.disk(id).register.capacity as f64;
-            let (fuller, emptier) = (cluster.disk(from).used(), disk.used());
+            let fuller = cluster.disk(from).used();
+            let emptier = disk.used();
             let is_uneven = share(from, fuller) > share(to, emptier) + 0.101
                 && share(from, fuller - bytes) > share(to, emptier + bytes) + 0.001;
             let has_rack = chunk.rack(from) == chunk.rack(to)
@@ -267,7 +271,8 @@ fn check_no_move_left(chunk: &Placement) {
 
 /// Checks that a chunk whose erasure policy is off is replicated again, if there is a rack per replica.
 fn check_no_strips_left(chunk: &Placement) {
-    let (cluster, file) = (chunk.cluster, chunk.cluster.file(chunk.handle));
+    let cluster = chunk.cluster;
+    let file = chunk.cluster.file(chunk.handle);
     let policy = erasure_report(&cluster.state, file.path.as_bytes()).expect("the file exists").policy;
     if chunk.code.is_some() && chunk.fatal_server_losses() > 0 && policy == Some(ErasurePolicy::Off) {
         let has_free_space =

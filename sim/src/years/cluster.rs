@@ -235,8 +235,8 @@ impl Cluster {
         {
             self.add_trace(format!("{directory}: its files adopt its policy"));
             for handle in handles {
-                let (before, new) =
-                    (self.file(handle), self.new_file(directory, self.file(handle).path.clone()));
+                let before = self.file(handle);
+                let new = self.new_file(directory, self.file(handle).path.clone());
                 let kept =
                     if self.state.has(common::Feature::WithdrawnWishes) { before.attained.min(2) } else { 2 };
                 let replicas = new.replicas.max(before.replicas.min(kept));
@@ -282,7 +282,8 @@ impl Cluster {
     pub fn add_file(&mut self, directory: &str, length: u64) -> bool {
         self.report_usage();
         let path = format!("{directory}/{}", self.request_count);
-        let (owner, near) = (Owner::default(), String::new());
+        let owner = Owner::default();
+        let near = String::new();
         let create = Mutation::Create {
             path: path.clone().into(),
             mode: 0o644,
@@ -296,7 +297,8 @@ impl Cluster {
             self.stats.refused_creates += 1;
             return false;
         };
-        let (handle, epoch) = (chunk.config.handle, chunk.config.epoch);
+        let handle = chunk.config.handle;
+        let epoch = chunk.config.epoch;
         self.apply(Command::Seal { handle, epoch, length });
         chunk
             .config
@@ -506,7 +508,9 @@ impl Cluster {
     fn end_copies(&mut self) {
         for (handle, repair) in self.state.repairs().collect::<Vec<_>>() {
             if self.rng.random_bool(COMPLETION_CHANCE) {
-                let (epoch, replica, attempt) = (repair.epoch, repair.target, repair.attempt);
+                let epoch = repair.epoch;
+                let replica = repair.target;
+                let attempt = repair.attempt;
                 let primary = self.state.chunk(handle).expect("it exists").primary;
                 let may_fail = self.has_failing_joins && attempt > self.last_unplanned_repair;
                 if may_fail && self.rng.random_bool(JOIN_FAILURE_CHANCE) {
@@ -535,7 +539,8 @@ impl Cluster {
                 _ if !known.contains(&handle) || !self.rng.random_bool(COMPLETION_CHANCE) => {}
                 CodingJob::Settling { .. } => _ = self.apply(report(chunk.primary, JobReport::TakenOver)),
                 CodingJob::Building { plan, .. } => {
-                    let (targets, bytes) = (plan.targets(handle), self.built_bytes(handle, &plan));
+                    let targets = plan.targets(handle);
+                    let bytes = self.built_bytes(handle, &plan);
                     targets.iter().for_each(|(store, _)| _ = self.apply(report(*store, JobReport::Built)));
                     if matches!(plan, JobPlan::Encode { .. }) {
                         self.apply(report(chunk.primary, JobReport::Switch { length: chunk.length as u32 }));

@@ -53,7 +53,8 @@ pub fn run(cluster: &mut Cluster, rng: &mut StdRng) {
 
 /// Stores files in an empty directory, as many as its quota allows.
 fn fill_quota(cluster: &mut Cluster, rng: &mut StdRng, tenant: &str, quota: u64) -> Vec<ChunkHandle> {
-    let (mut files, mut bytes) = (vec![], 0);
+    let mut files = vec![];
+    let mut bytes = 0;
     while bytes + FILE_BYTES_MAX < quota {
         let length = rng.random_range(FILE_BYTES_MAX / 4..=FILE_BYTES_MAX);
         files.push(cluster.state.next_chunk());

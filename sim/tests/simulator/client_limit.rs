@@ -35,14 +35,16 @@ impl One {
     }
 
     fn chunk(&self) -> ChunkConfig {
-        let (primary, members) = (StoreId(1), vec![StoreId(1)]);
+        let primary = StoreId(1);
+        let members = vec![StoreId(1)];
         ChunkConfig { handle: CHUNK, epoch: self.epoch, primary, members, sealed: None, wait_ms: 0 }
     }
 
     /// Handles an input and everything that follows from it. Returns the answer to the client, if there is
     /// one.
     fn step(&mut self, input: Input) -> Option<ClientChunkReply> {
-        let (mut inputs, mut answer) = (vec![input], None);
+        let mut inputs = vec![input];
+        let mut answer = None;
         while let Some(input) = inputs.pop() {
             self.now = self.now + Span(1000);
             let mut out = vec![];
@@ -71,9 +73,11 @@ impl One {
     fn write(&mut self, client: u128, seq: u64, offset: Option<u64>) -> Result<u64, Code> {
         let data = vec![7; 10];
         let request = RequestId { client: ClientId(client), seq };
-        let (inline, create) = (Some(Piece::of(&data)), Some(self.chunk()));
+        let inline = Some(Piece::of(&data));
+        let create = Some(self.chunk());
         let msg = ClientChunk::Write { request, lowest: seq, handle: CHUNK, offset, len: 10, inline, create };
-        let (epoch, data) = (self.epoch, data.into());
+        let epoch = self.epoch;
+        let data = data.into();
         match self.step(Input::Client { conn: 1, request: 1, epoch, snapshot: 0, msg, data }) {
             Some(ClientChunkReply::Written { serial, .. }) => Ok(serial.0),
             Some(ClientChunkReply::Refused(refusal)) => Err(refusal.code),
@@ -114,7 +118,8 @@ fn a_full_chunk_remembers_its_clients_and_admits_no_others() {
     );
 
     // After a restart, the store does not know how long clients have been idle.
-    let (ms, now) = (one.config.reply_cache_ms, one.now + Span::from_ms(one.config.reply_cache_ms));
+    let ms = one.config.reply_cache_ms;
+    let now = one.now + Span::from_ms(one.config.reply_cache_ms);
     let mut one = One::open(2, one.disk, now);
     one.time_passes(ms / 2);
     assert_eq!(one.write(3, 1, None), Ok(3), "a client repeats its request after the restart");
@@ -131,7 +136,8 @@ fn a_full_chunk_remembers_its_clients_and_admits_no_others() {
 #[test]
 fn a_full_chunk_takes_writes_again_as_soon_as_it_may_forget_clients() {
     let mut one = One::open(1, empty_disk(&small_store(77, 1)), Time(Span::from_ms(1_000_000).0));
-    let (ms, first) = (one.config.reply_cache_ms, 100);
+    let ms = one.config.reply_cache_ms;
+    let first = 100;
     for client in 1..=LAST {
         if client == first + 1 {
             one.time_passes(ms / 2);

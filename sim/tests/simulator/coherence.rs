@@ -20,7 +20,8 @@ fn every_mount_sees_each_finished_change() {
     }
     println!("{all:?}");
     if seeds.end - seeds.start >= SEEDS {
-        let (cached, drops) = (all.kernel_hits + all.mount_hits, all.invalidations);
+        let cached = all.kernel_hits + all.mount_hits;
+        let drops = all.invalidations;
         assert!(cached > all.reads / 4 && drops > all.changes / 4, "the caches are hardly used: {all:?}");
     }
 }

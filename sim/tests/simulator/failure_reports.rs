@@ -76,11 +76,15 @@ fn run_reconfigured(
     let config = small_store(77, 1);
     let mut disk = empty_disk(&config);
     let mut node = Node::new(StoreId(1), open(config, &mut disk).expect("an empty store opens"));
-    let (mut now, mut inputs) = (Time(1), vec![]);
+    let mut now = Time(1);
+    let mut inputs = vec![];
     let lease = HeartbeatAnswer::extending(SessionId(1), now, u64::MAX, ChunkHandle(0));
     inputs.push(Input::HeartbeatAnswered(lease));
-    let (mut accused_of, mut written, mut seq) = (vec![], 0, 0);
-    let (mut to_come, mut known) = (reconfiguration, None);
+    let mut accused_of = vec![];
+    let mut written = 0;
+    let mut seq = 0;
+    let mut to_come = reconfiguration;
+    let mut known = None;
     while now < Time(Span::from_ms(SPAN_MS).0) {
         if seq < writes && seq * 30 < now.0 / 1_000_000 {
             seq += 1;
@@ -238,7 +242,8 @@ fn a_new_epoch_without_an_answer_is_sent_again_soon() {
         acknowledged(msg)
     });
     assert!(accused.is_empty(), "{accused:?} were reported");
-    let (least, most) = (SPAN_MS / 2 / AGAIN_MS - 3, SPAN_MS / 2 / AGAIN_MS + 1);
+    let least = SPAN_MS / 2 / AGAIN_MS - 3;
+    let most = SPAN_MS / 2 / AGAIN_MS + 1;
     assert!((least..=most).contains(&asked), "asked {asked} times");
 }
 

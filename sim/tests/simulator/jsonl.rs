@@ -105,7 +105,8 @@ impl Net {
                 .stdout(Stdio::piped())
                 .spawn()
                 .unwrap();
-            let (stdin, stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+            let stdin = child.stdin.take().unwrap();
+            let stdout = child.stdout.take().unwrap();
             let to = to.clone();
             std::thread::spawn(move || {
                 for line in BufReader::new(stdout).lines().map_while(Result::ok) {

@@ -224,7 +224,8 @@ fn find(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
 }
 
 fn search(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
-    let (mut scenarios, mut first) = (scenarios(), 0);
+    let mut scenarios = scenarios();
+    let mut first = 0;
     let asked = std::env::var("SCENARIO").ok().map(|only| (only, 0));
     if let Some((only, seed)) = asked.or(made_for(mutant).map(|(name, seed)| (name.to_owned(), seed))) {
         scenarios.retain(|(name, _)| *name == only);
@@ -237,8 +238,8 @@ fn search(mutant: Mutant, runs: u64) -> Option<(String, u64, u64, String)> {
         // The seeds above were found with disks that do not fail, and with stores that ask about every chunk
         // and do not compact. These show most mistakes sooner.
         let is_any_seed = made_for(mutant).is_none();
-        let (rough_disks, young_chunks) =
-            (options.rough_disks && is_any_seed, options.young_chunks && is_any_seed);
+        let rough_disks = options.rough_disks && is_any_seed;
+        let young_chunks = options.young_chunks && is_any_seed;
         let compactions = options.compactions && is_any_seed;
         let mut plan =
             Plan::new(name, Options { rough_disks, young_chunks, compactions, ..options.clone() }, seed);

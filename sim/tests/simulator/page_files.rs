@@ -47,7 +47,8 @@ impl Pair {
         self.entries += 1;
         let time_ns = self.entries * 1_000_000;
         let entry = LogCommand { log_time_ns: time_ns, wall_ns: time_ns as i64, salt: self.entries, command };
-        let (reply, expected) = (self.restarting.apply(&entry), self.steady.apply(&entry));
+        let reply = self.restarting.apply(&entry);
+        let expected = self.steady.apply(&entry);
         if reply == expected {
             Ok(reply)
         } else {
@@ -68,7 +69,8 @@ impl Pair {
 }
 
 fn create(path: Vec<u8>, chunk: bool) -> Mutation {
-    let (owner, near) = (Owner::default(), String::new());
+    let owner = Owner::default();
+    let near = String::new();
     Mutation::Create { path, mode: 0o644, owner, exclusive: true, parents: true, chunk, near }
 }
 
@@ -78,8 +80,10 @@ fn random_change(rng: &mut StdRng, directory: u32) -> Mutation {
         let number = rng.random_range(0..NAMES);
         format!("/d{directory}/{}", number.to_string().repeat(1 + number as usize % 30)).into_bytes()
     };
-    let (path, other) = (path_in(directory), path_in((directory + 1) % DIRECTORIES));
-    let (root, name) = (format!("/d{directory}").into_bytes(), b"s".to_vec());
+    let path = path_in(directory);
+    let other = path_in((directory + 1) % DIRECTORIES);
+    let root = format!("/d{directory}").into_bytes();
+    let name = b"s".to_vec();
     match rng.random_range(0..200) {
         0 => Mutation::Snapshot { path: root, name },
         1 => Mutation::DeleteSnapshot { path: root, name },
@@ -96,7 +100,8 @@ fn random_change(rng: &mut StdRng, directory: u32) -> Mutation {
 }
 
 fn run(seed: u64) -> Result<(), String> {
-    let (mut rng, mut pair) = (StdRng::seed_from_u64(seed), Pair::new());
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut pair = Pair::new();
     // The first rounds fill all directories. Later ones are short, so that most pages stay as they are.
     for round in 0..DIRECTORIES + 20 {
         let (directory, changes) = match round {

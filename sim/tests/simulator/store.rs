@@ -44,7 +44,8 @@ struct One {
 }
 
 fn chunk(n: u64) -> ChunkConfig {
-    let (handle, primary) = (ChunkHandle(n), StoreId(1));
+    let handle = ChunkHandle(n);
+    let primary = StoreId(1);
     ChunkConfig { handle, epoch: Epoch::first(0), primary, members: vec![primary], sealed: None, wait_ms: 0 }
 }
 
@@ -226,7 +227,9 @@ impl One {
 
     /// Applies the last write of another primary to any chunk.
     fn apply_to(&mut self, n: u64, data: &[u8]) {
-        let (handle, epoch, other) = (ChunkHandle(n), Epoch::first(0), StoreId(2));
+        let handle = ChunkHandle(n);
+        let epoch = Epoch::first(0);
+        let other = StoreId(2);
         let origin = Origin { epoch, incarnation: 1 };
         let op = WriteOp {
             request: RequestId { client: ClientId(9), seq: self.applied.0 },
@@ -374,7 +377,8 @@ fn every_size_and_offset_is_read_back_before_and_after_a_checkpoint_and_a_restar
 /// One operation for each small write would delay clients.
 #[test]
 fn small_writes_of_several_chunks_are_written_back_side_by_side() {
-    let (mut one, mut models) = (fresh(), vec![vec![]; 4]);
+    let mut one = fresh();
+    let mut models = vec![vec![]; 4];
     let put = |one: &mut One, models: &mut Vec<Vec<u8>>, n: u64, at: u64, len: usize| {
         let data = bytes(at + n, len);
         one.write(n, Some(at), &data);
@@ -421,7 +425,8 @@ fn small_writes_of_several_chunks_are_written_back_side_by_side() {
 /// Even if there is only space for single blocks, all writes must find some.
 #[test]
 fn small_writes_are_written_back_to_a_full_store_one_by_one() {
-    let (mut one, mut models) = (fresh(), vec![vec![]; 4]);
+    let mut one = fresh();
+    let mut models = vec![vec![]; 4];
     let is_full = |one: &mut One, n: u64, at: u64| {
         let id = one.send_write(n, Some(at), &bytes(at + n, PIECE_BYTES_MAX));
         one.settle();
@@ -452,7 +457,11 @@ fn small_writes_are_written_back_to_a_full_store_one_by_one() {
     }
     one.replies.clear();
     let msg = ClientChunk::Locate { handle: ChunkHandle(1), offset: 2950 * 12_288, len: 1 << 19 };
-    let (conn, request, epoch, snapshot, data) = (1, 7_000_000, Epoch(0), 0, Bytes::new());
+    let conn = 1;
+    let request = 7_000_000;
+    let epoch = Epoch(0);
+    let snapshot = 0;
+    let data = Bytes::new();
     one.step(Input::Client { conn, request, epoch, snapshot, msg, data });
     one.settle();
     let answer = one.replies.pop().expect("an answer").1;
@@ -468,7 +477,11 @@ fn small_writes_are_written_back_to_a_full_store_one_by_one() {
 fn is_located(one: &mut One) -> bool {
     one.replies.clear();
     let msg = ClientChunk::Locate { handle: ChunkHandle(1), offset: 0, len: 1 << 20 };
-    let (conn, request, epoch, snapshot, data) = (1, 7_000_000, Epoch(0), 0, Bytes::new());
+    let conn = 1;
+    let request = 7_000_000;
+    let epoch = Epoch(0);
+    let snapshot = 0;
+    let data = Bytes::new();
     one.step(Input::Client { conn, request, epoch, snapshot, msg, data });
     one.settle();
     match one.replies.pop().expect("an answer").1 {
@@ -524,7 +537,8 @@ fn data_is_written_back_in_small_parts() {
     let mut one = fresh();
     let ring = config(1).log_segment_bytes * config(1).log_segments;
     one.stall = |file| matches!(file, FileRef::Extents(_));
-    let (mut all, mut most) = (0, 0);
+    let mut all = 0;
+    let mut most = 0;
     for at in (0..).step_by(60_000) {
         one.write(1, Some(at), &bytes(at, 60_000));
         let gone = one.stalled.iter().map(|op| match &op.kind {
@@ -725,7 +739,8 @@ fn cases_g_and_h_checkpoints() {
     let mut one = with_log();
     let all = one.read_all(1).unwrap();
     one.checkpoint();
-    let (newest, older) = (FileRef::Checkpoint(0), FileRef::Checkpoint(1));
+    let newest = FileRef::Checkpoint(0);
+    let older = FileRef::Checkpoint(1);
     // Case H: the newest checkpoint is corrupt, the other one is good, and the log still reaches back to it.
     let mut disk = one.disk.clone();
     disk.flip_bit(newest, 40, 2);
@@ -821,7 +836,8 @@ fn a_flipped_bit_in_data_or_checksum_table_is_never_served() {
     let disk = One::open(config(2), one.disk).map(|o| o.disk).unwrap_or_else(|e| panic!("{e}"));
     let mut rng = StdRng::seed_from_u64(4);
     let len = disk.len(FileRef::Extents(0)).min(8 * 1024 * 1024);
-    let (mut found, mut harmless) = (0, 0);
+    let mut found = 0;
+    let mut harmless = 0;
     for _ in 0..300 {
         let mut rotten = disk.clone();
         rotten.flip_bit(FileRef::Extents(0), rng.random_range(0..len), rng.random_range(0..8));
@@ -880,7 +896,8 @@ fn a_full_disk_refuses_and_keeps_what_it_has() {
         assert!(n < 100, "the disk must become full");
     };
     println!("after {n} MB: {refused}");
-    let (used, segment) = (one.node.stats().used_bytes, config(1).extent_segment_bytes);
+    let used = one.node.stats().used_bytes;
+    let segment = config(1).extent_segment_bytes;
     assert!(used <= segment - segment / 4, "{used} bytes: no space is left for admitted writes");
     for k in 1..n {
         assert!(one.read_all(k).unwrap() == bytes(k, 1_000_000), "chunk {k}");

@@ -69,7 +69,8 @@ impl Context {
     /// for an answer.
     pub fn compare_replicas(&mut self, handle: ChunkHandle, awaited: Vec<StoreId>) -> bool {
         if !awaited.is_empty() && !self.comparisons.pending.contains_key(&handle) {
-            let (nonce, began) = (self.store.next_nonce(), self.now);
+            let nonce = self.store.next_nonce();
+            let began = self.now;
             self.comparisons.pending.insert(
                 handle,
                 PendingComparison { nonce, began, awaited_stores: awaited, has_answer: false },
@@ -134,7 +135,9 @@ mod tests {
 
     #[test]
     fn a_store_waits_again_for_replicas_that_were_down_a_while_ago() {
-        let (handle, peers, gave_up) = (ChunkHandle(1), [StoreId(2), StoreId(3)], Time(1));
+        let handle = ChunkHandle(1);
+        let peers = [StoreId(2), StoreId(3)];
+        let gave_up = Time(1);
         let waits = |began, has_answer| {
             let comparison =
                 PendingComparison { nonce: 1, began, awaited_stores: peers.to_vec(), has_answer };

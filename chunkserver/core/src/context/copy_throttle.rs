@@ -133,7 +133,8 @@ impl CopyThrottle {
         let learn = !copied || (1..PROBE_PERIODS).contains(&self.probe_periods_left);
         let worst = self.gauges.iter_mut().filter_map(|gauge| gauge.end_period(learn)).max();
         if let Some(growth) = worst.filter(|_| self.probe_periods_left == 0) {
-            let (before, now) = (self.slowdown_percent, growth.min(SLOWDOWN_PERCENT_MAX));
+            let before = self.slowdown_percent;
+            let now = growth.min(SLOWDOWN_PERCENT_MAX);
             self.slowdown_percent = before - before / SLOWDOWN_SMOOTHING + now / SLOWDOWN_SMOOTHING;
         }
         if self.probe_periods_left > 0 {
@@ -195,7 +196,8 @@ mod tests {
 
     #[test]
     fn copies_yield_to_slow_flushes_and_come_back() {
-        let (mut pace, mut now) = (CopyThrottle::default(), Time(0));
+        let mut pace = CopyThrottle::default();
+        let mut now = Time(0);
         for _ in 0..10 {
             period(&mut pace, &mut now, |_| 500);
         }
@@ -219,7 +221,8 @@ mod tests {
 
     #[test]
     fn reserved_copies_keep_to_the_rate() {
-        let (mut pace, mut now) = (CopyThrottle::default(), Time(0));
+        let mut pace = CopyThrottle::default();
+        let mut now = Time(0);
         for _ in 0..3 {
             period(&mut pace, &mut now, |_| 500);
         }
@@ -232,7 +235,8 @@ mod tests {
     /// If a disk has become slower for good, copies do not stay at the minimum rate.
     #[test]
     fn the_latency_without_copies_is_learned_again() {
-        let (mut pace, mut now) = (CopyThrottle::default(), Time(0));
+        let mut pace = CopyThrottle::default();
+        let mut now = Time(0);
         for _ in 0..10 {
             period(&mut pace, &mut now, |_| 500);
         }
@@ -243,7 +247,8 @@ mod tests {
     /// Latencies that vary by themselves do not stop copies.
     #[test]
     fn noise_does_not_hold_copies_up() {
-        let (mut pace, mut now) = (CopyThrottle::default(), Time(0));
+        let mut pace = CopyThrottle::default();
+        let mut now = Time(0);
         let noise = |n: u64| 300 + n * 7919 % 97 * 10 + if n.is_multiple_of(20) { 20_000 } else { 0 };
         let mut low = 0;
         for _ in 0..600 {
@@ -256,7 +261,8 @@ mod tests {
     /// The effect of copies never counts as the latency without copies, however long they go on.
     #[test]
     fn long_copies_do_not_take_their_own_effect_for_normal() {
-        let (mut pace, mut now) = (CopyThrottle::default(), Time(0));
+        let mut pace = CopyThrottle::default();
+        let mut now = Time(0);
         // 300 us without copies, and 10 us more for each MiB per second.
         let mut sum = 0;
         for n in 0..20_000u64 {

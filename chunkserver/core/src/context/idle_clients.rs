@@ -26,7 +26,8 @@ pub(super) type IdleClients = BTreeMap<ChunkHandle, VecDeque<ExpiryBucket>>;
 impl Context {
     /// Sets a timer to forget the clients of a chunk that write nothing after the committed write `until`.
     pub fn schedule_client_expiry(&mut self, handle: ChunkHandle, until: Serial) {
-        let (now, answers_ms) = (self.now, self.store.config().reply_cache_ms);
+        let now = self.now;
+        let answers_ms = self.store.config().reply_cache_ms;
         let due = now + Span::from_ms(answers_ms);
         let sets = self.idle_clients.entry(handle).or_default();
         match sets.back_mut() {

@@ -120,7 +120,8 @@ mod tests {
     #[test]
     fn a_repeating_timer_is_set_once_at_the_earliest_time() {
         let mut timers = Timers::default();
-        let (again, read) = (Timer::RetryQuery(ChunkHandle(1)), Timer::ReadTimeout(ChunkHandle(1)));
+        let again = Timer::RetryQuery(ChunkHandle(1));
+        let read = Timer::ReadTimeout(ChunkHandle(1));
         for at in [5, 3, 4] {
             timers.set(Time(at), again);
             timers.set(Time(at), read);

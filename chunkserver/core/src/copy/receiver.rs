@@ -92,7 +92,8 @@ impl IncomingCopy {
 
     /// Sends the next request, or repeats the open one.
     fn send_request(&mut self, chunks: &Chunks, cx: &mut Context) {
-        let (copy, handle) = (self.id, self.id.handle);
+        let copy = self.id;
+        let handle = self.id.handle;
         if self.write_collected(cx) {
             return;
         }
@@ -211,7 +212,8 @@ impl IncomingCopies {
         cx: &mut Context,
     ) {
         let RepairInstruction { config, attempt } = order;
-        let (handle, epoch) = (config.handle, config.epoch);
+        let handle = config.handle;
+        let epoch = config.epoch;
         let id = CopyId { handle, epoch, attempt };
         let is_sound = config.invalid().is_none() && !config.members.contains(&cx.id);
         if !is_sound || cx.tombstones.min_epoch(handle) > epoch {

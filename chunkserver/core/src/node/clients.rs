@@ -48,7 +48,8 @@ impl Node {
     /// configuration that the client got from the masters. Any other request waits until the masters have
     /// sent the configuration, since the chunk may have been here before and be deleted.
     pub(super) fn on_unknown_chunk(&mut self, request: ClientRequest) {
-        let (handle, cx) = (request.handle(), &mut self.cx);
+        let handle = request.handle();
+        let cx = &mut self.cx;
         if let ClientChunk::Write { create: Some(config), .. } = &request.msg
             && config.invalid().is_none()
             && (config.handle, config.epoch, config.primary) == (handle, request.epoch, cx.id)

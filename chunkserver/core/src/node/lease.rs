@@ -72,7 +72,8 @@ impl Node {
         renewed.fences.uncommitted_writes = self.pending_fenced_writers();
         let age = Span::from_ms(self.cx.store.config().tombstone_horizon_ms);
         self.cx.tombstones.on_next_chunk(self.cx.now, next_chunk, age);
-        let (session, until) = (renewed.session, renewed.until);
+        let session = renewed.session;
+        let until = renewed.until;
         let generation = session.generation();
         if self.generation.replace(generation).is_some_and(|before| before < generation) {
             // The masters were recovered from an older state, and may not know chunks that they created

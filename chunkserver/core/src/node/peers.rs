@@ -133,7 +133,8 @@ impl Node {
 
     /// A primary sends a write. In the first epoch it may create the chunk, with the configuration `create`.
     fn on_apply(&mut self, handle: ChunkHandle, apply: Apply, create: Option<ChunkConfig>) {
-        let (from, cx) = (apply.write.from, &mut self.cx);
+        let from = apply.write.from;
+        let cx = &mut self.cx;
         if apply.epoch < cx.tombstones.min_epoch(handle) {
             return self.refuse_apply(from, handle, Code::StaleEpoch);
         }
@@ -162,7 +163,9 @@ impl Node {
 
     /// A primary announces its epoch. That creates the chunk if the store does not have it.
     fn on_new_epoch(&mut self, from: StoreId, config: ChunkConfig) {
-        let (handle, epoch, cx) = (config.handle, config.epoch, &mut self.cx);
+        let handle = config.handle;
+        let epoch = config.epoch;
+        let cx = &mut self.cx;
         let refusal = |code, epoch| Peer::ApplyRefused { handle, epoch, applied: Serial(0), code };
         if config.invalid().is_some() || config.primary != from || !config.members.contains(&cx.id) {
             return cx.send(from, refusal(Code::BadArgument, Epoch(0)));

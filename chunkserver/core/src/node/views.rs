@@ -75,9 +75,11 @@ impl Stats {
     /// The statistics that are known before the store has registered.
     pub fn of(store: &Store) -> Stats {
         let (usable_bytes, segments_left) = store.remaining_space();
-        let (used_bytes, log_bytes, batches) =
-            (store.used_bytes(), store.log.used_bytes(), store.log.batch_sizes);
-        let (log_position, stranded_bytes) = (store.log.acked_position(), store.stranded_bytes());
+        let used_bytes = store.used_bytes();
+        let log_bytes = store.log.used_bytes();
+        let batches = store.log.batch_sizes;
+        let log_position = store.log.acked_position();
+        let stranded_bytes = store.stranded_bytes();
         Stats {
             used_bytes,
             usable_bytes,
@@ -141,10 +143,12 @@ impl Node {
     }
 
     pub fn stats(&self) -> Stats {
-        let (cx, scrub) = (&self.cx, &self.upkeep.scrub);
+        let cx = &self.cx;
+        let scrub = &self.upkeep.scrub;
         // Count the space that compaction is about to free as free, or the store would look fuller to the
         // masters while it compacts.
-        let (store, freeing) = (Stats::of(&cx.store), self.upkeep.mover.compaction.freeing_bytes());
+        let store = Stats::of(&cx.store);
+        let freeing = self.upkeep.mover.compaction.freeing_bytes();
         Stats {
             used_bytes: store.used_bytes.saturating_sub(freeing),
             usable_bytes: store.usable_bytes + freeing,
@@ -194,11 +198,13 @@ impl Node {
 
     /// Panics if an invariant does not hold.
     pub fn check(&self) {
-        let (cx, lists) = (&self.cx, &self.cx.lists);
+        let cx = &self.cx;
+        let lists = &self.cx.lists;
         self.chunks.check();
         assert!(cx.tasks.is_empty(), "a task has outlived its step");
         for chunk in self.chunks.iter() {
-            let (handle, state) = (chunk.handle(), &chunk.state);
+            let handle = chunk.handle();
+            let state = &chunk.state;
             assert!(state.committed() <= chunk.durable, "{handle}: a committed record is not durable");
             assert!(chunk.durable <= state.last_point().1, "{handle}: more records are durable than exist");
             assert_eq!(

@@ -58,7 +58,8 @@ impl Chunk {
 
     /// A chunk that exists only in memory, with epoch 0, until the masters send its configuration.
     pub fn placeholder(handle: ChunkHandle) -> Chunk {
-        let (epoch, primary) = (Epoch(0), StoreId(0));
+        let epoch = Epoch(0);
+        let primary = StoreId(0);
         let config = ChunkConfig { handle, epoch, primary, members: vec![], sealed: None, wait_ms: 0 };
         Chunk::new(ChunkState::new(config))
     }

@@ -67,7 +67,8 @@ impl ReplicaMut<'_> {
         let ClientChunk::Locate { handle, offset, len } = request.msg else { unreachable!() };
         let session = cx.current_lease().expect("`admit_read` has checked the lease");
         let mut to = (offset + u64::from(len)).min(u64::from(self.chunk.state.length));
-        let (mut places, mut bytes) = (vec![], 0);
+        let mut places = vec![];
+        let mut bytes = 0;
         for extent in &extents {
             let Some(place) = cx.store.place_of(extent) else { return cx.refuse(request, Code::Busy) };
             bytes += LOCATION_BYTES + place.crcs.len() * CRC_BYTES;

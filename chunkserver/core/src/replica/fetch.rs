@@ -57,7 +57,10 @@ impl ChunkMut<'_> {
     /// Fetches a record from a store that has it among its uncommitted ones.
     pub(super) fn start_fetch(&mut self, from: StoreId, serial: Serial, cx: &mut Context) {
         self.end_fetch(cx);
-        let (op, blocks, crcs, sent_at) = (None, None, vec![], cx.now);
+        let op = None;
+        let blocks = None;
+        let crcs = vec![];
+        let sent_at = cx.now;
         let fetch =
             RecordFetch { from, serial, index: 0, op, blocks, writing: false, crcs, sent_at, retries: 0 };
         self.fetch = Some(Box::new(fetch));
@@ -67,7 +70,8 @@ impl ChunkMut<'_> {
 
     /// Requests the current fragment, unless it is here and being written.
     fn request_fragment(&mut self, cx: &mut Context) {
-        let (handle, epoch) = (self.handle(), self.epoch());
+        let handle = self.handle();
+        let epoch = self.epoch();
         let Some(fetch) = self.fetch.as_mut().filter(|f| !f.writing) else { return };
         fetch.sent_at = cx.now;
         cx.send(fetch.from, Peer::Fetch { handle, epoch, serial: fetch.serial, index: fetch.index });
@@ -124,7 +128,8 @@ impl ReplicaMut<'_> {
     pub fn on_fetched(&mut self, from: StoreId, epoch: Epoch, fragment: FetchedFragment, cx: &mut Context) {
         let FetchedFragment { op, index, piece, data } = fragment;
         let chunk = &mut self.chunk;
-        let (handle, is_current) = (chunk.handle(), chunk.epoch() == epoch);
+        let handle = chunk.handle();
+        let is_current = chunk.epoch() == epoch;
         let Some(fetch) = chunk.fetch.as_mut().filter(|fetch| is_current && !fetch.writing) else { return };
         let is_awaited = (fetch.from, fetch.serial, fetch.index) == (from, op.serial, index);
         if !is_awaited || fetch.op.as_ref().is_some_and(|first| *first != op) {

@@ -22,7 +22,8 @@ pub(crate) struct ForkTarget {
 impl ChunkMut<'_> {
     /// Creates a fork of a chunk without uncommitted writes. If it exists already, only confirms it again.
     pub(super) fn make_fork(&mut self, config: ChunkConfig, target: ForkTarget, cx: &mut Context) {
-        let (handle, point) = (self.handle(), self.state.last_committed);
+        let handle = self.handle();
+        let point = self.state.last_committed;
         let ticket = OnDurable::Forked { of: handle, epoch: self.epoch(), to: config.handle };
         // A replay of the log must find the chunk in the same state.
         self.logged_commit = point.1;
@@ -50,7 +51,8 @@ impl ReplicaMut<'_> {
         target: ForkTarget,
         cx: &mut Context,
     ) {
-        let (chunk, to) = (&mut self.chunk, config.handle);
+        let chunk = &mut self.chunk;
+        let to = config.handle;
         let follows = chunk.has_primary(from, epoch) && !chunk.state.removed;
         if !follows || config.members != chunk.config().members || cx.tombstones.contains(to) {
             return;

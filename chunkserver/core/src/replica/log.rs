@@ -44,7 +44,8 @@ impl ChunkMut<'_> {
 
     /// Removes the uncommitted records after `keep` durably. Their blocks become free after that.
     pub(super) fn truncate_tail(&mut self, keep: Serial, ticket: OnDurable, cx: &mut Context) {
-        let (handle, committed) = (self.handle(), self.state.committed());
+        let handle = self.handle();
+        let committed = self.state.committed();
         let keep = keep.max(committed);
         let blocks = self.state_mut().truncate_tail(keep);
         self.durable = self.durable.min(keep);

@@ -12,7 +12,8 @@ impl ReplicaMut<'_> {
     /// The masters have answered the open query. If a placeholder becomes a replica, the node creates it
     /// instead.
     pub fn on_master_answer(&mut self, mut answer: Result<ChunkConfig, Refusal>, cx: &mut Context) {
-        let (handle, known) = (self.chunk.handle(), self.chunk.epoch());
+        let handle = self.chunk.handle();
+        let known = self.chunk.epoch();
         let mut has_resumed = false;
         if let Err(refusal @ Refusal { code: Code::RepairVoid, .. }) = &mut answer {
             has_resumed = self.primary.as_mut().is_some_and(|primary| {
@@ -58,7 +59,8 @@ impl ReplicaMut<'_> {
     }
 
     fn on_config(&mut self, config: ChunkConfig, cx: &mut Context) {
-        let (known, chunk) = (self.chunk.epoch(), &mut self.chunk);
+        let known = self.chunk.epoch();
+        let chunk = &mut self.chunk;
         if config.epoch > known && config.primary == cx.id {
             return self.begin_takeover(config, cx);
         }
@@ -106,7 +108,8 @@ impl ReplicaMut<'_> {
 
     /// From this epoch on, the store is no replica of the chunk. Ends all that is in progress.
     pub fn on_removed(&mut self, epoch: Epoch, cx: &mut Context) {
-        let (handle, is_deleted) = (self.chunk.handle(), epoch == Epoch::DELETED);
+        let handle = self.chunk.handle();
+        let is_deleted = epoch == Epoch::DELETED;
         // Clients take `StaleEpoch` as proof that a write had no effect. But the next primary may still
         // commit admitted writes, so their clients get `Reconfiguring`.
         self.step_down(if is_deleted { Code::NoSuchChunk } else { Code::Reconfiguring }, cx);

@@ -127,7 +127,8 @@ impl ReplicaMut<'_> {
             _ if chunk.epoch() < epoch => chunk.query_masters(QueryKind::Confirm, cx),
             _ if !chunk.has_primary(cx.id, epoch) => {}
             Some(primary) if primary.is_authoritative(chunk) => {
-                let (handle, committed) = (chunk.handle(), chunk.state.committed());
+                let handle = chunk.handle();
+                let committed = chunk.state.committed();
                 cx.send(from, Peer::Commit { handle, epoch, committed, nonce });
             }
             // The commit point is not certain yet. The secondary refuses its reads after a while, and the

@@ -187,7 +187,8 @@ impl ReplicaMut<'_> {
             // takeover.
             return;
         }
-        let (epoch, ticket) = (config.epoch, OnDurable::Config(config.handle, config.epoch));
+        let epoch = config.epoch;
+        let ticket = OnDurable::Config(config.handle, config.epoch);
         if epoch > self.chunk.epoch() {
             self.step_down(Code::Reconfiguring, cx);
             self.chunk.fail_reads(Code::Reconfiguring, cx);

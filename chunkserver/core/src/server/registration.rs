@@ -123,7 +123,9 @@ mod tests {
     }
 
     fn registered(session: SessionId) -> Result<StoreReply, Option<Refusal>> {
-        let (store, server, next_chunk) = (StoreId(3), ServerId(1), ChunkHandle(9));
+        let store = StoreId(3);
+        let server = ServerId(1);
+        let next_chunk = ChunkHandle(9);
         Ok(StoreReply::Registered { store, server, session, next_chunk })
     }
 

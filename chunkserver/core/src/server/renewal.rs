@@ -50,7 +50,8 @@ impl HeartbeatAnswer {
             snapshot: 0,
             next_chunk,
         };
-        let (truncated, truncation_cursor) = (Some(vec![]), TruncationCursor::default());
+        let truncated = Some(vec![]);
+        let truncation_cursor = TruncationCursor::default();
         HeartbeatAnswer { session, sent, renewal, truncated, truncation_cursor, jobs: vec![], fences: vec![] }
     }
 }

@@ -488,7 +488,8 @@ mod tests {
     fn an_empty_segment_can_be_released() {
         let mut alloc = alloc();
         alloc.add_segment(1);
-        let (all, a) = (alloc.free_bytes(), alloc.take(10, false).unwrap());
+        let all = alloc.free_bytes();
+        let a = alloc.take(10, false).unwrap();
         assert_eq!((alloc.next_segment(), alloc.last_empty_segment()), (2, Some(1)));
         alloc.mark_released(1);
         assert_eq!(

@@ -230,16 +230,19 @@ impl Reader<'_, '_> {
             let Some(mut first) = self.block(slot, index)? else {
                 return Ok(loaded.ok_or(0));
             };
-            let (mut head, mut pages) = (first.head, std::mem::take(&mut first.page_versions));
+            let mut head = first.head;
+            let mut pages = std::mem::take(&mut first.page_versions);
             let Some((begin, mut entries)) = first.split_start(self.config.tag)? else {
                 return Ok(loaded.ok_or(0));
             };
-            let (CheckpointStart { position, segments, incarnation, base_sequence: since }, sequence) =
-                (begin, head.sequence);
+            let CheckpointStart { position, segments, incarnation, base_sequence: since } = begin;
+            let sequence = head.sequence;
             let next = match (loaded.take(), since) {
                 (None, None) => {
-                    let (chunks, tombstones) = (BTreeMap::new(), BTreeMap::new());
-                    let (horizon, current_chunk) = (ChunkHandle(0), ChunkHandle::HOLE);
+                    let chunks = BTreeMap::new();
+                    let tombstones = BTreeMap::new();
+                    let horizon = ChunkHandle(0);
+                    let current_chunk = ChunkHandle::HOLE;
                     LoadedCheckpoint {
                         sequence,
                         incarnation,
@@ -256,7 +259,8 @@ impl Reader<'_, '_> {
                 (Some(before), Some(since))
                     if since == before.sequence && incarnation == before.incarnation =>
                 {
-                    let (tombstones, current_chunk) = (BTreeMap::new(), ChunkHandle::HOLE);
+                    let tombstones = BTreeMap::new();
+                    let current_chunk = ChunkHandle::HOLE;
                     LoadedCheckpoint {
                         sequence,
                         is_full: false,

@@ -332,7 +332,8 @@ impl Page {
                 Page::decode(copy).filter(|p| p.number == number).map(|p| p.version)
             }
         };
-        let (a, b) = (version(&pair[..BLOCK_BYTES])?, version(&pair[BLOCK_BYTES..])?);
+        let a = version(&pair[..BLOCK_BYTES])?;
+        let b = version(&pair[BLOCK_BYTES..])?;
         // Only at version 1 is the page's other copy still all zeros. Otherwise zeros mean damage, such as a
         // remapped sector.
         (a.min(b) > 0 || a.max(b) == 1).then_some(a.max(b))

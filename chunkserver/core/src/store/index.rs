@@ -263,7 +263,8 @@ impl Extents {
     pub fn trim(&mut self, length: u32) -> Vec<Blocks> {
         let Some(end) = self.end_after_trim(length) else { return vec![] };
         let first = self.leaves.partition_point(|leaf| end_of(leaf) < end);
-        let (mut kept, mut freed) = (vec![], FreedBlocks::default());
+        let mut kept = vec![];
+        let mut freed = FreedBlocks::default();
         for old in self.leaves.drain(first..).flatten() {
             let head = if old.end() <= end {
                 Some(old.clone())

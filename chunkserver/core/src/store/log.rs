@@ -71,7 +71,11 @@ impl<T> Log<T> {
         head: u64,
     ) -> Log<T> {
         assert!(tail <= head);
-        let (queue, queue_bytes, queued, urgent, in_flight) = (VecDeque::new(), 0, 0, 0, None);
+        let queue = VecDeque::new();
+        let queue_bytes = 0;
+        let queued = 0;
+        let urgent = 0;
+        let in_flight = None;
         Log {
             segment_bytes,
             segments,
@@ -203,7 +207,8 @@ impl<T> Log<T> {
         {
             return None;
         }
-        let (mut body_len, most) = (0, self.batch_bytes_max());
+        let mut body_len = 0;
+        let most = self.batch_bytes_max();
         let fits = |next: &&QueuedRecord<T>| {
             body_len += next.record.len() + 4;
             BATCH_HEADER_BYTES + body_len <= most

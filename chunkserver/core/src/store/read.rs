@@ -177,8 +177,10 @@ fn verify_and_slice(
     crcs: &[u32],
     computed: Option<&[u32]>,
 ) -> Result<(Piece, Bytes), Code> {
-    let (from, to) = (extent.run_offset as usize, (extent.run_offset + extent.len) as usize);
-    let (first, last) = (from / BLOCK_BYTES, to.div_ceil(BLOCK_BYTES));
+    let from = extent.run_offset as usize;
+    let to = (extent.run_offset + extent.len) as usize;
+    let first = from / BLOCK_BYTES;
+    let last = to.div_ceil(BLOCK_BYTES);
     if run.len() < to || crcs.len() < last {
         return Err(Code::Corrupt);
     }

@@ -97,15 +97,18 @@ impl ChunkState {
     /// This copy, as it is reported to masters that are being recovered.
     pub fn to_report(&self) -> ReportedChunk {
         // The fork of a trimmed chunk may not know its length yet.
-        let (length, is_trimmed) = (self.stored_length().into(), self.stored_length() < self.length);
+        let length = self.stored_length().into();
+        let is_trimmed = self.stored_length() < self.length;
         let sealed = self.config.sealed.map(|sealed| if is_trimmed { sealed.min(length) } else { sealed });
         ReportedChunk { config: ChunkConfig { sealed, ..self.config.clone() }, removed: self.removed, length }
     }
 
     /// Like `to_report`, for a strip. `None` for a replica.
     pub fn to_strip_report(&self) -> Option<ReportedStrip> {
-        let (Label { code, length, epoch: label, .. }, config) = (self.label.as_deref()?, &self.config);
-        let (strip, built) = (config.handle, config.epoch);
+        let Label { code, length, epoch: label, .. } = self.label.as_deref()?;
+        let config = &self.config;
+        let strip = config.handle;
+        let built = config.epoch;
         Some(ReportedStrip { strip, built, code: *code, label: *label, length: *length })
     }
 
@@ -133,7 +136,9 @@ impl ChunkState {
                 RecordPlace::Runs(_) => (None, vec![]),
             };
             let ChunkConfig { handle, epoch, .. } = self.config;
-            let (op, create, committed) = (op.clone(), create.cloned(), self.committed());
+            let op = op.clone();
+            let create = create.cloned();
+            let committed = self.committed();
             (Peer::Apply { handle, epoch, op, after, inline, committed, create }, data)
         })
     }

@@ -103,9 +103,11 @@ fn short_writes_reuse_the_blocks_that_they_free() {
 /// Two strips are built at the same time, and one of them is deleted.
 #[test]
 fn data_that_arrives_in_fragments_leaves_long_runs() {
-    let (mut store, piece) = (store(1), common::limits::PIECE_BYTES_MAX as u32);
+    let mut store = store(1);
+    let piece = common::limits::PIECE_BYTES_MAX as u32;
     settle(&mut store, Time(0), true);
-    let (mut strips, mut deleted) = ([(); 2].map(|()| reservation::Reservation::default()), vec![]);
+    let mut strips = [(); 2].map(|()| reservation::Reservation::default());
+    let mut deleted = vec![];
     for left in (2..=16).rev().map(|pieces| pieces * piece) {
         deleted.push(strips[0].take(piece, left, &mut store).expect("there is space"));
         strips[1].take(piece, left, &mut store).expect("there is space");

@@ -122,7 +122,8 @@ impl Build {
     /// The range that begins at this byte, and how many of its bytes are stored: a replica has no
     /// padding.
     fn range_at(&self, at: u32, label: &Label) -> (StripRange, u32) {
-        let (handle, strip_bytes) = (self.id().0, label.strip_bytes());
+        let handle = self.id().0;
+        let strip_bytes = label.strip_bytes();
         let position = handle.position().unwrap_or((at / strip_bytes) as usize);
         let offset = at % strip_bytes;
         let len = (strip_bytes - offset).min(PIECE_BYTES_MAX as u32);
@@ -284,7 +285,8 @@ impl Build {
     fn read_back(&mut self, cx: &mut Context) {
         let from = self.verified_bytes;
         let to = from + self.runs[self.verified_runs].len;
-        let (handle, number) = (self.id().0.chunk(), cx.store.next_nonce());
+        let handle = self.id().0.chunk();
+        let number = cx.store.next_nonce();
         self.step = Step::ReadingBack(number);
         // Read under no chunk's handle, so that a mismatch does not mark the strip or replica being replaced
         // as corrupt.
@@ -309,7 +311,8 @@ impl Build {
         data.iter().for_each(|part| self.crc.add(part));
         self.verified_bytes += len;
         self.verified_runs += 1;
-        let (is_all, in_strip) = (self.verified_bytes == self.state.length, range.offset + len);
+        let is_all = self.verified_bytes == self.state.length;
+        let in_strip = range.offset + len;
         if is_all || in_strip == label.strip_bytes() {
             self.crc.add(&vec![0; (label.strip_bytes() - in_strip) as usize]);
             let strip = self.verified_bytes - in_strip..self.verified_bytes;

@@ -92,7 +92,8 @@ impl Conversion {
         else {
             return self.wait(env);
         };
-        let (state, cx) = (&replica.chunk.state, &mut *env.cx);
+        let state = &replica.chunk.state;
+        let cx = &mut *env.cx;
         if let Phase::Computing { label, .. } | Phase::Comparing(label) | Phase::Ready(label) = &self.phase
             && (state.last_point(), state.used_length()) != (label.last, label.length)
             && !Mutant::RecodedWithWrite.on()
@@ -114,7 +115,9 @@ impl Conversion {
             Phase::Computing { label, offset, row, .. } => match *row {
                 RowRead::DueAt(at) if cx.now < at => cx.timers.set(at, Timer::JobStep(self.handle)),
                 RowRead::DueAt(_) => {
-                    let (code, strip_bytes, offset) = (self.code, label.strip_bytes(), *offset);
+                    let code = self.code;
+                    let strip_bytes = label.strip_bytes();
+                    let offset = *offset;
                     let len = (strip_bytes - offset).min(PIECE_BYTES_MAX as u32);
                     // Request a parity strip, which makes the gather read all data of the row.
                     let strip = self.handle.strip(code.data());
@@ -162,7 +165,8 @@ impl Conversion {
 
     /// The first phase for a replica whose records are all committed.
     fn begin(&self, state: &ChunkState, cx: &Context) -> Phase {
-        let (code, length) = (self.code, state.used_length());
+        let code = self.code;
+        let length = state.used_length();
         match self.primary_job {
             None if length == 0 => return Phase::Failed(JobFailure::NoSaving),
             Some(_)

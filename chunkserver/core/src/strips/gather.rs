@@ -228,7 +228,8 @@ impl Gathers {
     ) -> u64 {
         let number = cx.store.next_nonce();
         let first_number = first_number.unwrap_or(number);
-        let (wanted, code) = (position_of(range.strip), range.code);
+        let wanted = position_of(range.strip);
+        let code = range.code;
         let untried = match &sources {
             Sources::Stores { stores, suspected } => {
                 let mut all: Vec<usize> =

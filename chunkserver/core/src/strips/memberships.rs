@@ -82,7 +82,8 @@ impl Memberships {
         chunks: &Chunks,
         cx: &mut Context,
     ) {
-        let (is_primary, length) = (config.primary == cx.id, config.length);
+        let is_primary = config.primary == cx.id;
+        let length = config.length;
         let reply = match (&request.msg, assigned_strip(config, chunks, cx)) {
             (ClientChunk::Push { .. } | ClientChunk::Read { .. } | ClientChunk::ReadStrip { .. }, _) => {
                 unreachable!("they are answered elsewhere")

@@ -46,7 +46,8 @@ fn answer_strip_read(reply_to: ReplyTo, Gathered { range, result, .. }: Gathered
             return cx.reply(reply_to, refused(code, range.strip.chunk()));
         }
     };
-    let (ReplyTo(conn, request), msg) = (reply_to, ClientChunkReply::Data { pieces: vec![piece] });
+    let ReplyTo(conn, request) = reply_to;
+    let msg = ClientChunkReply::Data { pieces: vec![piece] };
     cx.out.push(Output::Reply { conn, request, msg, data: vec![data] });
 }
 
@@ -116,7 +117,8 @@ impl ClientReads {
         }
         let CodedConfig { handle, code, label, coded_length, ref stores, .. } = read.config;
         let strip_bytes = code.strip_bytes(coded_length);
-        let (position, at) = (read.unread.start / strip_bytes, read.unread.start % strip_bytes);
+        let position = read.unread.start / strip_bytes;
+        let at = read.unread.start % strip_bytes;
         let offset = at / BLOCK * BLOCK;
         let end = (at + read.unread.len() as u32).next_multiple_of(BLOCK).min(strip_bytes);
         let len = (end - offset).min(PIECE_BYTES_MAX as u32);
@@ -142,8 +144,10 @@ impl ClientReads {
         let (piece, data) = match result {
             Ok(parts) => parts.into_range(range),
             Err(_) => {
-                let (handle, code) = (read.config.handle, range.code);
-                let (parity, strips) = (code.parity(), code.strips());
+                let handle = read.config.handle;
+                let code = range.code;
+                let parity = code.parity();
+                let strips = code.strips();
                 let why = format!(
                     "{handle} is coded, and more than {parity} of its {strips} strips cannot be read"
                 );

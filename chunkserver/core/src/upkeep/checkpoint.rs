@@ -294,7 +294,8 @@ impl Checkpoint {
             store_tag: cx.store.config().tag,
             segments: cx.store.alloc.segments(),
         });
-        let (incarnation, since) = (cx.store.config().incarnation, after.map(|w| w.sequence));
+        let incarnation = cx.store.config().incarnation;
+        let since = after.map(|w| w.sequence);
         self.push(&CheckpointEntry::WrittenBy { incarnation, since });
         let corrupt = cx.lists.corrupt.iter().chain(&cx.lists.corrupt_before_restart);
         let notes = corrupt.filter_map(|&handle| Some((handle, chunks.get(handle)?.corruption_marker()?)));
@@ -346,7 +347,8 @@ impl Checkpoint {
             (CheckpointDone::Synced, CheckpointPhase::SyncingIndex) => {
                 // Step 6: the checkpoint is durable, and recovery would use it.
                 self.pending_ops = 0;
-                let (file, sequence) = (self.next_file(), self.sequence + 1);
+                let file = self.next_file();
+                let sequence = self.sequence + 1;
                 let Checkpoint { base: after, next_block, .. } = *self;
                 self.written_files[file] =
                     Some(CheckpointFile::after_checkpoint(after, sequence, next_block));

@@ -108,7 +108,8 @@ impl Round {
         // would restore the old locations.
         let pinned: BTreeSet<_> =
             cx.store.pending_installs().chain(cx.lists.copy_bases.iter().copied()).collect();
-        let (mut runs, mut count) = (vec![], 0);
+        let mut runs = vec![];
+        let mut count = 0;
         while count < free.count
             && let Some(run) = self.victim_runs.next_run(free.count - count, &pinned, chunks, &cx.store.alloc)
         {
@@ -221,8 +222,10 @@ impl Compaction {
 
     /// The goal for a round, if one is due. Without something to gain, this only compares a few counters.
     fn choose_goal(&mut self, cx: &Context) -> Option<Goal> {
-        let (store, now) = (&cx.store, cx.now);
-        let (stranded, free) = (store.stranded_bytes(), store.all_free_bytes());
+        let store = &cx.store;
+        let now = cx.now;
+        let stranded = store.stranded_bytes();
+        let free = store.all_free_bytes();
         let join_holes = |parts: u64| {
             let is_due = stranded >= STRANDED_BYTES_MIN && stranded > free / parts;
             is_due.then(|| Goal::JoinHoles { stranded, bytes: stranded - free / parts / 2 })
@@ -233,7 +236,8 @@ impl Compaction {
             self.last_usage = None;
             return None;
         }
-        let (used_bytes, written_bytes) = (store.used_bytes(), cx.counters.written_bytes);
+        let used_bytes = store.used_bytes();
+        let written_bytes = cx.counters.written_bytes;
         let since = self.last_usage.map_or(now, |sample| sample.worthwhile_since);
         let before = self.last_usage.replace(UsageSample {
             at: now,

@@ -187,7 +187,9 @@ impl Inventory {
                 return;
             }
         };
-        let (nonce, mut unverified, mut missing) = (cx.store.next_nonce(), BTreeMap::new(), vec![]);
+        let nonce = cx.store.next_nonce();
+        let mut unverified = BTreeMap::new();
+        let mut missing = vec![];
         for copy in copies {
             match copy {
                 ListedCopy::Strip { strip, epoch, label } => {
@@ -197,7 +199,8 @@ impl Inventory {
                     }
                 }
                 ListedCopy::Replica(config) if needs_comparison(&config, chunks, cx) => {
-                    let (handle, others) = (config.handle, others(&config, cx));
+                    let handle = config.handle;
+                    let others = others(&config, cx);
                     for to in &others {
                         cx.send(*to, Peer::AskCommit { handle, epoch: ASK_LAST_RECORD, nonce });
                     }
@@ -214,7 +217,8 @@ impl Inventory {
         for strip in missing.iter().cycle().skip(skipped).take(STRIPS_REPORTED_MAX.min(missing.len())) {
             cx.send_query(*strip, QueryKind::StripMissing);
         }
-        let (until, missing_strips) = (cx.now + ROUND_TIME, missing.len());
+        let until = cx.now + ROUND_TIME;
+        let missing_strips = missing.len();
         self.step = Step::Checking(Round { nonce, deadline: until, next_page, unverified, missing_strips });
     }
 

@@ -128,7 +128,8 @@ impl Mover {
     /// The state after recovery. Only the older checkpoint refers to the blocks `pinned_blocks`.
     pub fn recovered(pinned_blocks: Vec<Blocks>, chunks: &Chunks) -> Mover {
         let held_since = (!pinned_blocks.is_empty()).then_some(Time(0));
-        let (defrag, trims) = (Defrag::recovered(chunks), Trims::recovered(chunks));
+        let defrag = Defrag::recovered(chunks);
+        let trims = Trims::recovered(chunks);
         Mover { defrag, trims, pinned_blocks, pinned_since: held_since, ..Mover::default() }
     }
 
@@ -244,7 +245,8 @@ impl Mover {
         self.budget_bytes = self.budget_bytes.saturating_sub(bytes);
         let least = cx.now + Span(bytes * 1_000_000_000 / MOVED_BYTES_PER_S);
         self.next_read_at = cx.copy_throttle.reserve(cx.now, bytes).max(least);
-        let (mut relocations, mut block) = (vec![], target.block);
+        let mut relocations = vec![];
+        let mut block = target.block;
         for (index, source) in sources.into_iter().enumerate() {
             let (handle, parts) = source.parts();
             cx.read(handle, parts, ReadFor::Move(index));

@@ -127,7 +127,8 @@ impl WriteBack {
             let extents =
                 chunks.get(handle).into_iter().flat_map(|c| c.state.extents.iter_from(self.next_offset));
             for extent in extents.filter(|e| matches!(e.location, Location::Memory(_))) {
-                let (offset, end) = (extent.offset, extent.offset + extent.len);
+                let offset = extent.offset;
+                let end = extent.offset + extent.len;
                 let joined = moves.pop_if(|last| last.handle == handle && last.to == offset);
                 let mut next =
                     joined.unwrap_or(Move { handle, from: offset, to: offset, old_extents: vec![] });

@@ -84,7 +84,9 @@ impl Group {
             for held in node.chunks_after(ChunkHandle(0)) {
                 let handle = held.config.handle;
                 let view = node.chunk_view(handle).expect("it is held");
-                let (epoch, committed, durable) = (held.config.epoch.number(), view.committed, view.durable);
+                let epoch = held.config.epoch.number();
+                let committed = view.committed;
+                let durable = view.durable;
                 let no_replica = if held.removed { ", no replica" } else { "" };
                 let how = format!("epoch {epoch}, committed {committed} of {durable}{no_replica}");
                 let of_chunk = all.entry(handle).or_default();

@@ -208,7 +208,9 @@ fn log_record(record: &Record) -> String {
         }
         Record::Install { dump, .. } => {
             let CheckpointEntry::Chunk(chunk) = &dump[0] else { panic!("a copy begins with its chunk") };
-            let (length, last, replies) = (chunk.length, chunk.last_committed.1, replies(&chunk.answers));
+            let length = chunk.length;
+            let last = chunk.last_committed.1;
+            let replies = replies(&chunk.answers);
             format!("{}whole copy: {length} bytes up to {last}, {replies}", of(chunk.config.handle))
         }
         Record::Fork { handle, config, .. } => format!("{}cloned into {}", of(*handle), chunk(config.handle)),

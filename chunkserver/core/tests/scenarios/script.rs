@@ -204,7 +204,8 @@ impl Script {
 
     /// The masters change a chunk's configuration, and send it to the stores that have requested it.
     fn decide(&mut self, config: ChunkConfig) {
-        let (handle, text) = (config.handle, print::config(&config));
+        let handle = config.handle;
+        let text = print::config(&config);
         self.group.masters.chunks.insert(handle, config);
         if !self.group.answer(handle) {
             self.group.decide(text);
@@ -243,7 +244,9 @@ impl Script {
                 data = vec![b'x'; len];
                 let chain: Vec<StoreId> = words[3..].iter().map(|word| store(word)).collect();
                 to = chain[0];
-                let (total, chain, piece) = (len as u32, chain[1..].to_vec(), Piece::of(&data));
+                let total = len as u32;
+                let chain = chain[1..].to_vec();
+                let piece = Piece::of(&data);
                 ClientChunk::Push { request, handle, index: 0, total, chain, piece }
             }
             (_, Some("read")) => ClientChunk::Read { handle, offset: 0, len: 1000, stale: false },

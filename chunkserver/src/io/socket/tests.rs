@@ -60,8 +60,8 @@ fn data_arrives_whole_and_in_order_whatever_the_sizes_of_its_parts() {
     const LENGTHS: [usize; 9] = [1, 16_384, 16_385, 2, 300, 65_536, 4096, 262_144, 77_777];
     let data: Bytes = (0..2_000_000u32).map(|i| (i ^ (i >> 8)) as u8).collect::<Vec<_>>().into();
     let authority = Authority::new();
-    let (client, server) =
-        (credential(&authority, Principal::Client(ClientNumber(7))), credential(&authority, SERVER));
+    let client = credential(&authority, Principal::Client(ClientNumber(7)));
+    let server = credential(&authority, SERVER);
     for (engine, all) in ENGINES.into_iter().flat_map(|engine| [(engine, false), (engine, true)]) {
         run(engine, async {
             let (caller, served) = pair(engine, &client, &server).await.unwrap();
@@ -75,9 +75,11 @@ fn data_arrives_whole_and_in_order_whatever_the_sizes_of_its_parts() {
             );
             // Both directions at once.
             for from in [&caller, &served] {
-                let (from, rest) = (from.clone(), data.clone());
+                let from = from.clone();
+                let rest = data.clone();
                 tokio::task::spawn_local(async move {
-                    let (mut at, mut parts) = (0, vec![]);
+                    let mut at = 0;
+                    let mut parts = vec![];
                     for len in LENGTHS.into_iter().cycle() {
                         let end = (at + len).min(rest.len());
                         parts.push(rest.slice(at..end));
@@ -158,8 +160,8 @@ fn a_caller_finds_out_that_it_has_reached_another_server() {
 #[test]
 fn a_silent_process_that_has_taken_the_local_name_of_a_server_does_not_keep_callers_away() {
     let authority = Authority::new();
-    let (client, server) =
-        (credential(&authority, Principal::Client(ClientNumber(7))), credential(&authority, SERVER));
+    let client = credential(&authority, Principal::Client(ClientNumber(7)));
+    let server = credential(&authority, SERVER);
     for engine in ENGINES {
         run(engine, async {
             let (listener, addr) = listen(engine);
@@ -234,7 +236,10 @@ fn a_store_that_passes_data_on_by_tls_uses_little_cpu_time() {
     let measure = |with: Option<&Credential>| {
         let [first, second] = [(), ()].map(|()| common_net::listen(([127, 0, 0, 1], 0).into()).unwrap());
         let [first_addr, second_addr] = [&first, &second].map(|port| port.local_addr().unwrap());
-        let (accept, dial, head, data) = (&accept, &dial, &head, &data);
+        let accept = &accept;
+        let dial = &dial;
+        let head = &head;
+        let data = &data;
         std::thread::scope(|scope| {
             scope.spawn(move || {
                 tokio_uring::start(async {
@@ -255,7 +260,8 @@ fn a_store_that_passes_data_on_by_tls_uses_little_cpu_time() {
             tokio_uring::start(async {
                 let mut reader = FrameReader::new(accept(first, with).await);
                 let next = dial(second_addr, with).await;
-                let (began, before) = (Instant::now(), cpu_time());
+                let began = Instant::now();
+                let before = cpu_time();
                 for _ in 0..BYTES / PIECE_BYTES_MAX {
                     let payload = reader.frame().await.unwrap().unwrap().payload;
                     next.send_all(vec![head.clone(), payload]).await.unwrap();
@@ -267,7 +273,8 @@ fn a_store_that_passes_data_on_by_tls_uses_little_cpu_time() {
             })
         })
     };
-    let (plain, sealed) = (measure(None), measure(Some(&server)));
+    let plain = measure(None);
+    let sealed = measure(Some(&server));
     println!("TLS takes {:.2} CPU-s per GiB and hop", sealed - plain);
     assert!(sealed - plain <= 1.0);
 }

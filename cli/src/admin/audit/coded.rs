@@ -47,7 +47,9 @@ impl WrongParity {
     }
 
     pub fn print(&self, path: &[u8], places: &StoreLocations, rebuild: RebuildStatus, json: bool) {
-        let (path, handle, at) = (printable(path), self.config.handle, self.strip_offset);
+        let path = printable(path);
+        let handle = self.config.handle;
+        let at = self.strip_offset;
         let wrong = places.format_stores(&self.corrupt_stores);
         let verdict = match rebuild {
             RebuildStatus::Begun(store) => {
@@ -115,7 +117,8 @@ pub(super) async fn check_strips(
             }));
         }
     }
-    let (handle, intact_count) = (config.handle, code.strips() - damaged.len());
+    let handle = config.handle;
+    let intact_count = code.strips() - damaged.len();
     let bytes = if damaged.is_empty() { view.length } else { 0 };
     let chunk = ComparedChunk { handle, bytes, is_coded: true, damaged, intact_count, difference: None };
     Ok(ChunkVerdict::Compared(chunk))

@@ -48,7 +48,8 @@ pub(super) struct FileWalk<'a> {
 impl<'a> FileWalk<'a> {
     pub async fn below(client: &'a Client, root: &[u8], from: Option<&[u8]>) -> Result<FileWalk<'a>, Error> {
         let entries = vec![(root.to_vec(), client.lookup(root).await?)];
-        let (root, mut snapshots) = (PathSortKey::of(root), vec![]);
+        let root = PathSortKey::of(root);
+        let mut snapshots = vec![];
         if !root.is_in_snapshot {
             for snapshot in client.snapshots().await? {
                 let of = PathSortKey::of(&snapshot.path);

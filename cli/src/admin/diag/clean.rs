@@ -17,12 +17,14 @@ pub struct PathRedactor {
 
 /// Removes long hexadecimal texts, which can be private keys, and the secrets of join tokens.
 pub fn without_secrets(text: &str) -> String {
-    let (mut out, mut rest) = (String::with_capacity(text.len()), text);
+    let mut out = String::with_capacity(text.len());
+    let mut rest = text;
     let is_digit = |c: char| c.is_ascii_hexdigit();
     while let Some(start) = rest.find(is_digit) {
         let end = rest[start..].find(|c: char| !is_digit(c)).map_or(rest.len(), |len| start + len);
         out.push_str(&rest[..start]);
-        let (digits, after) = (&rest[start..end], &rest[end..]);
+        let digits = &rest[start..end];
+        let after = &rest[end..];
         if digits.len() < KEY_DIGITS_MIN {
             out.push_str(digits);
             rest = after;
@@ -107,7 +109,8 @@ impl PathRedactor {
         if let Some(at) = line.find(" audit: ").and_then(|at| Some(at + line[at..].find(['/', '@', '"'])?)) {
             return self.redact_line(&line[..at]) + REDACTED_TEXT;
         }
-        let (mut out, mut at) = (String::new(), 0);
+        let mut out = String::new();
+        let mut at = 0;
         while let Some(start) = next_path(line, at) {
             out += &line[at..start];
             let is_quoted = line[..start].ends_with('"');
@@ -150,7 +153,8 @@ mod tests {
 
     #[test]
     fn keys_and_tokens_are_removed_and_ids_stay() {
-        let (key, secret) = ("3053".repeat(20), "0123456789abcdef".repeat(2));
+        let key = "3053".repeat(20);
+        let secret = "0123456789abcdef".repeat(2);
         let token = format!("10.0.0.1:7000/00000000000000aa/{}/{secret}", "ab".repeat(32));
         let text = format!("key = \"{key}\"\ncairn up --join {token} --detach\nuuid {secret}\n");
         let cleaned = without_secrets(&text);

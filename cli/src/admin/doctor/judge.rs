@@ -191,7 +191,8 @@ impl WriteTimes {
 }
 
 pub fn write_latency(role: ServerRole, times: &WriteTimes) -> Finding {
-    let (p50, p99) = (times.percentile(50), times.percentile(99));
+    let p50 = times.percentile(50);
+    let p99 = times.percentile(99);
     let ms = |time: Duration| time.as_secs_f64() * 1000.0;
     let count = times.sorted.len();
     let found = format!("{count} durable writes of 4 KiB: p50 {:.2} ms, p99 {:.2} ms", ms(p50), ms(p99));
@@ -362,7 +363,8 @@ mod tests {
 
     #[test]
     fn disks_are_judged_by_their_typical_and_their_slow_writes() {
-        let (mut fast, mut hard_disk) = (vec![1; 199], vec![8; 199]);
+        let mut fast = vec![1; 199];
+        let mut hard_disk = vec![8; 199];
         fast.push(500);
         hard_disk.push(20);
         assert_eq!(

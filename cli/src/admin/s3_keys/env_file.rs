@@ -95,7 +95,8 @@ pub fn shell_variable(text: &str, name: &str) -> Option<String> {
 
 /// Parses the assignments at the beginning of a line. Stops after the first value that cannot be parsed.
 fn assignments(line: &str) -> Vec<(&str, Option<String>)> {
-    let (mut found, mut rest) = (vec![], line.trim_end());
+    let mut found = vec![];
+    let mut rest = line.trim_end();
     loop {
         rest = rest.trim_start_matches([' ', '\t', ';']).trim_start_matches("export ").trim_start();
         let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
@@ -110,7 +111,8 @@ fn assignments(line: &str) -> Vec<(&str, Option<String>)> {
 }
 
 fn next_word(chars: &mut std::str::Chars) -> Option<String> {
-    let (mut value, mut quote) = (String::new(), None);
+    let mut value = String::new();
+    let mut quote = None;
     while let Some(c) = chars.next() {
         match (quote, c) {
             (Some(open), c) if c == open => quote = None,

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 pub fn format_table(clients: &[ClientLoad]) -> Vec<String> {
     let line = |[name, from, program]: [&str; 3], [masters, stores, read, written]: [&str; 4]| {
-        let (name, program) = (truncate(name, 16), truncate(program, 24));
+        let name = truncate(name, 16);
+        let program = truncate(program, 24);
         format!("{name:<16} {masters:>9} {stores:>8} {read:>7} {written:>7}  {program:<24} {from}")
     };
     let row = |client: &ClientLoad| {
@@ -27,7 +28,8 @@ pub fn format_table(clients: &[ClientLoad]) -> Vec<String> {
 }
 
 pub fn as_json(client: &ClientLoad) -> Value {
-    let ([masters, stores, read, written], process) = (client.rates(), client.process.as_ref());
+    let [masters, stores, read, written] = client.rates();
+    let process = client.process.as_ref();
     json!({"member": client.who.map(|who| who.to_string()), "name": client.who.map(|_| &client.name), "addr": client.addr,
         "host": process.map(|p| &p.host), "program": process.map(|p| &p.program), "pid": process.map(|p| p.pid),
         "build": process.map(|p| &p.build), "connections": client.connections,

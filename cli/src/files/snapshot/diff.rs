@@ -24,8 +24,8 @@ pub fn print(dir: &[u8], difference: &Difference, json: bool) {
         }
         Step::Inode(_) | Step::Shrink { .. } | Step::Attach { .. } => return,
     };
-    let (path, to) =
-        (if path.is_empty() { dir.to_vec() } else { join(dir, path) }, to.map(|to| join(dir, to)));
+    let path = if path.is_empty() { dir.to_vec() } else { join(dir, path) };
+    let to = to.map(|to| join(dir, to));
     let end = match &to {
         Some(to) => format!(" -> {}", printable(to)),
         None if is_directory && path != b"/" => "/".into(),

@@ -74,7 +74,8 @@ pub fn check_address(dir: &Path, arg: S3Arg) -> anyhow::Result<()> {
 /// Prints how to use the gateway, if the cluster has one.
 pub fn print_usage(dir: &Path) {
     if let Some(addr) = saved_address(dir) {
-        let (env, endpoint) = (shell_quote(dir.join(ENV_FILE)), shell_quote(format!("http://{addr}")));
+        let env = shell_quote(dir.join(ENV_FILE));
+        let endpoint = shell_quote(format!("http://{addr}"));
         print_line(format_args!(
             "  S3 on http://{addr}: . {env} && aws --endpoint-url {endpoint} s3 mb s3://data"
         ));
@@ -156,7 +157,8 @@ async fn prepare_files(dir: &Path, mut addr: SocketAddr, client: &Client) -> any
         addr = Ports::any_free(addr.ip())?;
     }
     check_port_free(addr)?;
-    let (env, credential) = (dir.join(ENV_FILE), dir.join(CREDENTIAL_FILE));
+    let env = dir.join(ENV_FILE);
+    let credential = dir.join(CREDENTIAL_FILE);
     let home = env.parent().expect("it is in a directory");
     let made = DirBuilder::new().recursive(true).mode(0o700).create(home);
     made.with_context(|| format!("make {}", home.display()))?;
@@ -166,7 +168,8 @@ async fn prepare_files(dir: &Path, mut addr: SocketAddr, client: &Client) -> any
         let (_, file) = client.admit(&unique_name("gateway"), role).await?;
         write_private(&credential, &toml::to_string(&file)?)?;
     }
-    let (earlier, keys) = (KeyPair::read(&env).ok(), client.list_s3_keys(None).await?);
+    let earlier = KeyPair::read(&env).ok();
+    let keys = client.list_s3_keys(None).await?;
     let pair = match earlier {
         Some(pair) if keys.iter().any(|key| key.id == pair.id) => pair,
         earlier => {

@@ -94,7 +94,8 @@ pub async fn accept_size(cluster: &Cluster, client: &Client, args: &Up) -> anyho
     if !is_small || args.masters.is_none() && args.chunkservers.is_none() {
         return Ok(());
     }
-    let (status, stores) = (client.status().await?, client.stores().await?);
+    let status = client.status().await?;
+    let stores = client.stores().await?;
     let servers: BTreeSet<_> = stores.iter().filter(|store| store.up).map(|store| store.server).collect();
     if (status.masters.len(), servers.len()) == (masters, chunkservers) {
         client.accept_size(true).await?;

@@ -48,8 +48,10 @@ pub async fn wait_until_healthy(cluster: &mut Cluster) -> anyhow::Result<Option<
     if cluster::is_new(cluster.dir()) {
         return cluster.wait_until_healthy().await.map(Some);
     }
-    let (own, is_reachable) = (host::master_configs(cluster.dir()), has_external_address(cluster.dir()));
-    let (client, ended) = (Client::new(cluster.client_config()?)?, RefCell::new(BTreeSet::new()));
+    let own = host::master_configs(cluster.dir());
+    let is_reachable = has_external_address(cluster.dir());
+    let client = Client::new(cluster.client_config()?)?;
+    let ended = RefCell::new(BTreeSet::new());
     let healthy = cluster.wait_until_running_are_healthy(|name, error| {
         print_error(&error);
         ended.borrow_mut().insert(name.to_owned());
@@ -139,7 +141,8 @@ impl NewServers {
     /// Waits until the new chunkservers are registered and the new masters are Raft members. Otherwise prints
     /// which server failed, and returns `false`.
     pub async fn wait(mut self, cluster: &mut Cluster) -> anyhow::Result<bool> {
-        let (began, client) = (Instant::now(), host::admin_client(cluster.dir()));
+        let began = Instant::now();
+        let client = host::admin_client(cluster.dir());
         while !self.0.is_empty() {
             while let Some((_, error)) = cluster.take_exit_error() {
                 print_error(&error);

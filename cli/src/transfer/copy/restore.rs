@@ -64,7 +64,8 @@ impl Snapshot {
     async fn find(client: &Client, dir: Vec<u8>, name: &[u8]) -> anyhow::Result<Snapshot> {
         let list = join(&dir, b".snapshot");
         if !client.list(&list).await?.iter().any(|entry| entry.name == name) {
-            let (dir, name) = (printable(&dir), printable(name));
+            let dir = printable(&dir);
+            let name = printable(name);
             let why = format!("{dir} has no snapshot {name}; `cairn snapshot list` shows all snapshots");
             return Err(refusal(Code::NotFound, why));
         }

@@ -29,14 +29,16 @@ fn attr(c: &SharedClient, name: &str) -> Attr {
 /// Makes the directory `tree`, with files of all kinds that belong to another user.
 fn make_tree(c: &SharedClient) {
     c.runtime.block_on(async {
-        let (client, at) = (&c.client, |name: &str| c.path(&format!("tree{name}")));
+        let client = &c.client;
+        let at = |name: &str| c.path(&format!("tree{name}"));
         client.write(at("/file"), "text").await.unwrap();
         client.write(at("/sub/program"), "code").await.unwrap();
         client.link(at("/file"), at("/sub/twin")).await.unwrap();
         client.symlink(&at("/link"), b"file").await.unwrap();
         client.make_special(at("/pipe"), FileKind::Fifo, 0, 0o640, Owner::default()).await.unwrap();
         for (name, mode) in NAMES.into_iter().zip([0o2750, 0o600, 0o700, 0o600, 0o4755, 0o777, 0o640]) {
-            let (atime, mtime) = (SetTime::At(1_000_001), SetTime::At(2_000_002));
+            let atime = SetTime::At(1_000_001);
+            let mtime = SetTime::At(2_000_002);
             let changes = Changes { mode: Some(mode), uid: Some(54321), gid: Some(54322), atime, mtime };
             client.set_xattr(at(name), b"trusted.of", Some(name.as_bytes()), None).await.unwrap();
             client.change(at(name), changes).await.unwrap();
@@ -63,7 +65,8 @@ fn cp_keeps_all_attributes_on_request() {
     let c = SharedClient::new();
     make_tree(&c);
     ok(&c, "cp -r ~/tree ~/plain");
-    let (pipe, program) = (attr(&c, "plain/pipe"), attr(&c, "plain/sub/program"));
+    let pipe = attr(&c, "plain/pipe");
+    let program = attr(&c, "plain/sub/program");
     assert_eq!((pipe.kind, pipe.mode), (FileKind::Fifo, 0o640));
     assert_eq!((program.uid, program.mode, attr(&c, "plain/file").links), (c.client.owner().uid, 0o755, 1));
     ok(&c, "cp -a ~/tree ~/copy");

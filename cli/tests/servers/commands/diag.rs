@@ -20,14 +20,16 @@ fn an_archive_contains_no_secret_and_names_only_on_request() {
     c.ok(&["append", &path, "one"]);
     // Logs contain whatever servers write to them. These lines stand for the worst case.
     let file = c.cluster.client_file().unwrap();
-    let (key, home) = (file.key.unwrap(), c.cluster.dir().join("m1"));
+    let key = file.key.unwrap();
+    let home = c.cluster.dir().join("m1");
     let log = home.join("log.txt");
     let before = std::fs::read_to_string(&log).unwrap_or_default();
     std::fs::write(&log, format!("{before}WARN stat {path}: no such file\nWARN key={key}\nlast line\n"))
         .unwrap();
 
     let dir = tempfile::tempdir().unwrap();
-    let (without, with) = (dir.path().join("without.tar.gz"), dir.path().join("with.tar.gz"));
+    let without = dir.path().join("without.tar.gz");
+    let with = dir.path().join("with.tar.gz");
     c.ok(&["admin", "diag", without.to_str().unwrap()]);
     let text = contents(&without);
     for expected in ["\"healthy\":", "master started", "WARN stat (removed)", "last line", "segment_bytes"] {

@@ -22,7 +22,8 @@ fn pipe(path: &Path) {
 
 #[test]
 fn a_command_replaces_only_what_it_is_asked_to_replace() {
-    let (c, (_dir, dir)) = (TestCluster::smallest(), scratch());
+    let c = TestCluster::smallest();
+    let (_dir, dir) = scratch();
     c.done(&dir, &["put", "p", "/f"]);
     c.refused(&dir, &["ln", "-s", "anywhere", "/f"], "/f");
     c.done(&dir, &["ln", "-s", "anywhere", "/new/link"]);
@@ -105,7 +106,8 @@ fn a_command_replaces_only_what_it_is_asked_to_replace() {
 
 #[test]
 fn get_puts_files_where_cp_would() {
-    let (c, (_dir, dir)) = (TestCluster::smallest(), scratch());
+    let c = TestCluster::smallest();
+    let (_dir, dir) = scratch();
     c.done(&dir, &["put", "p", "/f"]);
     c.done(&dir, &["ln", "-s", "f", "/link"]);
     let at = |name: &str| dir.join(name);
@@ -151,7 +153,8 @@ fn get_puts_files_where_cp_would() {
 
 #[test]
 fn failures_are_named_and_do_not_stop_the_rest() {
-    let (c, (_dir, dir)) = (TestCluster::smallest(), scratch());
+    let c = TestCluster::smallest();
+    let (_dir, dir) = scratch();
     // A link that the user names is followed.
     symlink("p", dir.join("latest")).unwrap();
     c.done(&dir, &["put", "latest", "/backup"]);
@@ -199,7 +202,8 @@ fn failures_are_named_and_do_not_stop_the_rest() {
 
 #[test]
 fn every_command_prints_json() {
-    let (c, (_dir, dir)) = (TestCluster::smallest(), scratch());
+    let c = TestCluster::smallest();
+    let (_dir, dir) = scratch();
     let json = |args: &[&str]| -> Vec<serde_json::Value> {
         let out = String::from_utf8(c.done(&dir, &[&["--json"], args].concat())).unwrap();
         let parse = |line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{args:?}: {e}: {line}"));
@@ -284,7 +288,8 @@ fn signal(pid: u32, name: &str) {
 
 #[test]
 fn an_interrupted_fetch_leaves_no_incomplete_file() {
-    let (c, (_dir, dir)) = (TestCluster::smallest(), scratch());
+    let c = TestCluster::smallest();
+    let (_dir, dir) = scratch();
     std::fs::File::create(dir.join("large")).unwrap().set_len(128 << 20).unwrap();
     c.done(&dir, &["put", "large", "/tree/large"]);
     c.done(&dir, &["put", "p", "/tree/pipe"]);

@@ -21,7 +21,8 @@ fn the_commands_of_the_quick_start_work_as_typed() {
     let blocks = text.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap());
     let typed: String = blocks.collect();
     assert!(typed.contains("cairn mount"), "{typed}");
-    let (dir, bin) = (TempDir::new().unwrap(), cairn().parent().unwrap().to_owned());
+    let dir = TempDir::new().unwrap();
+    let bin = cairn().parent().unwrap().to_owned();
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
     let log = dir.path().join("said.txt");
     let home = dir.path().join("home");

@@ -20,7 +20,8 @@ fn an_object_with_a_wrong_crc_never_arrives_whole_and_is_counted() {
             let mut writer = bucket.writer(b"wrong");
             writer.write(format!("{}!", ".".repeat(length)).into()).await.unwrap();
             let tag = Some(ContentTag { md5: [0; 16], parts: 0, crc: Crc::Crc32(1) });
-            let (staged, put) = (writer.finish().await.unwrap(), Put { tag, ..Put::default() });
+            let staged = writer.finish().await.unwrap();
+            let put = Put { tag, ..Put::default() };
             bucket.put(b"wrong", Content::Staged(&staged), put).await.unwrap();
         });
         assert!(!request(addr, "GET", "/b/wrong", "").ends_with('!'), "{length}");

@@ -69,7 +69,8 @@ fn names(c: &TestCluster, client: &Client) -> Result<Vec<String>, Option<Code>> 
 }
 
 fn new_key(name: String, ms: Option<u64>) -> NewS3Key {
-    let (id, secret) = (format!("ID-{name}"), Secret(b"not-very-secret".into()));
+    let id = format!("ID-{name}");
+    let secret = Secret(b"not-very-secret".into());
     NewS3Key { name, id, secret, root: FileId::ROOT, write: true, ms }
 }
 
@@ -99,10 +100,12 @@ fn only_gateways_get_s3_keys_and_only_those_within_their_directory() {
     ] {
         admin(&c, &format!("admin client add {line}"));
     }
-    let (whole, part) = (client_of(&c, "whole"), client_of(&c, "part"));
+    let whole = client_of(&c, "whole");
+    let part = client_of(&c, "part");
     assert_eq!(names(&c, &whole).unwrap(), ["in", "out", "all"]);
     let env = dir.join("in.env");
-    let (id, secret) = (variable(&env, "AWS_ACCESS_KEY_ID"), variable(&env, "AWS_SECRET_ACCESS_KEY"));
+    let id = variable(&env, "AWS_ACCESS_KEY_ID");
+    let secret = variable(&env, "AWS_SECRET_ACCESS_KEY");
     let got = c.runtime.block_on(part.s3_keys()).unwrap();
     let got: Vec<_> = got.iter().map(|key| (&key.id, &key.secret.0[..], key.write)).collect();
     assert_eq!((got, mode(&env)), (vec![(&id, secret.as_bytes(), false)], 0o600));
@@ -219,7 +222,8 @@ fn up_keeps_its_gateway_with_address_and_s3_key() {
     let with_s3 = format!("{up} --s3 127.0.9.2:0");
     let first = said(dir, &with_s3, true);
     let env = dir.join("cairn-data/gateway/env");
-    let (text, url) = (std::fs::read_to_string(&env).unwrap(), variable(&env, "AWS_ENDPOINT_URL"));
+    let text = std::fs::read_to_string(&env).unwrap();
+    let url = variable(&env, "AWS_ENDPOINT_URL");
     let addr = url.strip_prefix("http://").unwrap();
     let is_served = || get(addr, "/").is_ok_and(|answer| answer.starts_with("HTTP/1.1 403"));
     assert!(is_served() && first.contains(&url) && first.contains("cairn-data/gateway/env"), "{first}");

@@ -16,7 +16,8 @@ fn commands_raise_their_limit_of_open_files() {
         let began = std::fs::read_link(format!("/proc/{}/exe", node.id())).unwrap() == cairn();
         let text = std::fs::read_to_string(&limits).unwrap();
         let line = text.lines().find(|line| line.starts_with("Max open files")).unwrap();
-        let (soft, hard) = (line.split_whitespace().nth(3).unwrap(), line.split_whitespace().nth(4).unwrap());
+        let soft = line.split_whitespace().nth(3).unwrap();
+        let hard = line.split_whitespace().nth(4).unwrap();
         ensure(began && soft == hard, || line.into())
     });
     drop(node.stdin.take());

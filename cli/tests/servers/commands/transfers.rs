@@ -17,7 +17,8 @@ const MIB: u64 = 1 << 20;
 
 #[test]
 fn copies_leave_alone_what_they_do_not_have_to_change() {
-    let (c, (_dir, dir)) = (TestCluster::smallest(), scratch());
+    let c = TestCluster::smallest();
+    let (_dir, dir) = scratch();
     new_contents_keep_mode_and_names(&c, &dir);
     unchanged_files_are_skipped(&c, &dir);
     holes_stay(&c, &dir);
@@ -135,7 +136,8 @@ fn directories_above_a_target_are_named(c: &TestCluster, dir: &Path) {
 }
 
 fn data_of_running_clusters_is_left_out(c: &TestCluster) {
-    let (data, above) = (c.cluster.dir(), c.cluster.dir().parent().unwrap());
+    let data = c.cluster.dir();
+    let above = c.cluster.dir().parent().unwrap();
     std::fs::write(above.join("note"), "tea").unwrap();
     let out = c.within(above, &["put", "-r", ".", "/above"]).output().unwrap();
     let said = String::from_utf8_lossy(&out.stderr);
@@ -258,7 +260,8 @@ fn what_fails_leaves_nothing(c: &TestCluster, dir: &Path) {
     // A file that is written while it is read.
     let log = dir.join("log");
     std::fs::write(&log, "line\n").unwrap();
-    let (stop, grows) = (std::sync::atomic::AtomicBool::new(false), std::sync::atomic::Ordering::Relaxed);
+    let stop = std::sync::atomic::AtomicBool::new(false);
+    let grows = std::sync::atomic::Ordering::Relaxed;
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let file = File::options().append(true).open(&log).unwrap();

@@ -12,7 +12,8 @@ use ops::erasure;
 #[test]
 fn coded_files_are_changed_copied_and_deleted_like_others() {
     let c = TestCluster::start_by(&cairn(), erasure::spec(1));
-    let (client, data) = (&c.client, seeded(3 * MIB + 777, 2));
+    let client = &c.client;
+    let data = seeded(3 * MIB + 777, 2);
     let names = ["overwritten", "appended", "truncated", "snapshot/f", "copied", "deleted"];
     let paths = names.map(|name| format!("/archive/{name}"));
     let [overwritten, appended, truncated, in_snapshot, copied, deleted] =
@@ -33,7 +34,8 @@ fn coded_files_are_changed_copied_and_deleted_like_others() {
         let opened_coded = client.open(overwritten).await.unwrap();
 
         // This is too much to go with the request, and crosses the border of two chunks.
-        let (mut changed, at) = (data.clone(), 2 * MIB - 300 * 1024);
+        let mut changed = data.clone();
+        let at = 2 * MIB - 300 * 1024;
         changed[at..at + 600 * 1024].fill(7);
         client.write_at(overwritten, at as u64, &changed[at..at + 600 * 1024]).await.unwrap();
         for file in [opened_before, opened_coded] {

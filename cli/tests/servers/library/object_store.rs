@@ -46,7 +46,8 @@ fn the_integration_suite_of_object_store_passes() {
 fn objects_are_files_and_failures_stay_with_their_path() {
     let (c, store) = start();
     c.runtime.block_on(async {
-        let (a, b) = (Path::from("dir/a"), Path::from("b"));
+        let a = Path::from("dir/a");
+        let b = Path::from("b");
         let data: Vec<u8> = (0..3_000_000_u32).map(|n| (n % 251) as u8).collect();
         c.client.write(c.path("data/dir/a"), &data).await.unwrap();
         c.client.bucket(&c.path("data")).put(b"empty/", Content::Empty, Put::default()).await.unwrap();
@@ -61,8 +62,8 @@ fn objects_are_files_and_failures_stay_with_their_path() {
         store.copy(&a, &b).await.unwrap();
         let refused = store.rename_if_not_exists(&a, &b).await.unwrap_err();
         assert!(matches!(refused, Error::AlreadyExists { .. }), "{refused}");
-        let (file, opened) =
-            (c.client.lookup(&c.path("data/dir/a")).await.unwrap().file, store.get(&b).await.unwrap());
+        let file = c.client.lookup(&c.path("data/dir/a")).await.unwrap().file;
+        let opened = store.get(&b).await.unwrap();
         store.rename(&a, &b).await.unwrap();
         assert_eq!(c.client.lookup(&c.path("data/b")).await.unwrap().file, file, "it was not copied");
         assert!(opened.bytes().await.unwrap() == data, "a reader keeps the replaced copy");

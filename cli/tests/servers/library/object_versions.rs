@@ -37,7 +37,8 @@ async fn put_described(bucket: &Bucket, tag: Option<ContentTag>) {
 fn listings_heads_and_conditions_agree_on_a_length_that_was_never_reported() {
     let c = SharedClient::new();
     c.runtime.block_on(async {
-        let (store, key) = (CairnStore::open(&c.client, &c.cluster.path("")).await.unwrap(), Path::from("k"));
+        let store = CairnStore::open(&c.client, &c.cluster.path("")).await.unwrap();
+        let key = Path::from("k");
         c.client.create(&c.path("k"), true).await.unwrap();
         let mut heads = vec![];
         for end in [3, 6] {
@@ -84,7 +85,8 @@ fn a_client_that_may_only_read_one_directory_lists_whole_lengths() {
 fn tag_and_metadata_go_before_the_data_changes() {
     let c = SharedClient::new();
     c.runtime.block_on(async {
-        let (bucket, path) = (c.client.bucket(&c.path("")), c.path("k"));
+        let bucket = c.client.bucket(&c.path(""));
+        let path = c.path("k");
         for (tag, way) in [Some(TAG), None].into_iter().flat_map(|tag| (0..4).map(move |way| (tag, way))) {
             put_described(&bucket, tag).await;
             let (old, _reader) = bucket.get(b"k").await.unwrap();
@@ -127,7 +129,8 @@ async fn limit_bytes(client: &Client, directory: &[u8], bytes: u64) {
 fn a_write_that_finds_no_space_leaves_the_data_and_the_metadata() {
     let c = SharedClient::new();
     c.runtime.block_on(async {
-        let (bucket, path) = (c.client.bucket(&c.path("")), c.path("k"));
+        let bucket = c.client.bucket(&c.path(""));
+        let path = c.path("k");
         put_described(&bucket, Some(TAG)).await;
         let before = bucket.stat(b"k").await.unwrap().info.version;
         // The writes begin at the end, before it, and behind a hole for which the quota is just enough.
@@ -152,7 +155,8 @@ fn a_write_that_finds_no_space_leaves_the_data_and_the_metadata() {
 fn an_overwrite_of_an_open_chunk_changes_time_and_version_although_its_writer_dies() {
     let c = SharedClient::new();
     c.runtime.block_on(async {
-        let (bucket, path) = (c.client.bucket(&c.path("")), c.path("k"));
+        let bucket = c.client.bucket(&c.path(""));
+        let path = c.path("k");
         c.client.create(&path, true).await.unwrap();
         write_and_die(&c.client, &path, 0, b"old").await;
         let file = open(&c.client, &path).await;
@@ -242,7 +246,8 @@ fn a_limited_client_learns_that_it_cannot_change_the_time_of_a_file_that_has_lef
 fn data_that_is_sent_after_its_time_was_set_makes_another_version() {
     let c = SharedClient::new();
     c.runtime.block_on(async {
-        let (bucket, path) = (c.client.bucket(&c.path("")), c.path("k"));
+        let bucket = c.client.bucket(&c.path(""));
+        let path = c.path("k");
         c.client.create(&path, true).await.unwrap();
         write_and_die(&c.client, &path, 0, b"old").await;
         let file = open(&c.client, &path).await;

@@ -62,7 +62,8 @@ fn a_mount_sees_directories_come_and_go(m: &MountedCluster, bucket: &Bucket) {
 async fn parts_become_an_object_with_and_without_a_snapshot(client: &Client, bucket: &Bucket) {
     let data = [vec![1; 3 << 20], vec![2; 5000]];
     for upload in ["moved", "copied"] {
-        let (directory, parts) = (format!("{UPLOADS}/{upload}/"), bucket.upload(upload));
+        let directory = format!("{UPLOADS}/{upload}/");
+        let parts = bucket.upload(upload);
         bucket.put(directory.as_bytes(), Content::Empty, Put::default()).await.unwrap();
         put(&parts, "1", &data[0]).await;
         put(&parts, "2", &data[1]).await;

@@ -21,7 +21,8 @@ fn streams_are_copied_in_both_directions() {
         file.shutdown().await.unwrap();
         assert!(other.read(c.path("f")).await.unwrap() == data, "others have the data after `shutdown`");
 
-        let (mut file, mut read) = (File::open(&other, c.path("f")).await.unwrap(), vec![]);
+        let mut file = File::open(&other, c.path("f")).await.unwrap();
+        let mut read = vec![];
         copy(&mut file, &mut read).await.unwrap();
         assert!(read == data, "{} bytes", read.len());
 

@@ -36,7 +36,8 @@ fn an_outdated_lookup_of_an_emptied_file_gives_its_current_length() {
 #[test]
 fn writes_to_an_open_file_respect_truncations_by_others() {
     let c = start();
-    let (mib, all) = (1 << 20, seeded(2_500_000, 7));
+    let mib = 1 << 20;
+    let all = seeded(2_500_000, 7);
     let done = async {
         let other = c.other_client().await;
         // Another client truncates the file and writes to it, while its last chunk is open here, or when that
@@ -45,7 +46,8 @@ fn writes_to_an_open_file_respect_truncations_by_others() {
         let cuts = [(0, 0), (10, 5), (1_200_000, 0), (1_200_000, 700_000)];
         let lengths = [1_500_000, 2 * mib as usize];
         for (n, (cut, rest)) in cuts.into_iter().cycle().take(64).enumerate().step_by(64 / rounds(64)) {
-            let (length, at) = (lengths[n / 4 % 2], [2 * mib, 0, 12, 1_300_000][n / 8 % 4]);
+            let length = lengths[n / 4 % 2];
+            let at = [2 * mib, 0, 12, 1_300_000][n / 8 % 4];
             let has_snapshot = n >= 32;
             c.client.create(&c.path("f"), true).await?;
             let seen = c.client.exact_stat(c.client.lookup_with_chunk(&c.path("f")).await?).await?;

@@ -28,7 +28,8 @@ fn after_a_wait_for_a_lock_a_program_sees_that_the_file_was_deleted() {
     }
     let two = Two::new(&[]);
     for n in 0..5 {
-        let (here, there) = (two.a(&format!("lock{n}")), two.b(&format!("lock{n}")));
+        let here = two.a(&format!("lock{n}"));
+        let there = two.b(&format!("lock{n}"));
         let first = File::create(&here).unwrap();
         first.lock().unwrap();
         let second = File::open(&there).unwrap();
@@ -137,7 +138,8 @@ fn a_name_that_changes_all_the_time_is_always_opened() {
     let two = Two::new(&[]);
     fs::write(two.a("f"), "first").unwrap();
     let end = Instant::now() + Duration::from_secs(3);
-    let (two, opened) = (&two, &AtomicU32::new(0));
+    let two = &two;
+    let opened = &AtomicU32::new(0);
     std::thread::scope(|scope| {
         for n in 0..2 {
             scope.spawn(move || {

@@ -59,7 +59,8 @@ fn the_times_of_a_file_are_final_when_it_is_closed() {
         let mut looks = vec![];
         for (what, change) in &changes {
             change(two.a(&name));
-            let (there, here) = (File::open(two.b(&name)).unwrap(), File::open(two.a(&name)).unwrap());
+            let there = File::open(two.b(&name)).unwrap();
+            let here = File::open(two.a(&name)).unwrap();
             let first = shown(&there);
             assert_eq!(shown(&here), first, "{what}: the machines see different times");
             if *what == "given a time" {
@@ -102,7 +103,8 @@ fn tar_does_not_complain_about_copied_files() {
     }
     // The whole of /etc takes a minute.
     let source = if std::env::var_os("AGREE_ROUNDS").is_some() { "/etc".into() } else { small };
-    let (copy, out) = ("copy", dir.path().join("x.tar"));
+    let copy = "copy";
+    let out = dir.path().join("x.tar");
     let tar = |copy: &Path| run("tar", &["-cf".as_ref(), &out, "-C".as_ref(), copy, ".".as_ref()]);
     for _ in 0..repeats(rounds(3)) {
         run("cp", &["-a".as_ref(), &source, &two.a(copy)]);
@@ -191,7 +193,8 @@ fn programs_on_two_machines_work_in_turns() {
     let count = repeats(rounds(6).max(2));
     for round in 0..count {
         let machines = [two.a(""), two.b("")];
-        let (here, there) = (&machines[round % 2], &machines[(round + 1) % 2]);
+        let here = &machines[round % 2];
+        let there = &machines[(round + 1) % 2];
         let text = format!("{round}\n");
         if has_git {
             let repo = here.join("repo");

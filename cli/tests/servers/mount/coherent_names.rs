@@ -97,11 +97,13 @@ fn follow_paths(args: &[&str]) {
         ("list", &|dir| names(dir).map(|names| names.join(" ")), "f", &["f"]),
         ("delete", &|dir| done(fs::remove_file(dir.join("f"))), "", &[]),
     ];
-    let (two, mut cases) = (Two::new(args), Cases::default());
+    let two = Two::new(args);
+    let mut cases = Cases::default();
     for (change, apply, exists) in changes {
         for (operation, run, returned, left) in operations {
             let name = format!("{operation} {change}");
-            let (here, there) = (two.a(&name), two.b(&name));
+            let here = two.a(&name);
+            let there = two.b(&name);
             make(&here, "old");
             fs::write(here.with_extension("file"), "").unwrap();
             for known in [there.join("f"), there.with_extension("file")] {
@@ -139,7 +141,8 @@ fn move_jobs(args: &[&str]) {
     }
     let jobs = rounds(1000);
     let two = Two::new(args);
-    let (here, there) = (two.a("in"), two.b("in"));
+    let here = two.a("in");
+    let there = two.b("in");
     fs::create_dir(&here).unwrap();
     let written = AtomicUsize::new(0);
     let take = |round: usize| {
@@ -172,7 +175,8 @@ fn the_first_open_after_a_release_link_was_switched_gets_the_new_release() {
     if !require(&[Need::Fuse]) {
         return;
     }
-    let (two, mut cases) = (Two::new(&[]), Cases::default());
+    let two = Two::new(&[]);
+    let mut cases = Cases::default();
     for n in 0..rounds(50) {
         let release = format!("release{n}");
         fs::create_dir(two.a(&release)).unwrap();
@@ -192,8 +196,10 @@ fn what_is_appended_after_a_rotation_is_in_the_new_log() {
     if !require(&[Need::Fuse]) {
         return;
     }
-    let (two, mut cases) = (Two::new(&[]), Cases::default());
-    let (here, there) = (two.a("log"), two.b("log"));
+    let two = Two::new(&[]);
+    let mut cases = Cases::default();
+    let here = two.a("log");
+    let there = two.b("log");
     for n in 0..rounds(50) {
         fs::write(&here, "").unwrap();
         (0..2).for_each(|_| append(&there, "old\n").unwrap());
@@ -212,7 +218,8 @@ fn a_snapshot_that_was_deleted_and_taken_again_can_be_read_at_once() {
     if !require(&[Need::Fuse]) {
         return;
     }
-    let (two, mut cases) = (Two::new(&[]), Cases::default());
+    let two = Two::new(&[]);
+    let mut cases = Cases::default();
     let there = two.b("d/.snapshot/s");
     fs::create_dir(two.a("d")).unwrap();
     for n in 0..10 {

@@ -45,7 +45,8 @@ fn a_path_in_a_mount_means_what_it_means_to_the_shell() {
         return;
     }
     let m = MountedDirectory::new(&["--write-behind"]);
-    let (top, ann) = (m.cluster.path(""), m.at("home/ann"));
+    let top = m.cluster.path("");
+    let ann = m.at("home/ann");
     let sh = Shell { cluster: Some(m.cluster.dir()), dir: &ann };
     Shell { dir: &m.point, ..sh }
         .ok("mkdir -p build home/ann/build; echo team > build/f; echo ann > home/ann/note");
@@ -103,7 +104,8 @@ fn a_command_stays_in_its_cluster_and_within_its_rights() {
         return;
     }
     let m = MountedCluster::start(1, 3, &[]);
-    let (point, home) = (m.point.display(), m.point.parent().unwrap());
+    let point = m.point.display();
+    let home = m.point.parent().unwrap();
     let sh = Shell { cluster: Some(m.cluster.dir()), dir: &m.point };
     let outside = Shell { dir: home, ..sh };
     sh.ok("mkdir ann bob; echo ann > ann/f; echo bob > bob/f; echo top > f; echo only > only");
@@ -133,7 +135,8 @@ fn a_mount_of_another_cluster_is_refused() {
     if !require(&[Need::Fuse]) {
         return;
     }
-    let (other, m) = (TestCluster::start(1, 1), MountedDirectory::new(&[]));
+    let other = TestCluster::start(1, 1);
+    let m = MountedDirectory::new(&[]);
     let sh = Shell { cluster: Some(other.cluster.dir()), dir: &m.point };
     sh.ok("touch f; cairn touch /f");
     sh.refused("cairn rm f", "is a mount of cluster");

@@ -30,11 +30,13 @@ fn copies_at_any_offset_have_the_right_data() {
     }
     // Copies at any offset or of whole chunks, over existing data and behind the end.
     for _ in 0..30 {
-        let (from, to) = (rng.random_range(0..3), rng.random_range(0..3));
+        let from = rng.random_range(0..3);
+        let to = rng.random_range(0..3);
         if from == to {
             continue;
         }
-        let (source, target) = (models[from].clone(), &mut models[to]);
+        let source = models[from].clone();
+        let target = &mut models[to];
         let whole = rng.random_bool(0.7);
         let step = if whole { MIB } else { 1 };
         let from_at = rng.random_range(0..=source.len() / step) * step;

@@ -27,7 +27,8 @@ impl EarlierMount<'_> {
     fn beside(beside: &MountedDirectory) -> EarlierMount<'_> {
         let file = client::read_client_file(&beside.cluster.dir().join("cluster.toml")).unwrap();
         let credential = Credential::of(&file).unwrap().unwrap();
-        let (cluster, credentials) = (credential.cluster(), Some(credential).into());
+        let cluster = credential.cluster();
+        let credentials = Some(credential).into();
         let who = Introduction { caller: Caller::Client, cluster, credentials, snapshot: Arc::default() };
         EarlierMount { beside, who, masters: file.masters }
     }
@@ -48,10 +49,12 @@ impl EarlierMount<'_> {
 
     /// Overwrites the beginning of a sealed chunk. Its `fsync` tells the masters nothing.
     fn overwrite(&self, chunk: &ChunkInfo, data: &'static [u8]) {
-        let (config, runtime) = (&chunk.config, &self.beside.runtime);
+        let config = &chunk.config;
+        let runtime = &self.beside.runtime;
         let stores = runtime.block_on(self.beside.client.stores()).unwrap();
         let primary = stores.iter().find(|info| info.store == config.primary).unwrap();
-        let (addr, expected) = (primary.addr.to_string(), Expected::Server(primary.server));
+        let addr = primary.addr.to_string();
+        let expected = Expected::Server(primary.server);
         let conn = runtime.block_on(Conn::dial_as(&addr, &self.who, expected, HANG)).unwrap();
         let write = ClientChunk::Write {
             request: RequestId { client: ClientId(1), seq: 1 },
@@ -98,7 +101,8 @@ fn an_earlier_mount_finds_another_time_after_each_synced_overwrite_and_this_buil
         return;
     }
     let m = MountedDirectory::new(&[]);
-    let (earlier, strict) = (EarlierMount::beside(&m), m.again("strict", &["--strict"]));
+    let earlier = EarlierMount::beside(&m);
+    let strict = m.again("strict", &["--strict"]);
     m.runtime.block_on(m.client.write(m.path("f"), "old")).unwrap();
     let writer = File::options().write(true).open(m.at("f")).unwrap();
     let mut before = earlier.open("f").0;

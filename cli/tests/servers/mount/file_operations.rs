@@ -28,7 +28,8 @@ fn names_are_created_linked_renamed_and_refused_as_on_a_local_disk() {
     fs::hard_link(m.at("a"), m.at("d/b")).unwrap();
     symlink("a", m.at("s")).unwrap();
     assert_eq!(fs::read_to_string(m.at("s")).unwrap(), "hello");
-    let (a, b) = (fs::metadata(m.at("a")).unwrap(), fs::metadata(m.at("d/b")).unwrap());
+    let a = fs::metadata(m.at("a")).unwrap();
+    let b = fs::metadata(m.at("d/b")).unwrap();
     assert_eq!((a.ino(), b.nlink()), (b.ino(), 2));
     fs::rename(m.at("a"), m.at("d/c")).unwrap();
     fs::remove_file(m.at("d/b")).unwrap();
@@ -155,7 +156,8 @@ fn appends_through_two_descriptors_lose_no_line() {
     }
     let m = MountedDirectory::new(&[]);
     let append = || File::options().append(true).create(true).open(m.at("log")).unwrap();
-    let (mut one, mut two) = (append(), append());
+    let mut one = append();
+    let mut two = append();
     for n in 0..20 {
         writeln!(one, "one {n:02}").unwrap();
         writeln!(two, "two {n:02}").unwrap();
@@ -197,17 +199,20 @@ fn history(path: &Path, seed: u64, steps: u32) {
     for step in 0..steps {
         match rng.random_range(0..12) {
             0..6 => {
-                let (at, len) = (rng.random_range(0..400_000), rng.random_range(1..60_000));
+                let at = rng.random_range(0..400_000);
+                let len = rng.random_range(1..60_000);
                 let bytes = random(len, &mut rng);
                 model.resize(model.len().max(at + len), 0);
                 model[at..at + len].copy_from_slice(&bytes);
                 file.write_all_at(&bytes, at as u64).unwrap();
             }
             6..9 => {
-                let (at, len) = (rng.random_range(0..500_000), rng.random_range(1..100_000));
+                let at = rng.random_range(0..500_000);
+                let len = rng.random_range(1..100_000);
                 let mut bytes = vec![0; len];
                 let n = file.read_at(&mut bytes, at as u64).unwrap();
-                let (from, to) = (at.min(model.len()), (at + len).min(model.len()));
+                let from = at.min(model.len());
+                let to = (at + len).min(model.len());
                 assert!(bytes[..n] == model[from..to], "step {step}: {len} bytes at {at}");
             }
             9 => {
@@ -409,7 +414,8 @@ fn two_mounts_agree_on_closed_files_and_new_names() {
     }
     // A file that was removed or replaced is not opened, although the kernel may have cached its name.
     for n in 0..20 {
-        let (here, there) = (m.at(&format!("name-{n}")), there(&format!("name-{n}")));
+        let here = m.at(&format!("name-{n}"));
+        let there = there(&format!("name-{n}"));
         fs::write(&here, b"old").unwrap();
         assert_eq!(fs::read(&there).unwrap(), b"old");
         if n % 2 == 0 {
@@ -525,7 +531,8 @@ fn a_reader_sees_everything_that_was_written_before() {
     let path = m.at("log");
     let reader = std::thread::spawn(move || {
         let mut file = File::open(path).unwrap();
-        let (mut known, mut bytes) = (0, vec![]);
+        let mut known = 0;
+        let mut bytes = vec![];
         while let Ok(written) = told.recv() {
             known = told.try_iter().last().unwrap_or(written);
             file.read_to_end(&mut bytes).unwrap();

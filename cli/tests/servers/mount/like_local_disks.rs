@@ -59,8 +59,8 @@ fn listed_parent(directory: &File) -> u64 {
 fn a_listing_has_the_number_of_the_parent() {
     on_both_kinds_of_mount(|m| {
         fs::create_dir_all(m.at("parent/child")).unwrap();
-        let (child, inode) =
-            (File::open(m.at("parent/child")).unwrap(), |path: &Path| path.metadata().unwrap().ino());
+        let child = File::open(m.at("parent/child")).unwrap();
+        let inode = |path: &Path| path.metadata().unwrap().ino();
         assert_eq!(listed_parent(&child), inode(&m.at("parent")));
         fs::rename(m.at("parent/child"), m.at("moved")).unwrap();
         assert_eq!(listed_parent(&child), inode(&m.point));
@@ -71,7 +71,9 @@ fn a_listing_has_the_number_of_the_parent() {
 fn a_removed_directory_or_pipe_has_no_links() {
     on_both_kinds_of_mount(|m| {
         let open = |name: &str| fs::create_dir(m.at(name)).and_then(|()| File::open(m.at(name))).unwrap();
-        let (removed, replaced, new) = (open("removed"), open("replaced"), open("new"));
+        let removed = open("removed");
+        let replaced = open("replaced");
+        let new = open("new");
         rustix::fs::mknodat(rustix::fs::CWD, m.at("pipe"), FileType::Fifo, Mode::RWXU, 0).unwrap();
         let pipe = File::options().read(true).write(true).open(m.at("pipe")).unwrap();
         let unnamed = [&removed, &replaced, &pipe];

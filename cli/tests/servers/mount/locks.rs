@@ -44,8 +44,10 @@ fn locks_of_one_machine_exclude_those_of_another() {
     }
     let m = MountedDirectory::new(&[]);
     let other = m.again("other", &[]);
-    let (here, there) = (m.at("f"), other.point.join("f"));
-    let (a, b) = (open(&here), open(&there));
+    let here = m.at("f");
+    let there = other.point.join("f");
+    let a = open(&here);
+    let b = open(&there);
 
     // flock.
     a.lock().unwrap();

@@ -86,7 +86,8 @@ fn options_are_taken_or_refused_by_name() {
     assert!(!is_mounted(&m.point));
     // Mounts a directory of the cluster, named without a slash, in the background and read-only. The mount
     // point is given by a link to it, with a slash at its end, as shells complete it.
-    let (log, link) = (m.cluster.dir().join("mount.log"), m.cluster.dir().join("link"));
+    let log = m.cluster.dir().join("mount.log");
+    let link = m.cluster.dir().join("link");
     symlink(&m.point, &link).unwrap();
     let options = ["--detach", "--read-only", "--root", "d", "--log", log.to_str().unwrap()];
     let done = cairn_mount(&options, &link.join(""));

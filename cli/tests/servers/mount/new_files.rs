@@ -20,7 +20,8 @@ fn a_new_file_has_the_names_that_it_was_given() {
     }
     let m = MountedDirectory::new(&[]);
     let names = |what: fn(&Path, &Path)| {
-        let (one, other) = (m.at("one"), m.at("other"));
+        let one = m.at("one");
+        let other = m.at("other");
         let file = make(&one);
         what(&one, &other);
         file.set_permissions(Permissions::from_mode(0o640)).unwrap();

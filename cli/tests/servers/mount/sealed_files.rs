@@ -139,8 +139,8 @@ fn old_reads_after_reading_ahead(two: &Two<SharedDirectory>) -> usize {
     let is_old = |(n, name): &(usize, &String)| {
         // By either mount, and with the same length and modification time.
         let path = if n % 2 == 0 { two.a(name) } else { two.b(name) };
-        let (file, time) =
-            (File::options().write(true).open(&path).unwrap(), path.metadata().unwrap().modified().unwrap());
+        let file = File::options().write(true).open(&path).unwrap();
+        let time = path.metadata().unwrap().modified().unwrap();
         file.write_all_at(b"new", 0).unwrap();
         file.set_modified(time).unwrap();
         drop(file);

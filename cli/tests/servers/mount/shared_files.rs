@@ -73,7 +73,8 @@ fn a_program_that_keeps_a_written_file_open_sees_what_others_write() {
 
     // Records are appended under a lock, while the first machine changes one that it has locked.
     fs::write(m.at("records"), [b'-'; 1000]).unwrap();
-    let (a, b) = (open(&m.at("records")), open(&there("records")));
+    let a = open(&m.at("records"));
+    let b = open(&there("records"));
     let append = |file: &File, record: u8| {
         file.lock().unwrap();
         file.write_all_at(&[record; 100], length(file)).unwrap();
@@ -245,7 +246,8 @@ fn with_strict_sendfile_sends_what_others_have_synced() {
     let m = MountedDirectory::new(&[]);
     let other = m.again("other", &["--strict"]);
     fs::write(m.at("page"), "old").unwrap();
-    let (served, (mut out, into)) = (File::open(other.point.join("page")).unwrap(), std::io::pipe().unwrap());
+    let served = File::open(other.point.join("page")).unwrap();
+    let (mut out, into) = std::io::pipe().unwrap();
     let mut send = || {
         let mut sent = vec![0; rustix::fs::sendfile(&into, &served, Some(&mut 0), 100).unwrap()];
         out.read_exact(&mut sent).unwrap();

@@ -12,7 +12,8 @@ fn each_way_to_write_to_a_file_of_a_snapshot_is_refused() {
         return;
     }
     let m = MountedDirectory::new(&[]);
-    let (client, kept) = (&m.client, m.path("d/.snapshot/monday/log"));
+    let client = &m.client;
+    let kept = m.path("d/.snapshot/monday/log");
     fs::create_dir(m.at("d")).unwrap();
     m.runtime.block_on(async {
         // The chunk of an appender stays open, so a write behind its end needs no master.

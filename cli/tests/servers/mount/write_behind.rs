@@ -22,7 +22,8 @@ fn another_machine_finds_what_a_program_has_just_done() {
     let other = mount.again("other", &[]);
     for n in 0..5 {
         // Each directory is delegated anew, and recalled by the first look of the other mount.
-        let (here, there) = (mount.at(&format!("d{n}")), other.point.join(format!("d{n}")));
+        let here = mount.at(&format!("d{n}"));
+        let there = other.point.join(format!("d{n}"));
         fs::create_dir(&here).unwrap();
         fs::create_dir(here.join("below")).unwrap();
         for file in 0..20 {
@@ -134,7 +135,8 @@ fn new_files_can_be_locked_closed_twice_and_written_after_empty_ones() {
     assert!(fs::metadata(mount.at("after")).unwrap().blocks() > 0);
     // The mount still knows the contents, but others can change them.
     for n in 0..20 {
-        let (here, there) = (mount.at(&format!("new{n}")), other.point.join(format!("new{n}")));
+        let here = mount.at(&format!("new{n}"));
+        let there = other.point.join(format!("new{n}"));
         fs::write(&here, "new").unwrap();
         File::options().append(true).open(&here).unwrap().write_all(b"er").unwrap();
         assert_eq!(fs::read_to_string(&here).unwrap(), "newer");
@@ -236,7 +238,8 @@ fn the_first_look_at_a_file_shows_what_was_written_since_the_delegation() {
     let mount = MountedDirectory::new(WRITE_BEHIND);
     let other = mount.again("other", &[]);
     for n in 0..5 {
-        let (here, there) = (mount.at(&format!("d{n}")), other.point.join(format!("d{n}")));
+        let here = mount.at(&format!("d{n}"));
+        let there = other.point.join(format!("d{n}"));
         fs::create_dir(&there).unwrap();
         let files = ["looked at", "read"].map(|name| File::create(there.join(name)).unwrap());
         let write = |offset| {
@@ -262,7 +265,8 @@ fn a_delegated_directory_loses_its_name_when_another_machine_renames_it() {
     let mount = MountedDirectory::new(WRITE_BEHIND);
     let other = mount.again("other", &[]);
     for n in 0..5 {
-        let (old, new) = (format!("old{n}"), format!("new{n}"));
+        let old = format!("old{n}");
+        let new = format!("new{n}");
         // The directory above is not delegated, so its names are in the cache.
         fs::create_dir(other.point.join(&old)).unwrap();
         fs::create_dir(mount.at(&old).join("below")).unwrap();
@@ -279,7 +283,8 @@ fn a_file_that_is_replaced_all_the_time_can_be_opened() {
         return;
     }
     let mount = MountedCluster::start(3, 3, WRITE_BEHIND);
-    let (new, file) = (mount.at("new"), mount.at("f"));
+    let new = mount.at("new");
+    let file = mount.at("f");
     fs::write(&file, "0").unwrap();
     std::thread::scope(|threads| {
         let replaces = threads.spawn(|| {

@@ -96,7 +96,10 @@ fn request(name: &str) -> MasterRequest {
         "locks" => MasterRequest::Locks { after: None, limit: 1 },
         "members" => MasterRequest::Access(common::wire::access::AccessRequest::Members { after: None }),
         "mkdir" => {
-            let (path, parents, mode, owner) = (b"/dir".to_vec(), true, 0o755, Owner::default());
+            let path = b"/dir".to_vec();
+            let parents = true;
+            let mode = 0o755;
+            let owner = Owner::default();
             let request = RequestId { client: common::ClientId(7), seq: 1 };
             MasterRequest::Mutate {
                 request,
@@ -250,7 +253,8 @@ fn each_port_serves_only_those_who_may_use_it() {
     for line in lines {
         let (row, expected) = line.split_once(' ').unwrap();
         for (name, expected) in names.iter().zip(expected.split_whitespace()) {
-            let (ports, member) = (&ports, &members[name]);
+            let ports = &ports;
+            let member = &members[name];
             attempts.push(async move {
                 let found = attempt(ports, row, member).await;
                 (found != expected).then(|| format!("{row} by {name}: {found}, not {expected}"))
@@ -277,7 +281,8 @@ fn certificates_are_replaced(cluster: &Path) {
         let (done, said) = run(dir.path(), cluster, &["admin", "client", "add", name]);
         assert!(done, "{said}");
     }
-    let (used, away) = (dir.path().join("used.toml"), dir.path().join("away.toml"));
+    let used = dir.path().join("used.toml");
+    let away = dir.path().join("away.toml");
     let before = client::read_client_file(&used).unwrap();
     let (done, said) = run(dir.path(), cluster, &["admin", "certs", "rotate"]);
     assert!(done, "{said}");
@@ -383,9 +388,11 @@ fn a_client_is_limited_to_a_directory(cluster: &Path, dir: &Path) {
         assert!(said.contains(expected.unwrap_or_default()), "{args:?}: {said}");
     }
     let build = dir.join("build.toml");
-    let (local, back) = (dir.join("local"), dir.join("back"));
+    let local = dir.join("local");
+    let back = dir.join("back");
     std::fs::write(&local, vec![7; 3 << 20]).unwrap();
-    let (local, back) = (local.to_str().unwrap(), back.to_str().unwrap());
+    let local = local.to_str().unwrap();
+    let back = back.to_str().unwrap();
     for (args, expected) in [
         (&["ls"][..], Ok("a/\n")),
         (&["ls", "/"], Err("")),

@@ -15,7 +15,8 @@ fn a_client_that_keeps_history_works_and_destroys_neither_snapshots_nor_trash() 
     if !require(&[Need::Fuse]) {
         return;
     }
-    let (m, home) = (MountedCluster::start(1, 3, &[]), tempfile::tempdir().unwrap());
+    let m = MountedCluster::start(1, 3, &[]);
+    let home = tempfile::tempdir().unwrap();
     let args = |file, typed: &'static str| {
         ["--cluster", file].into_iter().chain(typed.split(' ')).collect::<Vec<_>>()
     };

@@ -138,18 +138,22 @@ fn only_capabilities_open_chunks(m: &MountedCluster, build: &ClientFile, reader:
             let file = m.client.lookup(path).await.unwrap().file;
             m.client.layout(file).await.unwrap().chunks()[0].config.clone()
         };
-        let (own, secret) = (chunk(b"/build/dir/renamed").await, chunk(b"/secret").await);
+        let own = chunk(b"/build/dir/renamed").await;
+        let secret = chunk(b"/secret").await;
         let given = capabilities(build, "/build/dir/renamed").await;
         let to_read = capabilities(reader, "/build/dir/renamed").await;
         assert!(given.iter().all(|(handle, ..)| *handle == own.handle));
         for info in m.client.stores().await.unwrap() {
-            let (addr, expected) = (info.addr.to_string(), Expected::Server(info.server));
+            let addr = info.addr.to_string();
+            let expected = Expected::Server(info.server);
             let dial = async |file| Conn::dial_as(&addr, &introduction(file), expected, LIMIT).await.unwrap();
-            let (as_build, as_reader) = (dial(build).await, dial(reader).await);
+            let as_build = dial(build).await;
+            let as_reader = dial(reader).await;
             let of = |all: &[(ChunkHandle, StoreId, Capability)], here: bool| {
                 all.iter().find(|(_, store, _)| (*store == info.store) == here).map(|(.., one)| *one)
             };
-            let (ours, read) = (of(&given, true), of(&to_read, true));
+            let ours = of(&given, true);
+            let read = of(&to_read, true);
             let stat = |handle| ClientChunk::Stat { handle };
             let truncated = ClientChunk::Truncated { handle: own.handle, within: false };
             let cases = [
@@ -204,7 +208,8 @@ fn new_secrets_interrupt_no_reader(m: &MountedCluster, file: &ClientFile, conten
             stores.push((conn, *old));
         }
         m.client.rotate_authority().await.unwrap();
-        let (began, mut at) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut at = 0;
         let mut is_old = false;
         while !is_old {
             assert!(began.elapsed() < LIMIT, "a store still accepts a capability of a dropped secret");

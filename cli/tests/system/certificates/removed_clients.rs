@@ -27,7 +27,8 @@ fn a_removed_client_reads_no_more_and_others_notice_nothing() {
             let client = Client::connect(config).await.unwrap();
             (who, client.open(b"/file").await.unwrap())
         };
-        let ((_, kept), (who, removed)) = (connect("kept").await, connect("removed").await);
+        let (_, kept) = connect("kept").await;
+        let (who, removed) = connect("removed").await;
         let is_over = AtomicBool::new(false);
         let others = async {
             let mut reads = 0;

@@ -172,7 +172,8 @@ fn admit_and_connect(c: &TestCluster, admin: &ClientFile, role: Role) -> ClientF
 
 fn ask_patiently(c: &TestCluster, file: &ClientFile, request: AccessRequest) -> MasterReply {
     let masters = Masters::new_as(introduction(file, Caller::Client), file.masters.clone());
-    let (request, deadline) = (MasterRequest::Access(request), Instant::now() + 6 * LIMIT);
+    let request = MasterRequest::Access(request);
+    let deadline = Instant::now() + 6 * LIMIT;
     c.runtime.block_on(masters.ask(&request, Wait::Agreement, deadline)).unwrap()
 }
 

@@ -48,7 +48,8 @@ fn recover_from_backup(taken: Taken) {
             c.ok(&["admin", "backup", backup.to_str().unwrap()]);
         }
     };
-    let (kept, mut changed) = (seeded(3 * MIB + 17, 1), seeded(4 * MIB, 2));
+    let kept = seeded(3 * MIB + 17, 1);
+    let mut changed = seeded(4 * MIB, 2);
     c.runtime.block_on(async {
         if taken == Taken::During {
             involve_all_stores(&c.client).await;

@@ -29,7 +29,8 @@ fn strips_leave_a_drained_server_and_are_rebuilt_for_a_lost_one() {
     let mut c = TestCluster::start_by(&cairn(), erasure::spec(1));
     let data = seeded(7 * MIB + 5, 1);
     let before = c.runtime.block_on(archive_with(&c.client, &data)).remove(0);
-    let (drained, lost) = (before.members[1], before.members[2]);
+    let drained = before.members[1];
+    let lost = before.members[2];
     let server = c.cluster.server_of(drained).unwrap();
     let number = server.strip_prefix("cs").unwrap();
     c.ok(&["admin", "drain", number, "--wait"]);
@@ -96,7 +97,8 @@ fn the_scrub_finds_a_damaged_strip_and_has_it_rebuilt() {
 /// Changes a byte in each block on a chunkserver's disk that has this content.
 fn damage_block(dir: &Path, content: &[u8]) {
     let extents = File::options().read(true).write(true).open(dir.join("data/extents/000000")).unwrap();
-    let (mut block, mut damaged) = (vec![0; content.len()], 0);
+    let mut block = vec![0; content.len()];
+    let mut damaged = 0;
     for at in (0..32 * MIB as u64).step_by(content.len()) {
         extents.read_exact_at(&mut block, at).unwrap();
         if block == content {

@@ -32,7 +32,8 @@ fn wait_for_use(c: &TestCluster, bytes: usize) {
 #[test]
 fn strips_take_half_the_space_and_a_new_format_only_under_a_policy() {
     let c = TestCluster::start_by(&cairn(), erasure::spec(1));
-    let (client, data) = (&c.client, seeded(7 * MIB + 12_345, 1));
+    let client = &c.client;
+    let data = seeded(7 * MIB + 12_345, 1);
     c.runtime.block_on(async {
         make_archive(client).await;
         client.write("/archive/f", &data).await.unwrap();
@@ -46,7 +47,8 @@ fn strips_take_half_the_space_and_a_new_format_only_under_a_policy() {
     assert!(c.ok(&["cat", "/archive/f"]) == data);
     c.runtime.block_on(async {
         // Each store answers for all strips, also across their borders.
-        let (at, len) = (MIB / 2 - 1001, 70_000);
+        let at = MIB / 2 - 1001;
+        let len = 70_000;
         for store in &chunks[0].members {
             let found = client.read_replica(&chunks[0], *store, at as u64, len as u32).await.unwrap();
             assert!(found.concat() == data[at..at + len], "{store}");
@@ -64,8 +66,10 @@ fn strips_take_half_the_space_and_a_new_format_only_under_a_policy() {
 #[test]
 fn a_truncation_frees_the_space_of_replicas_and_of_strips() {
     let c = TestCluster::start_by(&cairn(), erasure::spec(1));
-    let (client, data) = (&c.client, seeded(32 * MIB, 2));
-    let (paths, left) = (["/replicated", "/archive/coded", "/kept/f"], 2 * MIB + 77);
+    let client = &c.client;
+    let data = seeded(32 * MIB, 2);
+    let paths = ["/replicated", "/archive/coded", "/kept/f"];
+    let left = 2 * MIB + 77;
     let readers = c.runtime.block_on(async {
         client.mkdir(b"/archive", false, 0o755).await.unwrap();
         client.mkdir(b"/kept", false, 0o755).await.unwrap();
@@ -83,7 +87,8 @@ fn a_truncation_frees_the_space_of_replicas_and_of_strips() {
     });
     within(HANG, || {
         let stores = c.runtime.block_on(client.stores()).unwrap();
-        let (used, needed) = (stores.iter().map(|s| s.used as usize).sum(), 3 * data.len() + left * 9 / 2);
+        let used = stores.iter().map(|s| s.used as usize).sum();
+        let needed = 3 * data.len() + left * 9 / 2;
         ensure(needed.abs_diff(used) < MIB, || format!("the stores use {used} bytes, not {needed}"))
     });
     for (path, reader) in paths.into_iter().zip(readers) {

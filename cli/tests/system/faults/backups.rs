@@ -90,7 +90,8 @@ fn a_cluster_can_be_recovered_from_a_backup_of_its_masters() {
     std::fs::create_dir(&home).unwrap();
     let config = home.join("config.toml");
     let write = |id: u32, cluster: &str| {
-        let (listen, data) = (&client.masters[0], home.join("data"));
+        let listen = &client.masters[0];
+        let data = home.join("data");
         let text = format!("id = {id}\ncluster = \"{cluster}\"\nlisten = \"{listen}\"\ndir = {data:?}\n");
         std::fs::write(&config, text).unwrap();
     };
@@ -139,7 +140,9 @@ fn a_cluster_can_be_recovered_from_a_backup_of_its_masters() {
 fn stores_do_not_follow_a_master_that_was_started_from_an_old_copy_of_its_directory() {
     let mut c = TestCluster::start(1, 3);
     let dir = c.cluster.dir().to_owned();
-    let (data, copy, newest) = (dir.join("m1/data"), dir.join("copy"), dir.join("newest"));
+    let data = dir.join("m1/data");
+    let copy = dir.join("copy");
+    let newest = dir.join("newest");
     let stores = ["cs1", "cs2", "cs3"];
     let complaints = |store: &str| {
         let log = std::fs::read_to_string(dir.join(store).join("log.txt")).unwrap();

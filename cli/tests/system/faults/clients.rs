@@ -118,7 +118,8 @@ fn cancelled_writes_do_not_block_later_ones() {
 /// A client truncates a file, and ends before it has informed the primaries. Then the masters do that.
 #[test]
 fn primaries_learn_of_a_truncation_whose_client_has_ended() {
-    let (c, all) = (TestCluster::start(1, 3), seeded(2_500_000, 9));
+    let c = TestCluster::start(1, 3);
+    let all = seeded(2_500_000, 9);
     c.ok(&["mkdir", "/d"]);
     c.ok(&["admin", "policy", "/d", "--chunk-mib", "1"]);
     let done = async {
@@ -130,7 +131,8 @@ fn primaries_learn_of_a_truncation_whose_client_has_ended() {
             snapshot: Default::default(),
         };
         let ended = Masters::new_as(introduction, config.masters);
-        let (cuts, mut seq) = ([10, 1_200_000, 0], 0);
+        let cuts = [10, 1_200_000, 0];
+        let mut seq = 0;
         for has_snapshots in [false, true] {
             let mut files = vec![];
             for (n, cut) in cuts.into_iter().enumerate() {
@@ -161,7 +163,8 @@ fn primaries_learn_of_a_truncation_whose_client_has_ended() {
                 let file = client::OpenFile::new(&c.client, &seen);
                 let layout = c.client.layout(seen.attr.file).await?;
                 let [chunk] = layout.chunks() else { panic!("a small file has one chunk: {layout:?}") };
-                let (id, only) = (seen.attr.file, Some(chunk.config.handle));
+                let id = seen.attr.file;
+                let only = Some(chunk.config.handle);
                 seq += 1;
                 let mutation = Mutation::Empty { file: id, only, chunk: false, near: String::new() };
                 let request = RequestId { client: ClientId(1), seq };

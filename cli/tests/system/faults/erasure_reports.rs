@@ -119,7 +119,8 @@ fn an_erasure_policy_is_checked_shown_and_inherited() {
 fn strips_are_not_taken_for_replicas() {
     let mut c = with_file();
     let chunk = code(&c);
-    let (handle, strips) = (chunk["handle"].as_str().unwrap(), chunk["strips"].as_array().unwrap());
+    let handle = chunk["handle"].as_str().unwrap();
+    let strips = chunk["strips"].as_array().unwrap();
     let roles: Vec<_> = strips.iter().map(|strip| strip["role"].as_str().unwrap()).collect();
     assert_eq!((roles, &chunk["replicas"]), (vec!["data", "data", "parity", "parity"], &json!([])));
     assert!(strips.iter().all(|strip| strip["length"] == LENGTH / 2), "{chunk}");
@@ -131,8 +132,10 @@ fn strips_are_not_taken_for_replicas() {
     says(&c, "admin status", &["every chunk has all its live replicas", saved]);
     says(&c, "admin health", &["no problems", saved]);
     let gauge = |name: &str, value: u64| format!("\ncairn_cluster_{name} {value}\n");
-    let (coded, stored) = (gauge("coded_bytes", LENGTH), gauge("coded_stored_bytes", 2 * LENGTH));
-    let (saved, jobs) = (gauge("coded_saved_bytes", LENGTH), gauge("coding_jobs_active", 0));
+    let coded = gauge("coded_bytes", LENGTH);
+    let stored = gauge("coded_stored_bytes", 2 * LENGTH);
+    let saved = gauge("coded_saved_bytes", LENGTH);
+    let jobs = gauge("coding_jobs_active", 0);
     serves(&c, "/metrics", &[&gauge("coded_chunks", 1), &coded, &stored, &saved, &jobs]);
     serves(&c, "/", &["stores 2.0 MiB in 4.0 MiB, which saves 2.0 MiB"]);
     let stores: Vec<_> = strips.iter().map(|strip| format!("s{}", strip["store"])).collect();
@@ -161,7 +164,8 @@ fn flip(c: &TestCluster, chunk: &Value, position: usize, bits: &[u8]) {
     let block = &strip[strip.len() - BLOCK_BYTES..];
     let flipped: Vec<u8> = block.iter().zip(bits).map(|(byte, bits)| byte ^ bits).collect();
     let path = c.cluster.dir().join(server_of(chunk, position)).join("data/extents/000000");
-    let (file, all) = (File::options().write(true).open(&path).unwrap(), std::fs::read(&path).unwrap());
+    let file = File::options().write(true).open(&path).unwrap();
+    let all = std::fs::read(&path).unwrap();
     for (number, _) in all.chunks(BLOCK_BYTES).enumerate().filter(|(_, found)| *found == block) {
         file.write_all_at(&flipped, (number * BLOCK_BYTES) as u64).unwrap();
     }

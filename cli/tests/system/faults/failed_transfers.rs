@@ -17,7 +17,8 @@ fn a_full_disk_keeps_the_old_contents() {
     if !require(&[Need::Root]) {
         return;
     }
-    let (c, (_dir, dir)) = (TestCluster::smallest(), scratch());
+    let c = TestCluster::smallest();
+    let (_dir, dir) = scratch();
     c.runtime.block_on(c.client.write("/big", vec![1; 5 * MIB as usize])).unwrap();
     std::fs::create_dir(dir.join("full")).unwrap();
     let script = "mount -t tmpfs -o size=8m tmpfs full && cd full && head -c 2M /dev/zero >old && ln old other && \
@@ -62,7 +63,8 @@ fn get_writes_into_devices_and_does_not_replace_them() {
     if !require(&[Need::Root]) {
         return;
     }
-    let (c, (_dir, dir)) = (TestCluster::smallest(), scratch());
+    let c = TestCluster::smallest();
+    let (_dir, dir) = scratch();
     c.done(&dir, &["put", "p", "/f"]);
     for (name, minor) in [("null", "3"), ("full", "7")] {
         let made = std::process::Command::new("mknod").arg(dir.join(name)).args(["c", "1", minor]).status();

@@ -60,7 +60,8 @@ fn a_new_cluster_serves_without_a_master_and_assumes_nothing_of_its_version() {
 fn the_limit_of_a_removed_master_outlasts_restarts_until_the_others_name_a_version() {
     let dir = TempDir::new().unwrap();
     let mut cluster = new_cluster(&dir, Security::Closed);
-    let (home, rest) = (cluster.dir().to_owned(), ["m1", "m2"]);
+    let home = cluster.dir().to_owned();
+    let rest = ["m1", "m2"];
     let set_rules = |name: &str, rules: u16| {
         let config = home.join(name).join("config.toml");
         let others = std::fs::read_to_string(&config).unwrap();

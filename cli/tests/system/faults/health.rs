@@ -334,7 +334,9 @@ fn commands_do_not_wait_in_vain_and_name_what_is_refused() {
         c.ok(&["append", file, "x"]);
     }
     let id = |path: &str| c.runtime.block_on(c.client.lookup(path.as_bytes())).unwrap().file;
-    let (root, photos, sub) = (id("/"), id("/photos"), id("/photos/sub"));
+    let root = id("/");
+    let photos = id("/photos");
+    let sub = id("/photos/sub");
     for (dir, name) in [(photos, "a"), (sub, "b"), (photos, "sub"), (root, "photos")] {
         let path = common::wire::path::entry_path(dir, name.as_bytes());
         c.runtime.block_on(c.client.unlink(&path, false)).unwrap();

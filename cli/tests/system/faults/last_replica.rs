@@ -21,7 +21,8 @@ fn the_last_live_replica_is_copied_and_the_file_goes_on() {
     // Two of the three stores of this file are killed. Of each file in `/two`, one replica is on them: of one
     // file the primary, of the other the secondary.
     let victims = members(&c, "/three")[1..].to_vec();
-    let (mut led, mut followed) = (None, None);
+    let mut led = None;
+    let mut followed = None;
     for n in 0..200 {
         let path = format!("/two/{n}");
         c.ok(&["append", &path, "one"]);

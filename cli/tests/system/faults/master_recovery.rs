@@ -35,7 +35,9 @@ pub fn configure_new_master(c: &TestCluster, address_of: usize) -> PathBuf {
     let home = c.cluster.dir().join("m4");
     std::fs::create_dir(&home).unwrap();
     let client = c.cluster.client_file().unwrap();
-    let (cluster, listen, data) = (client.cluster, &client.masters[address_of], home.join("data"));
+    let cluster = client.cluster;
+    let listen = &client.masters[address_of];
+    let data = home.join("data");
     let text = format!("id = 4\ncluster = \"{cluster}\"\nlisten = \"{listen}\"\ndir = {data:?}\n");
     std::fs::write(home.join("config.toml"), text).unwrap();
     home.join("config.toml")
@@ -77,7 +79,8 @@ fn a_cluster_can_be_recovered_from_one_outdated_master() {
     let text = |id| {
         format!("id = {id}\ncluster = \"{cluster}\"\nlisten = \"{listen}\"\ndir = {:?}\n", home.join("data"))
     };
-    let (config, old) = (home.join("config.toml"), dir.join("m3/data"));
+    let config = home.join("config.toml");
+    let old = dir.join("m3/data");
     std::fs::write(&config, text(3)).unwrap();
     let (done, said) = recover(&config, &old);
     assert!(!done && said.contains("one that no master of this cluster had"), "{said}");
@@ -143,7 +146,8 @@ fn outdated_copies_are_listed_and_used_only_if_that_is_accepted() {
     }
     c.cluster.start("cs3").unwrap();
 
-    let (config, old) = (configure_new_master(&c, 0), c.cluster.dir().join("m1/data"));
+    let config = configure_new_master(&c, 0);
+    let old = c.cluster.dir().join("m1/data");
     let mut words = vec!["--accept-loss", lost[0].as_str(), "--accept-loss", lost[1].as_str(), "--json"];
     let out = recover_by(&config, &old, &words);
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));

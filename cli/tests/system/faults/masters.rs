@@ -183,7 +183,8 @@ fn masters_are_added_and_removed_while_running_and_catch_up_by_snapshot() {
 
 /// Whether a master sends a client with a change to another one, and does not refuse the change for good.
 fn is_sent_elsewhere(c: &TestCluster, addr: &str) -> bool {
-    let (client, limit) = (ClientId(9), Duration::from_secs(5));
+    let client = ClientId(9);
+    let limit = Duration::from_secs(5);
     let mutation = Mutation::Replace { from: "/before".into(), to: "/after".into() };
     let change = MasterRequest::Mutate { request: RequestId { client, seq: 1 }, lowest: 1, mutation };
     let end = Instant::now() + Duration::from_secs(30);

@@ -220,7 +220,8 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
     // again.
     let worker = c.cluster.worker_pid(&server(primary).to_string()).unwrap();
     let open = |path: &str| std::fs::File::options().read(true).write(true).open(c.at(&path[1..])).unwrap();
-    let (read, written) = (open(&path), open(&written));
+    let read = open(&path);
+    let written = open(&written);
     signal(worker, "STOP").unwrap();
     std::thread::scope(|scope| {
         written.write_all_at(&[6; 4096], 0).unwrap();

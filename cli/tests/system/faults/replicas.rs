@@ -380,7 +380,8 @@ fn a_moved_store_waits(c: &mut TestCluster) -> Result<(), String> {
 }
 
 fn a_copy_of_a_store_gives_up(c: &TestCluster) -> Result<(), String> {
-    let (home, other) = (c.cluster.dir().join("cs1"), c.scratch().join("copy"));
+    let home = c.cluster.dir().join("cs1");
+    let other = c.scratch().join("copy");
     std::fs::create_dir(&other).unwrap();
     // The running server may rename a file between the steps of a copy. Then it is made again.
     until("the directory cannot be copied", || {
@@ -400,7 +401,8 @@ fn a_copy_of_a_store_gives_up(c: &TestCluster) -> Result<(), String> {
         copy.try_wait().unwrap().is_some() || said().contains("in session")
     });
     copy.kill().unwrap();
-    let (ended, said) = (copy.wait().unwrap(), said());
+    let ended = copy.wait().unwrap();
+    let said = said();
     let is_refused =
         !ended.success() && said.contains("is this directory a copy?") && !said.contains("in session");
     if is_refused { Ok(()) } else { Err(said) }

@@ -42,7 +42,8 @@ fn stores_do_not_follow_a_master_that_lost_acknowledged_changes() {
     let local = c.cluster.dir().join("local");
     std::fs::write(&local, "bytes").unwrap();
     c.ok(&["put", local.to_str().unwrap(), "/file"]);
-    let (data, old) = (c.cluster.dir().join("m1/data"), c.cluster.dir().join("m1/old"));
+    let data = c.cluster.dir().join("m1/data");
+    let old = c.cluster.dir().join("m1/old");
     c.cluster.kill("m1").unwrap();
     copy(&data, &old);
     c.cluster.start("m1").unwrap();
@@ -88,7 +89,8 @@ fn restore_an_old_copy_of_a_follower() -> Result<(), String> {
     let mut c = TestCluster::start(3, 1);
     let leader = leader_of(&c.runtime, &c.client);
     let name = if leader == 3 { "m2" } else { "m3" };
-    let (data, old) = (c.cluster.dir().join(name).join("data"), c.cluster.dir().join(name).join("old"));
+    let data = c.cluster.dir().join(name).join("data");
+    let old = c.cluster.dir().join(name).join("old");
     let has_all = |c: &TestCluster| {
         let status: serde_json::Value =
             serde_json::from_slice(&c.cairn(&["--json", "admin", "status"]).stdout).unwrap();
@@ -117,7 +119,8 @@ fn restore_an_old_copy_of_a_follower() -> Result<(), String> {
 fn changes_that_only_one_of_three_masters_has_can_be_recovered() {
     let mut c = TestCluster::start(3, 1);
     c.ok(&["admin", "policy", "/", "--replication", "1"]);
-    let (data, old) = (c.cluster.dir().join("m2/data"), c.cluster.dir().join("m2/old"));
+    let data = c.cluster.dir().join("m2/data");
+    let old = c.cluster.dir().join("m2/old");
     ["m3", "m2", "m1"].iter().for_each(|name| c.cluster.kill(name).unwrap());
     copy(&data, &old);
     ["m1", "m2"].iter().for_each(|name| c.cluster.start(name).unwrap());

@@ -23,7 +23,8 @@ fn data(c: &TestCluster, name: &str) -> PathBuf {
 
 /// Copies the directory of a running chunkserver, which stands still meanwhile, as a virtual machine does.
 fn take_image(c: &TestCluster, name: &str) -> PathBuf {
-    let (worker, image) = (c.cluster.worker_pid(name).unwrap(), c.scratch().join("image"));
+    let worker = c.cluster.worker_pid(name).unwrap();
+    let image = c.scratch().join("image");
     signal(worker, "STOP").unwrap();
     let copied = Command::new("cp").args(["-a", "--sparse=always"]).args([&data(c, name), &image]).status();
     signal(worker, "CONT").unwrap();
@@ -60,7 +61,8 @@ fn assert_refused(c: &mut TestCluster, name: &str) {
 fn a_store_from_an_older_image_is_refused_and_replaced() {
     let mut c = TestCluster::start(1, 3);
     c.runtime.block_on(c.client.create_with(b"/old", b"before")).unwrap();
-    let (image, store) = (take_image(&c, "cs3"), c.cluster.store("cs3").unwrap().unwrap());
+    let image = take_image(&c, "cs3");
+    let store = c.cluster.store("cs3").unwrap().unwrap();
     c.runtime.block_on(c.client.write_at(b"/old", 0, b"after!")).unwrap();
     let names = (0..24).map(|n| format!("/f{n}"));
     for name in names.clone() {
@@ -76,7 +78,8 @@ fn a_store_from_an_older_image_is_refused_and_replaced() {
     names.for_each(|name| assert_eq!(c.ok(&["cat", &name]), name.as_bytes()));
 
     // The remedy that the message names.
-    let (dir, refused) = (data(&c, "cs3"), c.scratch().join("refused"));
+    let dir = data(&c, "cs3");
+    let refused = c.scratch().join("refused");
     std::fs::rename(&dir, &refused).unwrap();
     std::fs::create_dir(&dir).unwrap();
     std::fs::copy(refused.join("credential.toml"), dir.join("credential.toml")).unwrap();
@@ -102,7 +105,8 @@ fn an_older_image_that_the_masters_accept_serves_no_old_data_and_is_repaired() {
     for name in old {
         c.runtime.block_on(c.client.create_with(name.as_bytes(), b"old")).unwrap();
     }
-    let (image, store) = (take_image(&c, "cs3"), c.cluster.store("cs3").unwrap().unwrap());
+    let image = take_image(&c, "cs3");
+    let store = c.cluster.store("cs3").unwrap().unwrap();
     for name in old {
         c.runtime.block_on(c.client.write_at(name.as_bytes(), 0, name.as_bytes())).unwrap();
     }
@@ -139,7 +143,8 @@ fn an_older_image_gets_the_replicas_and_strips_that_it_lacks_although_nothing_is
     for name in &names[..8] {
         c.runtime.block_on(c.client.create_with(name.as_bytes(), b"old")).unwrap();
     }
-    let (image, store) = (take_image(&c, "cs3"), c.cluster.store("cs3").unwrap().unwrap());
+    let image = take_image(&c, "cs3");
+    let store = c.cluster.store("cs3").unwrap().unwrap();
     for name in &names[..8] {
         c.runtime.block_on(c.client.write_at(name.as_bytes(), 0, b"new")).unwrap();
     }
@@ -210,7 +215,8 @@ fn an_image_from_many_starts_ago_is_accepted_and_then_its_original_is_not() {
     let mut c = TestCluster::start_open(1, 1);
     c.ok(&["admin", "policy", "/", "--replication", "1"]);
     c.runtime.block_on(c.client.create_with(b"/file", b"before")).unwrap();
-    let (image, original) = (take_image(&c, "cs1"), c.scratch().join("original"));
+    let image = take_image(&c, "cs1");
+    let original = c.scratch().join("original");
     for _ in 0..3 {
         c.cluster.kill("cs1").unwrap();
         c.cluster.start("cs1").unwrap();

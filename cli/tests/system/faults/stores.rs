@@ -35,7 +35,8 @@ fn a_server_continues_without_a_failed_and_an_unmounted_disk() {
     let dir = TempDir::new().unwrap();
     // Declared before the cluster, so that it is dropped after it.
     let disk = LoopDisk::new(&dir.path().join("disk"), 8 << 30, FileSystem::Ext4).unwrap();
-    let (failing, missing) = (disk.path().join("cairn"), dir.path().join("missing"));
+    let failing = disk.path().join("cairn");
+    let missing = dir.path().join("missing");
     std::fs::create_dir(&failing).unwrap();
     let mut cluster = with_more_disks(dir.path(), &[&failing, &missing]);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
@@ -71,7 +72,8 @@ fn a_server_continues_without_a_failed_and_an_unmounted_disk() {
     let at_failed = chunks.iter().position(|chunk| chunk.members.contains(&failed)).unwrap();
 
     disk.unplug().unwrap();
-    let (mut longest, mut n) = (Duration::ZERO, 0);
+    let mut longest = Duration::ZERO;
+    let mut n = 0;
     loop {
         // Write to the failed disk, and measure how soon the other one answers meanwhile.
         runtime.block_on(async {

@@ -96,7 +96,8 @@ impl Machines {
         let home = self.home(n);
         let mut script = String::from("set -e\n");
         for part in ["etc", "usr/local", "var/lib", "srv"] {
-            let (upper, work) = (home.join("upper").join(part), home.join("work").join(part));
+            let upper = home.join("upper").join(part);
+            let work = home.join("work").join(part);
             std::fs::create_dir_all(&upper).unwrap();
             std::fs::create_dir_all(&work).unwrap();
             let dirs = format!("lowerdir=/{part},upperdir={},workdir={}", upper.display(), work.display());

@@ -51,7 +51,8 @@ impl Link {
 
     /// Headers, acknowledgements and encryption add less than a tenth to the file.
     fn carries_the_file_once(&self, what: &str, work: impl FnOnce()) {
-        let (before, began) = (self.bytes(), std::time::Instant::now());
+        let before = self.bytes();
+        let began = std::time::Instant::now();
         work();
         let bytes = self.bytes() - before;
         println!("{what}: {bytes} bytes in {:.1?}", began.elapsed());

@@ -388,7 +388,8 @@ fn a_chunkserver_whose_certificate_is_refused_joins_again_by_the_same_command() 
         until("the old certificate is still accepted", || !join(&c, &old).0);
         let (done, said, kept) = join(&c, &old);
         assert!(!done && said.contains("cairn admin token") && kept == before, "{said}");
-        let (token, mut joined) = (token(&c), None);
+        let token = token(&c);
+        let mut joined = None;
         until("the lease of the killed process does not end", || {
             let (done, said, new) = join(&c, &token);
             joined = Some((said, new));

@@ -108,7 +108,8 @@ fn the_other_servers_start_if_one_was_removed() {
     let small = ["--masters", "1", "--chunkservers", "2", "--racks", "1", "--log-segment-bytes", "8388608"];
     cairn(&[&["up", "--detach"][..], &small].concat());
     cairn(&["down"]);
-    let (data, lost) = (dir.path().join("cairn-data/cs2/data"), dir.path().join("lost"));
+    let data = dir.path().join("cairn-data/cs2/data");
+    let lost = dir.path().join("lost");
     std::fs::rename(&data, &lost).unwrap();
     let said = cairn(&["up", "--detach"]);
     assert!(

@@ -50,7 +50,8 @@ fn a_broken_connection_repeats_little() {
         return;
     }
     let bytes = MIB * std::env::var("MIRROR_MIB").map_or(240, |mib| mib.parse().unwrap());
-    let (mut link, first) = (Link::new(), TestCluster::smallest());
+    let mut link = Link::new();
+    let first = TestCluster::smallest();
     // With large packets, the program that delays them keeps up.
     for typed in ["link set near mtu 60000", "-n distant link set far mtu 60000", "-n distant link set lo up"]
     {
@@ -76,7 +77,8 @@ fn a_broken_connection_repeats_little() {
         KilledOnDrop(there("up --chunkservers=1").args(SMALL).stdout(Stdio::null()).spawn().unwrap());
     until("the second site does not start", || there("append /ready x").output().unwrap().status.success());
 
-    let (pull, before) = ("mirror ssh://10.77.0.1:2222/home /home", link.bytes());
+    let pull = "mirror ssh://10.77.0.1:2222/home /home";
+    let before = link.bytes();
     let mut broken = KilledOnDrop(there(pull).spawn().unwrap());
     within(Duration::from_secs(300), || {
         assert_eq!(broken.0.try_wait().unwrap(), None);

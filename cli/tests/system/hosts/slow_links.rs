@@ -43,7 +43,8 @@ fn link_bytes() -> usize {
 /// Reads a file while all chunkservers pause at first. To a client that has not measured its link, a late
 /// answer looks like a store that hangs.
 fn read_with_late_start(m: &MountedCluster, path: &Path) -> Vec<u8> {
-    let (mut file, mut data) = (fs::File::open(path).unwrap(), vec![]);
+    let mut file = fs::File::open(path).unwrap();
+    let mut data = vec![];
     let workers = ["cs1", "cs2", "cs3"].map(|name| m.cluster.worker_pid(name).unwrap());
     let signal_all = |name| workers.iter().for_each(|pid| signal(*pid, name).unwrap());
     signal_all("STOP");
@@ -62,13 +63,15 @@ fn write_and_read_behind(mbit: u32, file_bytes: usize) {
     add_link(mbit);
     let m = MountedCluster::of(&Spec { bind: [10, 77, 0, 1].into(), ..Spec::small(1, 3) }, &[]);
     let data: Vec<u8> = (0..file_bytes).map(|n| (n % 251) as u8).collect();
-    let (writer, before) = (m.again_by(&THERE, "writer", &[]), link_bytes());
+    let writer = m.again_by(&THERE, "writer", &[]);
+    let before = link_bytes();
     let mut file = fs::File::create(writer.point.join("file")).unwrap();
     file.write_all(&data).and_then(|()| file.sync_all()).unwrap();
     drop(file);
     let written = link_bytes() - before;
     drop(writer);
-    let (reader, before) = (m.again_by(&THERE, "reader", &[]), link_bytes());
+    let reader = m.again_by(&THERE, "reader", &[]);
+    let before = link_bytes();
     assert!(read_with_late_start(&m, &reader.point.join("file")) == data);
     let read = link_bytes() - before;
     let once = file_bytes..=file_bytes * 12 / 10;
@@ -80,7 +83,8 @@ fn write_and_read_behind(mbit: u32, file_bytes: usize) {
 /// On a fast link, `open` requests the data of such a file in advance, and discards it if it comes late.
 fn read_unsealed_file(m: &MountedCluster, data: &[u8]) {
     m.runtime.block_on(async { m.client.appender(b"/unsealed").await?.append(data).await }).unwrap();
-    let (reader, before) = (m.again_by(&THERE, "other", &[]), link_bytes());
+    let reader = m.again_by(&THERE, "other", &[]);
+    let before = link_bytes();
     assert!(fs::read(reader.point.join("unsealed")).unwrap() == data);
     // The handshakes of new connections weigh much beside so little data.
     let read = link_bytes() - before;

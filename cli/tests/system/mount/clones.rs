@@ -60,7 +60,8 @@ fn copies_share_data_until_one_of_them_changes() {
     original.write_all(&bytes).and_then(|()| original.sync_all()).unwrap();
     // Copy the whole file, including the last chunk, which can still grow. Data of a late store is copied.
     repeat_after_stall(|_| {
-        let (mut from, mut to) = (File::open(m.at("a")).unwrap(), File::create(m.at("b")).unwrap());
+        let mut from = File::open(m.at("a")).unwrap();
+        let mut to = File::create(m.at("b")).unwrap();
         assert_eq!(copy_range(&mut from, 0, &mut to, 0, 100 * MIB), bytes.len() as u64);
         drop(to);
         is_shared(&m, "b", 4)
@@ -69,7 +70,8 @@ fn copies_share_data_until_one_of_them_changes() {
     drop(original);
     assert!(fs::read(m.at("b")).unwrap() == bytes);
     // A write to one file, or a truncation, does not change the other.
-    let (mut a, mut b) = (bytes.clone(), bytes.clone());
+    let mut a = bytes.clone();
+    let mut b = bytes.clone();
     for n in 0..40 {
         let (name, model) = if n % 2 == 0 { ("a", &mut a) } else { ("b", &mut b) };
         let offset = rng.random_range(0..model.len() - 9000);

@@ -22,8 +22,9 @@ fn a_file_with_unsaved_data_fails_for_good_and_others_go_on() {
         return;
     }
     let m = small_cluster(&[]);
-    let (mut unsaved, mut synced, mut deleted) =
-        (open(&m.at("unsaved")), open(&m.at("synced")), open(&m.at("deleted")));
+    let mut unsaved = open(&m.at("unsaved"));
+    let mut synced = open(&m.at("synced"));
+    let mut deleted = open(&m.at("deleted"));
     let mut log = OpenOptions::new().append(true).create(true).open(m.at("log")).unwrap();
     let long_ago = SystemTime::UNIX_EPOCH + Duration::from_secs(1000);
     [&synced, &unsaved].iter().for_each(|file| file.set_modified(long_ago).unwrap());
@@ -49,7 +50,8 @@ fn a_file_with_unsaved_data_fails_for_good_and_others_go_on() {
     }
     assert!(is_eio(unsaved.read_at(&mut [0; 5], 0)) && is_eio(fs::read(m.at("unsaved"))));
     drop(unsaved);
-    let (again, found) = (open(&m.at("unsaved")), fs::read(m.at("unsaved")).unwrap());
+    let again = open(&m.at("unsaved"));
+    let found = fs::read(m.at("unsaved")).unwrap();
     assert!(b"0123456789abcdefghij".starts_with(&found) && found.len() >= 10, "{found:?}");
     for path in ["/synced", "/unsaved"] {
         let mtime_ns = m.runtime.block_on(m.client.stat(path.as_bytes())).unwrap().mtime_ns;
@@ -172,7 +174,9 @@ fn while_a_page_is_dropped(m: &MountedCluster, end: impl FnOnce(u32)) -> [bool; 
     let data = vec![7; 200_000];
     fs::write(m.at("f"), &data).unwrap();
     until("the file is not sealed", || m.runtime.block_on(m.client.stat(b"/f")).unwrap().open.is_none());
-    let (file, worker, path) = (File::open(m.at("f")).unwrap(), worker_of(&m.process), m.at("f"));
+    let file = File::open(m.at("f")).unwrap();
+    let worker = worker_of(&m.process);
+    let path = m.at("f");
     std::thread::scope(|scope| {
         let store = Paused::new(m.cluster.worker_pid("cs1"));
         let reads = blocked_in(scope, "folio_wait_bit", || file.read_at(&mut [0; 100], 0));
@@ -283,7 +287,8 @@ fn a_mount_ends_if_its_workers_keep_crashing_or_reach_no_master() {
         return;
     }
     let mut m = small_cluster(&[]);
-    let (mut crashes, mut alone) = (m.again("crashes", &[]), m.again("alone", &["--wait", "1"]));
+    let mut crashes = m.again("crashes", &[]);
+    let mut alone = m.again("alone", &["--wait", "1"]);
     for _ in 0..5 {
         // A request that the last worker has not got is carried out.
         until("no worker serves", || fs::read_dir(&crashes.point).is_ok());

@@ -26,7 +26,8 @@ fn prepared(file: &Path, now: &str, then: &str) -> Child {
 
 /// Returns when a program waits for an answer of the mount that does not come.
 fn waits(program: &Child) {
-    let (place, mut since) = (format!("/proc/{}/wchan", program.id()), None);
+    let place = format!("/proc/{}/wchan", program.id());
+    let mut since = None;
     until("a program does not wait for servers", || {
         let waits = fs::read_to_string(&place).unwrap() == "request_wait_answer";
         since = waits.then(|| since.unwrap_or_else(Instant::now));

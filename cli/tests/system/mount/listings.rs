@@ -69,12 +69,15 @@ impl Maker {
     /// Creates or changes a random file, and checks what is visible of it then.
     fn step(&mut self) {
         let file = self.rng.random_range(0..self.files.len());
-        let (path, link) = (self.path(file), self.link(file));
+        let path = self.path(file);
+        let link = self.link(file);
         let Some(mut made) = self.files[file].take() else {
             let new = File::create_new(&path).unwrap();
             let seen = new.metadata().unwrap();
             let ctime = (seen.ctime(), seen.ctime_nsec());
-            let (mode, mtime, ino) = (seen.mode() & 0o7777, seen.modified().unwrap(), seen.ino());
+            let mode = seen.mode() & 0o7777;
+            let mtime = seen.modified().unwrap();
+            let ino = seen.ino();
             self.files[file] = Some(Made { mode, length: 0, mtime, ctime, ino, linked: false });
             return self.check(file, "make");
         };
@@ -181,10 +184,12 @@ fn changes_are_seen_at_once_on_the_same_mount() {
     forget_until(|| {
         std::thread::scope(|scope| {
             for n in 0..THREADS {
-                let (dir, rng) = (dir.clone(), StdRng::seed_from_u64(seed.wrapping_add(n)));
+                let dir = dir.clone();
+                let rng = StdRng::seed_from_u64(seed.wrapping_add(n));
                 scope.spawn(move || {
                     let mut maker = Maker { dir, n, rng, files: (0..FILES).map(|_| None).collect() };
-                    let (end, mut steps) = (Instant::now() + TIME, 0);
+                    let end = Instant::now() + TIME;
+                    let mut steps = 0;
                     while Instant::now() < end {
                         maker.step();
                         for _ in 0..10 {
@@ -210,7 +215,8 @@ fn changes_by_another_mount_are_seen_soon() {
     let m = MountedCluster::start(1, 3, &[]);
     let other = m.again("other", &[]);
     let paths = |point: &Path| (0..FILES).map(|n| point.join(n.to_string())).collect::<Vec<_>>();
-    let (here, there) = (paths(&m.point), paths(&other.point));
+    let here = paths(&m.point);
+    let there = paths(&other.point);
     here.iter().for_each(|path| fs::write(path, "x").unwrap());
     let look = || there.iter().map(|path| fs::metadata(path).ok()).collect::<Vec<_>>();
     let seen = |what: &str, is_seen: &dyn Fn(&[Option<Metadata>]) -> bool| {

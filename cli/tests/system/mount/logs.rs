@@ -15,7 +15,8 @@ fn a_mount_limits_its_log_and_survives_its_rotation() {
     }
     let mut c = TestCluster::smallest();
     c.ok(&["append", "/f", "data"]);
-    let (point, log) = (c.scratch().join("mnt"), c.scratch().join("log"));
+    let point = c.scratch().join("mnt");
+    let log = c.scratch().join("log");
     fs::create_dir(&point).unwrap();
     let mut mount = Command::new(cairn());
     mount

@@ -56,7 +56,8 @@ fn locks_outlive_a_leader_and_end_with_their_machine() {
         return;
     }
     let mut m = MountedCluster::start(3, 3, &[]);
-    let (mut dies, sleeps) = (m.again("dies", &[]), m.again("sleeps", &[]));
+    let mut dies = m.again("dies", &[]);
+    let sleeps = m.again("sleeps", &[]);
     let open_both = |dir: &Path| (open(&dir.join("d")), open(&dir.join("s")));
     let (d, _) = open_both(&dies.point);
     let (_, s) = open_both(&sleeps.point);
@@ -121,7 +122,8 @@ fn an_evicted_mount_does_not_send_what_it_wrote_before_an_unlock() {
     }
     let m = MountedCluster::start(1, 3, &[]);
     let sleeps = m.again("sleeps", &[]);
-    let (theirs, mine) = (open(&sleeps.point.join("f")), open(&m.at("f")));
+    let theirs = open(&sleeps.point.join("f"));
+    let mine = open(&m.at("f"));
     let unrelated = open(&sleeps.point.join("unrelated"));
     theirs.lock().unwrap();
     theirs.write_all_at(b"older", 0).unwrap();
@@ -150,7 +152,8 @@ fn the_command_evicts_a_mount_whose_program_hangs() {
     }
     let m = MountedCluster::start(1, 3, &[]);
     let hangs = m.again("hangs", &[]);
-    let (theirs, mine) = (open(&hangs.point.join("f")), open(&m.at("f")));
+    let theirs = open(&hangs.point.join("f"));
+    let mine = open(&m.at("f"));
     let second = open(&hangs.point.join("f"));
     theirs.lock().unwrap();
     let name = m.runtime.block_on(m.client.locks()).unwrap().remove(0).name;
@@ -211,7 +214,8 @@ fn calls_that_wait_while_a_lock_is_lost_write_nothing() {
         let file = OpenFile::new(&client, &seen);
         // This call keeps the file busy for as long as nobody polls it.
         let mut busy = Box::pin(file.extend(1));
-        let (mut write, mut append) = (Box::pin(file.write(0, b"older")), Box::pin(file.append(b"older")));
+        let mut write = Box::pin(file.write(0, b"older"));
+        let mut append = Box::pin(file.append(b"older"));
         assert!(
             poll!(&mut busy).is_pending()
                 && poll!(&mut write).is_pending()
@@ -234,7 +238,8 @@ fn a_former_holder_removes_nothing_until_it_has_closed_the_locked_file() {
     let m = small_cluster(&[]);
     let names = ["db", "journal", "log", "unrelated"];
     names.iter().for_each(|name| fs::write(m.at(name), "kept").unwrap());
-    let (db, log) = (open(&m.at("db")), open(&m.at("log")));
+    let db = open(&m.at("db"));
+    let log = open(&m.at("log"));
     db.lock().unwrap();
     let calls: [&(dyn Fn() -> std::io::Result<()> + Sync); 3] =
         [&|| db.set_len(0), &|| log.set_len(0), &|| fs::remove_file(m.at("journal"))];
@@ -300,7 +305,8 @@ fn a_refused_write_does_not_stay_in_the_page_cache() {
     if !require(&[Need::Fuse]) {
         return;
     }
-    let (m, old) = (small_cluster(&[]), vec![b'o'; 1 << 17]);
+    let m = small_cluster(&[]);
+    let old = vec![b'o'; 1 << 17];
     m.runtime.block_on(m.client.write("/f", &old[..])).unwrap();
     let file = open(&m.at("f"));
     file.lock().unwrap();

@@ -39,7 +39,8 @@ fn a_process_unmounts_only_its_own_mount() {
     unmount(&m.point);
 
     // A directory above the mount point gets another name.
-    let (old, moved) = (m.point.with_extension("old"), m.point.with_extension("moved"));
+    let old = m.point.with_extension("old");
+    let moved = m.point.with_extension("moved");
     fs::create_dir_all(old.join("m")).unwrap();
     let mut process = m.mount_at(&old.join("m"), &[]);
     until("the cluster is not mounted", || old.join("m/file").exists());
@@ -67,7 +68,8 @@ fn mount_applies_the_options_of_fstab_and_is_silent() {
     if !require(&[Need::Root, Need::Fuse, Need::Program("unshare"), Need::Program("findmnt")]) {
         return;
     }
-    let (m, dir) = (MountedDirectory::new(&[]), tempfile::tempdir().unwrap());
+    let m = MountedDirectory::new(&[]);
+    let dir = tempfile::tempdir().unwrap();
     let source = format!("{}:{}", m.cluster.dir().display(), m.cluster.path(""));
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-ec", THROUGH_MOUNT, "sh"]).arg(cairn()).arg(source).arg(dir.path());

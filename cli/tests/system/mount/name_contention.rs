@@ -32,7 +32,8 @@ fn each_job_is_taken_by_one_program() {
             0 => two.a(dir),
             _ => two.b(dir),
         };
-        let (new, run) = (at("new"), at("run"));
+        let new = at("new");
+        let run = at("run");
         for n in (program / 2..JOBS).step_by(PROGRAMS / 2) {
             let name = n.to_string();
             match fs::rename(new.join(&name), run.join(&name)) {

@@ -79,7 +79,8 @@ fn new_files_have_the_attributes_that_were_set() {
     let m = MountedCluster::start(1, 3, &[]);
     let other = m.again("other", &[]);
     for n in 0..150 {
-        let (name, mut ctime) = (format!("f{n}"), (0, 0));
+        let name = format!("f{n}");
+        let mut ctime = (0, 0);
         let path = m.at(&name);
         let mut file = make(&path);
         file.set_permissions(Permissions::from_mode(0o600)).unwrap();
@@ -153,7 +154,8 @@ fn lookups_during_a_creation_do_not_restore_old_attributes() {
         return;
     }
     let m = MountedCluster::start(1, 3, &[]);
-    let (done, dir) = (AtomicBool::new(false), m.at("d"));
+    let done = AtomicBool::new(false);
+    let dir = m.at("d");
     fs::create_dir(&dir).unwrap();
     let look = || {
         while !done.load(Ordering::Relaxed) {

@@ -28,8 +28,10 @@ fn programs_notice_no_restart() {
         // A mount keeps the names of a small directory, and only a position in a large one.
         let count = if name == "plain" { 1500 } else { 300 };
         (0..count).for_each(|n| fs::write(at(&format!("many/{n:0100}")), "").unwrap());
-        let (mut listing, worker) = (fs::read_dir(at("many")).unwrap(), worker_of(&mount.process));
-        let (mut file, mut deleted) = (open(&at("file")), open(&at("deleted")));
+        let mut listing = fs::read_dir(at("many")).unwrap();
+        let worker = worker_of(&mount.process);
+        let mut file = open(&at("file"));
+        let mut deleted = open(&at("deleted"));
         fs::remove_file(at("deleted")).unwrap();
         for round in 0..3 {
             listing
@@ -43,7 +45,8 @@ fn programs_notice_no_restart() {
         assert_ne!(worker_of(&mount.process), worker);
         listing.for_each(|entry| fs::remove_file(entry.unwrap().path()).unwrap());
         fs::remove_dir(at("many")).expect("no name was skipped");
-        let (expected, mut found) = ([[0; 10], [1; 10], [2; 10]].concat(), vec![9; 30]);
+        let expected = [[0; 10], [1; 10], [2; 10]].concat();
+        let mut found = vec![9; 30];
         file.sync_all().and_then(|()| deleted.read_exact_at(&mut found, 0)).unwrap();
         assert_eq!(
             (fs::read(m.at(name).join("file")).unwrap(), found),
@@ -82,7 +85,8 @@ fn the_error_of_a_write_outlives_a_restart_and_is_returned_once() {
     let mut quota = Command::new(cairn());
     quota.arg("--cluster").arg(m.cluster.dir()).args(["admin", "quota", "/d", "--bytes", "1MiB"]);
     assert!(quota.stdout(Stdio::null()).status().unwrap().success());
-    let (told, untold) = (open(&m.at("d/f")), open(&m.at("d/f")));
+    let told = open(&m.at("d/f"));
+    let untold = open(&m.at("d/f"));
     told.write_all_at(b"kept", 0).and_then(|()| told.sync_all()).unwrap();
     let is_refused =
         |synced: std::io::Result<()>| synced.is_err_and(|error| error.raw_os_error() == Some(libc::EDQUOT));
@@ -103,7 +107,8 @@ fn a_later_worker_needs_no_credential_file() {
     let m = small_cluster(&[]);
     fs::write(m.at("f"), "data").unwrap();
     for (name, place) in [("deleted", "mnt.file"), ("hidden", "mnt.hidden/file")] {
-        let (point, file) = (m.point.with_extension(name), m.point.with_file_name(place));
+        let point = m.point.with_extension(name);
+        let file = m.point.with_file_name(place);
         fs::create_dir(&point).and_then(|()| fs::copy(m.cluster.dir().join("cluster.toml"), &file)).unwrap();
         let mut command = Command::new(cairn());
         let process = command
@@ -128,7 +133,8 @@ fn a_later_worker_looks_for_no_file_in_its_own_mount() {
         return;
     }
     let m = small_cluster(&[]);
-    let (point, link) = (m.point.with_extension("own"), m.point.with_extension("link"));
+    let point = m.point.with_extension("own");
+    let link = m.point.with_extension("link");
     fs::create_dir(&point).and_then(|()| std::os::unix::fs::symlink(point.join("lib"), &link)).unwrap();
     let mut command = Command::new(cairn());
     command.env("LD_LIBRARY_PATH", format!("/usr/local/lib:{}", link.display()));
@@ -174,7 +180,8 @@ fn a_mount_outlives_masters_that_fall_silent_during_its_restart() {
     }
     let m = small_cluster(&["--wait", "1"]);
     fs::write(m.at("f"), "data").unwrap();
-    let (old, keeper) = (worker_of(&m.process), m.process.id());
+    let old = worker_of(&m.process);
+    let keeper = m.process.id();
     let children = || fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children")).unwrap();
     // A worker is ready when it has three descriptors of the connection. It tells its keeper before it sleeps again.
     let is_ready = |pid: &u32| {
@@ -183,7 +190,8 @@ fn a_mount_outlives_masters_that_fall_silent_during_its_restart() {
     };
     std::thread::scope(|scope| {
         // The old worker needs the store in order to hand over, so it cannot be too fast.
-        let (file, mut new) = (open(&m.at("f")), None);
+        let file = open(&m.at("f"));
+        let mut new = None;
         let store = Paused::new(m.cluster.worker_pid("cs1"));
         file.write_all_at(b"D", 0).unwrap();
         let command = scope.spawn(|| restart(&m.point));
@@ -247,8 +255,11 @@ fn a_lock_excludes_throughout_and_its_waiters_get_it_afterwards() {
         end_worker(&m.process, rustix::process::Signal::USR1);
     }
     until("no worker serves", || fs::read_dir(&m.point).is_ok());
-    let (held, here, there) = (open(&m.at("f")), open(&m.at("f")), open(&other.point.join("f")));
-    let (ranges, unused) = (open(&m.at("ranges")), open(&m.at("unused")));
+    let held = open(&m.at("f"));
+    let here = open(&m.at("f"));
+    let there = open(&other.point.join("f"));
+    let ranges = open(&m.at("ranges"));
+    let unused = open(&m.at("unused"));
     held.lock().unwrap();
     fcntl_lock(&ranges, FlockOperation::LockExclusive).unwrap();
     // The mount keeps its claim.
@@ -284,8 +295,10 @@ fn a_mount_goes_on_if_its_restart_fails() {
     if !require(&[Need::Fuse]) {
         return;
     }
-    let (m, dir) = (small_cluster(&[]), tempfile::tempdir().unwrap());
-    let (installed, point) = (dir.path().join("cairn"), m.point.with_extension("installed"));
+    let m = small_cluster(&[]);
+    let dir = tempfile::tempdir().unwrap();
+    let installed = dir.path().join("cairn");
+    let point = m.point.with_extension("installed");
     let install = |program: &[u8]| {
         let new = installed.with_extension("new");
         fs::write(&new, program)
@@ -371,15 +384,16 @@ fn a_keeper_serves_no_other_user() {
         return;
     }
     let m = small_cluster(&["--allow-other"]);
-    let (device, worker) = (fs::metadata(&m.point).unwrap().dev(), worker_of(&m.process));
+    let device = fs::metadata(&m.point).unwrap().dev();
+    let worker = worker_of(&m.process);
     let prefix = format!("@cairn-mount/{}:{}/", rustix::fs::major(device), rustix::fs::minor(device));
     let sockets = fs::read_to_string("/proc/net/unix").unwrap();
     let name = sockets.split_whitespace().find(|word| word.starts_with(&prefix)).unwrap()[1..].to_owned();
     let asks = move || {
         let nobody = rustix::process::Uid::from_raw(65534);
         rustix::thread::set_thread_res_uid(nobody, nobody, nobody).unwrap();
-        let (mut stream, mut answer) =
-            (UnixStream::connect_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap(), vec![]);
+        let mut stream = UnixStream::connect_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap();
+        let mut answer = vec![];
         // The keeper may have closed the connection by now.
         let _ = stream.write_all(b"R").and_then(|()| stream.read_to_end(&mut answer));
         answer

@@ -118,7 +118,8 @@ fn signals_end_mounts_and_options_count() {
     until("the log is not seen elsewhere", || length("/log") == 6);
 
     // An existing log is continued.
-    let (point, log) = (m.point.with_extension("logged"), m.cluster.dir().join("notes"));
+    let point = m.point.with_extension("logged");
+    let log = m.cluster.dir().join("notes");
     fs::create_dir(&point).unwrap();
     fs::write(&log, "a note\n").unwrap();
     let mut mounts = m.mount_at(&point, &["--detach", "--log", log.to_str().unwrap()]);
@@ -142,7 +143,9 @@ fn signals_end_mounts_and_options_count() {
 #[test]
 fn a_failed_mount_tells_the_reason() {
     let dir = tempfile::TempDir::new().unwrap();
-    let (point, log, helper) = (dir.path().join("m"), dir.path().join("log"), dir.path().join("mount.cairn"));
+    let point = dir.path().join("m");
+    let log = dir.path().join("log");
+    let helper = dir.path().join("mount.cairn");
     fs::create_dir(&point).unwrap();
     fs::write(&log, "a note\n").unwrap();
     // No process listens there.
@@ -150,9 +153,11 @@ fn a_failed_mount_tells_the_reason() {
     let mut mounts = Command::new(cairn());
     mounts.args(["--cluster", nobody, "mount", "--detach", "--log"]).arg(&log).arg(&point);
     let mut mounts = mounts.stderr(Stdio::piped()).spawn().unwrap();
-    let (began, mut said) = (Instant::now(), [0; 200]);
+    let began = Instant::now();
+    let mut said = [0; 200];
     let len = mounts.stderr.take().unwrap().read(&mut said).unwrap();
-    let (said, after) = (String::from_utf8_lossy(&said[..len]).into_owned(), began.elapsed());
+    let said = String::from_utf8_lossy(&said[..len]).into_owned();
+    let after = began.elapsed();
     mounts.kill().unwrap();
     mounts.wait().unwrap();
     assert!(said.contains(nobody) && after < Duration::from_secs(25), "{said} after {after:?}");

@@ -28,7 +28,8 @@ fn a_replaced_file_stays_only_while_something_refers_to_it() {
         fs::write(two.a(name), "old").unwrap();
     }
     let refer = |name| File::options().read(true).custom_flags(libc::O_PATH).open(two.a(name)).unwrap();
-    let (references, unused) = (["here", "there"].map(refer), two.a("unused").metadata().unwrap().ino());
+    let references = ["here", "there"].map(refer);
+    let unused = two.a("unused").metadata().unwrap().ino();
     // The kernel keeps the names when their time is over, and is not told when they change then.
     std::thread::sleep(Duration::from_millis(2 * common::limits::CACHE_MS));
     replace(two.a("here"));
@@ -50,7 +51,8 @@ fn open_files_outlast_the_emptying_of_the_trash() {
         return;
     }
     let two = Two::of(MountedCluster::start(1, 3, &[]), &[]);
-    let (runtime, client) = (&two.a.runtime, &two.a.client);
+    let runtime = &two.a.runtime;
+    let client = &two.a.client;
     fs::create_dir_all(two.b("tree/sub")).unwrap();
     // The other mount writes the files, so that no read is answered from a cache.
     let open = |name| {
@@ -59,7 +61,8 @@ fn open_files_outlast_the_emptying_of_the_trash() {
     };
     let files = ["unlinked", "tree/sub/file"].map(open);
     let write = |path| File::options().write(true).create(true).truncate(false).open(path).unwrap();
-    let (here, there) = (write(two.a("tree/sub/log")), write(two.b("tree/sub/log")));
+    let here = write(two.a("tree/sub/log"));
+    let there = write(two.b("tree/sub/log"));
     here.set_len(10).unwrap();
     // Both mounts now have its attributes in their caches.
     assert_eq!(

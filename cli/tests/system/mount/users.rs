@@ -146,7 +146,8 @@ fn files_of_others_cannot_be_removed_from_a_sticky_directory() {
     };
     for n in 0..3 {
         // The file was created elsewhere, and this kernel believes that it does not exist.
-        let (here, there) = (two.a(&format!("tmp/over{n}")), two.b(&format!("tmp/over{n}")));
+        let here = two.a(&format!("tmp/over{n}"));
+        let there = two.b(&format!("tmp/over{n}"));
         assert!(does(MINE, "echo mine > $1.mine", &there));
         assert!(does(HIS, "echo his > $1", &here));
         assert!(!does(MINE, "exec mv -fT $1.mine $1", &there), "the file of another user was replaced");
@@ -156,7 +157,8 @@ fn files_of_others_cannot_be_removed_from_a_sticky_directory() {
         // user.
         for script in ["exec rm -f $1", "exec mv -f $1 $1.stolen"] {
             let name = format!("tmp/{n}-{}", script.len());
-            let (here, there) = (two.a(&name), two.b(&name));
+            let here = two.a(&name);
+            let there = two.b(&name);
             assert!(does(MINE, "echo mine > $1", &here));
             assert_eq!(fs::metadata(&there).unwrap().uid(), MINE);
             assert!(does(MINE, "rm $1", &here) && does(HIS, "echo his > $1", &here));

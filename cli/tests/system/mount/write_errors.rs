@@ -19,7 +19,8 @@ fn a_program_that_reads_does_not_take_the_error_of_the_one_that_writes() {
     for (name, options) in [("all", &[][..]), ("local", &["--local-locks"]), ("behind", &["--write-behind"])]
     {
         let mount = m.again(name, options);
-        let (directory, file) = (mount.point.join(name), mount.point.join(name).join("f"));
+        let directory = mount.point.join(name);
+        let file = mount.point.join(name).join("f");
         fs::create_dir(directory).unwrap();
         // The file stays open, and so does its chunk. Behind a sealed one, the write itself would be refused.
         let mut writer = File::create(&file).unwrap();
@@ -87,7 +88,8 @@ fn a_durable_append_does_not_get_the_error_of_another_program() {
         m.runtime.block_on(m.client.set_quota(&m.path(""), quota)).unwrap();
         fs::write(m.at("log"), b"one\n").unwrap();
         let open = |flags| OpenOptions::new().write(true).custom_flags(flags).open(m.at("log")).unwrap();
-        let (mut appender, other) = (open(flags | libc::O_APPEND), open(0));
+        let mut appender = open(flags | libc::O_APPEND);
+        let other = open(0);
         let refused = other.write_all_at(b"x", 1 << 30).and_then(|()| other.sync_all());
         assert_eq!(refused.unwrap_err().raw_os_error(), Some(libc::EDQUOT), "{options:?}");
         appender.write_all(b"two\n").unwrap();

@@ -28,7 +28,8 @@ impl Record {
     }
 
     fn run(socket: &OwnedFd, ends: &AtomicBool) -> Vec<u8> {
-        let (mut seen, mut packet) = (vec![], vec![0; 128 << 10]);
+        let mut seen = vec![];
+        let mut packet = vec![0; 128 << 10];
         loop {
             // Everything that has arrived is read before the end.
             let is_last = ends.load(Ordering::SeqCst);

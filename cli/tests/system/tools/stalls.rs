@@ -34,7 +34,9 @@ fn watch<T>(work: impl FnOnce() -> T) -> (T, Duration) {
             self.0.store(true, Ordering::Relaxed);
         }
     }
-    let (file, has_ended, mut last) = (tempfile::tempfile().unwrap(), AtomicBool::new(false), Instant::now());
+    let file = tempfile::tempfile().unwrap();
+    let has_ended = AtomicBool::new(false);
+    let mut last = Instant::now();
     std::thread::scope(|scope| {
         let watchdog = scope.spawn(|| {
             let mut longest = Duration::ZERO;

@@ -128,8 +128,10 @@ impl FileView {
     /// Checks whether a page read may have overtaken a buffered write that has just become visible. Reads by
     /// the writing thread itself cannot have.
     pub fn check_buffered(&mut self, offset: u64, data: &[u8], thread: u32) -> Option<Overtaken> {
-        let (range, invalidated) = (offset..offset + data.len() as u64, self.pages.invalidated_fills());
-        let (mut stale, mut must_repeat) = (range.end..range.start, false);
+        let range = offset..offset + data.len() as u64;
+        let invalidated = self.pages.invalidated_fills();
+        let mut stale = range.end..range.start;
+        let mut must_repeat = false;
         for read in self.overwrites.page_reads.drain(..) {
             if let Some(both) = overlap(&read.range, &range)
                 && (read.thread != thread || thread == UNKNOWN_THREAD)
@@ -159,7 +161,8 @@ impl FileView {
 
     /// Patches the writes in progress into pages that the kernel writes back, and returns the bytes to store.
     pub fn written_back<'a>(&mut self, offset: u64, pages: &'a [u8]) -> Cow<'a, [u8]> {
-        let (range, mut pages) = (offset..offset + pages.len() as u64, Cow::Borrowed(pages));
+        let range = offset..offset + pages.len() as u64;
+        let mut pages = Cow::Borrowed(pages);
         for read in &mut self.overwrites.page_reads {
             read.is_written_back |= overlap(&read.range, &range).is_some();
         }

@@ -128,7 +128,9 @@ pub(super) struct Unpacker<'a> {
 
 impl Unpacker<'_> {
     pub fn take(&mut self, predicted: u64) -> u64 {
-        let (mut number, mut length, mut has_more) = (predicted, 0, self.mask & 1 != 0);
+        let mut number = predicted;
+        let mut length = 0;
+        let mut has_more = self.mask & 1 != 0;
         while has_more {
             number ^= u64::from(self.bytes[length] & 0x7f) << (7 * length);
             has_more = self.bytes[length] > 0x7f;
@@ -221,7 +223,8 @@ impl FileView {
     fn unpack(bytes: &[u8]) -> FileView {
         let (mask, bytes) = bytes.split_first_chunk().expect("a packed view begins with its mask");
         let from = &mut Unpacker { mask: u32::from_le_bytes(*mask), bytes };
-        let (length, measured_from) = (from.take(0), from.take(0));
+        let length = from.take(0);
+        let measured_from = from.take(0);
         let cached_attrs = CachedAttrs::unpack(from, length);
         FileView {
             measured_during: Time(measured_from)..Time(from.take(measured_from)),
@@ -288,7 +291,8 @@ mod tests {
     #[test]
     fn a_stored_view_equals_one_that_was_never_packed() {
         for seed in 0..200 {
-            let (mut plain, mut stored) = (FileView::new(seed), StoredView::default());
+            let mut plain = FileView::new(seed);
+            let mut stored = StoredView::default();
             assert_eq!(stored.update(|_| ()), None);
             for event in 100 * seed..100 * (seed + 1) {
                 apply_event(&mut plain, event);
@@ -314,8 +318,10 @@ mod tests {
 
     #[test]
     fn the_view_of_a_file_that_was_examined_and_read_takes_at_most_40_bytes() {
-        let (now, mtime) = (Time(0) + Span::from_ms(30 * 86_400_000), 1_800_000_000_123_456_789);
-        let (times, rights) = ((mtime, mtime), (0o644, 1000, 1000));
+        let now = Time(0) + Span::from_ms(30 * 86_400_000);
+        let mtime = 1_800_000_000_123_456_789;
+        let times = (mtime, mtime);
+        let rights = (0o644, 1000, 1000);
         let found = Measured { length: 10_000, times, rights, age: Age::Fresh(now - Span::from_ms(1)) };
         let mut stored = StoredView::default();
         stored.update_or_new(found.length, |view| {

@@ -78,7 +78,8 @@ impl KernelPermissions {
     pub fn unpack(from: &mut Unpacker) -> KernelPermissions {
         KernelPermissions {
             rights: (from.take(0) == 0).then(|| {
-                let (mode, user) = (from.take(0), from.take(0));
+                let mode = from.take(0);
+                let user = from.take(0);
                 (mode as u32, user as u32, from.take(user) as u32)
             }),
             delivery: match from.take(0) {

@@ -91,7 +91,8 @@ fn no_byte_is_stored_that_a_program_here_may_have_written() {
 
 #[test]
 fn no_byte_is_stored_after_a_truncation() {
-    let (mut view, mut refresh) = (read_file(100), KernelRefresh::of_length());
+    let mut view = read_file(100);
+    let mut refresh = KernelRefresh::of_length();
     view.answer(at(11), &found(150, Age::Fresh(at(10))));
     assert_eq!(view.advance(at(1), &mut refresh), Some(Action::DropPages));
     assert_eq!(view.advance(at(1), &mut refresh), Some(Action::ReadByte(149)));

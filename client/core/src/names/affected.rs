@@ -8,7 +8,8 @@ use common::wire::path::Route;
 /// The names and inodes that a mutation affects, as far as the request shows. Lookups of these bypass the
 /// cache while the mutation is in flight. The masters' reply lists any further effects.
 pub fn affected_entries(mutation: &Mutation) -> (Vec<NameIn>, Vec<FileId>) {
-    let (mut names, mut inodes) = (vec![], vec![]);
+    let mut names = vec![];
+    let mut inodes = vec![];
     let mut path = |path: &[u8]| {
         if let Ok(Route { from, names: its }) = Route::of(path) {
             match its[..] {

@@ -190,7 +190,8 @@ impl CacheTables {
         }
         self.directories.entry(directory).or_insert_with(|| {
             self.last_generation += 1;
-            let (names, listed) = (BTreeMap::new(), None);
+            let names = BTreeMap::new();
+            let listed = None;
             Directory {
                 lease_attempt: attempt,
                 generation: self.last_generation,

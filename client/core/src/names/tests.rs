@@ -86,7 +86,9 @@ fn receive(names: &mut CachedNames, ms: u64, drop: CacheDrop) -> Vec<KernelInval
 }
 
 fn drop_name(names: &mut CachedNames, ms: u64, number: u64, name: &[u8]) -> Vec<KernelInvalidation> {
-    let (directory, name, inode) = (DIRECTORY, Some(name.to_vec()), Some(FILE));
+    let directory = DIRECTORY;
+    let name = Some(name.to_vec());
+    let inode = Some(FILE);
     let drop =
         CacheDrop { number, sent_ns: 6, directory, name, inode, is_all: false, is_hot: false, own: None };
     receive(names, ms, drop)
@@ -182,7 +184,8 @@ fn what_a_listing_lacks_does_not_exist() {
     };
     let look_up =
         |names: &mut CachedNames| [b"a", b"b", b"d", b"e"].map(|name| names.look_up(at(21), DIRECTORY, name));
-    let (unknown, nowhere) = (NameLookup::Unknown, NameLookup::Absent);
+    let unknown = NameLookup::Unknown;
+    let nowhere = NameLookup::Absent;
     page(&mut names, b"", &[(b"b", 10), (b"c", 11)], true, 6);
     assert_eq!(look_up(&mut names), [nowhere, NameLookup::Found(FileId(10)), unknown, unknown]);
     // Others change names. A page that was read before that does not tell anything about them.
@@ -200,7 +203,9 @@ fn a_directory_that_another_client_gets_is_dropped_with_everything_in_it() {
     let mut names = names();
     on_kernel_reply(&mut names, 20, b"a");
     let pending = names.begin_lookup(at(20));
-    let (directory, name, inode) = (DIRECTORY, None, None);
+    let directory = DIRECTORY;
+    let name = None;
+    let inode = None;
     let drop =
         CacheDrop { number: 1, sent_ns: 6, directory, name, inode, is_all: true, is_hot: false, own: None };
     let drops = receive(&mut names, 21, drop);
@@ -224,7 +229,8 @@ fn a_directory_that_another_client_gets_is_dropped_with_everything_in_it() {
 fn an_answer_that_was_on_its_way_when_a_directory_became_hot_is_not_cached() {
     let mut names = names();
     let pending = names.begin_lookup(at(20));
-    let (directory, name) = (DIRECTORY, Some(b"b".to_vec()));
+    let directory = DIRECTORY;
+    let name = Some(b"b".to_vec());
     let drop = CacheDrop {
         number: 1,
         sent_ns: 6,
@@ -258,7 +264,8 @@ fn two_names_that_are_exchanged_can_be_used_as_long_as_either() {
     drop_name(&mut names, 100, 1, b"c");
     answer(&mut names, 110, b"b", Some(FILE), 7);
     on_kernel_reply(&mut names, 110, b"b");
-    let (a, b) = ((DIRECTORY, b"a".to_vec()), (DIRECTORY, b"b".to_vec()));
+    let a = (DIRECTORY, b"a".to_vec());
+    let b = (DIRECTORY, b"b".to_vec());
     names.on_renamed(at(120), &a, &b);
     names.on_renamed(at(120), &b, &a);
     assert_eq!(drop_name(&mut names, 400, 2, b"a")[0].names, [a]);

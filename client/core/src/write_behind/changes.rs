@@ -232,7 +232,8 @@ impl WriteBehind {
     /// The result to return if an inode cannot be removed locally, or `None` if it can.
     fn cannot_remove<T>(&mut self, inode: FileId, is_directory: bool, now: Time) -> Option<Local<T>> {
         let Some(node) = self.tables.node(inode) else { return Some(Local::NotHere) };
-        let (kind, links) = (node.attr.kind, node.attr.links);
+        let kind = node.attr.kind;
+        let links = node.attr.links;
         match (kind == FileKind::Directory, is_directory) {
             (true, false) => Some(Local::Refused(Code::IsADirectory)),
             (false, true) => Some(Local::Refused(Code::NotADirectory)),

@@ -300,9 +300,11 @@ impl ChangeQueue {
     /// data of a removed file may never become durable, so its name goes into the same batch as its removal:
     /// a crash between two batches would leave a file without its data.
     fn sendable_count(&self, urgent: bool, now: Time) -> usize {
-        let (mut ready, mut size) = (0, 0);
+        let mut ready = 0;
+        let mut size = 0;
         // The minimum size of the batch, and whether data of its files is still in flight.
-        let (mut until, mut is_flushing) = (0, false);
+        let mut until = 0;
+        let mut is_flushing = false;
         for (count, (at, change)) in (1..).zip(&self.changes) {
             size += change.size();
             if count > BATCH_CHANGES_MAX || size > BATCH_BYTES_MAX {

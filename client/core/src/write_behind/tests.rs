@@ -54,7 +54,8 @@ fn listed_attributes_are_not_used_after_a_change_at_the_masters() {
     for change in [WriteBehind::forget_attr, WriteBehind::linked, |mount: &mut WriteBehind, file| {
         _ = mount.opens_to_write(file)
     }] {
-        let (mut mount, old) = (mount(), FileId(7));
+        let mut mount = mount();
+        let old = FileId(7);
         assert_eq!(mount.listed_attr(old).map(|attr| attr.file), Some(old));
         change(&mut mount, old);
         assert_eq!(mount.listed_attr(old), None);
@@ -193,7 +194,8 @@ fn attributes_of_a_new_file_are_sent_with_its_name() {
 
 #[test]
 fn a_write_waits_for_a_delayed_time_unless_that_is_sent_with_the_name() {
-    let (mut mount, old) = (mount(), FileId(7));
+    let mut mount = mount();
+    let old = FileId(7);
     let touch = AttrChange { mtime: SetTime::At(5), ..AttrChange::default() };
     assert!(!mount.must_send_before_write(old, 1));
     done(mount.set_attr(old, touch, Some(new_attr(old, 0o644, OWNER, 10, 0)), at(1), 50));
@@ -287,7 +289,8 @@ fn a_directory_is_returned_after_new_attributes_of_its_files() {
 #[test]
 fn a_directory_that_is_recalled_while_it_is_requested_is_returned() {
     let mut mount = mount();
-    let (other, lost) = (FileId(8), FileId(9));
+    let other = FileId(8);
+    let lost = FileId(9);
     let recalls = DirectoryRecalls { directories: vec![other, lost], all: false };
     assert!(mount.begin_request(other, at(0)) && !mount.begin_request(other, at(0)));
     assert!(mount.begin_request(lost, at(0)));
@@ -380,7 +383,8 @@ fn a_directory_that_is_renamed_while_it_is_requested_keeps_the_time_of_that() {
     let entry = (b"a".to_vec(), directory(11));
     mount.add_directory(directory(10), Policy::default(), vec![entry], at(0));
     assert!(mount.begin_request(FileId(11), at(0)));
-    let (from, to) = (place(FileId(10), "a"), place(FileId(10), "b"));
+    let from = place(FileId(10), "a");
+    let to = place(FileId(10), "b");
     done(mount.rename(from, to, true, at(0), 5000));
     mount.add_directory(directory(11), Policy::default(), vec![], at(0));
     assert_eq!(mount.attr(FileId(11), at(0)).unwrap().ctime_ns, 5000);

@@ -13,10 +13,12 @@ fn one_block(at: u32, blocks: u32) -> (LocatedRange, File, UnixStream) {
     let path = std::env::temp_dir().join(name);
     std::fs::write(&path, bytes).expect("there is room");
     let open = || File::open(&path).expect("it is there");
-    let (board, segment) = (open(), open());
+    let board = open();
+    let segment = open();
     std::fs::remove_file(&path).expect("it is there");
     let (liveness_socket, server) = UnixStream::pair().expect("there are descriptors");
-    let (id, cluster) = (StoreId(1), ClusterId(std::process::id().into()));
+    let id = StoreId(1);
+    let cluster = ClusterId(std::process::id().into());
     let (_stop_watcher, _) = oneshot::channel();
     let store = Arc::new(LocalStore {
         id,
@@ -28,7 +30,9 @@ fn one_block(at: u32, blocks: u32) -> (LocatedRange, File, UnixStream) {
         unbuffered_segments: SegmentFiles::default(),
         _stop_watcher,
     });
-    let (handle, session, places) = (ChunkHandle(1), SessionId(1), vec![place]);
+    let handle = ChunkHandle(1);
+    let session = SessionId(1);
+    let places = vec![place];
     (
         LocatedRange {
             store,

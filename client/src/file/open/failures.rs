@@ -93,7 +93,8 @@ mod tests {
     #[test]
     fn each_user_is_told_of_an_error_once() {
         let failures = WriteErrors::default();
-        let (mut one, other) = (failures.delivered_cursor(), failures.delivered_cursor());
+        let mut one = failures.delivered_cursor();
+        let other = failures.delivered_cursor();
         failures.add(error(Code::QuotaExceeded));
         failures.add(error(Code::NoServers));
         let new = failures.delivered_cursor();

@@ -65,7 +65,8 @@ impl OpenFile {
     /// # Errors
     /// There is no space. The file has the same contents and length as before.
     pub(super) async fn allocate_chunks(&self, state: &mut FileState, range: Range<u64>) -> Result<()> {
-        let (deadline, mut at) = (self.client.inner.masters.deadline(), range.start);
+        let deadline = self.client.inner.masters.deadline();
+        let mut at = range.start;
         while at < range.end {
             match self.chunk_for_write(state, at).await {
                 Ok(Some((config, ..))) if config.sealed.is_none() => break,

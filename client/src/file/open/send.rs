@@ -58,7 +58,8 @@ impl OpenFile {
             return Ok(());
         }
         self.client.inner.write_budget.buffered_bytes.fetch_sub(data.len(), Ordering::Relaxed);
-        let (at, cancel) = (state.buffer_offset, state.buffer_cancel.clone());
+        let at = state.buffer_offset;
+        let cancel = state.buffer_cancel.clone();
         let sent = self.send_bytes(state, at, data, cancel).await;
         if let Err(e) = &sent {
             self.write_errors.add(e.clone());
@@ -118,8 +119,11 @@ impl OpenFile {
                 let room = room.expect("it is never closed");
                 state.in_flight_ranges.push(range.clone());
                 state.window.on_sent(range.end - range.start);
-                let (io, mut config, cancel) = (self.client.inner.io.clone(), config, cancel.clone());
-                let (persistent, ended) = (self.persist_guards.clone(), self.write_ended.clone());
+                let io = self.client.inner.io.clone();
+                let mut config = config;
+                let cancel = cancel.clone();
+                let persistent = self.persist_guards.clone();
+                let ended = self.write_ended.clone();
                 let (sender, done) = oneshot::channel();
                 state.in_flight.push(done);
                 let is_small = part.len() <= INLINE_BYTES_MAX;
@@ -182,7 +186,8 @@ impl OpenFile {
             }
             self.client.inner.io.seal(chunk.config.handle).await?;
         } else {
-            let (file, index) = (self.file, layout.chunks().len() as u32);
+            let file = self.file;
+            let index = layout.chunks().len() as u32;
             let layouts = &self.client.inner.layouts;
             let part = if at > layout.len() {
                 layouts.add_chunk_at(file, &layout, at, true).await?
@@ -205,7 +210,8 @@ impl OpenFile {
         match timeout(limit, state.in_flight.next()).await {
             Ok(done) => self.on_write_ended(state, done).await,
             Err(_) => {
-                let (action, ms) = (format!("write to {}", self.file), limit.as_millis() as u64);
+                let action = format!("write to {}", self.file);
+                let ms = limit.as_millis() as u64;
                 return Err(Error::Unknown { action, ms, last: "no store has taken the data".into() });
             }
         }

@@ -201,8 +201,10 @@ impl OpenFile {
             return Ok(());
         }
         // Keep the state locked until the report is made, so no caller sees a clean file or an old mtime.
-        let (receipt, has_time) = (self.queue_report(state).await?, !state.keeps_mtime);
-        let (written, overwrote) = (state.written_at.take(), std::mem::take(&mut state.has_overwrites));
+        let receipt = self.queue_report(state).await?;
+        let has_time = !state.keeps_mtime;
+        let written = state.written_at.take();
+        let overwrote = std::mem::take(&mut state.has_overwrites);
         let reported = match (overwrote, has_time) {
             (true, true) => self.client.send_reports().await,
             // Other clients learn only from the change time that their cached data is out of date.

@@ -41,7 +41,8 @@ struct Cluster {
 impl Cluster {
     fn add(&mut self) -> ChunkInfo {
         let start = self.chunks.last().map_or(0, |last| last.start + last.length);
-        let (index, config) = (self.chunks.len() as u32, fakes::config(self.next));
+        let index = self.chunks.len() as u32;
+        let config = fakes::config(self.next);
         let chunk = ChunkInfo { index, length: 0, config, start };
         self.next += 1;
         self.chunks.push(chunk.clone());
@@ -194,8 +195,13 @@ async fn start_with(chunk_bytes: u64) -> (OpenFile, Arc<Fake>) {
 async fn start_within(chunk_bytes: u64, deadline: Duration) -> (OpenFile, Arc<Fake>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let (chunks, cuts, informed, reports) = (vec![], vec![], vec![], vec![]);
-    let (is_full, unanswered, overwriting) = (false, 0, None);
+    let chunks = vec![];
+    let cuts = vec![];
+    let informed = vec![];
+    let reports = vec![];
+    let is_full = false;
+    let unanswered = 0;
+    let overwriting = None;
     let mut cluster = Cluster {
         addr,
         is_full,
@@ -211,7 +217,8 @@ async fn start_within(chunk_bytes: u64, deadline: Duration) -> (OpenFile, Arc<Fa
     };
     cluster.add();
     (cluster.chunks[0].length, cluster.chunks[0].config.sealed) = (100, Some(100));
-    let (attr, layout) = (cluster.attr(), Layout::new(cluster.chunks.clone(), 0));
+    let attr = cluster.attr();
+    let layout = Layout::new(cluster.chunks.clone(), 0);
     let fake = Arc::new(Fake(Mutex::new(cluster)));
     tokio::spawn(serve(listener, ClusterId(5), fake.clone()));
     // With the cluster's id, no credential file of the user matches this address.
@@ -275,7 +282,8 @@ async fn a_write_behind_the_end_works_while_a_master_is_of_an_earlier_build() {
 async fn a_write_does_not_outlive_its_lock() {
     let (file, fake) = start_within(1 << 26, Duration::from_secs(2)).await;
     let file = Arc::new(file);
-    let (held, looks) = (Arc::downgrade(&file), AtomicUsize::new(0));
+    let held = Arc::downgrade(&file);
+    let looks = AtomicUsize::new(0);
     file.client.look_before_sending(move || {
         // The second attempt comes too late.
         if looks.fetch_add(1, Ordering::Relaxed) > 0 {

@@ -114,7 +114,8 @@ impl OpenFile {
         if state.written_at.is_none() {
             return;
         }
-        let (version, needs_change) = (state.version, state.has_overwrites && state.keeps_mtime);
+        let version = state.version;
+        let needs_change = state.has_overwrites && state.keeps_mtime;
         let queued = self.queue_report(&mut state).await;
         // A program can go on writing while the masters do not answer.
         drop(state);

@@ -39,7 +39,8 @@ impl OpenFile {
         if state.buffer.is_empty() {
             (state.buffer_offset, state.buffer_cancel) = (offset, self.cancel_flag());
         }
-        let (at, len) = (state.buffer_offset, state.buffer.len());
+        let at = state.buffer_offset;
+        let len = state.buffer.len();
         let room = (WRITE_BYTES_MAX as u64 - at % WRITE_BYTES_MAX as u64) as usize - len;
         let all = &self.client.inner.write_budget.buffered_bytes;
         let full = all.load(Ordering::Relaxed) + data.len() > BUFFERED_BYTES_MAX;

@@ -133,9 +133,12 @@ impl Conn {
         watch: DialTimer,
         limit: &(dyn Fn(&DialTimer) -> Duration + Sync),
     ) -> Result<Conn, NetError> {
-        let (credential, watch) = (who.credentials.get(), Arc::new(watch));
+        let credential = who.credentials.get();
+        let watch = Arc::new(watch);
         let mut attempt = {
-            let (addr, who, watch) = (addr.to_owned(), who.clone(), watch.clone());
+            let addr = addr.to_owned();
+            let who = who.clone();
+            let watch = watch.clone();
             Box::pin(async move { dial(&addr, &who, expected, &watch).await })
         };
         let Some(dialled) = growing_timeout(|| limit(&watch), &mut attempt).await else {

@@ -200,7 +200,8 @@ impl<'a> Connecting<'a> {
             (error, _) => dial_error(addr)(io::Error::other(error)),
         };
         let mut tls = Tls::client(credential, expected).map_err(fail)?;
-        let (mut received, mut send) = (vec![], vec![]);
+        let mut received = vec![];
+        let mut send = vec![];
         let began = Instant::now();
         loop {
             let step = tls.step_handshake(&mut received, &mut send);

@@ -171,8 +171,10 @@ mod tests {
     #[tokio::test]
     async fn a_client_reaches_a_distant_master_through_a_relay() {
         let listen = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (master, tunnel) = (listen().await, listen().await);
-        let (server, addr) = (master.local_addr().unwrap(), tunnel.local_addr().unwrap().to_string());
+        let master = listen().await;
+        let tunnel = listen().await;
+        let server = master.local_addr().unwrap();
+        let addr = tunnel.local_addr().unwrap().to_string();
         tokio::spawn(serve(master, ClusterId(7), Arc::new(Master)));
         tokio::spawn(async move {
             while let Ok((caller, _)) = tunnel.accept().await {

@@ -36,7 +36,8 @@ pub(crate) async fn greet(
     credentials: &Credentials,
 ) -> io::Result<Peer> {
     let credential = credentials.get();
-    let (mut caller, mut authority) = (PeerIdentity::Open, None);
+    let mut caller = PeerIdentity::Open;
+    let mut authority = None;
     if let Some(credential) = &credential
         && read.peek_raw().await?.first() == Some(&TLS_FIRST_BYTE)
     {

@@ -39,7 +39,8 @@ impl Link {
 
     /// The delay of the slower direction, since every request needs both.
     pub fn delay(&self) -> Duration {
-        let (now, paces) = (self.now(), self.paces.lock().expect("never poisoned"));
+        let now = self.now();
+        let paces = self.paces.lock().expect("never poisoned");
         paces.incoming.delay(now).max(paces.outgoing.delay(now))
     }
 
@@ -99,7 +100,8 @@ impl Uploads {
             let mut awaited_since = None;
             loop {
                 tokio::time::sleep(SEND_QUEUE_INTERVAL).await;
-                let (queue, now) = (SendQueue::of(socket)?, link.now());
+                let queue = SendQueue::of(socket)?;
+                let now = link.now();
                 let moved = queue.acknowledged_bytes.saturating_sub(before.acknowledged_bytes);
                 // Unless some of the earlier data still waits, the link may have been idle meanwhile.
                 let since = awaited_since.filter(|_| moved < before.waiting_bytes);

@@ -70,7 +70,8 @@ pub(crate) async fn wait_while_moving<T>(
             return Some(done);
         }
         // Idle time from before this call does not count.
-        let (waited, patience) = (began.elapsed(), patience());
+        let waited = began.elapsed();
+        let patience = patience();
         let quiet_left = patience.quiet.saturating_sub(quiet().min(waited));
         wait = quiet_left.min(patience.most.saturating_sub(waited));
         if wait.is_zero() {

@@ -147,7 +147,9 @@ pub(crate) async fn serve_up_to(
         match local_socket::accept_any(&listener, &here).await.and_then(stream::split) {
             Ok((read, write)) => {
                 let place = limits.handshake_slots.acquire().await;
-                let (credentials, handler, limits) = (credentials.clone(), handler.clone(), limits.clone());
+                let credentials = credentials.clone();
+                let handler = handler.clone();
+                let limits = limits.clone();
                 crate::task::spawn(async move {
                     serve_connection(read, write, cluster, &credentials, handler, place, &limits).await
                 });

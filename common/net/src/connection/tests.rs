@@ -261,7 +261,8 @@ fn relay(from: SocketAddr, to: SocketAddr) -> JoinHandle<Vec<u8>> {
         let caller = listener.accept().expect("somebody comes").0;
         let server = net::UnixStream::connect_addr(&to).expect("it listens");
         let pass = |mut from: &net::UnixStream, mut to: &net::UnixStream| {
-            let (mut seen, mut part) = (vec![], [0; 4096]);
+            let mut seen = vec![];
+            let mut part = [0; 4096];
             // An error means that the other side is gone.
             while let Ok(len @ 1..) = from.read(&mut part) {
                 seen.extend_from_slice(&part[..len]);
@@ -358,7 +359,8 @@ async fn sides_with_and_without_tls_connect_only_while_that_is_allowed() {
 #[tokio::test]
 async fn a_process_that_gets_a_credential_uses_it_from_its_next_request_on() {
     let authority = Authority::new();
-    let (serving, calling) = (Credentials::default(), Credentials::default());
+    let serving = Credentials::default();
+    let calling = Credentials::default();
     let (addr, echo) = start("127.0.0.1", serving.clone()).await;
     let masters = Masters::new_as(introduce(Caller::Client, calling.clone()), vec![addr.to_string()]);
     let callers = async || {
@@ -381,7 +383,8 @@ async fn a_process_that_gets_a_credential_uses_it_from_its_next_request_on() {
 
 #[tokio::test]
 async fn only_members_of_the_same_authority_connect() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+    let ours = Authority::new();
+    let theirs = Authority::new();
     let (addr, echo) = start("127.0.0.1", credentials(&ours, SERVER)).await;
     let addr = addr.to_string();
     let dial = async |with: Credentials, expected| {

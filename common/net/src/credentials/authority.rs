@@ -132,7 +132,9 @@ mod tests {
 
     #[test]
     fn certificates_are_verified_by_the_public_key_alone_at_any_time() {
-        let (authority, other, cluster) = (Authority::new(), Authority::new(), ClusterId(0xaa));
+        let authority = Authority::new();
+        let other = Authority::new();
+        let cluster = ClusterId(0xaa);
         let (_, key) = new_key();
         let accepts = |who, by: &Authority, year: u64, usage| {
             let certificate = CertificateDer::from(authority.sign(cluster, who, &key));

@@ -87,8 +87,11 @@ mod tests {
 
     #[test]
     fn a_capability_is_for_one_client_chunk_store_epoch_right_and_secret() {
-        let (secret, other) = (Secret(vec![1; 32]), Secret(vec![2; 32]));
-        let (client, handle, epoch) = (ClientNumber(3), ChunkHandle(4), Epoch(5));
+        let secret = Secret(vec![1; 32]);
+        let other = Secret(vec![2; 32]);
+        let client = ClientNumber(3);
+        let handle = ChunkHandle(4);
+        let epoch = Epoch(5);
         let key = StoreKey::derive(&secret, StoreId(2));
         let at_the_store = StoreKey::from_secret(key.secret());
         for write in [false, true] {

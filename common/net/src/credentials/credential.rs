@@ -396,7 +396,8 @@ mod tests {
 
     #[test]
     fn a_credential_file_is_read_back_and_damage_is_named() {
-        let (authority, cluster) = (Authority::new(), ClusterId(0xaa));
+        let authority = Authority::new();
+        let cluster = ClusterId(0xaa);
         let (written, key) = authority.credential(cluster, &["127.0.0.1:7000".into()], Principal::Master(1));
         let text = toml::to_string(&written).unwrap();
         let file = CredentialFile::parse(&text).unwrap();

@@ -62,8 +62,10 @@ impl FromStr for Token {
     fn from_str(text: &str) -> Result<Token, String> {
         let parse = || {
             let mut parts = text.trim().split('/');
-            let (addr, cluster, authority, secret) =
-                (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+            let addr = parts.next()?;
+            let cluster = parts.next()?;
+            let authority = parts.next()?;
+            let secret = parts.next()?;
             let (host, port) = addr.rsplit_once(':')?;
             let is_address = !host.is_empty() && port.parse::<u16>().is_ok();
             let is_whole = is_address && parts.next().is_none();

@@ -57,7 +57,8 @@ fn lock(path: &Path) -> io::Result<File> {
     for _ in 0..LOCK_ATTEMPTS_MAX {
         // Some file systems have no locks. There, two processes can still change the file at the same time.
         let _ = file.lock();
-        let (locked, now) = (file.metadata()?, path.metadata()?);
+        let locked = file.metadata()?;
+        let now = path.metadata()?;
         if (locked.dev(), locked.ino()) == (now.dev(), now.ino()) {
             break;
         }

@@ -21,7 +21,8 @@ pub(crate) struct SendQueue {
 impl SendQueue {
     /// Fails if the socket does not use TCP.
     pub fn of(socket: &TcpStream) -> io::Result<SendQueue> {
-        let (fd, mut info) = (socket.as_raw_fd(), [0_u64; BYTES_ACKED_WORD + 1]);
+        let fd = socket.as_raw_fd();
+        let mut info = [0_u64; BYTES_ACKED_WORD + 1];
         let mut len = size_of_val(&info) as libc::socklen_t;
         let mut waiting: libc::c_int = 0;
         // SAFETY: the socket is open. The kernel writes at most `len` bytes to `info`, and one `int` to

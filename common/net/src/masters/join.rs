@@ -47,7 +47,8 @@ pub fn certificate_status<'a>(
 
 async fn poll_status(credential: &Arc<Credential>, addrs: &[String]) -> CertificateStatus {
     let Some(who) = credential.principal() else { return CertificateStatus::Unknown };
-    let (cluster, credentials) = (credential.cluster(), Some(credential.clone()).into());
+    let cluster = credential.cluster();
+    let credentials = Some(credential.clone()).into();
     let who = Introduction { caller: caller(who), cluster, credentials, snapshot: Arc::default() };
     let masters = Masters::new_as(who, vec![]);
     let ask = async |addr: &String| {

@@ -61,7 +61,8 @@ impl Spares {
 
     fn fill(&self, addr: &str, dial: Dial) -> Arc<Slot> {
         let slot = Arc::new(Slot::default());
-        let (kept, mut outcome) = (slot.clone(), slot.clone().try_lock_owned().expect("it is new"));
+        let kept = slot.clone();
+        let mut outcome = slot.clone().try_lock_owned().expect("it is new");
         crate::task::spawn(async move {
             *outcome = Some(dial.await);
             drop(outcome);

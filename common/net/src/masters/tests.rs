@@ -189,7 +189,8 @@ async fn a_master_that_is_named_as_leader_is_asked_and_remembered() {
 /// The caller has talked to the same leader all the time, while the two others were replaced.
 #[tokio::test]
 async fn masters_that_have_replaced_all_others_are_found_when_the_leader_dies() {
-    let (old, new) = (group(0, usize::MAX).await, group(0, usize::MAX).await);
+    let old = group(0, usize::MAX).await;
+    let new = group(0, usize::MAX).await;
     let masters = Masters::new(Caller::Client, old.addrs.clone(), CLUSTER);
     ask(&masters).await.expect("it leads");
     let members = [&old.addrs[0], &new.addrs[0], &new.addrs[1]].map(|addr| (0, addr.clone(), true));
@@ -206,7 +207,8 @@ async fn masters_that_have_replaced_all_others_are_found_when_the_leader_dies() 
 /// The removed master runs again, from an old copy of its data in which it is the only master.
 #[tokio::test]
 async fn a_removed_master_is_asked_only_while_no_present_one_answers() {
-    let (old, new) = (group(0, usize::MAX).await, group(2, 20).await);
+    let old = group(0, usize::MAX).await;
+    let new = group(2, 20).await;
     // The present masters need a while to elect the third one.
     new.leader.store(1, Ordering::SeqCst);
     new.silent.store(1, Ordering::SeqCst);
@@ -274,7 +276,8 @@ async fn a_request_that_the_masters_do_not_know_is_refused_at_once_and_the_leade
     };
     ask_figures().await;
     ask(&masters).await.expect("it leads");
-    let (before, leader) = (asked(&group)[0], masters.leader().expect("it is known"));
+    let before = asked(&group)[0];
+    let leader = masters.leader().expect("it is known");
     ask_figures().await;
     ask(&masters).await.expect("it leads");
     // The followers' counts say nothing here, since a request of the last search can reach them late.
@@ -330,7 +333,8 @@ async fn a_request_that_may_not_be_sent_again_is_given_up_at_once() {
             ask(&masters).await.expect("it leads");
         }
         group.silent.store(0, Ordering::SeqCst);
-        let (before, attempts) = (asked(&group)[0], AtomicUsize::new(0));
+        let before = asked(&group)[0];
+        let attempts = AtomicUsize::new(0);
         // One attempt for each master that can be asked.
         let may_send = || attempts.fetch_add(1, Ordering::SeqCst) < 3;
         let patience = Patience { most: Duration::from_millis(200), ..PATIENCE };
@@ -353,7 +357,8 @@ fn connections_max(began: Instant) -> usize {
 
 #[tokio::test]
 async fn searches_share_their_connection_to_a_follower() {
-    let (group, began) = (group(0, usize::MAX).await, Instant::now());
+    let group = group(0, usize::MAX).await;
+    let began = Instant::now();
     let follower = &group.addrs[1..2];
     let mut masters = Masters::new(Caller::Client, follower.to_vec(), CLUSTER);
     for _ in 0..10 {
@@ -370,7 +375,8 @@ async fn searches_share_their_connection_to_a_follower() {
 #[ignore = "second tier: the first connection must be accepted in time"]
 async fn a_master_that_is_slow_to_greet_gets_no_second_connection() {
     let (mut listeners, group) = listen(0, usize::MAX).await;
-    let (masters, began) = (Masters::new(Caller::Client, group.addrs[..1].to_vec(), CLUSTER), Instant::now());
+    let masters = Masters::new(Caller::Client, group.addrs[..1].to_vec(), CLUSTER);
+    let began = Instant::now();
     for _ in 0..2 {
         tokio::time::timeout(DIAL_TIMEOUT * 3 / 2, ask(&masters)).await.expect_err("nobody accepts it");
     }

@@ -45,7 +45,8 @@ impl Encryptor {
             }
         }
         BUFFER.with_borrow_mut(|records| {
-            let (mut written, mut sealed) = (0, 0);
+            let mut written = 0;
+            let mut sealed = 0;
             let mut pieces = parts.iter().flat_map(|part| part.chunks(RECORD_BYTES)).peekable();
             while let Some(piece) = pieces.next() {
                 sealed += self.seal(piece, records, sealed)?;

@@ -218,7 +218,9 @@ fn a_connection_outlives_its_keys() {
     let (mut caller, mut server) = connect(&member(1), Expected::Master, &member(2)).unwrap();
 
     // Both sides send, and read only now and then, so changes of keys cross each other.
-    let (mut sent, mut to_server, mut to_caller) = (vec![], vec![], vec![]);
+    let mut sent = vec![];
+    let mut to_server = vec![];
+    let mut to_caller = vec![];
     let mut changes = 0;
     for round in 0..1000_u32 {
         let plain =
@@ -263,7 +265,8 @@ fn a_split_handshake_message_closes_the_connection() {
 fn only_the_expected_member_of_the_same_cluster_is_accepted() {
     let authority = Authority::new();
     let server = |id| Principal::Server(ServerId(id));
-    let (first, second) = (member(&authority, server(1)), member(&authority, server(2)));
+    let first = member(&authority, server(1));
+    let second = member(&authority, server(2));
     let refused = |caller: &Credential, expected, server: &Credential, why: &str| {
         let Err(error) = connect(caller, expected, server) else { panic!("accepted, instead of: {why}") };
         assert!(

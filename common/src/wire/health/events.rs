@@ -72,7 +72,8 @@ impl EventNote {
 
     /// Adds the actor and its address, and prefixes the sentence with the actor's name.
     pub fn with_actor(self, actor: &str, from: &str) -> EventNote {
-        let (actor, from) = (one_line(actor), one_line(from));
+        let actor = one_line(actor);
+        let from = one_line(from);
         EventNote { text: format!("{actor} {}", self.text), actor, actor_addr: from, ..self }
     }
 }

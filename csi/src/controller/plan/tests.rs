@@ -21,7 +21,8 @@ fn tasks(view: &VolumeView) -> Vec<Task> {
 
 /// A copy of an object in which the value at a JSON pointer is replaced.
 fn with<T: serde::Serialize + serde::de::DeserializeOwned>(object: &T, pointer: &str, value: Value) -> T {
-    let (mut all, (parent, name)) = (to_value(object).unwrap(), pointer.rsplit_once('/').unwrap());
+    let mut all = to_value(object).unwrap();
+    let (parent, name) = pointer.rsplit_once('/').unwrap();
     all.pointer_mut(parent).unwrap()[name] = value;
     from_value(all).unwrap()
 }
@@ -305,7 +306,8 @@ fn a_node_keeps_its_volume_while_it_has_a_pod_for_it() {
         )
         .node
     };
-    let (once, both) = (["ReadWriteOnce"], [user("a", "Pending", false), user("b", "Running", true)]);
+    let once = ["ReadWriteOnce"];
+    let both = [user("a", "Pending", false), user("b", "Running", true)];
     assert_eq!(next(&once, "a", &both), "a", "also after a crash of the controller has left it closed");
     assert_eq!(next(&once, "", &both), "b", "the Secret was lost, and a pod runs");
     assert_eq!(next(&once, "b", &both[..1]), "a");

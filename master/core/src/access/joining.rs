@@ -96,7 +96,8 @@ impl Metadata {
         token: Option<&[u8; 32]>,
     ) -> Answer<Principal> {
         let Applicant { key, role, name } = applicant;
-        let (key, name) = (*key, name.clone());
+        let key = *key;
+        let name = name.clone();
         if let Some(known) = self.access.member_with_key(&key) {
             return check_role(known, role).map(|()| known);
         }

@@ -437,7 +437,9 @@ impl Metadata {
         mutation: &Mutation,
         by: &ClientScope,
     ) -> MasterReply {
-        let (requested, mut mutation, mut replaced) = (mutation, mutation.clone(), PathRewrites::default());
+        let requested = mutation;
+        let mut mutation = mutation.clone();
+        let mut replaced = PathRewrites::default();
         let reply = match self.confine_mutation(by, &mut mutation, &mut replaced) {
             Ok(()) => self.keeping_history(self.access.history_keepers.contains(by.client), |state| {
                 state.mutate(entry, &mutation, Some(by))

@@ -55,7 +55,8 @@ impl Metadata {
         else {
             return None;
         };
-        let (loses_data, mut end) = (change.removes_data_from(), 0);
+        let loses_data = change.removes_data_from();
+        let mut end = 0;
         let affected = self.tree.file(*file)?.parts().iter().filter(|part| {
             end += part.length;
             loses_data(part.handle, end)

@@ -79,7 +79,8 @@ impl Metadata {
         mutation: &Mutation,
         by: Option<&ClientScope>,
     ) -> MasterReply {
-        let (whole, mutation) = (mutation, mutation.unconditional());
+        let whole = mutation;
+        let mutation = mutation.unconditional();
         let mut client = match self.clients.0.get(&request.client) {
             Some(client) if client.lowest_seq == FENCED_SEQ && self.rules.has(Feature::Objects) => {
                 return MasterReply::refused(Code::Forgotten, request);

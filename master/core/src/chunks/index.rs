@@ -92,7 +92,8 @@ impl ChunkIndex {
 
     /// Updates the index for a chunk that was created, changed or deleted.
     pub fn replace(&mut self, handle: ChunkHandle, before: Option<&Chunk>, now: Option<&Chunk>) {
-        let (before, now) = (before.map(key_of), now.map(key_of));
+        let before = before.map(key_of);
+        let now = now.map(key_of);
         if before == now {
             return;
         }
@@ -167,7 +168,8 @@ impl ChunkIndex {
         if !is_near || len + more.len() > RUN_HANDLES_MAX / 2 {
             return;
         }
-        let (next, more) = (*next, more.clone());
+        let next = *next;
+        let more = more.clone();
         self.runs.remove(&next);
         let run = Arc::make_mut(self.runs.get_mut(&key).expect("it has chunks"));
         let between = (next.2 - key.2) as u32;
@@ -212,7 +214,9 @@ mod tests {
     use common::{Epoch, FileId, StoreId};
 
     fn chunk(set: u32, want: u8) -> Chunk {
-        let (epoch, file, primary) = (Epoch::first(0), FileId(2), StoreId(1));
+        let epoch = Epoch::first(0);
+        let file = FileId(2);
+        let primary = StoreId(1);
         Chunk {
             epoch,
             length: 0,
@@ -237,8 +241,10 @@ mod tests {
                 x ^= x << 17;
                 x % below
             };
-            let (mut index, mut model) = (ChunkIndex::default(), BTreeMap::<ChunkHandle, Chunk>::new());
-            let (mut next, mut clones) = (1, vec![]);
+            let mut index = ChunkIndex::default();
+            let mut model = BTreeMap::<ChunkHandle, Chunk>::new();
+            let mut next = 1;
+            let mut clones = vec![];
             // Some handles lie beyond the reach of an offset.
             let far = (1u64 << 32) - 700;
             let at = |is_far: bool, n: u64| ChunkHandle(if is_far { far + n } else { n });

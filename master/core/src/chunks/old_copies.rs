@@ -32,7 +32,8 @@ impl Metadata {
 
     fn is_needless(&self, store: StoreId, copy: ChunkHandle, moved_from: Option<StoreId>) -> bool {
         let chunk = &self.chunks[&copy.chunk()];
-        let (holders, is_up) = (self.chunks.holders(chunk), |id| self.stores.is_up(id));
+        let holders = self.chunks.holders(chunk);
+        let is_up = |id| self.stores.is_up(id);
         let judges_each = self.rules.has(Feature::NeedlessCopies);
         match holders {
             ChunkStores::Strips { stores, .. } => {

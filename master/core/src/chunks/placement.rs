@@ -57,7 +57,8 @@ struct PlacementScore {
 impl PlacementScore {
     /// The score of a store as the first one of a chunk.
     fn new(state: &Metadata, id: StoreId, store: &StoreRecord, norm: Norm, salt: u64) -> PlacementScore {
-        let (recent_chunks, used_permille) = (store.recent_chunks(state.clock_ns), store.used_permille());
+        let recent_chunks = store.recent_chunks(state.clock_ns);
+        let used_permille = store.used_permille();
         PlacementScore {
             suspected: store.suspected,
             widens_scatter: false,
@@ -219,7 +220,8 @@ fn can_take_chunk(
     request: &PlacementRequest,
     room: UsableSpace,
 ) -> bool {
-    let (capacity, used) = (store.register.capacity, store.register.used);
+    let capacity = store.register.capacity;
+    let used = store.register.used;
     let fits = match room {
         UsableSpace::Ordinary => has_space(capacity, used, request.chunk_bytes),
         UsableSpace::Reserve => capacity.saturating_sub(used) >= request.chunk_bytes,

@@ -77,7 +77,8 @@ impl<Context> Decode<Context> for Chunk {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Chunk, DecodeError> {
         let (epoch, length, file, replica_set, primary, replication) = Decode::decode(decoder)?;
         let last = u8::decode(decoder)?;
-        let (sealed, attained) = (last & 1 == 1, AttainedReplicas(NonZeroU8::new(last >> 1)));
+        let sealed = last & 1 == 1;
+        let attained = AttainedReplicas(NonZeroU8::new(last >> 1));
         Ok(Chunk { epoch, length, file, replica_set, primary, replication, sealed, attained })
     }
 }

@@ -107,7 +107,8 @@ impl std::ops::Deref for Chunks {
 impl Chunks {
     /// Returns `None` if the tables contradict each other.
     pub fn restore(tables: ChunkTables) -> Option<Chunks> {
-        let (index, sets) = (ChunkIndex::of(tables.chunks.iter()), tables.sets.clone());
+        let index = ChunkIndex::of(tables.chunks.iter());
+        let sets = tables.sets.clone();
         if !tables.is_consistent(&index) {
             return None;
         }

@@ -37,7 +37,8 @@ pub struct AuditedAction {
 }
 
 fn action(code: &'static str, object: impl Display, verb: Verb, rest: impl Display) -> AuditedAction {
-    let (object, rest) = (object.to_string(), rest.to_string());
+    let object = object.to_string();
+    let rest = rest.to_string();
     AuditedAction { kind: EventKind::Change, code, object, verb, complement: rest, path: None }
 }
 

@@ -129,7 +129,8 @@ impl DiskBudget {
     /// The new length of a reserve of `reserved` bytes, which had `former` bytes before its last use.
     /// If not all fits, the margin does not grow, since other writers on the disk may need the rest more.
     pub fn next_reserve(&self, reserved: u64, former: u64, free: u64) -> u64 {
-        let (wanted, expected) = (self.wanted_reserve().unwrap_or(reserved), self.expected_bytes());
+        let wanted = self.wanted_reserve().unwrap_or(reserved);
+        let expected = self.expected_bytes();
         if wanted <= reserved + free {
             return wanted;
         }

@@ -121,7 +121,8 @@ impl Metadata {
     /// The pages of the live tree and of the chunks, each table in the order of its keys. `encode_unpaged` has
     /// the rest of the state.
     pub fn pages(&self) -> impl Iterator<Item = Page> {
-        let (tree, chunks) = (&self.tree, self.chunks.tables());
+        let tree = &self.tree;
+        let chunks = self.chunks.tables();
         let rows = (tree.inodes().blocks().cloned().map(Rows::Inodes))
             .chain(tree.dentries().runs().cloned().map(Rows::Names))
             .chain(tree.totals().blocks().cloned().map(Rows::Totals))
@@ -138,7 +139,8 @@ impl Metadata {
         pages: impl Iterator<Item = Page>,
         mut unpaged: impl Iterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Metadata, Code> {
-        let (mut tree, mut chunks) = (PagedTables::default(), ChunkTables::new());
+        let mut tree = PagedTables::default();
+        let mut chunks = ChunkTables::new();
         for page in pages {
             if !page.append_to(&mut tree, &mut chunks) {
                 return Err(Code::BadBody);

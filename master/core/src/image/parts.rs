@@ -45,7 +45,8 @@ pub(super) fn emit_rows<R: Encode>(
     part: fn(Vec<R>) -> Part,
     out: &mut Sink<Part>,
 ) -> Result<(), Stopped> {
-    let (mut list, mut bytes) = (vec![], 0);
+    let mut list = vec![];
+    let mut bytes = 0;
     for row in rows {
         let len = encoded_len(&row);
         if list.len() == PART_ROWS_MAX || !list.is_empty() && bytes + len > PART_BYTES_TARGET {

@@ -406,7 +406,8 @@ impl Metadata {
             // The lost stores may have had replicas with later writes: after a failed conversion, or after a
             // conversion back to replicas whose completion the strips' stores missed.
             done.uncertain_chunks += u64::from(may_hide_writes);
-            let (length, was_sealed) = (strips.length, chunk.sealed);
+            let length = strips.length;
+            let was_sealed = chunk.sealed;
             // Only report the truncation, and keep the lengths: strips are also shorter if the chunk ends
             // with a hole.
             let were_longer = self.chunks.coding(handle).map_or(chunk.length, |known| known.length.into());
@@ -506,7 +507,8 @@ impl Metadata {
 
     /// Marks each reported copy or strip as an old copy, unless the recovered chunk uses it.
     fn mark_old_copies(&mut self, handle: ChunkHandle, copies: &ReportedCopies) {
-        let (used, is_lost) = (self.chunks.copies(handle), self.is_lost(handle));
+        let used = self.chunks.copies(handle);
+        let is_lost = self.is_lost(handle);
         for (store, copy) in copies.all(handle) {
             let is_used = used.contains(&(store, copy));
             if is_used {
@@ -598,7 +600,8 @@ impl Metadata {
             other => panic!("unexpected reply to `Create`: {other:?}"),
         };
         let want = self.stamp_of(&self.tree, file).replication.unwrap_or(1);
-        let (epoch, members) = (Epoch::first(self.generation).next(), copies.replicas());
+        let epoch = Epoch::first(self.generation).next();
+        let members = copies.replicas();
         let mut chunk = Chunk {
             epoch,
             length: copies.length,

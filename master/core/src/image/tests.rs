@@ -70,7 +70,8 @@ fn add_largest_rows(state: &mut Metadata) {
 
 /// Adds an upload whose parts have the greatest length that S3 allows, 5 GiB.
 fn add_upload(state: &mut Metadata) {
-    let (part, uploads) = (file(state, 80), add(state, ROOT, UPLOADS.as_bytes(), Inode::directory(0o700, 0)));
+    let part = file(state, 80);
+    let uploads = add(state, ROOT, UPLOADS.as_bytes(), Inode::directory(0o700, 0));
     let upload = add(state, uploads, b"upload", Inode::directory(0o700, 0));
     for n in 0..ROWS {
         add(state, upload, n.to_string().as_bytes(), part.clone());
@@ -119,7 +120,8 @@ fn a_row_that_is_longer_than_a_message_is_encoded_in_fragments() {
     assert!(parts.iter().all(|part| part.len() <= PART_BYTES_MAX));
     assert_same(&Metadata::decode(parts.iter()).unwrap(), &state);
     // The head, the version and the root come before the fragments.
-    let (first, others) = (&parts[..4], &parts[parts.len() - 1..]);
+    let first = &parts[..4];
+    let others = &parts[parts.len() - 1..];
     assert_eq!(Metadata::decode(first.iter()).err(), Some(Code::BadBody));
     assert_eq!(Metadata::decode(first.iter().chain(others)).err(), Some(Code::BadBody));
 }
@@ -130,7 +132,8 @@ fn a_row_that_is_longer_than_a_message_is_encoded_in_fragments() {
 fn a_long_part_of_an_earlier_build_is_read_from_a_backup_and_sent_in_fragments() {
     let mut state = Metadata::new();
     let link = Inode::symlink(&vec![b'x'; 1100 * 1024], 0);
-    let (large, mut rows) = (file(&mut state, 1_100_000), vec![]);
+    let large = file(&mut state, 1_100_000);
+    let mut rows = vec![];
     let mut parts = encoded(&state);
     for inode in std::iter::repeat_n(link, ROWS as usize - 1).chain([large]) {
         rows.push((state.new_inode(inode.clone()), inode));
@@ -153,7 +156,8 @@ fn a_long_part_of_an_earlier_build_is_read_from_a_backup_and_sent_in_fragments()
         masters: vec![],
         build: "0".into(),
     };
-    let (mut bytes, mut chain) = (backup::MAGIC.to_vec(), 0);
+    let mut bytes = backup::MAGIC.to_vec();
+    let mut chain = 0;
     for record in [to_vec(&description)].iter().chain(&parts).chain(&[vec![]]) {
         chain = backup::chained_crc(chain, record);
         bytes.extend_from_slice(&[(record.len() as u32).to_le_bytes(), chain.to_le_bytes()].concat());

@@ -213,8 +213,10 @@ impl CacheLeases {
     fn add_lease(&mut self, mount: ClientId, root: Option<FileId>, attempt: u64) -> u64 {
         let number = self.next_number();
         let id = CacheLease { mount, term: self.term, number };
-        let (directories, unconfirmed) = (BTreeMap::new(), BTreeMap::new());
-        let (until, has_to_end) = (Time(0), false);
+        let directories = BTreeMap::new();
+        let unconfirmed = BTreeMap::new();
+        let until = Time(0);
+        let has_to_end = false;
         let new = Lease {
             id,
             attempt,

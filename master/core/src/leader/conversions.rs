@@ -193,7 +193,8 @@ impl Conversions {
 
     /// Commands that end the jobs that have taken too long, or one of whose stores is down.
     pub fn end_late_jobs(&mut self, now: Time, state: &Metadata) -> Vec<Command> {
-        let (mut before, mut commands) = (std::mem::take(&mut self.job_starts), vec![]);
+        let mut before = std::mem::take(&mut self.job_starts);
+        let mut commands = vec![];
         for (&handle, job) in state.jobs.iter() {
             let CodingJob::Building { epoch, plan, .. } = job else { continue };
             let began = before.remove(&(handle, *epoch)).unwrap_or(now);

@@ -164,7 +164,8 @@ impl FailureDetector {
 
     fn suspect(&mut self, now: Time, store: StoreId) {
         let suspicion = self.suspects.entry(store).or_insert(Suspect { failed_at: now, doublings: 0 });
-        let (since, length) = (now.since(suspicion.failed_at), suspicion.suspicion_time());
+        let since = now.since(suspicion.failed_at);
+        let length = suspicion.suspicion_time();
         if since > Span(2 * length.0) {
             suspicion.doublings = 0;
         } else if since > length {
@@ -212,7 +213,8 @@ mod tests {
     ) -> Option<(u64, Verdict)> {
         let liveness = |id| if gone.contains(&id) { StoreLiveness::Unreachable } else { StoreLiveness::Live };
         (0..100u64).find_map(|n| {
-            let (now, of) = (Time(Span::from_ms(n * 100).0), accused[n as usize % accused.len()]);
+            let now = Time(Span::from_ms(n * 100).0);
+            let of = accused[n as usize % accused.len()];
             let verdict = suspicion.judge(now, A, &[of], FailureKind::Silent, &[A, B, C], liveness);
             (!verdict.remove.is_empty()).then_some((n * 100, verdict))
         })
@@ -280,7 +282,8 @@ mod tests {
 
     #[test]
     fn a_slow_store_is_removed_sooner_and_suspected_for_longer_each_time() {
-        let (mut suspicion, mut now) = (FailureDetector::default(), Time(0));
+        let mut suspicion = FailureDetector::default();
+        let mut now = Time(0);
         let mut doubted_for = vec![];
         for _ in 0..3 {
             let began = now;

@@ -317,7 +317,8 @@ impl HealthCheck<'_> {
     /// The shortage of servers, if there are too few for any new chunk.
     fn too_few_servers(&self) -> Option<ServerShortage> {
         let (policy, wanted) = self.root_policy();
-        let (needed, usable) = (wanted.min(MIN_REPLICAS as u64), self.stores.servers_for(&policy));
+        let needed = wanted.min(MIN_REPLICAS as u64);
+        let usable = self.stores.servers_for(&policy);
         (usable < needed).then(|| ServerShortage { needed, usable, label: policy.label.unwrap_or_default() })
     }
 
@@ -353,7 +354,8 @@ impl HealthCheck<'_> {
 
     /// Directories whose label has little or no space left.
     fn label_space_problem(&self, view: &LeaderView) -> Option<Problem> {
-        let (mut items, mut is_full) = (vec![], false);
+        let mut items = vec![];
+        let mut is_full = false;
         for (policy, Space { free, total }) in self.labels_low_on_space() {
             let least = policy.replication.unwrap_or(REPLICATION_DEFAULT).min(MIN_REPLICAS as u8);
             // Cold files stay where they are if their label is full.
@@ -513,7 +515,8 @@ impl HealthCheck<'_> {
     fn stalled_repair(&self, view: &LeaderView) -> Option<Problem> {
         // A chunk with a replica on every server waits because the cluster is small, which is another
         // problem.
-        let (servers, wanted) = (self.servers_in_use(), self.highest_replication());
+        let servers = self.servers_in_use();
+        let wanted = self.highest_replication();
         let is_stalled = |item: &&RepairItem| {
             let is_everywhere = servers < wanted && u64::from(item.live) >= servers;
             let continues = ["", BUSY_TEXT, REPLICA_DOWN_TEXT, OLD_COPY_DOWN_TEXT].contains(&&*item.why);

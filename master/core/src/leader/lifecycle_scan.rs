@@ -95,7 +95,8 @@ impl ExpiredBatch {
 
     /// Examines a page of objects. Returns the last key, if more may follow.
     fn add_objects(&mut self, state: &Metadata, judge: &Judge, after: &[u8]) -> Option<Vec<u8>> {
-        let (bucket, after) = (bucket_at(self.bucket), after.into());
+        let bucket = bucket_at(self.bucket);
+        let after = after.into();
         let request = ListObjects { bucket, prefix: vec![], after, delimited: false, limit: OBJECT_PAGE_MAX };
         let page = state.list_objects(None, &request).expect("the bucket is live, and nothing is delegated");
         for item in page.items {

@@ -138,7 +138,8 @@ impl ProblemWatch {
 
     /// The events for the problems that begin or end with this report.
     pub fn on_report(&mut self, report: &HealthReport) -> Vec<EventNote> {
-        let (now, mut notes) = (ProblemSet::of(report), vec![]);
+        let now = ProblemSet::of(report);
+        let mut notes = vec![];
         if let Some(last) = &self.last_report {
             for (key, (severity, note)) in
                 now.problems.iter().filter(|(key, _)| last.problems.contains_key(*key))

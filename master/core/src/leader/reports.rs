@@ -183,7 +183,8 @@ fn replace_corrupt(
     sound: &[StoreId],
 ) -> Answer<Command> {
     let chunk = state.chunks.find(handle)?;
-    let (epoch, members) = (chunk.epoch, state.chunks.holders(chunk).replicas());
+    let epoch = chunk.epoch;
+    let members = state.chunks.holders(chunk).replicas();
     require(state.rules.has(Feature::FrozenChunkRepair), Code::Frozen, handle)?;
     if chunk.primary == corrupt {
         return Ok(Command::Reconfigure { handle, epoch, remove: vec![], primary: sound.first().copied() });

@@ -62,7 +62,9 @@ impl StopCheck {
     /// # Errors
     /// The cluster has no such master or chunkserver.
     pub fn verdict(&self, who: Principal) -> Answer<StopVerdict> {
-        let (left_ms, cost, why) = (self.maintenance_left_ms(who), StopCost::Nothing, String::new());
+        let left_ms = self.maintenance_left_ms(who);
+        let cost = StopCost::Nothing;
+        let why = String::new();
         let free = StopVerdict {
             who,
             is_up: false,
@@ -109,7 +111,8 @@ impl StopCheck {
         let is_reliable = |id| live.contains(&id) && !state.stores.is_in_maintenance(id, *now_ns);
         let absence =
             Planner::new(state, &StoreView::of(state, live.clone())).impact_of_stopping(server, is_reliable);
-        let (chunks, at_risk) = (absence.chunks, absence.chunks_at_risk);
+        let chunks = absence.chunks;
+        let at_risk = absence.chunks_at_risk;
         let is_up = state.all_stores().any(|(_, store)| store.server == server && store.session().is_some());
         let lack = match at_risk {
             0 => "too few servers would be left for new chunks".into(),

@@ -43,8 +43,9 @@ impl Metadata {
         }
         let of = self.chunk_as_of(snapshot, of);
         let chunk = self.chunks.find(of)?;
-        let (epoch, primary, members) =
-            (chunk.epoch, chunk.primary, self.chunks.holders(chunk).replicas().to_vec());
+        let epoch = chunk.epoch;
+        let primary = chunk.primary;
+        let members = self.chunks.holders(chunk).replicas().to_vec();
         self.check_clone_target(file, at, chunk.length)?;
         let policy = self.stamp_of(&self.tree, file);
         let label = policy.label.as_deref().unwrap_or("");
@@ -55,7 +56,8 @@ impl Metadata {
         let are_up = members.iter().all(|id| self.stores.is_up(*id));
         require(self.clones.len() < CLONES_MAX && are_up, Code::Busy, of)?;
         let to = self.chunks.allocate_handle();
-        let (snapshot, begun_ns) = (self.last_snapshot(), self.clock_ns);
+        let snapshot = self.last_snapshot();
+        let begun_ns = self.clock_ns;
         self.clones.insert(to, PendingClone { source: of, epoch, file, offset: at, snapshot, begun_ns });
         let to = self.place_fork(to, primary, members);
         Ok(MasterReply::Clone { of: self.config(of)?, to })
@@ -75,7 +77,8 @@ impl Metadata {
         }
         self.snapshots.take_fork_stores(to);
         let PendingClone { source: of, file, .. } = clone;
-        let (of, epoch) = (self.chunks[&of].clone(), Epoch::first(self.generation));
+        let of = self.chunks[&of].clone();
+        let epoch = Epoch::first(self.generation);
         self.remove_empty_last_chunk(file);
         self.chunks.put(to, crate::Chunk { epoch, file, length: 0, sealed: false, ..of });
         self.push_part(file, to, 0);

@@ -64,7 +64,8 @@ impl Metadata {
         chunk: Option<PlacementHint>,
         now: i64,
     ) -> Answer<MasterReply> {
-        let (policy, route) = (self.stamp_for_put(path)?, route(path)?);
+        let policy = self.stamp_for_put(path)?;
+        let route = route(path)?;
         let destination = Destination::new(&self.tree, route.from, &route.names);
         self.check_new_put_quotas(&destination, announced.unwrap_or(0))?;
         let id = self.new_file_with_chunk(Inode::file(0o600, now, 0), policy, chunk)?;
@@ -179,7 +180,8 @@ impl Metadata {
         self.tree.put_inode(file, inode.with_owner(owner, &self.tree.inodes()[&parent]));
         let mut names = vec![(parent, name.clone())];
         // The old contents are deleted under one name, after they have lost the others.
-        let (mut last, mut last_path) = ((parent, name.clone()), path.to_vec());
+        let mut last = (parent, name.clone());
+        let mut last_path = path.to_vec();
         if let Some(old) = rewritten {
             names = self.tree.names_of(old, parent, &name);
             self.copy_attributes(file, old, owner);
@@ -273,7 +275,8 @@ impl Metadata {
         }
         let about = format_args!("the file has {count} chunks, not {index}");
         require(index as usize == count, Code::WrongChunkIndex, about)?;
-        let (mut minus, mut plus) = (Totals::NOTHING, Totals::NEW_CHUNK);
+        let mut minus = Totals::NOTHING;
+        let mut plus = Totals::NEW_CHUNK;
         let mut declared = None;
         if let Some(last) = file.parts().last().copied().filter(|p| p.handle != ChunkHandle::HOLE) {
             let chunk = &self.chunks[&last.handle];
@@ -304,7 +307,8 @@ impl Metadata {
         else {
             return;
         };
-        let (mtime_ns, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
+        let mtime_ns = inode.mtime_ns;
+        let ctime_ns = inode.ctime_ns;
         if !self.rules.has(Feature::WriterSetsTimes) {
             return crate::legacy::apply_write_report_v2(self, report, mtime_ns, now);
         }

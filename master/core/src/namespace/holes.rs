@@ -70,7 +70,8 @@ impl Metadata {
         now: i64,
     ) -> Answer<MasterReply> {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
-        let (gap, index) = (offset - file.length(), file.parts().len() + 1);
+        let gap = offset - file.length();
+        let index = file.parts().len() + 1;
         // Only the primary knows how long an open chunk is.
         let is_possible = gap > 0 && offset < i64::MAX as u64 && !self.tree.inodes()[&id].has_open_chunk;
         let about = "the offset lies beyond the end of the file";

@@ -234,7 +234,8 @@ impl Metadata {
     /// Selects the files that exist, but have no name or only names in deleted trees.
     pub fn orphans_among(&self, files: &[FileId]) -> Vec<FileId> {
         // Memoize: a request can repeat a file, and a file can have thousands of names in one deep directory.
-        let (mut orphans, mut live) = (BTreeMap::new(), BTreeMap::new());
+        let mut orphans = BTreeMap::new();
+        let mut live = BTreeMap::new();
         let mut counts = |parent: FileId| {
             !self.rules.has(Feature::TrashGrace)
                 || *live.entry(parent).or_insert_with(|| self.tree.is_live(parent))

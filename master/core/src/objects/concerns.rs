@@ -157,7 +157,8 @@ impl AffectedEntries<'_> {
         let Route { from, names } = Route::of(path).ok()?;
         names.into_iter().try_fold(from, |directory, name| {
             let inode = self.state.tree.child(directory, name);
-            let (name, kind) = (Some(name.to_vec()), CacheEffect::Traversed);
+            let name = Some(name.to_vec());
+            let kind = CacheEffect::Traversed;
             self.list.push(AffectedEntry { directory, name, inode, kind });
             inode
         })

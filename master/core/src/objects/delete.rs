@@ -23,8 +23,10 @@ fn is_empty(state: &Metadata, bucket: FileId) -> bool {
 
 /// Whether a bucket has nothing but uploads, and directories that are no objects and have no settings.
 fn has_only_directories(state: &Metadata, bucket: FileId) -> bool {
-    let (tree, uploads) = (&state.tree, uploads_of(state, bucket));
-    let (mut unvisited, mut count) = (vec![bucket], 0);
+    let tree = &state.tree;
+    let uploads = uploads_of(state, bucket);
+    let mut unvisited = vec![bucket];
+    let mut count = 0;
     while let Some(directory) = unvisited.pop() {
         for (child, _) in tree.entries(directory).filter(|(child, _)| Some(*child) != uploads) {
             count += 1;

@@ -160,7 +160,8 @@ pub(crate) fn expire(
     deletions: &[Deletion],
     now: i64,
 ) -> Answer<MasterReply> {
-    let (location, mutation) = (bucket_at(id), as_mutation(id, deletions));
+    let location = bucket_at(id);
+    let mutation = as_mutation(id, deletions);
     let lifecycle = state.lifecycles.in_effect(&state.tree, id).filter(|own| own.revision == revision);
     let Lifecycle { uses_trash, keeps_history, .. } = *lifecycle.ok_or(Code::ConditionFailed)?;
     require(state.mutation_conflict(Requester::Other, &mutation).is_none(), Code::Delegated, id)?;
@@ -191,7 +192,8 @@ fn delete(state: &mut Metadata, bucket: &Bucket, deletion: &Deletion, trash: boo
             let is_guarded = state.rules.has(common::Feature::GuardedTransfers) && is_received(state, &place);
             require(!is_guarded, Code::Busy, place.inodes[0])?;
             // Like an abandoned upload, it goes into the trash: a program may have moved files into it.
-            let (path, (parent, _)) = (entry_path(place.inodes[0], &place.names.join(&b'/')), place.entry());
+            let path = entry_path(place.inodes[0], &place.names.join(&b'/'));
+            let (parent, _) = place.entry();
             state.change_keeping_origin(parent, |state| state.delete_entry(parent, name, &path, now));
             state.prune_empty_dirs(&place, place.names.len() - 1, now);
             Ok(())

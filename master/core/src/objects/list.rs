@@ -109,7 +109,8 @@ impl Metadata {
         // All keys up to `done` are listed. Until that is beyond `after`, the request has made no progress.
         let mut done = if items.is_empty() { after.clone() } else { prefix.clone() };
         let mut key = prefix[..top.key_len].to_vec();
-        let (mut cursors, mut visits) = (vec![top], 0);
+        let mut cursors = vec![top];
+        let mut visits = 0;
         while let Some(cursor) = cursors.last_mut() {
             let Some(((name, id), kind)) = self.next_entry(cursor, &mut visits) else {
                 cursors.pop();

@@ -68,7 +68,9 @@ impl Metadata {
         // A part with `Origin::Put` has never left this directory. So if any snapshot holds the part, the
         // directory's latest snapshot does, and one search serves all parts.
         let snapshot = self.snapshots.values().rev().find(|snapshot| snapshot.contains(directory));
-        let (mut length, mut chunks, mut policy) = (0u64, 0, None);
+        let mut length = 0u64;
+        let mut chunks = 0;
+        let mut policy = None;
         for id in &files {
             let inode = &self.tree.inodes()[id];
             let Body::File(file) = &inode.body else { unreachable!("only files are used") };

@@ -319,7 +319,8 @@ impl Metadata {
 
     /// Gives an inode its first name, and the owner, group and access control lists of the directory.
     fn link_new_inode(&mut self, id: FileId, parent: FileId, name: &[u8], mode: u16, now: i64) {
-        let (mut inode, above) = (self.tree.inodes()[&id].clone(), &self.tree.inodes()[&parent]);
+        let mut inode = self.tree.inodes()[&id].clone();
+        let above = &self.tree.inodes()[&parent];
         inode.mtime_ns = now;
         inode.set_mode(mode);
         let inode = inode.with_owner(Owner { uid: above.uid, gid: above.gid }, above);

@@ -55,8 +55,8 @@ impl Step {
 /// store, and the planner removes the old replica as a surplus.
 fn copy_v13(state: &Metadata, handle: ChunkHandle, replaces: Option<StoreId>) -> Answer<Command> {
     let chunk = &state.chunks[&handle];
-    let (epoch, is_full) =
-        (chunk.epoch, state.chunks.holders(chunk).stores().len() >= REPLICATION_MAX.into());
+    let epoch = chunk.epoch;
+    let is_full = state.chunks.holders(chunk).stores().len() >= REPLICATION_MAX.into();
     match replaces {
         Some(from) if state.stores.is_up(from) && state.staying_stores(handle, chunk).contains(&from) => {
             require(!state.needs_repair(handle), Code::NoServers, handle)?;
@@ -73,7 +73,8 @@ fn copy_v13(state: &Metadata, handle: ChunkHandle, replaces: Option<StoreId>) ->
 /// The store that the masters are likely to choose before `Feature::Planner`, if this replica is marked.
 fn target_v13(state: &Metadata, handle: ChunkHandle, from: StoreId) -> Option<StoreId> {
     let chunk = &state.chunks[&handle];
-    let (members, label) = (state.chunks.holders(chunk).replicas(), state.label_of(handle, chunk));
+    let members = state.chunks.holders(chunk).replicas();
+    let label = state.label_of(handle, chunk);
     if members.len() >= REPLICATION_MAX.into() {
         // The replica has to leave first, and its store is then preferred for its old copy.
         return Some(from);

@@ -75,7 +75,8 @@ impl Planner<'_> {
         code: ErasureCode,
     ) -> Result<Vec<StoreId>, StoreShortage> {
         let case = self.for_chunk(handle).expect("the chunk exists");
-        let (bytes, count) = (code.strip_bytes(case.chunk.length as u32).into(), code.strips());
+        let bytes = code.strip_bytes(case.chunk.length as u32).into();
+        let count = code.strips();
         // Replicas in two racks survive the loss of one, so strips must do that, too.
         let rack_max = if self.stores.racks_in_use(case.label) > 1 { code.parity() } else { count };
         let mut lack = StoreShortage::Servers;

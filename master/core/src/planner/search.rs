@@ -23,7 +23,8 @@ impl Planner<'_> {
         from: RepairCursor,
         limit: usize,
     ) -> (Vec<(Flaw, ChunkHandle)>, Option<RepairCursor>) {
-        let (index, (begun, after)) = (self.state.chunks.index(), from.0.unzip());
+        let index = self.state.chunks.index();
+        let (begun, after) = from.0.unzip();
         let due = index.counts().filter_map(|(of, _)| Some((self.flaw_of_set(of)?, of)));
         let mut due: Vec<(Flaw, ReplicaSetKey)> = due.filter(|due| Some(*due) >= begun).collect();
         due.sort_unstable();
@@ -118,7 +119,8 @@ impl Planner<'_> {
         let is_crowded = || self.state.chunks.index().counts().any(|(of, _)| self.has_underused_rack(of));
         let has_old_copies = !self.state.removals.tables().old_copies.is_empty();
         let limit = if has_labels || is_uneven || has_old_copies || is_crowded() { limit } else { 0 };
-        let (mut found, mut last) = (vec![], after);
+        let mut found = vec![];
+        let mut last = after;
         for (handle, chunk) in self.state.chunks.after(after).take(limit) {
             if found.len() >= most {
                 break;

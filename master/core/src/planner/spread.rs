@@ -33,12 +33,14 @@ impl Spread {
     /// The spread that a chunk would have on `stores`. `holders` only supplies its erasure code, if any.
     pub fn of<'a>(holders: ChunkStores, stores: impl Iterator<Item = &'a Store>) -> Spread {
         let needed = if let ChunkStores::Strips { code, .. } = holders { code.data() } else { 1 };
-        let (mut servers, mut racks) = (DomainCounts::default(), DomainCounts::default());
+        let mut servers = DomainCounts::default();
+        let mut racks = DomainCounts::default();
         for store in stores {
             servers.add(store.server.0);
             racks.add(store.rack);
         }
-        let (servers, racks) = (servers.sizes(), racks.sizes());
+        let servers = servers.sizes();
+        let racks = racks.sizes();
         let beyond = |sizes: &[usize], most| sizes.iter().map(|size| size.saturating_sub(most)).sum();
         Spread {
             fatal_server_losses: fatal_losses(servers, needed),

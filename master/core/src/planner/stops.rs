@@ -34,7 +34,8 @@ impl Planner<'_> {
         let servers_of = |is_meant: &dyn Fn(StoreId) -> bool| -> BTreeSet<ServerId> {
             state.stores.in_use().filter(|(id, _)| is_meant(*id)).map(|(_, store)| store.server).collect()
         };
-        let (others, staying) = (servers_of(&|id| !is_own(id)), servers_of(&stays));
+        let others = servers_of(&|id| !is_own(id));
+        let staying = servers_of(&stays);
         let takes_new_chunks = state.stores.in_use().any(|(id, _)| is_own(id));
         let mut impact = StopImpact::default();
         if takes_new_chunks && staying.len() < MIN_REPLICAS.min(others.len()) {

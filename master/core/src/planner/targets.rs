@@ -134,7 +134,8 @@ impl<'a> TargetSearch<'a> {
 
     /// Ranks each store as a replacement for `leaves`, or as an additional replica.
     fn try_stores(&mut self, leaves: Option<StoreId>) {
-        let (case, stores) = (self.case, self.case.stores);
+        let case = self.case;
+        let stores = self.case.stores;
         let others: Vec<StoreId> = case.members().filter(|id| Some(*id) != leaves).collect();
         // A dead strip does not block its server as a target. A dead replica does until it is removed, since
         // writes still wait for it.
@@ -236,7 +237,9 @@ impl<'a> TargetSearch<'a> {
 
     /// The rank of a store, if it has space and does not widen the scatter.
     fn rank(&self, id: StoreId, leaves: Option<StoreId>, outcome: ResultingSpread) -> TargetRank {
-        let (case, store, has_replicas) = (self.case, &self.case.stores[id], !self.is_coded());
+        let case = self.case;
+        let store = &self.case.stores[id];
+        let has_replicas = !self.is_coded();
         let from = leaves.filter(|_| self.purpose == Purpose::Balance).map(|from| &case.stores[from]);
         let steps = |share: u64| share / SIMILAR_USAGE_PPM;
         let gap = from.map_or(0, |from| steps(from.ppm_without(0)) - steps(store.ppm_with(0)));

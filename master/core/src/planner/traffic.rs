@@ -157,7 +157,8 @@ fn of_job(state: &Metadata, handle: ChunkHandle, job: &CodingJob) -> Option<(Tra
 
 fn job_transfer(state: &Metadata, handle: ChunkHandle, plan: &JobPlan) -> Transfer {
     let chunk = &state.chunks[&handle];
-    let (stores, each) = (state.chunks.holders(chunk).stores(), bytes_per_store(state, handle, chunk));
+    let stores = state.chunks.holders(chunk).stores();
+    let each = bytes_per_store(state, handle, chunk);
     let (left, built) = match *plan {
         JobPlan::Encode { code, .. } => (stores, code.strip_bytes(chunk.length as u32).into()),
         JobPlan::Rebuild { position, .. } => (&stores[position.into()..=position.into()], each),

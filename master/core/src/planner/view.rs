@@ -212,15 +212,19 @@ impl std::ops::Index<StoreId> for StoreView {
 impl StoreView {
     /// The cost is linear in the number of stores, and of attempts and jobs in progress.
     pub fn new(state: &Metadata, known: &KnownStores, traffic: &Traffic) -> StoreView {
-        let (flows, mut numbers, mut racks) = (traffic.by_store(), BTreeMap::new(), Vec::<Rack>::new());
+        let flows = traffic.by_store();
+        let mut numbers = BTreeMap::new();
+        let mut racks = Vec::<Rack>::new();
         let mut stores = BTreeMap::new();
         for (id, record) in state.all_stores() {
-            let (name, used) = (&record.register.rack, record.register.used);
+            let name = &record.register.rack;
+            let used = record.register.used;
             let rack = *numbers.entry(name).or_insert_with(|| {
                 racks.push(Rack { name: name.clone(), groups: vec![] });
                 racks.len() - 1
             });
-            let (flow, is_up) = (flows.get(&id).copied().unwrap_or_default(), record.session().is_some());
+            let flow = flows.get(&id).copied().unwrap_or_default();
+            let is_up = record.session().is_some();
             let is_lost = state.is_declared_lost(id);
             let unreported = traffic.unreported(id);
             let store = Store {

@@ -48,7 +48,8 @@ fn inodes_of_small_tree(tree: &Tree, root: FileId, names_max: usize) -> Option<V
     if tree.totals_of(root).entries > names_max as u64 {
         return None;
     }
-    let (mut directories, mut all) = (vec![root], vec![]);
+    let mut directories = vec![root];
+    let mut all = vec![];
     while let Some(directory) = directories.pop() {
         for (id, _) in tree.entries(directory) {
             // The totals lack the files that other directories own.
@@ -97,7 +98,8 @@ impl Surveyor<'_> {
     /// How many names a file has below the surveyed directory.
     fn names_below(&mut self, file: FileId) -> u64 {
         let tree = &self.state.tree;
-        let (several, single) = (tree.links_by_dir(file), [(tree.inodes()[&file].parent, 1)]);
+        let several = tree.links_by_dir(file);
+        let single = [(tree.inodes()[&file].parent, 1)];
         self.steps += several.len();
         let directories = if several.is_empty() { &single } else { several };
         let mut is_below = |at| *self.is_below.entry(at).or_insert_with(|| tree.encloses(self.root, at));
@@ -114,7 +116,8 @@ impl Surveyor<'_> {
         for handle in state.handles_of(file) {
             self.steps += 1;
             let chunk = &state.chunks[&handle];
-            let (before, after) = (state.wished_replicas(handle), adoption.replicas_of(state, handle));
+            let before = state.wished_replicas(handle);
+            let after = adoption.replicas_of(state, handle);
             differs |= after != before;
             if chunk.code().is_none() && (after > before || stamp.label != adoption.stamp.label) {
                 let own = adoption.stamp.label.as_deref().unwrap_or("");

@@ -17,7 +17,8 @@ impl Metadata {
         let about = format_args!("{store} is in service; drain its server instead");
         require(self.stores.find(store)?.session().is_none(), Code::StoreInUse, about)?;
         // Count by replica set: the leader answers this between heartbeats, and may have millions of chunks.
-        let (mut chunks, mut lost) = (0, 0);
+        let mut chunks = 0;
+        let mut lost = 0;
         for (holders, count) in self.chunks.sets().filter(|(holders, _)| holders.stores().contains(&store)) {
             chunks += count;
             let is_alone = holders.redundancy(|m| m != store && !self.is_declared_lost(m)) == 0;
@@ -57,7 +58,8 @@ impl Metadata {
     pub fn impact_of_losing(&self, store: StoreId) -> Answer<Remaining> {
         let known = self.stores.find(store)?;
         let mut loss = Loss { up: known.session().is_some(), ..Loss::default() };
-        let (mut unreadable, mut down) = (0, BTreeSet::new());
+        let mut unreadable = 0;
+        let mut down = BTreeSet::new();
         for (of, chunks) in self.chunks.index().counts() {
             let holders = self.chunks.holders_of(of);
             let members = holders.stores();

@@ -141,7 +141,8 @@ impl Metadata {
     ) -> Answer<()> {
         require_rules(self.rules, Feature::Planner, "a copy to a store that the leader has chosen")?;
         let chunk = self.chunks.find(handle)?;
-        let (members, server) = (self.chunks.holders(chunk).replicas(), self.stores.find(target)?.server);
+        let members = self.chunks.holders(chunk).replicas();
+        let server = self.stores.find(target)?.server;
         let is_wanted = match replaces {
             Some(replica) if replica == chunk.primary => members.len() == 1 && chunk.replication == 1,
             Some(replica) => members.contains(&replica),

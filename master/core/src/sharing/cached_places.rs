@@ -137,7 +137,8 @@ impl AffectedEntries<'_> {
         let Ok(Route { from: mut at, names }) = Route::of(path) else { return };
         for name in names {
             let Some(inode) = self.tree.child(at, name) else { return };
-            let (name, kind) = (Some(name.to_vec()), CacheEffect::Traversed);
+            let name = Some(name.to_vec());
+            let kind = CacheEffect::Traversed;
             self.list.push(AffectedEntry { directory: at, name, inode: Some(inode), kind });
             at = inode;
         }
@@ -151,7 +152,8 @@ impl AffectedEntries<'_> {
             && self.tree.parents(inode).len() > 1
         {
             for (directory, name) in self.tree.names_of(inode, at, &[]) {
-                let (name, inode) = (Some(name), Some(inode));
+                let name = Some(name);
+                let inode = Some(inode);
                 self.list.push(AffectedEntry { directory, name, inode, kind: CacheEffect::Changed });
             }
         }

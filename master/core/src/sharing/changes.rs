@@ -128,7 +128,8 @@ mod tests {
     }
 
     fn chmod(path: &str) -> Mutation {
-        let (atime, mtime) = (SetTime::Keep, SetTime::Keep);
+        let atime = SetTime::Keep;
+        let mtime = SetTime::Keep;
         Mutation::SetAttr { path: path.into(), mode: Some(0o700), atime, mtime, uid: None, gid: None }
     }
 

@@ -66,7 +66,8 @@ impl Metadata {
         let Some(inode) = self.tree.inodes().get(&file).filter(|_| self.tree.file(file).is_some()) else {
             return;
         };
-        let (before, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
+        let before = inode.mtime_ns;
+        let ctime_ns = inode.ctime_ns;
         let (new, later) =
             mtime_ns.map_or((before, now), |at_ns| self.times_after_write(before, ctime_ns, at_ns));
         self.clear_object_metadata_if_tagged(file);
@@ -87,7 +88,8 @@ impl Metadata {
         {
             let period = self.overwriting.remove(file).expect("both lists have the same files");
             if let Some(inode) = self.tree.inodes().get(&file) {
-                let (mtime_ns, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
+                let mtime_ns = inode.mtime_ns;
+                let ctime_ns = inode.ctime_ns;
                 let is_of_write = period.mtime_ns == Some(mtime_ns);
                 self.tree.touch(file, mtime_ns + i64::from(is_of_write), ctime_ns + 1);
                 any = true;
@@ -103,7 +105,8 @@ impl Metadata {
         let Some(file) = self.chunks.get(&handle).map(|chunk| chunk.file) else { return };
         // The chunk may survive only in a snapshot, without its file.
         let Some(inode) = self.tree.inodes().get(&file) else { return };
-        let (before, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
+        let before = inode.mtime_ns;
+        let ctime_ns = inode.ctime_ns;
         let mtime_ns = before.saturating_add(1);
         self.clear_object_metadata_if_tagged(file);
         self.tree.touch(file, mtime_ns, ctime_ns.saturating_add(1));

@@ -73,7 +73,8 @@ impl Metadata {
         });
         let mut changed = BTreeMap::new();
         if !base.is_empty() && !goal.is_empty() {
-            let (old, new) = (base.tree(), goal.tree());
+            let old = base.tree();
+            let new = goal.tree();
             let inodes = new.inodes().diff_from(old.inodes()).map(|(id, _)| id);
             let extras = new.extras().diff_from(old.extras()).map(|(id, _)| id);
             let tags = new.tags().diff_from(old.tags()).map(|(id, _)| id);
@@ -114,7 +115,8 @@ impl Metadata {
 }
 
 fn attributes_of(tree: &Tree, id: FileId) -> InodeAttributes {
-    let (inode, extra) = (&tree.inodes()[&id], tree.extras().get(&id));
+    let inode = &tree.inodes()[&id];
+    let extra = tree.extras().get(&id);
     let origin = Some(inode.origin()).filter(|origin| *origin != Origin::FileApi && tree.is_directory(id));
     InodeAttributes {
         mode: inode.mode(),
@@ -132,9 +134,11 @@ impl Comparison {
     /// Passes each change to `emit`, and stops at its first error. New and removed trees take no memory, except
     /// for the paths of their files with several names.
     pub fn list(&self, emit: Emit) -> Answer<()> {
-        let (mut old, mut new) = (Walk::new(&self.base, &self.goal), Walk::new(&self.goal, &self.base));
-        let (mut changed, mut new_names, mut paths) =
-            (self.changed.clone(), BTreeMap::new(), KeptPaths::default());
+        let mut old = Walk::new(&self.base, &self.goal);
+        let mut new = Walk::new(&self.goal, &self.base);
+        let mut changed = self.changed.clone();
+        let mut new_names = BTreeMap::new();
+        let mut paths = KeptPaths::default();
         if !self.base.is_empty() && !self.goal.is_empty() {
             for ((directory, name), _) in self.goal.tree().dentries().diff_from(self.base.tree().dentries()) {
                 if self.base.contains(directory)
@@ -194,7 +198,9 @@ impl Comparison {
     }
 
     fn list_in_goal(&self, walk: &Walk, mut changed: BTreeMap<FileId, Changed>, emit: Emit) -> Answer<()> {
-        let (tree, mut slot, mut first_paths) = (self.goal.tree(), 0, BTreeMap::<FileId, KeptPath>::new());
+        let tree = self.goal.tree();
+        let mut slot = 0;
+        let mut first_paths = BTreeMap::<FileId, KeptPath>::new();
         let mut paths = KeptPaths::default();
         walk.run(&mut |path, Visit { id, is_shared, has_same_name, is_done }| {
             let is_directory = tree.is_directory(id);
@@ -257,7 +263,8 @@ impl Comparison {
 
 /// Numbers the new names of the inodes that both sides have, from 1 and in the order of the goal.
 fn find_new_names(old: &Walk, new: &Walk, paths: &mut KeptPaths) -> Answer<BTreeMap<FileId, NewNames>> {
-    let (mut all, mut slot) = (BTreeMap::<FileId, NewNames>::new(), 0);
+    let mut all = BTreeMap::<FileId, NewNames>::new();
+    let mut slot = 0;
     let is_other_name = |visit: Visit| !visit.is_done && visit.is_shared && !visit.has_same_name;
     new.run(&mut |path, visit| {
         if is_other_name(visit) {

@@ -148,8 +148,8 @@ impl Retention {
 
 impl Metadata {
     pub(super) fn refuse_if_held(&self, directory: FileId, number: u64, now: i64) -> Answer<()> {
-        let (holds, name) =
-            (self.retention.holds(directory, number, now), &self.snapshots[&number].head.name);
+        let holds = self.retention.holds(directory, number, now);
+        let name = &self.snapshots[&number].head.name;
         let about = format!("the snapshot {} is held by {}", printable(name), holds.join(", "));
         require(holds.is_empty(), Code::NotForProduction, about)
     }

@@ -50,7 +50,9 @@ impl Subtree {
     }
 
     fn contains_directory(&self, id: FileId) -> bool {
-        let (mut known, mut passed, mut is_inside) = (self.known.borrow_mut(), vec![], false);
+        let mut known = self.known.borrow_mut();
+        let mut passed = vec![];
+        let mut is_inside = false;
         for at in self.tree.upwards(id) {
             if let Some(found) = known.get(&at) {
                 is_inside = *found;
@@ -124,7 +126,8 @@ impl<'a> Walk<'a> {
     }
 
     fn entries(&self, visit: Visit) -> Entries<'_> {
-        let (own, names) = (self.own, self.names.get(&visit.id));
+        let own = self.own;
+        let names = self.names.get(&visit.id);
         let all = || own.tree.entries(visit.id);
         match self.inodes.get(&visit.id) {
             _ if !own.tree.is_directory(visit.id) => Box::new(std::iter::empty()),
@@ -143,7 +146,8 @@ impl<'a> Walk<'a> {
         let Some(root) = self.own.root else { return Ok(()) };
         let top = Visit { id: root, is_shared: !self.other.is_empty(), has_same_name: true, is_done: false };
         // Trees can be too deep for recursion.
-        let (mut stack, mut path) = (vec![(top, 0, self.entries(top))], vec![]);
+        let mut stack = vec![(top, 0, self.entries(top))];
+        let mut path = vec![];
         while let Some((parent, len, entries)) = stack.last_mut() {
             path.truncate(*len);
             let Some((id, name)) = entries.next() else {
@@ -211,8 +215,8 @@ mod tests {
 
     #[test]
     fn kept_paths_share_their_directories() {
-        let (mut kept, paths) =
-            (KeptPaths::default(), ["a/b/1", "a/b/2", "a/b", "a/c/2", "b/c/2"].map(str::as_bytes));
+        let mut kept = KeptPaths::default();
+        let paths = ["a/b/1", "a/b/2", "a/b", "a/c/2", "b/c/2"].map(str::as_bytes);
         let all = paths.map(|path| kept.keep(path));
         assert_eq!(all.map(|path| kept.get(path)), paths);
         assert_eq!(kept.names.len(), 9);

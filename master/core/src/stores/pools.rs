@@ -24,7 +24,8 @@ impl StorePool {
         let mut members: Vec<_> =
             stores.all().filter(|(id, store)| stores.is_in_pool(*id, store, label)).collect();
         members.sort_by_key(|&(id, store)| (&store.register.rack, id));
-        let (mut racks, mut start) = (vec![], 0);
+        let mut racks = vec![];
+        let mut start = 0;
         for rack in members.chunk_by(|(_, a), (_, b)| a.register.rack == b.register.rack) {
             racks.push((rack[0].1.register.rack.clone(), start..start + rack.len()));
             start += rack.len();

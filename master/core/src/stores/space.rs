@@ -39,7 +39,8 @@ fn storable_bytes(capacities: &[u64], replicas: u64) -> u64 {
         sum >= u128::from(bytes) * u128::from(replicas)
     };
     let sum: u128 = capacities.iter().map(|capacity| u128::from(*capacity)).sum();
-    let (mut low, mut high) = (0, (sum / u128::from(replicas.max(1))) as u64);
+    let mut low = 0;
+    let mut high = (sum / u128::from(replicas.max(1))) as u64;
     while low < high {
         let middle = high - (high - low) / 2;
         if fits(middle) { low = middle } else { high = middle - 1 }

@@ -45,7 +45,8 @@ impl Metadata {
     /// The next update for a receiver with this cursor, or `None` if its table is current. The changes come
     /// first, and a page fills the rest of the update.
     pub fn store_table_since(&self, mut cursor: TableCursor) -> Option<TableUpdate> {
-        let (changes, present) = (&self.stores.changes, self.table_version());
+        let changes = &self.stores.changes;
+        let present = self.table_version();
         let current = TableCursor { version: present, next_page: None };
         if cursor == current {
             return None;
@@ -59,7 +60,8 @@ impl Metadata {
             changed.insert(*store);
             cursor.version = *version;
         }
-        let (mut stores, mut forgotten) = (vec![], vec![]);
+        let mut stores = vec![];
+        let mut forgotten = vec![];
         for id in &changed {
             match self.store(*id) {
                 Some(store) => stores.push(self.store_info(*id, store)),

@@ -23,7 +23,8 @@ pub(crate) fn begin(
     if chunk.epoch != epoch {
         return state.config_for_store(handle);
     }
-    let (holders, targets) = (state.chunks.holders(chunk), plan.targets(handle));
+    let holders = state.chunks.holders(chunk);
+    let targets = plan.targets(handle);
     let fits = match (plan, holders) {
         (JobPlan::Encode { code, witness, stores }, ChunkStores::Replicas { stores: replicas, .. }) => {
             stores.len() == code.strips() && replicas.contains(witness) && *witness != chunk.primary
@@ -104,7 +105,8 @@ pub(crate) fn on_report(
     if report == JobReport::Built {
         *built |= 1 << targets.iter().position(|(target, _)| *target == store).expect("it was awaited");
     }
-    let (plan, are_built) = (plan.clone(), are_built(*built, targets.len()));
+    let plan = plan.clone();
+    let are_built = are_built(*built, targets.len());
     let may_switch = are_built && targets.iter().all(|(store, _)| state.stores.is_up(*store));
     match (report, plan) {
         (JobReport::Built, JobPlan::Encode { .. }) if are_built && Mutant::ReplicasDroppedEarly.on() => {
@@ -140,7 +142,8 @@ fn are_built(built: u16, targets: usize) -> bool {
 
 /// Makes the targets of a job the stores of their chunk, in a new epoch.
 fn switch_stores(state: &mut Metadata, handle: ChunkHandle, plan: JobPlan, coding: Coding) {
-    let (before, mut chunk) = (state.chunks.copies(handle), state.chunks[&handle].clone());
+    let before = state.chunks.copies(handle);
+    let mut chunk = state.chunks[&handle].clone();
     state.jobs.remove(&handle);
     state.repairs.cancel(handle);
     chunk.epoch = chunk.epoch.next();
@@ -158,7 +161,8 @@ fn switch_stores(state: &mut Metadata, handle: ChunkHandle, plan: JobPlan, codin
             put_coded(chunk, code, stores);
         }
         JobPlan::Decode { stores, .. } => {
-            let (primary, set) = (stores[0], state.chunks.intern_set(stores));
+            let primary = stores[0];
+            let set = state.chunks.intern_set(stores);
             state
                 .chunks
                 .put(handle, Chunk { primary, replica_set: set, replication: coding.replicas, ..chunk });

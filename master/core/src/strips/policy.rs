@@ -45,8 +45,9 @@ fn strips_per_rack_max(state: &Metadata, code: ErasureCode, label: &str) -> usiz
 
 /// The number of servers beyond those that a code needs, or a message that says what the cluster lacks.
 fn spare_servers(state: &Metadata, code: ErasureCode, label: &str) -> Result<usize, String> {
-    let (racks, rack_max, strips) =
-        (servers_by_rack(state, label), strips_per_rack_max(state, code, label), code.strips());
+    let racks = servers_by_rack(state, label);
+    let rack_max = strips_per_rack_max(state, code, label);
+    let strips = code.strips();
     let servers = racks.values().flatten().collect::<BTreeSet<_>>().len();
     let within = if label.is_empty() { String::new() } else { format!(" within the label {label}") };
     if servers < strips {

@@ -50,7 +50,8 @@ impl Tree {
     /// Begins a rename, which `put_name` ends.
     pub fn take_name(&mut self, from: FileId, name: &[u8], now: i64) -> MovingName {
         let inode = self.child(from, name).expect("the caller looked the name up");
-        let (rank, is_from_owner) = (self.rank(inode, from), self.inodes[&inode].parent == from);
+        let rank = self.rank(inode, from);
+        let is_from_owner = self.inodes[&inode].parent == from;
         self.unlink(from, name, now);
         MovingName { inode, from, rank, is_from_owner }
     }

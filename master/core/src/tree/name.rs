@@ -61,8 +61,8 @@ impl Ord for Name {
 
 /// The first and the last bytes, which overlap, as numbers that have the order of the bytes.
 fn sort_key(bytes: &[u8; INLINE_BYTES_MAX]) -> (u128, u64) {
-    let (first, last) =
-        (bytes.first_chunk().expect("it is longer"), bytes.last_chunk().expect("it is longer"));
+    let first = bytes.first_chunk().expect("it is longer");
+    let last = bytes.last_chunk().expect("it is longer");
     (u128::from_be_bytes(*first), u64::from_be_bytes(*last))
 }
 

@@ -135,7 +135,8 @@ impl NameRun {
         const NUMBERS_BYTES_MAX: usize = 20;
         grow_slowly(&mut self.records, NUMBERS_BYTES_MAX + dentry.name.len());
         grow_slowly(&mut self.starts, 1);
-        let (start, end) = (self.start(index), self.records.len());
+        let start = self.start(index);
+        let end = self.records.len();
         self.push(dentry);
         let len = self.records.len() - end;
         self.records[start..].rotate_right(len);
@@ -316,7 +317,9 @@ mod tests {
                 x ^= x << 17;
                 x % below
             };
-            let (mut names, mut model, mut clones) = (Names::default(), Model::new(), vec![]);
+            let mut names = Names::default();
+            let mut model = Model::new();
+            let mut clones = vec![];
             for step in 0..4000 {
                 let directory = FileId([1, 127, 128, 1 << 40, u64::MAX][random(5) as usize]);
                 let number = random(80);
@@ -362,7 +365,8 @@ mod tests {
         };
         for step in [1, COUNT - 1, 7919] {
             let name = |n: u64| format!("file-{:09}", n * step % COUNT).into_bytes();
-            let (mut names, directory) = (Names::default(), FileId(5_000_000));
+            let mut names = Names::default();
+            let directory = FileId(5_000_000);
             for n in 0..COUNT {
                 names.insert(Dentry { directory, name: &name(n), child: FileId(10_000_000 + n) });
             }

@@ -228,7 +228,8 @@ mod tests {
                 x ^= x << 17;
                 x % below
             };
-            let (mut map, mut model) = (PackedMap::<u64, u64>::new(), BTreeMap::new());
+            let mut map = PackedMap::<u64, u64>::new();
+            let mut model = BTreeMap::new();
             let mut clones = vec![];
             for step in 0..400 {
                 let key = if random(8) == 0 { u64::MAX - random(100) } else { random(300) };

@@ -47,7 +47,8 @@ fn a_client_with_locks_may_be_silent_for_15_seconds() {
 
 #[test]
 fn a_client_returns_a_file_that_it_has_got_without_need() {
-    let (mut cluster, mut queues) = (with_holders(), LockQueues::default());
+    let mut cluster = with_holders();
+    let mut queues = LockQueues::default();
     let range = LockRange { first: 0, last: 9, exclusive: true };
     // Nobody else has locked the file, so the client gets all of it.
     let claimed = cluster.mutate(Mutation::Claim { holder: FIRST, of: FILE, range, patient: true });
@@ -71,7 +72,8 @@ fn a_client_returns_a_file_that_it_has_got_without_need() {
 
 #[test]
 fn clients_get_a_lock_in_the_order_of_their_requests() {
-    let (cluster, mut queues) = (with_holders(), LockQueues::default());
+    let cluster = with_holders();
+    let mut queues = LockQueues::default();
     let look = |queues: &mut LockQueues, at, holder| {
         queues.check_range(ms(at), &cluster.state, FILE, &whole(holder))
     };
@@ -90,9 +92,11 @@ fn clients_get_a_lock_in_the_order_of_their_requests() {
 
 #[test]
 fn locks_pass_on_when_the_stores_enforce_the_fence_and_have_committed_writes_to_the_locked_file() {
-    let (mut cluster, ids) = (Cluster::new(3), WriterIds::first(1));
-    let (holder, locked, other) =
-        (ids.holder(), cluster.chunk("/locked").handle, cluster.chunk("/other").handle);
+    let mut cluster = Cluster::new(3);
+    let ids = WriterIds::first(1);
+    let holder = ids.holder();
+    let locked = cluster.chunk("/locked").handle;
+    let other = cluster.chunk("/other").handle;
     let of = Lockable { file: cluster.state.chunk(locked).unwrap().file, flock: true };
     cluster.mutate(Mutation::BeginLocks { holder, name: String::new() });
     cluster.mutate(Mutation::Claim { holder, of, range: LockRange::ALL, patient: true });
@@ -104,7 +108,8 @@ fn locks_pass_on_when_the_stores_enforce_the_fence_and_have_committed_writes_to_
     cluster.renew(ms(15_001), StoreId(1), cluster.session(StoreId(1)), 0).unwrap();
     cluster.down(StoreId(2));
     assert_eq!(step(&mut cluster), EvictionStep::Wait);
-    let (store, session) = (StoreId(3), cluster.session(StoreId(3)));
+    let store = StoreId(3);
+    let session = cluster.session(StoreId(3));
     for (number, chunk, expected) in
         [(0, other, EvictionStep::Wait), (1, locked, EvictionStep::Wait), (1, other, EvictionStep::Release)]
     {
@@ -128,7 +133,8 @@ fn locks_pass_on_when_the_stores_enforce_the_fence_and_have_committed_writes_to_
 
 #[test]
 fn a_repeated_claim_does_not_queue_behind_a_client_that_waits_for_it() {
-    let (mut cluster, mut queues) = (with_holders(), LockQueues::default());
+    let mut cluster = with_holders();
+    let mut queues = LockQueues::default();
     cluster.mutate(Mutation::Claim { holder: FIRST, of: FILE, range: LockRange::ALL, patient: true });
     queues.on_requested(ms(0), FILE, whole(SECOND));
     assert_eq!(queues.check_range(ms(0), &cluster.state, FILE, &whole(FIRST)), RangeState::Free);

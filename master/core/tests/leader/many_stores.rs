@@ -13,7 +13,8 @@ use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 
 fn heartbeat(cluster: &Cluster, store: StoreId, table: Option<TableCursor>) -> Heartbeat {
-    let (session, confirmed) = (cluster.session(store), vec![]);
+    let session = cluster.session(store);
+    let confirmed = vec![];
     let beat =
         StoreHeartbeat { store, session, capacity: 1 << 40, used: 0, confirmed, table: 0, snapshot: 0 };
     let truncation_cursor = Default::default();
@@ -48,7 +49,8 @@ fn changes_and_pages_lead_to_the_table_of_the_masters() {
     for seed in 0..4 {
         println!("seed {seed}");
         let mut rng = StdRng::seed_from_u64(seed);
-        let (mut cluster, mut table) = (Cluster::new(0), StoreTable::default());
+        let mut cluster = Cluster::new(0);
+        let mut table = StoreTable::default();
         cluster.state = first.clone();
         for _ in 0..15 {
             (0..[1, 20, 700][rng.random_range(0..3)]).for_each(|_| change_a_store(&mut cluster, &mut rng));
@@ -117,7 +119,8 @@ fn no_other_store_loses_its_lease_when_a_rack_dies_and_returns() {
     const LISTED_STORE_NS: u64 = 250;
     const ENTRY_NS: u64 = 200_000;
     let mut cluster = Cluster::new(STORES);
-    let (mut now, returns_at) = (ms(0), ms(SESSION_MS + 400));
+    let mut now = ms(0);
+    let returns_at = ms(SESSION_MS + 400);
     let current = TableCursor { version: cluster.state.table_version(), next_page: None };
     let mut cursors = vec![current; STORES as usize + 1];
     let mut held_until = vec![ms(SESSION_HELD_MS); STORES as usize + 1];
@@ -130,7 +133,8 @@ fn no_other_store_loses_its_lease_when_a_rack_dies_and_returns() {
         }
     };
     let mut arrivals: BTreeSet<(Time, u32)> = (1..=STORES).map(|n| (first_beat(n), n)).collect();
-    let (mut next_check, mut expired) = (ms(0), 0);
+    let mut next_check = ms(0);
+    let mut expired = 0;
     while now < returns_at + Span::from_ms(SESSION_MS) {
         if now >= next_check {
             for (store, _) in cluster.leader.leases.expired(now, &cluster.state) {
@@ -141,7 +145,8 @@ fn no_other_store_loses_its_lease_when_a_rack_dies_and_returns() {
             next_check = now + Span::from_ms(200);
         }
         let (sent, n) = arrivals.pop_first().expect("each store has a heartbeat ahead");
-        let (store, at) = (StoreId(n), n as usize);
+        let store = StoreId(n);
+        let at = n as usize;
         now = now.max(sent);
         if cluster.state.stores().session_of(store).is_none() {
             cluster.register(store, 2);

@@ -48,7 +48,8 @@ fn why(cluster: &Cluster, repairs: &mut Repairs, at: u64) -> String {
 
 #[test]
 fn a_replica_is_replaced_when_its_store_has_been_down_for_20_seconds() {
-    let (mut cluster, mut repairs) = (Cluster::new(4), Repairs::default());
+    let mut cluster = Cluster::new(4);
+    let mut repairs = Repairs::default();
     let config = cluster.chunk("/f");
     let gone = config.members[2];
     cluster.down(gone);
@@ -60,7 +61,8 @@ fn a_replica_is_replaced_when_its_store_has_been_down_for_20_seconds() {
 
 #[test]
 fn a_store_that_returns_in_time_keeps_its_replicas() {
-    let (mut cluster, mut repairs) = (Cluster::new(4), Repairs::default());
+    let mut cluster = Cluster::new(4);
+    let mut repairs = Repairs::default();
     let gone = cluster.chunk("/f").members[2];
     cluster.down(gone);
     round(&mut cluster, &mut repairs, 0);
@@ -78,7 +80,8 @@ fn a_store_that_returns_in_time_keeps_its_replicas() {
 
 #[test]
 fn repairs_pause_while_a_server_is_in_maintenance() {
-    let (mut cluster, mut repairs) = (Cluster::new(4), Repairs::default());
+    let mut cluster = Cluster::new(4);
+    let mut repairs = Repairs::default();
     let config = cluster.chunk("/f");
     let gone = config.members[2];
     let server = cluster.state.store(gone).unwrap().server;
@@ -92,7 +95,8 @@ fn repairs_pause_while_a_server_is_in_maintenance() {
 #[test]
 fn a_maintenance_does_not_hold_up_the_repair_for_which_a_writer_waits() {
     for is_primary_gone in [false, true] {
-        let (mut cluster, mut repairs) = (Cluster::new(3), Repairs::default());
+        let mut cluster = Cluster::new(3);
+        let mut repairs = Repairs::default();
         let policy = Policy { replication: Some(2), ..Policy::default() };
         cluster.mutate(Mutation::SetPolicy { path: "/".into(), policy });
         let ChunkConfig { handle, epoch, primary, members, .. } = cluster.chunk("/f");
@@ -107,7 +111,8 @@ fn a_maintenance_does_not_hold_up_the_repair_for_which_a_writer_waits() {
         if is_primary_gone {
             cluster.leader.on_silent_primary(now, &cluster.state, handle, epoch).unwrap();
         } else {
-            let (suspects, what) = (vec![gone], FailureKind::Silent);
+            let suspects = vec![gone];
+            let what = FailureKind::Silent;
             cluster.leader.judge(
                 now,
                 &cluster.state,
@@ -125,9 +130,11 @@ fn a_maintenance_does_not_hold_up_the_repair_for_which_a_writer_waits() {
 
 #[test]
 fn a_repair_pauses_while_too_few_replicas_are_live_in_version_2() {
-    let (mut cluster, mut repairs) = (Cluster::at_rules(2, 4), Repairs::default());
+    let mut cluster = Cluster::at_rules(2, 4);
+    let mut repairs = Repairs::default();
     let config = cluster.chunk("/f");
-    let (first, second) = (config.members[1], config.members[2]);
+    let first = config.members[1];
+    let second = config.members[2];
     cluster.down(first);
     round(&mut cluster, &mut repairs, 0);
     cluster.down(second);
@@ -143,7 +150,8 @@ fn a_repair_pauses_while_too_few_replicas_are_live_in_version_2() {
 
 #[test]
 fn one_store_makes_only_16_copies_at_a_time() {
-    let (mut cluster, mut repairs) = (Cluster::new(3), Repairs::default());
+    let mut cluster = Cluster::new(3);
+    let mut repairs = Repairs::default();
     (0..24).for_each(|n| _ = cluster.chunk(&format!("/{n}")));
     let target = StoreId(4);
     cluster.register(target, 1);
@@ -156,7 +164,8 @@ fn one_store_makes_only_16_copies_at_a_time() {
     assert_eq!(begun(round(&mut cluster, &mut repairs, DEAD_MS + 300)), 0);
     // Two copies are complete, and two others begin.
     for (handle, repair) in cluster.state.repairs().take(2).collect::<Vec<_>>() {
-        let (epoch, attempt) = (repair.epoch, repair.attempt);
+        let epoch = repair.epoch;
+        let attempt = repair.attempt;
         cluster.apply(Command::Join { handle, epoch, replica: target, attempt });
     }
     assert_eq!(begun(round(&mut cluster, &mut repairs, DEAD_MS + 600)), 2);
@@ -164,7 +173,8 @@ fn one_store_makes_only_16_copies_at_a_time() {
 
 #[test]
 fn an_attempt_ends_after_three_minutes_or_when_its_target_is_down() {
-    let (mut cluster, mut repairs) = (Cluster::new(4), Repairs::default());
+    let mut cluster = Cluster::new(4);
+    let mut repairs = Repairs::default();
     let config = cluster.chunk("/f");
     cluster.down(config.members[2]);
     round(&mut cluster, &mut repairs, 0);
@@ -172,7 +182,8 @@ fn an_attempt_ends_after_three_minutes_or_when_its_target_is_down() {
     let attempt = |cluster: &Cluster| cluster.state.repair(config.handle).unwrap();
     let end = |attempt| Command::EndRepair { handle: config.handle, attempt };
     // The leader sees the attempt for the first time in the next round.
-    let (first, seen) = (attempt(&cluster), 30_050);
+    let first = attempt(&cluster);
+    let seen = 30_050;
     assert_eq!(round(&mut cluster, &mut repairs, seen), []);
     assert_eq!(round(&mut cluster, &mut repairs, seen + REPAIR_ATTEMPT_MS), []);
     assert_eq!(round(&mut cluster, &mut repairs, seen + REPAIR_ATTEMPT_MS + 1), [end(first.attempt)]);
@@ -188,7 +199,8 @@ fn an_attempt_ends_after_three_minutes_or_when_its_target_is_down() {
 /// No other repair of a chunk begins during an attempt, and with one live replica its writes wait for that.
 #[test]
 fn an_attempt_ends_when_the_primary_from_which_it_copies_is_down() {
-    let (mut cluster, mut repairs) = (Cluster::new(4), Repairs::default());
+    let mut cluster = Cluster::new(4);
+    let mut repairs = Repairs::default();
     let config = cluster.chunk("/f");
     cluster.down(*config.members.iter().find(|member| **member != config.primary).unwrap());
     round(&mut cluster, &mut repairs, 0);
@@ -206,14 +218,16 @@ fn an_attempt_ends_when_the_primary_from_which_it_copies_is_down() {
 
 #[test]
 fn the_copies_of_one_round_count_in_a_large_cluster() {
-    let (mut cluster, mut repairs) = (Cluster::new(3), Repairs::default());
+    let mut cluster = Cluster::new(3);
+    let mut repairs = Repairs::default();
     (0..60).for_each(|n| _ = cluster.chunk(&format!("/{n}")));
     (4..=100).for_each(|n| _ = cluster.register(StoreId(n), 1));
     cluster.down(StoreId(3));
     for at in [10_000, 10_001 + DEAD_MS, 10_051 + DEAD_MS] {
         round(&mut cluster, &mut repairs, at);
     }
-    let (mut sources, mut targets) = ([0; 3], std::collections::BTreeSet::new());
+    let mut sources = [0; 3];
+    let mut targets = std::collections::BTreeSet::new();
     for (handle, repair) in cluster.state.repairs() {
         sources[cluster.state.chunk(handle).unwrap().primary.0 as usize] += 1;
         targets.insert(repair.target);

@@ -140,7 +140,8 @@ fn a_store_that_registers_while_it_is_suspected_is_marked_again() {
 fn a_corrupt_replica_is_replaced_only_while_two_others_are_live() {
     let (mut cluster, config, member) = with_chunk();
     let others: Vec<u32> = config.members.iter().filter(|m| **m != member).map(|m| m.0).collect();
-    let (handle, epoch) = (config.handle, config.epoch);
+    let handle = config.handle;
+    let epoch = config.epoch;
     let found = |cluster: &mut Cluster, at, by_itself| {
         let report = CorruptionReport { store: member, handle, epoch, is_self_reported: by_itself };
         let found = cluster.leader.on_corruption(ms(at), &cluster.state, report, &BTreeSet::new());
@@ -165,7 +166,9 @@ fn a_corrupt_replica_that_must_not_leave_is_replaced_by_a_copy_of_another_one() 
     let policy = Policy { replication: Some(2), ..Policy::default() };
     cluster.mutate(Mutation::SetPolicy { path: b"/".into(), policy });
     let before = cluster.chunk("/f");
-    let (corrupt, other, handle) = (before.primary, secondary(&before), before.handle);
+    let corrupt = before.primary;
+    let other = secondary(&before);
+    let handle = before.handle;
     // Its store reports it until the answer is not that it has to wait.
     let found = |cluster: &mut Cluster, began: u64, others: &[StoreId]| {
         let mut answers = (0..6).map(|n| {
@@ -206,7 +209,9 @@ fn a_corrupt_replica_that_must_not_leave_is_replaced_by_a_copy_of_another_one() 
 fn a_corrupt_replica_stays_without_another_server() {
     let mut cluster = Cluster::new(2);
     let before = cluster.chunk("/f");
-    let (handle, epoch, corrupt) = (before.handle, before.epoch, secondary(&before));
+    let handle = before.handle;
+    let epoch = before.epoch;
+    let corrupt = secondary(&before);
     let answers = (0..10).map(|n| {
         let at = ms(5000 + 500 * n);
         cluster.heard(at, &[1, 2]);
@@ -220,7 +225,9 @@ fn a_corrupt_replica_stays_without_another_server() {
 fn a_corrupt_replica_stays_while_all_others_are_corrupt_too() {
     let mut cluster = Cluster::new(3);
     let before = cluster.chunk("/f");
-    let (handle, epoch, corrupt) = (before.handle, before.epoch, secondary(&before));
+    let handle = before.handle;
+    let epoch = before.epoch;
+    let corrupt = secondary(&before);
     let mut found = |began: u64, others: BTreeSet<StoreId>| {
         let answers = (0..6).map(|n| {
             let at = ms(began + 500 * n);

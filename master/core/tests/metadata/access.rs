@@ -182,7 +182,8 @@ fn callers_may_do_what_their_certificate_allows_and_nothing_else() {
     let gone = admitted(&tell(&mut d, admit(43, client(true, true, None), None)));
     let brief = admitted(&tell(&mut d, admit(44, client(true, true, Some(1000)), None)));
     tell(&mut d, AccessCommand::Remove { who: gone });
-    let (now, later) = (d.state.clock_ns(), d.state.clock_ns() + 1_000_000_000);
+    let now = d.state.clock_ns();
+    let later = d.state.clock_ns() + 1_000_000_000;
     let all = [Certificate, Member, Read, Write, Admin, ChangeMembers, Server, Join];
     let callers: [(&str, PeerIdentity, &[Need]); 12] = [
         ("without a certificate", PeerIdentity::Stranger, &[Join]),
@@ -227,7 +228,8 @@ fn callers_may_do_what_their_certificate_allows_and_nothing_else() {
 #[test]
 fn requests_need_the_rights_that_the_design_names() {
     let mutate = |mutation| MasterRequest::Mutate { request: RequestId::default(), lowest: 1, mutation };
-    let (path, holder) = (b"/a".to_vec(), ClientId(1));
+    let path = b"/a".to_vec();
+    let holder = ClientId(1);
     let applicant = Applicant { key: key(1), role: Role::Master { id: None }, name: String::new() };
     let access = MasterRequest::Access;
     let cases = [
@@ -279,7 +281,8 @@ fn a_chunkserver_speaks_only_for_its_own_stores() {
     assert_eq!(register_by(&mut d, CS2, 0), Err(Code::WrongStore));
     assert_eq!(register_by(&mut d, ServerId(9), 5), Err(Code::CredentialRemoved));
     let MasterReply::AttrAndChunk { chunk: Some(chunk), .. } = d.mutate(create("/f", true)) else { panic!() };
-    let (handle, epoch) = (chunk.config.handle, chunk.config.epoch);
+    let handle = chunk.config.handle;
+    let epoch = chunk.config.epoch;
     let primary = chunk.config.primary;
     let other = *stores.iter().find(|store| **store != primary).unwrap();
     let owner = |store: StoreId| d.state.store(store).unwrap().server;
@@ -367,7 +370,8 @@ fn a_store_passes_to_another_chunkserver_only_while_it_has_no_lease() {
 #[test]
 fn a_join_token_admits_servers_for_an_hour_and_masters_up_to_the_third() {
     let mut d = closed();
-    let (any, servers) = ([1; 32], [2; 32]);
+    let any = [1; 32];
+    let servers = [2; 32];
     tell(&mut d, AccessCommand::MakeToken { hash: any, masters: true });
     tell(&mut d, AccessCommand::MakeToken { hash: servers, masters: false });
     let master = || Role::Master { id: None };
@@ -449,7 +453,8 @@ fn after_a_recovery_members_stay_removed_that_only_the_stores_know_to_be_removed
     assert_eq!(latest.clients.len(), 2);
 
     let recover = |lists: &[AccessList]| {
-        let (mut state, mut survey) = (backup.clone(), StoreSurvey::default());
+        let mut state = backup.clone();
+        let mut survey = StoreSurvey::default();
         for (n, list) in lists.iter().enumerate() {
             survey.add_access(Some(ServerId(7 - n as u32)), list.clone());
         }
@@ -498,12 +503,14 @@ fn a_rotation_lists_the_members_that_have_no_new_certificate_yet() {
     };
     let renewed =
         |n, members: &[Principal]| AccessCommand::Renewed { authority: key(n), members: members.into() };
-    let (cs1, cs2) = (Principal::Server(CS1), Principal::Server(CS2));
+    let cs1 = Principal::Server(CS1);
+    let cs2 = Principal::Server(CS2);
     assert_eq!(code(&tell(&mut d, renewed(99, &[cs1]))), Some(Code::UnknownVersion));
     d.apply(Command::Rules { number: master_core::RULES });
     assert_eq!(outdated(&d), []);
     tell(&mut d, AccessCommand::Rotate { authority: authority(100) });
-    let (m1, admin) = (Principal::Master(1), Principal::Client(ClientNumber(1)));
+    let m1 = Principal::Master(1);
+    let admin = Principal::Client(ClientNumber(1));
     assert_eq!(outdated(&d), [m1, cs1, cs2, admin]);
     admitted(&tell(&mut d, admit(41, client(true, false, None), None)));
     tell(&mut d, renewed(99, &[cs1]));
@@ -539,7 +546,8 @@ fn members_that_a_rotation_has_cut_off_stay_listed_as_such() {
         tell(&mut d, renewed(Principal::Client(ClientNumber(1))));
         (at_end, outdated(&d))
     };
-    let (cs2, admin) = (Principal::Server(CS2), Principal::Client(ClientNumber(1)));
+    let cs2 = Principal::Server(CS2);
+    let admin = Principal::Client(ClientNumber(1));
     assert_eq!(cut_off(7), (vec![cs2, admin], vec![cs2]));
     assert_eq!(cut_off(6), (vec![], vec![]), "log entries of earlier builds have their old effect");
 }

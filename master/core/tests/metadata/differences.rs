@@ -25,7 +25,8 @@ struct Model {
 
 impl Model {
     fn of(state: &Metadata, top: &str, writes: &BTreeMap<FileId, u32>) -> Model {
-        let (mut model, mut unseen) = (Model::default(), vec![String::new()]);
+        let mut model = Model::default();
+        let mut unseen = vec![String::new()];
         while let Some(path) = unseen.pop() {
             let whole = format!("{top}/{path}").into_bytes();
             let attr = state.stat(&whole).unwrap();
@@ -94,8 +95,8 @@ fn id(d: &Driver, path: &str) -> FileId {
 }
 
 fn differences(state: &Metadata, base: TreeVersion, goal: TreeVersion) -> Vec<Difference> {
-    let (query, mut all) =
-        (DifferenceQuery { directory: state.stat(b"/in").unwrap().file, base, goal }, vec![]);
+    let query = DifferenceQuery { directory: state.stat(b"/in").unwrap().file, base, goal };
+    let mut all = vec![];
     state.check_comparison(None, &query).unwrap();
     let mut add = |difference| {
         all.push(difference);
@@ -127,7 +128,9 @@ fn change(d: &mut Driver, writes: &mut BTreeMap<FileId, u32>, rng: &mut StdRng) 
         let found = all.keys().filter(|path| path.matches('/').count() >= depth_min).choose(rng);
         format!("/{}", found.map_or("none/", |path| path))
     };
-    let (from, other, parent) = (pick(2).into_bytes(), pick(2).into_bytes(), pick(1));
+    let from = pick(2).into_bytes();
+    let other = pick(2).into_bytes();
+    let parent = pick(1);
     let new = format!("{parent}{}", rng.random_range('a'..='d'));
     let attributes = Box::new(InodeAttributes { uid: rng.random(), ..Default::default() });
     let mutation = match rng.random_range(0..14) {
@@ -156,8 +159,10 @@ fn cluster() -> Driver {
 fn the_difference_turns_any_version_into_any_other() {
     for seed in 0..std::env::var("DIFFERENCE_SEEDS").map_or(12, |count| count.parse().unwrap()) {
         println!("seed {seed}");
-        let (mut d, mut rng) = (cluster(), StdRng::seed_from_u64(seed));
-        let (mut writes, mut versions) = (BTreeMap::new(), vec![]);
+        let mut d = cluster();
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut writes = BTreeMap::new();
+        let mut versions = vec![];
         for round in 0..8 {
             let number = snapshot(&mut d, "/in", &round.to_string());
             versions.push((TreeVersion::Snapshot(number), Model::of(&d.state, "/in", &writes)));
@@ -171,7 +176,8 @@ fn the_difference_turns_any_version_into_any_other() {
         let restarted = d.reread();
         for (base, old) in &versions {
             for (goal, new) in &versions {
-                let (mut model, list) = (old.clone(), differences(&d.state, *base, *goal));
+                let mut model = old.clone();
+                let list = differences(&d.state, *base, *goal);
                 assert_eq!(list, differences(&restarted, *base, *goal));
                 model.apply(list, new);
                 assert_eq!(model, *new, "from {base:?} to {goal:?}");
@@ -231,7 +237,8 @@ fn a_schedule_deletes_only_its_own_snapshots_that_are_not_held() {
             }
         }
         if let 21 | 22 = hour {
-            let (snapshot, ms) = (format!("hourly-{hour}").into(), (hour == 22).then_some(3 * 3_600_000));
+            let snapshot = format!("hourly-{hour}").into();
+            let ms = (hour == 22).then_some(3 * 3_600_000);
             assert_eq!(manage(&mut d, SnapshotChange::Hold { snapshot, hold: "keep".into(), ms }), None);
         }
     }
@@ -244,7 +251,8 @@ fn a_schedule_deletes_only_its_own_snapshots_that_are_not_held() {
 #[test]
 fn a_received_snapshot_gets_its_identity_together_with_the_end_of_the_transfer() {
     let mut d = cluster();
-    let (base, receiver) = (Some(snapshot(&mut d, "/in", "base")), WriterIds::revocable(7));
+    let base = Some(snapshot(&mut d, "/in", "base"));
+    let receiver = WriterIds::revocable(7);
     let position = StreamPosition::default();
     let transfer = Some(UnfinishedTransfer {
         receiver: receiver.fence(),

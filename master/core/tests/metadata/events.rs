@@ -19,7 +19,8 @@ fn record(d: &mut Driver, note: EventNote) {
 
 /// Carries out a change of `ann` as the leader would. Returns why it is refused.
 fn change(d: &mut Driver, seq: u64, mutation: Mutation) -> Option<Code> {
-    let (request, lowest) = (RequestId { client: ClientId(9), seq }, seq);
+    let request = RequestId { client: ClientId(9), seq };
+    let lowest = seq;
     let deed =
         AuditedAction::of(&d.state, &MasterRequest::Mutate { request, lowest, mutation: mutation.clone() })
             .unwrap();
@@ -34,7 +35,8 @@ fn quota(path: &str) -> Mutation {
 }
 
 fn story(state: &Metadata, viewer: EventViewer) -> Vec<String> {
-    let (mut lines, mut query) = (vec![], EventQuery::default());
+    let mut lines = vec![];
+    let mut query = EventQuery::default();
     loop {
         let page = state.events().page(viewer, query);
         lines.extend(page.events.iter().map(|event| event.note.to_string()));
@@ -120,8 +122,9 @@ fn a_flapping_disk_and_a_hostile_client_do_not_push_the_others_out() {
 #[test]
 fn a_problem_begins_and_ends_once_also_across_leaders() {
     let down = |items: &[&str]| {
-        let (code, items, remedy) =
-            ("STORE_DOWN".into(), Vec::from_iter(items.iter().map(|s| s.to_string())), String::new());
+        let code = "STORE_DOWN".into();
+        let items = Vec::from_iter(items.iter().map(|s| s.to_string()));
+        let remedy = String::new();
         let problem =
             Problem { code, severity: Severity::Warning, count: items.len() as u64, items, ms: 0, remedy };
         HealthReport { problems: vec![problem], ..HealthReport::default() }
@@ -150,7 +153,8 @@ fn a_full_quota_is_one_problem_under_any_name() {
     let mut d = Driver::new();
     d.mutate(crate::driver::create("/0/file", false));
     d.mutate(Mutation::SetQuota { path: b"/0".into(), quota: Quota { entries: Some(1), bytes: None } });
-    let (mut watch, mut notes) = (ProblemWatch::default(), vec![]);
+    let mut watch = ProblemWatch::default();
+    let mut notes = vec![];
     for n in 0..5 {
         let report = d.state.health().report(&Default::default());
         notes.extend(

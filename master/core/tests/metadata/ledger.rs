@@ -110,7 +110,8 @@ impl Cluster {
             };
             let last = chunks.last().expect("it has a chunk");
             let length = self.d.state.attr(file).chunk_bytes.min(wanted - last.start);
-            let (handle, epoch) = (last.config.handle, last.config.epoch);
+            let handle = last.config.handle;
+            let epoch = last.config.epoch;
             self.d.apply(Command::Seal { handle, epoch, length });
             let add = Mutation::AddChunk { file, index: count, declare: None, near: String::new() };
             if last.start + length == wanted || self.refusal(add) == OVER_QUOTA {

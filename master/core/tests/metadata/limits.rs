@@ -33,7 +33,8 @@ fn a_limited_client_sees_and_changes_nothing_outside_and_is_not_refused_inside()
     let first = number("SEED", 1);
     let runs = number("REQUESTS", 3000).div_ceil(RUN);
     // After this many failures, the search ends.
-    let (mut failures, most) = (0, number("FAILURES", 3));
+    let mut failures = 0;
+    let most = number("FAILURES", 3);
     for seed in first..first + runs {
         let mut steps = plan(seed);
         if let Err(failure) = repeat(&mut steps, false) {
@@ -102,7 +103,9 @@ fn repeat(steps: &mut [Step], again: bool) -> Result<(), Failure> {
 fn kind(about: &str) -> String {
     let mut lines = about.lines();
     let mut next = || lines.next().unwrap_or_default().chars().filter(|c| !c.is_ascii_digit());
-    let (check, a, b) = (next(), next(), next());
+    let check = next();
+    let a = next();
+    let b = next();
     let same: Vec<char> = a.zip(b).take_while(|(a, b)| a == b).map(|(a, _)| a).collect();
     check.chain(same[same.len().saturating_sub(12)..].iter().copied()).collect()
 }
@@ -149,7 +152,8 @@ struct Outside {
 
 impl Run {
     fn new() -> Run {
-        let [(a, by), (b, _)] = [World::new(0), World::new(1)];
+        let (a, by) = World::new(0);
+        let (b, _) = World::new(1);
         let ids = Ids::after(a.next());
         let seen = a.see(by.root, &Seen::default());
         Run { worlds: [a, b], by, seen, ids, steps: vec![], outside: None, which: 0 }
@@ -161,7 +165,8 @@ impl Run {
         let mut source = Source::new(step.seed, &self.worlds[0], &self.seen, now, choices);
         if step.is_request {
             let request = requests::request(&mut source);
-            let (is_inside, picks) = (source.is_inside, source.picks);
+            let is_inside = source.is_inside;
+            let picks = source.picks;
             if !again {
                 step.picks = picks;
             }
@@ -206,7 +211,8 @@ impl Run {
     fn compare_inside(&self) -> Result<(), String> {
         let [a, b] = &self.worlds;
         for id in self.seen.all.iter().chain(&self.seen.in_snapshots) {
-            let (a, b) = (a.facts(*id), b.facts(*id));
+            let a = a.facts(*id);
+            let b = b.facts(*id);
             if a != b {
                 return Err(differ(&format!("the worlds differ inside, at {id}"), &a, &b));
             }
@@ -230,14 +236,17 @@ impl Run {
     fn request(&mut self, request: &MasterRequest, is_inside: bool) -> Result<(), String> {
         if self.outside.is_none() {
             let world = &self.worlds[self.which];
-            let (seen, next, clock_ns) = (self.seen.clone(), world.next(), world.clock_ns);
+            let seen = self.seen.clone();
+            let next = world.next();
+            let clock_ns = world.clock_ns;
             let facts = world.outside(&seen, next, clock_ns);
             self.outside = Some(Outside { seen, next, clock_ns, facts });
         }
         let by = Some(&self.by);
         let mut copy = self.worlds[0].clone();
         let [a, b] = &mut self.worlds;
-        let (answer, other) = (a.ask(by, request), b.ask(by, request));
+        let answer = a.ask(by, request);
+        let other = b.ask(by, request);
         let shown = readable(&format!("{request:?}"));
         self.steps.push(format!("client: {shown}\n    -> {}", readable(&format!("{answer:?}"))));
         if answer != other {

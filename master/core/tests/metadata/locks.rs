@@ -115,7 +115,8 @@ fn no_two_clients_have_conflicting_claims() {
         for _ in 0..200 {
             let holder = holders[rng.random_range(0..3)];
             let of = of(rng.random_range(5..7), rng.random());
-            let (a, b) = (rng.random_range(0..12), rng.random_range(0..12));
+            let a = rng.random_range(0..12);
+            let b = rng.random_range(0..12);
             let wanted = range(a.min(b), a.max(b), rng.random());
             let before = listed(&d);
             let others = || before.iter().filter(|item| item.of == of && item.holder != holder);
@@ -169,7 +170,8 @@ fn no_two_clients_have_conflicting_claims() {
 
 #[test]
 fn a_fenced_client_keeps_its_claims_but_cannot_use_them() {
-    let (silent, evicted) = (fence::WriterIds::first(1), fence::WriterIds::first(2));
+    let silent = fence::WriterIds::first(1);
+    let evicted = fence::WriterIds::first(2);
     let mut d = Driver::new();
     for (ids, file) in [(silent, of(1, true)), (evicted, of(1, false))] {
         d.mutate(begin(ids.holder()));

@@ -117,7 +117,9 @@ impl Objects {
     }
 
     fn putting(&self, key: &str, source: Source) -> PutObject {
-        let (bucket, key, trash) = (self.bucket.clone(), key.into(), self.trash);
+        let bucket = self.bucket.clone();
+        let key = key.into();
+        let trash = self.trash;
         PutObject {
             bucket,
             key,
@@ -182,7 +184,9 @@ impl Objects {
     }
 
     fn listing(&self, prefix: &str, after: &[u8], delimited: bool, limit: u32) -> MasterRequest {
-        let (bucket, prefix, after) = (self.bucket.clone(), prefix.into(), after.into());
+        let bucket = self.bucket.clone();
+        let prefix = prefix.into();
+        let after = after.into();
         MasterRequest::ListObjects(ListObjects { bucket, prefix, after, delimited, limit })
     }
 
@@ -195,7 +199,8 @@ impl Objects {
 
     /// The items of all pages.
     fn list(&self, prefix: &str, after: &str, delimited: bool, limit: u32) -> Answer<Vec<Listed>> {
-        let (mut items, mut after) = (vec![], after.as_bytes().to_vec());
+        let mut items = vec![];
+        let mut after = after.as_bytes().to_vec();
         for _ in 0..10_000 {
             let page = self.page(prefix, &after, delimited, limit)?;
             assert!(page.items.len() <= limit as usize);
@@ -444,7 +449,8 @@ fn a_replaced_object_stays_for_its_readers_or_goes_into_the_trash() {
     o.other(Mutation::Undelete { path: "/b/x/a".into(), to: "/b/x/a".into() });
     let info = o.stat("x/a").unwrap().info;
     assert_eq!((info.version.length, info.tag), (8, Some(TAG)));
-    let (unnamed, chunks) = (o.unnamed(), o.d.state.inode_and_chunk_counts().1);
+    let unnamed = o.unnamed();
+    let chunks = o.d.state.inode_and_chunk_counts().1;
     o.bucket.path = "/missing".into();
     let files = [unnamed, info.version.file].map(Deletion::Unnamed);
     assert_eq!(o.delete_all(files.into()), Ok(vec![None, None]));

@@ -68,7 +68,10 @@ fn expire(d: &mut Driver, trash_ns: u64, budget: u32) {
 fn begin_put(d: &mut Driver, path: &str) -> (ChunkHandle, Mutation) {
     let begin = Mutation::BeginPut { path: path.into(), length: 0, chunk: true, near: String::new() };
     let MasterReply::AttrAndChunk { attr, chunk: Some(chunk) } = done(d, begin) else { panic!() };
-    let (file, path, mode, owner) = (attr.file, path.into(), 0o644 | KEEP_ATTRIBUTES, Owner::default());
+    let file = attr.file;
+    let path = path.into();
+    let mode = 0o644 | KEEP_ATTRIBUTES;
+    let owner = Owner::default();
     let end = Mutation::Publish { file, path, length: FILE_BYTES, mode, owner, mtime_ns: 1, parents: true };
     (chunk.config.handle, end)
 }

@@ -74,7 +74,8 @@ impl Model {
             }
         }
         self.next += 1;
-        let (mut held, mut chunk) = (self.live[path].expect("a file"), self.chunks[&handle]);
+        let mut held = self.live[path].expect("a file");
+        let mut chunk = self.chunks[&handle];
         (held.bytes, chunk.bytes) = (self.next, self.next);
         if d.state.config(handle).unwrap().sealed.is_none() {
             // The file grows.
@@ -89,7 +90,8 @@ impl Model {
     fn truncate(&mut self, d: &mut Driver, path: &str, length: u64) {
         let attr = d.state.stat(path.as_bytes()).unwrap();
         if let Some(handle) = attr.open {
-            let (epoch, length) = (d.state.config(handle).unwrap().epoch, self.chunks[&handle].length);
+            let epoch = d.state.config(handle).unwrap().epoch;
+            let length = self.chunks[&handle].length;
             d.apply(Command::Seal { handle, epoch, length });
         }
         assert_eq!(code(&d.mutate(Mutation::Truncate { file: attr.file, length })), None);
@@ -194,7 +196,8 @@ fn snapshots_never_change_whatever_happens_later() {
                     expire(&mut d, 3);
                 }
                 (7, Some(file)) => {
-                    let (from, to) = (file.clone().into(), fresh.clone().into());
+                    let from = file.clone().into();
+                    let to = fresh.clone().into();
                     assert_eq!(code(&d.mutate(Mutation::Rename { from, to, replace: false })), None);
                     let what = m.live.remove(&file).unwrap();
                     m.live.insert(fresh, what);
@@ -313,7 +316,8 @@ fn a_write_to_a_chunk_that_only_a_snapshot_has_is_refused() {
     // the chunk.
     for forks_before in [true, false] {
         d.mutate(create("/g", true));
-        let (handle, file) = (chunk_of(&d, "/g"), d.state.stat(b"/g").unwrap().file);
+        let handle = chunk_of(&d, "/g");
+        let file = d.state.stat(b"/g").unwrap().file;
         let epoch = d.state.config(handle).unwrap().epoch;
         d.apply(Command::Seal { handle, epoch, length: 9 });
         d.mutate(Mutation::Snapshot { path: b"/".into(), name: b"before".into() });
@@ -348,7 +352,8 @@ fn a_truncation_applies_to_the_chunk_once_no_snapshot_needs_it() {
         let mut d = Driver::new();
         d.servers(&["r1", "r2", "r3"], |_| 0);
         d.mutate(create("/f", true));
-        let (handle, file) = (chunk_of(&d, "/f"), d.state.stat(b"/f").unwrap().file);
+        let handle = chunk_of(&d, "/f");
+        let file = d.state.stat(b"/f").unwrap().file;
         let epoch = d.state.config(handle).unwrap().epoch;
         d.apply(Command::Seal { handle, epoch, length: 9 });
         d.mutate(Mutation::Snapshot { path: b"/".into(), name: b"s".into() });
@@ -380,7 +385,8 @@ fn a_write_to_a_chunk_that_nothing_needs_any_more_is_refused() {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
     d.mutate(create("/f", true));
-    let (handle, file) = (chunk_of(&d, "/f"), d.state.stat(b"/f").unwrap().file);
+    let handle = chunk_of(&d, "/f");
+    let file = d.state.stat(b"/f").unwrap().file;
     let epoch = d.state.config(handle).unwrap().epoch;
     assert!(!d.state.is_fork_due(handle));
     d.apply(Command::Seal { handle, epoch, length: 9 });
@@ -451,7 +457,8 @@ fn a_file_with_several_chunks_is_emptied_in_one_step_since_version_11() {
     let mut d = Driver::at_rules(10);
     d.servers(&["r1", "r2", "r3"], |_| 0);
     d.mutate(create("/f", true));
-    let (file, first) = (d.state.stat(b"/f").unwrap().file, chunk_of(&d, "/f"));
+    let file = d.state.stat(b"/f").unwrap().file;
+    let first = chunk_of(&d, "/f");
     let seal = |d: &mut Driver, handle| {
         let epoch = d.state.chunk(handle).unwrap().epoch;
         d.apply(Command::Seal { handle, epoch, length: 9 });

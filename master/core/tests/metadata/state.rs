@@ -199,7 +199,8 @@ fn ten_thousand_allocations_narrow_the_spread_and_keep_the_racks_apart() {
     let mut used: Vec<u64> = (0..racks.len()).map(start).collect();
     let spread = |used: &[u64]| {
         let share = |u: &u64| *u as f64 * 100.0 / CAPACITY as f64;
-        let (min, max) = (used.iter().min().unwrap(), used.iter().max().unwrap());
+        let min = used.iter().min().unwrap();
+        let max = used.iter().max().unwrap();
         share(max) - share(min)
     };
     let before = spread(&used);
@@ -336,7 +337,8 @@ fn the_last_two_replicas_of_a_chunk_are_never_removed() {
         let session = d.state.store(id).unwrap().session().unwrap();
         d.apply(Command::StoreDown { store: id, session });
     };
-    let (handle, first) = (config.handle, config.members[0]);
+    let handle = config.handle;
+    let first = config.members[0];
     down(&mut d, first);
     let Reply::Store(common::wire::chunk_master::StoreReply::Config(two)) =
         d.apply(Command::Reconfigure { handle, epoch: config.epoch, remove: vec![first], primary: None })
@@ -418,8 +420,12 @@ fn a_new_file_may_end_with_a_hole_that_is_longer_than_a_chunk() {
     let length = 3 * CHUNK_BYTES_MAX;
     d.mutate(Mutation::AddHole { file: attr.file, index: 0, length });
     let mut publish = |length| {
-        let (path, owner) = (b"/f".to_vec(), Owner::default());
-        let (file, mode, mtime_ns, parents) = (attr.file, 0o644, 0, false);
+        let path = b"/f".to_vec();
+        let owner = Owner::default();
+        let file = attr.file;
+        let mode = 0o644;
+        let mtime_ns = 0;
+        let parents = false;
         d.mutate(Mutation::Publish { file, path, length, mode, owner, mtime_ns, parents })
     };
     assert_eq!(code(&publish(length - 1)), Some(Code::BadArgument));
@@ -508,7 +514,9 @@ fn the_trash_is_listed_page_by_page_in_the_order_of_deletion() {
         d.mutate(Mutation::Unlink { path: path.clone(), recursive: false, only: ExpectedKind::Anything });
         deleted.push(path);
     }
-    let (mut listed, mut after, mut pages) = (vec![], (0, FileId(0)), 0);
+    let mut listed = vec![];
+    let mut after = (0, FileId(0));
+    let mut pages = 0;
     loop {
         let page = d.state.list_trash(after, 4096);
         let Some(last) = page.last() else { break };
@@ -563,18 +571,21 @@ fn quotas_hold_under_any_changes() {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
-    let (max_entries, max_bytes) = (12, 40_000);
+    let max_entries = 12;
+    let max_bytes = 40_000;
     for dir in ["/a", "/a/b", "/a/c", "/e"] {
         d.mutate(Mutation::Mkdir { path: dir.into(), parents: true, mode: 0o755, owner: Owner::default() });
     }
     let quota = Quota { entries: Some(max_entries), bytes: Some(max_bytes) };
     d.mutate(Mutation::SetQuota { path: b"/a".to_vec(), quota });
-    let (mut refused, mut done) = (0, 0);
+    let mut refused = 0;
+    let mut done = 0;
     for _ in 0..3000 {
         let dirs = ["/a", "/a/b", "/a/c", "/a/b/d", "/e", "/e/d"];
         let mut path =
             || format!("{}/{}", dirs[rng.random_range(0..dirs.len())], rng.random_range(0..5)).into_bytes();
-        let (one, other) = (path(), path());
+        let one = path();
+        let other = path();
         let mutation = match rng.random_range(0..9) {
             0 => Mutation::Mkdir {
                 path: [&one[..one.len() - 2], b"/d"].concat(),

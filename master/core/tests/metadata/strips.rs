@@ -141,7 +141,8 @@ fn health_warns_if_a_strip_had_to_move_to_a_rack_that_has_enough() {
     assert_eq!(crowded(&c.d.state), None);
     let spare = (1..=3).map(StoreId).find(|id| !c.stores.contains(id)).expect("one of the first rack");
     let position = c.stores.iter().position(|id| *id == StoreId(7)).expect("it has a strip") as u8;
-    let (handle, plan) = (c.replicas.handle, JobPlan::Rebuild { position, store: spare });
+    let handle = c.replicas.handle;
+    let plan = JobPlan::Rebuild { position, store: spare };
     c.d.apply(Command::Recode { handle, epoch: c.epoch.next(), plan });
     c.epoch = c.epoch.next().next();
     c.report(spare, JobReport::Built);
@@ -166,7 +167,8 @@ fn a_conversion_continues_from_a_saved_state() {
     c.build(3..6);
     assert!(!c.is_coded(), "the primary may still admit a write");
     assert!(matches!(c.ask_for_switch(), Ok(StoreReply::Coded(_))));
-    let (saved, handle) = (c.d.reread(), c.replicas.handle);
+    let saved = c.d.reread();
+    let handle = c.replicas.handle;
     assert_eq!(saved.config(handle).unwrap().members, c.stores);
     assert_eq!(code_of(&saved, handle), "4+2".parse().ok());
     assert_eq!(image(&saved), image(&c.d.state));
@@ -178,7 +180,9 @@ fn chunks_that_cannot_be_coded_wait_ever_longer_and_keep_no_other_waiting() {
     let handles: Vec<_> = (0..20).map(|n| add_file(&mut d, &format!("/f{n}"), LENGTH).handle).collect();
     assert_eq!(set_policy(&mut d, "/", "4+2"), MasterReply::Done);
     let strip_capable: BTreeSet<_> = d.state.all_stores().map(|(id, _)| id).collect();
-    let (mut conversions, mut failures, mut begun) = (Conversions::default(), vec![], vec![]);
+    let mut conversions = Conversions::default();
+    let mut failures = vec![];
+    let mut begun = vec![];
     // One job begins and fails in each second.
     for second in 0..600 {
         let now = Time(second * 1_000_000_000);
@@ -237,7 +241,8 @@ fn a_recovery_prefers_strips_to_the_replica_of_a_store_that_was_away() {
     let config = add_file(&mut d, "/f", LENGTH);
     let mut backup = d.state.clone();
     let c = Converting::begin(d, config.clone(), "4+2");
-    let (mut survey, handle) = (survey(&c, &[]), config.handle);
+    let mut survey = survey(&c, &[]);
+    let handle = config.handle;
     survey.add_copy(config.members[2], ReportedChunk { config, length: LENGTH.into(), removed: false });
     let done = backup.recover(survey, &[], 0).expect("no store is lost");
     backup.check();
@@ -286,7 +291,8 @@ fn coded() -> Converting {
 
 /// Like `survey`, with the first strip removed this many epochs after the switch to strips.
 fn survey_with_removal(c: &Converting, lost: &[StoreId], epochs: u64) -> StoreSurvey {
-    let (mut survey, epoch) = (survey(c, lost), Epoch(c.epoch.next().0 + epochs));
+    let mut survey = survey(c, lost);
+    let epoch = Epoch(c.epoch.next().0 + epochs);
     let removal = ReplicaRemoval { handle: c.replicas.handle.strip(0), epoch, discard: false };
     survey.add_strip_removal(c.stores[0], removal);
     survey
@@ -328,10 +334,12 @@ fn lost_stores_that_are_newer_than_the_backup_may_have_had_the_successors_of_str
 #[test]
 fn a_strip_that_has_moved_to_another_store_is_not_outdated() {
     let mut c = coded();
-    let (lost, strip) = (c.stores[4..].to_vec(), c.replicas.handle.strip(0));
+    let lost = c.stores[4..].to_vec();
+    let strip = c.replicas.handle.strip(0);
     let mut survey = survey_with_removal(&c, &lost, 2);
     let spare = (1..=7).map(StoreId).find(|id| !c.stores.contains(id)).expect("one store has no strip");
-    let (code, built) = ("4+2".parse().expect("it is a code"), c.epoch.next().next());
+    let code = "4+2".parse().expect("it is a code");
+    let built = c.epoch.next().next();
     survey.add_strip(spare, ReportedStrip { strip, built, code, label: c.epoch, length: LENGTH });
     let done = c.d.state.recover(survey, &lost, 0).expect("the stores are known");
     assert_eq!((done.outdated_files, done.unreadable_files), (vec![], vec![]));
@@ -341,7 +349,8 @@ fn a_strip_that_has_moved_to_another_store_is_not_outdated() {
 #[test]
 fn removed_strips_of_a_chunk_that_is_newer_than_the_backup_are_used_only_on_request() {
     for is_accepted in [false, true] {
-        let (c, mut backup) = (coded(), with_racks(&["r"; 7]).state);
+        let c = coded();
+        let mut backup = with_racks(&["r"; 7]).state;
         let mut survey = survey_with_removal(&c, &c.stores[4..], 2);
         if is_accepted {
             survey.accept_outdated();
@@ -364,7 +373,8 @@ fn the_list_of_a_store_has_each_of_its_replicas_and_strips_once() {
     let configs = (0..1000).map(|n| add_file(&mut c.d, &format!("/g{n}"), LENGTH));
     let replicas = configs.filter(|config| config.members.contains(&store)).map(ListedCopy::Replica);
     let expected: Vec<_> = std::iter::once(strip).chain(replicas).collect();
-    let (mut pages, mut next) = (vec![], Some(ChunkHandle::HOLE));
+    let mut pages = vec![];
+    let mut next = Some(ChunkHandle::HOLE);
     while let Some(after) = next {
         let answer = c.d.state.decide(&StoreRequest::ListCopies { store, after });
         let Ok(Decision::Answer(StoreReply::Copies(page))) = answer else { panic!("{answer:?}") };
@@ -410,7 +420,8 @@ fn replaced_strips_are_deleted_while_a_strip_or_replica_is_lacking() {
     let mut c = Converting::new();
     c.build(0..6);
     c.ask_for_switch().unwrap();
-    let (stores, lost) = (c.stores.clone(), c.stores[5]);
+    let stores = c.stores.clone();
+    let lost = c.stores[5];
     c.d.apply(Command::StoreDown { store: lost, session: c.d.state.stores().session_of(lost).unwrap() });
     c.d.mutate(Mutation::DeclareLost { store: lost });
     let spare = (1..=7).map(StoreId).find(|store| !stores.contains(store)).unwrap();

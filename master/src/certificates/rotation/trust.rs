@@ -51,8 +51,10 @@ mod tests {
 
     #[test]
     fn the_next_rotation_neither_waits_for_an_ended_authority_nor_prolongs_it() {
-        let (mut ended, began) = (RetiredAuthorities::default(), Instant::now());
-        let (half, end) = (began + GRACE_PERIOD / 2, began + GRACE_PERIOD);
+        let mut ended = RetiredAuthorities::default();
+        let began = Instant::now();
+        let half = began + GRACE_PERIOD / 2;
+        let end = began + GRACE_PERIOD;
         assert_eq!(ended.accepted(&[B, A], &[B], began), [B, A]);
         assert_eq!(ended.accepted(&[B, A], &[C, B], half), [C, B, A]);
         assert_eq!(ended.accepted(&[C, B, A], &[C], half), [C, B, A]);

@@ -40,7 +40,8 @@ impl Certificate {
         state: &mut Metadata,
         from: &CertificateSource,
     ) -> anyhow::Result<Option<Certificate>> {
-        let (id, who) = (config.id, Principal::Master(config.id));
+        let id = config.id;
+        let who = Principal::Master(config.id);
         let Some(authority) = state.access().authority_for(who) else {
             ensure!(
                 matches!(from, CertificateSource::Nothing),
@@ -129,7 +130,8 @@ mod tests {
             );
             Config::parse(&text).expect("it is valid")
         };
-        let (new, cluster) = (config(4), config(4).cluster_id());
+        let new = config(4);
+        let cluster = config(4).cluster_id();
         let mut state = Metadata::new();
         assert!(
             Certificate::new(&new, &mut state, &CertificateSource::Nothing)
@@ -157,7 +159,8 @@ mod tests {
             std::fs::write(&path, toml::to_string(file).expect("it is text")).expect("there is space");
             CertificateSource::File(path)
         };
-        let (lost, client) = (write("lost.toml", &lost), write("client.toml", &client));
+        let lost = write("lost.toml", &lost);
+        let client = write("client.toml", &client);
         let refused = |state: &Metadata, config: &Config, from: &CertificateSource| {
             let refused = Certificate::new(config, &mut state.clone(), from);
             format!("{:#}", refused.err().expect("it must be refused"))
@@ -175,7 +178,8 @@ mod tests {
             &std::fs::read_to_string(home.path().join("lost.toml")).expect("it is there"),
         );
         let begun = begun.expect("it is valid").renewed(both, None);
-        let (begun, finished) = (write("begun.toml", &begun), write("finished.toml", &finished));
+        let begun = write("begun.toml", &begun);
+        let finished = write("finished.toml", &finished);
 
         for (mut state, from, shown, trusted) in [
             (state, CertificateSource::Nothing, 4, 2),
@@ -197,7 +201,8 @@ mod tests {
                 .expect("it is closed");
             assert_eq!(credential.principal(), Some(Principal::Master(shown)));
             assert_eq!(state.access().key_of(Principal::Master(4)), credential.key());
-            let (who, key) = (Principal::Master(shown), credential.key().expect("it has a certificate"));
+            let who = Principal::Master(shown);
+            let key = credential.key().expect("it has a certificate");
             assert_eq!(state.access().check_member(&PeerIdentity::Member { who, key }, 0), Ok(()));
         }
     }

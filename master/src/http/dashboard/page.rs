@@ -326,7 +326,8 @@ fn space_by_category(
 }
 
 fn space_section(found: &ClusterReport) -> Markup {
-    let ((capacity, used), (servers, racks)) = (found.capacity_and_used(), found.servers_and_racks());
+    let (capacity, used) = found.capacity_and_used();
+    let (servers, racks) = found.servers_and_racks();
     html! {
         section {
             h2 { "Space" }

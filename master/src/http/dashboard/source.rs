@@ -297,7 +297,8 @@ impl DataSource {
                     return unexpected();
                 };
                 let chunks = chunks.into_iter().map(|chunk| {
-                    let (code, config) = (chunk.config.code(), chunk.config);
+                    let code = chunk.config.code();
+                    let config = chunk.config;
                     let mut stores = if config.handle == ChunkHandle::HOLE { vec![] } else { config.members };
                     common::cold::sort_by_key(&mut stores, |store| {
                         code.is_none() && *store != config.primary

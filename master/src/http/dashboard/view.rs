@@ -152,7 +152,8 @@ pub fn safety(chunks: &[(u8, u8, u64)]) -> (Safety, String) {
     };
     let all = count(|_, _| true);
     let of = |some: u64, one: &str, more: &str| {
-        let (all, verb) = (counted(all, "chunk", "chunks"), if some == 1 { one } else { more });
+        let all = counted(all, "chunk", "chunks");
+        let verb = if some == 1 { one } else { more };
         format!("{} of {all} {verb}", with_commas(some))
     };
     let unreadable = count(|_, live| live == 0);
@@ -327,7 +328,8 @@ mod tests {
     #[test]
     fn the_end_of_space_and_of_repairs_follows_from_the_present_rates() {
         let samples = vec![(0, StoreFigures::default()), (5000, StoreFigures::default())];
-        let (stores, latest) = (vec![store(true)], vec![StoreHistory { store: StoreId(1), samples }]);
+        let stores = vec![store(true)];
+        let latest = vec![StoreHistory { store: StoreId(1), samples }];
         let minutes = (0..10)
             .map(|age| (age, MinuteLoad { written_bytes: 60_000_000, ..MinuteLoad::default() }))
             .collect();

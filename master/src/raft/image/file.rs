@@ -154,7 +154,8 @@ impl Image {
         })?;
         page_files::write_list(&mut out, &list)?;
         out.finish()?;
-        let (file, mut files) = (Arc::new(File::open(path)?), former.files.clone());
+        let file = Arc::new(File::open(path)?);
+        let mut files = former.files.clone();
         files.retain(|number| keep.contains(&number));
         files.add(list.file, file.clone())?;
         Image::paged(file, &list, ImagePages { files, saved })

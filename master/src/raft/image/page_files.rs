@@ -131,7 +131,8 @@ impl PageFiles {
         let batches: Vec<_> = by_offset.chunk_by(|(_, a), (_, b)| stretch(a) == stretch(b)).collect();
         let next = AtomicUsize::new(0);
         let load_batches = || {
-            let (mut pages, mut buffer) = (vec![], vec![]);
+            let mut pages = vec![];
+            let mut buffer = vec![];
             while let Some(batch) = batches.get(next.fetch_add(1, Ordering::Relaxed)) {
                 let first = batch[0].1;
                 self.read_range(first, batch[batch.len() - 1].1, &mut buffer)?;

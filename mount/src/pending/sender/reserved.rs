@@ -23,7 +23,9 @@ impl WriteBehindSender {
         if self.core().numbers_left() >= SPARE_INODES_MIN {
             return Ok(());
         }
-        let (holder, numbers, losses) = (self.holder(), RESERVED_NUMBERS_MAX, self.core().losses());
+        let holder = self.holder();
+        let numbers = RESERVED_NUMBERS_MAX;
+        let losses = self.core().losses();
         let near = String::new();
         let request = DelegationRequest::Reserve { holder, numbers, files: 0, like: FileId::ROOT, near };
         if let Some(DelegationReply::Reserved { first, .. }) = self.client.delegation(request).await? {
@@ -57,7 +59,8 @@ impl WriteBehindSender {
                 taken = take().0;
             }
         } else if left < SPARE_FILES_MIN && self.reserve_lock.try_lock().is_ok() {
-            let (sender, policy) = (self.clone(), policy.clone());
+            let sender = self.clone();
+            let policy = policy.clone();
             client::task::spawn(async move {
                 let _alone = sender.reserve_lock.lock().await;
                 let has = sender.reserved_files.lock().get(&policy).map_or(0, VecDeque::len);
@@ -73,7 +76,8 @@ impl WriteBehindSender {
     async fn reserve_files(&self, like: FileId, policy: &Policy) -> client::Result<()> {
         // The masters may not know a new directory yet. Its nearest known ancestor has the same policy.
         let like = self.core().known_above(like);
-        let (holder, near) = (self.holder(), self.client.rack().to_owned());
+        let holder = self.holder();
+        let near = self.client.rack().to_owned();
         let losses = self.core().losses();
         let request =
             DelegationRequest::Reserve { holder, numbers: 0, files: RESERVED_FILES_MAX, like, near };

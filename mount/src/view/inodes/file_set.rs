@@ -21,7 +21,8 @@ impl FileSet {
     /// Returns whether the file was in the set.
     pub fn remove(&mut self, file: FileId) -> bool {
         let Entry::Occupied(mut word) = self.words.entry(file.0 / WORD_BITS) else { return false };
-        let (before, bit) = (*word.get(), 1 << (file.0 % WORD_BITS));
+        let before = *word.get();
+        let bit = 1 << (file.0 % WORD_BITS);
         if before == bit {
             word.remove()
         } else {
@@ -47,7 +48,8 @@ mod tests {
 
     #[test]
     fn members_come_in_order_and_leave_no_empty_words() {
-        let (mut set, files) = (FileSet::default(), [1, 63, 64, 65, 1 << 40, u64::MAX].map(FileId));
+        let mut set = FileSet::default();
+        let files = [1, 63, 64, 65, 1 << 40, u64::MAX].map(FileId);
         files.iter().rev().for_each(|file| set.insert(*file));
         assert!(!set.remove(FileId(2)) && !set.remove(FileId(200)));
         assert_eq!(set.words.len(), 4);

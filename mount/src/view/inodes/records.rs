@@ -129,7 +129,8 @@ impl Inode {
 
 impl InodeTable {
     fn inherit(&mut self, inherited: &mut InheritedRecords) {
-        let (inodes, now) = (self.records.inherit(inherited, RecordKind::Inode), boot_time());
+        let inodes = self.records.inherit(inherited, RecordKind::Inode);
+        let now = boot_time();
         self.inodes.reserve(inodes.len());
         for record in inodes {
             let inode = Inode::resumed(&self.records, record, now);

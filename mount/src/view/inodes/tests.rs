@@ -4,7 +4,8 @@ use fuser::INodeNo;
 
 #[test]
 fn a_view_stays_while_the_kernel_knows_the_file_or_has_it_open() {
-    let (inodes, id) = (KernelInodes::new(Journal::empty()), FileId(7));
+    let inodes = KernelInodes::new(Journal::empty());
+    let id = FileId(7);
     let length = || inodes.with_view(id, |view| view.length());
     inodes.add_handle(id, 5);
     inodes.count_lookup(id);
@@ -57,7 +58,8 @@ fn a_file_is_unnamed_from_the_loss_of_its_last_name_until_it_is_forgotten() {
 
 #[test]
 fn a_directory_has_one_name() {
-    let (known, id) = (KernelInodes::new(Journal::empty()), FileId(7));
+    let known = KernelInodes::new(Journal::empty());
+    let id = FileId(7);
     known.count_lookup(id);
     known.record_name(&entry_name(1, "d"), id, &dot_attr(INodeNo(7)));
     known.record_name(&entry_name(2, "d"), id, &dot_attr(INodeNo(7)));
@@ -69,7 +71,8 @@ fn a_directory_has_one_name() {
 
 #[test]
 fn a_file_loses_the_bits_that_the_kernel_was_told_last() {
-    let (ids, file) = (KernelInodes::new(Journal::empty()), FileId(7));
+    let ids = KernelInodes::new(Journal::empty());
+    let file = FileId(7);
     ids.count_lookup(file);
     assert_eq!(ids.mode_without_set_ids(file), None);
     ids.record_mode(file, 0o6755);
@@ -86,7 +89,8 @@ fn a_file_loses_the_bits_that_the_kernel_was_told_last() {
 
 #[test]
 fn a_file_that_was_looked_up_again_before_it_was_let_go_loses_its_bits() {
-    let (inodes, attr) = (KernelInodes::new(Journal::empty()), Attr { mode: 0o4755, ..ATTR });
+    let inodes = KernelInodes::new(Journal::empty());
+    let attr = Attr { mode: 0o4755, ..ATTR };
     for _ in 0..2 {
         inodes.count_lookup(attr.file);
         inodes.record_permissions(&attr);
@@ -99,7 +103,8 @@ fn a_file_that_was_looked_up_again_before_it_was_let_go_loses_its_bits() {
 
 #[test]
 fn only_inodes_with_lists_are_asked_for() {
-    let (inodes, file) = (KernelInodes::new(Journal::empty()), ATTR.file);
+    let inodes = KernelInodes::new(Journal::empty());
+    let file = ATTR.file;
     let [access, default] = ACL_XATTRS;
     let lacks = |name| inodes.lacks_acl(file, name);
     inodes.count_lookup(file);
@@ -124,8 +129,11 @@ fn only_inodes_with_lists_are_asked_for() {
 #[test]
 fn the_next_worker_knows_what_the_kernel_was_told() {
     let journal = Journal::empty();
-    let (known, attr) = (KernelInodes::new(journal.clone()), Attr { mode: 0o4755, device: 1, ..ATTR });
-    let (id, deleted, forgotten) = (attr.file, FileId(1008), FileId(1009));
+    let known = KernelInodes::new(journal.clone());
+    let attr = Attr { mode: 0o4755, device: 1, ..ATTR };
+    let id = attr.file;
+    let deleted = FileId(1008);
+    let forgotten = FileId(1009);
     for (name, id) in [("a", id), ("b", id), ("deleted", deleted), ("forgotten", forgotten)] {
         known.count_lookup(id);
         known.record_name(&entry_name(1, name), id, &file(id.0));

@@ -76,7 +76,8 @@ struct Progress {
 
 impl Progress {
     fn add(&self, operation: Operation) {
-        let (kind, took) = (operation.kind(), operation.done());
+        let kind = operation.kind();
+        let took = operation.done();
         let mut done = self.op_stats.lock().expect("never poisoned");
         let (count, longest) = done.entry(kind).or_default();
         let longest = &mut longest[usize::from(self.has_fault_begun.load(Ordering::Relaxed))];
@@ -97,9 +98,11 @@ impl CodedLoad {
         rewrites: bool,
         rng: &mut StdRng,
     ) -> anyhow::Result<Self> {
-        let (progress, mut clients) = (Arc::<Progress>::default(), vec![]);
+        let progress = Arc::<Progress>::default();
+        let mut clients = vec![];
         for (n, content) in files.0.into_iter().enumerate() {
-            let (client, rng) = (Client::connect(config.clone()).await?, StdRng::seed_from_u64(rng.random()));
+            let client = Client::connect(config.clone()).await?;
+            let rng = StdRng::seed_from_u64(rng.random());
             let user = FileUser { client, path: path(n), content, rng, progress: progress.clone() };
             clients.push(tokio::spawn(user.run(rewrites)));
         }

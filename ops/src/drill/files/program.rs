@@ -351,7 +351,8 @@ impl Program {
         let (from, bytes, mount) = match snapshot {
             Some((snapshot, names)) => {
                 let Some((name, bytes)) = names.iter().choose(&mut self.rng) else { return Ok(()) };
-                let (from, bytes) = (format!(".snapshot/{snapshot}/{name}"), bytes.clone());
+                let from = format!(".snapshot/{snapshot}/{name}");
+                let bytes = bytes.clone();
                 (from, bytes, self.choose_mount(&[&to]))
             }
             None => {
@@ -359,7 +360,8 @@ impl Program {
                 if self.names.get(&to) == Some(&id) {
                     return Ok(());
                 }
-                let (bytes, mount) = (self.files[id].bytes.clone(), self.choose_mount(&[&name, &to]));
+                let bytes = self.files[id].bytes.clone();
+                let mount = self.choose_mount(&[&name, &to]);
                 (name, bytes, mount)
             }
         };
@@ -378,7 +380,9 @@ impl Program {
         ensure!(found == bytes.len() as u64, "{from} has {found} bytes, and should have {}", bytes.len());
         let target =
             OpenOptions::new().write(true).create(true).truncate(true).open(self.path(mount, &to))?;
-        let (mut left, mut offset, mut into) = (len, start as u64, at as u64);
+        let mut left = len;
+        let mut offset = start as u64;
+        let mut into = at as u64;
         while left > 0 {
             let done = copy_file_range(&source, Some(&mut offset), &target, Some(&mut into), left)?;
             ensure!(done > 0, "{from} ends at {offset}, and has {} bytes", bytes.len());
@@ -405,7 +409,8 @@ impl Program {
         if has == 0 {
             return Ok(());
         }
-        let (start, len) = (self.rng.random_range(0..has), self.rng.random_range(1..1 << 20));
+        let start = self.rng.random_range(0..has);
+        let len = self.rng.random_range(1..1 << 20);
         self.trace_operation(format_args!("punch {mount} {name} {start} {len}"))?;
         let file = OpenOptions::new().write(true).open(self.path(mount, &name))?;
         let how = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
@@ -438,7 +443,8 @@ impl Program {
         }
         let Some((name, id)) = self.existing_name() else { return Ok(()) };
         let Some(mount) = self.choose_mount(&[&name]) else { return Ok(()) };
-        let (appends, syncs) = (self.rng.random_bool(0.3), self.rng.random_bool(0.2));
+        let appends = self.rng.random_bool(0.3);
+        let syncs = self.rng.random_bool(0.2);
         self.trace_operation(format_args!(
             "open {} {mount} {name} appends {appends} syncs {syncs}",
             self.open.len()
@@ -471,7 +477,8 @@ impl Program {
                 self.open[n].file.sync_all()?;
             }
             _ => {
-                let (start, len) = (self.rng.random_range(0..=has), self.rng.random_range(0..300_000));
+                let start = self.rng.random_range(0..=has);
+                let len = self.rng.random_range(0..300_000);
                 let found = self.open[n].file.metadata()?.len();
                 ensure!(found == has as u64, "open {n}: it has {found} bytes, and should have {has}");
                 let wanted = &self.files[id].bytes[start..has.min(start + len)];
@@ -484,7 +491,8 @@ impl Program {
     }
 
     fn write_open_file(&mut self, n: usize) -> anyhow::Result<()> {
-        let (id, appends) = (self.open[n].id, self.open[n].appends);
+        let id = self.open[n].id;
+        let appends = self.open[n].appends;
         let data = self.random_bytes();
         let at = if appends { self.files[id].bytes.len() } else { self.write_offset(id, data.len()) };
         if at + data.len() > FILE_BYTES_MAX {

@@ -31,7 +31,9 @@ impl Signature {
         let mut take = |name: &str| {
             head.query.remove(name).ok_or_else(|| Kind::AccessDenied.because(format!("the URL lacks {name}")))
         };
-        let (key_id, expires, signature) = (take("AWSAccessKeyId")?, take("Expires")?, take("Signature")?);
+        let key_id = take("AWSAccessKeyId")?;
+        let expires = take("Expires")?;
+        let signature = take("Signature")?;
         let end = parse_u64(&expires).ok_or_else(|| Kind::AccessDenied.because("Expires is no number"))?;
         if end < now {
             return Err(expired_error());
@@ -68,7 +70,8 @@ impl Signature {
         for (n, (name, value)) in head.query.iter().enumerate() {
             resource.extend([if n == 0 { "?" } else { "&" }, name, "=", value]);
         }
-        let (method, expires) = (head.method.as_str().as_bytes(), self.expires.as_bytes());
+        let method = head.method.as_str().as_bytes();
+        let expires = self.expires.as_bytes();
         let lines = [method, header("content-md5"), header("content-type"), expires, resource.as_bytes()];
         let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret);
         hmac::verify(&key, &lines.join(&b'\n'), &self.signature).map_err(|_| mismatch_error())

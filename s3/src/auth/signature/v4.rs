@@ -56,7 +56,8 @@ impl Signature {
             }
         };
         let (key_id, scope) = parse_credential(field("Credential")?, &stamp, kind)?;
-        let (signed_headers, signature) = (field("SignedHeaders")?.into(), field("Signature")?.into());
+        let signed_headers = field("SignedHeaders")?.into();
+        let signature = field("Signature")?.into();
         Ok(Signature {
             key_id,
             scope,

@@ -29,8 +29,9 @@ type Decoded = (Vec<u8>, Option<(String, String)>);
 
 fn example(has_trailer: bool) -> String {
     let [first, second, last] = SIGNATURES[usize::from(has_trailer)];
-    let (large, small, trailer) =
-        ("a".repeat(65_536), "a".repeat(1024), if has_trailer { TRAILER } else { "" });
+    let large = "a".repeat(65_536);
+    let small = "a".repeat(1024);
+    let trailer = if has_trailer { TRAILER } else { "" };
     format!(
         "10000;chunk-signature={first}\r\n{large}\r\n400;chunk-signature={second}\r\n{small}\r\n\
          0;chunk-signature={last}\r\n{trailer}\r\n"
@@ -39,7 +40,9 @@ fn example(has_trailer: bool) -> String {
 
 /// Decodes a body that arrives in pieces of these sizes.
 fn decode(mut decoder: Decoder, body: &[u8], sizes: &[usize]) -> Result<Decoded> {
-    let (mut body, mut sizes, mut all) = (Bytes::copy_from_slice(body), sizes.iter().cycle(), vec![]);
+    let mut body = Bytes::copy_from_slice(body);
+    let mut sizes = sizes.iter().cycle();
+    let mut all = vec![];
     while !body.is_empty() {
         let mut input = body.split_to(body.len().min(*sizes.next().unwrap()));
         while let Some(data) = decoder.next(&mut input)? {
@@ -157,7 +160,8 @@ proptest! {
     ) {
         let framed = chunks.iter().map(|data| [format!("{:x}\r\n", data.len()).as_bytes(), data, b"\r\n"].concat());
         let body = [framed.collect::<Vec<_>>().concat(), b"0\r\nName: value\r\n\r\n".to_vec()].concat();
-        let (data, length) = (chunks.concat(), chunks.concat().len() as u64);
+        let data = chunks.concat();
+        let length = chunks.concat().len() as u64;
         let with_length = |length| decode(Decoder::new(length, None, true), &body, &sizes);
         prop_assert_eq!(with_length(length), Ok((data, Some(("name".into(), "value".into())))));
         prop_assert!(with_length(length + 1).is_err() && with_length(length.wrapping_sub(1)).is_err());
@@ -183,7 +187,9 @@ proptest! {
         sizes in vec(1..200usize, 1..4),
     ) {
         let (frames, _) = signed(&chunks, trailer);
-        let (mut sent, a, b) = (frames.clone(), a.index(frames.len()), b.index(frames.len()));
+        let mut sent = frames.clone();
+        let a = a.index(frames.len());
+        let b = b.index(frames.len());
         match change {
             0 => drop(sent.remove(a)),
             1 => sent.insert(b, frames[a].clone()),
@@ -204,7 +210,8 @@ proptest! {
         size in 1..400usize,
     ) {
         let (frames, signatures) = signed(&chunks, trailer);
-        let (body, expected) = (edit.of_bytes(&body_of(&frames)), decoded(&chunks, trailer));
+        let body = edit.of_bytes(&body_of(&frames));
+        let expected = decoded(&chunks, trailer);
         if let Ok(found) = decode(signed_decoder(expected.0.len(), trailer.is_some()), &body, &[size]) {
             prop_assert_eq!(found, expected);
             let text = String::from_utf8_lossy(&body);

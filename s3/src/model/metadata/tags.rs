@@ -41,7 +41,10 @@ impl Tags {
     }
 
     pub fn of_xml(body: &[u8]) -> Result<Tags> {
-        let (mut tags, mut key, mut value, mut sets) = (Tags::default(), None, None, 0);
+        let mut tags = Tags::default();
+        let mut key = None;
+        let mut value = None;
+        let mut sets = 0;
         for (path, text) in xml::parse_elements(body, "Tagging")? {
             match path.as_str() {
                 "TagSet/Tag/Key" if key.is_none() => key = Some(text),

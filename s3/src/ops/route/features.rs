@@ -122,8 +122,8 @@ mod tests {
 
     #[test]
     fn a_header_is_accepted_only_if_the_object_gets_what_it_asks_for() {
-        let (none, both) =
-            (ObjectProperties::default(), ObjectProperties { is_public: true, is_encrypted: true });
+        let none = ObjectProperties::default();
+        let both = ObjectProperties { is_public: true, is_encrypted: true };
         for (name, value, statuses) in [
             ("x-amz-acl", "private", [200, 200]),
             ("x-amz-acl", "public-read", [501, 200]),

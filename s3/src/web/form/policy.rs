@@ -103,7 +103,8 @@ impl Policy {
         // The bucket is that of the URL, whatever a field says.
         let value = |field: &str| if field == "bucket" { bucket } else { fields.get(field).unwrap_or("") };
         if let Some(broken) = self.conditions.iter().find(|rule| !rule.allows(value(&rule.field))) {
-            let (field, text) = (quoted(&broken.field), quoted(&broken.expected));
+            let field = quoted(&broken.field);
+            let text = quoted(&broken.expected);
             let verb = if broken.is_prefix { "begin with" } else { "be" };
             return denied(format!("the form breaks its policy: {field} must {verb} {text}"));
         }

@@ -32,8 +32,8 @@ fn written(fields: &BTreeMap<String, String>, file: &str) -> String {
 fn read(pieces: impl Iterator<Item = Bytes> + Send) -> Result<(Fields, Vec<u8>)> {
     let head = head("POST /b", &[("content-type", "multipart/form-data; boundary=boundary")]);
     let all = async {
-        let ((fields, mut form), mut file) =
-            (Form::begin(&head, stream::iter(pieces.map(Ok)).boxed()).await?, vec![]);
+        let (fields, mut form) = Form::begin(&head, stream::iter(pieces.map(Ok)).boxed()).await?;
+        let mut file = vec![];
         while let Some(data) = form.next().await? {
             file.extend_from_slice(&data);
         }

@@ -24,7 +24,8 @@ impl UnverifiedForms {
     }
 
     fn acquire_slot(&self) -> oneshot::Receiver<()> {
-        let ((place, displaced), mut places) = (oneshot::channel(), self.0.lock().expect("never poisoned"));
+        let (place, displaced) = oneshot::channel();
+        let mut places = self.0.lock().expect("never poisoned");
         places.retain(|place| !place.is_closed());
         if places.len() == FORMS_MAX {
             places.pop_front();

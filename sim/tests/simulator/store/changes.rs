@@ -51,12 +51,15 @@ fn a_checkpoint_contains_what_has_changed() {
 #[ignore = "second tier: it takes long"]
 fn a_store_with_corrupt_checkpoint_files_opens_with_the_right_data_or_not_at_all() {
     let small = |incarnation| StoreConfig { segments_max: 2, ..config(incarnation) };
-    let (mut recovered, mut refused, mut older) = (0, 0, 0);
+    let mut recovered = 0;
+    let mut refused = 0;
+    let mut older = 0;
     for seed in 0..40 {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut one = One::open(small(1), empty_disk(&small(1))).expect("an empty store opens");
         let mut models: BTreeMap<u64, Vec<u8>> = BTreeMap::new();
-        let (mut incarnation, mut next) = (1, 1);
+        let mut incarnation = 1;
+        let mut next = 1;
         for step in 0..80 {
             let some = |rng: &mut StdRng| models.keys().nth(rng.random_range(0..models.len())).copied();
             match rng.random_range(0..16) {
@@ -76,7 +79,8 @@ fn a_store_with_corrupt_checkpoint_files_opens_with_the_right_data_or_not_at_all
                 7..11 if !models.is_empty() => {
                     let n = some(&mut rng).unwrap();
                     for _ in 0..rng.random_range(1..60) {
-                        let (at, data) = (rng.random_range(0..64usize) * 4096, bytes(rng.random(), 4096));
+                        let at = rng.random_range(0..64usize) * 4096;
+                        let data = bytes(rng.random(), 4096);
                         one.write(n, Some(at as u64), &data);
                         model_put(models.get_mut(&n).unwrap(), at, &data);
                     }

@@ -59,10 +59,12 @@ impl One {
         most: usize,
         rng: &mut StdRng,
     ) -> Vec<(u64, usize)> {
-        let (mut files, mut all) = (vec![], 0);
+        let mut files = vec![];
+        let mut all = 0;
         self.checks = false;
         while all < most && self.node.stats().usable_bytes > 0 {
-            let (n, len) = (files.len() as u64 + 1, rng.random_range(sizes.clone()));
+            let n = files.len() as u64 + 1;
+            let len = rng.random_range(sizes.clone());
             let taken = self.fill(n, &bytes(n, len));
             files.push((n, taken));
             all += taken;
@@ -124,17 +126,16 @@ impl One {
 
 /// The store is filled to the brim, so compaction has no long run to begin with.
 fn half_of_a_full_store_is_deleted(sizes: RangeInclusive<usize>) {
-    let (mut one, mut rng) = (empty(calm(1)), StdRng::seed_from_u64(1));
+    let mut one = empty(calm(1));
+    let mut rng = StdRng::seed_from_u64(1);
     let mut files = one.fill_with(sizes.clone(), usize::MAX, &mut rng);
     let deleted = one.delete_all_but(files.len() / 2, &mut files, &mut rng);
     let before = one.node.stats();
     one.idle(20);
     let after = one.node.stats();
     assert!(after.usable_bytes * 100 >= deleted as u64 * 85, "{after:?}");
-    let (moved, gained) = (
-        after.compacted_bytes - before.compacted_bytes,
-        after.usable_bytes.saturating_sub(before.usable_bytes),
-    );
+    let moved = after.compacted_bytes - before.compacted_bytes;
+    let gained = after.usable_bytes.saturating_sub(before.usable_bytes);
     // Later it empties segments, and gives them back.
     one.idle(200);
     let all_moved = one.node.stats().compacted_bytes;
@@ -164,7 +165,8 @@ fn a_large_file_fits_where_small_ones_were_deleted() {
 
 #[test]
 fn holes_stay_until_they_are_a_real_share_of_the_free_space() {
-    let (mut one, mut rng) = (empty(StoreConfig { segments_max: 1000, ..calm(1) }), StdRng::seed_from_u64(1));
+    let mut one = empty(StoreConfig { segments_max: 1000, ..calm(1) });
+    let mut rng = StdRng::seed_from_u64(1);
     let mut files = one.fill_with(100 * KIB..=100 * KIB, 40 * MIB, &mut rng);
     one.delete_all_but(files.len() / 2, &mut files, &mut rng);
     one.idle(10);
@@ -189,7 +191,8 @@ fn holes_stay_until_they_are_a_real_share_of_the_free_space() {
 
 #[test]
 fn segments_with_little_data_give_their_space_back() {
-    let (mut one, mut rng) = (empty(calm(1)), StdRng::seed_from_u64(1));
+    let mut one = empty(calm(1));
+    let mut rng = StdRng::seed_from_u64(1);
     let mut files = one.fill_with(MIB..=MIB, 80 * MIB, &mut rng);
     one.delete_all_but(10, &mut files, &mut rng);
     let present = |one: &One| (0..8).filter(|n| one.disk.len(FileRef::Extents(*n)) > 0).count();
@@ -203,7 +206,8 @@ fn segments_with_little_data_give_their_space_back() {
 
 #[test]
 fn forks_share_their_blocks_after_a_move() {
-    let (mut one, mut model) = (empty(calm(1)), Model::from([(1, bytes(1, MIB - 5))]));
+    let mut one = empty(calm(1));
+    let mut model = Model::from([(1, bytes(1, MIB - 5))]);
     one.write(1, Some(0), &model[&1]);
     // The forks have different parts of the first write, which begin and end within blocks.
     for (fork, at) in [(2, 100_001), (3, 500_002), (4, 700_003)] {
@@ -213,7 +217,8 @@ fn forks_share_their_blocks_after_a_move() {
     }
     one.idle(1);
     one.checkpoint();
-    let (used, before) = (one.node.stats().used_bytes, one.blocks(2));
+    let used = one.node.stats().used_bytes;
+    let before = one.blocks(2);
     one.compact();
     assert!(one.blocks(2).is_disjoint(&before));
     assert_eq!((one.node.stats().used_bytes, one.node.stats().compacted_bytes), (used, used));
@@ -286,7 +291,8 @@ fn case_k_checkpoints_from_before_a_compaction_are_refused() {
     let mut one = empty(calm(1));
     one.write(1, Some(0), &bytes(1, MIB));
     one.checkpoint();
-    let (before, position) = (one.disk.clone(), one.node.stats().log_position);
+    let before = one.disk.clone();
+    let position = one.node.stats().log_position;
     one.compact();
     assert!(one.node.stats().log_position > position, "the masters could not recognise an older log");
     for file in [0, 1].map(FileRef::Checkpoint) {
@@ -380,7 +386,8 @@ impl Churn {
 
     /// Recovers a copy of the disk in which one checkpoint file is damaged.
     fn lose_checkpoint(&mut self) -> Result<(), String> {
-        let (mut disk, file) = (self.one.disk.clone(), FileRef::Checkpoint(self.rng.random_range(0..2)));
+        let mut disk = self.one.disk.clone();
+        let file = FileRef::Checkpoint(self.rng.random_range(0..2));
         if disk.len(file) == 0 {
             return Ok(());
         }

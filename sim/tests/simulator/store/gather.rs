@@ -24,7 +24,11 @@ impl One {
     fn places(&mut self, n: u64) -> usize {
         self.replies.clear();
         let msg = ClientChunk::Locate { handle: ChunkHandle(n), offset: 0, len: BYTES as u32 };
-        let (conn, request, epoch, snapshot, data) = (1, 7_000_000, Epoch(0), 0, Bytes::new());
+        let conn = 1;
+        let request = 7_000_000;
+        let epoch = Epoch(0);
+        let snapshot = 0;
+        let data = Bytes::new();
         self.step(Input::Client { conn, request, epoch, snapshot, msg, data });
         self.settle();
         match self.replies.pop().expect("an answer").1 {
@@ -59,7 +63,8 @@ impl One {
 #[test]
 fn fragmented_data_is_moved_together_and_its_old_blocks_are_free_when_no_checkpoint_needs_them() {
     let mut rng = StdRng::seed_from_u64(1);
-    let (mut one, mut model) = (fresh(), bytes(1, BYTES));
+    let mut one = fresh();
+    let mut model = bytes(1, BYTES);
     one.write(1, Some(0), &model);
     one.scatter(1, &mut model, &mut rng);
     let before = one.places(1);
@@ -88,7 +93,9 @@ fn fragmented_data_is_moved_together_and_its_old_blocks_are_free_when_no_checkpo
 #[ignore = "second tier: it takes long"]
 fn either_checkpoint_is_usable_after_defragmentation() {
     let small = |incarnation| StoreConfig { segments_max: 2, ..config(incarnation) };
-    let (mut refused, mut recovered, mut gathered) = (0, 0, 0);
+    let mut refused = 0;
+    let mut recovered = 0;
+    let mut gathered = 0;
     for seed in 0..30 {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut one = One::open(small(1), empty_disk(&small(1))).expect("an empty store opens");

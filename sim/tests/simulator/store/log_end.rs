@@ -87,7 +87,9 @@ fn torn_batches_of_two_starts_are_no_damage() {
 
 /// Another primary sends a large write to a chunk: first its data, then the record.
 pub fn apply_large(one: &mut One, n: u64, data: &[u8]) {
-    let (handle, epoch, other) = (ChunkHandle(n), Epoch::first(0), StoreId(2));
+    let handle = ChunkHandle(n);
+    let epoch = Epoch::first(0);
+    let other = StoreId(2);
     let request = RequestId { client: ClientId(1000 + n as u128), seq: 1 };
     let total = data.len() as u32;
     for (part, index) in data.chunks(PIECE_BYTES_MAX).zip(0..) {
@@ -95,9 +97,12 @@ pub fn apply_large(one: &mut One, n: u64, data: &[u8]) {
         one.step(Input::Peer { from: other, snapshot: 0, msg, data: Bytes::copy_from_slice(part) });
         one.settle();
     }
-    let (serial, origin) = (Serial(1), Origin { epoch, incarnation: 1 });
+    let serial = Serial(1);
+    let origin = Origin { epoch, incarnation: 1 };
     let op = WriteOp { request, lowest: 1, offset: 0, len: total, serial, origin };
-    let (after, committed, create) = (Origin::default(), Serial(0), Some(led_by_other(n)));
+    let after = Origin::default();
+    let committed = Serial(0);
+    let create = Some(led_by_other(n));
     let msg = Peer::Apply { handle, epoch, after, op, inline: None, committed, create };
     one.step(Input::Peer { from: other, snapshot: 0, msg, data: Bytes::new() });
     one.settle();
@@ -109,7 +114,8 @@ pub fn apply_large(one: &mut One, n: u64, data: &[u8]) {
 fn a_dropped_batch_does_not_return_with_data_of_another_chunk() {
     let mut one = fresh();
     fill_segment(&mut one, BLOCK_BYTES as u64);
-    let (ours, theirs) = (bytes(500, 48 * BLOCK_BYTES), bytes(502, 1 << 20));
+    let ours = bytes(500, 48 * BLOCK_BYTES);
+    let theirs = bytes(502, 1 << 20);
     one.stall = |file| matches!(file, FileRef::Log(_));
     apply_large(&mut one, 8, &ours);
     let batch = one.stalled.pop_front().expect("the batch");
@@ -129,7 +135,8 @@ fn a_dropped_batch_does_not_return_with_data_of_another_chunk() {
     assert_eq!(again.node.chunk_view(ChunkHandle(8)).expect("it has a write").durable, Serial(1));
 
     let mut last = again.reopen(3);
-    let (handle, epoch) = (ChunkHandle(8), Epoch::first(0));
+    let handle = ChunkHandle(8);
+    let epoch = Epoch::first(0);
     let msg = Peer::Commit { handle, epoch, committed: Serial(1), nonce: 0 };
     last.step(Input::Peer { from: StoreId(2), snapshot: 0, msg, data: Bytes::new() });
     let got = last.read_all(8);

@@ -54,7 +54,8 @@ fn with_second_page(data: &[u8]) -> One {
 /// A checkpoint adds checksums to a page that it must read first.
 #[test]
 fn a_checksum_page_that_cannot_be_read_once_costs_no_data() {
-    let (old, new) = (bytes(700, OLD), bytes(701, OLD));
+    let old = bytes(700, OLD);
+    let new = bytes(701, OLD);
     let mut one = with_second_page(&old);
     one.write(5, Some(0), &new);
     one.step(Input::Checkpoint { defragments: false });

@@ -69,10 +69,12 @@ fn a_store_that_lacks_a_segment_with_data_is_refused() {
 
 #[test]
 fn a_segment_that_is_older_than_the_checkpoint_is_refused() {
-    let (mut one, file) = (fresh(), FileRef::Extents(0));
+    let mut one = fresh();
+    let file = FileRef::Extents(0);
     one.put(1, &bytes(1, 2 * MIB));
     one.checkpoint();
-    let (len, older) = (one.disk.len(file), one.disk.read(file, 0, one.disk.len(file) as u32));
+    let len = one.disk.len(file);
+    let older = one.disk.read(file, 0, one.disk.len(file) as u32);
     one.delete(1);
     one.put(2, &bytes(2, 2 * MIB));
     // Checkpoints that write no page, also those of later processes, name the versions again.
@@ -100,7 +102,8 @@ fn a_crash_while_space_is_returned_loses_nothing() {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut one = fresh();
         let mut models: BTreeMap<u64, Vec<u8>> = BTreeMap::new();
-        let (mut incarnation, mut next) = (1, 1);
+        let mut incarnation = 1;
+        let mut next = 1;
         for step in 0..80 {
             let used: usize = models.values().map(Vec::len).sum();
             match rng.random_range(0..10) {

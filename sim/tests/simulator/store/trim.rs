@@ -10,7 +10,8 @@ const FREE_WITHIN: u64 = 20;
 
 /// A store with one chunk of 4 MiB.
 fn with_chunk() -> (One, Vec<u8>) {
-    let (mut one, data) = (empty(calm(1)), bytes(1, 4 * MIB));
+    let mut one = empty(calm(1));
+    let data = bytes(1, 4 * MIB);
     data.chunks(MIB).for_each(|part| one.write(1, None, part));
     (one, data)
 }

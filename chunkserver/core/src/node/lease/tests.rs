@@ -40,7 +40,9 @@ fn deletion(chunk: u64) -> ReplicaRemoval {
 }
 
 fn repair() -> RepairInstruction {
-    let (handle, epoch, primary) = (ChunkHandle(4), Epoch::first(0), StoreId(2));
+    let handle = ChunkHandle(4);
+    let epoch = Epoch::first(0);
+    let primary = StoreId(2);
     let config = ChunkConfig { handle, epoch, primary, members: vec![primary], sealed: None, wait_ms: 0 };
     RepairInstruction { config, attempt: 1 }
 }
@@ -103,7 +105,8 @@ impl Store {
 
     /// Whether the store serves clients at this time: those that ask it, and those that read its disk.
     fn serves(&mut self, ms: u64) -> bool {
-        let (epoch, msg) = (Epoch::first(0), ClientChunk::Stat { handle: ChunkHandle(1) });
+        let epoch = Epoch::first(0);
+        let msg = ClientChunk::Stat { handle: ChunkHandle(1) };
         self.outputs.clear();
         self.step(ms, Input::Client { conn: 1, request: 1, epoch, snapshot: 0, msg, data: Bytes::new() });
         let is_refused = |output: &Output| match output {

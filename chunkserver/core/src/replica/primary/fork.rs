@@ -156,8 +156,8 @@ impl Primary {
                 cx.refuse(&request, Code::BeyondEnd)
             }
             (None, None) => {
-                let (reason, step) =
-                    (ForkReason::Clone(vec![request.reply_to]), ForkStep::Draining(to.clone()));
+                let reason = ForkReason::Clone(vec![request.reply_to]);
+                let step = ForkStep::Draining(to.clone());
                 self.pauses.forking = Some(Box::new(PendingFork { reason, since: cx.now, step }));
                 self.continue_fork(chunk, target, cx);
             }
@@ -187,7 +187,8 @@ impl Primary {
         let is_serving = self.is_serving();
         let is_drained = chunk.state.tail.is_empty() && !self.pauses.delays_fork();
         let Some(forking) = self.pauses.forking.as_mut().filter(|_| is_serving) else { return };
-        let (epoch, length) = (chunk.epoch(), chunk.state.length as u64);
+        let epoch = chunk.epoch();
+        let length = chunk.state.length as u64;
         let is_late = cx.now.since(forking.since) >= Span::from_ms(APPLY_TIMEOUT_MS);
         match forking.step {
             _ if forking.is_for_snapshot() => {}
@@ -265,7 +266,10 @@ impl Primary {
 
 /// Sends the request to the replicas that have not confirmed the fork.
 fn request_forks(chunk: &Chunk, to: &ChunkConfig, awaiting: &BTreeSet<StoreId>, cx: &mut Context) {
-    let (handle, epoch, point, me) = (chunk.handle(), chunk.epoch(), chunk.state.last_committed, cx.id);
+    let handle = chunk.handle();
+    let epoch = chunk.epoch();
+    let point = chunk.state.last_committed;
+    let me = cx.id;
     for &member in awaiting.iter().filter(|member| **member != me) {
         let config = ChunkConfig { sealed: Some(chunk.state.length as u64), ..to.clone() };
         cx.send(member, Peer::Fork { handle, epoch, point, config });

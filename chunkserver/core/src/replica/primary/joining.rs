@@ -66,7 +66,8 @@ impl ReplicaMut<'_> {
     /// Whether this store is the chunk's primary in the epoch of the copy, and can send it now. If it never
     /// will in this epoch, it refuses the copy. Otherwise the joining replica repeats its request.
     pub fn can_send_copy(&mut self, to: StoreId, copy: CopyId, cx: &mut Context) -> bool {
-        let (chunk, epoch) = (&mut self.chunk, copy.epoch);
+        let chunk = &mut self.chunk;
+        let epoch = copy.epoch;
         match self.primary.as_deref() {
             _ if chunk.epoch() > epoch || chunk.is_removed_at(epoch) => {
                 cx.send(to, Peer::CopyRefused { copy, code: Code::StaleEpoch })
@@ -106,8 +107,9 @@ impl Primary {
     pub fn send_copy_data(&mut self, chunk: &Chunk, request: CopyRequest, cx: &mut Context) {
         let CopyRequest { id: request, changed_since: since, from } = request;
         let CopyRequestId { peer: to, copy, nonce } = request;
-        let (extents, committed, length) =
-            (&chunk.state.extents, chunk.state.last_committed, chunk.state.length);
+        let extents = &chunk.state.extents;
+        let committed = chunk.state.last_committed;
+        let length = chunk.state.length;
         // Send nothing beyond the committed length. Extents can exist there if this replica was built on an
         // old copy, and its restarted source did not know that these writes were committed. The same writes
         // are in the uncommitted tail, which is sent later.
@@ -141,7 +143,9 @@ impl Primary {
             Some(joining) if joining.is_requested => return false,
             _ => {
                 let until = cx.now + Span::from_ms(WRITE_PAUSE_MS);
-                let (is_requested, accepts_large_pages, tail_sent) = (false, false, None);
+                let is_requested = false;
+                let accepts_large_pages = false;
+                let tail_sent = None;
                 self.pauses.joining = Some(PendingJoin {
                     replica,
                     copy,

@@ -21,7 +21,9 @@ impl Primary {
     /// Asks the masters for the seal if clients wait for it, and all writes are committed.
     pub fn continue_seal(&self, chunk: &mut ChunkMut, cx: &mut Context) {
         if self.pauses.is_sealing() && chunk.state.tail.is_empty() {
-            let (epoch, length, serial) = (chunk.epoch(), chunk.state.length as u64, chunk.state.committed());
+            let epoch = chunk.epoch();
+            let length = chunk.state.length as u64;
+            let serial = chunk.state.committed();
             chunk.query_masters(QueryKind::Seal { epoch, length, serial }, cx);
         }
     }

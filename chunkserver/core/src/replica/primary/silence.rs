@@ -40,7 +40,8 @@ impl Primary {
 
     /// Checks which replicas have not answered in time, and reports one of them.
     pub fn check_ack_timeouts(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
-        let (handle, now) = (chunk.handle(), cx.now);
+        let handle = chunk.handle();
+        let now = cx.now;
         if !cx.lists.busy.contains(&handle) {
             return;
         }

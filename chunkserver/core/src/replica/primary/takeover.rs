@@ -85,7 +85,9 @@ impl TakeoverPhase {
 impl ReplicaMut<'_> {
     /// The masters have made this store the primary of a new epoch.
     pub(in crate::replica) fn begin_takeover(&mut self, config: ChunkConfig, cx: &mut Context) {
-        let (chunk, handle, epoch) = (&mut self.chunk, config.handle, config.epoch);
+        let chunk = &mut self.chunk;
+        let handle = config.handle;
+        let epoch = config.epoch;
         let wait_ms = if Mutant::ForgetHold.on() { 0 } else { config.wait_ms };
         let follows = chunk.epoch().next() == epoch;
         let mut primary = Primary::new(&config.members, cx.now, cx.now + Span::from_ms(wait_ms));
@@ -207,7 +209,8 @@ impl Primary {
         let reports = std::mem::take(reports);
         let longest = reports.iter().max_by_key(|(_, r)| r.last).filter(|(_, r)| r.last > own.last);
         let Some((&from, theirs)) = longest else { return self.align_replicas(chunk, reports, cx) };
-        let (keep, upto) = (own.common_prefix(theirs), theirs.last.1);
+        let keep = own.common_prefix(theirs);
+        let upto = theirs.last.1;
         self.phase = TakeoverPhase::Fetching { from, reports, upto };
         chunk.commit_up_to(committed.min(keep), cx);
         chunk.truncate_tail(keep, OnDurable::None, cx);

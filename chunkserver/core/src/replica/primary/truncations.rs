@@ -112,7 +112,9 @@ impl ChunkMut<'_> {
     /// one still admits writes. The clients then ask again, until this store is told to delete the chunk or
     /// all stores know of the truncation.
     pub(in crate::replica) fn answer_waiting_truncations(&mut self, cx: &mut Context) {
-        let (handle, epoch, is_replica) = (self.handle(), self.epoch(), !self.state.removed);
+        let handle = self.handle();
+        let epoch = self.epoch();
+        let is_replica = !self.state.removed;
         let was_never_here = self.is_placeholder() && cx.may_be_created(handle);
         for request in
             self.activity.take_waiting_if(|request| matches!(request.msg, ClientChunk::Truncated { .. }))

@@ -180,7 +180,9 @@ impl Primary {
         if self.write_waiters.is_empty() {
             self.write_waiters = BTreeMap::new();
         }
-        let (handle, epoch, committed) = (chunk.handle(), chunk.epoch(), chunk.state.committed());
+        let handle = chunk.handle();
+        let epoch = chunk.epoch();
+        let committed = chunk.state.committed();
         if self.sent_commit_point >= committed || !self.is_serving() {
             return;
         }
@@ -211,6 +213,7 @@ pub(crate) fn cached_reply(
     let Ok(at) = known.answers.binary_search_by_key(&request.seq, |a| a.seq) else {
         return (request.seq < known.lowest).then_some(Err(Code::OutsideWindow));
     };
-    let (Answer { offset, len, serial, .. }, replicas) = (known.answers[at], replicas as u8);
+    let Answer { offset, len, serial, .. } = known.answers[at];
+    let replicas = replicas as u8;
     Some(Ok(ClientChunkReply::Written { offset, len, serial, replicas }))
 }

@@ -80,7 +80,8 @@ proptest! {
     fn extents_in_memory_are_counted(writes in prop::collection::vec((0u32..200, 1u32..40, any::<bool>()), 1..400)) {
         let mut extents = Extents::default();
         for ((at, blocks, is_inline), n) in writes.into_iter().zip(0..) {
-            let (offset, len) = (at * BLOCK, blocks * BLOCK);
+            let offset = at * BLOCK;
+            let len = blocks * BLOCK;
             let place = if is_inline {
                 RecordPlace::Inline { data: Inline(vec![0; len as usize].into()), crcs: vec![0; blocks as usize] }
             } else {

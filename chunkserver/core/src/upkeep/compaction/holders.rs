@@ -50,7 +50,8 @@ impl BlockRun {
 
     /// The part from the block `from` up to `to`. `None` if it has no block there.
     fn clip(&self, from: u32, to: u32) -> Option<BlockRun> {
-        let (block, end) = (from.max(self.block), to.min(self.end()));
+        let block = from.max(self.block);
+        let end = to.min(self.end());
         (block < end).then(|| {
             let cut = (block - self.block) * BLOCK;
             let bytes = Reverse((self.bytes.0 - cut).min((end - block) * BLOCK));

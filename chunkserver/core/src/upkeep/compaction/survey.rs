@@ -134,7 +134,8 @@ impl Survey {
             Candidate { cost: 0, first: window, last: window, live_blocks: part.count.into(), hole_blocks: 0 }
         };
         let mut windows: Vec<Candidate> = all.by_window().map(in_use).collect();
-        let (mut seen, first) = (windows.len(), all.window());
+        let mut seen = windows.len();
+        let first = all.window();
         for run in alloc.free_within(all) {
             seen += 1;
             for part in run.by_window() {
@@ -177,7 +178,8 @@ impl Survey {
 
     /// The victims and destinations. `None` if no round would gain enough.
     pub fn plan(&self) -> Option<Plan> {
-        let (small, large) = (&self.small_holes, &self.large_holes);
+        let small = &self.small_holes;
+        let large = &self.large_holes;
         match self.goal {
             Goal::JoinHoles { .. } if self.long_run_blocks < LOW_SPACE_BLOCKS => self
                 .choose_victims(&[large], MOVED_BLOCKS_MAX)
@@ -194,7 +196,10 @@ impl Survey {
     fn choose_victims(&self, holes: &[&Destinations], moved_max: u64) -> Option<Plan> {
         let mut in_holes: u64 = holes.iter().map(|kind| kind.blocks).sum();
         let mut in_long_runs = self.long_runs.blocks;
-        let (mut victims, mut chosen, mut live, mut joined) = (BTreeSet::new(), 0, 0, 0);
+        let mut victims = BTreeSet::new();
+        let mut chosen = 0;
+        let mut live = 0;
+        let mut joined = 0;
         for victim in &self.candidates {
             let holes_left = in_holes - holes.iter().map(|kind| kind.blocks_in(victim)).sum::<u64>();
             let long_runs_left = in_long_runs - self.long_runs.blocks_in(victim);

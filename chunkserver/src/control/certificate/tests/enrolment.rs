@@ -105,7 +105,8 @@ fn saved(dir: &Path, name: &str) -> Option<CredentialFile> {
 
 #[tokio::test]
 async fn clients_see_the_earlier_certificate_until_a_rotation_is_over() {
-    let (old, new) = (Arc::new(Authority::new()), Arc::new(Authority::new()));
+    let old = Arc::new(Authority::new());
+    let new = Arc::new(Authority::new());
     let of_master = old.credential(CLUSTER, &[], Principal::Master(1)).0;
     let of_master =
         of_master.renewed([&new, &old].map(|authority| authority.public().to_string()).into(), None);

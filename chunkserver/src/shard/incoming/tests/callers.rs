@@ -307,7 +307,8 @@ async fn a_store_that_is_cut_off_from_the_masters_accepts_other_stores_no_longer
 
 #[tokio::test]
 async fn connections_end_with_trust_in_the_authority_of_their_caller() {
-    let (old, new) = (Authority::new(), Authority::new());
+    let old = Authority::new();
+    let new = Authority::new();
     let names = |all: &[&Authority]| all.iter().map(|one| one.public().to_string()).collect::<Vec<_>>();
     let both = |by: &Authority, who| credentials(&file(by, CLUSTER, who).renewed(names(&[&new, &old]), None));
     let own = both(&old, server(1));

@@ -35,7 +35,8 @@ fn a_loss_outlives_handles_and_workers_until_fsync_has_returned_it() {
     // Only the masters know the file under this name.
     m.runtime.block_on(m.client.rename(b"/f", b"/g", false)).unwrap();
     crash(&m.process);
-    let (first, second) = (open(&m.at("g")), File::open(m.at("g")).unwrap());
+    let first = open(&m.at("g"));
+    let second = File::open(m.at("g")).unwrap();
     assert_eq!(first.read_at(&mut [0; 9], 0).unwrap(), 3, "a database has to read in order to recover");
     assert!(is_eio(first.sync_all()));
     restart(&m.point).unwrap();

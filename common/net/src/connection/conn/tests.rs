@@ -102,14 +102,17 @@ async fn frames_stay_whole_and_in_order(near: bool, by_tls: bool) {
     }
     // First, a single thread sends until the socket is full.
     let runtime = tokio::runtime::Handle::current();
-    let (alone, first) = (conn.clone(), runtime.clone());
+    let alone = conn.clone();
+    let first = runtime.clone();
     std::thread::spawn(move || first.block_on(send(alone, 0, 0..ALONE))).join().expect("it does not panic");
     assert!(conn.shared.writer.has_unsent(), "the socket has taken everything");
     read.send(()).expect("it waits");
     let mut threads = vec![];
     for sender in 0..SENDERS {
         let which = if sender == 0 { ALONE..FRAMES } else { 0..FRAMES };
-        let (conn, task, runtime) = (conn.clone(), conn.clone(), runtime.clone());
+        let task = conn.clone();
+        let conn = conn.clone();
+        let runtime = runtime.clone();
         let thread = which.clone();
         threads.push(std::thread::spawn(move || runtime.block_on(send(conn, sender, thread))));
         tokio::spawn(send(task, SENDERS + sender, 0..FRAMES));

@@ -105,7 +105,8 @@ impl<'a> Search<'a, '_> {
     }
 
     fn add_partners(&mut self, of: StoreId) {
-        let (state, label) = (self.state, self.request.label);
+        let state = self.state;
+        let label = self.request.label;
         for &id in state.chunks.partners_of(of) {
             if let Some(store) = state.store(id).filter(|store| state.stores.is_in_pool(id, store, label)) {
                 self.add_if_it_fits(id, store);

@@ -64,7 +64,8 @@ impl CacheLeases {
     /// Registers a pending change. Call `end_change` once it is applied, or can no longer be applied.
     pub fn begin_change(&mut self, by: Option<ChangeAuthor>) -> u64 {
         let number = self.next_number();
-        let (places, awaited) = (BTreeMap::new(), BTreeSet::new());
+        let places = BTreeMap::new();
+        let awaited = BTreeSet::new();
         let new = PendingChange {
             author: by,
             places,
@@ -93,7 +94,8 @@ impl CacheLeases {
         is_harmless: impl Fn() -> bool,
     ) -> Option<Time> {
         let mut change = self.changes.remove(&number).expect("it has begun");
-        let (mut harmless, mut ends) = (None, None);
+        let mut harmless = None;
+        let mut ends = None;
         for place in places {
             let mut is_invalidated = change.places.get(&place).copied().unwrap_or(false);
             if place.kind == CacheEffect::MovedOut {
@@ -238,8 +240,10 @@ impl CacheLeases {
         for (number, invalidation) in std::mem::take(&mut change.awaited_invalidations) {
             let Some(lease) = self.leases.get(&number) else { continue };
             let Some((unconfirmed, since)) = lease.unconfirmed.get(&invalidation) else { continue };
-            let (until, mount, directory, since) =
-                (lease.until, lease.id.mount, unconfirmed.directory, *since);
+            let until = lease.until;
+            let mount = lease.id.mount;
+            let directory = unconfirmed.directory;
+            let since = *since;
             if until > now {
                 change.awaited_invalidations.insert((number, invalidation));
                 first = Some(first.map_or(until, |first: Time| first.min(until)));

@@ -41,7 +41,8 @@ impl Masters {
     }
 
     fn begin(&mut self, mount: ClientId, attempt: u64, ms: u64, directories: &[FileId]) -> CacheReply {
-        let (directories, known_ns) = (directories.to_vec(), self.state.clock_ns());
+        let directories = directories.to_vec();
+        let known_ns = self.state.clock_ns();
         let request = CacheBegin { mount, attempt, lease: None, directories, known_ns };
         self.caches.begin(at(ms), at(ms), &self.state, None, &request)
     }
@@ -71,7 +72,8 @@ impl Masters {
         received: u64,
         unfinished: &[u64],
     ) -> Option<(Span, Vec<u64>)> {
-        let (unfinished, returned) = (unfinished.to_vec(), vec![]);
+        let unfinished = unfinished.to_vec();
+        let returned = vec![];
         let poll = CachePoll { lease, number: ms, received, unfinished, returned, renews: true };
         self.caches.on_poll(at(ms), &poll);
         match self.caches.answer_poll(at(ms), at(ms), at(ms), &self.state, &poll, true)? {
@@ -95,7 +97,8 @@ fn unlink(path: &[u8], recursive: bool) -> Mutation {
 #[test]
 fn a_change_waits_until_every_other_mount_has_dropped_the_name() {
     let mut masters = Masters::new(CacheBounds::default());
-    let (a, b) = (masters.lease(A, 0), masters.lease(B, 0));
+    let a = masters.lease(A, 0);
+    let b = masters.lease(B, 0);
     let path = [b"@", masters.directory.to_string().as_bytes(), b"/x"].concat();
     for lease in [a, b] {
         assert!(masters.look_up(lease, 1, &path).name);
@@ -137,7 +140,8 @@ fn a_mount_that_others_often_wait_for_gets_no_lease_for_a_while() {
     // Otherwise the directory would be hot.
     let mut masters = Masters::new(CacheBounds { hot_time_min: Span::default(), ..CacheBounds::default() });
     for round in 0..3 {
-        let (begins, b) = (1000 * round, masters.lease(B, 1000 * round));
+        let begins = 1000 * round;
+        let b = masters.lease(B, 1000 * round);
         masters.look_up(b, begins + 1, b"/x");
         let change = masters.caches.begin_change(None);
         assert!(masters.advance(change, begins + 2, &mkdir(b"/x")).is_some());
@@ -247,7 +251,8 @@ fn in_a_hot_directory_only_subdirectories_are_cached() {
 #[test]
 fn mounts_register_no_more_than_their_share() {
     let mut masters = Masters::new(CacheBounds { registrations_max: 2, ..CacheBounds::default() });
-    let (a, b) = (masters.lease(A, 0), masters.lease(B, 0));
+    let a = masters.lease(A, 0);
+    let b = masters.lease(B, 0);
     assert!(masters.look_up(a, 1, b"/x").name);
     let other = [b"@", masters.directory.to_string().as_bytes(), b"/x"].concat();
     assert!(!masters.look_up(a, 1, &other).name, "half of the places are for B");
@@ -282,7 +287,9 @@ fn two_changes_of_one_name_are_not_in_the_log_together() {
 
 #[test]
 fn paths_share_a_directory_with_each_other_but_not_with_its_removal() {
-    let (inside, beside, removal) = (mkdir(b"/d/a"), mkdir(b"/d/b"), unlink(b"/d", true));
+    let inside = mkdir(b"/d/a");
+    let beside = mkdir(b"/d/b");
+    let removal = unlink(b"/d", true);
     for (first, second, waits) in
         [(&inside, &beside, false), (&inside, &removal, true), (&removal, &inside, true)]
     {

@@ -126,8 +126,9 @@ impl HealthCheck<'_> {
     /// Chunks cannot get all their replicas, or writes would wait after the failure of one server. An
     /// administrator who asks for a single replica knows the cost.
     fn few_replicas_problem(&self) -> Option<Problem> {
-        let (servers, wanted, least) =
-            (self.servers_in_use(), self.highest_replication(), MIN_REPLICAS as u64);
+        let servers = self.servers_in_use();
+        let wanted = self.highest_replication();
+        let least = MIN_REPLICAS as u64;
         let needed = if wanted < least { wanted } else { wanted.max(least + 1) };
         // With even fewer servers, `SERVERS_FEW` says that nothing can be stored.
         let can_store = servers >= self.root_policy().1.min(least);
@@ -170,8 +171,8 @@ impl HealthCheck<'_> {
         }
         let remedy = "Coded chunks have so many strips in these racks that they could not be read without one of them. \
             Start or add a server in another rack, and the strips move there.";
-        let (chunks, racks) =
-            (crowded.values().sum::<u64>(), crowded.keys().map(|rack| rack.to_string()).collect::<Vec<_>>());
+        let chunks = crowded.values().sum::<u64>();
+        let racks = crowded.keys().map(|rack| rack.to_string()).collect::<Vec<_>>();
         (chunks > 0).then(|| problem("RACK_CROWDED", Severity::Warning, chunks, 0, racks, remedy))
     }
 

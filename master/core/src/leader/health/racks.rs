@@ -63,7 +63,9 @@ impl HealthCheck<'_> {
     }
 
     pub(super) fn few_racks_problem(&self, view: &LeaderView) -> Option<Problem> {
-        let (mut items, mut most_wanted, mut has_label) = (vec![], None, false);
+        let mut items = vec![];
+        let mut most_wanted = None;
+        let mut has_label = false;
         for (label, policy) in self.labels_in_use() {
             let wanted = policy.replication.unwrap_or(REPLICATION_DEFAULT);
             if let Some(racks) = self.too_few_racks(&label, wanted.into()) {
@@ -81,14 +83,16 @@ impl HealthCheck<'_> {
             "Files want {} replicas, so replicas share racks, and one failure can hit several. {add}, or correct `rack` in the configurations.",
             most_wanted?
         );
-        let (count, ms) = (items.len() as u64, view.few_racks_ms.unwrap_or(0));
+        let count = items.len() as u64;
+        let ms = view.few_racks_ms.unwrap_or(0);
         Some(problem("RACKS_FEW", Severity::Warning, count, ms, items, remedy))
     }
 
     /// Reports the labels whose servers have space for new chunks, but in too few racks.
     pub(super) fn full_racks(&self) -> Option<Problem> {
         // The free bytes across racks and across servers, of the label with the fewest.
-        let (mut items, mut least) = (vec![], None);
+        let mut items = vec![];
+        let mut least = None;
         for (label, policy) in self.labels_in_use() {
             let replicas = self.stores.replicas_for(&policy);
             let Some(spread) = self.stores.space_across_racks(replicas, &policy).filter(is_low_space) else {
@@ -104,7 +108,8 @@ impl HealthCheck<'_> {
             }
         }
         let (across_racks, across_servers) = least?;
-        let (when, mib) = (if across_racks == 0 { "now" } else { "soon" }, across_servers >> 20);
+        let when = if across_racks == 0 { "now" } else { "soon" };
+        let mib = across_servers >> 20;
         let remedy = format!(
             "New chunks will {when} have several replicas in one rack, so the failure of that rack would make writes wait. In this way, {mib} MiB can still be stored. Add a server or a disk to the full racks, or delete files."
         );

@@ -14,13 +14,14 @@ const WARN_USED_PERCENT: u64 = 90;
 
 pub(super) fn late_mirrors(state: &Metadata, view: &LeaderView) -> Option<Problem> {
     let mut late: Vec<_> = state.mirrors_without_paths(view.wall_ns).filter(MirrorStatus::is_late).collect();
-    let (count, ms) =
-        (late.len() as u64, late.iter().map(|late| late.age_ms - 3 * late.mirror.period_ms).max()?);
+    let count = late.len() as u64;
+    let ms = late.iter().map(|late| late.age_ms - 3 * late.mirror.period_ms).max()?;
     late.truncate(PROBLEM_ITEMS_MAX);
     state.add_paths(&mut late);
     let items = late.iter().map(|MirrorStatus { directory, path, mirror, age_ms, .. }| {
         let direction = if mirror.role == MirrorRole::Copy { "from" } else { "to" };
-        let (path, age) = (printable(path), format_age(*age_ms));
+        let path = printable(path);
+        let age = format_age(*age_ms);
         if mirror.latest.is_none() {
             return format!("{path} ({directory}): its mirror has no complete copy after {age}");
         }

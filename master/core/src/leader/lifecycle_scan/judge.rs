@@ -29,7 +29,8 @@ impl<'a> Judge<'a> {
     }
 
     pub fn has_object_expired(&self, object: &Listed) -> bool {
-        let (id, length) = (object.info.version.file, object.info.version.length);
+        let id = object.info.version.file;
+        let length = object.info.version.length;
         let inode = &self.state.tree.inodes()[&id];
         // Programs rely on the directories that they have made, even on empty ones.
         if self.state.tree.is_directory(id) && inode.origin() != Origin::DirectoryKey {

@@ -100,7 +100,8 @@ impl ReclaimSearch {
                 return false;
             }
             let resumed = interrupted.take().filter(|walk| walk.entry == *key);
-            let (is_resumed, is_due) = (resumed.is_some(), key.0 < reclaim.cutoff_ns);
+            let is_resumed = resumed.is_some();
+            let is_due = key.0 < reclaim.cutoff_ns;
             let (frees_space, rest) = round.search(*key, resumed);
             match (frees_space, is_due) {
                 (true, true) => reclaim.trash.push(*key),

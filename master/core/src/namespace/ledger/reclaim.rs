@@ -28,9 +28,11 @@ impl Metadata {
     pub(super) fn trash_over_quota(&self, quota: FileId, claimed_ns: u64) -> impl Iterator<Item = TrashKey> {
         let limits = || self.quotas_above(quota).filter_map(|at| self.quotas.get(&at));
         let nearest = |limit: fn(&Quota) -> Option<u64>| limits().find_map(limit);
-        let (entries_max, bytes_max) = (nearest(|quota| quota.entries), nearest(|quota| quota.bytes));
+        let entries_max = nearest(|quota| quota.entries);
+        let bytes_max = nearest(|quota| quota.bytes);
         // Count names, too: a deleted hard link is a trash entry without a charged inode.
-        let (mut names, mut kept) = (self.trash.count_of(quota), self.ledger.sums(quota).own_trash);
+        let mut names = self.trash.count_of(quota);
+        let mut kept = self.ledger.sums(quota).own_trash;
         self.trash.entries_of(quota).take_while(move |key| {
             let is_over = entries_max.is_some_and(|max| kept.entries.max(names) > max)
                 || bytes_max.is_some_and(|max| kept.bytes > max.into());

@@ -118,10 +118,8 @@ impl Metadata {
         let top = self.tree.top_ancestor(id);
         let Some(charge) = self.ledger.charge(top) else { return Ok(()) };
         if let Some(put) = &charge.put {
-            let (bytes, after) = (
-                self.ledger.booking(id).unfinished_bytes(),
-                self.quota_cost(id) + demand.added - demand.freed,
-            );
+            let bytes = self.ledger.booking(id).unfinished_bytes();
+            let after = self.quota_cost(id) + demand.added - demand.freed;
             let plus = Totals { entries: 0, bytes: after.bytes.saturating_sub(bytes) };
             let kind = DemandKind::Put { destination: &put.destination, bytes };
             let demand = QuotaDemand { freed: Totals::NOTHING, added: plus, kind, ..demand };

@@ -107,7 +107,8 @@ impl Metadata {
         });
         let mut affected: BTreeSet<FileId> = directories.flat_map(|at| self.live_quotas_above(at)).collect();
         for file in files.iter().copied() {
-            let (old, new) = (before.quotas_of_names(file), self.quotas_of_names(file));
+            let old = before.quotas_of_names(file);
+            let new = self.quotas_of_names(file);
             // Skip a file that gains no quota and was already split between unrelated quotas. Other files
             // need the check, since a move can separate nested quotas.
             if new.is_subset(&old) && !before.counts_towards(file, &old) {
@@ -120,7 +121,8 @@ impl Metadata {
             affected.extend(new.difference(&old));
         }
         affected.into_iter().try_for_each(|directory| {
-            let (old, new) = (before.quota_usage(directory), self.quota_usage(directory));
+            let old = before.quota_usage(directory);
+            let new = self.quota_usage(directory);
             before.within_quotas(directory, old, new, |at| at != directory)
         })
     }
@@ -150,7 +152,8 @@ impl Metadata {
     /// quotas still apply.
     fn choose_owning_dir(&mut self, file: FileId) {
         let owner = self.tree.inodes()[&file].parent;
-        let (mut chosen, mut quotas) = (owner, self.live_quotas_above(owner));
+        let mut chosen = owner;
+        let mut quotas = self.live_quotas_above(owner);
         for directory in self.tree.parents(file) {
             let more = self.live_quotas_above(directory);
             if more.len() > quotas.len() && more.ends_with(&quotas) {
@@ -165,7 +168,8 @@ impl Metadata {
 
     /// The files in these trees that have names in several directories.
     fn linked_files_in(&self, mut directories: Vec<FileId>) -> BTreeSet<FileId> {
-        let (mut files, mut searched) = (BTreeSet::new(), 0);
+        let mut files = BTreeSet::new();
+        let mut searched = 0;
         while let Some(directory) = directories.pop() {
             for (id, _) in self.tree.entries(directory) {
                 let parents = self.tree.links_by_dir(id).len();

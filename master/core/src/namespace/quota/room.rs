@@ -85,7 +85,8 @@ impl Metadata {
             self.may_grow(id, Totals::of_bytes(range.end - file.length()))?;
         }
         let overlap = |start: u64, end: u64| end.min(range.end).saturating_sub(start.max(range.start));
-        let (mut needed, mut start) = (overlap(length, u64::MAX), 0);
+        let mut needed = overlap(length, u64::MAX);
+        let mut start = 0;
         for part in file.parts() {
             needed += if part.handle == ChunkHandle::HOLE { overlap(start, start + part.length) } else { 0 };
             start += part.length;

@@ -111,7 +111,8 @@ impl Metadata {
                 self.set_attr(*inode, change, now);
             }
             ChangeKind::Rename { from, to } => {
-                let (old, new) = (self.path_delegated_to(holder, from)?, self.path_delegated_to(holder, to)?);
+                let old = self.path_delegated_to(holder, from)?;
+                let new = self.path_delegated_to(holder, to)?;
                 self.must_hold_directory_at(holder, to)?;
                 self.rename(None, &old, &new, Some(ReplacedFile::Discarded), now)?;
             }

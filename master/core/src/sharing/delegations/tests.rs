@@ -31,8 +31,8 @@ impl Masters {
 
     fn delegation(&mut self, request: DelegationRequest) -> MasterReply {
         self.requests += 1;
-        let (request, mutation) =
-            (RequestId { client: CLIENT, seq: self.requests }, Mutation::Delegation(request));
+        let mutation = Mutation::Delegation(request);
+        let request = RequestId { client: CLIENT, seq: self.requests };
         let Reply::Client(reply) = self.apply(Command::Mutate { request, lowest: request.seq, mutation })
         else {
             panic!("no client's answer")
@@ -50,7 +50,8 @@ impl Masters {
     }
 
     fn number(&mut self) -> FileId {
-        let (like, near) = (FileId::ROOT, String::new());
+        let like = FileId::ROOT;
+        let near = String::new();
         match self.delegation(DelegationRequest::Reserve { holder: HOLDER, numbers: 9, files: 0, like, near })
         {
             MasterReply::Delegation(DelegationReply::Reserved { first, .. }) => first,
@@ -126,7 +127,9 @@ fn a_change_concerns_its_names_and_the_attributes_in_every_directory_that_names_
     };
     let owner = Owner { uid: 0, gid: 0 };
     let mkdir = |path: &[u8]| Mutation::Mkdir { path: path.into(), parents: false, mode: 0o755, owner };
-    let (root, d, x) = (FileId::ROOT, FileId(2), FileId(3));
+    let root = FileId::ROOT;
+    let d = FileId(2);
+    let x = FileId(3);
     apply(&mut state, mkdir(b"/d"));
     let target = b"t".to_vec();
     apply(&mut state, Mutation::Symlink { path: b"/x".into(), target, parents: false, owner });
@@ -135,7 +138,8 @@ fn a_change_concerns_its_names_and_the_attributes_in_every_directory_that_names_
         let name = name.map(<[u8]>::to_vec);
         AffectedEntry { directory, name, inode, kind }
     };
-    let (changed, for_paths) = (CacheEffect::Changed, CacheEffect::ChangedForPaths);
+    let changed = CacheEffect::Changed;
+    let for_paths = CacheEffect::ChangedForPaths;
     let unlink = |path: &[u8], recursive| {
         let only = ExpectedKind::Anything;
         Mutation::Unlink { path: path.into(), recursive, only }

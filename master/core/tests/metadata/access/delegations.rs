@@ -59,7 +59,8 @@ impl Holder {
     }
 
     fn reserve(&mut self, like: &str) -> Result<FileId, Code> {
-        let (like, near) = (self.id(like), String::new());
+        let like = self.id(like);
+        let near = String::new();
         match self.send(DelegationRequest::Reserve { holder: HOLDER, numbers: 0, files: 1, like, near }) {
             MasterReply::Delegation(DelegationReply::Reserved { files, .. }) => Ok(files[0].0),
             other => Err(code(&other).unwrap()),
@@ -82,7 +83,8 @@ impl Holder {
 }
 
 fn name(file: FileId, place: Place, length: u64) -> ChangeKind {
-    let (mode, owner) = (0o644 | NAME_SEALS, Owner::default());
+    let mode = 0o644 | NAME_SEALS;
+    let owner = Owner::default();
     ChangeKind::Name { file, place, length, mode, owner, atime_ns: 1, mtime_ns: 1, ctime_ns: 1 }
 }
 
@@ -106,7 +108,8 @@ fn a_batch_that_names_a_file_of_others_changes_nothing() {
         assert_eq!(h.delegate("/home/b"), None);
         let upload = Mutation::CreateUnnamed { like: "/out".into(), chunk: true, near: String::new() };
         let MasterReply::AttrAndChunk { attr, .. } = h.d.mutate(upload) else { panic!("it is refused") };
-        let (place, keep) = (h.place("/home/b", "stolen"), SetTime::Keep);
+        let place = h.place("/home/b", "stolen");
+        let keep = SetTime::Keep;
         let kind = match case {
             0 => name(attr.file, place, 0),
             1 => ChangeKind::Link { file: h.id("/out/file"), place },

@@ -46,8 +46,10 @@ fn bucket(path: &str) -> BucketRef {
 }
 
 fn put(key: &str, source: Source) -> Mutation {
-    let (attributes, condition) = (vec![], Condition::Any);
-    let (bucket, key) = (bucket("/"), key.into());
+    let attributes = vec![];
+    let condition = Condition::Any;
+    let bucket = bucket("/");
+    let key = key.into();
     Mutation::PutObject(Box::new(PutObject {
         bucket,
         key,
@@ -103,11 +105,13 @@ fn whatever_it_deletes_or_replaces_can_be_restored() {
 #[test]
 fn it_can_neither_destroy_history_nor_have_others_do_so() {
     let (mut d, client) = world();
-    let (path, name) = (b"/data/dir".to_vec(), b"s".to_vec());
+    let path = b"/data/dir".to_vec();
+    let name = b"s".to_vec();
     assert_eq!(code(&d.mutate(Mutation::Snapshot { path: path.clone(), name: name.clone() })), None);
     assert_eq!(code(&d.mutate(unlink("/data/b"))), None);
     let inode = |path: &str| d.state.stat(path.as_bytes()).unwrap().file;
-    let (file, upload) = (inode("/data/a"), inode(&format!("/data/{UPLOADS}/u")));
+    let file = inode("/data/a");
+    let upload = inode(&format!("/data/{UPLOADS}/u"));
     for change in [
         Mutation::DeleteSnapshot { path: path.clone(), name },
         Mutation::Snapshot { path: path.clone(), name: b"t".to_vec() },

@@ -56,7 +56,8 @@ fn unlink(path: &str) -> Mutation {
 }
 
 fn set_mode(path: &str, mode: u32) -> Mutation {
-    let (atime, mtime) = (SetTime::Keep, SetTime::Keep);
+    let atime = SetTime::Keep;
+    let mtime = SetTime::Keep;
     Mutation::SetAttr { path: path.into(), mode: Some(mode), atime, mtime, uid: None, gid: None }
 }
 
@@ -111,9 +112,11 @@ impl Place {
 #[test]
 fn requests_reach_only_what_lies_within_the_root() {
     let (d, by) = world();
-    let (inside, outside) = (Place::of(&d, "/x"), Place::of(&d, "/out"));
+    let inside = Place::of(&d, "/x");
+    let outside = Place::of(&d, "/out");
     let gone = Place { dir: "/none".into(), file: FileId(900), chunk: ChunkHandle(900) };
-    let (after, range) = (vec![], LockRange { first: 0, last: 9, exclusive: true });
+    let after = vec![];
+    let range = LockRange { first: 0, last: 9, exclusive: true };
     type Make<'a> = &'a dyn Fn(&Place) -> MasterRequest;
     let by_place: [(Code, Make); 13] = [
         (Code::NoRight, &|p| MasterRequest::Stat { path: p.at("a") }),
@@ -154,7 +157,9 @@ fn requests_reach_only_what_lies_within_the_root() {
     let access = MasterRequest::Access;
     let applicant =
         Applicant { key: PublicKey([9; 32]), role: Role::Master { id: None }, name: String::new() };
-    let (handle, epoch, store) = (inside.chunk, Epoch(1), StoreId(1));
+    let handle = inside.chunk;
+    let epoch = Epoch(1);
+    let store = StoreId(1);
     let free = [
         MasterRequest::Recalls { holder: HOLDER },
         MasterRequest::ChangedByOthers { client: HOLDER, since_ns: 0 },
@@ -223,11 +228,14 @@ fn requests_reach_only_what_lies_within_the_root() {
 fn changes_reach_only_what_lies_within_the_root() {
     let (mut d, by) = world();
     d.mutate(Mutation::BeginLocks { holder: HOLDER, name: String::new() });
-    let (inside, outside) = (Place::of(&d, "/x"), Place::of(&d, "/out"));
+    let inside = Place::of(&d, "/x");
+    let outside = Place::of(&d, "/out");
     let gone = Place { dir: "/none".into(), file: FileId(900), chunk: ChunkHandle(900) };
-    let (owner, near, range) =
-        (Owner::default(), String::new(), LockRange { first: 0, last: 9, exclusive: true });
-    let (keep, own) = (LockRanges::default(), inside.clone());
+    let owner = Owner::default();
+    let near = String::new();
+    let range = LockRange { first: 0, last: 9, exclusive: true };
+    let keep = LockRanges::default();
+    let own = inside.clone();
     let of = |p: &Place| Lockable { file: p.file, flock: false };
     let by_user = |change| Mutation::ByUser { user: 0, change };
     type Make<'a> = &'a dyn Fn(&Place) -> Mutation;
@@ -322,7 +330,9 @@ fn changes_reach_only_what_lies_within_the_root() {
         assert!(is_done, "{:?}: {reply:?}", make(&inside));
         d.state.check();
     }
-    let (handle, path, name) = (inside.chunk, inside.at(""), b"s".to_vec());
+    let handle = inside.chunk;
+    let path = inside.at("");
+    let name = b"s".to_vec();
     let refused = [
         Mutation::BeginClone { of: handle, snapshot: 0, file: inside.file, at: 0 },
         Mutation::EndClone { to: handle, length: None },
@@ -352,7 +362,8 @@ fn changes_reach_only_what_lies_within_the_root() {
 #[test]
 fn lists_of_files_lose_what_lies_outside() {
     let (mut d, by) = world();
-    let (inside, outside) = (Place::of(&d, "/x"), Place::of(&d, "/out"));
+    let inside = Place::of(&d, "/x");
+    let outside = Place::of(&d, "/out");
     let length = |d: &Driver, place: &Place| d.state.attr(place.file).length;
     let report = |file: FileId, chunk| WriteReport { file, open: Some((chunk, 50)), mtime_ns: Some(9) };
     // The chunk is set, whatever file the report names.
@@ -455,7 +466,8 @@ fn paths_from_the_top_lead_through_the_root() {
 #[test]
 fn a_rename_takes_effect_for_the_next_request() {
     let (mut d, by) = world();
-    let (file, dir) = (id(&d, "/x/d/b"), id(&d, "/x/d"));
+    let file = id(&d, "/x/d/b");
+    let dir = id(&d, "/x/d");
     let handle = chunk(&d, file);
     let asked = || MasterRequest::Layout { file, from: 0, limit: 1 };
     assert!(query(&d, &by, asked()).is_ok());
@@ -523,8 +535,10 @@ fn a_file_without_a_name_stays_where_it_was() {
     // It stays open while its directory, and then another client's root above that, are deleted for good.
     file(&mut d, "/x/y/sub/open");
     file(&mut d, "/out/sub/open");
-    let (inner, sub) = (id(&d, "/x/y"), id(&d, "/x/y/sub"));
-    let (open, foreign) = (id(&d, "/x/y/sub/open"), id(&d, "/out/sub/open"));
+    let inner = id(&d, "/x/y");
+    let sub = id(&d, "/x/y/sub");
+    let open = id(&d, "/x/y/sub/open");
+    let foreign = id(&d, "/out/sub/open");
     let other = ClientScope {
         client: admit(&mut d, 2, Rights { root: inner, write: true, admin: false }, None).unwrap(),
         root: inner,
@@ -562,7 +576,8 @@ fn a_file_without_a_name_stays_where_it_was() {
         MasterReply::AttrAndChunk { attr, .. } => attr.file,
         other => panic!("{other:?}"),
     };
-    let (own, foreign) = (made(d.mutate_for(by.client, unnamed("/x"))), made(d.mutate(unnamed("/x"))));
+    let own = made(d.mutate_for(by.client, unnamed("/x")));
+    let foreign = made(d.mutate(unnamed("/x")));
     d.state = d.reread();
     let publish = |file, path: &str| Mutation::Publish {
         file,
@@ -653,7 +668,8 @@ fn snapshot(d: &mut Driver, path: &str, name: &str) -> u64 {
 #[test]
 fn snapshots_show_only_their_own_directory() {
     let (mut d, by) = world();
-    let (inside, outside) = (Place::of(&d, "/x"), Place::of(&d, "/out"));
+    let inside = Place::of(&d, "/x");
+    let outside = Place::of(&d, "/out");
     d.mutate(Mutation::ReportLength { handle: inside.chunk, length: 4 });
     let of_x = snapshot(&mut d, "/x", "s");
     let of_all = snapshot(&mut d, "/", "s");
@@ -703,7 +719,8 @@ fn snapshots_show_only_their_own_directory() {
         assert_eq!(code(&d.mutate_for(by.client, report)), Some(Code::NoSuchChunk));
     }
     // A chunk that the file got after the snapshot is not in it.
-    let (epoch, index) = (d.state.config(inside.chunk).unwrap().epoch, 1);
+    let epoch = d.state.config(inside.chunk).unwrap().epoch;
+    let index = 1;
     d.apply(Command::Seal { handle: inside.chunk, epoch, length: 4 });
     let add = Mutation::AddChunk { file: inside.file, index, declare: None, near: String::new() };
     let MasterReply::Chunk(added) = d.mutate(add) else { panic!() };
@@ -733,7 +750,8 @@ fn a_client_cannot_shorten_what_a_snapshot_shows() {
     // A file that was replaced can get a name again.
     d.mutate_for(by.client, create("/x/n", false));
     d.mutate_for(by.client, Mutation::Rename { from: "/x/n".into(), to: "/x/a".into(), replace: true });
-    let (owner, path) = (Owner::default(), b"/x/p".to_vec());
+    let owner = Owner::default();
+    let path = b"/x/p".to_vec();
     let publish =
         Mutation::Publish { file: inside.file, path, length: 0, mode: 0, owner, mtime_ns: 0, parents: false };
     assert_eq!(code(&d.mutate_for(by.client, publish.clone())), Some(Code::BadArgument));
@@ -797,7 +815,8 @@ fn quotas_are_listed_in_pages_without_those_in_the_trash_or_outside_the_root() {
     d.mutate(rename("/x/d", "/out/left"));
     d.mutate(rename("/out/d", "/x/came"));
     let listed = |by: Option<&ClientScope>, limit: u32| {
-        let (mut paths, mut after) = (vec![], FileId(0));
+        let mut paths = vec![];
+        let mut after = FileId(0);
         loop {
             let reply = d.state.answer(by, MasterRequest::Quotas { after, limit });
             let Ok(MasterReply::Quotas(page)) = reply else { panic!("{reply:?}") };
@@ -865,7 +884,8 @@ fn secrets_are_replaced_every_ten_minutes_while_a_client_is_limited() {
 fn a_limited_client_may_write_only_to_chunks_of_present_files_within() {
     let (mut d, by) = world();
     let file = id(&d, "/x/a");
-    let (own, other) = (chunk(&d, file), chunk(&d, id(&d, "/out/a")));
+    let own = chunk(&d, file);
+    let other = chunk(&d, id(&d, "/out/a"));
     assert_eq!(d.state.may_write_chunk(&by, own), Some(true));
     assert_eq!(d.state.may_write_chunk(&by, other), None);
     d.mutate(Mutation::Snapshot { path: "/x".into(), name: "s".into() });

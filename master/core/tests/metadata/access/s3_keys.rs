@@ -26,7 +26,8 @@ fn id(d: &Driver, path: &str) -> FileId {
 }
 
 fn new_key(name: &str, root: FileId) -> NewS3Key {
-    let (id, secret) = (format!("ID-{name}"), Secret(SECRET.to_vec()));
+    let id = format!("ID-{name}");
+    let secret = Secret(SECRET.to_vec());
     NewS3Key { name: name.into(), id, secret, root, write: true, ms: None }
 }
 
@@ -95,7 +96,8 @@ fn an_s3_key_is_added_once_survives_an_image_and_ends_with_its_removal() {
 #[test]
 fn bad_s3_keys_are_refused() {
     let mut d = world();
-    let (good, file) = (new_key("a", FileId::ROOT), id(&d, "/out/f"));
+    let good = new_key("a", FileId::ROOT);
+    let file = id(&d, "/out/f");
     add_at(&mut d, "h50", "/");
     let bad = [
         (NewS3Key { name: "root".into(), ..good.clone() }, Code::Exists),
@@ -124,7 +126,8 @@ fn only_a_gateway_gets_secrets_and_only_within_its_directory() {
     for (name, path) in [("x", "/x"), ("d", "/x/d"), ("out", "/out")] {
         add_at(&mut d, name, path);
     }
-    let (whole, limited) = (gateway(&mut d, 50, "/"), gateway(&mut d, 51, "/x"));
+    let whole = gateway(&mut d, 50, "/");
+    let limited = gateway(&mut d, 51, "/x");
     d.state = d.reread();
     assert_eq!(names(&d.state, &whole).unwrap(), ["all", "x", "d", "out"]);
     assert_eq!(names(&d.state, &limited).unwrap(), ["x", "d"]);
@@ -225,7 +228,8 @@ fn a_recovery_brings_no_removed_s3_key_back() {
     let number = add_at(&mut d, "a", "/x");
     let old = d.state.clone();
     let recovered = |list| {
-        let (mut state, mut survey) = (old.clone(), StoreSurvey::default());
+        let mut state = old.clone();
+        let mut survey = StoreSurvey::default();
         survey.add_access(Some(ServerId(1)), list);
         state.recover(survey, &[], 7).unwrap();
         state

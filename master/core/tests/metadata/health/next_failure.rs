@@ -115,7 +115,8 @@ fn a_full_rack_leaves_the_space_of_the_others_and_stores_without_any_are_full() 
 
 #[test]
 fn loopback_addresses_are_reported_if_other_machines_are_meant() {
-    let (here, hosts) = (voters(&["127.0.0.1"; 3]), voters(&["10.0.0.1", "10.0.0.2", "10.0.0.3"]));
+    let here = voters(&["127.0.0.1"; 3]);
+    let hosts = voters(&["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
     assert_eq!(codes(&cluster(), &here), NONE);
     assert_eq!(codes(&on_three_hosts(), &hosts), NONE);
     assert_eq!(named(&cluster(), &hosts, "ADDRESS_LOCAL").items[0], "cs1 at 127.0.0.1:1000");

@@ -398,7 +398,9 @@ fn late_scrubs_mixed_versions_and_few_racks_are_reported() {
     assert_eq!(codes(&d, &scrub(21 * day, u64::MAX)), [""; 0]);
 
     for (store, version) in [(1, "0.2.0"), (2, "0.1.0"), (3, "0.2.0")] {
-        let (host, dir, disk) = ("h".into(), "/d".into(), String::new());
+        let host = "h".into();
+        let dir = "/d".into();
+        let disk = String::new();
         let details = StoreDetails { host, dir, disk, version: version.into() };
         d.apply(Command::StoreDetails { store: StoreId(store), details });
     }
@@ -450,7 +452,8 @@ fn chunks_to_repair_are_found_by_their_stores_and_the_most_urgent_come_first() {
             state.apply(&master_core::LogCommand { log_time_ns: 0, wall_ns: 0, salt: 0, command });
         }
         let stores = StoreView::new(&state, &known, &Traffic::default());
-        let (mut all, mut from) = (vec![], Some(RepairCursor::default()));
+        let mut all = vec![];
+        let mut from = Some(RepairCursor::default());
         while let Some(cursor) = from {
             let (found, next) = Planner::new(&state, &stores).find_urgent_flaws(cursor, 7);
             assert!(found.len() <= 7);

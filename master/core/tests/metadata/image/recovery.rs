@@ -57,7 +57,8 @@ fn change(d: &mut Driver, chance: &mut Chance, made: &mut Vec<String>) {
         0 | 1 => {
             begin_copy(d, handle, epoch);
             if let Some(repair) = d.state.repair(handle) {
-                let (learner, attempt) = (repair.target, repair.attempt);
+                let learner = repair.target;
+                let attempt = repair.attempt;
                 d.apply(Command::Join { handle, epoch, replica: learner, attempt });
             }
         }
@@ -114,7 +115,8 @@ fn recovered_chunks_have_the_replicas_that_the_stores_know() {
         let mut last = d.state.clone();
         (0..chance.below(60)).for_each(|_| change(&mut d, &mut chance, &mut made));
 
-        let (truth, known) = (chunks(&d.state), chunks(&last));
+        let truth = chunks(&d.state);
+        let known = chunks(&last);
         let done = last.recover(survey(&d.state, &mut chance), &[], 7).unwrap();
         last.check();
         for (handle, config) in &truth {
@@ -155,7 +157,8 @@ fn recovering_an_old_state_again_starts_another_generation() {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
     d.mutate(create("/f", true));
-    let (mut first, mut second) = (d.state.clone(), d.state.clone());
+    let mut first = d.state.clone();
+    let mut second = d.state.clone();
     first.recover(survey(&d.state, &mut chance), &[], 7).unwrap();
     second.recover(survey(&first, &mut chance), &[], 7).unwrap();
     for (handle, config) in chunks(&first) {
@@ -202,7 +205,8 @@ impl Cluster {
     fn new(seed: u64) -> Cluster {
         let mut d = Driver::new();
         d.servers(&["r1", "r2", "r3", "r1", "r2", "r3"][..STORES], |_| 0);
-        let (copies, written) = (BTreeMap::new(), BTreeMap::new());
+        let copies = BTreeMap::new();
+        let written = BTreeMap::new();
         Cluster { d, chance: Chance(seed), copies, written, away: None }
     }
 
@@ -239,7 +243,8 @@ impl Cluster {
         }
         begin_copy(&mut self.d, handle, epoch);
         if let Some(repair) = self.d.state.repair(handle) {
-            let (replica, attempt) = (repair.target, repair.attempt);
+            let replica = repair.target;
+            let attempt = repair.attempt;
             self.d.apply(Command::Join { handle, epoch, replica, attempt });
             self.record(handle, *self.written.get(&handle).unwrap_or(&0));
         }
@@ -292,7 +297,8 @@ fn is_listed(done: &RecoveryReport, path: &[u8]) -> bool {
 
 #[test]
 fn no_file_silently_lacks_acknowledged_writes_after_a_recovery() {
-    let (mut outdated, mut uncertain) = (0, 0);
+    let mut outdated = 0;
+    let mut uncertain = 0;
     for seed in 0..1000 {
         println!("seed {seed}");
         let mut cluster = Cluster::new(seed);
@@ -318,7 +324,8 @@ fn no_file_silently_lacks_acknowledged_writes_after_a_recovery() {
             cluster.written.iter().filter(|(handle, writes)| known.contains_key(handle) && **writes > 0)
         {
             let path = format!("/f{}", handle.0).into_bytes();
-            let (now, truth) = (state.config(*handle).unwrap(), cluster.config(*handle));
+            let now = state.config(*handle).unwrap();
+            let truth = cluster.config(*handle);
             let is_current =
                 |at: &StoreId| cluster.copies.get(&(*at, *handle)).is_some_and(|copy| copy.writes == *writes);
             let is_readable = !state.is_lost(*handle);
@@ -386,7 +393,8 @@ fn stores_that_were_given_up_or_copied_do_not_report_chunks() {
     let mut later = register(1, 5);
     later.store = None;
     d.apply(Command::Register(later));
-    let (gone, session) = (StoreId(1), d.state.store(StoreId(1)).unwrap().session().unwrap());
+    let gone = StoreId(1);
+    let session = d.state.store(StoreId(1)).unwrap().session().unwrap();
     d.apply(Command::StoreDown { store: gone, session });
     d.mutate(Mutation::DeclareLost { store: gone });
     let asks = |n, incarnation, lost: &[StoreId]| {
@@ -462,7 +470,8 @@ fn a_truncation_since_the_backup_is_repeated() {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
     let MasterReply::AttrAndChunk { attr, .. } = d.mutate(create("/f", false)) else { panic!("no file") };
-    let (file, mut backups) = (attr.file, vec![]);
+    let file = attr.file;
+    let mut backups = vec![];
     for index in 0..2 {
         d.mutate(Mutation::AddChunk { file, index, declare: None, near: String::new() });
         let ChunkConfig { handle, epoch, .. } = d.state.config(ChunkHandle(u64::from(index) + 1)).unwrap();
@@ -496,7 +505,8 @@ fn a_truncation_before_the_backup_is_not_reported() {
     assert_eq!(code(&d.mutate(Mutation::Snapshot { path: b"/".to_vec(), name: b"s".to_vec() })), None);
     assert_eq!(code(&d.mutate(Mutation::Truncate { file, length: 1000 })), None);
     let config = ChunkConfig { sealed: Some(1000), ..d.state.config(ChunkHandle(1)).unwrap() };
-    let (mut state, mut survey) = (d.state.clone(), StoreSurvey::default());
+    let mut state = d.state.clone();
+    let mut survey = StoreSurvey::default();
     state.all_stores().for_each(|(id, store)| survey.add_store(id, store.register.clone(), None));
     for store in &config.members {
         survey.add_copy(*store, ReportedChunk { config: config.clone(), removed: false, length: 1000 });
@@ -571,7 +581,8 @@ fn deleted_files_stay_if_lost_stores_may_have_had_their_data() {
 
 #[test]
 fn a_recovery_disables_lifecycle_rules() {
-    let (mut d, bucket) = (Driver::new(), BucketRef { path: "/b".into(), s3_key: None });
+    let mut d = Driver::new();
+    let bucket = BucketRef { path: "/b".into(), s3_key: None };
     let rules = |is_enabled| vec![LifecycleRule { is_enabled, ..Default::default() }];
     d.mutate(create("/b/k", false));
     d.mutate(Mutation::SetLifecycle(SetLifecycle {

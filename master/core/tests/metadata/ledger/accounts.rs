@@ -39,16 +39,20 @@ fn the_accounts_of_the_cluster_and_of_a_quota_name_each_byte() {
 #[test]
 fn the_accounts_add_up_to_the_inodes_after_random_changes() {
     for seed in 0..6 {
-        let (mut c, mut rng) = (Cluster::new(), StdRng::seed_from_u64(seed));
+        let mut c = Cluster::new();
+        let mut rng = StdRng::seed_from_u64(seed);
         c.limit("/", Some(40), Some(50 * MIB));
         c.limit("/0", Some(6), Some(6000));
         let mut files = vec![FileId::ROOT];
         for step in 0..250 {
             let mut path =
                 || (0..rng.random_range(1..4)).map(|_| format!("/{}", rng.random_range(0..3))).collect();
-            let (one, other): (String, String) = (path(), path());
-            let (file, length) = (*files.choose(&mut rng).unwrap(), rng.random_range(10..3000));
-            let (mode, owner) = (0o644, Owner::default());
+            let one: String = path();
+            let other: String = path();
+            let file = *files.choose(&mut rng).unwrap();
+            let length = rng.random_range(10..3000);
+            let mode = 0o644;
+            let owner = Owner::default();
             let change = match rng.random_range(0..16) {
                 0..3 => create(&one, false),
                 3 => Mutation::BeginPut { path: one.into(), length: 0, chunk: false, near: String::new() },

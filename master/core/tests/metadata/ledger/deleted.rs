@@ -22,7 +22,8 @@ const DELETIONS: [Deletion; 5] = [
         c.delete("/q/d");
     },
     |c| {
-        let (holder, directory) = (ClientId(9), c.d.state.stat(b"/q/d").unwrap().file);
+        let holder = ClientId(9);
+        let directory = c.d.state.stat(b"/q/d").unwrap().file;
         let unlink =
             Change { time_ns: 5, kind: ChangeKind::Unlink { place: Place { directory, name: "f".into() } } };
         for request in [

@@ -44,7 +44,8 @@ fn a_range_has_room_if_its_quota_and_its_stores_can_take_what_is_missing() {
         c.d.state.ask(MasterRequest::RoomFor { file, length, start, end }).err().map(|refusal| refusal.code)
     };
     assert_eq!([50 * MIB, 50 * MIB + 1].map(|end| refusal(limited, 0, end - 1, end)), [None, OVER_QUOTA]);
-    let (end, full) = (10 * MIB + free, Some(Code::DiskFull));
+    let end = 10 * MIB + free;
+    let full = Some(Code::DiskFull);
     assert_eq!([end, end + 1].map(|end| refusal(fast, 0, 0, end)), [None, full]);
     assert_eq!(
         refusal(fast, 10 * MIB + 1, 0, end + 1),

@@ -141,7 +141,8 @@ pub fn choose(s: &mut Source, root: FileId) -> Option<Change> {
     let inside =
         |s: &mut Source| s.inode_of(|_, seen| seen.all.iter().copied().filter(|id| *id != root).collect());
     let inside_dir = |s: &mut Source| s.inode_of(|_, seen| seen.directories.clone());
-    let (name, value) = (s.below(10), 1 + s.below(5000));
+    let name = s.below(10);
+    let value = 1 + s.below(5000);
     let other = ClientId(50 + u128::from(name % 2));
     Some(match s.below(60) {
         0..12 => {
@@ -221,7 +222,8 @@ fn name_of(world: &World, what: FileId) -> Option<(FileId, PathBytes)> {
 }
 
 fn same<T: PartialEq>(worlds: &[World; 2], of: impl Fn(&World) -> T) -> Option<T> {
-    let [a, b] = [of(&worlds[0]), of(&worlds[1])];
+    let a = of(&worlds[0]);
+    let b = of(&worlds[1]);
     (a == b).then_some(a)
 }
 
@@ -245,7 +247,8 @@ fn unlink(path: PathBytes) -> Mutation {
 }
 
 fn set_attributes(path: PathBytes, mode: u32, ns: i64, owner: u32) -> Mutation {
-    let (atime, mtime) = (SetTime::At(ns), SetTime::At(ns + 1));
+    let atime = SetTime::At(ns);
+    let mtime = SetTime::At(ns + 1);
     Mutation::SetAttr { path, mode: Some(mode), atime, mtime, uid: Some(owner), gid: Some(owner) }
 }
 
@@ -290,8 +293,8 @@ impl Change {
                 }
                 each(worlds, |world| {
                     let path = secret_path(world, *dir, *name);
-                    let (owner, mode) =
-                        (Owner { uid: secret(world, *value) as u32, gid: 1 }, secret(world, *value) as u32);
+                    let owner = Owner { uid: secret(world, *value) as u32, gid: 1 };
+                    let mode = secret(world, *value) as u32;
                     let near = String::new();
                     world.change(match kind {
                         FileKind::Directory => Mutation::Mkdir { path, parents: false, mode, owner },
@@ -300,7 +303,8 @@ impl Change {
                             Mutation::Symlink { path, target, parents: false, owner }
                         }
                         FileKind::File => {
-                            let (exclusive, parents) = (true, false);
+                            let exclusive = true;
+                            let parents = false;
                             Mutation::Create { path, mode, owner, exclusive, parents, chunk: true, near }
                         }
                         _ => Mutation::MakeSpecial { path, kind: *kind, device: 0, mode, owner },
@@ -316,7 +320,8 @@ impl Change {
             }),
             Change::Limits { dir, value } => each(worlds, |world| {
                 // A file with a second name inside follows the policy here, so that is the same in both.
-                let (path, chunk_bytes) = (inode_path(*dir), Some((1 + value % 9) * CHUNK_BYTES_UNIT));
+                let path = inode_path(*dir);
+                let chunk_bytes = Some((1 + value % 9) * CHUNK_BYTES_UNIT);
                 let policy = Policy { chunk_bytes, ..Policy::default() };
                 world.change(Mutation::SetPolicy { path: path.clone(), policy });
                 let quota = Quota { entries: Some(1_000_000 + secret(world, *value)), bytes: None };
@@ -457,7 +462,8 @@ impl Change {
                 each(worlds, |world| drop(world.change(Mutation::EndLocks { holder: *holder })));
             }
             Change::OpenUnnamed { dir, value } => each(worlds, |world| {
-                let (like, near) = (inode_path(*dir), String::new());
+                let like = inode_path(*dir);
+                let near = String::new();
                 let made = world.change(Mutation::CreateUnnamed { like, chunk: true, near });
                 if let MasterReply::AttrAndChunk { attr, .. } = made {
                     write(world, attr.file, *value, false);

@@ -58,7 +58,8 @@ fn deletion(s: &mut Source) -> Deletion {
 }
 
 pub fn mutation(s: &mut Source) -> Mutation {
-    let (bucket, trash) = (bucket(s), s.is(0.5));
+    let bucket = bucket(s);
+    let trash = s.is(0.5);
     if s.is(0.1) {
         let rules = Vec::from_iter(s.is(0.7).then(LifecycleRule::default));
         return Mutation::SetLifecycle(SetLifecycle { bucket, rules, trash });
@@ -67,7 +68,9 @@ pub fn mutation(s: &mut Source) -> Mutation {
         let deletions = (0..1 + s.below(3)).map(|_| deletion(s)).collect();
         return Mutation::DeleteObjects(DeleteObjects { bucket, deletions, trash });
     }
-    let (key, source, condition) = (key(s), source(s), condition(s));
+    let key = key(s);
+    let source = source(s);
+    let condition = condition(s);
     let attributes = Vec::from_iter(s.is(0.3).then(|| ("user.s3.a".into(), "value".into())));
     Mutation::PutObject(Box::new(PutObject { bucket, key, source, condition, tag: None, attributes, trash }))
 }
@@ -80,7 +83,10 @@ pub fn question(s: &mut Source) -> MasterRequest {
     } else if s.is(0.5) {
         MasterRequest::StatObject(StatObject { bucket, key: text(s), to_write: s.is(0.3) })
     } else {
-        let (prefix, after, delimited, limit) = (text(s), text(s), s.is(0.5), s.one(&[2, 100]));
+        let prefix = text(s);
+        let after = text(s);
+        let delimited = s.is(0.5);
+        let limit = s.one(&[2, 100]);
         MasterRequest::ListObjects(ListObjects { bucket, prefix, after, delimited, limit })
     }
 }

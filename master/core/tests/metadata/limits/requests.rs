@@ -25,7 +25,8 @@ pub fn any_name(s: &mut Source) -> String {
         16 => ".snapshot".into(),
         17 => s.one(&["out", "home", "x", "y", "top"]).into(),
         _ => {
-            let (which, n) = (s.below(2) as usize, s.below(10));
+            let which = s.below(2) as usize;
+            let n = s.below(10);
             secret_name(which, n)
         }
     }
@@ -49,7 +50,8 @@ pub fn path(s: &mut Source) -> PathBytes {
         4..7 => new_path(s),
         7 => {
             let path = entry_path(s.directory(), b".snapshot");
-            let (names, snapshot) = (s.below(4), s.one(&["s0", "s1", "s2", "a0", "z9"]));
+            let names = s.below(4);
+            let snapshot = s.one(&["s0", "s1", "s2", "a0", "z9"]);
             match names {
                 0 => path,
                 _ => add_names(s, [&path[..], b"/", snapshot.as_bytes()].concat(), names - 1),
@@ -78,7 +80,8 @@ fn new_path(s: &mut Source) -> PathBytes {
     if s.is(0.2) {
         return absolute(s);
     }
-    let (directory, names) = (s.directory(), 1 + s.below(8) / 6);
+    let directory = s.directory();
+    let names = 1 + s.below(8) / 6;
     add_names(s, inode_path(directory), names)
 }
 
@@ -232,24 +235,28 @@ pub fn mutation(s: &mut Source) -> Mutation {
             Mutation::ByUser { user, change }
         }
         29 => {
-            let (kind, path) = (s.one(&[FileKind::Fifo, FileKind::BlockDevice, FileKind::File]), new_path(s));
+            let kind = s.one(&[FileKind::Fifo, FileKind::BlockDevice, FileKind::File]);
+            let path = new_path(s);
             Mutation::MakeSpecial { path, kind, device: 7, mode: mode(s), owner: owner(s) }
         }
         30 => {
-            let (path, value) = (path(s), s.is(0.7).then(|| b"value".to_vec()));
+            let path = path(s);
+            let value = s.is(0.7).then(|| b"value".to_vec());
             Mutation::SetXattr { path, name: b"user.a".to_vec(), value, there: None }
         }
         31 => Mutation::FillHole { file: s.file(), offset: length(s), near },
         32 => {
             let report = |s: &mut Source| {
-                let (file, open) = (s.file(), s.is(0.8).then(|| (s.live_chunk(), length(s))));
+                let file = s.file();
+                let open = s.is(0.8).then(|| (s.live_chunk(), length(s)));
                 WriteReport { file, open, mtime_ns: s.is(0.7).then(|| s.below(1000) as i64) }
             };
             Mutation::ReportWrites { files: (0..1 + s.below(3)).map(|_| report(s)).collect() }
         }
         33 => Mutation::KeepOrphans { files: files(s) },
         34 => {
-            let (file, handles) = (s.file(), 1 + s.below(2));
+            let file = s.file();
+            let handles = 1 + s.below(2);
             let chunks = (0..handles).map(|_| s.live_chunk()).collect();
             Mutation::Punch { file, chunks }
         }
@@ -296,7 +303,8 @@ fn former_path(s: &mut Source) -> PathBytes {
 
 /// Changes that only administrators may make, or that no limited client may.
 pub fn administration(s: &mut Source) -> Mutation {
-    let (server, store) = (ServerId(1), StoreId(1));
+    let server = ServerId(1);
+    let store = StoreId(1);
     match s.below(12) {
         0 | 1 => Mutation::Snapshot { path: path(s), name: s.one(&["s0", "s1", "s2"]).into() },
         2 => Mutation::DeleteSnapshot { path: path(s), name: s.one(&["s0", "s1", "s2"]).into() },
@@ -307,7 +315,8 @@ pub fn administration(s: &mut Source) -> Mutation {
         }
         5 => Mutation::SetQuota { path: path(s), quota: Quota { entries: Some(s.below(50)), bytes: None } },
         6 => {
-            let ((of, snapshot), file) = (s.chunk(), s.file());
+            let (of, snapshot) = s.chunk();
+            let file = s.file();
             Mutation::BeginClone { of, snapshot, file, at: length_of(s, file) }
         }
         7 => Mutation::EndClone { to: s.live_chunk(), length: s.is(0.5).then_some(5) },
@@ -361,7 +370,8 @@ fn is_administration(request: &MasterRequest) -> bool {
 }
 
 fn administrative_request(s: &mut Source) -> MasterRequest {
-    let (store, epoch) = (StoreId(1), Epoch(1));
+    let store = StoreId(1);
+    let epoch = Epoch(1);
     match s.below(15) {
         0 => MasterRequest::AddMaster { id: 2, addr: String::new() },
         1 => MasterRequest::RemoveMaster { id: 1 },
@@ -387,7 +397,8 @@ pub fn request(s: &mut Source) -> MasterRequest {
         lowest: 1,
         mutation,
     };
-    let (after, limit) = (if s.is(0.2) { any_name(s).into_bytes() } else { vec![] }, s.one(&[2, 100]));
+    let after = if s.is(0.2) { any_name(s).into_bytes() } else { vec![] };
+    let limit = s.one(&[2, 100]);
     match s.below(64) {
         0..32 => change(mutation(s)),
         32 => change(administration(s)),
@@ -408,7 +419,8 @@ pub fn request(s: &mut Source) -> MasterRequest {
             MasterRequest::Config { handle, snapshot }
         }
         50 => {
-            let (handle, epoch) = (s.chunk().0, Epoch(s.below(3)));
+            let handle = s.chunk().0;
+            let epoch = Epoch(s.below(3));
             MasterRequest::PrimarySilent { handle, epoch }
         }
         51 => MasterRequest::Orphans { files: files(s) },
@@ -421,7 +433,9 @@ pub fn request(s: &mut Source) -> MasterRequest {
         56 if s.is(0.5) => MasterRequest::Quotas { after: FileId(0), limit },
         56 => MasterRequest::Snapshots { after: s.below(3), limit },
         57 => {
-            let (holder, of, range) = (holder(s), lockable(s), range(s));
+            let holder = holder(s);
+            let of = lockable(s);
+            let range = range(s);
             MasterRequest::LockConflict { holder, of, range, patient: false }
         }
         58 => MasterRequest::Recalls { holder: holder(s) },

@@ -170,7 +170,8 @@ impl<'a> Source<'a> {
 
     /// A file without a name, if there is one.
     pub fn orphan(&mut self) -> FileId {
-        let (next, side) = (self.next, self.side);
+        let next = self.next;
+        let side = self.side;
         let found = self.inode_of(|world, seen| match side {
             Side::Inside => seen.nameless.iter().copied().collect(),
             Side::Both => world.orphans(next),

@@ -75,7 +75,8 @@ pub const PLACES: [&str; 3] = ["/home/x", "/home/y", "/top"];
 impl World {
     /// A cluster with a client that is limited to `/home/x`.
     pub fn new(which: usize) -> (World, ClientScope) {
-        let (last, roots) = (BTreeMap::new(), BTreeSet::new());
+        let last = BTreeMap::new();
+        let roots = BTreeSet::new();
         let mut world = World {
             state: Metadata::new(),
             which,
@@ -93,7 +94,8 @@ impl World {
         world.apply(Command::Access(AccessCommand::Found { authority, members }));
         world.apply(Command::Access(AccessCommand::AddSecret { secret: Secret(vec![2; 32]) }));
         for n in 0..3 {
-            let (server, register) = (ServerId(n + 1), register(n as usize, &format!("r{n}"), 0));
+            let server = ServerId(n + 1);
+            let register = register(n as usize, &format!("r{n}"), 0);
             world.apply(Command::RegisterBy { server, register });
         }
         for path in ["/home", "/home/x", "/out"] {
@@ -249,7 +251,8 @@ impl World {
 
     /// What lies within a root. `before` is what lay there one step ago.
     pub fn see(&self, root: FileId, before: &Seen) -> Seen {
-        let (nameless, unclear) = (before.nameless.clone(), before.unclear.clone());
+        let nameless = before.nameless.clone();
+        let unclear = before.unclear.clone();
         let mut seen = Seen { nameless, unclear, ..Seen::default() };
         let mut live = self.walk(root, None);
         let ids: BTreeSet<FileId> = live.iter().map(|attr| attr.file).collect();

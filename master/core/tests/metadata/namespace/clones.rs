@@ -94,7 +94,8 @@ fn a_clone_fails_if_its_source_or_target_changes_meanwhile() {
             d.mutate(Mutation::AddHole { file, index: 0, length: 5 });
         }),
         ("another epoch", |d, of, _| {
-            let (handle, epoch) = (of.handle, of.epoch);
+            let handle = of.handle;
+            let epoch = of.epoch;
             d.apply(Command::Reconfigure { handle, epoch, remove: vec![], primary: None });
         }),
         ("a snapshot", |d, _, _| {
@@ -175,7 +176,8 @@ fn a_clone_needs_a_suitable_target() {
 fn a_clone_fails_if_its_source_is_truncated_meanwhile() {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
-    let (of, copy) = (source(&mut d), file(&mut d, "/copy", false));
+    let of = source(&mut d);
+    let copy = file(&mut d, "/copy", false);
     let to = begin(&mut d, &of, copy, 0).unwrap();
     let heard = d.state.truncations_for(of.primary, 1, TruncationCursor::default()).0;
     let file = d.state.stat(b"/source").unwrap().file;

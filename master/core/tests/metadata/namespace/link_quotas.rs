@@ -154,7 +154,8 @@ fn files_below(d: &Driver, path: &str, files: &mut BTreeMap<FileId, u64>) {
 #[test]
 fn a_quota_counts_each_file_with_a_name_below_it_once() {
     for seed in 0..8 {
-        let (mut d, mut rng) = (world(RULES), StdRng::seed_from_u64(seed));
+        let mut d = world(RULES);
+        let mut rng = StdRng::seed_from_u64(seed);
         done(&mut d, mkdir("/ann/in"));
         limit(&mut d, "/ann/in", 50);
         let mut links = 0;
@@ -162,7 +163,8 @@ fn a_quota_counts_each_file_with_a_name_below_it_once() {
             let mut draw = |names: &[&'static str]| names[rng.random_range(0..names.len())];
             let mut path =
                 || [draw(&["/spool", "/ann", "/ann/in", "/bob"]), draw(&["/f", "/g", "/d", "/d/f"])].concat();
-            let (a, b) = (path(), path());
+            let a = path();
+            let b = path();
             let change = match rng.random_range(0..12) {
                 0 | 1 => create(&a, false),
                 2 | 3 => {
@@ -180,7 +182,8 @@ fn a_quota_counts_each_file_with_a_name_below_it_once() {
             for (path, max) in [("/ann", 100), ("/ann/in", 50), ("/bob", 100)] {
                 let mut files = BTreeMap::new();
                 files_below(&d, path, &mut files);
-                let (usage, sum) = (d.state.usage_of(path.as_bytes()).unwrap(), files.values().sum::<u64>());
+                let usage = d.state.usage_of(path.as_bytes()).unwrap();
+                let sum = files.values().sum::<u64>();
                 let what = format!("seed {seed}, step {step}: {path} after {change:?}");
                 assert_eq!((usage.bytes, usage.entries), (sum, files.len() as u64), "{what}");
                 assert!(sum <= max, "{what}");

@@ -105,10 +105,14 @@ fn names_match_a_simple_model() {
                 let depth = rng.random_range(1..4);
                 (0..depth).map(|_| ["/a", "/b", "/c"][rng.random_range(0..3)]).collect::<String>()
             };
-            let (p, q) = (draw(&mut rng), draw(&mut rng));
-            let (path, other) = (from_an_inode(&model, &p, &mut rng), from_an_inode(&model, &q, &mut rng));
-            let (there, dir) = (model.names.get(&p).copied(), |id| model.directories.contains(&id));
-            let (target, room) = (model.names.get(&q).copied(), model.parent_is_there(&q));
+            let p = draw(&mut rng);
+            let q = draw(&mut rng);
+            let path = from_an_inode(&model, &p, &mut rng);
+            let other = from_an_inode(&model, &q, &mut rng);
+            let there = model.names.get(&p).copied();
+            let dir = |id| model.directories.contains(&id);
+            let target = model.names.get(&q).copied();
+            let room = model.parent_is_there(&q);
             let within = q == p || q.starts_with(&format!("{p}/"));
             let (what, works) = match rng.random_range(0..6) {
                 0 => {
@@ -334,7 +338,8 @@ fn an_access_time_that_was_set_stays_when_the_file_changes() {
     };
     both(&mut d, "/f");
     let mode = Some(0o640);
-    let (atime, mtime) = (SetTime::Keep, SetTime::Keep);
+    let atime = SetTime::Keep;
+    let mtime = SetTime::Keep;
     d.mutate(Mutation::SetAttr { path: b"/f".to_vec(), mode, atime, mtime, uid: None, gid: None });
     assert_eq!(d.state.stat(b"/f").unwrap().mode, 0o640);
     d.mutate(Mutation::ReportWrites { files: vec![WriteReport { file, open: None, mtime_ns: Some(50) }] });
@@ -357,7 +362,8 @@ fn new_inodes_get_the_group_of_a_directory_with_the_set_group_id_bit() {
     let mut d = Driver::new();
     d.mutate(mkdir("/d"));
     let mode = Some(0o2755);
-    let (atime, mtime) = (SetTime::Keep, SetTime::Keep);
+    let atime = SetTime::Keep;
+    let mtime = SetTime::Keep;
     d.mutate(Mutation::SetAttr { path: b"/d".to_vec(), mode, atime, mtime, uid: None, gid: Some(99) });
     d.mutate(mkdir("/d/e"));
     d.mutate(create("/d/e/f", false));
@@ -425,13 +431,16 @@ fn access_control_lists_are_inherited_and_agree_with_the_mode() {
     d.mutate(mkdir("/d/e"));
     let new = d.mutate(Mutation::CreateUnnamed { like: b"/d".into(), chunk: false, near: String::new() });
     let MasterReply::AttrAndChunk { attr, .. } = new else { panic!("{new:?}") };
-    let (file, path, owner) = (attr.file, b"/d/put".to_vec(), ME);
+    let file = attr.file;
+    let path = b"/d/put".to_vec();
+    let owner = ME;
     d.mutate(Mutation::Publish { file, path, length: 0, mode: 0o644, owner, mtime_ns: 0, parents: false });
     assert_eq!(has(&d, "/d/put").0, 0o640);
     let lists = [(access, acl([7, 6, 5, 5, 0])), (default, acl([7, 6, 5, 7, 0]))];
     assert_eq!(has(&d, "/d/e"), (0o750, 3, lists.map(|(name, value)| (name.to_vec(), value)).to_vec()));
 
-    let (atime, mtime) = (SetTime::Keep, SetTime::Keep);
+    let atime = SetTime::Keep;
+    let mtime = SetTime::Keep;
     let path = b"/d/f".to_vec();
     d.mutate(Mutation::SetAttr { path, mode: Some(0o4771), atime, mtime, uid: None, gid: None });
     assert_eq!(has(&d, "/d/f"), (0o4771, 1, vec![(access.to_vec(), acl([7, 6, 5, 7, 1]))]));
@@ -452,7 +461,9 @@ fn a_listing_with_attributes_equals_a_lookup_of_each_entry() {
     d.mutate(mkdir("/d/a"));
     d.mutate(create("/d/b", true));
     d.mutate(create("/d/c", false));
-    let (path, name, value) = (b"/d/c".to_vec(), b"user.a".to_vec(), Some(vec![1]));
+    let path = b"/d/c".to_vec();
+    let name = b"user.a".to_vec();
+    let value = Some(vec![1]);
     d.mutate(Mutation::SetXattr { path, name, value, there: None });
     d.mutate(Mutation::Snapshot { path: b"/d".to_vec(), name: b"s".to_vec() });
     for (dir, live) in [("/d", true), ("/d/.snapshot/s", false)] {
@@ -579,7 +590,8 @@ fn an_extension_never_removes_what_others_have_appended() {
     let MasterReply::AttrAndChunk { attr: f, chunk: Some(open) } = d.mutate(create("/f", true)) else {
         panic!()
     };
-    let (file, handle) = (f.file, open.config.handle);
+    let file = f.file;
+    let handle = open.config.handle;
     let extend = |length| Mutation::Extend { file, length };
     assert_eq!(
         code(&d.mutate(extend(100))),
@@ -612,7 +624,8 @@ fn an_extension_never_removes_what_others_have_appended() {
 }
 
 fn change_time(path: &str, mtime_ns: i64) -> Mutation {
-    let (atime, mtime) = (SetTime::Keep, SetTime::At(mtime_ns));
+    let atime = SetTime::Keep;
+    let mtime = SetTime::At(mtime_ns);
     Mutation::SetAttr { path: path.into(), mode: None, atime, mtime, uid: None, gid: None }
 }
 
@@ -694,7 +707,8 @@ fn an_overwrite_that_a_primary_reports_changes_the_times_for_all_mounts() {
     let places = d.state.entries_affected_by_chunk(handle);
     assert!(places.iter().any(|place| place.inode == Some(file) && place.kind.needs_invalidation()));
     assert!(!d.state.has_no_effect(&command));
-    let (before, since_ns) = (d.state.attr(file), d.state.clock_ns());
+    let before = d.state.attr(file);
+    let since_ns = d.state.clock_ns();
     d.apply(command);
     let after = d.state.attr(file);
     assert_eq!((after.mtime_ns, after.ctime_ns), (before.mtime_ns + 1, before.ctime_ns + 1));
@@ -713,8 +727,9 @@ fn late_reports_of_writes_do_not_undo_later_changes() {
         }
         other => panic!("{other:?}"),
     };
-    let ((a, in_a), (b, in_b), (cut, in_cut)) =
-        (opened("/a", &mut d), opened("/b", &mut d), opened("/cut", &mut d));
+    let (a, in_a) = opened("/a", &mut d);
+    let (b, in_b) = opened("/b", &mut d);
+    let (cut, in_cut) = opened("/cut", &mut d);
     let set = SetTime::At(5);
     let set = Mutation::SetAttr {
         path: inode_path(b),
@@ -894,8 +909,10 @@ fn in_a_sticky_directory_only_owners_and_root_remove_entries() {
             for (path, uid) in [("/d/his", of), ("/d/by", by), ("/free/by", by)] {
                 d.mutate(make(path, uid));
             }
-            let (his, out) = (b"/d/his".to_vec(), b"/free/out".to_vec());
-            let (near, far) = (b"/d/by".to_vec(), b"/free/by".to_vec());
+            let his = b"/d/his".to_vec();
+            let out = b"/free/out".to_vec();
+            let near = b"/d/by".to_vec();
+            let far = b"/free/by".to_vec();
             [
                 NameChange::Unlink { path: his.clone(), only: ExpectedKind::NoDirectory },
                 NameChange::Rename { from: his.clone(), to: out, replace: true },

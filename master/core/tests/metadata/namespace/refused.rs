@@ -34,7 +34,8 @@ fn refusals(seed: u64) -> (usize, usize) {
     let mut d = Driver::new();
     d.servers(&["r1", "r2", "r3"], |_| 0);
     let owner = Owner::default();
-    let (mut refused, mut traced) = (0, 0);
+    let mut refused = 0;
+    let mut traced = 0;
     let mut unnamed = FileId(0);
     for _ in 0..1000 {
         let mut path = || {
@@ -42,9 +43,11 @@ fn refusals(seed: u64) -> (usize, usize) {
                 (0..rng.random_range(1..5)).map(|_| rng.random_range(0..3).to_string()).collect();
             format!("/{}", names.join("/")).into_bytes()
         };
-        let (one, other) = (path(), path());
+        let one = path();
+        let other = path();
         let file = d.state.stat(&one).map_or(FileId(99_999), |attr| attr.file);
-        let (near, bucket) = (String::new(), BucketRef { path: b"/".to_vec(), s3_key: None });
+        let near = String::new();
+        let bucket = BucketRef { path: b"/".to_vec(), s3_key: None };
         let mutation = match rng.random_range(0..25) {
             0 => Mutation::Mkdir { path: one, parents: true, mode: 0o755, owner },
             1..=3 => Mutation::Create {
@@ -112,7 +115,9 @@ fn refusals(seed: u64) -> (usize, usize) {
                     _ => one[1..].to_vec(),
                 };
                 let condition = if rng.random() { Condition::Any } else { Condition::Absent };
-                let (tag, attributes, trash) = (None, vec![], rng.random());
+                let tag = None;
+                let attributes = vec![];
+                let trash = rng.random();
                 Mutation::PutObject(Box::new(PutObject {
                     bucket,
                     key,

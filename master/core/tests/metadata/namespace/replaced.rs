@@ -13,7 +13,11 @@ fn put(d: &mut Driver, path: &str) -> Option<Code> {
 fn put_with(d: &mut Driver, path: &str, mode: u32, owner: Owner) -> Option<Code> {
     let new = d.mutate(Mutation::CreateUnnamed { like: b"/".into(), chunk: false, near: String::new() });
     let MasterReply::AttrAndChunk { attr, .. } = new else { panic!("{new:?}") };
-    let (file, path, length, mtime_ns, parents) = (attr.file, path.into(), 0, 1, false);
+    let file = attr.file;
+    let path = path.into();
+    let length = 0;
+    let mtime_ns = 1;
+    let parents = false;
     code(&d.mutate(Mutation::Publish { file, path, length, mode, owner, mtime_ns, parents }))
 }
 
@@ -61,10 +65,14 @@ fn new_contents_leave_owner_mode_attributes_and_other_names_as_they_are() {
     for name in ["/d/b", "/e/c"] {
         assert_eq!(code(&d.mutate(Mutation::Link { from: b"/d/a".into(), to: name.into() })), None);
     }
-    let (mode, uid, gid) = (Some(0o4640), Some(7), Some(8));
+    let mode = Some(0o4640);
+    let uid = Some(7);
+    let gid = Some(8);
     let keep = SetTime::Keep;
     d.mutate(Mutation::SetAttr { path: b"/d/a".into(), mode, atime: keep, mtime: keep, uid, gid });
-    let (path, name, value) = (b"/d/a".to_vec(), b"user.x".to_vec(), Some(b"1".to_vec()));
+    let path = b"/d/a".to_vec();
+    let name = b"user.x".to_vec();
+    let value = Some(b"1".to_vec());
     d.mutate(Mutation::SetXattr { path, name, value, there: None });
     let before = d.state.stat(b"/d/a").unwrap();
 

@@ -53,7 +53,8 @@ fn each_name_of_a_deleted_file_is_found_by_its_old_path_and_restored() {
 #[ignore = "second tier: it takes long"]
 fn a_deep_tree_that_was_deleted_from_below_can_be_listed_and_restored() {
     let mut d = Driver::new();
-    let (mut at, mut above) = (FileId::ROOT, vec![]);
+    let mut at = FileId::ROOT;
+    let mut above = vec![];
     // Deeper than a path can be.
     for _ in 0..common::limits::PATH_BYTES_MAX * 3 / 4 {
         let path = entry_path(at, b"x");
@@ -129,7 +130,9 @@ fn a_file_that_a_symlink_replaces_goes_to_the_trash() {
     let mut d = Driver::at_rules(7);
     let replace = |d: &mut Driver| {
         d.mutate(create("/a", false));
-        let (path, target, owner) = ("/a".into(), "x".into(), Owner::default());
+        let path = "/a".into();
+        let target = "x".into();
+        let owner = Owner::default();
         d.mutate(Mutation::Symlink { path, target, parents: true, owner });
         d.mutate(unlink("/a"));
         paths(d)
@@ -146,7 +149,8 @@ fn the_change_time_of_a_file_never_goes_back_when_a_deleted_directory_with_anoth
         d.mutate(create("/old/a", false));
         d.mutate(create("/kept/b", false));
         d.mutate(Mutation::Link { from: "/old/a".into(), to: "/kept/a".into() });
-        let (atime, mtime) = (SetTime::Keep, SetTime::At(1));
+        let atime = SetTime::Keep;
+        let mtime = SetTime::At(1);
         d.mutate(Mutation::SetAttr { path: "/old".into(), mode: None, atime, mtime, uid: None, gid: None });
         d.mutate(Mutation::Unlink { path: "/old".into(), recursive: true, only: ExpectedKind::Anything });
         assert_eq!(d.state.stat(b"/kept/a").unwrap().links, 2);

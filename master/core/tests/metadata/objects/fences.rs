@@ -18,7 +18,8 @@ impl Objects {
 #[test]
 fn an_empty_change_stops_a_late_one_even_if_that_is_the_first_of_its_client() {
     for (late, why) in [(1, Code::Forgotten), (2, Code::OutsideWindow)] {
-        let (mut o, client) = (Objects::new(), ClientId(9));
+        let mut o = Objects::new();
+        let client = ClientId(9);
         let delete = o.deleting(vec![deletion("k")]);
         for seq in 1..late {
             assert_eq!(o.numbered(client, seq, delete.clone()), None);
@@ -41,7 +42,8 @@ fn a_change_is_refused_from_its_deadline_on_and_all_copies_get_the_same_answer()
     let mut o = Objects::new();
     let delete = timed(100, o.deleting(vec![deletion("k")]));
     let send = |o: &mut Objects, seq, wall_ns| {
-        let (request, mutation) = (RequestId { client: ClientId(9), seq }, delete.clone());
+        let request = RequestId { client: ClientId(9), seq };
+        let mutation = delete.clone();
         let command = Command::Mutate { request, lowest: 1, mutation };
         match o.d.state.apply(&LogCommand { log_time_ns: 0, wall_ns, salt: 0, command }) {
             Reply::Client(reply) => code(&reply),

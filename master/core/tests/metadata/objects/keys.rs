@@ -53,7 +53,8 @@ fn compare(o: &Objects, model: &Model, prefix: &str, after: &str, delimited: boo
 
 fn change(o: &mut Objects, model: &mut Model, rng: &mut StdRng) {
     let known = |rng: &mut StdRng| model.keys().nth(rng.random_range(0..=model.len())).cloned();
-    let (key, some) = (random_key(rng), known(rng).unwrap_or_else(|| random_key(rng)));
+    let key = random_key(rng);
+    let some = known(rng).unwrap_or_else(|| random_key(rng));
     o.trash = rng.random();
     match rng.random_range(0..10) {
         0..6 => {
@@ -85,12 +86,14 @@ fn random_keys_behave_like_a_sorted_map() {
     for seed in first..first + 10u64 {
         println!("SEED={seed}");
         let mut rng = StdRng::seed_from_u64(seed);
-        let (mut o, mut model) = (Objects::new(), Model::new());
+        let mut o = Objects::new();
+        let mut model = Model::new();
         for _ in 0..200 {
             change(&mut o, &mut model, &mut rng);
             let key = random_key(&mut rng);
             assert_eq!(o.stat(&key).ok().map(|object| object.attr.length), model.get(&key).copied(), "{key}");
-            let (prefix, after) = (random_text(&mut rng), random_text(&mut rng));
+            let prefix = random_text(&mut rng);
+            let after = random_text(&mut rng);
             compare(&o, &model, &prefix, &after, rng.random(), rng.random_range(1..6));
         }
         let before = image(&o.d.state);

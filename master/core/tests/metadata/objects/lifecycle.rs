@@ -21,7 +21,8 @@ fn below(prefix: &str) -> ObjectFilter {
 }
 
 fn tagging(key: &str, tags: &str) -> Mutation {
-    let (path, name) = (format!("/b/{key}").into(), TAGS_XATTR.into());
+    let path = format!("/b/{key}").into();
+    let name = TAGS_XATTR.into();
     Mutation::SetXattr { path, name, value: Some(tags.into()), there: None }
 }
 
@@ -42,7 +43,8 @@ impl Objects {
 
     /// The entries that a new leader would propose in its first pass.
     fn scan(&self) -> Vec<Command> {
-        let (mut scan, state) = (LifecycleScan::default(), self.d.reread());
+        let mut scan = LifecycleScan::default();
+        let state = self.d.reread();
         let steps = std::iter::from_fn(|| scan.step(Time(0), self.d.wall_ns, state.clone()));
         steps.take(1000).filter(|batch| !batch.is_empty()).map(|batch| batch.command()).collect()
     }
@@ -80,7 +82,8 @@ fn an_object_expires_at_the_first_midnight_after_its_days() {
 
 #[test]
 fn all_conditions_of_a_filter_must_hold() {
-    let (mut o, both) = (Objects::new(), "a=1%262&b=&c=3");
+    let mut o = Objects::new();
+    let both = "a=1%262&b=&c=3";
     for (key, length, tags) in [
         ("x/10", 10, both),
         ("x/11", 11, both),
@@ -265,7 +268,8 @@ fn at_the_limit_of_buckets_only_rules_without_effect_make_room() {
 /// Three masters lead in turn at the beginning of an hour, and the clock of the second is wrong. Each puts an
 /// object, and follows a rule and a schedule. Returns whether all objects, and the first snapshot, are left.
 fn survivors_of_a_wrong_clock(ahead_ns: i64) -> [bool; 2] {
-    let (mut o, clocks) = (Objects::new(), [0, ahead_ns, 0].map(|ns| 100 * DAY_NS + ns));
+    let mut o = Objects::new();
+    let clocks = [0, ahead_ns, 0].map(|ns| 100 * DAY_NS + ns);
     o.set_rules(vec![rule(Expiration::AfterDays(30), below(""))]).unwrap();
     let change = Box::new(SnapshotChange::Schedule(Schedule([1, 0, 0])));
     o.other(Mutation::ManageSnapshots { path: "/b".into(), change });

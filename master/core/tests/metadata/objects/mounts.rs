@@ -113,7 +113,8 @@ fn what_lies_outside_a_limit_is_refused_before_mounts_are_disturbed() {
     for key in ["in/k", "out/k"] {
         o.put(key, 0).unwrap();
     }
-    let (own, _foreign) = (o.delegate("/b/in"), o.delegate("/b/out"));
+    let own = o.delegate("/b/in");
+    let _foreign = o.delegate("/b/out");
     let requests = |o: &Objects, directory: &str| {
         let key = format!("{directory}/k");
         let mutate = |mutation| MasterRequest::Mutate { request: RequestId::default(), lowest: 1, mutation };

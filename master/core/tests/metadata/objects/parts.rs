@@ -115,7 +115,8 @@ fn parts_that_others_can_know_are_refused_and_their_copy_ends_the_upload() {
         assert_eq!(o.complete("k", "u"), Some(Code::PartsShared), "case {n}");
         let copy =
             |o: &mut Objects| Source::CopiedParts { upload: "u".into(), file: o.unnamed(), length: 30 };
-        let (first, second) = (copy(&mut o), copy(&mut o));
+        let first = copy(&mut o);
+        let second = copy(&mut o);
         assert_eq!([first, second].map(|copy| refusal(o.put_from("k", copy))), [None, Some(Code::NoUpload)]);
         o.expire();
     }
@@ -141,18 +142,21 @@ fn a_snapshot_from_before_the_parts_is_no_obstacle_and_an_abort_frees_them() {
 #[test]
 fn no_snapshot_loses_a_chunk_to_an_upload() {
     let first = std::env::var("SEED").map_or_else(|_| rand::random::<u32>().into(), |n| n.parse().unwrap());
-    let (mut moved, mut shared) = (0, 0);
+    let mut moved = 0;
+    let mut shared = 0;
     for seed in first..first + 40u64 {
         println!("SEED={seed}");
         let mut rng = StdRng::seed_from_u64(seed);
         let mut o = Objects::new();
         o.mkdir("/b/x");
         for step in 0..150 {
-            let mut key = || match rng.random_range(0..6) {
+            let mut random_key = || match rng.random_range(0..6) {
                 n @ 0..2 => format!("x/{n}"),
                 n => format!("{UPLOADS}/{}/{}", n % 2, n / 4),
             };
-            let (key, other, upload) = (key(), key(), rng.random_range(0..2).to_string());
+            let key = random_key();
+            let other = random_key();
+            let upload = rng.random_range(0..2).to_string();
             match rng.random_range(0..14) {
                 0..4 => _ = o.put(&key, rng.random_range(0..100)),
                 4 => _ = o.put_from(&key, Source::Moved { from: other.into() }),
@@ -261,7 +265,8 @@ fn the_uploads_of_a_bucket_are_found_wherever_it_is_moved() {
         }
     };
     o.put(".cairn-uploads/u/", 0).unwrap();
-    let (bucket, start) = (o.id("/b"), FileId(0));
+    let bucket = o.id("/b");
+    let start = FileId(0);
     o.mkdir("/archive/old");
     o.mkdir("/other");
     o.rename("/b", "/archive/old/b");

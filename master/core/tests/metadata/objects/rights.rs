@@ -9,7 +9,8 @@ use master_core::{Need, Reply, describe, describe_mutation};
 impl Objects {
     /// From now on, requests name a new S3 key with this directory.
     pub(super) fn use_s3_key(&mut self, path: &str, write: bool) -> ClientNumber {
-        let (name, secret) = (format!("key{}", self.d.log.len()), Secret("a-secret".into()));
+        let name = format!("key{}", self.d.log.len());
+        let secret = Secret("a-secret".into());
         let key = NewS3Key { id: name.clone(), name, secret, root: self.id(path), write, ms: None };
         let reply = self.d.apply(Command::Access(AccessCommand::AddS3Key(key)));
         let Reply::Client(MasterReply::Access(AccessReply::S3KeyAdded(number))) = reply else {
@@ -21,7 +22,8 @@ impl Objects {
 
     /// From now on, a new client with this directory sends the requests.
     pub(super) fn use_client(&mut self, path: &str) {
-        let (root, n) = (self.id(path), self.d.log.len() as u8);
+        let root = self.id(path);
+        let n = self.d.log.len() as u8;
         let role = Role::Client { rights: Rights { root, write: true, admin: false }, ms: None };
         let applicant = Applicant { key: PublicKey([n; 32]), role, name: format!("c{n}") };
         match self.d.apply(Command::Access(AccessCommand::Admit { applicant, token: None })) {

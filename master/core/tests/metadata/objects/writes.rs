@@ -69,7 +69,10 @@ fn other_data_has_none_of_the_old_metadata() {
 fn published_contents_have_none_of_the_old_metadata() {
     let mut o = Objects::new();
     o.put_described(Some(TAG));
-    let (file, path, mode, owner) = (o.unnamed(), "/b/a".into(), KEEP_ATTRIBUTES, Owner::default());
+    let file = o.unnamed();
+    let path = "/b/a".into();
+    let mode = KEEP_ATTRIBUTES;
+    let owner = Owner::default();
     o.other(Mutation::Publish { file, path, length: 1, mode, owner, mtime_ns: 1, parents: false });
     assert!(!o.has_metadata());
 }

@@ -25,7 +25,8 @@ fn linked(rules: u16) -> (Driver, ChunkHandle) {
 /// Whether the file belongs to `/keep`. Its path, its policies and the totals must agree on that.
 #[track_caller]
 fn belongs_to_keep(d: &Driver, handle: ChunkHandle) -> bool {
-    let (state, path) = (d.reread(), || b"/scratch/link".to_vec());
+    let state = d.reread();
+    let path = || b"/scratch/link".to_vec();
     let Ok(MasterReply::Policy(policy)) = state.ask(MasterRequest::Policy { path: path() }) else { panic!() };
     let Ok(MasterReply::Tiers(tiers)) = state.ask(MasterRequest::Tiers { path: path() }) else { panic!() };
     let answers = [
@@ -136,13 +137,17 @@ fn a_link_that_is_made_during_a_put_loses_no_replicas() {
 #[test]
 fn a_file_that_was_reserved_under_another_policy_gets_the_replicas_of_its_directory() {
     let mut d = world(RULES);
-    let (holder, like, directory) = (ClientId(7), id(&d, "/scratch"), id(&d, "/keep"));
+    let holder = ClientId(7);
+    let like = id(&d, "/scratch");
+    let directory = id(&d, "/keep");
     let mut send = |request| done(&mut d, Mutation::Delegation(request));
     send(DelegationRequest::Begin { holder, name: "mount".into() });
     send(DelegationRequest::Delegate { holder, directory });
     let reply = send(DelegationRequest::Reserve { holder, numbers: 0, files: 1, like, near: String::new() });
     let MasterReply::Delegation(DelegationReply::Reserved { files, .. }) = reply else { panic!() };
-    let (file, place, owner) = (files[0].0, Place { directory, name: "f".into() }, Owner::default());
+    let file = files[0].0;
+    let place = Place { directory, name: "f".into() };
+    let owner = Owner::default();
     let kind =
         ChangeKind::Name { file, place, length: 1, mode: 0, owner, atime_ns: 0, mtime_ns: 0, ctime_ns: 0 };
     send(DelegationRequest::Batch { holder, number: 1, changes: vec![Change { time_ns: 1, kind }] });

@@ -47,7 +47,8 @@ struct Run {
 
 impl Run {
     fn new(rules: u16, seed: u64) -> Run {
-        let (mut d, has_quota) = (world(rules), seed % 2 == 1);
+        let mut d = world(rules);
+        let has_quota = seed % 2 == 1;
         set_policy(&mut d, "/work", replication(2));
         if has_quota {
             let quota = Quota { entries: None, bytes: Some(1 << 40) };
@@ -97,7 +98,8 @@ impl Run {
     fn rename(&mut self, from: &str, to: &str) {
         let Ok(attr) = self.d.state.stat(from.as_bytes()) else { return };
         let home = |d: &Driver| directory_of(&shown_path(d, self.chunks[&attr.file]).unwrap()).to_owned();
-        let (before, names) = (home(&self.d), &self.names[&attr.file]);
+        let before = home(&self.d);
+        let names = &self.names[&attr.file];
         let is_moved =
             code(&self.d.mutate(rename(from, to))).is_none() && names.iter().all(|name| name != to);
         let stays = !is_moved || names.iter().any(|name| name != from && directory_of(name) == before);
@@ -111,7 +113,8 @@ impl Run {
         TOPS.iter().for_each(|(top, _)| walk(&self.d, top, &mut self.names));
         let mut homes = vec![];
         for (file, handle) in &self.chunks {
-            let (shown, names) = (shown_path(&self.d, *handle), self.names.get(file));
+            let shown = shown_path(&self.d, *handle);
+            let names = self.names.get(file);
             assert_eq!(shown.is_some(), names.is_some(), "{file} is shown as {shown:?}, and has {names:?}");
             let Some((shown, names)) = shown.zip(names) else { continue };
             assert!(names.contains(&shown), "{shown} is none of {names:?}");

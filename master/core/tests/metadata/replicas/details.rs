@@ -78,7 +78,8 @@ fn only_a_store_without_a_lease_and_without_chunks_can_be_removed() {
     let why = d.state.may_forget_store(gone).unwrap_err();
     assert!(why.about.contains("a member of 1 chunks"), "{why}");
     d.mutate(Mutation::Drain { server, on: true });
-    let (handle, epoch) = (config.handle, config.epoch);
+    let handle = config.handle;
+    let epoch = config.epoch;
     d.apply(Command::Reconfigure { handle, epoch, remove: vec![gone], primary: None });
     assert_eq!(may(&d, gone), Ok(()));
     assert_eq!(d.mutate(Mutation::Forget { store: gone }), MasterReply::Done);

@@ -50,8 +50,12 @@ impl Cell {
 
     /// The stores of a new chunk.
     fn chunk(&mut self) -> Vec<StoreId> {
-        let (path, owner, near) = (format!("/{}", self.entries).into(), Owner::default(), String::new());
-        let (exclusive, parents, chunk) = (true, false, true);
+        let path = format!("/{}", self.entries).into();
+        let owner = Owner::default();
+        let near = String::new();
+        let exclusive = true;
+        let parents = false;
+        let chunk = true;
         match self.mutate(Mutation::Create { path, mode: 0o644, owner, exclusive, parents, chunk, near }) {
             MasterReply::AttrAndChunk { chunk: Some(chunk), .. } => chunk.config.members,
             MasterReply::Refused { code: Code::NoServers, .. } => vec![],
@@ -61,7 +65,8 @@ impl Cell {
 
     /// 65 to 300 stores. Most are in the first rack, and the last racks have few.
     fn random(rng: &mut StdRng) -> Cell {
-        let (mut cell, stores) = (Cell::at_rules(RULES), rng.random_range(65..=296));
+        let mut cell = Cell::at_rules(RULES);
+        let stores = rng.random_range(65..=296);
         for rack in 1..rng.random_range(1..6) {
             cell.add_server(&format!("small{rack}"), rng.random_range(1..3), 0);
         }
@@ -109,7 +114,8 @@ fn a_sample_finds_as_many_servers_and_racks_as_all_stores_have() {
         for _ in 0..60 {
             cell.disturb(&mut rng);
             // Without chunks, drained servers never fill in.
-            let (state, label) = (&cell.state, ["", "", "s", "first", "ssd"][rng.random_range(0..5)]);
+            let state = &cell.state;
+            let label = ["", "", "s", "first", "ssd"][rng.random_range(0..5)];
             let is_usable = |(id, store): &(StoreId, &StoreRecord)| {
                 store.session().is_some()
                     && !state.stores().is_drained(*id)
@@ -117,7 +123,8 @@ fn a_sample_finds_as_many_servers_and_racks_as_all_stores_have() {
                     && (store.register.rack.starts_with(label) || state.stores().label(*id) == label)
             };
             let usable: BTreeMap<_, _> = state.all_stores().filter(is_usable).collect();
-            let (replicas, salt) = (rng.random_range(1..=5), rng.random());
+            let replicas = rng.random_range(1..=5);
+            let salt = rng.random();
             let request =
                 PlacementRequest { replicas, chunk_bytes: CHUNK_BYTES_MAX, label, client_rack: "", salt };
             let chosen: Vec<&StoreRecord> = place(state, &request).iter().map(|id| usable[id]).collect();

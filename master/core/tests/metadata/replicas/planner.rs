@@ -131,7 +131,8 @@ fn a_replica_moves_to_a_new_disk_of_its_server_in_one_entry() {
 fn no_entry_puts_two_replicas_on_one_server() {
     let mut d = with_racks(&["a", "b"], 3, "");
     let handle = add_chunk(&mut d);
-    let (epoch, target) = (lead(&mut d, handle, StoreId(2)), add_disk(&mut d, StoreId(1)));
+    let epoch = lead(&mut d, handle, StoreId(2));
+    let target = add_disk(&mut d, StoreId(1));
     let copy = |replaces| Command::Copy { handle, epoch, target, replaces };
     assert_eq!(refusal(&mut d, copy(None)), Some(Code::RepairVoid));
     assert_eq!(refusal(&mut d, copy(Some(StoreId(2)))), Some(Code::RepairVoid));
@@ -149,7 +150,8 @@ fn a_swap_that_would_leave_too_few_live_replicas_is_refused_for_good() {
     add_disk(&mut d, StoreId(1));
     d.apply(d.planned(handle));
     down(&mut d, StoreId(2));
-    let (before, late) = (d.state.config(handle), join(&d, handle));
+    let before = d.state.config(handle);
+    let late = join(&d, handle);
     assert_eq!(refusal(&mut d, late), Some(Code::RepairVoid));
     assert_eq!((d.state.config(handle), d.state.moving_chunks().next()), (before, None));
 }

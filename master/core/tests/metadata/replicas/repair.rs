@@ -109,7 +109,8 @@ fn an_attempt_ends_on_request_or_with_a_new_epoch() {
     let (_, two) = lose_one(&mut d, &whole);
     store(&mut d, begin(&two)).unwrap();
     let repair = d.state.repair(two.handle).unwrap();
-    let (handle, attempt) = (two.handle, repair.attempt);
+    let handle = two.handle;
+    let attempt = repair.attempt;
     store(&mut d, Command::EndRepair { handle, attempt: attempt + 1 }).unwrap();
     assert!(d.state.repair(handle).is_some(), "this ended another attempt");
     store(&mut d, Command::EndRepair { handle, attempt }).unwrap();
@@ -135,7 +136,8 @@ fn a_store_copies_a_bounded_number_of_chunks_at_a_time() {
     let lessened: Vec<ChunkConfig> = chunks
         .iter()
         .map(|c| {
-            let (handle, epoch) = (c.handle, c.epoch);
+            let handle = c.handle;
+            let epoch = c.epoch;
             config(store(&mut d, Command::Reconfigure { handle, epoch, remove: vec![gone], primary: None }))
         })
         .collect();
@@ -155,7 +157,8 @@ fn a_store_copies_a_bounded_number_of_chunks_at_a_time() {
 fn old_copies_are_preferred_for_repair_and_deleted_once_the_chunk_is_complete() {
     let (mut d, whole) = with_chunk();
     let gone = *whole.members.last().unwrap();
-    let (handle, epoch) = (whole.handle, whole.epoch);
+    let handle = whole.handle;
+    let epoch = whole.epoch;
     let two =
         config(store(&mut d, Command::Reconfigure { handle, epoch, remove: vec![gone], primary: None }));
     let session = d.state.store(gone).unwrap().session().unwrap();
@@ -181,7 +184,8 @@ fn old_copies_are_preferred_for_repair_and_deleted_once_the_chunk_is_complete() 
 #[test]
 fn a_corrupt_replica_is_removed_and_deleted_if_two_others_remain() {
     let (mut d, whole) = with_chunk();
-    let (handle, bad) = (whole.handle, whole.members[1]);
+    let handle = whole.handle;
+    let bad = whole.members[1];
     let condemn = |epoch, store| Command::Condemn { handle, epoch, store };
     let two = config(store(&mut d, condemn(whole.epoch, bad)));
     assert!(!two.members.contains(&bad));
@@ -208,7 +212,8 @@ fn a_drained_server_gets_no_chunks_and_its_replicas_move() {
     let four = config(store(&mut d, join(&whole, repair.target, repair.attempt)));
     assert_eq!(four.members.len(), 4);
     assert_eq!(store(&mut d, begin(&four)), Err(Code::RepairVoid), "enough replicas stay");
-    let (handle, epoch) = (four.handle, four.epoch);
+    let handle = four.handle;
+    let epoch = four.epoch;
     let leave = Command::Reconfigure { handle, epoch, remove: vec![first], primary: None };
     let three = config(store(&mut d, leave));
     assert!(!three.members.contains(&first) && three.members.len() == 3);

@@ -58,8 +58,8 @@ fn settle(d: &mut Driver, handle: ChunkHandle) -> String {
             });
         }
         for store in (1..=6).map(StoreId) {
-            let (session, (removals, _)) =
-                (d.state.stores().session_of(store).unwrap(), d.state.removals_for(store, 100));
+            let session = d.state.stores().session_of(store).unwrap();
+            let (removals, _) = d.state.removals_for(store, 100);
             d.apply(Command::Confirmed { store, session, removals });
         }
     }
@@ -91,7 +91,8 @@ fn neither_a_time_in_the_past_nor_an_old_link_makes_new_data_cold() {
     d.wall_ns = 20 * DAY_NS;
     d.mutate(Mutation::Link { from: b"/extended".into(), to: b"/link".into() });
     d.mutate(Mutation::Extend { file, length: 2 << 20 });
-    let (atime, mtime) = (SetTime::Keep, SetTime::At(0));
+    let atime = SetTime::Keep;
+    let mtime = SetTime::At(0);
     d.mutate(Mutation::SetAttr { path: b"/dated".into(), mode: None, uid: None, gid: None, atime, mtime });
     d.wall_ns = 40 * DAY_NS;
     assert_eq!([dated, extended].map(|handle| settle(&mut d, handle)), ["ssd ssd ssd"; 2]);

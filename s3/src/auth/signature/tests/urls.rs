@@ -57,7 +57,8 @@ struct Request {
 }
 
 fn request(name: impl Strategy<Value = String>) -> impl Strategy<Value = Request> {
-    let (method, query) = (select(&["GET", "PUT"][..]), btree_map(name, text(IN_TEXT, 3), 0..4));
+    let method = select(&["GET", "PUT"][..]);
+    let query = btree_map(name, text(IN_TEXT, 3), 0..4);
     (method, text(IN_TEXT, 4), query).prop_map(|(method, key, query)| {
         let headers = [("content-type", "text/plain; a=b"), ("host", "s3.test")];
         Request {
@@ -106,11 +107,13 @@ impl Request {
     }
 
     fn v2_url(&self, expires: &str) -> String {
-        let (path, mark) = (self.path(), if self.query.is_empty() { "" } else { "?" });
+        let path = self.path();
+        let mark = if self.query.is_empty() { "" } else { "?" };
         let resource = format!("{path}{mark}{}", joined(&self.query, str::to_owned));
         let text = format!("{}\n\n{}\n{expires}\n{resource}", self.method, self.headers["content-type"]);
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, SECRET), text.as_bytes());
-        let (query, signature) = (joined(&self.query, encoded), encoded(&BASE64.encode(tag.as_ref())));
+        let query = joined(&self.query, encoded);
+        let signature = encoded(&BASE64.encode(tag.as_ref()));
         format!("{path}?{query}&AWSAccessKeyId={ID}&Expires={}&Signature={signature}", encoded(expires))
     }
 
@@ -128,7 +131,9 @@ impl Request {
     }
 
     fn v4_url(&self) -> String {
-        let (path, query, names) = (self.path(), joined(&self.query, encoded), self.field("SignedHeaders"));
+        let path = self.path();
+        let query = joined(&self.query, encoded);
+        let names = self.field("SignedHeaders");
         let line = |name: &str| format!("{name}:{}\n", self.headers.get(name).map_or("", String::as_str));
         let lines: String = names.split(';').map(line).collect();
         let digest = self.query.get("X-Amz-Content-Sha256").or(self.headers.get("x-amz-content-sha256"));
@@ -145,7 +150,8 @@ impl Request {
             self.headers.iter().map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?)));
         let headers = headers.collect::<Option<_>>()?;
         let mut head = Head::parse(self.method.parse().unwrap(), &url.parse().ok()?, headers).ok()?;
-        let (target, mut query) = (Target::of(&head, None).ok()?, head.query.clone());
+        let target = Target::of(&head, None).ok()?;
+        let mut query = head.query.clone();
         let claim = Signature::take(&mut head, now).ok().filter(|claim| claim.key_id() == ID)?;
         let digest = match claim.verify(&head, &target, SECRET).ok()? {
             PayloadAuth::Digest(digest) => Some(digest),
@@ -186,7 +192,8 @@ fn decimal(text: &str) -> Option<u64> {
 
 /// Whether the parameters of version 4 are well-formed and in time.
 fn is_valid(request: &Request, now: u64) -> Option<bool> {
-    let (stamp, lasts) = (request.field("Date"), decimal(request.field("Expires"))?);
+    let stamp = request.field("Date");
+    let lasts = decimal(request.field("Expires"))?;
     let signed_at = time::parse_amz_date(stamp)?;
     let scope = request.field("Credential").strip_prefix(&format!("{ID}/{}/", stamp.get(..8)?))?;
     let names: Vec<&str> = request.field("SignedHeaders").split(';').collect();
@@ -221,7 +228,8 @@ proptest! {
         is_early in prop::bool::weighted(0.2),
         flaw in option::of((select(V4_FIELDS), edit(IN_FIELD))),
     ) {
-        let (mut request, now) = (request.lasting(lasts), if is_early { NOW - age } else { NOW + age });
+        let mut request = request.lasting(lasts);
+        let now = if is_early { NOW - age } else { NOW + age };
         if let Some((name, flaw)) = flaw {
             request.query.insert(format!("X-Amz-{name}"), flaw.of(request.field(name)));
         }

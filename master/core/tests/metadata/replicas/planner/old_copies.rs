@@ -39,7 +39,8 @@ fn a_copy_that_never_joined_is_deleted_however_its_attempt_has_ended() {
     for end in ["timeout", "move", "refusal", "policy"] {
         let mut d = with_racks(&["a", "b"], 2, "");
         let handle = add_chunk(&mut d);
-        let (epoch, target) = (lead(&mut d, handle, StoreId(2)), StoreId(3));
+        let epoch = lead(&mut d, handle, StoreId(2));
+        let target = StoreId(3);
         d.apply(Command::Register(register(2, "c", CAPACITY / 2)));
         d.apply(Command::Copy { handle, epoch, target, replaces: Some(StoreId(1)) });
         let attempt = d.state.repair(handle).unwrap().attempt;
