@@ -5,7 +5,7 @@ use crate::faults::masters::{free_addr, leader_of};
 use crate::support::mounted_cluster::MountedCluster;
 use crate::support::needs::{Need, require};
 use crate::support::wait::until;
-use common::metrics::{Kind, METRICS};
+use common::metrics::{CLIENT_HEDGED_READS, Kind, METRICS};
 use common::wire::Caller;
 use common::{ChunkHandle, ClusterId, StoreId};
 use common_net::Conn;
@@ -190,47 +190,40 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
     all.iter().for_each(|addr| scrapes.add(addr));
     c.cluster.start(&gone[0]).unwrap();
 
-    // The first read of this file goes to its primary.
-    let bytes = vec![5; 3_000_000];
     let config = |path: &str| {
         let file = c.runtime.block_on(c.client.lookup(path.as_bytes())).unwrap().file;
         c.runtime.block_on(c.client.layout(file)).unwrap().chunks()[0].config.clone()
     };
-    let is_read_there = |path: &String| {
-        c.runtime.block_on(c.client.create_with(path.as_bytes(), &bytes)).unwrap();
-        let config = config(path);
-        config.members[config.handle.0 as usize % config.members.len()] == config.primary
-    };
-    let path = (0..).map(|n| format!("/there{n}")).find(is_read_there).unwrap();
     let server = |store: StoreId| {
         let stores = c.runtime.block_on(c.client.stores()).unwrap();
         stores.iter().find(|found| found.store == store).unwrap().server
     };
     let all_up = || c.runtime.block_on(c.client.stores()).unwrap().iter().all(|store| store.up);
     until("a store does not return", all_up);
+    for path in ["/read", "/written"] {
+        c.runtime.block_on(c.client.create_with(path.as_bytes(), &vec![5; 3_000_000])).unwrap();
+    }
+    let worker_of = |store: StoreId| c.cluster.worker_pid(&server(store).to_string()).unwrap();
 
-    let primary = config(&path).primary;
-    let has_it = |path: &String| {
-        c.runtime.block_on(c.client.create_with(path.as_bytes(), &bytes)).unwrap();
-        config(path).primary == primary
-    };
-    let written = (0..).map(|n| format!("/written{n}")).find(has_it).unwrap();
-
-    // The masters end the lease of a store that is stopped. The mount reads from another one, and writes
-    // again.
-    let worker = c.cluster.worker_pid(&server(primary).to_string()).unwrap();
-    let open = |path: &str| std::fs::File::options().read(true).write(true).open(c.at(&path[1..])).unwrap();
-    let read = open(&path);
-    let written = open(&written);
-    signal(worker, "STOP").unwrap();
-    std::thread::scope(|scope| {
-        written.write_all_at(&[6; 4096], 0).unwrap();
-        // At the same time, before the mount knows that the store is silent.
-        scope.spawn(|| written.sync_all().unwrap());
-        let mut first = [0; 4096];
-        read.read_exact_at(&mut first, 0).unwrap();
-        assert_eq!(first, [5; 4096]);
+    // All replicas are stopped, so the mount asks a second one, whichever it has chosen first.
+    let replicas: Vec<u32> = config("/read").members.iter().copied().map(worker_of).collect();
+    replicas.iter().for_each(|worker| signal(*worker, "STOP").unwrap());
+    let path = c.at("read");
+    let reader = std::thread::spawn(move || std::fs::read(path).unwrap());
+    until("the read is not hedged", || {
+        scrapes.add(&mount);
+        scrapes.moved.contains(CLIENT_HEDGED_READS.name)
     });
+    replicas.iter().for_each(|worker| signal(*worker, "CONT").unwrap());
+    assert!(reader.join().unwrap() == vec![5; 3_000_000]);
+    until("a replica does not return", all_up);
+
+    // The masters end the lease of a store that is stopped, and the mount writes again.
+    let written = std::fs::File::options().write(true).open(c.at("written")).unwrap();
+    let worker = worker_of(config("/written").primary);
+    signal(worker, "STOP").unwrap();
+    written.write_all_at(&[6; 4096], 0).unwrap();
+    written.sync_all().unwrap();
     until("the store keeps its lease", || !all_up());
     signal(worker, "CONT").unwrap();
     until("the store does not return", all_up);
@@ -238,7 +231,7 @@ fn all_processes_export_the_metrics_of_the_table_and_each_moves() {
     all.iter().for_each(|addr| scrapes.add(addr));
 
     // The scrub finds damaged data.
-    let damaged = server(config(&path).primary).to_string();
+    let damaged = server(config("/read").primary).to_string();
     c.cluster.stop_server(&damaged).unwrap();
     damage_data(&c.cluster.dir().join(&damaged).join("data"));
     c.cluster.start(&damaged).unwrap();
