@@ -119,6 +119,7 @@ impl Chunks {
         cx.tombstones.raise(handle, epoch);
         let replica = self.open(handle);
         let stays = replica.as_ref().is_some_and(|replica| replica.chunk.epoch() >= epoch);
+
         // A corrupt copy must not serve as the base of an incremental copy.
         let discard = discard || !stays && cx.lists.is_corrupt(handle) && !Mutant::CorruptBase.on();
         let record = if discard && epoch != Epoch::DELETED {
@@ -127,6 +128,7 @@ impl Chunks {
             Record::Removed { handle, epoch }
         };
         cx.store.record(&record, ticket);
+
         let Some(mut replica) = replica.filter(|_| !stays) else { return false };
         replica.on_removed(epoch, cx);
         if !discard && !replica.chunk.is_placeholder() {
@@ -134,6 +136,7 @@ impl Chunks {
             replica.chunk.set_confirmed(None);
             return false;
         }
+
         let Some(chunk) = self.remove(handle, cx).filter(|chunk| !chunk.is_placeholder()) else {
             return false;
         };

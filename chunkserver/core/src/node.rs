@@ -58,12 +58,14 @@ impl Node {
         };
         let corrupt: BTreeSet<_> =
             recovered.tombstones.extract_if(.., is_note).map(|(handle, _)| handle).collect();
+
         let upkeep = Upkeep {
             checkpoint: Checkpoint::new(recovered.checkpoint_sequence),
             mover: Mover::recovered(recovered.pinned_blocks, &chunks),
             scrub: Scrub::recovered(&corrupt),
             inventory: Inventory::default(),
         };
+
         let mut cx =
             Context::new(id, recovered.store, Tombstones::recovered(recovered.tombstones, recovered.horizon));
         cx.lists.corrupt_before_restart = corrupt;
@@ -71,6 +73,7 @@ impl Node {
             // The clients' idle times are unknown after a restart, so they count from the first step.
             cx.timers.set(Time(0), Timer::ExpireClients(chunk.handle()));
         }
+
         Node {
             chunks,
             cx,
@@ -90,6 +93,7 @@ impl Node {
         self.cx.now = self.cx.now.max(now);
         self.cx.out = std::mem::take(out);
         self.cx.store.queue.set_time(self.cx.now);
+
         match input {
             Input::Client { conn, request, epoch, snapshot, msg, data } => {
                 let reply_to = ReplyTo(conn, request);
@@ -146,6 +150,7 @@ impl Node {
             Input::DiskHasSpace { segments } => self.cx.store.set_allocatable_segments(segments),
             Input::Wake => {}
         }
+
         self.finish_step();
         *out = std::mem::take(&mut self.cx.out);
     }
@@ -193,28 +198,33 @@ impl Node {
             self.on_timer(timer);
             self.run_tasks();
         }
+
         let Node { chunks, cx, upkeep, .. } = self;
         if self.next_staging_check <= cx.now {
             self.next_staging_check = cx.now + Span::from_ms(STAGING_CHECK_MS);
             cx.store.free(cx.staged.expire(cx.now));
         }
+
         // A chunk needs only one acknowledgement for each step, however many writes have become durable.
         for chunk in
             std::mem::take(&mut cx.lists.acks_due).into_iter().filter_map(|handle| chunks.get(handle))
         {
             chunk.acknowledge(cx);
         }
+
         upkeep.checkpoint.drive(&mut upkeep.mover, chunks, cx);
         upkeep.scrub.drive(chunks, cx);
         upkeep.inventory.drive(cx);
         upkeep.mover.trims.ask_masters(chunks, cx);
         self.run_tasks();
         self.cx.store.start_due_ops(self.cx.now, &mut self.cx.out);
+
         if let Some(why) = self.cx.store.failure().filter(|_| !self.reported_failure).map(str::to_owned) {
             self.reported_failure = true;
             self.end_session();
             self.cx.out.push(Output::Failed(why));
         }
+
         for handle in self.chunks.take_stale_tokens() {
             self.cx.validity_tokens.clear(handle, &mut self.cx.out);
         }
@@ -226,6 +236,7 @@ impl Node {
             let Some(task) = cx.tasks.pop_front() else {
                 if strips.dispatch_next(chunks, cx) { continue } else { return }
             };
+
             match task {
                 Task::ResumeRequests(handle) => {
                     let waiting = chunks.open(handle).map(|mut replica| replica.chunk.take_waiting());

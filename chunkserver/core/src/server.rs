@@ -176,14 +176,17 @@ mod tests {
         let mut stores = StoreStatuses::new(3);
         let at = |s: u64| Time(s * 1_000_000_000);
         (0..3).for_each(|n| stores.on_opened(n, at(0)));
+
         let mut fails = |s, store: usize| stores.on_failed(store, format!("disk {store}"), at(s));
         let pauses: Vec<AfterFailure> = (1..8).map(|s| fails(s, 1)).collect();
         let again = |s: u64| AfterFailure::Reopen(Span::from_ms(s * 1000));
         assert_eq!(pauses, [2, 4, 8, 16, 32, 60, 60].map(again));
+
         stores.on_opened(1, at(100));
         assert_eq!(stores.on_failed(1, "again".into(), at(110)), again(60), "it did not last");
         stores.on_opened(1, at(200));
         assert_eq!(stores.on_failed(1, "disk 1".into(), at(900)), again(2), "it served for long");
+
         assert_eq!(stores.on_failed(0, "disk 0".into(), at(900)), again(2));
         let end = ["disk 0", "disk 1", "disk 2"].map(String::from).to_vec();
         assert_eq!(stores.on_failed(2, "disk 2".into(), at(900)), AfterFailure::Exit(end));

@@ -100,6 +100,7 @@ impl Strips {
             self.on_message(cx.id, message, data, chunks, cx);
             return true;
         }
+
         let Some(ended) = self.gathers.take_ended() else { return false };
         let handle = ended.range.strip.chunk();
         let range = ended.range;
@@ -145,6 +146,7 @@ impl Strips {
             let position = config.stores.iter().position(|store| *store == cx.id).expect("it is a member");
             self.reports.report_missing(config.handle.strip(position), cx);
         }
+
         match request.msg {
             _ if request.epoch.0 != 0 && request.epoch < config.epoch => {
                 cx.refuse(&request, Code::StaleEpoch)
@@ -198,6 +200,7 @@ impl Strips {
         self.reports.forget_old(cx.now);
         let mut conversions = std::mem::take(&mut self.conversions);
         let mut builds = std::mem::take(&mut self.builds);
+
         for JobPart { handle, epoch, role } in parts {
             let (code, primary_job) = match role {
                 JobRole::Convert { code, witness, are_built } => {
@@ -222,11 +225,13 @@ impl Strips {
                     continue;
                 }
             };
+
             let known = conversions.remove(&handle).filter(|conversion| conversion.epoch() == epoch);
             let mut conversion = known.unwrap_or_else(|| Conversion::new(handle, epoch, code));
             conversion.set_primary_job(primary_job);
             self.conversions.insert(handle, conversion);
         }
+
         builds.into_values().for_each(|mut build| build.free_blocks(cx));
         for handle in self.conversions.keys().chain(self.builds.keys()) {
             cx.timers.set(cx.now, Timer::JobStep(*handle));
@@ -292,12 +297,14 @@ impl Strips {
                         .filter(|own| own.epoch == label && strip.position() < Some(own.code.strips()))
                         .map(|own| (own, Sources::own_replica(own))),
                 };
+
                 let own = chunks.get(strip).and_then(|own| own.state.label.as_ref());
                 if found.is_none() && own.is_none_or(|own| own.epoch < label) {
                     // Report the missing strip here, since no client read would reveal missing parity. The
                     // masters know whether this store should have it.
                     self.reports.report_missing(strip, cx);
                 }
+
                 match found.filter(|(own, _)| offset + len <= own.strip_bytes()) {
                     Some((own, sources)) => {
                         let range = StripRange { code: own.code, strip, label, offset, len };

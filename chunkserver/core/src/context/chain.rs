@@ -21,6 +21,7 @@ impl Context {
             // sends the data to the primary alone.
             return self.notify_upstream(request, index, upstream, Some(Code::ChainBroken));
         }
+
         let fits = piece_len(total, index) == Some(piece.len)
             && data.len() == piece.len as usize
             && total as usize <= WRITE_BYTES_MAX
@@ -30,6 +31,7 @@ impl Context {
         if !fits {
             return self.notify_upstream(request, index, upstream, Some(Code::BadArgument));
         }
+
         let next = chain.first().copied();
         if let Some(known) = self.staged.get_mut(request, index) {
             // The sender repeats the fragment, which is here already. It gets its answer when the whole chain
@@ -48,6 +50,7 @@ impl Context {
                 Err(code) => return self.notify_upstream(request, index, upstream, Some(code)),
             }
         }
+
         if let Some(to) = next {
             let chain = chain[1..].to_vec();
             let piece = fragment.piece;

@@ -127,6 +127,7 @@ impl CopyThrottle {
         if elapsed < Span::from_ms(if measured { ADJUST_PERIOD_MS } else { CLIENTS_IDLE_MS }) {
             return;
         }
+
         self.period_start = now;
         let copied = std::mem::take(&mut self.has_copied);
         // Skip the first period of a probe: earlier copies still affect its latencies.
@@ -137,6 +138,7 @@ impl CopyThrottle {
             let now = growth.min(SLOWDOWN_PERCENT_MAX);
             self.slowdown_percent = before - before / SLOWDOWN_SMOOTHING + now / SLOWDOWN_SMOOTHING;
         }
+
         if self.probe_periods_left > 0 {
             self.probe_periods_left -= 1;
             if self.probe_periods_left == 0 {
@@ -144,6 +146,7 @@ impl CopyThrottle {
             }
             return;
         }
+
         self.rate = match (worst, self.rate) {
             // No client is waiting.
             (None, rate) => rate.map(|r| r.saturating_mul(2)),
@@ -156,6 +159,7 @@ impl CopyThrottle {
             (Some(_), Some(rate)) => Some(rate / 10 * 11),
         };
         self.rate = self.rate.map(|r| r.max(COPY_MIN_BYTES_PER_S)).filter(|r| *r < UNLIMITED_BYTES_PER_S);
+
         let limited =
             self.rate.filter(|_| copied && now.since(self.probed_at) >= Span::from_ms(PROBE_INTERVAL_MS));
         if let Some(rate) = limited {

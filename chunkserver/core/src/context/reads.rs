@@ -98,6 +98,7 @@ impl Context {
             self.counters.corrupt_reads += 1;
             self.defer(Task::ReportCorrupt(handle));
         }
+
         match reader {
             ReadFor::Prefetch(_) => {}
             ReadFor::Scrub => self.defer(Task::ScrubRead(result)),

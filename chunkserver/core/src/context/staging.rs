@@ -114,6 +114,7 @@ impl StagedPieces {
                 pieces: BTreeMap::new(),
             }
         });
+
         let blocks = match write.contiguous_blocks {
             Some(all) => {
                 let first = index as u32 * (PIECE_BYTES_MAX / common::limits::BLOCK_BYTES) as u32;
@@ -130,6 +131,7 @@ impl StagedPieces {
                 }
             },
         };
+
         self.bytes += piece.len as usize;
         let held = StagedPiece { piece, blocks, written: false, awaited_store, upstream: Some(upstream) };
         write.pieces.insert(index, held);
@@ -176,6 +178,7 @@ impl StagedPieces {
     pub fn take_write(&mut self, request: RequestId) -> RecordPlace {
         let write = self.writes.remove(&request).expect("the write is staged");
         assert!(write.is_complete(), "{request} is not complete");
+
         let mut runs: Vec<Run> = vec![];
         for (_, held) in write.pieces {
             self.bytes -= held.piece.len as usize;

@@ -97,6 +97,7 @@ impl IncomingCopy {
         if self.write_collected(cx) {
             return;
         }
+
         if self.reply_cache.is_none() && !self.is_last_round {
             let allowed_at = *self
                 .throttled_until
@@ -106,6 +107,7 @@ impl IncomingCopy {
                 return cx.timers.set(allowed_at, Timer::RetryCopy(handle));
             }
         }
+
         if self.nonce == 0 {
             self.nonce = cx.store.next_nonce();
         }
@@ -124,6 +126,7 @@ impl IncomingCopy {
             },
             None => Peer::Copy { copy, nonce, since, from, is_last_round },
         };
+
         self.retry_at = cx.now + Span::from_ms(if is_last_round { RETRY_LAST_ROUND_MS } else { RETRY_MS });
         cx.timers.set(self.retry_at, Timer::RetryCopy(handle));
         cx.send(self.state.config.primary, msg);
@@ -151,6 +154,7 @@ impl IncomingCopy {
         let handle = self.id.handle;
         assert!(self.writer.is_idle(), "{handle}: the record of a copy would refer to unwritten data");
         discard_queued_applies(handle, chunks, cx);
+
         if !Mutant::NoAnswersCopied.on() {
             self.state.set_answers(answers);
         }
@@ -159,12 +163,14 @@ impl IncomingCopy {
             // outdated data.
             self.state.extents.trim(sealed as u32);
         }
+
         // The copy serves nothing until an epoch names this store as a replica.
         self.state.removed = true;
         let record = Record::Install { dump: self.state.dump(), runs: self.runs.clone() };
         if common::wire::to_vec(&record).len() > LOG_BATCH_BYTES_MAX / 2 {
             return false;
         }
+
         self.installed = true;
         cx.lists.corrupt.remove(&handle);
         let mut held: Vec<Blocks> = self.runs.iter().map(Run::to_blocks).collect();
@@ -219,11 +225,13 @@ impl IncomingCopies {
         if !is_sound || cx.tombstones.min_epoch(handle) > epoch {
             return;
         }
+
         if let Some(incoming) = self.get_mut(id) {
             // The file may have been truncated since the copy has begun.
             incoming.state.config.sealed = config.sealed;
             return;
         }
+
         self.end(handle, chunks, cx);
         if self.0.len() >= COPIES_TO_STORE_MAX {
             return;
@@ -233,6 +241,7 @@ impl IncomingCopies {
             // the chunk.
             chunks.remove_replica(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None, cx);
         }
+
         let mut state = ChunkState::new(config);
         if let Some(old) = chunks.get(handle).filter(|chunk| !chunk.is_placeholder()) {
             if old.epoch() > epoch {
@@ -253,6 +262,7 @@ impl IncomingCopies {
                 upkeep.scrub.read_soon(handle);
             }
         }
+
         let since = if Mutant::CopyFromTail.on() {
             chunks.get(handle).map_or(Serial(0), |old| old.state.last_point().1)
         } else {

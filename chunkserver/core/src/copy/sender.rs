@@ -49,6 +49,7 @@ impl OutgoingCopies {
         if primary.was_sent_recently(request.id, cx.now) {
             return;
         }
+
         let at = match self.0.remove(&copy.handle) {
             // Writes wait for the last round, so the copy rate does not delay it.
             _ if is_last_round => cx.now,
@@ -60,6 +61,7 @@ impl OutgoingCopies {
             self.0.insert(copy.handle, (at, request));
             return cx.timers.set(at, Timer::SendCopy(copy.handle));
         }
+
         primary.send_copy_data(&chunk, request, cx);
     }
 

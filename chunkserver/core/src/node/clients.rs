@@ -24,10 +24,12 @@ impl Node {
             ClientChunk::Fork { ref to, .. } => self.chunks.fork_target(to.handle, cx),
             _ => ForkTarget::default(),
         };
+
         let Some(request) = self.strips.on_client_request(request, &self.chunks, cx) else { return };
         let Some(mut replica) = self.chunks.open(request.handle()) else {
             return self.on_unknown_chunk(request);
         };
+
         match request.msg {
             ClientChunk::Push { .. } => unreachable!("it needs no chunk"),
             ClientChunk::Read { .. } => replica.read(request, cx),

@@ -21,6 +21,7 @@ impl Node {
         if !replica.chunk.close_query(number) || handle.is_strip() {
             return;
         }
+
         let answer = match answer {
             // Between two leases, the store may have been removed from the chunk without being told. So a
             // configuration from before counts as no answer.
@@ -33,6 +34,7 @@ impl Node {
             }
             answer => answer,
         };
+
         match answer {
             Ok(config) if replica.chunk.is_placeholder() && config.members.contains(&cx.id) => {
                 // This store has nothing of the chunk, so it creates an empty one, whatever the epoch. When
@@ -62,6 +64,7 @@ impl Node {
         if handle != config.handle || self.cx.query_numbers.is_of_earlier_lease(number) {
             return self.on_master_answer(handle, number, Err(Refusal::new(Code::Unavailable, handle)));
         }
+
         let (Some(mut replica), cx) = (self.chunks.open(handle), &mut self.cx) else { return };
         if !replica.chunk.close_query(number) {
             return;
@@ -71,6 +74,7 @@ impl Node {
             // The answer is late, and the chunk has replicas again.
             return replica.on_master_answer(Err(Refusal::new(Code::Reconfiguring, handle)), cx);
         }
+
         let waiting = replica.chunk.take_waiting();
         let is_member = self.strips.confirm_config(config, cx);
         if replica.chunk.is_placeholder() {
@@ -78,6 +82,7 @@ impl Node {
         } else if !replica.chunk.state.removed {
             self.remove_replica(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None);
         }
+
         for request in waiting {
             if is_member {
                 self.on_client_request(request)

@@ -23,6 +23,7 @@ impl Node {
         if is_refused || has_failed {
             return;
         }
+
         let Node { chunks, cx, incoming, upkeep, .. } = self;
         match msg {
             Peer::Forward { request, handle, index, total, chain, piece } => {
@@ -142,6 +143,7 @@ impl Node {
         {
             return replica.chunk.on_apply(apply, cx);
         }
+
         let is_first = |c: &ChunkConfig| {
             c.invalid().is_none()
                 && (c.handle, c.epoch, c.primary) == (handle, apply.epoch, from)
@@ -170,6 +172,7 @@ impl Node {
         if config.invalid().is_some() || config.primary != from || !config.members.contains(&cx.id) {
             return cx.send(from, refusal(Code::BadArgument, Epoch(0)));
         }
+
         let replica = self.chunks.open(handle).filter(|replica| !replica.chunk.is_placeholder());
         let lowest =
             cx.tombstones.min_epoch(handle).max(replica.as_ref().map_or(Epoch(0), |r| r.chunk.epoch()));

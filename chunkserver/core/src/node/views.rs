@@ -149,6 +149,7 @@ impl Node {
         // masters while it compacts.
         let store = Stats::of(&cx.store);
         let freeing = self.upkeep.mover.compaction.freeing_bytes();
+
         Stats {
             used_bytes: store.used_bytes.saturating_sub(freeing),
             usable_bytes: store.usable_bytes + freeing,

@@ -135,6 +135,7 @@ impl ReplicaMut<'_> {
         if !is_awaited || fetch.op.as_ref().is_some_and(|first| *first != op) {
             return;
         }
+
         let expected = piece_len(op.len, index);
         let Some(piece) = piece.filter(|p| Some(p.len) == expected && p.len as usize == data.len()) else {
             // The other store cannot read the data now. End the fetch. `Gap` makes a primary send the write
@@ -145,6 +146,7 @@ impl ReplicaMut<'_> {
         if index == 0 && op.len as usize <= INLINE_BYTES_MAX {
             return self.complete_fetch(op, RecordPlace::Inline { data: Inline(data), crcs: piece.crcs }, cx);
         }
+
         let all = match fetch.blocks.map_or_else(|| cx.store.allocate(op.len, SpaceClass::Reserved), Ok) {
             Ok(blocks) => blocks,
             Err(code) => {
@@ -152,6 +154,7 @@ impl ReplicaMut<'_> {
                 return chunk.refuse_apply(from, code, cx);
             }
         };
+
         let ticket = OnWritten::Fetched(handle, op.serial, index, all);
         fetch.crcs.extend(piece.crcs);
         (fetch.op, fetch.blocks, fetch.writing) = (Some(op), Some(all), true);

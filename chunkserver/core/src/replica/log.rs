@@ -68,21 +68,25 @@ impl ChunkMut<'_> {
             // for a write that was never complete.
             self.mark_incomplete(cx);
         }
+
         // Only records that are durable on this store can count as committed here.
         let serial = serial.min(self.durable);
         if serial <= self.state.committed() {
             return;
         }
+
         let role = usize::from(self.config().primary != cx.id);
         for record in self.state.tail.iter().take_while(|record| record.op.serial <= serial) {
             cx.counters.writes[role] += 1;
             cx.counters.written_bytes += u64::from(record.op.len);
         }
+
         let freed = self.state_mut().commit(serial);
         for (segment, block) in freed.shared {
             cx.store.alloc.add_reference(Blocks { segment, block, count: 1 });
         }
         self.expire_clients_if_many(cx);
+
         let overdue = serial.0 - self.logged_commit.0 >= COMMIT_LOGGED_EVERY;
         if Mutant::FreeAtCommit.on() {
             cx.store.free(freed.free);

@@ -24,12 +24,14 @@ impl ReplicaMut<'_> {
         } else if answer.is_err() && Mutant::RefusalNotFinal.on() {
             has_resumed = self.primary.as_mut().is_some_and(|primary| primary.end_switch(&self.chunk, cx));
         }
+
         let sealed = match &answer {
             Err(refusal) => Err(refusal.clone()),
             Ok(config) if config.epoch != known => Err(Refusal::new(Code::StaleEpoch, handle)),
             Ok(config) => Ok(config.sealed),
         };
         let truncating = self.primary.as_mut().map(|primary| primary.on_length_answer(handle, &sealed, cx));
+
         // A response from before the known epoch does not say whether this store is a replica now. In that
         // case the waiting requests are resumed, and ask the masters again.
         let is_removed =
@@ -46,6 +48,7 @@ impl ReplicaMut<'_> {
                 }
             }
         }
+
         let reply = match sealed {
             Ok(sealed) => {
                 ClientChunkReply::Sealed { length: sealed.unwrap_or(self.chunk.state.length as u64) }
@@ -72,6 +75,7 @@ impl ReplicaMut<'_> {
             chunk.request_commit_point(config.primary, config.epoch, nonce, cx);
             return chunk.refuse_waiting(refused(Code::Reconfiguring, config.handle), cx);
         }
+
         if config.epoch == known {
             chunk.set_confirmed(cx.current_lease());
             let mut sealing = vec![];
@@ -80,6 +84,7 @@ impl ReplicaMut<'_> {
                 primary.on_fence_wait(chunk, config.wait_ms, cx);
                 sealing = config.sealed.map_or(vec![], |_| primary.take_seal_waiters());
             }
+
             // Reply to waiting seal requests even if the sealed length is unchanged: the current epoch may
             // have begun with the chunk already sealed.
             if let Some(length) = config.sealed
@@ -89,6 +94,7 @@ impl ReplicaMut<'_> {
                 cx.reply_all(sealing, ClientChunkReply::Sealed { length });
             }
         }
+
         chunk.resume(cx);
     }
 

@@ -79,6 +79,7 @@ impl ReplicaMut<'_> {
             && cx.predates_process(handle)
             && !self.is_authoritative()
             && !Mutant::ReadUncompared.on();
+
         let chunk = &mut self.chunk;
         match cx.current_lease() {
             _ if chunk.is_stale_epoch(request.epoch) => cx.refuse(&request, Code::StaleEpoch),

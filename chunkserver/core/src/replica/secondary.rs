@@ -62,6 +62,7 @@ impl ChunkMut<'_> {
         if !self.has_primary(write.from, epoch) {
             return Err(if epoch > self.epoch() { Code::UnknownEpoch } else { Code::StaleEpoch });
         }
+
         // As in Raft, each record names the one before it, and a store with a different one refuses.
         // Otherwise two replicas with different records could acknowledge all later ones, and the
         // difference would stay undetected.
@@ -74,6 +75,7 @@ impl ChunkMut<'_> {
         if serial.0 == before.1.0 + 1 && after != before.0 && !Mutant::LedAsNew.on() {
             return Err(Code::Reconfiguring);
         }
+
         self.commit_up_to(committed, cx);
         let last = self.state.last_point().1;
         if serial <= last {
@@ -84,6 +86,7 @@ impl ChunkMut<'_> {
             cx.lists.acks_due.insert(self.handle());
             return Ok(());
         }
+
         let expected = last.0 + 1 + self.activity.applies.len() as u64;
         if serial.0 < expected {
             // The primary has sent a queued write again. If its data is being fetched, the request may be
@@ -98,6 +101,7 @@ impl ChunkMut<'_> {
         if serial.0 > expected {
             return Err(Code::Gap);
         }
+
         if self.activity.applies.len() >= CHUNK_WINDOW {
             return Err(Code::Busy);
         }
@@ -106,6 +110,7 @@ impl ChunkMut<'_> {
             // now, the write must be refused now.
             cx.store.check_space(write.op.len, SpaceClass::Reserved)?;
         }
+
         self.activity.change(|queues| queues.applies.push_back(write));
         self.append_queued(cx);
         Ok(())
@@ -187,6 +192,7 @@ impl ReplicaMut<'_> {
             // takeover.
             return;
         }
+
         let epoch = config.epoch;
         let ticket = OnDurable::Config(config.handle, config.epoch);
         if epoch > self.chunk.epoch() {

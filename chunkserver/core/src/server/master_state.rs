@@ -45,6 +45,7 @@ mod tests {
         for (session, next) in [state(0, 3, 10), state(0, 3, 10), state(0, 3, 17), state(0, 8, 17)] {
             assert!(newest.try_advance(session, next), "{session} {next} after {newest:?}");
         }
+
         let entry = Some(LogEntry { index: 70, salt: 5 });
         newest.last_entry = entry;
         let known = newest;
@@ -52,6 +53,7 @@ mod tests {
             assert!(!newest.try_advance(session, next) && newest == known, "{session} {next}");
         }
         assert_eq!(known.last_entry, entry);
+
         let (session, next) = state(1, 0, 5);
         assert!(newest.try_advance(session, next), "they were recovered");
         assert_eq!(newest.last_entry, None, "recovered masters have a new log");

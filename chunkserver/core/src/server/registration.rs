@@ -74,12 +74,14 @@ impl Registration {
             Err(Some(refusal)) => (refusal, false),
             Ok(_) | Err(None) => return NextStep::Retry(RetryReason::NoAnswer, Span(0)),
         };
+
         if !self.has_certificate && demands_certificate(&refusal) {
             return NextStep::Retry(RetryReason::NoCertificate, REFUSED_PAUSE);
         }
         if !is_by_leader {
             return NextStep::Retry(RetryReason::WrongMasters(refusal), REFUSED_PAUSE);
         }
+
         match refusal.code {
             Code::StoreInUse => self.on_in_use(now, refusal),
             // A store must register by TLS once there are certificates.
@@ -172,10 +174,12 @@ mod tests {
         for answer in [by_leader(needs_one.clone()), Err(Some(needs_one)), by_leader(is_issued)] {
             assert_eq!(next(false, answer), NextStep::Retry(RetryReason::NoCertificate, REFUSED_PAUSE));
         }
+
         let no_right = Refusal::from(Code::NoRight);
         assert_eq!(next(false, refused(Code::NoRight)), NextStep::GiveUp(no_right.clone()));
         let reconnects = NextStep::Retry(RetryReason::PlainConnection(no_right), REFUSED_PAUSE);
         assert_eq!(next(true, refused(Code::NoRight)), reconnects);
+
         let version = Refusal::from(Code::UnknownVersion);
         let other_masters = NextStep::Retry(RetryReason::WrongMasters(version.clone()), REFUSED_PAUSE);
         assert_eq!(next(true, Err(Some(version))), other_masters);

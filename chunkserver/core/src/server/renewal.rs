@@ -163,11 +163,13 @@ impl Lease {
             return vec![];
         }
         self.last_heartbeat_at = sent;
+
         let Renewal { session_ms, removals, repairs, snapshot, next_chunk, .. } = renewal;
         for fence in &fences {
             self.fences.add(fence.last_id);
             self.last_fence = self.last_fence.max(fence.number);
         }
+
         // Send the next heartbeat at once if somebody waits for it: a client for the confirmation of a
         // snapshot or fence, a primary for that of a removal, or the masters, who withhold the extension
         // while they have more removals to send.
@@ -180,6 +182,7 @@ impl Lease {
         } else {
             (!repairs.is_empty() || !jobs.is_empty()).then_some(Span::from_ms(HEARTBEAT_COPYING_MS))
         };
+
         let length = Span(Span::from_ms(session_ms).0 / 100 * (100 - DRIFT_PERCENT));
         let until = sent + length;
         self.extension = Some(Box::new(LeaseExtension {
@@ -190,6 +193,7 @@ impl Lease {
             truncation_cursor,
             next_heartbeat,
         }));
+
         self.last_snapshot = snapshot.max(self.last_snapshot);
         let mut steps = vec![RenewalStep::Snapshot(snapshot)];
         if truncated.as_ref().is_none_or(|chunks| !chunks.is_empty()) {

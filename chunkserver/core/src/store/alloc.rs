@@ -268,6 +268,7 @@ impl Alloc {
         {
             return Some(at);
         }
+
         let n = self.free.len() as u32;
         let (segment, block) = self.cursor;
         for step in 0..=n {
@@ -341,6 +342,7 @@ impl Alloc {
                 None => (segment, from) = ((segment + 1) % self.segments(), 0),
             }
         }
+
         self.short_cursor = (segment, from);
         let at = found?;
         assert!(self.allocate_at(at), "a free run was found there");

@@ -54,6 +54,7 @@ impl ChunkState {
             }
             self.answers.insert(at, Answers { client, lowest: 1, answers: Vec::with_capacity(1) });
         }
+
         let of_client = &mut self.answers[at];
         of_client.lowest = of_client.lowest.max(op.lowest.min(seq));
         let floor = of_client.lowest;
@@ -64,6 +65,7 @@ impl ChunkState {
             let dropped = of_client.answers.remove(0);
             of_client.lowest = of_client.lowest.max(dropped.seq + 1);
         }
+
         // A primary admits at most `CHUNK_ANSWERS_KEPT` replies. Log replay can exceed that, since the log
         // also has writes of clients that expired later. At twice the limit, evict the client that has been
         // idle longest.

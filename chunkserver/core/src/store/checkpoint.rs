@@ -235,6 +235,7 @@ impl Reader<'_, '_> {
             let Some((begin, mut entries)) = first.split_start(self.config.tag)? else {
                 return Ok(loaded.ok_or(0));
             };
+
             let CheckpointStart { position, segments, incarnation, base_sequence: since } = begin;
             let sequence = head.sequence;
             let next = match (loaded.take(), since) {
@@ -274,6 +275,7 @@ impl Reader<'_, '_> {
                 // The file was rewritten from its start. What follows is left over from before.
                 (before, _) => return Ok(before.ok_or(0)),
             };
+
             let next = loaded.insert(next);
             loop {
                 if !entries.into_iter().all(|entry| next.apply(entry)) {
@@ -284,6 +286,7 @@ impl Reader<'_, '_> {
                     next.page_versions = pages;
                     break;
                 }
+
                 let Some(block) = self.block(slot, index)?.filter(|b| b.head.sequence == sequence) else {
                     return Ok(Err(count));
                 };

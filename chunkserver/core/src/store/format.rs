@@ -63,6 +63,7 @@ impl BatchHeader {
         out[32..36].copy_from_slice(&self.body_len.to_le_bytes());
         out[36..40].copy_from_slice(&self.body_crc.to_le_bytes());
         out[40..48].copy_from_slice(&self.previous_end.to_le_bytes());
+
         let crc = crc32c(&out[..60]);
         out[60..].copy_from_slice(&crc.to_le_bytes());
         out

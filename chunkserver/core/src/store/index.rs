@@ -317,6 +317,7 @@ impl Extents {
             from = from.saturating_sub(1);
             to = self.leaves.len().min(from + 1);
         }
+
         let mut leaf = match &mut self.leaves[from..to] {
             // Most chunks have only one extent.
             [] => Vec::with_capacity(1),
@@ -326,6 +327,7 @@ impl Extents {
         self.inline_count -= count_inline(&leaf);
         insert_into_leaf(&mut leaf, new, freed);
         self.inline_count += count_inline(&leaf);
+
         if leaf.len() <= LEAF_EXTENTS_MAX {
             if self.leaves.is_empty() {
                 // Most chunks have only one leaf.

@@ -207,6 +207,7 @@ impl<T> Log<T> {
         {
             return None;
         }
+
         let mut body_len = 0;
         let most = self.batch_bytes_max();
         let fits = |next: &&QueuedRecord<T>| {
@@ -224,6 +225,7 @@ impl<T> Log<T> {
             previous_end: self.head,
             has_extents: next().any(|q| q.has_extents),
         };
+
         let len = header.disk_bytes();
         let left = self.segment_bytes - self.head % self.segment_bytes;
         let position = if len > left { self.head + left } else { self.head };
@@ -232,11 +234,13 @@ impl<T> Log<T> {
             // again, so no data is copied before this check.
             return None;
         }
+
         let urgent = next().filter(|q| q.lazy_until.is_none()).count();
         self.urgent_count -= urgent;
         let (records, tickets): (Vec<_>, Vec<_>) =
             self.queue.drain(..count).map(|q| (q.record, q.ticket)).unzip();
         self.queue_bytes -= records.iter().map(Vec::len).sum::<usize>();
+
         // Direct I/O needs an aligned buffer.
         let mut data: Vec<u8> = Vec::with_capacity(len as usize + BLOCK_BYTES);
         let skip = (data.as_ptr() as usize).next_multiple_of(BLOCK_BYTES) - data.as_ptr() as usize;
@@ -246,9 +250,11 @@ impl<T> Log<T> {
         let body = &data[body_at..];
         assert_eq!(body.len(), header.body_len as usize, "the length was computed before");
         let header = BatchHeader { position, body_crc: crc32c(body), ..header };
+
         self.head = position + len;
         self.batch_sizes.add_size(tickets.len() as u64);
         self.in_flight = Some((tickets, urgent > 0));
+
         data[skip..body_at].copy_from_slice(&header.encode());
         data.resize(skip + len as usize, 0);
         let (file, offset) = locate(position, self.segment_bytes, self.segments);
@@ -293,6 +299,7 @@ mod tests {
             assert!(log.next_batch(Time(0)).is_some());
             durable.extend(log.on_batch_durable());
         }
+
         log.push_later(
             &Record::Committed { handle: ChunkHandle(1), serial: Serial(pushed) },
             pushed,
@@ -302,6 +309,7 @@ mod tests {
         let late = Time(0) + Span::from_ms(LAZY_FLUSH_MS);
         assert!(log.next_due(Time(0)) == Some(late) && log.next_batch(late).is_none(), "the ring is full");
         assert_eq!(log.next_due(late), None, "no timer is needed until the ring has space");
+
         for n in pushed..pushed + 100 {
             log.push(&Record::Committed { handle: ChunkHandle(1), serial: Serial(n) }, n);
         }
@@ -310,6 +318,7 @@ mod tests {
             assert!(log.next_batch(Time(0)).is_none(), "the ring is full");
             assert_eq!(log.queue_bytes, waiting);
         }
+
         log.truncate(segment);
         assert!(log.next_batch(Time(0)).is_some());
         durable.extend(log.on_batch_durable());
@@ -325,15 +334,18 @@ mod tests {
         log.push_later(&record(1), 1, at(0));
         assert!(log.next_batch(at(LAZY_FLUSH_MS - 1)).is_none());
         assert_eq!(log.lazy_deadline(), Some(at(LAZY_FLUSH_MS)));
+
         log.push_later(&record(2), 2, at(5));
         log.push(&record(3), 3);
         log.push_later(&record(4), 4, at(6));
         assert_eq!(log.lazy_deadline(), None, "an urgent record is due at once");
         assert!(log.next_batch(at(6)).is_some());
+
         log.push_later(&record(5), 5, at(7));
         assert_eq!(log.lazy_deadline(), None, "a batch is being written");
         assert_eq!(log.on_batch_durable(), [1, 2, 3, 4]);
         assert_eq!(log.lazy_deadline(), Some(at(7 + LAZY_FLUSH_MS)));
+
         assert!(log.next_batch(at(7 + LAZY_FLUSH_MS)).is_some());
         assert_eq!(log.on_batch_durable(), [5]);
         assert!(log.is_idle() && log.lazy_deadline().is_none());

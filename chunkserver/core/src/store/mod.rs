@@ -679,6 +679,7 @@ impl Store {
         if !self.queue.on_done(&done, out) {
             return vec![];
         }
+
         let (file, op) = self.ops.remove(&done.token).expect("an operation is done once");
         if let PendingOp::Allocate | PendingOp::Release = op {
             self.resizing = false;
@@ -695,6 +696,7 @@ impl Store {
             }
             return vec![];
         }
+
         let op = match (op, file) {
             (PendingOp::Read(read, of), FileRef::Extents(segment)) => {
                 return self.on_read(segment, read, of, done.result, out);
@@ -704,6 +706,7 @@ impl Store {
             (PendingOp::Probe, _) => return vec![],
             (op, _) => op,
         };
+
         if let Err(why) = done.result {
             // Never repeat a failed write or flush, because it is unknown what is durable.
             self.fail(why);
@@ -711,6 +714,7 @@ impl Store {
         if self.failure.is_some() {
             return vec![];
         }
+
         match (file, &op) {
             (_, PendingOp::Piece(_)) if Mutant::FlushOvertakesWrite.on() => {}
             (FileRef::Extents(segment), PendingOp::Piece(_) | PendingOp::CheckpointWrite) => {
@@ -725,6 +729,7 @@ impl Store {
             }
             _ => {}
         }
+
         match op {
             PendingOp::Batch => {
                 self.batch_ops_left -= 1;
@@ -781,6 +786,7 @@ impl Store {
             self.submit_read(segment, read, of, out);
             return vec![];
         };
+
         match of {
             ReadPurpose::Data { job, part } => {
                 if let Some(Part::Extent(_, slot)) =
@@ -801,6 +807,7 @@ impl Store {
                 if let Some(page) = page {
                     self.crcs.cache_page(key, page);
                 }
+
                 let mut events = vec![];
                 for job in waiters {
                     if let Some(read) = self.reads.get_mut(&job).filter(|_| !good) {

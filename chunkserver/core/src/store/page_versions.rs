@@ -77,6 +77,7 @@ impl PageVersions {
             let on_disk = (block..block + count).filter(|block| crcs.get(segment, *block).is_err());
             needed.extend(on_disk.map(|block| page_of(segment, block).0));
         }
+
         for (key @ (segment, number), version) in self.0.into_iter().filter(|(key, _)| needed.contains(key)) {
             let offset = u64::from(number) * PAGE_PAIR_BYTES;
             // Ignore a damaged page here: it affects only its own blocks, and reads will detect it.

@@ -98,6 +98,7 @@ impl ReadJob {
         if let Some(code) = self.error {
             return Err(code);
         }
+
         let mut read = PieceCoalescer::default();
         for (index, part) in self.parts.into_iter().enumerate() {
             let (piece, bytes) = match part {
@@ -115,6 +116,7 @@ impl ReadJob {
             };
             read.add(piece, bytes);
         }
+
         read.flush();
         Ok((read.pieces, read.data))
     }
@@ -184,6 +186,7 @@ fn verify_and_slice(
     if run.len() < to || crcs.len() < last {
         return Err(Code::Corrupt);
     }
+
     for slice in first..last {
         let bytes = &run[slice * BLOCK_BYTES..((slice + 1) * BLOCK_BYTES).min(run.len())];
         // The stored checksum of a run's last block leaves out the padding.
@@ -192,6 +195,7 @@ fn verify_and_slice(
             return Err(Code::Corrupt);
         }
     }
+
     let bytes = run.slice(from..to);
     let aligned = from.is_multiple_of(BLOCK_BYTES) && (to.is_multiple_of(BLOCK_BYTES) || to == run.len());
     let piece = if aligned {

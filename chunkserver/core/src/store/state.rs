@@ -195,6 +195,7 @@ impl ChunkState {
             answers: self.answers.clone(),
         })];
         entries.extend(self.label.as_deref().cloned().map(CheckpointEntry::Label));
+
         let mut part = vec![];
         let mut bytes = 0;
         for extent in self.extents.iter().map(|e| e.dump()) {
@@ -208,6 +209,7 @@ impl ChunkState {
         if !part.is_empty() {
             entries.push(CheckpointEntry::Extents(part));
         }
+
         entries.extend(self.tail.iter().map(|r| CheckpointEntry::Tail(r.op.clone(), r.place.clone())));
         entries
     }

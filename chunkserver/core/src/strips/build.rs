@@ -87,6 +87,7 @@ impl Build {
             BuildSource::Strips(coded) => coded.stores.get(*position) == Some(&cx.id),
             BuildSource::Primary(_) => false,
         });
+
         Build {
             state: ChunkState::new(config),
             runs: vec![],
@@ -209,6 +210,7 @@ impl Build {
         if *awaited != number {
             return;
         }
+
         let len = self.range_at(self.fetched_bytes, label).1.min(range.len);
         let is_left_out = is_lost && !self.id().0.is_strip() && self.lost_blocks.len() < LOST_BLOCKS_MAX;
         let read =
@@ -225,6 +227,7 @@ impl Build {
                 return self.advance(env);
             }
         };
+
         if is_left_out {
             self.lost_blocks.push(self.fetched_bytes);
         } else if len < range.len {
@@ -299,6 +302,7 @@ impl Build {
         if *awaited != number {
             return;
         }
+
         let (range, _) = self.range_at(self.verified_bytes, label);
         let len = self.runs[self.verified_runs].len;
         let position = range.strip.position().expect("it is a strip");
@@ -308,9 +312,11 @@ impl Build {
             Err(Code::Corrupt) if self.lost_blocks.contains(&self.verified_bytes) => vec![],
             Err(_) => return self.restart(position, env),
         };
+
         data.iter().for_each(|part| self.crc.add(part));
         self.verified_bytes += len;
         self.verified_runs += 1;
+
         let is_all = self.verified_bytes == self.state.length;
         let in_strip = range.offset + len;
         if is_all || in_strip == label.strip_bytes() {
@@ -321,6 +327,7 @@ impl Build {
                 return self.restart(position, env);
             }
         }
+
         if is_all {
             self.install(env)
         } else if self.verified_bytes < self.fetched_bytes {
@@ -365,16 +372,19 @@ impl Build {
             self.step = Step::Ended(JobReport::GaveUp(JobFailure::Late));
             return;
         }
+
         if old.is_some_and(|old| is_replica(old)) {
             // Remove the replica that is left from before the chunk was coded.
             chunks.remove_replica(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None, cx);
         }
+
         self.reservation.release(&mut cx.store);
         // A replica serves nothing until an epoch names it.
         self.state.removed = !handle.is_strip();
         let freed = chunks.get(handle).map_or(vec![], |old| old.state.blocks());
         let record = Record::Install { dump: self.state.dump(), runs: std::mem::take(&mut self.runs) };
         cx.store.record(&record, OnDurable::Built(handle, epoch, freed));
+
         cx.lists.corrupt.remove(&handle);
         cx.lists.corrupt_before_restart.remove(&handle);
         chunks.replace(Chunk::new(self.state.clone()), cx).chunk.expire_clients_if_many(cx);

@@ -92,6 +92,7 @@ impl Conversion {
         else {
             return self.wait(env);
         };
+
         let state = &replica.chunk.state;
         let cx = &mut *env.cx;
         if let Phase::Computing { label, .. } | Phase::Comparing(label) | Phase::Ready(label) = &self.phase
@@ -103,6 +104,7 @@ impl Conversion {
             self.phase =
                 if self.primary_job.is_some() { Phase::Failed(JobFailure::Written) } else { Phase::Waiting };
         }
+
         match &mut self.phase {
             Phase::Waiting => {
                 let is_known = self.primary_job.is_none() || replica.is_authoritative();
@@ -193,6 +195,7 @@ impl Conversion {
         if !matches!(row, RowRead::Reading(awaited) if *awaited == number) {
             return;
         }
+
         let Ok(parts) = result else {
             if env.cx.lists.corrupt.contains(&self.handle) {
                 self.phase = Phase::Failed(JobFailure::Damaged)
@@ -202,10 +205,12 @@ impl Conversion {
             }
             return self.advance(env);
         };
+
         let mut all = codec::decode(self.code, &parts.row);
         all.extend(codec::encode(self.code, &all));
         crcs.iter_mut().zip(&all).for_each(|(crc, part)| crc.add(part));
         *offset += range.len;
+
         if !codec::survives_loss(self.code, &all, range.offset as usize / PIECE_BYTES_MAX) {
             self.phase = Phase::Failed(JobFailure::BadData);
         } else if *offset < label.strip_bytes() {

@@ -230,6 +230,7 @@ impl Gathers {
         let first_number = first_number.unwrap_or(number);
         let wanted = position_of(range.strip);
         let code = range.code;
+
         let untried = match &sources {
             Sources::Stores { stores, suspected } => {
                 let mut all: Vec<usize> =
@@ -244,6 +245,7 @@ impl Gathers {
             Sources::OwnReplica { .. } if wanted >= code.data() => (0..code.data()).collect(),
             Sources::OwnReplica { .. } | Sources::OneStore(_) => [wanted].into(),
         };
+
         let (in_flight, parts, damaged) = Default::default();
         let deadline = cx.now + GATHER_TIMEOUT;
         let gather = Gather {
@@ -257,6 +259,7 @@ impl Gathers {
             damaged_strips: damaged,
             deadline,
         };
+
         self.pending.insert(number, gather);
         self.advance(number, chunks, cx);
         number
@@ -274,6 +277,7 @@ impl Gathers {
     fn advance(&mut self, number: u64, chunks: &Chunks, cx: &mut Context) {
         let Some(mut gather) = self.pending.remove(&number) else { return };
         gather.extend_for_busy_disk(cx);
+
         while !gather.is_complete()
             && cx.now < gather.deadline
             && !gather.expects_enough(cx.now)
@@ -299,6 +303,7 @@ impl Gathers {
             };
             gather.in_flight.insert(position, expected);
         }
+
         let is_complete = gather.is_complete();
         // Answers that are late are not waited for if a shorter range may do without them.
         let is_halved = !is_complete && gather.may_be_halved() && !gather.expects_enough(cx.now);
@@ -308,6 +313,7 @@ impl Gathers {
             self.pending.insert(number, gather);
             return;
         }
+
         cx.timers.cancel(Timer::GatherTimeout(number));
         let is_lost = !is_complete && gather.is_lost(cx);
         let Gather {
@@ -318,6 +324,7 @@ impl Gathers {
             self.begin_attempt(Some(first_number), range, sources, purpose, chunks, cx);
             return;
         }
+
         let why = if damaged > 0 { Code::Corrupt } else { Code::Unavailable };
         let result = if is_complete { Ok(parts) } else { Err(why) };
         self.ended.push_back(Gathered { number: first_number, range, purpose, result, is_lost });
@@ -395,6 +402,7 @@ fn read_local(number: u64, position: usize, gather: &Gather, chunks: &Chunks, cx
         }
     };
     let Some((state, from, length)) = found else { return false };
+
     // Zeros follow the end of a replica.
     let end = (from + len).min(length);
     let extents = if from < end { state.extents.range(from, end) } else { vec![] };

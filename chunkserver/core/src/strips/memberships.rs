@@ -117,6 +117,7 @@ impl Memberships {
                 }
             }
         };
+
         match reply {
             Ok(reply) => cx.reply(request.reply_to, reply),
             Err(code) => cx.refuse(&request, code),
@@ -157,12 +158,14 @@ impl Memberships {
         }
         let PendingQuery { waiting, postponed, .. } =
             self.queries.remove(&handle).expect("it was just found");
+
         let is_current = !cx.query_numbers.is_of_earlier_lease(number) && self.configs.contains_key(&handle);
         match &answer {
             Ok(config) if is_current => _ = self.confirm(config.clone(), cx),
             Err(refusal) if refusal.code == Code::StaleEpoch => _ = self.configs.remove(&handle),
             _ => {}
         }
+
         for request in waiting {
             match (&request.msg, &answer) {
                 // Replicas that the chunk gets later begin with the length that the masters have now.
@@ -175,6 +178,7 @@ impl Memberships {
                 _ => cx.refuse(&request, Code::Reconfiguring),
             }
         }
+
         if !postponed.is_empty() {
             self.send_query(handle, postponed, cx);
         }

@@ -140,6 +140,7 @@ impl ClientReads {
             WaitingRead::Chunk(read) => read,
             WaitingRead::OwnStrip(reply_to) => return answer_strip_read(reply_to, gathered, cx),
         };
+
         let Gathered { range, result, .. } = gathered;
         let (piece, data) = match result {
             Ok(parts) => parts.into_range(range),
@@ -154,6 +155,7 @@ impl ClientReads {
                 return cx.reply(read.reply_to, ClientChunkReply::Refused(Refusal::new(Code::Frozen, why)));
             }
         };
+
         let skip = (read.unread.start % BLOCK) as usize;
         let wanted = data.slice(skip..data.len().min(skip + read.unread.len()));
         read.unread.start += wanted.len() as u32;

@@ -156,10 +156,12 @@ impl Checkpoint {
         if !with_checkpoint && !self.write_back.is_due(cx) {
             return false;
         }
+
         self.write_back.begin(cx);
         let inline = chunks_to_write_back(&mut mover.defrag, chunks);
         let frees_space = compacts || !is_long && mover.trims.needs_checkpoint();
         let paced = !is_quiet && self.requested.is_none() && (!frees_space || has_large_backlog(&inline, cx));
+
         if with_checkpoint {
             if self.requested == Some(false) {
                 mover.stop();
@@ -179,6 +181,7 @@ impl Checkpoint {
                 return false;
             }
         }
+
         self.write_back.set_chunks(inline);
         self.phase = CheckpointPhase::WritingBack { with_checkpoint, paced };
         true
@@ -189,6 +192,7 @@ impl Checkpoint {
         if cx.store.failure().is_some() {
             return;
         }
+
         loop {
             match &mut self.phase {
                 CheckpointPhase::Idle => {
@@ -231,6 +235,7 @@ impl Checkpoint {
                         };
                         continue;
                     }
+
                     if self.pending_ops >= DISK_OPS_MAX {
                         return;
                     }
@@ -281,12 +286,14 @@ impl Checkpoint {
         let todo = cx.store.crcs.freeze();
         let (queued, in_batches) = cx.store.log.record_counts();
         cx.tombstones.prune(queued, in_batches, |handle| chunks.contains(handle));
+
         let file = self.next_file();
         // Vacated blocks may be reused only when no checkpoint refers to them: the log does not record moves,
         // and recovery can fall back to any earlier checkpoint in a file. So after moves, replace the file
         // with a full checkpoint.
         let after = self.written_files[file].filter(|w| !w.needs_rewrite() && !mover.holds_blocks());
         chunks.freeze(file, after.is_none());
+
         self.log_position = cx.store.log.head();
         self.push(&CheckpointEntry::Head {
             version: FormatVersion::V1,
@@ -297,10 +304,12 @@ impl Checkpoint {
         let incarnation = cx.store.config().incarnation;
         let since = after.map(|w| w.sequence);
         self.push(&CheckpointEntry::WrittenBy { incarnation, since });
+
         let corrupt = cx.lists.corrupt.iter().chain(&cx.lists.corrupt_before_restart);
         let notes = corrupt.filter_map(|&handle| Some((handle, chunks.get(handle)?.corruption_marker()?)));
         self.tombstones = cx.tombstones.all().chain(notes).collect();
         self.horizon = Some(cx.tombstones.horizon());
+
         self.base = after;
         self.next_block = after.map_or(0, |w| w.blocks());
         self.pending_ops = 0;
@@ -354,6 +363,7 @@ impl Checkpoint {
                     Some(CheckpointFile::after_checkpoint(after, sequence, next_block));
                 self.sequence = sequence;
                 cx.store.on_checkpoint_durable(self.log_position);
+
                 let frees_trimmed = mover.trims.on_checkpoint_durable();
                 let frees_victims = mover.compaction.has_pinned_blocks();
                 let free = mover.on_checkpoint_durable(cx.now);
@@ -373,6 +383,7 @@ impl Checkpoint {
     /// Step 5: writes the next block of the checkpoint.
     fn write_index_block(&mut self, chunks: &mut Chunks, cx: &mut Context) {
         const BODY_BYTES: usize = CHECKPOINT_BLOCK_BYTES - CHECKPOINT_HEAD_BYTES;
+
         let mut entries: Vec<Vec<u8>> = vec![];
         let mut bytes = 0;
         let mut last = false;
@@ -389,10 +400,12 @@ impl Checkpoint {
             bytes += entry.len() + 4;
             entries.push(entry);
         }
+
         let index = self.next_block;
         self.next_block += 1;
         self.pending_ops = 1;
         self.phase = CheckpointPhase::WritingIndex { done: last };
+
         let mut block = checkpoint_block(self.sequence + 1, index, last, &entries);
         if last {
             cx.store.crcs.versions.add_to(&mut block, bytes);

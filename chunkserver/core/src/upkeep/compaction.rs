@@ -214,6 +214,7 @@ impl Compaction {
                 }
             };
         }
+
         if self.next_step_at > cx.now {
             cx.timers.set(self.next_step_at, Timer::MoverStep);
         }
@@ -230,12 +231,14 @@ impl Compaction {
             let is_due = stranded >= STRANDED_BYTES_MIN && stranded > free / parts;
             is_due.then(|| Goal::JoinHoles { stranded, bytes: stranded - free / parts / 2 })
         };
+
         let surplus = store.surplus_segments(now);
         let empty_segments = (surplus > 0).then_some(Goal::EmptySegments(surplus));
         if join_holes(STRANDED_DIVISOR).or(empty_segments).is_none() {
             self.last_usage = None;
             return None;
         }
+
         let used_bytes = store.used_bytes();
         let written_bytes = cx.counters.written_bytes;
         let since = self.last_usage.map_or(now, |sample| sample.worthwhile_since);
@@ -246,11 +249,13 @@ impl Compaction {
             written_bytes,
         });
         self.next_step_at = now + SAMPLE_INTERVAL;
+
         let before = before?;
         let deleted = before.used_bytes.saturating_sub(used_bytes);
         if deleted > stranded / DELETED_SHARE_DIVISOR && now.since(since) < DELETION_WAIT_MAX {
             return None;
         }
+
         let elapsed_ms = now.since(before.at).0 / Span::from_ms(1).0;
         let goals = if written_bytes - before.written_bytes > BUSY_BYTES_PER_S * elapsed_ms / 1000 {
             [join_holes(STRANDED_DIVISOR_BUSY), None]

@@ -187,6 +187,7 @@ impl Inventory {
                 return;
             }
         };
+
         let nonce = cx.store.next_nonce();
         let mut unverified = BTreeMap::new();
         let mut missing = vec![];
@@ -212,11 +213,13 @@ impl Inventory {
                 ListedCopy::Replica(_) => {}
             }
         }
+
         // Rotate through the missing strips, so that those that cannot be rebuilt do not starve the rest.
         let skipped = self.page.idle_rounds as usize * STRIPS_REPORTED_MAX;
         for strip in missing.iter().cycle().skip(skipped).take(STRIPS_REPORTED_MAX.min(missing.len())) {
             cx.send_query(*strip, QueryKind::StripMissing);
         }
+
         let until = cx.now + ROUND_TIME;
         let missing_strips = missing.len();
         self.step = Step::Checking(Round { nonce, deadline: until, next_page, unverified, missing_strips });

@@ -125,6 +125,7 @@ impl Trims {
             return vec![];
         }
         self.next_round_at = cx.now + ROUND_EVERY;
+
         // Skip chunks with a queued `Install` record: it lists all their extents, so a replay would restore
         // the trimmed blocks.
         let installing: BTreeSet<_> = cx.store.pending_installs().collect();
@@ -132,6 +133,7 @@ impl Trims {
             let may_grow = chunks.get(*handle).is_some_and(|chunk| has_write_behind_end(&chunk.state));
             *due <= cx.now && !installing.contains(handle) && !may_grow
         };
+
         let mut blocks = vec![];
         for (handle, _) in self.due_at.extract_if(.., is_due).take(ROUND_CHUNKS_MAX).collect::<Vec<_>>() {
             let Some(mut chunk) = chunks.open(handle).map(|replica| replica.chunk) else { continue };
@@ -142,6 +144,7 @@ impl Trims {
                 blocks.extend(chunk.state_mut().extents.trim(length as u32));
             }
         }
+
         self.checkpoints_left = if blocks.is_empty() { 0 } else { 2 };
         blocks
     }

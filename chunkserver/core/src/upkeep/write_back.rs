@@ -135,16 +135,19 @@ impl WriteBack {
                 let before = next.blocks();
                 next.to = end;
                 let after = blocks - before + next.blocks();
+
                 if after > WRITE_BACK_BLOCKS_MAX {
                     next.to = offset;
                     moves.extend((!next.old_extents.is_empty()).then_some(next));
                     self.next_offset = offset;
                     return moves;
                 }
+
                 blocks = after;
                 next.old_extents.push(extent.clone());
                 moves.push(next);
             }
+
             self.chunks_left.pop_front();
             self.next_offset = 0;
         }
@@ -163,6 +166,7 @@ impl WriteBack {
             // Data without space stays in memory, and becomes part of the checkpoint.
             return;
         };
+
         let mut bytes = Vec::with_capacity(count as usize * BLOCK_BYTES);
         let mut placed = vec![];
         for next in moves {
@@ -172,6 +176,7 @@ impl WriteBack {
             let run = Run { segment: target.segment, block, len: next.to - next.from, crcs };
             placed.push((next, run));
         }
+
         self.last_write_id += 1;
         self.writes.insert(self.last_write_id, placed);
         cx.store.write_piece(target, bytes.into(), OnWritten::WrittenBack(self.last_write_id), &mut cx.out);

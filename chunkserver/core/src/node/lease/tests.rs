@@ -147,10 +147,12 @@ fn a_removal_is_durable_before_the_lease_is_extended() {
     store.hears(1001, answer(FIRST, 1000));
     store.disk_completes_everything(1002);
     store.renewals();
+
     store.hears(1251, answer_with_removals(FIRST, 1250, &[7, 8]));
     assert!(store.serves(2990), "the earlier renewal still holds");
     assert!(!store.serves(3000), "the disk has not written the removals");
     assert_eq!(store.renewals(), []);
+
     store.disk_completes_everything(3010);
     let renewals = store.renewals();
     assert_eq!(renewals.len(), 1);
@@ -213,6 +215,7 @@ fn the_store_learns_of_snapshots_and_truncations_first_and_of_the_extension_last
     all.truncation_cursor = truncation_cursor;
     let repairs = vec![repair()];
     all.renewal.repairs = repairs.clone();
+
     let begun = lease.on_answer(all);
     assert_eq!(
         begun,
@@ -223,6 +226,7 @@ fn the_store_learns_of_snapshots_and_truncations_first_and_of_the_extension_last
         ]
     );
     assert_eq!(lease.held_at(at(1001)), None);
+
     let renewed = Renewed {
         session: FIRST,
         until: at(1000 + SESSION_HELD_MS),
@@ -259,10 +263,12 @@ fn many_removals_neither_shorten_the_lease_nor_use_it_up() {
     store.hears(1001, answer(FIRST, 1000));
     store.disk_completes_everything(1002);
     store.renewals();
+
     let mut first = answer_with_removals(FIRST, 1250, &[7]);
     first.renewal.session_ms = 0;
     store.hears(1251, first);
     store.disk_completes_everything(1252);
+
     let renewals = store.renewals();
     assert_eq!(renewals.len(), 1);
     assert_eq!(renewals[0].until, at(1000 + SESSION_HELD_MS), "what was granted before remains valid");

@@ -100,6 +100,7 @@ impl Primary {
         let is_asking =
             |f: &&mut Box<PendingFork>| matches!(f.step, ForkStep::Querying) && chunk.epoch() == epoch;
         let Some(forking) = self.pauses.forking.as_mut().filter(is_asking) else { return chunk.resume(cx) };
+
         match to {
             Some(to) if to.invalid().is_none() && to.members == chunk.config().members => {
                 (forking.step, forking.since) = (ForkStep::Draining(to), cx.now);
@@ -115,6 +116,7 @@ impl Primary {
                 if cx.last_snapshot == wanted {
                     cx.last_snapshot = snapshot;
                 }
+
                 self.checked_snapshot = Some(snapshot);
                 self.pauses.forking = None;
                 chunk.activity.change(|queues| {
@@ -142,6 +144,7 @@ impl Primary {
             && to.handle != ours.handle
             && (to.primary, &to.members) == (ours.primary, &ours.members)
             && (to.epoch.number(), to.sealed) == (1, None);
+
         let forking = self.pauses.forking.as_mut().map(|f| (f.handle() == Some(to.handle), &mut f.reason));
         match (forking, target.length) {
             _ if !fits => cx.refuse(&request, Code::BadArgument),
@@ -187,6 +190,7 @@ impl Primary {
         let is_serving = self.is_serving();
         let is_drained = chunk.state.tail.is_empty() && !self.pauses.delays_fork();
         let Some(forking) = self.pauses.forking.as_mut().filter(|_| is_serving) else { return };
+
         let epoch = chunk.epoch();
         let length = chunk.state.length as u64;
         let is_late = cx.now.since(forking.since) >= Span::from_ms(APPLY_TIMEOUT_MS);
@@ -199,6 +203,7 @@ impl Primary {
             _ if is_late => return self.end_client_fork(chunk, Some(Code::Busy), cx),
             _ => {}
         }
+
         let mut again = RETRY_MS;
         match forking.step.clone() {
             ForkStep::Querying => chunk.query_masters(QueryKind::Fork { epoch }, cx),
@@ -231,6 +236,7 @@ impl Primary {
                 chunk.query_masters(QueryKind::Forked { epoch, to: to.handle, length }, cx)
             }
         }
+
         cx.timer_in(again, Timer::ForkStep(chunk.handle()));
     }
 

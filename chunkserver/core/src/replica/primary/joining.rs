@@ -138,6 +138,7 @@ impl Primary {
         if !is_stuck && self.pauses.delays_last_round() {
             return false;
         }
+
         match &self.pauses.joining {
             Some(joining) if joining.copy == copy => {}
             Some(joining) if joining.is_requested => return false,
@@ -157,6 +158,7 @@ impl Primary {
                 cx.timers.set(until, Timer::PauseTimeout(copy.handle));
             }
         }
+
         chunk.state.tail.is_empty() || is_stuck || Mutant::LastRoundWithTail.on()
     }
 
@@ -216,6 +218,7 @@ impl Primary {
             || Mutant::LastRoundWithTail.on();
         // As in Raft, two logs that share a record are equal up to it.
         let is_part = lacks_tail || state.tail_record(point.1).is_some_and(|r| r.op.origin == point.0);
+
         match &mut self.pauses.joining {
             Some(joining) if joining.copy == copy && joining.replica == from && is_whole => {
                 if !std::mem::replace(&mut joining.is_requested, true) {

@@ -45,12 +45,14 @@ impl Primary {
         if !cx.lists.busy.contains(&handle) {
             return;
         }
+
         let is_idle = self.is_serving() && chunk.state.tail.is_empty() && self.pauses.forking.is_none();
         if is_idle && now >= self.commit_not_before {
             // A fork has ended without a following write, so no commit has removed the chunk from the busy
             // list.
             return self.try_commit(chunk, cx);
         }
+
         let is_awaited = |member: &StoreId| match &self.phase {
             TakeoverPhase::Serving => self.followers.acked(*member) < chunk.state.last_point().1,
             phase => phase.awaits(*member),
@@ -60,6 +62,7 @@ impl Primary {
         let mut late: Vec<StoreId> = awaited.iter().copied().filter(is_late).collect();
         let mut next =
             awaited.iter().map(|m| self.ack_deadline(*m, cx)).min().unwrap_or(self.ack_deadline(cx.id, cx));
+
         if late.is_empty() && now < next {
             if !self.is_serving() {
                 // The answer may be lost: the replica was restarted, or sent it to an old address of this
@@ -69,6 +72,7 @@ impl Primary {
             }
             return cx.timers.set(next, Timer::AckTimeout(handle));
         }
+
         if !late.is_empty() && self.is_serving() {
             late.extend(self.probe_other_replicas(chunk, &late, cx));
         }
@@ -198,6 +202,7 @@ impl ReplicaMut<'_> {
         let (Some(primary), chunk) = (self.primary.as_deref_mut(), &mut self.chunk) else { return };
         let is_serving = primary.is_serving();
         let Some(follower) = primary.followers.get_mut(from) else { return };
+
         match code {
             // The replica has lost a committed record. No write can fill this gap, and the replica reports
             // itself to the masters.

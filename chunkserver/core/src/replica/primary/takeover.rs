@@ -91,12 +91,14 @@ impl ReplicaMut<'_> {
         let wait_ms = if Mutant::ForgetHold.on() { 0 } else { config.wait_ms };
         let follows = chunk.epoch().next() == epoch;
         let mut primary = Primary::new(&config.members, cx.now, cx.now + Span::from_ms(wait_ms));
+
         // A truncation may have removed the chunk from its file, while a snapshot that this store does not
         // know still needs it. Perhaps only the previous primary knew of that, so ask the masters before the
         // next write. Only sealed chunks can be removed from a file and stay for a snapshot.
         let may_be_dropped = config.sealed.is_some() && !Mutant::TakenOverUnasked.on();
         primary.checked_snapshot = (!may_be_dropped).then_some(0);
         chunk.set_config(config, OnDurable::Config(handle, epoch), cx);
+
         if let Some(before) = self.primary.take() {
             let cloning = before.pauses.forking.into_iter().flat_map(|forking| forking.into_clients());
             cx.reply_all(cloning.chain(before.truncations.into_clients()), refused(Code::StaleEpoch, handle));
@@ -106,12 +108,14 @@ impl ReplicaMut<'_> {
             primary.is_deleted = before.is_deleted;
             primary.commit_not_before = primary.commit_not_before.max(before.commit_not_before);
         }
+
         primary.phase = TakeoverPhase::Collecting { reports: BTreeMap::new(), durable_here: false };
         chunk.set_confirmed(cx.current_lease());
         if primary.commit_not_before > cx.now {
             primary.set_fence_timer(chunk, cx);
         }
         primary.set_ack_timer(chunk, cx);
+
         for to in chunk.other_replicas(cx.id) {
             cx.send(to, Peer::NewEpoch { config: chunk.config().clone() });
         }
@@ -206,9 +210,11 @@ impl Primary {
         if !*durable_here || reports.len() < chunk.config().members.len() - 1 {
             return;
         }
+
         let reports = std::mem::take(reports);
         let longest = reports.iter().max_by_key(|(_, r)| r.last).filter(|(_, r)| r.last > own.last);
         let Some((&from, theirs)) = longest else { return self.align_replicas(chunk, reports, cx) };
+
         let keep = own.common_prefix(theirs);
         let upto = theirs.last.1;
         self.phase = TakeoverPhase::Fetching { from, reports, upto };

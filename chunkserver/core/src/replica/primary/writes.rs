@@ -25,6 +25,7 @@ impl Primary {
         else {
             unreachable!()
         };
+
         let length = chunk.state.length_with_tail();
         let writer = WriteWaiter::of(&request, chunk.config(), length);
         match cached_reply(&chunk.state, id, chunk.config().members.len()).filter(|_| !Mutant::NoAnswers.on())
@@ -38,6 +39,7 @@ impl Primary {
             // answer when it is committed.
             return self.write_waiters.entry(id).or_default().push(writer);
         }
+
         // Check the fence only after deduplication, so that this refusal proves that the write has had no
         // effect.
         if cx.lease.fences().covering(id.client).is_some() && !Mutant::FenceIgnored.on() {
@@ -49,6 +51,7 @@ impl Primary {
         {
             return chunk.park(request, cx);
         }
+
         let at = offset.unwrap_or(length);
         let end = at + len as u64;
         let can_cache_reply = chunk.state.can_cache_reply(id, lowest);
@@ -75,6 +78,7 @@ impl Primary {
             }
             return cx.refuse(&request, code);
         }
+
         let class = if length == 0 { SpaceClass::FirstWrite } else { SpaceClass::Normal };
         let place = match inline {
             Some(_) if cx.store.check_space(len, class).is_err() => {
@@ -85,6 +89,7 @@ impl Primary {
             None if cx.staged.register_waiter(id, len, handle) => return chunk.park(request, cx),
             None => return cx.refuse(&request, Code::PieceMissing),
         };
+
         let origin = Origin { epoch: chunk.epoch(), incarnation: cx.store.config().incarnation };
         let serial = chunk.state.last_point().1.next();
         self.write_waiters.insert(id, vec![writer]);
@@ -92,6 +97,7 @@ impl Primary {
             self.progress_at = cx.now;
             self.set_ack_timer(chunk, cx);
         }
+
         chunk.append(WriteOp { origin, serial, request: id, lowest, offset: at, len }, place, cx);
         self.sent_commit_point = chunk.state.committed();
         for to in chunk.other_replicas(cx.id) {
@@ -143,11 +149,13 @@ impl Primary {
         if !self.is_serving() || cx.now < self.commit_not_before {
             return;
         }
+
         let held = self.followers.iter().map(|&Follower { store, acked, .. }| {
             if Mutant::SelfAckEarly.on() && store == cx.id { chunk.state.last_point().1 } else { acked }
         });
         let held = if Mutant::CommitAtFastest.on() { held.max() } else { held.min() };
         let held = held.expect("a configuration has members");
+
         if held > chunk.state.committed() {
             let replicas = chunk.config().members.len() as u8;
             for record in chunk.state.tail.iter().take_while(|r| r.op.serial <= held) {
@@ -157,6 +165,7 @@ impl Primary {
                     cx.answer_write(chunk.handle(), writer, written.clone());
                 }
             }
+
             self.progress_at = cx.now;
             self.followers.on_commit();
             self.creates_replicas = false;
@@ -166,6 +175,7 @@ impl Primary {
                 chunk.resume(cx);
             }
         }
+
         if chunk.state.tail.is_empty() {
             let comes_to_rest = self.pauses.forking.is_none() && cx.lists.busy.remove(&chunk.handle());
             if comes_to_rest && self.sent_commit_point < chunk.state.committed() {
@@ -180,18 +190,21 @@ impl Primary {
         if self.write_waiters.is_empty() {
             self.write_waiters = BTreeMap::new();
         }
+
         let handle = chunk.handle();
         let epoch = chunk.epoch();
         let committed = chunk.state.committed();
         if self.sent_commit_point >= committed || !self.is_serving() {
             return;
         }
+
         let due = self.progress_at + Span::from_ms(IDLE_COMMIT_MS);
         if cx.now < due {
             // More was committed after the timer was set. Wait again, since the next `Apply` may carry the
             // commit point.
             return cx.timers.set(due, Timer::IdleCommit(handle));
         }
+
         self.sent_commit_point = committed;
         for to in chunk.other_replicas(cx.id) {
             cx.send(to, Peer::Commit { handle, epoch, committed, nonce: 0 });

@@ -44,6 +44,7 @@ fn thousands_of_extents_come_and_go() {
         let i = n * 5003 % BLOCKS;
         extents.put(i * BLOCK, &run(100_000 + (BLOCKS - i) * 2, BLOCK), point(2));
     }
+
     let check = |extents: &Extents| {
         assert!(extents.leaves.iter().all(|leaf| (1..=LEAF_EXTENTS_MAX).contains(&leaf.len())));
         assert!(extents.iter().zip(extents.iter().skip(1)).all(|(a, b)| a.end() <= b.offset));
@@ -55,14 +56,17 @@ fn thousands_of_extents_come_and_go() {
         "{} leaves",
         extents.leaves.len()
     );
+
     for at in [0, 1, BLOCK * 777 - 1, BLOCK * 777, BLOCKS * BLOCK - 1] {
         assert_eq!(extents.iter_from(at).next().unwrap().offset, at / BLOCK * BLOCK);
     }
     assert!(extents.iter_from(BLOCKS * BLOCK).next().is_none());
+
     let mut restored = Extents::default();
     assert!(restored.restore(extents.iter().map(Extent::dump).collect()));
     assert!(restored == extents);
     check(&restored);
+
     // Sequential writes over the whole chunk, then a single write.
     for i in 0..BLOCKS {
         extents.put(i * BLOCK, &run(200_000 + i, BLOCK), point(3));
@@ -70,6 +74,7 @@ fn thousands_of_extents_come_and_go() {
     check(&extents);
     assert_eq!(extents.iter().count(), 8, "extents of 8 MiB");
     assert_eq!(extents.leaves.len(), 1);
+
     let freed = restored.put(BLOCK / 2, &run(300_000, (BLOCKS - 1) * BLOCK), point(4));
     check(&restored);
     assert_eq!((restored.iter().count(), freed.free.len()), (3, BLOCKS as usize - 2));

@@ -134,6 +134,7 @@ impl Survey {
             Candidate { cost: 0, first: window, last: window, live_blocks: part.count.into(), hole_blocks: 0 }
         };
         let mut windows: Vec<Candidate> = all.by_window().map(in_use).collect();
+
         let mut seen = windows.len();
         let first = all.window();
         for run in alloc.free_within(all) {
@@ -150,6 +151,7 @@ impl Survey {
                 }
             }
         }
+
         if let Goal::EmptySegments(_) = self.goal {
             let live: u64 = windows.iter().map(|window| window.live_blocks).sum();
             let last = windows.last().map_or(first, |window| window.last);
@@ -158,6 +160,7 @@ impl Survey {
             }
             return seen;
         }
+
         for window in windows.into_iter().filter(|window| window.live_blocks > 0) {
             if window.live_blocks <= window.hole_blocks * LIVE_PER_HOLE_MAX || self.goal == Goal::AnyWindow {
                 self.add_candidate(Candidate {
@@ -200,6 +203,7 @@ impl Survey {
         let mut chosen = 0;
         let mut live = 0;
         let mut joined = 0;
+
         for victim in &self.candidates {
             let holes_left = in_holes - holes.iter().map(|kind| kind.blocks_in(victim)).sum::<u64>();
             let long_runs_left = in_long_runs - self.long_runs.blocks_in(victim);
@@ -207,10 +211,12 @@ impl Survey {
             if live + victim.live_blocks > space.min(self.free_blocks / FREE_SPACE_DIVISOR).min(moved_max) {
                 continue;
             }
+
             (in_holes, in_long_runs) = (holes_left, long_runs_left);
             (chosen, live, joined) = (chosen + 1, live + victim.live_blocks, joined + victim.hole_blocks);
             let numbers = victim.first.number..=victim.last.number;
             victims.extend(numbers.map(|number| Window { number, ..victim.first }));
+
             let is_enough = match self.goal {
                 Goal::JoinHoles { bytes, .. } => joined + live.min(in_holes) >= bytes / BLOCK,
                 Goal::EmptySegments(count) => chosen >= count,
@@ -220,12 +226,14 @@ impl Survey {
                 break;
             }
         }
+
         // The rest of the last long run can become a hole. A round must gain more than that, or rounds might
         // never end.
         let gains = joined + live.min(in_holes) >= LONG_RUN_BLOCKS.into();
         if chosen == 0 || matches!(self.goal, Goal::JoinHoles { .. }) && !gains {
             return None;
         }
+
         let runs = holes.iter().flat_map(|kind| &kind.runs).chain(&self.long_runs.runs);
         let destinations = runs.filter(|run| !victims.contains(&run.window())).copied().collect();
         Some(Plan { victims, destinations, live_blocks: live })
