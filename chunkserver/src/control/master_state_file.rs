@@ -191,7 +191,8 @@ impl MasterStateFile {
         let answer = ask(masters, &StoreRequest::CheckLog { store, last_known }, LOG_CHECK_INTERVAL).await;
         let Ok(StoreReply::LogChecked { is_entry_missing: lacks, last }) = answer else { return None };
         if !lacks {
-            (self.unconfirmed_entry, self.next_log_check) = (last, now + LOG_CHECK_INTERVAL);
+            self.unconfirmed_entry = last;
+            self.next_log_check = now + LOG_CHECK_INTERVAL;
         } else {
             self.unconfirmed_entry = None;
             let index = last_known.map_or(0, |entry| entry.index);
@@ -218,7 +219,8 @@ impl MasterStateFile {
         if now == self.on_disk {
             return;
         }
-        (self.on_disk, self.written_at) = (now.clone(), Instant::now());
+        self.on_disk = now.clone();
+        self.written_at = Instant::now();
         let dir = self.dir.clone();
         let (newest, addrs) = now;
         self.write_task = Some(common_net::task::spawn(async move {

@@ -55,7 +55,8 @@ impl Monitor {
     /// Records that a store was opened, and when its last complete scrub ended.
     pub fn on_opened(&self, store: usize, scrubbed: SystemTime) {
         self.update_store(store, |view| {
-            (view.last_scrub, view.saved_last_scrub) = (Some(scrubbed), Some(scrubbed));
+            view.last_scrub = Some(scrubbed);
+            view.saved_last_scrub = Some(scrubbed);
             // Discard the old report, since the counters restart from 0.
             view.report = None;
         });
@@ -83,7 +84,9 @@ impl Monitor {
     /// The masters have registered a store under this id, and given it this lease.
     pub fn on_registered(&self, store: usize, id: StoreId, session: SessionId) {
         self.update_store(store, |view| {
-            (view.id, view.session, view.has_failed) = (Some(id), session, false)
+            view.id = Some(id);
+            view.session = session;
+            view.has_failed = false;
         });
     }
 
@@ -127,7 +130,8 @@ impl Monitor {
             if report.stats.scrubs > scrubs {
                 view.last_scrub = Some(SystemTime::now());
             }
-            (view.report, view.capacity) = (Some(report), capacity);
+            view.report = Some(report);
+            view.capacity = capacity;
         });
     }
 

@@ -259,7 +259,8 @@ pub fn free_unused(now: Instant) {
         if pool.idle_since.is_none_or(|then| now.duration_since(then) >= POOL_IDLE_TIMEOUT) {
             pool.pieces.drain(..pool.idle_pieces);
             take_returned(&mut pool.pieces);
-            (pool.idle_pieces, pool.idle_since) = (pool.pieces.len(), Some(now));
+            pool.idle_pieces = pool.pieces.len();
+            pool.idle_since = Some(now);
         }
     });
 }

@@ -236,7 +236,8 @@ impl Sock {
                 }
             };
             self.io.send_all(vec![shaken.to_send.into()]).await?;
-            (tls, received) = (shaken.tls, shaken.unconsumed);
+            tls = shaken.tls;
+            received = shaken.unconsumed;
             if shaken.is_complete {
                 *self.tls.borrow_mut() = Some(TlsSession::new(tls, &received));
                 return Ok(true);

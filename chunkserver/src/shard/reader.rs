@@ -120,7 +120,8 @@ impl FrameReader {
             if self.is_empty() && self.sock.is_tls() {
                 // Release this buffer while the connection is idle: TLS receives into a buffer of its own.
                 std::mem::replace(&mut self.buf, AlignedBuf::empty()).recycle();
-                (self.from, self.to) = (0, 0);
+                self.from = 0;
+                self.to = 0;
                 self.sock.wait_readable().await;
             }
             let more = if self.was_buffer_full || n > BUFFER_BYTES_MIN {
@@ -134,7 +135,8 @@ impl FrameReader {
             } else {
                 self.buf.copy_within(self.from..self.to, 0);
             }
-            (self.from, self.to) = (0, self.to - self.from);
+            self.to -= self.from;
+            self.from = 0;
             let end = (self.to + self.read_size.max(n)).min(self.buf.len());
             let buf = std::mem::replace(&mut self.buf, AlignedBuf::empty());
             let (got, buf) = self.sock.recv(buf, self.to, end, false).await;

@@ -168,7 +168,9 @@ impl CopyThrottle {
     }
 
     fn begin_probe(&mut self, now: Time, saved_rate: u64) {
-        (self.probe_periods_left, self.saved_rate, self.probed_at) = (PROBE_PERIODS, saved_rate, now);
+        self.probe_periods_left = PROBE_PERIODS;
+        self.saved_rate = saved_rate;
+        self.probed_at = now;
         self.rate = Some(COPY_MIN_BYTES_PER_S);
     }
 }

@@ -33,7 +33,8 @@ impl Context {
         match sets.back_mut() {
             Some(last) if last.last_write >= until => {}
             Some(last) if now.since(last.created_at) < Span::from_ms(answers_ms / EXPIRY_BUCKETS) => {
-                (last.last_write, last.due) = (until, due);
+                last.last_write = until;
+                last.due = due;
             }
             _ => {
                 sets.push_back(ExpiryBucket { last_write: until, created_at: now, due });

@@ -53,7 +53,10 @@ impl Stragglers {
             let least_ms = if is_seeking { SEEKING_MEAN_WAIT_MS_MIN } else { MEAN_WAIT_MS_MIN };
             let holds_up = share >= WAIT_PERCENT_MIN && mean >= Span::from_ms(least_ms).0;
             waits.is_slow = holds_up && waits.was_lagging;
-            (waits.was_lagging, waits.window_start, waits.total_ns, waits.count) = (holds_up, now, 0, 0);
+            waits.was_lagging = holds_up;
+            waits.window_start = now;
+            waits.total_ns = 0;
+            waits.count = 0;
         }
         waits.is_slow
     }

@@ -257,7 +257,8 @@ impl IncomingCopies {
                 return upkeep.mover.stop();
             }
             if old.state.extents.count() <= BASE_EXTENTS_MAX && !cx.lists.is_corrupt(handle) {
-                (state.extents, state.last_committed) = (old.state.extents.clone(), old.state.last_committed);
+                state.extents = old.state.extents.clone();
+                state.last_committed = old.state.last_committed;
                 cx.lists.copy_bases.insert(handle);
                 upkeep.scrub.read_soon(handle);
             }
@@ -353,7 +354,8 @@ impl IncomingCopies {
             piece.as_ref().map_or(0, |(_, piece)| piece.len as u64).max(BLOCK_BYTES as u64);
         if incoming.is_last_round && incoming.round_start.is_some_and(|point| point != committed) {
             // The primary's pause ended, and it accepted writes. Start the last round again.
-            (incoming.round_start, incoming.next_offset) = (None, 0);
+            incoming.round_start = None;
+            incoming.next_offset = 0;
             return incoming.send_request(chunks, cx);
         }
         incoming.round_start.get_or_insert(committed);

@@ -15,7 +15,8 @@ impl Node {
         number: NonZeroU32,
         answer: Result<ChunkConfig, Refusal>,
     ) {
-        let (Some(mut replica), cx) = (self.chunks.open(handle), &mut self.cx) else { return };
+        let Some(mut replica) = self.chunks.open(handle) else { return };
+        let cx = &mut self.cx;
         // A strip's only query is a corruption report, which repeats until the strip is replaced. The
         // response needs no handling.
         if !replica.chunk.close_query(number) || handle.is_strip() {
@@ -65,7 +66,8 @@ impl Node {
             return self.on_master_answer(handle, number, Err(Refusal::new(Code::Unavailable, handle)));
         }
 
-        let (Some(mut replica), cx) = (self.chunks.open(handle), &mut self.cx) else { return };
+        let Some(mut replica) = self.chunks.open(handle) else { return };
+        let cx = &mut self.cx;
         if !replica.chunk.close_query(number) {
             return;
         }

@@ -75,19 +75,14 @@ impl Stats {
     /// The statistics that are known before the store has registered.
     pub fn of(store: &Store) -> Stats {
         let (usable_bytes, segments_left) = store.remaining_space();
-        let used_bytes = store.used_bytes();
-        let log_bytes = store.log.used_bytes();
-        let batches = store.log.batch_sizes;
-        let log_position = store.log.acked_position();
-        let stranded_bytes = store.stranded_bytes();
         Stats {
-            used_bytes,
+            used_bytes: store.used_bytes(),
             usable_bytes,
-            stranded_bytes,
+            stranded_bytes: store.stranded_bytes(),
             segments_left,
-            log_bytes,
-            log_position,
-            batch_sizes: batches,
+            log_bytes: store.log.used_bytes(),
+            log_position: store.log.acked_position(),
+            batch_sizes: store.log.batch_sizes,
             ..Stats::default()
         }
     }

@@ -157,7 +157,9 @@ impl ReplicaMut<'_> {
 
         let ticket = OnWritten::Fetched(handle, op.serial, index, all);
         fetch.crcs.extend(piece.crcs);
-        (fetch.op, fetch.blocks, fetch.writing) = (Some(op), Some(all), true);
+        fetch.op = Some(op);
+        fetch.blocks = Some(all);
+        fetch.writing = true;
         let first = index as u32 * (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
         let count = (data.len() as u32).div_ceil(BLOCK_BYTES as u32);
         let at = Blocks { segment: all.segment, block: all.block + first, count };
@@ -175,7 +177,8 @@ impl ReplicaMut<'_> {
         };
         fetch.writing = false;
         if (index as u64 + 1) * (PIECE_BYTES_MAX as u64) < op.len as u64 {
-            (fetch.index, fetch.retries) = (fetch.index + 1, 0);
+            fetch.index += 1;
+            fetch.retries = 0;
             return self.chunk.request_fragment(cx);
         }
         let crcs = std::mem::take(&mut fetch.crcs);

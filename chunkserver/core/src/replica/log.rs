@@ -17,7 +17,8 @@ impl ChunkMut<'_> {
         let is_new_epoch = config.epoch != self.epoch();
         cx.store.record(&Record::Config(config.clone()), ticket);
         let state = self.state_mut();
-        (state.config, state.removed) = (config, false);
+        state.config = config;
+        state.removed = false;
         if cx.lists.is_corrupt(self.handle()) {
             self.log_corruption_marker(cx);
         }

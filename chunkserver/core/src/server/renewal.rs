@@ -146,13 +146,17 @@ impl Lease {
         if session > self.session {
             self.session = session;
             self.last_fence = 0;
-            (self.is_over, self.last_heartbeat_at, self.extension) = (false, Time(0), None);
+            self.is_over = false;
+            self.last_heartbeat_at = Time(0);
+            self.extension = None;
         }
     }
 
     /// The store ends its lease. An answer that is still on its way does not restore it.
     pub fn end(&mut self) {
-        (self.is_over, self.held, self.extension) = (true, None, None);
+        self.is_over = true;
+        self.held = None;
+        self.extension = None;
     }
 
     pub fn on_answer(&mut self, answer: HeartbeatAnswer) -> Vec<RenewalStep> {

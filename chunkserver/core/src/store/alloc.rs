@@ -339,7 +339,10 @@ impl Alloc {
                         from = block + count;
                     }
                 }
-                None => (segment, from) = ((segment + 1) % self.segments(), 0),
+                None => {
+                    segment = (segment + 1) % self.segments();
+                    from = 0;
+                }
             }
         }
 

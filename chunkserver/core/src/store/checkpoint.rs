@@ -239,36 +239,28 @@ impl Reader<'_, '_> {
             let CheckpointStart { position, segments, incarnation, base_sequence: since } = begin;
             let sequence = head.sequence;
             let next = match (loaded.take(), since) {
-                (None, None) => {
-                    let chunks = BTreeMap::new();
-                    let tombstones = BTreeMap::new();
-                    let horizon = ChunkHandle(0);
-                    let current_chunk = ChunkHandle::HOLE;
-                    LoadedCheckpoint {
-                        sequence,
-                        incarnation,
-                        is_full: true,
-                        position,
-                        segments,
-                        chunks,
-                        tombstones,
-                        horizon,
-                        page_versions: PageVersions::default(),
-                        current_chunk,
-                    }
-                }
+                (None, None) => LoadedCheckpoint {
+                    sequence,
+                    incarnation,
+                    is_full: true,
+                    position,
+                    segments,
+                    chunks: BTreeMap::new(),
+                    tombstones: BTreeMap::new(),
+                    horizon: ChunkHandle(0),
+                    page_versions: PageVersions::default(),
+                    current_chunk: ChunkHandle::HOLE,
+                },
                 (Some(before), Some(since))
                     if since == before.sequence && incarnation == before.incarnation =>
                 {
-                    let tombstones = BTreeMap::new();
-                    let current_chunk = ChunkHandle::HOLE;
                     LoadedCheckpoint {
                         sequence,
                         is_full: false,
                         position,
                         segments,
-                        tombstones,
-                        current_chunk,
+                        tombstones: BTreeMap::new(),
+                        current_chunk: ChunkHandle::HOLE,
                         ..before
                     }
                 }
@@ -290,7 +282,9 @@ impl Reader<'_, '_> {
                 let Some(block) = self.block(slot, index)?.filter(|b| b.head.sequence == sequence) else {
                     return Ok(Err(count));
                 };
-                (head, entries, pages) = (block.head, block.entries, block.page_versions);
+                head = block.head;
+                entries = block.entries;
+                pages = block.page_versions;
             }
         }
         Ok(loaded.ok_or(0))

@@ -71,11 +71,6 @@ impl<T> Log<T> {
         head: u64,
     ) -> Log<T> {
         assert!(tail <= head);
-        let queue = VecDeque::new();
-        let queue_bytes = 0;
-        let queued = 0;
-        let urgent = 0;
-        let in_flight = None;
         Log {
             segment_bytes,
             segments,
@@ -83,11 +78,11 @@ impl<T> Log<T> {
             incarnation,
             head,
             tail,
-            queue,
-            queue_bytes,
-            queued_total: queued,
-            urgent_count: urgent,
-            in_flight,
+            queue: VecDeque::new(),
+            queue_bytes: 0,
+            queued_total: 0,
+            urgent_count: 0,
+            in_flight: None,
             acked_position: head,
             batch_sizes: Histogram::default(),
         }

@@ -342,7 +342,10 @@ impl Build {
     fn restart(&mut self, position: usize, env: &mut JobContext) {
         let strips = self.label.as_ref().expect("the label comes first").code.strips();
         self.free_blocks(env.cx);
-        (self.state.extents, self.verified_bytes, self.crc, self.lost_blocks) = Default::default();
+        self.state.extents = Default::default();
+        self.verified_bytes = 0;
+        self.crc = Crc64::default();
+        self.lost_blocks = vec![];
         self.fetched_bytes = 0;
         self.verified_runs = 0;
         self.suspect_strip = Some((position + self.crc_mismatches) % strips);

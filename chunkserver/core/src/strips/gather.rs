@@ -246,18 +246,16 @@ impl Gathers {
             Sources::OwnReplica { .. } | Sources::OneStore(_) => [wanted].into(),
         };
 
-        let (in_flight, parts, damaged) = Default::default();
-        let deadline = cx.now + GATHER_TIMEOUT;
         let gather = Gather {
             first_nonce: first_number,
             range,
             sources,
             purpose,
             untried_strips: untried,
-            in_flight,
-            parts,
-            damaged_strips: damaged,
-            deadline,
+            in_flight: BTreeMap::new(),
+            parts: RowParts::default(),
+            damaged_strips: 0,
+            deadline: cx.now + GATHER_TIMEOUT,
         };
 
         self.pending.insert(number, gather);

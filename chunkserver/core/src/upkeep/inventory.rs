@@ -152,7 +152,8 @@ impl Inventory {
     fn end_round(&mut self, open: usize, next_page: Option<ChunkHandle>, cx: &Context) -> Span {
         let page = &mut self.page;
         if page.min_unresolved.is_none_or(|least| open < least) {
-            (page.min_unresolved, page.idle_rounds) = (Some(open), 0)
+            page.min_unresolved = Some(open);
+            page.idle_rounds = 0;
         } else {
             page.idle_rounds += 1
         }

@@ -264,7 +264,8 @@ impl Mover {
     pub fn on_read(&mut self, index: usize, result: ReadResult, cx: &mut Context) {
         let batch = self.batch.as_mut().expect("data is being moved");
         if let Ok((piece, bytes)) = result.map(join_pieces) {
-            (batch.relocations[index].crcs, batch.data[index]) = (Some(piece.crcs), bytes);
+            batch.relocations[index].crcs = Some(piece.crcs);
+            batch.data[index] = bytes;
         }
         batch.reads_left -= 1;
         if batch.reads_left > 0 {

@@ -93,7 +93,8 @@ impl Scrub {
 
     fn end_pass(&mut self) {
         self.passes += 1;
-        (self.cursor, self.steps_in_pass) = Default::default();
+        self.cursor = Default::default();
+        self.steps_in_pass = 0;
     }
 
     /// The chunk was read up to this byte, or to its end.
@@ -142,7 +143,8 @@ impl Scrub {
             0 if handle.is_strip() => Some(StripChecksum { strip_id, bytes: 0, crc: Crc64::default() }),
             _ => self.strip.take().filter(|sum| (sum.strip_id, sum.bytes) == (strip_id, at)),
         };
-        (self.reading, self.reading_bytes) = (true, end - at);
+        self.reading = true;
+        self.reading_bytes = end - at;
         cx.read(handle, parts_of(extents.range(at, end), at, end), ReadFor::Scrub);
     }
 

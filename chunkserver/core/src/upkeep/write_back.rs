@@ -90,11 +90,14 @@ impl WriteBack {
 
     /// Resets the pacing, which keeps the bytes written back proportional to the bytes logged from now on.
     pub fn begin(&mut self, cx: &Context) {
-        (self.log_head_at_start, self.began, self.written_bytes) = (cx.store.log.head(), cx.now, 0);
+        self.log_head_at_start = cx.store.log.head();
+        self.began = cx.now;
+        self.written_bytes = 0;
     }
 
     pub fn set_chunks(&mut self, chunks: VecDeque<ChunkHandle>) {
-        (self.chunks_left, self.next_offset) = (chunks, 0);
+        self.chunks_left = chunks;
+        self.next_offset = 0;
     }
 
     /// Starts further writes. With `is_paced`, the rate is limited for the sake of clients. Returns true when

@@ -137,7 +137,8 @@ impl Group {
         let last = self.masters.chunks.keys().last().map_or(0, |handle| handle.0);
         let server = self.server(id);
         let session = SessionId(server.session.0 + 1);
-        (server.session, server.is_renewed) = (session, true);
+        server.session = session;
+        server.is_renewed = true;
         self.step(id, Input::Registered { session, next_chunk: ChunkHandle(last + 1) });
         self.renew_with(id, "a new lease", vec![]);
     }

@@ -70,7 +70,9 @@ impl Followers {
     /// Writes were committed, so all replicas have answered.
     pub fn on_commit(&mut self) {
         for follower in &mut self.all {
-            (follower.fetched_fragment, follower.fetched_at, follower.probed_at) = Default::default();
+            follower.fetched_fragment = (Serial(0), 0);
+            follower.fetched_at = Time(0);
+            follower.probed_at = None;
         }
     }
 

@@ -103,7 +103,8 @@ impl Primary {
 
         match to {
             Some(to) if to.invalid().is_none() && to.members == chunk.config().members => {
-                (forking.step, forking.since) = (ForkStep::Draining(to), cx.now);
+                forking.step = ForkStep::Draining(to);
+                forking.since = cx.now;
                 self.continue_fork(chunk, target, cx);
             }
             Some(_) => {}
@@ -136,7 +137,8 @@ impl Primary {
         target: ForkTarget,
         cx: &mut Context,
     ) {
-        let (ClientChunk::Fork { to, .. }, ours) = (&request.msg, chunk.config()) else { unreachable!() };
+        let ClientChunk::Fork { to, .. } = &request.msg else { unreachable!() };
+        let ours = chunk.config();
         // Accept only the epoch in which the masters assigned the fork's handle. Within one epoch, all
         // replicas create the fork from the same data.
         let fits = request.epoch == ours.epoch
@@ -217,7 +219,8 @@ impl Primary {
                 cx.lists.busy.insert(chunk.handle());
                 chunk.make_fork(ChunkConfig { sealed: Some(length), ..to.clone() }, target, cx);
                 request_forks(chunk, &to, &awaiting, cx);
-                (forking.step, forking.since) = (ForkStep::Creating(to, awaiting), cx.now);
+                forking.step = ForkStep::Creating(to, awaiting);
+                forking.since = cx.now;
             }
             ForkStep::Draining(_) => again = DRAIN_POLL_MS,
             ForkStep::Creating(to, awaiting) if awaiting.is_empty() => {

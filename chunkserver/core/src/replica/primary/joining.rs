@@ -144,16 +144,13 @@ impl Primary {
             Some(joining) if joining.is_requested => return false,
             _ => {
                 let until = cx.now + Span::from_ms(WRITE_PAUSE_MS);
-                let is_requested = false;
-                let accepts_large_pages = false;
-                let tail_sent = None;
                 self.pauses.joining = Some(PendingJoin {
                     replica,
                     copy,
                     pause_until: until,
-                    is_requested,
-                    accepts_large_pages,
-                    tail_sent,
+                    is_requested: false,
+                    accepts_large_pages: false,
+                    tail_sent: None,
                 });
                 cx.timers.set(until, Timer::PauseTimeout(copy.handle));
             }

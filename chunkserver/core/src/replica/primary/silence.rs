@@ -199,7 +199,8 @@ impl ReplicaMut<'_> {
         code: Code,
         cx: &mut Context,
     ) {
-        let (Some(primary), chunk) = (self.primary.as_deref_mut(), &mut self.chunk) else { return };
+        let Some(primary) = self.primary.as_deref_mut() else { return };
+        let chunk = &mut self.chunk;
         let is_serving = primary.is_serving();
         let Some(follower) = primary.followers.get_mut(from) else { return };
 

@@ -212,8 +212,11 @@ impl Survey {
                 continue;
             }
 
-            (in_holes, in_long_runs) = (holes_left, long_runs_left);
-            (chosen, live, joined) = (chosen + 1, live + victim.live_blocks, joined + victim.hole_blocks);
+            in_holes = holes_left;
+            in_long_runs = long_runs_left;
+            chosen += 1;
+            live += victim.live_blocks;
+            joined += victim.hole_blocks;
             let numbers = victim.first.number..=victim.last.number;
             victims.extend(numbers.map(|number| Window { number, ..victim.first }));
 
