@@ -8,7 +8,7 @@ pub(crate) mod last_scrub;
 pub(crate) mod scrub_cursor;
 
 use crate::config::Config;
-use crate::io::disk::{SUBDIRECTORIES, allocate, path_of, private_file_options, total_and_free_bytes};
+use crate::io::disk::{DiskSpace, SUBDIRECTORIES, allocate, disk_space, path_of, private_file_options};
 use crate::io::known_files::KnownFiles;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
@@ -198,7 +198,7 @@ pub fn open(
     {
         tracing::warn!(%error, path = %path.display(), "cannot write a copy of the server's credential");
     }
-    let (total, free) = total_and_free_bytes(path)?;
+    let DiskSpace { total, free } = disk_space(path)?;
     let files = KnownFiles::new(path.into());
     let used = files.find_all().context("list the files of the store")?;
     let room = (free + used).min(total) * 15 / 16;

@@ -128,8 +128,8 @@ impl WorkLists {
 /// Totals since the process started, for `Stats`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counters {
-    /// Committed writes: as primary, and as secondary.
-    pub writes: [u64; 2],
+    pub writes_as_primary: u64,
+    pub writes_as_secondary: u64,
     pub written_bytes: u64,
     pub copied_bytes: u64,
     pub defragmented_bytes: u64,

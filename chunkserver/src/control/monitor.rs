@@ -213,9 +213,8 @@ fn export(page: &mut Page, id: &str, report: &ShardReport) {
     page.add(&STORE_STAGED, &[id], stats.staged_bytes);
     page.add(&STORE_READS, &[id], counters.read_times.count());
     page.add(&STORE_READ_BYTES, &[id], counters.read_bytes);
-    for (role, writes) in ["primary", "secondary"].into_iter().zip(stats.writes_by_role) {
-        page.add(&STORE_WRITES, &[id, role], writes);
-    }
+    page.add(&STORE_WRITES, &[id, "primary"], stats.writes_as_primary);
+    page.add(&STORE_WRITES, &[id, "secondary"], stats.writes_as_secondary);
     page.add(&STORE_WRITTEN, &[id], stats.written_bytes);
     page.add_histogram(&STORE_READ_TIME, &[id], &counters.read_times);
     page.add_histogram(&STORE_WRITE_TIME, &[id], &counters.write_times);
@@ -250,7 +249,7 @@ fn figures(report: &ShardReport) -> StoreFigures {
     StoreFigures {
         reads: counters.read_times.count(),
         read_bytes: counters.read_bytes,
-        writes: stats.writes_by_role.iter().sum(),
+        writes: stats.writes_as_primary + stats.writes_as_secondary,
         written_bytes: stats.written_bytes,
         read_us: counters.read_times.counts,
         write_us: counters.write_times.counts,

@@ -22,19 +22,25 @@ pub fn is_fd_exhaustion(error: &std::io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
+/// The times of the first and the last of consecutive failures.
+#[derive(Clone, Copy, Debug)]
+struct FailureSeries {
+    first: Instant,
+    last: Instant,
+}
+
 /// Tracks the calls of one kind that fail for lack of descriptors.
 #[derive(Debug, Default)]
 pub struct FdShortage {
-    /// The first and the last failure of the present series.
-    failures: Option<(Instant, Instant)>,
+    failures: Option<FailureSeries>,
     logged_at: Option<Instant>,
 }
 
 impl FdShortage {
     /// Records a failed call. Returns whether to log it.
     pub fn on_failure(&mut self, now: Instant) -> bool {
-        let first = self.series(now).map_or(now, |(first, _)| first);
-        self.failures = Some((first, now));
+        let first = self.series(now).map_or(now, |series| series.first);
+        self.failures = Some(FailureSeries { first, last: now });
 
         let is_due = self.logged_at.is_none_or(|at| now.duration_since(at) >= SHORTAGE_LOG_INTERVAL);
         if is_due {
@@ -49,11 +55,11 @@ impl FdShortage {
 
     /// For how long calls have failed, if they still do.
     pub fn duration(&self, now: Instant) -> Option<Duration> {
-        self.series(now).map(|(first, last)| last.duration_since(first))
+        self.series(now).map(|series| series.last.duration_since(series.first))
     }
 
-    fn series(&self, now: Instant) -> Option<(Instant, Instant)> {
-        self.failures.filter(|(_, last)| now.duration_since(*last) < SHORTAGE_OVER_AFTER)
+    fn series(&self, now: Instant) -> Option<FailureSeries> {
+        self.failures.filter(|series| now.duration_since(series.last) < SHORTAGE_OVER_AFTER)
     }
 }
 

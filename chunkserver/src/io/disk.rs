@@ -113,16 +113,22 @@ fn write_zeros(file: &File, len: u64) -> io::Result<()> {
         .try_for_each(|at| file.write_all_at(&zeros[..STRIDE.min((len - at) as usize)], at))
 }
 
-/// Total and free bytes of the file system.
-pub fn total_and_free_bytes(dir: &Path) -> io::Result<(u64, u64)> {
+/// The space of a file system, in bytes.
+pub struct DiskSpace {
+    pub total: u64,
+    pub free: u64,
+}
+
+/// The space of the file system that contains this directory.
+pub fn disk_space(dir: &Path) -> io::Result<DiskSpace> {
     let stat = rustix::fs::statvfs(dir)?;
-    Ok((stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize))
+    Ok(DiskSpace { total: stat.f_blocks * stat.f_frsize, free: stat.f_bavail * stat.f_frsize })
 }
 
 /// Free bytes that segments may take. The rest is left to other programs.
 pub fn usable_space(dir: &Path) -> io::Result<u64> {
-    let (all, free) = total_and_free_bytes(dir)?;
-    Ok(free.saturating_sub(DISK_RESERVE_BYTES.min(all / 8)))
+    let DiskSpace { total, free } = disk_space(dir)?;
+    Ok(free.saturating_sub(DISK_RESERVE_BYTES.min(total / 8)))
 }
 
 impl Disk {

@@ -212,7 +212,7 @@ impl OpenFiles {
             let known = self.known.clone();
             let locked = self.locked.get(&file).cloned();
             match blocking(move || open_twice(&known, file, locked)).await {
-                Ok([direct, cached]) => {
+                Ok(OpenedTwice { direct, cached }) => {
                     return Ok(Descriptors { direct: Rc::new(direct), cached: Rc::new(cached) });
                 }
                 // Retry: many connections can exhaust the descriptors, but the disk is intact. A long
@@ -230,13 +230,19 @@ impl OpenFiles {
     }
 }
 
+/// The descriptors of a file, in a form that can leave the thread that opened them.
+struct OpenedTwice {
+    direct: SharedFile,
+    cached: SharedFile,
+}
+
 /// Opens a file for direct writes, unless it is `locked` already, and for cached reads. This blocks.
-fn open_twice(known: &KnownFiles, file: FileRef, locked: Option<SharedFile>) -> io::Result<[SharedFile; 2]> {
+fn open_twice(known: &KnownFiles, file: FileRef, locked: Option<SharedFile>) -> io::Result<OpenedTwice> {
     let direct = match locked {
         Some(direct) => direct,
         None => Arc::new(known.open(file, |path| open_direct(path, is_checkpoint(file), false))?),
     };
-    Ok([direct, Arc::new(known.open(file, open_cached)?)])
+    Ok(OpenedTwice { direct, cached: Arc::new(known.open(file, open_cached)?) })
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use crate::context::{ClientRequest, Context, ReplyTo, Task};
 use crate::io::Output;
 use crate::store::crc::PageKey;
 use crate::store::queue::Class;
-use crate::store::read::{Part, ReadResult, join_pieces};
+use crate::store::read::{Part, ReadData, ReadResult, join_pieces};
 use common::wire::chunk_chunk::{CopyId, LogPoint, Peer, WriteOp};
 use common::wire::client_chunk::ClientChunkReply;
 use common::{ChunkHandle, Code, Epoch, Refusal, StoreId, Time};
@@ -112,7 +112,7 @@ impl Context {
                 }
                 let refusal = |code| Refusal::new(code, format!("{handle} on {}", self.id));
                 let (msg, data) = match result {
-                    Ok((pieces, data)) => (ClientChunkReply::Data { pieces }, data),
+                    Ok(ReadData { pieces, data }) => (ClientChunkReply::Data { pieces }, data),
                     Err(code) => (ClientChunkReply::Refused(refusal(code)), vec![]),
                 };
                 self.out.push(Output::Reply { conn, request, msg, data });

@@ -63,8 +63,10 @@ pub struct Stats {
     pub scrub_cursor: ScrubCursor,
     pub corrupt_reads: u64,
     pub tombstones: u64,
-    /// Writes that were committed since the process started: as primary, and as secondary.
-    pub writes_by_role: [u64; 2],
+    /// Writes committed as the primary since the process started.
+    pub writes_as_primary: u64,
+    /// Writes committed as a secondary since the process started.
+    pub writes_as_secondary: u64,
     /// Bytes of the writes committed since the process started.
     pub written_bytes: u64,
     /// Numbers of records in the batches of the log.
@@ -74,12 +76,11 @@ pub struct Stats {
 impl Stats {
     /// The statistics that are known before the store has registered.
     pub fn of(store: &Store) -> Stats {
-        let (usable_bytes, segments_left) = store.remaining_space();
         Stats {
             used_bytes: store.used_bytes(),
-            usable_bytes,
+            usable_bytes: store.usable_bytes(),
             stranded_bytes: store.stranded_bytes(),
-            segments_left,
+            segments_left: store.segments_left(),
             log_bytes: store.log.used_bytes(),
             log_position: store.log.acked_position(),
             batch_sizes: store.log.batch_sizes,
@@ -162,7 +163,8 @@ impl Node {
             scrub_per_mille: scrub.progress(&self.chunks, cx),
             corrupt_reads: cx.counters.corrupt_reads,
             tombstones: cx.tombstones.all().len() as u64,
-            writes_by_role: cx.counters.writes,
+            writes_as_primary: cx.counters.writes_as_primary,
+            writes_as_secondary: cx.counters.writes_as_secondary,
             written_bytes: cx.counters.written_bytes,
             ..store
         }

@@ -76,9 +76,13 @@ impl ChunkMut<'_> {
             return;
         }
 
-        let role = usize::from(self.config().primary != cx.id);
+        let is_primary = self.config().primary == cx.id;
         for record in self.state.tail.iter().take_while(|record| record.op.serial <= serial) {
-            cx.counters.writes[role] += 1;
+            if is_primary {
+                cx.counters.writes_as_primary += 1;
+            } else {
+                cx.counters.writes_as_secondary += 1;
+            }
             cx.counters.written_bytes += u64::from(record.op.len);
         }
 

@@ -18,6 +18,13 @@ const SCATTERED_DIVISOR: u64 = 8;
 /// Number of runs to examine for a short write. After that it gets a part of a long run.
 const SCANNED_RUNS_MAX: u32 = 64;
 
+/// The place of one block.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct BlockAddress {
+    pub segment: u32,
+    pub block: u32,
+}
+
 /// A run of blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Blocks {
@@ -74,9 +81,9 @@ pub struct Alloc {
     hole_blocks: u64,
     victim_windows: BTreeSet<Window>,
     /// Where the last allocation ended. The next search starts there.
-    cursor: (u32, u32),
+    cursor: BlockAddress,
     /// Where the next search for a short run starts.
-    short_cursor: (u32, u32),
+    short_cursor: BlockAddress,
     /// Blocks to which several extents refer: the number of references beyond the first.
     extra_references: BlockCounts,
 }
@@ -248,7 +255,7 @@ impl Alloc {
     /// Whether `count` blocks do not fit behind the last allocation, and would leave a hole there that
     /// fragments can fill.
     pub(crate) fn would_leave_hole(&self, count: u32) -> bool {
-        let (segment, block) = self.cursor;
+        let BlockAddress { segment, block } = self.cursor;
         let rest = self.free.get(segment as usize).and_then(|runs| runs.get(&block));
         rest.is_some_and(|&rest| {
             (PIECE_BLOCKS..count).contains(&rest) && self.is_hole(Blocks { segment, block, count: rest })
@@ -270,7 +277,7 @@ impl Alloc {
         }
 
         let n = self.free.len() as u32;
-        let (segment, block) = self.cursor;
+        let BlockAddress { segment, block } = self.cursor;
         for step in 0..=n {
             let seg = if n == 0 {
                 return None;
@@ -312,7 +319,7 @@ impl Alloc {
     fn take_at(&mut self, segment: u32, block: u32, count: u32) -> Blocks {
         let at = Blocks { segment, block, count };
         assert!(self.allocate_at(at), "a free run was found there");
-        self.cursor = (segment, block + count);
+        self.cursor = BlockAddress { segment, block: block + count };
         at
     }
 
@@ -324,7 +331,7 @@ impl Alloc {
     /// Allocates blocks in a run of fewer than `short` blocks. It continues where the last search ended and
     /// examines few runs, since there may be millions that are too short.
     fn take_from_short_run(&mut self, count: u32, short: u32) -> Option<Blocks> {
-        let (mut segment, mut from) = self.short_cursor;
+        let BlockAddress { mut segment, block: mut from } = self.short_cursor;
         let mut found = None;
         let mut left = SCANNED_RUNS_MAX;
         while left > 0 && found.is_none() {
@@ -346,7 +353,7 @@ impl Alloc {
             }
         }
 
-        self.short_cursor = (segment, from);
+        self.short_cursor = BlockAddress { segment, block: from };
         let at = found?;
         assert!(self.allocate_at(at), "a free run was found there");
         Some(at)

@@ -1,7 +1,7 @@
 //! A counter for each block, kept by ranges. Memory and time grow with the number of runs, not with their
 //! length.
 
-use super::alloc::Blocks;
+use super::alloc::{BlockAddress, Blocks};
 use std::collections::BTreeMap;
 
 /// A count for each block of a store, which is 0 at first.
@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 pub(super) struct BlockCounts {
     /// Where the count changes: segment and block -> the count from that block on. No entry repeats the count
     /// before it, and the last one of each segment is 0.
-    steps: BTreeMap<(u32, u32), u32>,
+    steps: BTreeMap<BlockAddress, u32>,
 }
 
 impl BlockCounts {
     pub fn get(&self, segment: u32, block: u32) -> u32 {
-        self.steps.range(..=(segment, block)).next_back().map_or(0, |(_, count)| *count)
+        self.steps.range(..=BlockAddress { segment, block }).next_back().map_or(0, |(_, count)| *count)
     }
 
     /// Cuts `at` where the count changes, and returns each part with its count, in order.
@@ -28,17 +28,19 @@ impl BlockCounts {
         if block >= at.end() {
             return None;
         }
-        let next = self.steps.range((at.segment, block + 1)..(at.segment, at.end())).next();
-        let end = next.map_or(at.end(), |(key, _)| key.1);
+        let address = |block| BlockAddress { segment: at.segment, block };
+        let next = self.steps.range(address(block + 1)..address(at.end())).next();
+        let end = next.map_or(at.end(), |(key, _)| key.block);
         Some((Blocks { block, count: end - block, ..at }, self.get(at.segment, block)))
     }
 
     /// All runs whose count is not 0, with that count, in order.
     pub fn runs(&self) -> impl Iterator<Item = (Blocks, u32)> {
-        let ends = self.steps.keys().skip(1).map(|key| key.1);
+        let ends = self.steps.keys().skip(1).map(|key| key.block);
         let counted = self.steps.iter().zip(ends).filter(|((_, count), _)| **count > 0);
-        counted
-            .map(|((&(segment, block), &count), end)| (Blocks { segment, block, count: end - block }, count))
+        counted.map(|((&BlockAddress { segment, block }, &count), end)| {
+            (Blocks { segment, block, count: end - block }, count)
+        })
     }
 
     pub fn add(&mut self, at: Blocks, amount: u32) {
@@ -61,10 +63,10 @@ impl BlockCounts {
     }
 
     fn shift(&mut self, at: Blocks, amount: i64) {
-        let start = (at.segment, at.block);
-        let end = (at.segment, at.end());
+        let start = BlockAddress { segment: at.segment, block: at.block };
+        let end = BlockAddress { segment: at.segment, block: at.end() };
         for edge in [start, end] {
-            let count = self.get(edge.0, edge.1);
+            let count = self.get(edge.segment, edge.block);
             self.steps.insert(edge, count);
         }
 

@@ -3,13 +3,19 @@
 
 use super::format::{PAGE_CRCS, Page};
 use super::page_versions::PageVersions;
+use bincode::{Decode, Encode};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of cached pages. Each covers 4 MiB of data.
 const CACHED_PAGES_MAX: usize = 1024;
 
-/// Identifies a page: segment, and number of the page in it.
-pub type PageKey = (u32, u32);
+/// Identifies a checksum page. Checkpoints contain it (`page_versions.rs`), so the fields keep their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct PageKey {
+    pub segment: u32,
+    /// Index of the page in the segment.
+    pub number: u32,
+}
 
 /// Checksums that are newer than their page on disk.
 #[derive(Clone)]
@@ -46,7 +52,7 @@ pub struct CrcTable {
 /// The page that contains the checksum of a block, and its slot there.
 pub fn page_of(segment: u32, block: u32) -> (PageKey, usize) {
     let per_page = PAGE_CRCS as u32;
-    ((segment, block / per_page), (block % per_page) as usize)
+    (PageKey { segment, number: block / per_page }, (block % per_page) as usize)
 }
 
 impl CrcTable {
@@ -155,14 +161,15 @@ impl CrcTable {
 
     /// Whether the current checkpoint writes checksums of this segment.
     pub fn is_writing(&self, segment: u32) -> bool {
-        self.frozen.range((segment, 0)..=(segment, u32::MAX)).next().is_some()
+        let pages = PageKey { segment, number: 0 }..=PageKey { segment, number: u32::MAX };
+        self.frozen.range(pages).next().is_some()
     }
 
     /// The segment contains no data any more, so no checkpoint needs to write its checksums.
     pub fn forget_segment(&mut self, segment: u32) {
         self.versions.forget_segment(segment);
-        self.dirty.retain(|(of, _), _| *of != segment);
-        self.cache.retain(|(of, _), _| *of != segment);
-        self.lru.retain(|(_, (of, _))| *of != segment);
+        self.dirty.retain(|key, _| key.segment != segment);
+        self.cache.retain(|key, _| key.segment != segment);
+        self.lru.retain(|(_, key)| key.segment != segment);
     }
 }

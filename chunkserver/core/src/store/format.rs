@@ -460,14 +460,23 @@ pub struct ExtentDump {
     /// Bytes of the run that precede the extent.
     pub run_offset: u32,
     pub run_len: u32,
-    /// Segment and first block, or the data with its checksums if it is only in the log.
-    pub place: Result<(u32, u32), (Vec<u8>, Vec<u32>)>,
+    pub place: ExtentPlace,
     pub last_write: LogPoint,
+}
+
+/// Where the data of an extent in a checkpoint is.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum ExtentPlace {
+    /// The extent's run begins with this block.
+    Disk { segment: u32, block: u32 },
+    /// The data is only in the log, so the checkpoint contains it.
+    Inline { data: Vec<u8>, crcs: Vec<u32> },
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::crc::PageKey;
 
     #[test]
     fn inline_data_is_encoded_like_a_vector() {
@@ -475,5 +484,14 @@ mod tests {
         let encoded = common::wire::to_vec(&Inline(bytes.clone().into()));
         assert_eq!(encoded, common::wire::to_vec(&bytes));
         assert_eq!(common::wire::from_slice(&encoded), Ok(Inline(bytes.into())));
+    }
+
+    #[test]
+    fn places_and_page_keys_keep_their_bytes_in_checkpoints() {
+        let on_disk = ExtentPlace::Disk { segment: 3, block: 7 };
+        let inline = ExtentPlace::Inline { data: vec![8, 9], crcs: vec![5] };
+        assert_eq!(common::wire::to_vec(&on_disk), [0, 3, 7]);
+        assert_eq!(common::wire::to_vec(&inline), [1, 2, 8, 9, 1, 5]);
+        assert_eq!(common::wire::to_vec(&PageKey { segment: 3, number: 7 }), [3, 7]);
     }
 }

@@ -1,11 +1,12 @@
 //! The index of a chunk: where its committed data is. Extents begin and end at any byte.
 
 use super::alloc::Blocks;
-use super::format::{ExtentDump, RecordPlace};
+use super::format::{ExtentDump, ExtentPlace, RecordPlace};
 use bytes::Bytes;
 use common::Serial;
 use common::limits::BLOCK_BYTES;
 use common::wire::chunk_chunk::LogPoint;
+use std::ops::Range;
 use std::sync::Arc;
 
 const BLOCK: u32 = BLOCK_BYTES as u32;
@@ -105,8 +106,10 @@ impl Extent {
 
     pub fn dump(&self) -> ExtentDump {
         let place = match &self.location {
-            Location::Disk { segment, block } => Ok((*segment, *block)),
-            Location::Memory(inline) => Err((inline.data.to_vec(), inline.crcs.clone())),
+            Location::Disk { segment, block } => ExtentPlace::Disk { segment: *segment, block: *block },
+            Location::Memory(inline) => {
+                ExtentPlace::Inline { data: inline.data.to_vec(), crcs: inline.crcs.clone() }
+            }
         };
         ExtentDump {
             offset: self.offset,
@@ -120,8 +123,10 @@ impl Extent {
 
     pub fn restore(dump: ExtentDump) -> Extent {
         let location = match dump.place {
-            Ok((segment, block)) => Location::Disk { segment, block },
-            Err((data, crcs)) => Location::Memory(Arc::new(InlineRun { data: data.into(), crcs })),
+            ExtentPlace::Disk { segment, block } => Location::Disk { segment, block },
+            ExtentPlace::Inline { data, crcs } => {
+                Location::Memory(Arc::new(InlineRun { data: data.into(), crcs }))
+            }
         };
         Extent {
             offset: dump.offset,
@@ -139,7 +144,7 @@ impl Extent {
 pub struct FreedBlocks {
     /// Blocks to which no extent of this chunk refers any more.
     pub free: Vec<Blocks>,
-    /// Blocks in the middle of which an extent was split. Both halves refer to them.
+    /// Segment and number of each block in the middle of which an extent was split. Both halves refer to it.
     pub shared: Vec<(u32, u32)>,
 }
 
@@ -230,23 +235,23 @@ impl Extents {
             .collect()
     }
 
-    /// The first range at or after `from` that was written after the write `since`: its start and end. It has
-    /// at most `max` bytes.
-    pub fn next_changed_range(&self, from: u32, since: Serial, max: u32) -> Option<(u32, u32)> {
-        let mut found: Option<(u32, u32)> = None;
+    /// The first range at or after `from` that was written after the write `since`. It has at most
+    /// `max` bytes.
+    pub fn next_changed_range(&self, from: u32, since: Serial, max: u32) -> Option<Range<u32>> {
+        let mut found: Option<Range<u32>> = None;
         for extent in self.iter_from(from) {
             let changed = extent.last.1 > since;
             match &mut found {
-                None if changed => found = Some((extent.offset.max(from), extent.end())),
+                None if changed => found = Some(extent.offset.max(from)..extent.end()),
                 None => {}
-                Some((_, end)) if changed && *end == extent.offset => *end = extent.end(),
+                Some(range) if changed && range.end == extent.offset => range.end = extent.end(),
                 Some(_) => break,
             }
-            if found.is_some_and(|(start, end)| end - start >= max) {
+            if found.as_ref().is_some_and(|range| range.end - range.start >= max) {
                 break;
             }
         }
-        found.map(|(start, end)| (start, end.min(start + max)))
+        found.map(|Range { start, end }| start..end.min(start + max))
     }
 
     pub fn end(&self) -> u32 {

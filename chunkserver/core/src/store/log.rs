@@ -124,9 +124,14 @@ impl<T> Log<T> {
         self.acked_position
     }
 
-    /// Number of records that were ever queued, and how many of them are in batches, and so before the head.
-    pub fn record_counts(&self) -> (u64, u64) {
-        (self.queued_total, self.queued_total - self.queue.len() as u64)
+    /// Number of records that were ever queued.
+    pub fn queued_total(&self) -> u64 {
+        self.queued_total
+    }
+
+    /// Number of records that were ever put into batches, and so are before the head.
+    pub fn batched_total(&self) -> u64 {
+        self.queued_total - self.queue.len() as u64
     }
 
     /// Position of the last checkpoint.

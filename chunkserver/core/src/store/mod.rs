@@ -522,7 +522,7 @@ impl Store {
         let waiters = self.page_waiters.entry(key).or_default();
         waiters.push(job);
         if waiters.len() == 1 {
-            self.submit_read(key.0, page_read(key, class), ReadPurpose::Page(key), out);
+            self.submit_read(key.segment, page_read(key, class), ReadPurpose::Page(key), out);
         } else if self.queue.is_seeking() {
             for (token, (_, op)) in &self.ops {
                 if let PendingOp::Read(read, ReadPurpose::Page(page)) = op
@@ -537,7 +537,7 @@ impl Store {
     /// For the checkpoint: reads a checksum page.
     pub fn checkpoint_read_page(&mut self, key: crc::PageKey, out: &mut Outbox) {
         self.submit_read(
-            key.0,
+            key.segment,
             page_read(key, self.checkpoint_class()),
             ReadPurpose::CheckpointPage(key),
             out,
@@ -797,11 +797,11 @@ impl Store {
                 self.on_read_op_done(job)
             }
             ReadPurpose::Page(key) if self.stale_pages.remove(&key) => {
-                self.submit_read(key.0, page_read(key, read.class), ReadPurpose::Page(key), out);
+                self.submit_read(key.segment, page_read(key, read.class), ReadPurpose::Page(key), out);
                 vec![]
             }
             ReadPurpose::Page(key) => {
-                let page = Page::decode_pair(&data, key.1);
+                let page = Page::decode_pair(&data, key.number);
                 let waiters = self.page_waiters.remove(&key).unwrap_or_default();
                 let good = page.is_some();
                 if let Some(page) = page {
@@ -818,7 +818,7 @@ impl Store {
                 events
             }
             ReadPurpose::CheckpointPage(key) => {
-                let page = Page::decode_pair(&data, key.1);
+                let page = Page::decode_pair(&data, key.number);
                 vec![StoreEvent::Checkpoint(CheckpointDone::PageRead(key, page))]
             }
         }
@@ -834,7 +834,7 @@ impl Store {
 
 /// A checksum page and its twin lie together at the head of their segment.
 fn page_read(key: crc::PageKey, class: Class) -> DiskRead {
-    DiskRead::new(key.1 as u64 * PAGE_PAIR_BYTES, PAGE_PAIR_BYTES as u32, class)
+    DiskRead::new(key.number as u64 * PAGE_PAIR_BYTES, PAGE_PAIR_BYTES as u32, class)
 }
 
 pub struct Recovered {

@@ -36,7 +36,7 @@ impl PageVersions {
 
     /// A segment gives its space back, and its pages will begin again with version 0.
     pub(super) fn forget_segment(&mut self, segment: u32) {
-        self.0.retain(|((of, _), _)| *of != segment);
+        self.0.retain(|(key, _)| key.segment != segment);
     }
 
     /// Adds the list to a block of a checkpoint whose entries have this length, if it fits. The pages must be
@@ -69,7 +69,7 @@ impl PageVersions {
     ) -> Result<(), RecoverError> {
         // Check only pages with a needed checksum that the log lacks. The segment of any other page may have
         // been released since the checkpoint.
-        let segments: BTreeSet<u32> = self.0.iter().map(|((segment, _), _)| *segment).collect();
+        let segments: BTreeSet<u32> = self.0.iter().map(|(key, _)| key.segment).collect();
         // Look at each block once, however many clones share it.
         let used: BlockCounts = used.filter(|blocks| segments.contains(&blocks.segment)).collect();
         let mut needed = BTreeSet::new();
@@ -78,7 +78,8 @@ impl PageVersions {
             needed.extend(on_disk.map(|block| page_of(segment, block).0));
         }
 
-        for (key @ (segment, number), version) in self.0.into_iter().filter(|(key, _)| needed.contains(key)) {
+        for (key, version) in self.0.into_iter().filter(|(key, _)| needed.contains(key)) {
+            let PageKey { segment, number } = key;
             let offset = u64::from(number) * PAGE_PAIR_BYTES;
             // Ignore a damaged page here: it affects only its own blocks, and reads will detect it.
             let pair = reader.read_bytes(FileRef::Extents(segment), offset, PAGE_PAIR_BYTES as u32).ok();

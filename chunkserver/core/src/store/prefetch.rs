@@ -29,7 +29,7 @@ impl Store {
         }
         let pages = extents.iter().flat_map(|extent| self.missing_pages(extent));
         let groups: BTreeSet<(u32, u32)> =
-            pages.map(|(segment, page)| (segment, page / GROUP_PAGES)).collect();
+            pages.map(|page| (page.segment, page.number / GROUP_PAGES)).collect();
 
         let job = self.next_job;
         self.next_job += 1;

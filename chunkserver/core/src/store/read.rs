@@ -12,12 +12,18 @@ use common::wire::Piece;
 const BLOCK: u32 = BLOCK_BYTES as u32;
 
 /// Data with its checksums, as it is sent to the reader.
-pub type ReadData = (Vec<Piece>, Vec<Bytes>);
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReadData {
+    /// The length and the checksums of each part of `data`.
+    pub pieces: Vec<Piece>,
+    pub data: Vec<Bytes>,
+}
+
 pub type ReadResult = Result<ReadData, Code>;
 
 /// Joins the result of a read into one fragment. If it is one already, it keeps its stored checksums.
 pub fn join_pieces(read: ReadData) -> (Piece, Bytes) {
-    let (mut pieces, mut data) = read;
+    let ReadData { mut pieces, mut data } = read;
     match (pieces.pop(), data.pop()) {
         (Some(piece), Some(data)) if pieces.is_empty() => (piece, data),
         (_, last) => {
@@ -89,7 +95,9 @@ pub(super) fn pages_of(part: &Part) -> Vec<PageKey> {
     let Part::Extent(extent, _) = part else { return vec![] };
     let Location::Disk { segment, block } = extent.location else { return vec![] };
     let number = |block: u32| block / PAGE_CRCS as u32;
-    (number(block)..=number(block + blocks_of(extent) - 1)).map(|page| (segment, page)).collect()
+    (number(block)..=number(block + blocks_of(extent) - 1))
+        .map(|page| PageKey { segment, number: page })
+        .collect()
 }
 
 impl ReadJob {
@@ -118,7 +126,7 @@ impl ReadJob {
         }
 
         read.flush();
-        Ok((read.pieces, read.data))
+        Ok(ReadData { pieces: read.pieces, data: read.data })
     }
 }
 

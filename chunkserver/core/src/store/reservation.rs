@@ -117,7 +117,7 @@ impl Store {
 
     /// Ends the reservations of idle chunks, and all of them when space is short.
     pub(super) fn end_reservations(&mut self, now: Time) {
-        let is_short = self.remaining_space().0 < RUN_BYTES;
+        let is_short = self.usable_bytes() < RUN_BYTES;
         if self.growing.chunks.is_empty() || now < self.growing.next_check && !is_short {
             return;
         }

@@ -12,22 +12,24 @@ impl Store {
         self.alloc.free_bytes().saturating_sub(self.reserve_bytes())
     }
 
-    /// Free bytes in the existing segments for new writes of any length, and how many more segments are
-    /// allowed.
-    pub fn remaining_space(&self) -> (u64, u32) {
-        let left = self.config.segments_max.saturating_sub(self.alloc.present_segments());
-        (self.alloc.long_run_bytes().min(self.unreserved_bytes()), left)
+    /// Free bytes in the existing segments for new writes of any length.
+    pub fn usable_bytes(&self) -> u64 {
+        self.alloc.long_run_bytes().min(self.unreserved_bytes())
+    }
+
+    /// How many more segments are allowed.
+    pub fn segments_left(&self) -> u32 {
+        self.config.segments_max.saturating_sub(self.alloc.present_segments())
     }
 
     /// Free bytes in holes that compaction could make usable for large writes.
     pub fn stranded_bytes(&self) -> u64 {
-        self.alloc.hole_bytes().min(self.unreserved_bytes() - self.remaining_space().0)
+        self.alloc.hole_bytes().min(self.unreserved_bytes() - self.usable_bytes())
     }
 
     /// Free bytes for new data in runs of any length, and in the segments that can still be allocated.
     pub(crate) fn all_free_bytes(&self) -> u64 {
-        let further =
-            if self.is_full() { 0 } else { self.remaining_space().1.min(self.allocatable_segments) };
+        let further = if self.is_full() { 0 } else { self.segments_left().min(self.allocatable_segments) };
         self.unreserved_bytes()
             .saturating_add(self.config.extent_segment_bytes.saturating_mul(further.into()))
     }

@@ -2,7 +2,7 @@
 //! uncommitted records. A takeover can discard uncommitted records, but never committed data.
 
 use crate::store::alloc::Blocks;
-use crate::store::format::{CheckpointEntry, ChunkDump, RecordPlace, Run};
+use crate::store::format::{CheckpointEntry, ChunkDump, ExtentPlace, RecordPlace, Run};
 use crate::store::index::{Extents, FreedBlocks};
 use bytes::Bytes;
 use common::Serial;
@@ -199,7 +199,10 @@ impl ChunkState {
         let mut part = vec![];
         let mut bytes = 0;
         for extent in self.extents.iter().map(|e| e.dump()) {
-            bytes += 64 + extent.place.as_ref().map_or_else(|(data, _)| data.len(), |_| 0);
+            bytes += 64;
+            if let ExtentPlace::Inline { data, .. } = &extent.place {
+                bytes += data.len();
+            }
             part.push(extent);
             if bytes > DUMP_ENTRY_BYTES {
                 entries.push(CheckpointEntry::Extents(std::mem::take(&mut part)));

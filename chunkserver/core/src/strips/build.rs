@@ -307,7 +307,7 @@ impl Build {
         let len = self.runs[self.verified_runs].len;
         let position = range.strip.position().expect("it is a strip");
         let data = match read {
-            Ok((_, data)) => data,
+            Ok(read) => read.data,
             Err(Code::Busy) => return self.read_back(env.cx),
             Err(Code::Corrupt) if self.lost_blocks.contains(&self.verified_bytes) => vec![],
             Err(_) => return self.restart(position, env),

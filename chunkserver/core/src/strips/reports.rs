@@ -10,30 +10,34 @@ use std::collections::BTreeMap;
 /// Least time between two equal reports.
 const REPORT_INTERVAL: Span = Span::from_ms(500);
 
-/// A chunk with the result of its job, or a missing strip with `None`.
-type ReportKey = (ChunkHandle, Option<(Epoch, JobReport)>);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Report {
+    MissingStrip(ChunkHandle),
+    Job { handle: ChunkHandle, epoch: Epoch, report: JobReport },
+}
 
 /// When each recent report was sent.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Reports(BTreeMap<ReportKey, Time>);
+pub(super) struct Reports(BTreeMap<Report, Time>);
 
 impl Reports {
     /// Reports the result of this store's part in the job of this epoch.
     pub fn report_job(&mut self, handle: ChunkHandle, epoch: Epoch, report: JobReport, cx: &mut Context) {
-        self.send((handle, Some((epoch, report))), cx);
+        self.send(Report::Job { handle, epoch, report }, cx);
     }
 
     /// Reports a missing strip. The masters rebuild it like a corrupt one.
     pub fn report_missing(&mut self, strip: ChunkHandle, cx: &mut Context) {
-        self.send((strip, None), cx);
+        self.send(Report::MissingStrip(strip), cx);
     }
 
-    fn send(&mut self, key: ReportKey, cx: &mut Context) {
-        let (handle, of_job) = key;
+    fn send(&mut self, key: Report, cx: &mut Context) {
         if self.0.get(&key).is_none_or(|sent| cx.now.since(*sent) >= REPORT_INTERVAL) {
             self.0.insert(key, cx.now);
-            let kind =
-                of_job.map_or(QueryKind::StripMissing, |(epoch, report)| QueryKind::Job { epoch, report });
+            let (handle, kind) = match key {
+                Report::MissingStrip(strip) => (strip, QueryKind::StripMissing),
+                Report::Job { handle, epoch, report } => (handle, QueryKind::Job { epoch, report }),
+            };
             cx.send_query(handle, kind);
         }
     }

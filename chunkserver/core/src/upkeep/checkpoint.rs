@@ -284,7 +284,8 @@ impl Checkpoint {
     /// Step 2: freezes the content of the checkpoint.
     fn freeze_content(&mut self, mover: &Mover, chunks: &mut Chunks, cx: &mut Context) {
         let todo = cx.store.crcs.freeze();
-        let (queued, in_batches) = cx.store.log.record_counts();
+        let queued = cx.store.log.queued_total();
+        let in_batches = cx.store.log.batched_total();
         cx.tombstones.prune(queued, in_batches, |handle| chunks.contains(handle));
 
         let file = self.next_file();
@@ -320,10 +321,10 @@ impl Checkpoint {
     fn write_page(&mut self, key: PageKey, base: &Page, cx: &mut Context) {
         let page = cx.store.crcs.merge_frozen(key, base);
         let twin = page.version % 2 * BLOCK_BYTES as u64;
-        let offset = key.1 as u64 * PAGE_PAIR_BYTES + twin;
+        let offset = key.number as u64 * PAGE_PAIR_BYTES + twin;
         let data = page.encode().into();
         cx.store.crcs.cache_page(key, page);
-        cx.store.checkpoint_write(FileRef::Extents(key.0), offset, data, &mut cx.out);
+        cx.store.checkpoint_write(FileRef::Extents(key.segment), offset, data, &mut cx.out);
     }
 
     pub fn on_done(&mut self, done: CheckpointDone, mover: &mut Mover, cx: &mut Context) {
@@ -338,7 +339,7 @@ impl Checkpoint {
                 // Recovery refuses a page whose version has decreased, so choose a version above all earlier
                 // ones.
                 let version = (cx.store.config().incarnation << 32) + 2 * self.sequence;
-                self.write_page(key, &Page { version, ..Page::empty(key.1) }, cx);
+                self.write_page(key, &Page { version, ..Page::empty(key.number) }, cx);
                 let first = cx.store.crcs.cached_page(key).cloned().expect("it was just written");
                 self.write_page(key, &first, cx);
             }

@@ -16,6 +16,7 @@ use crate::store::state::ChunkState;
 use common::limits::PIECE_BYTES_MAX;
 use common::{ChunkHandle, Span, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 /// Minimum number of adjacent extents that are worth moving together.
 const MERGED_EXTENTS_MIN: usize = 8;
@@ -35,31 +36,31 @@ pub(super) struct AdjacentExtents {
 }
 
 impl AdjacentExtents {
-    fn range(&self) -> (u32, u32) {
+    fn range(&self) -> Range<u32> {
         let last = self.extents.last().expect("at least PLACES_MIN extents are moved");
-        (self.extents[0].offset, last.offset + last.len)
+        self.extents[0].offset..last.offset + last.len
     }
 
     pub fn bytes(&self) -> u32 {
-        let (from, to) = self.range();
-        to - from
+        let Range { start, end } = self.range();
+        end - start
     }
 
     /// The chunk, and the parts to read for the move.
     pub fn parts(&self) -> (ChunkHandle, Vec<Part>) {
-        let (from, to) = self.range();
-        (self.handle, parts_of(self.extents.clone(), from, to))
+        let Range { start, end } = self.range();
+        (self.handle, parts_of(self.extents.clone(), start, end))
     }
 
     /// Makes the index refer to the copy of the data in `target`, and returns the old blocks. `None` if the
     /// data was overwritten since it was read.
     pub fn move_to(&self, target: Blocks, crcs: &[u32], chunks: &mut Chunks) -> Option<Vec<Blocks>> {
-        let (from, to) = self.range();
+        let Range { start, end } = self.range();
         let mut replica =
-            chunks.open(self.handle).filter(|r| r.chunk.state.extents.range(from, to) == self.extents)?;
+            chunks.open(self.handle).filter(|r| r.chunk.state.extents.range(start, end) == self.extents)?;
         let last = self.extents.iter().map(|e| e.last).max().expect("at least PLACES_MIN extents are moved");
-        let run = Run { segment: target.segment, block: target.block, len: to - from, crcs: crcs.to_vec() };
-        let freed = replica.chunk.state_mut().extents.put(from, &RecordPlace::Runs(vec![run]), last);
+        let run = Run { segment: target.segment, block: target.block, len: end - start, crcs: crcs.to_vec() };
+        let freed = replica.chunk.state_mut().extents.put(start, &RecordPlace::Runs(vec![run]), last);
         assert!(freed.shared.is_empty(), "whole extents are replaced");
         Some(freed.free)
     }
@@ -184,7 +185,7 @@ impl Defrag {
             handle,
             extents: next_fragmented(&chunk.state.extents, self.next_offset, alloc)?,
         };
-        self.next_offset = fragments.range().1;
+        self.next_offset = fragments.range().end;
         Some(fragments)
     }
 

@@ -18,6 +18,7 @@ use common::checksum::Crc64;
 use common::limits::{PIECE_BYTES_MAX, RUN_BYTES};
 use common::{ChunkHandle, Epoch, Serial, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 /// Shortest and longest pause between two reads, in milliseconds.
 const PAUSE_MS_MIN: u64 = 2;
@@ -128,7 +129,7 @@ impl Scrub {
             replica.resolve_uncommitted(cx);
         }
         let extents = &replica.chunk.state.extents;
-        let Some((at, end)) = next_range(extents, from, cx) else {
+        let Some(Range { start: at, end }) = next_range(extents, from, cx) else {
             if self.urgent_chunks.contains_key(&handle) {
                 cx.lists.corrupt_before_restart.remove(&handle);
             }
@@ -170,9 +171,12 @@ impl Scrub {
     pub fn on_read(&mut self, read: ReadResult, chunks: &Chunks, cx: &mut Context) {
         self.reading = false;
         self.scrubbed_bytes += u64::from(self.reading_bytes);
-        let (Some(mut sum), Ok((_, data))) = (self.strip.take(), read) else { return };
-        data.iter().for_each(|part| sum.crc.add(part));
+        let Some(mut sum) = self.strip.take() else { return };
+        let Ok(read) = read else { return };
+
+        read.data.iter().for_each(|part| sum.crc.add(part));
         sum.bytes += self.reading_bytes;
+
         let (handle, epoch) = sum.strip_id;
         let strip = chunks.get(handle).filter(|strip| strip.epoch() == epoch);
         let Some((label, position)) =
@@ -189,12 +193,12 @@ impl Scrub {
     }
 }
 
-/// The start and end of the next read in a chunk.
-fn next_range(extents: &Extents, from: u32, cx: &Context) -> Option<(u32, u32)> {
+/// The range of the next read in a chunk.
+fn next_range(extents: &Extents, from: u32, cx: &Context) -> Option<Range<u32>> {
     if cx.store.queue.is_seeking() {
-        let (at, end) = extents.next_changed_range(from, Serial(0), RUN_BYTES as u32)?;
-        if extents.range(at, end).len() <= RUN_EXTENTS_MAX {
-            return Some((at, end));
+        let range = extents.next_changed_range(from, Serial(0), RUN_BYTES as u32)?;
+        if extents.range(range.start, range.end).len() <= RUN_EXTENTS_MAX {
+            return Some(range);
         }
     }
     extents.next_changed_range(from, Serial(0), PIECE_BYTES_MAX as u32)

@@ -110,14 +110,17 @@ impl Primary {
         let extents = &chunk.state.extents;
         let committed = chunk.state.last_committed;
         let length = chunk.state.length;
+
         // Send nothing beyond the committed length. Extents can exist there if this replica was built on an
         // old copy, and its restarted source did not know that these writes were committed. The same writes
         // are in the uncommitted tail, which is sent later.
-        let changed =
-            extents.next_changed_range(from, since, PIECE_BYTES_MAX as u32).filter(|(at, _)| *at < length);
-        let Some((at, end)) = changed.map(|(at, end)| (at, end.min(length))) else {
+        let changed = extents.next_changed_range(from, since, PIECE_BYTES_MAX as u32);
+        let Some(changed) = changed.filter(|range| range.start < length) else {
             return cx.send(to, Peer::CopyData { copy, nonce, piece: None, committed, length });
         };
+        let at = changed.start;
+        let end = changed.end.min(length);
+
         self.last_copy_sent = Some(SentCopyData { peer: to, nonce, at: cx.now });
         let parts = parts_of(extents.range(at, end), at, end);
         let reader = ReadFor::Copy { request, at, committed, length, is_last_round: self.is_joined_by(to) };

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::store::alloc::Blocks;
+use crate::store::crc::PageKey;
 use crate::store::format::{PAGE_CRCS, Page, Record};
 use crate::store::index::{Extent, Location};
 use crate::store::read::Part;
@@ -35,7 +36,7 @@ impl Rig {
         store.queue.assume(DiskProfile::Seeking);
         for number in 0..5 {
             let crcs = vec![crc32c(&[0; BLOCK_BYTES]); PAGE_CRCS];
-            store.crcs.cache_page((0, number), Page { crcs, ..Page::empty(number) });
+            store.crcs.cache_page(PageKey { segment: 0, number }, Page { crcs, ..Page::empty(number) });
         }
         Rig { store, now: Time(0), out: vec![], at_disk: vec![] }
     }
@@ -171,7 +172,7 @@ fn a_closed_connection_loses_only_its_waiting_reads() {
 fn a_waiting_read_keeps_its_checksums() {
     let mut rig = Rig::with_reads(1);
     for segment in 1..2000 {
-        rig.store.crcs.cache_page((segment, 0), Page::empty(0));
+        rig.store.crcs.cache_page(PageKey { segment, number: 0 }, Page::empty(0));
     }
     assert!(matches!(rig.complete(0)[..], [StoreEvent::Read(_, Ok(_))]));
 }

@@ -98,7 +98,7 @@ impl Survey {
         Survey {
             goal,
             next_segment: 0,
-            long_run_blocks: store.remaining_space().0 / BLOCK,
+            long_run_blocks: store.usable_bytes() / BLOCK,
             free_blocks: store.unreserved_bytes() / BLOCK,
             candidates: BTreeSet::new(),
             small_holes: Destinations::default(),
@@ -201,8 +201,8 @@ impl Survey {
         let mut in_long_runs = self.long_runs.blocks;
         let mut victims = BTreeSet::new();
         let mut chosen = 0;
-        let mut live = 0;
-        let mut joined = 0;
+        let mut live: u64 = 0;
+        let mut joined: u64 = 0;
 
         for victim in &self.candidates {
             let holes_left = in_holes - holes.iter().map(|kind| kind.blocks_in(victim)).sum::<u64>();
