@@ -41,7 +41,7 @@ impl WritePauses {
         self.forking.is_some() || self.is_sealing() || self.switch_length.is_some()
     }
 
-    pub fn delays_switch(&self) -> bool {
+    pub fn has_seal_fork_or_last_round(&self) -> bool {
         self.joining.is_some() || self.forking.is_some() || self.is_sealing()
     }
 

@@ -38,7 +38,7 @@ impl ReplicaMut<'_> {
         // Wait for any pending query, whose response could be mistaken for the response to the switch.
         if !is_last
             || !primary.is_authoritative(chunk)
-            || primary.pauses.delays_switch()
+            || primary.pauses.has_seal_fork_or_last_round()
             || chunk.has_open_query()
         {
             return false;
