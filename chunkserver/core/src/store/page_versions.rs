@@ -67,8 +67,9 @@ impl PageVersions {
         used: impl Iterator<Item = Blocks>,
         crcs: &mut CrcTable,
     ) -> Result<(), RecoverError> {
-        // Check only pages with a needed checksum that the log lacks. The segment of any other page may have
-        // been released since the checkpoint.
+        // A page matters only if a chunk uses one of its blocks, and the replay of the log has not restored
+        // that block's checksum. Skip the other pages: their segment may have been released since the
+        // checkpoint, which resets their versions.
         let segments: BTreeSet<u32> = self.0.iter().map(|(key, _)| key.segment).collect();
         // Look at each block once, however many clones share it.
         let used: BlockCounts = used.filter(|blocks| segments.contains(&blocks.segment)).collect();

@@ -224,9 +224,10 @@ impl Conversion {
         self.advance(env);
     }
 
-    /// Compares the witness's label with the primary's own.
+    /// Compares the checksums of the strips, as the witness has computed them, with the primary's own.
     pub fn on_label(&mut self, from: StoreId, theirs: &Label, env: &mut JobContext) {
-        // A witness with another last record has not caught up yet, and computes its label again.
+        // Ignore checksums that were computed up to a different record: the witness's replica is behind. The
+        // witness computes them again when it has caught up, and the primary keeps asking.
         if let Phase::Comparing(own) = &self.phase
             && self.primary_job.is_some_and(|primary_job| primary_job.witness == from)
             && (own.epoch, own.last) == (theirs.epoch, theirs.last)

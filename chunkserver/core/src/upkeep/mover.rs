@@ -117,10 +117,11 @@ pub(crate) struct Mover {
     /// Number of bytes that this checkpoint may still move.
     budget_bytes: u64,
     next_read_at: Time,
-    /// Blocks that this checkpoint vacates, blocks to which only the older checkpoint refers, and since when
-    /// there are any of the latter.
+    /// Blocks that the index no longer uses. They become `pinned_blocks` when this checkpoint is durable.
     vacated: Vec<Blocks>,
+    /// Blocks to which only the older checkpoint refers. They are freed when the next one has replaced it.
     pinned_blocks: Vec<Blocks>,
+    /// Since when `pinned_blocks` have waited for that checkpoint. `None` if there are none.
     pinned_since: Option<Time>,
 }
 

@@ -41,6 +41,7 @@ impl WritePauses {
         self.forking.is_some() || self.is_sealing() || self.switch_length.is_some()
     }
 
+    /// Whether the switch from replicas to strips must wait for another operation.
     pub fn has_seal_fork_or_last_round(&self) -> bool {
         self.joining.is_some() || self.forking.is_some() || self.is_sealing()
     }
