@@ -43,9 +43,11 @@ impl Stragglers {
             // No write has waited for this replica in the last window, so start over.
             *waits = StragglerWaits { window_start: since, ..StragglerWaits::default() };
         }
+
         waits.total_ns += now.since(since.max(waits.counted_until)).0;
         waits.counted_until = waits.counted_until.max(now);
         waits.count += 1;
+
         let window = now.since(waits.window_start);
         if window >= Span::from_ms(WINDOW_MS) {
             let share = waits.total_ns * 100 / window.0;
@@ -53,6 +55,7 @@ impl Stragglers {
             let least_ms = if is_seeking { SEEKING_MEAN_WAIT_MS_MIN } else { MEAN_WAIT_MS_MIN };
             let holds_up = share >= WAIT_PERCENT_MIN && mean >= Span::from_ms(least_ms).0;
             waits.is_slow = holds_up && waits.was_lagging;
+
             waits.was_lagging = holds_up;
             waits.window_start = now;
             waits.total_ns = 0;
