@@ -55,7 +55,8 @@ impl Monitor {
     /// Records that a store was opened, and when its last complete scrub ended.
     pub fn on_opened(&self, store: usize, scrubbed: SystemTime) {
         self.update_store(store, |view| {
-            (view.last_scrub, view.saved_last_scrub) = (Some(scrubbed), Some(scrubbed));
+            view.last_scrub = Some(scrubbed);
+            view.saved_last_scrub = Some(scrubbed);
             // Discard the old report, since the counters restart from 0.
             view.report = None;
         });
@@ -83,7 +84,9 @@ impl Monitor {
     /// The masters have registered a store under this id, and given it this lease.
     pub fn on_registered(&self, store: usize, id: StoreId, session: SessionId) {
         self.update_store(store, |view| {
-            (view.id, view.session, view.has_failed) = (Some(id), session, false)
+            view.id = Some(id);
+            view.session = session;
+            view.has_failed = false;
         });
     }
 
@@ -127,7 +130,8 @@ impl Monitor {
             if report.stats.scrubs > scrubs {
                 view.last_scrub = Some(SystemTime::now());
             }
-            (view.report, view.capacity) = (Some(report), capacity);
+            view.report = Some(report);
+            view.capacity = capacity;
         });
     }
 
@@ -209,9 +213,8 @@ fn export(page: &mut Page, id: &str, report: &ShardReport) {
     page.add(&STORE_STAGED, &[id], stats.staged_bytes);
     page.add(&STORE_READS, &[id], counters.read_times.count());
     page.add(&STORE_READ_BYTES, &[id], counters.read_bytes);
-    for (role, writes) in ["primary", "secondary"].into_iter().zip(stats.writes_by_role) {
-        page.add(&STORE_WRITES, &[id, role], writes);
-    }
+    page.add(&STORE_WRITES, &[id, "primary"], stats.writes_as_primary);
+    page.add(&STORE_WRITES, &[id, "secondary"], stats.writes_as_secondary);
     page.add(&STORE_WRITTEN, &[id], stats.written_bytes);
     page.add_histogram(&STORE_READ_TIME, &[id], &counters.read_times);
     page.add_histogram(&STORE_WRITE_TIME, &[id], &counters.write_times);
@@ -246,7 +249,7 @@ fn figures(report: &ShardReport) -> StoreFigures {
     StoreFigures {
         reads: counters.read_times.count(),
         read_bytes: counters.read_bytes,
-        writes: stats.writes_by_role.iter().sum(),
+        writes: stats.writes_as_primary + stats.writes_as_secondary,
         written_bytes: stats.written_bytes,
         read_us: counters.read_times.counts,
         write_us: counters.write_times.counts,

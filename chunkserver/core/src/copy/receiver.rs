@@ -97,6 +97,7 @@ impl IncomingCopy {
         if self.write_collected(cx) {
             return;
         }
+
         if self.reply_cache.is_none() && !self.is_last_round {
             let allowed_at = *self
                 .throttled_until
@@ -106,6 +107,7 @@ impl IncomingCopy {
                 return cx.timers.set(allowed_at, Timer::RetryCopy(handle));
             }
         }
+
         if self.nonce == 0 {
             self.nonce = cx.store.next_nonce();
         }
@@ -124,6 +126,7 @@ impl IncomingCopy {
             },
             None => Peer::Copy { copy, nonce, since, from, is_last_round },
         };
+
         self.retry_at = cx.now + Span::from_ms(if is_last_round { RETRY_LAST_ROUND_MS } else { RETRY_MS });
         cx.timers.set(self.retry_at, Timer::RetryCopy(handle));
         cx.send(self.state.config.primary, msg);
@@ -151,6 +154,7 @@ impl IncomingCopy {
         let handle = self.id.handle;
         assert!(self.writer.is_idle(), "{handle}: the record of a copy would refer to unwritten data");
         discard_queued_applies(handle, chunks, cx);
+
         if !Mutant::NoAnswersCopied.on() {
             self.state.set_answers(answers);
         }
@@ -159,12 +163,14 @@ impl IncomingCopy {
             // outdated data.
             self.state.extents.trim(sealed as u32);
         }
+
         // The copy serves nothing until an epoch names this store as a replica.
         self.state.removed = true;
         let record = Record::Install { dump: self.state.dump(), runs: self.runs.clone() };
         if common::wire::to_vec(&record).len() > LOG_BATCH_BYTES_MAX / 2 {
             return false;
         }
+
         self.installed = true;
         cx.lists.corrupt.remove(&handle);
         let mut held: Vec<Blocks> = self.runs.iter().map(Run::to_blocks).collect();
@@ -219,11 +225,13 @@ impl IncomingCopies {
         if !is_sound || cx.tombstones.min_epoch(handle) > epoch {
             return;
         }
+
         if let Some(incoming) = self.get_mut(id) {
             // The file may have been truncated since the copy has begun.
             incoming.state.config.sealed = config.sealed;
             return;
         }
+
         self.end(handle, chunks, cx);
         if self.0.len() >= COPIES_TO_STORE_MAX {
             return;
@@ -233,6 +241,7 @@ impl IncomingCopies {
             // the chunk.
             chunks.remove_replica(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None, cx);
         }
+
         let mut state = ChunkState::new(config);
         if let Some(old) = chunks.get(handle).filter(|chunk| !chunk.is_placeholder()) {
             if old.epoch() > epoch {
@@ -248,11 +257,13 @@ impl IncomingCopies {
                 return upkeep.mover.stop();
             }
             if old.state.extents.count() <= BASE_EXTENTS_MAX && !cx.lists.is_corrupt(handle) {
-                (state.extents, state.last_committed) = (old.state.extents.clone(), old.state.last_committed);
+                state.extents = old.state.extents.clone();
+                state.last_committed = old.state.last_committed;
                 cx.lists.copy_bases.insert(handle);
                 upkeep.scrub.read_soon(handle);
             }
         }
+
         let since = if Mutant::CopyFromTail.on() {
             chunks.get(handle).map_or(Serial(0), |old| old.state.last_point().1)
         } else {
@@ -343,7 +354,8 @@ impl IncomingCopies {
             piece.as_ref().map_or(0, |(_, piece)| piece.len as u64).max(BLOCK_BYTES as u64);
         if incoming.is_last_round && incoming.round_start.is_some_and(|point| point != committed) {
             // The primary's pause ended, and it accepted writes. Start the last round again.
-            (incoming.round_start, incoming.next_offset) = (None, 0);
+            incoming.round_start = None;
+            incoming.next_offset = 0;
             return incoming.send_request(chunks, cx);
         }
         incoming.round_start.get_or_insert(committed);

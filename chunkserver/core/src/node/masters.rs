@@ -15,12 +15,14 @@ impl Node {
         number: NonZeroU32,
         answer: Result<ChunkConfig, Refusal>,
     ) {
-        let (Some(mut replica), cx) = (self.chunks.open(handle), &mut self.cx) else { return };
+        let Some(mut replica) = self.chunks.open(handle) else { return };
+        let cx = &mut self.cx;
         // A strip's only query is a corruption report, which repeats until the strip is replaced. The
         // response needs no handling.
         if !replica.chunk.close_query(number) || handle.is_strip() {
             return;
         }
+
         let answer = match answer {
             // Between two leases, the store may have been removed from the chunk without being told. So a
             // configuration from before counts as no answer.
@@ -33,6 +35,7 @@ impl Node {
             }
             answer => answer,
         };
+
         match answer {
             Ok(config) if replica.chunk.is_placeholder() && config.members.contains(&cx.id) => {
                 // This store has nothing of the chunk, so it creates an empty one, whatever the epoch. When
@@ -62,7 +65,9 @@ impl Node {
         if handle != config.handle || self.cx.query_numbers.is_of_earlier_lease(number) {
             return self.on_master_answer(handle, number, Err(Refusal::new(Code::Unavailable, handle)));
         }
-        let (Some(mut replica), cx) = (self.chunks.open(handle), &mut self.cx) else { return };
+
+        let Some(mut replica) = self.chunks.open(handle) else { return };
+        let cx = &mut self.cx;
         if !replica.chunk.close_query(number) {
             return;
         }
@@ -71,6 +76,7 @@ impl Node {
             // The answer is late, and the chunk has replicas again.
             return replica.on_master_answer(Err(Refusal::new(Code::Reconfiguring, handle)), cx);
         }
+
         let waiting = replica.chunk.take_waiting();
         let is_member = self.strips.confirm_config(config, cx);
         if replica.chunk.is_placeholder() {
@@ -78,6 +84,7 @@ impl Node {
         } else if !replica.chunk.state.removed {
             self.remove_replica(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None);
         }
+
         for request in waiting {
             if is_member {
                 self.on_client_request(request)

@@ -135,6 +135,7 @@ impl ReplicaMut<'_> {
         if !is_awaited || fetch.op.as_ref().is_some_and(|first| *first != op) {
             return;
         }
+
         let expected = piece_len(op.len, index);
         let Some(piece) = piece.filter(|p| Some(p.len) == expected && p.len as usize == data.len()) else {
             // The other store cannot read the data now. End the fetch. `Gap` makes a primary send the write
@@ -145,6 +146,7 @@ impl ReplicaMut<'_> {
         if index == 0 && op.len as usize <= INLINE_BYTES_MAX {
             return self.complete_fetch(op, RecordPlace::Inline { data: Inline(data), crcs: piece.crcs }, cx);
         }
+
         let all = match fetch.blocks.map_or_else(|| cx.store.allocate(op.len, SpaceClass::Reserved), Ok) {
             Ok(blocks) => blocks,
             Err(code) => {
@@ -152,9 +154,12 @@ impl ReplicaMut<'_> {
                 return chunk.refuse_apply(from, code, cx);
             }
         };
+
         let ticket = OnWritten::Fetched(handle, op.serial, index, all);
         fetch.crcs.extend(piece.crcs);
-        (fetch.op, fetch.blocks, fetch.writing) = (Some(op), Some(all), true);
+        fetch.op = Some(op);
+        fetch.blocks = Some(all);
+        fetch.writing = true;
         let first = index as u32 * (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
         let count = (data.len() as u32).div_ceil(BLOCK_BYTES as u32);
         let at = Blocks { segment: all.segment, block: all.block + first, count };
@@ -172,7 +177,8 @@ impl ReplicaMut<'_> {
         };
         fetch.writing = false;
         if (index as u64 + 1) * (PIECE_BYTES_MAX as u64) < op.len as u64 {
-            (fetch.index, fetch.retries) = (fetch.index + 1, 0);
+            fetch.index += 1;
+            fetch.retries = 0;
             return self.chunk.request_fragment(cx);
         }
         let crcs = std::mem::take(&mut fetch.crcs);

@@ -17,7 +17,8 @@ impl ChunkMut<'_> {
         let is_new_epoch = config.epoch != self.epoch();
         cx.store.record(&Record::Config(config.clone()), ticket);
         let state = self.state_mut();
-        (state.config, state.removed) = (config, false);
+        state.config = config;
+        state.removed = false;
         if cx.lists.is_corrupt(self.handle()) {
             self.log_corruption_marker(cx);
         }
@@ -68,21 +69,29 @@ impl ChunkMut<'_> {
             // for a write that was never complete.
             self.mark_incomplete(cx);
         }
+
         // Only records that are durable on this store can count as committed here.
         let serial = serial.min(self.durable);
         if serial <= self.state.committed() {
             return;
         }
-        let role = usize::from(self.config().primary != cx.id);
+
+        let is_primary = self.config().primary == cx.id;
         for record in self.state.tail.iter().take_while(|record| record.op.serial <= serial) {
-            cx.counters.writes[role] += 1;
+            if is_primary {
+                cx.counters.writes_as_primary += 1;
+            } else {
+                cx.counters.writes_as_secondary += 1;
+            }
             cx.counters.written_bytes += u64::from(record.op.len);
         }
+
         let freed = self.state_mut().commit(serial);
         for (segment, block) in freed.shared {
             cx.store.alloc.add_reference(Blocks { segment, block, count: 1 });
         }
         self.expire_clients_if_many(cx);
+
         let overdue = serial.0 - self.logged_commit.0 >= COMMIT_LOGGED_EVERY;
         if Mutant::FreeAtCommit.on() {
             cx.store.free(freed.free);

@@ -235,45 +235,39 @@ impl Reader<'_, '_> {
             let Some((begin, mut entries)) = first.split_start(self.config.tag)? else {
                 return Ok(loaded.ok_or(0));
             };
+
             let CheckpointStart { position, segments, incarnation, base_sequence: since } = begin;
             let sequence = head.sequence;
             let next = match (loaded.take(), since) {
-                (None, None) => {
-                    let chunks = BTreeMap::new();
-                    let tombstones = BTreeMap::new();
-                    let horizon = ChunkHandle(0);
-                    let current_chunk = ChunkHandle::HOLE;
-                    LoadedCheckpoint {
-                        sequence,
-                        incarnation,
-                        is_full: true,
-                        position,
-                        segments,
-                        chunks,
-                        tombstones,
-                        horizon,
-                        page_versions: PageVersions::default(),
-                        current_chunk,
-                    }
-                }
+                (None, None) => LoadedCheckpoint {
+                    sequence,
+                    incarnation,
+                    is_full: true,
+                    position,
+                    segments,
+                    chunks: BTreeMap::new(),
+                    tombstones: BTreeMap::new(),
+                    horizon: ChunkHandle(0),
+                    page_versions: PageVersions::default(),
+                    current_chunk: ChunkHandle::HOLE,
+                },
                 (Some(before), Some(since))
                     if since == before.sequence && incarnation == before.incarnation =>
                 {
-                    let tombstones = BTreeMap::new();
-                    let current_chunk = ChunkHandle::HOLE;
                     LoadedCheckpoint {
                         sequence,
                         is_full: false,
                         position,
                         segments,
-                        tombstones,
-                        current_chunk,
+                        tombstones: BTreeMap::new(),
+                        current_chunk: ChunkHandle::HOLE,
                         ..before
                     }
                 }
                 // The file was rewritten from its start. What follows is left over from before.
                 (before, _) => return Ok(before.ok_or(0)),
             };
+
             let next = loaded.insert(next);
             loop {
                 if !entries.into_iter().all(|entry| next.apply(entry)) {
@@ -284,10 +278,13 @@ impl Reader<'_, '_> {
                     next.page_versions = pages;
                     break;
                 }
+
                 let Some(block) = self.block(slot, index)?.filter(|b| b.head.sequence == sequence) else {
                     return Ok(Err(count));
                 };
-                (head, entries, pages) = (block.head, block.entries, block.page_versions);
+                head = block.head;
+                entries = block.entries;
+                pages = block.page_versions;
             }
         }
         Ok(loaded.ok_or(0))

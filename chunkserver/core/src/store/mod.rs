@@ -522,7 +522,7 @@ impl Store {
         let waiters = self.page_waiters.entry(key).or_default();
         waiters.push(job);
         if waiters.len() == 1 {
-            self.submit_read(key.0, page_read(key, class), ReadPurpose::Page(key), out);
+            self.submit_read(key.segment, page_read(key, class), ReadPurpose::Page(key), out);
         } else if self.queue.is_seeking() {
             for (token, (_, op)) in &self.ops {
                 if let PendingOp::Read(read, ReadPurpose::Page(page)) = op
@@ -537,7 +537,7 @@ impl Store {
     /// For the checkpoint: reads a checksum page.
     pub fn checkpoint_read_page(&mut self, key: crc::PageKey, out: &mut Outbox) {
         self.submit_read(
-            key.0,
+            key.segment,
             page_read(key, self.checkpoint_class()),
             ReadPurpose::CheckpointPage(key),
             out,
@@ -679,6 +679,7 @@ impl Store {
         if !self.queue.on_done(&done, out) {
             return vec![];
         }
+
         let (file, op) = self.ops.remove(&done.token).expect("an operation is done once");
         if let PendingOp::Allocate | PendingOp::Release = op {
             self.resizing = false;
@@ -695,6 +696,7 @@ impl Store {
             }
             return vec![];
         }
+
         let op = match (op, file) {
             (PendingOp::Read(read, of), FileRef::Extents(segment)) => {
                 return self.on_read(segment, read, of, done.result, out);
@@ -704,6 +706,7 @@ impl Store {
             (PendingOp::Probe, _) => return vec![],
             (op, _) => op,
         };
+
         if let Err(why) = done.result {
             // Never repeat a failed write or flush, because it is unknown what is durable.
             self.fail(why);
@@ -711,6 +714,7 @@ impl Store {
         if self.failure.is_some() {
             return vec![];
         }
+
         match (file, &op) {
             (_, PendingOp::Piece(_)) if Mutant::FlushOvertakesWrite.on() => {}
             (FileRef::Extents(segment), PendingOp::Piece(_) | PendingOp::CheckpointWrite) => {
@@ -725,6 +729,7 @@ impl Store {
             }
             _ => {}
         }
+
         match op {
             PendingOp::Batch => {
                 self.batch_ops_left -= 1;
@@ -781,6 +786,7 @@ impl Store {
             self.submit_read(segment, read, of, out);
             return vec![];
         };
+
         match of {
             ReadPurpose::Data { job, part } => {
                 if let Some(Part::Extent(_, slot)) =
@@ -791,16 +797,17 @@ impl Store {
                 self.on_read_op_done(job)
             }
             ReadPurpose::Page(key) if self.stale_pages.remove(&key) => {
-                self.submit_read(key.0, page_read(key, read.class), ReadPurpose::Page(key), out);
+                self.submit_read(key.segment, page_read(key, read.class), ReadPurpose::Page(key), out);
                 vec![]
             }
             ReadPurpose::Page(key) => {
-                let page = Page::decode_pair(&data, key.1);
+                let page = Page::decode_pair(&data, key.number);
                 let waiters = self.page_waiters.remove(&key).unwrap_or_default();
                 let good = page.is_some();
                 if let Some(page) = page {
                     self.crcs.cache_page(key, page);
                 }
+
                 let mut events = vec![];
                 for job in waiters {
                     if let Some(read) = self.reads.get_mut(&job).filter(|_| !good) {
@@ -811,7 +818,7 @@ impl Store {
                 events
             }
             ReadPurpose::CheckpointPage(key) => {
-                let page = Page::decode_pair(&data, key.1);
+                let page = Page::decode_pair(&data, key.number);
                 vec![StoreEvent::Checkpoint(CheckpointDone::PageRead(key, page))]
             }
         }
@@ -827,7 +834,7 @@ impl Store {
 
 /// A checksum page and its twin lie together at the head of their segment.
 fn page_read(key: crc::PageKey, class: Class) -> DiskRead {
-    DiskRead::new(key.1 as u64 * PAGE_PAIR_BYTES, PAGE_PAIR_BYTES as u32, class)
+    DiskRead::new(key.number as u64 * PAGE_PAIR_BYTES, PAGE_PAIR_BYTES as u32, class)
 }
 
 pub struct Recovered {

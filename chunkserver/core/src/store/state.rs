@@ -2,7 +2,7 @@
 //! uncommitted records. A takeover can discard uncommitted records, but never committed data.
 
 use crate::store::alloc::Blocks;
-use crate::store::format::{CheckpointEntry, ChunkDump, RecordPlace, Run};
+use crate::store::format::{CheckpointEntry, ChunkDump, ExtentPlace, RecordPlace, Run};
 use crate::store::index::{Extents, FreedBlocks};
 use bytes::Bytes;
 use common::Serial;
@@ -195,10 +195,14 @@ impl ChunkState {
             answers: self.answers.clone(),
         })];
         entries.extend(self.label.as_deref().cloned().map(CheckpointEntry::Label));
+
         let mut part = vec![];
         let mut bytes = 0;
         for extent in self.extents.iter().map(|e| e.dump()) {
-            bytes += 64 + extent.place.as_ref().map_or_else(|(data, _)| data.len(), |_| 0);
+            bytes += 64;
+            if let ExtentPlace::Inline { data, .. } = &extent.place {
+                bytes += data.len();
+            }
             part.push(extent);
             if bytes > DUMP_ENTRY_BYTES {
                 entries.push(CheckpointEntry::Extents(std::mem::take(&mut part)));
@@ -208,6 +212,7 @@ impl ChunkState {
         if !part.is_empty() {
             entries.push(CheckpointEntry::Extents(part));
         }
+
         entries.extend(self.tail.iter().map(|r| CheckpointEntry::Tail(r.op.clone(), r.place.clone())));
         entries
     }

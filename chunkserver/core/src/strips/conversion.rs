@@ -92,6 +92,7 @@ impl Conversion {
         else {
             return self.wait(env);
         };
+
         let state = &replica.chunk.state;
         let cx = &mut *env.cx;
         if let Phase::Computing { label, .. } | Phase::Comparing(label) | Phase::Ready(label) = &self.phase
@@ -103,6 +104,7 @@ impl Conversion {
             self.phase =
                 if self.primary_job.is_some() { Phase::Failed(JobFailure::Written) } else { Phase::Waiting };
         }
+
         match &mut self.phase {
             Phase::Waiting => {
                 let is_known = self.primary_job.is_none() || replica.is_authoritative();
@@ -193,6 +195,7 @@ impl Conversion {
         if !matches!(row, RowRead::Reading(awaited) if *awaited == number) {
             return;
         }
+
         let Ok(parts) = result else {
             if env.cx.lists.corrupt.contains(&self.handle) {
                 self.phase = Phase::Failed(JobFailure::Damaged)
@@ -202,10 +205,12 @@ impl Conversion {
             }
             return self.advance(env);
         };
+
         let mut all = codec::decode(self.code, &parts.row);
         all.extend(codec::encode(self.code, &all));
         crcs.iter_mut().zip(&all).for_each(|(crc, part)| crc.add(part));
         *offset += range.len;
+
         if !codec::survives_loss(self.code, &all, range.offset as usize / PIECE_BYTES_MAX) {
             self.phase = Phase::Failed(JobFailure::BadData);
         } else if *offset < label.strip_bytes() {
@@ -219,9 +224,10 @@ impl Conversion {
         self.advance(env);
     }
 
-    /// Compares the witness's label with the primary's own.
+    /// Compares the checksums of the strips, as the witness has computed them, with the primary's own.
     pub fn on_label(&mut self, from: StoreId, theirs: &Label, env: &mut JobContext) {
-        // A witness with another last record has not caught up yet, and computes its label again.
+        // Ignore checksums that were computed up to a different record: the witness's replica is behind. The
+        // witness computes them again when it has caught up, and the primary keeps asking.
         if let Phase::Comparing(own) = &self.phase
             && self.primary_job.is_some_and(|primary_job| primary_job.witness == from)
             && (own.epoch, own.last) == (theirs.epoch, theirs.last)

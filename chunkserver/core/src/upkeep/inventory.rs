@@ -152,7 +152,8 @@ impl Inventory {
     fn end_round(&mut self, open: usize, next_page: Option<ChunkHandle>, cx: &Context) -> Span {
         let page = &mut self.page;
         if page.min_unresolved.is_none_or(|least| open < least) {
-            (page.min_unresolved, page.idle_rounds) = (Some(open), 0)
+            page.min_unresolved = Some(open);
+            page.idle_rounds = 0;
         } else {
             page.idle_rounds += 1
         }
@@ -187,6 +188,7 @@ impl Inventory {
                 return;
             }
         };
+
         let nonce = cx.store.next_nonce();
         let mut unverified = BTreeMap::new();
         let mut missing = vec![];
@@ -212,11 +214,13 @@ impl Inventory {
                 ListedCopy::Replica(_) => {}
             }
         }
+
         // Rotate through the missing strips, so that those that cannot be rebuilt do not starve the rest.
         let skipped = self.page.idle_rounds as usize * STRIPS_REPORTED_MAX;
         for strip in missing.iter().cycle().skip(skipped).take(STRIPS_REPORTED_MAX.min(missing.len())) {
             cx.send_query(*strip, QueryKind::StripMissing);
         }
+
         let until = cx.now + ROUND_TIME;
         let missing_strips = missing.len();
         self.step = Step::Checking(Round { nonce, deadline: until, next_page, unverified, missing_strips });

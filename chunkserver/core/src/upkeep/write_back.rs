@@ -90,11 +90,14 @@ impl WriteBack {
 
     /// Resets the pacing, which keeps the bytes written back proportional to the bytes logged from now on.
     pub fn begin(&mut self, cx: &Context) {
-        (self.log_head_at_start, self.began, self.written_bytes) = (cx.store.log.head(), cx.now, 0);
+        self.log_head_at_start = cx.store.log.head();
+        self.began = cx.now;
+        self.written_bytes = 0;
     }
 
     pub fn set_chunks(&mut self, chunks: VecDeque<ChunkHandle>) {
-        (self.chunks_left, self.next_offset) = (chunks, 0);
+        self.chunks_left = chunks;
+        self.next_offset = 0;
     }
 
     /// Starts further writes. With `is_paced`, the rate is limited for the sake of clients. Returns true when
@@ -135,16 +138,19 @@ impl WriteBack {
                 let before = next.blocks();
                 next.to = end;
                 let after = blocks - before + next.blocks();
+
                 if after > WRITE_BACK_BLOCKS_MAX {
                     next.to = offset;
                     moves.extend((!next.old_extents.is_empty()).then_some(next));
                     self.next_offset = offset;
                     return moves;
                 }
+
                 blocks = after;
                 next.old_extents.push(extent.clone());
                 moves.push(next);
             }
+
             self.chunks_left.pop_front();
             self.next_offset = 0;
         }
@@ -163,6 +169,7 @@ impl WriteBack {
             // Data without space stays in memory, and becomes part of the checkpoint.
             return;
         };
+
         let mut bytes = Vec::with_capacity(count as usize * BLOCK_BYTES);
         let mut placed = vec![];
         for next in moves {
@@ -172,6 +179,7 @@ impl WriteBack {
             let run = Run { segment: target.segment, block, len: next.to - next.from, crcs };
             placed.push((next, run));
         }
+
         self.last_write_id += 1;
         self.writes.insert(self.last_write_id, placed);
         cx.store.write_piece(target, bytes.into(), OnWritten::WrittenBack(self.last_write_id), &mut cx.out);

@@ -110,14 +110,17 @@ impl Primary {
         let extents = &chunk.state.extents;
         let committed = chunk.state.last_committed;
         let length = chunk.state.length;
+
         // Send nothing beyond the committed length. Extents can exist there if this replica was built on an
         // old copy, and its restarted source did not know that these writes were committed. The same writes
         // are in the uncommitted tail, which is sent later.
-        let changed =
-            extents.next_changed_range(from, since, PIECE_BYTES_MAX as u32).filter(|(at, _)| *at < length);
-        let Some((at, end)) = changed.map(|(at, end)| (at, end.min(length))) else {
+        let changed = extents.next_changed_range(from, since, PIECE_BYTES_MAX as u32);
+        let Some(changed) = changed.filter(|range| range.start < length) else {
             return cx.send(to, Peer::CopyData { copy, nonce, piece: None, committed, length });
         };
+        let at = changed.start;
+        let end = changed.end.min(length);
+
         self.last_copy_sent = Some(SentCopyData { peer: to, nonce, at: cx.now });
         let parts = parts_of(extents.range(at, end), at, end);
         let reader = ReadFor::Copy { request, at, committed, length, is_last_round: self.is_joined_by(to) };
@@ -138,25 +141,24 @@ impl Primary {
         if !is_stuck && self.pauses.delays_last_round() {
             return false;
         }
+
         match &self.pauses.joining {
             Some(joining) if joining.copy == copy => {}
             Some(joining) if joining.is_requested => return false,
             _ => {
                 let until = cx.now + Span::from_ms(WRITE_PAUSE_MS);
-                let is_requested = false;
-                let accepts_large_pages = false;
-                let tail_sent = None;
                 self.pauses.joining = Some(PendingJoin {
                     replica,
                     copy,
                     pause_until: until,
-                    is_requested,
-                    accepts_large_pages,
-                    tail_sent,
+                    is_requested: false,
+                    accepts_large_pages: false,
+                    tail_sent: None,
                 });
                 cx.timers.set(until, Timer::PauseTimeout(copy.handle));
             }
         }
+
         chunk.state.tail.is_empty() || is_stuck || Mutant::LastRoundWithTail.on()
     }
 
@@ -216,6 +218,7 @@ impl Primary {
             || Mutant::LastRoundWithTail.on();
         // As in Raft, two logs that share a record are equal up to it.
         let is_part = lacks_tail || state.tail_record(point.1).is_some_and(|r| r.op.origin == point.0);
+
         match &mut self.pauses.joining {
             Some(joining) if joining.copy == copy && joining.replica == from && is_whole => {
                 if !std::mem::replace(&mut joining.is_requested, true) {
