@@ -355,6 +355,11 @@ impl Handles {
         self.table().get(&file).map(|open| open.file.clone())
     }
 
+    /// Like `get`, for a request that needs an open file.
+    pub fn open_file(&self, file: FileId) -> Outcome<Arc<OpenFile>> {
+        self.get(file).ok_or(Errno::EBADF)
+    }
+
     /// The file, if it has been open since a program here created it.
     pub fn get_if_new(&self, file: FileId) -> Option<Arc<OpenFile>> {
         let files = self.table();

@@ -19,10 +19,12 @@ mod reads;
 mod rights;
 mod saving;
 mod space;
+mod stats;
 mod succession;
 pub(crate) mod writes;
 pub(crate) mod xattrs;
 
+use crate::Options;
 use crate::directories::Directories;
 use crate::handles::Handles;
 use crate::journal::Journal;
@@ -30,30 +32,20 @@ use crate::kernel::{EntryName, Errno, Outcome};
 use crate::locks::Locks;
 use crate::pending::PendingChanges;
 use crate::view::KernelView;
-use crate::{CacheMode, Options};
-use client::{Attr, Client, OpenFile};
-use common::FileId;
+use client::{Attr, Client};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::path::entry_path;
-use create::CreateRetries;
-use fuser::FileHandle;
 use futures::future::join_all;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How long an ending mount waits for its pending requests to seal chunks.
-const SEAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub struct Mount {
     client: Client,
-    cache: CacheMode,
     view: Arc<KernelView>,
     locks: Arc<Locks>,
     directories: Directories,
     pending: Arc<PendingChanges>,
     handles: Arc<Handles>,
-    create_retries: CreateRetries,
 }
 
 impl Mount {
@@ -67,7 +59,6 @@ impl Mount {
         options: &Options,
         name: String,
     ) -> io::Result<Mount> {
-        let cache = options.cache;
         let handles = Handles::new(journal.clone());
         let write_behind = options.write_behind.then(|| name.clone());
         let pending = Arc::new(PendingChanges::start(client.clone(), handles.clone(), write_behind).await?);
@@ -83,9 +74,7 @@ impl Mount {
             ),
             locks: Locks::new(&client, journal.clone(), handles.clone(), name),
             directories: Directories::new(client.clone(), pending.clone(), journal.clone()),
-            create_retries: CreateRetries::default(),
             client,
-            cache,
             pending,
             handles,
         })
@@ -124,16 +113,6 @@ impl Mount {
 
     pub fn pending(&self) -> &PendingChanges {
         &self.pending
-    }
-
-    /// Fails if a handle has lost data or a lock.
-    pub fn check_handle(&self, file: FileId, handle: FileHandle) -> Outcome<()> {
-        self.locks.table().check_lease();
-        self.handles.check_not_lost(file, handle.0)
-    }
-
-    fn open_file(&self, id: FileId) -> Outcome<Arc<OpenFile>> {
-        self.handles.get(id).ok_or(Errno::EBADF)
     }
 }
 

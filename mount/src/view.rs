@@ -2,6 +2,7 @@
 //! inodes, names, lengths and permissions. Every reply with attributes and every invalidation goes through
 //! it. It never sends a request to a server. It may import `pending`, `handles`, `kernel` and `journal`.
 
+mod create_retries;
 pub(crate) mod file_views;
 mod generations;
 pub(crate) mod inodes;
@@ -17,6 +18,7 @@ use crate::{CacheMode, Options};
 use client::{Attr, Client};
 use common::FileId;
 use common::wire::client_master::ACL_XATTRS;
+use create_retries::CreateRetries;
 use fuser::{FileHandle, INodeNo};
 use futures::future::{FutureExt, OptionFuture};
 use generations::Generations;
@@ -44,6 +46,7 @@ pub struct KernelView {
     /// Whether the masters support access control lists. Earlier builds do not.
     has_acls: bool,
     recent_names: RecentNames,
+    create_retries: CreateRetries,
     getattr_cache: GetattrCache,
     /// Whether replies get a TTL of zero, because this worker is about to exit.
     is_caching_paused: AtomicBool,
@@ -75,6 +78,7 @@ impl KernelView {
             generations: Generations::new(options.nfs.then(|| client.cluster_id())),
             has_acls,
             recent_names: RecentNames::default(),
+            create_retries: CreateRetries::default(),
             getattr_cache: GetattrCache::default(),
             is_caching_paused: AtomicBool::new(false),
             kernel: OnceLock::new(),
@@ -118,6 +122,15 @@ impl KernelView {
         &self.getattr_cache
     }
 
+    pub fn create_retries(&self) -> &CreateRetries {
+        &self.create_retries
+    }
+
+    /// Whether the mount has `CacheMode::Strict`.
+    pub fn is_strict(&self) -> bool {
+        self.cache == CacheMode::Strict
+    }
+
     pub fn has_acls(&self) -> bool {
         self.has_acls
     }
@@ -134,5 +147,11 @@ impl KernelView {
     pub fn new_inode_mode(&self, parent: FileId, mode: u32, umask: u32) -> u32 {
         let inherits = self.has_acls && !self.inodes.lacks_acl(parent, ACL_XATTRS[1]);
         if inherits { mode & 0o7777 } else { mode & !umask & 0o7777 }
+    }
+
+    /// Discards the cached contents and attributes of a file, after any change other than a sequential write.
+    pub fn forget_contents(&self, id: FileId) {
+        self.getattr_cache.forget(id);
+        self.pending.new_file_cache().iter().for_each(|contents| contents.forget(id));
     }
 }

@@ -95,7 +95,7 @@ impl Mount {
     /// Truncates a file. An open file is expected to be written next, as after `O_TRUNC`.
     async fn truncate_file(&self, id: FileId, length: u64) -> Outcome<ExactStat> {
         self.handles.early_reads().forget(id);
-        self.forget_contents(id);
+        self.view.forget_contents(id);
         let truncated = match self.handles.get(id) {
             Some(file) => file.truncate(length, true).await,
             None => {
@@ -109,10 +109,5 @@ impl Mount {
             self.seal_after_close(id);
         }
         truncated.map_err(Errno::from)
-    }
-
-    pub(super) async fn try_set_attr_delayed(&self, id: FileId, changes: Changes) -> Outcome<Option<Attr>> {
-        let parent = || self.view.recent_names().last_name(id).map(|(parent, _)| parent);
-        self.pending.try_set_attr_delayed(id, changes, parent, || self.stat(id)).await
     }
 }

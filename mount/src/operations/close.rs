@@ -1,8 +1,8 @@
 //! Makes written data durable for `fsync` and `close`, and releases handles.
 
-use crate::CacheMode;
 use crate::handles::is_writer;
-use crate::kernel::{Errno, Outcome};
+use crate::handles::losses::server::ClosingProcess;
+use crate::kernel::{CallingProcess, Outcome};
 use crate::operations::Mount;
 use client::{KnownErrors, OpenFile};
 use common::{FileId, Lockable};
@@ -103,17 +103,17 @@ impl Mount {
 
     /// Whether a file can be closed at once: nothing needs flushing, and it has no errors besides `known`.
     fn try_close_clean(&self, id: FileId, known: KnownErrors) -> bool {
-        self.open_file(id).is_ok_and(|file| {
+        self.handles.open_file(id).is_ok_and(|file| {
             file.is_clean_for(known) && self.pending.new_files().try_end_deferral(file.file())
         })
     }
 
     /// Makes a file's data and deferred attributes durable. Fails on write errors other than `known`.
     async fn sync_ignoring(&self, id: FileId, known: KnownErrors) -> Outcome<Arc<OpenFile>> {
-        let file = self.open_file(id)?;
+        let file = self.handles.open_file(id)?;
         let (synced, had_deferred) =
             tokio::join!(file.sync_for(known), self.pending.send_deferred(file.file()));
-        synced.inspect_err(|_| self.forget_contents(file.file()))?;
+        synced.inspect_err(|_| self.view.forget_contents(file.file()))?;
         if had_deferred {
             // The masters may have refused the attributes: a second `sync` reports it.
             file.sync_for(known).await?;
@@ -152,10 +152,10 @@ impl Mount {
             reported => reported?,
         }
         self.lower_dirty_mark(id);
-        match self.cache {
-            CacheMode::Strict => self.client.send_reports().await.map_err(Errno::from),
-            CacheMode::CloseToOpen => Ok(()),
+        if self.view.is_strict() {
+            self.client.send_reports().await?;
         }
+        Ok(())
     }
 
     pub(super) fn is_small_file(&self, file: FileId) -> bool {
@@ -169,5 +169,34 @@ impl Mount {
 
     fn try_close_delayed(&self, id: FileId) -> bool {
         self.is_small_and_unsent(id) && self.pending.try_close_delayed(id)
+    }
+
+    /// Awaits the `rest` of a close. If no program receives its error, the error is kept for the file's next
+    /// `fsync`.
+    pub async fn close_keeping_error(
+        self: Arc<Self>,
+        id: FileId,
+        handle: FileHandle,
+        caller: CallingProcess,
+        rest: impl Future<Output = Outcome<()>>,
+    ) -> Outcome<()> {
+        let closed = rest.await;
+        self.locks.table().on_closed(handle.0, Some(caller));
+        let Err(errno) = closed else { return Ok(()) };
+        let losses = self.handles.losses();
+        let is_lost = self.check_handle(id, handle).is_err();
+        if is_writer(handle) {
+            match ClosingProcess::of(caller).await {
+                ClosingProcess::Running => losses.on_reported_to(id, caller.0),
+                ClosingProcess::ExitedChildOf(server) if is_lost => losses.set_server(id, server),
+                ClosingProcess::Exited if is_lost => {}
+                ClosingProcess::Exited | ClosingProcess::ExitedChildOf(_) => losses.add(id, errno),
+            }
+        } else if !is_lost && self.pending.check_not_lost().is_err() {
+            // The changes that write-behind has lost do not affect a program that only reads.
+            return Ok(());
+        }
+        self.handles.on_close_failed(id, handle.0);
+        Err(errno)
     }
 }

@@ -1,14 +1,11 @@
 //! Creation of files that programs open with `O_CREAT` and that the kernel has not found in its lookup.
 
-use crate::CacheMode;
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome, unless_killed};
 use crate::operations::{Mount, path_of};
 use crate::pending::AffectedName;
 use client::{Attr, Error, ExactStat, Owner, Unsaved};
 use common::Code;
 use fuser::FileHandle;
-use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,39 +13,6 @@ use std::time::{Duration, Instant};
 const CONTENDED_CREATE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Interval between attempts to create such a contended file.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
-
-/// Two attempts of a thread within this time count as one system call.
-const SAME_SYSCALL_WITHIN: Duration = Duration::from_secs(1);
-/// Maximum number of remembered threads. With more, all are forgotten.
-const TRACKED_THREADS_MAX: usize = 1024;
-
-/// When each thread last got `ESTALE` for trying to create an existing file.
-#[derive(Default)]
-pub struct CreateRetries(Mutex<HashMap<u32, Instant>>);
-
-impl CreateRetries {
-    /// Whether to return `ESTALE` to a thread, so that the kernel repeats its lookup. The kernel retries only
-    /// once per system call.
-    fn gets_estale(&self, thread: u32, now: Instant) -> bool {
-        let mut threads = self.0.lock();
-        if threads.remove(&thread).is_some_and(|at| now.duration_since(at) < SAME_SYSCALL_WITHIN) {
-            return false;
-        }
-        if threads.len() >= TRACKED_THREADS_MAX {
-            threads.clear();
-        }
-        threads.insert(thread, now);
-        true
-    }
-
-    /// Forgets a thread's `ESTALE` once it opens the existing file.
-    pub fn on_opened(&self, thread: u32) {
-        let mut threads = self.0.lock();
-        if !threads.is_empty() {
-            threads.remove(&thread);
-        }
-    }
-}
 
 fn is_refused<T>(made: &client::Result<T>, codes: &[Code]) -> bool {
     matches!(made, Err(Error::Refused(refusal)) if codes.contains(&refusal.code))
@@ -81,7 +45,7 @@ impl Mount {
             let id = seen.attr.file;
             let pending = Arc::downgrade(&mount.pending);
             let is_unnamed = move || pending.upgrade().is_some_and(|pending| pending.has_unsent_name(id));
-            mount.open_file(id)?.keep_private_while(is_unnamed);
+            mount.handles.open_file(id)?.keep_private_while(is_unnamed);
             mount.begin_change(seen.attr.file, Unsaved::Data);
             if with_chunk {
                 mount.pending.pin_until_named(seen.attr.file);
@@ -96,7 +60,7 @@ impl Mount {
         let name = place.clone();
         let made = async move { mount.make_file(&name, mode, owner, exclusive, caller.0).await };
         let seen = caller.run_killable(made, drop).await?;
-        if self.cache != CacheMode::Strict {
+        if !self.view.is_strict() {
             self.pending.new_files().on_created(seen.attr.clone(), place, caller.0);
         }
         self.open_new(&seen, handle).await;
@@ -116,7 +80,7 @@ impl Mount {
         let _guard = self.pending.flush_for_change(&[AffectedName::NewOrDirectory(place)], &[]).await?;
         let is_there = |made: &client::Result<ExactStat>| !exclusive && is_refused(made, &[Code::Exists]);
         let mut made = self.make_empty_file(&path, mode, owner).await;
-        if is_there(&made) && !self.create_retries.gets_estale(thread, Instant::now()) {
+        if is_there(&made) && !self.view.create_retries().gets_estale(thread, Instant::now()) {
             // The kernel would not retry after a second `ESTALE`, so retry here: other programs keep creating
             // and deleting the file.
             let until = Instant::now() + CONTENDED_CREATE_TIMEOUT;
@@ -148,23 +112,5 @@ impl Mount {
         } else {
             made
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_thread_gets_estale_once_in_a_call() {
-        let threads = CreateRetries::default();
-        let now = Instant::now();
-        assert!(threads.gets_estale(1, now) && threads.gets_estale(2, now));
-        assert!(!threads.gets_estale(1, now), "the file was deleted and created again meanwhile");
-        assert!(threads.gets_estale(1, now), "that is another call");
-        threads.on_opened(1);
-        assert!(threads.gets_estale(1, now) && threads.gets_estale(1, now + SAME_SYSCALL_WITHIN));
-        (0..2 * TRACKED_THREADS_MAX as u32).for_each(|thread| _ = threads.gets_estale(thread, now));
-        assert!(threads.0.lock().len() <= TRACKED_THREADS_MAX);
     }
 }

@@ -1,7 +1,6 @@
 //! Finds inodes for the file handles of NFS. A handle leads only to what a path from the mounted directory
 //! leads to. So that of a file in the trash, or of one that was moved away, is stale.
 
-use crate::CacheMode;
 use crate::kernel::attr::KernelAttr;
 use crate::kernel::{Errno, Outcome};
 use crate::operations::Mount;
@@ -13,7 +12,7 @@ const CACHED_DEPTH_MAX: usize = 64;
 /// Answers the lookup of `.`, by which the kernel finds an inode that it has forgotten.
 pub async fn look_up_handle(mount: &Mount, id: FileId) -> Outcome<KernelAttr> {
     parent_of(mount, id).await.map_err(as_temporary)?;
-    mount.fetch_attr(id, mount.cache != CacheMode::Strict).await.map_err(as_temporary)
+    mount.fetch_attr(id, !mount.view.is_strict()).await.map_err(as_temporary)
 }
 
 /// Answers the lookup of `..`, by which the kernel connects such a directory to the root.

@@ -9,7 +9,7 @@ impl Mount {
     /// The first offset from `from` on that contains data or, with `data` false, a hole; the end of the file
     /// counts as a hole. `None` if `from` is beyond the end, or if no more data follows.
     pub async fn seek(&self, id: FileId, from: u64, data: bool) -> Outcome<Option<u64>> {
-        let file = self.open_file(id)?;
+        let file = self.handles.open_file(id)?;
         // Other clients may have appended to the file.
         self.forget_layout(&file).await;
         let seek = async |from, data| file.seek(from, data).await.map_err(Errno::from);

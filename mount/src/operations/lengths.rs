@@ -19,6 +19,22 @@ const LAST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 const REVALIDATE_EVERY: Duration = Duration::from_millis(500);
 
 impl Mount {
+    /// The attributes for the kernel, which may get a length that is up to a second old. `wants_length` says
+    /// whether a program needs the length, or the kernel only checks permissions.
+    pub async fn stat_for_kernel(
+        &self,
+        id: FileId,
+        wants_length: impl Future<Output = bool>,
+    ) -> Outcome<KernelAttr> {
+        let began = boot_time();
+        let mut stat = self.fetch_attr(id, !self.view.is_strict()).await?;
+        while !self.view.record_length(began, &stat.attr, stat.length_age) {
+            stat = self.fetch_attr(id, false).await?;
+        }
+        self.refresh_length(&stat, wants_length).await;
+        Ok(stat)
+    }
+
     /// Refetches `seen`, which was requested at `began`, until the file's view accepts the length. Returns
     /// the accepted state and the time of its request.
     pub(super) async fn consistent_stat(
@@ -35,7 +51,7 @@ impl Mount {
     }
 
     /// Brings the kernel's cached length of a file up to date, before it gets these attributes.
-    pub(super) async fn refresh_length(&self, stat: &KernelAttr, wants_length: impl Future<Output = bool>) {
+    async fn refresh_length(&self, stat: &KernelAttr, wants_length: impl Future<Output = bool>) {
         let file = stat.attr.file;
         let found = measurement_of(&stat.attr, stat.length_age);
         let need = self.view.inodes().with_view(file, |view| view.needs_refresh(&found));

@@ -1,6 +1,5 @@
 //! Adds exact attributes to the entries of a listing, as far as stores answer in time.
 
-use crate::CacheMode;
 use crate::directories::Listing;
 use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
@@ -79,7 +78,7 @@ impl Mount {
     ) -> KernelAttr {
         let attr = found.known.attr.clone();
         let is_open = self.handles.get(attr.file).is_some();
-        if (attr.open.is_none() || is_open || self.cache != CacheMode::Strict)
+        if (attr.open.is_none() || is_open || !self.view.is_strict())
             && let Ok(Ok(seen)) = timeout_at(until, self.exact_stat(found.known.clone(), requested_at)).await
         {
             let place = (directory, found.name.clone());

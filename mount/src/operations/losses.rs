@@ -3,14 +3,12 @@
 //! file, as the users of a SQLite database share the index of its log.
 
 use crate::handles::losses::ErrorReport;
-use crate::handles::losses::server::ClosingProcess;
-use crate::handles::{LossKind, LostHandles, is_writer};
-use crate::kernel::{CallingProcess, Errno, Outcome};
+use crate::handles::{LossKind, LostHandles};
+use crate::kernel::{Errno, Outcome};
 use crate::operations::Mount;
 use common::FileId;
 use fuser::FileHandle;
 use std::collections::HashSet;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The kernel releases a handle after `close` has returned. An `open` waits this long for that, and polls at
@@ -19,6 +17,12 @@ const HANDLE_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Mount {
+    /// Fails if a handle has lost data or a lock.
+    pub fn check_handle(&self, file: FileId, handle: FileHandle) -> Outcome<()> {
+        self.locks.table().check_lease();
+        self.handles.check_not_lost(file, handle.0)
+    }
+
     /// Records that a crash has lost data of these files. `locked` are the files on which programs have used
     /// locks.
     pub(super) fn record_losses(&self, files: &[FileId], locked: &[FileId]) {
@@ -98,34 +102,5 @@ impl Mount {
     pub fn report_fsync_failure(&self, id: FileId, handle: FileHandle, errno: Errno) -> Option<ErrorReport> {
         // `EINTR` means that the program was killed, so the loss stays unreported.
         self.handles.losses().take_error(id, handle.0, Some(errno).filter(|errno| *errno != Errno::EINTR))
-    }
-
-    /// Awaits the `rest` of a close. If no program receives its error, the error is kept for the file's next
-    /// `fsync`.
-    pub async fn close_keeping_error(
-        self: Arc<Self>,
-        id: FileId,
-        handle: FileHandle,
-        caller: CallingProcess,
-        rest: impl Future<Output = Outcome<()>>,
-    ) -> Outcome<()> {
-        let closed = rest.await;
-        self.locks.table().on_closed(handle.0, Some(caller));
-        let Err(errno) = closed else { return Ok(()) };
-        let losses = self.handles.losses();
-        let is_lost = self.check_handle(id, handle).is_err();
-        if is_writer(handle) {
-            match ClosingProcess::of(caller).await {
-                ClosingProcess::Running => losses.on_reported_to(id, caller.0),
-                ClosingProcess::ExitedChildOf(server) if is_lost => losses.set_server(id, server),
-                ClosingProcess::Exited if is_lost => {}
-                ClosingProcess::Exited | ClosingProcess::ExitedChildOf(_) => losses.add(id, errno),
-            }
-        } else if !is_lost && self.pending.check_not_lost().is_err() {
-            // The changes that write-behind has lost do not affect a program that only reads.
-            return Ok(());
-        }
-        self.handles.on_close_failed(id, handle.0);
-        Err(errno)
     }
 }

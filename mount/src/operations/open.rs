@@ -1,6 +1,5 @@
 //! Opens files.
 
-use crate::CacheMode;
 use crate::handles::early_reads::{FirstRead, PREFETCH_BYTES};
 use crate::handles::is_writer;
 use crate::handles::small_files::is_small_and_sealed;
@@ -22,7 +21,7 @@ impl Mount {
         flags: i32,
         caller: CallingProcess,
     ) -> Outcome<()> {
-        self.create_retries.on_opened(caller.0);
+        self.view.create_retries().on_opened(caller.0);
         if id.is_in_snapshot() && (is_writer(handle) || flags & libc::O_TRUNC != 0) {
             return Err(Errno::EROFS);
         }
@@ -87,7 +86,7 @@ impl Mount {
     /// Whether a program that opens a file will probably request its first bytes: it is small, and the kernel
     /// has no pages of it.
     fn will_be_read(&self, attr: &Attr) -> bool {
-        self.cache != CacheMode::Strict && attr.length <= PREFETCH_BYTES.into() && self.is_unread(attr.file)
+        !self.view.is_strict() && attr.length <= PREFETCH_BYTES.into() && self.is_unread(attr.file)
     }
 
     fn is_unread(&self, file: FileId) -> bool {
@@ -113,7 +112,7 @@ impl Mount {
     /// complete at its close. With `--strict`, a seal would save little, and cost each later overwrite a
     /// report to the masters.
     pub(super) fn seal_after_close(&self, file: FileId) {
-        self.handles.set_must_seal(file, self.cache != CacheMode::Strict);
+        self.handles.set_must_seal(file, !self.view.is_strict());
     }
 
     /// Opens a file that was looked up at `requested_at`. `early` is its prefetched read. `before` is its

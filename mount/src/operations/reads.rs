@@ -1,6 +1,5 @@
 //! Reads open files.
 
-use crate::CacheMode;
 use crate::kernel::{Errno, Outcome};
 use crate::operations::Mount;
 use bytes::Bytes;
@@ -10,8 +9,8 @@ use common::FileId;
 impl Mount {
     /// Reads from the disk of a store on this machine, on the calling thread.
     pub fn read_local(&self, id: FileId, offset: u64, out: &mut [u8], uncached: Uncached) -> LocalRead {
-        match self.open_file(id) {
-            Ok(file) if self.cache != CacheMode::Strict => match file.try_read(offset, out, uncached) {
+        match self.handles.open_file(id) {
+            Ok(file) if !self.view.is_strict() => match file.try_read(offset, out, uncached) {
                 LocalRead::Read(len) if len < out.len() && self.is_longer_than(id, offset + len as u64) => {
                     LocalRead::Not
                 }
@@ -23,15 +22,15 @@ impl Mount {
 
     /// Whether a range can be located on a local disk. Asks a server if necessary.
     pub async fn is_on_local_disk(&self, id: FileId, offset: u64, len: u32) -> bool {
-        match self.open_file(id) {
-            Ok(file) if self.cache != CacheMode::Strict => file.is_placed(offset, len.into()).await,
+        match self.handles.open_file(id) {
+            Ok(file) if !self.view.is_strict() => file.is_placed(offset, len.into()).await,
             _ => false,
         }
     }
 
     pub async fn read(&self, id: FileId, offset: u64, len: u32) -> Outcome<Vec<Bytes>> {
-        let file = self.open_file(id)?;
-        if self.cache == CacheMode::Strict {
+        let file = self.handles.open_file(id)?;
+        if self.view.is_strict() {
             file.revalidate(None).await;
         }
         // Answer a read at the end locally: the masters may not know a delegated file yet.

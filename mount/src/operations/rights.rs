@@ -165,4 +165,10 @@ impl Mount {
         let is_allowed = assumed.is_none() && CallingProcess(thread).may_act_as_owner().await;
         if is_allowed { Ok(privileged) } else { Err(Errno::EPERM) }
     }
+
+    /// Leaves a change to write-behind. Returns `None` if it must go to the masters at once.
+    pub(super) async fn try_set_attr_delayed(&self, id: FileId, changes: Changes) -> Outcome<Option<Attr>> {
+        let parent = || self.view.recent_names().last_name(id).map(|(parent, _)| parent);
+        self.pending.try_set_attr_delayed(id, changes, parent, || self.stat(id)).await
+    }
 }

@@ -4,14 +4,17 @@
 use crate::handles::unsaved::DirtyGuard;
 use crate::kernel::Outcome;
 use crate::operations::Mount;
-use client::{KnownErrors, Unsaved};
+use client::{Error, KnownErrors, Unsaved};
 use common::FileId;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// Interval for lowering the dirty marks of files that were flushed in the background.
 const LOWER_DIRTY_MARKS_EVERY: Duration = Duration::from_secs(1);
+/// How long an ending mount waits for its pending requests to seal chunks.
+const SEAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Mount {
     /// Raises a file's dirty mark for a change. Returns `None` if the file is not open, and so nothing is
@@ -42,7 +45,7 @@ impl Mount {
 
     /// Like `lower_mark`, but the `known` errors do not keep the mark raised. Returns `false` if a change is
     /// in progress.
-    pub(super) fn lower_mark_ignoring(&self, id: FileId, known: KnownErrors) -> bool {
+    fn lower_mark_ignoring(&self, id: FileId, known: KnownErrors) -> bool {
         let Some((file, mark)) = self.handles.file_and_mark(id) else { return true };
         mark.lower_mark(|| if self.has_unsent_metadata(id) { Unsaved::Data } else { file.unsaved(known) })
     }
@@ -68,7 +71,7 @@ impl Mount {
     }
 
     /// Flushes all open files. Errors of earlier writes stay with their files.
-    pub(super) async fn flush_open_files(&self) -> Vec<client::Result<()>> {
+    async fn flush_open_files(&self) -> Vec<client::Result<()>> {
         let save = async |id| {
             let Some(file) = self.handles.get(id) else { return Ok(()) };
             self.pending.send_deferred(id).await;
@@ -99,5 +102,36 @@ impl Mount {
             tokio::time::sleep(LOWER_DIRTY_MARKS_EVERY).await;
             self.handles.unsaved_files().into_iter().for_each(|file| self.lower_dirty_mark(file));
         }
+    }
+
+    /// Flushes all changes so far. Write errors stay pending for each file's `fsync`.
+    ///
+    /// # Errors
+    /// Servers do not answer.
+    pub async fn save_all(&self) -> Result<(), String> {
+        let mut saved = self.flush_open_files().await;
+        if self.pending.flush_all().await.is_err() && self.pending.check_not_lost().is_ok() {
+            return Err("the masters do not take delayed changes".into());
+        }
+        saved.push(self.client.send_reports().await);
+        let unanswered =
+            saved.into_iter().filter_map(Result::err).find(|error| !matches!(error, Error::Refused(_)));
+        unanswered.map_or(Ok(()), |error| Err(error.to_string()))
+    }
+
+    /// Sends the pending requests to seal chunks. A timeout is harmless: an unsealed file is only slower.
+    pub async fn send_seals(&self) {
+        let _ = timeout(SEAL_TIMEOUT, self.client.send_seals()).await;
+    }
+
+    /// Lowers all dirty marks after `save_all`, while no request is in progress. Returns whether everything
+    /// that can be flushed is flushed.
+    pub fn lower_all_dirty_marks(&self) -> bool {
+        self.handles.record_errors();
+        self.handles.unsaved_files().into_iter().all(|id| {
+            let Some((_, mark)) = self.handles.file_and_mark(id) else { return true };
+            let is_hopeless = || self.pending.check_not_lost().is_err();
+            self.lower_mark_ignoring(id, KnownErrors::ALL) && (mark.get() < Unsaved::Data || is_hopeless())
+        })
     }
 }

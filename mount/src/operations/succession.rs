@@ -2,12 +2,11 @@
 
 use crate::handles::{LossKind, is_writer, unsaved};
 use crate::journal::{InheritedRecords, Journal, RecordKind};
-use crate::operations::{Mount, SEAL_TIMEOUT};
-use client::{Error, KnownErrors, OpenFile, Unsaved};
+use crate::operations::Mount;
+use client::{OpenFile, Unsaved};
 use common::{ClientId, Feature, FileId};
 use fuser::FileHandle;
 use std::sync::Arc;
-use tokio::time::timeout;
 
 impl Mount {
     /// Takes over what earlier workers have left in the journal.
@@ -72,37 +71,6 @@ impl Mount {
     /// Closes a handle whose worker died before replying to the `open`.
     pub fn close_unsent_handle(&self, handle: FileHandle) {
         self.handles.file_of(handle.0).inspect(|file| self.close(*file, handle));
-    }
-
-    /// Flushes all changes so far. Write errors stay pending for each file's `fsync`.
-    ///
-    /// # Errors
-    /// Servers do not answer.
-    pub async fn save_all(&self) -> Result<(), String> {
-        let mut saved = self.flush_open_files().await;
-        if self.pending.flush_all().await.is_err() && self.pending.check_not_lost().is_ok() {
-            return Err("the masters do not take delayed changes".into());
-        }
-        saved.push(self.client.send_reports().await);
-        let unanswered =
-            saved.into_iter().filter_map(Result::err).find(|error| !matches!(error, Error::Refused(_)));
-        unanswered.map_or(Ok(()), |error| Err(error.to_string()))
-    }
-
-    /// Sends the pending requests to seal chunks. A timeout is harmless: an unsealed file is only slower.
-    pub async fn send_seals(&self) {
-        let _ = timeout(SEAL_TIMEOUT, self.client.send_seals()).await;
-    }
-
-    /// Lowers all dirty marks after `save_all`, while no request is in progress. Returns whether everything
-    /// that can be flushed is flushed.
-    pub fn lower_all_dirty_marks(&self) -> bool {
-        self.handles.record_errors();
-        self.handles.unsaved_files().into_iter().all(|id| {
-            let Some((_, mark)) = self.handles.file_and_mark(id) else { return true };
-            let is_hopeless = || self.pending.check_not_lost().is_err();
-            self.lower_mark_ignoring(id, KnownErrors::ALL) && (mark.get() < Unsaved::Data || is_hopeless())
-        })
     }
 
     /// The last step before this worker exits for a successor. File locks stay held.

@@ -1,6 +1,5 @@
 //! Changes the data of open files: writes, copies by reference, and allocations.
 
-use crate::CacheMode;
 use crate::kernel::{CallingProcess, Errno, Outcome, check_not_killed};
 use crate::locks::ticket::Ticket;
 use crate::operations::Mount;
@@ -109,7 +108,8 @@ impl Mount {
         let writing = if is_write_back { None } else { self.view.begin_write(id, end, path) };
 
         // Buffered data is sent without a ticket, so its chunk must exist before.
-        let may_buffer = ticket.is_none() || self.open_file(id).is_ok_and(|file| file.has_chunk_at(offset));
+        let may_buffer =
+            ticket.is_none() || self.handles.open_file(id).is_ok_and(|file| file.has_chunk_at(offset));
         let must_clear = may_buffer && !request.keeps_set_ids && !self.lacks_set_ids(id);
         let gathered = if may_buffer && !must_clear { self.try_buffer(request, data) } else { Gathered::Not };
         let step = match gathered {
@@ -153,7 +153,7 @@ impl Mount {
         let race = match step {
             SlowWriteStep::ClearSetIds(data) => {
                 let cleared = self.clear_set_ids(id, false).await;
-                cleared.and_then(|()| Ok(check_ticket()?)).inspect_err(|_| self.forget_contents(id))?;
+                cleared.and_then(|()| Ok(check_ticket()?)).inspect_err(|_| self.view.forget_contents(id))?;
                 let request = WriteRequest { keeps_set_ids: true, ..request };
                 let next = match self.try_buffer(request, &data) {
                     Gathered::Not => Some(SlowWriteStep::WriteUnbuffered(data)),
@@ -170,7 +170,11 @@ impl Mount {
                 self.find_read_race(request, &data[..len])
             }
             SlowWriteStep::FlushFullBuffer(race) => {
-                self.open_file(id)?.send_gathered().await.inspect_err(|_| self.forget_contents(id))?;
+                self.handles
+                    .open_file(id)?
+                    .send_gathered()
+                    .await
+                    .inspect_err(|_| self.view.forget_contents(id))?;
                 race
             }
             SlowWriteStep::RepairRace(race) => Some(race),
@@ -204,10 +208,10 @@ impl Mount {
             return Gathered::Not;
         }
         let at_once = flags & (libc::O_APPEND | libc::O_DIRECT) != 0 || request.is_synchronous();
-        match self.open_file(id) {
+        match self.handles.open_file(id) {
             Ok(file)
                 if !at_once
-                    && self.cache != CacheMode::Strict
+                    && !self.view.is_strict()
                     && !self.pending.must_send_before_write(id, offset.saturating_add(data.len() as u64))
                     && self.pending.check_not_lost().is_ok()
                     && !self.pending.new_files().has_unsent(file.file()) =>
@@ -235,7 +239,7 @@ impl Mount {
             // The dirty mark is that of an append, which is durable before its reply.
             request.flags = request.flags & !libc::O_APPEND | libc::O_DSYNC;
         }
-        self.clear_set_ids(id, keeps_set_ids).await.inspect_err(|_| self.forget_contents(id))?;
+        self.clear_set_ids(id, keeps_set_ids).await.inspect_err(|_| self.view.forget_contents(id))?;
         let range = offset..offset.saturating_add(data.len() as u64);
         let overwriting = request
             .can_overwrite()
@@ -243,7 +247,7 @@ impl Mount {
             .flatten();
         let written = OverwriteGuard::run_invalidating(overwriting, self.write_to_file(request, data)).await;
         if written != Ok(data.len()) {
-            self.forget_contents(id);
+            self.view.forget_contents(id);
         }
         written
     }
@@ -251,7 +255,7 @@ impl Mount {
     /// Returns how many bytes were written.
     async fn write_to_file(&self, request: WriteRequest, data: &[u8]) -> Outcome<usize> {
         let WriteRequest { id, handle, offset, .. } = request;
-        let file = self.open_file(id)?;
+        let file = self.handles.open_file(id)?;
         self.pending.check_not_lost()?;
         if self.pending.must_send_before_write(id, offset.saturating_add(data.len() as u64)) {
             self.pending.flush_inode(id).await?;
@@ -273,7 +277,7 @@ impl Mount {
             self.write_what_fits(&file, request, data).await?
         };
         self.pending.on_written(id, offset.saturating_add(len as u64));
-        if request.is_synchronous() || self.cache == CacheMode::Strict {
+        if request.is_synchronous() || self.view.is_strict() {
             self.sync_write(id, handle, others).await?;
             self.pending.flush_all().await?;
         }
@@ -337,13 +341,13 @@ impl Mount {
             // mapping.
             return Ok(0);
         }
-        self.forget_contents(to);
+        self.view.forget_contents(to);
         self.pending.flush_inode(from).await?;
         let _guard = self.pending.flush_for_change(&[], &[to]).await?;
-        let from = self.open_file(from)?;
-        let to = self.open_file(to)?;
+        let from = self.handles.open_file(from)?;
+        let to = self.handles.open_file(to)?;
         check_not_killed()?;
-        if self.cache == CacheMode::Strict {
+        if self.view.is_strict() {
             from.revalidate(None).await;
             to.revalidate(None).await;
         }
@@ -385,8 +389,8 @@ impl Mount {
         range: Range<u64>,
         mode: i32,
     ) -> Outcome<()> {
-        let file = self.open_file(id)?;
-        self.forget_contents(id);
+        let file = self.handles.open_file(id)?;
+        self.view.forget_contents(id);
         let _guard = self.pending.flush_for_change(&[], &[id]).await?;
         check_not_killed()?;
         let others = file.known_errors();
@@ -402,15 +406,9 @@ impl Mount {
         if mode & ZEROING_MODES != 0 {
             file.zero(range).await?;
         }
-        if self.cache == CacheMode::Strict {
+        if self.view.is_strict() {
             self.sync_write(id, handle, others).await?;
         }
         Ok(())
-    }
-
-    /// Discards the cached contents and attributes of a file, after any change other than a sequential write.
-    pub(super) fn forget_contents(&self, id: FileId) {
-        self.view.getattr_cache().forget(id);
-        self.pending.new_file_cache().iter().for_each(|contents| contents.forget(id));
     }
 }
