@@ -215,7 +215,7 @@ impl Dispatcher {
     }
 
     fn check_handle(&self, ino: INodeNo, handle: FileHandle) -> Result<(), fuser::Errno> {
-        Ok(self.mount.check_handle(self.view.file_id(ino), handle)?)
+        Ok(self.mount.loss_checks().check_handle(self.view.file_id(ino), handle)?)
     }
 
     /// Locks a range, or unlocks it if `typ` says so.
@@ -271,13 +271,13 @@ impl Filesystem for Dispatcher {
         let request = EntryRequest::new(self.entry_name(parent, name), call.caller);
         let call = call.on(id);
         if !call.is_from_nfs()
-            && let Some(found) = self.mount.cached_lookup(&request)
+            && let Some(found) = self.mount.lookups().cached_lookup(&request)
         {
             return self.view.reply_lookup(reply, &request, found);
         }
         let wanted = request.clone();
         let is_from_nfs = call.is_from_nfs();
-        let found = call.run(async move |mount| match mount.lookup(wanted).await {
+        let found = call.run(async move |mount| match mount.lookups().lookup(wanted).await {
             Ok(stat) if is_from_nfs => export::with_current_pages(&mount, stat).await,
             found => found,
         });
@@ -303,21 +303,26 @@ impl Filesystem for Dispatcher {
         if call.is_from_nfs() {
             // Unlike a program, the server must not get the last known attributes of a deleted directory.
             let found = call.run(async move |mount| {
-                export::with_current_pages(&mount, mount.stat_for_kernel(id, async { true }).await?).await
+                export::with_current_pages(
+                    &mount,
+                    mount.refresher().stat_for_kernel(id, async { true }).await?,
+                )
+                .await
             });
             return call.answer(reply, found, |reply, view, stat| view.reply_attr(reply, &stat));
         }
-        if let Some(stat) = self.mount.cached_attr(id, req.pid()) {
+        if let Some(stat) = self.mount.stats().cached_attr(id, req.pid()) {
             return self.view.reply_attr(reply, &stat);
         }
         // The kernel passes a handle if it needs the end of the file to read, write or seek.
         let caller = call.caller;
         let wants_length = async move { fh.is_some() || caller.calls_stat().await };
         let is_exported = self.settings.is_exported();
-        let found = call.run(async move |mount| match mount.stat_for_kernel(id, wants_length).await {
-            Ok(stat) if is_exported => export::with_current_pages(&mount, stat).await,
-            found => found,
-        });
+        let found =
+            call.run(async move |mount| match mount.refresher().stat_for_kernel(id, wants_length).await {
+                Ok(stat) if is_exported => export::with_current_pages(&mount, stat).await,
+                found => found,
+            });
         let user = non_root_uid(req);
         call.spawn(async move |mount| {
             let mut found = pin!(found);
@@ -371,11 +376,11 @@ impl Filesystem for Dispatcher {
         let owner =
             non_root_uid(req).filter(|_| size.is_none() && (mode.or(uid).or(gid).is_some() || sets_time));
         let set = call.run(async move |mount| {
-            let caller = mount.check_still_owner(id, owner, thread).await?;
+            let caller = mount.rights().check_still_owner(id, owner, thread).await?;
             if size.is_some() {
-                mount.check_no_lost_data(id).await?;
+                mount.loss_checks().check_no_lost_data(id).await?;
             }
-            mount.set_attr(id, size, changes, !kill_suid_gid, caller).await
+            mount.attr_writer().set_attr(id, size, changes, !kill_suid_gid, caller).await
         });
         call.spawn(async move |mount| mount.view().reply_setattr(reply, id, size, began, set.await));
     }
@@ -384,7 +389,7 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::Readlink, reply) else { return };
         let id = self.view.file_id(ino);
         let call = call.on(id);
-        let target = call.run(async move |mount| mount.link_target(id).await);
+        let target = call.run(async move |mount| mount.stats().link_target(id).await);
         call.answer(reply, target, |reply, _, target| reply.data(&target));
     }
 
@@ -432,7 +437,7 @@ impl Filesystem for Dispatcher {
         let user = non_root_uid(req);
         let call = call.on(place.0).under_locks(None, true);
         let thread = call.caller.0;
-        call.run_and_reply(reply, async move |mount| mount.remove(&place, false, user, thread).await);
+        call.run_and_reply(reply, async move |mount| mount.names().remove(&place, false, user, thread).await);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -441,7 +446,7 @@ impl Filesystem for Dispatcher {
         let user = non_root_uid(req);
         let call = call.on(place.0).under_locks(None, true);
         let thread = call.caller.0;
-        call.run_and_reply(reply, async move |mount| mount.remove(&place, true, user, thread).await);
+        call.run_and_reply(reply, async move |mount| mount.names().remove(&place, true, user, thread).await);
     }
 
     fn symlink(
@@ -483,7 +488,7 @@ impl Filesystem for Dispatcher {
         let from = old.clone();
         let to = new.clone();
         let exchanges = flags.contains(RenameFlags::RENAME_EXCHANGE);
-        let renamed = call.run(async move |mount| mount.rename(from, to, flags, user).await);
+        let renamed = call.run(async move |mount| mount.names().rename(from, to, flags, user).await);
         call.spawn(async move |mount| match renamed.await {
             Ok(()) => mount.view().reply_renamed(reply, old, new, exchanges).await,
             Err(e) => reply.error(e.into()),
@@ -499,8 +504,9 @@ impl Filesystem for Dispatcher {
         let age = Age::Fresh(boot_time());
         // Use a TTL of zero: the kernel would cache these attributes even if another client has changed them
         // since.
-        let stat =
-            call.run(async move |mount| Ok(KernelAttr::exact(mount.link(id, place).await?, 0).with_age(age)));
+        let stat = call.run(async move |mount| {
+            Ok(KernelAttr::exact(mount.names().link(id, place).await?, 0).with_age(age))
+        });
         call.answer(reply, stat, move |reply, view, stat| view.reply_entry(reply, &request, &stat));
     }
 
@@ -606,7 +612,7 @@ impl Filesystem for Dispatcher {
                 Err(errno) => reply.fail(errno),
             }
         };
-        if let Err(errno) = self.mount.check_handle(id, fh) {
+        if let Err(errno) = self.mount.loss_checks().check_handle(id, fh) {
             return answer(&self.view, reply, Err(errno));
         }
         match self.mount.write(request, call.lock_ticket.take(), data) {
@@ -714,14 +720,14 @@ impl Filesystem for Dispatcher {
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let Some((call, reply)) = self.admit(req, Op::Fsync, reply) else { return };
         let id = self.view.file_id(ino);
-        if let Some(report) = self.mount.report_loss(id, fh) {
+        if let Some(report) = self.mount.loss_checks().report_loss(id, fh) {
             reply.fail(report.errno());
             return drop(report);
         }
         let synced = call.run(async move |mount| mount.fsync(id, fh).await);
         call.spawn(async move |mount| {
             let Err(errno) = synced.await else { return reply.ok() };
-            let report = mount.report_fsync_failure(id, fh, errno);
+            let report = mount.loss_checks().report_fsync_failure(id, fh, errno);
             reply.fail(errno);
             drop(report);
         });
@@ -778,7 +784,7 @@ impl Filesystem for Dispatcher {
         let is_from_nfs = call.is_from_nfs();
         let entries = call.run(async move |mount| {
             if !is_from_nfs {
-                return mount.list_entries(id, &listed, position).await;
+                return mount.lister().list_entries(id, &listed, position).await;
             }
             let entries = mount.directories().entries_after(&listed, position).await?;
             Ok(entries.into_iter().map(|(cookie, entry)| ListedEntry::uncached(cookie, entry)).collect())
@@ -811,7 +817,7 @@ impl Filesystem for Dispatcher {
             return reply.ok();
         }
         call.run_and_reply(reply, async move |mount| match ino {
-            INodeNo::ROOT => mount.sync_mount().await,
+            INodeNo::ROOT => mount.saver().sync_mount().await,
             _ => mount.pending().flush_all().await,
         });
     }
@@ -857,7 +863,7 @@ impl Filesystem for Dispatcher {
             keeps_set_ids: keeps_set_ids(req),
         };
         call.run_and_reply(reply, async move |mount| {
-            mount.set_xattr(id, &name, &value, exists, caller).await
+            mount.xattrs().set_xattr(id, &name, &value, exists, caller).await
         });
     }
 
@@ -882,7 +888,7 @@ impl Filesystem for Dispatcher {
             return reply.error(fuser::Errno::ENODATA);
         }
         let value = call.run(async move |mount| {
-            let found = mount.xattrs(id).await?.into_iter().find(|(known, _)| *known == name);
+            let found = mount.xattrs().list(id).await?.into_iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| value).ok_or(Errno::ENODATA)
         });
         call.answer(reply, value, move |reply, _, value| reply_xattr(reply, size, &value));
@@ -894,7 +900,7 @@ impl Filesystem for Dispatcher {
         let is_root = non_root_uid(req).is_none();
         let call = call.on_possibly_open(id);
         let names = call.run(async move |mount| {
-            let names = mount.xattrs(id).await?.into_iter().map(|(name, _)| name);
+            let names = mount.xattrs().list(id).await?.into_iter().map(|(name, _)| name);
             let visible = names.filter(|name| is_root || !name.starts_with(b"trusted."));
             Ok(visible.flat_map(|name| [name, vec![0]].concat()).collect::<Vec<u8>>())
         });
@@ -911,7 +917,9 @@ impl Filesystem for Dispatcher {
         }
         let uid = non_root_uid(req);
         let thread = req.pid();
-        call.run_and_reply(reply, async move |mount| mount.remove_xattr(id, &name, uid, thread).await);
+        call.run_and_reply(reply, async move |mount| {
+            mount.xattrs().remove_xattr(id, &name, uid, thread).await
+        });
     }
 
     fn fallocate(

@@ -1,5 +1,23 @@
-//! Implements the file system operations. `Mount` calls the servers, and coordinates `view`, `locks`,
-//! `directories`, `pending` and `handles`, which own the state. It never replies to the kernel.
+//! Implements the file system operations. They call the servers, and never reply to the kernel.
+//!
+//! `Mount` holds the client and the owners of the state: `view`, `locks`, `directories`, `pending` and
+//! `handles`. Its own methods create, write, lock and close files, and take the mount over from another
+//! worker. Each job below has a type without state, whose fields say what it borrows. `Mount` lends one for
+//! the length of a call, as in `mount.names().rename(..)`.
+//!
+//! | Type | Job | Builds on |
+//! |---|---|---|
+//! | `Stats` | Current attributes | |
+//! | `Saver` | Dirty marks; flushes of all files | |
+//! | `LossChecks` | Errors for lost writes | |
+//! | `Reader` | Reads | |
+//! | `Orphans` | Deleted files that are in use | |
+//! | `Lookups`, `Lister`, `Names` | Finding, listing and changing names | `Stats` |
+//! | `Refresher` | The kernel's lengths and pages | `Stats` |
+//! | `Rights` | Set-id bits and owners | `Stats` |
+//! | `Opener` | New handles | `Stats`, `Refresher`, `Rights` |
+//! | `AttrWriter` | Changes of attributes | `Stats`, `Rights`, `Saver` |
+//! | `Xattrs` | Extended attributes | `Rights`, `AttrWriter` |
 
 mod attributes;
 mod close;
@@ -94,7 +112,7 @@ impl Mount {
             });
         let flushed: client::Result<()> = join_all(flush).await.into_iter().collect();
         let flushed = flushed.and(self.client.send_reports().await);
-        self.send_seals().await;
+        self.saver().send_seals().await;
         self.locks.end_lease().await;
         sent.and(flushed.map_err(io::Error::other))
     }

@@ -23,6 +23,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::task::JoinSet;
 
 /// When the mount is about to end, written data is sent this often.
 const FLUSH_EVERY: Duration = Duration::from_secs(1);
@@ -198,13 +199,7 @@ impl Worker {
         mut commands: UnboundedReceiver<u8>,
     ) -> io::Result<()> {
         let PreparedWorker { client, mount, admission, session } = ready;
-        let mut tasks = tokio::task::JoinSet::new();
-        tasks.spawn(client::task::boxed(mount.clone().keep_orphans()));
-        tasks.spawn(client::task::boxed(mount.clone().watch_open_snapshots()));
-        tasks.spawn(client::task::boxed(mount.clone().lower_marks_periodically()));
-        if cache == CacheMode::Strict {
-            tasks.spawn(client::task::boxed(mount.clone().revalidate_cached_files()));
-        }
+        let mut tasks = spawn_background_tasks(&mount, cache);
         let mut served = client::task::spawn_blocking(move || session.run());
         self.link.send(link::SERVING, "", &[]).unwrap_or_else(|error| self.exit(Err(error)));
         loop {
@@ -245,6 +240,23 @@ impl Worker {
         }
         std::process::exit(outcome.is_err().into())
     }
+}
+
+/// The tasks end when the set is dropped.
+fn spawn_background_tasks(mount: &Arc<Mount>, cache: CacheMode) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    let own = mount.clone();
+    tasks.spawn(client::task::boxed(async move { own.orphans().keep_orphans().await }));
+    tasks.spawn(client::task::boxed(mount.clone().watch_open_snapshots()));
+
+    let own = mount.clone();
+    tasks.spawn(client::task::boxed(async move { own.saver().lower_marks_periodically().await }));
+
+    if cache == CacheMode::Strict {
+        let own = mount.clone();
+        tasks.spawn(client::task::boxed(async move { own.refresher().revalidate_cached_files().await }));
+    }
+    tasks
 }
 
 async fn flush_periodically(client: Client) {

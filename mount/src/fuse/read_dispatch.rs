@@ -83,7 +83,7 @@ impl ReadDispatcher {
         BUFFER.with_borrow_mut(|buffer| {
             buffer.resize(buffer.len().max(wanted.size as usize), 0);
             let out = &mut buffer[..wanted.size as usize];
-            match self.mount.read_local(wanted.id, wanted.offset, out, uncached) {
+            match self.mount.reader().read_local(wanted.id, wanted.offset, out, uncached) {
                 LocalRead::Read(len) => {
                     reply.0.data(&out[..len]);
                     Ok(())
@@ -111,8 +111,9 @@ impl ReadDispatcher {
         let is_large = wanted.size as usize >= LARGE_BYTES;
         if is_large {
             let mount = self.mount.clone();
-            let placed =
-                async move { Ok(mount.is_on_local_disk(wanted.id, wanted.offset, wanted.size).await) };
+            let placed = async move {
+                Ok(mount.reader().is_on_local_disk(wanted.id, wanted.offset, wanted.size).await)
+            };
             match wanted.caller.run_killable(placed, drop).await {
                 Ok(true) => return self.read_local_blocking(wanted, reply),
                 Ok(false) => {}
@@ -125,7 +126,7 @@ impl ReadDispatcher {
     async fn read_remote(self: Arc<ReadDispatcher>, wanted: ReadRequest, reply: PendingReply) {
         let ReadRequest { id, offset, size, caller } = wanted;
         let mount = self.mount.clone();
-        match caller.run_killable(async move { mount.read(id, offset, size).await }, drop).await {
+        match caller.run_killable(async move { mount.reader().read(id, offset, size).await }, drop).await {
             Ok(parts) if parts.len() == 1 => reply.0.data(&parts[0]),
             Ok(parts) => reply.0.data_vectored(&Vec::from_iter(parts.iter().map(|part| IoSlice::new(part)))),
             Err(e) => reply.0.error(e.into()),

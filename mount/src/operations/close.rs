@@ -21,7 +21,7 @@ impl Mount {
         owner: u64,
     ) -> Option<impl Future<Output = Outcome<()>> + Send + use<>> {
         // Checked before anything is sent: if locks were lost, this discards what was written under them.
-        let checked = self.check_handle(id, handle);
+        let checked = self.loss_checks().check_handle(id, handle);
         let target = Lockable { file: id, flock: false };
         let locked = self.locks.table().has_locked(target, owner);
         // `close` need not repeat errors that `fsync` has returned. Read-only handles get no write errors.
@@ -88,7 +88,7 @@ impl Mount {
     pub async fn fsync(&self, id: FileId, handle: FileHandle) -> Outcome<()> {
         self.sync(id, handle).await?;
         self.pending.flush_all().await?;
-        self.lower_mark_after_sync(id).await;
+        self.saver().lower_mark_after_sync(id).await;
         Ok(())
     }
 
@@ -151,7 +151,7 @@ impl Mount {
             Err(client::Error::Refused(_)) if known == KnownErrors::ALL => {}
             reported => reported?,
         }
-        self.lower_dirty_mark(id);
+        self.saver().lower_dirty_mark(id);
         if self.view.is_strict() {
             self.client.send_reports().await?;
         }
@@ -184,7 +184,7 @@ impl Mount {
         self.locks.table().on_closed(handle.0, Some(caller));
         let Err(errno) = closed else { return Ok(()) };
         let losses = self.handles.losses();
-        let is_lost = self.check_handle(id, handle).is_err();
+        let is_lost = self.loss_checks().check_handle(id, handle).is_err();
         if is_writer(handle) {
             match ClosingProcess::of(caller).await {
                 ClosingProcess::Running => losses.on_reported_to(id, caller.0),

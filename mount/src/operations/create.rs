@@ -40,13 +40,13 @@ impl Mount {
                 made => made?,
             };
             let Some(seen) = seen else { return Ok(None) };
-            mount.open_new(&seen, handle).await;
+            mount.opener().open_new(&seen, handle).await;
             // No other client can see the file until its name is sent.
             let id = seen.attr.file;
             let pending = Arc::downgrade(&mount.pending);
             let is_unnamed = move || pending.upgrade().is_some_and(|pending| pending.has_unsent_name(id));
             mount.handles.open_file(id)?.keep_private_while(is_unnamed);
-            mount.begin_change(seen.attr.file, Unsaved::Data);
+            mount.saver().begin_change(seen.attr.file, Unsaved::Data);
             if with_chunk {
                 mount.pending.pin_until_named(seen.attr.file);
             }
@@ -63,7 +63,7 @@ impl Mount {
         if !self.view.is_strict() {
             self.pending.new_files().on_created(seen.attr.clone(), place, caller.0);
         }
-        self.open_new(&seen, handle).await;
+        self.opener().open_new(&seen, handle).await;
         Ok(seen.attr)
     }
 

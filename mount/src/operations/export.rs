@@ -12,13 +12,13 @@ const CACHED_DEPTH_MAX: usize = 64;
 /// Answers the lookup of `.`, by which the kernel finds an inode that it has forgotten.
 pub async fn look_up_handle(mount: &Mount, id: FileId) -> Outcome<KernelAttr> {
     parent_of(mount, id).await.map_err(as_temporary)?;
-    mount.fetch_attr(id, !mount.view.is_strict()).await.map_err(as_temporary)
+    mount.stats().fetch_attr(id, !mount.view.is_strict()).await.map_err(as_temporary)
 }
 
 /// Answers the lookup of `..`, by which the kernel connects such a directory to the root.
 pub async fn look_up_parent(mount: &Mount, id: FileId) -> Outcome<KernelAttr> {
     let parent = parent_of(mount, id).await.map_err(as_temporary)?;
-    mount.fetch_attr(parent, true).await.map_err(as_temporary)
+    mount.stats().fetch_attr(parent, true).await.map_err(as_temporary)
 }
 
 /// The kernel reports a handle as stale if its lookup fails with `EIO`, although the servers may only be down.
@@ -69,6 +69,6 @@ async fn check_reachable(mount: &Mount, id: FileId) -> Outcome<()> {
 /// Drops outdated pages of an open file, before an NFS client gets its attributes. The kernel's server reuses
 /// its descriptor for each `open` of a client, and the kernel itself notices only a new mtime or length.
 pub async fn with_current_pages(mount: &Mount, stat: KernelAttr) -> Outcome<KernelAttr> {
-    Box::pin(mount.revalidate(stat.attr.file)).await?;
+    Box::pin(mount.refresher().revalidate(stat.attr.file)).await?;
     Ok(KernelAttr { has_current_pages: true, ..stat })
 }

@@ -11,7 +11,7 @@ impl Mount {
     pub async fn seek(&self, id: FileId, from: u64, data: bool) -> Outcome<Option<u64>> {
         let file = self.handles.open_file(id)?;
         // Other clients may have appended to the file.
-        self.forget_layout(&file).await;
+        self.refresher().forget_layout(&file).await;
         let seek = async |from, data| file.seek(from, data).await.map_err(Errno::from);
         let length = file.length().await?;
         // Dirty pages in all holes up to this offset have been written back.

@@ -1,9 +1,13 @@
-//! Refreshes the kernel's cached length and pages of an open file, by the steps that `client::file_view`
-//! chooses.
+//! `Refresher` refreshes the kernel's cached length and pages of an open file, by the steps that
+//! `client::file_view` chooses.
 
+use crate::handles::Handles;
 use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
 use crate::operations::Mount;
+use crate::operations::stats::Stats;
+use crate::pending::PendingChanges;
+use crate::view::KernelView;
 use crate::view::file_views::measurement_of;
 use client::file_view::{Action, Age, FileView, Invalidation, KernelRefresh, Version};
 use client::{ExactStat, OpenFile, boot_time};
@@ -18,7 +22,20 @@ const LAST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// With `--strict`, files in the page cache are revalidated at this interval.
 const REVALIDATE_EVERY: Duration = Duration::from_millis(500);
 
+pub struct Refresher<'a> {
+    view: &'a Arc<KernelView>,
+    pending: &'a Arc<PendingChanges>,
+    handles: &'a Handles,
+    stats: Stats<'a>,
+}
+
 impl Mount {
+    pub fn refresher(&self) -> Refresher<'_> {
+        Refresher { view: &self.view, pending: &self.pending, handles: &self.handles, stats: self.stats() }
+    }
+}
+
+impl Refresher<'_> {
     /// The attributes for the kernel, which may get a length that is up to a second old. `wants_length` says
     /// whether a program needs the length, or the kernel only checks permissions.
     pub async fn stat_for_kernel(
@@ -27,9 +44,9 @@ impl Mount {
         wants_length: impl Future<Output = bool>,
     ) -> Outcome<KernelAttr> {
         let began = boot_time();
-        let mut stat = self.fetch_attr(id, !self.view.is_strict()).await?;
+        let mut stat = self.stats.fetch_attr(id, !self.view.is_strict()).await?;
         while !self.view.record_length(began, &stat.attr, stat.length_age) {
-            stat = self.fetch_attr(id, false).await?;
+            stat = self.stats.fetch_attr(id, false).await?;
         }
         self.refresh_length(&stat, wants_length).await;
         Ok(stat)
@@ -45,7 +62,7 @@ impl Mount {
         let mut requested_at = began;
         while !self.view.record_length(began, &seen.attr, Age::Fresh(requested_at)) {
             requested_at = boot_time();
-            seen = self.stat_with_layout(seen.attr.file).await?;
+            seen = self.stats.stat_with_layout(seen.attr.file).await?;
         }
         Ok((seen, requested_at))
     }
@@ -114,14 +131,15 @@ impl Mount {
         }
         self.handles.early_reads().forget(file);
         let began = boot_time();
-        let (seen, requested_at) = self.consistent_stat(began, self.stat_with_layout(file).await?).await?;
+        let (seen, requested_at) =
+            self.consistent_stat(began, self.stats.stat_with_layout(file).await?).await?;
         self.refresh_version(&seen, requested_at, false).await;
         Ok(())
     }
 
     /// Revalidates cached files periodically, for `--strict`. Even in that mode, `sendfile`, `splice` and
     /// `mmap` use the page cache without sending requests.
-    pub async fn revalidate_cached_files(self: Arc<Self>) {
+    pub async fn revalidate_cached_files(&self) {
         loop {
             tokio::time::sleep(REVALIDATE_EVERY).await;
             let is_paged = |file: &FileId| {

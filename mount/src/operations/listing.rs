@@ -1,14 +1,19 @@
-//! Adds exact attributes to the entries of a listing, as far as stores answer in time.
+//! `Lister` adds exact attributes to the entries of a listing, as far as stores answer in time.
 
 use crate::directories::Listing;
+use crate::handles::Handles;
 use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
 use crate::operations::Mount;
+use crate::operations::stats::Stats;
+use crate::pending::PendingChanges;
+use crate::view::KernelView;
 use crate::view::replies::{ListedEntry, NameValidity};
 use client::file_view::Age;
 use client::{DirEntry, boot_time};
 use common::FileId;
 use futures::stream::{self, StreamExt};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
 
@@ -16,7 +21,20 @@ const LENGTH_REQUESTS_MAX: usize = 64;
 /// After this timeout, entries are sent with inexact attributes, which the kernel does not cache.
 const LENGTH_REQUESTS_TIMEOUT: Duration = Duration::from_millis(200);
 
+pub struct Lister<'a> {
+    view: &'a Arc<KernelView>,
+    pending: &'a Arc<PendingChanges>,
+    handles: &'a Handles,
+    stats: Stats<'a>,
+}
+
 impl Mount {
+    pub fn lister(&self) -> Lister<'_> {
+        Lister { view: &self.view, pending: &self.pending, handles: &self.handles, stats: self.stats() }
+    }
+}
+
+impl Lister<'_> {
     /// Entries of a directory from a position on, and the attributes of each.
     pub async fn list_entries(
         &self,
@@ -58,7 +76,7 @@ impl Mount {
         let place = (directory, found.name);
         let listed = found.known.attr;
         let is_known = self.pending.has_delegated_name(&place, listed.file);
-        let (attr, validity) = match is_known.then(|| self.attr_as_listed(listed.file)).flatten() {
+        let (attr, validity) = match is_known.then(|| self.stats.attr_as_listed(listed.file)).flatten() {
             Some(attr) => {
                 self.view.recent_names().record(&attr, place.clone(), None);
                 (attr, NameValidity::Delegated)
@@ -79,7 +97,8 @@ impl Mount {
         let attr = found.known.attr.clone();
         let is_open = self.handles.get(attr.file).is_some();
         if (attr.open.is_none() || is_open || !self.view.is_strict())
-            && let Ok(Ok(seen)) = timeout_at(until, self.exact_stat(found.known.clone(), requested_at)).await
+            && let Ok(Ok(seen)) =
+                timeout_at(until, self.stats.exact_stat(found.known.clone(), requested_at)).await
         {
             let place = (directory, found.name.clone());
             self.view.recent_names().record(&seen.attr, place, None);

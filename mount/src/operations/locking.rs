@@ -16,7 +16,9 @@ impl Mount {
         } else {
             self.flush_for_reader().await?
         }
-        self.locks.lock(wanted, &|| Box::pin(self.revalidate(wanted.target.file))).await
+
+        let refresher = self.refresher();
+        self.locks.lock(wanted, &|| Box::pin(refresher.revalidate(wanted.target.file))).await
     }
 
     /// A lock that conflicts with the wanted one, and its process if that is on this machine.

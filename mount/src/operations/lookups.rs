@@ -1,18 +1,44 @@
-//! Looks up names and attributes for the kernel.
+//! `Lookups` resolves names for the kernel: from the client's cache, in a delegated directory, or at the
+//! masters. `Stats` completes the attributes.
 
+use crate::handles::Handles;
 use crate::kernel::attr::KernelAttr;
 use crate::kernel::{EntryName, Errno, Outcome};
+use crate::operations::stats::Stats;
 use crate::operations::{Mount, path_of};
+use crate::pending::PendingChanges;
+use crate::view::KernelView;
 use crate::view::replies::EntryRequest;
 use client::file_view::Age;
 use client::write_behind::Found;
-use client::{FileKind, boot_time};
+use client::{Client, FileKind, boot_time};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Longest time that a lookup waits for the length of a file.
 const LENGTH_REQUEST_TIMEOUT: Duration = Duration::from_millis(25);
 
+pub struct Lookups<'a> {
+    client: &'a Client,
+    view: &'a Arc<KernelView>,
+    pending: &'a Arc<PendingChanges>,
+    handles: &'a Handles,
+    stats: Stats<'a>,
+}
+
 impl Mount {
+    pub fn lookups(&self) -> Lookups<'_> {
+        Lookups {
+            client: &self.client,
+            view: &self.view,
+            pending: &self.pending,
+            handles: &self.handles,
+            stats: self.stats(),
+        }
+    }
+}
+
+impl Lookups<'_> {
     /// The result of a lookup, if the client's cache has it.
     pub fn cached_lookup(&self, request: &EntryRequest) -> Option<Outcome<KernelAttr>> {
         let place = &request.name;
@@ -55,7 +81,7 @@ impl Mount {
         }
         let requested_at = Instant::now();
         let known = self.client.look_up(directory, name).await?;
-        let (known, requested_at) = self.with_deferred_attrs(known, requested_at).await?;
+        let (known, requested_at) = self.stats.with_deferred_attrs(known, requested_at).await?;
         // The kernel holds the directory's lock, which can block other clients' changes. So wait only briefly
         // for the length: the kernel sends `getattr` if it needs exact attributes.
         let attr = known.attr.clone();
@@ -65,7 +91,7 @@ impl Mount {
             if may_be_recent {
                 self.client.add_recent_length(&mut known);
             }
-            self.exact_stat(known, requested_at).await
+            self.stats.exact_stat(known, requested_at).await
         };
         let Ok(seen) = tokio::time::timeout(LENGTH_REQUEST_TIMEOUT, exact).await else {
             return Ok(KernelAttr::inexact(attr));
@@ -89,11 +115,11 @@ impl Mount {
             Found::Attr(attr) => return Ok(Some(KernelAttr::exact(attr, 0))),
             Found::Absent => return Err(Errno::ENOENT),
             Found::Inode(inode) => {
-                if let Some(attr) = self.attr_as_listed(inode) {
+                if let Some(attr) = self.stats.attr_as_listed(inode) {
                     return Ok(Some(KernelAttr::inexact(attr)));
                 }
                 self.pending.flush_inode(inode).await?;
-                match self.stat(inode).await {
+                match self.stats.stat(inode).await {
                     Ok(attr) if attr.links > 0 => {
                         let was_delegated = self.pending.is_delegated_since(inode, since);
                         return Ok(Some(KernelAttr::exact(attr, 0).with_delegation(was_delegated)));

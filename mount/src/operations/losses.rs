@@ -1,14 +1,17 @@
-//! Makes sure that programs notice lost writes. `fsync` returns the error on any handle. And the file is
-//! unusable while a program that relies on the lost data has it open: programs can share state beyond the
-//! file, as the users of a SQLite database share the index of its log.
+//! `LossChecks` makes sure that programs notice lost writes. `fsync` returns the error on any handle. And the
+//! file is unusable while a program that relies on the lost data has it open: programs can share state beyond
+//! the file, as the users of a SQLite database share the index of its log.
 
 use crate::handles::losses::ErrorReport;
-use crate::handles::{LossKind, LostHandles};
+use crate::handles::{Handles, LossKind, LostHandles};
 use crate::kernel::{Errno, Outcome};
+use crate::locks::Locks;
 use crate::operations::Mount;
+use crate::view::KernelView;
 use common::FileId;
 use fuser::FileHandle;
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The kernel releases a handle after `close` has returned. An `open` waits this long for that, and polls at
@@ -16,7 +19,19 @@ use std::time::{Duration, Instant};
 const HANDLE_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+pub struct LossChecks<'a> {
+    view: &'a Arc<KernelView>,
+    locks: &'a Locks,
+    handles: &'a Handles,
+}
+
 impl Mount {
+    pub fn loss_checks(&self) -> LossChecks<'_> {
+        LossChecks { view: &self.view, locks: &self.locks, handles: &self.handles }
+    }
+}
+
+impl LossChecks<'_> {
     /// Fails if a handle has lost data or a lock.
     pub fn check_handle(&self, file: FileId, handle: FileHandle) -> Outcome<()> {
         self.locks.table().check_lease();

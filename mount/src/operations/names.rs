@@ -1,14 +1,18 @@
-//! Adds, removes and moves names: in a delegated directory if that is possible, and otherwise at the masters.
+//! `Names` adds, removes and moves names: in a delegated directory if that is possible, and otherwise at the
+//! masters.
 
 use crate::kernel::{EntryName, Errno, Outcome, check_not_killed, unless_killed};
+use crate::operations::stats::Stats;
 use crate::operations::{Mount, path_of};
-use crate::pending::AffectedName;
+use crate::pending::{AffectedName, PendingChanges};
+use crate::view::KernelView;
 use client::write_behind::NewNode;
-use client::{Attr, FileKind, Owner};
+use client::{Attr, Client, FileKind, Owner};
 use common::wire::client_master::ExpectedKind;
 use common::wire::path::inode_path;
 use common::{Code, FileId};
 use fuser::RenameFlags;
+use std::sync::Arc;
 use std::time::Instant;
 
 /// The kind of inode that a program creates without opening it.
@@ -21,7 +25,20 @@ pub enum NewInode {
     Special(FileKind, u32),
 }
 
+pub struct Names<'a> {
+    client: &'a Client,
+    view: &'a Arc<KernelView>,
+    pending: &'a Arc<PendingChanges>,
+    stats: Stats<'a>,
+}
+
 impl Mount {
+    pub fn names(&self) -> Names<'_> {
+        Names { client: &self.client, view: &self.view, pending: &self.pending, stats: self.stats() }
+    }
+}
+
+impl Names<'_> {
     pub async fn make_inode(
         &self,
         place: &EntryName,
@@ -44,7 +61,7 @@ impl Mount {
             return Ok(made);
         }
         let _guard = self.pending.flush_for_change(&[AffectedName::NewOrDirectory(place)], &[]).await?;
-        let client = &self.client;
+        let client = self.client;
         let made = match new {
             NewInode::EmptyFile => {
                 unless_killed(client.make_file(path, mode, owner, false)).await.map(|seen| seen.attr)
@@ -144,7 +161,7 @@ impl Mount {
         match linked {
             Err(e) if e.code() == Some(Code::IsADirectory) => Err(Errno::EPERM.caused_by(&e)),
             Ok(known) => {
-                let attr = self.exact_stat(known, requested_at).await?.attr;
+                let attr = self.stats.exact_stat(known, requested_at).await?.attr;
                 self.view.recent_names().record(&attr, place, None);
                 Ok(attr)
             }

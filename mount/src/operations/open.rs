@@ -1,19 +1,47 @@
-//! Opens files.
+//! `Opener` looks a file up, prefetches its first bytes, and registers the new handle. `Refresher` then
+//! brings the kernel's cache up to date. `Mount::open` closes the handle again if the program is killed.
 
 use crate::handles::early_reads::{FirstRead, PREFETCH_BYTES};
-use crate::handles::is_writer;
 use crate::handles::small_files::is_small_and_sealed;
+use crate::handles::{Handles, is_writer};
 use crate::kernel::{CallingProcess, Errno, Outcome};
 use crate::operations::Mount;
+use crate::operations::lengths::Refresher;
+use crate::operations::rights::Rights;
+use crate::operations::stats::Stats;
+use crate::pending::PendingChanges;
+use crate::view::KernelView;
 use client::file_view::Age;
-use client::{Attr, ExactStat, FileKind, OpenFile, boot_time};
+use client::{Attr, Client, ExactStat, FileKind, OpenFile, boot_time};
 use common::wire::path::inode_path;
 use common::{FileId, Time};
 use fuser::FileHandle;
 use std::sync::Arc;
 use std::time::Instant;
 
+pub struct Opener<'a> {
+    client: &'a Client,
+    view: &'a Arc<KernelView>,
+    pending: &'a Arc<PendingChanges>,
+    handles: &'a Handles,
+    stats: Stats<'a>,
+    refresher: Refresher<'a>,
+    rights: Rights<'a>,
+}
+
 impl Mount {
+    pub(super) fn opener(&self) -> Opener<'_> {
+        Opener {
+            client: &self.client,
+            view: &self.view,
+            pending: &self.pending,
+            handles: &self.handles,
+            stats: self.stats(),
+            refresher: self.refresher(),
+            rights: self.rights(),
+        }
+    }
+
     pub async fn open(
         self: Arc<Self>,
         id: FileId,
@@ -27,17 +55,19 @@ impl Mount {
         }
         let unused = self.clone();
         let opened = async move {
-            let must_fail = self.must_fail_new_handle(id, flags).await?;
-            self.look_up_and_open(id, handle, flags).await?;
+            let must_fail = self.loss_checks().must_fail_new_handle(id, flags).await?;
+            self.opener().look_up_and_open(id, handle, flags).await?;
             self.handles.mark_errors_known(id, handle.0);
             if must_fail {
-                self.fail_new_handle(id, handle);
+                self.loss_checks().fail_new_handle(id, handle);
             }
             Ok(())
         };
         caller.run_killable(opened, move |()| unused.close(id, handle)).await
     }
+}
 
+impl Opener<'_> {
     async fn look_up_and_open(&self, id: FileId, handle: FileHandle, flags: i32) -> Outcome<()> {
         let requested_at = boot_time();
         if let Some(seen) = self.pending.try_open_delegated(id, handle).await? {
@@ -60,7 +90,7 @@ impl Mount {
             if will_be_read {
                 early = self.client.ask_length_and_bytes(&mut known, PREFETCH_BYTES).await;
             }
-            let seen = self.exact_stat(known.clone(), requested_at).await?;
+            let seen = self.stats.exact_stat(known.clone(), requested_at).await?;
             first = early.filter(|_| known.agrees(&seen)).map(FirstRead::Sent);
             if will_be_read && is_small_and_sealed(&seen.attr) {
                 first = self.read_ahead(&seen.attr);
@@ -70,15 +100,17 @@ impl Mount {
             // Bypass the cache: the space that the quota leaves for the file may have shrunk since the
             // lookup.
             let requested_at = Instant::now();
-            self.exact_stat(self.client.lookup_with_length(&inode_path(id), id).await?, requested_at).await?
+            self.stats
+                .exact_stat(self.client.lookup_with_length(&inode_path(id), id).await?, requested_at)
+                .await?
         };
         if seen.attr.kind != FileKind::File {
             return Err(Errno::EINVAL);
         }
-        let (seen, requested_at) = self.consistent_stat(began, seen).await?;
+        let (seen, requested_at) = self.refresher.consistent_stat(began, seen).await?;
         self.open_with_stat(&seen, requested_at, handle, open, first.filter(|_| requested_at == began)).await;
         if is_writer(handle) {
-            self.on_rights_known(&seen.attr);
+            self.rights.on_rights_known(&seen.attr);
         }
         Ok(())
     }
@@ -97,22 +129,15 @@ impl Mount {
     /// Takes the prefetched data of a small file, and prefetches the files likely to be opened next.
     fn read_ahead(&self, attr: &Attr) -> Option<FirstRead> {
         let (directory, _) = self.view.recent_names().last_name(attr.file)?;
-        self.handles.small_files().on_open(&self.client, directory, attr, |file| self.is_unread(file))
+        self.handles.small_files().on_open(self.client, directory, attr, |file| self.is_unread(file))
     }
 
     pub(super) async fn open_new(&self, seen: &ExactStat, handle: FileHandle) {
-        let open = self.handles.open(&self.client, seen, handle, true, None);
-        self.seal_after_close(seen.attr.file);
-        self.on_rights_known(&seen.attr);
+        let open = self.handles.open(self.client, seen, handle, true, None);
+        seal_after_close(self.handles, self.view, seen.attr.file);
+        self.rights.on_rights_known(&seen.attr);
         // Treat the attributes as old, since other clients may have written since the creation.
         self.add_handle(seen, Time(0), handle, open).await;
-    }
-
-    /// Schedules the seal of a file that a program has created or emptied, since such a file is usually
-    /// complete at its close. With `--strict`, a seal would save little, and cost each later overwrite a
-    /// report to the masters.
-    pub(super) fn seal_after_close(&self, file: FileId) {
-        self.handles.set_must_seal(file, !self.view.is_strict());
     }
 
     /// Opens a file that was looked up at `requested_at`. `early` is its prefetched read. `before` is its
@@ -125,7 +150,7 @@ impl Mount {
         before: Option<Arc<OpenFile>>,
         early: Option<FirstRead>,
     ) {
-        let open = self.handles.open(&self.client, seen, handle, false, early);
+        let open = self.handles.open(self.client, seen, handle, false, early);
         let other = open.filter(|open| !before.is_some_and(|before| Arc::ptr_eq(&before, open)));
         self.add_handle(seen, requested_at, handle, other).await;
     }
@@ -141,9 +166,16 @@ impl Mount {
     ) {
         self.view.inodes().add_handle(seen.attr.file, seen.attr.length);
         if let Some(other) = other {
-            self.forget_layout(&other).await;
+            self.refresher.forget_layout(&other).await;
         }
         self.view.record_length(requested_at, &seen.attr, Age::Fresh(requested_at));
-        self.refresh_version(seen, requested_at, is_writer(handle)).await;
+        self.refresher.refresh_version(seen, requested_at, is_writer(handle)).await;
     }
+}
+
+/// Schedules the seal of a file that a program has created or emptied, since such a file is usually
+/// complete at its close. With `--strict`, a seal would save little, and cost each later overwrite a
+/// report to the masters.
+pub(super) fn seal_after_close(handles: &Handles, view: &KernelView, file: FileId) {
+    handles.set_must_seal(file, !view.is_strict());
 }

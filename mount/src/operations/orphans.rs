@@ -1,12 +1,16 @@
-//! Keeps unlinked files alive while this machine refers to them by an open file, a bind mount, or an `O_PATH`
-//! descriptor.
+//! `Orphans` keeps unlinked files alive while this machine refers to them by an open file, a bind mount, or
+//! an `O_PATH` descriptor.
 //!
 //! The kernel does not report such references, but it forgets an inode that has neither a name nor a
 //! reference. So the mount asks the masters to keep the files that the kernel knows without a name. The
 //! kernel can also still cache the name of a file that another machine has deleted. So the mount checks named
 //! files at the masters, too, and invalidates the names of deleted ones.
 
+use crate::handles::Handles;
 use crate::operations::Mount;
+use crate::pending::PendingChanges;
+use crate::view::KernelView;
+use client::Client;
 use common::FileId;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +20,22 @@ const EXTEND_ORPHANS_EVERY: Duration = Duration::from_millis(common::limits::ORP
 /// Limits the named files that are checked for deletion per interval. The kernel can cache millions.
 const CHECKED_FILES_MAX: usize = 10_000;
 
+pub struct Orphans<'a> {
+    client: &'a Client,
+    view: &'a Arc<KernelView>,
+    pending: &'a Arc<PendingChanges>,
+    handles: &'a Handles,
+}
+
 impl Mount {
+    pub fn orphans(&self) -> Orphans<'_> {
+        Orphans { client: &self.client, view: &self.view, pending: &self.pending, handles: &self.handles }
+    }
+}
+
+impl Orphans<'_> {
     /// Keeps unlinked files alive while they are in use. Runs until the mount ends.
-    pub async fn keep_orphans(self: Arc<Self>) {
+    pub async fn keep_orphans(&self) {
         tokio::join!(self.extend_orphans(), self.invalidate_orphan_names());
     }
 

@@ -1,12 +1,29 @@
-//! Reads open files.
+//! `Reader` reads open files: from a local disk, from prefetched data, or from the stores. It checks a short
+//! read against the length in the kernel view.
 
+use crate::handles::Handles;
 use crate::kernel::{Errno, Outcome};
 use crate::operations::Mount;
+use crate::pending::PendingChanges;
+use crate::view::KernelView;
 use bytes::Bytes;
 use client::{LocalRead, Uncached, boot_time};
 use common::FileId;
+use std::sync::Arc;
+
+pub struct Reader<'a> {
+    view: &'a Arc<KernelView>,
+    pending: &'a Arc<PendingChanges>,
+    handles: &'a Handles,
+}
 
 impl Mount {
+    pub fn reader(&self) -> Reader<'_> {
+        Reader { view: &self.view, pending: &self.pending, handles: &self.handles }
+    }
+}
+
+impl Reader<'_> {
     /// Reads from the disk of a store on this machine, on the calling thread.
     pub fn read_local(&self, id: FileId, offset: u64, out: &mut [u8], uncached: Uncached) -> LocalRead {
         match self.handles.open_file(id) {

@@ -1,14 +1,19 @@
-//! Decisions by the mode or owner of an open inode. The kernel refreshes these for a path, but not for a call
-//! on a descriptor, although another machine may have changed them.
+//! `Rights` decides by the mode or owner of an open inode. The kernel refreshes these for a path, but not for
+//! a call on a descriptor, although another machine may have changed them.
 
+use crate::handles::Handles;
 use crate::handles::RightsRequest::{Answered, Overdue};
 use crate::kernel::{CallingProcess, Errno, Outcome, check_not_killed, unless_killed};
 use crate::operations::Mount;
+use crate::operations::stats::Stats;
+use crate::pending::PendingChanges;
+use crate::view::KernelView;
 use crate::view::inodes::cleared_mode;
 use client::{Attr, CachedStat, Changes, Client, FileKind};
 use common::wire::client_master::AssumedRights;
 use common::wire::path::inode_path;
 use common::{Code, FileId};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A write waits this long for the mode of its file. It may not need the masters otherwise.
@@ -45,7 +50,27 @@ pub(super) async fn send_change(
     }
 }
 
+pub struct Rights<'a> {
+    client: &'a Client,
+    view: &'a Arc<KernelView>,
+    pending: &'a Arc<PendingChanges>,
+    handles: &'a Arc<Handles>,
+    stats: Stats<'a>,
+}
+
 impl Mount {
+    pub fn rights(&self) -> Rights<'_> {
+        Rights {
+            client: &self.client,
+            view: &self.view,
+            pending: &self.pending,
+            handles: &self.handles,
+            stats: self.stats(),
+        }
+    }
+}
+
+impl Rights<'_> {
     /// The attributes of an inode, if this mount would have heard of another machine's change of them.
     fn leased_rights(&self, id: FileId) -> Option<Attr> {
         self.pending.delegated_rights(id).or_else(|| Some(self.client.known_attr(id)?.0))
@@ -138,7 +163,7 @@ impl Mount {
         if self.try_set_attr_delayed(id, changes).await?.is_none() {
             let _guard = self.pending.flush_for_change(&[], &[id]).await?;
             let assumed = AssumedRights { file: id, owner: None, mode: changes.mode };
-            left = Box::pin(send_change(&self.client, assumed, changes)).await?.attr.mode;
+            left = Box::pin(send_change(self.client, assumed, changes)).await?.attr.mode;
         }
         self.view.inodes().record_mode(id, left);
         // After a direct write, the kernel would otherwise keep the old mode cached.
@@ -169,6 +194,6 @@ impl Mount {
     /// Leaves a change to write-behind. Returns `None` if it must go to the masters at once.
     pub(super) async fn try_set_attr_delayed(&self, id: FileId, changes: Changes) -> Outcome<Option<Attr>> {
         let parent = || self.view.recent_names().last_name(id).map(|(parent, _)| parent);
-        self.pending.try_set_attr_delayed(id, changes, parent, || self.stat(id)).await
+        self.pending.try_set_attr_delayed(id, changes, parent, || self.stats.stat(id)).await
     }
 }

@@ -1,10 +1,12 @@
-//! Flushes all open files, and maintains their dirty marks, from which the next worker learns what a crash
-//! has lost.
+//! `Saver` flushes all open files, and maintains their dirty marks, from which the next worker learns what a
+//! crash has lost.
 
+use crate::handles::Handles;
 use crate::handles::unsaved::DirtyGuard;
 use crate::kernel::Outcome;
 use crate::operations::Mount;
-use client::{Error, KnownErrors, Unsaved};
+use crate::pending::PendingChanges;
+use client::{Client, Error, KnownErrors, Unsaved};
 use common::FileId;
 use futures::future::join_all;
 use std::sync::Arc;
@@ -16,7 +18,19 @@ const LOWER_DIRTY_MARKS_EVERY: Duration = Duration::from_secs(1);
 /// How long an ending mount waits for its pending requests to seal chunks.
 const SEAL_TIMEOUT: Duration = Duration::from_millis(500);
 
+pub struct Saver<'a> {
+    client: &'a Client,
+    pending: &'a Arc<PendingChanges>,
+    handles: &'a Handles,
+}
+
 impl Mount {
+    pub fn saver(&self) -> Saver<'_> {
+        Saver { client: &self.client, pending: &self.pending, handles: &self.handles }
+    }
+}
+
+impl Saver<'_> {
     /// Raises a file's dirty mark for a change. Returns `None` if the file is not open, and so nothing is
     /// deferred.
     pub(super) fn begin_change(&self, id: FileId, unsaved: Unsaved) -> Option<DirtyGuard> {
@@ -97,7 +111,7 @@ impl Mount {
     }
 
     /// Lowers the dirty marks periodically, until the mount ends.
-    pub async fn lower_marks_periodically(self: Arc<Self>) {
+    pub async fn lower_marks_periodically(&self) {
         loop {
             tokio::time::sleep(LOWER_DIRTY_MARKS_EVERY).await;
             self.handles.unsaved_files().into_iter().for_each(|file| self.lower_dirty_mark(file));

@@ -1,16 +1,33 @@
 //! `Stats` finds the current attributes of an inode. It merges the reply of the masters, the length that the
 //! stores know, and the changes that this mount has not sent yet.
 
+use crate::handles::Handles;
 use crate::kernel::attr::{KernelAttr, apply_write_time};
 use crate::kernel::{Errno, Outcome};
 use crate::operations::Mount;
+use crate::pending::PendingChanges;
+use crate::view::KernelView;
 use client::file_view::Age;
-use client::{Attr, CachedStat, ExactStat, FileKind, boot_time};
+use client::{Attr, CachedStat, Client, ExactStat, FileKind, boot_time};
 use common::FileId;
 use common::wire::path::inode_path;
+use std::sync::Arc;
 use std::time::Instant;
 
+pub struct Stats<'a> {
+    client: &'a Client,
+    view: &'a Arc<KernelView>,
+    pending: &'a Arc<PendingChanges>,
+    handles: &'a Handles,
+}
+
 impl Mount {
+    pub fn stats(&self) -> Stats<'_> {
+        Stats { client: &self.client, view: &self.view, pending: &self.pending, handles: &self.handles }
+    }
+}
+
+impl Stats<'_> {
     /// The current attributes of an inode. For a file that is open here, they include what only this mount
     /// knows.
     pub(super) async fn stat_with_layout(&self, id: FileId) -> Outcome<ExactStat> {

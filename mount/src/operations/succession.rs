@@ -55,7 +55,7 @@ impl Mount {
         self.locks.resume(inherited);
         self.view.resume(inherited, &handles);
         self.directories.resume(inherited);
-        self.record_losses(&lost, &locked);
+        self.loss_checks().record_losses(&lost, &locked);
         // The dirty marks may go only now that the resulting losses are in the journal.
         drop(marks);
         Ok(())

@@ -98,7 +98,7 @@ impl Mount {
         // An append is durable before the reply, so a crash can lose only its modification time. The same
         // holds for the write of an NFS server, which the kernel sends again to the next worker.
         let is_durable = request.appends() || request.is_from_nfs;
-        let changing = self.begin_change(id, if is_durable { Unsaved::Time } else { Unsaved::Data });
+        let changing = self.saver().begin_change(id, if is_durable { Unsaved::Time } else { Unsaved::Data });
         let data = &*if is_write_back { self.view.write_back_data(id, offset, data) } else { data.into() };
         let len = data.len();
         if let Some(contents) = self.pending.new_file_cache() {
@@ -110,7 +110,7 @@ impl Mount {
         // Buffered data is sent without a ticket, so its chunk must exist before.
         let may_buffer =
             ticket.is_none() || self.handles.open_file(id).is_ok_and(|file| file.has_chunk_at(offset));
-        let must_clear = may_buffer && !request.keeps_set_ids && !self.lacks_set_ids(id);
+        let must_clear = may_buffer && !request.keeps_set_ids && !self.rights().lacks_set_ids(id);
         let gathered = if may_buffer && !must_clear { self.try_buffer(request, data) } else { Gathered::Not };
         let step = match gathered {
             Gathered::Not if must_clear => SlowWriteStep::ClearSetIds(Bytes::copy_from_slice(data)),
@@ -131,7 +131,7 @@ impl Mount {
         let rest = async move {
             let len = mount.finish_write(request, step, len).await?;
             drop(changing);
-            mount.lower_dirty_mark(id);
+            mount.saver().lower_dirty_mark(id);
             Ok(len)
         };
         let outcome = async move {
@@ -152,7 +152,7 @@ impl Mount {
         let id = request.id;
         let race = match step {
             SlowWriteStep::ClearSetIds(data) => {
-                let cleared = self.clear_set_ids(id, false).await;
+                let cleared = self.rights().clear_set_ids(id, false).await;
                 cleared.and_then(|()| Ok(check_ticket()?)).inspect_err(|_| self.view.forget_contents(id))?;
                 let request = WriteRequest { keeps_set_ids: true, ..request };
                 let next = match self.try_buffer(request, &data) {
@@ -239,7 +239,10 @@ impl Mount {
             // The dirty mark is that of an append, which is durable before its reply.
             request.flags = request.flags & !libc::O_APPEND | libc::O_DSYNC;
         }
-        self.clear_set_ids(id, keeps_set_ids).await.inspect_err(|_| self.view.forget_contents(id))?;
+        self.rights()
+            .clear_set_ids(id, keeps_set_ids)
+            .await
+            .inspect_err(|_| self.view.forget_contents(id))?;
         let range = offset..offset.saturating_add(data.len() as u64);
         let overwriting = request
             .can_overwrite()
@@ -271,7 +274,7 @@ impl Mount {
         let others = if appends { KnownErrors::ALL } else { file.known_errors() };
         let len = if appends {
             // The handle may have lost its file lock during the waits above.
-            self.check_handle(id, handle)?;
+            self.loss_checks().check_handle(id, handle)?;
             file.append(data).await.map(|_| data.len())?
         } else {
             self.write_what_fits(&file, request, data).await?
@@ -298,7 +301,7 @@ impl Mount {
                 Err(error) => return Err(error.into()),
             };
             // The handle may have lost its file lock during the wait for space.
-            self.check_handle(id, handle)?;
+            self.loss_checks().check_handle(id, handle)?;
             match flags & libc::O_DIRECT {
                 0 => file.write(at, part).await?,
                 _ => file.write_visibly(at, part).await?,
@@ -322,8 +325,8 @@ impl Mount {
         let writing =
             self.view.begin_write(to, at.saturating_add(range.end - range.start), WritePath::Direct);
         let cloned = async move {
-            self.clear_set_ids(to, keeps_set_ids).await?;
-            self.with_dirty_mark(to, unsaved, self.clone_range(from, range, to, at)).await
+            self.rights().clear_set_ids(to, keeps_set_ids).await?;
+            self.saver().with_dirty_mark(to, unsaved, self.clone_range(from, range, to, at)).await
         };
         // After `EOPNOTSUPP` the kernel copies the data itself, through its page cache.
         let len = caller.run_killable(with_ticket(ticket, cloned), drop).await;
@@ -369,13 +372,13 @@ impl Mount {
         let extends = mode & libc::FALLOC_FL_KEEP_SIZE == 0;
         let writing = extends.then(|| self.view.begin_write(id, range.end, WritePath::Direct)).flatten();
         let allocated = async move {
-            self.clear_set_ids(id, keeps_set_ids).await?;
+            self.rights().clear_set_ids(id, keeps_set_ids).await?;
             let overwriting = (mode & ZEROING_MODES != 0)
                 .then(|| self.view.begin_overwrite(id, range.clone(), None))
                 .flatten();
             OverwriteGuard::run_invalidating(
                 overwriting,
-                self.with_dirty_mark(id, unsaved, self.zero_or_extend(id, handle, range, mode)),
+                self.saver().with_dirty_mark(id, unsaved, self.zero_or_extend(id, handle, range, mode)),
             )
             .await
         };

@@ -1,13 +1,18 @@
-//! Extended attributes, and the access control lists among them.
+//! `Xattrs` reads and changes extended attributes, and the access control lists among them. Where such a list
+//! affects the mode, `AttrWriter` changes that.
 
 use crate::kernel::{CallingProcess, Errno, Outcome, unless_killed};
 use crate::operations::Mount;
-use crate::operations::rights::AttrCaller;
-use client::{Attr, Changes, FileKind};
+use crate::operations::attributes::AttrWriter;
+use crate::operations::rights::{AttrCaller, Rights};
+use crate::pending::PendingChanges;
+use crate::view::KernelView;
+use client::{Attr, Changes, Client, FileKind};
 use common::FileId;
 use common::acl::Acl;
 use common::wire::client_master::{ACL_XATTRS, AssumedRights};
 use common::wire::path::inode_path;
+use std::sync::Arc;
 
 /// The thread that sets an extended attribute, with its user and group.
 pub struct XattrCaller {
@@ -18,8 +23,28 @@ pub struct XattrCaller {
     pub keeps_set_ids: bool,
 }
 
+pub struct Xattrs<'a> {
+    client: &'a Client,
+    view: &'a Arc<KernelView>,
+    pending: &'a Arc<PendingChanges>,
+    rights: Rights<'a>,
+    attr_writer: AttrWriter<'a>,
+}
+
 impl Mount {
-    pub async fn xattrs(&self, id: FileId) -> Outcome<Vec<(Vec<u8>, Vec<u8>)>> {
+    pub fn xattrs(&self) -> Xattrs<'_> {
+        Xattrs {
+            client: &self.client,
+            view: &self.view,
+            pending: &self.pending,
+            rights: self.rights(),
+            attr_writer: self.attr_writer(),
+        }
+    }
+}
+
+impl Xattrs<'_> {
+    pub async fn list(&self, id: FileId) -> Outcome<Vec<(Vec<u8>, Vec<u8>)>> {
         if self.client.lacks_xattrs(id) {
             return Ok(vec![]);
         }
@@ -39,7 +64,8 @@ impl Mount {
         caller: XattrCaller,
     ) -> Outcome<()> {
         let XattrCaller { thread, uid, gid, keeps_set_ids } = caller;
-        let caller = self.check_still_owner(id, uid.filter(|_| ACL_XATTRS.contains(&name)), thread).await?;
+        let caller =
+            self.rights.check_still_owner(id, uid.filter(|_| ACL_XATTRS.contains(&name)), thread).await?;
         if name == ACL_XATTRS[0] && !keeps_set_ids {
             self.clear_foreign_set_gid(id, caller, gid).await?;
         }
@@ -51,7 +77,8 @@ impl Mount {
     }
 
     pub async fn remove_xattr(&self, id: FileId, name: &[u8], uid: Option<u32>, thread: u32) -> Outcome<()> {
-        let caller = self.check_still_owner(id, uid.filter(|_| ACL_XATTRS.contains(&name)), thread).await?;
+        let caller =
+            self.rights.check_still_owner(id, uid.filter(|_| ACL_XATTRS.contains(&name)), thread).await?;
         match self.change_xattr(id, name, None, Some(true), caller).await {
             // Each file has an access control list, if only in its permission bits.
             Err(Errno::ENODATA) if ACL_XATTRS.contains(&name) => Ok(()),
@@ -106,7 +133,7 @@ impl Mount {
             return Ok(());
         }
         let changes = Changes { mode: Some(attr.mode & !libc::S_ISGID), ..Changes::default() };
-        self.set_attr(id, None, changes, true, caller).await.map(drop)
+        self.attr_writer.set_attr(id, None, changes, true, caller).await.map(drop)
     }
 
     /// Applies an ACL that only repeats permission bits as a change of mode, which can be deferred. `cp -a`
@@ -124,6 +151,6 @@ impl Mount {
         };
         let Some(Attr { mode, .. }) = self.unsent_attr(id).await? else { return Ok(false) };
         let changes = Changes { mode: Some((mode & 0o7000) | u32::from(acl.mode())), ..Changes::default() };
-        self.set_attr(id, None, changes, true, caller).await.map(|_| true)
+        self.attr_writer.set_attr(id, None, changes, true, caller).await.map(|_| true)
     }
 }

@@ -105,7 +105,7 @@ impl DeferredState {
 
 impl NewFile {
     /// Sends the unsent changes through `send`, and waits for the reply. Also returns whether there were any.
-    /// If the caller is cancelled meanwhile (as in `Mount::list_entries`), the next caller waits for the same
+    /// If the caller is cancelled meanwhile (as by a listing's timeout), the next caller waits for the same
     /// request: a second request could undo other clients' changes.
     async fn send_changes(
         &self,

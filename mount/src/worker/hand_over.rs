@@ -22,7 +22,7 @@ pub async fn quiesce<'a>(mount: &Arc<Mount>, admission: &'a Admission) -> Result
     let attempts = async {
         // Flush most data before blocking any request.
         let (_, _) = tokio::join!(mount.view().pause_caching(), save_in_task(mount));
-        mount.send_seals().await;
+        mount.saver().send_seals().await;
         let mut drain_timeout = DRAIN_TIMEOUT_MIN;
         loop {
             match try_quiesce(mount, admission, drain_timeout).await {
@@ -54,11 +54,15 @@ async fn try_quiesce<'a>(
     timeout(DRAIN_TIMEOUT_MAX, save_in_task(mount))
         .await
         .map_err(|_| "the servers take too long for what programs write")??;
-    mount.lower_all_dirty_marks().then_some(closed).ok_or_else(|| "a file is still being changed".into())
+    mount
+        .saver()
+        .lower_all_dirty_marks()
+        .then_some(closed)
+        .ok_or_else(|| "a file is still being changed".into())
 }
 
 /// Flushes everything in a separate task, since a timeout must not cancel writes.
 async fn save_in_task(mount: &Arc<Mount>) -> Result<(), String> {
     let mount = mount.clone();
-    tokio::spawn(async move { mount.save_all().await }).await.map_err(|error| error.to_string())?
+    tokio::spawn(async move { mount.saver().save_all().await }).await.map_err(|error| error.to_string())?
 }
