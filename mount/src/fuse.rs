@@ -1,61 +1,55 @@
 //! Receives the kernel's requests, translates them into operations of `Mount`, and answers with the results.
 //! It has no state of files or names, and sends nothing to a server itself. It may import all other folders.
+//!
+//! `call` admits each request. `lookups`, `listings`, `xattrs` and `read_dispatch` answer those that take
+//! several steps, and `nfs` has the rules for NFS servers.
 
 pub(crate) mod admission;
 mod call;
+mod listings;
+mod lookups;
 pub(crate) mod metrics;
+mod nfs;
 mod read_dispatch;
 pub(crate) mod settings;
+pub(crate) mod xattrs;
 
 use crate::Options;
 use crate::handles::new_handle;
-use crate::kernel::attr::{KernelAttr, dot_attr, exact_nanos, file_type, kind_of};
-use crate::kernel::callers::{CallerKind, Callers};
+use crate::kernel::attr::{KernelAttr, exact_nanos, kind_of};
+use crate::kernel::callers::Callers;
 use crate::kernel::connection::request_id;
-use crate::kernel::identity::{IDENTITY_XATTR, MountIdentity};
-use crate::kernel::{CallingProcess, EntryName, Errno, Interrupts};
+use crate::kernel::identity::MountIdentity;
+use crate::kernel::{EntryName, Errno, Interrupts};
 use crate::locks::table::LockRequest;
+use crate::operations::Mount;
 use crate::operations::names::NewInode;
 use crate::operations::writes::{WriteRequest, WriteStart, ZEROING_MODES};
 use crate::operations::xattrs::XattrCaller;
-use crate::operations::{Mount, export};
 use crate::view::KernelView;
-use crate::view::replies::{EntryRequest, ListedEntry};
+use crate::view::replies::EntryRequest;
 use admission::{Admission, ReplayPolicy};
-use call::{FuseCall, Reply};
+use call::Reply;
 use client::file_view::{Age, FileView, WritePath};
-use client::{Changes, DirEntry, FileKind, Owner, SetTime, boot_time};
-use common::wire::client_master::{ACL_XATTRS, SNAPSHOT_DIR};
+use client::{Changes, FileKind, Owner, SetTime, boot_time};
 use common::{LockRange, Lockable};
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite,
-    ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
+    BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, FopenFlags, INodeNo, KernelConfig, LockOwner,
+    OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
+    ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
+    RequestId, TimeOrNow, WriteFlags,
 };
-use metrics::{Op, RequestMetrics, RequestTimer};
+use metrics::{Op, RequestMetrics};
 use read_dispatch::{ReadDispatcher, ReadRequest};
-use rustix::process::geteuid;
 use settings::FuseSettings;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::pin::pin;
-use std::sync::{Arc, Once};
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
-
-/// The extended attribute with a program's capabilities. It is not supported. Kernels without
-/// `FUSE_HANDLE_KILLPRIV_V2` request it before each write.
-const CAPABILITY_XATTR: &[u8] = b"security.capability";
-/// Extended attributes that are supported, besides access control lists.
-const XATTR_PREFIXES: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
-
-/// A virtual extended attribute. Reading it blocks until the masters have all changes of this mount. Unlike
-/// `fsync`, it needs no master if nothing is pending.
-pub const SYNC_XATTR: &str = "system.cairn.sync";
 
 /// After this timeout, `getattr` of the mounted directory and `statfs` return their last known results.
 /// Otherwise umount(8) would block on unreachable masters.
@@ -95,40 +89,6 @@ fn to_set_time(time: Option<TimeOrNow>) -> Option<SetTime> {
     }
 }
 
-/// How a request is treated if its worker dies before the reply. `write` overrides this for appends, which
-/// are never repeated.
-fn replay_policy(op: Op) -> ReplayPolicy {
-    use Op::*;
-    match op {
-        Setattr | Mknod | Mkdir | Unlink | Rmdir | Symlink | Rename | Link | Create | Setxattr
-        | Removexattr | Fallocate | CopyFileRange => ReplayPolicy::Never,
-        Getlk | Setlk => ReplayPolicy::SafeUndrained,
-        Release | Releasedir => ReplayPolicy::Always,
-        Lookup | Getattr | Readlink | Open | Read | Write | Flush | Fsync | Opendir | Readdir
-        | Readdirplus | Statfs | Getxattr | Listxattr | Lseek => ReplayPolicy::Safe,
-    }
-}
-
-fn reply_xattr(reply: ReplyXattr, size: u32, value: &[u8]) {
-    match size as usize {
-        0 => reply.size(value.len() as u32),
-        size if size < value.len() => reply.fail(Errno::ERANGE),
-        _ => reply.data(value),
-    }
-}
-
-/// Replies to `readdir` with as many entries as fit. Each comes with the position after it.
-fn reply_names<'a>(mut reply: ReplyDirectory, entries: impl Iterator<Item = (u64, &'a DirEntry)>) {
-    for (next, found) in entries {
-        let ino = INodeNo(found.known.attr.file.0);
-        let kind = file_type(found.known.attr.kind);
-        if reply.add(ino, next + 2, kind, OsStr::from_bytes(&found.name)) {
-            break;
-        }
-    }
-    reply.ok();
-}
-
 impl Dispatcher {
     /// Must be called within a tokio runtime, which then runs the operations that have to wait.
     pub fn new(
@@ -157,59 +117,6 @@ impl Dispatcher {
         })
     }
 
-    /// Admits a request and starts its timer. Returns `None` if it was refused.
-    fn admit<R: Reply>(&self, req: &Request, op: Op, reply: R) -> Option<(FuseCall<'_>, R)> {
-        self.admit_as(req, op, replay_policy(op), reply)
-    }
-
-    fn admit_as<R: Reply>(
-        &self,
-        req: &Request,
-        op: Op,
-        repeat: ReplayPolicy,
-        reply: R,
-    ) -> Option<(FuseCall<'_>, R)> {
-        if Handle::try_current().is_err() {
-            // Enter the runtime for the rest of this FUSE thread's life, since a reply may spawn tasks.
-            std::mem::forget(self.runtime.enter());
-        }
-        if !matches!(op, Op::Getattr | Op::Releasedir) {
-            self.view.getattr_cache().take(req.pid(), None);
-        }
-        let (id, is_resent) = request_id(req);
-        let admitted = self.admission.admit(id, is_resent, repeat, RequestTimer::begin(&self.metrics, op));
-        if is_resent && matches!(op, Op::Open | Op::Create) {
-            (0..=libc::O_ACCMODE).for_each(|mode| self.mount.close_unsent_handle(new_handle(id, mode)));
-        }
-        let Ok(ticket) = admitted else {
-            reply.fail(Errno::EIO);
-            return None;
-        };
-        let caller = CallingProcess(req.pid());
-        let caller_kind = self.callers.kind_of(caller);
-        if caller_kind == CallerKind::NfsServer
-            && self.settings.refuses_nfs()
-            && !matches!(op, Op::Release | Op::Releasedir)
-        {
-            static LOGGED: Once = Once::new();
-            LOGGED.call_once(|| tracing::error!("an NFS server is refused, because a crash could lose what it has confirmed: mount without --write-behind"));
-            reply.fail(Errno::EACCES);
-            return None;
-        }
-        Some((
-            FuseCall {
-                mount: &self.mount,
-                runtime: &self.runtime,
-                ticket,
-                caller,
-                caller_kind,
-                exported_inodes: vec![],
-                lock_ticket: None,
-            },
-            reply,
-        ))
-    }
-
     fn entry_name(&self, parent: INodeNo, name: &OsStr) -> EntryName {
         (self.view.file_id(parent), name.as_bytes().to_vec())
     }
@@ -235,12 +142,6 @@ impl Dispatcher {
         let locked = call.caller.run_killable(locked, |()| drop(client::task::spawn(unlocked)));
         call.answer(reply, locked, |reply, _, ()| reply.ok());
     }
-
-    /// Whether files can have an extended attribute of this name.
-    fn supports_xattr(&self, name: &[u8]) -> bool {
-        let is_known = name != CAPABILITY_XATTR && XATTR_PREFIXES.iter().any(|kind| name.starts_with(kind));
-        is_known || self.view.has_acls() && ACL_XATTRS.contains(&name)
-    }
 }
 
 impl Filesystem for Dispatcher {
@@ -256,37 +157,7 @@ impl Filesystem for Dispatcher {
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let Some((call, reply)) = self.admit(req, Op::Lookup, reply) else { return };
-        let id = self.view.file_id(parent);
-        if let dots @ (b"." | b"..") = name.as_bytes() {
-            let wants_parent = dots == b"..";
-            let found = call.run(async move |mount| {
-                if wants_parent {
-                    export::look_up_parent(&mount, id).await
-                } else {
-                    export::look_up_handle(&mount, id).await
-                }
-            });
-            return call.answer(reply, found, |reply, view, stat| view.reply_unnamed(reply, &stat));
-        }
-        let request = EntryRequest::new(self.entry_name(parent, name), call.caller);
-        let call = call.on(id);
-        if !call.is_from_nfs()
-            && let Some(found) = self.mount.lookups().cached_lookup(&request)
-        {
-            return self.view.reply_lookup(reply, &request, found);
-        }
-        let wanted = request.clone();
-        let is_from_nfs = call.is_from_nfs();
-        let found = call.run(async move |mount| match mount.lookups().lookup(wanted).await {
-            Ok(stat) if is_from_nfs => export::with_current_pages(&mount, stat).await,
-            found => found,
-        });
-        // Samba takes previous versions from the nearest list of snapshots, so an empty one would hide them.
-        let hides_empty = call.caller_kind == CallerKind::Samba && name.as_bytes() == SNAPSHOT_DIR;
-        call.spawn(async move |mount| match found.await {
-            Ok(list) if hides_empty && list.attr.count == 0 => reply.fail(Errno::ENOENT),
-            found => mount.view().reply_lookup(reply, &request, found),
-        });
+        lookups::lookup(call, self.view.file_id(parent), name, reply);
     }
 
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
@@ -295,50 +166,7 @@ impl Filesystem for Dispatcher {
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let Some((call, reply)) = self.admit(req, Op::Getattr, reply) else { return };
-        let id = self.view.file_id(ino);
-        let call = call.on_possibly_open(id);
-        if let Some(Err(e)) = fh.map(|fh| self.check_handle(ino, fh)) {
-            return reply.error(e);
-        }
-        if call.is_from_nfs() {
-            // Unlike a program, the server must not get the last known attributes of a deleted directory.
-            let found = call.run(async move |mount| {
-                export::with_current_pages(
-                    &mount,
-                    mount.refresher().stat_for_kernel(id, async { true }).await?,
-                )
-                .await
-            });
-            return call.answer(reply, found, |reply, view, stat| view.reply_attr(reply, &stat));
-        }
-        if let Some(stat) = self.mount.stats().cached_attr(id, req.pid()) {
-            return self.view.reply_attr(reply, &stat);
-        }
-        // The kernel passes a handle if it needs the end of the file to read, write or seek.
-        let caller = call.caller;
-        let wants_length = async move { fh.is_some() || caller.calls_stat().await };
-        let is_exported = self.settings.is_exported();
-        let found =
-            call.run(async move |mount| match mount.refresher().stat_for_kernel(id, wants_length).await {
-                Ok(stat) if is_exported => export::with_current_pages(&mount, stat).await,
-                found => found,
-            });
-        let user = non_root_uid(req);
-        call.spawn(async move |mount| {
-            let mut found = pin!(found);
-            if ino != INodeNo::ROOT {
-                return mount.view().reply_getattr(reply, id, found.await);
-            }
-            let early = timeout(CACHED_REPLY_AFTER, &mut found).await.ok();
-            // Old rights must not let another user in.
-            if matches!(early, None | Some(Err(Errno::EIO)))
-                && (user.is_none_or(|user| user == geteuid().as_raw()) || caller.calls_stat().await)
-            {
-                return mount.view().reply_last_root_attr(reply);
-            }
-            let found = if let Some(early) = early { early } else { found.await };
-            mount.view().reply_getattr(reply, id, found);
-        });
+        lookups::getattr(call, req, ino, fh, &self.settings, reply);
     }
 
     fn setattr(
@@ -741,25 +569,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
-        let Some((call, mut reply)) = self.admit(req, Op::Readdir, reply) else { return };
-        let id = self.view.file_id(ino);
-        let call = call.on(id);
-        let listing = self.mount.directories().get(fh, id);
-        for (next, ino, name) in self.view.dot_entries(id, offset) {
-            if reply.add(ino, next, FileType::Directory, name) {
-                return reply.ok();
-            }
-        }
-        let position = offset.saturating_sub(2);
-        if call.is_from_nfs() {
-            let entries =
-                call.run(async move |mount| mount.directories().entries_after(&listing, position).await);
-            return call.answer(reply, entries, |reply, _, entries| {
-                reply_names(reply, entries.iter().map(|(cookie, entry)| (*cookie, entry)))
-            });
-        }
-        let names = call.run(async move |_| listing.names(position).await);
-        call.answer(reply, names, |reply, _, names| reply_names(reply, names.iter()));
+        let Some((call, reply)) = self.admit(req, Op::Readdir, reply) else { return };
+        listings::readdir(call, self.view.file_id(ino), fh, offset, reply);
     }
 
     fn readdirplus(
@@ -770,38 +581,8 @@ impl Filesystem for Dispatcher {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let Some((call, mut reply)) = self.admit(req, Op::Readdirplus, reply) else { return };
-        let id = self.view.file_id(ino);
-        let call = call.on(id);
-        let listing = self.mount.directories().get(fh, id);
-        for (next, ino, name) in self.view.dot_entries(id, offset) {
-            if reply.add(ino, next, name, &Duration::ZERO, &dot_attr(ino), Generation(0)) {
-                return reply.ok();
-            }
-        }
-        let listed = listing.clone();
-        let position = offset.saturating_sub(2);
-        let is_from_nfs = call.is_from_nfs();
-        let entries = call.run(async move |mount| {
-            if !is_from_nfs {
-                return mount.lister().list_entries(id, &listed, position).await;
-            }
-            let entries = mount.directories().entries_after(&listed, position).await?;
-            Ok(entries.into_iter().map(|(cookie, entry)| ListedEntry::uncached(cookie, entry)).collect())
-        });
-        call.spawn(async move |mount| {
-            let entries = match entries.await {
-                Ok(entries) => entries,
-                Err(e) => return reply.error(e.into()),
-            };
-            let view = mount.view();
-            let began = Instant::now();
-            let given = entries.len();
-            let (fitted, sent) = view.add_entries(&mut reply, id, entries);
-            listing.record_reply_size(fitted, fitted == given).await;
-            reply.ok();
-            sent.iter().for_each(|(place, attr)| view.invalidate_if_late(began, Some(place), Some(attr)));
-        });
+        let Some((call, reply)) = self.admit(req, Op::Readdirplus, reply) else { return };
+        listings::readdirplus(call, self.view.file_id(ino), fh, offset, reply);
     }
 
     fn releasedir(&self, req: &Request, _ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {
@@ -848,7 +629,7 @@ impl Filesystem for Dispatcher {
         let call = call.on_possibly_open(id).under_locks(Some(id), false);
         let name = name.as_bytes().to_vec();
         let value = value.to_vec();
-        if !self.supports_xattr(&name) {
+        if !xattrs::is_supported(&self.view, &name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
         let exists = match flags {
@@ -869,42 +650,12 @@ impl Filesystem for Dispatcher {
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let Some((call, reply)) = self.admit(req, Op::Getxattr, reply) else { return };
-        let id = self.view.file_id(ino);
-        let name = name.as_bytes().to_vec();
-        let call = call.on_possibly_open(id);
-        if name == IDENTITY_XATTR.as_bytes() {
-            return reply_xattr(reply, size, &self.identity.encode());
-        }
-        if name == SYNC_XATTR.as_bytes() {
-            return call.spawn(async move |mount| {
-                reply.fail(mount.pending().flush_all().await.err().unwrap_or(Errno::ENODATA));
-            });
-        }
-        if !self.supports_xattr(&name) {
-            let is_known = name == CAPABILITY_XATTR || name.starts_with(b"system.");
-            return reply.fail(if is_known { Errno::ENODATA } else { Errno::EOPNOTSUPP });
-        }
-        if self.view.inodes().lacks_acl(id, &name) {
-            return reply.error(fuser::Errno::ENODATA);
-        }
-        let value = call.run(async move |mount| {
-            let found = mount.xattrs().list(id).await?.into_iter().find(|(known, _)| *known == name);
-            found.map(|(_, value)| value).ok_or(Errno::ENODATA)
-        });
-        call.answer(reply, value, move |reply, _, value| reply_xattr(reply, size, &value));
+        xattrs::get(call, self.view.file_id(ino), name, size, &self.identity, reply);
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let Some((call, reply)) = self.admit(req, Op::Listxattr, reply) else { return };
-        let id = self.view.file_id(ino);
-        let is_root = non_root_uid(req).is_none();
-        let call = call.on_possibly_open(id);
-        let names = call.run(async move |mount| {
-            let names = mount.xattrs().list(id).await?.into_iter().map(|(name, _)| name);
-            let visible = names.filter(|name| is_root || !name.starts_with(b"trusted."));
-            Ok(visible.flat_map(|name| [name, vec![0]].concat()).collect::<Vec<u8>>())
-        });
-        call.answer(reply, names, move |reply, _, names| reply_xattr(reply, size, &names));
+        xattrs::list(call, req, self.view.file_id(ino), size, reply);
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -912,7 +663,7 @@ impl Filesystem for Dispatcher {
         let id = self.view.file_id(ino);
         let name = name.as_bytes().to_vec();
         let call = call.on_possibly_open(id).under_locks(Some(id), false);
-        if !self.supports_xattr(&name) {
+        if !xattrs::is_supported(&self.view, &name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
         let uid = non_root_uid(req);

@@ -69,8 +69,8 @@ pub enum CacheMode {
     Strict,
 }
 
-pub use fuse::SYNC_XATTR;
 pub use fuse::metrics::RequestMetrics;
+pub use fuse::xattrs::SYNC_XATTR;
 pub use keeper::alone::{MountHandle, keep_standalone};
 pub use keeper::control::KeeperConnection;
 pub use keeper::custody::{ExitReason, KeeperCommand, MountConnection, MountLock};

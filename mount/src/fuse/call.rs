@@ -1,22 +1,24 @@
-//! Runs the operation for a FUSE request, and replies to the kernel with its result.
+//! Admits a FUSE request, runs its operation, and replies to the kernel with its result.
 
-use crate::fuse::admission::RequestTicket;
+use crate::fuse::admission::{ReplayPolicy, RequestTicket};
+use crate::fuse::metrics::{Op, RequestTimer};
+use crate::fuse::{Dispatcher, nfs};
+use crate::handles::new_handle;
 use crate::kernel::callers::CallerKind;
+use crate::kernel::connection::request_id;
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome};
 use crate::locks::ticket::Ticket;
+use crate::operations::Mount;
 use crate::operations::export::ExportedInode;
 use crate::operations::names::NewInode;
-use crate::operations::writes::RangeChange;
-use crate::operations::{Mount, export};
 use crate::view::KernelView;
 use crate::view::replies::EntryRequest;
-use client::{Owner, Unsaved, begin, with_ticket};
+use client::{Owner, begin, with_ticket};
 use common::FileId;
 use fuser::{
-    FileHandle, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
-    ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
 };
-use futures::FutureExt;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -44,35 +46,77 @@ pub struct FuseCall<'a> {
     pub lock_ticket: Ticket,
 }
 
+/// How a request is treated if its worker dies before the reply. `write` overrides this for appends, which
+/// are never repeated.
+fn replay_policy(op: Op) -> ReplayPolicy {
+    use Op::*;
+    match op {
+        Setattr | Mknod | Mkdir | Unlink | Rmdir | Symlink | Rename | Link | Create | Setxattr
+        | Removexattr | Fallocate | CopyFileRange => ReplayPolicy::Never,
+        Getlk | Setlk => ReplayPolicy::SafeUndrained,
+        Release | Releasedir => ReplayPolicy::Always,
+        Lookup | Getattr | Readlink | Open | Read | Write | Flush | Fsync | Opendir | Readdir
+        | Readdirplus | Statfs | Getxattr | Listxattr | Lseek => ReplayPolicy::Safe,
+    }
+}
+
+impl Dispatcher {
+    /// Admits a request and starts its timer. Returns `None` if it was refused.
+    pub(super) fn admit<R: Reply>(&self, req: &Request, op: Op, reply: R) -> Option<(FuseCall<'_>, R)> {
+        self.admit_as(req, op, replay_policy(op), reply)
+    }
+
+    pub(super) fn admit_as<R: Reply>(
+        &self,
+        req: &Request,
+        op: Op,
+        repeat: ReplayPolicy,
+        reply: R,
+    ) -> Option<(FuseCall<'_>, R)> {
+        if Handle::try_current().is_err() {
+            // Enter the runtime for the rest of this FUSE thread's life, since a reply may spawn tasks.
+            std::mem::forget(self.runtime.enter());
+        }
+        if !matches!(op, Op::Getattr | Op::Releasedir) {
+            self.view.getattr_cache().take(req.pid(), None);
+        }
+        let (id, is_resent) = request_id(req);
+        let admitted = self.admission.admit(id, is_resent, repeat, RequestTimer::begin(&self.metrics, op));
+        if is_resent && matches!(op, Op::Open | Op::Create) {
+            (0..=libc::O_ACCMODE).for_each(|mode| self.mount.close_unsent_handle(new_handle(id, mode)));
+        }
+        let Ok(ticket) = admitted else {
+            reply.fail(Errno::EIO);
+            return None;
+        };
+        let caller = CallingProcess(req.pid());
+        let caller_kind = self.callers.kind_of(caller);
+        if nfs::must_refuse(&self.settings, caller_kind, op) {
+            reply.fail(Errno::EACCES);
+            return None;
+        }
+        Some((
+            FuseCall {
+                mount: &self.mount,
+                runtime: &self.runtime,
+                ticket,
+                caller,
+                caller_kind,
+                exported_inodes: vec![],
+                lock_ticket: None,
+            },
+            reply,
+        ))
+    }
+}
+
 impl FuseCall<'_> {
-    pub fn is_from_nfs(&self) -> bool {
-        self.caller_kind == CallerKind::NfsServer
-    }
-
-    /// Names an inode of the request. An NFS server may have found it by a stale handle, so `run` checks that.
-    pub fn on(mut self, id: FileId) -> Self {
-        self.exported_inodes.extend(self.is_from_nfs().then_some(ExportedInode { id, accepts_open: false }));
-        self
-    }
-
-    /// Like `on`, for a request that must keep working for an open file.
-    pub fn on_possibly_open(mut self, id: FileId) -> Self {
-        self.exported_inodes.extend(self.is_from_nfs().then_some(ExportedInode { id, accepts_open: true }));
-        self
-    }
-
     /// Binds the call to the locks of `file`. If it `removes` data or a name, it is also bound to all locks of
     /// its process, unless that holds them for many clients.
     pub fn under_locks(mut self, file: Option<FileId>, removes: bool) -> Self {
         let thread = (removes && !self.is_from_nfs()).then_some(self.caller);
         self.lock_ticket = self.mount.locks().ticket(file, thread);
         self
-    }
-
-    pub fn range_change(&self, keeps_set_ids: bool) -> RangeChange {
-        // See `synced_for_nfs`.
-        let unsaved = if self.is_from_nfs() { Unsaved::Time } else { Unsaved::Data };
-        RangeChange { caller: self.caller, ticket: self.lock_ticket.clone(), keeps_set_ids, unsaved }
     }
 
     /// Answers on the runtime, so that waits do not block the thread that takes requests.
@@ -99,42 +143,6 @@ impl FuseCall<'_> {
     ) -> impl Future<Output = Outcome<T>> + Send + use<T, F, O> {
         let operation = self.checked(operation(self.mount.clone()));
         self.caller.run_killable(with_ticket(self.lock_ticket.clone(), operation), drop)
-    }
-
-    /// Delays an operation until the inodes of `on` and `on_possibly_open` are checked.
-    pub fn checked<T, F: Future<Output = Outcome<T>> + Send>(
-        &self,
-        operation: F,
-    ) -> impl Future<Output = Outcome<T>> + Send + use<T, F> {
-        if self.exported_inodes.is_empty() {
-            return operation.left_future();
-        }
-        let mount = self.mount.clone();
-        let inodes = self.exported_inodes.clone();
-        let checked = async move {
-            for inode in inodes {
-                export::prepare_use(&mount, inode).await?;
-            }
-            operation.await
-        };
-        Box::pin(checked).right_future()
-    }
-
-    /// Makes an NFS server's change of data durable before the reply, like its writes.
-    pub fn synced_for_nfs<T: Send, F: Future<Output = Outcome<T>> + Send>(
-        &self,
-        id: FileId,
-        handle: FileHandle,
-        change: F,
-    ) -> impl Future<Output = Outcome<T>> + Send + use<T, F> {
-        let mount = self.is_from_nfs().then(|| self.mount.clone());
-        async move {
-            let done = change.await?;
-            if let Some(mount) = mount {
-                mount.fsync(id, handle).await?;
-            }
-            Ok(done)
-        }
     }
 
     /// Awaits `outcome`, then replies with its error, or passes its value to the callback `answer`.
