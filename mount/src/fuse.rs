@@ -40,7 +40,7 @@ use fuser::{
     RequestId, TimeOrNow, WriteFlags,
 };
 use metrics::{Op, RequestMetrics};
-use read_dispatch::{ReadDispatcher, ReadRequest};
+use read_dispatch::{PendingReply, ReadDispatcher, ReadRequest};
 use settings::FuseSettings;
 use std::ffi::OsStr;
 use std::io;
@@ -118,7 +118,7 @@ impl Dispatcher {
     }
 
     fn entry_name(&self, parent: INodeNo, name: &OsStr) -> EntryName {
-        (self.view.file_id(parent), name.as_bytes().to_vec())
+        EntryName { directory: self.view.file_id(parent), name: name.as_bytes().to_vec() }
     }
 
     fn check_handle(&self, ino: INodeNo, handle: FileHandle) -> Result<(), fuser::Errno> {
@@ -239,7 +239,7 @@ impl Filesystem for Dispatcher {
             Some(kind) => NewInode::Special(kind, rdev),
             None => return reply.error(fuser::Errno::EINVAL),
         };
-        let mode = self.view.new_inode_mode(place.0, mode, umask);
+        let mode = self.view.new_inode_mode(place.directory, mode, umask);
         call.make_inode(reply, place, new, mode, maker);
     }
 
@@ -255,7 +255,7 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.admit(req, Op::Mkdir, reply) else { return };
         let place = self.entry_name(parent, name);
-        let mode = self.view.new_inode_mode(place.0, mode, umask);
+        let mode = self.view.new_inode_mode(place.directory, mode, umask);
         call.make_inode(reply, place, NewInode::Directory, mode, maker);
     }
 
@@ -263,7 +263,7 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::Unlink, reply) else { return };
         let place = self.entry_name(parent, name);
         let user = non_root_uid(req);
-        let call = call.on(place.0).under_locks(None, true);
+        let call = call.on(place.directory).under_locks(None, true);
         let thread = call.caller.0;
         call.run_and_reply(reply, async move |mount| mount.names().remove(&place, false, user, thread).await);
     }
@@ -272,7 +272,7 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::Rmdir, reply) else { return };
         let place = self.entry_name(parent, name);
         let user = non_root_uid(req);
-        let call = call.on(place.0).under_locks(None, true);
+        let call = call.on(place.directory).under_locks(None, true);
         let thread = call.caller.0;
         call.run_and_reply(reply, async move |mount| mount.names().remove(&place, true, user, thread).await);
     }
@@ -312,7 +312,7 @@ impl Filesystem for Dispatcher {
         let user = non_root_uid(req);
         let old = self.entry_name(parent, name);
         let new = self.entry_name(newparent, newname);
-        let call = call.on(old.0).on(new.0).under_locks(None, true);
+        let call = call.on(old.directory).on(new.directory).under_locks(None, true);
         let from = old.clone();
         let to = new.clone();
         let exchanges = flags.contains(RenameFlags::RENAME_EXCHANGE);
@@ -327,7 +327,7 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::Link, reply) else { return };
         let id = self.view.file_id(ino);
         let place = self.entry_name(newparent, newname);
-        let call = call.on(id).on(place.0);
+        let call = call.on(id).on(place.directory);
         let request = EntryRequest::new(place.clone(), call.caller);
         let age = Age::Fresh(boot_time());
         // Use a TTL of zero: the kernel would cache these attributes even if another client has changed them
@@ -362,8 +362,8 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.admit(req, Op::Create, reply) else { return };
         let place = self.entry_name(parent, name);
-        let call = call.on(place.0);
-        let mode = self.view.new_inode_mode(place.0, mode, umask);
+        let call = call.on(place.directory);
+        let mode = self.view.new_inode_mode(place.directory, mode, umask);
         let owner = Owner { uid: maker.uid, gid: maker.gid };
         let request = EntryRequest::new(place.clone(), call.caller);
         let began = boot_time();
@@ -398,7 +398,10 @@ impl Filesystem for Dispatcher {
             let range = offset..offset.saturating_add(size.into());
             self.view.inodes().with_view(id, |view| view.begin_fill(boot_time(), range, req.pid()));
         }
-        self.reads.answer(ReadRequest { id, offset, size, caller: call.caller }, (reply, call.ticket));
+        self.reads.answer(
+            ReadRequest { id, offset, size, caller: call.caller },
+            PendingReply::new(reply, call.ticket),
+        );
     }
 
     fn write(

@@ -185,16 +185,25 @@ pub fn new_file() -> io::Result<File> {
     Ok(rustix::fs::memfd_create("cairn-journal", rustix::fs::MemfdFlags::CLOEXEC)?.into())
 }
 
+/// A worker's pid in `/proc` and its start time, which together are unique.
+#[derive(Clone, Copy)]
+pub struct WorkerIdentity {
+    pub pid: u64,
+    pub start_ticks: u64,
+}
+
 /// Stores the pid and start time of the worker that is about to take the journal over.
-pub fn set_last_worker(file: &File, identity: [u64; 2]) -> io::Result<()> {
-    file.write_all_at(identity.map(u64::to_le_bytes).as_flattened(), LAST_WORKER_OFFSET)
+pub fn set_last_worker(file: &File, identity: WorkerIdentity) -> io::Result<()> {
+    let words = [identity.pid, identity.start_ticks];
+    file.write_all_at(words.map(u64::to_le_bytes).as_flattened(), LAST_WORKER_OFFSET)
 }
 
 /// The last process that was allowed to take the journal over.
-pub fn last_worker(file: &File) -> Option<[u64; 2]> {
+pub fn last_worker(file: &File) -> Option<WorkerIdentity> {
     let mut words = [[0; 8]; 2];
     file.read_exact_at(words.as_flattened_mut(), LAST_WORKER_OFFSET).ok()?;
-    Some(words.map(u64::from_le_bytes))
+    let [pid, start_ticks] = words.map(u64::from_le_bytes);
+    Some(WorkerIdentity { pid, start_ticks })
 }
 
 /// Decodes bytes as little-endian 64-bit words.

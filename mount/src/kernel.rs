@@ -12,6 +12,7 @@ mod process;
 pub(crate) mod procfs;
 pub(crate) mod unmounter;
 
+use common::FileId;
 pub(crate) use errno::{Errno, Outcome};
 pub(crate) use interrupts::{Interrupts, interruptible};
 pub(crate) use process::{CallingProcess, check_not_killed, unless_killed};
@@ -22,8 +23,29 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 /// A name in a directory.
-pub(crate) type EntryName = (common::FileId, Vec<u8>);
-pub(crate) type EntryNameRef<'a> = (common::FileId, &'a [u8]);
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EntryName {
+    pub directory: FileId,
+    pub name: Vec<u8>,
+}
+
+impl EntryName {
+    /// The form in which the client's name cache takes a name.
+    pub fn as_key(&self) -> (FileId, &[u8]) {
+        (self.directory, &self.name)
+    }
+
+    pub fn to_key(&self) -> (FileId, Vec<u8>) {
+        (self.directory, self.name.clone())
+    }
+}
+
+/// A version of Linux, or of the FUSE protocol.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Version {
+    pub major: u32,
+    pub minor: u32,
+}
 
 /// A character has up to 4 bytes, and the masters accept 255 bytes.
 const MOUNT_NAME_CHARS_MAX: usize = 60;
@@ -36,20 +58,23 @@ pub fn is_mounted(point: &Path) -> io::Result<bool> {
 /// Whether the kernel accepts the option `subtype`, which lists the mount as `fuse.cairn`. Earlier kernels
 /// refuse it.
 pub(crate) fn supports_subtype_option() -> bool {
-    kernel_version() >= (5, 4)
+    kernel_version() >= Version { major: 5, minor: 4 }
 }
 
 /// Whether the kernel honours the invalidation of a negative dentry. Some releases from 6.19 to 7.1 ignore
 /// it.
 pub(crate) fn invalidates_negative_entries() -> bool {
-    static DROPS: LazyLock<bool> = LazyLock::new(|| !((6, 19)..=(7, 1)).contains(&kernel_version()));
+    const FIRST_FAULTY: Version = Version { major: 6, minor: 19 };
+    const LAST_FAULTY: Version = Version { major: 7, minor: 1 };
+    static DROPS: LazyLock<bool> =
+        LazyLock::new(|| !(FIRST_FAULTY..=LAST_FAULTY).contains(&kernel_version()));
     *DROPS
 }
 
-fn kernel_version() -> (u32, u32) {
+fn kernel_version() -> Version {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+    Version { major: numbers.next().unwrap_or(0), minor: numbers.next().unwrap_or(0) }
 }
 
 /// A line of `mountinfo`.

@@ -136,6 +136,6 @@ impl Mount {
 
 /// The path of a name, for the masters.
 fn path_of(place: &EntryName) -> Outcome<Vec<u8>> {
-    let (directory, name) = place;
+    let EntryName { directory, name } = place;
     if name.len() > NAME_BYTES_MAX { Err(Errno::ENAMETOOLONG) } else { Ok(entry_path(*directory, name)) }
 }

@@ -49,7 +49,7 @@ pub struct ChangeGuard<'a> {
 impl Drop for ChangeGuard<'_> {
     fn drop(&mut self) {
         let mut core = self.sender.core();
-        self.names.iter().for_each(|(directory, name)| core.forget_name(*directory, name));
+        self.names.iter().for_each(|place| core.forget_name(place.directory, &place.name));
         self.inodes.iter().for_each(|inode| core.forget_attr(*inode));
     }
 }
@@ -130,10 +130,10 @@ impl PendingChanges {
         {
             // Keep other programs from queueing changes of these names during the direct change.
             let mut core = sender.core();
-            names.iter().for_each(|(directory, name)| core.forget_name(*directory, name));
+            names.iter().for_each(|place| core.forget_name(place.directory, &place.name));
         }
         let affected: Vec<FileId> =
-            names.iter().map(|(directory, _)| *directory).chain(inodes.iter().copied()).collect();
+            names.iter().map(|place| place.directory).chain(inodes.iter().copied()).collect();
         sender.flush_inodes(&affected).await?;
         Ok(Some(ChangeGuard { sender, names, inodes, _direct_changes: direct_changes }))
     }

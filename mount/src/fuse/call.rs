@@ -177,7 +177,7 @@ impl FuseCall<'_> {
     ) {
         let request = EntryRequest::new(place.clone(), self.caller);
         let owner = Owner { uid: owner.uid, gid: owner.gid };
-        let call = self.on(place.0);
+        let call = self.on(place.directory);
         let made = call.run(async move |mount| mount.names().make_inode(&place, new, mode, owner).await);
         call.answer(reply, made, move |reply, view, attr| view.reply_new_inode(reply, &request, attr));
     }

@@ -4,8 +4,8 @@
 use crate::fuse::call::{FuseCall, Reply};
 use crate::fuse::settings::FuseSettings;
 use crate::fuse::{CACHED_REPLY_AFTER, nfs, non_root_uid};
-use crate::kernel::Errno;
 use crate::kernel::callers::CallerKind;
+use crate::kernel::{EntryName, Errno};
 use crate::operations::export;
 use crate::view::replies::EntryRequest;
 use common::FileId;
@@ -21,7 +21,7 @@ pub fn lookup(call: FuseCall<'_>, id: FileId, name: &OsStr, reply: ReplyEntry) {
     if let dots @ (b"." | b"..") = name.as_bytes() {
         return nfs::look_up_dots(call, id, dots, reply);
     }
-    let request = EntryRequest::new((id, name.as_bytes().to_vec()), call.caller);
+    let request = EntryRequest::new(EntryName { directory: id, name: name.as_bytes().to_vec() }, call.caller);
     let call = call.on(id);
     if call.is_from_nfs() {
         return nfs::lookup(call, request, reply);

@@ -28,7 +28,16 @@ thread_local! {
 }
 
 /// The reply to a read. Its ticket must be dropped after the reply is sent.
-type PendingReply = (ReplyData, RequestTicket);
+pub struct PendingReply {
+    to_kernel: ReplyData,
+    _ticket: RequestTicket,
+}
+
+impl PendingReply {
+    pub fn new(reply: ReplyData, ticket: RequestTicket) -> PendingReply {
+        PendingReply { to_kernel: reply, _ticket: ticket }
+    }
+}
 
 #[derive(Clone, Copy)]
 pub struct ReadRequest {
@@ -85,7 +94,7 @@ impl ReadDispatcher {
             let out = &mut buffer[..wanted.size as usize];
             match self.mount.reader().read_local(wanted.id, wanted.offset, out, uncached) {
                 LocalRead::Read(len) => {
-                    reply.0.data(&out[..len]);
+                    reply.to_kernel.data(&out[..len]);
                     Ok(())
                 }
                 missed => Err((reply, missed)),
@@ -117,7 +126,7 @@ impl ReadDispatcher {
             match wanted.caller.run_killable(placed, drop).await {
                 Ok(true) => return self.read_local_blocking(wanted, reply),
                 Ok(false) => {}
-                Err(e) => return reply.0.error(e.into()),
+                Err(e) => return reply.to_kernel.error(e.into()),
             }
         }
         self.read_remote(wanted, reply).await
@@ -127,9 +136,11 @@ impl ReadDispatcher {
         let ReadRequest { id, offset, size, caller } = wanted;
         let mount = self.mount.clone();
         match caller.run_killable(async move { mount.reader().read(id, offset, size).await }, drop).await {
-            Ok(parts) if parts.len() == 1 => reply.0.data(&parts[0]),
-            Ok(parts) => reply.0.data_vectored(&Vec::from_iter(parts.iter().map(|part| IoSlice::new(part)))),
-            Err(e) => reply.0.error(e.into()),
+            Ok(parts) if parts.len() == 1 => reply.to_kernel.data(&parts[0]),
+            Ok(parts) => {
+                reply.to_kernel.data_vectored(&Vec::from_iter(parts.iter().map(|part| IoSlice::new(part))))
+            }
+            Err(e) => reply.to_kernel.error(e.into()),
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Prefetches the first bytes of a file while it is being opened.
 
-use crate::kernel::attr::mtime_and_ctime;
 use bytes::Bytes;
 use client::{Attr, EarlyRead};
 use common::FileId;
@@ -36,10 +35,15 @@ impl FirstRead {
 }
 
 /// The times and length of a file when its first read was sent.
-pub type DataVersion = ((i64, i64), u64);
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct DataVersion {
+    mtime_ns: i64,
+    ctime_ns: i64,
+    length: u64,
+}
 
 pub fn data_version(attr: &Attr) -> DataVersion {
-    (mtime_and_ctime(attr), attr.length)
+    DataVersion { mtime_ns: attr.mtime_ns, ctime_ns: attr.ctime_ns, length: attr.length }
 }
 
 /// Prefetched reads that no program has consumed yet, oldest first.

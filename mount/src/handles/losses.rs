@@ -56,7 +56,8 @@ impl WriteLoss {
 /// return the same error.
 pub struct ErrorReport {
     errno: Errno,
-    _records: [Option<Record>; 2],
+    _handle_record: Option<Record>,
+    _file_record: Option<Record>,
 }
 
 impl ErrorReport {
@@ -160,7 +161,8 @@ impl WriteLosses {
         let mut state = self.state.lock();
         let (unreported, record) = state.unreported.remove(&handle).unzip();
         let errno = failure.or(unreported)?;
-        Some(ErrorReport { errno, _records: [record, state.files.remove(&file).map(|loss| loss.record)] })
+        let file_record = state.files.remove(&file).map(|loss| loss.record);
+        Some(ErrorReport { errno, _handle_record: record, _file_record: file_record })
     }
 
     /// The error for a sync of the whole mount. Each loss is returned once, and stays pending for the file's

@@ -1,6 +1,7 @@
 //! A worker, as its keeper sees it.
 
 use super::environment::EnvChanges;
+use crate::journal::WorkerIdentity;
 use crate::kernel::procfs::{ProcessStat, field, has_state};
 use crate::link::{self, Link, Message};
 use std::ffi::OsString;
@@ -120,10 +121,12 @@ impl WorkerProcess {
         self.is_handing_over = false;
     }
 
-    /// The worker's pid in `/proc` and its start time, which together are unique.
-    pub fn identity(&self) -> Option<[u64; 2]> {
+    pub fn identity(&self) -> Option<WorkerIdentity> {
         let proc = self.proc_dir.as_ref()?;
-        Some([proc.strip_prefix("/proc/")?.parse().ok()?, start_time(proc)?])
+        Some(WorkerIdentity {
+            pid: proc.strip_prefix("/proc/")?.parse().ok()?,
+            start_ticks: start_time(proc)?,
+        })
     }
 
     /// Opens the worker's executable, which then stays usable when an upgrade replaces the file.
@@ -178,20 +181,20 @@ impl WorkerProcess {
 
 /// The last worker of another keeper. Both keepers must see the same `/proc`.
 pub struct ForeignWorker {
-    identity: [u64; 2],
+    identity: WorkerIdentity,
     stuck_since: Option<Instant>,
 }
 
 impl ForeignWorker {
-    pub fn new(identity: [u64; 2]) -> ForeignWorker {
+    pub fn new(identity: WorkerIdentity) -> ForeignWorker {
         ForeignWorker { identity, stuck_since: None }
     }
 
     /// Whether the worker can neither take a request nor change the journal.
     pub fn has_ended(&mut self) -> bool {
-        let proc = format!("/proc/{}", self.identity[0]);
+        let proc = format!("/proc/{}", self.identity.pid);
         self.stuck_since = is_stuck(&proc).then(|| self.stuck_since.unwrap_or_else(Instant::now));
-        start_time(&proc) != Some(self.identity[1])
+        start_time(&proc) != Some(self.identity.start_ticks)
             || self.stuck_since.is_some_and(|since| since.elapsed() >= EXIT_STUCK_AFTER)
     }
 }

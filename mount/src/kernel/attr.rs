@@ -121,11 +121,6 @@ pub fn nanos(time: SystemTime) -> i64 {
     exact_nanos(time).unwrap_or(if time > SystemTime::UNIX_EPOCH { i64::MAX } else { -i64::MAX })
 }
 
-/// Modification time and change time, in nanoseconds since 1970.
-pub fn mtime_and_ctime(attr: &Attr) -> (i64, i64) {
-    (attr.mtime_ns, attr.ctime_ns)
-}
-
 /// The number of 512-byte blocks to report: an upper bound, in which each hole counts as one chunk. Copy
 /// programs look for holes only if a file has fewer blocks than its length implies.
 fn block_count(attr: &Attr) -> u64 {

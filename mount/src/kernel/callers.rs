@@ -50,7 +50,8 @@ impl Callers {
         }
         let (since, threads) = &mut *self.recent.lock();
         if since.elapsed() > FORGET_EVERY {
-            (*since, *threads) = (Instant::now(), HashMap::new());
+            *since = Instant::now();
+            *threads = HashMap::new();
         }
         let find = || caller.process_name().map_or(self.fallback, |name| CallerKind::of_process(&name));
         *threads.entry(caller.0).or_insert_with(find)

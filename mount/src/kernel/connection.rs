@@ -1,6 +1,7 @@
 //! The FUSE connection, which outlives each worker. A fuser session must begin with the kernel's `INIT`
 //! request. So each worker replays that request through a socket, then swaps in the real connection.
 
+use crate::kernel::Version;
 use fuser::{Config, Filesystem, InitFlags, KernelConfig, Session};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
@@ -31,7 +32,7 @@ pub fn request_id(request: &fuser::Request) -> (u64, bool) {
 /// The protocol version and features that the kernel offers in `INIT`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InitOffer {
-    pub version: (u32, u32),
+    pub version: Version,
     pub features: u64,
 }
 
@@ -48,7 +49,10 @@ impl InitOffer {
         let features = config.capabilities();
         // fuser hides `FUSE_INIT_EXT`, which signals more than 32 feature bits.
         let extended = if features.bits() >> 32 == 0 { InitFlags::empty() } else { InitFlags::FUSE_INIT_EXT };
-        InitOffer { version: (version.0, version.1), features: (features | extended).bits() }
+        InitOffer {
+            version: Version { major: version.0, minor: version.1 },
+            features: (features | extended).bits(),
+        }
     }
 
     /// Whether the kernel can send the requests of a worker that has ended to another one: since Linux 6.9.
@@ -77,7 +81,9 @@ impl InitOffer {
             [length as u32, INIT_OPCODE].into_iter().flat_map(u32::to_ne_bytes).collect();
         request.resize(REQUEST_HEADER_BYTES, 0);
         request.extend(
-            [self.version.0, self.version.1, read_ahead, low, high].into_iter().flat_map(u32::to_ne_bytes),
+            [self.version.major, self.version.minor, read_ahead, low, high]
+                .into_iter()
+                .flat_map(u32::to_ne_bytes),
         );
         request.resize(length, 0);
         request

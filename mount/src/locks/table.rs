@@ -371,7 +371,9 @@ impl LockTable {
         let mut state = self.state();
         if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
             let file = state.file(&self.journal, target);
-            (file.claimed, file.has_wide_claim, file.was_claimed) = (ranges, is_wide, true);
+            file.claimed = ranges;
+            file.has_wide_claim = is_wide;
+            file.was_claimed = true;
             file.is_unconfirmed = false;
         }
     }
@@ -382,7 +384,8 @@ impl LockTable {
         if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
             let file = state.file(&self.journal, target);
             file.claimed.add(LockRange::ALL);
-            (file.has_wide_claim, file.is_unconfirmed) = (true, true);
+            file.has_wide_claim = true;
+            file.is_unconfirmed = true;
         }
     }
 
@@ -396,7 +399,9 @@ impl LockTable {
         if file.has_wide_claim && !recalled || needed == file.claimed {
             return None;
         }
-        (file.claimed, file.has_wide_claim, file.is_unconfirmed) = (needed.clone(), false, false);
+        file.claimed = needed.clone();
+        file.has_wide_claim = false;
+        file.is_unconfirmed = false;
         Some((holder, needed))
     }
 

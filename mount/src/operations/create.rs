@@ -89,7 +89,7 @@ impl Mount {
                 made = self.make_empty_file(&path, mode, owner).await;
             }
         }
-        self.pending.avoid_delegation_if_unknown(place.0, &made);
+        self.pending.avoid_delegation_if_unknown(place.directory, &made);
         if is_there(&made)
             && let Err(error) = &made
         {

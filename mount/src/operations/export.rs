@@ -2,7 +2,7 @@
 //! leads to. So that of a file in the trash, or of one that was moved away, is stale.
 
 use crate::kernel::attr::KernelAttr;
-use crate::kernel::{Errno, Outcome};
+use crate::kernel::{EntryName, Errno, Outcome};
 use crate::operations::Mount;
 use common::FileId;
 
@@ -55,7 +55,7 @@ pub async fn prepare_use(mount: &Mount, inode: ExportedInode) -> Outcome<()> {
 /// its cache without a lookup, although another machine may have deleted or moved it.
 async fn check_reachable(mount: &Mount, id: FileId) -> Outcome<()> {
     let cached_parent = |at: &FileId| {
-        let (directory, name) = mount.view.inodes().names_of(*at).pop()?;
+        let EntryName { directory, name } = mount.view.inodes().names_of(*at).pop()?;
         let (attr, _) = mount.client.known_name(directory, &name)??;
         (attr.file == *at).then_some(directory)
     };

@@ -2,8 +2,8 @@
 
 use crate::directories::Listing;
 use crate::handles::Handles;
-use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
+use crate::kernel::{EntryName, Outcome};
 use crate::operations::Mount;
 use crate::operations::stats::Stats;
 use crate::pending::PendingChanges;
@@ -73,7 +73,7 @@ impl Lister<'_> {
     /// answer, so that it needs none before `unlink`. That is only so for files with one name. By the lookups of
     /// subdirectories, the mount follows the program through the tree.
     fn entry_to_remove(&self, directory: FileId, next_position: u64, found: DirEntry) -> ListedEntry {
-        let place = (directory, found.name);
+        let place = EntryName { directory, name: found.name };
         let listed = found.known.attr;
         let is_known = self.pending.has_delegated_name(&place, listed.file);
         let (attr, validity) = match is_known.then(|| self.stats.attr_as_listed(listed.file)).flatten() {
@@ -83,7 +83,7 @@ impl Lister<'_> {
             }
             None => (listed, NameValidity::Unknown),
         };
-        ListedEntry { next_position, name: place.1, stat: KernelAttr::inexact(attr), validity }
+        ListedEntry { next_position, name: place.name, stat: KernelAttr::inexact(attr), validity }
     }
 
     /// The attributes of one entry. The masters alone do not know the length of a file that is being written.
@@ -100,7 +100,7 @@ impl Lister<'_> {
             && let Ok(Ok(seen)) =
                 timeout_at(until, self.stats.exact_stat(found.known.clone(), requested_at)).await
         {
-            let place = (directory, found.name.clone());
+            let place = EntryName { directory, name: found.name.clone() };
             self.view.recent_names().record(&seen.attr, place, None);
             return seen.into();
         }

@@ -44,7 +44,10 @@ impl Lookups<'_> {
         let place = &request.name;
         let thread = request.thread;
         let recent_names = self.view.recent_names();
-        let found = self.client.known_name(place.0, &place.1).filter(|_| !self.pending.has_write_behind())?;
+        let found = self
+            .client
+            .known_name(place.directory, &place.name)
+            .filter(|_| !self.pending.has_write_behind())?;
         let Some((attr, read_ns)) = found else {
             recent_names.on_failed_lookup(thread);
             return Some(Err(Errno::ENOENT));
@@ -71,8 +74,8 @@ impl Lookups<'_> {
 
     async fn look_up_name(&self, place: &EntryName, thread: u32) -> Outcome<KernelAttr> {
         path_of(place)?;
-        let directory = place.0;
-        let name = &place.1;
+        let directory = place.directory;
+        let name = &place.name;
         let began = boot_time();
         if self.pending.has_write_behind()
             && let Some(stat) = self.try_look_up_delegated(place, thread).await?
@@ -109,7 +112,7 @@ impl Lookups<'_> {
 
     /// Looks a name up in a delegated directory. Returns `None` if the masters have to do it.
     async fn try_look_up_delegated(&self, place: &EntryName, thread: u32) -> Outcome<Option<KernelAttr>> {
-        let directory = place.0;
+        let directory = place.directory;
         let since = boot_time();
         match self.pending.look_up_delegated(place, thread).await? {
             Found::Attr(attr) => return Ok(Some(KernelAttr::exact(attr, 0))),

@@ -44,16 +44,16 @@ impl LossChecks<'_> {
         let names = |file: &FileId| self.view.inodes().names_of(*file);
         // A database's lock also protects the other files in its directory.
         let with_locks: HashSet<FileId> =
-            locked.iter().flat_map(names).map(|(directory, _)| directory).collect();
+            locked.iter().flat_map(names).map(|place| place.directory).collect();
         for file in files {
             self.handles.losses().add(*file, Errno::EIO);
-            if names(file).iter().any(|(directory, _)| with_locks.contains(directory)) {
+            if names(file).iter().any(|place| with_locks.contains(&place.directory)) {
                 // The readers of a database share state with its writers, too.
                 self.handles.mark_lost(*file, LossKind::Data, |_| true);
             } else {
                 self.handles.losses().set_may_be_cached(*file);
             }
-            let name = names(file).pop().map(|(_, name)| name).unwrap_or_default();
+            let name = names(file).pop().map(|place| place.name).unwrap_or_default();
             let name = String::from_utf8_lossy(&name);
             tracing::error!(%file, ?name, "changes of a file may be lost, because a worker has ended before it had saved them: programs get I/O errors until all of them have closed it, and from its next `fsync`");
         }

@@ -72,7 +72,7 @@ impl Names<'_> {
                 unless_killed(client.make_special(path, kind, device, mode, owner)).await
             }
         };
-        self.pending.avoid_delegation_if_unknown(place.0, &made);
+        self.pending.avoid_delegation_if_unknown(place.directory, &made);
         Ok(made?)
     }
 
@@ -94,7 +94,7 @@ impl Names<'_> {
             let _guard = self.pending.flush_for_change(&[name], &[]).await?;
             let kind = if is_directory { ExpectedKind::Directory } else { ExpectedKind::NoDirectory };
             let removed = unless_killed(self.client.remove(path, kind, user)).await;
-            self.pending.avoid_delegation_if_unknown(place.0, &removed);
+            self.pending.avoid_delegation_if_unknown(place.directory, &removed);
             removed?;
         }
         // Forget the name now. Otherwise returning the delegation would invalidate it, and could block on the
@@ -132,8 +132,8 @@ impl Names<'_> {
             }
             _ => return Err(Errno::EINVAL),
         };
-        self.pending.avoid_delegation_if_unknown(new.0, &renamed);
-        self.pending.avoid_delegation_if_unknown(old.0, &renamed);
+        self.pending.avoid_delegation_if_unknown(new.directory, &renamed);
+        self.pending.avoid_delegation_if_unknown(old.directory, &renamed);
         if let Some(moved) = renamed? {
             self.view.recent_names().record(&moved, new, None);
         }
@@ -157,7 +157,7 @@ impl Names<'_> {
         self.pending.send_deferred(id).await;
         let requested_at = Instant::now();
         let linked = unless_killed(self.client.link(from, to)).await;
-        self.pending.avoid_delegation_if_unknown(place.0, &linked);
+        self.pending.avoid_delegation_if_unknown(place.directory, &linked);
         match linked {
             Err(e) if e.code() == Some(Code::IsADirectory) => Err(Errno::EPERM.caused_by(&e)),
             Ok(known) => {

@@ -128,7 +128,7 @@ impl Opener<'_> {
 
     /// Takes the prefetched data of a small file, and prefetches the files likely to be opened next.
     fn read_ahead(&self, attr: &Attr) -> Option<FirstRead> {
-        let (directory, _) = self.view.recent_names().last_name(attr.file)?;
+        let directory = self.view.recent_names().last_name(attr.file)?.directory;
         self.handles.small_files().on_open(self.client, directory, attr, |file| self.is_unread(file))
     }
 

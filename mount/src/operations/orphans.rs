@@ -72,8 +72,8 @@ impl Orphans<'_> {
             let files: Vec<FileId> = inodes.into_iter().filter(may_be_deleted).collect();
             // After an error, these files are checked in the next pass.
             for file in self.client.orphans_among(&files).await.unwrap_or_default() {
-                for (directory, name) in self.view.inodes().names_of(file) {
-                    self.view.invalidate_name(directory, name).await;
+                for place in self.view.inodes().names_of(file) {
+                    self.view.invalidate_name(place.directory, place.name).await;
                 }
             }
             tokio::time::sleep(EXTEND_ORPHANS_EVERY).await;

@@ -193,7 +193,7 @@ impl Rights<'_> {
 
     /// Leaves a change to write-behind. Returns `None` if it must go to the masters at once.
     pub(super) async fn try_set_attr_delayed(&self, id: FileId, changes: Changes) -> Outcome<Option<Attr>> {
-        let parent = || self.view.recent_names().last_name(id).map(|(parent, _)| parent);
+        let parent = || self.view.recent_names().last_name(id).map(|place| place.directory);
         self.pending.try_set_attr_delayed(id, changes, parent, || self.stats.stat(id)).await
     }
 }

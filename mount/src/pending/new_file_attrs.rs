@@ -84,7 +84,8 @@ impl DeferredState {
         let Changes { mode, uid, gid, atime, mtime } = changes;
         let attr = &mut self.attr;
         attr.mode = mode.map_or(attr.mode, |mode| mode & 0o7777);
-        (attr.uid, attr.gid) = (uid.unwrap_or(attr.uid), gid.unwrap_or(attr.gid));
+        attr.uid = uid.unwrap_or(attr.uid);
+        attr.gid = gid.unwrap_or(attr.gid);
         for (time, ns) in [(atime, &mut attr.atime_ns), (mtime, &mut attr.mtime_ns)] {
             if let SetTime::At(at) = time {
                 *ns = at;
@@ -117,7 +118,8 @@ impl NewFile {
             if let Some(sending) = &mut deferred.send_task {
                 // The sending task reports its own errors.
                 let _ = sending.await;
-                (deferred.send_task, had_any) = (None, true);
+                deferred.send_task = None;
+                had_any = true;
             }
             match deferred.changes.take() {
                 Some(changes) => deferred.send_task = Some(send(changes)),
@@ -308,7 +310,7 @@ mod tests {
     async fn changes_are_sent_once_even_if_nobody_waits_for_the_answer() {
         let attrs = DeferredAttrs::default();
         let keep = Changes::default();
-        attrs.on_created(ATTR, (FileId(1), b"a".to_vec()), 3);
+        attrs.on_created(ATTR, EntryName { directory: FileId(1), name: b"a".to_vec() }, 3);
         let new = attrs.get(ATTR.file).unwrap();
         new.state.lock().await.merge(Changes { mode: Some(0o600), ..keep }, 6);
         let sent = Mutex::new(vec![]);
@@ -360,7 +362,7 @@ mod tests {
     fn a_file_without_changes_ends_its_deferral_when_it_is_closed() {
         let attrs = DeferredAttrs::default();
         let file = ATTR.file;
-        let place = |name: &str| (FileId(1), name.into());
+        let place = |name: &str| EntryName { directory: FileId(1), name: name.into() };
         attrs.on_created(ATTR, place("a"), 0);
         assert!(attrs.get(file).is_none(), "the thread is not known");
         attrs.on_created(ATTR, place("a"), 3);

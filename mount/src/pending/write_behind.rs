@@ -4,7 +4,7 @@
 
 use crate::handles::is_writer;
 use crate::kernel::attr::{Ttls, apply_write_time, duration, nanos};
-use crate::kernel::{EntryName, EntryNameRef, Outcome};
+use crate::kernel::{EntryName, Outcome};
 use crate::pending::new_contents::NewFileCache;
 use crate::pending::sender::WriteBehindSender;
 use crate::pending::{AffectedName, PendingChanges};
@@ -35,7 +35,7 @@ fn outcome_of<T>(outcome: Local<T>) -> Outcome<Option<T>> {
 }
 
 fn to_place(entry: &EntryName) -> Place {
-    Place { directory: entry.0, name: entry.1.clone() }
+    Place { directory: entry.directory, name: entry.name.clone() }
 }
 
 impl PendingChanges {
@@ -105,20 +105,20 @@ impl PendingChanges {
     }
 
     /// The kernel's TTLs for a name and an inode that delegations of this mount cover.
-    pub fn delegated_ttls(&self, place: Option<EntryNameRef>, inode: FileId) -> Ttls {
+    pub fn delegated_ttls(&self, place: Option<&EntryName>, inode: FileId) -> Ttls {
         let Some(sender) = &self.sender else { return Ttls::default() };
         let now = boot_time();
         let mut core = sender.core();
         let until: Time = core.valid_until().min(now + DELEGATED_TTL);
         let left = duration(until.since(now));
         let mut ttls = Ttls::default();
-        if let Some((directory, name)) = place.filter(|(directory, _)| core.holds(*directory, now)) {
-            self.client.record_kernel_entry(directory, Some(name), inode, until);
+        if let Some(place) = place.filter(|place| core.holds(place.directory, now)) {
+            self.client.record_kernel_entry(place.directory, Some(&place.name[..]), inode, until);
             ttls.name = left;
         } else if place.is_some() {
             // The parent of a delegated directory need not be delegated. Then the name cache determines the
             // TTL.
-            ttls.name = duration(self.client.kernel_times(place, Some(inode), 0).name);
+            ttls.name = duration(self.client.kernel_times(place.map(EntryName::as_key), Some(inode), 0).name);
         }
         if let Some(home) = core.home(inode, now) {
             self.client.record_kernel_entry(home, None, inode, until);
@@ -129,7 +129,7 @@ impl PendingChanges {
 
     /// Resolves a name for a thread in the table of a delegated directory.
     pub async fn look_up_delegated(&self, entry: &EntryName, thread: u32) -> Outcome<Found> {
-        let (directory, name) = entry;
+        let EntryName { directory, name } = entry;
         let Some(sender) = &self.sender else { return Ok(Found::Unknown) };
         let below = sender.core().subdirectory(*directory, name);
         if let Some(below) =
@@ -148,7 +148,10 @@ impl PendingChanges {
     /// Whether a name in a delegated directory leads to this inode, of which only the masters have the current
     /// attributes.
     pub fn has_delegated_name(&self, entry: &EntryName, inode: FileId) -> bool {
-        self.query_core(|core| matches!(core.look_up(entry.0, &entry.1, boot_time()), Found::Inode(found) if found == inode))
+        self.query_core(|core| {
+            let found = core.look_up(entry.directory, &entry.name, boot_time());
+            matches!(found, Found::Inode(file) if file == inode)
+        })
     }
 
     /// The attributes that an inode had when its directory was delegated.
@@ -215,8 +218,10 @@ impl PendingChanges {
         mode: u32,
         owner: Owner,
     ) -> Outcome<Option<Attr>> {
-        self.try_delay(name.0, |core| core.make(to_place(name), node, (mode, owner), boot_time(), now_ns()))
-            .await
+        self.try_delay(name.directory, |core| {
+            core.make(to_place(name), node, (mode, owner), boot_time(), now_ns())
+        })
+        .await
     }
 
     pub async fn try_unlink_delayed(
@@ -227,7 +232,7 @@ impl PendingChanges {
     ) -> Outcome<Option<()>> {
         let unlink =
             |core: &mut WriteBehind| core.unlink(to_place(name), is_directory, boot_time(), now_ns());
-        let removed = self.try_delay(name.0, unlink).await?;
+        let removed = self.try_delay(name.directory, unlink).await?;
         if let Some(sender) = self.sender.as_ref().filter(|_| removed.is_some()) {
             sender.tree_removal().on_removed(thread, is_directory, Instant::now());
         }
@@ -236,11 +241,14 @@ impl PendingChanges {
 
     pub async fn try_link_delayed(&self, file: FileId, name: &EntryName) -> Outcome<Option<Attr>> {
         if !self.sender.as_ref().is_some_and(|sender| sender.can_delay_links())
-            || !self.holds_delegation(name.0)
+            || !self.holds_delegation(name.directory)
         {
             return Ok(None);
         }
-        match self.try_delay(name.0, |core| core.link(file, to_place(name), boot_time(), now_ns())).await? {
+        match self
+            .try_delay(name.directory, |core| core.link(file, to_place(name), boot_time(), now_ns()))
+            .await?
+        {
             Some(attr) => self.with_open_file(attr).await.map(Some),
             None => Ok(None),
         }
@@ -256,13 +264,13 @@ impl PendingChanges {
         if self.has_write_behind() {
             self.send_deferred_for(&[AffectedName::Unlinked(old), AffectedName::Unlinked(new)], &[]).await;
         }
-        if self.sender_for(old.0).await?.is_none() {
+        if self.sender_for(old.directory).await?.is_none() {
             return Ok(None);
         }
         let rename = |core: &mut WriteBehind| {
             core.rename(to_place(old), to_place(new), replace, boot_time(), now_ns())
         };
-        Ok(self.try_delay(new.0, rename).await?.map(|(moved, _)| moved))
+        Ok(self.try_delay(new.directory, rename).await?.map(|(moved, _)| moved))
     }
 
     /// Queues the creation of a file that a program opens. If `with_chunk` is set, call `pin_until_named`
@@ -282,11 +290,13 @@ impl PendingChanges {
             sender.contents.on_created(attr.file);
             return Ok(Some(ExactStat::of_new(attr, None)));
         }
-        if !sender.ensure_delegated(name.0).await? {
+        if !sender.ensure_delegated(name.directory).await? {
             return Ok(None);
         }
         // Without a reserved file, the masters create one, or refuse with the reason.
-        let Some((reserved, chunk)) = sender.take_reserved_file(name.0).await else { return Ok(None) };
+        let Some((reserved, chunk)) = sender.take_reserved_file(name.directory).await else {
+            return Ok(None);
+        };
         let made = outcome_of(sender.core().make_file(
             to_place(name),
             reserved,

@@ -2,7 +2,7 @@
 //! decisions: which length the kernel gets, and which pages to invalidate around a write.
 
 use crate::kernel::Outcome;
-use crate::kernel::attr::{KernelAttr, mtime_and_ctime};
+use crate::kernel::attr::KernelAttr;
 use crate::view::KernelView;
 use bytes::Bytes;
 use client::file_view::{Age, FileView, Measured, Overtaken, Overwrite, WritePath};
@@ -39,7 +39,7 @@ async fn wait_for_invalidation(path: WritePath, dropped: impl Future) {
 pub fn measurement_of(attr: &Attr, age: Age) -> Measured {
     Measured {
         length: attr.length,
-        times: mtime_and_ctime(attr),
+        times: (attr.mtime_ns, attr.ctime_ns),
         rights: (attr.mode, attr.uid, attr.gid),
         age,
     }
@@ -189,7 +189,8 @@ impl KernelView {
             let answer =
                 self.inodes.with_view_or_new(id, found.length, |view| view.answer(boot_time(), &found));
             if let Some(answer) = answer {
-                (stat.attr.length, stat.is_exact) = (answer.length, stat.is_exact && answer.may_keep);
+                stat.attr.length = answer.length;
+                stat.is_exact &= answer.may_keep;
             }
         }
         stat

@@ -137,7 +137,7 @@ impl KernelView {
     }
 
     /// Waits until `from`, then expires these names, so that the kernel looks them up again.
-    async fn expire_names(self: &Arc<Self>, names: Vec<EntryName>, from: Time) {
+    async fn expire_names(self: &Arc<Self>, names: Vec<(FileId, Vec<u8>)>, from: Time) {
         if names.is_empty() || !self.caches_names() {
             return;
         }
@@ -164,10 +164,10 @@ impl KernelView {
     /// Invalidates a name that no longer leads to the cached inode. The notification waits for the
     /// directory's lock, even if this future is cancelled.
     pub async fn invalidate_name(&self, directory: FileId, name: Vec<u8>) {
-        let place = (directory, name);
+        let place = EntryName { directory, name };
         let directory = self.ino(directory);
         self.inodes.remove_name(&place);
-        self.notify_kernel(move |kernel| kernel.inval_entry(directory, OsStr::from_bytes(&place.1))).await;
+        self.notify_kernel(move |kernel| kernel.inval_entry(directory, OsStr::from_bytes(&place.name))).await;
     }
 
     /// Makes the kernel revalidate a name that may still be valid. Unlike `invalidate_name`, this does not
@@ -193,7 +193,7 @@ impl KernelView {
                 if let Some(inode) = inode {
                     view.invalidate_pages(inode, -1, 0).await;
                 }
-                if let Some((directory, name)) = place {
+                if let Some(EntryName { directory, name }) = place {
                     view.expire_name(directory, name).await;
                 }
             });

@@ -115,7 +115,9 @@ impl KernelView {
         thread: u32,
         began: Instant,
     ) -> Outcome<()> {
-        if let Some((directory, name)) = self.recent_names.stale_name(attr, &place, thread, began.elapsed()) {
+        if let Some(EntryName { directory, name }) =
+            self.recent_names.stale_name(attr, &place, thread, began.elapsed())
+        {
             let renames = client::task::spawn_blocking(move || CallingProcess(thread).is_renaming()).await;
             if renames.ok().flatten() != Some(false) {
                 let view = self.clone();
@@ -136,7 +138,7 @@ mod tests {
     use crate::kernel::attr::ATTR;
 
     fn entry_name(name: &str) -> EntryName {
-        (FileId(1), name.into())
+        EntryName { directory: FileId(1), name: name.into() }
     }
 
     #[test]

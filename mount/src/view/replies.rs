@@ -106,18 +106,17 @@ impl KernelView {
         if place.is_none() && !stat.is_exact || self.is_caching_paused.load(Ordering::Acquire) {
             return Ttls::default();
         }
-        let directory =
-            place.filter(|_| self.caches_names()).map(|(directory, name)| (*directory, &name[..]));
+        let cached = place.filter(|_| self.caches_names());
         let mut ttls = match (file.snapshot_and_file().0, stat.read_at_ns) {
-            (0, 0) => self.pending.delegated_ttls(directory, file),
+            (0, 0) => self.pending.delegated_ttls(cached, file),
             (0, read_ns) => {
-                let ttls = self.client.kernel_times(directory, Some(file), read_ns);
+                let ttls = self.client.kernel_times(cached.map(EntryName::as_key), Some(file), read_ns);
                 Ttls { name: duration(ttls.name), attr: duration(ttls.attr) }
             }
             _ => {
                 let in_snapshot =
-                    |(at, _): (FileId, &[u8])| (1..FileId::SNAPSHOT_MAX).contains(&at.snapshot_and_file().0);
-                let name = if directory.is_some_and(in_snapshot) { SNAPSHOT_TTL } else { Duration::ZERO };
+                    |at: &EntryName| (1..FileId::SNAPSHOT_MAX).contains(&at.directory.snapshot_and_file().0);
+                let name = if cached.is_some_and(in_snapshot) { SNAPSHOT_TTL } else { Duration::ZERO };
                 Ttls { name, attr: SNAPSHOT_TTL }
             }
         };
@@ -265,8 +264,7 @@ impl KernelView {
     fn reply_absent(self: &Arc<Self>, reply: ReplyEntry, place: &EntryName) {
         self.inodes.remove_name(place);
         let began = Instant::now();
-        let cached =
-            (self.caches_names() && invalidates_negative_entries()).then_some((place.0, &place.1[..]));
+        let cached = (self.caches_names() && invalidates_negative_entries()).then_some(place.as_key());
         let time = duration(self.client.kernel_times(cached, None, 0).name);
         if time.is_zero() {
             return reply.error(fuser::Errno::ENOENT);
@@ -278,23 +276,25 @@ impl KernelView {
     /// Records that a program has removed a name, which also evicts it from the kernel's cache.
     pub fn on_name_removed(&self, place: &EntryName) {
         self.inodes.remove_name(place);
-        self.client.has_removed(place);
+        self.client.has_removed(&place.to_key());
     }
 
     /// Replies to a successful rename or exchange, which the kernel then applies to its own cache.
     pub async fn reply_renamed(&self, reply: ReplyEmpty, old: EntryName, new: EntryName, exchanges: bool) {
         // Expire a moved name if the masters would send no invalidation for it.
-        let must_expire =
-            |from, to: &EntryName| self.client.has_moved(from, to) && !self.pending.holds_delegation(to.0);
+        let must_expire = |from: &EntryName, to: &EntryName| {
+            self.client.has_moved(&from.to_key(), &to.to_key())
+                && !self.pending.holds_delegation(to.directory)
+        };
         let expires_new = must_expire(&old, &new);
         let expires_old = exchanges && must_expire(&new, &old);
         self.inodes.rename(&old, &new, exchanges);
         reply.ok();
         if expires_new {
-            self.expire_name(new.0, new.1).await;
+            self.expire_name(new.directory, new.name).await;
         }
         if expires_old {
-            self.expire_name(old.0, old.1).await;
+            self.expire_name(old.directory, old.name).await;
         }
     }
 
@@ -305,7 +305,7 @@ impl KernelView {
         offset: u64,
     ) -> impl Iterator<Item = (u64, INodeNo, &'static str)> + use<> {
         // The mounted directory is its own parent, as on other file systems.
-        let parent = self.inodes.names_of(id).pop().map_or(id, |(parent, _)| parent);
+        let parent = self.inodes.names_of(id).pop().map_or(id, |place| place.directory);
         [(1, self.ino(id), "."), (2, self.ino(parent), "..")].into_iter().skip(offset as usize)
     }
 
@@ -320,7 +320,7 @@ impl KernelView {
         let mut fitted = 0;
         let mut sent = vec![];
         for ListedEntry { next_position: next, name, stat, validity } in entries {
-            let place = (directory, name);
+            let place = EntryName { directory, name };
             let id = stat.attr.file;
             self.inodes.count_lookup(id);
             let (attr, ttls) = match validity {
@@ -332,7 +332,7 @@ impl KernelView {
                 }
                 NameValidity::Delegated => self.prepare_inode(Some(&place), &stat),
             };
-            let name = OsStr::from_bytes(&place.1);
+            let name = OsStr::from_bytes(&place.name);
             let generation = self.generations.of(attr.ino);
             if reply.add_with_ttls(attr.ino, next + 2, name, &ttls.attr, &ttls.name, &attr, generation) {
                 self.inodes.forget(id, 1);

@@ -3,6 +3,7 @@
 
 use crate::fuse::settings::FuseSettings;
 use crate::journal::words_of;
+use crate::kernel::Version;
 use crate::kernel::connection::{InitOffer, InitTerms};
 use crate::kernel::identity::MountIdentity;
 use crate::{Options, kernel};
@@ -133,7 +134,9 @@ impl MountParameters {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let MountParameters { offer: InitOffer { version: (major, minor), features }, terms, .. } = *self;
+        let MountParameters {
+            offer: InitOffer { version: Version { major, minor }, features }, terms, ..
+        } = *self;
         let words: [u64; HEADER_WORDS] = [
             major.into(),
             minor.into(),
@@ -160,7 +163,10 @@ impl MountParameters {
             mount_name: str::from_utf8(name).ok()?.into(),
             credential: str::from_utf8(credential).ok()?.into(),
             has_acls: has_acls != 0,
-            offer: InitOffer { version: (major as u32, minor as u32), features: offered },
+            offer: InitOffer {
+                version: Version { major: major as u32, minor: minor as u32 },
+                features: offered,
+            },
             terms: InitTerms { features: agreed, write_bytes_max: write_bytes_max as u32 },
         })
     }
@@ -184,7 +190,7 @@ mod tests {
             mount_name: "name".into(),
             credential: "key".into(),
             has_acls: true,
-            offer: InitOffer { version: (7, 45), features: 0xff },
+            offer: InitOffer { version: Version { major: 7, minor: 45 }, features: 0xff },
             terms: InitTerms { features: 0x0f, write_bytes_max: 4096 },
         };
         assert_eq!(origin.encode(), bytes);

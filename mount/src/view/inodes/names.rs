@@ -10,7 +10,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 const NAME_WORDS: usize = 2;
 
 pub(super) fn new_record(records: &mut CompactRecords, place: &EntryName, id: FileId) -> RecordId {
-    records.add(RecordKind::Name, &[place.0.0, id.0], &place.1)
+    records.add(RecordKind::Name, &[place.directory.0, id.0], &place.name)
 }
 
 pub(super) fn directory_of(records: &CompactRecords, name: RecordId) -> FileId {
@@ -22,7 +22,7 @@ pub(super) fn inode_of(records: &CompactRecords, name: RecordId) -> FileId {
 }
 
 pub(super) fn place_of(records: &CompactRecords, name: RecordId) -> EntryName {
-    (directory_of(records, name), records.text(name, NAME_WORDS))
+    EntryName { directory: directory_of(records, name), name: records.text(name, NAME_WORDS) }
 }
 
 fn hash(state: &RandomState, directory: FileId, text: impl Iterator<Item = u64>) -> u64 {
@@ -45,7 +45,7 @@ pub(super) struct NameIndex {
 
 impl NameIndex {
     pub fn find(&self, records: &CompactRecords, place: &EntryName) -> Option<RecordId> {
-        let (directory, text) = place;
+        let EntryName { directory, name: text } = place;
         let matches = |name: &RecordId| {
             directory_of(records, *name) == *directory && records.has_text(*name, NAME_WORDS, text)
         };

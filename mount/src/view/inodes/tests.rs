@@ -20,7 +20,7 @@ fn a_view_stays_while_the_kernel_knows_the_file_or_has_it_open() {
 }
 
 fn entry_name(directory: u64, name: &str) -> EntryName {
-    (FileId(directory), name.into())
+    EntryName { directory: FileId(directory), name: name.into() }
 }
 
 fn file(id: u64) -> FileAttr {
