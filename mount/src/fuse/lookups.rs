@@ -17,6 +17,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::pin::pin;
 use tokio::time::timeout;
 
+/// Looks up `name` in the directory `id`.
 pub fn lookup(call: FuseCall<'_>, id: FileId, name: &OsStr, reply: ReplyEntry) {
     if let dots @ (b"." | b"..") = name.as_bytes() {
         return nfs::look_up_dots(call, id, dots, reply);

@@ -121,7 +121,7 @@ impl Mount {
         Ok(file)
     }
 
-    /// Like `sync_for`, for a program's `fsync`. Each handle returns an error once.
+    /// Like `sync_ignoring`, for a program's `fsync`. Each handle returns an error once.
     pub(super) async fn sync(&self, id: FileId, handle: FileHandle) -> Outcome<Arc<OpenFile>> {
         let synced = self.sync_ignoring(id, self.handles.known_errors(id, handle.0)).await;
         if synced.is_err() {
@@ -130,7 +130,7 @@ impl Mount {
         synced
     }
 
-    /// Like `sync_for`, for a synchronous write. Ignores the `earlier` errors, which `fsync` still returns.
+    /// Like `sync`, for a synchronous write. Ignores the `earlier` errors, which `fsync` still returns.
     pub(super) async fn sync_write(
         &self,
         id: FileId,

@@ -57,14 +57,14 @@ impl Saver<'_> {
         self.lower_mark_ignoring(id, KnownErrors::default());
     }
 
-    /// Like `lower_mark`, but the `known` errors do not keep the mark raised. Returns `false` if a change is
-    /// in progress.
+    /// Like `lower_dirty_mark`, but the `known` errors do not keep the mark raised. Returns `false` if a
+    /// change is in progress.
     fn lower_mark_ignoring(&self, id: FileId, known: KnownErrors) -> bool {
         let Some((file, mark)) = self.handles.file_and_mark(id) else { return true };
         mark.lower_mark(|| if self.has_unsent_metadata(id) { Unsaved::Data } else { file.unsaved(known) })
     }
 
-    /// Like `lower_mark`, but waits if another task, such as the flush timer, holds the file's mutex.
+    /// Like `lower_dirty_mark`, but waits if another task, such as the flush timer, holds the file's mutex.
     /// Otherwise a crash right after `fsync` would count as a loss.
     pub(super) async fn lower_mark_after_sync(&self, id: FileId) {
         let known = KnownErrors::default();

@@ -10,11 +10,10 @@ impl Mount {
     /// The size and the free space for an inode, in bytes. `root` is the mounted directory.
     pub async fn space(&self, id: FileId, root: FileId) -> Outcome<StatfsSpace> {
         // Query the parent directory: a request about a file would recall the directory's delegation.
-        let requested_at =
-            self.pending.nearest_sent_inode(self.view.inodes().directory_of_file(id).unwrap_or(id));
-        match self.space_of(requested_at).await {
+        let queried = self.pending.nearest_sent_inode(self.view.inodes().directory_of_file(id).unwrap_or(id));
+        match self.space_of(queried).await {
             // The inode is in a snapshot, or was deleted.
-            Err(error) if requested_at != root && error.code() == Some(Code::NoSuchFileId) => {
+            Err(error) if queried != root && error.code() == Some(Code::NoSuchFileId) => {
                 Ok(self.space_of(root).await?)
             }
             space => Ok(space?),

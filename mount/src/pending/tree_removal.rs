@@ -31,7 +31,7 @@ impl TreeRemoval {
 
     /// Records a thread's lookup of a directory. Returns whether the thread will probably remove that
     /// directory.
-    pub fn on_entered(&mut self, thread: u32, directory: FileId, now: Instant) -> bool {
+    pub fn predict_on_lookup(&mut self, thread: u32, directory: FileId, now: Instant) -> bool {
         let remover = self.remover(now).filter(|remover| remover.thread == thread);
         remover.map(|remover| remover.entered_dir = Some(directory)).is_some()
     }
@@ -52,18 +52,18 @@ mod tests {
         let now = Instant::now();
         let next = FileId(2);
         removal.on_removed(7, false, now);
-        assert!(!removal.on_entered(7, next, now), "that was a file");
+        assert!(!removal.predict_on_lookup(7, next, now), "that was a file");
         removal.on_removed(7, true, now);
         assert!(
-            !removal.on_entered(8, next, now) && !removal.is_being_removed(next, now),
+            !removal.predict_on_lookup(8, next, now) && !removal.is_being_removed(next, now),
             "that is another thread"
         );
         removal.on_removed(7, false, now + IDLE_TIMEOUT / 2);
-        assert!(removal.on_entered(7, next, now + IDLE_TIMEOUT));
+        assert!(removal.predict_on_lookup(7, next, now + IDLE_TIMEOUT));
         assert!(
             removal.is_being_removed(next, now + IDLE_TIMEOUT)
                 && !removal.is_being_removed(FileId(3), now + IDLE_TIMEOUT)
         );
-        assert!(!removal.on_entered(7, next, now + 2 * IDLE_TIMEOUT), "it has paused");
+        assert!(!removal.predict_on_lookup(7, next, now + 2 * IDLE_TIMEOUT), "it has paused");
     }
 }

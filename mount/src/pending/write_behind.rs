@@ -133,7 +133,7 @@ impl PendingChanges {
         let Some(sender) = &self.sender else { return Ok(Found::Unknown) };
         let below = sender.core().subdirectory(*directory, name);
         if let Some(below) =
-            below.filter(|below| sender.tree_removal().on_entered(thread, *below, Instant::now()))
+            below.filter(|below| sender.tree_removal().predict_on_lookup(thread, *below, Instant::now()))
         {
             // Ignore the error: lookups keep working after delayed changes were lost.
             let _ = sender.ensure_delegated(below).await;

@@ -244,7 +244,7 @@ impl KernelInodes {
         table.inodes.get_mut(id)?.update_view(&table.records, None, action)
     }
 
-    /// Like `view`, but creates a missing view with this length. Call `count_lookup` first.
+    /// Like `with_view`, but creates a missing view with this length. Call `count_lookup` first.
     pub fn with_view_or_new<T>(
         &self,
         id: FileId,
