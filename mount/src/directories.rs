@@ -83,6 +83,7 @@ impl Directories {
             for (position, name) in &state.seek_points {
                 std::mem::forget(journal.add(RecordKind::SeekPoint, &[handle, *position], name));
             }
+
             // Omit symlink targets: only the names, inodes and kinds of saved entries are used.
             let entry = |entry: &DirEntry| Entry {
                 name: entry.name.clone(),
@@ -107,6 +108,7 @@ impl Directories {
             state.seek_points.extend((first..).zip(names.split(|byte| *byte == 0).map(Vec::from)));
             state.records.push(record);
         }
+
         // A page is written last, so a listing that has one is complete.
         for (_, [handle, directory, first, has_more], entries) in inherited.take(RecordKind::ListingPage) {
             let entries: Vec<Entry> = wire::from_slice(&entries).expect("the journal has this version");
@@ -115,11 +117,13 @@ impl Directories {
                 states.entry(handle).or_insert_with(|| (FileId(directory), ListingState::unread()));
             state.page = Arc::new(EntryPage { first_position: first, entries, has_more: has_more != 0 });
         }
+
         for (_, [handle, position], name) in inherited.take(RecordKind::SeekPoint) {
             if let Some((_, state)) = states.get_mut(&handle) {
                 state.seek_points.insert(position, name);
             }
         }
+
         for (handle, (directory, state)) in states {
             self.listings
                 .lock()
@@ -212,6 +216,7 @@ impl Listing {
         let mut state = self.state.lock().await;
         let reply_entries = state.reply_entries;
         let is_kept = position > 0 && state.page.is_whole();
+
         let mut current = vec![];
         if is_kept && position < state.page.end_position() {
             let after = &state.page.entries[position as usize - 1].name;
@@ -225,6 +230,7 @@ impl Listing {
             )
             .await?;
         }
+
         let entry = |(next, listed): (u64, &DirEntry)| {
             let found =
                 current.binary_search_by(|now| now.name.cmp(&listed.name)).ok().map(|at| &current[at]);
@@ -290,6 +296,7 @@ impl Listing {
             let skipped = (position - from).min(LIST_PAGE_MAX.into()) as u32;
             let limit = (limit + skipped).min(LIST_PAGE_MAX);
             let (mut entries, has_more) = self.list_page(&after, limit, detail).await?;
+
             let got = entries.len() as u64;
             if from + got > position || !has_more {
                 let passed = entries.drain(..(position - from).min(got) as usize).next_back();
@@ -303,6 +310,7 @@ impl Listing {
                 state.page = Arc::new(EntryPage { first_position: position, entries, has_more });
                 return Ok(());
             }
+
             from += got;
             after = entries.pop().expect("there are more").name;
             state.add_seek_point(from, &after);

@@ -194,6 +194,7 @@ impl Filesystem for Dispatcher {
         if let Some(Err(e)) = fh.map(|fh| self.check_handle(ino, fh)) {
             return reply.error(e);
         }
+
         let (Some(atime), Some(mtime)) = (to_set_time(atime), to_set_time(mtime)) else {
             return reply.error(fuser::Errno::EINVAL);
         };
@@ -203,6 +204,7 @@ impl Filesystem for Dispatcher {
         let sets_time = [atime, mtime].iter().any(|time| matches!(time, SetTime::At(_)));
         let owner =
             non_root_uid(req).filter(|_| size.is_none() && (mode.or(uid).or(gid).is_some() || sets_time));
+
         let set = call.run(async move |mount| {
             let caller = mount.rights().check_still_owner(id, owner, thread).await?;
             if size.is_some() {
@@ -363,6 +365,7 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::Create, reply) else { return };
         let place = self.entry_name(parent, name);
         let call = call.on(place.directory);
+
         let mode = self.view.new_inode_mode(place.directory, mode, umask);
         let owner = Owner { uid: maker.uid, gid: maker.gid };
         let request = EntryRequest::new(place.clone(), call.caller);
@@ -370,6 +373,7 @@ impl Filesystem for Dispatcher {
         let handle = new_handle(request_id(req).0, flags);
         let exclusive = flags & libc::O_EXCL != 0;
         let open_flags = self.settings.page_cache_flags(flags, true);
+
         let made =
             call.checked(self.mount.clone().create(place, mode, owner, handle, exclusive, call.caller));
         call.answer(reply, made, move |reply, view, attr| {
@@ -420,6 +424,7 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit_as(req, Op::Write, repeat, reply) else { return };
         let id = self.view.file_id(ino);
         let mut call = call.under_locks(Some(id), false);
+
         let request = WriteRequest {
             id,
             handle: fh,
@@ -432,6 +437,7 @@ impl Filesystem for Dispatcher {
             keeps_set_ids: !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             caller: call.caller,
         };
+
         let path = request.path;
         let len = data.len();
         let answer = move |view: &KernelView, reply: ReplyWrite, written: Result<usize, Errno>| {
@@ -443,6 +449,7 @@ impl Filesystem for Dispatcher {
                 Err(errno) => reply.fail(errno),
             }
         };
+
         if let Err(errno) = self.mount.loss_checks().check_handle(id, fh) {
             return answer(&self.view, reply, Err(errno));
         }
@@ -630,11 +637,13 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.admit(req, Op::Setxattr, reply) else { return };
         let id = self.view.file_id(ino);
         let call = call.on_possibly_open(id).under_locks(Some(id), false);
+
         let name = name.as_bytes().to_vec();
         let value = value.to_vec();
         if !xattrs::is_supported(&self.view, &name) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
+
         let exists = match flags {
             libc::XATTR_CREATE => Some(false),
             libc::XATTR_REPLACE => Some(true),

@@ -265,6 +265,7 @@ impl Handles {
         let open = if is_new { OpenFile::made } else { OpenFile::new };
         let fresh = || OpenInode::new(&self.journal, open(client, seen), is_new);
         let open = files.entry(seen.attr.file).or_insert_with(fresh);
+
         let words = [seen.attr.file.0, handle.0, 0, seen.attr.chunk_bytes, 0];
         open.add_handle(handle, self.journal.add(RecordKind::Handle, &words, &[]));
         self.losses.on_opened(seen.attr.file, handle.0);
@@ -272,6 +273,7 @@ impl Handles {
             client.cancel_seal(seen.attr.file);
             self.small_files.forget(seen.attr.file);
         }
+
         let was_open = open.handles.len() > 1 || open.is_pinned;
         self.early_reads.replace(&seen.attr, early.filter(|_| open.handles.len() == 1));
         was_open.then(|| open.file.clone())
@@ -376,12 +378,14 @@ impl Handles {
         {
             self.losses.add(file, error.into());
         }
+
         if open.handles.remove(&handle).is_some_and(|handle| handle.loss.is_some()) {
             self.lost_handles.fetch_sub(1, Ordering::Release);
         }
         if !open.handles.is_empty() {
             return;
         }
+
         self.early_reads.forget(file);
         if open.is_new {
             let step = if open.file.has_bytes() { 1 } else { -1 };

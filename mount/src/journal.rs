@@ -294,6 +294,7 @@ impl Journal {
             None => words[at],
             Some(at) => padded_words(text.get(8 * at..).unwrap_or_default()).next().unwrap_or(0),
         };
+
         let mut next = 0;
         // Write the first slot last: storing its head commits the record.
         for part in (0..bytes.div_ceil(8 * SLOT_WORDS)).rev() {

@@ -160,9 +160,11 @@ impl<'a> Keeper<'a> {
             flushes_eagerly: false,
             is_stopping: false,
         };
+
         let kept = keeper.run(&received);
         let workers = keeper.standby.map(|next| next.process).into_iter().chain(keeper.serving);
         workers.chain(keeper.retired_workers).for_each(WorkerProcess::kill_and_reap);
+
         let goes_on = matches!(keeper.ownership, MountOwnership::AwaitingLock)
             || matches!(kept, Ok(ExitReason::HandedOver));
         if let Some(device) = keeper.device.filter(|_| !goes_on) {
@@ -184,6 +186,7 @@ impl<'a> Keeper<'a> {
                 Some(Event::Stop) => self.stop(),
                 None => {}
             }
+
             let command = self.mount_lock.command();
             match (command, &self.ownership) {
                 (KeeperCommand::Continue, _) => {}
@@ -193,6 +196,7 @@ impl<'a> Keeper<'a> {
                     self.serving.iter_mut().for_each(WorkerProcess::request_hand_over)
                 }
             }
+
             if let Some(reason) = self.advance(command)? {
                 return Ok(reason);
             }
@@ -260,6 +264,7 @@ impl<'a> Keeper<'a> {
                 .start_standby(true)
                 .map_err(|error| format!("cannot run {}: {error}", self.config.program.display())),
         };
+
         match started {
             Ok(worker) => {
                 self.restart = Some(Restart { client, worker_pid: worker, started_at: Instant::now() })
@@ -300,6 +305,7 @@ impl<'a> Keeper<'a> {
             worker.on_link_closed();
             return Ok(());
         };
+
         match code {
             link::FAILED => worker.on_error(text),
             link::HAND_OVER_REFUSED => {
@@ -359,6 +365,7 @@ impl<'a> Keeper<'a> {
                 };
             }
         }
+
         if let Some(end) = self.standby.as_mut().and_then(|next| next.process.poll_exit()) {
             let worker = self.standby.take().expect("it has just ended").process;
             self.on_failed_start(worker.id(), end)?;
@@ -373,6 +380,7 @@ impl<'a> Keeper<'a> {
         if self.restart.as_ref().is_some_and(|restart| restart.started_at.elapsed() > RESTART_TIMEOUT) {
             self.fail_restart(&self.stall_message());
         }
+
         if self.serving.is_some() {
             return Ok(None);
         }
@@ -410,6 +418,7 @@ impl<'a> Keeper<'a> {
         else {
             return Ok(true);
         };
+
         // Requeue the requests at once, since programs can be killed only while their requests are queued.
         if let Err(error) = device.resend_requests() {
             return if device.has_ended() { Ok(true) } else { Err(error) };
@@ -422,6 +431,7 @@ impl<'a> Keeper<'a> {
         if !is_planned {
             tracing::error!(why = %end.reason, "the worker of this mount has ended; another one takes over");
         }
+
         self.count_failure(id, end)?;
         self.refuses_resent = end.is_crash() && self.recent_crashes() >= CRASHES_TO_REFUSE_RESENT;
         Ok(false)
@@ -470,12 +480,14 @@ impl<'a> Keeper<'a> {
                 "the mount has ended without a worker, so unsaved changes may be lost",
             ));
         }
+
         let wait = self.config.worker_timeout.max(READY_TIMEOUT);
         match self.outage.as_mut().map_or(OutageAction::Nothing, |vacancy| vacancy.next_action(wait)) {
             OutageAction::Nothing => {}
             OutageAction::RefuseCalls => self.device.iter().try_for_each(FuseDevice::refuse_waiting)?,
             OutageAction::EndMount(why) => return Err(io::Error::other(why)),
         }
+
         let is_own = matches!(self.ownership, MountOwnership::Owned);
         if let Some(StandbyWorker { process, .. }) = self.standby.take_if(|next| next.is_ready && is_own) {
             if let Some(identity) = process.identity() {

@@ -118,12 +118,14 @@ fn parse_mount_entry(line: &[u8]) -> Option<MountEntry> {
     let [id, parent_id, device, root, point, options, ref rest @ ..] = fields[..] else { return None };
     let separator = rest.iter().position(|field| *field == b"-")?;
     let [_, kind, source, ref rest @ ..] = rest[separator..] else { return None };
+
     let text = |field| unescape(field).to_string_lossy().into_owned();
     let [id, parent_id, device, kind, source] = [id, parent_id, device, kind, source].map(text);
     let [root, point] = [root, point].map(|field| PathBuf::from(unescape(field)));
     let super_options = String::from_utf8_lossy(rest.first().copied().unwrap_or_default());
     let owner = super_options.split(',').find_map(|option| option.strip_prefix("user_id=")?.parse().ok());
     let is_read_only = options.starts_with(b"ro");
+
     Some(MountEntry {
         id,
         parent_id,

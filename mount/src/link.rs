@@ -101,6 +101,7 @@ impl Link {
                 received => break received.ok()?.bytes,
             }
         };
+
         let (code, text) = packet[..length].split_first()?;
         let mut files = vec![];
         for message in control.drain() {

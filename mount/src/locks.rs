@@ -97,6 +97,7 @@ impl Locks {
         {
             self.unlock(request.target, request.owner, 0, u64::MAX).await?;
         }
+
         loop {
             let changed = table.changed();
             tokio::pin!(changed);
@@ -130,6 +131,7 @@ impl Locks {
             LockAttempt::Unclaimed => {}
             LockAttempt::Conflict(_) => return Ok(false),
         }
+
         let holder = self.ensure_holder().await?;
         match self.client.claim(holder, target, request.range, waits).await {
             Ok((ranges, is_wide)) => {
@@ -154,6 +156,7 @@ impl Locks {
             }
             Err(e) => self.on_claim_refused(holder, e, waits)?,
         }
+
         drop(changing);
         let permit = interruptible(self.wait_permits.acquire()).await?.expect("it is never closed");
         let other = interruptible(self.client.lock_conflict(holder, target, request.range, waits)).await?;
@@ -210,6 +213,7 @@ impl Locks {
             let requested_at = boot_time();
             let until = Instant::now() + left;
             let renewed = tokio::time::timeout_at(until.into(), self.client.recalls(holder, until)).await;
+
             match renewed {
                 Ok(Ok(recalls)) => {
                     pause = RENEW_BACKOFF_MIN;
@@ -255,6 +259,7 @@ impl Locks {
             self.table.forget_if_unused(target);
             return Ok(());
         }
+
         let claim_lock = self.table.claim_mutex(target);
         let changing = claim_lock.lock().await;
         // First stop granting locks in the ranges to be returned. Then flush all data written under locks,
@@ -270,6 +275,7 @@ impl Locks {
             }
             _ => Ok(()),
         };
+
         if let Some((holder, keep)) = kept {
             self.unclaim(holder, target, keep, recalled).await;
         }

@@ -83,6 +83,7 @@ impl KernelView {
             is_caching_paused: AtomicBool::new(false),
             kernel: OnceLock::new(),
         });
+
         let weak = Arc::downgrade(&view);
         client.cache_names(Box::new(move |what| {
             let dropped = OptionFuture::from(weak.upgrade().map(|view| view.invalidate(what)));

@@ -140,6 +140,7 @@ impl Worker {
                 "what is to be mounted is no directory",
             ));
         }
+
         let mut origin = match known {
             Some(origin) => origin,
             // By now the client has found its credential file.
@@ -148,6 +149,7 @@ impl Worker {
                     .await?
             }
         };
+
         let mount = Mount::start(
             client.clone(),
             &self.journal,
@@ -159,6 +161,7 @@ impl Worker {
         let mount = Arc::new(mount.await?);
         let admission = Admission::new(self.journal.clone());
         let dispatcher = Dispatcher::new(mount.clone(), admission.clone(), origin.identity.clone(), options)?;
+
         let (session, new_mount) = match &self.device {
             Some(device) => {
                 let offer = origin.offer.limited_to(origin.terms);
@@ -184,6 +187,7 @@ impl Worker {
                 (session, Some(new_mount))
             }
         };
+
         mount.view().connect_notifier(session.notifier(), &session, origin.offer)?;
         let device = new_mount.as_ref().filter(|_| origin.offer.can_resend()).map(AsFd::as_fd);
         self.link.send(link::READY, "", device.as_slice())?;
@@ -202,6 +206,7 @@ impl Worker {
         let mut tasks = spawn_background_tasks(&mount, cache);
         let mut served = client::task::spawn_blocking(move || session.run());
         self.link.send(link::SERVING, "", &[]).unwrap_or_else(|error| self.exit(Err(error)));
+
         loop {
             let command = tokio::select! {
                 served = &mut served => match served.map_err(io::Error::other).flatten() {
@@ -228,6 +233,7 @@ impl Worker {
                 _ => {}
             }
         }
+
         drop(tasks);
         mount.shut_down().await
     }

@@ -80,6 +80,7 @@ impl Dispatcher {
         if !matches!(op, Op::Getattr | Op::Releasedir) {
             self.view.getattr_cache().take(req.pid(), None);
         }
+
         let (id, is_resent) = request_id(req);
         let admitted = self.admission.admit(id, is_resent, repeat, RequestTimer::begin(&self.metrics, op));
         if is_resent && matches!(op, Op::Open | Op::Create) {
@@ -89,12 +90,14 @@ impl Dispatcher {
             reply.fail(Errno::EIO);
             return None;
         };
+
         let caller = CallingProcess(req.pid());
         let caller_kind = self.callers.kind_of(caller);
         if nfs::must_refuse(&self.settings, caller_kind, op) {
             reply.fail(Errno::EACCES);
             return None;
         }
+
         Some((
             FuseCall {
                 mount: &self.mount,

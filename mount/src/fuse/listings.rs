@@ -32,6 +32,7 @@ pub fn readdir(call: FuseCall<'_>, id: FileId, fh: FileHandle, offset: u64, mut 
             return reply.ok();
         }
     }
+
     let position = offset.saturating_sub(2);
     if call.is_from_nfs() {
         let entries =
@@ -40,6 +41,7 @@ pub fn readdir(call: FuseCall<'_>, id: FileId, fh: FileHandle, offset: u64, mut 
             reply_names(reply, entries.iter().map(|(cookie, entry)| (*cookie, entry)))
         });
     }
+
     let names = call.run(async move |_| listing.names(position).await);
     call.answer(reply, names, |reply, _, names| reply_names(reply, names.iter()));
 }
@@ -58,6 +60,7 @@ pub fn readdirplus(
             return reply.ok();
         }
     }
+
     let listed = listing.clone();
     let position = offset.saturating_sub(2);
     let is_from_nfs = call.is_from_nfs();
@@ -68,6 +71,7 @@ pub fn readdirplus(
         let entries = mount.directories().entries_after(&listed, position).await?;
         Ok(entries.into_iter().map(|(cookie, entry)| ListedEntry::uncached(cookie, entry)).collect())
     });
+
     call.spawn(async move |mount| {
         let entries = match entries.await {
             Ok(entries) => entries,

@@ -22,6 +22,7 @@ pub fn lookup(call: FuseCall<'_>, id: FileId, name: &OsStr, reply: ReplyEntry) {
     if let dots @ (b"." | b"..") = name.as_bytes() {
         return nfs::look_up_dots(call, id, dots, reply);
     }
+
     let request = EntryRequest::new(EntryName { directory: id, name: name.as_bytes().to_vec() }, call.caller);
     let call = call.on(id);
     if call.is_from_nfs() {
@@ -30,6 +31,7 @@ pub fn lookup(call: FuseCall<'_>, id: FileId, name: &OsStr, reply: ReplyEntry) {
     if let Some(found) = call.mount.lookups().cached_lookup(&request) {
         return call.mount.view().reply_lookup(reply, &request, found);
     }
+
     let wanted = request.clone();
     let found = call.run(async move |mount| mount.lookups().lookup(wanted).await);
     // Samba takes previous versions from the nearest list of snapshots, so an empty one would hide them.
@@ -53,12 +55,14 @@ pub fn getattr(
     if let Some(Err(e)) = fh.map(|fh| call.mount.loss_checks().check_handle(id, fh)) {
         return reply.fail(e);
     }
+
     if call.is_from_nfs() {
         return nfs::getattr(call, id, reply);
     }
     if let Some(stat) = call.mount.stats().cached_attr(id, req.pid()) {
         return call.mount.view().reply_attr(reply, &stat);
     }
+
     // The kernel passes a handle if it needs the end of the file to read, write or seek.
     let caller = call.caller;
     let wants_length = async move { fh.is_some() || caller.calls_stat().await };
@@ -68,12 +72,14 @@ pub fn getattr(
             Ok(stat) if is_exported => export::with_current_pages(&mount, stat).await,
             found => found,
         });
+
     let user = non_root_uid(req);
     call.spawn(async move |mount| {
         let mut found = pin!(found);
         if ino != INodeNo::ROOT {
             return mount.view().reply_getattr(reply, id, found.await);
         }
+
         let early = timeout(CACHED_REPLY_AFTER, &mut found).await.ok();
         // Old rights must not let another user in.
         if matches!(early, None | Some(Err(Errno::EIO)))

@@ -53,6 +53,7 @@ impl FuseSettings {
             // Older kernels lack some of these features.
             let _ = config.add_capabilities(flag);
         }
+
         self.direct_io_invalidates = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
         if !self.refuses_nfs() {
             let _ = config.add_capabilities(InitFlags::FUSE_EXPORT_SUPPORT);
@@ -69,6 +70,7 @@ impl FuseSettings {
             // The kernel checks access control lists, and leaves the umask to `new_inode_mode`.
             let _ = config.add_capabilities(InitFlags::FUSE_POSIX_ACL | InitFlags::FUSE_DONT_MASK);
         }
+
         let _ = config.set_max_write(REQUEST_BYTES_MAX);
         let _ = config.set_max_readahead(REQUEST_BYTES_MAX);
         let _ = config.set_max_background(BACKGROUND_REQUESTS_MAX);

@@ -54,6 +54,7 @@ pub fn get(
             reply.fail(mount.pending().flush_all().await.err().unwrap_or(Errno::ENODATA));
         });
     }
+
     if !is_supported(call.mount.view(), &name) {
         let is_known = name == CAPABILITY_XATTR || name.starts_with(b"system.");
         return reply.fail(if is_known { Errno::ENODATA } else { Errno::EOPNOTSUPP });
@@ -61,6 +62,7 @@ pub fn get(
     if call.mount.view().inodes().lacks_acl(id, &name) {
         return reply.error(fuser::Errno::ENODATA);
     }
+
     let value = call.run(async move |mount| {
         let found = mount.xattrs().list(id).await?.into_iter().find(|(known, _)| *known == name);
         found.map(|(_, value)| value).ok_or(Errno::ENODATA)

@@ -49,6 +49,7 @@ impl Handles {
             .filter_map(|(_, [file, .., error], _)| Some((*file, decode_error(*error)?)))
             .collect();
         let mut reported: HashMap<u64, KnownErrors> = HashMap::new();
+
         let resume = |(record, [id, number, lost, chunk_bytes, error], _): (Record, [u64; 5], _)| {
             let file = FileId(id);
             let handle = FileHandle(number);
@@ -58,6 +59,7 @@ impl Handles {
                 reported.extend(errors.get(&id).map(|error| (id, opened.inherit_error(error.clone()))));
                 OpenInode::new(&self.journal, opened, false)
             };
+
             let added = table.entry(file).or_insert_with(fresh).add_handle(handle, record);
             added.known_errors = reported.get(&id).copied().filter(|_| error == 0).unwrap_or_default();
             if let Some(what) = [LossKind::Lock, LossKind::Data, LossKind::OpenedAfterLoss]
@@ -68,6 +70,7 @@ impl Handles {
             }
             (file, handle)
         };
+
         records.into_iter().map(resume).collect()
     }
 }

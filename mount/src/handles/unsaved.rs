@@ -101,12 +101,14 @@ mod tests {
                 .map(|(file, what, _)| (file.0, what))
                 .collect::<Vec<_>>()
         };
+
         let mark = DirtyMark::new(journal.clone(), FileId(7));
         let write = mark.begin_change(Unsaved::Data);
         let append = mark.begin_change(Unsaved::Time);
         drop(write);
         assert!(!mark.lower_mark(|| Unsaved::Nothing));
         assert_eq!(found(), [(7, Unsaved::Data)]);
+
         drop(append);
         assert!(mark.lower_mark(|| Unsaved::Time) && mark.lower_mark(|| Unsaved::Data));
         assert_eq!(found(), [(7, Unsaved::Time)], "a file that is only busy has no new changes");

@@ -56,6 +56,7 @@ impl RestartClient {
 pub fn listen(device: &str, on_restart: impl Fn(RestartClient) + Send + 'static) -> io::Result<()> {
     let name = format!("{}{:x}", socket_name_prefix(device), client::boot_time().0);
     let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
+
     let is_restart_request = |stream: &mut UnixStream| -> io::Result<bool> {
         let user = peer_credentials(stream)?.uid();
         let mut request = [0];
@@ -65,6 +66,7 @@ pub fn listen(device: &str, on_restart: impl Fn(RestartClient) + Send + 'static)
         stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
         stream.read_exact(&mut request).map(|()| request == [RESTART_REQUEST])
     };
+
     let serve = move || {
         for stream in listener.incoming() {
             match stream {
@@ -97,11 +99,13 @@ impl KeeperConnection {
                 "another user has mounted it; only that user and root can restart it",
             ));
         }
+
         let sockets = std::fs::read("/proc/net/unix")?;
         let prefix = socket_name_prefix(&entry.device);
         let sockets = String::from_utf8_lossy(&sockets);
         let names = sockets.lines().filter_map(|line| line.split_once(" @")).map(|(_, name)| name);
         let names: BTreeSet<&str> = names.filter(|name| name.starts_with(&prefix)).collect();
+
         let is_owners = |stream: &UnixStream| {
             peer_credentials(stream).is_ok_and(|peer| Some(peer.uid()) == entry.owner_uid)
         };

@@ -45,6 +45,7 @@ fn leads_into(path: &Path, point: &Path) -> bool {
                 reached.pop();
                 continue;
             }
+
             reached.push(part);
             if reached == point {
                 return true;

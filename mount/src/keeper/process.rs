@@ -71,6 +71,7 @@ impl WorkerProcess {
             };
         }
         let child = command.arg0(&arguments[0]).args(&arguments[1..]).stdin(input).spawn()?;
+
         let link = Arc::new(link);
         let pid = child.id();
         let mut worker = WorkerProcess {
@@ -83,6 +84,7 @@ impl WorkerProcess {
             is_handing_over: false,
             dead_since: None,
         };
+
         let listen = move || {
             std::iter::from_fn(|| link.receive()).for_each(|message| on_message(pid, Some(message)));
             on_message(pid, None);

@@ -48,6 +48,7 @@ impl From<Error> for Errno {
             tracing::warn!(%error, "reported an I/O error to a program");
             return Errno::EIO;
         };
+
         let errno = match refusal.code {
             Code::NotFound | Code::NotInTrash => Errno::ENOENT,
             Code::NoSuchFileId => Errno::ESTALE,

@@ -379,6 +379,7 @@ mod tests {
         let path = std::env::temp_dir().join(format!("cairn-flock-{}", std::process::id()));
         let held = File::create(&path).unwrap();
         held.lock().unwrap();
+
         let (sender, receiver) = mpsc::channel();
         let waits = std::thread::spawn({
             let path = path.clone();
@@ -389,6 +390,7 @@ mod tests {
                 File::open(&path).unwrap().lock().unwrap();
             }
         });
+
         let caller = CallingProcess(receiver.recv().unwrap());
         let end = std::time::Instant::now() + Duration::from_secs(10);
         while caller.system_call() != Some(libc::SYS_flock) {
@@ -396,6 +398,7 @@ mod tests {
         }
         let signals = caller.signals().unwrap();
         assert!(!signals.is_fatal() && !signals.is_exiting);
+
         held.unlock().unwrap();
         waits.join().unwrap();
         assert_eq!(CallingProcess(0).system_call(), None);
@@ -452,6 +455,7 @@ mod tests {
         const LIMIT: Duration = Duration::from_secs(20);
         let mut program = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let caller = CallingProcess(program.id());
+
         let (go, gone) = tokio::sync::oneshot::channel::<()>();
         let (sender, on_abandoned) = tokio::sync::oneshot::channel();
         let operation = async move {
@@ -463,10 +467,12 @@ mod tests {
             gone.await.map_err(|_| Errno::EIO)
         };
         let done = tokio::spawn(caller.run_killable(operation, |()| sender.send(()).unwrap()));
+
         // The test has not waited for the process yet, so `/proc` still shows its signals.
         program.kill().unwrap();
         let done = tokio::time::timeout(LIMIT, done).await.expect("the program still waits").unwrap();
         assert_eq!(done.unwrap_err().0, libc::EINTR);
+
         go.send(()).unwrap();
         tokio::time::timeout(LIMIT, on_abandoned).await.expect("the request does not end").unwrap();
         program.wait().unwrap();

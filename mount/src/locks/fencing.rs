@@ -34,6 +34,7 @@ impl Locks {
                 self.client.fence_writes(*ids).await?;
             }
         }
+
         // Derive the writer ids from the lease holder, so that fencing the holder also fences these writes.
         let holder = inherited.peek(RecordKind::Lease).pop().map(id_from_words);
         let ids = holder.map(|holder| {
@@ -47,6 +48,7 @@ impl Locks {
             let id = ids.id(0).0;
             journal.add(RecordKind::WriterId, &[id as u64, (id >> 64) as u64], &[])
         });
+
         inherited.take::<2>(RecordKind::WriterId).for_each(drop);
         Ok(())
     }

@@ -216,6 +216,7 @@ impl LockState {
         if !file.may_grant(&request.range) {
             return LockAttempt::Unclaimed;
         }
+
         let process = self.processes.on_locked(request.pid, request.target.file);
         let held = self.file(journal, request.target).owners.entry(request.owner).or_default();
         held._process = process;
@@ -619,6 +620,7 @@ mod tests {
         assert!(is_locked(&locks, request(2, 20, 29, false)) && is_locked(&locks, request(3, 40, 49, true)));
         locks.unlock(FILE, 1, 3, 5).unwrap();
         locks.unlock_handle(FILE.file, 30);
+
         let (next, kept) = resumed(&locks.journal);
         let needed = [request(1, 0, 2, true), request(1, 6, 9, true), request(2, 20, 29, false)];
         assert_eq!(kept, [needed.iter().map(|request| request.range).collect()]);
@@ -665,10 +667,12 @@ mod tests {
         let me = CallingProcess(std::process::id());
         let lock = || locks.try_lock(&LockRequest { pid: me.0, ..request(2, 20, 29, true) }).unwrap();
         let lease = |locks: &LockTable| locks.lease_relied_on(None, Some(me));
+
         lock();
         assert_eq!([lease(&locks), lease(&resumed(&locks.journal).0)], [Some(Some(ClientId(1))); 2]);
         locks.unlock(FILE, 2, 0, u64::MAX).unwrap();
         assert_eq!(lease(&locks), None);
+
         lock();
         locks.lose_lease(ClientId(1));
         locks.begin_lease(ClientId(2), boot_time());

@@ -81,6 +81,7 @@ impl AttrWriter<'_> {
             changes.mode = self.rights.mode_without_set_ids(id).await?;
             assumed.mode = changes.mode;
         }
+
         let (_guard, truncated) = if let Some(size) = size {
             let guard = self.pending.flush_for_change(&[], &[id]).await?;
             check_not_killed()?;
@@ -98,6 +99,7 @@ impl AttrWriter<'_> {
             }
             (self.pending.flush_delayed_for(&[], &[id]).await?, None)
         };
+
         if changes.is_nothing() {
             return match truncated {
                 Some(seen) => Ok(seen.attr),
@@ -109,6 +111,7 @@ impl AttrWriter<'_> {
         {
             return Ok(attr);
         }
+
         self.pending.send_deferred(id).await;
         let change = async {
             let requested_at = Instant::now();

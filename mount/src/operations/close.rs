@@ -50,6 +50,7 @@ impl Mount {
         if !self.handles.contains(id, handle.0) {
             return None;
         }
+
         let has_locks = || self.locks.table().has_lock_through(id, handle.0);
         let is_delayed = !has_locks() && self.pending.has_unsent_name(id);
         let is_done = if is_delayed {
@@ -61,6 +62,7 @@ impl Mount {
             self.close(id, handle);
             return None;
         }
+
         let mount = self.clone();
         Some(async move {
             if is_delayed {
@@ -73,6 +75,7 @@ impl Mount {
                 mount.close(id, handle);
                 return flushed;
             }
+
             // The program may have written through a mapping after its last close.
             let flushed = mount.flush(id, KnownErrors::ALL).await;
             mount.locks.unlock_handle(id, handle.0).await;

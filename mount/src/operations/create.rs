@@ -41,6 +41,7 @@ impl Mount {
             };
             let Some(seen) = seen else { return Ok(None) };
             mount.opener().open_new(&seen, handle).await;
+
             // No other client can see the file until its name is sent.
             let id = seen.attr.file;
             let pending = Arc::downgrade(&mount.pending);
@@ -52,14 +53,17 @@ impl Mount {
             }
             Ok(Some(seen.attr))
         };
+
         let close = move |made: Option<Attr>| made.iter().for_each(|attr| unused.close(attr.file, handle));
         if let Some(attr) = caller.run_killable(delayed, close).await? {
             return Ok(attr);
         }
+
         let mount = self.clone();
         let name = place.clone();
         let made = async move { mount.make_file(&name, mode, owner, exclusive, caller.0).await };
         let seen = caller.run_killable(made, drop).await?;
+
         if !self.view.is_strict() {
             self.pending.new_files().on_created(seen.attr.clone(), place, caller.0);
         }
@@ -78,6 +82,7 @@ impl Mount {
     ) -> Outcome<ExactStat> {
         let path = path_of(place)?;
         let _guard = self.pending.flush_for_change(&[AffectedName::NewOrDirectory(place)], &[]).await?;
+
         let is_there = |made: &client::Result<ExactStat>| !exclusive && is_refused(made, &[Code::Exists]);
         let mut made = self.make_empty_file(&path, mode, owner).await;
         if is_there(&made) && !self.view.create_retries().gets_estale(thread, Instant::now()) {
@@ -89,6 +94,7 @@ impl Mount {
                 made = self.make_empty_file(&path, mode, owner).await;
             }
         }
+
         self.pending.avoid_delegation_if_unknown(place.directory, &made);
         if is_there(&made)
             && let Err(error) = &made

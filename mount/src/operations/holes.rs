@@ -14,6 +14,7 @@ impl Mount {
         self.refresher().forget_layout(&file).await;
         let seek = async |from, data| file.seek(from, data).await.map_err(Errno::from);
         let length = file.length().await?;
+
         // Dirty pages in all holes up to this offset have been written back.
         let mut written_back = from;
         loop {

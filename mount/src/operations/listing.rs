@@ -46,9 +46,11 @@ impl Lister<'_> {
             let entries = listing.entries_without_attrs(position).await?.into_iter();
             return Ok(entries.map(|(next, found)| self.entry_to_remove(directory, next, found)).collect());
         }
+
         let requested_at = Instant::now();
         let since = boot_time();
         let entries = listing.entries(position).await?;
+
         let until = tokio::time::Instant::now() + LENGTH_REQUESTS_TIMEOUT;
         let listed = |(next, found, is_current): (u64, DirEntry, bool)| async move {
             let (stat, validity) = if is_current {
@@ -60,6 +62,7 @@ impl Lister<'_> {
         };
         let listed: Vec<_> = entries.into_iter().map(listed).collect();
         let listed: Vec<ListedEntry> = stream::iter(listed).buffered(LENGTH_REQUESTS_MAX).collect().await;
+
         let has_names = self.pending.is_delegated_since(directory, since);
         let checked = |listed: ListedEntry| {
             let was_delegated = has_names && self.pending.is_delegated_since(listed.stat.attr.file, since);

@@ -82,9 +82,11 @@ impl Lookups<'_> {
         {
             return Ok(if stat.is_exact { stat.with_age(Age::Fresh(began)) } else { stat });
         }
+
         let requested_at = Instant::now();
         let known = self.client.look_up(directory, name).await?;
         let (known, requested_at) = self.stats.with_deferred_attrs(known, requested_at).await?;
+
         // The kernel holds the directory's lock, which can block other clients' changes. So wait only briefly
         // for the length: the kernel sends `getattr` if it needs exact attributes.
         let attr = known.attr.clone();
@@ -99,6 +101,7 @@ impl Lookups<'_> {
         let Ok(seen) = tokio::time::timeout(LENGTH_REQUEST_TIMEOUT, exact).await else {
             return Ok(KernelAttr::inexact(attr));
         };
+
         let seen = seen?;
         if seen.attr.kind == FileKind::Directory {
             self.pending.on_directory_found(&seen.attr, directory);
@@ -135,6 +138,7 @@ impl Lookups<'_> {
             }
             Found::Unknown => {}
         }
+
         self.pending.flush_inode(directory).await?;
         Ok(None)
     }

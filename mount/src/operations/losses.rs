@@ -45,6 +45,7 @@ impl LossChecks<'_> {
         // A database's lock also protects the other files in its directory.
         let with_locks: HashSet<FileId> =
             locked.iter().flat_map(names).map(|place| place.directory).collect();
+
         for file in files {
             self.handles.losses().add(*file, Errno::EIO);
             if names(file).iter().any(|place| with_locks.contains(&place.directory)) {
@@ -57,6 +58,7 @@ impl LossChecks<'_> {
             let name = String::from_utf8_lossy(&name);
             tracing::error!(%file, ?name, "changes of a file may be lost, because a worker has ended before it had saved them: programs get I/O errors until all of them have closed it, and from its next `fsync`");
         }
+
         for file in self.handles.losses().files() {
             let view = self.view.clone();
             client::task::spawn(async move { view.invalidate_pages(file, 0, 0).await });

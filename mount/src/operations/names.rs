@@ -60,6 +60,7 @@ impl Names<'_> {
         {
             return Ok(made);
         }
+
         let _guard = self.pending.flush_for_change(&[AffectedName::NewOrDirectory(place)], &[]).await?;
         let client = self.client;
         let made = match new {
@@ -72,6 +73,7 @@ impl Names<'_> {
                 unless_killed(client.make_special(path, kind, device, mode, owner)).await
             }
         };
+
         self.pending.avoid_delegation_if_unknown(place.directory, &made);
         Ok(made?)
     }
@@ -121,6 +123,7 @@ impl Names<'_> {
             self.view.recent_names().record(&moved, new, None);
             return Ok(());
         }
+
         let _guard = self
             .pending
             .flush_for_change(&[AffectedName::Unlinked(&old), AffectedName::Unlinked(&new)], &[])
@@ -132,6 +135,7 @@ impl Names<'_> {
             }
             _ => return Err(Errno::EINVAL),
         };
+
         self.pending.avoid_delegation_if_unknown(new.directory, &renamed);
         self.pending.avoid_delegation_if_unknown(old.directory, &renamed);
         if let Some(moved) = renamed? {
@@ -146,6 +150,7 @@ impl Names<'_> {
         if let Some(linked) = self.pending.try_link_delayed(id, &place).await? {
             return Ok(linked);
         }
+
         let _guard = self.pending.flush_delayed_for(&[AffectedName::NewOrDirectory(&place)], &[id]).await?;
         // The masters refuse delayed changes of a file that also has a name outside this mount's delegations.
         self.pending.prepare_link(id).await?;
@@ -153,6 +158,7 @@ impl Names<'_> {
         if known.attr.links == 0 {
             return Err(Errno::ENOENT);
         }
+
         // Send only after the lookup above, since sending can invalidate the cached entry that it uses.
         self.pending.send_deferred(id).await;
         let requested_at = Instant::now();

@@ -79,6 +79,7 @@ impl Opener<'_> {
             self.open_with_stat(&seen, requested_at, handle, open, first).await;
             return Ok(());
         }
+
         let open = self.handles.get(id);
         let began = boot_time();
         let mut first = None;
@@ -90,6 +91,7 @@ impl Opener<'_> {
             if will_be_read {
                 early = self.client.ask_length_and_bytes(&mut known, PREFETCH_BYTES).await;
             }
+
             let seen = self.stats.exact_stat(known.clone(), requested_at).await?;
             first = early.filter(|_| known.agrees(&seen)).map(FirstRead::Sent);
             if will_be_read && is_small_and_sealed(&seen.attr) {
@@ -107,6 +109,7 @@ impl Opener<'_> {
         if seen.attr.kind != FileKind::File {
             return Err(Errno::EINVAL);
         }
+
         let (seen, requested_at) = self.refresher.consistent_stat(began, seen).await?;
         self.open_with_stat(&seen, requested_at, handle, open, first.filter(|_| requested_at == began)).await;
         if is_writer(handle) {

@@ -56,11 +56,13 @@ impl Reader<'_> {
         {
             return Ok(vec![]);
         }
+
         let read = async || file.read(offset, len.into()).await.map_err(Errno::from);
         let ends_early = |parts: &[Bytes]| {
             let found: usize = parts.iter().map(Bytes::len).sum();
             found < len as usize && self.is_longer_than(id, offset + found as u64)
         };
+
         let early = match offset {
             0 => self.handles.early_reads().take(id),
             _ => None,
@@ -73,6 +75,7 @@ impl Reader<'_> {
             Some(parts) => parts,
             None => read().await?,
         };
+
         if ends_early(&parts) {
             // The file has grown since its layout was fetched, or was truncated.
             let requested_at = boot_time();

@@ -151,6 +151,7 @@ impl Rights<'_> {
         if keeps_set_ids || self.lacks_set_ids(id) {
             return Ok(());
         }
+
         let left = if self.view.inodes().mode_without_set_ids(id).is_some() {
             Box::pin(self.mode_without_set_ids(id)).await?
         } else {
@@ -158,6 +159,7 @@ impl Rights<'_> {
         };
         // Later writes can overtake these waits, so the call of a killed program ends after them.
         let Some(mut left) = left else { return check_not_killed() };
+
         self.pending.send_deferred(id).await;
         let changes = Changes { mode: Some(left), ..Changes::default() };
         if self.try_set_attr_delayed(id, changes).await?.is_none() {
@@ -165,6 +167,7 @@ impl Rights<'_> {
             let assumed = AssumedRights { file: id, owner: None, mode: changes.mode };
             left = Box::pin(send_change(self.client, assumed, changes)).await?.attr.mode;
         }
+
         self.view.inodes().record_mode(id, left);
         // After a direct write, the kernel would otherwise keep the old mode cached.
         self.view.invalidate_open_attr(id);

@@ -119,6 +119,7 @@ impl Stats<'_> {
         if let Some(own) = self.pending.delegated_attr(file).await? {
             return Ok(own.into());
         }
+
         if self.pending.has_delayed_change(file) {
             self.pending.flush_inode(file).await?;
             requested_at = Instant::now();
@@ -128,6 +129,7 @@ impl Stats<'_> {
         if let Some(open) = self.handles.get(file) {
             return open.exact_stat(known, requested_at).await.map_err(Errno::from);
         }
+
         if self.client.reported_since(file, requested_at) {
             // The reply may predate this mount's last report of the file's writes, which is no longer kept
             // locally.
@@ -137,6 +139,7 @@ impl Stats<'_> {
         if !self.view.is_strict() {
             self.client.seal_if_idle(&known);
         }
+
         let written = self.client.unconfirmed_mtime(file, requested_at);
         let mut seen = self.client.exact_stat(known).await?;
         apply_write_time(&mut seen.attr, written);

@@ -33,6 +33,7 @@ impl Mount {
             record.set_word(0, id.0 as u64);
             record.set_word(1, (id.0 >> 64) as u64);
         });
+
         let open = |file, chunk_bytes| OpenFile::resumed(&self.client, file, chunk_bytes, may_be_described);
         let handles = self.handles.resume(inherited, open);
         let marks: Vec<_> = unsaved::inherit_marks(inherited).collect();
@@ -46,6 +47,7 @@ impl Mount {
             self.handles.mark_lock_lost(file, |_| true);
             self.handles.mark_lost(file, LossKind::Data, |number| is_writer(FileHandle(number)));
         }
+
         let locked: Vec<FileId> =
             inherited.peek(RecordKind::LockClaim).into_iter().map(|[file]| FileId(file)).collect();
         self.pending.resume(journal, inherited);
@@ -55,6 +57,7 @@ impl Mount {
         self.locks.resume(inherited);
         self.view.resume(inherited, &handles);
         self.directories.resume(inherited);
+
         self.loss_checks().record_losses(&lost, &locked);
         // The dirty marks may go only now that the resulting losses are in the journal.
         drop(marks);

@@ -179,6 +179,7 @@ impl Mount {
             }
             SlowWriteStep::RepairRace(race) => Some(race),
         };
+
         let Some(ReadRace { mut overwriting, data_to_rewrite: rewrite }) = race else { return Ok(len) };
         if let Some(data) = rewrite {
             return OverwriteGuard::run_invalidating(Some(overwriting), self.write_to_file(request, &data))
@@ -207,6 +208,7 @@ impl Mount {
         if must_invalidate {
             return Gathered::Not;
         }
+
         let at_once = flags & (libc::O_APPEND | libc::O_DIRECT) != 0 || request.is_synchronous();
         match self.handles.open_file(id) {
             Ok(file)
@@ -239,10 +241,12 @@ impl Mount {
             // The dirty mark is that of an append, which is durable before its reply.
             request.flags = request.flags & !libc::O_APPEND | libc::O_DSYNC;
         }
+
         self.rights()
             .clear_set_ids(id, keeps_set_ids)
             .await
             .inspect_err(|_| self.view.forget_contents(id))?;
+
         let range = offset..offset.saturating_add(data.len() as u64);
         let overwriting = request
             .can_overwrite()
@@ -268,6 +272,7 @@ impl Mount {
             self.pending.send_deferred(id).await;
             check_not_killed()?;
         }
+
         let appends = request.appends();
         // A program retries a failed write, so it must not get the error of an earlier write. An append
         // always has its own result.
@@ -279,6 +284,7 @@ impl Mount {
         } else {
             self.write_what_fits(&file, request, data).await?
         };
+
         self.pending.on_written(id, offset.saturating_add(len as u64));
         if request.is_synchronous() || self.view.is_strict() {
             self.sync_write(id, handle, others).await?;
@@ -344,12 +350,14 @@ impl Mount {
             // mapping.
             return Ok(0);
         }
+
         self.view.forget_contents(to);
         self.pending.flush_inode(from).await?;
         let _guard = self.pending.flush_for_change(&[], &[to]).await?;
         let from = self.handles.open_file(from)?;
         let to = self.handles.open_file(to)?;
         check_not_killed()?;
+
         if self.view.is_strict() {
             from.revalidate(None).await;
             to.revalidate(None).await;
@@ -396,12 +404,14 @@ impl Mount {
         self.view.forget_contents(id);
         let _guard = self.pending.flush_for_change(&[], &[id]).await?;
         check_not_killed()?;
+
         let others = file.known_errors();
         if mode & ZEROING_MODES == 0 {
             // Programs allocate to learn early that their data will not fit.
             self.client.check_room(id, file.length().await?, range.clone()).await?;
             check_not_killed()?;
         }
+
         // A quota can refuse this step, and the data must be unchanged then.
         if mode & libc::FALLOC_FL_KEEP_SIZE == 0 {
             file.extend(range.end).await?;
@@ -409,6 +419,7 @@ impl Mount {
         if mode & ZEROING_MODES != 0 {
             file.zero(range).await?;
         }
+
         if self.view.is_strict() {
             self.sync_write(id, handle, others).await?;
         }

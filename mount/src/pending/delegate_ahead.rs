@@ -70,6 +70,7 @@ mod tests {
         early.record_directory(&Attr { file: large, count: EARLY_ENTRIES_MAX + 1, ..ATTR }, root);
         early.record_directory(&Attr { file: parent, count: EARLY_ENTRIES_MAX, ..ATTR }, large);
         early.record_directory(&Attr { file: directory, ..ATTR }, parent);
+
         let others = |left, parent| Some(PrefetchPlan { directory_count: left, parent });
         assert_eq!(early.plan_prefetch(directory, now), None);
         assert_eq!(early.plan_prefetch(directory, now + BURST_GAP_MAX / 2), others(4, Some(parent)));

@@ -93,12 +93,14 @@ mod tests {
         let file = FileId(7);
         all.on_written(file, 0, b"an older file");
         assert_eq!(all.get(file, 13), None);
+
         all.on_created(file);
         all.on_written(file, 0, b"new");
         all.on_written(file, 3, b" file");
         assert_eq!((all.get(file, 8), all.get(file, 9)), (Some(Bytes::from_static(b"new file")), None));
         all.on_written(file, 4, b"F");
         assert_eq!(all.get(file, 8), None);
+
         for n in 0..2000 {
             all.on_created(FileId(n));
             all.on_written(FileId(n), 0, &[1; 60_000]);

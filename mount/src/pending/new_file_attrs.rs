@@ -92,6 +92,7 @@ impl DeferredState {
             }
         }
         attr.ctime_ns = attr.ctime_ns.max(now_ns);
+
         let before = self.changes.take().unwrap_or_default();
         let later = |time, before| if time == SetTime::Keep { before } else { time };
         self.changes = Some(Changes {
@@ -223,6 +224,7 @@ impl PendingChanges {
         // A change to the current time is not deferred, since the masters use their own clock for it.
         let is_now = [changes.atime, changes.mtime].contains(&SetTime::Now);
         let Some(file) = self.handles.get(id).filter(|_| !is_now) else { return Ok(None) };
+
         if changes.mtime != SetTime::Keep {
             file.forget_time().await;
         }
@@ -231,6 +233,7 @@ impl PendingChanges {
         if deferred.has_ended {
             return Ok(None);
         }
+
         let now_ns = nanos(SystemTime::now());
         if !deferred.changes_nothing(&changes, now_ns) {
             deferred.merge(changes, now_ns);
@@ -243,6 +246,7 @@ impl PendingChanges {
                 });
             }
         }
+
         let mut attr = deferred.attr.clone();
         if let Some((length, written)) = here {
             attr.length = length;
@@ -276,6 +280,7 @@ impl PendingChanges {
                 }
             })
         };
+
         let (mut deferred, had_unsent) = new.send_changes(send).await;
         if had_unsent {
             self.new_files.record_sent(id, Instant::now());
@@ -313,6 +318,7 @@ mod tests {
         attrs.on_created(ATTR, EntryName { directory: FileId(1), name: b"a".to_vec() }, 3);
         let new = attrs.get(ATTR.file).unwrap();
         new.state.lock().await.merge(Changes { mode: Some(0o600), ..keep }, 6);
+
         let sent = Mutex::new(vec![]);
         let answer = Arc::new(Notify::new());
         let send = |changes: Changes| {
@@ -320,6 +326,7 @@ mod tests {
             let answer = answer.clone();
             tokio::spawn(async move { answer.notified().await })
         };
+
         let gives_up = timeout(Duration::ZERO, new.send_changes(send)).await.is_err();
         assert!(gives_up && !attrs.try_end_deferral(ATTR.file), "a close has to wait for the masters");
         answer.notify_one();
@@ -365,11 +372,13 @@ mod tests {
         let place = |name: &str| EntryName { directory: FileId(1), name: name.into() };
         attrs.on_created(ATTR, place("a"), 0);
         assert!(attrs.get(file).is_none(), "the thread is not known");
+
         attrs.on_created(ATTR, place("a"), 3);
         assert_eq!((attrs.file_named(&place("a")), attrs.file_named(&place("b"))), (Some(file), None));
         let new = attrs.get(file).unwrap();
         assert!(!attrs.has_unsent(file) && attrs.try_end_deferral(file) && attrs.get(file).is_none());
         assert!(new.state.try_lock().unwrap().has_ended, "a change that waits for the lock must see this");
+
         let more = (0..2 * NEW_FILES_MAX as u64).map(|n| Attr { file: FileId(n), ..ATTR });
         more.for_each(|attr| attrs.on_created(attr, place("a"), 3));
         assert_eq!(attrs.files.lock().len(), NEW_FILES_MAX);

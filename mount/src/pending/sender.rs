@@ -104,6 +104,7 @@ impl WriteBehindSender {
     pub async fn start(client: Client, handles: Arc<Handles>, name: String) -> io::Result<Arc<Self>> {
         client.wait_for_feature(Feature::Delegations, |_| {}).await.map_err(io::Error::other)?;
         let is_wide = client.status().await.map_err(io::Error::other)?.has(Feature::WideDelegations);
+
         let explain = |error: Error| match error.code() {
             Some(Code::NoRight) => io::Error::other(if is_wide {
                 "a client that keeps history or may only read cannot delay changes: mount without write-behind"
@@ -122,6 +123,7 @@ impl WriteBehindSender {
             }
             begun => begun.map_err(explain)?,
         };
+
         let sender = Arc::new(WriteBehindSender {
             client,
             handles,
@@ -145,6 +147,7 @@ impl WriteBehindSender {
             has_lost_changes: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),
         });
+
         if holder != NO_HOLDER
             && let Err(error) = sender.reserve_inodes().await
             && !is_full(&error)
@@ -194,6 +197,7 @@ impl WriteBehindSender {
                 self.return_directories(returned).await;
                 continue;
             }
+
             let (batch, is_idle) = {
                 let mut core = self.core();
                 let urgent = self.waiter_count.load(Ordering::Acquire) > 0 || core.has_to_return();
@@ -205,6 +209,7 @@ impl WriteBehindSender {
                 None if is_idle => self.wake_sender.notified().await,
                 None => drop(tokio::time::timeout(BATCH_POLL_INTERVAL, self.wake_sender.notified()).await),
             }
+
             if self.core().numbers_left() < SPARE_INODES_MIN {
                 let sender = self.clone();
                 client::task::spawn(async move { sender.reserve_inodes().await });
@@ -230,12 +235,14 @@ impl WriteBehindSender {
             }
             Err(error) => error,
         };
+
         let was_removed = removed_since.filter(|_| error.code() == Some(Code::CredentialRemoved));
         if error.code() == Some(Code::ClientEnded)
             || was_removed.is_some_and(|since| since.elapsed() >= CLIENT_REMOVED_AFTER)
         {
             return self.lose_delegations(holder, &error);
         }
+
         if was_removed.is_none() {
             tracing::warn!(%error, "cannot send changes of names to the masters; trying again");
         }
@@ -328,6 +335,7 @@ impl WriteBehindSender {
             // The error is about an earlier registration of this mount.
             return;
         }
+
         let ((changes, oldest), is_lost) = {
             let mut core = self.core();
             let unsent = core.unsent(boot_time());
@@ -341,6 +349,7 @@ impl WriteBehindSender {
             let oldest_ms = oldest.ms_up();
             tracing::error!(%mount, changes, oldest_ms, %error, "delayed changes are lost, because the masters have ended the delegations of this mount: unmount, mount again, and repeat what was done from `oldest_ms` before this line on");
         }
+
         self.forget_contents();
         self.reserved_files.lock().clear();
         self.batch_sent.notify_waiters();
@@ -390,6 +399,7 @@ impl WriteBehindSender {
         self.waiter_count.fetch_add(1, Ordering::AcqRel);
         let _waiting = WaiterGuard(&self.waiter_count);
         let until = Instant::now() + self.client.time_limit();
+
         loop {
             let progress = self.batch_sent.notified();
             tokio::pin!(progress);
@@ -401,6 +411,7 @@ impl WriteBehindSender {
                     return Ok(());
                 }
             }
+
             if Instant::now() > until {
                 tracing::warn!("the masters do not take changes of names");
                 return Err(Errno::EIO);
@@ -467,6 +478,7 @@ impl WriteBehindSender {
             let _persistent = open.persist();
             // Ignore the errors that the program had already received before it closed the file.
             let known = open.known_errors();
+
             loop {
                 let length = match open.sync_persistently(known).await {
                     Ok(true) => match open.length().await {
@@ -481,6 +493,7 @@ impl WriteBehindSender {
                     sender.core().durable(file, length);
                     return sender.wake_sender.notify_one();
                 }
+
                 let after = sender.core().failed(file, length.is_err());
                 match (after, length) {
                     (AfterFailure::SendAgain, _) => {
@@ -507,6 +520,7 @@ impl WriteBehindSender {
             }
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.send_all()).await;
         }
+
         if sent.is_err() && self.check_not_lost().is_ok() {
             let (changes, oldest) = self.core().unsent(boot_time());
             let mount = &self.mount_name;

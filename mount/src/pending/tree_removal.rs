@@ -53,11 +53,13 @@ mod tests {
         let next = FileId(2);
         removal.on_removed(7, false, now);
         assert!(!removal.predict_on_lookup(7, next, now), "that was a file");
+
         removal.on_removed(7, true, now);
         assert!(
             !removal.predict_on_lookup(8, next, now) && !removal.is_being_removed(next, now),
             "that is another thread"
         );
+
         removal.on_removed(7, false, now + IDLE_TIMEOUT / 2);
         assert!(removal.predict_on_lookup(7, next, now + IDLE_TIMEOUT));
         assert!(

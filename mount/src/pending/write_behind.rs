@@ -290,6 +290,7 @@ impl PendingChanges {
             sender.contents.on_created(attr.file);
             return Ok(Some(ExactStat::of_new(attr, None)));
         }
+
         if !sender.ensure_delegated(name.directory).await? {
             return Ok(None);
         }
@@ -297,6 +298,7 @@ impl PendingChanges {
         let Some((reserved, chunk)) = sender.take_reserved_file(name.directory).await else {
             return Ok(None);
         };
+
         let made = outcome_of(sender.core().make_file(
             to_place(name),
             reserved,
@@ -332,6 +334,7 @@ impl PendingChanges {
     ) -> Outcome<Option<Attr>> {
         let Some(sender) = &self.sender else { return Ok(None) };
         sender.wait_for_queue_space().await?;
+
         let own = sender.core().attr(inode, boot_time());
         let known = match own {
             Some(_) => None,
@@ -347,6 +350,7 @@ impl PendingChanges {
                 Some(stat().await?)
             }
         };
+
         if changes.mtime != SetTime::Keep {
             match self.handles.get(inode) {
                 // Do not await this: it can block until all replicas have the data. The new mtime still
@@ -356,12 +360,14 @@ impl PendingChanges {
                 None => self.client.forget_mtime(inode).await,
             }
         }
+
         let Changes { mode, uid, gid, atime, mtime } = changes;
         let change = AttrChange { mode, uid, gid, atime, mtime };
         check_ticket()?;
         let closes_directory = sender.core().closes_directory(inode, &change, known.as_ref());
         let changed = outcome_of(sender.core().set_attr(inode, change, known, boot_time(), now_ns()))?;
         let Some(attr) = changed else { return Ok(None) };
+
         sender.notify_queued();
         if closes_directory {
             sender.flush_inodes(&[inode]).await?;

@@ -279,11 +279,13 @@ impl KernelInodes {
         let Some(inode) = table.inodes.get_mut(id) else { return };
         action(inode, &table.records);
         inode.save(&table.records);
+
         if inode.lookups == 0 {
             inode.take_names().for_each(|name| table.names.remove(&mut table.records, name));
             table.named_files.remove(id);
             table.unnamed_files.remove(&id);
         }
+
         if inode.view.is_open() {
             return;
         }

@@ -44,6 +44,7 @@ impl KernelNotifier {
         const LENGTH: u32 = 40;
         let offset = -1_i64;
         let length = 0_i64;
+
         let mut message = Vec::with_capacity(LENGTH as usize);
         message.extend(LENGTH.to_ne_bytes());
         message.extend(INVAL_INODE.to_ne_bytes());
@@ -116,6 +117,7 @@ impl KernelView {
     pub(super) async fn invalidate(self: Arc<Self>, drop: KernelInvalidation) {
         let KernelInvalidation { names, inodes, expired, expire_from, until, .. } = drop;
         let left = duration(until.since(boot_time())).max(DIRECTORY_LOCK_WAIT_MIN);
+
         let view = self.clone();
         // This can block: the kernel may first write back pages of an inode that it evicts, and this mount
         // must serve those writes.
@@ -130,6 +132,7 @@ impl KernelView {
                 }
             }
         });
+
         // Each invalidation waits for its directory's lock, at most until the name's TTL expires.
         let names = names.into_iter().map(|(directory, name)| self.invalidate_name(directory, name));
         let names = futures::future::join(join_all(names), self.expire_names(expired, expire_from));

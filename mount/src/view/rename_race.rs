@@ -147,6 +147,7 @@ mod tests {
         let soon = Duration::ZERO;
         let stale_name = |attr: &Attr, thread, took| names.stale_name(attr, &entry_name("run"), thread, took);
         assert_eq!(stale_name(&ATTR, 1, soon), None, "it was told no name");
+
         names.record(&ATTR, entry_name("new"), Some(1));
         let new = Some(entry_name("new"));
         assert_eq!((stale_name(&ATTR, 1, soon), stale_name(&ATTR, 2, soon)), (new.clone(), None));
@@ -154,6 +155,7 @@ mod tests {
             (stale_name(&ATTR, 2, 2 * SLOW_LOOKUP_AFTER), stale_name(&ATTR, 0, soon)),
             (new.clone(), new.clone())
         );
+
         let two = Attr { links: 2, ..ATTR };
         assert_eq!(stale_name(&two, 1, soon), None, "both lead there");
         assert_eq!(stale_name(&Attr { ctime_ns: ATTR.ctime_ns + 1, ..two }, 1, soon), new);

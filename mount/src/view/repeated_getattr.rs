@@ -79,11 +79,13 @@ mod tests {
         let repeated_getattr = GetattrCache::default();
         let stat = KernelAttr::exact(ATTR, 1);
         let requested_at = Instant::now();
+
         repeated_getattr.record(7, requested_at, stat.clone());
         repeated_getattr.forget(ATTR.file);
         assert!(repeated_getattr.take(7, Some(ATTR.file)).is_none(), "another thread has changed the file");
         repeated_getattr.record(7, requested_at, stat.clone());
         assert!(repeated_getattr.take(7, Some(ATTR.file)).is_none(), "the answer was late");
+
         let start = Instant::now();
         while Instant::now() == start {}
         repeated_getattr.record(7, Instant::now(), stat);

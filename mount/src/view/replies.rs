@@ -106,6 +106,7 @@ impl KernelView {
         if place.is_none() && !stat.is_exact || self.is_caching_paused.load(Ordering::Acquire) {
             return Ttls::default();
         }
+
         let cached = place.filter(|_| self.caches_names());
         let mut ttls = match (file.snapshot_and_file().0, stat.read_at_ns) {
             (0, 0) => self.pending.delegated_ttls(cached, file),
@@ -120,6 +121,7 @@ impl KernelView {
                 Ttls { name, attr: SNAPSHOT_TTL }
             }
         };
+
         if !stat.is_exact || (self.cache == CacheMode::Strict && kind == FileKind::File) {
             // Only the primary of the last chunk knows the file's length.
             ttls.attr = Duration::ZERO;
@@ -332,12 +334,14 @@ impl KernelView {
                 }
                 NameValidity::Delegated => self.prepare_inode(Some(&place), &stat),
             };
+
             let name = OsStr::from_bytes(&place.name);
             let generation = self.generations.of(attr.ino);
             if reply.add_with_ttls(attr.ino, next + 2, name, &ttls.attr, &ttls.name, &attr, generation) {
                 self.inodes.forget(id, 1);
                 break;
             }
+
             fitted += 1;
             if validity != NameValidity::Unknown {
                 self.inodes.record_name(&place, id, &attr);

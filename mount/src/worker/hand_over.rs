@@ -23,6 +23,7 @@ pub async fn quiesce<'a>(mount: &Arc<Mount>, admission: &'a Admission) -> Result
         // Flush most data before blocking any request.
         let (_, _) = tokio::join!(mount.view().pause_caching(), save_in_task(mount));
         mount.saver().send_seals().await;
+
         let mut drain_timeout = DRAIN_TIMEOUT_MIN;
         loop {
             match try_quiesce(mount, admission, drain_timeout).await {
@@ -38,6 +39,7 @@ pub async fn quiesce<'a>(mount: &Arc<Mount>, admission: &'a Admission) -> Result
             let _ = save_in_task(mount).await;
         }
     };
+
     let closed = timeout(HAND_OVER_TIMEOUT, attempts).await;
     closed.map_err(|_| {
         mount.view().resume_caching();

@@ -55,6 +55,7 @@ impl LockTable {
                 .files
                 .insert(lockable(file, flock), FileLocks { was_claimed: true, ..FileLocks::new(record) });
         }
+
         for (record, [file, flock, owner, pid], text) in inherited.take(RecordKind::Lock) {
             let mut held = OwnerLocks { pid: pid as u32, record: Some(record), ..OwnerLocks::default() };
             for &[handle, first, last, exclusive] in words_of(&text).collect::<Vec<u64>>().as_chunks().0 {
@@ -67,6 +68,7 @@ impl LockTable {
             held._process = state.processes.on_locked(held.pid, FileId(file));
             state.file(&self.journal, lockable(file, flock)).owners.insert(owner, held);
         }
+
         if state.lease.is_none() {
             state.lose_lease(&self.journal, &self.handles);
         }
@@ -74,6 +76,7 @@ impl LockTable {
         if !state.processes.is_empty() {
             self.mark_used();
         }
+
         state.files.values_mut().for_each(|file| file.claimed = file.locked_ranges());
         state.files.iter().map(|(target, file)| (*target, file.claimed.clone())).collect()
     }

@@ -34,6 +34,7 @@ impl WriteBehindSender {
         if self.was_refused(directory, false) {
             return;
         }
+
         let others = {
             let _alone = self.request_lock.lock().await;
             if self.core().holds(directory, boot_time()) {
@@ -49,6 +50,7 @@ impl WriteBehindSender {
             self.request_delegation(directory, false).await;
             self.predictor().plan_prefetch(directory, Instant::now())
         };
+
         if let Some(others) = others {
             client::task::spawn(self.clone().prefetch_delegations(directory, others));
         }
@@ -66,6 +68,7 @@ impl WriteBehindSender {
             // Lock per round, so that a program that needs another directory waits for at most one round.
             let _alone = self.request_lock.lock().await;
             let Ok(_direct_changes) = self.direct_changes.try_write() else { return };
+
             let below = self.core().directories_below(&above);
             let may_request = |directory: &FileId| {
                 !self.was_refused(*directory, true) && self.core().begin_request(*directory, boot_time())
@@ -75,6 +78,7 @@ impl WriteBehindSender {
             if requested.is_empty() {
                 return;
             }
+
             futures::future::join_all(requested.iter().map(|next| self.request_delegation(*next, true)))
                 .await;
             left -= requested.len();
@@ -118,6 +122,7 @@ impl WriteBehindSender {
             DelegationReply::DelegatedUnderQuota { attr, policy, quota } => (attr, policy, quota),
             DelegationReply::Reserved { .. } | DelegationReply::Recalls(_) => return None,
         };
+
         match self.client.list(&inode_path(directory)).await {
             Ok(entries) => {
                 let entries = entries.into_iter().map(|entry| (entry.name, entry.attr)).collect();

@@ -50,6 +50,7 @@ impl WriteBehindSender {
             }
             (files.pop_front(), files.len())
         };
+
         let (mut taken, left) = take();
         if taken.is_none() {
             let _alone = self.reserve_lock.lock().await;
@@ -81,6 +82,7 @@ impl WriteBehindSender {
         let losses = self.core().losses();
         let request =
             DelegationRequest::Reserve { holder, numbers: 0, files: RESERVED_FILES_MAX, like, near };
+
         if let Some(DelegationReply::Reserved { files, chunk_bytes, .. }) =
             self.client.delegation(request).await?
         {

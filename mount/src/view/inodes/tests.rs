@@ -7,11 +7,13 @@ fn a_view_stays_while_the_kernel_knows_the_file_or_has_it_open() {
     let inodes = KernelInodes::new(Journal::empty());
     let id = FileId(7);
     let length = || inodes.with_view(id, |view| view.length());
+
     inodes.add_handle(id, 5);
     inodes.count_lookup(id);
     assert_eq!(inodes.with_view_or_new(id, 9, |view| view.length()), Some(5));
     inodes.forget(id, 1);
     assert_eq!((length(), inodes.contains(id)), (Some(5), false));
+
     inodes.count_lookup(id);
     inodes.remove_handle(id, false);
     assert_eq!((length(), inodes.refresh_lock(id).is_some()), (Some(5), false));
@@ -34,16 +36,19 @@ fn a_file_is_unnamed_from_the_loss_of_its_last_name_until_it_is_forgotten() {
         known.count_lookup(FileId(id));
         known.record_name(&entry_name(1, name), FileId(id), &file(id));
     }
+
     known.remove_name(&entry_name(1, "a"));
     known.rename(&entry_name(1, "new"), &entry_name(1, "other"), true);
     assert_eq!(known.unnamed_files(), []);
     assert_eq!(known.names_of(FileId(9)), [entry_name(1, "new")]);
+
     known.rename(&entry_name(1, "other"), &entry_name(1, "b"), false);
     known.count_lookup(FileId(10));
     known.record_name(&entry_name(1, "new"), FileId(10), &file(10));
     assert_eq!(known.unnamed_files(), [FileId(7), FileId(9)]);
     assert_eq!(known.named_files(FileId(0), 9), [FileId(8), FileId(10)]);
     assert_eq!(known.named_files(FileId(8), 9), [FileId(10)]);
+
     known.forget(FileId(7), 1);
     assert_eq!(known.unnamed_files().len(), 2);
     (7..=10).for_each(|id| known.forget(FileId(id), 1));
@@ -107,16 +112,19 @@ fn only_inodes_with_lists_are_asked_for() {
     let file = ATTR.file;
     let [access, default] = ACL_XATTRS;
     let lacks = |name| inodes.lacks_acl(file, name);
+
     inodes.count_lookup(file);
     assert!(lacks(access) && !lacks(b"user.a"));
     inodes.record_xattr(file, access);
     assert!(!lacks(access) && lacks(default));
+
     inodes.record_permissions(&Attr { device: 2, ..ATTR });
     assert!(lacks(access) && !lacks(default));
     inodes.record_permissions(&ATTR);
     assert!(lacks(default));
     inodes.record_permissions(&Attr { device: 2, kind: FileKind::BlockDevice, ..ATTR });
     assert!(lacks(default), "that is the number of a device");
+
     inodes.record_xattr(file, access);
     for other in (100..200).map(FileId) {
         inodes.count_lookup(other);
@@ -134,12 +142,14 @@ fn the_next_worker_knows_what_the_kernel_was_told() {
     let id = attr.file;
     let deleted = FileId(1008);
     let forgotten = FileId(1009);
+
     for (name, id) in [("a", id), ("b", id), ("deleted", deleted), ("forgotten", forgotten)] {
         known.count_lookup(id);
         known.record_name(&entry_name(1, name), id, &file(id.0));
     }
     known.record_permissions(&attr);
     known.with_view_or_new(id, 5, |view| view.begin_fill(client::boot_time(), 0..5, 1));
+
     known.remove_name(&entry_name(1, "a"));
     known.remove_name(&entry_name(1, "deleted"));
     known.forget(forgotten, 1);
@@ -163,6 +173,7 @@ fn names_of_any_length_keep_their_order_and_leave_nothing_in_the_journal() {
     let known = KernelInodes::new(journal.clone());
     let place = |length: u64| entry_name(1, &"n".repeat(length as usize));
     let id = |length: u64| FileId(10 + length % 50);
+
     for length in 1..=250 {
         known.count_lookup(id(length));
         known.record_name(&place(length), id(length), &file(id(length).0));
@@ -170,6 +181,7 @@ fn names_of_any_length_keep_their_order_and_leave_nothing_in_the_journal() {
     known.count_lookup(FileId(5));
     known.record_name(&entry_name(2, "n"), FileId(5), &dot_attr(INodeNo(5)));
     known.record_mode(id(1), 0o4755);
+
     for first in 1..=50 {
         [first, first + 100].into_iter().for_each(|length| known.remove_name(&place(length)));
         assert_eq!(known.names_of(id(first)), [first + 50, first + 150, first + 200].map(place));
