@@ -1,5 +1,23 @@
-//! Implements the file system operations. `Mount` calls the servers, and coordinates `view`, `locks`,
-//! `directories`, `pending` and `handles`, which own the state. It never replies to the kernel.
+//! Implements the file system operations. They call the servers, and never reply to the kernel.
+//!
+//! `Mount` holds the client and the owners of the state: `view`, `locks`, `directories`, `pending` and
+//! `handles`. Its own methods create, write, lock and close files, and take the mount over from another
+//! worker. Each job below has a type without state, whose fields say what it borrows. `Mount` lends one for
+//! the length of a call, as in `mount.names().rename(..)`.
+//!
+//! | Type | Job | Builds on |
+//! |---|---|---|
+//! | `Stats` | Current attributes | |
+//! | `Saver` | Dirty marks; flushes of all files | |
+//! | `LossChecks` | Errors for lost writes | |
+//! | `Reader` | Reads | |
+//! | `Orphans` | Deleted files that are in use | |
+//! | `Lookups`, `Lister`, `Names` | Finding, listing and changing names | `Stats` |
+//! | `Refresher` | The kernel's lengths and pages | `Stats` |
+//! | `Rights` | Set-id bits and owners | `Stats` |
+//! | `Opener` | New handles | `Stats`, `Refresher`, `Rights` |
+//! | `AttrWriter` | Changes of attributes | `Stats`, `Rights`, `Saver` |
+//! | `Xattrs` | Extended attributes | `Rights`, `AttrWriter` |
 
 mod attributes;
 mod close;
@@ -19,10 +37,12 @@ mod reads;
 mod rights;
 mod saving;
 mod space;
+mod stats;
 mod succession;
 pub(crate) mod writes;
 pub(crate) mod xattrs;
 
+use crate::Options;
 use crate::directories::Directories;
 use crate::handles::Handles;
 use crate::journal::Journal;
@@ -30,30 +50,20 @@ use crate::kernel::{EntryName, Errno, Outcome};
 use crate::locks::Locks;
 use crate::pending::PendingChanges;
 use crate::view::KernelView;
-use crate::{CacheMode, Options};
-use client::{Attr, Client, OpenFile};
-use common::FileId;
+use client::{Attr, Client};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::path::entry_path;
-use create::CreateRetries;
-use fuser::FileHandle;
 use futures::future::join_all;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How long an ending mount waits for its pending requests to seal chunks.
-const SEAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub struct Mount {
     client: Client,
-    cache: CacheMode,
     view: Arc<KernelView>,
     locks: Arc<Locks>,
     directories: Directories,
     pending: Arc<PendingChanges>,
     handles: Arc<Handles>,
-    create_retries: CreateRetries,
 }
 
 impl Mount {
@@ -67,7 +77,6 @@ impl Mount {
         options: &Options,
         name: String,
     ) -> io::Result<Mount> {
-        let cache = options.cache;
         let handles = Handles::new(journal.clone());
         let write_behind = options.write_behind.then(|| name.clone());
         let pending = Arc::new(PendingChanges::start(client.clone(), handles.clone(), write_behind).await?);
@@ -83,9 +92,7 @@ impl Mount {
             ),
             locks: Locks::new(&client, journal.clone(), handles.clone(), name),
             directories: Directories::new(client.clone(), pending.clone(), journal.clone()),
-            create_retries: CreateRetries::default(),
             client,
-            cache,
             pending,
             handles,
         })
@@ -105,7 +112,7 @@ impl Mount {
             });
         let flushed: client::Result<()> = join_all(flush).await.into_iter().collect();
         let flushed = flushed.and(self.client.send_reports().await);
-        self.send_seals().await;
+        self.saver().send_seals().await;
         self.locks.end_lease().await;
         sent.and(flushed.map_err(io::Error::other))
     }
@@ -125,20 +132,10 @@ impl Mount {
     pub fn pending(&self) -> &PendingChanges {
         &self.pending
     }
-
-    /// Fails if a handle has lost data or a lock.
-    pub fn check_handle(&self, file: FileId, handle: FileHandle) -> Outcome<()> {
-        self.locks.table().check_lease();
-        self.handles.check_not_lost(file, handle.0)
-    }
-
-    fn open_file(&self, id: FileId) -> Outcome<Arc<OpenFile>> {
-        self.handles.get(id).ok_or(Errno::EBADF)
-    }
 }
 
 /// The path of a name, for the masters.
 fn path_of(place: &EntryName) -> Outcome<Vec<u8>> {
-    let (directory, name) = place;
+    let EntryName { directory, name } = place;
     if name.len() > NAME_BYTES_MAX { Err(Errno::ENAMETOOLONG) } else { Ok(entry_path(*directory, name)) }
 }

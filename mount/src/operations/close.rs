@@ -1,8 +1,8 @@
 //! Makes written data durable for `fsync` and `close`, and releases handles.
 
-use crate::CacheMode;
 use crate::handles::is_writer;
-use crate::kernel::{Errno, Outcome};
+use crate::handles::losses::server::ClosingProcess;
+use crate::kernel::{CallingProcess, Outcome};
 use crate::operations::Mount;
 use client::{KnownErrors, OpenFile};
 use common::{FileId, Lockable};
@@ -21,7 +21,7 @@ impl Mount {
         owner: u64,
     ) -> Option<impl Future<Output = Outcome<()>> + Send + use<>> {
         // Checked before anything is sent: if locks were lost, this discards what was written under them.
-        let checked = self.check_handle(id, handle);
+        let checked = self.loss_checks().check_handle(id, handle);
         let target = Lockable { file: id, flock: false };
         let locked = self.locks.table().has_locked(target, owner);
         // `close` need not repeat errors that `fsync` has returned. Read-only handles get no write errors.
@@ -50,6 +50,7 @@ impl Mount {
         if !self.handles.contains(id, handle.0) {
             return None;
         }
+
         let has_locks = || self.locks.table().has_lock_through(id, handle.0);
         let is_delayed = !has_locks() && self.pending.has_unsent_name(id);
         let is_done = if is_delayed {
@@ -61,6 +62,7 @@ impl Mount {
             self.close(id, handle);
             return None;
         }
+
         let mount = self.clone();
         Some(async move {
             if is_delayed {
@@ -73,6 +75,7 @@ impl Mount {
                 mount.close(id, handle);
                 return flushed;
             }
+
             // The program may have written through a mapping after its last close.
             let flushed = mount.flush(id, KnownErrors::ALL).await;
             mount.locks.unlock_handle(id, handle.0).await;
@@ -88,7 +91,7 @@ impl Mount {
     pub async fn fsync(&self, id: FileId, handle: FileHandle) -> Outcome<()> {
         self.sync(id, handle).await?;
         self.pending.flush_all().await?;
-        self.lower_mark_after_sync(id).await;
+        self.saver().lower_mark_after_sync(id).await;
         Ok(())
     }
 
@@ -103,17 +106,17 @@ impl Mount {
 
     /// Whether a file can be closed at once: nothing needs flushing, and it has no errors besides `known`.
     fn try_close_clean(&self, id: FileId, known: KnownErrors) -> bool {
-        self.open_file(id).is_ok_and(|file| {
+        self.handles.open_file(id).is_ok_and(|file| {
             file.is_clean_for(known) && self.pending.new_files().try_end_deferral(file.file())
         })
     }
 
     /// Makes a file's data and deferred attributes durable. Fails on write errors other than `known`.
     async fn sync_ignoring(&self, id: FileId, known: KnownErrors) -> Outcome<Arc<OpenFile>> {
-        let file = self.open_file(id)?;
+        let file = self.handles.open_file(id)?;
         let (synced, had_deferred) =
             tokio::join!(file.sync_for(known), self.pending.send_deferred(file.file()));
-        synced.inspect_err(|_| self.forget_contents(file.file()))?;
+        synced.inspect_err(|_| self.view.forget_contents(file.file()))?;
         if had_deferred {
             // The masters may have refused the attributes: a second `sync` reports it.
             file.sync_for(known).await?;
@@ -121,7 +124,7 @@ impl Mount {
         Ok(file)
     }
 
-    /// Like `sync_for`, for a program's `fsync`. Each handle returns an error once.
+    /// Like `sync_ignoring`, for a program's `fsync`. Each handle returns an error once.
     pub(super) async fn sync(&self, id: FileId, handle: FileHandle) -> Outcome<Arc<OpenFile>> {
         let synced = self.sync_ignoring(id, self.handles.known_errors(id, handle.0)).await;
         if synced.is_err() {
@@ -130,7 +133,7 @@ impl Mount {
         synced
     }
 
-    /// Like `sync_for`, for a synchronous write. Ignores the `earlier` errors, which `fsync` still returns.
+    /// Like `sync`, for a synchronous write. Ignores the `earlier` errors, which `fsync` still returns.
     pub(super) async fn sync_write(
         &self,
         id: FileId,
@@ -151,11 +154,11 @@ impl Mount {
             Err(client::Error::Refused(_)) if known == KnownErrors::ALL => {}
             reported => reported?,
         }
-        self.lower_dirty_mark(id);
-        match self.cache {
-            CacheMode::Strict => self.client.send_reports().await.map_err(Errno::from),
-            CacheMode::CloseToOpen => Ok(()),
+        self.saver().lower_dirty_mark(id);
+        if self.view.is_strict() {
+            self.client.send_reports().await?;
         }
+        Ok(())
     }
 
     pub(super) fn is_small_file(&self, file: FileId) -> bool {
@@ -169,5 +172,34 @@ impl Mount {
 
     fn try_close_delayed(&self, id: FileId) -> bool {
         self.is_small_and_unsent(id) && self.pending.try_close_delayed(id)
+    }
+
+    /// Awaits the `rest` of a close. If no program receives its error, the error is kept for the file's next
+    /// `fsync`.
+    pub async fn close_keeping_error(
+        self: Arc<Self>,
+        id: FileId,
+        handle: FileHandle,
+        caller: CallingProcess,
+        rest: impl Future<Output = Outcome<()>>,
+    ) -> Outcome<()> {
+        let closed = rest.await;
+        self.locks.table().on_closed(handle.0, Some(caller));
+        let Err(errno) = closed else { return Ok(()) };
+        let losses = self.handles.losses();
+        let is_lost = self.loss_checks().check_handle(id, handle).is_err();
+        if is_writer(handle) {
+            match ClosingProcess::of(caller).await {
+                ClosingProcess::Running => losses.on_reported_to(id, caller.0),
+                ClosingProcess::ExitedChildOf(server) if is_lost => losses.set_server(id, server),
+                ClosingProcess::Exited if is_lost => {}
+                ClosingProcess::Exited | ClosingProcess::ExitedChildOf(_) => losses.add(id, errno),
+            }
+        } else if !is_lost && self.pending.check_not_lost().is_err() {
+            // The changes that write-behind has lost do not affect a program that only reads.
+            return Ok(());
+        }
+        self.handles.on_close_failed(id, handle.0);
+        Err(errno)
     }
 }

@@ -1,12 +1,13 @@
-//! Makes sure that programs notice lost writes. `fsync` returns the error on any handle. And the file is
-//! unusable while a program that relies on the lost data has it open: programs can share state beyond the
-//! file, as the users of a SQLite database share the index of its log.
+//! `LossChecks` makes sure that programs notice lost writes. `fsync` returns the error on any handle. And the
+//! file is unusable while a program that relies on the lost data has it open: programs can share state beyond
+//! the file, as the users of a SQLite database share the index of its log.
 
 use crate::handles::losses::ErrorReport;
-use crate::handles::losses::server::ClosingProcess;
-use crate::handles::{LossKind, LostHandles, is_writer};
-use crate::kernel::{CallingProcess, Errno, Outcome};
+use crate::handles::{Handles, LossKind, LostHandles};
+use crate::kernel::{Errno, Outcome};
+use crate::locks::Locks;
 use crate::operations::Mount;
+use crate::view::KernelView;
 use common::FileId;
 use fuser::FileHandle;
 use std::collections::HashSet;
@@ -18,26 +19,46 @@ use std::time::{Duration, Instant};
 const HANDLE_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+pub struct LossChecks<'a> {
+    view: &'a Arc<KernelView>,
+    locks: &'a Locks,
+    handles: &'a Handles,
+}
+
 impl Mount {
+    pub fn loss_checks(&self) -> LossChecks<'_> {
+        LossChecks { view: &self.view, locks: &self.locks, handles: &self.handles }
+    }
+}
+
+impl LossChecks<'_> {
+    /// Fails if a handle has lost data or a lock.
+    pub fn check_handle(&self, file: FileId, handle: FileHandle) -> Outcome<()> {
+        self.locks.table().check_lease();
+        self.handles.check_not_lost(file, handle.0)
+    }
+
     /// Records that a crash has lost data of these files. `locked` are the files on which programs have used
     /// locks.
     pub(super) fn record_losses(&self, files: &[FileId], locked: &[FileId]) {
         let names = |file: &FileId| self.view.inodes().names_of(*file);
         // A database's lock also protects the other files in its directory.
         let with_locks: HashSet<FileId> =
-            locked.iter().flat_map(names).map(|(directory, _)| directory).collect();
+            locked.iter().flat_map(names).map(|place| place.directory).collect();
+
         for file in files {
             self.handles.losses().add(*file, Errno::EIO);
-            if names(file).iter().any(|(directory, _)| with_locks.contains(directory)) {
+            if names(file).iter().any(|place| with_locks.contains(&place.directory)) {
                 // The readers of a database share state with its writers, too.
                 self.handles.mark_lost(*file, LossKind::Data, |_| true);
             } else {
                 self.handles.losses().set_may_be_cached(*file);
             }
-            let name = names(file).pop().map(|(_, name)| name).unwrap_or_default();
+            let name = names(file).pop().map(|place| place.name).unwrap_or_default();
             let name = String::from_utf8_lossy(&name);
             tracing::error!(%file, ?name, "changes of a file may be lost, because a worker has ended before it had saved them: programs get I/O errors until all of them have closed it, and from its next `fsync`");
         }
+
         for file in self.handles.losses().files() {
             let view = self.view.clone();
             client::task::spawn(async move { view.invalidate_pages(file, 0, 0).await });
@@ -98,34 +119,5 @@ impl Mount {
     pub fn report_fsync_failure(&self, id: FileId, handle: FileHandle, errno: Errno) -> Option<ErrorReport> {
         // `EINTR` means that the program was killed, so the loss stays unreported.
         self.handles.losses().take_error(id, handle.0, Some(errno).filter(|errno| *errno != Errno::EINTR))
-    }
-
-    /// Awaits the `rest` of a close. If no program receives its error, the error is kept for the file's next
-    /// `fsync`.
-    pub async fn close_keeping_error(
-        self: Arc<Self>,
-        id: FileId,
-        handle: FileHandle,
-        caller: CallingProcess,
-        rest: impl Future<Output = Outcome<()>>,
-    ) -> Outcome<()> {
-        let closed = rest.await;
-        self.locks.table().on_closed(handle.0, Some(caller));
-        let Err(errno) = closed else { return Ok(()) };
-        let losses = self.handles.losses();
-        let is_lost = self.check_handle(id, handle).is_err();
-        if is_writer(handle) {
-            match ClosingProcess::of(caller).await {
-                ClosingProcess::Running => losses.on_reported_to(id, caller.0),
-                ClosingProcess::ExitedChildOf(server) if is_lost => losses.set_server(id, server),
-                ClosingProcess::Exited if is_lost => {}
-                ClosingProcess::Exited | ClosingProcess::ExitedChildOf(_) => losses.add(id, errno),
-            }
-        } else if !is_lost && self.pending.check_not_lost().is_err() {
-            // The changes that write-behind has lost do not affect a program that only reads.
-            return Ok(());
-        }
-        self.handles.on_close_failed(id, handle.0);
-        Err(errno)
     }
 }

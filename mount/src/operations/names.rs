@@ -1,14 +1,18 @@
-//! Adds, removes and moves names: in a delegated directory if that is possible, and otherwise at the masters.
+//! `Names` adds, removes and moves names: in a delegated directory if that is possible, and otherwise at the
+//! masters.
 
 use crate::kernel::{EntryName, Errno, Outcome, check_not_killed, unless_killed};
+use crate::operations::stats::Stats;
 use crate::operations::{Mount, path_of};
-use crate::pending::AffectedName;
+use crate::pending::{AffectedName, PendingChanges};
+use crate::view::KernelView;
 use client::write_behind::NewNode;
-use client::{Attr, FileKind, Owner};
+use client::{Attr, Client, FileKind, Owner};
 use common::wire::client_master::ExpectedKind;
 use common::wire::path::inode_path;
 use common::{Code, FileId};
 use fuser::RenameFlags;
+use std::sync::Arc;
 use std::time::Instant;
 
 /// The kind of inode that a program creates without opening it.
@@ -21,7 +25,20 @@ pub enum NewInode {
     Special(FileKind, u32),
 }
 
+pub struct Names<'a> {
+    client: &'a Client,
+    view: &'a Arc<KernelView>,
+    pending: &'a Arc<PendingChanges>,
+    stats: Stats<'a>,
+}
+
 impl Mount {
+    pub fn names(&self) -> Names<'_> {
+        Names { client: &self.client, view: &self.view, pending: &self.pending, stats: self.stats() }
+    }
+}
+
+impl Names<'_> {
     pub async fn make_inode(
         &self,
         place: &EntryName,
@@ -43,8 +60,9 @@ impl Mount {
         {
             return Ok(made);
         }
+
         let _guard = self.pending.flush_for_change(&[AffectedName::NewOrDirectory(place)], &[]).await?;
-        let client = &self.client;
+        let client = self.client;
         let made = match new {
             NewInode::EmptyFile => {
                 unless_killed(client.make_file(path, mode, owner, false)).await.map(|seen| seen.attr)
@@ -55,7 +73,8 @@ impl Mount {
                 unless_killed(client.make_special(path, kind, device, mode, owner)).await
             }
         };
-        self.pending.avoid_delegation_if_unknown(place.0, &made);
+
+        self.pending.avoid_delegation_if_unknown(place.directory, &made);
         Ok(made?)
     }
 
@@ -77,7 +96,7 @@ impl Mount {
             let _guard = self.pending.flush_for_change(&[name], &[]).await?;
             let kind = if is_directory { ExpectedKind::Directory } else { ExpectedKind::NoDirectory };
             let removed = unless_killed(self.client.remove(path, kind, user)).await;
-            self.pending.avoid_delegation_if_unknown(place.0, &removed);
+            self.pending.avoid_delegation_if_unknown(place.directory, &removed);
             removed?;
         }
         // Forget the name now. Otherwise returning the delegation would invalidate it, and could block on the
@@ -104,6 +123,7 @@ impl Mount {
             self.view.recent_names().record(&moved, new, None);
             return Ok(());
         }
+
         let _guard = self
             .pending
             .flush_for_change(&[AffectedName::Unlinked(&old), AffectedName::Unlinked(&new)], &[])
@@ -115,8 +135,9 @@ impl Mount {
             }
             _ => return Err(Errno::EINVAL),
         };
-        self.pending.avoid_delegation_if_unknown(new.0, &renamed);
-        self.pending.avoid_delegation_if_unknown(old.0, &renamed);
+
+        self.pending.avoid_delegation_if_unknown(new.directory, &renamed);
+        self.pending.avoid_delegation_if_unknown(old.directory, &renamed);
         if let Some(moved) = renamed? {
             self.view.recent_names().record(&moved, new, None);
         }
@@ -129,6 +150,7 @@ impl Mount {
         if let Some(linked) = self.pending.try_link_delayed(id, &place).await? {
             return Ok(linked);
         }
+
         let _guard = self.pending.flush_delayed_for(&[AffectedName::NewOrDirectory(&place)], &[id]).await?;
         // The masters refuse delayed changes of a file that also has a name outside this mount's delegations.
         self.pending.prepare_link(id).await?;
@@ -136,15 +158,16 @@ impl Mount {
         if known.attr.links == 0 {
             return Err(Errno::ENOENT);
         }
+
         // Send only after the lookup above, since sending can invalidate the cached entry that it uses.
         self.pending.send_deferred(id).await;
         let requested_at = Instant::now();
         let linked = unless_killed(self.client.link(from, to)).await;
-        self.pending.avoid_delegation_if_unknown(place.0, &linked);
+        self.pending.avoid_delegation_if_unknown(place.directory, &linked);
         match linked {
             Err(e) if e.code() == Some(Code::IsADirectory) => Err(Errno::EPERM.caused_by(&e)),
             Ok(known) => {
-                let attr = self.exact_stat(known, requested_at).await?.attr;
+                let attr = self.stats.exact_stat(known, requested_at).await?.attr;
                 self.view.recent_names().record(&attr, place, None);
                 Ok(attr)
             }

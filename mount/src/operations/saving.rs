@@ -1,19 +1,36 @@
-//! Flushes all open files, and maintains their dirty marks, from which the next worker learns what a crash
-//! has lost.
+//! `Saver` flushes all open files, and maintains their dirty marks, from which the next worker learns what a
+//! crash has lost.
 
+use crate::handles::Handles;
 use crate::handles::unsaved::DirtyGuard;
 use crate::kernel::Outcome;
 use crate::operations::Mount;
-use client::{KnownErrors, Unsaved};
+use crate::pending::PendingChanges;
+use client::{Client, Error, KnownErrors, Unsaved};
 use common::FileId;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// Interval for lowering the dirty marks of files that were flushed in the background.
 const LOWER_DIRTY_MARKS_EVERY: Duration = Duration::from_secs(1);
+/// How long an ending mount waits for its pending requests to seal chunks.
+const SEAL_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub struct Saver<'a> {
+    client: &'a Client,
+    pending: &'a Arc<PendingChanges>,
+    handles: &'a Handles,
+}
 
 impl Mount {
+    pub fn saver(&self) -> Saver<'_> {
+        Saver { client: &self.client, pending: &self.pending, handles: &self.handles }
+    }
+}
+
+impl Saver<'_> {
     /// Raises a file's dirty mark for a change. Returns `None` if the file is not open, and so nothing is
     /// deferred.
     pub(super) fn begin_change(&self, id: FileId, unsaved: Unsaved) -> Option<DirtyGuard> {
@@ -40,14 +57,14 @@ impl Mount {
         self.lower_mark_ignoring(id, KnownErrors::default());
     }
 
-    /// Like `lower_mark`, but the `known` errors do not keep the mark raised. Returns `false` if a change is
-    /// in progress.
-    pub(super) fn lower_mark_ignoring(&self, id: FileId, known: KnownErrors) -> bool {
+    /// Like `lower_dirty_mark`, but the `known` errors do not keep the mark raised. Returns `false` if a
+    /// change is in progress.
+    fn lower_mark_ignoring(&self, id: FileId, known: KnownErrors) -> bool {
         let Some((file, mark)) = self.handles.file_and_mark(id) else { return true };
         mark.lower_mark(|| if self.has_unsent_metadata(id) { Unsaved::Data } else { file.unsaved(known) })
     }
 
-    /// Like `lower_mark`, but waits if another task, such as the flush timer, holds the file's mutex.
+    /// Like `lower_dirty_mark`, but waits if another task, such as the flush timer, holds the file's mutex.
     /// Otherwise a crash right after `fsync` would count as a loss.
     pub(super) async fn lower_mark_after_sync(&self, id: FileId) {
         let known = KnownErrors::default();
@@ -68,7 +85,7 @@ impl Mount {
     }
 
     /// Flushes all open files. Errors of earlier writes stay with their files.
-    pub(super) async fn flush_open_files(&self) -> Vec<client::Result<()>> {
+    async fn flush_open_files(&self) -> Vec<client::Result<()>> {
         let save = async |id| {
             let Some(file) = self.handles.get(id) else { return Ok(()) };
             self.pending.send_deferred(id).await;
@@ -94,10 +111,41 @@ impl Mount {
     }
 
     /// Lowers the dirty marks periodically, until the mount ends.
-    pub async fn lower_marks_periodically(self: Arc<Self>) {
+    pub async fn lower_marks_periodically(&self) {
         loop {
             tokio::time::sleep(LOWER_DIRTY_MARKS_EVERY).await;
             self.handles.unsaved_files().into_iter().for_each(|file| self.lower_dirty_mark(file));
         }
+    }
+
+    /// Flushes all changes so far. Write errors stay pending for each file's `fsync`.
+    ///
+    /// # Errors
+    /// Servers do not answer.
+    pub async fn save_all(&self) -> Result<(), String> {
+        let mut saved = self.flush_open_files().await;
+        if self.pending.flush_all().await.is_err() && self.pending.check_not_lost().is_ok() {
+            return Err("the masters do not take delayed changes".into());
+        }
+        saved.push(self.client.send_reports().await);
+        let unanswered =
+            saved.into_iter().filter_map(Result::err).find(|error| !matches!(error, Error::Refused(_)));
+        unanswered.map_or(Ok(()), |error| Err(error.to_string()))
+    }
+
+    /// Sends the pending requests to seal chunks. A timeout is harmless: an unsealed file is only slower.
+    pub async fn send_seals(&self) {
+        let _ = timeout(SEAL_TIMEOUT, self.client.send_seals()).await;
+    }
+
+    /// Lowers all dirty marks after `save_all`, while no request is in progress. Returns whether everything
+    /// that can be flushed is flushed.
+    pub fn lower_all_dirty_marks(&self) -> bool {
+        self.handles.record_errors();
+        self.handles.unsaved_files().into_iter().all(|id| {
+            let Some((_, mark)) = self.handles.file_and_mark(id) else { return true };
+            let is_hopeless = || self.pending.check_not_lost().is_err();
+            self.lower_mark_ignoring(id, KnownErrors::ALL) && (mark.get() < Unsaved::Data || is_hopeless())
+        })
     }
 }

@@ -1,6 +1,5 @@
 //! Changes the data of open files: writes, copies by reference, and allocations.
 
-use crate::CacheMode;
 use crate::kernel::{CallingProcess, Errno, Outcome, check_not_killed};
 use crate::locks::ticket::Ticket;
 use crate::operations::Mount;
@@ -99,7 +98,7 @@ impl Mount {
         // An append is durable before the reply, so a crash can lose only its modification time. The same
         // holds for the write of an NFS server, which the kernel sends again to the next worker.
         let is_durable = request.appends() || request.is_from_nfs;
-        let changing = self.begin_change(id, if is_durable { Unsaved::Time } else { Unsaved::Data });
+        let changing = self.saver().begin_change(id, if is_durable { Unsaved::Time } else { Unsaved::Data });
         let data = &*if is_write_back { self.view.write_back_data(id, offset, data) } else { data.into() };
         let len = data.len();
         if let Some(contents) = self.pending.new_file_cache() {
@@ -109,8 +108,9 @@ impl Mount {
         let writing = if is_write_back { None } else { self.view.begin_write(id, end, path) };
 
         // Buffered data is sent without a ticket, so its chunk must exist before.
-        let may_buffer = ticket.is_none() || self.open_file(id).is_ok_and(|file| file.has_chunk_at(offset));
-        let must_clear = may_buffer && !request.keeps_set_ids && !self.lacks_set_ids(id);
+        let may_buffer =
+            ticket.is_none() || self.handles.open_file(id).is_ok_and(|file| file.has_chunk_at(offset));
+        let must_clear = may_buffer && !request.keeps_set_ids && !self.rights().lacks_set_ids(id);
         let gathered = if may_buffer && !must_clear { self.try_buffer(request, data) } else { Gathered::Not };
         let step = match gathered {
             Gathered::Not if must_clear => SlowWriteStep::ClearSetIds(Bytes::copy_from_slice(data)),
@@ -131,7 +131,7 @@ impl Mount {
         let rest = async move {
             let len = mount.finish_write(request, step, len).await?;
             drop(changing);
-            mount.lower_dirty_mark(id);
+            mount.saver().lower_dirty_mark(id);
             Ok(len)
         };
         let outcome = async move {
@@ -152,8 +152,8 @@ impl Mount {
         let id = request.id;
         let race = match step {
             SlowWriteStep::ClearSetIds(data) => {
-                let cleared = self.clear_set_ids(id, false).await;
-                cleared.and_then(|()| Ok(check_ticket()?)).inspect_err(|_| self.forget_contents(id))?;
+                let cleared = self.rights().clear_set_ids(id, false).await;
+                cleared.and_then(|()| Ok(check_ticket()?)).inspect_err(|_| self.view.forget_contents(id))?;
                 let request = WriteRequest { keeps_set_ids: true, ..request };
                 let next = match self.try_buffer(request, &data) {
                     Gathered::Not => Some(SlowWriteStep::WriteUnbuffered(data)),
@@ -170,11 +170,16 @@ impl Mount {
                 self.find_read_race(request, &data[..len])
             }
             SlowWriteStep::FlushFullBuffer(race) => {
-                self.open_file(id)?.send_gathered().await.inspect_err(|_| self.forget_contents(id))?;
+                self.handles
+                    .open_file(id)?
+                    .send_gathered()
+                    .await
+                    .inspect_err(|_| self.view.forget_contents(id))?;
                 race
             }
             SlowWriteStep::RepairRace(race) => Some(race),
         };
+
         let Some(ReadRace { mut overwriting, data_to_rewrite: rewrite }) = race else { return Ok(len) };
         if let Some(data) = rewrite {
             return OverwriteGuard::run_invalidating(Some(overwriting), self.write_to_file(request, &data))
@@ -203,11 +208,12 @@ impl Mount {
         if must_invalidate {
             return Gathered::Not;
         }
+
         let at_once = flags & (libc::O_APPEND | libc::O_DIRECT) != 0 || request.is_synchronous();
-        match self.open_file(id) {
+        match self.handles.open_file(id) {
             Ok(file)
                 if !at_once
-                    && self.cache != CacheMode::Strict
+                    && !self.view.is_strict()
                     && !self.pending.must_send_before_write(id, offset.saturating_add(data.len() as u64))
                     && self.pending.check_not_lost().is_ok()
                     && !self.pending.new_files().has_unsent(file.file()) =>
@@ -235,7 +241,12 @@ impl Mount {
             // The dirty mark is that of an append, which is durable before its reply.
             request.flags = request.flags & !libc::O_APPEND | libc::O_DSYNC;
         }
-        self.clear_set_ids(id, keeps_set_ids).await.inspect_err(|_| self.forget_contents(id))?;
+
+        self.rights()
+            .clear_set_ids(id, keeps_set_ids)
+            .await
+            .inspect_err(|_| self.view.forget_contents(id))?;
+
         let range = offset..offset.saturating_add(data.len() as u64);
         let overwriting = request
             .can_overwrite()
@@ -243,7 +254,7 @@ impl Mount {
             .flatten();
         let written = OverwriteGuard::run_invalidating(overwriting, self.write_to_file(request, data)).await;
         if written != Ok(data.len()) {
-            self.forget_contents(id);
+            self.view.forget_contents(id);
         }
         written
     }
@@ -251,7 +262,7 @@ impl Mount {
     /// Returns how many bytes were written.
     async fn write_to_file(&self, request: WriteRequest, data: &[u8]) -> Outcome<usize> {
         let WriteRequest { id, handle, offset, .. } = request;
-        let file = self.open_file(id)?;
+        let file = self.handles.open_file(id)?;
         self.pending.check_not_lost()?;
         if self.pending.must_send_before_write(id, offset.saturating_add(data.len() as u64)) {
             self.pending.flush_inode(id).await?;
@@ -261,19 +272,21 @@ impl Mount {
             self.pending.send_deferred(id).await;
             check_not_killed()?;
         }
+
         let appends = request.appends();
         // A program retries a failed write, so it must not get the error of an earlier write. An append
         // always has its own result.
         let others = if appends { KnownErrors::ALL } else { file.known_errors() };
         let len = if appends {
             // The handle may have lost its file lock during the waits above.
-            self.check_handle(id, handle)?;
+            self.loss_checks().check_handle(id, handle)?;
             file.append(data).await.map(|_| data.len())?
         } else {
             self.write_what_fits(&file, request, data).await?
         };
+
         self.pending.on_written(id, offset.saturating_add(len as u64));
-        if request.is_synchronous() || self.cache == CacheMode::Strict {
+        if request.is_synchronous() || self.view.is_strict() {
             self.sync_write(id, handle, others).await?;
             self.pending.flush_all().await?;
         }
@@ -294,7 +307,7 @@ impl Mount {
                 Err(error) => return Err(error.into()),
             };
             // The handle may have lost its file lock during the wait for space.
-            self.check_handle(id, handle)?;
+            self.loss_checks().check_handle(id, handle)?;
             match flags & libc::O_DIRECT {
                 0 => file.write(at, part).await?,
                 _ => file.write_visibly(at, part).await?,
@@ -318,8 +331,8 @@ impl Mount {
         let writing =
             self.view.begin_write(to, at.saturating_add(range.end - range.start), WritePath::Direct);
         let cloned = async move {
-            self.clear_set_ids(to, keeps_set_ids).await?;
-            self.with_dirty_mark(to, unsaved, self.clone_range(from, range, to, at)).await
+            self.rights().clear_set_ids(to, keeps_set_ids).await?;
+            self.saver().with_dirty_mark(to, unsaved, self.clone_range(from, range, to, at)).await
         };
         // After `EOPNOTSUPP` the kernel copies the data itself, through its page cache.
         let len = caller.run_killable(with_ticket(ticket, cloned), drop).await;
@@ -337,13 +350,15 @@ impl Mount {
             // mapping.
             return Ok(0);
         }
-        self.forget_contents(to);
+
+        self.view.forget_contents(to);
         self.pending.flush_inode(from).await?;
         let _guard = self.pending.flush_for_change(&[], &[to]).await?;
-        let from = self.open_file(from)?;
-        let to = self.open_file(to)?;
+        let from = self.handles.open_file(from)?;
+        let to = self.handles.open_file(to)?;
         check_not_killed()?;
-        if self.cache == CacheMode::Strict {
+
+        if self.view.is_strict() {
             from.revalidate(None).await;
             to.revalidate(None).await;
         }
@@ -365,13 +380,13 @@ impl Mount {
         let extends = mode & libc::FALLOC_FL_KEEP_SIZE == 0;
         let writing = extends.then(|| self.view.begin_write(id, range.end, WritePath::Direct)).flatten();
         let allocated = async move {
-            self.clear_set_ids(id, keeps_set_ids).await?;
+            self.rights().clear_set_ids(id, keeps_set_ids).await?;
             let overwriting = (mode & ZEROING_MODES != 0)
                 .then(|| self.view.begin_overwrite(id, range.clone(), None))
                 .flatten();
             OverwriteGuard::run_invalidating(
                 overwriting,
-                self.with_dirty_mark(id, unsaved, self.zero_or_extend(id, handle, range, mode)),
+                self.saver().with_dirty_mark(id, unsaved, self.zero_or_extend(id, handle, range, mode)),
             )
             .await
         };
@@ -385,16 +400,18 @@ impl Mount {
         range: Range<u64>,
         mode: i32,
     ) -> Outcome<()> {
-        let file = self.open_file(id)?;
-        self.forget_contents(id);
+        let file = self.handles.open_file(id)?;
+        self.view.forget_contents(id);
         let _guard = self.pending.flush_for_change(&[], &[id]).await?;
         check_not_killed()?;
+
         let others = file.known_errors();
         if mode & ZEROING_MODES == 0 {
             // Programs allocate to learn early that their data will not fit.
             self.client.check_room(id, file.length().await?, range.clone()).await?;
             check_not_killed()?;
         }
+
         // A quota can refuse this step, and the data must be unchanged then.
         if mode & libc::FALLOC_FL_KEEP_SIZE == 0 {
             file.extend(range.end).await?;
@@ -402,15 +419,10 @@ impl Mount {
         if mode & ZEROING_MODES != 0 {
             file.zero(range).await?;
         }
-        if self.cache == CacheMode::Strict {
+
+        if self.view.is_strict() {
             self.sync_write(id, handle, others).await?;
         }
         Ok(())
-    }
-
-    /// Discards the cached contents and attributes of a file, after any change other than a sequential write.
-    pub(super) fn forget_contents(&self, id: FileId) {
-        self.view.getattr_cache().forget(id);
-        self.pending.new_file_cache().iter().for_each(|contents| contents.forget(id));
     }
 }

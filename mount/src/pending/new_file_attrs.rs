@@ -84,13 +84,15 @@ impl DeferredState {
         let Changes { mode, uid, gid, atime, mtime } = changes;
         let attr = &mut self.attr;
         attr.mode = mode.map_or(attr.mode, |mode| mode & 0o7777);
-        (attr.uid, attr.gid) = (uid.unwrap_or(attr.uid), gid.unwrap_or(attr.gid));
+        attr.uid = uid.unwrap_or(attr.uid);
+        attr.gid = gid.unwrap_or(attr.gid);
         for (time, ns) in [(atime, &mut attr.atime_ns), (mtime, &mut attr.mtime_ns)] {
             if let SetTime::At(at) = time {
                 *ns = at;
             }
         }
         attr.ctime_ns = attr.ctime_ns.max(now_ns);
+
         let before = self.changes.take().unwrap_or_default();
         let later = |time, before| if time == SetTime::Keep { before } else { time };
         self.changes = Some(Changes {
@@ -105,7 +107,7 @@ impl DeferredState {
 
 impl NewFile {
     /// Sends the unsent changes through `send`, and waits for the reply. Also returns whether there were any.
-    /// If the caller is cancelled meanwhile (as in `Mount::list_entries`), the next caller waits for the same
+    /// If the caller is cancelled meanwhile (as by a listing's timeout), the next caller waits for the same
     /// request: a second request could undo other clients' changes.
     async fn send_changes(
         &self,
@@ -117,7 +119,8 @@ impl NewFile {
             if let Some(sending) = &mut deferred.send_task {
                 // The sending task reports its own errors.
                 let _ = sending.await;
-                (deferred.send_task, had_any) = (None, true);
+                deferred.send_task = None;
+                had_any = true;
             }
             match deferred.changes.take() {
                 Some(changes) => deferred.send_task = Some(send(changes)),
@@ -221,6 +224,7 @@ impl PendingChanges {
         // A change to the current time is not deferred, since the masters use their own clock for it.
         let is_now = [changes.atime, changes.mtime].contains(&SetTime::Now);
         let Some(file) = self.handles.get(id).filter(|_| !is_now) else { return Ok(None) };
+
         if changes.mtime != SetTime::Keep {
             file.forget_time().await;
         }
@@ -229,6 +233,7 @@ impl PendingChanges {
         if deferred.has_ended {
             return Ok(None);
         }
+
         let now_ns = nanos(SystemTime::now());
         if !deferred.changes_nothing(&changes, now_ns) {
             deferred.merge(changes, now_ns);
@@ -241,6 +246,7 @@ impl PendingChanges {
                 });
             }
         }
+
         let mut attr = deferred.attr.clone();
         if let Some((length, written)) = here {
             attr.length = length;
@@ -274,6 +280,7 @@ impl PendingChanges {
                 }
             })
         };
+
         let (mut deferred, had_unsent) = new.send_changes(send).await;
         if had_unsent {
             self.new_files.record_sent(id, Instant::now());
@@ -308,9 +315,10 @@ mod tests {
     async fn changes_are_sent_once_even_if_nobody_waits_for_the_answer() {
         let attrs = DeferredAttrs::default();
         let keep = Changes::default();
-        attrs.on_created(ATTR, (FileId(1), b"a".to_vec()), 3);
+        attrs.on_created(ATTR, EntryName { directory: FileId(1), name: b"a".to_vec() }, 3);
         let new = attrs.get(ATTR.file).unwrap();
         new.state.lock().await.merge(Changes { mode: Some(0o600), ..keep }, 6);
+
         let sent = Mutex::new(vec![]);
         let answer = Arc::new(Notify::new());
         let send = |changes: Changes| {
@@ -318,6 +326,7 @@ mod tests {
             let answer = answer.clone();
             tokio::spawn(async move { answer.notified().await })
         };
+
         let gives_up = timeout(Duration::ZERO, new.send_changes(send)).await.is_err();
         assert!(gives_up && !attrs.try_end_deferral(ATTR.file), "a close has to wait for the masters");
         answer.notify_one();
@@ -360,14 +369,16 @@ mod tests {
     fn a_file_without_changes_ends_its_deferral_when_it_is_closed() {
         let attrs = DeferredAttrs::default();
         let file = ATTR.file;
-        let place = |name: &str| (FileId(1), name.into());
+        let place = |name: &str| EntryName { directory: FileId(1), name: name.into() };
         attrs.on_created(ATTR, place("a"), 0);
         assert!(attrs.get(file).is_none(), "the thread is not known");
+
         attrs.on_created(ATTR, place("a"), 3);
         assert_eq!((attrs.file_named(&place("a")), attrs.file_named(&place("b"))), (Some(file), None));
         let new = attrs.get(file).unwrap();
         assert!(!attrs.has_unsent(file) && attrs.try_end_deferral(file) && attrs.get(file).is_none());
         assert!(new.state.try_lock().unwrap().has_ended, "a change that waits for the lock must see this");
+
         let more = (0..2 * NEW_FILES_MAX as u64).map(|n| Attr { file: FileId(n), ..ATTR });
         more.for_each(|attr| attrs.on_created(attr, place("a"), 3));
         assert_eq!(attrs.files.lock().len(), NEW_FILES_MAX);

@@ -44,6 +44,7 @@ impl KernelNotifier {
         const LENGTH: u32 = 40;
         let offset = -1_i64;
         let length = 0_i64;
+
         let mut message = Vec::with_capacity(LENGTH as usize);
         message.extend(LENGTH.to_ne_bytes());
         message.extend(INVAL_INODE.to_ne_bytes());
@@ -116,6 +117,7 @@ impl KernelView {
     pub(super) async fn invalidate(self: Arc<Self>, drop: KernelInvalidation) {
         let KernelInvalidation { names, inodes, expired, expire_from, until, .. } = drop;
         let left = duration(until.since(boot_time())).max(DIRECTORY_LOCK_WAIT_MIN);
+
         let view = self.clone();
         // This can block: the kernel may first write back pages of an inode that it evicts, and this mount
         // must serve those writes.
@@ -130,6 +132,7 @@ impl KernelView {
                 }
             }
         });
+
         // Each invalidation waits for its directory's lock, at most until the name's TTL expires.
         let names = names.into_iter().map(|(directory, name)| self.invalidate_name(directory, name));
         let names = futures::future::join(join_all(names), self.expire_names(expired, expire_from));
@@ -137,7 +140,7 @@ impl KernelView {
     }
 
     /// Waits until `from`, then expires these names, so that the kernel looks them up again.
-    async fn expire_names(self: &Arc<Self>, names: Vec<EntryName>, from: Time) {
+    async fn expire_names(self: &Arc<Self>, names: Vec<(FileId, Vec<u8>)>, from: Time) {
         if names.is_empty() || !self.caches_names() {
             return;
         }
@@ -164,10 +167,10 @@ impl KernelView {
     /// Invalidates a name that no longer leads to the cached inode. The notification waits for the
     /// directory's lock, even if this future is cancelled.
     pub async fn invalidate_name(&self, directory: FileId, name: Vec<u8>) {
-        let place = (directory, name);
+        let place = EntryName { directory, name };
         let directory = self.ino(directory);
         self.inodes.remove_name(&place);
-        self.notify_kernel(move |kernel| kernel.inval_entry(directory, OsStr::from_bytes(&place.1))).await;
+        self.notify_kernel(move |kernel| kernel.inval_entry(directory, OsStr::from_bytes(&place.name))).await;
     }
 
     /// Makes the kernel revalidate a name that may still be valid. Unlike `invalidate_name`, this does not
@@ -193,7 +196,7 @@ impl KernelView {
                 if let Some(inode) = inode {
                     view.invalidate_pages(inode, -1, 0).await;
                 }
-                if let Some((directory, name)) = place {
+                if let Some(EntryName { directory, name }) = place {
                     view.expire_name(directory, name).await;
                 }
             });

@@ -115,7 +115,9 @@ impl KernelView {
         thread: u32,
         began: Instant,
     ) -> Outcome<()> {
-        if let Some((directory, name)) = self.recent_names.stale_name(attr, &place, thread, began.elapsed()) {
+        if let Some(EntryName { directory, name }) =
+            self.recent_names.stale_name(attr, &place, thread, began.elapsed())
+        {
             let renames = client::task::spawn_blocking(move || CallingProcess(thread).is_renaming()).await;
             if renames.ok().flatten() != Some(false) {
                 let view = self.clone();
@@ -136,7 +138,7 @@ mod tests {
     use crate::kernel::attr::ATTR;
 
     fn entry_name(name: &str) -> EntryName {
-        (FileId(1), name.into())
+        EntryName { directory: FileId(1), name: name.into() }
     }
 
     #[test]
@@ -145,6 +147,7 @@ mod tests {
         let soon = Duration::ZERO;
         let stale_name = |attr: &Attr, thread, took| names.stale_name(attr, &entry_name("run"), thread, took);
         assert_eq!(stale_name(&ATTR, 1, soon), None, "it was told no name");
+
         names.record(&ATTR, entry_name("new"), Some(1));
         let new = Some(entry_name("new"));
         assert_eq!((stale_name(&ATTR, 1, soon), stale_name(&ATTR, 2, soon)), (new.clone(), None));
@@ -152,6 +155,7 @@ mod tests {
             (stale_name(&ATTR, 2, 2 * SLOW_LOOKUP_AFTER), stale_name(&ATTR, 0, soon)),
             (new.clone(), new.clone())
         );
+
         let two = Attr { links: 2, ..ATTR };
         assert_eq!(stale_name(&two, 1, soon), None, "both lead there");
         assert_eq!(stale_name(&Attr { ctime_ns: ATTR.ctime_ns + 1, ..two }, 1, soon), new);
