@@ -1,8 +1,13 @@
 //! Answers requests to a master: decodes them, proposes a change or reads the state, and encodes the reply.
-//! `Rpc` holds the state that only request handlers need.
+//!
+//! `RequestHandler` decodes a frame. A chunkserver's request goes to `StoreRequests`. A client's request goes
+//! to `Rpc` (`client.rs`), which asks the `Authorizer`, tells the `Auditor`, and calls the handler for its
+//! subject, such as `Mutations` or `LockRequests`. Each handler keeps its state private, and can call only
+//! the handlers that `Rpc::new` gives it. Their common ways to read the state are in `StateReader`.
 
 mod access;
 mod admin;
+mod authorizer;
 mod backup;
 mod caches;
 mod capabilities;
@@ -15,53 +20,64 @@ mod differences;
 mod events;
 mod locks;
 mod members;
-mod s3_keys;
+mod mutations;
+mod reader;
 mod slow;
 mod stops;
 
 use crate::certificates::enable::TlsRollout;
-use crate::certificates::rotation::CertificateAcceptance;
 use crate::leader::Leader;
 use crate::leader::delegation_waits::DelegationRecaller;
 use crate::raft::network::{self, InboundState};
 use crate::raft::state_machine::LastEntry;
 use crate::server::Master;
 use crate::server::callers::ConnectionGuard;
-use backup::Backups;
-use client_ids::ClientIds;
+use access::AccessRequests;
+use admin::Reports;
+use authorizer::Authorizer;
+use backup::BackupRequests;
+use caches::CacheRequests;
+use chunkserver::StoreRequests;
 use common::wire::Caller;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::frame::Kind;
 use common::{Code, PeerIdentity};
 use common_net::{Frame, Handler, Peer, Reply, ReplyFuture};
+use delegations::NameRequests;
+use differences::DifferenceRequests;
+use events::Auditor;
+use locks::LockRequests;
+use members::GroupChanges;
+use mutations::Mutations;
+use reader::StateReader;
 use slow::{RequestTimes, SlowRequests};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::time::Instant;
+use stops::PlannedStops;
 
+/// Passes each request to its handler.
 pub struct Rpc {
     master: Arc<Master>,
     /// Shortcut for `master.leader`, which almost every request needs.
     leader: Arc<Leader>,
-    slow: SlowRequests,
-    /// Whether the masters accept new certificates.
-    acceptance: CertificateAcceptance,
     /// State for enabling certificates in a running cluster.
     rollout: Arc<TlsRollout>,
-    /// The ids under which clients change metadata.
-    client_ids: ClientIds,
-    backups: Backups,
-    difference_lists: differences::DifferenceLists,
-    last_entry: LastEntry,
-    /// Delegations of directories that other clients need.
-    delegations: Arc<DelegationRecaller>,
-    /// Rate limit for the audit events about refused callers.
-    refusals: events::RecentRefusals,
-    announcer: stops::StopAnnouncer,
-    /// The next number for `Attr::shift_if_overwritten`. Starts at a random value, so that different masters
-    /// use different numbers.
-    next_time_shift: AtomicU32,
+    slow: Arc<SlowRequests>,
+    reader: StateReader,
+    authorizer: Arc<Authorizer>,
+    auditor: Arc<Auditor>,
+    group: Arc<GroupChanges>,
+    locks: Arc<LockRequests>,
+    names: Arc<NameRequests>,
+    mutations: Mutations,
+    access: AccessRequests,
+    reports: Reports,
+    backups: BackupRequests,
+    caches: CacheRequests,
+    differences: DifferenceRequests,
+    stops: PlannedStops,
+    stores: StoreRequests,
 }
 
 impl Rpc {
@@ -71,23 +87,32 @@ impl Rpc {
         last_entry: LastEntry,
         delegations: Arc<DelegationRecaller>,
     ) -> Rpc {
-        let leader = master.leader.clone();
-        let (slow, acceptance, client_ids, backups, refusals, announcer) = Default::default();
-        let shifts = AtomicU32::new(rand::random());
+        let slow = Arc::new(SlowRequests::default());
+        let authorizer = Arc::new(Authorizer::new(&master));
+        let auditor = Arc::new(Auditor::new(&master, authorizer.clone()));
+        let group = Arc::new(GroupChanges::new(&master));
+        let locks = Arc::new(LockRequests::new(&master));
+        let names = Arc::new(NameRequests::new(&master, authorizer.clone(), delegations.clone()));
+
         Rpc {
+            reader: StateReader::new(&master),
+            mutations: Mutations::new(&master, locks.clone(), names.clone(), delegations.clone()),
+            access: AccessRequests::new(&master),
+            reports: Reports::new(&master),
+            backups: BackupRequests::new(&master),
+            caches: CacheRequests::new(&master),
+            differences: DifferenceRequests::new(&master, delegations.clone()),
+            stops: PlannedStops::new(&master, auditor.clone(), group.clone()),
+            stores: StoreRequests::new(&master, authorizer.clone(), slow.clone(), last_entry),
+            leader: master.leader.clone(),
             master,
-            leader,
-            slow,
-            acceptance,
             rollout,
-            client_ids,
-            backups,
-            difference_lists: Default::default(),
-            last_entry,
-            delegations,
-            refusals,
-            announcer,
-            next_time_shift: shifts,
+            slow,
+            authorizer,
+            auditor,
+            group,
+            locks,
+            names,
         }
     }
 }
@@ -123,7 +148,9 @@ impl Handler for RequestHandler {
         let caller = connected.peer.identity;
         connected.on_request(received);
         match frame.header.kind {
-            Kind::Raft if !rpc.may_replicate(&caller, connected.peer.authority) => refused(Code::NoRight),
+            Kind::Raft if !rpc.authorizer.may_replicate(&caller, connected.peer.authority) => {
+                refused(Code::NoRight)
+            }
             Kind::Raft => {
                 rpc.master.contacts.on_call(network::is_append(&frame));
                 network::handle(&rpc.leader.raft, rpc.master.contacts.may_vote(), &mut state.inbound, frame)
@@ -146,7 +173,7 @@ impl Handler for RequestHandler {
             Kind::StoreRequest => match common::wire::decode::<StoreRequest>(&frame.body) {
                 Ok(request) => Box::pin(async move {
                     rpc.master.counters.on_chunkserver(&request);
-                    let reply = rpc.on_store_request(caller, request, received).await;
+                    let reply = rpc.stores.on_store_request(caller, request, received).await;
                     if let StoreReply::Refused { refusal, .. } = &reply {
                         rpc.master.counters.on_refusal(refusal.code);
                     }

@@ -1,32 +1,33 @@
 //! Administrative queries: health, drains, and details of chunks and stores.
 
-use super::Rpc;
 use super::denied::RpcResult;
+use super::reader::StateReader;
+use crate::leader::Leader;
+use crate::server::Master;
 use common::wire::client_master::{DrainItem, Health, MasterReply, Remaining};
 use common::wire::erasure::ErasureReport;
-use common::{ChunkHandle, Code, Refusal, StoreId};
+use common::{ChunkHandle, StoreId};
 use master_core::planner::{Planner, StoreView};
 use master_core::{Answer, Metadata, erasure_report};
+use std::sync::Arc;
 
-impl Rpc {
-    /// Runs a slow query, such as a scan of all replica sets, on another thread with a copy-on-write clone of
-    /// the state. The callback also gets the log's time.
-    pub(super) async fn slow_query<T: Send + 'static>(
-        &self,
-        ask: impl FnOnce(&Metadata, u64) -> Answer<T> + Send + 'static,
-    ) -> RpcResult<T> {
-        self.leader.ensure_linearizable().await?;
-        let now_ns = self.leader.log_time_ns();
-        let state = self.leader.state().clone();
-        let answer = common_net::task::spawn_blocking(move || ask(&state, now_ns)).await;
-        Ok(answer.map_err(|error| Refusal::new(Code::Unavailable, error))??)
+/// Builds reports from the replicated state and the leader's observations.
+pub(super) struct Reports {
+    master: Arc<Master>,
+    leader: Arc<Leader>,
+    reader: StateReader,
+}
+
+impl Reports {
+    pub(super) fn new(master: &Arc<Master>) -> Reports {
+        Reports { master: master.clone(), leader: master.leader.clone(), reader: StateReader::new(master) }
     }
 
     /// Everything that is known about a chunk.
     pub(super) async fn explain_chunk(&self, handle: ChunkHandle) -> RpcResult {
-        let mut report = self.slow_query(move |state, _| state.explain_chunk(handle)).await?;
+        let mut report = self.reader.slow_query(move |state, _| state.explain_chunk(handle)).await?;
         match report.config.code() {
-            None => report.config.wait_ms = self.lease_wait_ms(handle),
+            None => report.config.wait_ms = self.reader.lease_wait_ms(handle),
             Some(_) => {
                 // A damaged strip is rebuilt on its own store. An audit needs that target before the job is
                 // in the log.
@@ -43,7 +44,7 @@ impl Rpc {
 
     /// The erasure policy of a path, with totals of coded chunks and of chunks that wait for conversion.
     pub(super) async fn erasure_report(&self, path: &[u8]) -> RpcResult {
-        let report = self.query(|state| erasure_report(state, path)).await?;
+        let report = self.reader.query(|state| erasure_report(state, path)).await?;
         let waiting = self.leader.awaiting_conversion.lock().clone();
         Ok(MasterReply::Erasure(ErasureReport { waiting, ..report }))
     }
@@ -51,18 +52,19 @@ impl Rpc {
     /// The clients that are connected, with their names.
     pub(super) async fn clients(&self) -> RpcResult {
         let mut clients = self.master.callers.clients(std::time::Instant::now());
-        self.query(|state| {
-            for client in &mut clients {
-                client.name = client.who.map_or(String::new(), |who| state.access().name_of(who));
-            }
-            Ok(MasterReply::Clients(clients))
-        })
-        .await
+        self.reader
+            .query(|state| {
+                for client in &mut clients {
+                    client.name = client.who.map_or(String::new(), |who| state.access().name_of(who));
+                }
+                Ok(MasterReply::Clients(clients))
+            })
+            .await
     }
 
     /// The consequences of declaring a store lost.
     pub(super) async fn remaining_without(&self, store: StoreId) -> RpcResult<Remaining> {
-        self.slow_query(move |state, _| state.impact_of_losing(store)).await
+        self.reader.slow_query(move |state, _| state.impact_of_losing(store)).await
     }
 
     /// Counts chunks by their live replicas.

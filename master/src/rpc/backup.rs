@@ -2,8 +2,9 @@
 //! shares its memory with the state, and a thread of its own encodes it no faster than the client fetches the
 //! pieces.
 
-use super::Rpc;
 use super::denied::RpcResult;
+use crate::leader::Leader;
+use crate::server::Master;
 use common::Code;
 use common::wire::client_master::MasterReply;
 use master_core::Metadata;
@@ -60,7 +61,7 @@ fn forget_finished(known: &mut Transfers) -> bool {
 }
 
 #[derive(Clone, Default)]
-pub struct Backups(Arc<Mutex<Transfers>>);
+struct Backups(Arc<Mutex<Transfers>>);
 
 impl Backups {
     /// A piece of a backup. The first request begins the backup, with what `copy` returns.
@@ -130,7 +131,18 @@ fn start_encoder(
     Ok(Arc::new(tokio::sync::Mutex::new(Transfer { pieces, last_piece: vec![], last_offset: 0 })))
 }
 
-impl Rpc {
+/// Copies the state for a new backup, and sends the pieces of running ones.
+pub(super) struct BackupRequests {
+    master: Arc<Master>,
+    leader: Arc<Leader>,
+    backups: Backups,
+}
+
+impl BackupRequests {
+    pub(super) fn new(master: &Arc<Master>) -> BackupRequests {
+        BackupRequests { master: master.clone(), leader: master.leader.clone(), backups: Backups::default() }
+    }
+
     pub(super) async fn backup(&self, id: u64, from: u64) -> RpcResult {
         if from == 0 {
             self.leader.ensure_linearizable().await?;

@@ -1,8 +1,9 @@
 //! The mounts' name caches: grants leases, and sends invalidations. `master_core::leader::CacheLeases`
 //! decides.
 
-use super::Rpc;
 use super::denied::RpcResult;
+use crate::leader::Leader;
+use crate::server::Master;
 use common::wire::cache::{
     CACHE_POLL_MS, CachePoll, CacheReply, CacheRequest, CachedReply, CachedRequest, ChangeSeen, MayCache,
 };
@@ -10,6 +11,7 @@ use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{Code, Time};
 use master_core::leader::{CacheLeases, ChangeAuthor};
 use master_core::{AffectedEntry, ClientScope, Metadata};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The caching information that accompanies a reply to a mount.
@@ -57,6 +59,19 @@ impl CacheContext {
         read(state)
     }
 
+    /// Reads the affected entries after a mutation, so that the mount that sent it can update its cache.
+    pub fn read_back(&mut self, leader: &Leader, term: u64, places: Option<Vec<AffectedEntry>>) {
+        leader.decide(|leadership, state, now| {
+            self.read_ns = state.clock_ns();
+            self.change_seen = Some(match places {
+                Some(places) if leadership.term() == term => {
+                    leadership.caches.author_cache_update(now, self.author.lease, state, &places)
+                }
+                _ => ChangeSeen::default(),
+            });
+        });
+    }
+
     /// Wraps `reply` in a `CachedReply`.
     pub fn wrap(self, reply: MasterReply) -> MasterReply {
         match &reply {
@@ -72,7 +87,16 @@ impl CacheContext {
     }
 }
 
-impl Rpc {
+/// Begins the leases of name caches, and answers their polls.
+pub(super) struct CacheRequests {
+    leader: Arc<Leader>,
+}
+
+impl CacheRequests {
+    pub(super) fn new(master: &Master) -> CacheRequests {
+        CacheRequests { leader: master.leader.clone() }
+    }
+
     pub(super) async fn on_cache_request(
         &self,
         by: Option<&ClientScope>,
@@ -112,19 +136,6 @@ impl Rpc {
         };
         self.leader.cache_wakers.unsubscribe(poll.lease.number, notify);
         reply
-    }
-
-    /// Reads the affected entries after a mutation, so that the mount that sent it can update its cache.
-    pub(super) fn read_back(&self, cache: &mut CacheContext, term: u64, places: Option<Vec<AffectedEntry>>) {
-        self.leader.decide(|leadership, state, now| {
-            cache.read_ns = state.clock_ns();
-            cache.change_seen = Some(match places {
-                Some(places) if leadership.term() == term => {
-                    leadership.caches.author_cache_update(now, cache.author.lease, state, &places)
-                }
-                _ => ChangeSeen::default(),
-            });
-        });
     }
 }
 

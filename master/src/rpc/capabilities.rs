@@ -1,8 +1,8 @@
 //! Capabilities for clients that are limited to a directory: the leading master adds one for each replica of
 //! the chunks in a reply, and each store receives the keys to verify them.
 
-use super::Rpc;
 use super::denied::{RpcResult, deny};
+use crate::leader::Leader;
 use common::limits::SESSION_MS;
 use common::wire::ChunkConfig;
 use common::wire::access::{AccessList, CAPABILITY_FORM};
@@ -145,42 +145,38 @@ pub(super) fn with_capabilities(
     }
 }
 
-impl Rpc {
-    /// Why no client can be limited to a directory at present, if so: a master or a store of an earlier build
-    /// would serve it like any other client, or not at all.
-    fn why_limits_unsupported(&self) -> Option<String> {
-        if !self.leader.state().has(Feature::LimitedClients) {
-            return Some("not all masters know clients that are limited to a directory: upgrade them".into());
-        }
-        let lacking = self.leader.decide(|leadership, state, _| {
-            leadership.leases.stores_lacking_access_format(state, CAPABILITY_FORM)
-        });
-        let store = lacking.into_iter().next()?;
-        Some(format!(
-            "{store} does not know clients that are limited to a directory: upgrade its chunkserver"
-        ))
+/// Why no client can be limited to a directory at present, if so: a master or a store of an earlier build
+/// would serve it like any other client, or not at all.
+fn why_limits_unsupported(leader: &Leader) -> Option<String> {
+    if !leader.state().has(Feature::LimitedClients) {
+        return Some("not all masters know clients that are limited to a directory: upgrade them".into());
     }
+    let lacking = leader.decide(|leadership, state, _| {
+        leadership.leases.stores_lacking_access_format(state, CAPABILITY_FORM)
+    });
+    let store = lacking.into_iter().next()?;
+    Some(format!("{store} does not know clients that are limited to a directory: upgrade its chunkserver"))
+}
 
-    /// Waits until a client can be limited to a directory. The first one needs secrets for capabilities.
-    ///
-    /// # Errors
-    /// A master or chunkserver has to be upgraded first.
-    pub(super) async fn prepare_limited_clients(&self) -> RpcResult<()> {
-        let began = Instant::now();
-        loop {
-            self.leader.ensure_linearizable().await?;
-            match self.why_limits_unsupported() {
-                None => break,
-                // New masters, and stores that have just registered, need a moment.
-                Some(_) if began.elapsed() < Duration::from_millis(2 * SESSION_MS) => {}
-                Some(why) => return deny(Code::UnknownVersion, why),
-            }
-            tokio::time::sleep(RECHECK_INTERVAL).await;
+/// Waits until a client can be limited to a directory. The first one needs secrets for capabilities.
+///
+/// # Errors
+/// A master or chunkserver has to be upgraded first.
+pub(super) async fn prepare_limited_clients(leader: &Leader) -> RpcResult<()> {
+    let began = Instant::now();
+    loop {
+        leader.ensure_linearizable().await?;
+        match why_limits_unsupported(leader) {
+            None => break,
+            // New masters, and stores that have just registered, need a moment.
+            Some(_) if began.elapsed() < Duration::from_millis(2 * SESSION_MS) => {}
+            Some(why) => return deny(Code::UnknownVersion, why),
         }
-        let has_secrets = !self.leader.state().access().secrets().is_empty();
-        if !has_secrets {
-            self.leader.add_secret(None).await?;
-        }
-        Ok(())
+        tokio::time::sleep(RECHECK_INTERVAL).await;
     }
+    let has_secrets = !leader.state().access().secrets().is_empty();
+    if !has_secrets {
+        leader.add_secret(None).await?;
+    }
+    Ok(())
 }

@@ -1,10 +1,13 @@
 //! Requests of chunkservers: leases, reports, and requests of primaries.
 
-use super::Rpc;
+use super::authorizer::Authorizer;
 use super::capabilities::access_list_for;
-use super::client::UNSUPPORTED;
 use super::denied::Denied;
-use crate::leader::NotServing;
+use super::reader::{StateReader, UNSUPPORTED};
+use super::slow::SlowRequests;
+use crate::leader::{Leader, NotServing};
+use crate::raft::state_machine::LastEntry;
+use crate::server::Master;
 use crate::server::invalidation::InvalidationProof;
 use common::limits::NAME_BYTES_MAX;
 use common::wire::Late;
@@ -22,6 +25,7 @@ use master_core::leader::{
     AccessListVersion, CorruptionReport, Heartbeat, Judgement, Leadership, RenewedLease, ReplicaReport,
 };
 use master_core::{Answer, Command, Decision, FailureKind, Metadata, Reply, require};
+use std::sync::Arc;
 use std::time::Instant;
 
 /// The answer to a store, or the reply with which its request has ended early.
@@ -45,7 +49,33 @@ fn heartbeat(
     Heartbeat { beat, truncation_cursor: heard, access, supports_strips: late.knows_strips, fences, table }
 }
 
-impl Rpc {
+/// Authorizes and answers each `StoreRequest`.
+pub(super) struct StoreRequests {
+    master: Arc<Master>,
+    leader: Arc<Leader>,
+    reader: StateReader,
+    authorizer: Arc<Authorizer>,
+    slow: Arc<SlowRequests>,
+    last_entry: LastEntry,
+}
+
+impl StoreRequests {
+    pub(super) fn new(
+        master: &Arc<Master>,
+        authorizer: Arc<Authorizer>,
+        slow: Arc<SlowRequests>,
+        last_entry: LastEntry,
+    ) -> StoreRequests {
+        StoreRequests {
+            master: master.clone(),
+            leader: master.leader.clone(),
+            reader: StateReader::new(master),
+            authorizer,
+            slow,
+            last_entry,
+        }
+    }
+
     /// Answers a request that was received at this time, if the caller may send it.
     pub(super) async fn on_store_request(
         &self,
@@ -53,7 +83,7 @@ impl Rpc {
         request: StoreRequest,
         received: Instant,
     ) -> StoreReply {
-        let server = match self.authorize_server(&caller).await {
+        let server = match self.authorizer.authorize_server(&caller).await {
             Ok(server) => server,
             Err(Denied::Refused(why)) => return refused(why),
             Err(Denied::NotServing(elsewhere)) => return not_serving(elsewhere),
@@ -270,15 +300,11 @@ impl Rpc {
     fn with_lease_wait(&self, reply: StoreReply) -> StoreReply {
         match reply {
             StoreReply::Config(mut config) => {
-                config.wait_ms = self.lease_wait_ms(config.handle);
+                config.wait_ms = self.reader.lease_wait_ms(config.handle);
                 StoreReply::Config(config)
             }
             other => other,
         }
-    }
-
-    pub(super) fn lease_wait_ms(&self, handle: ChunkHandle) -> u64 {
-        self.leader.decide(|leadership, state, now| leadership.leases.removal_wait_ms(now, state, handle))
     }
 
     async fn read<T>(&self, read: impl FnOnce(&Metadata) -> Result<T, Refusal>) -> Result<T, StoreReply> {

@@ -1,31 +1,26 @@
-//! Requests of clients: names, layouts, and configurations of chunks.
+//! Dispatches the requests of clients. `on_client_request` unwraps, authorizes and audits each one, and
+//! passes it to its handler. Requests that are a single query or decision of the leader are answered here.
 
-use super::caches::CacheContext;
-use super::delegations::returning_holder;
-use super::denied::{RpcResult, deny};
-use super::events::PendingEvent;
+use super::caches::{self, CacheContext};
+use super::capabilities::with_capabilities;
+use super::denied::{Denied, RpcResult, deny, refusal};
+use super::mutations::Change;
+use super::reader::UNSUPPORTED;
+use super::slow::RequestTimes;
 use super::{Rpc, admin};
-use crate::server::LOG_RESERVED_BYTES;
+use crate::certificates::enable;
 use crate::server::callers::PeerConn;
-use common::limits::SESSION_MS;
 use common::wire::chunk_master::StoreReply;
-use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation, Remaining};
-use common::{ChunkHandle, Code, Epoch, Feature, PeerIdentity, Refusal, RequestId};
-use master_core::leader::{Leadership, PrimaryFailure, PrimaryReport, Reporter, WantedRange};
+use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Remaining};
+use common::{ChunkHandle, Code, Epoch, Feature, PeerIdentity, Principal};
+use master_core::leader::{PrimaryFailure, PrimaryReport, Reporter, WantedRange};
 use master_core::{
-    Answerer, ClientScope, Command, Decision, Description, Metadata, Reply, Requester, describe_mutation,
+    Answerer, ClientScope, Decision, Description, Metadata, Need, Reply, Requester, describe,
     largest_entries, paths_of_directories, require, survey_policies,
 };
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// How often to check whether all stores know of a snapshot or a fence.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Why a request is refused that needs a later state machine version.
-pub(super) const UNSUPPORTED: &str = "not all masters know it yet";
-/// A proposed change is carried out within this time, or never.
-const PROPOSAL_SETTLED_AFTER: Duration = Duration::from_secs(4);
 /// Space that stores have freed is counted after this time at the latest.
 const SPACE_REPORT_DELAY: Duration = Duration::from_secs(2);
 /// The inodes, links and chunks that one page of a survey examines.
@@ -42,14 +37,6 @@ pub(super) struct Caller<'a> {
     pub cache: Option<&'a mut CacheContext>,
 }
 
-/// The fields of a `MasterRequest::Mutate`, with its audit event, if any.
-pub(super) struct Change<'a> {
-    pub request: RequestId,
-    pub lowest: u64,
-    pub mutation: Mutation,
-    pub event: Option<&'a PendingEvent>,
-}
-
 /// The result of a change of a chunk's replicas, as a reply to a client.
 fn for_client(reply: StoreReply) -> MasterReply {
     match reply {
@@ -62,28 +49,118 @@ fn for_client(reply: StoreReply) -> MasterReply {
     }
 }
 
+/// Whether the caller is the master `id`.
+fn is_master(caller: &PeerIdentity, id: u64) -> bool {
+    matches!(caller, PeerIdentity::Member { who: Principal::Master(own), .. } if *own == id)
+}
+
 impl Rpc {
-    /// On a full disk, refuses changes that grow the state. Once only `LOG_RESERVED_BYTES` are left, refuses
-    /// all changes, unless the log is about to get space. A retry of an applied change is let through.
-    async fn refuse_if_disk_is_full(&self, request: RequestId, grows: bool) -> RpcResult<()> {
-        // A follower does not refuse here, but names the leader later.
-        let short_for = self.leader.leading_term().and_then(|_| self.master.disk_space.low_for());
-        let Some(short_for) = short_for else { return Ok(()) };
-        if !grows && self.master.disk_space.log_left() >= LOG_RESERVED_BYTES {
-            return Ok(());
+    /// Authorizes a client's request and dispatches it.
+    pub(super) async fn on_client_request(
+        &self,
+        connected: &PeerConn,
+        request: MasterRequest,
+        steps: &mut RequestTimes,
+    ) -> MasterReply {
+        let caller = connected.peer.identity;
+        if let Some(reply) = enable::answer(&self.master, &self.rollout, &caller, &request).await {
+            return reply;
         }
-        let must_wait = !grows && self.master.disk_space.budget().will_free_segment();
-        require(!must_wait, Code::Unavailable, "the disk is full until a Raft snapshot is written")?;
-        // An earlier attempt may still be applied, so a final refusal must wait until that is impossible.
-        let is_settled = short_for.min(self.leader.led_for()) >= PROPOSAL_SETTLED_AFTER;
-        require(is_settled, Code::Unavailable, "the disk is full; another master may lead")?;
-        self.leader.ensure_linearizable().await?;
-        let is_answered = self.leader.state().is_answered(request);
-        Ok(require(is_answered, Code::MasterFull, format_args!("master {}", self.master.id))?)
+        let mut cache = None;
+        let (asker, request) = match request {
+            MasterRequest::Cached(request) => match caches::inner_request(&request) {
+                Ok(inner) => {
+                    cache = Some(CacheContext::new(&request));
+                    (request.holder.map_or(Requester::Other, Requester::Holder), inner)
+                }
+                Err(code) => return MasterReply::refused(code, "a request within a request"),
+            },
+            MasterRequest::As { holder, request } => match common::wire::decode::<MasterRequest>(&request) {
+                Ok(request) if request.is_about_names() => (Requester::Holder(holder), request),
+                Ok(_) => return MasterReply::refused(Code::Unexpected, "a request that is not about names"),
+                Err(code) => return MasterReply::refused(code, "a request within a request"),
+            },
+            request => (Requester::Other, request),
+        };
+        let Description { needed_right: need, answerer, rules_min: rules, is_event, .. } = describe(&request);
+        let authorized = self.authorizer.authorize(&caller, need).await;
+        let judged = authorized.and_then(|limits| {
+            limits.iter().try_for_each(|limits| self.authorizer.check_limits(limits, &request))?;
+            Ok(limits)
+        });
+        let limits = match judged {
+            Ok(limits) => limits,
+            Err(denied) => {
+                if let Denied::Refused(why) = &denied {
+                    self.auditor.on_refusal(connected, Some(&request), why);
+                }
+                return denied.into();
+            }
+        };
+        if let Err(refused) = self.authorizer.limit_client_ids(&caller, &request) {
+            return refusal(refused);
+        }
+        steps.permitted();
+        // `mutate` checks the version itself, after validating the mutation.
+        if answerer != Answerer::Log
+            && let Err(denied) = self.reader.require_version(rules).await
+        {
+            return denied.into();
+        }
+        let event = if is_event {
+            Box::pin(self.auditor.begin_event(connected, &request)).await.map(Box::new)
+        } else {
+            None
+        };
+        // Only these replies are authorized against the state that they were read from. A retried mutation
+        // gets a stored reply, and `PrimarySilent` may wait for a new primary: by then the chunk may be
+        // outside the client's directory.
+        let is_authorized_with_reply = matches!(answerer, Answerer::StateAfterRecall | Answerer::State);
+        let client = Caller { identity: &caller, limits, asker, cache: cache.as_mut() };
+        let reply = match request {
+            MasterRequest::Access(request) => self.access.on_access_request(&caller, request).await,
+            MasterRequest::ChangeMasters { change: MasterChange::Add { id, addr }, .. }
+                if is_master(&caller, id) =>
+            {
+                self.group.add_joined_master(id, addr).await
+            }
+            MasterRequest::Stop { who, wish } => Box::pin(self.stops.stop(connected, who, wish)).await,
+            MasterRequest::Cache(request) => self.caches.on_cache_request(limits.as_ref(), request).await,
+            MasterRequest::PrimarySilent { handle, epoch } => {
+                Box::pin(self.on_primary_report(connected, handle, epoch, PrimaryFailure::Silent)).await
+            }
+            MasterRequest::PrimaryUnreachable { handle, epoch, to } => {
+                let may_write = self.authorizer.authorize(&caller, Need::Write).await.is_ok();
+                let failure = PrimaryFailure::Unreachable { to, may_write };
+                Box::pin(self.on_primary_report(connected, handle, epoch, failure)).await
+            }
+            MasterRequest::Activity(activity) => {
+                // The empty query redirects the client to the leader, which collects the activity reports.
+                let done = self.reader.query(|_| Ok(MasterReply::Done)).await;
+                done.inspect(|_| connected.on_activity(activity, Instant::now()))
+            }
+            MasterRequest::Mutate { request, lowest, mutation } => {
+                let change = Change { request, lowest, mutation, event: event.as_deref() };
+                self.mutations.mutate(client, change).await
+            }
+            request => self.serve_client(client, request, answerer).await,
+        };
+        let reply = reply.unwrap_or_else(MasterReply::from);
+        if let Some(event) = event {
+            Box::pin(self.auditor.end_event(connected, *event, &reply)).await;
+        }
+        let reply = match limits {
+            Some(limits) => with_capabilities(&self.leader.state(), &limits, is_authorized_with_reply, reply),
+            None => reply,
+        };
+        match cache {
+            Some(cache) => cache.wrap(reply),
+            None => reply,
+        }
     }
 
     /// Handles a client's request other than `Mutate`.
-    pub(super) async fn serve_client(
+    async fn serve_client(
         &self,
         caller: Caller<'_>,
         request: MasterRequest,
@@ -94,15 +171,17 @@ impl Rpc {
             MasterRequest::Quotas { .. }
             | MasterRequest::Schedules { .. }
             | MasterRequest::RoomToRollBack { .. } => {
-                self.slow_query(move |s, _| s.answer(limits.as_ref(), request)).await
+                self.reader.slow_query(move |s, _| s.answer(limits.as_ref(), request)).await
             }
             MasterRequest::Accounts { after, limit } => {
                 let page =
                     move |state: &Metadata, now_ns| Ok(state.accounts(limits.as_ref(), after, limit, now_ns));
-                self.slow_query(page).await.map(MasterReply::Accounts)
+                self.reader.slow_query(page).await.map(MasterReply::Accounts)
             }
-            _ if answerer == Answerer::StateAfterRecall => self.look_up(caller, request).await,
-            _ if answerer == Answerer::State => self.query(|s| s.answer(limits.as_ref(), request)).await,
+            _ if answerer == Answerer::StateAfterRecall => self.names.look_up(caller, request).await,
+            _ if answerer == Answerer::State => {
+                self.reader.query(|s| s.answer(limits.as_ref(), request)).await
+            }
             MasterRequest::SpaceExpected => {
                 *self.leader.space_requested_at.lock() = Some(Instant::now());
                 let took = *self.leader.reclaimable_space_seen.lock();
@@ -111,83 +190,92 @@ impl Rpc {
                 let check = |state: &Metadata| {
                     require(comes || state.has_reclaimable_space_after(useless_ns), Code::DiskFull, "")
                 };
-                self.query(check).await.map(|()| MasterReply::Done)
+                self.reader.query(check).await.map(|()| MasterReply::Done)
             }
             MasterRequest::Time => {
-                self.query(|state| {
-                    require(state.has(Feature::Conditions), Code::UnknownVersion, UNSUPPORTED)
-                })
-                .await?;
+                self.reader
+                    .query(|state| require(state.has(Feature::Conditions), Code::UnknownVersion, UNSUPPORTED))
+                    .await?;
                 self.leader.clock.wait_for_comparison().await;
                 Ok(MasterReply::Time(self.leader.wall_ns()))
             }
-            MasterRequest::Health => self.health().await,
-            MasterRequest::HealthReport => self.limited_health_report(limits.is_some()).await,
+            MasterRequest::Health => self.reports.health().await,
+            MasterRequest::HealthReport => self.reports.limited_health_report(limits.is_some()).await,
             MasterRequest::Figures { after_ms, limit } => {
-                self.query(|state| {
-                    let is_listed = |store| state.store(store).is_some();
-                    let figures =
-                        self.master.load_histories.older_than(after_ms, limit, Instant::now(), is_listed);
-                    Ok(MasterReply::Figures(figures))
-                })
-                .await
+                self.reader
+                    .query(|state| {
+                        let is_listed = |store| state.store(store).is_some();
+                        let figures =
+                            self.master.load_histories.older_than(after_ms, limit, Instant::now(), is_listed);
+                        Ok(MasterReply::Figures(figures))
+                    })
+                    .await
             }
-            MasterRequest::Events(query) => self.events(caller.identity, limits, query).await,
+            MasterRequest::Events(query) => self.auditor.events(caller.identity, limits, query).await,
             MasterRequest::Minutes => {
                 let wall_ns = self.leader.wall_ns();
-                self.query(|state| Ok(MasterReply::Minutes(state.load_history().day_before(wall_ns)))).await
+                self.reader
+                    .query(|state| Ok(MasterReply::Minutes(state.load_history().day_before(wall_ns))))
+                    .await
             }
-            MasterRequest::Clients => self.clients().await,
+            MasterRequest::Clients => self.reports.clients().await,
             MasterRequest::Largest { path, limit } => {
-                self.slow_query(move |state, _| {
-                    largest_entries(state, &path, limit).map(MasterReply::Largest)
-                })
-                .await
+                self.reader
+                    .slow_query(move |state, _| {
+                        largest_entries(state, &path, limit).map(MasterReply::Largest)
+                    })
+                    .await
             }
             MasterRequest::Survey(ref survey) => {
-                if let Some(refusal) = self.recall_for(caller.asker, &request).await? {
+                if let Some(refusal) = self.names.recall_for(caller.asker, &request).await? {
                     return Ok(refusal);
                 }
                 let survey = survey.clone();
                 let wall_ns = self.leader.wall_ns();
-                self.slow_query(move |state, _| survey_policies(state, &survey, wall_ns, SURVEY_STEPS_MAX))
+                self.reader
+                    .slow_query(move |state, _| survey_policies(state, &survey, wall_ns, SURVEY_STEPS_MAX))
                     .await
                     .map(MasterReply::Survey)
             }
             MasterRequest::Paths { directories } => {
-                self.slow_query(|state, _| Ok(MasterReply::Paths(paths_of_directories(state, directories))))
+                self.reader
+                    .slow_query(|state, _| Ok(MasterReply::Paths(paths_of_directories(state, directories))))
                     .await
             }
             MasterRequest::Scrubs => {
-                self.query(|state| {
-                    let has_lease = |id| state.stores().session_of(id).is_some();
-                    Ok(MasterReply::Scrubs(self.master.load_histories.scrubs(Instant::now(), has_lease)))
-                })
-                .await
+                self.reader
+                    .query(|state| {
+                        let has_lease = |id| state.stores().session_of(id).is_some();
+                        Ok(MasterReply::Scrubs(self.master.load_histories.scrubs(Instant::now(), has_lease)))
+                    })
+                    .await
             }
             MasterRequest::Repairs => {
                 let (items, count) = self.leader.repairs.lock().clone();
-                self.query(|_| Ok(MasterReply::Repairs { items, count })).await
+                self.reader.query(|_| Ok(MasterReply::Repairs { items, count })).await
             }
-            MasterRequest::Erasure { path } => self.erasure_report(&path).await,
-            MasterRequest::Drains => self.slow_query(admin::drains).await,
-            MasterRequest::Maintenance => self.maintenance().await,
-            MasterRequest::Stops => self.stops().await,
-            MasterRequest::Explain { handle } => self.explain_chunk(handle).await,
+            MasterRequest::Erasure { path } => self.reports.erasure_report(&path).await,
+            MasterRequest::Drains => self.reader.slow_query(admin::drains).await,
+            MasterRequest::Maintenance => self.stops.maintenance().await,
+            MasterRequest::Stops => self.stops.stops().await,
+            MasterRequest::Explain { handle } => self.reports.explain_chunk(handle).await,
             MasterRequest::Condemn { handle, epoch, store } => Ok(for_client(
-                self.replace_corrupt_replica(store, handle, epoch, false).await.unwrap_or_else(|reply| reply),
+                self.stores
+                    .replace_corrupt_replica(store, handle, epoch, false)
+                    .await
+                    .unwrap_or_else(|reply| reply),
             )),
             MasterRequest::Remaining { store } => {
-                self.remaining_without(store).await.map(MasterReply::Remaining)
+                self.reports.remaining_without(store).await.map(MasterReply::Remaining)
             }
             // Clients of earlier versions know only this reply.
             MasterRequest::Loss { store } => {
-                let Remaining { mut loss, unreadable, .. } = self.remaining_without(store).await?;
+                let Remaining { mut loss, unreadable, .. } = self.reports.remaining_without(store).await?;
                 loss.single += unreadable;
                 Ok(MasterReply::Lost(loss))
             }
-            MasterRequest::Recalls { holder } => self.recalls(holder).await,
-            MasterRequest::DelegationRecalls { holder } => self.delegation_recalls(holder).await,
+            MasterRequest::Recalls { holder } => self.locks.recalls(holder).await,
+            MasterRequest::DelegationRecalls { holder } => self.names.delegation_recalls(holder).await,
             MasterRequest::As { .. } | MasterRequest::Cached(_) => {
                 deny(Code::Unexpected, "a request within a request")
             }
@@ -195,36 +283,38 @@ impl Rpc {
                 deny(Code::BadArgument, "a range ends before it begins")
             }
             MasterRequest::LockConflict { holder, of, range, patient } => {
-                self.wait_for_range(of, WantedRange { holder, range, is_blocking: patient }).await
+                self.locks.wait_for_range(of, WantedRange { holder, range, is_blocking: patient }).await
             }
-            MasterRequest::Backup { id, from } => self.backup(id, from).await,
+            MasterRequest::Backup { id, from } => self.backups.backup(id, from).await,
             MasterRequest::Differences { query, id, after } => {
-                self.differences(limits, query, id, after).await
+                self.differences.differences(limits, query, id, after).await
             }
             MasterRequest::SnapshotsOf { directory } => {
                 let cluster = self.master.cluster;
                 let wall_ns = self.leader.wall_ns();
                 let found = self
+                    .reader
                     .query(|state| state.snapshots_of(limits.as_ref(), cluster, directory, wall_ns))
                     .await;
                 Ok(MasterReply::SnapshotsOf(Box::new(found?)))
             }
             MasterRequest::Mirrors => {
                 let wall_ns = self.leader.wall_ns();
-                self.slow_query(move |state, _| {
-                    Ok(MasterReply::Mirrors(state.mirrors(limits.as_ref(), wall_ns)))
-                })
-                .await
+                self.reader
+                    .slow_query(move |state, _| {
+                        Ok(MasterReply::Mirrors(state.mirrors(limits.as_ref(), wall_ns)))
+                    })
+                    .await
             }
             MasterRequest::Status => Ok(MasterReply::Status(self.master.status().await)),
             MasterRequest::AddMaster { id, addr } => {
-                self.change_masters_for_old_client(MasterChange::Add { id, addr }).await
+                self.group.change_masters_for_old_client(MasterChange::Add { id, addr }).await
             }
             MasterRequest::RemoveMaster { id } => {
-                self.change_masters_for_old_client(MasterChange::Remove { id }).await
+                self.group.change_masters_for_old_client(MasterChange::Remove { id }).await
             }
             MasterRequest::TransferLeader { id } => {
-                self.change_masters_for_old_client(MasterChange::Lead { id }).await
+                self.group.change_masters_for_old_client(MasterChange::Lead { id }).await
             }
             MasterRequest::Identify => Ok(MasterReply::Identity(self.master.identity())),
             MasterRequest::Vitals => Ok(MasterReply::Vitals(self.leader.vitals(limits.is_some()))),
@@ -237,104 +327,13 @@ impl Rpc {
                     Ok(MasterReply::Done)
                 }
             }
-            MasterRequest::ChangeMasters { change, force } => self.change_masters(change, force).await,
+            MasterRequest::ChangeMasters { change, force } => self.group.change_masters(change, force).await,
             _ => deny(Code::Unexpected, "this master has no code for the request"),
         }
     }
 
-    /// Executes a mutation. A limited client's permissions are checked again when the log entry is applied,
-    /// because a rename may precede it.
-    pub(super) async fn mutate(&self, caller: Caller<'_>, change: Change<'_>) -> RpcResult {
-        let Change { request, lowest, mutation, event } = change;
-        let limits = caller.limits;
-        let Description { validation_error: flaw, rules_min: rules, grows_state: grows, .. } =
-            describe_mutation(&mutation);
-        flaw.map_or(Ok(()), Err)?;
-        self.require_version(rules).await?;
-        self.check_forget_store(request, &mutation).await?;
-        self.before_lock(&mutation).await?;
-        self.refuse_if_disk_is_full(request, grows).await?;
-        let lock = self.lock_change_of(&mutation);
-        let holder = returning_holder(&mutation);
-        let command = |mutation| {
-            let change = match limits {
-                None => Command::Mutate { request, lowest, mutation },
-                Some(ClientScope { client, .. }) => Command::MutateFor { client, request, lowest, mutation },
-            };
-            match event {
-                Some(event) => event.wrap(change),
-                None => change,
-            }
-        };
-        match self.propose_without_conflict(caller, request, mutation, command).await? {
-            Reply::Client(MasterReply::Snapshots(taken)) => {
-                self.wait_until_stores_know(taken.iter().map(|s| s.number).max().unwrap_or(0)).await?;
-                Ok(MasterReply::Snapshots(taken))
-            }
-            Reply::Client(reply) => {
-                self.after_lock(lock, &reply).await?;
-                holder.into_iter().for_each(|holder| self.delegations.on_returned(holder));
-                Ok(reply)
-            }
-            Reply::Store(_) => unreachable!("a mutation has a client's answer"),
-        }
-    }
-
-    /// Refuses a request that needs a later state machine version than the cluster's. Only the leader may
-    /// refuse: a new master's state is still empty, and the client would take its refusal as final.
-    pub(super) async fn require_version(&self, rules: u16) -> RpcResult<()> {
-        if self.leader.state().rules() >= rules {
-            return Ok(());
-        }
-        self.query(|state| require(state.rules() >= rules, Code::UnknownVersion, UNSUPPORTED)).await
-    }
-
-    /// Refuses to forget a store that is still needed. A retry of an applied request is let through.
-    async fn check_forget_store(&self, request: RequestId, mutation: &Mutation) -> RpcResult<()> {
-        let Mutation::Forget { store } = mutation else { return Ok(()) };
-        let check = |state: &Metadata| {
-            require(state.has(Feature::StoreDetails), Code::UnknownVersion, UNSUPPORTED)?;
-            if state.is_answered(request) { Ok(()) } else { state.may_forget_store(*store) }
-        };
-        self.query(check).await
-    }
-
-    /// Reads the state, linearizably.
-    pub(super) async fn query<T>(&self, read: impl FnOnce(&Metadata) -> Result<T, Refusal>) -> RpcResult<T> {
-        self.leader.ensure_linearizable().await?;
-        Ok(read(&self.leader.state())?)
-    }
-
-    /// Waits until every store knows of a snapshot, so that all later writes are ordered after it. A silent
-    /// store loses its lease, and learns of the snapshot with its next lease.
-    pub(super) async fn wait_until_stores_know(&self, snapshot: u64) -> RpcResult<()> {
-        let is_known =
-            |leadership: &Leadership, state: &Metadata| leadership.leases.all_know_snapshot(state, snapshot);
-        self.wait_for_stores("not all stores know of the snapshot yet", is_known).await
-    }
-
-    /// Waits until `is_done` holds, a condition that the stores' heartbeats will fulfil.
-    pub(super) async fn wait_for_stores(
-        &self,
-        why_not: &str,
-        is_done: impl Fn(&Leadership, &Metadata) -> bool,
-    ) -> RpcResult<()> {
-        let began = Instant::now();
-        loop {
-            self.leader.ensure_linearizable().await?;
-            if self.leader.decide(|leadership, state, _| is_done(leadership, state)) {
-                return Ok(());
-            }
-            if began.elapsed() > Duration::from_millis(2 * SESSION_MS) {
-                // The client repeats the request, and continues to wait.
-                return deny(Code::Unavailable, why_not);
-            }
-            tokio::time::sleep(RECHECK_INTERVAL).await;
-        }
-    }
-
     /// Carries out the leader's decision about a primary that a client cannot reach.
-    pub(super) async fn on_primary_report(
+    async fn on_primary_report(
         &self,
         caller: &PeerConn,
         handle: ChunkHandle,

@@ -1,23 +1,54 @@
 //! Requests that may have to wait until another client returns the delegation of a directory.
 
-use super::Rpc;
+use super::authorizer::Authorizer;
 use super::client::Caller;
 use super::denied::{RpcResult, deny, refusal};
-use crate::leader::NotServing;
+use super::reader::StateReader;
+use crate::leader::delegation_waits::DelegationRecaller;
+use crate::leader::{Leader, NotServing};
+use crate::server::Master;
 use crate::server::invalidation::InvalidationProof;
 use common::limits::LOCK_WAIT_MS;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::delegation::DelegationRequest;
 use common::{ClientId, Code, RequestId};
 use master_core::{Command, DelegationConflict, Metadata, Reply, Requester, describe, describe_mutation};
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 /// Longest time that a request waits for the return of a delegation. Clients give up an attempt a little
 /// later.
 const RECALL_TIMEOUT: Duration = Duration::from_millis(1000);
 
-impl Rpc {
+/// Looks up and changes names, after recalling the directories that are delegated to other clients.
+pub(super) struct NameRequests {
+    master: Arc<Master>,
+    leader: Arc<Leader>,
+    reader: StateReader,
+    authorizer: Arc<Authorizer>,
+    delegations: Arc<DelegationRecaller>,
+    /// The next number for `Attr::shift_if_overwritten`. Starts at a random value, so that different masters
+    /// use different numbers.
+    next_time_shift: AtomicU32,
+}
+
+impl NameRequests {
+    pub(super) fn new(
+        master: &Arc<Master>,
+        authorizer: Arc<Authorizer>,
+        delegations: Arc<DelegationRecaller>,
+    ) -> NameRequests {
+        NameRequests {
+            master: master.clone(),
+            leader: master.leader.clone(),
+            reader: StateReader::new(master),
+            authorizer,
+            delegations,
+            next_time_shift: AtomicU32::new(rand::random()),
+        }
+    }
+
     /// Answers a request about names. If it needs directories that are delegated to another client, it waits
     /// until they are returned.
     pub(super) async fn look_up(&self, caller: Caller<'_>, request: MasterRequest) -> RpcResult {
@@ -39,7 +70,7 @@ impl Rpc {
             match answer {
                 Ok(reply) => return Ok(reply),
                 Err(conflict) if self.delegations.wait_for_return(conflict, until).await => {
-                    self.reauthorize(identity, need)?;
+                    self.authorizer.reauthorize(identity, need)?;
                 }
                 Err(conflict) => return Ok(still_delegated(&conflict)),
             }
@@ -54,7 +85,9 @@ impl Rpc {
         request: &MasterRequest,
     ) -> RpcResult<Option<MasterReply>> {
         let until = Instant::now() + RECALL_TIMEOUT;
-        while let Some(conflict) = self.query(|state| Ok(state.delegation_conflict(asker, request))).await? {
+        while let Some(conflict) =
+            self.reader.query(|state| Ok(state.delegation_conflict(asker, request))).await?
+        {
             if !self.delegations.wait_for_return(conflict, until).await {
                 return Ok(Some(still_delegated(&conflict)));
             }
@@ -96,7 +129,7 @@ impl Rpc {
                 }
                 continue;
             }
-            if let Err(why) = self.reauthorize(identity, need) {
+            if let Err(why) = self.authorizer.reauthorize(identity, need) {
                 return Ok(Reply::Client(refusal(why)));
             }
             let again = || command(mutation.clone());
@@ -110,7 +143,7 @@ impl Rpc {
             let again = may_conflict.then(|| mutation.clone());
             let reply = self.leader.propose_marked(command(mutation), Some(term), Some(mark)).await?;
             if let Some(cache) = &mut cache {
-                self.read_back(cache, term, places);
+                cache.read_back(&self.leader, term, places);
             }
             match (reply, again) {
                 (Reply::Client(MasterReply::Refused { code: Code::Delegated, .. }), Some(again))

@@ -1,8 +1,11 @@
 //! Lists the differences between snapshots in pages. Each list has a thread, which works no faster than its
 //! client fetches the pages. A list of two snapshots that the leader does not know is computed again.
 
-use super::Rpc;
 use super::denied::{RpcResult, deny};
+use super::reader::StateReader;
+use crate::leader::Leader;
+use crate::leader::delegation_waits::DelegationRecaller;
+use crate::server::Master;
 use common::limits::LOCK_WAIT_MS;
 use common::wire::client_master::MasterReply;
 use common::wire::client_master::differences::{DifferencePage, DifferenceQuery, TreeVersion};
@@ -82,7 +85,7 @@ impl List {
 
 /// The unfinished lists, and when each was last asked for.
 #[derive(Clone, Default)]
-pub struct DifferenceLists(Arc<Mutex<BTreeMap<ListKey, (Instant, SharedList)>>>);
+struct DifferenceLists(Arc<Mutex<BTreeMap<ListKey, (Instant, SharedList)>>>);
 
 impl DifferenceLists {
     fn find(&self, key: &ListKey) -> Option<SharedList> {
@@ -119,7 +122,24 @@ impl DifferenceLists {
     }
 }
 
-impl Rpc {
+/// Begins lists of differences, and sends their pages.
+pub(super) struct DifferenceRequests {
+    leader: Arc<Leader>,
+    reader: StateReader,
+    delegations: Arc<DelegationRecaller>,
+    lists: DifferenceLists,
+}
+
+impl DifferenceRequests {
+    pub(super) fn new(master: &Master, delegations: Arc<DelegationRecaller>) -> DifferenceRequests {
+        DifferenceRequests {
+            leader: master.leader.clone(),
+            reader: StateReader::new(master),
+            delegations,
+            lists: DifferenceLists::default(),
+        }
+    }
+
     /// The page that follows the first `after` changes. An empty page makes the client ask again.
     pub(super) async fn differences(
         &self,
@@ -130,19 +150,19 @@ impl Rpc {
     ) -> RpcResult {
         let key = (limits.map(|limits| limits.client), id, query);
         let until = Instant::now() + WAIT_MAX;
-        let snapshot = self.query(|state| state.check_comparison(limits.as_ref(), &query)).await?;
-        let mut list = self.difference_lists.find(&key);
+        let snapshot = self.reader.query(|state| state.check_comparison(limits.as_ref(), &query)).await?;
+        let mut list = self.lists.find(&key);
         if list.is_none() {
             let is_live = [query.base, query.goal].contains(&TreeVersion::Live);
             if is_live && after > 0 {
                 return deny(Code::Busy, "the leader has lost its place in the list of changes");
             }
             // A store that does not know of a snapshot still changes its chunks without a fork.
-            self.wait_until_stores_know(snapshot).await?;
+            self.reader.wait_until_stores_know(snapshot).await?;
             if !is_live || self.delegations.recall_tree(query.directory, until).await {
                 let state = self.leader.state().clone();
                 state.check_comparison(limits.as_ref(), &query)?;
-                list = self.difference_lists.add(key, || List::start(state, query, after))?;
+                list = self.lists.add(key, || List::start(state, query, after))?;
             }
         }
         let page = async {
@@ -153,7 +173,7 @@ impl Rpc {
         };
         let page = tokio::time::timeout_at(until.into(), page).await.unwrap_or(Ok(DifferencePage::default()));
         if !page.as_ref().is_ok_and(|page| !page.is_last) {
-            self.difference_lists.0.lock().remove(&key);
+            self.lists.0.lock().remove(&key);
         }
         Ok(MasterReply::Differences(page?))
     }

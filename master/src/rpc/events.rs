@@ -1,7 +1,10 @@
 //! Audit events for requests: who has changed settings or destroyed history, and who was refused.
 
-use super::Rpc;
+use super::authorizer::Authorizer;
 use super::denied::RpcResult;
+use super::reader::StateReader;
+use crate::leader::Leader;
+use crate::server::Master;
 use crate::server::callers::PeerConn;
 use common::wire::access::AccessReply;
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest};
@@ -11,6 +14,7 @@ use master_core::events::{AuditedAction, EventViewer};
 use master_core::{ClientScope, Command, Need, NewEvent, describe};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Minimum interval between two refusal events for one caller.
@@ -20,7 +24,7 @@ const REFUSED_CALLERS_MAX: usize = 64;
 
 /// The time of each member's last refusal event. All callers without a certificate count as one.
 #[derive(Default)]
-pub(super) struct RecentRefusals(Mutex<BTreeMap<Option<Principal>, Instant>>);
+struct RecentRefusals(Mutex<BTreeMap<Option<Principal>, Instant>>);
 
 impl RecentRefusals {
     /// Whether the rate limit allows a refusal event for this caller now.
@@ -64,7 +68,27 @@ impl PendingEvent {
     }
 }
 
-impl Rpc {
+/// Records the audit events of requests, and lists events.
+pub(super) struct Auditor {
+    master: Arc<Master>,
+    leader: Arc<Leader>,
+    reader: StateReader,
+    authorizer: Arc<Authorizer>,
+    /// Rate limit for the audit events about refused callers.
+    refusals: RecentRefusals,
+}
+
+impl Auditor {
+    pub(super) fn new(master: &Arc<Master>, authorizer: Arc<Authorizer>) -> Auditor {
+        Auditor {
+            master: master.clone(),
+            leader: master.leader.clone(),
+            reader: StateReader::new(master),
+            authorizer,
+            refusals: RecentRefusals::default(),
+        }
+    }
+
     /// A note with this caller as its actor.
     fn with_actor(&self, caller: &PeerConn, note: EventNote) -> EventNote {
         let actor = match caller.peer.identity {
@@ -148,12 +172,12 @@ impl Rpc {
         by: Option<ClientScope>,
         query: EventQuery,
     ) -> RpcResult {
-        let viewer = if self.reauthorize(caller, Need::Admin).is_ok() {
+        let viewer = if self.authorizer.reauthorize(caller, Need::Admin).is_ok() {
             EventViewer::Administrator
         } else {
             EventViewer::Client(by)
         };
-        self.query(|state| Ok(MasterReply::Events(state.events().page(viewer, query)))).await
+        self.reader.query(|state| Ok(MasterReply::Events(state.events().page(viewer, query)))).await
     }
 }
 

@@ -1,12 +1,15 @@
 //! Lock delegations ("claims"). Claims are ordinary mutations; this module has the long polls for a free
 //! range and for recalls.
 
-use super::Rpc;
 use super::denied::{RpcResult, deny};
+use super::reader::StateReader;
+use crate::leader::Leader;
+use crate::server::Master;
 use common::limits::LOCK_WAIT_MS;
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{ClientId, Code, LockRange, Lockable};
 use master_core::leader::{RangeState, WantedRange};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(LOCK_WAIT_MS);
@@ -21,7 +24,17 @@ pub(super) enum LockChange {
     Evicts(ClientId),
 }
 
-impl Rpc {
+/// Checks claims, and keeps clients waiting for ranges and recalls.
+pub(super) struct LockRequests {
+    leader: Arc<Leader>,
+    reader: StateReader,
+}
+
+impl LockRequests {
+    pub(super) fn new(master: &Master) -> LockRequests {
+        LockRequests { leader: master.leader.clone(), reader: StateReader::new(master) }
+    }
+
     /// Refuses a claim that cannot succeed, so that it takes no space in the log.
     pub(super) async fn before_lock(&self, mutation: &Mutation) -> RpcResult<()> {
         let Mutation::Claim { holder, of, range, patient } = *mutation else { return Ok(()) };
@@ -59,15 +72,16 @@ impl Rpc {
             Some(LockChange::Releases(of)) => locks.on_returned(of),
             Some(LockChange::Ends(holder, of)) => locks.on_holder_ended(holder, &of),
             Some(LockChange::Fences(last)) => {
-                self.wait_for_stores("not all stores know of the fence yet", |leadership, state| {
-                    let fence = state.locks().fences().covering(last);
-                    fence.is_none_or(|fence| leadership.leases.all_enforce_fence(state, fence))
-                })
-                .await?;
+                self.reader
+                    .wait_for_stores("not all stores know of the fence yet", |leadership, state| {
+                        let fence = state.locks().fences().covering(last);
+                        fence.is_none_or(|fence| leadership.leases.all_enforce_fence(state, fence))
+                    })
+                    .await?;
             }
             Some(LockChange::Evicts(holder)) => {
                 let why = "a write of the evicted mount to a locked file still waits for a replica; see `cairn admin health`";
-                self.wait_for_stores(why, |_, state| !state.locks().is_holder(holder)).await?;
+                self.reader.wait_for_stores(why, |_, state| !state.locks().is_holder(holder)).await?;
             }
         }
         Ok(())
@@ -105,7 +119,7 @@ impl Rpc {
     /// client's lease.
     pub(super) async fn recalls(&self, holder: ClientId) -> RpcResult {
         let received = Instant::now();
-        self.query(|state| state.locks().require_holder(holder)).await?;
+        self.reader.query(|state| state.locks().require_holder(holder)).await?;
         self.leader.on_holder_contact(holder, received);
         Ok(MasterReply::Recalls(self.leader.locks.recalls(holder, LONG_POLL_TIMEOUT).await))
     }

@@ -1,10 +1,11 @@
 //! Changes the group of masters. Each change is checked first, and undone if it fails.
 
-use super::Rpc;
 use super::denied::{Denied, RpcResult, deny};
-use crate::leader::HandoverError;
+use super::reader::StateReader;
+use crate::leader::{HandoverError, Leader};
 use crate::raft::peers::identity_mismatch;
 use crate::raft::{RaftNode, TypeConfig, members};
+use crate::server::Master;
 use common::limits::RAFT_HEARTBEAT_MS;
 use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply};
 use common::{Code, Feature, Principal, Refusal};
@@ -13,6 +14,7 @@ use master_core::{AccessCommand, Command, require};
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A master that answers none of this many heartbeats counts as down.
@@ -34,7 +36,22 @@ fn refused(why: impl std::fmt::Display) -> Refusal {
     Refusal::new(Code::MastersUnchanged, why)
 }
 
-impl Rpc {
+/// Adds, removes and moves masters, and hands over the leadership.
+pub(super) struct GroupChanges {
+    master: Arc<Master>,
+    leader: Arc<Leader>,
+    reader: StateReader,
+}
+
+impl GroupChanges {
+    pub(super) fn new(master: &Arc<Master>) -> GroupChanges {
+        GroupChanges {
+            master: master.clone(),
+            leader: master.leader.clone(),
+            reader: StateReader::new(master),
+        }
+    }
+
     pub(super) async fn change_masters(&self, change: MasterChange, force: bool) -> RpcResult {
         self.leader.ensure_linearizable().await?;
         // Serialize changes, so that each is checked against the result of the last. The leader also holds
@@ -206,7 +223,7 @@ impl Rpc {
                 Refusal::new(why.code, "the master has left the group, but keeps its certificate")
             })?;
             // A store that does not answer loses its lease.
-            self.wait_until_stores_know_access().await.map_err(|denied| match denied {
+            self.reader.wait_until_stores_know_access().await.map_err(|denied| match denied {
                 Denied::Refused(refusal) => refusal,
                 Denied::NotServing(elsewhere) => elsewhere.code.into(),
             })?;

@@ -1,7 +1,10 @@
 //! Planned stops of servers: asks `Stops` for its verdict, and writes the maintenance to the log.
 
-use super::Rpc;
 use super::denied::{RpcResult, deny};
+use super::events::Auditor;
+use super::members::GroupChanges;
+use crate::leader::Leader;
+use crate::server::Master;
 use crate::server::callers::PeerConn;
 use common::limits::MAINTENANCE_MS_MAX;
 use common::wire::client_master::{MaintenanceItem, MasterReply, MasterRequest, Mutation};
@@ -9,6 +12,7 @@ use common::wire::health::stops::{StopAction, StopCost, StopVerdict};
 use common::{ClientId, Code, Feature, PeerIdentity, Principal, Refusal, RequestId};
 use master_core::leader::StopCheck;
 use master_core::{Answer, Command, Reply};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
@@ -18,9 +22,28 @@ const CLIENT_ID_TTL: Duration = Duration::from_secs(600);
 /// Serializes stop requests, so that each verdict accounts for all earlier stops. Holds the id and time of
 /// the last announcement: reusing its client id keeps a server from filling the masters' table of clients.
 #[derive(Default)]
-pub(super) struct StopAnnouncer(Mutex<Option<(RequestId, Instant)>>);
+struct StopAnnouncer(Mutex<Option<(RequestId, Instant)>>);
 
-impl Rpc {
+/// Judges and announces planned stops, one at a time.
+pub(super) struct PlannedStops {
+    master: Arc<Master>,
+    leader: Arc<Leader>,
+    auditor: Arc<Auditor>,
+    group: Arc<GroupChanges>,
+    announcer: StopAnnouncer,
+}
+
+impl PlannedStops {
+    pub(super) fn new(master: &Arc<Master>, auditor: Arc<Auditor>, group: Arc<GroupChanges>) -> PlannedStops {
+        PlannedStops {
+            master: master.clone(),
+            leader: master.leader.clone(),
+            auditor,
+            group,
+            announcer: StopAnnouncer::default(),
+        }
+    }
+
     /// Runs a query about stops on another thread, since it examines all sets of stores.
     async fn query_stops<T: Send + 'static>(
         &self,
@@ -28,7 +51,7 @@ impl Rpc {
         ask: impl FnOnce(&StopCheck) -> Answer<T> + Send + 'static,
     ) -> RpcResult<T> {
         self.leader.ensure_linearizable().await?;
-        let masters = self.members_when(|_| !involves_masters).await?;
+        let masters = self.group.members_when(|_| !involves_masters).await?;
         let (state, live) = self.master.live_stores().await?;
         let stops = StopCheck::new(state, live, masters, self.leader.log_time_ns());
         let answer = common_net::task::spawn_blocking(move || ask(&stops)).await;
@@ -110,11 +133,12 @@ impl Rpc {
         // A server's own announcements are not recorded as events, or they could flood the event list.
         let event = match named {
             Some(_) => {
-                self.begin_event(
-                    caller,
-                    &MasterRequest::Mutate { request, lowest, mutation: mutation.clone() },
-                )
-                .await
+                self.auditor
+                    .begin_event(
+                        caller,
+                        &MasterRequest::Mutate { request, lowest, mutation: mutation.clone() },
+                    )
+                    .await
             }
             None => None,
         };
@@ -124,7 +148,7 @@ impl Rpc {
             unreachable!("a mutation has a client's answer")
         };
         if let Some(event) = event {
-            self.end_event(caller, event, &reply).await;
+            self.auditor.end_event(caller, event, &reply).await;
         }
         if reply != MasterReply::Done {
             return Ok(reply);

@@ -1,7 +1,7 @@
 //! Answers the requests about S3 keys.
 
-use super::Rpc;
-use super::denied::RpcResult;
+use super::AccessRequests;
+use crate::rpc::denied::RpcResult;
 use common::wire::access::AccessReply;
 use common::wire::client_master::MasterReply;
 use common::wire::s3_keys::{NewS3Key, S3_KEY_PAGE_MAX};
@@ -13,9 +13,9 @@ fn page<T>(mut all: impl Iterator<Item = T>) -> (Vec<T>, bool) {
     (all.by_ref().take(S3_KEY_PAGE_MAX).collect(), all.next().is_some())
 }
 
-impl Rpc {
+impl AccessRequests {
     pub(super) async fn add_s3_key(&self, key: NewS3Key) -> RpcResult {
-        self.wait_for_feature(Feature::Objects).await?;
+        self.reader.wait_for_feature(Feature::Objects).await?;
         self.change_access(AccessCommand::AddS3Key(key)).await
     }
 
