@@ -128,7 +128,7 @@ impl Authorizer {
 
     /// Refuses a mutation if the caller's certificate has used too many client ids, since the masters store
     /// each id.
-    pub(super) fn limit_client_ids(
+    pub(super) fn refuse_excess_client_ids(
         &self,
         caller: &PeerIdentity,
         request: &MasterRequest,

@@ -97,7 +97,7 @@ impl Rpc {
                 return denied.into();
             }
         };
-        if let Err(refused) = self.authorizer.limit_client_ids(&caller, &request) {
+        if let Err(refused) = self.authorizer.refuse_excess_client_ids(&caller, &request) {
             return refusal(refused);
         }
         steps.permitted();
