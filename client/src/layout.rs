@@ -64,12 +64,14 @@ impl Layouts {
                 let MasterReply::Layout { chunks: page, count } = self.masters.ask(request).await? else {
                     return Err(Error::Unexpected("layout"));
                 };
+
                 // If a hole was filled or punched between two replies, they do not fit together: start over.
                 let end = chunks.last().map_or(0, |last| last.start + last.length);
                 if page.first().is_some_and(|next| next.start != end) {
                     chunks.clear();
                     continue;
                 }
+
                 let done = page.is_empty() || chunks.len() + page.len() >= count as usize;
                 chunks.extend(page);
                 if done {

@@ -107,6 +107,7 @@ impl Masters {
             credentials: config.credentials.clone(),
             snapshot: Arc::default(),
         };
+
         Masters {
             group: common_net::Masters::new_as(introduction.clone(), config.masters.clone()),
             certificate: Arc::new(Certificate::new(Config::clone(&config))),
@@ -263,6 +264,7 @@ impl Masters {
             attempts.begin(now)
         };
         let mut answer = std::pin::pin!(self.group.ask_while(&may_send, sent, wait, deadline));
+
         // The warning needs no timer: an unanswered request is polled again at each retry.
         let mut slow_at =
             matches!(wait, Wait::Short | Wait::LongPoll).then(|| Instant::now() + SLOW_REQUEST_AFTER);
@@ -282,6 +284,7 @@ impl Masters {
             polled
         });
         let answer = answer.await;
+
         if answer.is_ok()
             && self.is_slow.load(Ordering::Acquire)
             && self.is_slow.swap(false, Ordering::AcqRel)
@@ -322,6 +325,7 @@ impl Masters {
             let wait = wait_kind(request);
             let had_certificate = self.certificate.exists();
             let mut answer = self.ask_leader(request, sent, wait, deadline, attempts).await;
+
             // The cluster may have begun to require certificates since this client started. The refused
             // request had no effect, so retry it if a certificate can be found.
             let code = match &answer {
@@ -338,6 +342,7 @@ impl Masters {
             {
                 answer = self.ask_leader(request, sent, wait, deadline, attempts).await;
             }
+
             let mut grant = None;
             if let Ok(MasterReply::Cached(CachedReply { reply, read_ns, may, seen })) = answer {
                 grant = Some(CacheGrant { read_ns, may_cache: may, effects: seen });
@@ -350,6 +355,7 @@ impl Masters {
             if let Ok(MasterReply::AttrAndChunk { attr, .. }) = &mut answer {
                 attr.unshift();
             }
+
             match answer {
                 // An absent name can be cached, too.
                 Ok(MasterReply::Refused { code, about, .. })

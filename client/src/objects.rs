@@ -254,6 +254,7 @@ impl Bucket {
                 Refusal::new(Code::TooLong, format!("a key has more than {KEY_BYTES_MAX} bytes")).into()
             );
         }
+
         let mut results = Vec::with_capacity(deletions.len());
         for batch in deletion_batches(deletions) {
             let count = batch.len();
@@ -262,6 +263,7 @@ impl Bucket {
                     self.report_length(key, *condition).await?;
                 }
             }
+
             match self.mutate_or_fence(Mutation::DeleteObjects(self.delete_request(batch))).await? {
                 MasterReply::Object(ObjectReply::Deleted(codes)) if codes.len() == count => {
                     results.extend(codes)

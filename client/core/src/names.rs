@@ -275,6 +275,7 @@ impl CachedNames {
         if !self.is_valid(now) {
             return times;
         }
+
         if let Some((directory, name)) = place {
             let entry = inode.map_or(NameLookup::Absent, NameLookup::Found);
             if self.look_up(now, directory, name) == entry {
@@ -284,6 +285,7 @@ impl CachedNames {
                 }
             }
         }
+
         if let Some(inode) = inode
             && !self.own_changes.values().any(|own| own.affects(inode))
             && let Some((known, home, until)) = self.tables.inode(now, self.lease_attempt, inode)
@@ -294,6 +296,7 @@ impl CachedNames {
                 self.kernel_entries.add_attr(now, inode, home, self.lease_end);
             }
         }
+
         times
     }
 
@@ -357,6 +360,7 @@ impl CachedNames {
             let inode = known.as_ref().map(|known| known.attr.file);
             self.tables.add_name(now, self.lease_attempt, directory, name, inode, read_ns);
         }
+
         // The masters send no invalidations for the timestamps of a frequently changed (hot) directory.
         if let Some((known, home)) = known.zip(may.attr).filter(|_| !may.is_hot)
             && self.may_cache_reply(now, pending, home)
@@ -373,6 +377,7 @@ impl CachedNames {
             }
             self.tables.add_inode(now, self.lease_attempt, home, known, until);
         }
+
         self.evict_excess(now);
     }
 
@@ -453,6 +458,7 @@ impl CachedNames {
             self.is_lease_abandoned = true;
             return self.kernel_entries.invalidation(now, own.names, own.inodes);
         };
+
         if changed.is_none() {
             self.tables.forget_names();
             for (at, name) in &own.names {
@@ -462,6 +468,7 @@ impl CachedNames {
         }
         // The masters' reply omits unlinked inodes, and this mount may not know of the unlink.
         own.inodes.iter().for_each(|inode| self.tables.invalidate(*inode, None, read_ns));
+
         let mut inodes = vec![];
         for (at, name) in changed.into_iter().flatten() {
             self.tables.invalidate(at, name.as_deref(), read_ns);
@@ -474,11 +481,13 @@ impl CachedNames {
                 inodes.push(at);
             }
         }
+
         for SeenAfter { place: (directory, name), found, may } in after {
             let known = found.map(|(attr, chunk)| CachedInode { attr, chunk, lacks_xattrs: false, read_ns });
             let reply = LookupReply { inode: known, read_ns, may_cache: may };
             self.on_lookup_reply(now, &change.pending, directory, name.as_deref(), reply);
         }
+
         // Attributes cached under the new name can stay: the masters invalidate them on a change.
         inodes.retain(|inode| {
             own.names.is_empty() || self.tables.inode(now, self.lease_attempt, *inode).is_none()
@@ -518,9 +527,11 @@ impl CachedNames {
                 CacheRequest::Begin(self.begin_request())
             });
         }
+
         if !is_used || now < self.no_lease_until || now < self.lease_end {
             return None;
         }
+
         (self.lease, self.is_lease_abandoned) = (None, false);
         self.lease_attempt += 1;
         self.choose_carried_over();
@@ -572,6 +583,7 @@ impl CachedNames {
         if is_late {
             return vec![];
         }
+
         match (request, reply) {
             (_, CacheReply::NoLease { pause_ms }) => {
                 self.lease = None;
@@ -640,10 +652,12 @@ impl CachedNames {
             return None;
         }
         self.last_invalidation = drop.number;
+
         let CacheDrop { directory, name, inode, .. } = drop;
         let from_ns = drop.sent_ns + 1;
         let mut names = vec![];
         let mut inodes = vec![*directory];
+
         if drop.is_all {
             self.unregister(*directory);
         }
@@ -656,11 +670,13 @@ impl CachedNames {
             self.tables.invalidate(inode, None, from_ns);
             inodes.push(inode);
         }
+
         if drop.is_hot {
             // The masters send no more invalidations for files in a hot directory.
             self.ignore_replies_in_flight(*directory);
             self.tables.keep_subdirectories(*directory);
         }
+
         if drop.own.is_some_and(|own| self.own_changes.contains_key(&own)) {
             // The kernel applies this mount's own change to its cache when it gets the reply.
             return None;
@@ -668,6 +684,7 @@ impl CachedNames {
         if !Mutant::ConfirmBeforeKernel.on() {
             self.pending_invalidations.insert(drop.number);
         }
+
         let mut kernel = self.kernel_entries.remote_invalidation(now, names, inodes);
         if drop.is_all {
             self.kernel_entries.add_directory(&mut kernel, *directory);

@@ -62,6 +62,7 @@ impl ReadAhead {
             predicted: VecDeque::new(),
             prefetched: 0,
         });
+
         self.prefetch_credit =
             (self.prefetch_credit + if was_ahead { 2 * PREFETCH_COST } else { 1 }).min(CREDIT_MAX);
         if was_ahead {
@@ -71,6 +72,7 @@ impl ReadAhead {
             (directory.predicted, directory.prefetched) =
                 (predict_next_files(inodes(), directory.last_opened, file), 0);
         }
+
         if directory.prefetched <= PREFETCHED_FILES_MAX / 2 {
             while directory.prefetched < PREFETCHED_FILES_MAX
                 && self.prefetch_credit >= PREFETCH_COST
@@ -82,6 +84,7 @@ impl ReadAhead {
                 }
             }
         }
+
         directory.last_opened = file;
         if self.directories.len() == DIRECTORIES_MAX {
             self.directories.pop_front();

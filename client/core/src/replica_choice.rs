@@ -99,6 +99,7 @@ mod tests {
         let mut asked = [0; 3];
         let mut out_of_turn = 0;
         let mut fragment = 0;
+
         for step in 1.. {
             while fragment < 3000 && waiting.iter().sum::<usize>() < in_flight {
                 let order = round_robin(ChunkHandle(7), &members, fragment * STRIPE, STRIPE, 0);

@@ -75,10 +75,12 @@ mod tests {
         assert_eq!(session.ticket(first).lowest_unanswered, 1);
         assert!(!session.is_full(3));
         assert!(session.is_full(2));
+
         session.end(first);
         assert!(!session.is_full(1));
         let third = session.begin();
         assert_eq!(session.ticket(third), RequestTicket { request: third, lowest_unanswered: 3 });
+
         // A request of the old client id does not affect the new one.
         session.change_client_id(ClientId(7), ClientId(8));
         let new = session.begin();

@@ -138,6 +138,7 @@ impl Client {
                 };
             directories
                 .extend(entries.last().filter(|_| has_more).map(|last| (directory, last.name.clone())));
+
             let of_kind = |kind| {
                 entries.iter().filter(move |entry| entry.attr.kind == kind).map(|entry| entry.attr.file)
             };

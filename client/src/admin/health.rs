@@ -49,6 +49,7 @@ impl Client {
                 asked.await
             }
         };
+
         match answer {
             Ok(MasterReply::HealthReport(report)) => Ok(report),
             Ok(_) => Err(Error::Unexpected("health report")),

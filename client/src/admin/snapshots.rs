@@ -93,6 +93,7 @@ impl Client {
                 bytes += encoded_len(&xattr);
                 attributes.xattrs.push(xattr);
             }
+
             let change = Mutation::RestoreAttributes { path: path.into(), attributes, adds_xattrs };
             let mut backoff = Backoff::until(self.inner.masters.deadline());
             while let Err(error) = self.mutate(change.clone()).await {

@@ -93,6 +93,7 @@ impl Client {
         if let Some(reply) = if_supported(self.ask(MasterRequest::Stops).await)? {
             return unpack!(reply, Stops, "verdicts");
         }
+
         let stores = self.stores().await?;
         let verdict = |MaintenanceItem { server, left_ms, chunks, at_risk }| {
             let is_up = stores.iter().any(|store| store.server == server && store.up);

@@ -318,6 +318,7 @@ impl StoreConns {
         let Some(KnownStore { addr, server, .. }) = known else {
             return Err(NetError::Refused { addr: store.to_string(), refusal: Code::NoSuchStore.into() });
         };
+
         let silent_since = self.silent_since(store, &addr);
         let has_received =
             |conn: &&Conn| silent_since.is_none_or(|since| conn.receive_progress().quiet() < since.elapsed());
@@ -332,12 +333,14 @@ impl StoreConns {
             let ms = self.distances.to(&addr).for_reply(CONNECT_TIMEOUT).as_millis() as u64;
             return Err(NetError::Timeout { addr, ms });
         }
+
         let dialled = self.dial(cluster, &addr, server).await;
         let answers_again = conn.as_ref().filter(|conn| self.is_usable(conn, &addr));
         if let (Err(NetError::Timeout { .. }), Some(conn)) = (&dialled, answers_again) {
             // The old connection works again, so the link was only congested.
             return Ok(conn.clone());
         }
+
         let lately = self.distances.to(&addr).for_transfer(SILENCE_TIMEOUT);
         match &dialled {
             Ok(_) => self.outages.lock().expect("never poisoned").on_connected(store),
@@ -362,6 +365,7 @@ impl StoreConns {
             }
             _ => {}
         }
+
         let new = dialled?;
         *conn = Some(new.clone());
         Ok(new)
@@ -412,6 +416,7 @@ impl StoreConns {
             }
             _ => return,
         }
+
         let who = Introduction { cluster, ..self.introduction.clone() };
         let links = self.links.clone();
         let distances = self.distances.clone();
@@ -422,6 +427,7 @@ impl StoreConns {
             .entry((store, ConnClass::Control))
             .or_default()
             .clone();
+
         common_net::task::spawn(async move {
             let dialled =
                 Conn::dial_measuring(&addr, &who, Expected::Server(server), CONNECT_TIMEOUT, &distances)
@@ -430,6 +436,7 @@ impl StoreConns {
             if let Ok(conn) = dialled {
                 *slot.lock().await = Some(conn);
             }
+
             let mut links = links.lock().expect("never poisoned");
             let link = links.entry(store).or_default();
             if answers {
@@ -559,9 +566,11 @@ mod tests {
         let server = tokio::runtime::Runtime::new().unwrap();
         server
             .spawn(async { serve(TcpListener::from_std(listener).unwrap(), CLUSTER, Arc::new(Hangs)).await });
+
         conns.set_stores(&store_at(addr));
         let conn = conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap();
         assert!(!conns.may_have_moved(STORE, ConnClass::Control));
+
         server.shutdown_background();
         while !conn.is_closed() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -597,8 +606,10 @@ mod tests {
         let accepts = TcpListener::from_std(listener.try_clone().unwrap()).unwrap();
         let answers = Arc::new(Notify::new());
         let server = tokio::spawn(serve(accepts, CLUSTER, Arc::new(Busy(answers.clone()))));
+
         conns.set_stores(&store_at(addr));
         let first = conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap();
+
         // From now on, new connections get no answer.
         server.abort();
         server.await.unwrap_err();
@@ -606,6 +617,7 @@ mod tests {
         while !is_silent(&first) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
+
         // The store's task runs only when the client has begun to connect again.
         answers.notify_one();
         assert!(conns.get(CLUSTER, STORE, ConnClass::Control).await.unwrap().is(&first));

@@ -61,6 +61,7 @@ impl ChunkIo {
             let deadline = self.masters.deadline();
             let mut backoff = Backoff::until(deadline);
             let mut failover = Failover::new(boot_time());
+
             loop {
                 if let Some(sealed) = config.sealed {
                     return Ok((sealed, Serial(0)));
@@ -74,6 +75,7 @@ impl ChunkIo {
                         Ok((view, None)) => return Ok((view.length, view.committed)),
                         Err(failure) => failure,
                     };
+
                 if backoff.is_over() {
                     let subject = format!("for the length of {}", config.handle);
                     return Err(Error::unanswered_query(subject, backoff.elapsed_ms(), last));
@@ -91,6 +93,7 @@ impl ChunkIo {
             let deadline = self.masters.deadline();
             let mut backoff = Backoff::until(deadline);
             let mut failover = Failover::new(boot_time());
+
             while config.code().is_none() {
                 let primary = config.primary;
                 let msg = ClientChunk::Settle { handle: config.handle };
@@ -101,6 +104,7 @@ impl ChunkIo {
                         "{primary} is of an earlier build: upgrade its chunkserver"
                     )));
                 }
+
                 if backoff.is_over() {
                     let subject = format!("whether the writes to {} have ended", config.handle);
                     return Err(Error::unanswered_query(subject, backoff.elapsed_ms(), failure.reason));
@@ -137,6 +141,7 @@ impl ChunkIo {
             let mut backoff = Backoff::until(deadline);
             let mut failover = Failover::new(boot_time());
             let mut config = self.chunk_config(handle).await?;
+
             loop {
                 if let Some(sealed) = config.sealed {
                     return Ok(sealed);
@@ -148,6 +153,7 @@ impl ChunkIo {
                     }
                     Err(failure) => failure,
                 };
+
                 if backoff.is_over() {
                     return Err(backoff.timeout_error(format!("seal {handle}"), failure.reason));
                 }

@@ -185,12 +185,14 @@ fn request_descriptor(
     // Any user can listen under an abstract name. Only a listener of root or of our own user is trusted.
     common_net::local_socket::check_user(&stream)?;
     stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+
     let namespace = common_net::time_namespace();
     let (request, expected) = match ticket {
         None => (wanted.encode().to_vec(), wanted.answer(namespace).to_vec()),
         Some(ticket) => (ticket.request(wanted).to_vec(), ticket.answer(wanted, namespace).to_vec()),
     };
     stream.write_all(&request)?;
+
     let mut room = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut room);
     let mut answer = vec![0; expected.len()];
@@ -198,6 +200,7 @@ fn request_descriptor(
     if got.bytes != expected.len() || answer != expected {
         return Err(io::Error::other("the answer does not fit"));
     }
+
     let descriptor = control.drain().find_map(|message| match message {
         RecvAncillaryMessage::ScmRights(mut files) => files.next(),
         _ => None,
@@ -356,6 +359,7 @@ impl LocatedRange {
         let stop = (last * BLOCK).min(place.run);
         let crcs = &place.crcs[first as usize..last as usize];
         let at = u64::from(place.block) * u64::from(BLOCK) + u64::from(start);
+
         let read = |out: &mut [u8]| {
             self.store.read_segment(place.segment, out, at, access)?;
             first_mismatch(out, crcs).map_or(Ok(()), |_| Err(DirectReadError::Unreadable))
@@ -363,6 +367,7 @@ impl LocatedRange {
         if (start, stop) == (within, end) {
             return read(out);
         }
+
         let mut slices = vec![0; (stop - start) as usize];
         read(&mut slices)?;
         out.copy_from_slice(&slices[(within - start) as usize..(end - start) as usize]);
@@ -411,6 +416,7 @@ impl LocalStores {
             let (part, later) = rest.split_at_mut(len as usize);
             let Ok(from) = u32::try_from(at) else { return LocalRead::Not };
             let Some(window) = self.located_range(handle, from, part.len()) else { return LocalRead::Not };
+
             let read = window.read(from, part, access);
             if matches!(read, Err(DirectReadError::WouldBlock)) {
                 return LocalRead::Waits;
@@ -430,8 +436,10 @@ impl LocalStores {
                 self.back_off(handle, from);
                 return LocalRead::Not;
             }
+
             (at, rest) = (at + len, later);
         }
+
         self.bytes.fetch_add(at - offset, Ordering::Relaxed);
         LocalRead::Read((at - offset) as usize)
     }
@@ -610,6 +618,7 @@ impl LocalStores {
                 _ => drop(stores.insert(id, Locality::RemoteUntil(Instant::now() + REMOTE_STORE_PAUSE))),
             }
         }
+
         match LocalStore::connect(cluster, id, ticket) {
             Ok((store, dropped)) => {
                 let store = Arc::new(store);
@@ -629,6 +638,7 @@ impl LocalStores {
         let liveness_socket = store.liveness_socket.try_clone().and_then(tokio::net::UnixStream::from_std);
         let local = Arc::downgrade(self);
         let store = Arc::downgrade(store);
+
         tokio::spawn(async move {
             let ends = async {
                 // The socket is readable only at EOF. If it cannot be watched, the next read sees the exit.
@@ -640,6 +650,7 @@ impl LocalStores {
                     }
                 }
             };
+
             tokio::select! {
                 () = ends => {}
                 _ = dropped => return,

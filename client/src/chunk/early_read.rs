@@ -52,11 +52,13 @@ impl ChunkIo {
             if !self.masters.group().distances().cost_of_repeating(len).is_zero() {
                 return None;
             }
+
             let conn =
                 self.conn(store, ConnClass::Bulk).await.ok().filter(|conn| !is_far(conn.round_trip()))?;
             let send = async |msg| self.send_to_store(&conn, config, store, msg, vec![], None).await.ok();
             let asked = send(ClientChunk::Stat { handle }).await?;
             let read = send(ClientChunk::Read { handle, offset: 0, len, stale: false }).await?;
+
             let seen = parse_stat_reply(conn.answer(asked, STAT_TIMEOUT).await.ok()?.0, store).ok()?;
             self.masters.counts().add_read(seen.length.min(len.into()));
             Some((seen, EarlyRead { conn, answer: read, len, sent_at: began }))

@@ -88,6 +88,7 @@ impl ChunkIo {
             return false;
         }
         let Some(from) = local.offset_to_locate(handle, offset, len) else { return false };
+
         // One task locates a range while other tasks wait for its lock. So spawn that task: a stream whose
         // reader pauses would otherwise keep the lock.
         let io = self.clone();
@@ -136,6 +137,7 @@ impl ChunkIo {
             let local = self.local_stores.clone();
             let is_secured = self.config.credentials.get().is_some();
             let connected = local.first_if_connected(&order);
+
             // Connecting to the store's local socket may block.
             let search = move || {
                 if is_secured {
@@ -148,12 +150,14 @@ impl ChunkIo {
                 Some(store) => (store.id, Some(store)),
                 None => common_net::task::spawn_blocking(search).await.ok()??,
             };
+
             let conn = self.conn(id, ConnClass::Control).await.ok()?;
             if is_secured && !conn.is_near() {
                 // The store is remote, so some other process listens under its local socket name.
                 self.local_stores.mark_remote(id);
                 return None;
             }
+
             let len = LOCATED_BYTES_MAX - from % LOCATED_BYTES_MAX;
             let msg = ClientChunk::Locate { handle, offset: from.into(), len };
             let (reply, frame) = conn.call(&msg, config.epoch.0, vec![], STAT_TIMEOUT).await.ok()?;
@@ -162,6 +166,7 @@ impl ChunkIo {
                 self.local_stores.on_direct_reads_refused(id);
             }
             let ClientChunkReply::Located { session, token, len, places } = reply else { return None };
+
             let store = match store {
                 Some(store) => store,
                 None => {
@@ -182,6 +187,7 @@ impl ChunkIo {
             };
             window.is_well_formed().then_some(window)
         };
+
         match located.await {
             Some(window) => self.local_stores.add_range(window),
             None => self.local_stores.back_off(config.handle, from),

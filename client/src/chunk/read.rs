@@ -89,6 +89,7 @@ impl ChunkIo {
                 EndedRead { parts, bytes: span.len, began, ended: boot_time(), _memory: memory }
             }
         };
+
         let io = self.clone();
         stream::poll_fn(move |cx| {
             while let Some(fragment) = rest.peek()

@@ -62,6 +62,7 @@ impl Handler for Fake {
             let written = ClientChunkReply::Written { offset: 0, len: 6, serial: Serial(1), replicas: 1 };
             return Box::pin(async { Reply::new(written, vec![]) });
         }
+
         let reply = match common::wire::decode(&frame.body).unwrap() {
             MasterRequest::Stores => {
                 let mut addr = self.addr;
@@ -147,6 +148,7 @@ async fn an_append_with_an_unknown_outcome_is_not_reported_as_refused() {
         let error = append(writes, is_known).await;
         assert!(matches!(error, Error::Unknown { .. }), "{writes:?}, {is_known:?}: {error:?}");
     }
+
     for (writes, is_known) in [
         (&[gone][..], &[][..]),
         (&[Some(Code::StaleEpoch), gone], &[true]),

@@ -110,6 +110,7 @@ mod tests {
                 // The client asks for the addresses of other masters.
                 _ => MasterReply::refused(Code::Unexpected, "there are no others"),
             };
+
             Box::pin(async { Reply::new(reply, vec![]) })
         }
     }

@@ -84,6 +84,7 @@ impl Appender {
         }
         // Stop if the last report was refused: more records would change the file, but not its mtime.
         self.receipt.check()?;
+
         let data = Bytes::copy_from_slice(record);
         loop {
             let mut chunk = self.take_open_chunk().await?;
@@ -94,6 +95,7 @@ impl Appender {
                 self.has_object_metadata = false;
                 continue;
             }
+
             let io = &self.client.inner.io;
             match io.write_cancellable(&self.cancel, &mut chunk.config, None, data.clone()).await {
                 Ok(within) => {
@@ -145,6 +147,7 @@ impl Appender {
                     continue;
                 }
             };
+
             // Near a quota's limit `chunk_bytes` is smaller, so the masters get to check the quota sooner.
             if self.used_bytes.max(chunk.length) < self.chunk_bytes {
                 return Ok(chunk);

@@ -18,6 +18,7 @@ impl Client {
     pub async fn write_at(&self, path: &[u8], offset: u64, data: &[u8]) -> Result<()> {
         let attr = self.lookup(path).await?;
         check_writable(attr.file)?;
+
         let mut has_description = has_object_metadata(&attr);
         let mut at = offset;
         let mut rest = data;
@@ -45,6 +46,7 @@ impl Client {
                 }
             }
         }
+
         if !overwrote {
             // The masters have learned of the added data with its chunks.
             return Ok(());
@@ -132,10 +134,12 @@ async fn extend(client: &Client, attr: &Attr, layout: &Layout, at: u64, rest: &m
         *rest = later;
         return Ok(at + n as u64);
     }
+
     if let Some(chunk) = open {
         client.inner.io.seal(chunk.config.handle).await?;
         return Ok(at);
     }
+
     let index = layout.chunks().len() as u32;
     let extended = match at - layout.len() {
         0 => client.inner.layouts.add_chunk(attr.file, index, None, false).await,

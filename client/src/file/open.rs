@@ -317,6 +317,7 @@ impl OpenFile {
             asked = Instant::now();
             known = self.client.lookup_with_length(&inode_path(self.file), self.file).await?;
         }
+
         let written = state.time_written().map(unix_nanos);
         let written = written.or_else(|| self.client.unconfirmed_mtime(self.file, asked));
         let mut seen = self.client.exact_stat(known).await?;
@@ -327,6 +328,7 @@ impl OpenFile {
             }
             (state.layout_as_of, state.reported_times) = (asked, seen.version());
         }
+
         seen.attr.length = seen.attr.length.max(state.uncommitted_end());
         if let Some(at_ns) = written {
             let (mtime_ns, ctime_ns) = seen.reported_times;
@@ -350,6 +352,7 @@ impl OpenFile {
             }
             self.layout(&mut state).await?
         };
+
         match self.client.inner.io.read_spans(&layout, offset, len).await {
             Err(e) if has_chunk_changed(&e) => {
                 let mut state = self.state.lock().await;

@@ -82,6 +82,7 @@ impl FileReader {
         let parts = self.client.inner.io.stream_range(self.layout.clone(), offset, len);
         let mut left = len.min(self.len().saturating_sub(offset));
         let of_snapshot = self.attr.file.is_in_snapshot().then(|| (self.client.clone(), self.attr.file));
+
         // The check comes before the last part, since a caller who knows the length asks for no more.
         let checked = parts.then(move |parts| {
             left = left.saturating_sub(parts.iter().flatten().map(|part| part.len() as u64).sum());
@@ -93,6 +94,7 @@ impl FileReader {
                 parts
             }
         });
+
         checked.flat_map(|parts| {
             let parts: Vec<Result<Bytes>> = match parts {
                 Ok(parts) => parts.into_iter().map(Ok).collect(),

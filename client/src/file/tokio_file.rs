@@ -181,6 +181,7 @@ impl AsyncRead for File {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         ready!(this.poll_operation(cx))?;
+
         while out.remaining() > 0 {
             if let Some(part) = this.prefetched.front_mut() {
                 let len = part.len().min(out.remaining());
@@ -194,6 +195,7 @@ impl AsyncRead for File {
                 }
                 break;
             }
+
             let Some((reading, is_read_ahead)) = &mut this.running_fetch else {
                 this.start_fetch(false);
                 continue;
@@ -203,6 +205,7 @@ impl AsyncRead for File {
             this.running_fetch = None;
             this.prefetched = done.map_err(io::Error::other)??.into();
             this.prefetched.retain(|part| !part.is_empty());
+
             // An empty read-ahead does not prove the end of the file, which may have grown since.
             if this.prefetched.is_empty() && !is_read_ahead {
                 break;
@@ -220,6 +223,7 @@ impl AsyncWrite for File {
         if data.is_empty() {
             return Poll::Ready(Ok(0));
         }
+
         this.forget_fetched();
         let at = this.position;
         let data = &data[..data.len().min(WRITE_BYTES_MAX)];
@@ -241,6 +245,7 @@ impl AsyncWrite for File {
                 });
             }
         }
+
         this.position += data.len() as u64;
         this.is_synced = false;
         Poll::Ready(Ok(data.len()))
@@ -263,6 +268,7 @@ impl AsyncSeek for File {
         if this.operation.is_some() {
             return Err(io::Error::other("another operation is under way; call `poll_complete` first"));
         }
+
         let before =
             || io::Error::new(ErrorKind::InvalidInput, "the position would be before the file begins");
         let position = match to {
@@ -280,6 +286,7 @@ impl AsyncSeek for File {
                 return Ok(());
             }
         };
+
         if position != this.position {
             this.forget_fetched();
             this.is_layout_current = false;

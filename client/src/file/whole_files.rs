@@ -68,9 +68,11 @@ impl Client {
             let about = "this call writes at most 64 MiB; `Client::put` writes files of any length";
             return Err(Refusal::new(Code::BadArgument, about).into());
         }
+
         let CachedStat { attr, chunk, .. } =
             self.inner.layouts.create(path, self.owner(), true, !data.is_empty()).await?;
         let Some(chunk) = chunk.filter(|_| !data.is_empty()) else { return Ok(()) };
+
         let mut config = chunk.config;
         let length = data.len() as u64;
         for (at, part) in (0..).step_by(WRITE_BYTES_MAX).zip(data.chunks(WRITE_BYTES_MAX)) {
@@ -82,6 +84,7 @@ impl Client {
                 return Err(error);
             }
         }
+
         let report = WriteReport { file: attr.file, open: Some((config.handle, length)), mtime_ns: None };
         self.inner.reports.queue(report).await;
         Ok(())

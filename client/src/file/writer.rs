@@ -121,6 +121,7 @@ impl FileWriter {
             let path = self.path.clone();
             let near = inner.config.rack.clone();
             let known = &inner.uploads.supports_begin_put;
+
             // Check for support first: the oldest masters end a client whose first mutation they
             // cannot decode.
             if let Some(length) = self.expected_length
@@ -135,6 +136,7 @@ impl FileWriter {
                     return begun;
                 }
             }
+
             inner.layouts.make_chunk(Mutation::CreateUnnamed { like: path, chunk, near }, false).await
         })
     }
@@ -342,12 +344,14 @@ impl FileWriter {
     pub async fn finish(mut self, mode: u32, mtime_ns: i64, parents: bool) -> Result<Attr> {
         self.expected_length = None;
         self.drain().await?;
+
         let length = self.chunk_start + self.chunk_length;
         let file = self.file(false).await?;
         let path = self.path.clone();
         let owner = self.client.inner.config.owner;
         let mode = mode | KEEP_ATTRIBUTES;
         let mutation = Mutation::Publish { file, path, length, mode, owner, mtime_ns, parents };
+
         // Do not delete the data on drop: an unanswered request may have named the file, and a delayed
         // duplicate still can. If the file stays unnamed, the masters delete it after an hour.
         self.file = None;

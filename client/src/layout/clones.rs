@@ -37,6 +37,7 @@ impl Layouts {
                     }
                     Err(e) => return Err(e),
                 };
+
                 let fork = to.handle;
                 let made = match self.io.fork(&source, to).await {
                     // The chunk has grown, so the fork contains more data than requested.
@@ -45,6 +46,7 @@ impl Layouts {
                     }
                     made => made,
                 };
+
                 match made {
                     Ok(length) => {
                         match self.masters.mutate(Mutation::EndClone { to: fork, length: Some(length) }).await

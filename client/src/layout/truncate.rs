@@ -119,10 +119,12 @@ impl Layouts {
                     Err(error) if error.is_unsupported() => self.masters.mutate(change.clone()).await?,
                     done => done?,
                 };
+
                 let length = if let Mutation::Truncate { length, .. } = change { length } else { 0 };
                 self.io.report_truncation(&chunks, length, deadline).await?;
                 return Ok(reply);
             }
+
             let reply = self.masters.mutate(change.clone()).await?;
             tokio::time::sleep(TRUNCATION_KNOWN_AFTER).await;
             Ok(reply)

@@ -224,10 +224,12 @@ impl Certificate {
         let ask_status = || masters.ask_until(&MasterRequest::Status, Instant::now() + REQUEST_TIMEOUT);
         let status = ask_status().await;
         let Ok(MasterReply::Status(status)) = status else { return Err("the masters do not answer".into()) };
+
         let credentials = Credentials::from(Some(credential.clone()));
         let who = Introduction { credentials, ..masters.introduction.clone() };
         let mut last = String::new();
         let distances = masters.group.distances();
+
         loop {
             for (_, addr, _) in &status.masters {
                 match Conn::dial_measuring(addr, &who, Expected::Master, CONNECT_TIMEOUT, distances).await {
@@ -240,6 +242,7 @@ impl Certificate {
                     Err(error) => last = error.to_string(),
                 }
             }
+
             if began.elapsed() >= patience {
                 return Err(format!(
                     "no master accepts the new certificate yet, which takes some seconds after `cairn admin certs rotate`: try \
@@ -367,6 +370,7 @@ async fn refresh_certificate(
         } else {
             RETRY_PAUSE
         };
+
         drop((masters, first.take()));
         if tokio::time::timeout(pause, wake.notified()).await.is_ok() {
             // Rate-limit renewals: every request that fails on the same server wakes this task.

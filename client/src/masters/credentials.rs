@@ -110,6 +110,7 @@ fn find_credential(dir: &Path, config: &Config) -> Result<Option<UserCredential>
         let (true, Ok(changed)) = (path.extension().is_some_and(|end| end == "toml"), changed) else {
             continue;
         };
+
         let file = match read_client_file(&path) {
             Ok(file) => file,
             Err(error) => {
@@ -117,6 +118,7 @@ fn find_credential(dir: &Path, config: &Config) -> Result<Option<UserCredential>
                 continue;
             }
         };
+
         let is_wanted = file.certificate.is_some()
             && file.masters.iter().any(|addr| config.masters.contains(addr))
             && config.cluster.is_none_or(|wanted| file.cluster == wanted.to_string());
@@ -124,6 +126,7 @@ fn find_credential(dir: &Path, config: &Config) -> Result<Option<UserCredential>
             found = Some((changed, path, file));
         }
     }
+
     found.map_or(Ok(None), |(_, path, file)| load_credential(path, &file))
 }
 
@@ -174,12 +177,14 @@ mod tests {
             found.map(|file| file.credential.principal().unwrap().to_string())
         };
         assert_eq!(found(None), None);
+
         std::fs::write(dir.path().join("notes.toml"), "a = 1").unwrap();
         std::fs::write(dir.path().join("open.toml"), format!("cluster = \"1\"\nmasters = [{ADDR:?}]\n"))
             .unwrap();
         std::os::unix::fs::symlink("gone", dir.path().join("gone.toml")).unwrap();
         write(dir.path(), 9, 0xaa, &["127.0.0.1:7001"]);
         assert_eq!(found(None), None);
+
         write(dir.path(), 3, 0xbb, &["10.0.0.1:7000", ADDR]);
         write(dir.path(), 2, 0xaa, &[ADDR]);
         assert_eq!(found(None).as_deref(), Some("client3"));

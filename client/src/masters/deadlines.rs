@@ -66,6 +66,7 @@ impl Masters {
                 let Some(before_ns) = self.read_leader_clock(deadline).await?.time_ns_at(last) else {
                     return self.in_foreground(self.mutate_until(change, deadline)).await;
                 };
+
                 let timed = change.clone().only_if(Condition::Before(before_ns));
                 match self.in_foreground(self.mutate_until(timed, deadline)).await {
                     // The leader's clock is ahead of the reading, or a restore has lowered the version.

@@ -75,6 +75,7 @@ impl ChangeInFlight {
             }),
             Err(_) => None,
         };
+
         let own = self.change.take().expect("it has not ended");
         let drop = self.cache.names().end_change(boot_time(), own, outcome);
         if !drop.names.is_empty() || !self.affects_names {

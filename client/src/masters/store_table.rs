@@ -44,11 +44,13 @@ impl StoreTableCopy {
             if count <= SMALL_TABLE_STORES_MAX {
                 break;
             }
+
             let Some(reply) = if_supported(masters.ask(MasterRequest::StoresSince(cursor)).await)? else {
                 break;
             };
             let update: Result<_> = unpack!(reply, StoresSince, "stores");
             let Some(update) = update? else { return Ok(()) };
+
             let mut table = self.table.lock().expect("never poisoned");
             // If another task has changed the table meanwhile, the update does not fit it.
             if table.cursor() == cursor {
@@ -60,6 +62,7 @@ impl StoreTableCopy {
                 }
             }
         }
+
         self.fetch(masters, on_change).await.map(|_| ())
     }
 }

@@ -52,6 +52,7 @@ async fn change(
     let fake = Arc::new(Fake { answers: Mutex::new(answers.into()), changes: Mutex::default() });
     tokio::spawn(serve(listener, ClusterId(5), fake.clone()));
     let client = Client::connect(config).await.unwrap();
+
     let change = Mutation::EmptyTrash { before_ns: 0 };
     let attempts = Attempts::with_dedup_window(recognised);
     let done = client.inner.masters.mutate_with_retries(change, None, Instant::now() + 2 * LIMIT, attempts);

@@ -172,6 +172,7 @@ impl WriteReports {
                 receipt.refuse(&Refusal::new(Code::ReadOnly, report.file));
                 return receipt;
             }
+
             let (receipt, now, is_due, is_full) = {
                 let mut reports = self.state();
                 let now = Instant::now();
@@ -187,6 +188,7 @@ impl WriteReports {
                 }
                 (receipt, now, is_due, reports.waiting.len() >= QUEUED_REPORTS_MAX)
             };
+
             if !is_due {
                 let reports = self.clone();
                 common_net::task::spawn(async move { reports.send_at(now + wait).await });
@@ -245,6 +247,7 @@ impl WriteReports {
                 if sent.is_empty() {
                     return Ok(());
                 }
+
                 self.state().unanswered_since.get_or_insert_with(Instant::now);
                 let files = sent.iter().map(|queued| queued.report.clone()).collect();
                 match self.masters.mutate(Mutation::ReportWrites { files }).await {

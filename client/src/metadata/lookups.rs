@@ -84,6 +84,7 @@ impl Client {
                 return Ok(ExactStat { layout, read_ns, ..ExactStat::from(attr) });
             }
         };
+
         attr.length = layout.len();
         let serial = layout.serial();
         let layout = Some(layout).filter(|_| is_one);

@@ -114,6 +114,7 @@ impl Client {
         let Some(then) = self.inner.last_chunks.config(file) else {
             return self.lookup_with_chunk(path).await;
         };
+
         let mut reported = None;
         let began = Instant::now();
         let mut asked = std::pin::pin!(self.inner.io.stat_replica(&then, then.primary));
@@ -125,6 +126,7 @@ impl Client {
                 answer = &mut asked, if reported.is_none() => reported = Some(answer),
             }
         };
+
         let holds = |now: &ChunkInfo| {
             let now = &now.config;
             let then = &then;

@@ -28,6 +28,7 @@ impl Client {
             if status.rules.0 >= rules {
                 return Ok(status.masters.into_iter().map(|(_, addr, _)| addr).collect());
             }
+
             let mut wanting = "the masters to agree on their common version".to_owned();
             for (id, addr, votes) in &status.masters {
                 match self.status_of(addr).await {
@@ -45,6 +46,7 @@ impl Client {
                     Some(_) | None => {}
                 }
             }
+
             if Instant::now() > until {
                 let ms = self.time_limit().as_millis() as u64;
                 let action = format!("wait for {wanting}");

@@ -6,6 +6,7 @@ pub fn implied_content_type(key: &str) -> &'static str {
     if key.ends_with('/') {
         return "application/x-directory";
     }
+
     match key.rsplit_once('.').map_or("", |(_, ending)| ending).to_ascii_lowercase().as_str() {
         "css" => "text/css",
         "csv" => "text/csv",

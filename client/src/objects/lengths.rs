@@ -70,12 +70,14 @@ impl Bucket {
                 Err(Error::Refused(_)) => return Ok(()),
                 Err(error) => return Err(error),
             };
+
             let file = object.attr.file;
             let reported = object.attr.length;
             let (Some(handle), Some(chunk)) = (object.attr.open, &object.chunk) else { return Ok(()) };
             if file != version.file {
                 return Ok(());
             }
+
             let length = self.length_of(CachedStat::new(object.attr.clone(), Some(chunk.clone()))).await?;
             if length > reported {
                 let report = WriteReport { file, open: Some((handle, length - chunk.start)), mtime_ns: None };

@@ -74,6 +74,7 @@ impl ObjectWriter {
         if range.end > from.len() {
             return Err(Refusal::new(Code::BeyondEnd, "the object to copy").into());
         }
+
         let layout = from.file.layout();
         for chunk in layout.chunks() {
             let start = chunk.start.max(range.start);
@@ -89,6 +90,7 @@ impl ObjectWriter {
                 }
             }
         }
+
         self.lacks_data = false;
         Ok(())
     }

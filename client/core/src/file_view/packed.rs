@@ -204,6 +204,7 @@ impl FileView {
             writes_end: _,
             extended_at,
         } = *self;
+
         let mut to = Packer { buffer: [0; PACKED_BYTES_MAX], length: MASK_BYTES, position: 0 };
         to.put(length, 0);
         to.put(measured_during.start.0, 0);
@@ -212,10 +213,12 @@ impl FileView {
         to.put(visible_length, length);
         to.put(kernel_length_min, length);
         to.put(truncations, 0);
+
         pages.pack(&mut to, cached_attrs.or_length(length));
         overwrites.pack(&mut to);
         permissions.pack(&mut to);
         to.put(extended_at.0, 0);
+
         debug_assert_eq!(*self, FileView::unpack(to.bytes()));
         to
     }

@@ -91,6 +91,7 @@ impl FileView {
                 if !self.has_pages() || !is_outdated && self.visible_length == self.length {
                     return self.raise_length(refresh, false);
                 }
+
                 if let Some((_, version)) = refresh.target.filter(|_| Mutant::OldPagesKept.on()) {
                     self.pages.set_version(version);
                     return self.raise_length(refresh, false);

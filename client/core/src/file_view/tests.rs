@@ -193,23 +193,28 @@ fn a_buffered_write_has_its_pages_dropped_only_if_a_read_can_have_overtaken_it()
         view.end_overwrite(&write);
         Some((view.must_drop_for(&mut write)?, must_repeat))
     };
+
     view.add_handle();
     view.begin_fill(at(0), 8192..12_288, READER);
     view.add_writer();
     view.begin_fill(at(0), 0..4096, READER);
     view.begin_fill(at(0), 8192..12_288, WRITER);
     assert_eq!(write(&mut view), None, "the reads came before the writer, are elsewhere, or are its own");
+
     view.begin_fill(at(0), 8192..12_288, READER);
     assert_eq!(write(&mut view), Some((8192..8194, false)));
     assert_eq!(write(&mut view), None, "the page is gone, so the write keeps a new one locked");
+
     view.begin_fill(at(0), 4096..8192, READER);
     view.written_back(4096, &[0; 4096]);
     assert_eq!(write(&mut view), Some((8190..8192, true)));
+
     view.begin_fill(at(0), 4096..8192, READER);
     (0..1000).for_each(|_| view.begin_fill(at(0), 0..4096, WRITER));
     assert_eq!(write(&mut view), Some((8190..8192, false)), "many other reads do not hide one");
     (0..1000).for_each(|page| view.begin_fill(at(0), page % 2 * 12_288..page % 2 * 12_288 + 4096, READER));
     assert_eq!(write(&mut view), None, "nor do reads on both sides count");
+
     view.begin_fill(at(0), 8192..12_288, READER);
     view.truncated(Time(3), Time(2), 100);
     assert_eq!(write(&mut view), None, "a truncation drops the page, too");

@@ -19,6 +19,7 @@ pub fn affected_entries(mutation: &Mutation) -> (Vec<NameIn>, Vec<FileId>) {
             }
         }
     };
+
     match mutation.unconditional() {
         Mutation::Mkdir { path: at, .. }
         | Mutation::Create { path: at, .. }

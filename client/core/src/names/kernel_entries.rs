@@ -82,6 +82,7 @@ impl KernelCacheEntries {
             until: now,
             last_reply: self.last_reply,
         };
+
         for place in names {
             if let Some(reply) = self.names.get(&place).filter(|reply| reply.expiry > now) {
                 stale.until = stale.until.max(reply.expiry);

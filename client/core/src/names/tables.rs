@@ -251,6 +251,7 @@ impl CacheTables {
         if !may.name {
             return;
         }
+
         let last = entries.last().map(|(name, _)| name.clone());
         let end = match (has_more, last) {
             (false, _) => Bound::Unbounded,
@@ -259,6 +260,7 @@ impl CacheTables {
         };
         let first = if after.is_empty() { Bound::Unbounded } else { Bound::Excluded(after.to_vec()) };
         let range = (first, end.clone());
+
         // Names that have changed since the page was read keep their current state in the cache.
         let changed = self.change_times.range((directory, Some(vec![]))..(FileId(directory.0 + 1), None));
         let changed = changed.filter(|((_, name), at)| **at > read_ns && name.is_some());
@@ -266,12 +268,14 @@ impl CacheTables {
         if self.default_change_ns > read_ns {
             return;
         }
+
         let known = self.directory(now, attempt, directory);
         known.misses = 0;
         let before: Vec<(Vec<u8>, NameLookup)> =
             changed.iter().map(|name| (name.clone(), known.look_up(name))).collect();
         let old: Vec<Vec<u8>> = known.names.range(range).map(|(name, _)| name.clone()).collect();
         old.iter().for_each(|name| _ = known.names.remove(name));
+
         let is_contiguous = after.is_empty() || known.is_listed(after);
         match end {
             Bound::Unbounded if is_contiguous => known.listed = Some(ListedRange::All),
@@ -280,9 +284,11 @@ impl CacheTables {
             }
             _ => {}
         }
+
         let found = entries.iter().map(|(name, inode)| (name.clone(), NameLookup::Found(inode.attr.file)));
         known.names.extend(found);
         before.into_iter().for_each(|(name, entry)| known.set(&name, entry));
+
         // A file that is being overwritten in place changes its data without changing its attributes.
         let is_steady = |attr: &Attr| attr.kind != FileKind::File || attr.device & OVERWRITING == 0;
         let has_home = |attr: &Attr| attr.kind != FileKind::Directory && is_steady(attr);

@@ -186,13 +186,16 @@ fn what_a_listing_lacks_does_not_exist() {
         |names: &mut CachedNames| [b"a", b"b", b"d", b"e"].map(|name| names.look_up(at(21), DIRECTORY, name));
     let unknown = NameLookup::Unknown;
     let nowhere = NameLookup::Absent;
+
     page(&mut names, b"", &[(b"b", 10), (b"c", 11)], true, 6);
     assert_eq!(look_up(&mut names), [nowhere, NameLookup::Found(FileId(10)), unknown, unknown]);
+
     // Others change names. A page that was read before that does not tell anything about them.
     drop_name(&mut names, 21, 1, b"b");
     drop_name(&mut names, 21, 2, b"e");
     page(&mut names, b"c", &[(b"d", 12)], false, 6);
     assert_eq!(look_up(&mut names), [nowhere, unknown, NameLookup::Found(FileId(12)), unknown]);
+
     page(&mut names, b"", &[(b"e", 13)], false, 7);
     assert_eq!(look_up(&mut names), [nowhere, nowhere, nowhere, NameLookup::Found(FileId(13))]);
     assert_eq!(names.look_up(at(21), DIRECTORY, SNAPSHOT_DIR), unknown, "no listing contains it");
@@ -208,9 +211,11 @@ fn a_directory_that_another_client_gets_is_dropped_with_everything_in_it() {
     let inode = None;
     let drop =
         CacheDrop { number: 1, sent_ns: 6, directory, name, inode, is_all: true, is_hot: false, own: None };
+
     let drops = receive(&mut names, 21, drop);
     assert_eq!((&drops[0].expired[..], drops[0].inodes.len()), (&[(DIRECTORY, b"a".to_vec())][..], 1));
     assert_eq!((drops[0].names.len(), drops[0].expire_from), (0, at(70)), "the name stays right");
+
     names.on_lookup_reply(
         at(22),
         &pending,
@@ -241,6 +246,7 @@ fn an_answer_that_was_on_its_way_when_a_directory_became_hot_is_not_cached() {
         is_hot: true,
         own: None,
     };
+
     receive(&mut names, 21, drop);
     names.on_lookup_reply(
         at(22),

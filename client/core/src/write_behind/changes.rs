@@ -36,11 +36,13 @@ impl WriteBehind {
         {
             return Local::NotHere;
         }
+
         let Some(inode) = self.take_inode_number() else { return Local::NotHere };
         let time_ns = self.monotonic_time_ns(now_ns, &[place.directory]);
         let is_directory = node == NewNode::Directory;
         let parent = self.tables.node(place.directory).expect("it is delegated");
         let (owner, mode) = owner_in(parent.attr.mode, parent.attr.gid, owner, mode & 0o7777, is_directory);
+
         let (kind, target) = match &node {
             NewNode::Directory => (FileKind::Directory, vec![]),
             NewNode::File => (FileKind::File, vec![]),
@@ -55,10 +57,12 @@ impl WriteBehind {
             target,
             ..new_attr(inode, mode, owner, time_ns, common::limits::CHUNK_BYTES_MAX)
         };
+
         self.tables.add_entry(&place, attr.clone(), time_ns);
         if is_directory {
             self.tables.add_child_directory(place.directory, inode, now);
         }
+
         let kind = ChangeKind::Make { inode, place: place.clone(), node, mode, owner };
         self.queue.push(Change { time_ns, kind }, &[place.directory, inode], now);
         self.queue.set_created(inode, None, false);
@@ -78,12 +82,14 @@ impl WriteBehind {
         if let Some(refused) = self.cannot_create(&place, now) {
             return refused;
         }
+
         let time_ns = self.monotonic_time_ns(now_ns, &[place.directory]);
         let parent = self.tables.node(place.directory).expect("it is delegated");
         let inherits_group = parent.attr.mode & SET_GROUP_ID != 0;
         let (owner, mode) = owner_in(parent.attr.mode, parent.attr.gid, owner, mode & 0o7777, false);
         let attr = new_attr(reserved.file, mode, owner, time_ns, reserved.chunk_bytes);
         self.tables.add_entry(&place, attr.clone(), time_ns);
+
         let file = reserved.file;
         let kind = ChangeKind::Name {
             file,
@@ -149,6 +155,7 @@ impl WriteBehind {
         {
             return Local::NotHere;
         }
+
         let time_ns = self.monotonic_time_ns(now_ns, &[inode]);
         let at = |time| if time == SetTime::Now { SetTime::At(time_ns) } else { time };
         let change = AttrChange { atime: at(change.atime), mtime: at(change.mtime), ..change };
@@ -158,6 +165,7 @@ impl WriteBehind {
         }
         apply_attr_change(&mut node.attr, &change, time_ns);
         let attr = node.attr.clone();
+
         if let Some(AttrChange { mode, uid, gid, atime, mtime }) =
             self.queue.merge_attrs(inode, change, time_ns)
         {
@@ -180,14 +188,17 @@ impl WriteBehind {
             tables::Entry::Absent => return Local::Refused(Code::NotFound),
             tables::Entry::Found(inode) => inode,
         };
+
         let stays = !is_directory && self.local_link_count(inode, place.directory) > Some(1);
         if !stays && let Some(refused) = self.cannot_remove(inode, is_directory, now) {
             return refused;
         }
+
         let time_ns = self.monotonic_time_ns(now_ns, &[place.directory, inode]);
         self.tables.remove_entry(&place, time_ns);
         let directory = place.directory;
         self.queue.push(Change { time_ns, kind: ChangeKind::Unlink { place } }, &[directory, inode], now);
+
         if stays {
             let attr = &mut self.tables.node_mut(inode).expect("just seen").attr;
             (attr.links, attr.ctime_ns) = (attr.links - 1, time_ns);
@@ -265,6 +276,7 @@ impl WriteBehind {
             tables::Entry::Absent => return Local::Refused(Code::NotFound),
             tables::Entry::Found(inode) => inode,
         };
+
         let Some(node) = self.tables.node(inode) else { return Local::NotHere };
         let is_directory = node.attr.kind == FileKind::Directory;
         // The masters check that no directory is moved into itself, and that the target's quota has space.
@@ -273,6 +285,7 @@ impl WriteBehind {
         if moves_tree || quota(&from) != quota(&to) || !is_directory && node.attr.links != 1 {
             return Local::NotHere;
         }
+
         let replaced = match self.tables.entry(to.directory, &to.name) {
             tables::Entry::Unknown => return Local::NotHere,
             tables::Entry::Absent => None,
@@ -285,12 +298,14 @@ impl WriteBehind {
         if let Some(refused) = replaced.and_then(|old| self.cannot_remove(old, is_directory, now)) {
             return refused;
         }
+
         let time_ns = self.monotonic_time_ns(now_ns, &[from.directory, to.directory, inode]);
         if let Some(old) = replaced {
             self.tables.remove_entry(&to, time_ns);
             self.tables.remove_node(old);
         }
         let attr = self.tables.move_entry(&from, &to, time_ns);
+
         let mut affected = vec![from.directory, to.directory, inode];
         affected.extend(replaced);
         self.queue.push(Change { time_ns, kind: ChangeKind::Rename { from, to } }, &affected, now);

@@ -218,12 +218,14 @@ impl ChangeQueue {
         else {
             return Some(set);
         };
+
         for (time, ns) in [(set.atime, atime_ns), (set.mtime, mtime_ns)] {
             if let SetTime::At(at) = time {
                 *ns = at;
             }
         }
         self.set_ctime(inode, time_ns);
+
         let UnsentInode { inherits_group, attr_change: attributes, .. } = self.unsent_inodes[&inode];
         if let Some(Change { kind: ChangeKind::SetAttr { mode, uid, gid, .. }, .. }) =
             attributes.and_then(|change| self.queued_change(change))
@@ -232,6 +234,7 @@ impl ChangeQueue {
                 (set.mode.map(|mode| mode & 0o7777).or(*mode), set.uid.or(*uid), set.gid.or(*gid));
             return None;
         }
+
         if inherits_group && set.gid.is_some() {
             // The masters would ignore a group in the creation, so send it separately, with its mode.
             return Some(AttrChange { atime: SetTime::Keep, mtime: SetTime::Keep, ..set });
@@ -305,12 +308,14 @@ impl ChangeQueue {
         // The minimum size of the batch, and whether data of its files is still in flight.
         let mut until = 0;
         let mut is_flushing = false;
+
         for (count, (at, change)) in (1..).zip(&self.changes) {
             size += change.size();
             if count > BATCH_CHANGES_MAX || size > BATCH_BYTES_MAX {
                 // A name and its removal may be too far apart for a batch.
                 return if ready == 0 && !is_flushing { count - 1 } else { ready };
             }
+
             let new = match &change.kind {
                 ChangeKind::Name { file, .. } => self.unsent_inodes.get(file),
                 _ => None,
@@ -329,6 +334,7 @@ impl ChangeQueue {
                     _ => {}
                 }
             }
+
             if count >= until {
                 ready = count;
             }

@@ -104,6 +104,7 @@ impl DelegatedTables {
     ) {
         let directory = attr.file;
         let Some(recalled_at) = self.requested_dirs.remove(&directory) else { return };
+
         let mut names = BTreeMap::new();
         for (name, attr) in entries {
             names.insert(name.into(), Some(attr.file));
@@ -121,6 +122,7 @@ impl DelegatedTables {
                 last_used: now,
             },
         );
+
         // The directory may have been renamed locally since the masters replied.
         let known = self.nodes.get(&directory).map(|node| (node.directory, node.attr.ctime_ns));
         let (parent, ctime_ns) = known.unwrap_or((directory, attr.ctime_ns));

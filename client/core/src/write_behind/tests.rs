@@ -76,17 +76,20 @@ fn names_are_answered_here_as_the_masters_would() {
     assert_eq!(mount.look_up(ROOT, b"new", at(1)), Found::Absent);
     assert_eq!(mount.look_up(ROOT, b"old", at(1)), Found::Inode(FileId(7)), "others may write to it");
     assert_eq!(mount.look_up(FileId(3), b"a", at(1)), Found::Unknown);
+
     let made = done(mount.make(place(ROOT, "d"), NewNode::Directory, (0o644, OWNER), at(1), 5));
     assert_eq!((made.file, made.links, made.ctime_ns), (FileId(100), 2, 10), "time does not go back");
     assert_eq!(mount.look_up(ROOT, b"d", at(1)), Found::Attr(made.clone()));
     let parent = mount.attr(ROOT, at(1)).unwrap();
     assert_eq!((parent.count, parent.links), (2, 3));
+
     let again = mount.make(place(ROOT, "d"), NewNode::Directory, (0o644, OWNER), at(1), 30);
     assert_eq!(again, Local::Refused(Code::Exists));
     done(mount.make(place(made.file, "x"), NewNode::File, (0o644, OWNER), at(1), 30));
     assert_eq!(mount.unlink(place(ROOT, "d"), true, at(1), 30), Local::Refused(Code::NotEmpty));
     assert_eq!(mount.unlink(place(ROOT, "d"), false, at(1), 30), Local::Refused(Code::IsADirectory));
     assert_eq!(mount.unlink(place(ROOT, "none"), false, at(1), 30), Local::Refused(Code::NotFound));
+
     done(mount.unlink(place(made.file, "x"), false, at(1), 30));
     done(mount.unlink(place(ROOT, "d"), true, at(1), 30));
     assert_eq!(mount.look_up(ROOT, b"d", at(1)), Found::Absent);
@@ -110,10 +113,12 @@ fn the_masters_judge_names_that_are_not_allowed() {
             "{name}"
         );
     }
+
     for target in ["", "a\0", &"x".repeat(4097)] {
         let node = NewNode::Symlink { target: target.into() };
         assert_eq!(mount.make(place(ROOT, "link"), node, (0o644, OWNER), at(0), 5), Local::NotHere);
     }
+
     mount.linked(FileId(7));
     assert_eq!(mount.unlink(place(ROOT, "old"), false, at(0), 5), Local::NotHere, "it has two names");
 }
@@ -125,12 +130,14 @@ fn changes_are_sent_in_order_and_a_file_only_with_its_bytes() {
     let new = file(&mut mount, "a", 500, at(0));
     done(mount.make(place(ROOT, "last"), NewNode::Directory, (0o644, OWNER), at(0), 30));
     mount.written(new, 9, 77);
+
     assert_eq!(mount.next_batch(false, at(10)), None, "more may follow");
     assert!(mount.closes_later(new));
     let (number, changes) = mount.next_batch(false, at(25)).unwrap();
     assert_eq!((number, changes.len()), (1, 1), "the file's bytes are being sent");
     assert_eq!(mount.next_batch(false, at(30)).unwrap().1, changes, "the same until it is answered");
     assert!(mount.answered().is_empty() && mount.is_sent(1) && !mount.is_sent(2));
+
     mount.durable(new, 9);
     let (number, changes) = mount.next_batch(true, at(30)).unwrap();
     assert_eq!((number, changes.len()), (2, 2));
@@ -138,6 +145,7 @@ fn changes_are_sent_in_order_and_a_file_only_with_its_bytes() {
         matches!(&changes[0].kind, ChangeKind::Name { length: 9, mtime_ns: 77, ctime_ns: 77, .. }),
         "{changes:?}"
     );
+
     assert_eq!(mount.answered(), [Named { file: new, is_open: false, is_sealed: false }]);
     assert!(mount.is_sent(mount.last_change()) && !mount.is_pending(ROOT) && !mount.is_uncreated(new));
     assert_eq!(mount.attr(new, at(31)).unwrap().length, 9);
@@ -155,6 +163,7 @@ fn an_open_file_does_not_hold_up_the_others_for_long() {
     assert!(!mount.closes_later(open), "the masters may know the file by now");
     assert_eq!(mount.answered(), [Named { file: open, is_open: true, is_sealed: false }]);
     assert_eq!(mount.attr(open, at(101)), None, "it grows");
+
     // A closed one gets its name only with its bytes, whoever waits: the next change may replace another file
     // by it.
     let stuck = file(&mut mount, "stuck", 501, at(200));
@@ -170,10 +179,12 @@ fn attributes_of_a_new_file_are_sent_with_its_name() {
     let mut mount = mount();
     let new = file(&mut mount, "a", 500, at(0));
     assert!(mount.closes_later(new));
+
     let keep = AttrChange { mode: None, uid: None, gid: None, atime: SetTime::Keep, mtime: SetTime::Keep };
     let change = AttrChange { mode: Some(0o100600), mtime: SetTime::At(3), ..keep };
     let attr = done(mount.set_attr(new, change, None, at(0), 40));
     assert_eq!((attr.mode, attr.mtime_ns, attr.ctime_ns), (0o600, 3, 40));
+
     mount.durable(new, 0);
     let changes = mount.next_batch(true, at(1)).unwrap().1;
     assert!(
@@ -183,10 +194,12 @@ fn attributes_of_a_new_file_are_sent_with_its_name() {
         ),
         "{changes:?}"
     );
+
     done(mount.set_attr(new, AttrChange { uid: Some(1), ..keep }, None, at(1), 50));
     mount.answered();
     let changes = mount.next_batch(true, at(1)).unwrap().1;
     assert!(matches!(changes[..], [Change { kind: ChangeKind::SetAttr { uid: Some(1), .. }, .. }]));
+
     assert_eq!(mount.set_attr(FileId(7), keep, None, at(1), 50), Local::NotHere, "others may write to it");
     let known = new_attr(FileId(7), 0o644, OWNER, 10, 0);
     done(mount.set_attr(FileId(7), keep, Some(known), at(1), 50));
@@ -212,15 +225,18 @@ fn a_recalled_directory_is_returned_after_its_changes() {
     let sub = done(mount.make(place(ROOT, "sub"), NewNode::Directory, (0o644, OWNER), at(0), 30)).file;
     let recalls = DirectoryRecalls { directories: vec![ROOT], all: false };
     mount.recalled(&recalls, at(1));
+
     assert!(mount.has_to_return() && mount.to_return().is_empty(), "its last change is not sent");
     assert_eq!(mount.look_up(ROOT, b"sub", at(1)), Found::Unknown);
     assert_eq!(mount.unlink(place(ROOT, "sub"), true, at(1), 30), Local::NotHere);
     assert_eq!(mount.look_up(sub, b"a", at(1)), Found::Absent, "the other directory stays");
+
     mount.next_batch(true, at(2)).unwrap();
     mount.answered();
     assert_eq!(mount.to_return(), [ROOT]);
     mount.returned(&[ROOT]);
     assert!(!mount.has_to_return() && mount.attr(ROOT, at(2)).is_none());
+
     mount.recalled(&recalls, at(1500));
     assert_eq!(
         mount.to_return(),
@@ -254,6 +270,7 @@ fn renames_follow_the_rules_of_posix() {
         Local::Refused(code) => Err(Some(code)),
         Local::NotHere => Err(None),
     };
+
     assert_eq!(rename(place(ROOT, "f"), place(a, "f"), true), Ok((new, None)));
     assert_eq!(rename(place(a, "f"), place(ROOT, "old"), false), Err(Some(Code::Exists)));
     assert_eq!(rename(place(a, "f"), place(ROOT, "old"), true), Ok((new, Some(FileId(7)))));
@@ -261,6 +278,7 @@ fn renames_follow_the_rules_of_posix() {
     assert_eq!(rename(place(ROOT, "a"), place(ROOT, "old"), true), Err(Some(Code::NotADirectory)));
     assert_eq!(rename(place(ROOT, "a"), place(b, "a"), true), Err(None), "the masters check the tree");
     assert_eq!(rename(place(ROOT, "a"), place(ROOT, "b"), true), Ok((a, Some(b))));
+
     assert_eq!(mount.look_up(ROOT, b"a", at(1)), Found::Absent);
     assert_eq!(mount.attr(ROOT, at(1)).unwrap().links, 3);
 }
@@ -292,17 +310,21 @@ fn a_directory_that_is_recalled_while_it_is_requested_is_returned() {
     let other = FileId(8);
     let lost = FileId(9);
     let recalls = DirectoryRecalls { directories: vec![other, lost], all: false };
+
     assert!(mount.begin_request(other, at(0)) && !mount.begin_request(other, at(0)));
     assert!(mount.begin_request(lost, at(0)));
     mount.recalled(&recalls, at(1));
     assert!(mount.to_return().is_empty(), "the masters may still delegate them");
+
     mount.add_directory(directory(8), Policy::default(), vec![], at(2));
     assert!(!mount.holds(other, at(2)));
     mount.end_request(lost);
     assert_eq!(mount.to_return(), [other, lost], "the masters may have delegated both");
     assert!(!mount.begin_request(other, at(2)) && !mount.begin_request(lost, at(2)));
+
     mount.returned(&[other, lost]);
     assert!(mount.begin_request(other, at(2)));
+
     mount.lose();
     mount.renewed(at(2));
     mount.add_directory(directory(8), Policy::default(), vec![], at(2));

@@ -9,6 +9,7 @@ fn one_block(at: u32, blocks: u32) -> (LocatedRange, File, UnixStream) {
     let crcs = common::checksum::slice_crcs(&bytes);
     let place =
         SegmentRange { offset: at * BLOCK, len: BLOCK, segment: 3, block: 0, skip: 0, run: BLOCK, crcs };
+
     let name = format!("cairn-segment-{}-{at}", std::process::id());
     let path = std::env::temp_dir().join(name);
     std::fs::write(&path, bytes).expect("there is room");
@@ -16,6 +17,7 @@ fn one_block(at: u32, blocks: u32) -> (LocatedRange, File, UnixStream) {
     let board = open();
     let segment = open();
     std::fs::remove_file(&path).expect("it is there");
+
     let (liveness_socket, server) = UnixStream::pair().expect("there are descriptors");
     let id = StoreId(1);
     let cluster = ClusterId(std::process::id().into());
@@ -30,6 +32,7 @@ fn one_block(at: u32, blocks: u32) -> (LocatedRange, File, UnixStream) {
         unbuffered_segments: SegmentFiles::default(),
         _stop_watcher,
     });
+
     let handle = ChunkHandle(1);
     let session = SessionId(1);
     let places = vec![place];
@@ -116,6 +119,7 @@ fn only_a_thread_that_may_wait_reads_what_is_not_in_memory() {
     std::fs::write(&path, &bytes).expect("there is room");
     let file = File::open(&path).expect("it is there");
     std::fs::remove_file(&path).expect("it is there");
+
     let read = |uncached| {
         let mut out = vec![0; bytes.len()];
         read_file(&file, &mut out, 0, uncached).map(|()| out)
@@ -133,6 +137,7 @@ fn only_a_thread_that_may_wait_reads_what_is_not_in_memory() {
             }
         }
     }
+
     assert!(read(Uncached::Wait).is_ok_and(|out| out == bytes));
     assert!(read(Uncached::Leave).is_ok_and(|out| out == bytes));
     let mut more = vec![0; bytes.len() + 1];

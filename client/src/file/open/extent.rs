@@ -24,11 +24,13 @@ impl OpenFile {
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
         self.end_announcement(&mut state).await;
+
         let layout = state.layout.take();
         state.appender = None;
         state.emptied_at = None;
         self.client.forget_mtime(self.file).await;
         state.bump_version();
+
         // The file usually has the same chunks as when it was opened a moment ago.
         let emptied = match layout {
             _ if length > 0 => None,
@@ -42,6 +44,7 @@ impl OpenFile {
             Some(seen) => seen,
             None => self.client.truncate(&inode_path(self.file), length).await?,
         };
+
         // The truncation's mtime supersedes that of earlier writes only now. Had it failed, these writes
         // would still need their report.
         (state.written_at, state.has_overwrites, state.emptied_at) = (None, false, Some(Instant::now()));
@@ -61,12 +64,14 @@ impl OpenFile {
                 Some(known) => known,
                 None => Arc::new(layouts.fetch_reported(self.file).await?),
             };
+
             if !is_small(&known) {
                 return Ok(None);
             }
             if let Some(seen) = layouts.empty_for_rewrite(self.file, known.chunks()).await? {
                 return Ok(Some(seen));
             }
+
             // The file has other chunks by now, or a snapshot needs the length of the last one.
             let present = layouts.fetch_reported(self.file).await?;
             if !is_small(&present) {
@@ -119,6 +124,7 @@ impl OpenFile {
     pub async fn zero(&self, range: Range<u64>) -> Result<()> {
         const ZEROS: &[u8] = &[0; WRITE_BYTES_MAX];
         check_writable(self.file)?;
+
         {
             let mut state = self.state.lock().await;
             self.drain(&mut state).await?;
@@ -128,6 +134,7 @@ impl OpenFile {
                 lies_within && c.config.sealed.is_some() && c.config.handle != ChunkHandle::HOLE
             };
             let whole: Vec<ChunkInfo> = layout.chunks().iter().filter(is_whole).cloned().collect();
+
             // The masters can refuse this, and the data must be unchanged then.
             self.begin_write(&mut state).await?;
             (state.layout, state.appender) = (None, None);
@@ -137,6 +144,7 @@ impl OpenFile {
             punched?;
             self.mark_written(&mut state);
         }
+
         let mut end = range.start;
         while let Some(data) = self.seek(end, true).await?.filter(|data| *data < range.end) {
             let mut at = data;
@@ -159,6 +167,7 @@ impl OpenFile {
         if from.file == self.file {
             return Ok(0);
         }
+
         let source = {
             let mut state = from.state.lock().await;
             from.drain(&mut state).await?;
@@ -170,11 +179,13 @@ impl OpenFile {
         if chunks.first().is_none_or(|first| first.start != range.start) {
             return Ok(0);
         }
+
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
         if !self.seal_at(&mut state, at).await? {
             return Ok(0);
         }
+
         self.mark_written(&mut state);
         state.appender = None;
         let mut done = 0;
@@ -195,6 +206,7 @@ impl OpenFile {
                     break;
                 }
             }
+
             done += chunk.length;
             self.begin_write(&mut state).await?;
         }
@@ -210,6 +222,7 @@ impl OpenFile {
                 if layout.len() > at {
                     return Ok(false);
                 }
+
                 let done = if let Some(chunk) = layout.chunks().last().filter(|c| c.config.sealed.is_none()) {
                     self.client.inner.io.seal(chunk.config.handle).await.map(|_| None)
                 } else if layout.len() == at {

@@ -95,6 +95,7 @@ mod tests {
         let failures = WriteErrors::default();
         let mut one = failures.delivered_cursor();
         let other = failures.delivered_cursor();
+
         failures.add(error(Code::QuotaExceeded));
         failures.add(error(Code::NoServers));
         let new = failures.delivered_cursor();
@@ -103,11 +104,13 @@ mod tests {
             Some(Code::QuotaExceeded),
             "the first is the cause"
         );
+
         one = failures.delivered_cursor();
         failures.check_since(one).unwrap();
         failures.check_since(other).unwrap_err();
         failures.check_since(new).unwrap_err();
         failures.check_since(failures.delivered_cursor()).unwrap();
+
         failures.take().unwrap_err();
         failures.take().unwrap();
         failures.add(error(Code::NoServers));

@@ -81,6 +81,7 @@ impl OpenFile {
                 if cancel.load(Ordering::Acquire) {
                     return Err(locks_lost_refusal().into());
                 }
+
                 // Wait before choosing the chunk, since writes in flight can change the layout.
                 let most = at..at + data.len().min(WRITE_BYTES_MAX) as u64;
                 while state.must_wait(&most) {
@@ -91,6 +92,7 @@ impl OpenFile {
                     // A new chunk for this data would make the file of the lock's next holder longer.
                     continue;
                 }
+
                 // The data can be that of earlier calls, which do not rely on the locks of this one.
                 let place = match with_ticket(None, self.chunk_for_write(state, at)).await {
                     // Another client has truncated the file or written to it: look at it again.
@@ -105,6 +107,7 @@ impl OpenFile {
                 if at < self.layout(state).await?.len() {
                     self.begin_overwrite(state, &config).await?;
                 }
+
                 let part = data.split_to(data.len().min(room as usize).min(WRITE_BYTES_MAX));
                 let range = at..at + part.len() as u64;
                 at = range.end;
@@ -113,12 +116,14 @@ impl OpenFile {
                     let start = layout.chunks().last().expect("it has a chunk to write to").start;
                     layout.set_last_length(range.end - start);
                 }
+
                 let units = part.len().div_ceil(BYTES_PER_PERMIT) as u32;
                 let room =
                     self.client.inner.write_budget.in_flight_permits.clone().acquire_many_owned(units).await;
                 let room = room.expect("it is never closed");
                 state.in_flight_ranges.push(range.clone());
                 state.window.on_sent(range.end - range.start);
+
                 let io = self.client.inner.io.clone();
                 let mut config = config;
                 let cancel = cancel.clone();
@@ -127,6 +132,7 @@ impl OpenFile {
                 let (sender, done) = oneshot::channel();
                 state.in_flight.push(done);
                 let is_small = part.len() <= INLINE_BYTES_MAX;
+
                 let write = async move {
                     let began = boot_time();
                     let mut written =
@@ -150,6 +156,7 @@ impl OpenFile {
                     });
                     ended.notify_waiters();
                 };
+
                 // Sending a large write takes time, so another thread does it.
                 let runtime = Handle::current();
                 if is_small { begin(&runtime, write) } else { drop(runtime.spawn(write)) }
@@ -172,6 +179,7 @@ impl OpenFile {
             let within = at - chunk.start;
             return Ok(Some((chunk.config.clone(), within, state.chunk_bytes - within)));
         }
+
         if at < layout.len() {
             let index = layout.chunks().partition_point(|c| c.start + c.length <= at);
             let chunk = &layout.chunks()[index];
@@ -200,6 +208,7 @@ impl OpenFile {
             state.push_chunk(part);
             return Ok(None);
         }
+
         state.layout = None;
         Ok(None)
     }
@@ -244,6 +253,7 @@ impl OpenFile {
         state.in_flight_ranges.swap_remove(known.expect("it was under way"));
         state.window.on_ended(range.end - range.start, time.start, time.end);
         state.bump_version();
+
         match outcome {
             Ok(config) => {
                 // The chunk may have been sealed since the write began.

@@ -200,11 +200,13 @@ impl OpenFile {
         if state.written_at.is_none() {
             return Ok(());
         }
+
         // Keep the state locked until the report is made, so no caller sees a clean file or an old mtime.
         let receipt = self.queue_report(state).await?;
         let has_time = !state.keeps_mtime;
         let written = state.written_at.take();
         let overwrote = std::mem::take(&mut state.has_overwrites);
+
         let reported = match (overwrote, has_time) {
             (true, true) => self.client.send_reports().await,
             // Other clients learn only from the change time that their cached data is out of date.
@@ -216,6 +218,7 @@ impl OpenFile {
             }
             (false, false) => Ok(()),
         };
+
         if overwrote && reported.is_err() {
             // Other clients may still use stale data, so the next `fsync` reports this again.
             (state.written_at, state.has_overwrites) = (written, true);

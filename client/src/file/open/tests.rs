@@ -202,6 +202,7 @@ async fn start_within(chunk_bytes: u64, deadline: Duration) -> (OpenFile, Arc<Fa
     let is_full = false;
     let unanswered = 0;
     let overwriting = None;
+
     let mut cluster = Cluster {
         addr,
         is_full,
@@ -215,10 +216,12 @@ async fn start_within(chunk_bytes: u64, deadline: Duration) -> (OpenFile, Arc<Fa
         reports,
         overwriting,
     };
+
     cluster.add();
     (cluster.chunks[0].length, cluster.chunks[0].config.sealed) = (100, Some(100));
     let attr = cluster.attr();
     let layout = Layout::new(cluster.chunks.clone(), 0);
+
     let fake = Arc::new(Fake(Mutex::new(cluster)));
     tokio::spawn(serve(listener, ClusterId(5), fake.clone()));
     // With the cluster's id, no credential file of the user matches this address.

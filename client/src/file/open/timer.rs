@@ -114,11 +114,13 @@ impl OpenFile {
         if state.written_at.is_none() {
             return;
         }
+
         let version = state.version;
         let needs_change = state.has_overwrites && state.keeps_mtime;
         let queued = self.queue_report(&mut state).await;
         // A program can go on writing while the masters do not answer.
         drop(state);
+
         let reported = match &queued {
             Ok(_) if needs_change => {
                 self.client.change(inode_path(self.file), Changes::default()).await.map(drop)
@@ -131,6 +133,7 @@ impl OpenFile {
         {
             self.write_errors.add(refusal);
         }
+
         let mut state = self.state.lock().await;
         if reported.is_ok() && state.version == version {
             (state.written_at, state.has_overwrites) = (None, false);

@@ -36,6 +36,7 @@ impl OpenFile {
         if state.needs_new_chunk(end) || state.must_announce_write() || self.file.is_in_snapshot() {
             return Gathered::Not;
         }
+
         if state.buffer.is_empty() {
             (state.buffer_offset, state.buffer_cancel) = (offset, self.cancel_flag());
         }
@@ -45,6 +46,7 @@ impl OpenFile {
         let all = &self.client.inner.write_budget.buffered_bytes;
         let full = all.load(Ordering::Relaxed) + data.len() > BUFFERED_BYTES_MAX;
         let follows = offset == at + len as u64 && !state.buffer_cancel.load(Ordering::Acquire);
+
         // Leave two cases to the slow path, which can return a short count: a write beyond its chunk, and a
         // write without a known chunk that fills the buffer, and so would get the error of the flush.
         let fits = match state.space_at(offset) {
@@ -54,6 +56,7 @@ impl OpenFile {
         if full || !fits || !follows || !self.start_timer(&mut state) {
             return Gathered::Not;
         }
+
         self.mark_written(&mut state);
         if len == 0 {
             state.buffer.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
@@ -78,6 +81,7 @@ impl OpenFile {
         if data.is_empty() {
             return Ok(());
         }
+
         if !state.buffer.is_empty() && offset != state.buffer_end() {
             self.send_buffer(&mut state).await?;
         }
@@ -87,6 +91,7 @@ impl OpenFile {
         }
         self.begin_write(&mut state).await?;
         self.mark_written(&mut state);
+
         let mut at = offset;
         while !data.is_empty() {
             if !state.buffer.is_empty() && state.buffer_cancel.load(Ordering::Acquire) {
@@ -99,6 +104,7 @@ impl OpenFile {
                 (state.buffer_offset, state.buffer_cancel) = (at, cancel.clone());
                 state.buffer.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
             }
+
             // Align writes to their maximum size, as `FileWriter` does, so that each lies in one chunk.
             let room = (WRITE_BYTES_MAX as u64 - state.buffer_offset % WRITE_BYTES_MAX as u64) as usize
                 - state.buffer.len();
@@ -107,6 +113,7 @@ impl OpenFile {
             let buffer = &self.client.inner.write_budget.buffered_bytes;
             let all = buffer.fetch_add(now.len(), Ordering::Relaxed) + now.len();
             (data, at) = (later, at + now.len() as u64);
+
             if now.len() == room || all > BUFFERED_BYTES_MAX {
                 self.send_buffer(&mut state).await?;
             }
@@ -140,10 +147,12 @@ impl OpenFile {
         let cancel = self.cancel_flag_of_call()?;
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
+
         let time_before = (state.written_at, state.keeps_mtime);
         let deadline = self.client.inner.masters.deadline();
         // An open last chunk needs no refresh: if it is no longer the last, it refuses the record.
         state.layout.take_if(|layout| layout.chunks().last().is_none_or(|last| last.config.sealed.is_some()));
+
         let (appender, offset) = loop {
             let mut appender = match state.appender.take() {
                 Some(appender) => appender,
@@ -176,6 +185,7 @@ impl OpenFile {
                 Ok(offset) => break (appender, offset),
             }
         };
+
         let last = state.layout.as_ref().and_then(|layout| layout.chunks().last());
         let start = last.filter(|last| appender.has_chunk_config(&last.config)).map(|last| last.start);
         match start.zip(state.layout.as_mut()) {
@@ -184,6 +194,7 @@ impl OpenFile {
             }
             None => state.layout = None,
         }
+
         state.appender = Some(appender);
         state.bump_version();
         Ok(offset)
