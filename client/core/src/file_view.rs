@@ -280,8 +280,11 @@ impl FileView {
         }
         self.overwrites.forget_reads();
         self.truncations += 1;
-        (self.length, self.visible_length, self.kernel_length_min) = (length, length, length);
-        (self.measured_during, self.cached_attrs) = (began..now, CachedAttrs::Nothing);
+        self.length = length;
+        self.visible_length = length;
+        self.kernel_length_min = length;
+        self.measured_during = began..now;
+        self.cached_attrs = CachedAttrs::Nothing;
     }
 
     // --- handles -----------------------------------------------------------------------------------
@@ -326,7 +329,8 @@ impl FileView {
     }
 
     pub fn begin_write(&mut self, end: u64, path: WritePath) {
-        (self.running_writes, self.writes_end) = (self.running_writes + 1, self.writes_end.max(end));
+        self.running_writes += 1;
+        self.writes_end = self.writes_end.max(end);
         if path == WritePath::Buffered {
             self.pages.record_fill();
         }
@@ -335,7 +339,8 @@ impl FileView {
     /// Records that a write up to offset `end` has become visible to reads. Returns the pages to invalidate.
     pub fn written(&mut self, now: Time, end: u64, path: WritePath) -> Option<StalePages> {
         if end > self.length {
-            (self.length, self.extended_at) = (end, now);
+            self.length = end;
+            self.extended_at = now;
         }
         let is_padded = path == WritePath::Direct && self.pages.may_have_last_page();
         let stale = StalePages { range: self.visible_length..end, fill_count: self.pages.fill_count() };

@@ -532,7 +532,8 @@ impl CachedNames {
             return None;
         }
 
-        (self.lease, self.is_lease_abandoned) = (None, false);
+        self.lease = None;
+        self.is_lease_abandoned = false;
         self.lease_attempt += 1;
         self.choose_carried_over();
         Some(CacheRequest::Begin(self.begin_request()))
@@ -592,7 +593,8 @@ impl CachedNames {
             (CacheRequest::Begin(begin), CacheReply::Begun { lease, left_ns, known_ns, forget }) => {
                 if self.lease.is_none() {
                     self.lease = Some(*lease);
-                    (self.polls, self.last_invalidation) = (0, 0);
+                    self.polls = 0;
+                    self.last_invalidation = 0;
                     self.pending_invalidations.clear();
                     self.evicted_dirs.clear();
                 }

@@ -69,8 +69,8 @@ impl ReadAhead {
             directory.prefetched = directory.prefetched.saturating_sub(1);
         } else if is_scan && self.prefetch_credit >= CREDIT_MIN {
             self.prefetch_credit -= PREFETCH_COST;
-            (directory.predicted, directory.prefetched) =
-                (predict_next_files(inodes(), directory.last_opened, file), 0);
+            directory.predicted = predict_next_files(inodes(), directory.last_opened, file);
+            directory.prefetched = 0;
         }
 
         if directory.prefetched <= PREFETCHED_FILES_MAX / 2 {

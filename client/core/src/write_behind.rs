@@ -450,7 +450,8 @@ impl WriteBehind {
         node.attr.length = node.attr.length.max(end);
         // Report at least one chunk, or copy programs would take the file for sparse and search for holes.
         node.attr.count = node.attr.count.max(1);
-        (node.attr.mtime_ns, node.attr.ctime_ns) = (time_ns, time_ns);
+        node.attr.mtime_ns = time_ns;
+        node.attr.ctime_ns = time_ns;
         self.queue.on_written(file, end, time_ns);
     }
 

@@ -120,7 +120,9 @@ impl Client {
             for files in page.files.chunks(ADOPTING_FILES_MAX) {
                 self.adopt_policy(files.to_vec()).await?;
             }
-            (names, adopted, next) = (names + page.names, adopted + page.files.len(), page.next);
+            names += page.names;
+            adopted += page.files.len();
+            next = page.next;
         }
         Ok((names, adopted))
     }

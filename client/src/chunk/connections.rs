@@ -412,7 +412,8 @@ impl StoreConns {
                 if !silence.is_reconnecting
                     && silence.last_attempt.elapsed() >= pause.unwrap_or(silence.pause) =>
             {
-                (silence.last_attempt, silence.is_reconnecting) = (Instant::now(), true);
+                silence.last_attempt = Instant::now();
+                silence.is_reconnecting = true;
             }
             _ => return,
         }

@@ -437,7 +437,8 @@ impl LocalStores {
                 return LocalRead::Not;
             }
 
-            (at, rest) = (at + len, later);
+            at += len;
+            rest = later;
         }
 
         self.bytes.fetch_add(at - offset, Ordering::Relaxed);

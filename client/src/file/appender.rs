@@ -160,7 +160,8 @@ impl Appender {
     async fn seal(&mut self, mut chunk: ChunkInfo) -> Result<()> {
         chunk.length = self.client.inner.io.seal(chunk.config.handle).await?;
         chunk.config.sealed = Some(chunk.length);
-        (self.last, self.used_bytes) = (Some(chunk), 0);
+        self.last = Some(chunk);
+        self.used_bytes = 0;
         Ok(())
     }
 

@@ -324,9 +324,11 @@ impl OpenFile {
         if asked >= state.layout_as_of {
             state.adopt_layout(&seen);
             if has_object_metadata(&seen.attr) && state.written_at.is_none() {
-                (state.had_object_metadata, state.emptied_at) = (true, None);
+                state.had_object_metadata = true;
+                state.emptied_at = None;
             }
-            (state.layout_as_of, state.reported_times) = (asked, seen.version());
+            state.layout_as_of = asked;
+            state.reported_times = seen.version();
         }
 
         seen.attr.length = seen.attr.length.max(state.uncommitted_end());

@@ -110,7 +110,9 @@ impl FileWriter {
         if has_bytes && chunk.is_none() {
             return Err(Error::Unexpected("create a file with a chunk"));
         }
-        (self.file, self.chunk_bytes, self.chunk) = (Some(attr.file), attr.chunk_bytes, chunk);
+        self.file = Some(attr.file);
+        self.chunk_bytes = attr.chunk_bytes;
+        self.chunk = chunk;
         self.hold = Some(OrphanHold::new(&self.client, attr.file));
         Ok(attr.file)
     }
@@ -280,7 +282,8 @@ impl FileWriter {
         let Some(chunk) = self.client.inner.layouts.clone_chunk(of, snapshot, file, at).await? else {
             return Ok(false);
         };
-        (self.chunk_start, self.chunk_length) = (at, chunk.length);
+        self.chunk_start = at;
+        self.chunk_length = chunk.length;
         self.chunk = Some(chunk);
         Ok(true)
     }
@@ -297,7 +300,8 @@ impl FileWriter {
         let (file, index) = self.end_chunk().await?;
         let reply = self.client.mutate(Mutation::AddHole { file, index, length }).await?;
         let hole = unpack!(reply, Chunk, "add a hole")?;
-        (self.chunk_start, self.chunk_length) = (self.len(), hole.length);
+        self.chunk_start = self.len();
+        self.chunk_length = hole.length;
         self.chunk = Some(hole);
         Ok(())
     }

@@ -177,7 +177,8 @@ impl Certificate {
         if let Some(renewed) = renewed {
             let patience = if at_once { ACCEPTANCE_TIMEOUT } else { Duration::ZERO };
             self.use_if_accepted(masters, &renewed, patience).await?;
-            (loaded.file, loaded.is_saved) = (Some(renewed), false);
+            loaded.file = Some(renewed);
+            loaded.is_saved = false;
         }
         if !loaded.is_saved {
             let is_written = loaded.save(path.clone()).await.map_err(|error| {
@@ -272,7 +273,8 @@ impl LoadedCredential {
         let change = move |text: &str| with_certificate(text, &read, new);
         let written = spawn_blocking(move || change_private(&path, change)).await;
         let Some(text) = written.map_err(std::io::Error::other).flatten()? else { return Ok(false) };
-        (self.text, self.is_saved) = (text, true);
+        self.text = text;
+        self.is_saved = true;
         Ok(true)
     }
 }

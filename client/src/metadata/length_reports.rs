@@ -118,7 +118,8 @@ impl ReportQueue {
     /// Records the masters' answer to a batch. `refusal_of` returns the refusal of a file's report, if any.
     fn on_answered(&mut self, sent: Vec<QueuedReport>, refusal_of: impl Fn(FileId) -> Option<Refusal>) {
         let now = Instant::now();
-        (self.unanswered_since, self.lacks_announcements) = (None, false);
+        self.unanswered_since = None;
+        self.lacks_announcements = false;
         for QueuedReport { report: WriteReport { file, mtime_ns, .. }, receipts } in sent {
             if let Some(refusal) = refusal_of(file) {
                 receipts.iter().for_each(|receipt| receipt.refuse(&refusal));

@@ -15,7 +15,8 @@ use futures::stream::StreamExt;
 /// Gives an object the length that its data really has.
 pub(super) fn set_length(info: &mut ObjectInfo, length: u64) {
     if length != info.version.length {
-        (info.version.length, info.tag) = (length, None);
+        info.version.length = length;
+        info.tag = None;
     }
 }
 

@@ -136,7 +136,8 @@ impl Unpacker<'_> {
             has_more = self.bytes[length] > 0x7f;
             length += 1;
         }
-        (self.mask, self.bytes) = (self.mask >> 1, &self.bytes[length..]);
+        self.mask >>= 1;
+        self.bytes = &self.bytes[length..];
         number
     }
 

@@ -85,7 +85,8 @@ impl FileView {
     fn next_action(&mut self, refresh: &mut KernelRefresh) -> Option<Action> {
         match refresh.stage {
             RefreshStage::New => {
-                (refresh.length, refresh.truncations) = (self.length, self.truncations);
+                refresh.length = self.length;
+                refresh.truncations = self.truncations;
                 let is_outdated =
                     refresh.target.is_some_and(|(_, version)| !self.pages.match_version(version));
                 if !self.has_pages() || !is_outdated && self.visible_length == self.length {
@@ -96,8 +97,8 @@ impl FileView {
                     self.pages.set_version(version);
                     return self.raise_length(refresh, false);
                 }
-                (refresh.stage, self.cached_attrs) =
-                    (RefreshStage::InvalidatingPages(self.pages.fill_count()), CachedAttrs::Nothing);
+                refresh.stage = RefreshStage::InvalidatingPages(self.pages.fill_count());
+                self.cached_attrs = CachedAttrs::Nothing;
                 Some(Action::DropPages)
             }
             RefreshStage::InvalidatingPages(mark) => {
@@ -107,8 +108,9 @@ impl FileView {
             RefreshStage::ReadingByte if self.may_store_byte(refresh) => {
                 // Replies carry the new length from here on: the old length would undo the stored byte.
                 self.visible_length = self.visible_length.max(refresh.length);
-                (refresh.stage, self.is_storing_byte, self.cached_attrs) =
-                    (RefreshStage::StoringByte, true, CachedAttrs::Nothing);
+                refresh.stage = RefreshStage::StoringByte;
+                self.is_storing_byte = true;
+                self.cached_attrs = CachedAttrs::Nothing;
                 Some(Action::StoreByte(refresh.length - 1))
             }
             RefreshStage::StoringByte => {

@@ -340,8 +340,10 @@ impl CacheTables {
             return;
         };
         if let Some(last) = chunk.as_mut().filter(|_| attr.open == Some(handle)) {
-            (last.config.sealed, last.length) = (Some(length), length);
-            (attr.open, attr.length) = (None, last.start + length);
+            last.config.sealed = Some(length);
+            last.length = length;
+            attr.open = None;
+            attr.length = last.start + length;
             chunk.take_if(|_| attr.count > 1);
         }
     }
@@ -356,7 +358,8 @@ impl CacheTables {
     pub fn keep_subdirectories(&mut self, directory: FileId) {
         let Some(known) = self.directories.get_mut(&directory) else { return };
         self.last_generation += 1;
-        (known.generation, known.listed) = (self.last_generation, None);
+        known.generation = self.last_generation;
+        known.listed = None;
         let is_directory = |inode: &FileId| {
             self.inodes.get(inode).is_some_and(|node| node.inode.attr.kind == FileKind::Directory)
         };
@@ -368,7 +371,8 @@ impl CacheTables {
         self.inodes.clear();
         for known in self.directories.values_mut() {
             known.names.clear();
-            (known.listed, known.misses) = (None, 0);
+            known.listed = None;
+            known.misses = 0;
         }
     }
 

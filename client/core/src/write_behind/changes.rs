@@ -201,7 +201,8 @@ impl WriteBehind {
 
         if stays {
             let attr = &mut self.tables.node_mut(inode).expect("just seen").attr;
-            (attr.links, attr.ctime_ns) = (attr.links - 1, time_ns);
+            attr.links -= 1;
+            attr.ctime_ns = time_ns;
         } else {
             self.tables.remove_node(inode);
             self.queue.set_removed(inode);
@@ -337,7 +338,8 @@ pub(super) fn new_attr(file: FileId, mode: u32, owner: Owner, time_ns: i64, chun
 /// Changes attributes as the masters do.
 fn apply_attr_change(attr: &mut Attr, change: &AttrChange, time_ns: i64) {
     attr.mode = change.mode.map_or(attr.mode, |mode| mode & 0o7777);
-    (attr.uid, attr.gid) = (change.uid.unwrap_or(attr.uid), change.gid.unwrap_or(attr.gid));
+    attr.uid = change.uid.unwrap_or(attr.uid);
+    attr.gid = change.gid.unwrap_or(attr.gid);
     attr.ctime_ns = time_ns;
     for (time, ns) in [(change.atime, &mut attr.atime_ns), (change.mtime, &mut attr.mtime_ns)] {
         match time {

@@ -230,8 +230,9 @@ impl ChangeQueue {
         if let Some(Change { kind: ChangeKind::SetAttr { mode, uid, gid, .. }, .. }) =
             attributes.and_then(|change| self.queued_change(change))
         {
-            (*mode, *uid, *gid) =
-                (set.mode.map(|mode| mode & 0o7777).or(*mode), set.uid.or(*uid), set.gid.or(*gid));
+            *mode = set.mode.map(|mode| mode & 0o7777).or(*mode);
+            *uid = set.uid.or(*uid);
+            *gid = set.gid.or(*gid);
             return None;
         }
 
@@ -241,7 +242,8 @@ impl ChangeQueue {
         }
         if let Some(Change { kind: ChangeKind::Name { mode, owner, .. }, .. }) = self.queued_creation(inode) {
             *mode = set.mode.map_or(*mode, |mode| mode & 0o7777);
-            (owner.uid, owner.gid) = (set.uid.unwrap_or(owner.uid), set.gid.unwrap_or(owner.gid));
+            owner.uid = set.uid.unwrap_or(owner.uid);
+            owner.gid = set.gid.unwrap_or(owner.gid);
         }
         None
     }
@@ -250,7 +252,8 @@ impl ChangeQueue {
     pub fn on_written(&mut self, file: FileId, end: u64, time_ns: i64) {
         if let Some(new) = self.unsent_inodes.get_mut(&file) {
             let more = end.min(UNSENT_BYTES_MAX).saturating_sub(new.length);
-            (new.length, self.unsent_bytes) = (new.length + more, self.unsent_bytes + more);
+            new.length += more;
+            self.unsent_bytes += more;
         }
         if let Some(Change { kind: ChangeKind::Name { mtime_ns, .. }, .. }) = self.queued_creation(file) {
             *mtime_ns = time_ns;
@@ -350,7 +353,8 @@ impl ChangeQueue {
                 // Nobody needs the length of a removed file.
                 new.has_final_length = new.unlink_change.is_some();
                 if let Some(DataState::Durable { length: durable }) = new.data_state {
-                    (*length, new.has_final_length) = (durable, true);
+                    *length = durable;
+                    new.has_final_length = true;
                     // Seal only without writers: the primary, unaware of the seal, would accept more data.
                     if new.writers == 0 || Mutant::SealedUnderWriter.on() {
                         *mode |= NAME_SEALS;

@@ -320,7 +320,8 @@ impl DelegatedTables {
         if is_directory {
             attr.links = attr.links.saturating_add_signed(by as i32);
         }
-        (attr.mtime_ns, attr.ctime_ns) = (time_ns, time_ns);
+        attr.mtime_ns = time_ns;
+        attr.ctime_ns = time_ns;
     }
 
     pub fn forget_name(&mut self, directory: FileId, name: &[u8]) {
@@ -337,7 +338,8 @@ impl DelegatedTables {
     pub fn on_linked(&mut self, inode: FileId) {
         if let Some(node) = self.node_mut(inode) {
             // Zero means unknown: this mount does not learn when the link count returns to 1.
-            (node.is_current, node.attr.links) = (false, 0);
+            node.is_current = false;
+            node.attr.links = 0;
         }
     }
 

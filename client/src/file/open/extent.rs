@@ -47,7 +47,9 @@ impl OpenFile {
 
         // The truncation's mtime supersedes that of earlier writes only now. Had it failed, these writes
         // would still need their report.
-        (state.written_at, state.has_overwrites, state.emptied_at) = (None, false, Some(Instant::now()));
+        state.written_at = None;
+        state.has_overwrites = false;
+        state.emptied_at = Some(Instant::now());
         state.known_mtime = KnownMtime::of(&seen);
         state.layout = seen.layout.clone().map(Arc::new);
         state.bump_version();
@@ -137,7 +139,8 @@ impl OpenFile {
 
             // The masters can refuse this, and the data must be unchanged then.
             self.begin_write(&mut state).await?;
-            (state.layout, state.appender) = (None, None);
+            state.layout = None;
+            state.appender = None;
             let punched = self.client.inner.layouts.punch_holes(self.file, &whole).await;
             // Lookups from before the punch are stale.
             state.bump_version();

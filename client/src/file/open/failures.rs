@@ -31,7 +31,8 @@ impl WriteErrors {
         let mut state = self.0.lock().expect("never poisoned");
         if state.last.is_none() || state.is_delivered {
             state.count += 1;
-            (state.last, state.is_delivered) = (Some(error), false);
+            state.last = Some(error);
+            state.is_delivered = false;
         }
     }
 

@@ -151,7 +151,8 @@ impl OpenFile {
         let mut state = self.state.lock().await;
         self.end_announcement(&mut state).await;
         state.had_object_metadata = state.has_object_metadata();
-        (state.keeps_mtime, state.emptied_at) = (true, None);
+        state.keeps_mtime = true;
+        state.emptied_at = None;
         // The state stays locked, so that the time of a later write is not forgotten, too.
         self.client.forget_mtime(self.file).await;
     }
@@ -221,7 +222,8 @@ impl OpenFile {
 
         if overwrote && reported.is_err() {
             // Other clients may still use stale data, so the next `fsync` reports this again.
-            (state.written_at, state.has_overwrites) = (written, true);
+            state.written_at = written;
+            state.has_overwrites = true;
         }
         // Also record a refusal in `write_errors`: the writer must get it, and may not be this caller.
         reported.and_then(|()| receipt.check().inspect_err(|refusal| self.write_errors.add(refusal.clone())))

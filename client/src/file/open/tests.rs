@@ -101,8 +101,9 @@ impl Cluster {
             Mutation::AddHole { length, .. } => {
                 self.add();
                 let hole = self.chunks.last_mut().expect("just added");
-                (hole.config.handle, hole.config.sealed, hole.length) =
-                    (ChunkHandle::HOLE, Some(length), length);
+                hole.config.handle = ChunkHandle::HOLE;
+                hole.config.sealed = Some(length);
+                hole.length = length;
                 MasterReply::Chunk(hole.clone())
             }
             other => panic!("{other:?}"),
@@ -218,7 +219,8 @@ async fn start_within(chunk_bytes: u64, deadline: Duration) -> (OpenFile, Arc<Fa
     };
 
     cluster.add();
-    (cluster.chunks[0].length, cluster.chunks[0].config.sealed) = (100, Some(100));
+    cluster.chunks[0].length = 100;
+    cluster.chunks[0].config.sealed = Some(100);
     let attr = cluster.attr();
     let layout = Layout::new(cluster.chunks.clone(), 0);
 
@@ -462,7 +464,8 @@ async fn an_overwrite_by_path_is_announced_before_it_is_sent() {
     let (file, fake) = start().await;
     {
         let mut cluster = fake.0.lock().unwrap();
-        (cluster.overwriting, cluster.unanswered) = (Some(0), 1);
+        cluster.overwriting = Some(0);
+        cluster.unanswered = 1;
     }
     let is_sent = async {
         while fake.0.lock().unwrap().unanswered > 0 {

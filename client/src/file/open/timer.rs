@@ -136,7 +136,8 @@ impl OpenFile {
 
         let mut state = self.state.lock().await;
         if reported.is_ok() && state.version == version {
-            (state.written_at, state.has_overwrites) = (None, false);
+            state.written_at = None;
+            state.has_overwrites = false;
         } else if state.flush_due.is_none() {
             self.schedule_flush(&mut state, RETRY_PAUSE);
         }

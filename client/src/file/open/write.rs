@@ -38,7 +38,8 @@ impl OpenFile {
         }
 
         if state.buffer.is_empty() {
-            (state.buffer_offset, state.buffer_cancel) = (offset, self.cancel_flag());
+            state.buffer_offset = offset;
+            state.buffer_cancel = self.cancel_flag();
         }
         let at = state.buffer_offset;
         let len = state.buffer.len();
@@ -101,7 +102,8 @@ impl OpenFile {
                 return Err(locks_lost_refusal().into());
             }
             if state.buffer.is_empty() {
-                (state.buffer_offset, state.buffer_cancel) = (at, cancel.clone());
+                state.buffer_offset = at;
+                state.buffer_cancel = cancel.clone();
                 state.buffer.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
             }
 
@@ -112,7 +114,8 @@ impl OpenFile {
             state.buffer.extend_from_slice(now);
             let buffer = &self.client.inner.write_budget.buffered_bytes;
             let all = buffer.fetch_add(now.len(), Ordering::Relaxed) + now.len();
-            (data, at) = (later, at + now.len() as u64);
+            data = later;
+            at += now.len() as u64;
 
             if now.len() == room || all > BUFFERED_BYTES_MAX {
                 self.send_buffer(&mut state).await?;
