@@ -30,6 +30,7 @@ mod released;
 mod stat;
 mod support;
 
+pub use admin::Admin;
 pub use admin::adoption::SpaceLack;
 pub use admin::backup::Backup;
 pub use admin::certificates::Security;
@@ -131,6 +132,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// | Monitor the cluster | [`Self::health_report`], [`Self::status`], [`Self::stores`], [`Self::events`] |
 /// | Maintain servers | [`Self::plan_stop`], [`Self::drain`], [`Self::change_masters`], [`Self::backup`] |
 /// | Grant and revoke access | [`Self::admit`], [`Self::add_s3_key`], [`Self::remove_member`] |
+/// | Other administration, such as stopping a whole host | [`Self::admin`] |
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,

@@ -2,7 +2,7 @@
 
 use crate::masters::unpack;
 use crate::support::error::if_supported;
-use crate::{Client, FileKind, Result};
+use crate::{Admin, Client, FileKind, Result};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{MasterRequest, Mutation, Policy};
 use common::wire::path::inode_path;
@@ -54,27 +54,6 @@ impl TotalGrowth {
 }
 
 impl Client {
-    /// The space that `apply_policy_to_existing` would lack, after `set_policy` with `proposed` if there is
-    /// one. This changes nothing. Masters of version 0.5 or earlier cannot tell, and report no lack.
-    pub async fn space_lack_of_existing(
-        &self,
-        path: &[u8],
-        proposed: Option<Policy>,
-    ) -> Result<Option<SpaceLack>> {
-        let directory = self.directory_to_adopt(path).await?;
-        let mut labels = BTreeMap::<String, TotalGrowth>::new();
-        let mut next = Some(FileId(0));
-        while let Some(from) = next {
-            let survey = PolicySurvey { directory, proposed: proposed.clone(), from };
-            let Some(page) = if_supported(self.survey_page(survey).await)? else { return Ok(None) };
-            for growth in &page.growth {
-                labels.entry(growth.label.clone()).or_default().add(growth);
-            }
-            next = page.next;
-        }
-        Ok(labels.into_iter().find_map(|(label, total)| total.lack(label)))
-    }
-
     /// Applies the current replication and label policy to all existing files below a directory. The data
     /// moves in the background. Returns the number of file names below it. An interrupted call can be
     /// repeated.
@@ -161,5 +140,29 @@ impl Client {
             first += ADOPTED_CHUNKS_MAX;
         }
         Ok(())
+    }
+}
+
+impl Admin<'_> {
+    /// The space that [`Client::apply_policy_to_existing`] would lack, after [`Client::set_policy`] with
+    /// `proposed` if there is one. This changes nothing. Masters of version 0.5 or earlier cannot tell, and
+    /// report no lack.
+    pub async fn space_lack_of_existing(
+        self,
+        path: &[u8],
+        proposed: Option<Policy>,
+    ) -> Result<Option<SpaceLack>> {
+        let directory = self.client.directory_to_adopt(path).await?;
+        let mut labels = BTreeMap::<String, TotalGrowth>::new();
+        let mut next = Some(FileId(0));
+        while let Some(from) = next {
+            let survey = PolicySurvey { directory, proposed: proposed.clone(), from };
+            let Some(page) = if_supported(self.client.survey_page(survey).await)? else { return Ok(None) };
+            for growth in &page.growth {
+                labels.entry(growth.label.clone()).or_default().add(growth);
+            }
+            next = page.next;
+        }
+        Ok(labels.into_iter().find_map(|(label, total)| total.lack(label)))
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::masters::STATUS_TIMEOUT;
 use crate::support::error::needs_upgrade;
-use crate::{Client, Error, Result};
+use crate::{Admin, Client, Error, Result};
 use common::Feature;
 use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply, MasterRequest, Status};
 use common::wire::slow::SlowRequest;
@@ -30,11 +30,6 @@ impl Client {
             Ok((MasterReply::Version(version), _)) => Some(version),
             _ => None,
         }
-    }
-
-    /// The name of one master's machine; `None` if it does not answer, or is of an earlier build.
-    pub async fn host_of_master(&self, addr: &str) -> Option<String> {
-        Some(self.inner.masters.group().vitals_of(addr).await?.host)
     }
 
     /// The states of all masters that answer, by id. This needs no leader.
@@ -106,5 +101,12 @@ impl Client {
             }
         };
         self.inner.masters.ask_until(&request, deadline).await.map(drop)
+    }
+}
+
+impl Admin<'_> {
+    /// The name of one master's machine; `None` if it does not answer, or is of an earlier build.
+    pub async fn host_of_master(self, addr: &str) -> Option<String> {
+        Some(self.client.inner.masters.group().vitals_of(addr).await?.host)
     }
 }

@@ -3,7 +3,7 @@
 use crate::masters::unpack;
 use crate::support::backoff::Backoff;
 use crate::support::error::if_supported;
-use crate::{Client, Config, Error, Result};
+use crate::{Admin, Client, Config, Error, Result};
 use common::fence::WriterIds;
 use common::wire::client_master::differences::{Difference, DifferenceQuery, InodeAttributes};
 use common::wire::client_master::snapshots::{
@@ -44,21 +44,6 @@ impl Client {
     /// The mirrors of which a directory of this cluster is the source or the copy.
     pub async fn mirrors(&self) -> Result<Vec<MirrorStatus>> {
         unpack!(self.ask(MasterRequest::Mirrors).await?, Mirrors, "mirrors")
-    }
-
-    /// The directories of which the masters take snapshots. `None` if the leader is of an earlier build.
-    pub async fn schedules(&self) -> Result<Option<Vec<DirectorySchedule>>> {
-        let request = |last: Option<&DirectorySchedule>| MasterRequest::Schedules {
-            after: last.map_or(FileId(0), |it| it.directory),
-        };
-        let page = |reply| Ok((unpack!(reply, Schedules, "schedules")?, true));
-        if_supported(self.inner.masters.all_pages(request, page).await)
-    }
-
-    /// See `MasterRequest::RoomToRollBack`. Masters of an earlier build check nothing.
-    #[doc(hidden)]
-    pub async fn check_room_to_roll_back(&self, snapshot: u64, copied_bytes: u64) -> Result<()> {
-        if_supported(self.ask(MasterRequest::RoomToRollBack { snapshot, copied_bytes }).await).map(drop)
     }
 
     /// The changes between two versions of a directory's tree. With the live tree, a change of the leader can
@@ -130,5 +115,23 @@ impl Client {
     #[doc(hidden)]
     pub async fn revoke(&self, fence: ClientId) -> Result<()> {
         self.mutate(Mutation::Fence { last: fence }).await.map(drop)
+    }
+}
+
+impl Admin<'_> {
+    /// The directories of which the masters take snapshots. `None` if the leader is of an earlier build.
+    pub async fn schedules(self) -> Result<Option<Vec<DirectorySchedule>>> {
+        let request = |last: Option<&DirectorySchedule>| MasterRequest::Schedules {
+            after: last.map_or(FileId(0), |it| it.directory),
+        };
+        let page = |reply| Ok((unpack!(reply, Schedules, "schedules")?, true));
+        if_supported(self.client.inner.masters.all_pages(request, page).await)
+    }
+
+    /// See `MasterRequest::RoomToRollBack`. Masters of an earlier build check nothing.
+    #[doc(hidden)]
+    pub async fn check_room_to_roll_back(self, snapshot: u64, copied_bytes: u64) -> Result<()> {
+        if_supported(self.client.ask(MasterRequest::RoomToRollBack { snapshot, copied_bytes }).await)
+            .map(drop)
     }
 }

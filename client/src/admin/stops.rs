@@ -2,7 +2,7 @@
 
 use crate::masters::unpack;
 use crate::support::error::{if_supported, needs_upgrade};
-use crate::{Client, Result};
+use crate::{Admin, Client, Result};
 use common::wire::client_master::{MaintenanceItem, MasterRequest};
 use common::wire::health::stops::{StopAction, StopCost, StopVerdict};
 use common::{Code, Principal, Refusal, ServerId};
@@ -21,71 +21,6 @@ impl Client {
             };
         let verdict = verdicts.into_iter().find(|verdict| verdict.who == who);
         Ok(verdict.ok_or(Refusal::new(Code::NoSuchStore, who))?)
-    }
-
-    /// Begins a maintenance of `ms` milliseconds for all of these servers or for none, as for those of one
-    /// host. Returns the verdicts on all, or else only those that cost more than `accepts`.
-    ///
-    /// The leader judges each announcement with the earlier ones in force, so concurrent callers cannot rely
-    /// on each other's servers. If one is refused or fails, the earlier ones are taken back.
-    ///
-    /// # Errors
-    /// If the masters stop answering, some announcements may stay. `planned_stops` lists them.
-    pub async fn plan_joint_stop(
-        &self,
-        servers: &BTreeSet<Principal>,
-        ms: u64,
-        accepts: StopCost,
-    ) -> Result<Vec<StopVerdict>> {
-        let mut before = vec![];
-        for who in servers {
-            before.push(self.plan_stop(*who, StopAction::Check).await?);
-        }
-        if before.iter().any(|verdict| !verdict.allows(accepts)) {
-            before.retain(|verdict| !verdict.allows(accepts));
-            return Ok(before);
-        }
-
-        let mut announced = vec![];
-        for who in servers {
-            match self.plan_stop(*who, StopAction::Begin { ms, accepts }).await {
-                Ok(verdict) if verdict.allows(accepts) => announced.push(verdict),
-                refused => {
-                    self.restore_maintenance(&before[..announced.len()]).await?;
-                    return refused.map(|verdict| vec![verdict]);
-                }
-            }
-        }
-
-        // Early versions do not record the maintenance of a master, so each was judged as the only one.
-        let unrecorded_masters = announced
-            .iter()
-            .filter(|verdict| matches!(verdict.who, Principal::Master(_)) && verdict.maintenance_ms == 0)
-            .count();
-        if unrecorded_masters > 1 && ms > 0 && accepts != StopCost::Avoidable {
-            self.restore_maintenance(&before).await?;
-            return Err(needs_upgrade("several masters can be judged together only after their upgrade"));
-        }
-
-        // The earlier verdicts did not count the later servers as stopped.
-        if announced.iter().any(|verdict| verdict.cost == StopCost::Avoidable) {
-            for verdict in announced.iter_mut().rev().skip(1) {
-                *verdict = self.plan_stop(verdict.who, StopAction::Check).await?;
-            }
-        }
-        Ok(announced)
-    }
-
-    /// Gives servers the maintenance that they had at the time of these verdicts.
-    async fn restore_maintenance(&self, verdicts: &[StopVerdict]) -> Result<()> {
-        for verdict in verdicts {
-            let wish = match verdict.maintenance_ms {
-                0 => StopAction::End,
-                ms => StopAction::Begin { ms, accepts: StopCost::Avoidable },
-            };
-            self.plan_stop(verdict.who, wish).await?;
-        }
-        Ok(())
     }
 
     /// The verdicts on the masters and chunkservers that are in maintenance.
@@ -139,5 +74,72 @@ impl Client {
             self.maintain(server, Duration::from_millis(verdict.maintenance_ms)).await?;
         }
         Ok(verdicts)
+    }
+}
+
+impl Admin<'_> {
+    /// Begins a maintenance of `ms` milliseconds for all of these servers or for none, as for those of one
+    /// host. Returns the verdicts on all, or else only those that cost more than `accepts`.
+    ///
+    /// The leader judges each announcement with the earlier ones in force, so concurrent callers cannot rely
+    /// on each other's servers. If one is refused or fails, the earlier ones are taken back.
+    ///
+    /// # Errors
+    /// If the masters stop answering, some announcements may stay. [`Client::planned_stops`] lists them.
+    pub async fn plan_joint_stop(
+        self,
+        servers: &BTreeSet<Principal>,
+        ms: u64,
+        accepts: StopCost,
+    ) -> Result<Vec<StopVerdict>> {
+        let mut before = vec![];
+        for who in servers {
+            before.push(self.client.plan_stop(*who, StopAction::Check).await?);
+        }
+        if before.iter().any(|verdict| !verdict.allows(accepts)) {
+            before.retain(|verdict| !verdict.allows(accepts));
+            return Ok(before);
+        }
+
+        let mut announced = vec![];
+        for who in servers {
+            match self.client.plan_stop(*who, StopAction::Begin { ms, accepts }).await {
+                Ok(verdict) if verdict.allows(accepts) => announced.push(verdict),
+                refused => {
+                    self.restore_maintenance(&before[..announced.len()]).await?;
+                    return refused.map(|verdict| vec![verdict]);
+                }
+            }
+        }
+
+        // Early versions do not record the maintenance of a master, so each was judged as the only one.
+        let unrecorded_masters = announced
+            .iter()
+            .filter(|verdict| matches!(verdict.who, Principal::Master(_)) && verdict.maintenance_ms == 0)
+            .count();
+        if unrecorded_masters > 1 && ms > 0 && accepts != StopCost::Avoidable {
+            self.restore_maintenance(&before).await?;
+            return Err(needs_upgrade("several masters can be judged together only after their upgrade"));
+        }
+
+        // The earlier verdicts did not count the later servers as stopped.
+        if announced.iter().any(|verdict| verdict.cost == StopCost::Avoidable) {
+            for verdict in announced.iter_mut().rev().skip(1) {
+                *verdict = self.client.plan_stop(verdict.who, StopAction::Check).await?;
+            }
+        }
+        Ok(announced)
+    }
+
+    /// Gives servers the maintenance that they had at the time of these verdicts.
+    async fn restore_maintenance(self, verdicts: &[StopVerdict]) -> Result<()> {
+        for verdict in verdicts {
+            let wish = match verdict.maintenance_ms {
+                0 => StopAction::End,
+                ms => StopAction::Begin { ms, accepts: StopCost::Avoidable },
+            };
+            self.client.plan_stop(verdict.who, wish).await?;
+        }
+        Ok(())
     }
 }
