@@ -27,6 +27,13 @@ pub struct SpaceLack {
     pub fitting_bytes: u64,
 }
 
+/// What one pass over a directory has counted.
+struct AdoptionPass {
+    names: u64,
+    /// The files that had another policy.
+    adopted: usize,
+}
+
 /// The sum of a label's `Growth` in all pages.
 #[derive(Default)]
 struct TotalGrowth {
@@ -65,7 +72,7 @@ impl Client {
         for _ in 0..=REPEATED_PASSES_MAX {
             match if_supported(self.adopt_by_survey(directory).await)? {
                 None => return self.adopt_by_listing(directory).await,
-                Some((names, 0)) => return Ok(names),
+                Some(AdoptionPass { names, adopted: 0 }) => return Ok(names),
                 Some(_) => {}
             }
         }
@@ -89,8 +96,8 @@ impl Client {
         unpack!(self.ask(MasterRequest::Survey(Box::new(survey))).await?, Survey, "survey policies")
     }
 
-    /// Makes one pass. Returns the number of names, and that of the files which had another policy.
-    async fn adopt_by_survey(&self, directory: FileId) -> Result<(u64, usize)> {
+    /// Makes one pass over the files below a directory.
+    async fn adopt_by_survey(&self, directory: FileId) -> Result<AdoptionPass> {
         let mut names = 0;
         let mut adopted = 0;
         let mut next = Some(FileId(0));
@@ -103,7 +110,7 @@ impl Client {
             adopted += page.files.len();
             next = page.next;
         }
-        Ok((names, adopted))
+        Ok(AdoptionPass { names, adopted })
     }
 
     /// Walks the tree, for masters that know no survey. This can miss files that are renamed meanwhile.

@@ -100,6 +100,12 @@ struct LocatedRanges {
     eviction_order: VecDeque<(ChunkHandle, u32)>,
 }
 
+/// The disk location of one byte.
+struct SegmentPosition {
+    segment: u32,
+    offset: u64,
+}
+
 /// The disk location of a range of a chunk, valid while the store's validity table shows the same token.
 pub(crate) struct LocatedRange {
     pub store: Arc<LocalStore>,
@@ -321,10 +327,11 @@ impl LocatedRange {
     }
 
     /// The segment and the position in it of the first stored byte at or after `from`.
-    fn position_of(&self, from: u32) -> Option<(u32, u64)> {
+    fn position_of(&self, from: u32) -> Option<SegmentPosition> {
         let place = self.segment_ranges.iter().find(|place| from < place.offset + place.len)?;
         let within = place.skip + from.saturating_sub(place.offset);
-        Some((place.segment, u64::from(place.block) * u64::from(BLOCK) + u64::from(within)))
+        let offset = u64::from(place.block) * u64::from(BLOCK) + u64::from(within);
+        Some(SegmentPosition { segment: place.segment, offset })
     }
 
     fn read(&self, from: u32, out: &mut [u8], access: Access) -> Result<(), DirectReadError> {
@@ -391,7 +398,7 @@ impl LocalStores {
     pub fn mark_first_read(&self, handle: ChunkHandle, offset: u64) -> bool {
         let Ok(from) = u32::try_from(offset) else { return false };
         let Some(window) = self.located_range(handle, from, 1) else { return false };
-        let Some((segment, at)) = window.position_of(from) else { return false };
+        let Some(SegmentPosition { segment, offset: at }) = window.position_of(from) else { return false };
         let Ok(file) = window.store.segment(segment, Uncached::Wait) else {
             // The read itself must not wait for this store a second time.
             self.evict_ranges(&window);

@@ -19,14 +19,21 @@ struct KernelReply {
     expiry: Time,
 }
 
+/// An inode, and the directory with which it is cached. The inodes of one directory sort next to each other.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct InodeIn {
+    directory: FileId,
+    inode: FileId,
+}
+
 /// The latest reply about each name and inode that the kernel may still cache.
 #[derive(Debug, Default)]
 pub(super) struct KernelCacheEntries {
     names: BTreeMap<NameIn, KernelReply>,
     /// Attributes, and the directory with which they are cached.
     inodes: BTreeMap<FileId, (FileId, KernelReply)>,
-    /// An index of `inodes`, as pairs of directory and inode.
-    by_directory: BTreeSet<(FileId, FileId)>,
+    /// An index of `inodes`.
+    by_directory: BTreeSet<InodeIn>,
     last_reply: u64,
     size_after_pruning: usize,
 }
@@ -38,7 +45,7 @@ impl KernelCacheEntries {
             self.names.retain(|_, reply| reply.expiry + SCHEDULING_DELAY_MAX > now);
             self.inodes.retain(|_, (_, reply)| reply.expiry + SCHEDULING_DELAY_MAX > now);
             let inodes = &self.inodes;
-            self.by_directory.retain(|(_, inode)| inodes.contains_key(inode));
+            self.by_directory.retain(|InodeIn { inode, .. }| inodes.contains_key(inode));
             self.size_after_pruning = self.names.len() + self.inodes.len();
         }
         (until > now).then_some(KernelReply { number: self.last_reply, sent_at: now, expiry: until })
@@ -54,9 +61,9 @@ impl KernelCacheEntries {
     pub fn add_attr(&mut self, now: Time, inode: FileId, home: FileId, until: Time) {
         if let Some(reply) = self.next_reply(now, until) {
             if let Some((before, _)) = self.inodes.insert(inode, (home, reply)) {
-                self.by_directory.remove(&(before, inode));
+                self.by_directory.remove(&InodeIn { directory: before, inode });
             }
-            self.by_directory.insert((home, inode));
+            self.by_directory.insert(InodeIn { directory: home, inode });
         }
     }
 
@@ -128,7 +135,10 @@ impl KernelCacheEntries {
             stale.expire_from = stale.expire_from.max(reply.sent_at + REPLY_DELIVERY_MAX);
             stale.expired.push(place.clone());
         }
-        for (_, inode) in self.by_directory.range((directory, FileId(0))..=(directory, FileId(u64::MAX))) {
+
+        let first = InodeIn { directory, inode: FileId(0) };
+        let last = InodeIn { directory, inode: FileId(u64::MAX) };
+        for InodeIn { inode, .. } in self.by_directory.range(first..=last) {
             self.add_inode(stale, *inode);
         }
     }
@@ -144,7 +154,7 @@ impl KernelCacheEntries {
             let home = self.inodes.get(inode).filter(|(_, reply)| reply.number <= stale.last_reply);
             if let Some(home) = home.map(|(home, _)| *home) {
                 self.inodes.remove(inode);
-                self.by_directory.remove(&(home, *inode));
+                self.by_directory.remove(&InodeIn { directory: home, inode: *inode });
             }
         }
     }

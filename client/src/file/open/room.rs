@@ -69,8 +69,8 @@ impl OpenFile {
         let mut at = range.start;
         while at < range.end {
             match self.chunk_for_write(state, at).await {
-                Ok(Some((config, ..))) if config.sealed.is_none() => break,
-                Ok(Some((_, _, room))) => at += room,
+                Ok(Some(place)) if place.config.sealed.is_none() => break,
+                Ok(Some(place)) => at += place.room,
                 Ok(None) => {}
                 Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {
                     state.layout = None;

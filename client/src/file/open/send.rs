@@ -23,6 +23,15 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::RecvError;
 use tokio::time::timeout;
 
+/// The place in a chunk at which a write begins.
+pub(super) struct WritePlace {
+    pub config: ChunkConfig,
+    /// The offset within the chunk.
+    pub within: u64,
+    /// The bytes that fit into the chunk from there on.
+    pub room: u64,
+}
+
 pub(super) struct WriteOutcome {
     /// From when the write was sent until it ended.
     time: Range<Time>,
@@ -103,7 +112,7 @@ impl OpenFile {
                     }
                     place => place?,
                 };
-                let Some((config, within, room)) = place else { continue };
+                let Some(WritePlace { mut config, within, room }) = place else { continue };
                 if at < self.layout(state).await?.len() {
                     self.begin_overwrite(state, &config).await?;
                 }
@@ -125,7 +134,6 @@ impl OpenFile {
                 state.window.on_sent(range.end - range.start);
 
                 let io = self.client.inner.io.clone();
-                let mut config = config;
                 let cancel = cancel.clone();
                 let persistent = self.persist_guards.clone();
                 let ended = self.write_ended.clone();
@@ -165,19 +173,16 @@ impl OpenFile {
         })
     }
 
-    /// The chunk for file offset `at`, the offset within the chunk, and the space from there on. `None` if
-    /// the layout had to be changed first: call again. Refused if another client has changed the layout.
-    pub(super) async fn chunk_for_write(
-        &self,
-        state: &mut FileState,
-        at: u64,
-    ) -> Result<Option<(ChunkConfig, u64, u64)>> {
+    /// The place for file offset `at`. `None` if the layout had to be changed first: call again. Refused if
+    /// another client has changed the layout.
+    pub(super) async fn chunk_for_write(&self, state: &mut FileState, at: u64) -> Result<Option<WritePlace>> {
         let layout = self.layout(state).await?;
         let last = layout.chunks().last();
         let open = last.filter(|c| c.config.sealed.is_none() && at >= c.start);
         if let Some(chunk) = open.filter(|c| at - c.start < state.chunk_bytes) {
             let within = at - chunk.start;
-            return Ok(Some((chunk.config.clone(), within, state.chunk_bytes - within)));
+            let room = state.chunk_bytes - within;
+            return Ok(Some(WritePlace { config: chunk.config.clone(), within, room }));
         }
 
         if at < layout.len() {
@@ -185,7 +190,8 @@ impl OpenFile {
             let chunk = &layout.chunks()[index];
             let within = at - chunk.start;
             if chunk.config.handle != ChunkHandle::HOLE {
-                return Ok(Some((chunk.config.clone(), within, chunk.length - within)));
+                let room = chunk.length - within;
+                return Ok(Some(WritePlace { config: chunk.config.clone(), within, room }));
             }
             self.client.inner.layouts.fill_hole(self.file, at, true).await?;
         } else if let Some(chunk) = open {

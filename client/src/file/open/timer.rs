@@ -15,8 +15,13 @@ const FLUSH_DELAY: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(500);
 
-/// When a file's flush is due, and a counter that makes the key unique.
-pub(super) type FlushKey = (Instant, u64);
+/// The place of a file's flush in the schedule, which is ordered by time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct FlushKey {
+    due_at: Instant,
+    /// Makes the key unique.
+    number: u64,
+}
 
 /// Schedules the flushes of all dirty open files of a client, with a single task.
 #[derive(Default)]
@@ -43,7 +48,7 @@ impl FlushTimer {
     fn flush_due_files(&self, by: Instant) {
         let due = {
             let mut files = self.schedule();
-            let later = files.files_by_due.split_off(&(by, u64::MAX));
+            let later = files.files_by_due.split_off(&FlushKey { due_at: by, number: u64::MAX });
             std::mem::replace(&mut files.files_by_due, later)
         };
         for file in due.into_values().filter_map(|file| file.upgrade()) {
@@ -97,7 +102,7 @@ impl OpenFile {
             files.is_running = true;
         }
         files.last_key_number += 1;
-        let due = (Instant::now() + wait, files.last_key_number);
+        let due = FlushKey { due_at: Instant::now() + wait, number: files.last_key_number };
         files.files_by_due.insert(due, Arc::downgrade(&self.0));
         state.flush_due = Some(due);
         true

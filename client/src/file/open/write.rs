@@ -151,7 +151,8 @@ impl OpenFile {
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
 
-        let time_before = (state.written_at, state.keeps_mtime);
+        let written_before = state.written_at;
+        let kept_mtime = state.keeps_mtime;
         let deadline = self.client.inner.masters.deadline();
         // An open last chunk needs no refresh: if it is no longer the last, it refuses the record.
         state.layout.take_if(|layout| layout.chunks().last().is_none_or(|last| last.config.sealed.is_some()));
@@ -181,7 +182,8 @@ impl OpenFile {
                     state.layout = None;
                     if e.code().is_some() {
                         // A refused record is not in the file.
-                        (state.written_at, state.keeps_mtime) = time_before;
+                        state.written_at = written_before;
+                        state.keeps_mtime = kept_mtime;
                     }
                     return Err(e);
                 }
