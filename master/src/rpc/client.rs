@@ -66,6 +66,7 @@ impl Rpc {
         if let Some(reply) = enable::answer(&self.master, &self.rollout, &caller, &request).await {
             return reply;
         }
+
         let mut cache = None;
         let (asker, request) = match request {
             MasterRequest::Cached(request) => match caches::inner_request(&request) {
@@ -82,6 +83,7 @@ impl Rpc {
             },
             request => (Requester::Other, request),
         };
+
         let Description { needed_right: need, answerer, rules_min: rules, is_event, .. } = describe(&request);
         let authorized = self.authorizer.authorize(&caller, need).await;
         let judged = authorized.and_then(|limits| {
@@ -101,6 +103,7 @@ impl Rpc {
             return refusal(refused);
         }
         steps.permitted();
+
         // `mutate` checks the version itself, after validating the mutation.
         if answerer != Answerer::Log
             && let Err(denied) = self.reader.require_version(rules).await
@@ -112,6 +115,7 @@ impl Rpc {
         } else {
             None
         };
+
         // Only these replies are authorized against the state that they were read from. A retried mutation
         // gets a stored reply, and `PrimarySilent` may wait for a new primary: by then the chunk may be
         // outside the client's directory.
@@ -146,6 +150,7 @@ impl Rpc {
             request => self.serve_client(client, request, answerer).await,
         };
         let reply = reply.unwrap_or_else(MasterReply::from);
+
         if let Some(event) = event {
             Box::pin(self.auditor.end_event(connected, *event, &reply)).await;
         }

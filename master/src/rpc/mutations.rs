@@ -67,6 +67,7 @@ impl Mutations {
         self.check_forget_store(request, &mutation).await?;
         self.locks.before_lock(&mutation).await?;
         self.refuse_if_disk_is_full(request, grows).await?;
+
         let lock = self.locks.lock_change_of(&mutation);
         let holder = returning_holder(&mutation);
         let command = |mutation| {

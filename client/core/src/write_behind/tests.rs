@@ -499,6 +499,7 @@ fn a_replaced_file_gets_its_name_with_its_bytes_or_together_with_its_successor()
     let new = file(&mut mount, "a.tmp", 501, at(0));
     assert!(mount.closes_later(new));
     done(mount.rename(place(ROOT, "a.tmp"), place(ROOT, "a"), true, at(0), 30));
+
     assert_eq!(mount.next_batch(true, at(1)), None, "no store has bytes of either");
     assert_eq!(mount.failed(old, true), AfterFailure::Nothing, "nobody can read it any more");
     assert_eq!(mount.next_batch(true, at(1)), None, "the file would be there without its bytes");
