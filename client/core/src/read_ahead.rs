@@ -62,15 +62,17 @@ impl ReadAhead {
             predicted: VecDeque::new(),
             prefetched: 0,
         });
+
         self.prefetch_credit =
             (self.prefetch_credit + if was_ahead { 2 * PREFETCH_COST } else { 1 }).min(CREDIT_MAX);
         if was_ahead {
             directory.prefetched = directory.prefetched.saturating_sub(1);
         } else if is_scan && self.prefetch_credit >= CREDIT_MIN {
             self.prefetch_credit -= PREFETCH_COST;
-            (directory.predicted, directory.prefetched) =
-                (predict_next_files(inodes(), directory.last_opened, file), 0);
+            directory.predicted = predict_next_files(inodes(), directory.last_opened, file);
+            directory.prefetched = 0;
         }
+
         if directory.prefetched <= PREFETCHED_FILES_MAX / 2 {
             while directory.prefetched < PREFETCHED_FILES_MAX
                 && self.prefetch_credit >= PREFETCH_COST
@@ -82,6 +84,7 @@ impl ReadAhead {
                 }
             }
         }
+
         directory.last_opened = file;
         if self.directories.len() == DIRECTORIES_MAX {
             self.directories.pop_front();

@@ -110,7 +110,9 @@ impl FileWriter {
         if has_bytes && chunk.is_none() {
             return Err(Error::Unexpected("create a file with a chunk"));
         }
-        (self.file, self.chunk_bytes, self.chunk) = (Some(attr.file), attr.chunk_bytes, chunk);
+        self.file = Some(attr.file);
+        self.chunk_bytes = attr.chunk_bytes;
+        self.chunk = chunk;
         self.hold = Some(OrphanHold::new(&self.client, attr.file));
         Ok(attr.file)
     }
@@ -121,6 +123,7 @@ impl FileWriter {
             let path = self.path.clone();
             let near = inner.config.rack.clone();
             let known = &inner.uploads.supports_begin_put;
+
             // Check for support first: the oldest masters end a client whose first mutation they
             // cannot decode.
             if let Some(length) = self.expected_length
@@ -135,6 +138,7 @@ impl FileWriter {
                     return begun;
                 }
             }
+
             inner.layouts.make_chunk(Mutation::CreateUnnamed { like: path, chunk, near }, false).await
         })
     }
@@ -278,7 +282,8 @@ impl FileWriter {
         let Some(chunk) = self.client.inner.layouts.clone_chunk(of, snapshot, file, at).await? else {
             return Ok(false);
         };
-        (self.chunk_start, self.chunk_length) = (at, chunk.length);
+        self.chunk_start = at;
+        self.chunk_length = chunk.length;
         self.chunk = Some(chunk);
         Ok(true)
     }
@@ -295,7 +300,8 @@ impl FileWriter {
         let (file, index) = self.end_chunk().await?;
         let reply = self.client.mutate(Mutation::AddHole { file, index, length }).await?;
         let hole = unpack!(reply, Chunk, "add a hole")?;
-        (self.chunk_start, self.chunk_length) = (self.len(), hole.length);
+        self.chunk_start = self.len();
+        self.chunk_length = hole.length;
         self.chunk = Some(hole);
         Ok(())
     }
@@ -342,12 +348,14 @@ impl FileWriter {
     pub async fn finish(mut self, mode: u32, mtime_ns: i64, parents: bool) -> Result<Attr> {
         self.expected_length = None;
         self.drain().await?;
+
         let length = self.chunk_start + self.chunk_length;
         let file = self.file(false).await?;
         let path = self.path.clone();
         let owner = self.client.inner.config.owner;
         let mode = mode | KEEP_ATTRIBUTES;
         let mutation = Mutation::Publish { file, path, length, mode, owner, mtime_ns, parents };
+
         // Do not delete the data on drop: an unanswered request may have named the file, and a delayed
         // duplicate still can. If the file stays unnamed, the masters delete it after an hour.
         self.file = None;

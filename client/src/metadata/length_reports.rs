@@ -118,7 +118,8 @@ impl ReportQueue {
     /// Records the masters' answer to a batch. `refusal_of` returns the refusal of a file's report, if any.
     fn on_answered(&mut self, sent: Vec<QueuedReport>, refusal_of: impl Fn(FileId) -> Option<Refusal>) {
         let now = Instant::now();
-        (self.unanswered_since, self.lacks_announcements) = (None, false);
+        self.unanswered_since = None;
+        self.lacks_announcements = false;
         for QueuedReport { report: WriteReport { file, mtime_ns, .. }, receipts } in sent {
             if let Some(refusal) = refusal_of(file) {
                 receipts.iter().for_each(|receipt| receipt.refuse(&refusal));
@@ -172,6 +173,7 @@ impl WriteReports {
                 receipt.refuse(&Refusal::new(Code::ReadOnly, report.file));
                 return receipt;
             }
+
             let (receipt, now, is_due, is_full) = {
                 let mut reports = self.state();
                 let now = Instant::now();
@@ -187,6 +189,7 @@ impl WriteReports {
                 }
                 (receipt, now, is_due, reports.waiting.len() >= QUEUED_REPORTS_MAX)
             };
+
             if !is_due {
                 let reports = self.clone();
                 common_net::task::spawn(async move { reports.send_at(now + wait).await });
@@ -245,6 +248,7 @@ impl WriteReports {
                 if sent.is_empty() {
                     return Ok(());
                 }
+
                 self.state().unanswered_since.get_or_insert_with(Instant::now);
                 let files = sent.iter().map(|queued| queued.report.clone()).collect();
                 match self.masters.mutate(Mutation::ReportWrites { files }).await {

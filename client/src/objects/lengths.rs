@@ -15,7 +15,8 @@ use futures::stream::StreamExt;
 /// Gives an object the length that its data really has.
 pub(super) fn set_length(info: &mut ObjectInfo, length: u64) {
     if length != info.version.length {
-        (info.version.length, info.tag) = (length, None);
+        info.version.length = length;
+        info.tag = None;
     }
 }
 
@@ -70,12 +71,14 @@ impl Bucket {
                 Err(Error::Refused(_)) => return Ok(()),
                 Err(error) => return Err(error),
             };
+
             let file = object.attr.file;
             let reported = object.attr.length;
             let (Some(handle), Some(chunk)) = (object.attr.open, &object.chunk) else { return Ok(()) };
             if file != version.file {
                 return Ok(());
             }
+
             let length = self.length_of(CachedStat::new(object.attr.clone(), Some(chunk.clone()))).await?;
             if length > reported {
                 let report = WriteReport { file, open: Some((handle, length - chunk.start)), mtime_ns: None };

@@ -104,6 +104,7 @@ impl DelegatedTables {
     ) {
         let directory = attr.file;
         let Some(recalled_at) = self.requested_dirs.remove(&directory) else { return };
+
         let mut names = BTreeMap::new();
         for (name, attr) in entries {
             names.insert(name.into(), Some(attr.file));
@@ -121,6 +122,7 @@ impl DelegatedTables {
                 last_used: now,
             },
         );
+
         // The directory may have been renamed locally since the masters replied.
         let known = self.nodes.get(&directory).map(|node| (node.directory, node.attr.ctime_ns));
         let (parent, ctime_ns) = known.unwrap_or((directory, attr.ctime_ns));
@@ -318,7 +320,8 @@ impl DelegatedTables {
         if is_directory {
             attr.links = attr.links.saturating_add_signed(by as i32);
         }
-        (attr.mtime_ns, attr.ctime_ns) = (time_ns, time_ns);
+        attr.mtime_ns = time_ns;
+        attr.ctime_ns = time_ns;
     }
 
     pub fn forget_name(&mut self, directory: FileId, name: &[u8]) {
@@ -335,7 +338,8 @@ impl DelegatedTables {
     pub fn on_linked(&mut self, inode: FileId) {
         if let Some(node) = self.node_mut(inode) {
             // Zero means unknown: this mount does not learn when the link count returns to 1.
-            (node.is_current, node.attr.links) = (false, 0);
+            node.is_current = false;
+            node.attr.links = 0;
         }
     }
 

@@ -101,8 +101,9 @@ impl Cluster {
             Mutation::AddHole { length, .. } => {
                 self.add();
                 let hole = self.chunks.last_mut().expect("just added");
-                (hole.config.handle, hole.config.sealed, hole.length) =
-                    (ChunkHandle::HOLE, Some(length), length);
+                hole.config.handle = ChunkHandle::HOLE;
+                hole.config.sealed = Some(length);
+                hole.length = length;
                 MasterReply::Chunk(hole.clone())
             }
             other => panic!("{other:?}"),
@@ -202,6 +203,7 @@ async fn start_within(chunk_bytes: u64, deadline: Duration) -> (OpenFile, Arc<Fa
     let is_full = false;
     let unanswered = 0;
     let overwriting = None;
+
     let mut cluster = Cluster {
         addr,
         is_full,
@@ -215,10 +217,13 @@ async fn start_within(chunk_bytes: u64, deadline: Duration) -> (OpenFile, Arc<Fa
         reports,
         overwriting,
     };
+
     cluster.add();
-    (cluster.chunks[0].length, cluster.chunks[0].config.sealed) = (100, Some(100));
+    cluster.chunks[0].length = 100;
+    cluster.chunks[0].config.sealed = Some(100);
     let attr = cluster.attr();
     let layout = Layout::new(cluster.chunks.clone(), 0);
+
     let fake = Arc::new(Fake(Mutex::new(cluster)));
     tokio::spawn(serve(listener, ClusterId(5), fake.clone()));
     // With the cluster's id, no credential file of the user matches this address.
@@ -459,7 +464,8 @@ async fn an_overwrite_by_path_is_announced_before_it_is_sent() {
     let (file, fake) = start().await;
     {
         let mut cluster = fake.0.lock().unwrap();
-        (cluster.overwriting, cluster.unanswered) = (Some(0), 1);
+        cluster.overwriting = Some(0);
+        cluster.unanswered = 1;
     }
     let is_sent = async {
         while fake.0.lock().unwrap().unanswered > 0 {
