@@ -28,12 +28,13 @@ use bytes::Bytes;
 use chunkserver_core::Node;
 use chunkserver_core::io::{Input, Output};
 use chunkserver_core::renewal::HeartbeatAnswer;
-use common::limits::{CHUNK_CLIENT_WINDOW, CHUNK_LEASE_MS, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
+use client_core::push::{Fragment, Fragments};
+use common::limits::{CHUNK_CLIENT_WINDOW, CHUNK_LEASE_MS, WRITE_BYTES_MAX};
 use common::wire::chunk_chunk::Peer;
 use common::wire::chunk_master::{Register, StoreReply};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::client_master::{MasterReply, Mutation, Owner};
-use common::wire::{ChunkConfig, Piece, decode, encode};
+use common::wire::{ChunkConfig, decode, encode};
 use common::{ChunkHandle, ClientId, Code, Epoch, Refusal, RequestId, SessionId, StoreId, Time};
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use master_core::{Command, LogCommand, Metadata, RULES, Reply};
@@ -315,7 +316,8 @@ impl<W: Write> JsonNode<W> {
             inline: None,
             create: Some(config),
         };
-        let pieces_left = data.len().div_ceil(PIECE_BYTES_MAX);
+        let fragments = Fragments::new(request, handle, &chain, &data);
+        let pieces_left = fragments.len();
         let until = Instant::now() + REPLY_TIMEOUT;
         let write = ClientWrite {
             src: src.into(),
@@ -327,14 +329,8 @@ impl<W: Write> JsonNode<W> {
             deadline: until,
         };
         self.writes.insert(conn, write);
-        for index in 0..pieces_left {
-            let at = index * PIECE_BYTES_MAX;
-            let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));
-            let index = index as u16;
-            let total = data.len() as u32;
-            let piece = Piece::of(&part);
-            let push = ClientChunk::Push { request, handle, index, total, chain: chain[1..].to_vec(), piece };
-            self.send_to_store(chain[0], conn, push, part)?;
+        for Fragment { message, payload } in fragments {
+            self.send_to_store(chain[0], conn, message, payload)?;
         }
         Ok(())
     }

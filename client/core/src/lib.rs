@@ -12,6 +12,7 @@ pub mod names;
 mod newest_configs;
 mod outages;
 pub mod parallel_put;
+pub mod push;
 pub mod reachability;
 mod read_ahead;
 mod recent;

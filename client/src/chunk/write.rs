@@ -8,9 +8,10 @@ use crate::support::in_flight::OpenRequest;
 use crate::{Error, Result};
 use bytes::Bytes;
 use client_core::conn_choice::Transfer;
+use client_core::push::{Fragment, Fragments};
 use client_core::reachability::Failover;
 use client_core::{Attempts, RequestTicket, RetryAction, is_long_wire};
-use common::limits::{CHUNK_CLIENT_WINDOW, INLINE_BYTES_MAX, PIECE_BYTES_MAX};
+use common::limits::{CHUNK_CLIENT_WINDOW, INLINE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::{ChunkConfig, Piece};
 use common::{Code, Refusal, StoreId};
@@ -337,8 +338,6 @@ impl ChunkIo {
         chain: &[StoreId],
         patience: Patience,
     ) -> Attempt<()> {
-        let request = write.request.id();
-        let data = &write.data;
         let again = |last: String| FailedAttempt::new(last, RetryAction::PushAgain);
         let first_is_away = |e: NetError| {
             // If the unreachable store is the primary, report it to the masters. Otherwise bypass it.
@@ -351,18 +350,12 @@ impl ChunkIo {
         let passed = self.conns.chain_progress(chain);
         let patience = self.timeouts_for(&conn, patience);
         let mut answers = vec![];
-        for (index, at) in (0..data.len()).step_by(PIECE_BYTES_MAX).enumerate() {
-            let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));
-            let msg = ClientChunk::Push {
-                request,
-                handle: config.handle,
-                index: index as u16,
-                total: data.len() as u32,
-                chain: chain[1..].to_vec(),
-                piece: Piece::of(&part),
-            };
-            let sent =
-                self.send_to_store(&conn, config, chain[0], msg, vec![part], Some(passed.clone())).await;
+        for Fragment { message, payload } in
+            Fragments::new(write.request.id(), config.handle, chain, &write.data)
+        {
+            let sent = self
+                .send_to_store(&conn, config, chain[0], message, vec![payload], Some(passed.clone()))
+                .await;
             answers.push(sent.map_err(|e| again(e.to_string()))?);
         }
         for answer in answers {

@@ -7,7 +7,9 @@ use super::{
 };
 use bytes::Bytes;
 use chunkserver_core::io::Input;
-use common::limits::{CHUNK_CLIENTS_MAX, PIECE_BYTES_MAX};
+use client_core::push::{Fragment, Fragments};
+use client_core::{RetryAction, retry_action};
+use common::limits::CHUNK_CLIENTS_MAX;
 use common::wire::Piece;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{ChunkHandle, Code, Epoch, RequestId, Span, StoreId, Time};
@@ -122,19 +124,10 @@ impl World {
         if !pushed {
             let chain: Vec<StoreId> =
                 if primary_only { vec![config.primary] } else { config.members.clone() };
-            pending.unstaged_pieces = (0..data.len().div_ceil(PIECE_BYTES_MAX) as u16).collect();
-            for index in 0..data.len().div_ceil(PIECE_BYTES_MAX) {
-                let at = index * PIECE_BYTES_MAX;
-                let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));
-                let msg = ClientChunk::Push {
-                    request,
-                    handle: config.handle,
-                    index: index as u16,
-                    total: data.len() as u32,
-                    chain: chain[1..].to_vec(),
-                    piece: Piece::of(&part),
-                };
-                self.send_to_store(c, chain[0], config.epoch, msg, part);
+            let fragments = Fragments::new(request, config.handle, &chain, &data);
+            pending.unstaged_pieces = (0..fragments.len() as u16).collect();
+            for Fragment { message, payload } in fragments {
+                self.send_to_store(c, chain[0], config.epoch, message, payload);
             }
             return;
         }
@@ -218,7 +211,7 @@ impl World {
                 self.begin_next_write(c);
             }
             ClientChunkReply::Refused(refusal) => {
-                if matches!(refusal.code, Code::PieceMissing | Code::ChainBroken) {
+                if retry_action(refusal.code) == RetryAction::PushAgain {
                     pending.pushed = false;
                     pending.primary_only = true;
                 }

@@ -6,11 +6,12 @@ use super::{Event, REPLY_LOSS_CHANCE, World};
 use bytes::Bytes;
 use chunkserver_core::io::Input;
 use client_core::parallel_put::{Block, ParallelPut, PutShape, config_after_refusal};
+use client_core::push::{Fragment, Fragments};
 use client_core::{RequestCounter, RetryAction, retry_action};
 use common::limits::CHUNK_CLIENT_WINDOW;
+use common::wire::ChunkConfig;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::client_master::{MasterReply, Mutation, Owner};
-use common::wire::{ChunkConfig, Piece};
 use common::{ChunkHandle, ClientId, Code, FileId, RequestId, Span, StoreId, Time};
 use rand::RngExt;
 use std::collections::{BTreeMap, VecDeque};
@@ -257,11 +258,11 @@ impl World {
             };
             (primary, msg, Bytes::new())
         } else {
-            let mut chain: Vec<StoreId> = if is_repeated { vec![primary] } else { config.members };
-            let first = chain.remove(0);
+            let chain: Vec<StoreId> = if is_repeated { vec![primary] } else { config.members };
             let data = put.source_at(block.position, BLOCK_BYTES);
-            let piece = Piece::of(&data);
-            (first, ClientChunk::Push { request, handle, index: 0, total: len, chain, piece }, data)
+            let Fragment { message, payload } =
+                Fragments::new(request, handle, &chain, &data).next().expect("a block is one fragment");
+            (chain[0], message, payload)
         };
         let conn = PUT_CONNS.start + number as u64;
         let input = Input::Client { conn, request: request.seq, epoch, snapshot: 0, msg, data };
