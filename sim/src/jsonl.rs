@@ -194,7 +194,8 @@ impl<W: Write> JsonNode<W> {
         self.disk = empty_disk(&config);
         let id = StoreId(me as u32 + 1);
         self.node = Some(Node::new(id, open(config, &mut self.disk)?));
-        (self.name, self.node_names) = (name, names);
+        self.name = name;
+        self.node_names = names;
         self.apply(Command::Rules { number: RULES });
         for n in 0..self.node_names.len() {
             let uuid = n as u128 + 1;
@@ -463,7 +464,8 @@ impl<W: Write> JsonNode<W> {
         link.sent_count += 1;
         let number = link.sent_count;
         if link.unacked.is_empty() {
-            (link.sent_at, link.last_ack) = (Some(Instant::now()), Some(Instant::now()));
+            link.sent_at = Some(Instant::now());
+            link.last_ack = Some(Instant::now());
         }
         link.unacked.push_back((number, line.clone()));
         self.send_line(to, json!({"type": "cairn", "number": number, "line": line}))
@@ -473,7 +475,9 @@ impl<W: Write> JsonNode<W> {
         let upto = body["upto"].as_u64().unwrap_or(0);
         let link = self.links.entry(src.into()).or_default();
         link.unacked.retain(|(number, _)| *number > upto);
-        (link.last_ack, link.sent_at, link.is_broken) = (Some(Instant::now()), None, false);
+        link.last_ack = Some(Instant::now());
+        link.sent_at = None;
+        link.is_broken = false;
         Ok(())
     }
 

@@ -532,7 +532,8 @@ impl World {
         if !self.plan.options.young_chunks || self.plan.seed.is_multiple_of(4) {
             node.confirm_young_chunks();
         }
-        (server.done_removals, server.wake_at) = (vec![], None);
+        server.done_removals = vec![];
+        server.wake_at = None;
         server.validity_table = direct_reads::ValidityTable::default();
         server.truncation_cursor = TruncationCursor::default();
         self.trace.push(format!("{} restart {n}", self.now.0));

@@ -89,7 +89,8 @@ impl Kernel {
         let mut inodes = self.inodes.borrow_mut();
         let inode = inodes.entry(attr.file).or_default();
         if inode.invalidated_at <= requested {
-            (inode.attr, inode.valid_until) = (Some(attr.clone()), until);
+            inode.attr = Some(attr.clone());
+            inode.valid_until = until;
         }
     }
 
@@ -97,7 +98,8 @@ impl Kernel {
     pub fn invalidate_attr(&self, world: &World, inode: FileId) -> bool {
         let mut inodes = self.inodes.borrow_mut();
         let Some(known) = inodes.get_mut(&inode) else { return false };
-        (known.valid_until, known.invalidated_at) = (Time(0), world.tasks.unique_id());
+        known.valid_until = Time(0);
+        known.invalidated_at = world.tasks.unique_id();
         true
     }
 }

@@ -324,7 +324,8 @@ impl World {
             masters.term += 1;
             masters.log.clear();
             masters.caches = CacheLeases::new(masters.term, masters.bounds);
-            (masters.quorum_lost_at, masters.is_dead) = (None, false);
+            masters.quorum_lost_at = None;
+            masters.is_dead = false;
             self.add_trace(|| format!("leader of term {}", masters.term));
         }
         self.wake_changes();
@@ -336,7 +337,8 @@ impl World {
         let now = self.tasks.now();
         let votes_from = {
             let masters = &mut *self.masters.borrow_mut();
-            (masters.quorum_lost_at, masters.is_dead) = (Some(now), self.tasks.chance(0.5));
+            masters.quorum_lost_at = Some(now);
+            masters.is_dead = self.tasks.chance(0.5);
             self.add_trace(|| format!("the leader is gone, dead: {}", masters.is_dead));
             masters.quorum_acked_at(now) + ELECTION_DELAY
         };

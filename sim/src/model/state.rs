@@ -198,7 +198,8 @@ impl State {
         let Instructions { removals, repairs } = self.masters.instructions(store);
         let next_chunk = self.masters.state.next_chunk();
         let mut answer = HeartbeatAnswer::extending(session, START_TIME, ENDLESS_LEASE_MS, next_chunk);
-        (answer.renewal.removals, answer.renewal.repairs) = (removals, repairs);
+        answer.renewal.removals = removals;
+        answer.renewal.repairs = repairs;
         self.inputs.push(Link::Masters { to: store }, Input::HeartbeatAnswered(answer).into());
     }
 

@@ -72,7 +72,9 @@ impl State {
             Input::Client { conn: w as u64, request: seq, epoch: config.epoch, snapshot: 0, msg, data };
         let incarnation = self.server(store).config.incarnation;
         let writer = &mut self.writers[w as usize];
-        (writer.sent_to, writer.gets_no_reply, writer.refused_at) = (Some((store, incarnation)), false, None);
+        writer.sent_to = Some((store, incarnation));
+        writer.gets_no_reply = false;
+        writer.refused_at = None;
         if self.is_up(store) {
             self.inputs.push(Link::Client { writer: w, to: store }, input.into())
         } else {
@@ -91,7 +93,8 @@ impl State {
         if !self.is_up(self.masters.config().primary) {
             // The next retry comes only after something else has happened.
             let writer = &mut self.writers[w as usize];
-            (writer.gets_no_reply, writer.refused_at) = (false, Some(self.now.0));
+            writer.gets_no_reply = false;
+            writer.refused_at = Some(self.now.0);
         }
     }
 
@@ -105,7 +108,8 @@ impl State {
             ClientChunkReply::Written { offset, .. } => {
                 let seq = writer.seq;
                 writer.awaits_reply = false;
-                (writer.gets_no_reply, writer.refused_at) = (false, None);
+                writer.gets_no_reply = false;
+                writer.refused_at = None;
                 self.acked.push(AckedAppend { offset, writer: w, seq });
                 self.acked.sort();
                 if seq < bounds.writes as u64 && !bounds.pauses {

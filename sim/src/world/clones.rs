@@ -116,7 +116,8 @@ impl World {
         let reply = self.mutate(Mutation::EndClone { to: clone.target.handle, length });
         let now = self.now;
         let clone = &mut self.clones[number as usize];
-        (clone.is_finished, clone.has_succeeded) = (true, matches!(reply, MasterReply::Chunk(_)));
+        clone.is_finished = true;
+        clone.has_succeeded = matches!(reply, MasterReply::Chunk(_));
         clone.latest_state_at.get_or_insert(now);
     }
 

@@ -39,7 +39,8 @@ impl World {
             }
             self.kill(n, false, false);
             self.trace.push(format!("{} set {n} back to {}", self.now.0, image.log_position));
-            (self.servers[n].disk, self.servers[n].is_rolled_back) = (image.disk, true);
+            self.servers[n].disk = image.disk;
+            self.servers[n].is_rolled_back = true;
             self.restart(n);
             self.servers[n].is_rolled_back = false;
         }

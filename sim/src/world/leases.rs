@@ -50,8 +50,8 @@ impl World {
 
     /// A renewal has taken effect. The next heartbeat reports it.
     pub(super) fn on_renewed(&mut self, n: usize, renewed: Renewed) {
-        (self.servers[n].done_removals, self.servers[n].truncation_cursor) =
-            (renewed.removals, renewed.truncation_cursor);
+        self.servers[n].done_removals = renewed.removals;
+        self.servers[n].truncation_cursor = renewed.truncation_cursor;
         if renewed.session == self.servers[n].session {
             self.servers[n].fences = renewed.fences;
         }

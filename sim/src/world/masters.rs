@@ -113,7 +113,8 @@ impl World {
         let Masters { state, leaderless_until: away_until, leader, repairs, conversions, .. } =
             &mut self.masters;
         leader.enter_term(leader.term() + 1, *away_until, state.clock_ns());
-        (*repairs, *conversions) = Default::default();
+        *repairs = Default::default();
+        *conversions = Default::default();
         let Masters { state, page_files, .. } = &mut self.masters;
         page_files
             .write(state)
@@ -163,7 +164,8 @@ impl World {
         if leader.suspicions.on_registered(self.now, state, id) {
             self.apply(Command::Suspect { store: id, suspected: true });
         }
-        (self.servers[n].session, self.servers[n].done_removals) = (session, vec![]);
+        self.servers[n].session = session;
+        self.servers[n].done_removals = vec![];
         self.servers[n].fences = EnforcedFences::default();
         self.step(n, Input::Registered { session, next_chunk });
         if self.plan.options.inventories {

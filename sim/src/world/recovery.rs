@@ -58,7 +58,9 @@ impl World {
         state.check();
         *away_until = self.now;
         leader.enter_term(leader.term() + 1, self.now, state.clock_ns());
-        (*repairs, *conversions, *history) = Default::default();
+        *repairs = Default::default();
+        *conversions = Default::default();
+        *history = Default::default();
         self.trace.push(format!("{} recovered {done:?}", self.now.0));
     }
 

@@ -336,8 +336,8 @@ impl World {
                 let is_new = self.with_progress(*holder, |known| {
                     let is_new = *number > known.last_batch;
                     if is_new {
-                        (known.last_batch, known.applied_changes) =
-                            (*number, known.applied_changes + changes.len() as u64);
+                        known.last_batch = *number;
+                        known.applied_changes += changes.len() as u64;
                     }
                     is_new
                 });
