@@ -264,7 +264,8 @@ impl ChunkIo {
                     chain = vec![config.primary];
                 }
                 RetryAction::RefreshConfig => {
-                    let before = (config.epoch, config.primary);
+                    let old_epoch = config.epoch;
+                    let old_primary = config.primary;
                     match self
                         .refresh_config(config, 0, failure.is_unreachable, &mut failover, deadline)
                         .await
@@ -282,10 +283,10 @@ impl ChunkIo {
                         Err(Error::Unknown { last, .. }) if may_be_done => return unknown(last),
                         refreshed => refreshed?,
                     }
-                    if config.primary != before.1 {
+                    if config.primary != old_primary {
                         pushed = inline.is_some() || refused.is_some();
                     }
-                    if config.epoch != before.0 {
+                    if config.epoch != old_epoch {
                         // Replicas that were removed must not be in the chain any more.
                         chain = vec![config.primary];
                         continue;

@@ -42,7 +42,12 @@ impl<T> Hash for Hashed<T> {
 }
 
 /// Everything that a result depends on: the hashes of a process and of its input, and the time.
-type CacheKey = (u64, u64, Time);
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub struct CacheKey {
+    pub process: u64,
+    pub input: u64,
+    pub now: Time,
+}
 
 /// A cache with two generations, which evicts the older one when the newer is full.
 pub struct GenerationalCache<T> {

@@ -1,7 +1,7 @@
 //! A state of the whole cluster, the steps that are possible in it, and their effects.
 
 use super::Bounds;
-use super::hashed::{GenerationalCache, Hashed, hash_of};
+use super::hashed::{CacheKey, GenerationalCache, Hashed, hash_of};
 use super::masters::{CHUNK, Instructions, Masters, REPLICAS};
 use super::queues::Queues;
 use super::server::{Sent, Server};
@@ -150,7 +150,7 @@ impl State {
     /// The whole chunk, if this store serves it on its own.
     pub fn read(&self, store: StoreId) -> Option<Rc<[u8]>> {
         let server = self.server(store);
-        let key = (server.hash, self.masters.config_hash, self.now);
+        let key = CacheKey { process: server.hash, input: self.masters.config_hash, now: self.now };
         self.cache.borrow_mut().reads.get_or_compute(key, || server.read(self.now, self.masters.config()))
     }
 
@@ -158,7 +158,7 @@ impl State {
 
     /// Applies an entry, and sends stores the instructions that follow from it.
     pub fn apply(&mut self, command: Command) -> Reply {
-        let key = (self.masters.log_hash, hash_of(&command), self.now);
+        let key = CacheKey { process: self.masters.log_hash, input: hash_of(&command), now: self.now };
         let apply = || self.masters.apply(self.now, command);
         let (masters, reply) = self.cache.borrow_mut().entries.get_or_compute(key, apply);
         let before = std::mem::replace(&mut self.masters, masters);
@@ -209,7 +209,7 @@ impl State {
     fn switch_power(&mut self, store: StoreId) {
         let server = self.server(store);
         let switch = || if self.is_up(store) { server.crashed() } else { server.restarted() };
-        let key = (server.hash, 0, START_TIME);
+        let key = CacheKey { process: server.hash, input: 0, now: START_TIME };
         let next = self.cache.borrow_mut().crashes_and_restarts.get_or_compute(key, switch);
         self.servers[index(store)] = next;
     }
@@ -255,7 +255,11 @@ impl State {
     /// Lets a store handle an input, or its next disk operation if `input` is `None`.
     fn step(&mut self, store: StoreId, input: Option<Hashed<Input>>, bounds: &Bounds) {
         let server = self.server(store);
-        let key = (server.hash, input.as_ref().map_or(0, |input| input.hash), self.now);
+        let key = CacheKey {
+            process: server.hash,
+            input: input.as_ref().map_or(0, |input| input.hash),
+            now: self.now,
+        };
         let step =
             || server.step(self.now, input.map(|input| Rc::unwrap_or_clone(input.value)), bounds.disk_steps);
         let (next, sent) = self.cache.borrow_mut().steps.get_or_compute(key, step);

@@ -1,5 +1,6 @@
 //! Simulates clones: at any moment, a client forks a chunk for another file, and may lose the reply.
 
+use super::snapshots::SnapshotRecord;
 use super::{Event, World, Writer, create};
 use bytes::Bytes;
 use chunkserver_core::io::Input;
@@ -44,8 +45,9 @@ impl World {
     pub(super) fn begin_clone(&mut self, chunk: usize) {
         let source = self.handles[chunk % self.handles.len()];
         let snapshot = self.snapshot_to_clone();
-        let (number, since, until) =
-            snapshot.map_or((0, self.now, None), |(n, requested_at, told)| (n, requested_at, Some(told)));
+        let number = snapshot.as_ref().map_or(0, |snapshot| snapshot.number);
+        let since = snapshot.as_ref().map_or(self.now, |snapshot| snapshot.requested_at);
+        let until = snapshot.and_then(|snapshot| snapshot.finished_at);
         let left = self.length_in_file(source, since);
         if !self.has_leader() || self.is_lost(source) || left == 0 {
             return;
@@ -121,14 +123,13 @@ impl World {
         clone.latest_state_at.get_or_insert(now);
     }
 
-    /// An existing snapshot: its number, and when it was requested and finished.
-    fn snapshot_to_clone(&mut self) -> Option<(u64, Time, Time)> {
+    /// Draws whether a clone is made from a finished snapshot, and from which.
+    fn snapshot_to_clone(&mut self) -> Option<SnapshotRecord> {
         if self.plan.options.truncations == 0 || !self.rng.random_bool(FROM_SNAPSHOT_CHANCE) {
             return None;
         }
-        let there: Vec<_> =
-            self.snapshots.iter().filter_map(|t| Some((t.number, t.requested_at, t.finished_at?))).collect();
-        (!there.is_empty()).then(|| there[self.rng.random_range(0..there.len())])
+        let there: Vec<_> = self.snapshots.iter().filter(|t| t.finished_at.is_some()).collect();
+        (!there.is_empty()).then(|| there[self.rng.random_range(0..there.len())].clone())
     }
 
     /// All chunks that were created as clones and added to files.
@@ -160,12 +161,12 @@ impl World {
                 let what = format!("{what} and the write {}", a.serial);
                 if a.acked_at < clone.earliest_state_at {
                     assert!(
-                        a.serial <= upto.1,
+                        a.serial <= upto.last,
                         "{what}: it was acknowledged before the request, and is missing"
                     );
                 }
                 if a.begun_at > until {
-                    assert!(a.serial > upto.0, "{what}: it was begun after the answer, and is included");
+                    assert!(a.serial > upto.first, "{what}: it was begun after the answer, and is included");
                 }
             }
             self.stats.clones = self.stats.clones.max(self.cloned_chunks().len() as u64);

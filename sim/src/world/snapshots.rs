@@ -18,6 +18,13 @@ pub(super) struct SnapshotRecord {
     pub(super) finished_at: Option<Time>,
 }
 
+/// The first and the last sequence number at which a chunk had a certain content.
+#[derive(Clone, Copy)]
+pub(super) struct MatchingSerials {
+    pub first: u64,
+    pub last: u64,
+}
+
 impl World {
     /// Takes a snapshot of the root directory. Does nothing if the masters have no leader.
     pub(super) fn take_snapshot(&mut self) {
@@ -74,8 +81,8 @@ impl World {
                 upto.insert(handle, serials);
             }
             // Writes beyond the end of a truncated file may be in the snapshot or not.
-            let within = |a: &AckedWrite| a.serial <= upto[&a.handle].1;
-            let surely = |a: &AckedWrite| a.serial <= upto[&a.handle].0;
+            let within = |a: &AckedWrite| a.serial <= upto[&a.handle].last;
+            let surely = |a: &AckedWrite| a.serial <= upto[&a.handle].first;
             for a in self.acked.iter().filter(|a| upto.contains_key(&a.handle)) {
                 let what = format!("snapshot {} and the write {} of {}", taken.number, a.serial, a.handle);
                 if a.acked_at < taken.requested_at {
@@ -103,7 +110,7 @@ impl World {
         handle: ChunkHandle,
         bytes: &[u8],
         left: u64,
-    ) -> Option<(u64, u64)> {
+    ) -> Option<MatchingSerials> {
         let unknown = self.uncertain_ranges(handle);
         let longest = unknown.iter().map(|range| range.end).max().unwrap_or(0);
         let is_so = |model: &[u8]| {
@@ -116,11 +123,12 @@ impl World {
             fits && (0..bytes.len()).all(|at| same(at) || !known(&at))
         };
         let mut model: Vec<u8> = vec![];
-        let mut found = is_so(&model).then_some((0, 0));
+        let mut found = is_so(&model).then_some(MatchingSerials { first: 0, last: 0 });
         for a in self.acked_in(handle) {
             a.apply_to(&mut model);
             if is_so(&model) {
-                found = Some((found.map_or(a.serial, |(first, _)| first), a.serial));
+                let first = found.map_or(a.serial, |serials| serials.first);
+                found = Some(MatchingSerials { first, last: a.serial });
             }
         }
         found
