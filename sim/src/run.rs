@@ -93,7 +93,7 @@ pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
         world.write_to_clones();
         world.check_nothing_is_left_over();
         RunStats {
-            acked_writes: world.acked.len() as u64,
+            acked_writes: world.acked_writes(),
             lost_chunks: lost,
             defragmented_bytes: gathered,
             compacted_bytes,

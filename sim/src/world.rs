@@ -1,6 +1,9 @@
 //! A simulated cluster: stores, clients and masters with one seed and virtual time. The stores and the
 //! masters' state machine are the real code.
 //!
+//! `World` runs the events. The machines, the network and the expected data have their own types in `parts`.
+//! Most other modules add one kind of client or fault, with its state and the handlers of its events.
+//!
 //! Fault model: A connection delivers its messages in order or breaks, and may delay them. Processes are
 //! killed or paused. Power fails, but a disk keeps what was flushed. Reads fail at times, but not twice.
 //! Disks and masters are slow at times. Clocks run at different rates. The masters' log never fails, because
@@ -16,10 +19,10 @@ mod degraded_streams;
 mod direct_reads;
 mod events;
 mod fences;
-mod hard_disks;
 mod images;
 mod leases;
 mod masters;
+mod parts;
 pub mod plan;
 mod puts;
 mod range_reads;
@@ -36,28 +39,31 @@ use crate::stats::RunStats;
 use bytes::Bytes;
 use chunkserver_core::Node;
 use chunkserver_core::io::{DiskKind, DiskOp, FileRef, Input, Output};
-use chunkserver_core::position::RecordedPosition;
 use chunkserver_core::store::checkpoint::first_checkpoint;
 use chunkserver_core::store::recover::{RecoverError, recover};
 use chunkserver_core::store::{Recovered, StoreConfig};
 use clones::FIRST_CLONE_CONN;
-use common::fence::EnforcedFences;
 use common::limits::{LOG_BATCH_BYTES_MAX, SELF_FENCE_MS};
 use common::wire::ChunkConfig;
 use common::wire::chunk_chunk::Peer;
-use common::wire::chunk_master::{Register, ReplicaRemoval, TruncationCursor};
+use common::wire::chunk_master::Register;
 use common::wire::client_master::{MasterReply, Mutation, Owner, Policy};
 use common::wire::frame::Kind;
 use common::wire::strips::StripMessage;
-use common::{ChunkHandle, ClientId, Code, RequestId, SessionId, Span, StoreId, Time};
-use events::Event;
+use common::{ChunkHandle, ClientId, Code, RequestId, Span, StoreId, Time};
+use events::{Event, EventQueue};
 use master_core::{Command, LogCommand};
 use masters::Masters;
+use parts::network::{Connection, ConnectionFault, Network};
+use parts::oracle::Oracle;
+use parts::reads::{FIRST_LOCATE_CONN, FIRST_RANGE_READ_CONN, FIRST_READ_CONN, OpenReads};
+use parts::server::Server;
+use parts::servers::{Servers, store_index};
 use plan::{FaultKind, Plan};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use snapshots::SnapshotRecord;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use truncations::{FIRST_TRUNCATE_CONN, TruncationKind};
 
@@ -125,51 +131,6 @@ pub(crate) fn create(path: String, chunk: bool) -> Mutation {
     }
 }
 
-#[derive(Default)]
-struct Server {
-    id: StoreId,
-    config: StoreConfig,
-    disk: MemDisk,
-    /// The times of the disk with `Options::hard_disks`.
-    mechanics: Option<hard_disks::Mechanics>,
-    node: Option<Node>,
-    incarnation: u64,
-    session: SessionId,
-    /// Drift of this store's clock against the masters' clock, in parts per million.
-    drift_ppm: i64,
-    /// The process is paused until then.
-    paused_until: Option<Time>,
-    /// The disk completes no operation before this time.
-    hung_until: Time,
-    /// Whether the store has failed permanently.
-    lost: bool,
-    /// The store cannot reach the masters before this time.
-    masters_unreachable_until: Time,
-    wake_at: Option<Time>,
-    /// Replica removals that are durable, for the next heartbeat to confirm.
-    done_removals: Vec<ReplicaRemoval>,
-    /// The table is reset when the store's process restarts.
-    validity_table: direct_reads::ValidityTable,
-    /// How far the store has received the masters' list of truncations.
-    truncation_cursor: TruncationCursor,
-    /// The fences that the store enforces under its present lease.
-    fences: EnforcedFences,
-    /// When the store sends its next early heartbeat.
-    early_heartbeat: Time,
-    /// The store's log position as recorded by the masters.
-    recorded: RecordedPosition,
-    /// Whether the store is starting from an earlier image of its disk.
-    is_rolled_back: bool,
-}
-
-/// A one-way network failure between two stores.
-struct ConnectionFault {
-    from: usize,
-    to: usize,
-    until: Time,
-    disconnects: bool,
-}
-
 /// A write that a client wants to make.
 #[derive(Clone, Debug)]
 struct PendingWrite {
@@ -183,38 +144,6 @@ struct PendingWrite {
     /// Time of the first attempt, and the last snapshot that the client knew then.
     begun_at: Time,
     known_snapshot: u64,
-}
-
-#[derive(Clone, Debug)]
-pub struct AckedWrite {
-    pub writer_index: usize,
-    /// The client id under which the write was sent.
-    pub id: ClientId,
-    pub handle: ChunkHandle,
-    /// First byte in the chunk.
-    pub offset: u64,
-    pub data: Bytes,
-    /// The write's sequence number in its chunk.
-    pub serial: u64,
-    /// Time of the first attempt.
-    pub begun_at: Time,
-    /// Time of the acknowledgement.
-    pub acked_at: Time,
-    /// The last snapshot that the client knew when it began the write.
-    pub known_snapshot: u64,
-}
-
-impl AckedWrite {
-    /// The offset in the chunk just past this write.
-    fn end(&self) -> u64 {
-        self.offset + self.data.len() as u64
-    }
-
-    /// Applies this write to a model of the chunk.
-    fn apply_to(&self, model: &mut Vec<u8>) {
-        model.resize(model.len().max(self.end() as usize), 0);
-        model[self.offset as usize..self.end() as usize].copy_from_slice(&self.data);
-    }
 }
 
 #[derive(Clone)]
@@ -232,43 +161,37 @@ struct Writer {
     known_snapshot: u64,
 }
 
+/// Takes events from the queue, and passes them between the parts. The order of the draws from `rng` must
+/// not change, or saved plans would no longer reproduce their runs.
 pub struct World {
     plan: Plan,
     rng: StdRng,
     now: Time,
-    next_event_seq: u64,
-    /// Events by their time, and then by the order in which they were added.
-    queue: BTreeMap<(Time, u64), Event>,
-    servers: Vec<Server>,
-    masters: Masters,
-    handles: Vec<ChunkHandle>,
-    writers: Vec<Writer>,
-    puts: Vec<puts::Put>,
-    link_faults: Vec<ConnectionFault>,
-    client_links: client_links::ClientLinks,
+    queue: EventQueue,
     faults_left: usize,
-    snapshots: Vec<SnapshotRecord>,
-    clones: Vec<clones::ChunkClone>,
-    truncations: Vec<truncations::Truncation>,
-    damages: Vec<damage::DamagedBlock>,
-    fencing: fences::Fencing,
-    /// Reads in progress, by connection.
-    reads: BTreeMap<u64, clients::PendingRead>,
-    range_reads: BTreeMap<u64, range_reads::RangeRead>,
-    degraded: degraded_streams::DegradedStreams,
-    next_read: u64,
-    /// Requests for the place of data on disk: chunk and first byte.
-    pending_locates: BTreeMap<u64, (ChunkHandle, u64)>,
+
+    servers: Servers,
+    masters: Masters,
+    network: Network,
+    client_links: client_links::ClientLinks,
+    damages: damage::Damages,
+
+    handles: Vec<ChunkHandle>,
     /// Chunk configurations as cached by readers, which rarely refresh them.
     cached_configs: Vec<ChunkConfig>,
+    writers: Vec<Writer>,
+    reads: OpenReads,
+    degraded: degraded_streams::DegradedStreams,
+    puts: puts::Puts,
+    snapshots: Vec<SnapshotRecord>,
+    clones: clones::Clones,
+    truncations: truncations::Truncations,
+    fencing: fences::Fencing,
+
+    oracle: Oracle,
     /// The reply to the checker's current read.
     checker_reply: Option<Result<Vec<u8>, Code>>,
     pub stats: RunStats,
-    /// Latest arrival time on each connection (sender, receiver, class), to keep messages in order.
-    last_arrival: BTreeMap<(usize, usize, bool), Time>,
-    /// Writes with unknown outcome to chunks that were truncated away.
-    uncertain_writes: Vec<(ChunkHandle, Range<usize>)>,
-    pub acked: Vec<AckedWrite>,
     /// One line for each event, to compare two runs.
     pub trace: Vec<String>,
     /// Hash of the stores' outputs, if requested.
@@ -278,20 +201,12 @@ pub struct World {
 /// The virtual time at the beginning. The masters have had a leader for long enough to know which stores are
 /// dead.
 const START_TIME: Time = Time(10_000_000_000);
-/// Connections from this number on belong to readers.
-const FIRST_READ_CONN: u64 = 1_000_000;
-/// Connections from this number on belong to readers that ask for places on disk.
-const FIRST_LOCATE_CONN: u64 = 1 << 40;
-/// Maximum difference between the rates of a store's clock and the masters' clock, in millionths.
-const DRIFT_PPM_MAX: i64 = 20_000;
 /// Probability that a disk write or a request to the masters is slow. Slow operations take longer than a
 /// primary waits for a joining replica.
 const SLOW_CHANCE: f64 = 0.003;
 const SLOW_READ_CHANCE: f64 = 0.02;
 const SLOW_DISK_NS: Range<u64> = 100_000_000..800_000_000;
 const SLOW_MASTERS_NS: Range<u64> = 300_000_000..1_500_000_000;
-/// Length of a log segment with `Options::rough_disks`.
-const SHORT_SEGMENT_BYTES: u64 = 256 * 1024;
 /// Delay of data on a busy link, in nanoseconds.
 const BUSY_LINK_NS: Range<u64> = 150_000_000..350_000_000;
 /// Delay of late messages, in nanoseconds. Leases can end in this time.
@@ -309,55 +224,32 @@ impl World {
         let mut world = World {
             rng: StdRng::seed_from_u64(plan.seed),
             now: START_TIME,
-            next_event_seq: 0,
-            queue: BTreeMap::new(),
-            servers: vec![],
-            masters: Masters::new(),
-            handles: vec![],
-            writers: vec![],
-            puts: vec![],
-            link_faults: vec![],
-            client_links: client_links::ClientLinks::default(),
+            queue: EventQueue::default(),
             faults_left: plan.faults.len(),
-            snapshots: vec![],
-            clones: vec![],
-            truncations: vec![],
-            damages: vec![],
-            fencing: fences::Fencing::default(),
-            reads: BTreeMap::new(),
-            range_reads: BTreeMap::new(),
-            degraded: degraded_streams::DegradedStreams::default(),
-            next_read: FIRST_READ_CONN,
-            pending_locates: BTreeMap::new(),
+            servers: Servers::new(options.clone()),
+            masters: Masters::new(),
+            network: Network::default(),
+            client_links: client_links::ClientLinks::default(),
+            damages: damage::Damages::default(),
+            handles: vec![],
             cached_configs: vec![],
+            writers: vec![],
+            reads: OpenReads::new(),
+            degraded: degraded_streams::DegradedStreams::default(),
+            puts: puts::Puts::default(),
+            snapshots: vec![],
+            clones: clones::Clones::default(),
+            truncations: truncations::Truncations::default(),
+            fencing: fences::Fencing::default(),
+            oracle: Oracle::default(),
             checker_reply: None,
             stats: RunStats::default(),
-            last_arrival: BTreeMap::new(),
-            uncertain_writes: vec![],
-            acked: vec![],
             trace: vec![],
             fingerprint: None,
             plan,
         };
         for n in 0..options.stores {
-            let mut config = small_store(1000 + n as u64, 0);
-            if options.rough_disks {
-                // Use short segments, so that the log often moves on to the next one.
-                let ring = config.log_segment_bytes * config.log_segments;
-                config.log_segment_bytes = SHORT_SEGMENT_BYTES;
-                config.log_segments = ring / SHORT_SEGMENT_BYTES;
-            }
-            let disk = empty_disk(&config);
-            let drift_ppm = world.rng.random_range(-DRIFT_PPM_MAX..=DRIFT_PPM_MAX);
-            let mechanics = options.hard_disks.then(|| hard_disks::Mechanics::new(world.plan.seed, n));
-            world.servers.push(Server {
-                id: StoreId(n + 1),
-                config,
-                disk,
-                mechanics,
-                drift_ppm,
-                ..Server::default()
-            });
+            world.servers.add(Server::new(n, &world.plan, &mut world.rng));
             world.restart(n as usize);
         }
         // Only these options may draw a random number here. Another draw would shift the random sequence, and
@@ -378,7 +270,7 @@ impl World {
             world.handles.push(chunk.config.handle);
             configs.push(chunk.config);
         }
-        if world.uses_erasure_coding() {
+        if world.plan.options.uses_erasure_coding() {
             world.schedule_soon(Event::RangeRead);
         } else if options.append {
             world.schedule_soon(Event::Read);
@@ -404,11 +296,11 @@ impl World {
             }
             // Most clients begin at once. The others begin later, so that chunks are also created later.
             let first = Span::from_ms(world.rng.random_range(0..=options.span_ms / 2) * (n % 3) as u64 / 2);
-            world.schedule(START_TIME + first, Event::WriterStep { client: n as usize });
+            world.queue.schedule(START_TIME + first, Event::WriterStep { client: n as usize });
         }
         for number in 0..world.plan.faults.len() {
             let at = START_TIME + Span(world.plan.faults[number].at_us * 1000);
-            world.schedule(at, Event::Fault { number });
+            world.queue.schedule(at, Event::Fault { number });
         }
         world.schedule_puts();
         world
@@ -420,6 +312,11 @@ impl World {
         nodes.map(|node| counter(node.stats())).sum()
     }
 
+    /// How many writes have been acknowledged.
+    pub fn acked_writes(&self) -> u64 {
+        self.oracle.acked().len() as u64
+    }
+
     /// Virtual milliseconds since the beginning.
     pub fn elapsed_ms(&self) -> u64 {
         self.now.since(START_TIME).ms_up()
@@ -427,7 +324,7 @@ impl World {
 
     fn schedule_soon(&mut self, event: Event) {
         let delay = self.link_delay();
-        self.schedule(self.now + delay, event);
+        self.queue.schedule(self.now + delay, event);
     }
 
     /// Draws whether a disk or the masters are slow. They never are beside faulty clients, so that nothing
@@ -441,56 +338,6 @@ impl World {
         Span(self.rng.random_range(20_000..400_000) << self.plan.options.slow_links)
     }
 
-    fn schedule(&mut self, at: Time, event: Event) {
-        self.next_event_seq += 1;
-        self.queue.insert((at, self.next_event_seq), event);
-    }
-
-    fn server_of(&self, id: StoreId) -> usize {
-        self.plan.options.server_of(self.store_index(id))
-    }
-
-    /// The registration request of a store, with the id and rack of its server.
-    fn registration(&self, n: usize, store: Option<StoreId>) -> Register {
-        let Register { server_uuid, rack, .. } = register(self.plan.options.server_of(n), None, 0);
-        Register { server_uuid, rack, ..register(n, store, self.servers[n].incarnation) }
-    }
-
-    fn store_index(&self, id: StoreId) -> usize {
-        id.0 as usize - 1
-    }
-
-    /// Whether a store has failed permanently. Also true for the nonexistent store that a recovery assigns to
-    /// chunks without any replica.
-    fn is_store_lost(&self, id: StoreId) -> bool {
-        self.servers.get(self.store_index(id)).is_none_or(|server| server.lost)
-    }
-
-    /// The current incarnation of a store, or 0 for a nonexistent store, whose events are ignored.
-    fn incarnation(&self, n: usize) -> u64 {
-        self.servers.get(n).map_or(0, |server| server.incarnation)
-    }
-
-    fn is_cut_off_from_masters(&self, n: usize) -> bool {
-        self.now < self.servers[n].masters_unreachable_until
-    }
-
-    // --- clocks ----------------------------------------------------------------------------
-
-    /// The time on a store's clock.
-    fn local_time(&self, n: usize) -> Time {
-        let now = self.now.0 as i128;
-        Time((now + now * self.servers[n].drift_ppm as i128 / 1_000_000) as u64)
-    }
-
-    /// The global time at which a store's clock shows `local_time`.
-    fn global_time(&self, n: usize, local: Time) -> Time {
-        let ppm = 1_000_000 + self.servers[n].drift_ppm as i128;
-        Time((local.0 as i128 * 1_000_000 / ppm) as u64 + 2)
-    }
-
-    // --- connections -----------------------------------------------------------------------
-
     /// Delivers a message from one store to another, in the order of their connection.
     fn deliver(&mut self, from: usize, to: usize, bulk: bool, input: Input) {
         let mut at = self.now + self.link_delay();
@@ -500,42 +347,18 @@ impl World {
         {
             at = at + Span(self.rng.random_range(BUSY_LINK_NS));
         }
-        let last = self.last_arrival.get(&(from, to, bulk)).copied().unwrap_or(Time(0));
-        at = at.max(last + Span(1));
-        let now = self.now;
-        if let Some(cut) = self.link_faults.iter().find(|c| (c.from, c.to) == (from, to) && now < c.until) {
-            if cut.disconnects { return } else { at = at.max(cut.until) }
-        }
-        self.last_arrival.insert((from, to, bulk), at);
-        self.schedule(at, self.input_event(to, input));
+        let Some(at) = self.network.send(self.now, Connection { from, to, bulk }, at) else { return };
+        self.queue.schedule(at, self.servers.input_event(to, input));
     }
 
     /// Delivers an input that does not come from another store, after a link delay.
     fn send_input(&mut self, n: usize, input: Input) {
-        self.schedule_soon(self.input_event(n, input));
+        self.schedule_soon(self.servers.input_event(n, input));
     }
-
-    /// The event that delivers an input to the current process of a store.
-    fn input_event(&self, store: usize, input: Input) -> Event {
-        Event::StoreInput { store, incarnation: self.incarnation(store), input: Box::new(input) }
-    }
-
-    // --- processes -------------------------------------------------------------------------
 
     fn restart(&mut self, n: usize) {
-        let server = &mut self.servers[n];
-        server.incarnation += 1;
-        server.config.incarnation = server.incarnation;
-        let recovered = open(server.config.clone(), &mut server.disk);
-        let recovered = recovered.unwrap_or_else(|e| panic!("{}: {e}", server.id));
-        let node = server.node.insert(Node::new(server.id, recovered));
-        if !self.plan.options.young_chunks || self.plan.seed.is_multiple_of(4) {
-            node.confirm_young_chunks();
-        }
-        server.done_removals = vec![];
-        server.wake_at = None;
-        server.validity_table = direct_reads::ValidityTable::default();
-        server.truncation_cursor = TruncationCursor::default();
+        let confirms_young_chunks = !self.plan.options.young_chunks || self.plan.seed.is_multiple_of(4);
+        self.servers[n].start(confirms_young_chunks);
         self.trace.push(format!("{} restart {n}", self.now.0));
         self.register(n);
         if self.plan.options.hard_disks {
@@ -546,19 +369,12 @@ impl World {
     /// Kills a store's process and breaks its connections.
     fn kill(&mut self, n: usize, power: bool, told: bool) {
         let server = &mut self.servers[n];
-        if server.node.take().is_none() {
+        if !server.kill(power, &mut self.rng) {
             return;
-        }
-        server.paused_until = None;
-        server.incarnation += 1;
-        if power {
-            server.disk.power_lost(&mut self.rng)
-        } else {
-            server.disk.process_lost(&mut self.rng)
         }
         let store = server.id;
         let session = server.session;
-        if told && self.has_leader() {
+        if told && self.masters.has_leader(self.now) {
             self.apply(master_core::Command::StoreDown { store, session });
         }
         self.trace.push(format!("{} kill {n} power {power} told {told}", self.now.0));
@@ -574,7 +390,7 @@ impl World {
         self.kill(store, false, told);
         self.servers[store].lost = true;
         if !self.plan.options.losses_unsaid {
-            self.schedule(self.now + after, Event::DeclareLost { store });
+            self.queue.schedule(self.now + after, Event::DeclareLost { store });
         }
     }
 
@@ -584,7 +400,7 @@ impl World {
             FaultKind::Fence { writer, crashed } => self.fence(writer, crashed),
             FaultKind::Kill { store, power, told, back_ms } => {
                 self.kill(store, power, told);
-                self.schedule(self.now + Span::from_ms(back_ms), Event::Restart { store });
+                self.queue.schedule(self.now + Span::from_ms(back_ms), Event::Restart { store });
             }
             FaultKind::Pause { store, ms } => {
                 let until = self.now + Span::from_ms(ms);
@@ -597,18 +413,20 @@ impl World {
                 let incarnation = self.servers[store].incarnation;
                 self.servers[store].hung_until = self.now + Span::from_ms(ms);
                 let at = self.now + Span::from_ms(SELF_FENCE_MS);
-                self.schedule(at, Event::SelfFence { store, incarnation });
+                self.queue.schedule(at, Event::SelfFence { store, incarnation });
             }
             FaultKind::Cut { from, to, ms, breaks } => {
                 let until = self.now + Span::from_ms(ms);
-                self.link_faults.push(ConnectionFault { from, to, until, disconnects: breaks });
+                self.network.cut(ConnectionFault { from, to, until, disconnects: breaks });
                 if breaks {
                     // The sender notices the broken connection, and cannot reconnect until the fault ends.
                     let peer = self.servers[to].id;
                     self.send_input(from, Input::PeerUnreachable { peer });
                 }
             }
-            FaultKind::ClientCut { writer, store, ms } => self.cut_client_link(writer, store, ms),
+            FaultKind::ClientCut { writer, store, ms } => {
+                self.client_links.cut(writer, self.servers[store].id, self.now + Span::from_ms(ms))
+            }
             FaultKind::Deaf { store, ms } => {
                 self.servers[store].masters_unreachable_until = self.now + Span::from_ms(ms)
             }
@@ -621,13 +439,13 @@ impl World {
             }
             FaultKind::Drain { store, ms } => {
                 self.drain(store, true);
-                self.schedule(self.now + Span::from_ms(ms), Event::Undrain { store });
+                self.queue.schedule(self.now + Span::from_ms(ms), Event::Undrain { store });
             }
             FaultKind::Lose { store, told, after_ms } => {
                 self.lose_store(store, told, Span::from_ms(after_ms))
             }
             FaultKind::SetBack { store, after_ms } => self.take_image(store, Span::from_ms(after_ms)),
-            FaultKind::Election { ms } => self.election(ms),
+            FaultKind::Election { ms } => self.masters.election(self.now, ms),
             FaultKind::LoseMasters { behind_ms, stores } => self.lose_masters(behind_ms, &stores),
             FaultKind::Erasure { code } => self.set_policy(code.as_deref()),
             FaultKind::Snapshot => self.take_snapshot(),
@@ -648,7 +466,7 @@ impl World {
 
     fn end_expired_faults(&mut self) {
         let now = self.now;
-        let expired: Vec<ConnectionFault> = self.link_faults.extract_if(.., |c| c.until <= now).collect();
+        let expired = self.network.end_expired_faults(now);
         for cut in expired.into_iter().filter(|c| c.disconnects) {
             self.send_input(cut.from, Input::PeerReset { peer: self.servers[cut.to].id });
         }
@@ -658,7 +476,7 @@ impl World {
     }
 
     fn step(&mut self, n: usize, input: Input) {
-        let now = self.local_time(n);
+        let now = self.servers[n].local_time(self.now);
         if let Input::MasterAnswer { handle, answer, .. } = &input {
             let summary = answer.as_ref().map(|c| (c.epoch, c.primary, &c.members, c.sealed));
             self.trace.push(format!("{} masters->s{} {handle} {summary:?}", self.now.0, n + 1));
@@ -683,35 +501,28 @@ impl World {
         for output in out {
             self.on_output(n, incarnation, output);
         }
-        let due = deadline.filter(|at| self.servers[n].wake_at != Some(*at));
-        if let Some(at) = due {
-            self.servers[n].wake_at = Some(at);
-            let at = self.global_time(n, at).max(self.now + Span(1));
-            self.schedule(at, Event::Wake { store: n, incarnation });
+        if let Some(at) = self.servers[n].set_timer(deadline) {
+            let at = at.max(self.now + Span(1));
+            self.queue.schedule(at, Event::Wake { store: n, incarnation });
         }
     }
 
     fn on_output(&mut self, n: usize, incarnation: u64, output: Output) {
         match output {
             Output::Disk(op) => {
-                if self.plan.options.rough_disks {
-                    self.servers[n].disk.begin_write(&op);
-                }
-                if let Some(at) =
-                    self.servers[n].mechanics.as_mut().and_then(|disk| disk.end_of(&op, self.now))
-                {
-                    return self.schedule(at, Event::Disk { store: n, incarnation, op });
+                if let Some(at) = self.servers[n].begin_disk_op(self.now, &op) {
+                    return self.queue.schedule(at, Event::Disk { store: n, incarnation, op });
                 }
                 let read = matches!(op.kind, DiskKind::Read { .. });
                 let slow = self.is_slow(if read { SLOW_READ_CHANCE } else { SLOW_CHANCE });
                 let doubled = self.plan.options.slow_disks;
                 let delay = if slow { SLOW_DISK_NS } else { (30_000 << doubled)..(900_000 << doubled) };
                 let delay = Span(self.rng.random_range(delay));
-                self.schedule(self.now + delay, Event::Disk { store: n, incarnation, op });
+                self.queue.schedule(self.now + delay, Event::Disk { store: n, incarnation, op });
             }
             Output::Peer { to, msg, data } => {
                 let from = self.servers[n].id;
-                let to_n = self.store_index(to);
+                let to_n = store_index(to);
                 if to_n >= self.servers.len() {
                     return self.send_input(n, Input::PeerUnreachable { peer: to });
                 }
@@ -738,7 +549,7 @@ impl World {
             Output::Reply { conn, request, msg, data } if puts::PUT_CONNS.contains(&conn) => {
                 self.on_put_reply(conn, request, msg, data)
             }
-            Output::Reply { conn, msg, data, .. } if conn >= range_reads::FIRST_RANGE_READ_CONN => {
+            Output::Reply { conn, msg, data, .. } if conn >= FIRST_RANGE_READ_CONN => {
                 self.on_range_read(conn, msg, data)
             }
             Output::Reply { conn, request, msg, .. } if conn >= FIRST_TRUNCATE_CONN => {
@@ -768,7 +579,7 @@ impl World {
                 let at = self.now + Span(self.rng.random_range(delay));
                 let session = self.servers[n].session;
                 let request = Event::MasterRequest { store: n, incarnation, session, ask, since: self.now };
-                self.schedule(at, request);
+                self.queue.schedule(at, request);
             }
             Output::Renewed(renewed) => self.on_renewed(n, renewed),
             Output::SessionOver(session) => self.on_session_over(n, session),
@@ -780,21 +591,14 @@ impl World {
     }
 
     fn complete_disk_op(&mut self, store: usize, op: DiskOp) {
-        let Server { disk, mechanics, .. } = &mut self.servers[store];
-        let guess = mechanics.as_mut().and_then(hard_disks::Mechanics::next_guess);
-        let done = match mechanics.as_mut().and_then(|mechanics| mechanics.result_of(&op)) {
-            Some(done) => done,
-            None if self.plan.options.rough_disks => disk.try_perform(op, &mut self.rng),
-            None => disk.perform(op),
-        };
+        let guess = self.servers[store].next_disk_guess();
+        let done = self.servers[store].complete_disk_op(op, &mut self.rng);
 
         if let Some(guess) = guess {
             self.send_input(store, Input::AssumeDisk(guess));
         }
         self.step(store, Input::Disk(done));
     }
-
-    // --- the run ---------------------------------------------------------------------------
 
     /// Runs until all faults are over, all stores are up, all writes are answered, and all chunks have all
     /// replicas. Panics if a guarantee is broken.
@@ -812,12 +616,12 @@ impl World {
         }
         for handle in &self.handles {
             self.trace.push(format!("masters: {:?}", self.masters.state.config(*handle)));
-            for server in &self.servers {
+            for server in self.servers.iter() {
                 let view = server.node.as_ref().and_then(|n| n.chunk_view(*handle));
                 self.trace.push(format!("{} alive {} {view:?}", server.id, server.node.is_some()));
             }
         }
-        for server in &self.servers {
+        for server in self.servers.iter() {
             self.trace.push(format!("{} {:?}", server.id, server.node.as_ref().map(Node::stats)));
         }
         let state = &self.masters.state;
@@ -826,27 +630,17 @@ impl World {
         self.trace.push(format!("drained {drained:?} moving {moving:?}"));
         self.trace.push(format!("jobs {:?}", state.jobs()));
         let total = self.plan.options.writers * self.plan.options.writes;
-        panic!("stuck: {} of {total} writes are acknowledged at {}", self.acked.len(), self.now.0);
+        panic!("stuck: {} of {total} writes are acknowledged at {}", self.oracle.acked().len(), self.now.0);
     }
 
     /// Whether a client has written everything, or cannot because its chunk is lost.
     fn is_writer_done(&self, writer: &Writer) -> bool {
-        writer.writes_left == 0 && writer.pending.is_none() || self.is_lost(writer.config.handle)
-    }
-
-    /// Whether the masters report the chunk as lost.
-    fn is_lost(&self, handle: ChunkHandle) -> bool {
-        self.masters.state.is_lost(handle)
-    }
-
-    /// Whether the masters have deleted the chunk.
-    fn is_deleted(&self, handle: ChunkHandle) -> bool {
-        self.masters.state.chunk(handle).is_none()
+        writer.writes_left == 0 && writer.pending.is_none() || self.masters.is_lost(writer.config.handle)
     }
 
     /// Whether no file contains the chunk any more, because it is lost or was truncated away.
     fn is_without_file(&self, handle: ChunkHandle) -> bool {
-        self.is_lost(handle) || self.is_truncated_away(handle)
+        self.masters.is_lost(handle) || self.truncations.is_truncated_away(handle, self.now)
     }
 
     /// Runs until `done` is true. Panics with `or_else` if that takes too long.
@@ -868,41 +662,40 @@ impl World {
             |s: &Server| s.node.is_some() && s.paused_until.is_none() && s.masters_unreachable_until <= now;
         let unsaid = self.plan.options.losses_unsaid;
         let gone = |s: &Server| s.lost && (unsaid || self.masters.state.is_declared_lost(s.id));
-        self.has_leader()
-            && self.link_faults.is_empty()
+        self.masters.has_leader(self.now)
+            && self.network.is_healthy()
             && self.masters.state.draining().next().is_none()
             && self.masters.state.moving_chunks().next().is_none()
-            && self.masters.state.jobs().keys().all(|h| self.is_lost(*h))
-            && self.servers.iter().all(|s| gone(s) || well(s) && self.is_up(s.id))
+            && self.masters.state.jobs().keys().all(|h| self.masters.is_lost(*h))
+            && self.servers.iter().all(|s| gone(s) || well(s) && self.masters.is_up(s.id))
             && self.handles.iter().all(|h| self.is_fully_replicated(*h))
             && self.masters.state.forks().all(|h| self.is_fully_replicated(h))
             && self.puts_are_over()
-            && self.clones_are_over()
-            && self.truncations_are_over()
-            && self.cloned_chunks().into_iter().all(|h| self.is_fully_replicated(h))
+            && self.clones.are_over()
+            && self.truncations.are_over()
+            && self.clones.chunks().into_iter().all(|h| self.is_fully_replicated(h))
     }
 
     /// Whether the chunk has all its replicas on different servers, none of them on a lost store, and no
     /// repair in progress. Also true if it was lost or deleted.
     fn is_fully_replicated(&self, handle: ChunkHandle) -> bool {
-        if self.is_lost(handle) || self.is_deleted(handle) {
+        if self.masters.is_lost(handle) || self.masters.is_deleted(handle) {
             return true;
         }
-        let config = self.config(handle);
+        let config = self.masters.config(handle);
         if config.code().is_some() {
-            return self.has_all_strips(&config.members);
+            return self.servers.has_all_strips(&config.members);
         }
         let members = config.members;
-        let servers: BTreeSet<usize> = members.iter().map(|id| self.server_of(*id)).collect();
+        let servers: BTreeSet<usize> = members.iter().map(|id| self.servers.server_of(*id)).collect();
         members.len() == self.plan.options.replicas as usize
             && (servers.len() == members.len() || self.plan.options.second_disks == 0)
-            && !members.iter().any(|m| self.is_store_lost(*m))
+            && !members.iter().any(|m| self.servers.is_lost(*m))
             && self.masters.state.repair(handle).is_none()
     }
 
     fn run_next_event(&mut self) {
-        let ((at, _), event) =
-            self.queue.pop_first().expect("the masters' background tasks always add events");
+        let (at, event) = self.queue.pop().expect("the masters' background tasks always add events");
         self.now = self.now.max(at);
         self.end_expired_faults();
         if let Some((n, incarnation)) = event.target_process() {
@@ -911,7 +704,7 @@ impl World {
             }
             if let Some(end) = self.servers[n].paused_until {
                 // Defer the event until the pause ends. Deferred events keep their order.
-                return self.schedule(end + Span(1), event);
+                return self.queue.schedule(end + Span(1), event);
             }
             if self.servers[n].incarnation != incarnation {
                 return;
@@ -926,11 +719,11 @@ impl World {
             Event::Disk { store, incarnation, op } if self.now < self.servers[store].hung_until => {
                 // Disk operations keep their order.
                 let at = self.servers[store].hung_until + Span(1);
-                self.schedule(at, Event::Disk { store, incarnation, op });
+                self.queue.schedule(at, Event::Disk { store, incarnation, op });
             }
             Event::Disk { store, op, .. } => self.complete_disk_op(store, op),
             Event::Wake { store, .. } => {
-                self.servers[store].wake_at = None;
+                self.servers[store].clear_timer();
                 self.step(store, Input::Wake);
             }
             Event::Restart { store } => {

@@ -1,13 +1,13 @@
 //! Checks the guarantees when the simulated cluster is at rest.
 
-use super::{AckedWrite, World};
+use super::World;
+use super::parts::servers::store_index;
 use bytes::Bytes;
 use chunkserver_core::io::Input;
 use client_core::{RetryAction, retry_action};
 use common::limits::{MIN_REPLICAS, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{ChunkHandle, Code, Span, StoreId};
-use std::collections::BTreeMap;
 
 /// Maximum number of changes to a chunk's replicas while it is checked.
 const REPLICA_CHANGES_MAX: u32 = 10;
@@ -37,7 +37,7 @@ impl World {
         let deadline = self.now + READ_TIMEOUT;
         let mut refused = None;
         while self.now < deadline {
-            let config = self.config(handle);
+            let config = self.masters.config(handle);
             if !config.members.contains(&store) {
                 return Err(Code::StaleEpoch);
             }
@@ -59,7 +59,7 @@ impl World {
                 {
                     refused = Some(code);
                     // A restarted primary takes over its chunk only on a request, so send it one.
-                    let primary = self.config(handle).primary;
+                    let primary = self.masters.config(handle).primary;
                     self.send_as_checker(handle, primary, STAT_REQUEST_ID, ClientChunk::Stat { handle });
                     let again = self.now + RETRY_INTERVAL;
                     while self.now < again {
@@ -70,12 +70,15 @@ impl World {
                 None => {}
             }
         }
-        panic!("a read of {store} has no answer but {refused:?}; {handle} has {:?}", self.config(handle));
+        panic!(
+            "a read of {store} has no answer but {refused:?}; {handle} has {:?}",
+            self.masters.config(handle)
+        );
     }
 
     fn send_as_checker(&mut self, handle: ChunkHandle, store: StoreId, request: u64, msg: ClientChunk) {
-        let epoch = self.config(handle).epoch;
-        let n = self.store_index(store);
+        let epoch = self.masters.config(handle).epoch;
+        let n = store_index(store);
         self.step(
             n,
             Input::Client { conn: CHECKER_CONN, request, epoch, snapshot: 0, msg, data: Bytes::new() },
@@ -106,12 +109,12 @@ impl World {
     /// acknowledged append is there once and complete. Overwritten ranges contain the write with the highest
     /// sequence number.
     pub fn check_guarantees(&mut self) {
-        self.check_fences();
+        self.fencing.check_order(self.oracle.acked());
         self.check_puts();
         for handle in self.handles.clone() {
-            match self.is_lost(handle) {
+            match self.masters.is_lost(handle) {
                 true => self.check_lost(handle),
-                false if self.is_truncated_away(handle) => {}
+                false if self.truncations.is_truncated_away(handle, self.now) => {}
                 false => self.check_chunk(handle),
             }
         }
@@ -120,14 +123,14 @@ impl World {
     /// A chunk may only be lost together with all stores that held its last replicas, which is beyond the
     /// fault model. The masters must report it as lost.
     fn check_lost(&mut self, handle: ChunkHandle) {
-        if self.plan.options.recoveries > 0 && self.acked_in(handle).is_empty() {
+        if self.plan.options.recoveries > 0 && self.oracle.acked_in(handle).is_empty() {
             // If no store learned of the last epoch change, a recovery cannot prove that the chunk is empty,
             // and may report it as lost.
             return;
         }
-        let config = self.config(handle);
+        let config = self.masters.config(handle);
         let (members, left): (Vec<StoreId>, Vec<StoreId>) =
-            config.members.iter().partition(|m| self.is_store_lost(**m));
+            config.members.iter().partition(|m| self.servers.is_lost(**m));
         let needed = config.code().map_or(1, |code| code.data());
         assert!(left.len() < needed, "{handle} is declared lost although {left:?} have it");
         let lost = self.servers.iter().filter(|s| s.lost).count();
@@ -143,15 +146,15 @@ impl World {
     pub(super) fn read_replicas(&mut self, handle: ChunkHandle, left: u64) -> Vec<u8> {
         for _ in 0..REPLICA_CHANGES_MAX {
             self.run();
-            let members = self.config(handle).members;
-            let code = self.config(handle).code();
-            let live: Vec<_> = members.iter().copied().filter(|m| !self.is_store_lost(*m)).collect();
+            let members = self.masters.config(handle).members;
+            let code = self.masters.config(handle).code();
+            let live: Vec<_> = members.iter().copied().filter(|m| !self.servers.is_lost(*m)).collect();
             let read: Vec<_> = live.iter().map(|m| (*m, self.read_from(handle, *m))).collect();
-            if self.has_damage() && read.iter().any(|(_, read)| *read == Err(Code::Corrupt)) {
-                let is_replaced = |world: &World| world.config(handle).members != members;
+            if self.plan.options.has_damage() && read.iter().any(|(_, read)| *read == Err(Code::Corrupt)) {
+                let is_replaced = |world: &World| world.masters.config(handle).members != members;
                 self.run_until("a corrupt replica is not replaced", is_replaced);
             }
-            if self.config(handle).members != members || self.config(handle).code() != code {
+            if self.masters.config(handle).members != members || self.masters.config(handle).code() != code {
                 continue;
             }
             if let (Some(code), Some((_, Ok(whole)))) = (code, read.first()) {
@@ -178,45 +181,10 @@ impl World {
         panic!("{handle} does not come to rest");
     }
 
-    /// The acknowledged writes of a chunk, in the order of their sequence numbers.
-    pub(super) fn acked_in(&self, handle: ChunkHandle) -> Vec<AckedWrite> {
-        let mut acked: Vec<_> = self.acked.iter().filter(|a| a.handle == handle).cloned().collect();
-        acked.sort_by_key(|a| a.serial);
-        acked
-    }
-
     fn check_chunk(&mut self, handle: ChunkHandle) {
-        let left = self.length_in_file(handle, self.now);
+        let left = self.truncations.length_in_file(handle, self.now);
         let first = self.read_replicas(handle, left);
         assert!(left == u64::MAX || first.len() as u64 == left, "{handle} has less than its file");
-        let acked = self.acked_in(handle);
-        for pair in acked.windows(2) {
-            assert!(pair[0].serial < pair[1].serial, "two writes have serial {}", pair[0].serial);
-        }
-        if self.plan.options.append {
-            let mut ends: BTreeMap<u64, u64> = BTreeMap::new();
-            for a in acked.iter().filter(|a| a.offset < left) {
-                let end = left.min(a.offset + a.data.len() as u64);
-                let offset = a.offset as usize;
-                let len = (end - a.offset) as usize;
-                assert!(
-                    first.get(offset..offset + len) == Some(&a.data[..len]),
-                    "an acknowledged record at {} is not there",
-                    a.offset
-                );
-                assert!(ends.insert(a.offset, end).is_none(), "two records at {}", a.offset);
-            }
-            let mut at = 0;
-            for (start, end) in &ends {
-                assert_eq!(*start, at, "an unacknowledged record lies at {at}");
-                at = *end;
-            }
-            assert_eq!(first.len() as u64, at, "an unacknowledged record lies at the end");
-        } else {
-            let mut model: Vec<u8> = vec![];
-            acked.iter().for_each(|a| a.apply_to(&mut model));
-            model.truncate(left as usize);
-            assert!(model == first, "the bytes are not those of the acknowledged writes");
-        }
+        self.oracle.check_content(handle, &first, left, self.plan.options.append);
     }
 }

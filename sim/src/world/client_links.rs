@@ -5,7 +5,7 @@ use super::World;
 use super::masters::Masters;
 use client_core::reachability::{Failover, FailoverStep, Reachability};
 use common::limits::MIN_REPLICAS;
-use common::{ChunkHandle, Span, StoreId, Time};
+use common::{ChunkHandle, StoreId, Time};
 use master_core::leader::{PrimaryFailure, PrimaryReport, Reporter};
 use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,16 +24,18 @@ pub(super) struct ClientLinks {
     departures: BTreeSet<(u64, ChunkHandle, StoreId)>,
 }
 
+impl ClientLinks {
+    pub fn cut(&mut self, writer: usize, store: StoreId, until: Time) {
+        let end = self.cut_until.entry((writer, store)).or_default();
+        *end = until.max(*end);
+    }
+
+    pub fn is_cut(&self, now: Time, writer: usize, store: StoreId) -> bool {
+        self.cut_until.get(&(writer, store)).is_some_and(|until| now < *until)
+    }
+}
+
 impl World {
-    pub(super) fn cut_client_link(&mut self, writer: usize, store: usize, ms: u64) {
-        let until = self.client_links.cut_until.entry((writer, self.servers[store].id)).or_default();
-        *until = (self.now + Span::from_ms(ms)).max(*until);
-    }
-
-    pub(super) fn is_client_link_cut(&self, writer: usize, store: StoreId) -> bool {
-        self.client_links.cut_until.get(&(writer, store)).is_some_and(|until| self.now < *until)
-    }
-
     /// Takes a step in a writer's search for a primary that it can reach. Probes take no time.
     pub(super) fn fail_over(&mut self, writer: usize) {
         let now = self.now;
@@ -59,7 +61,7 @@ impl World {
         let failure = PrimaryFailure::Unreachable { to, may_write: true };
         let has_moved = self.report_primary(format!("writer {writer}"), config.handle, failure);
         self.stats.primary_moves += u64::from(has_moved);
-        self.writers[writer].config = self.config(config.handle);
+        self.writers[writer].config = self.masters.config(config.handle);
     }
 
     /// Reports a random primary. The reports go on while any repair does, so a run in which they keep a repair
@@ -81,14 +83,14 @@ impl World {
         } else {
             PrimaryFailure::Unreachable { to, may_write: true }
         };
-        if !self.is_deleted(handle) {
+        if !self.masters.is_deleted(handle) {
             self.report_primary("the faulty client".into(), handle, failure);
         }
     }
 
     /// Passes a report to the leader, and checks its effect. Returns whether the primary has changed.
     fn report_primary(&mut self, host: String, handle: ChunkHandle, failure: PrimaryFailure) -> bool {
-        let before = self.config(handle);
+        let before = self.masters.config(handle);
         let reporter = Reporter { principal: None, host };
         let report = PrimaryReport { reporter, handle, epoch: before.epoch, failure };
         let Masters { state, leader, .. } = &mut self.masters;
@@ -97,7 +99,7 @@ impl World {
         self.trace.push(format!("{} {report:?} {decision:?}", self.now.0));
         self.carry_out(decision);
 
-        let after = self.config(handle);
+        let after = self.masters.config(handle);
         if after.epoch == before.epoch {
             return false;
         }

@@ -1,8 +1,10 @@
 //! Simulated clients. A writer repeats a write until it is acknowledged. A reader reads data that was
 //! acknowledged before.
 
+use super::parts::oracle::AckedWrite;
+use super::parts::servers::store_index;
 use super::{
-    AckedWrite, CONFIG_REFRESH_CHANCE, Event, LATE_DELAY_NS, LONG_BACKOFF_CHANCE, PendingWrite, READ_EVERY,
+    CONFIG_REFRESH_CHANCE, Event, LATE_DELAY_NS, LONG_BACKOFF_CHANCE, PendingWrite, READ_EVERY,
     REPLY_LOSS_CHANCE, World,
 };
 use bytes::Bytes;
@@ -68,7 +70,7 @@ impl World {
                 self.retry_write(c);
             }
         }
-        self.schedule(self.now + RETRY_TIMEOUT, Event::WriterStep { client: c });
+        self.queue.schedule(self.now + RETRY_TIMEOUT, Event::WriterStep { client: c });
     }
 
     /// Begins a write under the writer's current request number.
@@ -92,9 +94,9 @@ impl World {
 
     /// Asks the masters for the configuration of the chunk, and repeats the request.
     fn retry_write(&mut self, c: usize) {
-        if self.has_leader() {
+        if self.masters.has_leader(self.now) {
             let handle = self.writers[c].config.handle;
-            if self.is_deleted(handle) {
+            if self.masters.is_deleted(handle) {
                 return self.abandon_write(c);
             }
             self.writers[c].config = self.report_silent_primary(handle);
@@ -152,10 +154,10 @@ impl World {
     }
 
     fn send_to_store(&mut self, c: usize, to: StoreId, epoch: Epoch, msg: ClientChunk, data: Bytes) {
-        if self.is_client_link_cut(c, to) {
+        if self.client_links.is_cut(self.now, c, to) {
             return;
         }
-        let n = self.store_index(to);
+        let n = store_index(to);
         // Replies carry the request number, so that duplicate replies to a retried write can be ignored.
         let request = self.writers[c].seq;
         let snapshot = self.writers[c].known_snapshot;
@@ -163,7 +165,7 @@ impl World {
         if self.plan.options.late_writes && self.rng.random_bool(LATE_WRITE_CHANCE) {
             // Delay the message so long that it arrives after the client's retry and later writes.
             let late = Span(self.rng.random_range(LATE_DELAY_NS));
-            return self.schedule(self.now + late, self.input_event(n, input));
+            return self.queue.schedule(self.now + late, self.servers.input_event(n, input));
         }
         self.send_input(n, input);
     }
@@ -206,8 +208,8 @@ impl World {
                     acked_at: self.now,
                     known_snapshot: pending.known_snapshot,
                 };
-                self.check_not_beyond_truncation(&acked);
-                self.acked.push(acked);
+                self.truncations.check_not_beyond_truncation(&acked);
+                self.oracle.on_acked(acked);
                 self.begin_next_write(c);
             }
             ClientChunkReply::Refused(refusal) => {
@@ -222,16 +224,18 @@ impl World {
                     // The chunk is sealed, or is being sealed.
                     Code::Sealed => is_append,
                     Code::BeyondEnd => true,
-                    Code::NoSuchChunk => self.is_truncated_away(handle),
+                    Code::NoSuchChunk => self.truncations.is_truncated_away(handle, self.now),
                     _ => false,
                 };
                 // Ignore refusals of a former primary, since the new one may have accepted the write. A real
                 // client never sees the reply to an abandoned attempt either.
-                let is_awaited = store == self.store_index(self.writers[c].config.primary);
+                let is_awaited = store == store_index(self.writers[c].config.primary);
                 if refusal.code == Code::ClientEnded && is_awaited {
                     self.on_fenced(c);
                     self.abandon_write(c);
-                } else if for_good && is_awaited && (self.is_truncated(handle) || self.uses_erasure_coding())
+                } else if for_good
+                    && is_awaited
+                    && (self.truncations.is_truncated(handle) || self.plan.options.uses_erasure_coding())
                 {
                     self.abandon_write(c);
                 }
@@ -246,8 +250,10 @@ impl World {
     fn abandon_write(&mut self, c: usize) {
         let handle = self.writers[c].config.handle;
         let write = self.writers[c].pending.take().expect("it is refused");
-        if self.is_truncated_away(handle) && self.length_in_file(handle, write.begun_at) > 0 {
-            self.uncertain_writes.push((handle, self.range_of(handle, &write)));
+        if self.truncations.is_truncated_away(handle, self.now)
+            && self.truncations.length_in_file(handle, write.begun_at) > 0
+        {
+            self.oracle.on_abandoned(handle, &write);
         }
         self.begin_next_write(c);
     }
@@ -255,69 +261,55 @@ impl World {
     fn begin_next_write(&mut self, c: usize) {
         self.writers[c].idle_until = self.next_write_time();
         let delay = self.link_delay();
-        self.schedule(self.writers[c].idle_until + delay, Event::WriterStep { client: c });
+        self.queue.schedule(self.writers[c].idle_until + delay, Event::WriterStep { client: c });
     }
 
     /// The byte ranges of a chunk that unanswered writes may have changed. Such writes were abandoned after a
     /// truncation, or cannot be retried because the chunk is lost.
     pub(super) fn uncertain_ranges(&self, handle: ChunkHandle) -> Vec<Range<usize>> {
-        let given_up =
-            self.uncertain_writes.iter().filter(|(of, _)| *of == handle).map(|(_, range)| range.clone());
-        let stranded =
-            self.writers.iter().filter(|writer| writer.config.handle == handle && self.is_lost(handle));
+        let given_up = self.oracle.abandoned_ranges(handle);
+        let stranded = self
+            .writers
+            .iter()
+            .filter(|writer| writer.config.handle == handle && self.masters.is_lost(handle));
         given_up
-            .chain(stranded.filter_map(|writer| Some(self.range_of(handle, writer.pending.as_ref()?))))
+            .chain(stranded.filter_map(|writer| Some(self.oracle.range_of(handle, writer.pending.as_ref()?))))
             .collect()
-    }
-
-    pub(super) fn range_of(&self, handle: ChunkHandle, write: &PendingWrite) -> Range<usize> {
-        match write.offset {
-            Some(offset) => offset as usize..offset as usize + write.data.len(),
-            // An append can land anywhere after the data that was acknowledged before the append began.
-            None => self.end_of_acked(handle, write.begun_at)..usize::MAX,
-        }
-    }
-
-    fn end_of_acked(&self, handle: ChunkHandle, then: Time) -> usize {
-        let before = self.acked.iter().filter(|a| a.handle == handle && a.acked_at < then);
-        before.map(|a| a.end() as usize).max().unwrap_or(0)
     }
 
     /// Reads the last byte of an acknowledged record at a random replica. P2: the answer must not be older
     /// than the acknowledgement.
     pub(super) fn begin_read(&mut self) {
         let next = self.now + READ_EVERY;
-        self.schedule(next, Event::Read);
-        if self.acked.is_empty() {
+        self.queue.schedule(next, Event::Read);
+        if self.oracle.acked().is_empty() {
             return;
         }
-        let acked = &self.acked[self.rng.random_range(0..self.acked.len())];
+        let acked = &self.oracle.acked()[self.rng.random_range(0..self.oracle.acked().len())];
         let handle = acked.handle;
         let at = acked.end() - 1;
         let byte = *acked.data.last().expect("not empty");
         let n = self.handles.iter().position(|h| *h == handle).expect("it is one of them");
-        if self.rng.random_bool(CONFIG_REFRESH_CHANCE) && !self.is_deleted(handle) {
-            self.cached_configs[n] = self.config(handle);
+        if self.rng.random_bool(CONFIG_REFRESH_CHANCE) && !self.masters.is_deleted(handle) {
+            self.cached_configs[n] = self.masters.config(handle);
         }
         let config = self.cached_configs[n].clone();
         let member = config.members[self.rng.random_range(0..config.members.len())];
-        self.next_read += 1;
-        self.reads
-            .insert(self.next_read, PendingRead { offset: at, expected_byte: byte, handle, replica: member });
-        let conn = self.next_read;
+        let conn =
+            self.reads.begin_read(PendingRead { offset: at, expected_byte: byte, handle, replica: member });
         let msg = ClientChunk::Read { handle, offset: at, len: 1, stale: false };
         let input =
             Input::Client { conn, request: 0, epoch: config.epoch, snapshot: 0, msg, data: Bytes::new() };
-        self.send_input(self.store_index(member), input);
+        self.send_input(store_index(member), input);
     }
 
     pub(super) fn on_read_reply(&mut self, conn: u64, msg: ClientChunkReply, data: Vec<Bytes>) {
         let Some(PendingRead { offset: at, expected_byte: byte, handle, replica: member }) =
-            self.reads.remove(&conn)
+            self.reads.end_read(conn)
         else {
             return;
         };
-        if self.length_in_file(handle, self.now) <= at {
+        if self.truncations.length_in_file(handle, self.now) <= at {
             return;
         }
         if let ClientChunkReply::Data { .. } = msg {

@@ -1,5 +1,6 @@
 //! Simulates clones: at any moment, a client forks a chunk for another file, and may lose the reply.
 
+use super::parts::servers::store_index;
 use super::snapshots::SnapshotRecord;
 use super::{Event, World, Writer, create};
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use std::ops::Range;
 
 /// A clone operation. Each uses a connection of its own.
 #[derive(Clone, Debug)]
-pub(super) struct ChunkClone {
+struct ChunkClone {
     /// The original chunk, as the client saw it in the live tree or in a snapshot.
     source: ChunkHandle,
     /// How much of the chunk belonged to its file, which may have been truncated.
@@ -40,6 +41,23 @@ const TIMEOUT_MS: Range<u64> = 20..4000;
 /// Number of bytes that are written to a clone at the end.
 const FINAL_WRITE_BYTES: usize = 9000;
 
+/// All clone operations of a run, by their number.
+#[derive(Default)]
+pub(super) struct Clones {
+    all: Vec<ChunkClone>,
+}
+
+impl Clones {
+    /// All chunks that were created as clones and added to files.
+    pub fn chunks(&self) -> Vec<ChunkHandle> {
+        self.all.iter().filter(|c| c.has_succeeded).map(|c| c.target.handle).collect()
+    }
+
+    pub fn are_over(&self) -> bool {
+        self.all.iter().all(|c| c.is_finished)
+    }
+}
+
 impl World {
     /// Clones a chunk, or its state in a snapshot, into a new file. Does nothing without a leader.
     pub(super) fn begin_clone(&mut self, chunk: usize) {
@@ -48,11 +66,11 @@ impl World {
         let number = snapshot.as_ref().map_or(0, |snapshot| snapshot.number);
         let since = snapshot.as_ref().map_or(self.now, |snapshot| snapshot.requested_at);
         let until = snapshot.and_then(|snapshot| snapshot.finished_at);
-        let left = self.length_in_file(source, since);
-        if !self.has_leader() || self.is_lost(source) || left == 0 {
+        let left = self.truncations.length_in_file(source, since);
+        if !self.masters.has_leader(self.now) || self.masters.is_lost(source) || left == 0 {
             return;
         }
-        let clone = self.clones.len() as u64;
+        let clone = self.clones.all.len() as u64;
         let create = create(format!("/clone{clone}"), false);
         let MasterReply::AttrAndChunk { attr, .. } = self.mutate(create) else { panic!("no file") };
         let begin = Mutation::BeginClone { of: source, snapshot: number, file: attr.file, at: 0 };
@@ -67,10 +85,10 @@ impl World {
             has_succeeded: false,
             is_finished: false,
         };
-        self.clones.push(begun);
+        self.clones.all.push(begun);
         let handle = of.handle;
         let number = clone;
-        let n = self.store_index(of.primary);
+        let n = store_index(of.primary);
         let msg = ClientChunk::Fork { handle, to };
         let conn = FIRST_CLONE_CONN + number;
         let epoch = of.epoch;
@@ -78,22 +96,22 @@ impl World {
         let input = Input::Client { conn, request: number, epoch, snapshot: 0, msg, data };
         if self.rng.random_bool(DUPLICATE_CHANCE) {
             let late = Span::from_ms(self.rng.random_range(0..TIMEOUT_MS.end));
-            self.schedule(self.now + late, self.input_event(n, input.clone()));
+            self.queue.schedule(self.now + late, self.servers.input_event(n, input.clone()));
         }
         self.send_input(n, input);
         let patience = Span::from_ms(self.rng.random_range(TIMEOUT_MS));
-        self.schedule(self.now + patience, Event::CloneTimeout { number });
+        self.queue.schedule(self.now + patience, Event::CloneTimeout { number });
     }
 
     pub(super) fn on_fork_reply(&mut self, number: u64, msg: ClientChunkReply) {
         self.trace.push(format!("{} clone {number}: {msg:?}", self.now.0));
-        if self.rng.random_bool(REPLY_LOSS_CHANCE) || !self.has_leader() {
+        if self.rng.random_bool(REPLY_LOSS_CHANCE) || !self.masters.has_leader(self.now) {
             return;
         }
         match msg {
             ClientChunkReply::Forked { length } => {
                 // Like `client/src/layout/clones.rs`: a truncated file may have less data than its chunk.
-                let left = self.clones[number as usize].source_length;
+                let left = self.clones.all[number as usize].source_length;
                 self.end_clone(number, Some(length).filter(|length| left == u64::MAX || *length == left))
             }
             ClientChunkReply::Refused(_) => self.end_clone(number, None),
@@ -103,21 +121,21 @@ impl World {
 
     /// Gives up a clone, because the client has waited long enough.
     pub(super) fn give_up_clone(&mut self, number: u64) {
-        if self.has_leader() {
+        if self.masters.has_leader(self.now) {
             self.end_clone(number, None)
         } else {
-            self.schedule(self.now + Span::from_ms(TIMEOUT_MS.start), Event::CloneTimeout { number })
+            self.queue.schedule(self.now + Span::from_ms(TIMEOUT_MS.start), Event::CloneTimeout { number })
         }
     }
 
     fn end_clone(&mut self, number: u64, length: Option<u64>) {
-        let clone = self.clones[number as usize].clone();
+        let clone = self.clones.all[number as usize].clone();
         if clone.is_finished {
             return;
         }
         let reply = self.mutate(Mutation::EndClone { to: clone.target.handle, length });
         let now = self.now;
-        let clone = &mut self.clones[number as usize];
+        let clone = &mut self.clones.all[number as usize];
         clone.is_finished = true;
         clone.has_succeeded = matches!(reply, MasterReply::Chunk(_));
         clone.latest_state_at.get_or_insert(now);
@@ -132,32 +150,25 @@ impl World {
         (!there.is_empty()).then(|| there[self.rng.random_range(0..there.len())].clone())
     }
 
-    /// All chunks that were created as clones and added to files.
-    pub(super) fn cloned_chunks(&self) -> Vec<ChunkHandle> {
-        self.clones.iter().filter(|c| c.has_succeeded).map(|c| c.target.handle).collect()
-    }
-
-    pub(super) fn clones_are_over(&self) -> bool {
-        self.clones.iter().all(|c| c.is_finished)
-    }
-
     /// Checks that each clone contains what the original had at some moment between request and answer, or in
     /// the snapshot.
     pub fn check_clones(&mut self) {
-        for clone in self.clones.clone() {
+        for clone in self.clones.all.clone() {
             let of = clone.source;
             let to = clone.target.handle;
-            if !clone.has_succeeded || self.is_lost(to) {
+            if !clone.has_succeeded || self.masters.is_lost(to) {
                 continue;
             }
             let until = clone.latest_state_at.expect("a finished clone has an end");
             let what = format!("the clone {to} of {of}");
             let bytes = self.read_replicas(to, u64::MAX);
-            let lefts = self.lengths_in_file(of, clone.earliest_state_at, until);
-            let first = lefts.iter().find_map(|left| self.serials_matching(of, &bytes, *left));
+            let lefts = self.truncations.lengths_in_file(of, clone.earliest_state_at, until);
+            let first = lefts
+                .iter()
+                .find_map(|left| self.oracle.serials_matching(of, &bytes, *left, &self.uncertain_ranges(of)));
             let upto =
                 first.unwrap_or_else(|| panic!("{what}: the original never had these {} bytes", bytes.len()));
-            for a in self.acked.iter().filter(|a| a.handle == of) {
+            for a in self.oracle.acked().iter().filter(|a| a.handle == of) {
                 let what = format!("{what} and the write {}", a.serial);
                 if a.acked_at < clone.earliest_state_at {
                     assert!(
@@ -169,23 +180,23 @@ impl World {
                     assert!(a.serial > upto.first, "{what}: it was begun after the answer, and is included");
                 }
             }
-            self.stats.clones = self.stats.clones.max(self.cloned_chunks().len() as u64);
+            self.stats.clones = self.stats.clones.max(self.clones.chunks().len() as u64);
         }
     }
 
     /// Checks that writes to a clone do not change the original.
     pub fn write_to_clones(&mut self) {
-        for clone in self.clones.clone() {
+        for clone in self.clones.all.clone() {
             let of = clone.source;
             let to = clone.target.handle;
             if !clone.has_succeeded
                 || self.is_without_file(of)
-                || self.is_lost(to)
+                || self.masters.is_lost(to)
                 || self.plan.options.append
             {
                 continue;
             }
-            let left = self.length_in_file(of, self.now);
+            let left = self.truncations.length_in_file(of, self.now);
             let other = self.read_replicas(of, left);
             let mut model = self.read_replicas(to, u64::MAX);
             let len = model.len().min(FINAL_WRITE_BYTES);
@@ -193,7 +204,7 @@ impl World {
             self.rng.fill(&mut data[..]);
             let offset = self.rng.random_range(0..=model.len() - len);
             model[offset..offset + len].copy_from_slice(&data);
-            let config = self.config(to);
+            let config = self.masters.config(to);
             self.writers[0] = Writer { config, pending: None, writes_left: 0, ..self.writers[0].clone() };
             self.writers[0].seq += 1;
             if self.masters.state.locks().fences().covering(self.writers[0].id).is_some() {

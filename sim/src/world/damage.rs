@@ -1,6 +1,8 @@
 //! Simulates silent corruption on disks. No reader may get corrupt data, and the replica must be replaced.
 
-use super::{Server, World};
+use super::World;
+use super::parts::server::Server;
+use super::parts::servers::{Servers, store_index};
 use bytes::Bytes;
 use chunkserver_core::io::FileRef;
 use chunkserver_core::store::alloc::Blocks;
@@ -29,7 +31,7 @@ impl CorruptCopies {
 }
 
 /// A block with a flipped bit. `bytes` is its corrupt content.
-pub(super) struct DamagedBlock {
+struct DamagedBlock {
     store: usize,
     handle: ChunkHandle,
     segment: u32,
@@ -39,11 +41,39 @@ pub(super) struct DamagedBlock {
     reports: u32,
 }
 
-impl World {
-    pub(super) fn has_damage(&self) -> bool {
-        self.plan.options.damages > 0
+/// All blocks that a run has damaged.
+#[derive(Default)]
+pub(super) struct Damages {
+    all: Vec<DamagedBlock>,
+}
+
+impl Damages {
+    /// A store reports its copy of a chunk as corrupt.
+    pub fn on_reported(&mut self, handle: ChunkHandle, store: StoreId) {
+        let store = store_index(store);
+        let of_copy = self.all.iter_mut().filter(|d| (d.handle, d.store) == (handle, store));
+        of_copy.for_each(|damage| damage.reports += 1);
     }
 
+    /// Checks that a rejoining replica reuses no block that its store has reported as corrupt.
+    pub fn check_new_replica(&self, servers: &Servers, handle: ChunkHandle, store: StoreId) {
+        let store = store_index(store);
+        let Server { node: Some(node), disk, .. } = &servers[store] else { return };
+        let blocks = node.blocks_of(handle);
+        let is_used = |damage: &&DamagedBlock| {
+            let number = (damage.offset / BLOCK_BYTES as u64) as u32;
+            let refers =
+                |b: &Blocks| b.segment == damage.segment && (b.block..b.block + b.count).contains(&number);
+            let now = disk.read(FileRef::Extents(damage.segment), damage.offset, BLOCK_BYTES as u32);
+            blocks.iter().any(refers) && now == damage.bytes
+        };
+        let reported = self.all.iter().filter(|d| (d.handle, d.store) == (handle, store) && d.reports > 1);
+        let used = reported.filter(is_used).count();
+        assert_eq!(used, 0, "{handle}: a copy that was reported as corrupt is the start of a new replica");
+    }
+}
+
+impl World {
     /// Flips a bit of a chunk's data, possibly in an old copy, but always on the same store.
     pub(super) fn damage(&mut self, chunk: usize) {
         let handle = self.handles[chunk];
@@ -61,31 +91,6 @@ impl World {
         let disk = &mut self.servers[store].disk;
         disk.flip_bit(FileRef::Extents(segment), offset, bit);
         let bytes = disk.read(FileRef::Extents(segment), offset, BLOCK_BYTES as u32);
-        self.damages.push(DamagedBlock { store, handle, segment, offset, bytes, reports: 0 });
-    }
-
-    /// A store reports its copy of a chunk as corrupt.
-    pub(super) fn on_damage_reported(&mut self, handle: ChunkHandle, store: StoreId) {
-        let store = self.store_index(store);
-        let of_copy = self.damages.iter_mut().filter(|d| (d.handle, d.store) == (handle, store));
-        of_copy.for_each(|damage| damage.reports += 1);
-    }
-
-    /// Checks that a rejoining replica reuses no block that its store has reported as corrupt.
-    pub(super) fn check_new_replica(&self, handle: ChunkHandle, store: StoreId) {
-        let store = self.store_index(store);
-        let Server { node: Some(node), disk, .. } = &self.servers[store] else { return };
-        let blocks = node.blocks_of(handle);
-        let is_used = |damage: &&DamagedBlock| {
-            let number = (damage.offset / BLOCK_BYTES as u64) as u32;
-            let refers =
-                |b: &Blocks| b.segment == damage.segment && (b.block..b.block + b.count).contains(&number);
-            let now = disk.read(FileRef::Extents(damage.segment), damage.offset, BLOCK_BYTES as u32);
-            blocks.iter().any(refers) && now == damage.bytes
-        };
-        let reported =
-            self.damages.iter().filter(|d| (d.handle, d.store) == (handle, store) && d.reports > 1);
-        let used = reported.filter(is_used).count();
-        assert_eq!(used, 0, "{handle}: a copy that was reported as corrupt is the start of a new replica");
+        self.damages.all.push(DamagedBlock { store, handle, segment, offset, bytes, reports: 0 });
     }
 }

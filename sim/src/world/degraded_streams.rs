@@ -3,7 +3,9 @@
 //! epoch (I12), and that these have all writes that were acknowledged before it began (P2).
 
 use super::World;
-use super::range_reads::{FIRST_RANGE_READ_CONN, RangeRead};
+use super::masters::Masters;
+use super::parts::servers::{Servers, store_index};
+use super::range_reads::RangeRead;
 use bytes::Bytes;
 use chunkserver_core::io::Input;
 use client_core::degraded::{DecodingPlan, DegradedChunk, StripRequest};
@@ -54,10 +56,28 @@ pub(super) struct DegradedStreams {
     requests: BTreeMap<u64, Request>,
 }
 
+impl DegradedStreams {
+    /// The present coding of a chunk, unless it is known already or a store of its data is down.
+    fn new_coding(&self, masters: &Masters, servers: &Servers, handle: ChunkHandle) -> Option<Coding> {
+        let config = masters.state.config(handle).ok()?;
+        let code = config.code()?;
+        let known = self.codings.get(&handle);
+        if known.is_some_and(|known| known.config.epoch == config.epoch) {
+            return None;
+        }
+        let mut bytes: Vec<u8> = vec![];
+        for (position, store) in config.members.iter().enumerate().take(code.data()) {
+            bytes.extend(servers.strip_on(*store, handle.strip(position)).filter(|strip| !strip.is_empty())?);
+        }
+        let changes = known.map_or(0, |known| known.changes + u32::from(known.bytes != bytes));
+        Some(Coding { config, bytes: bytes.into(), changes })
+    }
+}
+
 impl World {
     pub(super) fn step_degraded_streams(&mut self) {
         for handle in self.handles.clone() {
-            if let Some(coding) = self.new_coding(handle) {
+            if let Some(coding) = self.degraded.new_coding(&self.masters, &self.servers, handle) {
                 self.degraded.codings.insert(handle, coding);
             }
         }
@@ -83,22 +103,6 @@ impl World {
         self.degraded.streams = streams;
     }
 
-    /// The present coding of a chunk, unless it is known already or a store of its data is down.
-    fn new_coding(&self, handle: ChunkHandle) -> Option<Coding> {
-        let config = self.masters.state.config(handle).ok()?;
-        let code = config.code()?;
-        let known = self.degraded.codings.get(&handle);
-        if known.is_some_and(|known| known.config.epoch == config.epoch) {
-            return None;
-        }
-        let mut bytes: Vec<u8> = vec![];
-        for (position, store) in config.members.iter().enumerate().take(code.data()) {
-            bytes.extend(self.strip_on(*store, handle.strip(position)).filter(|strip| !strip.is_empty())?);
-        }
-        let changes = known.map_or(0, |known| known.changes + u32::from(known.bytes != bytes));
-        Some(Coding { config, bytes: bytes.into(), changes })
-    }
-
     fn begin_degraded_stream(&mut self) {
         let handle = self.handles[self.rng.random_range(0..self.handles.len())];
         let Some(coding) = self.degraded.codings.get(&handle).cloned() else { return };
@@ -109,8 +113,10 @@ impl World {
             missing.push(config.members[self.rng.random_range(0..code.strips())]);
         }
 
-        let length =
-            config.sealed.expect("a coded chunk is sealed").min(self.length_in_file(handle, self.now));
+        let length = config
+            .sealed
+            .expect("a coded chunk is sealed")
+            .min(self.truncations.length_in_file(handle, self.now));
         let Some(plan) = DecodingPlan::new(config, length, |store| missing.contains(&store)) else { return };
         let store = plan.store_for_stat();
         let epoch = config.epoch;
@@ -119,11 +125,10 @@ impl World {
     }
 
     fn send_for_stream(&mut self, store: StoreId, epoch: Epoch, msg: ClientChunk, request: Request) {
-        self.next_read += 1;
-        let conn = FIRST_RANGE_READ_CONN + self.next_read;
+        let conn = self.reads.next_range_conn();
         self.degraded.requests.insert(conn, request);
         let input = Input::Client { conn, request: 0, epoch, snapshot: 0, msg, data: Bytes::new() };
-        self.send_input(self.store_index(store), input);
+        self.send_input(store_index(store), input);
     }
 
     /// A refusal ends a stream. What a client then reads from the stores is the subject of `range_reads`.

@@ -2,14 +2,17 @@
 //! look at the store's validity table. P2: data that the table confirms must not be older than what was
 //! acknowledged before the read.
 
-use super::{AckedWrite, Event, FIRST_LOCATE_CONN, Time, World};
+use super::parts::oracle::AckedWrite;
+use super::parts::servers::store_index;
+use super::{Event, World};
+use crate::disk::MemDisk;
 use bytes::Bytes;
 use chunkserver_core::io::{FileRef, Input};
 use common::checksum::crc32c;
 use common::limits::{BLOCK_BYTES, LOCATED_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply, SegmentRange};
 use common::wire::local::{Head, ValidityUpdate, slot_of};
-use common::{ChunkHandle, SessionId, Span};
+use common::{ChunkHandle, SessionId, Span, Time};
 use rand::RngExt;
 use std::collections::BTreeMap;
 
@@ -55,20 +58,46 @@ impl ValidityTable {
     }
 }
 
+impl DataLocation {
+    /// The compared bytes from a store's disk, if they match their checksums.
+    fn bytes_at(&self, disk: &MemDisk, at: u64) -> Option<Vec<u8>> {
+        let mut out = vec![0; COMPARED_BYTES as usize];
+        for place in &self.places {
+            let from = u64::from(place.offset);
+            let to = u64::from(place.offset + place.len);
+            for (i, byte) in out.iter_mut().enumerate() {
+                let pos = at + i as u64;
+                if !(from..to).contains(&pos) {
+                    continue;
+                }
+                let in_run = (pos - from) as usize + place.skip as usize;
+                let slice = in_run / BLOCK_BYTES;
+                let len = BLOCK_BYTES.min(place.run as usize - slice * BLOCK_BYTES);
+                let offset = (u64::from(place.block) + slice as u64) * BLOCK_BYTES as u64;
+                let bytes = disk.read(FileRef::Extents(place.segment), offset, BLOCK_BYTES as u32);
+                if crc32c(&bytes[..len]) != place.crcs[slice] {
+                    return None;
+                }
+                *byte = bytes[in_run % BLOCK_BYTES];
+            }
+        }
+        Some(out)
+    }
+}
+
 impl World {
     pub(super) fn begin_locate(&mut self) {
-        self.schedule(self.now + LOCATE_EVERY, Event::Locate);
+        self.queue.schedule(self.now + LOCATE_EVERY, Event::Locate);
         let n = self.rng.random_range(0..self.handles.len());
         let handle = self.handles[n];
         let config = self.cached_configs[n].clone();
         let member = config.members[self.rng.random_range(0..config.members.len())];
-        let store = self.store_index(member);
-        let ends = self.acked.iter().filter(|a| a.handle == handle).map(|a| a.offset + a.data.len() as u64);
+        let store = store_index(member);
+        let ends =
+            self.oracle.acked().iter().filter(|a| a.handle == handle).map(|a| a.offset + a.data.len() as u64);
         let end = ends.max().unwrap_or(1);
         let offset = self.rng.random_range(0..end);
-        let conn = FIRST_LOCATE_CONN + self.next_read;
-        self.next_read += 1;
-        self.pending_locates.insert(conn, (handle, offset));
+        let conn = self.reads.begin_locate(handle, offset);
         let msg = ClientChunk::Locate { handle, offset, len: LOCATED_BYTES_MAX };
         let epoch = config.epoch;
         let input = Input::Client { conn, request: 0, epoch, snapshot: 0, msg, data: Bytes::new() };
@@ -76,23 +105,24 @@ impl World {
     }
 
     pub(super) fn on_located(&mut self, store: usize, incarnation: u64, conn: u64, msg: ClientChunkReply) {
-        let Some((handle, from)) = self.pending_locates.remove(&conn) else { return };
+        let Some((handle, from)) = self.reads.end_locate(conn) else { return };
         let ClientChunkReply::Located { session, token: stamp, len, places } = msg else { return };
         assert!(places.iter().all(SegmentRange::is_sound), "{places:?}");
         let location = DataLocation { handle, session, token: stamp, offset: from, len, places };
         for _ in 0..READS_PER_LOCATION {
             let at = self.now + Span(self.rng.random_range(1..READ_DELAY_NS_MAX));
-            self.schedule(at, Event::DirectRead { store, incarnation, location: Box::new(location.clone()) });
+            self.queue
+                .schedule(at, Event::DirectRead { store, incarnation, location: Box::new(location.clone()) });
         }
     }
 
     pub(super) fn read_directly(&mut self, store: usize, incarnation: u64, location: DataLocation) {
         // The client notices a dead process by its closed connection, but not a paused process.
-        let now = self.local_time(store);
+        let now = self.servers[store].local_time(self.now);
         let server = &self.servers[store];
         // The outcome of writes to a chunk that is about to be deleted is unknown.
-        let is_of_use =
-            server.validity_table.confirms(&location, now) && !self.is_truncated_away(location.handle);
+        let is_of_use = server.validity_table.confirms(&location, now)
+            && !self.truncations.is_truncated_away(location.handle, self.now);
         if server.incarnation != incarnation || server.node.is_none() || !is_of_use {
             return;
         }
@@ -102,14 +132,15 @@ impl World {
                 && a.offset >= location.offset
                 && a.offset + a.data.len() as u64 <= location.offset + u64::from(location.len)
         };
-        let recent: Vec<&AckedWrite> = self.acked.iter().rev().filter(inside).take(RECENT_WRITES).collect();
+        let recent: Vec<&AckedWrite> =
+            self.oracle.acked().iter().rev().filter(inside).take(RECENT_WRITES).collect();
         if recent.is_empty() {
             return;
         }
         let acked = recent[self.rng.random_range(0..recent.len())];
         let at = acked.offset + self.rng.random_range(0..=acked.data.len() as u64 - COMPARED_BYTES);
-        let Some(got) = self.bytes_at(store, &location, at) else {
-            if self.has_damage() {
+        let Some(got) = location.bytes_at(&server.disk, at) else {
+            if self.plan.options.has_damage() {
                 // A real client detects the checksum mismatch, and falls back to a read request.
                 return;
             }
@@ -119,7 +150,7 @@ impl World {
         // The newest write that overlaps the range. A write without an acknowledgement may be there, too.
         let touches = |offset: u64, len: usize| offset < at + COMPARED_BYTES && at < offset + len as u64;
         let covers = |offset: u64, len: usize| offset <= at && at + COMPARED_BYTES <= offset + len as u64;
-        let same = self.acked.iter().filter(|a| a.handle == location.handle);
+        let same = self.oracle.acked().iter().filter(|a| a.handle == location.handle);
         let newest = same.filter(|a| touches(a.offset, a.data.len())).max_by_key(|a| a.serial);
         let newest = newest.expect("one was chosen");
         let under_way = self.writers.iter().filter(|w| w.config.handle == location.handle);
@@ -139,31 +170,5 @@ impl World {
         );
         self.stats.reads += 1;
         self.stats.direct_reads += 1;
-    }
-
-    /// The compared bytes from a store's disk, if they match their checksums.
-    fn bytes_at(&self, store: usize, location: &DataLocation, at: u64) -> Option<Vec<u8>> {
-        let mut out = vec![0; COMPARED_BYTES as usize];
-        for place in &location.places {
-            let from = u64::from(place.offset);
-            let to = u64::from(place.offset + place.len);
-            for (i, byte) in out.iter_mut().enumerate() {
-                let pos = at + i as u64;
-                if !(from..to).contains(&pos) {
-                    continue;
-                }
-                let in_run = (pos - from) as usize + place.skip as usize;
-                let slice = in_run / BLOCK_BYTES;
-                let len = BLOCK_BYTES.min(place.run as usize - slice * BLOCK_BYTES);
-                let offset = (u64::from(place.block) + slice as u64) * BLOCK_BYTES as u64;
-                let disk = &self.servers[store].disk;
-                let bytes = disk.read(FileRef::Extents(place.segment), offset, BLOCK_BYTES as u32);
-                if crc32c(&bytes[..len]) != place.crcs[slice] {
-                    return None;
-                }
-                *byte = bytes[in_run % BLOCK_BYTES];
-            }
-        }
-        Some(out)
     }
 }

@@ -1,12 +1,32 @@
-//! The events that the simulator's queue holds.
+//! Everything that happens in the simulator is an `Event`. It waits in the `EventQueue` until its time.
 
 use super::direct_reads::DataLocation;
-use super::images::DiskImage;
+use super::parts::server::DiskImage;
 use chunkserver_core::io::{DiskOp, Input, MasterQuery};
 use chunkserver_core::renewal::HeartbeatAnswer;
 use common::fence::EnforcedFences;
 use common::wire::chunk_master::ReplicaRemoval;
 use common::{SessionId, Time};
+use std::collections::BTreeMap;
+
+/// Events by their time, and then by the order in which they were added.
+#[derive(Default)]
+pub(super) struct EventQueue {
+    events: BTreeMap<(Time, u64), Event>,
+    added: u64,
+}
+
+impl EventQueue {
+    pub fn schedule(&mut self, at: Time, event: Event) {
+        self.added += 1;
+        self.events.insert((at, self.added), event);
+    }
+
+    /// Removes the earliest event, and returns it with its time.
+    pub fn pop(&mut self) -> Option<(Time, Event)> {
+        self.events.pop_first().map(|((at, _), event)| (at, event))
+    }
+}
 
 /// An event in virtual time. `incarnation` changes with each kill and restart of the store's process.
 pub(super) enum Event {

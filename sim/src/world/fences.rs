@@ -2,6 +2,7 @@
 //! writer does not know that, and goes on until a store refuses it.
 
 use super::World;
+use super::parts::oracle::AckedWrite;
 use common::fence::{WriterIds, fence_covers};
 use common::wire::client_master::{Condition, MasterReply, Mutation};
 use common::{ClientId, LockRange, Lockable, RequestId, Time};
@@ -15,6 +16,25 @@ pub(super) struct Fencing {
     awaited_fences: Vec<ClientId>,
     /// Fences that all stores enforce, each with the time at which that was confirmed.
     enforced_fences: Vec<(ClientId, Time)>,
+}
+
+impl Fencing {
+    /// Checks I13: no fenced write is ordered after a write that began after the fence was confirmed.
+    pub fn check_order(&self, acked: &[AckedWrite]) {
+        for &(fence, confirmed) in &self.enforced_fences {
+            let later = || acked.iter().filter(|write| write.begun_at > confirmed);
+            for fenced in acked.iter().filter(|write| fence_covers(fence, write.id)) {
+                let overtaken =
+                    later().find(|next| next.handle == fenced.handle && next.serial <= fenced.serial);
+                assert!(
+                    overtaken.is_none(),
+                    "write {} to {} has passed the fence {fence:?}",
+                    fenced.serial,
+                    fenced.handle
+                );
+            }
+        }
+    }
 }
 
 impl World {
@@ -113,7 +133,9 @@ impl World {
         let claimed = state.locks().claimed_by(holder);
         let is_locked =
             |handle| state.chunk(handle).is_some_and(|chunk| claimed.iter().any(|of| of.file == chunk.file));
-        for server in self.servers.iter().filter(|server| server.incarnation == 1 && self.is_up(server.id)) {
+        for server in
+            self.servers.iter().filter(|server| server.incarnation == 1 && self.masters.is_up(server.id))
+        {
             let uncommitted = server.node.iter().flat_map(|node| node.pending_fenced_writers());
             let late =
                 uncommitted.filter(|(id, handle)| fence_covers(holder, *id) && is_locked(*handle)).count();
@@ -122,23 +144,6 @@ impl World {
                 "{} has uncommitted writes of {holder:?}, whose locks are released",
                 server.id
             );
-        }
-    }
-
-    /// Checks I13: no fenced write is ordered after a write that began after the fence was confirmed.
-    pub(super) fn check_fences(&self) {
-        for &(fence, confirmed) in &self.fencing.enforced_fences {
-            let later = || self.acked.iter().filter(|write| write.begun_at > confirmed);
-            for fenced in self.acked.iter().filter(|write| fence_covers(fence, write.id)) {
-                let overtaken =
-                    later().find(|next| next.handle == fenced.handle && next.serial <= fenced.serial);
-                assert!(
-                    overtaken.is_none(),
-                    "write {} to {} has passed the fence {fence:?}",
-                    fenced.serial,
-                    fenced.handle
-                );
-            }
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Simulates stores that are set back to an earlier image of their disk, and how
 //! `chunkserver/src/control/position.rs` detects such a rollback. A store that is refused counts as lost.
 
-use super::{Event, World, open, register};
-use crate::disk::MemDisk;
-use chunkserver_core::Stats;
+use super::parts::server::DiskImage;
+use super::parts::servers::store_index;
+use super::{Event, World, register};
 use chunkserver_core::position::PositionCheck;
 use common::wire::chunk_master::StoreRequest;
 use common::{SessionId, Span};
@@ -12,30 +12,21 @@ use master_core::{Decision, LogCommand, Reply};
 /// Interval between checks of whether a disk may be rolled back.
 const RETRY_INTERVAL: Span = Span::from_ms(20);
 
-/// A point-in-time copy of a disk.
-pub(super) struct DiskImage {
-    disk: MemDisk,
-    log_position: u64,
-}
-
 impl World {
     /// Takes an image of a store's disk, and schedules the rollback to that image after the delay `after`.
     pub(super) fn take_image(&mut self, store: usize, after: Span) {
-        let server = &self.servers[store];
-        let mut disk = server.disk.clone();
-        disk.power_lost(&mut self.rng);
-        let recovered =
-            open(server.config.clone(), &mut disk).unwrap_or_else(|e| panic!("{}: {e}", server.id));
-        let image = Box::new(DiskImage { disk, log_position: Stats::of(&recovered.store).log_position });
+        let image = Box::new(self.servers[store].take_image(&mut self.rng));
         self.faults_left += 1;
-        self.schedule(self.now + after, Event::RollBackDisk { store, image });
+        self.queue.schedule(self.now + after, Event::RollBackDisk { store, image });
     }
 
     /// Kills a store, and starts it from the image.
     pub(super) fn roll_back_disk(&mut self, n: usize, image: Box<DiskImage>) {
         if !self.servers[n].lost {
             if !self.may_roll_back(n, &image) {
-                return self.schedule(self.now + RETRY_INTERVAL, Event::RollBackDisk { store: n, image });
+                return self
+                    .queue
+                    .schedule(self.now + RETRY_INTERVAL, Event::RollBackDisk { store: n, image });
             }
             self.kill(n, false, false);
             self.trace.push(format!("{} set {n} back to {}", self.now.0, image.log_position));
@@ -51,22 +42,18 @@ impl World {
     /// is allowed only if no other store fails. The masters must also be reachable, because a simulated
     /// store, unlike a real one, answers its peers before its first lease.
     fn may_roll_back(&self, n: usize, image: &DiskImage) -> bool {
-        let Some(position) = self.log_position(n) else { return false };
+        let Some(position) = self.servers[n].log_position() else { return false };
         let recorded = self.masters.state.log_position_of(uuid(n));
         let is_alone = self.plan.options.positions_unreported;
         (is_alone || image.log_position < recorded || image.log_position >= position)
-            && self.has_leader()
-            && !self.is_cut_off_from_masters(n)
-    }
-
-    fn log_position(&self, n: usize) -> Option<u64> {
-        self.servers[n].node.as_ref().map(|node| node.stats().log_position)
+            && self.masters.has_leader(self.now)
+            && !self.servers[n].is_cut_off_from_masters(self.now)
     }
 
     /// Compares a store's log with the masters' record, and returns whether it may register. If not, the
     /// store is killed permanently.
     pub(super) fn compare_position(&mut self, n: usize) -> bool {
-        let Some(position) = self.log_position(n) else { return true };
+        let Some(position) = self.servers[n].log_position() else { return true };
         let Ok(Decision::Answer(reply)) =
             self.masters.state.decide(&StoreRequest::AskPosition { uuid: uuid(n) })
         else {
@@ -98,7 +85,7 @@ impl World {
                 let nodes = config
                     .members
                     .iter()
-                    .filter_map(|store| world.servers[world.store_index(*store)].node.as_ref());
+                    .filter_map(|store| world.servers[store_index(*store)].node.as_ref());
                 let views: Vec<_> = nodes.map(|node| node.chunk_view(config.handle)).collect();
                 let committed = views.iter().flatten().map(|view| view.committed).max().unwrap_or_default();
                 views
@@ -112,8 +99,8 @@ impl World {
     pub(super) fn report_position(&mut self, n: usize, session: SessionId) {
         // No reports in runs with corruption: a damaged last log batch would get the store refused, although
         // it may have a chunk's last good copy.
-        let reports = !self.has_damage() && !self.plan.options.positions_unreported;
-        let Some(position) = self.log_position(n).filter(|_| reports) else { return };
+        let reports = !self.plan.options.has_damage() && !self.plan.options.positions_unreported;
+        let Some(position) = self.servers[n].log_position().filter(|_| reports) else { return };
         let server = &mut self.servers[n];
         let state = &mut self.masters.state;
         if let Some(request) = server.recorded.report(server.id, session, position)

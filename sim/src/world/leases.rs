@@ -18,7 +18,7 @@ impl World {
         }
         let early = Span(self.rng.random_range(0..Span::from_ms(HEARTBEAT_MS).0 / 4));
         let next = self.now + Span::from_ms(HEARTBEAT_MS) - early;
-        self.schedule(next, Event::SendHeartbeat { store: n, incarnation, session });
+        self.queue.schedule(next, Event::SendHeartbeat { store: n, incarnation, session });
         self.send_one_heartbeat(n, session);
     }
 
@@ -28,7 +28,7 @@ impl World {
         if self.servers[n].session != session {
             return;
         }
-        let sent = self.local_time(n);
+        let sent = self.servers[n].local_time(self.now);
         let confirmed = self.servers[n].done_removals.clone();
         let snapshot = self.servers[n].node.as_ref().map_or(0, |node| node.snapshot());
         let fences = self.servers[n].fences.clone();
@@ -43,7 +43,7 @@ impl World {
     }
 
     pub(super) fn on_heartbeat_answer(&mut self, n: usize, answer: HeartbeatAnswer) {
-        if !self.is_cut_off_from_masters(n) {
+        if !self.servers[n].is_cut_off_from_masters(self.now) {
             self.step(n, Input::HeartbeatAnswered(answer));
         }
     }
@@ -57,21 +57,26 @@ impl World {
         }
         // Send early heartbeats only in runs with erasure coding or fences. In other runs they would only
         // make races rarer.
-        if let Some(after) =
-            renewed.next_heartbeat.filter(|_| self.uses_erasure_coding() || self.plan.options.fences > 0)
+        if let Some(after) = renewed
+            .next_heartbeat
+            .filter(|_| self.plan.options.uses_erasure_coding() || self.plan.options.fences > 0)
             && self.servers[n].early_heartbeat <= self.now
         {
             let at = self.now + after.max(Span::from_ms(HEARTBEAT_COPYING_MS));
             self.servers[n].early_heartbeat = at;
-            let incarnation = self.incarnation(n);
-            self.schedule(at, Event::EarlyHeartbeat { store: n, incarnation, session: renewed.session });
+            let incarnation = self.servers.incarnation(n);
+            self.queue
+                .schedule(at, Event::EarlyHeartbeat { store: n, incarnation, session: renewed.session });
         }
     }
 
     /// Takes a store with a hung disk out of service until the disk recovers. Unlike a real store, it does
     /// not check that other disks are healthier, since correctness does not depend on that.
     pub(super) fn self_fence(&mut self, n: usize) {
-        if self.now < self.servers[n].hung_until && self.has_leader() && !self.is_cut_off_from_masters(n) {
+        if self.now < self.servers[n].hung_until
+            && self.masters.has_leader(self.now)
+            && !self.servers[n].is_cut_off_from_masters(self.now)
+        {
             self.step(n, Input::EndSession);
         }
     }
@@ -85,6 +90,6 @@ impl World {
         server.session = SessionId(0);
         self.apply(Command::StoreDown { store, session });
         self.send_input(n, Input::SelfFenced);
-        self.schedule(hung_until + Span(1), Event::Register { store: n, incarnation });
+        self.queue.schedule(hung_until + Span(1), Event::Register { store: n, incarnation });
     }
 }

@@ -2,6 +2,7 @@
 //! leader (`master_core::leader`), which are carried out at once.
 
 use super::damage::CorruptCopies;
+use super::parts::servers::store_index;
 use super::recovery::StateHistory;
 use super::{Event, LATE_DELAY_NS, World};
 use crate::page_files::PageFiles;
@@ -41,7 +42,7 @@ const REPAIR_RETRY_DELAY: Span = Span::from_ms(5);
 /// The client that creates the files.
 const MASTER_CLIENT: ClientId = ClientId(0xface);
 
-/// State of the leading master. There is no leader before `away_until`.
+/// State of the leading master. There is no leader before `leaderless_until`.
 #[derive(Default)]
 pub(super) struct Masters {
     pub state: Metadata,
@@ -64,6 +65,51 @@ impl Masters {
         let mut leader = Leadership::default();
         leader.enter_term(1, Time(0), 0);
         Masters { leader, ..Masters::default() }
+    }
+
+    pub fn has_leader(&self, now: Time) -> bool {
+        now >= self.leaderless_until
+    }
+
+    /// Leaves the masters without a leader for some time. The next leader starts without any heartbeats.
+    pub fn election(&mut self, now: Time, ms: u64) {
+        self.leaderless_until = self.leaderless_until.max(now + Span::from_ms(ms));
+        let Masters { state, leaderless_until: away_until, leader, repairs, conversions, .. } = self;
+        leader.enter_term(leader.term() + 1, *away_until, state.clock_ns());
+        *repairs = Default::default();
+        *conversions = Default::default();
+        let Masters { state, page_files, .. } = self;
+        page_files
+            .write(state)
+            .and_then(|_| page_files.check_contains(state))
+            .expect("a Raft snapshot has the state");
+    }
+
+    /// Whether the masters consider a store alive.
+    pub fn is_up(&self, id: StoreId) -> bool {
+        self.state.store(id).is_some_and(|s| s.session().is_some())
+    }
+
+    /// The configuration of a chunk at the masters.
+    pub fn config(&self, handle: ChunkHandle) -> ChunkConfig {
+        self.state.config(handle).expect("the chunk is not deleted")
+    }
+
+    /// Whether the masters report the chunk as lost.
+    pub fn is_lost(&self, handle: ChunkHandle) -> bool {
+        self.state.is_lost(handle)
+    }
+
+    /// Whether the masters have deleted the chunk.
+    pub fn is_deleted(&self, handle: ChunkHandle) -> bool {
+        self.state.chunk(handle).is_none()
+    }
+
+    /// Adds the time for which a new primary must wait for removed replicas.
+    fn with_lease_wait(&self, now: Time, mut config: ChunkConfig) -> ChunkConfig {
+        let Masters { state, leader, .. } = self;
+        config.wait_ms = leader.leases.removal_wait_ms(now, state, config.handle);
+        config
     }
 }
 
@@ -96,47 +142,11 @@ impl World {
     /// Declares a store lost, as soon as the masters have a leader and know that the store is down.
     pub(super) fn declare_lost(&mut self, n: usize) {
         let store = self.servers[n].id;
-        if !self.has_leader() || self.is_up(store) {
-            return self.schedule(self.now + RETRY_INTERVAL, Event::DeclareLost { store: n });
+        if !self.masters.has_leader(self.now) || self.masters.is_up(store) {
+            return self.queue.schedule(self.now + RETRY_INTERVAL, Event::DeclareLost { store: n });
         }
         self.trace.push(format!("{} give up {n}", self.now.0));
         assert_eq!(self.mutate(Mutation::DeclareLost { store }), MasterReply::Done);
-    }
-
-    pub(super) fn has_leader(&self) -> bool {
-        self.now >= self.masters.leaderless_until
-    }
-
-    /// Leaves the masters without a leader for some time. The next leader starts without any heartbeats.
-    pub(super) fn election(&mut self, ms: u64) {
-        self.masters.leaderless_until = self.masters.leaderless_until.max(self.now + Span::from_ms(ms));
-        let Masters { state, leaderless_until: away_until, leader, repairs, conversions, .. } =
-            &mut self.masters;
-        leader.enter_term(leader.term() + 1, *away_until, state.clock_ns());
-        *repairs = Default::default();
-        *conversions = Default::default();
-        let Masters { state, page_files, .. } = &mut self.masters;
-        page_files
-            .write(state)
-            .and_then(|_| page_files.check_contains(state))
-            .expect("a Raft snapshot has the state");
-    }
-
-    /// Whether the masters consider a store alive.
-    pub(super) fn is_up(&self, id: StoreId) -> bool {
-        self.masters.state.store(id).is_some_and(|s| s.session().is_some())
-    }
-
-    /// The configuration of a chunk at the masters.
-    pub(super) fn config(&self, handle: ChunkHandle) -> ChunkConfig {
-        self.masters.state.config(handle).expect("the chunk is not deleted")
-    }
-
-    /// Adds the time for which a new primary must wait for removed replicas.
-    fn with_lease_wait(&self, mut config: ChunkConfig) -> ChunkConfig {
-        let Masters { state, leader, .. } = &self.masters;
-        config.wait_ms = leader.leases.removal_wait_ms(self.now, state, config.handle);
-        config
     }
 
     // --- leases ----------------------------------------------------------------------------
@@ -145,14 +155,14 @@ impl World {
     pub(super) fn register(&mut self, n: usize) {
         let id = self.servers[n].id;
         let incarnation = self.servers[n].incarnation;
-        if !self.has_leader() || self.is_cut_off_from_masters(n) {
-            return self.schedule(self.now + RETRY_INTERVAL, Event::Register { store: n, incarnation });
+        if !self.masters.has_leader(self.now) || self.servers[n].is_cut_off_from_masters(self.now) {
+            return self.queue.schedule(self.now + RETRY_INTERVAL, Event::Register { store: n, incarnation });
         }
         if !self.compare_position(n) {
             return;
         }
         let known = incarnation > 1 || self.servers[n].session != SessionId(0);
-        let register = self.registration(n, known.then_some(id));
+        let register = self.servers.registration(n, known.then_some(id));
         let Reply::Store(StoreReply::Registered { store, session, next_chunk, .. }) =
             self.apply(Command::Register(register))
         else {
@@ -185,7 +195,7 @@ impl World {
     ) {
         let store = self.servers[n].id;
         let incarnation = self.servers[n].incarnation;
-        if !self.has_leader() || self.is_cut_off_from_masters(n) {
+        if !self.masters.has_leader(self.now) || self.servers[n].is_cut_off_from_masters(self.now) {
             return;
         }
         self.report_position(n, session);
@@ -233,24 +243,24 @@ impl World {
             return self.step(n, ask.unanswered());
         }
         let again = Event::MasterRequest { store: n, incarnation, session, ask, since };
-        if !self.has_leader() || self.is_cut_off_from_masters(n) {
-            return self.schedule(self.now + RETRY_INTERVAL, again);
+        if !self.masters.has_leader(self.now) || self.servers[n].is_cut_off_from_masters(self.now) {
+            return self.queue.schedule(self.now + RETRY_INTERVAL, again);
         }
         let reply = match self.answer_query(self.servers[n].id, session, ask) {
-            StoreReply::Config(config) => StoreReply::Config(self.with_lease_wait(config)),
+            StoreReply::Config(config) => StoreReply::Config(self.masters.with_lease_wait(self.now, config)),
             reply => reply,
         };
         let input = ask.answer(reply, Span(0));
         if self.rng.random_bool(REPLY_LOSS_CHANCE) {
-            return self.schedule(self.now + RETRY_INTERVAL, again);
+            return self.queue.schedule(self.now + RETRY_INTERVAL, again);
         }
         let answer = |input| Event::StoreInput { store: n, incarnation, input: Box::new(input) };
         if self.plan.options.late_answers && self.rng.random_bool(LATE_REPLY_CHANCE) {
             let late = self.now + Span(self.rng.random_range(LATE_DELAY_NS));
             return if late.since(since) > REQUEST_TIMEOUT {
-                self.schedule(since + REQUEST_TIMEOUT, answer(ask.unanswered()))
+                self.queue.schedule(since + REQUEST_TIMEOUT, answer(ask.unanswered()))
             } else {
-                self.schedule(late, answer(input))
+                self.queue.schedule(late, answer(input))
             };
         }
         self.schedule_soon(answer(input));
@@ -258,7 +268,7 @@ impl World {
 
     /// Handles a request that has already timed out at the store, and discards the reply.
     pub(super) fn on_abandoned_request(&mut self, n: usize, session: SessionId, ask: MasterQuery) {
-        if self.has_leader() {
+        if self.masters.has_leader(self.now) {
             self.answer_query(self.servers[n].id, session, ask);
         }
     }
@@ -286,8 +296,9 @@ impl World {
                 if let (QueryKind::Join { replica, .. }, StoreReply::Config(config)) = (ask.kind, &reply)
                     && config.members.contains(&replica)
                 {
-                    self.check_new_replica(ask.handle, replica);
-                    self.stats.unfinished_copies += u64::from(self.is_declared_but_unfinished(ask.handle));
+                    self.damages.check_new_replica(&self.servers, ask.handle, replica);
+                    self.stats.unfinished_copies +=
+                        u64::from(self.puts.is_declared_but_unfinished(&self.masters, ask.handle));
                     self.count_disk_move(&before, config, replica);
                 }
                 reply
@@ -298,8 +309,9 @@ impl World {
     /// Checks and counts moves between two disks of a server: the new replica must replace the old one at
     /// once, unless that is the primary.
     fn count_disk_move(&mut self, before: &[StoreId], after: &ChunkConfig, joined: StoreId) {
-        let is_beside =
-            |other: &StoreId| *other != joined && self.server_of(*other) == self.server_of(joined);
+        let is_beside = |other: &StoreId| {
+            *other != joined && self.servers.server_of(*other) == self.servers.server_of(joined)
+        };
         if self.plan.options.second_disks > 0 {
             assert!(
                 !after.members.iter().any(|other| is_beside(other) && *other != after.primary),
@@ -320,7 +332,7 @@ impl World {
 
     /// Handles a client's report that a primary does not answer, and returns the new configuration.
     pub(super) fn report_silent_primary(&mut self, handle: ChunkHandle) -> ChunkConfig {
-        let config = self.config(handle);
+        let config = self.masters.config(handle);
         let Masters { state, leader, .. } = &mut self.masters;
         let decision = leader.on_silent_primary(self.now, state, handle, config.epoch);
         match self.carry_out(decision) {
@@ -336,7 +348,7 @@ impl World {
         let report = CorruptionReport { store, handle: strip, epoch: Epoch(0), is_self_reported: true };
         let decision = leader.on_corruption(self.now, state, report, &Default::default());
         let is_used = matches!(decision, Ok(Decision::Propose(_)));
-        let node = self.servers[self.store_index(store)].node.as_ref();
+        let node = self.servers[store_index(store)].node.as_ref();
         let lacks_it = node.is_some_and(|node| node.blocks_of(strip).is_empty());
         assert!(
             !(is_used && lacks_it) || self.plan.options.positions_unreported,
@@ -346,9 +358,9 @@ impl World {
     }
 
     fn on_corruption(&mut self, handle: ChunkHandle, store: StoreId, epoch: Epoch) -> StoreReply {
-        let may_lack_data = self.has_damage() || self.plan.options.positions_unreported;
+        let may_lack_data = self.plan.options.has_damage() || self.plan.options.positions_unreported;
         assert!(may_lack_data, "{store} reports corrupt data of {handle}, although there is none");
-        self.on_damage_reported(handle, store);
+        self.damages.on_reported(handle, store);
         let Masters { state, leader, corrupt, .. } = &mut self.masters;
         corrupt.on_report(self.now, handle, store);
         let corrupt = corrupt.reporting_stores(self.now, handle);
@@ -391,8 +403,8 @@ impl World {
     /// The leader's background tasks.
     pub(super) fn leader_tick(&mut self) {
         let next = self.now + Span::from_ms(self.rng.random_range(5..40));
-        self.schedule(next, Event::LeaderTick);
-        if !self.has_leader() {
+        self.queue.schedule(next, Event::LeaderTick);
+        if !self.masters.has_leader(self.now) {
             return;
         }
         self.back_up_metadata();
@@ -409,7 +421,7 @@ impl World {
         if self.plan.options.deletions > 0 {
             self.expire_unused();
         }
-        if self.uses_erasure_coding() {
+        if self.plan.options.uses_erasure_coding() {
             self.run_conversions();
         }
         self.repair();
@@ -473,14 +485,18 @@ impl World {
             return;
         }
         let forks: Vec<ChunkHandle> = self.masters.state.forks().collect();
-        let others = [forks, self.cloned_chunks(), self.put_chunks()].concat();
+        let others = [forks, self.clones.chunks(), self.puts.chunks()].concat();
         for handle in self.handles.clone().into_iter().chain(others) {
-            let is_healthy =
-                !self.is_deleted(handle) && !self.is_lost(handle) && !self.masters.state.needs_repair(handle);
-            let chance =
-                if self.is_declared_but_unfinished(handle) { UNFINISHED_MOVE_CHANCE } else { MOVE_CHANCE };
+            let is_healthy = !self.masters.is_deleted(handle)
+                && !self.masters.is_lost(handle)
+                && !self.masters.state.needs_repair(handle);
+            let chance = if self.puts.is_declared_but_unfinished(&self.masters, handle) {
+                UNFINISHED_MOVE_CHANCE
+            } else {
+                MOVE_CHANCE
+            };
             if is_healthy && self.rng.random_bool(chance) {
-                let config = self.config(handle);
+                let config = self.masters.config(handle);
                 if config.members.len() < self.servers.len() {
                     let from = config.members[self.rng.random_range(0..config.members.len())];
                     self.trace.push(format!("{} move {handle} off {from}", self.now.0));

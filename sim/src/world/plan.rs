@@ -350,6 +350,19 @@ impl Options {
     pub fn server_of(&self, store: usize) -> usize {
         store % (self.stores - self.second_disks) as usize
     }
+
+    pub(super) fn has_damage(&self) -> bool {
+        self.damages > 0
+    }
+
+    pub(super) fn uses_erasure_coding(&self) -> bool {
+        self.policies > 0
+    }
+
+    /// Whether an undetected rollback may have restored deleted copies, which nobody deletes again.
+    pub(super) fn may_keep_strips(&self) -> bool {
+        self.uses_erasure_coding() && self.positions_unreported
+    }
 }
 
 impl Plan {

@@ -2,6 +2,8 @@
 //! declared before they are finished, and are repaired and moved meanwhile. A reader that finds such a file must
 //! get the bytes of its source, which has no zeros, also from the strips that the file gets later.
 
+use super::masters::Masters;
+use super::parts::servers::store_index;
 use super::{Event, REPLY_LOSS_CHANCE, World};
 use bytes::Bytes;
 use chunkserver_core::io::Input;
@@ -31,7 +33,7 @@ const RETRY_TIMEOUT: Span = Span::from_ms(80);
 /// Readers go on for this long after the last fault, during which conversions still begin.
 const READ_PERIOD_MS: u64 = 1500;
 
-pub(super) struct Put {
+struct Put {
     path: Vec<u8>,
     file: FileId,
     source: Bytes,
@@ -74,6 +76,15 @@ impl Put {
         assert!(got[..] == expected[..], "{} differs from its source from {position} on", self.file);
     }
 
+    /// Strips of an unfinished chunk would be shorter than its declared length.
+    fn check_not_coded(&self, masters: &Masters) {
+        for handle in &self.handles {
+            let is_coded =
+                masters.state.jobs().contains_key(handle) || masters.config(*handle).code().is_some();
+            assert!(!is_coded, "{handle} is coded before its put has ended");
+        }
+    }
+
     fn end_write(&mut self, seq: u64) -> Write {
         let write = self.writes.remove(&seq).expect("the write is in flight");
         self.requests.end(write.request);
@@ -81,28 +92,45 @@ impl Put {
     }
 }
 
+/// All puts of a run, by their number.
+#[derive(Default)]
+pub(super) struct Puts {
+    all: Vec<Put>,
+}
+
+impl Puts {
+    pub fn chunks(&self) -> Vec<ChunkHandle> {
+        self.all.iter().flat_map(|put| put.handles.iter().copied()).collect()
+    }
+
+    pub fn is_declared_but_unfinished(&self, masters: &Masters, handle: ChunkHandle) -> bool {
+        let mut written = self.all.iter().filter_map(|put| put.written.get(&handle));
+        written.any(|bytes| masters.config(handle).sealed.is_some_and(|declared| *bytes < declared))
+    }
+}
+
 impl World {
     pub(super) fn schedule_puts(&mut self) {
         for _ in 0..self.plan.options.puts {
             let delay = Span::from_ms(self.rng.random_range(0..=self.plan.options.span_ms / 2));
-            self.schedule(self.now + delay, Event::BeginPut);
+            self.queue.schedule(self.now + delay, Event::BeginPut);
         }
     }
 
     /// Sends a change that needs a new chunk. Returns `None` if it must be repeated later.
     fn try_to_place(&mut self, mutation: Mutation) -> Option<MasterReply> {
-        let reply = self.has_leader().then(|| self.mutate(mutation));
+        let reply = self.masters.has_leader(self.now).then(|| self.mutate(mutation));
         reply.filter(|reply| !matches!(reply, MasterReply::Refused { code: Code::NoServers, .. }))
     }
 
     pub(super) fn begin_put(&mut self) {
-        let number = self.puts.len();
+        let number = self.puts.all.len();
         let path = format!("/put{number}").into_bytes();
         let begin = Mutation::BeginPut { path: path.clone(), length: 0, chunk: true, near: String::new() };
         let (attr, chunk) = match self.try_to_place(begin) {
             Some(MasterReply::AttrAndChunk { attr, chunk: Some(chunk) }) => (attr, chunk),
             Some(other) => panic!("a put cannot begin: {other:?}"),
-            None => return self.schedule(self.now + RETRY_TIMEOUT, Event::BeginPut),
+            None => return self.queue.schedule(self.now + RETRY_TIMEOUT, Event::BeginPut),
         };
 
         let blocks: u64 = self.rng.random_range(4 * CHUNK_BLOCKS..=6 * CHUNK_BLOCKS);
@@ -111,7 +139,7 @@ impl World {
         self.rng.fill(&mut source[..]);
         source.iter_mut().for_each(|byte| *byte |= 1);
         let shape = PutShape { block_bytes: BLOCK_BYTES, chunk_bytes: CHUNK_BYTES, start: 0, length };
-        self.puts.push(Put {
+        self.puts.all.push(Put {
             path,
             file: attr.file,
             source: source.into(),
@@ -128,8 +156,8 @@ impl World {
     }
 
     pub(super) fn step_put(&mut self, number: usize) {
-        if !self.puts[number].is_named {
-            self.check_put_is_not_coded(number);
+        if !self.puts.all[number].is_named {
+            self.puts.all[number].check_not_coded(&self.masters);
             self.repeat_put_writes(number);
             self.send_put_blocks(number);
             self.add_put_chunk(number);
@@ -137,18 +165,9 @@ impl World {
         }
         self.read_put(number);
 
-        if !self.puts[number].is_named || self.elapsed_ms() < self.plan.options.span_ms + READ_PERIOD_MS {
+        if !self.puts.all[number].is_named || self.elapsed_ms() < self.plan.options.span_ms + READ_PERIOD_MS {
             let pause = Span::from_ms(self.rng.random_range(1..60));
-            self.schedule(self.now + pause, Event::PutStep { number });
-        }
-    }
-
-    /// Strips of an unfinished chunk would be shorter than its declared length.
-    fn check_put_is_not_coded(&self, number: usize) {
-        for handle in &self.puts[number].handles {
-            let is_coded =
-                self.masters.state.jobs().contains_key(handle) || self.config(*handle).code().is_some();
-            assert!(!is_coded, "{handle} is coded before its put has ended");
+            self.queue.schedule(self.now + pause, Event::PutStep { number });
         }
     }
 
@@ -156,7 +175,7 @@ impl World {
         let now = self.now;
         let burst: u32 = self.rng.random_range(1..=2);
         for _ in 0..burst {
-            let put = &mut self.puts[number];
+            let put = &mut self.puts.all[number];
             while put.ahead.len() < READ_AHEAD_BLOCKS
                 && let Some(block) = put.order.next_block(now)
             {
@@ -174,7 +193,7 @@ impl World {
     }
 
     fn add_put_chunk(&mut self, number: usize) {
-        let put = &mut self.puts[number];
+        let put = &mut self.puts.all[number];
         put.is_adding |= put.order.begin_adding(self.now);
         if !put.is_adding {
             return;
@@ -190,7 +209,7 @@ impl World {
         self.trace.push(format!("{} put {number} adds {}", self.now.0, chunk.config.handle));
         // The request is repeated if its answer is lost.
         if !self.rng.random_bool(REPLY_LOSS_CHANCE) {
-            let put = &mut self.puts[number];
+            let put = &mut self.puts.all[number];
             put.is_adding = false;
             put.handles.push(chunk.config.handle);
             put.order.on_added(chunk.config);
@@ -198,8 +217,8 @@ impl World {
     }
 
     fn publish_put(&mut self, number: usize) {
-        let put = &self.puts[number];
-        if !put.order.is_sent() || !put.writes.is_empty() || !self.has_leader() {
+        let put = &self.puts.all[number];
+        if !put.order.is_sent() || !put.writes.is_empty() || !self.masters.has_leader(self.now) {
             return;
         }
         let publish = Mutation::Publish {
@@ -214,22 +233,22 @@ impl World {
         let reply = self.mutate(publish);
         assert!(matches!(reply, MasterReply::Attr(_)), "a put gets no name: {reply:?}");
         self.trace.push(format!("{} put {number} is named", self.now.0));
-        self.puts[number].is_named = true;
+        self.puts.all[number].is_named = true;
     }
 
     fn begin_put_write(&mut self, number: usize, block: Block, config: ChunkConfig) {
-        let put = &mut self.puts[number];
+        let put = &mut self.puts.all[number];
         let request = put.requests.begin();
         let write = Write { request, block, config, is_pushed: false, is_repeated: false, sent_at: self.now };
         self.send_put_write(number, write);
     }
 
     fn repeat_put_writes(&mut self, number: usize) {
-        let writes = self.puts[number].writes.values();
+        let writes = self.puts.all[number].writes.values();
         let late: Vec<Write> =
             writes.filter(|write| self.now.since(write.sent_at) >= RETRY_TIMEOUT).cloned().collect();
         for mut write in late {
-            if self.has_leader() {
+            if self.masters.has_leader(self.now) {
                 let current = self.report_silent_primary(write.config.handle);
                 write.config = ChunkConfig { sealed: write.config.sealed.or(current.sealed), ..current };
             }
@@ -239,7 +258,7 @@ impl World {
 
     /// Sends the data of a write, or after that the request to commit it.
     fn send_put_write(&mut self, number: usize, write: Write) {
-        let put = &mut self.puts[number];
+        let put = &mut self.puts.all[number];
         put.writes.insert(write.request.seq, Write { sent_at: self.now, ..write.clone() });
         let Write { request, block, config, is_pushed, is_repeated, .. } = write;
         let ChunkConfig { handle, epoch, primary, .. } = config;
@@ -266,17 +285,17 @@ impl World {
         };
         let conn = PUT_CONNS.start + number as u64;
         let input = Input::Client { conn, request: request.seq, epoch, snapshot: 0, msg, data };
-        self.send_input(self.store_index(store), input);
+        self.send_input(store_index(store), input);
     }
 
     /// Reads a random block from a random store, if the file can be found by its name.
     fn read_put(&mut self, number: usize) {
-        let Ok(attr) = self.masters.state.stat(&self.puts[number].path) else { return };
-        assert_eq!(attr.length, self.puts[number].source.len() as u64, "the length of {}", attr.file);
+        let Ok(attr) = self.masters.state.stat(&self.puts.all[number].path) else { return };
+        assert_eq!(attr.length, self.puts.all[number].source.len() as u64, "the length of {}", attr.file);
         let block: u64 = self.rng.random_range(0..attr.length / BLOCK_BYTES);
         let position = block * BLOCK_BYTES;
-        let handle = self.puts[number].handles[(position / CHUNK_BYTES) as usize];
-        let config = self.config(handle);
+        let handle = self.puts.all[number].handles[(position / CHUNK_BYTES) as usize];
+        let config = self.masters.config(handle);
         let store = config.members[self.rng.random_range(0..config.members.len())];
         let input = Input::Client {
             conn: PUT_CONNS.start + number as u64,
@@ -291,12 +310,12 @@ impl World {
             },
             data: Bytes::new(),
         };
-        self.send_input(self.store_index(store), input);
+        self.send_input(store_index(store), input);
     }
 
     pub(super) fn on_put_reply(&mut self, conn: u64, request: u64, msg: ClientChunkReply, data: Vec<Bytes>) {
         let number = (conn - PUT_CONNS.start) as usize;
-        let put = &mut self.puts[number];
+        let put = &mut self.puts.all[number];
         if let ClientChunkReply::Data { .. } = msg {
             self.stats.reads += 1;
             return put.check_read(request - FIRST_READ_REQUEST, BLOCK_BYTES, data.concat());
@@ -325,31 +344,26 @@ impl World {
         }
     }
 
-    pub(super) fn put_chunks(&self) -> Vec<ChunkHandle> {
-        self.puts.iter().flat_map(|put| put.handles.iter().copied()).collect()
-    }
-
-    pub(super) fn is_declared_but_unfinished(&self, handle: ChunkHandle) -> bool {
-        let mut written = self.puts.iter().filter_map(|put| put.written.get(&handle));
-        written.any(|bytes| self.config(handle).sealed.is_some_and(|declared| *bytes < declared))
-    }
-
     /// Whether all puts have their names, and their chunks all replicas or strips.
     pub(super) fn puts_are_over(&self) -> bool {
-        self.puts.iter().filter(|put| put.is_named).count() == self.plan.options.puts as usize
-            && self.put_chunks().into_iter().all(|handle| self.is_fully_replicated(handle))
+        self.puts.all.iter().filter(|put| put.is_named).count() == self.plan.options.puts as usize
+            && self.puts.chunks().into_iter().all(|handle| self.is_fully_replicated(handle))
     }
 
     /// Compares all replicas and strips of all puts with their sources.
     pub(super) fn check_puts(&mut self) {
-        for number in 0..self.puts.len() {
-            for (index, handle) in self.puts[number].handles.clone().into_iter().enumerate() {
+        for number in 0..self.puts.all.len() {
+            for (index, handle) in self.puts.all[number].handles.clone().into_iter().enumerate() {
                 let got = self.read_replicas(handle, CHUNK_BYTES);
-                self.puts[number].check_read(index as u64 * CHUNK_BYTES, CHUNK_BYTES, got);
+                self.puts.all[number].check_read(index as u64 * CHUNK_BYTES, CHUNK_BYTES, got);
             }
         }
-        let coded =
-            self.put_chunks().into_iter().filter(|handle| self.config(*handle).code().is_some()).count();
+        let coded = self
+            .puts
+            .chunks()
+            .into_iter()
+            .filter(|handle| self.masters.config(*handle).code().is_some())
+            .count();
         self.stats.coded_put_chunks = coded as u64;
     }
 }

@@ -3,9 +3,8 @@
 
 use super::masters::Masters;
 use super::{Event, World};
-use common::{ChunkHandle, Span, StoreId, Time};
+use common::{Span, StoreId, Time};
 use master_core::Metadata;
-use master_core::recovery::StoreSurvey;
 
 /// Delay before the recovery surveys the stores. By then, all messages of the lost masters have arrived.
 const RECOVERY_DELAY: Span = Span::from_ms(6000);
@@ -37,7 +36,7 @@ impl World {
         if let Some((_, state)) = history.filter(|_| behind_ms > 0) {
             self.masters.state = state.clone();
         }
-        self.schedule(self.now + RECOVERY_DELAY, Event::RecoverMasters);
+        self.queue.schedule(self.now + RECOVERY_DELAY, Event::RecoverMasters);
     }
 
     /// Recovers a new master from the old state, as soon as all surviving stores can report their chunks.
@@ -45,13 +44,15 @@ impl World {
         let answers = |n: &usize| {
             let server = &self.servers[*n];
             server.lost
-                || server.node.is_some() && server.paused_until.is_none() && !self.is_cut_off_from_masters(*n)
+                || server.node.is_some()
+                    && server.paused_until.is_none()
+                    && !self.servers[*n].is_cut_off_from_masters(self.now)
         };
         if !(0..self.servers.len()).all(|n| answers(&n)) {
-            return self.schedule(self.now + RETRY_INTERVAL, Event::RecoverMasters);
+            return self.queue.schedule(self.now + RETRY_INTERVAL, Event::RecoverMasters);
         }
         let lost: Vec<StoreId> = self.servers.iter().filter(|s| s.lost).map(|s| s.id).collect();
-        let survey = self.survey();
+        let survey = self.servers.survey();
         let Masters { state, leaderless_until: away_until, leader, repairs, conversions, history, .. } =
             &mut self.masters;
         let done = state.recover(survey, &lost, 0).expect("the lost stores are known");
@@ -62,22 +63,6 @@ impl World {
         *conversions = Default::default();
         *history = Default::default();
         self.trace.push(format!("{} recovered {done:?}", self.now.0));
-    }
-
-    /// Collects the replicas and strips of all surviving stores.
-    fn survey(&self) -> StoreSurvey {
-        let mut survey = StoreSurvey::default();
-        for (n, server) in self.servers.iter().enumerate() {
-            let Some(node) = &server.node else { continue };
-            survey.add_store(server.id, self.registration(n, Some(server.id)), None);
-            node.chunks_after(ChunkHandle::HOLE).for_each(|copy| survey.add_copy(server.id, copy));
-            for strip in node.strips_after(ChunkHandle::HOLE) {
-                let removal = strip.removal(node.tombstone(strip.strip));
-                survey.add_strip(server.id, strip);
-                removal.into_iter().for_each(|removal| survey.add_strip_removal(server.id, removal));
-            }
-        }
-        survey
     }
 }
 

@@ -1,9 +1,10 @@
 //! Simulates snapshots. They are taken at any moment, stores learn of them when their leases are renewed, and
 //! they are checked at the end.
 
-use super::{AckedWrite, World};
+use super::World;
+use super::parts::oracle::AckedWrite;
+use common::Time;
 use common::wire::client_master::{MasterReply, Mutation};
-use common::{ChunkHandle, Time};
 use master_core::{Command, ExpiryCutoffs};
 use std::collections::BTreeMap;
 
@@ -18,17 +19,10 @@ pub(super) struct SnapshotRecord {
     pub(super) finished_at: Option<Time>,
 }
 
-/// The first and the last sequence number at which a chunk had a certain content.
-#[derive(Clone, Copy)]
-pub(super) struct MatchingSerials {
-    pub first: u64,
-    pub last: u64,
-}
-
 impl World {
     /// Takes a snapshot of the root directory. Does nothing if the masters have no leader.
     pub(super) fn take_snapshot(&mut self) {
-        if !self.has_leader() {
+        if !self.masters.has_leader(self.now) {
             return;
         }
         let name = format!("s{}", self.masters.state.last_snapshot() + 1).into_bytes();
@@ -40,7 +34,7 @@ impl World {
 
     /// Deletes the oldest snapshot. Does nothing if the masters have no leader.
     pub(super) fn delete_snapshot(&mut self) {
-        if self.has_leader() && !self.snapshots.is_empty() {
+        if self.masters.has_leader(self.now) && !self.snapshots.is_empty() {
             let name = self.snapshots.remove(0).name;
             let deleted = self.mutate(Mutation::DeleteSnapshot { path: b"/".to_vec(), name });
             assert_eq!(deleted, MasterReply::Done);
@@ -66,24 +60,27 @@ impl World {
         for taken in self.snapshots.clone() {
             let mut upto = BTreeMap::new();
             for handle in self.handles.clone() {
-                let left = self.length_in_file(handle, taken.requested_at);
+                let left = self.truncations.length_in_file(handle, taken.requested_at);
                 if left == 0 {
                     continue;
                 }
                 let fork = self.masters.state.chunk_as_of(taken.number, handle);
-                if self.is_lost(fork) {
+                if self.masters.is_lost(fork) {
                     continue;
                 }
                 let bytes = self.read_replicas(fork, left);
-                let serials = self.serials_matching(handle, &bytes, left).unwrap_or_else(|| {
-                    panic!("snapshot {}: {handle} never had these {} bytes", taken.number, bytes.len())
-                });
+                let serials = self
+                    .oracle
+                    .serials_matching(handle, &bytes, left, &self.uncertain_ranges(handle))
+                    .unwrap_or_else(|| {
+                        panic!("snapshot {}: {handle} never had these {} bytes", taken.number, bytes.len())
+                    });
                 upto.insert(handle, serials);
             }
             // Writes beyond the end of a truncated file may be in the snapshot or not.
             let within = |a: &AckedWrite| a.serial <= upto[&a.handle].last;
             let surely = |a: &AckedWrite| a.serial <= upto[&a.handle].first;
-            for a in self.acked.iter().filter(|a| upto.contains_key(&a.handle)) {
+            for a in self.oracle.acked().iter().filter(|a| upto.contains_key(&a.handle)) {
                 let what = format!("snapshot {} and the write {} of {}", taken.number, a.serial, a.handle);
                 if a.acked_at < taken.requested_at {
                     assert!(within(a), "{what}: it was acknowledged before the request, and is missing");
@@ -92,8 +89,11 @@ impl World {
                 {
                     assert!(!surely(a), "{what}: it was begun after the snapshot, and is included");
                 }
-                let same =
-                    self.acked.iter().filter(|b| b.writer_index == a.writer_index && b.acked_at < a.begun_at);
+                let same = self
+                    .oracle
+                    .acked()
+                    .iter()
+                    .filter(|b| b.writer_index == a.writer_index && b.acked_at < a.begun_at);
                 let mut before = same.filter(|b| upto.contains_key(&b.handle));
                 assert!(
                     !surely(a) || before.all(within),
@@ -101,37 +101,6 @@ impl World {
                 );
             }
         }
-    }
-
-    /// Replays the acknowledged writes, and returns the first and last sequence number at which the chunk's
-    /// content equals `bytes`. `None` if it never does.
-    pub(super) fn serials_matching(
-        &self,
-        handle: ChunkHandle,
-        bytes: &[u8],
-        left: u64,
-    ) -> Option<MatchingSerials> {
-        let unknown = self.uncertain_ranges(handle);
-        let longest = unknown.iter().map(|range| range.end).max().unwrap_or(0);
-        let is_so = |model: &[u8]| {
-            let fits = match left {
-                u64::MAX => (model.len()..=model.len().max(longest)).contains(&bytes.len()),
-                _ => bytes.len() as u64 == left && model.len().max(longest) >= bytes.len(),
-            };
-            let known = |at: &usize| !unknown.iter().any(|range| range.contains(at));
-            let same = |at: usize| bytes[at] == model.get(at).copied().unwrap_or(0);
-            fits && (0..bytes.len()).all(|at| same(at) || !known(&at))
-        };
-        let mut model: Vec<u8> = vec![];
-        let mut found = is_so(&model).then_some(MatchingSerials { first: 0, last: 0 });
-        for a in self.acked_in(handle) {
-            a.apply_to(&mut model);
-            if is_so(&model) {
-                let first = found.map_or(a.serial, |serials| serials.first);
-                found = Some(MatchingSerials { first, last: a.serial });
-            }
-        }
-        found
     }
 
     /// Deletes unused data at the masters, in steps.
@@ -145,18 +114,18 @@ impl World {
             self.delete_snapshot();
         }
         self.expire_unused();
-        let live =
-            self.handles.iter().filter(|h| !self.is_truncated_away(**h)).count() + self.cloned_chunks().len();
-        let live = (live + self.put_chunks().len()) as u64;
+        let live = self.handles.iter().filter(|h| !self.truncations.is_truncated_away(**h, self.now)).count()
+            + self.clones.chunks().len();
+        let live = (live + self.puts.chunks().len()) as u64;
         // Stop the readers by hiding the acknowledged writes. A store without tombstones keeps a placeholder
         // for each read of a deleted chunk until the masters reply, so with late replies its chunk count
         // would never drop.
-        let acked = std::mem::take(&mut self.acked);
+        let acked = self.oracle.hide_acked();
         self.run_until("chunks of deleted snapshots stay", |world| {
             let mut there = world.servers.iter().filter(|s| !s.lost);
             there.all(|s| s.node.as_ref().is_some_and(|n| n.stats().chunks <= live))
-                || world.may_keep_strips()
+                || world.plan.options.may_keep_strips()
         });
-        self.acked = acked;
+        self.oracle.restore_acked(acked);
     }
 }

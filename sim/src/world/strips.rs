@@ -4,9 +4,8 @@
 
 use super::masters::Masters;
 use super::{Event, SLOW_MASTERS_NS, World};
-use chunkserver_core::io::{FileRef, MasterQuery, QueryKind};
+use chunkserver_core::io::{MasterQuery, QueryKind};
 use chunkserver_core::strips_of;
-use common::limits::BLOCK_BYTES;
 use common::wire::client_master::Mutation;
 use common::wire::erasure::ErasurePolicy;
 use common::wire::strips::{JobFailure, JobReport};
@@ -43,15 +42,11 @@ const LIMITS: ConversionLimits = ConversionLimits {
 };
 
 impl World {
-    pub(super) fn uses_erasure_coding(&self) -> bool {
-        self.plan.options.policies > 0
-    }
-
     /// Sets the erasure policy of the root. The masters refuse a code that does not fit the cluster.
     pub(super) fn set_policy(&mut self, code: Option<&str>) {
         let on =
             |code: &str| ErasurePolicy::On { code: code.parse().expect("the plan is valid"), after_ms: 0 };
-        if self.has_leader() {
+        if self.masters.has_leader(self.now) {
             let policy = Some(code.map_or(ErasurePolicy::Off, on));
             self.mutate(Mutation::SetErasure { path: b"/".to_vec(), policy });
         }
@@ -102,15 +97,16 @@ impl World {
 
     /// The length of a writer's first write, if that fills the beginning of its chunk.
     pub(super) fn first_write_length(&mut self, client: usize) -> Option<usize> {
-        let fills =
-            self.uses_erasure_coding() && self.writers[client].seq == 1 && self.rng.random_bool(FILL_CHANCE);
+        let fills = self.plan.options.uses_erasure_coding()
+            && self.writers[client].seq == 1
+            && self.rng.random_bool(FILL_CHANCE);
         let is_long = fills && self.rng.random_bool(LONG_FILL_CHANCE);
         fills.then(|| self.rng.random_range(if is_long { 500_000..900_000 } else { 60_000..130_000 }))
     }
 
     /// The time at which a writer that has completed a write begins its next one.
     pub(super) fn next_write_time(&mut self) -> Time {
-        let rests = self.uses_erasure_coding()
+        let rests = self.plan.options.uses_erasure_coding()
             && self.elapsed_ms() < self.plan.options.span_ms
             && self.rng.random_bool(IDLE_CHANCE);
         if rests { self.now + Span::from_ms(self.rng.random_range(0..IDLE_MS_MAX)) } else { self.now }
@@ -139,7 +135,7 @@ impl World {
             for client in 0..self.writers.len() {
                 if self.writers[client].config.handle == ask.handle {
                     self.writers[client].idle_until = at;
-                    self.schedule(at, Event::WriterStep { client });
+                    self.queue.schedule(at, Event::WriterStep { client });
                 }
             }
         }
@@ -151,23 +147,13 @@ impl World {
         let incarnation = self.servers[n].incarnation;
         let session = self.servers[n].session;
         if self.rng.random_bool(ABORT_CHANCE) {
-            self.schedule(self.now + Span(delay / 2), self.input_event(n, ask.unanswered()));
-            self.schedule(at, Event::AbandonedRequest { store: n, session, ask });
+            self.queue.schedule(self.now + Span(delay / 2), self.servers.input_event(n, ask.unanswered()));
+            self.queue.schedule(at, Event::AbandonedRequest { store: n, session, ask });
         } else {
-            self.schedule(at, Event::MasterRequest { store: n, incarnation, session, ask, since: self.now });
+            self.queue
+                .schedule(at, Event::MasterRequest { store: n, incarnation, session, ask, since: self.now });
         }
         true
-    }
-
-    /// Whether no strip of a chunk is on a lost store, or no spare store is left to rebuild it on.
-    pub(super) fn has_all_strips(&self, stores: &[StoreId]) -> bool {
-        let has_strip = |id| {
-            stores
-                .iter()
-                .any(|store| !self.is_store_lost(*store) && self.server_of(*store) == self.server_of(id))
-        };
-        let has_spare = self.servers.iter().any(|server| !server.lost && !has_strip(server.id));
-        !has_spare || !stores.iter().any(|store| self.is_store_lost(*store))
     }
 
     /// Checks that the strips on disk equal the encoding of `bytes`, so that any sufficient subset decodes
@@ -175,15 +161,16 @@ impl World {
     pub(super) fn check_strips(&mut self, handle: ChunkHandle, code: ErasureCode, bytes: &[u8]) {
         let expected = strips_of(code, bytes);
         let wrong = |world: &World| {
-            let config = world.config(handle);
+            let config = world.masters.config(handle);
             let is_wrong = |(position, store): &(usize, StoreId)| {
                 world
+                    .servers
                     .strip_on(*store, handle.strip(*position))
                     .is_some_and(|strip| strip != expected[*position])
             };
             config.members.iter().copied().enumerate().find(is_wrong).filter(|_| config.code() == Some(code))
         };
-        if self.has_damage() || self.plan.options.positions_unreported {
+        if self.plan.options.has_damage() || self.plan.options.positions_unreported {
             let limit = self.now + Span::from_ms(60_000);
             while wrong(self).is_some() && self.now < limit {
                 let until = self.now + Span::from_ms(100);
@@ -193,24 +180,9 @@ impl World {
         assert_eq!(wrong(self), None, "a strip of {handle} does not contain its data");
     }
 
-    /// The bytes of a strip on the disk of a store, or `None` if the store is lost.
-    pub(super) fn strip_on(&self, store: StoreId, strip: ChunkHandle) -> Option<Vec<u8>> {
-        let server = self.servers.get(self.store_index(store))?;
-        let read = server.node.as_ref()?.blocks_of(strip).into_iter().map(|blocks| {
-            let offset = u64::from(blocks.block) * BLOCK_BYTES as u64;
-            server.disk.read(FileRef::Extents(blocks.segment), offset, blocks.count * BLOCK_BYTES as u32)
-        });
-        Some(read.collect::<Vec<_>>().concat())
-    }
-
-    /// Whether an undetected rollback may have restored deleted copies, which nobody deletes again.
-    pub(super) fn may_keep_strips(&self) -> bool {
-        self.uses_erasure_coding() && self.plan.options.positions_unreported
-    }
-
     /// Checks that the stores delete all strips that no chunk uses, and all replicas of coded chunks.
     pub fn check_nothing_is_left_over(&mut self) {
-        if !self.uses_erasure_coding() || self.may_keep_strips() {
+        if !self.plan.options.uses_erasure_coding() || self.plan.options.may_keep_strips() {
             return;
         }
         self.run_until("strips or replicas are left over", |world| {
@@ -230,6 +202,6 @@ impl World {
             None => config.code().is_none(),
         };
         // Old copies stay while a chunk lacks some of its stores.
-        is_used || config.members.iter().any(|member| self.is_store_lost(*member))
+        is_used || config.members.iter().any(|member| self.servers.is_lost(*member))
     }
 }

@@ -3,7 +3,9 @@
 //! must not be acknowledged, because no read would ever return them. A client can also empty a file without
 //! sealing its chunk, or turn the chunk into a hole.
 
-use super::{AckedWrite, Event, World};
+use super::parts::oracle::AckedWrite;
+use super::parts::servers::store_index;
+use super::{Event, World};
 use bytes::Bytes;
 use chunkserver_core::io::Input;
 use common::limits::{CUT_KNOWN_MS, SESSION_MS};
@@ -36,7 +38,7 @@ pub(super) enum TruncationKind {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Truncation {
+struct Truncation {
     handle: ChunkHandle,
     file: FileId,
     purpose: TruncationKind,
@@ -59,19 +61,76 @@ struct AppliedTruncation {
     snapshot: u64,
 }
 
+/// All truncations of a run, by their number. They tell how much of a chunk was in its file at any time.
+#[derive(Default)]
+pub(super) struct Truncations {
+    all: Vec<Truncation>,
+}
+
+impl Truncations {
+    fn end(&mut self, number: usize) {
+        self.all[number].is_finished = true;
+    }
+
+    pub fn are_over(&self) -> bool {
+        self.all.iter().all(|t| t.is_finished)
+    }
+
+    /// Whether the chunk was truncated or will be.
+    pub fn is_truncated(&self, handle: ChunkHandle) -> bool {
+        self.all.iter().any(|t| t.handle == handle)
+    }
+
+    /// Bytes of the chunk that belonged to its file at `then`; `u64::MAX` before any truncation.
+    pub fn length_in_file(&self, handle: ChunkHandle, then: Time) -> u64 {
+        let all = self.all.iter().filter(|t| t.handle == handle).filter_map(|t| t.applied);
+        all.filter(|applied| applied.at <= then).map(|applied| applied.length).min().unwrap_or(u64::MAX)
+    }
+
+    /// All values of `length_in_file` between two moments.
+    pub fn lengths_in_file(&self, handle: ChunkHandle, since: Time, until: Time) -> Vec<u64> {
+        let all = self.all.iter().filter(|t| t.handle == handle).filter_map(|t| t.applied);
+        let between = all.map(|applied| applied.at).filter(|at| (since..=until).contains(at));
+        std::iter::once(since).chain(between).map(|at| self.length_in_file(handle, at)).collect()
+    }
+
+    /// Whether the chunk does not belong to its file any more. Snapshots may still contain it.
+    pub fn is_truncated_away(&self, handle: ChunkHandle, now: Time) -> bool {
+        self.length_in_file(handle, now) == 0
+    }
+
+    /// Checks that an acknowledged write is not beyond a truncation that finished before the write began.
+    pub fn check_not_beyond_truncation(&self, acked: &AckedWrite) {
+        let all = self.all.iter().enumerate();
+        for (number, t) in all.filter(|(_, t)| t.handle == acked.handle) {
+            let Some(AppliedTruncation { length, .. }) =
+                t.applied.filter(|_| t.primary_knew_at.is_some_and(|told| told < acked.begun_at))
+            else {
+                continue;
+            };
+            let end = acked.offset + acked.data.len() as u64;
+            assert!(
+                end <= length,
+                "a write of {} up to {end} was begun after truncation {number} had left {length}, and is acknowledged",
+                acked.handle
+            );
+        }
+    }
+}
+
 impl World {
     /// Truncates or empties the file of a chunk. Does nothing if the masters have no leader.
     pub(super) fn begin_truncation(&mut self, chunk: usize, purpose: TruncationKind) {
         let handle = self.handles[chunk % self.handles.len()];
-        if !self.has_leader() || self.is_without_file(handle) {
+        if !self.masters.has_leader(self.now) || self.is_without_file(handle) {
             return;
         }
-        let current = self.config(handle);
+        let current = self.masters.config(handle);
         let cached = &self.cached_configs[chunk % self.handles.len()];
         let is_outdated = cached.primary != current.primary && self.rng.random_bool(STALE_CONFIG_CHANCE);
         let config = if is_outdated { cached.clone() } else { current };
         let file = self.masters.state.chunk(handle).expect("it has a file").file;
-        let number = self.truncations.len();
+        let number = self.truncations.all.len();
         let is_sealed = config.sealed.is_some();
         let truncation = Truncation {
             handle,
@@ -82,7 +141,7 @@ impl World {
             primary_knew_at: None,
             is_finished: false,
         };
-        self.truncations.push(truncation);
+        self.truncations.all.push(truncation);
         if purpose == TruncationKind::Empty {
             // For the primary, punching out a sealed chunk is the same as emptying the file, so test both.
             let punches = number % 2 == 1 && is_sealed;
@@ -105,7 +164,7 @@ impl World {
     /// Sends a change to the masters, conditional on the chunk epoch that the client knows. If that epoch is
     /// stale, refreshes the configuration and retries.
     fn remove_data(&mut self, number: usize, change: Mutation) -> MasterReply {
-        let Truncation { handle, file, ref config, .. } = self.truncations[number];
+        let Truncation { handle, file, ref config, .. } = self.truncations.all[number];
         let Ok(MasterReply::Layout { mut chunks, .. }) = self.masters.state.layout(file, 0, u32::MAX) else {
             panic!("{file:?} has no layout");
         };
@@ -119,9 +178,9 @@ impl World {
         let epochs = chunks.iter().map(|chunk| known(&chunk.config)).collect();
         match self.mutate(change.clone().only_if(Condition::Epochs(epochs))) {
             MasterReply::Refused { code: Code::StaleEpoch, .. } => {
-                let present = self.config(handle);
-                assert_ne!(self.truncations[number].config.epoch, present.epoch, "{change:?} is refused");
-                self.truncations[number].config = present;
+                let present = self.masters.config(handle);
+                assert_ne!(self.truncations.all[number].config.epoch, present.epoch, "{change:?} is refused");
+                self.truncations.all[number].config = present;
                 self.remove_data(number, change)
             }
             reply => reply,
@@ -130,7 +189,7 @@ impl World {
 
     /// Asks the primary to seal the chunk, or informs it of the truncation.
     fn send_to_primary(&mut self, number: usize) {
-        let Truncation { handle, config, applied, .. } = &self.truncations[number];
+        let Truncation { handle, config, applied, .. } = &self.truncations.all[number];
         let handle = *handle;
         let epoch = config.epoch;
         let primary = config.primary;
@@ -143,32 +202,32 @@ impl World {
         let conn = FIRST_TRUNCATE_CONN + number as u64;
         let request = applied.is_some() as u64;
         let input = Input::Client { conn, request, epoch, snapshot, msg, data: Bytes::new() };
-        self.send_input(self.store_index(primary), input);
-        self.schedule(self.now + RETRY_TIMEOUT, Event::TruncationTimeout { number });
+        self.send_input(store_index(primary), input);
+        self.queue.schedule(self.now + RETRY_TIMEOUT, Event::TruncationTimeout { number });
     }
 
     /// The client got no answer: it asks the masters for the configuration, and then the primary again.
     pub(super) fn on_truncator_timeout(&mut self, number: usize) {
-        let Truncation { handle, applied, is_finished, .. } = self.truncations[number];
+        let Truncation { handle, applied, is_finished, .. } = self.truncations.all[number];
         if is_finished {
             return;
         }
-        if self.has_leader() {
-            match self.is_deleted(handle) {
-                true if applied.is_none() => return self.end_truncation(number),
+        if self.masters.has_leader(self.now) {
+            match self.masters.is_deleted(handle) {
+                true if applied.is_none() => return self.truncations.end(number),
                 _ if applied.is_some_and(|applied| self.now.since(applied.at) >= PRIMARY_INFORMED_WITHIN) => {
                     return self.on_primary_informed(number);
                 }
                 true => {}
-                false if self.is_lost(handle) => return self.end_truncation(number),
-                false => self.truncations[number].config = self.report_silent_primary(handle),
+                false if self.masters.is_lost(handle) => return self.truncations.end(number),
+                false => self.truncations.all[number].config = self.report_silent_primary(handle),
             }
         }
         self.send_to_primary(number);
     }
 
     pub(super) fn on_truncator_reply(&mut self, number: usize, request: u64, msg: ClientChunkReply) {
-        let Truncation { handle, applied, is_finished, .. } = self.truncations[number];
+        let Truncation { handle, applied, is_finished, .. } = self.truncations.all[number];
         if is_finished || request != applied.is_some() as u64 {
             return;
         }
@@ -184,97 +243,48 @@ impl World {
     }
 
     fn truncate_file(&mut self, number: usize, length: u64) {
-        if !self.has_leader() {
+        if !self.masters.has_leader(self.now) {
             return;
         }
-        if self.truncations[number].purpose == TruncationKind::CompleteUpload {
+        if self.truncations.all[number].purpose == TruncationKind::CompleteUpload {
             return self.move_to_next_file(number);
         }
         let left = if self.rng.random_bool(TO_ZERO_CHANCE) { 0 } else { self.rng.random_range(0..=length) };
-        let Truncation { handle, file, .. } = self.truncations[number];
-        let length = self.length_in_file(handle, self.now).min(left);
+        let Truncation { handle, file, .. } = self.truncations.all[number];
+        let length = self.truncations.length_in_file(handle, self.now).min(left);
         let done = self.remove_data(number, Mutation::Truncate { file, length });
         assert!(matches!(done, MasterReply::Attr(_)), "{file:?} is not cut: {done:?}");
         self.on_file_truncated(number, length);
     }
 
     fn move_to_next_file(&mut self, number: usize) {
-        let Truncation { handle, file, .. } = self.truncations[number];
-        self.end_truncation(number);
-        if !self.is_truncated_away(handle)
+        let Truncation { handle, file, .. } = self.truncations.all[number];
+        self.truncations.end(number);
+        if !self.truncations.is_truncated_away(handle, self.now)
             && let Some(next) = self.complete_upload(handle, file)
         {
-            self.truncations.iter_mut().filter(|t| t.handle == handle).for_each(|t| t.file = next);
+            self.truncations.all.iter_mut().filter(|t| t.handle == handle).for_each(|t| t.file = next);
         }
     }
 
     /// Continues after the masters have truncated the file.
     fn on_file_truncated(&mut self, number: usize, length: u64) {
-        let handle = self.truncations[number].handle;
+        let handle = self.truncations.all[number].handle;
         let snapshot = self.masters.state.last_snapshot();
         self.trace.push(format!("{} truncation {number} of {handle} leaves {length}", self.now.0));
-        self.truncations[number].applied = Some(AppliedTruncation { length, at: self.now, snapshot });
+        self.truncations.all[number].applied = Some(AppliedTruncation { length, at: self.now, snapshot });
         if self.rng.random_bool(CLIENT_CRASH_CHANCE) {
             // Within one lease period, the primary learns of the truncation from the masters or loses its
             // lease.
-            self.truncations[number].primary_knew_at = Some(self.now + Span::from_ms(SESSION_MS));
-            return self.end_truncation(number);
+            self.truncations.all[number].primary_knew_at = Some(self.now + Span::from_ms(SESSION_MS));
+            return self.truncations.end(number);
         }
         self.send_to_primary(number);
     }
 
     fn on_primary_informed(&mut self, number: usize) {
-        self.truncations[number].primary_knew_at = Some(self.now);
+        self.truncations.all[number].primary_knew_at = Some(self.now);
         self.trace.push(format!("{} truncation {number} is done", self.now.0));
-        self.end_truncation(number);
-    }
-
-    fn end_truncation(&mut self, number: usize) {
-        self.truncations[number].is_finished = true;
-    }
-
-    pub(super) fn truncations_are_over(&self) -> bool {
-        self.truncations.iter().all(|t| t.is_finished)
-    }
-
-    /// Whether the chunk was truncated or will be.
-    pub(super) fn is_truncated(&self, handle: ChunkHandle) -> bool {
-        self.truncations.iter().any(|t| t.handle == handle)
-    }
-
-    /// Bytes of the chunk that belonged to its file at `then`; `u64::MAX` before any truncation.
-    pub(super) fn length_in_file(&self, handle: ChunkHandle, then: Time) -> u64 {
-        let all = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.applied);
-        all.filter(|applied| applied.at <= then).map(|applied| applied.length).min().unwrap_or(u64::MAX)
-    }
-
-    /// All values of `length_in_file` between two moments.
-    pub(super) fn lengths_in_file(&self, handle: ChunkHandle, since: Time, until: Time) -> Vec<u64> {
-        let all = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.applied);
-        let between = all.map(|applied| applied.at).filter(|at| (since..=until).contains(at));
-        std::iter::once(since).chain(between).map(|at| self.length_in_file(handle, at)).collect()
-    }
-
-    /// Whether the chunk does not belong to its file any more. Snapshots may still contain it.
-    pub(super) fn is_truncated_away(&self, handle: ChunkHandle) -> bool {
-        self.length_in_file(handle, self.now) == 0
-    }
-
-    /// Checks that an acknowledged write is not beyond a truncation that finished before the write began.
-    pub(super) fn check_not_beyond_truncation(&self, acked: &AckedWrite) {
-        let all = self.truncations.iter().enumerate();
-        for (number, t) in all.filter(|(_, t)| t.handle == acked.handle) {
-            let Some(AppliedTruncation { length, .. }) =
-                t.applied.filter(|_| t.primary_knew_at.is_some_and(|told| told < acked.begun_at))
-            else {
-                continue;
-            };
-            let end = acked.offset + acked.data.len() as u64;
-            assert!(
-                end <= length,
-                "a write of {} up to {end} was begun after truncation {number} had left {length}, and is acknowledged",
-                acked.handle
-            );
-        }
+        self.truncations.end(number);
     }
 }
