@@ -18,12 +18,14 @@ mod damage;
 mod degraded_streams;
 mod direct_reads;
 mod events;
+mod faults;
 mod fences;
 mod images;
 mod leases;
 mod masters;
 mod parts;
 pub mod plan;
+mod processes;
 mod puts;
 mod range_reads;
 mod recovery;
@@ -38,34 +40,29 @@ use crate::fingerprint::Fingerprint;
 use crate::stats::RunStats;
 use bytes::Bytes;
 use chunkserver_core::Node;
-use chunkserver_core::io::{DiskKind, DiskOp, FileRef, Input, Output};
+use chunkserver_core::io::{FileRef, Input};
 use chunkserver_core::store::checkpoint::first_checkpoint;
 use chunkserver_core::store::recover::{RecoverError, recover};
 use chunkserver_core::store::{Recovered, StoreConfig};
-use clones::FIRST_CLONE_CONN;
-use common::limits::{LOG_BATCH_BYTES_MAX, SELF_FENCE_MS};
+use common::limits::LOG_BATCH_BYTES_MAX;
 use common::wire::ChunkConfig;
-use common::wire::chunk_chunk::Peer;
 use common::wire::chunk_master::Register;
 use common::wire::client_master::{MasterReply, Mutation, Owner, Policy};
-use common::wire::frame::Kind;
-use common::wire::strips::StripMessage;
 use common::{ChunkHandle, ClientId, Code, RequestId, Span, StoreId, Time};
 use events::{Event, EventQueue};
 use master_core::{Command, LogCommand};
 use masters::Masters;
-use parts::network::{Connection, ConnectionFault, Network};
+use parts::network::Network;
 use parts::oracle::Oracle;
-use parts::reads::{FIRST_LOCATE_CONN, FIRST_RANGE_READ_CONN, FIRST_READ_CONN, OpenReads};
+use parts::reads::OpenReads;
 use parts::server::Server;
-use parts::servers::{Servers, store_index};
-use plan::{FaultKind, Plan};
+use parts::servers::Servers;
+use plan::Plan;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use snapshots::SnapshotRecord;
 use std::collections::BTreeSet;
 use std::ops::Range;
-use truncations::{FIRST_TRUNCATE_CONN, TruncationKind};
 
 /// Configuration of a store that is small enough for tests. Its log is soon full.
 pub fn small_store(tag: u64, incarnation: u64) -> StoreConfig {
@@ -201,14 +198,8 @@ pub struct World {
 /// The virtual time at the beginning. The masters have had a leader for long enough to know which stores are
 /// dead.
 const START_TIME: Time = Time(10_000_000_000);
-/// Probability that a disk write or a request to the masters is slow. Slow operations take longer than a
-/// primary waits for a joining replica.
-const SLOW_CHANCE: f64 = 0.003;
-const SLOW_READ_CHANCE: f64 = 0.02;
-const SLOW_DISK_NS: Range<u64> = 100_000_000..800_000_000;
+/// Delay of a slow request to the masters, in nanoseconds.
 const SLOW_MASTERS_NS: Range<u64> = 300_000_000..1_500_000_000;
-/// Delay of data on a busy link, in nanoseconds.
-const BUSY_LINK_NS: Range<u64> = 150_000_000..350_000_000;
 /// Delay of late messages, in nanoseconds. Leases can end in this time.
 const LATE_DELAY_NS: Range<u64> = 10_000_000..4_000_000_000;
 /// Probability that an answer to a write is lost, and that the client then waits long before it retries.
@@ -327,277 +318,14 @@ impl World {
         self.queue.schedule(self.now + delay, event);
     }
 
-    /// Draws whether a disk or the masters are slow. They never are beside faulty clients, so that nothing
-    /// else can make a store suspected there.
-    fn is_slow(&mut self, chance: f64) -> bool {
-        self.rng.random_bool(chance) && self.plan.options.client_cuts == 0
-    }
-
     /// How long a message takes.
     fn link_delay(&mut self) -> Span {
         Span(self.rng.random_range(20_000..400_000) << self.plan.options.slow_links)
     }
 
-    /// Delivers a message from one store to another, in the order of their connection.
-    fn deliver(&mut self, from: usize, to: usize, bulk: bool, input: Input) {
-        let mut at = self.now + self.link_delay();
-        let was_asked_for = |msg: &Peer| matches!(msg, Peer::CopyData { .. } | Peer::Fetched { .. });
-        if self.plan.options.busy
-            && matches!(&input, Input::Peer { msg, data, .. } if !data.is_empty() && was_asked_for(msg))
-        {
-            at = at + Span(self.rng.random_range(BUSY_LINK_NS));
-        }
-        let Some(at) = self.network.send(self.now, Connection { from, to, bulk }, at) else { return };
-        self.queue.schedule(at, self.servers.input_event(to, input));
-    }
-
     /// Delivers an input that does not come from another store, after a link delay.
     fn send_input(&mut self, n: usize, input: Input) {
         self.schedule_soon(self.servers.input_event(n, input));
-    }
-
-    fn restart(&mut self, n: usize) {
-        let confirms_young_chunks = !self.plan.options.young_chunks || self.plan.seed.is_multiple_of(4);
-        self.servers[n].start(confirms_young_chunks);
-        self.trace.push(format!("{} restart {n}", self.now.0));
-        self.register(n);
-        if self.plan.options.hard_disks {
-            self.send_input(n, Input::BeginProbes);
-        }
-    }
-
-    /// Kills a store's process and breaks its connections.
-    fn kill(&mut self, n: usize, power: bool, told: bool) {
-        let server = &mut self.servers[n];
-        if !server.kill(power, &mut self.rng) {
-            return;
-        }
-        let store = server.id;
-        let session = server.session;
-        if told && self.masters.has_leader(self.now) {
-            self.apply(master_core::Command::StoreDown { store, session });
-        }
-        self.trace.push(format!("{} kill {n} power {power} told {told}", self.now.0));
-        for other in 0..self.servers.len() {
-            if other != n && self.servers[other].node.is_some() {
-                self.deliver(n, other, false, Input::PeerUnreachable { peer: store });
-            }
-        }
-    }
-
-    /// Kills a store permanently. Unless `losses_unsaid` is set, declares it lost after the delay `after`.
-    fn lose_store(&mut self, store: usize, told: bool, after: Span) {
-        self.kill(store, false, told);
-        self.servers[store].lost = true;
-        if !self.plan.options.losses_unsaid {
-            self.queue.schedule(self.now + after, Event::DeclareLost { store });
-        }
-    }
-
-    fn inject(&mut self, what: FaultKind) {
-        self.trace.push(format!("{} {what:?}", self.now.0));
-        match what {
-            FaultKind::Fence { writer, crashed } => self.fence(writer, crashed),
-            FaultKind::Kill { store, power, told, back_ms } => {
-                self.kill(store, power, told);
-                self.queue.schedule(self.now + Span::from_ms(back_ms), Event::Restart { store });
-            }
-            FaultKind::Pause { store, ms } => {
-                let until = self.now + Span::from_ms(ms);
-                let server = &mut self.servers[store];
-                if server.node.is_some() {
-                    server.paused_until = Some(until.max(server.paused_until.unwrap_or(until)));
-                }
-            }
-            FaultKind::Hang { store, ms } => {
-                let incarnation = self.servers[store].incarnation;
-                self.servers[store].hung_until = self.now + Span::from_ms(ms);
-                let at = self.now + Span::from_ms(SELF_FENCE_MS);
-                self.queue.schedule(at, Event::SelfFence { store, incarnation });
-            }
-            FaultKind::Cut { from, to, ms, breaks } => {
-                let until = self.now + Span::from_ms(ms);
-                self.network.cut(ConnectionFault { from, to, until, disconnects: breaks });
-                if breaks {
-                    // The sender notices the broken connection, and cannot reconnect until the fault ends.
-                    let peer = self.servers[to].id;
-                    self.send_input(from, Input::PeerUnreachable { peer });
-                }
-            }
-            FaultKind::ClientCut { writer, store, ms } => {
-                self.client_links.cut(writer, self.servers[store].id, self.now + Span::from_ms(ms))
-            }
-            FaultKind::Deaf { store, ms } => {
-                self.servers[store].masters_unreachable_until = self.now + Span::from_ms(ms)
-            }
-            FaultKind::Island { store, ms, breaks } => {
-                self.servers[store].masters_unreachable_until = self.now + Span::from_ms(ms);
-                for other in (0..self.servers.len()).filter(|n| *n != store) {
-                    self.inject(FaultKind::Cut { from: store, to: other, ms, breaks });
-                    self.inject(FaultKind::Cut { from: other, to: store, ms, breaks });
-                }
-            }
-            FaultKind::Drain { store, ms } => {
-                self.drain(store, true);
-                self.queue.schedule(self.now + Span::from_ms(ms), Event::Undrain { store });
-            }
-            FaultKind::Lose { store, told, after_ms } => {
-                self.lose_store(store, told, Span::from_ms(after_ms))
-            }
-            FaultKind::SetBack { store, after_ms } => self.take_image(store, Span::from_ms(after_ms)),
-            FaultKind::Election { ms } => self.masters.election(self.now, ms),
-            FaultKind::LoseMasters { behind_ms, stores } => self.lose_masters(behind_ms, &stores),
-            FaultKind::Erasure { code } => self.set_policy(code.as_deref()),
-            FaultKind::Snapshot => self.take_snapshot(),
-            FaultKind::DeleteSnapshot => self.delete_snapshot(),
-            FaultKind::Clone { chunk } => self.begin_clone(chunk),
-            FaultKind::Truncate { chunk } => self.begin_truncation(chunk, TruncationKind::Truncate),
-            FaultKind::Empty { chunk } => self.begin_truncation(chunk, TruncationKind::Empty),
-            FaultKind::Complete { chunk } => self.begin_truncation(chunk, TruncationKind::CompleteUpload),
-            FaultKind::Damage { chunk } => self.damage(chunk),
-            FaultKind::Checkpoint { store } if self.plan.options.compactions && self.plan.seed % 4 == 1 => {
-                self.send_input(store, Input::Compact)
-            }
-            FaultKind::Checkpoint { store } => {
-                self.send_input(store, Input::Checkpoint { defragments: true })
-            }
-        }
-    }
-
-    fn end_expired_faults(&mut self) {
-        let now = self.now;
-        let expired = self.network.end_expired_faults(now);
-        for cut in expired.into_iter().filter(|c| c.disconnects) {
-            self.send_input(cut.from, Input::PeerReset { peer: self.servers[cut.to].id });
-        }
-        for n in 0..self.servers.len() {
-            self.servers[n].paused_until.take_if(|until| *until <= now);
-        }
-    }
-
-    fn step(&mut self, n: usize, input: Input) {
-        let now = self.servers[n].local_time(self.now);
-        if let Input::MasterAnswer { handle, answer, .. } = &input {
-            let summary = answer.as_ref().map(|c| (c.epoch, c.primary, &c.members, c.sealed));
-            self.trace.push(format!("{} masters->s{} {handle} {summary:?}", self.now.0, n + 1));
-        }
-        if let Input::ChunkCoded { .. } | Input::StillCoded { .. } | Input::ChunkWithoutFile { .. } = &input {
-            self.trace.push(format!("{} masters->s{} {input:?}", self.now.0, n + 1));
-        }
-        let Some(node) = &mut self.servers[n].node else { return };
-        let mut out = vec![];
-        node.step(now, input, &mut out);
-        node.check();
-        let deadline = node.deadline();
-        let incarnation = self.servers[n].incarnation;
-        if let Some(fingerprint) = &mut self.fingerprint {
-            out.iter().for_each(|output| fingerprint.add(n, output));
-        }
-        for output in out.extract_if(.., |output| matches!(output, Output::Validity(_))) {
-            if let Output::Validity(post) = output {
-                self.servers[n].validity_table.apply(post);
-            }
-        }
-        for output in out {
-            self.on_output(n, incarnation, output);
-        }
-        if let Some(at) = self.servers[n].set_timer(deadline) {
-            let at = at.max(self.now + Span(1));
-            self.queue.schedule(at, Event::Wake { store: n, incarnation });
-        }
-    }
-
-    fn on_output(&mut self, n: usize, incarnation: u64, output: Output) {
-        match output {
-            Output::Disk(op) => {
-                if let Some(at) = self.servers[n].begin_disk_op(self.now, &op) {
-                    return self.queue.schedule(at, Event::Disk { store: n, incarnation, op });
-                }
-                let read = matches!(op.kind, DiskKind::Read { .. });
-                let slow = self.is_slow(if read { SLOW_READ_CHANCE } else { SLOW_CHANCE });
-                let doubled = self.plan.options.slow_disks;
-                let delay = if slow { SLOW_DISK_NS } else { (30_000 << doubled)..(900_000 << doubled) };
-                let delay = Span(self.rng.random_range(delay));
-                self.queue.schedule(self.now + delay, Event::Disk { store: n, incarnation, op });
-            }
-            Output::Peer { to, msg, data } => {
-                let from = self.servers[n].id;
-                let to_n = store_index(to);
-                if to_n >= self.servers.len() {
-                    return self.send_input(n, Input::PeerUnreachable { peer: to });
-                }
-                if self.servers[to_n].node.is_none() {
-                    return self.deliver(to_n, n, false, Input::PeerUnreachable { peer: to });
-                }
-                assert_eq!(msg.invalid(), None, "{from} sends {to} an invalid message: {msg:?}");
-                let bytes = common::wire::encode(&msg).len();
-                assert!(bytes <= Kind::Peer.body_bytes_max(), "{bytes} bytes: {msg:?}");
-                let data = data.concat().into();
-                let snapshot =
-                    self.servers[n].node.as_ref().expect("the message comes from this store").snapshot();
-                self.trace.push(format!("{} {from}->{to} {}", self.now.0, message_name(&msg)));
-                self.deliver(n, to_n, msg.is_bulk(), Input::Peer { from, snapshot, msg, data });
-            }
-            Output::Reply { ref msg, .. }
-                if common::wire::to_vec(msg).len() > Kind::ClientChunkReply.body_bytes_max() =>
-            {
-                panic!("an answer does not fit its frame: {msg:?}");
-            }
-            Output::Reply { conn: check::CHECKER_CONN, request, msg, data } => {
-                self.on_checker_reply(request, msg, data)
-            }
-            Output::Reply { conn, request, msg, data } if puts::PUT_CONNS.contains(&conn) => {
-                self.on_put_reply(conn, request, msg, data)
-            }
-            Output::Reply { conn, msg, data, .. } if conn >= FIRST_RANGE_READ_CONN => {
-                self.on_range_read(conn, msg, data)
-            }
-            Output::Reply { conn, request, msg, .. } if conn >= FIRST_TRUNCATE_CONN => {
-                self.on_truncator_reply((conn - FIRST_TRUNCATE_CONN) as usize, request, msg)
-            }
-            Output::Reply { conn, msg, .. } if conn >= FIRST_CLONE_CONN => {
-                self.on_fork_reply(conn - FIRST_CLONE_CONN, msg)
-            }
-            Output::Reply { conn, msg, .. } if conn >= FIRST_LOCATE_CONN => {
-                self.on_located(n, incarnation, conn, msg)
-            }
-            Output::Reply { conn, msg, data, .. } if conn >= FIRST_READ_CONN => {
-                self.on_read_reply(conn, msg, data)
-            }
-            Output::Reply { conn, request, msg, .. } => {
-                let known_snapshot = self.servers[n].node.as_ref().map_or(0, |node| node.snapshot());
-                let writer = &mut self.writers[conn as usize];
-                writer.known_snapshot = writer.known_snapshot.max(known_snapshot);
-                self.on_write_reply(conn as usize, n, request, msg)
-            }
-            Output::Master(ask) => {
-                if self.disturb_job(n, ask) {
-                    return;
-                }
-                let slow = self.is_slow(SLOW_CHANCE);
-                let delay = if slow { SLOW_MASTERS_NS } else { 200_000..2_000_000 };
-                let at = self.now + Span(self.rng.random_range(delay));
-                let session = self.servers[n].session;
-                let request = Event::MasterRequest { store: n, incarnation, session, ask, since: self.now };
-                self.queue.schedule(at, request);
-            }
-            Output::Renewed(renewed) => self.on_renewed(n, renewed),
-            Output::SessionOver(session) => self.on_session_over(n, session),
-            Output::Validity(_) => unreachable!("the caller handles it"),
-            Output::Failed(why) => {
-                panic!("a store reports a failed disk, although disks do not fail here: {why}")
-            }
-        }
-    }
-
-    fn complete_disk_op(&mut self, store: usize, op: DiskOp) {
-        let guess = self.servers[store].next_disk_guess();
-        let done = self.servers[store].complete_disk_op(op, &mut self.rng);
-
-        if let Some(guess) = guess {
-            self.send_input(store, Input::AssumeDisk(guess));
-        }
-        self.step(store, Input::Disk(done));
     }
 
     /// Runs until all faults are over, all stores are up, all writes are answered, and all chunks have all
@@ -770,49 +498,5 @@ impl World {
             Event::RollBackDisk { store, image } => self.roll_back_disk(store, image),
             Event::RecoverMasters => self.recover_masters(),
         }
-    }
-
-    /// Kills all stores at once, and restarts them.
-    pub fn kill_all(&mut self) {
-        for n in 0..self.servers.len() {
-            self.kill(n, self.plan.options.power, true);
-        }
-        for n in 0..self.servers.len() {
-            if !self.servers[n].lost {
-                self.restart(n);
-            }
-        }
-    }
-}
-
-fn message_name(msg: &Peer) -> &'static str {
-    match msg {
-        Peer::Forward { .. } => "Forward",
-        Peer::PieceStaged { .. } => "Held",
-        Peer::Apply { .. } => "Apply",
-        Peer::Applied { .. } => "Applied",
-        Peer::ApplyRefused { .. } => "ApplyRefused",
-        Peer::Commit { .. } => "Commit",
-        Peer::AskCommit { .. } => "AskCommit",
-        Peer::NewEpoch { .. } => "NewEpoch",
-        Peer::Tail { .. } => "Tail",
-        Peer::Adopt { .. } => "Adopt",
-        Peer::Adopted { .. } => "Adopted",
-        Peer::Fetch { .. } => "Fetch",
-        Peer::Fetched { .. } => "Fetched",
-        Peer::Copy { is_last_round: false, .. } => "Copy",
-        Peer::Copy { is_last_round: true, .. } => "Copy halted",
-        Peer::CopyData { .. } => "CopyData",
-        Peer::CopyAnswers { .. } => "CopyAnswers",
-        Peer::CopiedAnswers { .. } => "CopiedAnswers",
-        Peer::Copied { .. } => "Copied",
-        Peer::CopyRefused { .. } => "CopyRefused",
-        Peer::Fork { .. } => "Fork",
-        Peer::Forked { .. } => "Forked",
-        Peer::LastRecord { .. } => "LastRecord",
-        Peer::Strips(StripMessage::Read { .. }) => "ReadStrip",
-        Peer::Strips(StripMessage::Data { .. }) => "StripData",
-        Peer::Strips(StripMessage::AskLabel { .. }) => "AskLabel",
-        Peer::Strips(StripMessage::Label { .. }) => "Label",
     }
 }
