@@ -190,12 +190,14 @@ impl<W: Write> JsonNode<W> {
         let Some(me) = names.iter().position(|n| *n == name) else {
             return self.send_error(src, msg_id, MALFORMED, "node_ids must contain node_id");
         };
+
         let config = small_store(me as u64 + 1, 1);
         self.disk = empty_disk(&config);
         let id = StoreId(me as u32 + 1);
         self.node = Some(Node::new(id, open(config, &mut self.disk)?));
         self.name = name;
         self.node_names = names;
+
         self.apply(Command::Rules { number: RULES });
         for n in 0..self.node_names.len() {
             let uuid = n as u128 + 1;
@@ -208,6 +210,7 @@ impl<W: Write> JsonNode<W> {
                 "an empty master takes every store"
             );
         }
+
         // The lease never ends.
         let lease = HeartbeatAnswer::extending(SessionId(1), Time(0), u64::MAX, ChunkHandle(0));
         self.step(Input::HeartbeatAnswered(lease))?;
@@ -240,11 +243,13 @@ impl<W: Write> JsonNode<W> {
         if let Some(known) = self.allocated_chunks.get(&(file.clone(), index)) {
             return known.clone();
         }
+
         // Each chunk gets its own file, because clients of this protocol may request any index first.
         self.next_write += 1;
         // The first request registers the client.
         let seq = if self.next_write == 2 { 1 } else { self.next_write };
         let request = RequestId { client: ClientId(1), seq };
+
         let path = format!("/{:016x}/{index}", hash(file.as_bytes())).into_bytes();
         let mode = 0o644;
         let owner = Owner::default();
@@ -255,6 +260,7 @@ impl<W: Write> JsonNode<W> {
         let Reply::Client(MasterReply::AttrAndChunk { chunk: Some(chunk), .. }) = reply else {
             return json!({"error": format!("{reply:?}")});
         };
+
         let config = chunk.config;
         let name = |id: &StoreId| self.node_names[id.0 as usize - 1].clone();
         let secondaries: Vec<String> =
@@ -295,16 +301,19 @@ impl<W: Write> JsonNode<W> {
             let text = "chunk_write needs chunk_handle, offset, data (1 byte to 1 MiB), primary and secondaries, all of them known nodes";
             return self.send_error(src, msg_id, MALFORMED, text);
         };
+
         // The sender is the client id and `msg_id` the request number, so retries are recognised.
         let seq = msg_id.as_u64().unwrap_or(self.next_write) + 1;
         let request = RequestId { client: ClientId(hash(src.as_bytes()) as u128), seq };
         let lowest = seq.saturating_sub(CHUNK_CLIENT_WINDOW).max(1);
         let conn = self.next_write;
         self.next_write += 1;
+
         let me = self.store_named(&self.name).expect("init checked");
         // If this node has a replica, it is the first in the chain.
         let mut chain = config.members.clone();
         common::cold::sort_by_key(&mut chain, |m| *m != me);
+
         let handle = config.handle;
         let primary = config.primary;
         let members = config.members.len() as u8;
@@ -317,6 +326,7 @@ impl<W: Write> JsonNode<W> {
             inline: None,
             create: Some(config),
         };
+
         let fragments = Fragments::new(request, handle, &chain, &data);
         let pieces_left = fragments.len();
         let until = Instant::now() + REPLY_TIMEOUT;
@@ -330,6 +340,7 @@ impl<W: Write> JsonNode<W> {
             deadline: until,
         };
         self.writes.insert(conn, write);
+
         for Fragment { message, payload } in fragments {
             self.send_to_store(chain[0], conn, message, payload)?;
         }
@@ -390,6 +401,7 @@ impl<W: Write> JsonNode<W> {
             let now = Time(self.began.elapsed().as_nanos() as u64 + 1);
             let mut out = vec![];
             self.node.as_mut().expect("initialised").step(now, input, &mut out);
+
             for output in out {
                 match output {
                     Output::Disk(op) => inputs.push_back(Input::Disk(self.disk.perform(op))),
@@ -428,6 +440,7 @@ impl<W: Write> JsonNode<W> {
             let text = "a replica does not answer; whether it was written is not known";
             self.send_error(&write.src, &write.msg_id, CODE_TIMEOUT, text)?;
         }
+
         let mut again = vec![];
         let mut lost = vec![];
         for (name, link) in &mut self.links {
@@ -442,6 +455,7 @@ impl<W: Write> JsonNode<W> {
                 again.push((name.clone(), json!({"type": "cairn", "number": number, "line": line})));
             }
         }
+
         for (name, body) in again {
             self.send_line(&name, body)?;
         }
@@ -450,6 +464,7 @@ impl<W: Write> JsonNode<W> {
                 self.step(Input::PeerUnreachable { peer })?;
             }
         }
+
         let due = self.node.as_ref().and_then(|n| n.deadline());
         if due.is_some_and(|at| at.0 <= self.began.elapsed().as_nanos() as u64) {
             self.step(Input::Wake)?;
@@ -506,6 +521,7 @@ impl<W: Write> JsonNode<W> {
     fn on_peer_line(&mut self, src: &str, from: StoreId, line: &Value) -> anyhow::Result<()> {
         let bytes = |key: &str| line[key].as_str().and_then(unhex).unwrap_or_default();
         let data = Bytes::from(bytes("data"));
+
         if line.get("peer").is_some() {
             let Ok(msg) = decode::<Peer>(&bytes("peer")) else { return Ok(()) };
             return self.step(Input::Peer { from, snapshot: 0, msg, data });
@@ -518,6 +534,7 @@ impl<W: Write> JsonNode<W> {
             let Ok(msg) = decode::<ClientChunkReply>(&bytes("msg")) else { return Ok(()) };
             return self.on_write_reply(conn, msg);
         }
+
         if line.get("allocate").is_some() {
             let answer = self.allocate(&line["allocate"]);
             let reply = json!({"allocated": answer, "for": line["for"], "msg_id": line["msg_id"]});

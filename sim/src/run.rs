@@ -78,20 +78,25 @@ pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
         let world = world.insert(World::new(plan.clone()));
         world.fingerprint = fingerprint.then(Fingerprint::default);
         world.run();
+
         world.check_inventories();
         world.check_guarantees();
         world.check_snapshots();
         world.check_clones();
+
         let lost = world.stats.lost_chunks;
         let gathered = world.sum_of_stores(|stats| stats.defragmented_bytes);
         let compacted_bytes = world.sum_of_stores(|stats| stats.compacted_bytes);
+
         world.kill_all();
         world.check_guarantees();
         world.check_snapshots();
         world.check_clones();
+
         world.delete_snapshots();
         world.write_to_clones();
         world.check_nothing_is_left_over();
+
         RunStats {
             acked_writes: world.acked_writes(),
             lost_chunks: lost,
@@ -117,6 +122,7 @@ pub fn shrink(plan: &Plan) -> Plan {
                 small = less;
             }
         }
+
         while small.options.writes > 1 {
             let mut less = small.clone();
             less.options.writes /= 2;
@@ -125,6 +131,7 @@ pub fn shrink(plan: &Plan) -> Plan {
             }
             small = less;
         }
+
         if small == before {
             return small;
         }

@@ -239,10 +239,12 @@ impl World {
             fingerprint: None,
             plan,
         };
+
         for n in 0..options.stores {
             world.servers.add(Server::new(n, &world.plan, &mut world.rng));
             world.restart(n as usize);
         }
+
         // Only these options may draw a random number here. Another draw would shift the random sequence, and
         // saved plans would no longer reproduce their runs.
         let is_drawn = options.losses_unsaid || options.damages > 0 || options.uploads > 0;
@@ -251,6 +253,7 @@ impl World {
         world.masters.state.apply(&LogCommand { log_time_ns: world.now.0, wall_ns: 0, salt, command });
         let policy = Policy { replication: Some(options.replicas), ..Default::default() };
         world.mutate(Mutation::SetPolicy { path: b"/".to_vec(), policy });
+
         let mut configs = vec![];
         for n in 0..options.chunks {
             let path = if options.uploads > 0 { world.begin_upload(n) } else { format!("/f{n}") };
@@ -261,6 +264,7 @@ impl World {
             world.handles.push(chunk.config.handle);
             configs.push(chunk.config);
         }
+
         if world.plan.options.uses_erasure_coding() {
             world.schedule_soon(Event::RangeRead);
         } else if options.append {
@@ -269,6 +273,7 @@ impl World {
         world.schedule_soon(Event::Locate);
         world.cached_configs = configs.clone();
         world.schedule_soon(Event::LeaderTick);
+
         for n in 0..options.writers {
             let config = configs[(n % options.chunks) as usize].clone();
             let id = ClientId(n as u128 + 1);
@@ -289,6 +294,7 @@ impl World {
             let first = Span::from_ms(world.rng.random_range(0..=options.span_ms / 2) * (n % 3) as u64 / 2);
             world.queue.schedule(START_TIME + first, Event::WriterStep { client: n as usize });
         }
+
         for number in 0..world.plan.faults.len() {
             let at = START_TIME + Span(world.plan.faults[number].at_us * 1000);
             world.queue.schedule(at, Event::Fault { number });
@@ -342,6 +348,7 @@ impl World {
             }
             self.run_next_event();
         }
+
         for handle in &self.handles {
             self.trace.push(format!("masters: {:?}", self.masters.state.config(*handle)));
             for server in self.servers.iter() {
@@ -352,6 +359,7 @@ impl World {
         for server in self.servers.iter() {
             self.trace.push(format!("{} {:?}", server.id, server.node.as_ref().map(Node::stats)));
         }
+
         let state = &self.masters.state;
         let drained: Vec<_> = state.draining().collect();
         let moving: Vec<_> = state.moving_chunks().collect();
@@ -426,6 +434,7 @@ impl World {
         let (at, event) = self.queue.pop().expect("the masters' background tasks always add events");
         self.now = self.now.max(at);
         self.end_expired_faults();
+
         if let Some((n, incarnation)) = event.target_process() {
             if n >= self.servers.len() {
                 return;
@@ -438,6 +447,7 @@ impl World {
                 return;
             }
         }
+
         match event {
             Event::Fault { number } => {
                 self.faults_left -= 1;

@@ -125,6 +125,7 @@ impl ChunkIo {
         Box::pin(async move {
             let inline = (data.len() <= INLINE_BYTES_MAX).then(|| Piece::of(&data));
             self.masters.counts().add_written(data.len() as u64);
+
             loop {
                 let session = self.writer.session();
                 let separate = (kind == WriteKind::UnderNewId).then(|| session.separate_requests());
@@ -137,6 +138,7 @@ impl ChunkIo {
                     data: data.clone(),
                     inline_checksums: inline.clone(),
                 };
+
                 let primary = config.primary;
                 let handle = config.handle;
                 let what = std::fmt::from_fn(move |f| write!(f, "{primary} to write to {handle}"));
@@ -145,6 +147,7 @@ impl ChunkIo {
                     .waits()
                     .report_if_slow(what, self.write_until_answered(&write, config))
                     .await;
+
                 if written.as_ref().is_err_and(|error| error.code().is_none()) {
                     self.writer.mark_doubtful(&session);
                 }
@@ -167,10 +170,12 @@ impl ChunkIo {
         let mut backoff = Backoff::until(deadline);
         let first_attempt_at = boot_time();
         let mut failover = Failover::new(first_attempt_at);
+
         // An attempt at an unreachable primary would only wait for its time limit.
         if config.members.len() > 1 && self.conns.is_marked(config.primary) {
             self.refresh_config(config, 0, true, &mut failover, deadline).await?;
         }
+
         let mut chain = self.push_chain(config);
         let mut pushed = inline.is_some();
         let mut attempts = Attempts::of_write();
@@ -179,11 +184,13 @@ impl ChunkIo {
         // Set if a store refuses the pushed data after an earlier `Write` got no reply.
         let mut refused = None;
         let mut silent = 0u32;
+
         let handle = config.handle;
         let unknown = |last: String| {
             let action = format!("write {} bytes to {}", data.len(), handle);
             Err(Error::Unknown { action, ms: began.elapsed().as_millis() as u64, last })
         };
+
         loop {
             let mut sent = false;
             let longer = 1 << silent.saturating_sub(1).min(TIMEOUT_DOUBLINGS_MAX);
@@ -192,11 +199,13 @@ impl ChunkIo {
                     self.push_timed(write, config, &chain).await?;
                     pushed = true;
                 }
+
                 self.run_before_sending();
                 if cancel.load(Ordering::Acquire) {
                     let refusal = locks_lost_refusal();
                     return Ok(if may_be_done { unknown(refusal.to_string()) } else { Err(refusal.into()) });
                 }
+
                 // Nothing is sent until the primary is reached, however long that takes.
                 self.conn(config.primary, ConnClass::Control).await?;
                 if !attempts.begin(boot_time()) {
@@ -206,6 +215,7 @@ impl ChunkIo {
                 self.commit(write, config, WRITE_TIMEOUT * longer).await
             };
             let tried = tried.await;
+
             let refusal = match &tried {
                 Ok(Err(Error::Refused(refusal))) => Some(refusal),
                 Ok(_) => None,
@@ -215,6 +225,7 @@ impl ChunkIo {
             if refusal.is_some_and(|r| r.code == Code::DiskFull) && self.pause_for_space(deadline).await {
                 continue;
             }
+
             let failure = match tried {
                 Ok(Err(Error::Refused(r))) if may_be_done && offset.is_none() && is_dedup_state_lost(&r) => {
                     return unknown(r.to_string());
@@ -233,6 +244,7 @@ impl ChunkIo {
                 }
                 Err(failure) => failure,
             };
+
             self.retries.fetch_add(1, Ordering::Relaxed);
             may_be_done |= sent && failure.refusal.as_ref().is_none_or(|r| !was_refused_at_once(r.code));
             tracing::debug!(
@@ -240,6 +252,7 @@ impl ChunkIo {
                 ms = began.elapsed().as_millis() as u64, next = ?failure.retry, last = failure.reason, "retrying a write"
             );
             silent += u32::from(sent && failure.refusal.is_none());
+
             if let (RetryAction::GiveUp, Some(refusal)) = (failure.retry, &failure.refusal) {
                 // A final refusal before any `Write` was sent: nothing was written.
                 if !attempts.have_begun() {
@@ -251,10 +264,12 @@ impl ChunkIo {
                     continue;
                 }
             }
+
             let lost = refused.is_some() && failure.retry == RetryAction::PushAgain;
             if lost || backoff.is_over() {
                 return unknown(refused.map_or(failure.reason, |r| r.to_string()));
             }
+
             match failure.retry {
                 RetryAction::PushAgain => {
                     // Any server of the chain may be the unresponsive one, so suspect all secondaries.
@@ -283,6 +298,7 @@ impl ChunkIo {
                         Err(Error::Unknown { last, .. }) if may_be_done => return unknown(last),
                         refreshed => refreshed?,
                     }
+
                     if config.primary != old_primary {
                         pushed = inline.is_some() || refused.is_some();
                     }
@@ -314,6 +330,7 @@ impl ChunkIo {
         let began = Instant::now();
         let then = *timeout();
         let patience = Patience { quiet: Duration::from_millis(then.current_ms()), most: PUSH_TIMEOUT };
+
         // On a long wire, the connection for the commit is opened while the data travels.
         let connect = async {
             if self.conns.mark_used(config.primary, ConnClass::Control)
@@ -323,6 +340,7 @@ impl ChunkIo {
             }
         };
         let (pushed, ()) = join(self.push(write, config, chain, patience), connect).await;
+
         match &pushed {
             Ok(()) => timeout().record_latency(began.elapsed().as_millis() as u64),
             Err(failure) if failure.refusal.is_none() => timeout().record_timeout(then),
@@ -344,12 +362,14 @@ impl ChunkIo {
             // If the unreachable store is the primary, report it to the masters. Otherwise bypass it.
             if chain[0] == config.primary { e.into() } else { again(e.to_string()) }
         };
+
         let mut conn = self.conn(chain[0], ConnClass::Bulk).await.map_err(first_is_away)?;
         if write.kind == WriteKind::Independent {
             conn = self.conns.spread(chain[0], conn, Transfer::Write);
         }
         let passed = self.conns.chain_progress(chain);
         let patience = self.timeouts_for(&conn, patience);
+
         let mut answers = vec![];
         for Fragment { message, payload } in
             Fragments::new(write.request.id(), config.handle, chain, &write.data)
@@ -359,6 +379,7 @@ impl ChunkIo {
                 .await;
             answers.push(sent.map_err(|e| again(e.to_string()))?);
         }
+
         for answer in answers {
             match conn.answer_with_idle_timeout(answer, patience, &passed).await {
                 Ok((ClientChunkReply::Staged, _)) => {}
@@ -387,6 +408,7 @@ impl ChunkIo {
         let offset = write.offset;
         let len = write.data.len() as u32;
         let msg = ClientChunk::Write { request, lowest, handle, offset, len, inline, create };
+
         match self.call_store(config, config.primary, msg, payload, limit).await? {
             ClientChunkReply::Written { offset, .. } => Ok(Ok(offset)),
             ClientChunkReply::Refused(refusal) => {

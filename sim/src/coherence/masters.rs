@@ -113,6 +113,7 @@ impl World {
         while self.masters.borrow().state.delegation_conflict(Requester::Other, &request).is_some() {
             self.tasks.sleep_ms(2).await;
         }
+
         let now = self.tasks.now();
         let masters = &mut *self.masters.borrow_mut();
         masters.serving_term(now)?;
@@ -120,6 +121,7 @@ impl World {
         let may = masters.caches.may_cache(now, lease, &masters.state, &found);
         let attr = masters.state.stat(&path).ok();
         let read_ns = masters.state.clock_ns();
+
         self.add_trace(|| {
             let path = String::from_utf8_lossy(&path);
             let inode = attr.as_ref().map(|attr| attr.file);
@@ -141,10 +143,12 @@ impl World {
             }
             CacheRequest::Poll(poll) => poll,
         };
+
         let until = arrived + Span::from_ms(CACHE_POLL_MS);
         let term = self.masters.borrow().serving_term(arrived)?;
         self.masters.borrow_mut().caches.on_poll(arrived, &poll);
         self.wake_changes();
+
         loop {
             let now = self.tasks.now();
             {
@@ -183,6 +187,7 @@ impl World {
         let term = self.masters.borrow().serving_term(began)?;
         let number = self.masters.borrow_mut().caches.begin_change(by);
         let command = Command::Mutate { request, lowest, mutation: mutation.clone() };
+
         let mut was_healthy = true;
         let concerned = loop {
             let now = self.tasks.now();
@@ -213,17 +218,20 @@ impl World {
             self.tasks.wait(wait).await;
             self.check_wait(now.since(began), began, was_healthy);
         };
+
         let was_answered = self.masters.borrow().state.is_answered(request);
         let answer: ReplySlot = Rc::default();
         let requester = self.tasks.current();
         let entry =
             PendingEntry { request, command, change_number: number, answer: answer.clone(), requester };
         self.masters.borrow_mut().log.push_back(entry);
+
         let until = self.tasks.now() + PROPOSAL_TIMEOUT;
         while answer.borrow().is_none() && self.tasks.now() < until {
             self.tasks.wait(until).await;
         }
         let (reply, position) = answer.take()?;
+
         // The server takes a moment until it answers.
         let late = if self.tasks.chance(0.3) { 4_000_000 } else { 30_000 };
         self.tasks.sleep(Span(self.tasks.random(0..late))).await;
@@ -232,6 +240,7 @@ impl World {
         if masters.serving_term(now)? != term {
             return None;
         }
+
         let seen = match concerned {
             places if !was_answered => {
                 let states = self.states.borrow();

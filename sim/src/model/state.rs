@@ -357,6 +357,7 @@ impl State {
         if matches!(action, Action::Crash(_) | Action::Restart(_) | Action::Reply(_) | Action::Copy { .. }) {
             self.timers_fired = 0;
         }
+
         match action {
             Action::Deliver(link) => {
                 let input = self.inputs.pop(link);

@@ -70,11 +70,13 @@ impl State {
         };
         let input =
             Input::Client { conn: w as u64, request: seq, epoch: config.epoch, snapshot: 0, msg, data };
+
         let incarnation = self.server(store).config.incarnation;
         let writer = &mut self.writers[w as usize];
         writer.sent_to = Some((store, incarnation));
         writer.gets_no_reply = false;
         writer.refused_at = None;
+
         if self.is_up(store) {
             self.inputs.push(Link::Client { writer: w, to: store }, input.into())
         } else {

@@ -41,18 +41,21 @@ impl World {
             if !config.members.contains(&store) {
                 return Err(Code::StaleEpoch);
             }
+
             // Replicas discard truncated data, whereas strips keep it.
             let end = config.sealed.filter(|_| config.code().is_none()).unwrap_or(u64::MAX);
             let len = end.saturating_sub(offset).min(PIECE_BYTES_MAX as u64) as u32;
             if len == 0 {
                 return Ok(vec![]);
             }
+
             self.checker_reply = None;
             let read = ClientChunk::Read { handle, offset, len, stale: false };
             self.send_as_checker(handle, store, READ_REQUEST_ID, read);
             while self.checker_reply.is_none() && self.now < deadline {
                 self.run_next_event();
             }
+
             match self.checker_reply.take() {
                 Some(Err(code))
                     if matches!(retry_action(code), RetryAction::RefreshConfig | RetryAction::Wait) =>
@@ -150,6 +153,7 @@ impl World {
             let code = self.masters.config(handle).code();
             let live: Vec<_> = members.iter().copied().filter(|m| !self.servers.is_lost(*m)).collect();
             let read: Vec<_> = live.iter().map(|m| (*m, self.read_from(handle, *m))).collect();
+
             if self.plan.options.has_damage() && read.iter().any(|(_, read)| *read == Err(Code::Corrupt)) {
                 let is_replaced = |world: &World| world.masters.config(handle).members != members;
                 self.run_until("a corrupt replica is not replaced", is_replaced);
@@ -157,9 +161,11 @@ impl World {
             if self.masters.config(handle).members != members || self.masters.config(handle).code() != code {
                 continue;
             }
+
             if let (Some(code), Some((_, Ok(whole)))) = (code, read.first()) {
                 self.check_strips(handle, code, whole);
             }
+
             // Nobody reads data beyond a truncation, so replicas may differ there.
             let mut served = read.into_iter().map(|(m, read)| {
                 let mut bytes = read.expect("a replica serves it");

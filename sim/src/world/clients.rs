@@ -43,6 +43,7 @@ impl World {
             if self.now < self.writers[c].idle_until {
                 return;
             }
+
             self.writers[c].writes_left -= 1;
             self.writers[c].seq += 1;
             let len = match (self.rng.random_range(0..4), self.plan.options.small) {
@@ -58,6 +59,7 @@ impl World {
                 let n = self.rng.random_range(0..self.handles.len());
                 self.writers[c].config = self.cached_configs[n].clone();
             }
+
             let filled = self.first_write_length(c);
             let mut data = vec![0u8; filled.unwrap_or(len)];
             self.rng.fill(&mut data[..]);
@@ -70,6 +72,7 @@ impl World {
                 self.retry_write(c);
             }
         }
+
         self.queue.schedule(self.now + RETRY_TIMEOUT, Event::WriterStep { client: c });
     }
 
@@ -123,6 +126,7 @@ impl World {
         pending.sent_at = now;
         let PendingWrite { request, offset, data, pushed, primary_only, .. } = pending.clone();
         let small = data.len() <= common::limits::INLINE_BYTES_MAX;
+
         if !pushed {
             let chain: Vec<StoreId> =
                 if primary_only { vec![config.primary] } else { config.members.clone() };
@@ -133,6 +137,7 @@ impl World {
             }
             return;
         }
+
         let inline_now = small
             && self.writers[c]
                 .pending
@@ -174,6 +179,7 @@ impl World {
         let Some(pending) = self.writers[c].pending.as_mut().filter(|w| w.request.seq == request) else {
             return;
         };
+
         match msg {
             ClientChunkReply::Staged => {
                 pending.unstaged_pieces.pop();
@@ -285,16 +291,19 @@ impl World {
         if self.oracle.acked().is_empty() {
             return;
         }
+
         let acked = &self.oracle.acked()[self.rng.random_range(0..self.oracle.acked().len())];
         let handle = acked.handle;
         let at = acked.end() - 1;
         let byte = *acked.data.last().expect("not empty");
+
         let n = self.handles.iter().position(|h| *h == handle).expect("it is one of them");
         if self.rng.random_bool(CONFIG_REFRESH_CHANCE) && !self.masters.is_deleted(handle) {
             self.cached_configs[n] = self.masters.config(handle);
         }
         let config = self.cached_configs[n].clone();
         let member = config.members[self.rng.random_range(0..config.members.len())];
+
         let conn =
             self.reads.begin_read(PendingRead { offset: at, expected_byte: byte, handle, replica: member });
         let msg = ClientChunk::Read { handle, offset: at, len: 1, stale: false };

@@ -70,12 +70,14 @@ impl World {
         if !self.masters.has_leader(self.now) || self.masters.is_lost(source) || left == 0 {
             return;
         }
+
         let clone = self.clones.all.len() as u64;
         let create = create(format!("/clone{clone}"), false);
         let MasterReply::AttrAndChunk { attr, .. } = self.mutate(create) else { panic!("no file") };
         let begin = Mutation::BeginClone { of: source, snapshot: number, file: attr.file, at: 0 };
         // The masters refuse the clone if a replica is down.
         let MasterReply::Clone { of, to } = self.mutate(begin) else { return };
+
         let begun = ChunkClone {
             source,
             source_length: left,
@@ -86,6 +88,7 @@ impl World {
             is_finished: false,
         };
         self.clones.all.push(begun);
+
         let handle = of.handle;
         let number = clone;
         let n = store_index(of.primary);
@@ -94,6 +97,7 @@ impl World {
         let epoch = of.epoch;
         let data = Bytes::new();
         let input = Input::Client { conn, request: number, epoch, snapshot: 0, msg, data };
+
         if self.rng.random_bool(DUPLICATE_CHANCE) {
             let late = Span::from_ms(self.rng.random_range(0..TIMEOUT_MS.end));
             self.queue.schedule(self.now + late, self.servers.input_event(n, input.clone()));
@@ -159,6 +163,7 @@ impl World {
             if !clone.has_succeeded || self.masters.is_lost(to) {
                 continue;
             }
+
             let until = clone.latest_state_at.expect("a finished clone has an end");
             let what = format!("the clone {to} of {of}");
             let bytes = self.read_replicas(to, u64::MAX);
@@ -168,6 +173,7 @@ impl World {
                 .find_map(|left| self.oracle.serials_matching(of, &bytes, *left, &self.uncertain_ranges(of)));
             let upto =
                 first.unwrap_or_else(|| panic!("{what}: the original never had these {} bytes", bytes.len()));
+
             for a in self.oracle.acked().iter().filter(|a| a.handle == of) {
                 let what = format!("{what} and the write {}", a.serial);
                 if a.acked_at < clone.earliest_state_at {
@@ -196,23 +202,28 @@ impl World {
             {
                 continue;
             }
+
             let left = self.truncations.length_in_file(of, self.now);
             let other = self.read_replicas(of, left);
             let mut model = self.read_replicas(to, u64::MAX);
+
             let len = model.len().min(FINAL_WRITE_BYTES);
             let mut data = vec![0; len];
             self.rng.fill(&mut data[..]);
             let offset = self.rng.random_range(0..=model.len() - len);
             model[offset..offset + len].copy_from_slice(&data);
+
             let config = self.masters.config(to);
             self.writers[0] = Writer { config, pending: None, writes_left: 0, ..self.writers[0].clone() };
             self.writers[0].seq += 1;
             if self.masters.state.locks().fences().covering(self.writers[0].id).is_some() {
                 self.on_fenced(0);
             }
+
             self.begin_write(0, Some(offset as u64), data.into());
             self.schedule_soon(Event::WriterStep { client: 0 });
             self.run_until("a write to a clone", |world| world.writers[0].pending.is_none());
+
             assert!(self.read_replicas(to, u64::MAX) == model, "{to} does not have what was written to it");
             assert!(self.read_replicas(of, left) == other, "{of} has what was written to its clone {to}");
         }

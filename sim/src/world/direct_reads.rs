@@ -65,6 +65,7 @@ impl DataLocation {
         for place in &self.places {
             let from = u64::from(place.offset);
             let to = u64::from(place.offset + place.len);
+
             for (i, byte) in out.iter_mut().enumerate() {
                 let pos = at + i as u64;
                 if !(from..to).contains(&pos) {
@@ -126,6 +127,7 @@ impl World {
         if server.incarnation != incarnation || server.node.is_none() || !is_of_use {
             return;
         }
+
         let inside = |a: &&AckedWrite| {
             a.handle == location.handle
                 && a.data.len() as u64 >= COMPARED_BYTES
@@ -137,6 +139,7 @@ impl World {
         if recent.is_empty() {
             return;
         }
+
         let acked = recent[self.rng.random_range(0..recent.len())];
         let at = acked.offset + self.rng.random_range(0..=acked.data.len() as u64 - COMPARED_BYTES);
         let Some(got) = location.bytes_at(&server.disk, at) else {
@@ -147,18 +150,21 @@ impl World {
             // The blocks were reused, so the store should have revoked the validity token.
             panic!("the validity table of {} confirms {location:?}, but the data does not match", server.id);
         };
+
         // The newest write that overlaps the range. A write without an acknowledgement may be there, too.
         let touches = |offset: u64, len: usize| offset < at + COMPARED_BYTES && at < offset + len as u64;
         let covers = |offset: u64, len: usize| offset <= at && at + COMPARED_BYTES <= offset + len as u64;
         let same = self.oracle.acked().iter().filter(|a| a.handle == location.handle);
         let newest = same.filter(|a| touches(a.offset, a.data.len())).max_by_key(|a| a.serial);
         let newest = newest.expect("one was chosen");
+
         let under_way = self.writers.iter().filter(|w| w.config.handle == location.handle);
         let pending = under_way.filter_map(|w| w.pending.as_ref());
         let disturbed = pending.clone().any(|w| w.offset.is_some_and(|o| touches(o, w.data.len())));
         if disturbed || !covers(newest.offset, newest.data.len()) {
             return;
         }
+
         let from = (at - newest.offset) as usize;
         assert_eq!(
             got,

@@ -84,6 +84,7 @@ impl World {
         let state = &self.masters.state;
         let leader = &mut self.masters.leader;
         state.locks().holders().for_each(|holder| leader.on_holder_contact(holder, self.now));
+
         let is_enforced = |last: &mut ClientId| {
             state
                 .locks()
@@ -94,6 +95,7 @@ impl World {
         self.fencing
             .enforced_fences
             .extend(self.fencing.awaited_fences.extract_if(.., is_enforced).map(|last| (last, self.now)));
+
         for (holder, step) in leader.holders_to_evict(self.now, state) {
             if step == EvictionStep::Release {
                 self.check_nothing_uncommitted(holder);

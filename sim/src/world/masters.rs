@@ -78,6 +78,7 @@ impl Masters {
         leader.enter_term(leader.term() + 1, *away_until, state.clock_ns());
         *repairs = Default::default();
         *conversions = Default::default();
+
         let Masters { state, page_files, .. } = self;
         page_files
             .write(state)
@@ -161,6 +162,7 @@ impl World {
         if !self.compare_position(n) {
             return;
         }
+
         let known = incarnation > 1 || self.servers[n].session != SessionId(0);
         let register = self.servers.registration(n, known.then_some(id));
         let Reply::Store(StoreReply::Registered { store, session, next_chunk, .. }) =
@@ -169,11 +171,13 @@ impl World {
             panic!("refused");
         };
         assert_eq!(store, id);
+
         let Masters { state, leader, .. } = &mut self.masters;
         leader.leases.on_store_contact(state, id, session, self.now);
         if leader.suspicions.on_registered(self.now, state, id) {
             self.apply(Command::Suspect { store: id, suspected: true });
         }
+
         self.servers[n].session = session;
         self.servers[n].done_removals = vec![];
         self.servers[n].fences = EnforcedFences::default();
@@ -198,6 +202,7 @@ impl World {
         if !self.masters.has_leader(self.now) || self.servers[n].is_cut_off_from_masters(self.now) {
             return;
         }
+
         self.report_position(n, session);
         let beat = StoreHeartbeat {
             store,
@@ -217,6 +222,7 @@ impl World {
             fences: Some(fences),
             table: None,
         };
+
         if let Some(command) = heartbeat.removal_confirmation() {
             // If the lease has ended, the masters refuse both this confirmation and the renewal below.
             self.apply(command);
@@ -227,6 +233,7 @@ impl World {
         else {
             return self.schedule_soon(Event::LeaseExpired { store: n, incarnation, session });
         };
+
         self.finish_snapshots();
         self.answer_heartbeat(
             n,
@@ -246,6 +253,7 @@ impl World {
         if !self.masters.has_leader(self.now) || self.servers[n].is_cut_off_from_masters(self.now) {
             return self.queue.schedule(self.now + RETRY_INTERVAL, again);
         }
+
         let reply = match self.answer_query(self.servers[n].id, session, ask) {
             StoreReply::Config(config) => StoreReply::Config(self.masters.with_lease_wait(self.now, config)),
             reply => reply,
@@ -254,6 +262,7 @@ impl World {
         if self.rng.random_bool(REPLY_LOSS_CHANCE) {
             return self.queue.schedule(self.now + RETRY_INTERVAL, again);
         }
+
         let answer = |input| Event::StoreInput { store: n, incarnation, input: Box::new(input) };
         if self.plan.options.late_answers && self.rng.random_bool(LATE_REPLY_CHANCE) {
             let late = self.now + Span(self.rng.random_range(LATE_DELAY_NS));
@@ -282,6 +291,7 @@ impl World {
             StoreRequest::Uncode { store, handle, epoch } => leader.on_uncode(state, store, handle, epoch),
             request => state.decide(&request),
         };
+
         match decision {
             Ok(Decision::NeedsLeader) => match ask.kind {
                 QueryKind::Corrupt { epoch } | QueryKind::ReplicaMissing { epoch } => {
@@ -407,6 +417,7 @@ impl World {
         if !self.masters.has_leader(self.now) {
             return;
         }
+
         self.back_up_metadata();
         let Masters { state, leader, .. } = &mut self.masters;
         for (store, session) in leader.leases.expired(self.now, state) {
@@ -417,6 +428,7 @@ impl World {
         for store in leader.suspicions.stores_to_clear(self.now, state) {
             self.apply(Command::Suspect { store, suspected: false });
         }
+
         self.confirm_fences();
         if self.plan.options.deletions > 0 {
             self.expire_unused();
@@ -424,6 +436,7 @@ impl World {
         if self.plan.options.uses_erasure_coding() {
             self.run_conversions();
         }
+
         self.repair();
         self.disturb_repairs();
         if self.plan.options.client_cuts > 0 {
@@ -447,10 +460,12 @@ impl World {
             retry_when_busy: REPAIR_RETRY_DELAY,
             ..RepairTimes::default()
         };
+
         repairs.begin_round(self.now, self.now.0, state);
         repairs.list(self.now, state);
         let late = repairs.end_late_attempts(self.now, state);
         late.into_iter().for_each(|command| _ = self.apply(command));
+
         loop {
             let salt = self.rng.random();
             let Masters { state, repairs, .. } = &mut self.masters;
@@ -481,6 +496,7 @@ impl World {
                 self.apply(Command::EndMove { handle });
             }
         }
+
         if self.faults_left == 0 {
             return;
         }

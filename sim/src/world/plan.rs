@@ -289,6 +289,7 @@ impl Options {
         for size in [&mut self.chunks, &mut self.writers, &mut self.writes] {
             *size = rng.random_range(1..=(*size >> halved).max(1));
         }
+
         // Each kind of fault is missing in half of the runs, since it can mask bugs that other faults would
         // reveal.
         for count in [
@@ -323,24 +324,28 @@ impl Options {
         ] {
             *may_be = rng.random();
         }
+
         // Enough stores must survive for all replicas. A chunk that loses all its replicas stays stuck unless
         // their stores are declared lost.
         self.losses = self.losses.min(self.stores - self.replicas as u32);
         // On a link that is both busy and slow, the masters would abort every copy.
         self.busy &= self.slow_links == 0;
         self.losses_unsaid &= self.losses < MIN_REPLICAS.min(self.replicas as usize) as u32;
+
         // A rolled-back store that the masters refuse counts as lost, so the limits on losses apply.
         let mut losses_max = self.stores - self.replicas as u32;
         if self.losses_unsaid {
             losses_max = losses_max.min(MIN_REPLICAS.min(self.replicas as usize) as u32 - 1);
         }
         self.set_backs = rng.random_range(0..=self.set_backs).min(losses_max - self.losses);
+
         // Few runs use erasure coding, since their writers pause, which makes them slow.
         let can_code = self.replicas > 1 && self.stores >= 4 && rng.random_bool(0.3);
         self.policies = if can_code { rng.random_range(0..=self.policies) } else { 0 };
         if self.policies > 0 {
             self.span_ms = self.span_ms.max(CODED_SPAN_MS_MIN);
         }
+
         self.fences = if rng.random_bool(0.3) { rng.random_range(0..=self.fences) } else { 0 };
         self.second_disks = rng.random_range(self.second_disks.min(1)..=self.second_disks).min(self.stores);
         self
@@ -377,6 +382,7 @@ impl Plan {
         if options.client_cuts > 0 && seed % 4 == 3 {
             options.replicas = 2;
         }
+
         // Faults have their own generator, so that removing one from the plan does not change the rest.
         let mut rng = StdRng::seed_from_u64(seed ^ 0x5eed_fa17);
         let mut faults = vec![];
@@ -389,6 +395,7 @@ impl Plan {
                 faults.push(Fault { at_us, what });
             }
         };
+
         let power = options.power;
         add(options.kills, &|rng| FaultKind::Kill {
             store: rng.random_range(0..stores),
@@ -418,6 +425,7 @@ impl Plan {
                 breaks: rng.random(),
             });
         }
+
         add(options.elections, &|rng| FaultKind::Election { ms: rng.random_range(50..1200) });
         if stores > 1 {
             add(options.drains, &|rng| FaultKind::Drain {
@@ -438,12 +446,14 @@ impl Plan {
             let behind_ms = if is_latest { 0 } else { rng.random_range(1..options.span_ms) };
             FaultKind::LoseMasters { behind_ms, stores: lost }
         });
+
         add(options.snapshots, &|_| FaultKind::Snapshot);
         add(options.deletions, &|_| FaultKind::DeleteSnapshot);
         add(options.clones, &|rng| FaultKind::Clone { chunk: rng.random_range(0..chunks) });
         add(options.truncations, &|rng| FaultKind::Truncate { chunk: rng.random_range(0..chunks) });
         add(options.checkpoints, &|rng| FaultKind::Checkpoint { store: rng.random_range(0..stores) });
         add(options.emptyings, &|rng| FaultKind::Empty { chunk: rng.random_range(0..chunks) });
+
         add(options.hangs, &|rng| FaultKind::Hang {
             store: rng.random_range(0..stores),
             ms: rng.random_range(100..2500),
@@ -455,6 +465,7 @@ impl Plan {
             store: rng.random_range(0..stores),
             ms: rng.random_range(2000..7000),
         });
+
         // Some files are truncated by two clients at the same time.
         for n in 0..faults.len() {
             let FaultKind::Truncate { chunk } = faults[n].what else { continue };
@@ -463,6 +474,7 @@ impl Plan {
                 faults.push(Fault { at_us, what: FaultKind::Truncate { chunk } });
             }
         }
+
         // Some stores are killed during a checkpoint, to test what an unfinished one leaves.
         for n in 0..faults.len() {
             let FaultKind::Checkpoint { store } = faults[n].what else { continue };
@@ -472,6 +484,7 @@ impl Plan {
                 faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told: true, back_ms: 20 } });
             }
         }
+
         // Some restarted stores fail again soon, or begin a checkpoint before they have read everything.
         for n in 0..faults.len() {
             let FaultKind::Kill { store, power, back_ms, .. } = faults[n].what else { continue };
@@ -485,6 +498,7 @@ impl Plan {
                 faults.push(Fault { at_us, what: FaultKind::Checkpoint { store } });
             }
         }
+
         // Kill more stores during the repair after a loss, and keep them down for longer than a copy takes.
         for n in 0..faults.len() {
             let FaultKind::Lose { .. } = faults[n].what else { continue };
@@ -496,6 +510,7 @@ impl Plan {
                 faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told: true, back_ms } });
             }
         }
+
         // Kill another store shortly before the loss of masters and stores, so that the recovery may find
         // outdated replicas on it.
         for n in 0..faults.len() {
@@ -508,6 +523,7 @@ impl Plan {
             let store = others[rng.random_range(0..others.len())];
             faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told: true, back_ms: 1000 } });
         }
+
         // The following faults are drawn last, so that the other faults of a seed do not depend on them.
         for _ in 0..options.set_backs {
             let at_us = rng.random_range(1000..options.span_ms * 1000);
@@ -515,6 +531,7 @@ impl Plan {
             let after_ms = rng.random_range(0..=options.span_ms);
             faults.push(Fault { at_us, what: FaultKind::SetBack { store, after_ms } });
         }
+
         for n in 0..options.policies {
             // The first policy comes early, and is never `off`.
             let at_us = rng.random_range(1000..options.span_ms * if n == 0 { 200 } else { 1000 });
@@ -523,6 +540,7 @@ impl Plan {
             let code = (n == 0 || rng.random_bool(0.7)).then_some(code);
             faults.push(Fault { at_us, what: FaultKind::Erasure { code } });
         }
+
         // Keep a store down from before a conversion until the masters are lost. The recovered state may then
         // still list that store as a replica.
         for n in 0..if options.policies > 0 { faults.len() } else { 0 } {
@@ -538,12 +556,14 @@ impl Plan {
                 faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told: true, back_ms } });
             }
         }
+
         for _ in 0..options.fences {
             let at_us = rng.random_range(1000..options.span_ms * 1000);
             let writer = rng.random_range(0..options.writers as usize);
             let crashed = rng.random();
             faults.push(Fault { at_us, what: FaultKind::Fence { writer, crashed } });
         }
+
         // A kill usually also hits the other store of the same server.
         for n in 0..faults.len() {
             let Fault { at_us, what: FaultKind::Kill { store: first, power, told, back_ms } } = faults[n]
@@ -556,6 +576,7 @@ impl Plan {
                 faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told, back_ms } });
             }
         }
+
         common::cold::sort_by_key(&mut faults, |f| f.at_us);
         Plan { scenario: scenario.into(), seed, rules: None, options, faults }
     }
@@ -579,6 +600,7 @@ impl Plan {
         if o.slow_disks > DELAY_DOUBLINGS_MAX || o.slow_links > DELAY_DOUBLINGS_MAX {
             return Err(format!("a delay can be doubled {DELAY_DOUBLINGS_MAX} times at most"));
         }
+
         let lost = |fault: &Fault| match &fault.what {
             FaultKind::Lose { store, .. } | FaultKind::SetBack { store, .. } => vec![*store],
             FaultKind::LoseMasters { stores, .. } => stores.clone(),
@@ -590,6 +612,7 @@ impl Plan {
         if left.len() < o.replicas as usize {
             return Err("so many servers must stay as a chunk has replicas".into());
         }
+
         if o.uploads == 0 && self.faults.iter().any(|fault| matches!(fault.what, FaultKind::Complete { .. }))
         {
             return Err("`Complete` needs the option `uploads`".into());

@@ -76,12 +76,14 @@ impl World {
         if let Input::ChunkCoded { .. } | Input::StillCoded { .. } | Input::ChunkWithoutFile { .. } = &input {
             self.trace.push(format!("{} masters->s{} {input:?}", self.now.0, n + 1));
         }
+
         let Some(node) = &mut self.servers[n].node else { return };
         let mut out = vec![];
         node.step(now, input, &mut out);
         node.check();
         let deadline = node.deadline();
         let incarnation = self.servers[n].incarnation;
+
         if let Some(fingerprint) = &mut self.fingerprint {
             out.iter().for_each(|output| fingerprint.add(n, output));
         }
@@ -90,9 +92,11 @@ impl World {
                 self.servers[n].validity_table.apply(post);
             }
         }
+
         for output in out {
             self.on_output(n, incarnation, output);
         }
+
         if let Some(at) = self.servers[n].set_timer(deadline) {
             let at = at.max(self.now + Span(1));
             self.queue.schedule(at, Event::Wake { store: n, incarnation });
@@ -105,6 +109,7 @@ impl World {
                 if let Some(at) = self.servers[n].begin_disk_op(self.now, &op) {
                     return self.queue.schedule(at, Event::Disk { store: n, incarnation, op });
                 }
+
                 let read = matches!(op.kind, DiskKind::Read { .. });
                 let slow = self.is_slow(if read { SLOW_READ_CHANCE } else { SLOW_CHANCE });
                 let doubled = self.plan.options.slow_disks;
@@ -121,9 +126,11 @@ impl World {
                 if self.servers[to_n].node.is_none() {
                     return self.deliver(to_n, n, false, Input::PeerUnreachable { peer: to });
                 }
+
                 assert_eq!(msg.invalid(), None, "{from} sends {to} an invalid message: {msg:?}");
                 let bytes = common::wire::encode(&msg).len();
                 assert!(bytes <= Kind::Peer.body_bytes_max(), "{bytes} bytes: {msg:?}");
+
                 let data = data.concat().into();
                 let snapshot =
                     self.servers[n].node.as_ref().expect("the message comes from this store").snapshot();

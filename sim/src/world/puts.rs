@@ -198,6 +198,7 @@ impl World {
         if !put.is_adding {
             return;
         }
+
         let index = put.handles.len() as u32;
         let add =
             Mutation::AddChunk { file: put.file, index, declare: Some(CHUNK_BYTES), near: String::new() };
@@ -207,6 +208,7 @@ impl World {
             None => return,
         };
         self.trace.push(format!("{} put {number} adds {}", self.now.0, chunk.config.handle));
+
         // The request is repeated if its answer is lost.
         if !self.rng.random_bool(REPLY_LOSS_CHANCE) {
             let put = &mut self.puts.all[number];
@@ -260,6 +262,7 @@ impl World {
     fn send_put_write(&mut self, number: usize, write: Write) {
         let put = &mut self.puts.all[number];
         put.writes.insert(write.request.seq, Write { sent_at: self.now, ..write.clone() });
+
         let Write { request, block, config, is_pushed, is_repeated, .. } = write;
         let ChunkConfig { handle, epoch, primary, .. } = config;
         let len = BLOCK_BYTES as u32;
@@ -283,6 +286,7 @@ impl World {
                 Fragments::new(request, handle, &chain, &data).next().expect("a block is one fragment");
             (chain[0], message, payload)
         };
+
         let conn = PUT_CONNS.start + number as u64;
         let input = Input::Client { conn, request: request.seq, epoch, snapshot: 0, msg, data };
         self.send_input(store_index(store), input);
@@ -292,11 +296,13 @@ impl World {
     fn read_put(&mut self, number: usize) {
         let Ok(attr) = self.masters.state.stat(&self.puts.all[number].path) else { return };
         assert_eq!(attr.length, self.puts.all[number].source.len() as u64, "the length of {}", attr.file);
+
         let block: u64 = self.rng.random_range(0..attr.length / BLOCK_BYTES);
         let position = block * BLOCK_BYTES;
         let handle = self.puts.all[number].handles[(position / CHUNK_BYTES) as usize];
         let config = self.masters.config(handle);
         let store = config.members[self.rng.random_range(0..config.members.len())];
+
         let input = Input::Client {
             conn: PUT_CONNS.start + number as u64,
             request: FIRST_READ_REQUEST + position,
@@ -320,6 +326,7 @@ impl World {
             self.stats.reads += 1;
             return put.check_read(request - FIRST_READ_REQUEST, BLOCK_BYTES, data.concat());
         }
+
         let Some(write) = put.writes.get_mut(&request) else { return };
         match msg {
             ClientChunkReply::Staged if !write.is_pushed => {

@@ -28,6 +28,7 @@ impl World {
         if self.plan.options.degraded_streams {
             self.step_degraded_streams();
         }
+
         let n = self.rng.random_range(0..self.handles.len());
         let handle = self.handles[n];
         let recent: Vec<_> = self
@@ -41,15 +42,18 @@ impl World {
         if recent.is_empty() {
             return;
         }
+
         let acked = recent[self.rng.random_range(0..recent.len())];
         let offset = self.rng.random_range(acked.offset..acked.end());
         let range = offset..offset + self.rng.random_range(1..=LENGTH_MAX);
+
         if self.rng.random_bool(3.0 * CONFIG_REFRESH_CHANCE) && !self.masters.is_deleted(handle) {
             self.cached_configs[n] = self.masters.config(handle);
         }
         let config = &self.cached_configs[n];
         let store = config.members[self.rng.random_range(0..config.members.len())];
         let epoch = config.epoch;
+
         let msg = ClientChunk::Read { handle, offset, len: (range.end - offset) as u32, stale: false };
         let conn = self.reads.begin_range_read(RangeRead { handle, store, range, begun_at: self.now });
         self.send_input(
@@ -75,6 +79,7 @@ impl World {
         let (before, since): (Vec<_>, Vec<_>) =
             self.oracle.acked_in(handle).into_iter().partition(|acked| acked.acked_at < begun_at);
         let length = before.iter().map(|acked| within(acked.end())).max().unwrap_or(0);
+
         let mut expected = vec![0; length];
         let mut got = data.concat();
         assert!(
@@ -83,6 +88,7 @@ impl World {
             got.len()
         );
         got.truncate(length);
+
         for acked in &before {
             let part = within(acked.offset)..within(acked.end());
             if !part.is_empty() {
@@ -90,6 +96,7 @@ impl World {
                 expected[part.clone()].copy_from_slice(&acked.data[from..from + part.len()]);
             }
         }
+
         // Skip ranges that later or unanswered writes may have changed. An unanswered append can lie between
         // acknowledged ones.
         let writers = self.writers.iter().filter(|writer| writer.config.handle == handle);
@@ -100,6 +107,7 @@ impl World {
             let part = within(open.start as u64).min(length)..within(open.end as u64).min(length);
             got[part.clone()].copy_from_slice(&expected[part]);
         }
+
         assert!(
             got == expected,
             "a read of {handle} at {range:?} from {store} is from before an acknowledgement"

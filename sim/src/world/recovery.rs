@@ -51,12 +51,14 @@ impl World {
         if !(0..self.servers.len()).all(|n| answers(&n)) {
             return self.queue.schedule(self.now + RETRY_INTERVAL, Event::RecoverMasters);
         }
+
         let lost: Vec<StoreId> = self.servers.iter().filter(|s| s.lost).map(|s| s.id).collect();
         let survey = self.servers.survey();
         let Masters { state, leaderless_until: away_until, leader, repairs, conversions, history, .. } =
             &mut self.masters;
         let done = state.recover(survey, &lost, 0).expect("the lost stores are known");
         state.check();
+
         *away_until = self.now;
         leader.enter_term(leader.term() + 1, self.now, state.clock_ns());
         *repairs = Default::default();

@@ -77,6 +77,7 @@ impl World {
                     });
                 upto.insert(handle, serials);
             }
+
             // Writes beyond the end of a truncated file may be in the snapshot or not.
             let within = |a: &AckedWrite| a.serial <= upto[&a.handle].last;
             let surely = |a: &AckedWrite| a.serial <= upto[&a.handle].first;

@@ -129,6 +129,7 @@ impl World {
             QueryKind::Job { .. } | QueryKind::Uncode { .. } | QueryKind::ConfirmCoded => (0.0, SLOW_CHANCE),
             _ => return false,
         };
+
         if self.rng.random_bool(wakes) {
             let within_us = 1000 << self.rng.random_range(0..10);
             let at = self.now + Span(1000 * self.rng.random_range(0..within_us));
@@ -139,6 +140,7 @@ impl World {
                 }
             }
         }
+
         if !self.rng.random_bool(slow) {
             return false;
         }

@@ -125,10 +125,12 @@ impl World {
         if !self.masters.has_leader(self.now) || self.is_without_file(handle) {
             return;
         }
+
         let current = self.masters.config(handle);
         let cached = &self.cached_configs[chunk % self.handles.len()];
         let is_outdated = cached.primary != current.primary && self.rng.random_bool(STALE_CONFIG_CHANCE);
         let config = if is_outdated { cached.clone() } else { current };
+
         let file = self.masters.state.chunk(handle).expect("it has a file").file;
         let number = self.truncations.all.len();
         let is_sealed = config.sealed.is_some();
@@ -142,6 +144,7 @@ impl World {
             is_finished: false,
         };
         self.truncations.all.push(truncation);
+
         if purpose == TruncationKind::Empty {
             // For the primary, punching out a sealed chunk is the same as emptying the file, so test both.
             let punches = number % 2 == 1 && is_sealed;
@@ -172,6 +175,7 @@ impl World {
             let loses_data = change.removes_data_from();
             move |chunk| loses_data(chunk.config.handle, chunk.start + chunk.length)
         });
+
         let known = |present: &ChunkConfig| {
             (present.handle, if present.handle == handle { config.epoch } else { present.epoch })
         };

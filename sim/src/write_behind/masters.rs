@@ -97,6 +97,7 @@ impl World {
         if std::mem::replace(&mut self.masters.borrow_mut().was_recovered, true) {
             return;
         }
+
         self.election(ms);
         let before: Vec<ClientId> = self.masters.borrow().state.delegation_holders().collect();
         {
@@ -107,6 +108,7 @@ impl World {
             let survey = all_copies(&masters.state);
             masters.state.recover(survey, &[], 0).expect("no store is lost");
         }
+
         for n in 0..STORES {
             self.apply(Command::Register(register(n, Some(StoreId(n as u32 + 1)), 1)));
         }
@@ -190,6 +192,7 @@ impl World {
                 }
                 continue;
             }
+
             // The entry is written to the log. If the leader is deposed, the next leader may find it there.
             self.tasks.sleep(Span(self.tasks.random(10_000..2_000_000))).await;
             let is_lost = self.term() != Some(term);
@@ -200,6 +203,7 @@ impl World {
             if is_lost {
                 return unavailable("another leader");
             }
+
             if !is_delegation && matches!(reply, MasterReply::Refused { code: Code::Delegated, .. }) {
                 if self.tasks.now() < until {
                     continue;
@@ -221,6 +225,7 @@ impl World {
         if !self.masters.borrow().state.is_delegation_holder(holder) {
             return MasterReply::refused(Code::ClientEnded, holder);
         }
+
         let poll = self.masters.borrow_mut().leases.on_poll(holder, heard);
         match poll {
             PollOutcome::Refused(why) if !self.plan.answers_late_polls => return unavailable(why),
@@ -230,6 +235,7 @@ impl World {
                 self.with_progress(holder, |known| known.last_contact = heard)
             }
         }
+
         loop {
             if self.term() != Some(term) {
                 return unavailable("another leader");
@@ -247,6 +253,7 @@ impl World {
             if self.term() != Some(term) {
                 return false;
             }
+
             let now = self.tasks.now();
             let is_over = {
                 let masters = &mut *self.masters.borrow_mut();
@@ -315,6 +322,7 @@ impl World {
         if !was_answered {
             self.check_tree(request, mutation);
         }
+
         let command = Command::Mutate { request, lowest, mutation: mutation.clone() };
         let Reply::Client(reply) = self.apply(command) else { panic!("no client's answer") };
         let code = match &reply {
@@ -324,6 +332,7 @@ impl World {
         if was_answered || matches!(code, Some(Code::Delegated | Code::OutsideWindow | Code::Forgotten)) {
             return reply;
         }
+
         let is_first = self.applied_changes.borrow_mut().insert(self.change_of_request.borrow()[&request]);
         assert!(is_first, "a change is carried out twice: {mutation:?}");
         match mutation {
@@ -382,6 +391,7 @@ impl World {
             }
             _ => return,
         };
+
         self.add_trace(|| format!("masters: {op:?} -> {code:?}"));
         let expects_kind =
             matches!(mutation, Mutation::Unlink { only, .. } if *only != ExpectedKind::Anything);
@@ -389,6 +399,7 @@ impl World {
             // The reference does not model these refusals.
             return;
         }
+
         let expected = self.model.borrow_mut().apply(None, op.clone());
         assert_eq!(expected.is_ok(), code.is_none(), "{op:?}: {reply:?}, but expected {expected:?}");
     }
@@ -405,6 +416,7 @@ impl World {
         if self.lacks_changes(by) {
             return;
         }
+
         let model = self.model.borrow();
         match (request, reply) {
             (MasterRequest::Lookup { path }, reply) => {

@@ -120,6 +120,7 @@ impl Oracle {
             let same = |at: usize| bytes[at] == model.get(at).copied().unwrap_or(0);
             fits && (0..bytes.len()).all(|at| same(at) || !known(&at))
         };
+
         let mut model: Vec<u8> = vec![];
         let mut found = is_so(&model).then_some(MatchingSerials { first: 0, last: 0 });
         for a in self.acked_in(handle) {
@@ -138,6 +139,7 @@ impl Oracle {
         for pair in acked.windows(2) {
             assert!(pair[0].serial < pair[1].serial, "two writes have serial {}", pair[0].serial);
         }
+
         if is_appended {
             let mut ends: BTreeMap<u64, u64> = BTreeMap::new();
             for a in acked.iter().filter(|a| a.offset < left) {
@@ -151,6 +153,7 @@ impl Oracle {
                 );
                 assert!(ends.insert(a.offset, end).is_none(), "two records at {}", a.offset);
             }
+
             let mut at = 0;
             for (start, end) in &ends {
                 assert_eq!(*start, at, "an unacknowledged record lies at {at}");

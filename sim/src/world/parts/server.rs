@@ -77,6 +77,7 @@ impl Server {
             config.log_segment_bytes = SHORT_SEGMENT_BYTES;
             config.log_segments = ring / SHORT_SEGMENT_BYTES;
         }
+
         let disk = empty_disk(&config);
         let drift_ppm = rng.random_range(-DRIFT_PPM_MAX..=DRIFT_PPM_MAX);
         let mechanics = options.hard_disks.then(|| Mechanics::new(plan.seed, n));
@@ -101,6 +102,7 @@ impl Server {
         if confirms_young_chunks {
             node.confirm_young_chunks();
         }
+
         self.done_removals = vec![];
         self.wake_at = None;
         self.validity_table = ValidityTable::default();
